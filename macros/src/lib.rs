@@ -28,10 +28,13 @@ use proc_macro::TokenStream;
 /// for engines recovers the connection with `Backend::downcast`. If the connection belongs to
 /// another driver, the call returns the error `crate::boxed::foreign_connection()`.
 ///
+/// A method may have a default body. `BoxedEngine` forwards it like any other, so the boxed store
+/// runs the engine's own method if there is one, and the default otherwise.
+///
 /// # Errors
 ///
 /// Whatever cannot be type-erased is a compile error that says why, and what to write instead:
-/// generic or default methods, methods without `&self`, `async fn`, futures without `Send`,
+/// generic methods, methods without `&self`, `async fn`, futures without `Send`,
 /// associated items, `impl` arguments, engine types other than the connection of a `Scope`, and
 /// returned borrows.
 ///

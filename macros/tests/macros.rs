@@ -55,6 +55,18 @@ pub trait Queues: Backend {
     fn stop_claims(&self) -> impl Future<Output = ()> + Send;
 
     fn name_limit(&self, kind: &str) -> Option<usize>;
+
+    fn insert_job(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        job: NewJob<'_>,
+    ) -> impl Future<Output = Result<Vec<usize>>> + Send {
+        async move { self.insert_jobs(scope, &[job]).await }
+    }
+
+    fn job_limit(&self) -> u64 {
+        1000
+    }
 }
 
 #[derive(Clone)]
@@ -85,6 +97,10 @@ impl Queues for Mock {
     }
 
     async fn stop_claims(&self) {}
+
+    fn job_limit(&self) -> u64 {
+        7
+    }
 
     fn name_limit(&self, kind: &str) -> Option<usize> {
         kind.len().checked_sub(3)
@@ -141,4 +157,12 @@ fn a_connection_of_another_driver_is_an_error() {
         insert(&boxed(Mock), Scope::InTx(&mut connection), &[NewJob("a")]),
         Err(Error("foreign connection"))
     );
+}
+
+#[test]
+fn a_boxed_engine_uses_a_default_body_only_if_its_engine_does() {
+    let engine = boxed(Mock);
+    let inserted = engine.insert_job(Scope::AutoCommit, NewJob("mail"));
+    assert_eq!(inserted.now_or_never(), Some(Ok(vec![4])));
+    assert_eq!(engine.job_limit(), 7);
 }

@@ -73,13 +73,6 @@ impl Errors {
 
     fn check_method(&mut self, method: &TraitItemFn) {
         let signature = &method.sig;
-        if let Some(body) = &method.default {
-            self.add(
-                body,
-                "a default body is not allowed: engines would inherit it unnoticed; end the \
-                 method with `;` and put shared code beside the trait",
-            );
-        }
         if let Some(token) = &signature.asyncness {
             self.add(
                 token,
