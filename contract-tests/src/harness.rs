@@ -9,6 +9,8 @@ use alkstore::testing::Clock;
 use alkstore::{BoxedEngine, Engine, Result, Store};
 use futures::future::BoxFuture;
 
+use crate::Extension;
+
 /// The connection type of a harness's engine.
 pub type Conn<H> = <<H as Harness>::Engine as Backend>::Conn;
 
@@ -77,6 +79,12 @@ pub trait Harness: Sized + Send + Sync + 'static {
     /// Removes the database for good, if the receivers of the engine then close. Returns `false` if
     /// they never do.
     fn remove_database(&self) -> impl Future<Output = bool> + Send;
+
+    /// Returns `true` if the engine has this extension. By default it has none, and their cases are
+    /// skipped.
+    fn has(&self, _extension: Extension) -> bool {
+        false
+    }
 
     /// Returns the first encoded payload size that a notify refuses, or `None` without a limit.
     fn notify_limit(&self) -> Option<usize> {
@@ -161,6 +169,10 @@ impl<H: Harness> Harness for Boxed<H> {
 
     async fn remove_database(&self) -> bool {
         self.0.remove_database().await
+    }
+
+    fn has(&self, extension: Extension) -> bool {
+        self.0.has(extension)
     }
 
     fn notify_limit(&self) -> Option<usize> {

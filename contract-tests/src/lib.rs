@@ -87,6 +87,9 @@
 //! contract! { my_engine: MyHarness, skip: { notify::a_case = "the reason" } }
 //! ```
 //!
+//! The cases of an [`Extension`] run only if [`Harness::has`] says that the engine has it. Otherwise
+//! each prints a line that begins with `skipped`.
+//!
 //! [`mod@reference`] is that engine: the contract as a program, in memory. Its mutants, which each
 //! break one rule, test the suite itself. [`model`] compares an engine with it over random
 //! sequences of operations, and [`stress`] runs concurrent calls on runtimes that begin and end.
@@ -102,6 +105,7 @@
 
 #[cfg(unix)]
 pub mod crash;
+mod extension;
 pub mod harness;
 pub mod model;
 #[cfg(feature = "postgres-server")]
@@ -131,6 +135,7 @@ pub mod worker;
 pub use alkstore_macros::__contract_tests;
 pub use alkstore_macros::contract;
 
+pub use extension::Extension;
 pub use harness::{Body, Boxed, Conn, Harness};
 pub use run::{CaseFn, run, run_on};
 

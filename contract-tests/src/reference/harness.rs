@@ -8,7 +8,7 @@ use alkstore::testing::Clock;
 use alkstore::{Result, Store};
 
 use super::{Database, Fault, Reference, ReferenceConn, ReferenceTx};
-use crate::harness::{Body, Harness};
+use crate::{Body, Extension, Harness};
 
 /// A database of the reference engine for one case.
 #[derive(Debug)]
@@ -52,6 +52,10 @@ impl Harness for ReferenceHarness {
     async fn open_with_short_timeout(&self) -> Store<Reference> {
         let process = Reference::new(Arc::clone(&self.database));
         Store::new(process.busy_timeout(self.busy_timeout.min(Duration::from_millis(100))))
+    }
+
+    fn has(&self, _: Extension) -> bool {
+        true
     }
 
     fn advance(&self, seconds: i64) {

@@ -9,7 +9,7 @@ use alkstore::engine::Backend as _;
 use alkstore::testing::Clock;
 use alkstore::{Error, Result, Store};
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
-use alkstore_contract_tests::{Body, Harness};
+use alkstore_contract_tests::{Body, Extension, Harness};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{Connection as _, PgConnection, PgPool, Row as _};
 
@@ -70,6 +70,10 @@ impl Harness for PostgresHarness {
         self.open().await.close().await;
         let options = PostgresOptions::new().operation_timeout(Duration::from_millis(800));
         self.open_with(options).await
+    }
+
+    fn has(&self, _: Extension) -> bool {
+        true
     }
 
     fn advance(&self, seconds: i64) {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use alkstore::testing::Clock;
 use alkstore::{Error, Result, Store};
-use alkstore_contract_tests::{Body, Harness};
+use alkstore_contract_tests::{Body, Extension, Harness};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 use sqlx::{Connection as _, SqliteConnection, SqlitePool};
 
@@ -55,6 +55,10 @@ impl Harness for SqliteHarness {
 
     async fn open_with_short_timeout(&self) -> Store<Sqlite> {
         self.open_with(short_timeout()).await
+    }
+
+    fn has(&self, _: Extension) -> bool {
+        true
     }
 
     fn advance(&self, seconds: i64) {

@@ -1,0 +1,52 @@
+//! Optional parts of the contract, and the skipping of their cases.
+
+use std::io::Write;
+
+use crate::Harness;
+
+/// An optional part of the contract. Its cases run only if [`Harness::has`] returns `true` for it.
+///
+/// ```
+/// use alkstore_contract_tests::Extension;
+///
+/// # struct MyHarness;
+/// # impl MyHarness {
+/// fn has(&self, extension: Extension) -> bool {
+///     matches!(extension, Extension::Upkeep)
+/// }
+/// # }
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Extension {
+    /// Heartbeats, acks and renewals do not wait behind transactions, and leases outlast a
+    /// transaction that holds the only writer.
+    Upkeep,
+}
+
+impl Extension {
+    /// Returns `true` if the engine lacks this extension, and then reports the running case as
+    /// skipped on standard error. A case of an extension begins with this call.
+    ///
+    /// ```
+    /// use alkstore_contract_tests::{Extension, Harness};
+    ///
+    /// async fn a_case<H: Harness>(harness: &H) {
+    ///     if Extension::Upkeep.skips(harness) {
+    ///         return;
+    ///     }
+    /// }
+    /// ```
+    #[must_use]
+    pub fn skips(self, harness: &impl Harness) -> bool {
+        if harness.has(self) {
+            return false;
+        }
+        let thread = std::thread::current();
+        let case = thread.name().unwrap_or("a case");
+        let line = format!("skipped {case}: the engine lacks the extension {self:?}\n");
+        // The test runner would hide the output of `eprintln!`, because the test does not fail.
+        std::io::stderr().write_all(line.as_bytes()).ok();
+        true
+    }
+}
