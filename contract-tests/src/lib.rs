@@ -105,6 +105,7 @@
 
 #[cfg(unix)]
 pub mod crash;
+mod deprecated;
 mod extension;
 pub mod harness;
 pub mod model;

@@ -30,6 +30,7 @@ pub(crate) mod stream;
 pub(crate) mod transfer;
 pub(crate) mod unique;
 
+pub use crate::deprecated::engine::*;
 pub use crate::options::JobSettings;
 pub use crate::permits::{NoPermit, Permit, Permits};
 pub use crate::runtime::{check_runtime, current_runtime};

@@ -78,6 +78,7 @@
 
 mod batch;
 mod boxed;
+mod deprecated;
 mod drivers;
 pub mod engine;
 mod error;
@@ -105,6 +106,8 @@ mod wake;
 pub mod worker;
 
 pub use boxed::{BoxedEngine, BoxedTx};
+#[allow(deprecated, reason = "a former name")]
+pub use deprecated::OnConnection;
 pub use drivers::Drivers;
 pub use engine::{
     ConsumerInfo, Engine, EnqueueOutcome, Enqueued, Job, JobState, LockInfo, Migrate, Migration,
