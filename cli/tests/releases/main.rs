@@ -1,0 +1,23 @@
+//! Tests that the programs and the stored data of earlier releases keep working.
+//!
+//! The folders `at_<commit>` and the files in `stored` are frozen. If one of their tests fails,
+//! change the library.
+
+#![forbid(unsafe_code)]
+#![allow(deprecated, reason = "old programs use old names")]
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test fails with a panic, in its helpers too"
+)]
+
+mod at_1658019 {
+    mod command;
+    mod engine;
+    pub(crate) mod harness;
+    mod service;
+    mod types;
+}
+mod contract;
+mod renamed;
+mod stored;
