@@ -15,10 +15,9 @@ pub(crate) async fn migrate(database: &Database, migrate: &Migrate, output: &Out
             true => open::postgres_options(database).migrations()?,
             false => SqliteOptions::migrations(),
         };
-        let json = |one: &Migration| json!({ "version": one.version, "sql": one.sql });
+        let json = |one: &Migration| json!({ "version": one.version, "additive": one.is_additive, "sql": one.sql });
         let all: Vec<_> = migrations.iter().map(json).collect();
         output.print(&all, || {
-            let text = |one: &Migration| format!("-- version {}\n{}", one.version, one.sql);
             let all: Vec<_> = migrations.iter().map(text).collect();
             all.join("\n")
         })?;
@@ -32,4 +31,12 @@ pub(crate) async fn migrate(database: &Database, migrate: &Migrate, output: &Out
     let answer = json!({ "up_to_date": true });
     output.print(&answer, || "the schema is up to date".to_owned())?;
     Ok(0)
+}
+
+fn text(migration: &Migration) -> String {
+    let note = match migration.is_additive {
+        true => "-- An additive revision: earlier releases still open the database.\n",
+        false => "",
+    };
+    format!("-- version {}\n{note}{}", migration.version, migration.sql)
 }

@@ -78,7 +78,8 @@
 //! | `oldest_snapshot_s` | seconds since the oldest transaction began that keeps dead rows; those of other roles need the right `pg_read_all_stats` |
 //! | `dead_tuples` | dead rows of the library's tables |
 //! | `schema_bytes` | size of these tables with their indexes |
-//! | `schema_version` | version of the schema |
+//! | `schema_version` | last migration that a release must know to open the database |
+//! | `schema_revision` | last migration that was applied |
 //! | `clock_ahead_s` | seconds by which the server's clock is ahead of this host's |
 //! | `notify_queue_percent` | how full the server's `NOTIFY` queue is |
 //! | `listening` | 1 while this process has a listening session |

@@ -87,18 +87,20 @@ fn facts(schema: &str, name: &str) -> Statement {
                  WHERE schemaname = {name}), 0)::bigint AS schema_bytes,
              round(100 * pg_notification_queue_usage())::bigint AS notify_queue_percent,
              floor(extract(epoch FROM clock_timestamp()))::bigint AS time,
-             (SELECT version FROM {schema}.schema_version) AS schema_version"
+             (SELECT version FROM {schema}.schema_version) AS schema_version,
+             (SELECT revision FROM {schema}.schema_version) AS schema_revision"
     );
     Statement::reading("reading facts about the database", text)
 }
 
 /// The columns of [`facts`].
-const FACTS: [&str; 5] = [
+const FACTS: [&str; 6] = [
     "oldest_snapshot_s",
     "dead_tuples",
     "schema_bytes",
     "notify_queue_percent",
     "schema_version",
+    "schema_revision",
 ];
 
 impl Operate for Postgres {

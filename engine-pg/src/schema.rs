@@ -2,6 +2,7 @@
 
 mod inspect;
 mod migrate;
+mod revision;
 
 use alkstore::{Error, Result};
 

@@ -54,6 +54,8 @@
 //! |---|---|
 //! | `database_bytes` | size of the database |
 //! | `free_bytes` | part of it that is empty; `VACUUM` gives it back to the disk |
+//! | `schema_version` | last migration that a release must know to open the database |
+//! | `schema_revision` | last migration that was applied |
 //! | `wal_bytes` | size of the write-ahead log |
 //! | `wal_pages_to_copy` | pages of the log that no checkpoint has copied; a long read prevents it |
 //!

@@ -1,6 +1,7 @@
 //! The schema and its migrations.
-
-use std::cmp::Ordering;
+//!
+//! The *revision* of a schema is its last migration. Its *version* is the last migration that a
+//! release must know to open it.
 
 use alkstore::Migration;
 use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior};
@@ -19,15 +20,27 @@ const MIGRATIONS: [(i64, &str); 4] = [
     (3, include_str!("schema/v3.sql")),
 ];
 
-/// Version that this crate reads and writes.
-pub(crate) const NEWEST: i64 = MIGRATIONS[MIGRATIONS.len() - 1].0;
+/// Additive migrations, numbered on from [`MIGRATIONS`]. In the body of a trigger, `{raise_version}`
+/// raises the schema's version to that number.
+const REVISIONS: &[&str] = &[
+    include_str!("schema/r4_consumers.sql"),
+    include_str!("schema/r5_schedule_backoff.sql"),
+    include_str!("schema/r6_lock_leases.sql"),
+];
+
+/// Version of a new database.
+const BASE: i64 = MIGRATIONS[MIGRATIONS.len() - 1].0;
+
+/// Revision that this crate needs, and the greatest version that it opens.
+#[allow(clippy::cast_possible_wrap, reason = "the list is short")]
+pub(crate) const NEWEST: i64 = BASE + REVISIONS.len() as i64;
 
 /// State of a database's schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Schema {
-    /// The one that this crate uses.
+    /// The one that this crate uses, or one with later additive migrations.
     Current,
-    /// An older one of this version, or none (0).
+    /// An older one of this revision, or none (0).
     Older(i64),
     /// Of this version, which is newer than this crate.
     Newer(i64),
@@ -35,16 +48,38 @@ pub(crate) enum Schema {
 
 /// Reads the state of the database's schema.
 pub(crate) fn read(connection: &Connection) -> SqlResult<Schema> {
-    Ok(match version(connection)? {
-        NEWEST => Schema::Current,
-        older if older < NEWEST => Schema::Older(older),
-        newer => Schema::Newer(newer),
+    let version = version(connection)?;
+    let revision = match version {
+        newer if newer > NEWEST => return Ok(Schema::Newer(newer)),
+        older if older < BASE => older,
+        _ => meta(connection, "schema_revision")?.unwrap_or(version),
+    };
+    Ok(match revision < NEWEST {
+        true => Schema::Older(revision),
+        false => Schema::Current,
     })
 }
 
-/// Returns the migrations, each with the statement that stores its version.
+/// Returns the migrations, each with the statement that stores its version or revision.
 pub(crate) fn migrations() -> impl Iterator<Item = Migration> {
-    (1..=NEWEST).map(|version| {
+    let revisions = (BASE + 1..).zip(REVISIONS);
+    versions().chain(revisions.map(|(number, sql)| revision(number, sql)))
+}
+
+fn revision(number: i64, sql: &str) -> Migration {
+    let raise = format!(
+        "UPDATE __alkstore_meta SET value = {number} WHERE key = 'schema_version' AND value < {number}"
+    );
+    let sql = sql.replace("{raise_version}", &raise);
+    let store = "INSERT OR REPLACE INTO __alkstore_meta (key, value)";
+    Migration::additive(
+        number,
+        format!("{sql}\n{store} VALUES ('schema_revision', {number});\n"),
+    )
+}
+
+fn versions() -> impl Iterator<Item = Migration> {
+    (1..=BASE).map(|version| {
         let steps = MIGRATIONS.iter().filter(|(of, _)| *of == version);
         let sql: String = steps.map(|(_, step)| *step).collect();
         Migration::new(
@@ -66,12 +101,10 @@ INSERT INTO __alkstore_meta (key, value) VALUES ('schema_version', {version})
 pub(crate) fn migrate(connection: &mut Connection) -> SqlResult<Schema> {
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     // Another process may have migrated it meanwhile.
-    let from = version(&transaction)?;
-    match from.cmp(&NEWEST) {
-        Ordering::Greater => return Ok(Schema::Newer(from)),
-        Ordering::Equal => return Ok(Schema::Current),
-        Ordering::Less => {}
-    }
+    let from = match read(&transaction)? {
+        Schema::Older(from) => from,
+        other => return Ok(other),
+    };
     for migration in migrations().filter(|migration| migration.version > from) {
         transaction.execute_batch(&migration.sql)?;
     }
@@ -89,12 +122,13 @@ fn version(connection: &Connection) -> SqlResult<i64> {
     if known == 0 {
         return Ok(0);
     }
-    let version = connection
-        .query_row(
-            "SELECT value FROM __alkstore_meta WHERE key = 'schema_version'",
-            [],
-            |row| row.get(0),
-        )
-        .optional()?;
+    let version = meta(connection, "schema_version")?;
     version.ok_or_else(|| Failure::new("the table __alkstore_meta has no schema version"))
+}
+
+fn meta(connection: &Connection, key: &str) -> SqlResult<Option<i64>> {
+    let sql = "SELECT value FROM __alkstore_meta WHERE key = ?1";
+    Ok(connection
+        .query_row(sql, [key], |row| row.get(0))
+        .optional()?)
 }

@@ -5,7 +5,8 @@ use sqlx::postgres::PgRow;
 use sqlx::{AssertSqlSafe, PgConnection, Row as _};
 
 use super::Schema;
-use super::migrate::{MIGRATING, newest_version, repair};
+use super::migrate::{MIGRATING, repair};
+use super::revision::NEWEST;
 use crate::error::failed;
 
 /// Oldest supported server.
@@ -37,8 +38,8 @@ const SEQUENCES: [&str; 3] = ["jobs_id_seq", "streams_id_seq", TOKEN_SEQUENCE];
 /// State of a schema.
 #[derive(Debug, Clone)]
 pub(super) struct Found {
-    /// Version of the schema; 0 if there is none.
-    pub(super) version: i64,
+    /// Last migration that was applied; 0 if there is no schema.
+    pub(super) revision: i64,
     /// The version table lacks its primary key, and this role may add it.
     pub(super) lacks_key: bool,
     /// SQL of the repairs that the schema needs.
@@ -62,7 +63,7 @@ impl Schema {
         let relations = self.relations(connection).await.map_err(fail)?;
         let Some(first) = relations.first() else {
             return Ok(Found {
-                version: 0,
+                revision: 0,
                 lacks_key: false,
                 repairs: vec![
                     repair::PENDING_INDEXES,
@@ -78,14 +79,19 @@ impl Schema {
             return Err(self.occupied(&first.name));
         };
         let table = format!("{}.{VERSION_TABLE}", self.quoted());
-        let version = sqlx::query_scalar(AssertSqlSafe(format!("SELECT version FROM {table}")))
+        // The column of the revision is missing before the first additive migration.
+        let text = format!(
+            "SELECT version, coalesce((to_jsonb(stored) ->> 'revision')::bigint, version)
+             FROM {table} AS stored"
+        );
+        let stored = sqlx::query_as(AssertSqlSafe(text))
             .persistent(false)
             .fetch_optional(&mut *connection);
-        let version = version.await.map_err(fail)?.unwrap_or(0);
+        let (version, revision): (i64, i64) = stored.await.map_err(fail)?.unwrap_or_default();
         if version == 0 {
             return Err(self.occupied(VERSION_TABLE));
         }
-        if version > newest_version() {
+        if version > NEWEST {
             return Err(too_new(version));
         }
         let is_foreign = |(added, name): &&(i64, &str)| version < *added && exists(name);
@@ -110,7 +116,7 @@ impl Schema {
         ];
         let needed = repairs.into_iter().filter(|(needed, _)| *needed);
         Ok(Found {
-            version,
+            revision,
             lacks_key: version_table.owned && !version_table.has_key,
             repairs: needed.map(|(_, repair)| repair).collect(),
         })
@@ -237,9 +243,8 @@ fn too_new(version: i64) -> Error {
     Error::database(
         "the schema is newer than this library",
         format!(
-            "it has version {version}, and this release supports versions up to {}: upgrade \
-             alkstore",
-            newest_version()
+            "it has version {version}, and this release supports versions up to {NEWEST}: upgrade \
+             alkstore"
         ),
     )
 }

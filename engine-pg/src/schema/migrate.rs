@@ -8,6 +8,7 @@ use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 
 use super::Schema;
 use super::inspect::{Found, MARK, VERSION_TABLE, check_encoding, check_server};
+use super::revision::{self, NEWEST};
 use crate::error::failed;
 use crate::queue::watermark::{TOOK_LONG, late_jobs};
 use crate::sql::literal;
@@ -46,10 +47,6 @@ const KEY_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
 
 pub(super) const MIGRATING: &str = "migrating the schema";
 
-pub(super) fn newest_version() -> i64 {
-    i64::try_from(MIGRATIONS.len()).unwrap_or(i64::MAX)
-}
-
 /// Repairs that complete each migration of a new schema.
 const COMPLETED_BY: [&[&str]; 4] = [
     &[repair::PENDING_INDEXES, repair::LOCK_TOKENS],
@@ -71,11 +68,13 @@ impl Schema {
             let create = format!("CREATE SCHEMA IF NOT EXISTS {};\n", self.quoted());
             first.sql.insert_str(0, &create);
         }
+        let additive = |(number, sql): (_, String)| Migration::additive(number, self.text(&sql));
+        migrations.extend(revision::after(0).map(additive));
         migrations
     }
 
     /// Returns the text of a step with the names of this schema.
-    fn text(&self, step: &str) -> String {
+    pub(super) fn text(&self, step: &str) -> String {
         let schema = self.quoted();
         step.replace("{schema}", &schema)
             .replace("{name}", &literal(&self.name))
@@ -85,7 +84,7 @@ impl Schema {
             .replace("{quote}", &format!("$alkstore_{:x}$", self.hash()))
     }
 
-    /// Migrates the schema to the newest version, or checks that it has it. Several processes may do so
+    /// Migrates the schema to the newest revision, or checks that it has it. Several processes may do so
     /// at once.
     pub(crate) async fn migrate(
         &self,
@@ -96,11 +95,11 @@ impl Schema {
         check_server(connection.server_version_num())?;
         check_encoding(connection).await?;
         let found = self.inspect(connection).await?;
-        let is_current = found.version == newest_version() && found.repairs.is_empty();
+        let is_current = found.revision >= NEWEST && found.repairs.is_empty();
         if migrate == Migrate::Check {
             return match is_current {
                 true => Ok(()),
-                false => Err(not_migrated(found.version, newest_version())),
+                false => Err(not_migrated(found.revision, NEWEST)),
             };
         }
         // Before the migration, which updates the row of the version.
@@ -145,9 +144,12 @@ impl Schema {
             let create = AssertSqlSafe(format!("CREATE SCHEMA {schema}"));
             connection.execute(create).await?;
         }
-        let version = usize::try_from(found.version).unwrap_or(0);
-        for step in MIGRATIONS.iter().skip(version).chain(&found.repairs) {
-            sqlx::raw_sql(AssertSqlSafe(self.text(step)))
+        let applied = usize::try_from(found.revision).unwrap_or(0);
+        let steps = MIGRATIONS.iter().skip(applied).chain(&found.repairs);
+        let mut steps: Vec<_> = steps.map(|step| self.text(step)).collect();
+        steps.extend(revision::after(found.revision).map(|(_, step)| self.text(&step)));
+        for step in steps {
+            sqlx::raw_sql(AssertSqlSafe(step))
                 .execute(&mut *connection)
                 .await?;
         }

@@ -112,7 +112,10 @@ async fn an_older_version_table_gets_a_primary_key() {
     sqlx::Connection::close(reader).await.unwrap();
     assert_works(&open(&database).await).await;
     assert_eq!(database.sql(WITHOUT_KEY), "");
-    assert_eq!(database.sql("SELECT * FROM alkstore.schema_version"), "4");
+    assert_eq!(
+        database.sql("SELECT version FROM alkstore.schema_version"),
+        "4"
+    );
 }
 
 #[tokio::test]

@@ -14,6 +14,8 @@ const PAGE_SIZE: &str = "PRAGMA page_size";
 const FREE_PAGES: &str = "PRAGMA freelist_count";
 /// Reports the length of the log and copies nothing.
 const LOG: &str = "PRAGMA wal_checkpoint(NOOP)";
+const VERSION: &str = "SELECT value FROM __alkstore_meta WHERE key = 'schema_version'";
+const REVISION: &str = "SELECT value FROM __alkstore_meta WHERE key = 'schema_revision'";
 
 impl Database {
     /// Returns the facts that the crate's documentation lists.
@@ -36,6 +38,11 @@ async fn facts(x: &mut Executor<'_>) -> SqlResult<BTreeMap<&'static str, i64>> {
     Ok([
         ("database_bytes", pages.saturating_mul(page_size)),
         ("free_bytes", free.saturating_mul(page_size)),
+        ("schema_version", x.first(VERSION, &[]).await?.unwrap_or(0)),
+        (
+            "schema_revision",
+            x.first(REVISION, &[]).await?.unwrap_or(0),
+        ),
         ("wal_pages_to_copy", length.saturating_sub(copied).max(0)),
     ]
     .into())

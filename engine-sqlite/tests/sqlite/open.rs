@@ -162,8 +162,9 @@ async fn a_newer_schema_is_refused_and_not_changed() {
     pool.close().await;
     let before = std::fs::read(files.database()).expect("the file");
     let message = refused(&files.database()).await;
+    let supported = format!("versions up to {}", SqliteOptions::migrations().len());
     assert!(
-        message.contains("999") && message.contains("versions up to 3"),
+        message.contains("999") && message.contains(&supported),
         "{message}"
     );
     assert!(before == std::fs::read(files.database()).expect("the file"));

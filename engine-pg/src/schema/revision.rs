@@ -1,0 +1,77 @@
+//! Additive migrations, which earlier releases need not know.
+//!
+//! The *revision* of a schema is its last migration. Its *version* is the last migration that a
+//! release must know to open it.
+
+/// Version of a new schema.
+pub(super) const BASE: i64 = 4;
+
+/// Additive migrations, numbered on from [`BASE`]. As the action of a trigger, `{raise_version}`
+/// raises the schema's version to that number.
+const REVISIONS: &[&str] = &[
+    concat!(
+        include_str!("revisions.sql"),
+        include_str!("r5_consumers.sql")
+    ),
+    include_str!("r6_schedule_backoff.sql"),
+    include_str!("r7_lock_leases.sql"),
+];
+
+/// Revision that this crate needs, and the greatest version that it opens.
+#[allow(clippy::cast_possible_wrap, reason = "the list is short")]
+pub(super) const NEWEST: i64 = BASE + REVISIONS.len() as i64;
+
+/// Statements that create a relation, each with the privilege that the users of the jobs get on it.
+const GRANTS: [(&str, &str); 2] = [
+    ("CREATE TABLE {schema}.", "privilege_type"),
+    ("CREATE SEQUENCE {schema}.", "'USAGE'"),
+];
+
+/// Returns the number and the statements of each revision after `applied`.
+pub(super) fn after(applied: i64) -> impl Iterator<Item = (i64, String)> {
+    let all = (BASE + 1..).zip(REVISIONS);
+    let missing = all.filter(move |(number, _)| *number > applied);
+    missing.map(|(number, sql)| (number, complete(number, sql)))
+}
+
+/// Adds the grants on new relations, and the statement that stores the revision.
+fn complete(number: i64, sql: &str) -> String {
+    let raise = format!("EXECUTE FUNCTION {{schema}}.raise_version({number})");
+    let mut text = sql.replace("{raise_version}", &raise);
+    for (create, privilege) in GRANTS {
+        let grant = include_str!("grant.sql").replace("{privilege}", privilege);
+        let created = sql.split(create).skip(1);
+        let names = created.filter_map(|rest| rest.split([' ', '\n', '(', ';']).next());
+        text.extend(names.map(|name| grant.replace("{relation}", name)));
+    }
+    format!("{text}\nUPDATE {{schema}}.schema_version SET revision = {number};\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use alkstore_contract_tests::postgres_server::PostgresServer;
+
+    use super::*;
+    use crate::schema::Schema;
+
+    #[test]
+    fn users_of_the_jobs_may_use_the_relations_of_a_revision() {
+        let database = PostgresServer::shared().create_database();
+        let schema = Schema::new("public").expect("the name is valid");
+        for migration in schema.migrations() {
+            database.sql(&migration.sql);
+        }
+        database.sql("CREATE TABLE business (id int); GRANT SELECT, INSERT ON jobs TO PUBLIC");
+        let sql = "CREATE TABLE {schema}.notes (id int); CREATE SEQUENCE {schema}.note_ids;";
+        database.sql(&schema.text(&complete(NEWEST + 1, sql)));
+        for (privilege, expected) in [
+            ("has_table_privilege('public', 'notes', 'INSERT')", "1"),
+            ("has_table_privilege('public', 'notes', 'DELETE')", "0"),
+            ("has_table_privilege('public', 'business', 'SELECT')", "0"),
+            ("has_sequence_privilege('public', 'note_ids', 'USAGE')", "1"),
+        ] {
+            let found = database.sql(&format!("SELECT {privilege}::int"));
+            assert_eq!(found, expected, "{privilege}");
+        }
+    }
+}
