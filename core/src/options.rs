@@ -282,13 +282,31 @@ impl EnqueueOpts {
 pub struct ScheduleOpts {
     /// Priority of the jobs. Default 0.
     pub priority: i64,
-    /// Maximum number of attempts of a job; at least 1. Default: that of [`QueueOpts`].
+    /// Maximum number of attempts of a job; at least 1. Default: that of `queue_opts`.
     pub max_attempts: Option<i64>,
     /// Seconds from the fire until the job expires; `None` is never.
     pub expires: Option<i64>,
+    /// Queue options of the jobs. Default: those of [`QueueOpts::default`].
+    pub queue_opts: QueueOpts,
 }
 
 impl ScheduleOpts {
+    /// Sets the queue options of the jobs. No queue handle enqueues them, so they do not get the
+    /// options of one. [`ScheduleOpts::max_attempts`] takes precedence.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use alkstore::{QueueOpts, ScheduleOpts};
+    ///
+    /// let hourly = QueueOpts::default().constant_backoff(Duration::from_secs(3600));
+    /// let opts = ScheduleOpts::default().queue_opts(hourly);
+    /// ```
+    #[must_use]
+    pub fn queue_opts(mut self, opts: QueueOpts) -> Self {
+        self.queue_opts = opts;
+        self
+    }
+
     /// Sets the priority.
     #[must_use]
     pub fn priority(mut self, priority: i64) -> Self {
@@ -310,10 +328,10 @@ impl ScheduleOpts {
         self
     }
 
-    /// Returns the default settings of a queue with these options applied.
+    /// Returns the settings of `queue_opts` with the other options applied.
     pub(crate) fn settings(&self) -> Result<JobSettings> {
         check_attempts(self.max_attempts)?;
-        let settings = QueueOpts::default().settings()?;
+        let settings = self.queue_opts.settings()?;
         Ok(override_attempts(settings, self.max_attempts))
     }
 }

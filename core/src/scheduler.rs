@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::engine::{Engine, NewSchedule, Scope};
+use crate::engine::{Engine, JobSettings, NewSchedule, Scope};
 use crate::error::Result;
 use crate::options::ScheduleOpts;
 use crate::scheduler::stop::StopToken;
@@ -22,17 +22,19 @@ const STOPPING: Duration = Duration::from_secs(2);
 
 impl<E: Engine> Store<E> {
     /// Inserts or replaces the schedule `name`. At each interval it enqueues a job with `payload` into
-    /// `queue`, with the default options of a queue and `opts` applied.
+    /// `queue`, with the options `opts`.
     ///
     /// `spec` is `@every <n><unit>`, with `s`, `m`, `h` or `d` as the unit. The first boundary is one
-    /// interval from now. A schedule that is replaced with the same spec keeps its next boundary,
+    /// interval from now: `@every 1d` counts from the registration, not from midnight.
+    /// A schedule that is replaced with the same spec keeps its next boundary,
     /// unless a clock that jumped has set it further ahead than one interval. A changed spec sets a
     /// new boundary. Schedules fire only while [`Store::run_schedules`] runs.
     ///
     /// # Errors
     ///
     /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName) for the name or the queue;
-    /// [`Error::InvalidSpec`](crate::Error::InvalidSpec); [`Error::InvalidArgument`](crate::Error::InvalidArgument) for `max_attempts` below 1;
+    /// [`Error::InvalidSpec`](crate::Error::InvalidSpec); [`Error::InvalidArgument`](crate::Error::InvalidArgument) for an option
+    /// that is out of range, or that the engine cannot store;
     /// [`Error::Codec`](crate::Error::Codec); [`Error::Database`](crate::Error::Database).
     ///
     /// # Cancel safety
@@ -60,6 +62,7 @@ impl<E: Engine> Store<E> {
         name::check_shared(queue)?;
         let interval_s = spec::interval(spec)?;
         let settings = opts.settings()?;
+        check_settings(self.engine(), settings)?;
         let payload = &payload::encode(payload)?;
         let (priority, expires) = (opts.priority, opts.expires);
         let new = NewSchedule {
@@ -115,7 +118,7 @@ impl<E: Engine> Store<E> {
     /// The leader sleeps until the next boundary by the engine's clock, and renews its lease every 5
     /// seconds. A new or changed schedule wakes it. A fired job is ready from the boundary at which
     /// its schedule was due. A boundary further ahead than one interval, left by a clock that jumped,
-    /// is corrected within 5 seconds.
+    /// is corrected within 5 seconds, and so is a lease that such a clock has set.
     ///
     /// While the database is unreachable, the runner retries with a growing back-off, and logs a
     /// warning for the first, second, fourth, eighth … failed attempt.
@@ -155,6 +158,18 @@ impl<E: Engine> Store<E> {
             // The database does not answer; the lease lapses by itself.
             () = overdue => Ok(()),
         }
+    }
+}
+
+/// Refuses settings that the engine would drop from a schedule.
+pub(crate) fn check_settings<E: Engine>(engine: &E, settings: JobSettings) -> Result<()> {
+    match settings.backoff_max_s {
+        Some(max) if !engine.schedules_keep_backoff_max() => Err(crate::Error::InvalidArgument {
+            argument: "backoff_max_s",
+            value: max.to_string(),
+            reason: "the engine lacks `Schedules::schedules_keep_backoff_max`".into(),
+        }),
+        _ => Ok(()),
     }
 }
 

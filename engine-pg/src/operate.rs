@@ -242,7 +242,7 @@ fn schedule(row: &PgRow) -> Result<ScheduleInfo> {
         visibility_timeout_s: get(row, "visibility_timeout_s")?,
         max_attempts: get(row, "max_attempts")?,
         backoff_base_s: get(row, "backoff_base_s")?,
-        backoff_max_s: None,
+        backoff_max_s: get(row, "backoff_max_s")?,
         dead_letter_retention_s: get(row, "dead_letter_retention_s")?,
     };
     let mut schedule = ScheduleInfo::new(get::<String>(row, "name")?, settings);

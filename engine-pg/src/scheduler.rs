@@ -15,7 +15,7 @@ use crate::statement::{Arguments, Scope, Statement};
 
 /// The columns of a schedule, except for its spec.
 const COLUMNS: &str = "name, interval_s, next_at, queue, payload, priority, expires, \
-     visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s";
+     visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s";
 
 /// The statements of this mechanism.
 #[derive(Debug)]
@@ -50,12 +50,12 @@ impl Statements {
 fn upsert(schema: &str, channel: &str) -> Statement {
     let next_at = saturating_add("(SELECT now FROM clock)", "$3");
     let notify = notify_all(channel, "$12::text[]");
-    let wait = set_lock_timeout(14);
+    let wait = set_lock_timeout(15);
     let text = format!(
         "WITH clock AS MATERIALIZED (SELECT {NOW} AS now),
          stored AS (
              INSERT INTO {schema}.schedules AS known ({COLUMNS}, spec)
-             SELECT $2, $3, {next_at}, $4, $5, $6, $7, $8, $9, $10, $11, $13 WHERE {wait}
+             SELECT $2, $3, {next_at}, $4, $5, $6, $7, $8, $9, $10, $11, $14, $13 WHERE {wait}
              ON CONFLICT (name) DO UPDATE SET
                  spec = excluded.spec,
                  interval_s = excluded.interval_s,
@@ -66,6 +66,7 @@ fn upsert(schema: &str, channel: &str) -> Statement {
                  visibility_timeout_s = excluded.visibility_timeout_s,
                  max_attempts = excluded.max_attempts,
                  backoff_base_s = excluded.backoff_base_s,
+                 backoff_max_s = excluded.backoff_max_s,
                  dead_letter_retention_s = excluded.dead_letter_retention_s,
                  next_at = CASE WHEN known.spec = excluded.spec
                      THEN least(known.next_at, excluded.next_at) ELSE excluded.next_at END
@@ -162,9 +163,14 @@ impl Schedules for Postgres {
                 .add(settings.dead_letter_retention_s)
                 .add(wakes)
                 .add(schedule.spec)
+                .add(settings.backoff_max_s)
         };
         let rows = wakes.run(Scope::AutoCommit, &[upsert], arguments).await?;
         rows.first().map_or(Ok(0), |row| get(row, "next_at"))
+    }
+
+    fn schedules_keep_backoff_max(&self) -> bool {
+        true
     }
 
     async fn delete_schedule(&self, name: &str) -> Result<bool> {
@@ -233,7 +239,7 @@ fn due(row: &PgRow) -> Result<DueSchedule> {
             visibility_timeout_s: get(row, "visibility_timeout_s")?,
             max_attempts: get(row, "max_attempts")?,
             backoff_base_s: get(row, "backoff_base_s")?,
-            backoff_max_s: None,
+            backoff_max_s: get(row, "backoff_max_s")?,
             dead_letter_retention_s: get(row, "dead_letter_retention_s")?,
         },
     })

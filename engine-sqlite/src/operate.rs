@@ -33,7 +33,8 @@ const LOCKS: &str = "SELECT name, owner, token, expires_at FROM __alkstore_locks
      WHERE name > ?1 ORDER BY name LIMIT ?2";
 const SCHEDULES: &str =
     "SELECT name, spec, interval_s, next_at, fired_at, queue, priority, expires,
-         max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload
+         max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload,
+         backoff_max_s
      FROM __alkstore_schedules WHERE name > ?1 ORDER BY name LIMIT ?2";
 
 const LISTING: &str = "listing entries";
@@ -189,7 +190,7 @@ fn schedule(row: &Row<'_>) -> SqlResult<ScheduleInfo> {
         max_attempts: row.get(8)?,
         visibility_timeout_s: row.get(9)?,
         backoff_base_s: row.get(10)?,
-        backoff_max_s: None,
+        backoff_max_s: row.get(13)?,
         dead_letter_retention_s: row.get(11)?,
     };
     let mut schedule = ScheduleInfo::new(row.get::<String>(0)?, settings);

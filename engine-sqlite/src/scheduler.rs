@@ -17,8 +17,8 @@ use crate::scope::Statements;
 
 const UPSERT: &str = "INSERT INTO __alkstore_schedules (name, spec, interval_s, next_at, queue,
          priority, expires, max_attempts, visibility_timeout_s, backoff_base_s,
-         dead_letter_retention_s, payload)
-     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)
+         dead_letter_retention_s, payload, backoff_max_s)
+     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)
      ON CONFLICT (name) DO UPDATE SET
          next_at = CASE WHEN spec = excluded.spec THEN min(next_at, excluded.next_at)
              ELSE excluded.next_at END,
@@ -26,14 +26,14 @@ const UPSERT: &str = "INSERT INTO __alkstore_schedules (name, spec, interval_s, 
          priority = excluded.priority, expires = excluded.expires,
          max_attempts = excluded.max_attempts,
          visibility_timeout_s = excluded.visibility_timeout_s,
-         backoff_base_s = excluded.backoff_base_s,
+         backoff_base_s = excluded.backoff_base_s, backoff_max_s = excluded.backoff_max_s,
          dead_letter_retention_s = excluded.dead_letter_retention_s,
          payload = excluded.payload
      RETURNING next_at";
 const DELETE: &str = "DELETE FROM __alkstore_schedules WHERE name = ?1";
 const NEXT: &str = "SELECT min(next_at) FROM __alkstore_schedules";
 const DUE: &str = "SELECT name, interval_s, next_at, queue, priority, expires, max_attempts,
-         visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload
+         visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, backoff_max_s
      FROM __alkstore_schedules WHERE next_at <= ?1 ORDER BY next_at, name LIMIT ?2";
 // A sum beyond the largest integer would be a float.
 const RESET: &str = "UPDATE __alkstore_schedules SET next_at = ?1 + interval_s
@@ -48,6 +48,10 @@ impl Schedules for Sqlite {
         self.database()
             .write_and_wake("scheduling", upsert, |_, wake| wake(Topic::SCHEDULES))
             .await
+    }
+
+    fn schedules_keep_backoff_max(&self) -> bool {
+        true
     }
 
     async fn delete_schedule(&self, name: &str) -> Result<bool> {
@@ -104,6 +108,7 @@ async fn upsert(x: &mut Executor<'_>, now: i64, schedule: &NewSchedule<'_>) -> S
         schedule.settings.backoff_base_s,
         schedule.settings.dead_letter_retention_s,
         schedule.payload,
+        schedule.settings.backoff_max_s,
     ];
     let next = x.first(UPSERT, &values).await?;
     mark_changed(x, Topic::SCHEDULES).await?;
@@ -141,7 +146,7 @@ fn due(row: &Row<'_>) -> SqlResult<DueSchedule> {
             max_attempts: row.get("max_attempts")?,
             visibility_timeout_s: row.get("visibility_timeout_s")?,
             backoff_base_s: row.get("backoff_base_s")?,
-            backoff_max_s: None,
+            backoff_max_s: row.get("backoff_max_s")?,
             dead_letter_retention_s: row.get("dead_letter_retention_s")?,
         },
         payload: row.get("payload")?,

@@ -33,8 +33,8 @@ const LOCK: &str = "INSERT OR REPLACE INTO __alkstore_locks (name, owner, token,
 const SCHEDULE: &str =
     "INSERT OR REPLACE INTO __alkstore_schedules (name, spec, interval_s, next_at,
          fired_at, queue, priority, expires, max_attempts, visibility_timeout_s, backoff_base_s,
-         dead_letter_retention_s, payload)
-     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)";
+         dead_letter_retention_s, payload, backoff_max_s)
+     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14)";
 const PAUSED: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)";
 /// Greatest offset plus one.
 const END: i64 = 1 << 40;
@@ -143,6 +143,7 @@ async fn import(x: &mut Executor<'_>, record: &Record) -> SqlResult<()> {
                 settings.backoff_base_s,
                 settings.dead_letter_retention_s,
                 &*schedule.payload,
+                settings.backoff_max_s,
             ];
             x.execute(SCHEDULE, &schedule).await?;
         }

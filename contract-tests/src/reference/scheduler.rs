@@ -27,6 +27,10 @@ impl Schedules for Reference {
             .await
     }
 
+    fn schedules_keep_backoff_max(&self) -> bool {
+        true
+    }
+
     async fn delete_schedule(&self, name: &str) -> Result<bool> {
         self.write(Scope::AutoCommit, |work| work.delete_schedule(name))
             .await

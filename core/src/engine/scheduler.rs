@@ -102,6 +102,12 @@ pub trait Schedules: Backend {
         schedule: &NewSchedule<'_>,
     ) -> impl Future<Output = Result<i64>> + Send;
 
+    /// Returns `true` if schedules keep [`JobSettings::backoff_max_s`]. The default is `false`, and
+    /// the store then refuses a schedule that has one.
+    fn schedules_keep_backoff_max(&self) -> bool {
+        false
+    }
+
     /// Deletes a schedule.
     fn delete_schedule(&self, name: &str) -> impl Future<Output = Result<bool>> + Send;
 

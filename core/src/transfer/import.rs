@@ -86,12 +86,18 @@ impl<E: Engine> Import<E> {
     ///
     /// # Errors
     ///
+    /// [`Error::InvalidArgument`] for a schedule with an option that the engine cannot store.
     /// [`Error::Database`]; then some of the records may be written. Write them again.
     ///
     /// # Cancel safety
     ///
     /// A dropped call may have written some of the records. Write them again.
     pub async fn write(&self, records: &[Record]) -> Result<()> {
+        for record in records {
+            if let Record::Schedule(schedule) = record {
+                crate::scheduler::check_settings(self.store.engine(), schedule.settings)?;
+            }
+        }
         self.store.live()?.import(Scope::AutoCommit, records).await
     }
 

@@ -14,7 +14,7 @@ const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims
      dead_letter_retention_s bigint, headers json, unique_key text, last_error text, died_at bigint";
 const SCHEDULE: &str = "name text, spec text, interval_s bigint, next_at bigint, fired_at bigint,
      queue text, priority bigint, expires bigint, max_attempts bigint, visibility_timeout_s bigint,
-     backoff_base_s bigint, dead_letter_retention_s bigint";
+     backoff_base_s bigint, backoff_max_s bigint, dead_letter_retention_s bigint";
 
 /// The statements of this mechanism.
 #[derive(Debug)]
