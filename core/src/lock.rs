@@ -16,6 +16,8 @@ impl<E: Engine> Store<E> {
     /// that acquisition, and its lease stays as it is. The lock lapses silently after `ttl` seconds:
     /// extend it with [`Lock::renew`], and fence off writes of a former owner with [`Lock::token`].
     ///
+    /// Two tasks or processes with the same `owner` both get the lock, so give each a name of its own.
+    ///
     /// # Errors
     ///
     /// [`Error::InvalidName`](crate::Error::InvalidName) for the name or the owner,

@@ -59,6 +59,7 @@ fn check(schema: &str, seed: i64) -> Statement {
 }
 
 /// Acquires the lock `$2` for the owner `$3` and `$4` seconds, and deletes some long lapsed rows.
+/// Corrects the deadline of another owner that is further away than its lease.
 ///
 /// The advisory lock orders the acquisitions of a name from the draw of their token to their
 /// commit. Without it the greater token could be handed out first. An owner that comes too late does not wait
@@ -76,6 +77,17 @@ fn acquire(schema: &str, seed: i64) -> Statement {
                  WHERE name = $2 AND owner <> $3 AND expires_at >= (SELECT {NOW})
              )
          ),
+         shortened AS (
+             UPDATE {schema}.locks SET (expires_at, lease_end) = (
+                 SELECT now + lease_s, now + lease_s FROM (SELECT {CLOCK} AS now) AS clock
+             )
+             WHERE name = (
+                 SELECT name FROM {schema}.locks
+                 WHERE name = $2 AND owner <> $3 AND lease_end = expires_at
+                     AND expires_at - lease_s > {CLOCK}
+                 FOR UPDATE SKIP LOCKED
+             )
+         ),
          deleted AS (
              DELETE FROM {schema}.locks WHERE name = ANY (ARRAY(
                  SELECT name FROM {schema}.locks
@@ -84,14 +96,16 @@ fn acquire(schema: &str, seed: i64) -> Statement {
                  FOR UPDATE SKIP LOCKED
              ))
          )
-         INSERT INTO {schema}.locks AS known (name, owner, expires_at)
-         SELECT $2::text, $3::text, {deadline}
+         INSERT INTO {schema}.locks AS known (name, owner, expires_at, lease_end, lease_s)
+         SELECT $2::text, $3::text, {deadline}, {deadline}, $4
          FROM (SELECT {CLOCK} AS now FROM ordered) AS clock
-         ON CONFLICT (name) DO UPDATE SET (owner, token, expires_at) = (
+         ON CONFLICT (name) DO UPDATE SET (owner, token, expires_at, lease_end, lease_s) = (
              SELECT excluded.owner,
                  CASE WHEN {is_own} THEN known.token
                      ELSE greatest(excluded.token, known.token + 1) END,
-                 CASE WHEN {is_own} THEN known.expires_at ELSE {deadline} END
+                 CASE WHEN {is_own} THEN known.expires_at ELSE {deadline} END,
+                 CASE WHEN {is_own} THEN known.lease_end ELSE {deadline} END,
+                 CASE WHEN {is_own} THEN known.lease_s ELSE $4 END
              FROM (SELECT {CLOCK} AS now) AS clock
          )
          WHERE known.owner = excluded.owner OR known.expires_at IS NULL
@@ -111,7 +125,7 @@ fn extend(schema: &str, operation: &'static str, condition: &str) -> Statement {
              SELECT name FROM {schema}.locks WHERE name = $2 AND token = $3 AND {wait} FOR UPDATE
          ),
          clock AS MATERIALIZED (SELECT {CLOCK} AS now FROM held)
-         UPDATE {schema}.locks SET expires_at = {deadline}
+         UPDATE {schema}.locks SET expires_at = {deadline}, lease_end = {deadline}, lease_s = $4
          FROM clock WHERE name = $2 AND token = $3 AND {condition}
          RETURNING token"
     );

@@ -6,17 +6,24 @@ use sqlx::SqliteConnection;
 
 use crate::Sqlite;
 use crate::error::SqlResult;
-use crate::executor::{Executor, values};
+use crate::executor::{Executor, Row, values};
 use crate::stale_rows::{KEPT_S, Statements};
 
-/// Selects the token of a held lock, or null if its owner is not `?3`.
-const HELD: &str = "SELECT CASE owner WHEN ?3 THEN token END FROM __alkstore_locks
-     WHERE name = ?1 AND expires_at >= ?2";
+/// Selects the token of a held lock, or null if its owner is not `?3`, and whether [`SHORTEN`] applies.
+const HELD: &str = "SELECT CASE owner WHEN ?3 THEN token END,
+         (owner <> ?3 AND lease_end = expires_at AND expires_at - lease_s > ?2) IS TRUE
+     FROM __alkstore_locks WHERE name = ?1 AND expires_at >= ?2";
+/// Corrects a deadline that is further away than its lease, as a clock that was ahead leaves it.
+const SHORTEN: &str =
+    "UPDATE __alkstore_locks SET expires_at = ?2 + lease_s, lease_end = ?2 + lease_s
+     WHERE name = ?1 AND lease_end = expires_at AND expires_at - lease_s > ?2";
 const CLEAR: &str = "DELETE FROM __alkstore_locks WHERE name = ?1";
-const ACQUIRE: &str = "INSERT INTO __alkstore_locks (name, owner, expires_at) VALUES (?1, ?2, ?3)";
-const RENEW: &str = "UPDATE __alkstore_locks SET expires_at = ?4
+const ACQUIRE: &str = "INSERT INTO __alkstore_locks (name, owner, expires_at, lease_end, lease_s)
+     VALUES (?1, ?2, ?3, ?3, ?4)";
+const RENEW: &str = "UPDATE __alkstore_locks SET expires_at = ?4, lease_end = ?4, lease_s = ?5
      WHERE name = ?1 AND token = ?2 AND expires_at >= ?3";
-const RESUME: &str = "UPDATE __alkstore_locks SET expires_at = ?3 WHERE name = ?1 AND token = ?2";
+const RESUME: &str = "UPDATE __alkstore_locks SET expires_at = ?3, lease_end = ?3, lease_s = ?4
+     WHERE name = ?1 AND token = ?2";
 const RELEASE: &str =
     "DELETE FROM __alkstore_locks WHERE name = ?1 AND token = ?2 AND expires_at >= ?3";
 
@@ -35,8 +42,10 @@ impl Locks for Sqlite {
         let database = self.database();
         let held = async |x: &mut Executor<'_>, now| held(x, now, name, owner).await;
         // An owner that comes too late only reads, and waits for no writer.
-        if let Some(token) = database.read(OPERATION, held).await? {
-            return Ok(token);
+        if let Some(held) = database.read(OPERATION, held).await?
+            && !held.is_distant
+        {
+            return Ok(held.token);
         }
         let acquire = async |x: &mut Executor<'_>, now: i64| {
             let old = now.saturating_sub(KEPT_S);
@@ -46,7 +55,8 @@ impl Locks for Sqlite {
         match database.write(OPERATION, acquire).await {
             // The writer was busy for too long. Another owner may have got the lock meanwhile.
             Err(error) if error.is_transient() => {
-                database.read(OPERATION, held).await?.ok_or(error)
+                let held = database.read(OPERATION, held).await?;
+                held.map(|held| held.token).ok_or(error)
             }
             acquired => acquired,
         }
@@ -55,7 +65,8 @@ impl Locks for Sqlite {
     async fn renew_lock(&self, name: &str, token: i64, ttl: i64) -> Result<bool> {
         let renew = async |x: &mut Executor<'_>, now: i64| {
             let deadline = now.saturating_add(ttl);
-            x.update(RENEW, &values![name, token, now, deadline]).await
+            x.update(RENEW, &values![name, token, now, deadline, ttl])
+                .await
         };
         self.database().write("renewing a lock", renew).await
     }
@@ -63,7 +74,7 @@ impl Locks for Sqlite {
     async fn resume_lock(&self, name: &str, token: i64, ttl: i64) -> Result<bool> {
         let resume = async |x: &mut Executor<'_>, now: i64| {
             let deadline = now.saturating_add(ttl);
-            x.update(RESUME, &values![name, token, deadline]).await
+            x.update(RESUME, &values![name, token, deadline, ttl]).await
         };
         self.database().write("resuming a lock", resume).await
     }
@@ -92,14 +103,23 @@ impl Locks for Sqlite {
     }
 }
 
-/// Returns `None` if the lock is free, and else the token if `owner` holds it.
-async fn held(
-    x: &mut Executor<'_>,
-    now: i64,
-    name: &str,
-    owner: &str,
-) -> SqlResult<Option<Option<i64>>> {
-    x.first(HELD, &values![name, now, owner]).await
+/// A lock that is held.
+struct Held {
+    /// The token, if the caller is the owner.
+    token: Option<i64>,
+    /// The deadline of another owner is further away than its lease.
+    is_distant: bool,
+}
+
+/// Returns `None` if the lock is free.
+async fn held(x: &mut Executor<'_>, now: i64, name: &str, owner: &str) -> SqlResult<Option<Held>> {
+    let read = |row: &Row<'_>| {
+        Ok(Held {
+            token: row.get(0)?,
+            is_distant: row.get(1)?,
+        })
+    };
+    Ok(x.rows(HELD, &values![name, now, owner], read).await?.pop())
 }
 
 async fn acquire(
@@ -109,10 +129,13 @@ async fn acquire(
     owner: &str,
     ttl: i64,
 ) -> SqlResult<Option<i64>> {
-    if let Some(token) = held(x, now, name, owner).await? {
-        return Ok(token);
+    if let Some(held) = held(x, now, name, owner).await? {
+        if held.is_distant {
+            x.execute(SHORTEN, &values![name, now]).await?;
+        }
+        return Ok(held.token);
     }
     x.execute(CLEAR, &values![name]).await?;
-    let acquire = values![name, owner, now.saturating_add(ttl)];
+    let acquire = values![name, owner, now.saturating_add(ttl), ttl];
     Ok(Some(x.execute(ACQUIRE, &acquire).await?.last_id))
 }

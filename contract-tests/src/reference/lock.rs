@@ -14,6 +14,8 @@ pub(super) struct Record {
     token: i64,
     /// The deadline of the acquisition, unless it was released.
     held_until: Option<i64>,
+    /// The seconds that the last acquisition or renewal asked for; unknown after an import.
+    lease_s: Option<i64>,
 }
 
 impl Locks for Reference {
@@ -66,6 +68,7 @@ impl From<&LockInfo> for Record {
             owner: info.owner.clone(),
             token: info.token,
             held_until: Some(info.expires_at),
+            lease_s: None,
         }
     }
 }
@@ -93,11 +96,18 @@ impl Work<'_> {
                 owner: String::new(),
                 token: 0,
                 held_until: None,
+                lease_s: None,
             });
         let held = record
             .held_until
             .is_some_and(|deadline| !rules.lock_lapsed(deadline));
         if held && record.owner != owner && !rules.breaks(Fault::LockGivenTwice) {
+            // The correction would hide the faults that set a deadline too late.
+            if let Some(lease_s) = record.lease_s
+                && rules.fault.is_none()
+            {
+                record.held_until = record.held_until.min(Some(rules.after(lease_s)));
+            }
             return None;
         }
         if held && record.owner == owner {
@@ -118,6 +128,7 @@ impl Work<'_> {
             owner: owner.into(),
             token,
             held_until: Some(until),
+            lease_s: Some(ttl),
         };
         Some(token)
     }
@@ -135,6 +146,7 @@ impl Work<'_> {
         if lapsed || stale {
             return false;
         }
+        record.lease_s = Some(ttl);
         record.held_until = Some(match rules.fault {
             Some(Fault::RenewAdds) => deadline.saturating_add(ttl),
             _ => until,
@@ -154,6 +166,7 @@ impl Work<'_> {
         if rules.lock_lapsed(deadline) && rules.breaks(Fault::LapsedLockCannotResume) {
             return false;
         }
+        record.lease_s = Some(ttl);
         record.held_until = Some(until);
         true
     }

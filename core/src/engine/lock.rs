@@ -13,7 +13,8 @@ pub trait Locks: Backend {
     /// Acquires the lock for `ttl` seconds if it is free or has lapsed, and returns a fencing token
     /// greater than all earlier ones of that name. An owner that already holds the lock gets the
     /// token of its acquisition, and its lease stays as it is. Returns `None` if another owner
-    /// holds the lock.
+    /// holds the lock. If that owner's deadline is further away than its last `ttl`, the clock was
+    /// set back, and the engine should move the deadline to now plus that `ttl`.
     fn acquire_lock(
         &self,
         name: &str,

@@ -80,13 +80,10 @@ impl<E: Engine> Runner<'_, E> {
     /// Waits for the leadership. Returns `None` if `stop` is cancelled before.
     async fn stand_by(&mut self) -> Result<Option<Leadership<E>>> {
         let mut failing = Failing::new();
+        let mut check_at = Instant::now();
         while !self.stop.is_cancelled() {
             let asked = Instant::now();
-            let locked = self
-                .store
-                .lock_any(SCHEDULER_LOCK, &self.owner, LEASE_S)
-                .await;
-            let next = match locked {
+            let next = match self.try_to_lead(&mut check_at).await {
                 Ok(Some(lock)) => return Ok(Some(Leadership::new(lock, asked))),
                 Ok(None) => {
                     failing.ended();
@@ -103,6 +100,17 @@ impl<E: Engine> Runner<'_, E> {
             }
         }
         Ok(None)
+    }
+
+    /// Tries to acquire the leadership. If another runner has it, checks its lease from `check_at` on.
+    async fn try_to_lead(&mut self, check_at: &mut Instant) -> Result<Option<Lock<E>>> {
+        let lock = self.store.lock_any(SCHEDULER_LOCK, &self.owner, LEASE_S);
+        let lock = lock.await?;
+        if lock.is_none() && Instant::now() >= *check_at {
+            shorten_lease(self.store.live()?).await?;
+            *check_at = Instant::now() + RENEW;
+        }
+        Ok(lock)
     }
 
     async fn lead(&mut self, mut leadership: Leadership<E>) -> Result<()> {
@@ -161,6 +169,25 @@ impl<E: Engine> Runner<'_, E> {
             }
         }
     }
+}
+
+/// Moves the leader's deadline to one lease from now if it is later, as a clock that was ahead leaves
+/// it. A leader that is alive renews in time. The runner knows the length of the lease, so this also
+/// works where the engine has not stored it.
+async fn shorten_lease<E: Engine>(engine: &E) -> Result<()> {
+    // Only reserved names lie between this prefix and the name.
+    let before = &SCHEDULER_LOCK[..SCHEDULER_LOCK.len() - 1];
+    let locks = engine.list_locks(before, 1).await?;
+    let Some(lock) = locks.first().filter(|lock| lock.name == SCHEDULER_LOCK) else {
+        return Ok(());
+    };
+    let now = engine.read_schedules(Scope::AutoCommit, 0).await?.now;
+    if lock.expires_at > now.saturating_add(LEASE_S) {
+        engine
+            .renew_lock(SCHEDULER_LOCK, lock.token, LEASE_S)
+            .await?;
+    }
+    Ok(())
 }
 
 /// The leadership of a runner.
@@ -259,11 +286,11 @@ impl Failing {
     fn pause(&mut self, error: &Error) -> Duration {
         self.since();
         self.attempts += 1;
-        let attempts = self.attempts;
+        let (error, attempts) = (format!("{error:#}"), self.attempts);
         if attempts.is_power_of_two() {
-            tracing::warn!(%error, attempts, "the scheduler failed and tries again");
+            tracing::warn!(error, attempts, "the scheduler failed and tries again");
         } else {
-            tracing::debug!(%error, attempts, "the scheduler failed and tries again");
+            tracing::debug!(error, attempts, "the scheduler failed and tries again");
         }
         self.pauses.next()
     }
