@@ -3,6 +3,7 @@
 mod actions;
 mod guard;
 mod history;
+mod json;
 mod page;
 mod views;
 

@@ -23,6 +23,7 @@ alkstore_macros::cases! {
     a_payload_may_have_a_megabyte,
     payloads_keep_their_key_order,
     payloads_read_back_as_their_type,
+    floats_read_back_with_the_same_bits,
     reading_a_payload_as_another_type_is_a_codec_error,
     payloads_with_127_levels_read_back,
     payloads_with_128_levels_are_refused,
@@ -272,4 +273,20 @@ async fn reading_a_payload_as_another_type_is_a_codec_error<H: Harness>(h: &H) {
     assert!(matches!(job.payload_as::<i32>(), Err(Error::Codec(_))));
     assert!(matches!(job.payload_as::<Vec<i64>>(), Err(Error::Codec(_))));
     assert_eq!(job.payload_as::<i64>().unwrap(), i64::MAX);
+}
+
+/// A float is decoded to the bits that were encoded.
+async fn floats_read_back_with_the_same_bits<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let prices: Vec<_> = (0..1000).map(|net| f64::from(net) * 1.19).collect();
+    let (stream, queue) = (store.stream("s"), store.queue("q", QueueOpts::default()));
+    stream.unwrap().publish(&prices).await.unwrap();
+    let id = queue
+        .unwrap()
+        .enqueue(&prices, EnqueueOpts::default())
+        .await;
+    let job = find_job(&store, "q", id.unwrap()).await.unwrap();
+    assert_eq!(job.payload_as::<Vec<f64>>().unwrap(), prices);
+    let events = read_all(&store, "s").await;
+    assert_eq!(events[0].payload_as::<Vec<f64>>().unwrap(), prices);
 }

@@ -67,6 +67,8 @@
 //! - A method named `…_tx` runs in a transaction. Other methods commit before they return.
 //! - Names come first, then the payload, then the options; only [`Tx::enqueue_tx`] and
 //!   [`Tx::outbox_enqueue_tx`] take the options before the payload.
+//! - Payloads are JSON. A finite float is read back with the same bits. NaN and infinity are stored
+//!   as `null`, which does not decode as a float.
 //! - Lost races are values (`None`, `false`), never errors.
 //!
 //! To write an engine, see [`engine`].

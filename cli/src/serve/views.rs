@@ -7,6 +7,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::Site;
+use super::json::pretty;
 use super::page::{Page, Visit, curve, link, text};
 use crate::output::{self, duration, fact, now, time};
 use crate::state::queue_name;
@@ -305,13 +306,6 @@ fn action(state: JobState) -> (&'static str, &'static str) {
         JobState::Dead => ("requeue", "Run again"),
         _ => ("cancel", "Cancel"),
     }
-}
-
-/// Formats a payload for reading.
-fn pretty(payload: &[u8]) -> String {
-    let value = serde_json::from_slice::<serde_json::Value>(payload);
-    let pretty = value.and_then(|value| serde_json::to_string_pretty(&value));
-    pretty.unwrap_or_else(|_| String::from_utf8_lossy(payload).into_owned())
 }
 
 pub(super) async fn streams(Visit { site, base }: Visit) -> Page {
