@@ -1,6 +1,6 @@
 //! Checks of a database: findings, each with its remedy.
 
-use alkstore::{BoxedStore, QueueStats, Stats};
+use alkstore::{BoxedStore, QueueStats, Stats, StreamStats};
 use serde::Serialize;
 
 use crate::output::{Output, duration, now, table};
@@ -11,7 +11,9 @@ use crate::{FINDINGS, Result};
 const OLD_JOB_S: i64 = 300;
 /// Time after a boundary, in seconds, at which a schedule should have fired.
 const LATE_FIRE_S: i64 = 60;
-/// Lag of a consumer from which it seems to be stuck.
+/// Age of an unread event, in seconds, after which its consumer seems to be stuck.
+const OLD_EVENT_S: i64 = 300;
+/// Lag from which a consumer is reported even if its unread events are new.
 const GREAT_LAG: i64 = 10_000;
 
 /// A finding, with the advice that belongs to it.
@@ -27,7 +29,7 @@ pub(crate) async fn doctor(store: &BoxedStore, output: &Output) -> Result<u8> {
     let stats = store.stats().await?;
     // Schedules fire by the clock of the database's server.
     let ahead = stats.facts.get("clock_ahead_s").copied().unwrap_or(0);
-    let findings = examine(&stats, now().saturating_add(ahead));
+    let findings = examine(store, &stats, now().saturating_add(ahead)).await?;
     output.print(&findings, || {
         let rows = findings.iter().map(|one| {
             [
@@ -46,16 +48,10 @@ pub(crate) async fn doctor(store: &BoxedStore, output: &Output) -> Result<u8> {
     Ok(if findings.is_empty() { 0 } else { FINDINGS })
 }
 
-fn examine(stats: &Stats, now: i64) -> Vec<Finding> {
+async fn examine(store: &BoxedStore, stats: &Stats, now: i64) -> Result<Vec<Finding>> {
     let mut findings: Vec<_> = stats.queues.iter().flat_map(of_queue).collect();
     for stream in &stats.streams {
-        for consumer in stream.consumers.iter().filter(|one| one.lag >= GREAT_LAG) {
-            findings.push(Finding {
-                subject: format!("consumer {} of {}", consumer.name, stream.name),
-                finding: format!("{} events behind", consumer.lag),
-                advice: "see its log for an event that fails; delete it if it no longer exists",
-            });
-        }
+        findings.extend(of_stream(store, stream, now).await?);
     }
     let late = stats.schedules.iter();
     for schedule in late.filter(|one| one.next_at < now.saturating_sub(LATE_FIRE_S)) {
@@ -66,7 +62,48 @@ fn examine(stats: &Stats, now: i64) -> Vec<Finding> {
         });
     }
     findings.extend(of_database(stats));
-    findings
+    Ok(findings)
+}
+
+async fn of_stream(store: &BoxedStore, stats: &StreamStats, now: i64) -> Result<Vec<Finding>> {
+    let mut findings = Vec::new();
+    let trimmed = stats.first.map_or(stats.head, |first| first - 1);
+    for consumer in stats.consumers.iter().filter(|one| one.lag > 0) {
+        let mut add = |finding, advice| {
+            let subject = format!("consumer {} of {}", consumer.name, stats.name);
+            findings.push(Finding {
+                subject,
+                finding,
+                advice,
+            });
+        };
+        if trimmed > consumer.offset {
+            let missed = trimmed.saturating_sub(consumer.offset);
+            add(
+                format!("{missed} unread events were trimmed"),
+                "trim only up to the smallest offset of all consumers",
+            );
+        }
+        let stream = store.stream(&stats.name)?;
+        let Some(oldest) = stream.read_since(consumer.offset, 1).await?.pop() else {
+            continue;
+        };
+        let (lag, age) = (consumer.lag, now.saturating_sub(oldest.created_at).max(0));
+        if age >= OLD_EVENT_S || lag >= GREAT_LAG {
+            let attempts = match consumer.attempts {
+                0 => String::new(),
+                attempts => format!(" after {attempts} attempts"),
+            };
+            add(
+                format!(
+                    "{lag} events behind, the oldest unread for {}{attempts}",
+                    duration(age)
+                ),
+                "see its log for an event that fails; delete it if it no longer exists",
+            );
+        }
+    }
+    Ok(findings)
 }
 
 fn of_queue(queue: &QueueStats) -> Vec<Finding> {

@@ -29,7 +29,13 @@ pub(crate) async fn consumers(
     let json: Vec<_> = consumers
         .iter()
         .map(|(stream, one)| {
-            json!({ "stream": stream, "consumer": one.name, "offset": one.offset, "lag": one.lag })
+            json!({
+                "stream": stream,
+                "consumer": one.name,
+                "offset": one.offset,
+                "lag": one.lag,
+                "attempts": one.attempts,
+            })
         })
         .collect();
     output.print(&json, || {

@@ -61,10 +61,18 @@ impl Encoded {
     }
 }
 
+const WRONG_TYPE: &str = "the payload is not of the type that was asked for";
+
+/// Returns the text of an error for a log: without the cause of an error of [`decode`], which quotes
+/// the payload.
+pub(crate) fn redacted(error: &str) -> &str {
+    let start = error.find(WRONG_TYPE);
+    start.map_or(error, |start| &error[..start + WRONG_TYPE.len()])
+}
+
 /// Decodes stored bytes; [`Error::Codec`] if they are not a `T`.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    serde_json::from_slice(bytes)
-        .map_err(|error| codec("the payload is not of the type that was asked for", error))
+    serde_json::from_slice(bytes).map_err(|error| codec(WRONG_TYPE, error))
 }
 
 fn codec(context: &'static str, source: serde_json::Error) -> Error {

@@ -372,6 +372,7 @@ impl<E: Engine> Queue<E> {
     /// [`Worker::sweep`](crate::worker::Worker::sweep).
     ///
     /// The sweep works in bounded steps with a commit each, so that other writers are not held up.
+    /// After the clock was set back, it also shortens claims without a heartbeat to one lease.
     ///
     /// # Errors
     ///
@@ -390,6 +391,7 @@ impl<E: Engine> Queue<E> {
     /// # Ok(()) }
     /// ```
     pub async fn sweep_expired(&self) -> Result<Swept> {
+        self.store.live()?.shorten_claims(&self.name).await?;
         let mut swept = Swept::default();
         loop {
             let step = self.store.live()?.sweep_jobs(&self.name).await?;

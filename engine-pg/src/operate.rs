@@ -12,7 +12,7 @@ use sqlx::postgres::PgRow;
 
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
-use crate::sql::{get, literal};
+use crate::sql::{CLOCK, get, literal};
 use crate::statement::{Arguments, Scope, Statement};
 
 /// The statements of this mechanism.
@@ -22,6 +22,7 @@ pub(crate) struct Statements {
     facts: Statement,
     pause: Statement,
     resume: Statement,
+    shorten: Statement,
     streams: Statement,
     consumers: Statement,
     delete_consumer: Statement,
@@ -50,17 +51,21 @@ impl Statements {
              ) AS first FROM {schema}.streams {page}"
         );
         let delete_consumer = format!(
-            "DELETE FROM {schema}.offsets WHERE stream = $1 AND consumer = $2 RETURNING \"offset\" > 0 AS existed"
+            "DELETE FROM {schema}.offsets WHERE stream = $1 AND consumer = $2
+             RETURNING \"offset\" > 0 OR registered AS existed"
         );
         Self {
             ping: Statement::reading("checking the database", "SELECT 1".to_owned()),
             facts: facts(schema, name),
             pause: Statement::new("pausing a queue", pause),
             resume: Statement::new("resuming a queue", resume),
+            shorten: shorten(schema, channel),
             streams: list(streams),
             consumers: list(format!(
-                "SELECT stream, consumer, \"offset\" FROM {schema}.offsets
-                 WHERE (stream, consumer) > ($1, $2) AND \"offset\" > 0
+                "SELECT stream, consumer, \"offset\",
+                     CASE attempts_after WHEN \"offset\" THEN attempts ELSE 0 END AS attempts
+                 FROM {schema}.offsets
+                 WHERE (stream, consumer) > ($1, $2) AND (\"offset\" > 0 OR registered)
                  ORDER BY stream, consumer LIMIT $3"
             )),
             delete_consumer: Statement::new("deleting a consumer", delete_consumer),
@@ -71,6 +76,27 @@ impl Statements {
             schedules: list(format!("SELECT * FROM {schema}.schedules {page}")),
         }
     }
+}
+
+/// Shortens the claims of the queue `$2` that a clock ahead has made, and then sends the wakes `$3`.
+fn shorten(schema: &str, channel: &str) -> Statement {
+    let (now, notify) = ("(SELECT now FROM clock)", notify_all(channel, "$3::text[]"));
+    let text = format!(
+        "WITH clock AS MATERIALIZED (SELECT {CLOCK} AS now),
+         shortened AS (
+             UPDATE {schema}.jobs SET claim_expires_at = {now} + visibility_timeout_s
+             WHERE id = ANY (ARRAY(
+                 SELECT id FROM {schema}.jobs
+                 WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE \"C\", 0)
+                     AND queue = $2 AND claim_expires_at > {now} AND claimed_at > {now}
+                     AND claim_expires_at::numeric - visibility_timeout_s = claimed_at
+                 FOR NO KEY UPDATE SKIP LOCKED
+             ))
+             RETURNING id
+         )
+         SELECT true AS changed, {notify} FROM shortened LIMIT 1"
+    );
+    Statement::new("sweeping", text)
 }
 
 /// Reads facts about the server and the tables of the schema `name`.
@@ -164,6 +190,17 @@ impl Operate for Postgres {
         Ok(!resumed.await?.is_empty())
     }
 
+    async fn shorten_claims(&self, queue: &str) -> Result<()> {
+        let (inner, shorten) = (self.inner(), [&self.inner().statements.operate.shorten]);
+        let wakes = OperationWakes::new(inner, &Scope::AutoCommit, [Topic::queue(queue)]);
+        let arguments = |wakes: &[String]| inner.arguments().add(queue).add(wakes);
+        wakes
+            .if_any("changed")
+            .run(Scope::AutoCommit, &shorten, arguments)
+            .await
+            .map(drop)
+    }
+
     async fn list_streams(&self, after: &str, limit: i64) -> Result<Vec<StreamInfo>> {
         let streams = &self.inner().statements.operate.streams;
         self.list(streams, after, limit, |row| {
@@ -190,6 +227,7 @@ impl Operate for Postgres {
             saved.stream = get(row, "stream")?;
             saved.consumer = get(row, "consumer")?;
             saved.offset = get(row, "offset")?;
+            saved.attempts = get(row, "attempts")?;
             Ok(saved)
         };
         rows.iter().map(read).collect()

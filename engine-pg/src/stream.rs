@@ -1,6 +1,7 @@
 //! Streams in SQL.
 
 mod append;
+mod consumer;
 
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ pub(crate) struct Statements {
     find: Statement,
     find_in_tx: Statement,
     trim: Statement,
+    consumer: consumer::Statements,
 }
 
 impl Statements {
@@ -55,6 +57,7 @@ impl Statements {
             find: Statement::reading(finding, saved),
             find_in_tx: Statement::new(finding, find_held),
             trim: trim(schema),
+            consumer: consumer::Statements::new(schema),
         }
     }
 }
@@ -235,6 +238,63 @@ impl Streams for Postgres {
         let arguments = || Arguments::default().add(stream).add(consumer);
         let rows = inner.run(scope, statement, arguments).await?;
         rows.first().map_or(Ok(0), |row| get(row, "offset"))
+    }
+
+    async fn advance_offset(
+        &self,
+        scope: Scope<'_>,
+        stream: &str,
+        consumer: &str,
+        from: i64,
+        to: i64,
+    ) -> Result<bool> {
+        let (inner, statements) = (self.inner(), &self.inner().statements.stream.consumer);
+        let arguments = || {
+            Arguments::default()
+                .add(stream)
+                .add(consumer)
+                .add(from)
+                .add(to)
+        };
+        let advance = match from {
+            0 => &statements.advance_first,
+            _ => &statements.advance,
+        };
+        inner.run_any(scope, advance, arguments).await
+    }
+
+    async fn register_consumer(&self, stream: &str, consumer: &str) -> Result<()> {
+        let (inner, statements) = (self.inner(), &self.inner().statements.stream.consumer);
+        let arguments = || Arguments::default().add(stream).add(consumer);
+        let registered = inner.run(Scope::AutoCommit, &statements.register, arguments);
+        registered.await.map(drop)
+    }
+
+    async fn find_attempts(
+        &self,
+        scope: Scope<'_>,
+        stream: &str,
+        consumer: &str,
+    ) -> Result<Option<i64>> {
+        let (inner, statements) = (self.inner(), &self.inner().statements.stream.consumer);
+        let arguments = || Arguments::default().add(stream).add(consumer);
+        let rows = inner
+            .run(scope, &statements.find_attempts, arguments)
+            .await?;
+        rows.first().map_or(Ok(Some(0)), |row| get(row, "attempts"))
+    }
+
+    async fn save_attempts(
+        &self,
+        scope: Scope<'_>,
+        stream: &str,
+        consumer: &str,
+        attempts: i64,
+    ) -> Result<()> {
+        let (inner, statements) = (self.inner(), &self.inner().statements.stream.consumer);
+        let arguments = || Arguments::default().add(stream).add(consumer).add(attempts);
+        let saved = inner.run(scope, &statements.save_attempts, arguments);
+        saved.await.map(drop)
     }
 
     async fn trim_events(&self, stream: &str, after: i64, up_to: i64) -> Result<TrimStep> {

@@ -21,12 +21,16 @@ use crate::scope::Statements;
 
 const PAUSE: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)";
 const RESUME: &str = "DELETE FROM __alkstore_paused_queues WHERE queue = ?1";
+const SHORTEN: &str = "UPDATE __alkstore_jobs SET claim_expires_at = ?2 + visibility_timeout_s
+     WHERE queue = ?1 AND claim_expires_at > ?2 AND claimed_at > ?2
+         AND claim_expires_at - visibility_timeout_s = claimed_at";
 const STREAMS: &str = "SELECT name, (SELECT min(e.place) & 1099511627775 FROM __alkstore_events e
          WHERE e.place > (s.id << 40) AND e.place < ((s.id + 1) << 40)),
          max(head, coalesce((SELECT max(e.place) FROM __alkstore_events e
              WHERE e.place > (s.id << 40) AND e.place < ((s.id + 1) << 40)) & 1099511627775, 0))
      FROM __alkstore_streams s WHERE name > ?1 ORDER BY name LIMIT ?2";
-const CONSUMERS: &str = "SELECT stream, consumer, \"offset\" FROM __alkstore_offsets
+const CONSUMERS: &str = "SELECT stream, consumer, \"offset\",
+         CASE attempts_after WHEN \"offset\" THEN attempts ELSE 0 END FROM __alkstore_offsets
      WHERE (stream, consumer) > (?1, ?2) ORDER BY stream, consumer LIMIT ?3";
 const DELETE_CONSUMER: &str = "DELETE FROM __alkstore_offsets WHERE stream = ?1 AND consumer = ?2";
 const LOCKS: &str = "SELECT name, owner, token, expires_at FROM __alkstore_locks
@@ -117,6 +121,25 @@ impl Operate for Sqlite {
             .await
     }
 
+    async fn shorten_claims(&self, queue: &str) -> Result<()> {
+        let topic = Topic::queue(queue);
+        let shorten = async |x: &mut Executor<'_>, now: i64| {
+            let changed = x.update(SHORTEN, &values![queue, now]).await?;
+            if changed {
+                mark_changed(x, topic).await?;
+            }
+            Ok(changed)
+        };
+        self.database()
+            .write_and_wake("sweeping", shorten, |changed, wake| {
+                if *changed {
+                    wake(topic);
+                }
+            })
+            .await
+            .map(drop)
+    }
+
     async fn list_streams(&self, after: &str, limit: i64) -> Result<Vec<StreamInfo>> {
         let read = |row: &Row<'_>| {
             let mut stream = StreamInfo::default();
@@ -139,6 +162,7 @@ impl Operate for Sqlite {
             saved.stream = row.get(0)?;
             saved.consumer = row.get(1)?;
             saved.offset = row.get(2)?;
+            saved.attempts = row.get(3)?;
             Ok(saved)
         };
         let list = async |x: &mut Executor<'_>, _| {

@@ -60,6 +60,20 @@ const SAVE: &str = "INSERT INTO __alkstore_offsets (stream, consumer, \"offset\"
      ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = excluded.\"offset\"
      WHERE excluded.\"offset\" > \"offset\"";
 const SAVED: &str = "SELECT \"offset\" FROM __alkstore_offsets WHERE stream = ?1 AND consumer = ?2";
+const ADVANCE: &str = "UPDATE __alkstore_offsets SET \"offset\" = ?4
+     WHERE stream = ?1 AND consumer = ?2 AND \"offset\" = ?3";
+/// Advances from offset 0, at which the consumer may have no row.
+const ADVANCE_FIRST: &str = "INSERT INTO __alkstore_offsets (stream, consumer, \"offset\")
+     VALUES (?1, ?2, ?4)
+     ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = ?4 WHERE \"offset\" = ?3";
+const REGISTER: &str =
+    "INSERT OR IGNORE INTO __alkstore_offsets (stream, consumer, \"offset\") VALUES (?1, ?2, 0)";
+const ATTEMPTS: &str = "SELECT attempts FROM __alkstore_offsets
+     WHERE stream = ?1 AND consumer = ?2 AND attempts_after = \"offset\"";
+const SAVE_ATTEMPTS: &str =
+    "INSERT INTO __alkstore_offsets (stream, consumer, \"offset\", attempts, attempts_after)
+     VALUES (?1, ?2, 0, ?3, 0)
+     ON CONFLICT (stream, consumer) DO UPDATE SET attempts = ?3, attempts_after = \"offset\"";
 
 impl Streams for Sqlite {
     async fn append_events(
@@ -143,6 +157,59 @@ impl Streams for Sqlite {
         let find = async |x: &mut Executor<'_>, _| x.first(SAVED, &values![stream, consumer]).await;
         let saved = self.database().read_in(scope, "reading an offset", find);
         Ok(saved.await?.unwrap_or(0))
+    }
+
+    async fn advance_offset(
+        &self,
+        scope: Scope<'_, SqliteConnection>,
+        stream: &str,
+        consumer: &str,
+        from: i64,
+        to: i64,
+    ) -> Result<bool> {
+        let sql = if from == 0 { ADVANCE_FIRST } else { ADVANCE };
+        let save = async |x: &mut Executor<'_>, _| {
+            x.update(sql, &values![stream, consumer, from, to]).await
+        };
+        self.database()
+            .write_in(scope, Statements::One, "saving an offset", save, |_, _| {})
+            .await
+    }
+
+    async fn register_consumer(&self, stream: &str, consumer: &str) -> Result<()> {
+        let register =
+            async |x: &mut Executor<'_>, _| x.update(REGISTER, &values![stream, consumer]).await;
+        let registered = self.database().write("registering a consumer", register);
+        registered.await.map(drop)
+    }
+
+    async fn find_attempts(
+        &self,
+        scope: Scope<'_, SqliteConnection>,
+        stream: &str,
+        consumer: &str,
+    ) -> Result<Option<i64>> {
+        let find =
+            async |x: &mut Executor<'_>, _| x.first(ATTEMPTS, &values![stream, consumer]).await;
+        let found = self.database().read_in(scope, "reading attempts", find);
+        Ok(Some(found.await?.unwrap_or(0)))
+    }
+
+    async fn save_attempts(
+        &self,
+        scope: Scope<'_, SqliteConnection>,
+        stream: &str,
+        consumer: &str,
+        attempts: i64,
+    ) -> Result<()> {
+        let save = async |x: &mut Executor<'_>, _| {
+            x.update(SAVE_ATTEMPTS, &values![stream, consumer, attempts])
+                .await
+        };
+        self.database()
+            .write_in(scope, Statements::One, "saving attempts", save, |_, _| {})
+            .await
+            .map(drop)
     }
 
     async fn trim_events(&self, stream: &str, after: i64, up_to: i64) -> Result<TrimStep> {

@@ -26,8 +26,9 @@ const STREAM: &str = "INSERT INTO __alkstore_streams (name, head) VALUES (?1, ?2
 const DELETE_BEFORE: &str = "DELETE FROM __alkstore_events
      WHERE place > (SELECT id << 40 FROM __alkstore_streams WHERE name = ?1)
          AND place < (SELECT id << 40 FROM __alkstore_streams WHERE name = ?1) + ?2";
-const CONSUMER: &str = "INSERT OR REPLACE INTO __alkstore_offsets (stream, consumer, \"offset\")
-     VALUES (?1, ?2, ?3)";
+const CONSUMER: &str = "INSERT OR REPLACE INTO __alkstore_offsets (stream, consumer, \"offset\",
+         attempts_after, attempts)
+     VALUES (?1, ?2, ?3, ?3, ?4)";
 const LOCK: &str = "INSERT OR REPLACE INTO __alkstore_locks (name, owner, token, expires_at)
      VALUES (?1, ?2, ?3, ?4)";
 const SCHEDULE: &str =
@@ -120,7 +121,12 @@ async fn import(x: &mut Executor<'_>, record: &Record) -> SqlResult<()> {
         Record::Event(event) => import_event(x, event).await?,
         Record::Stream(stream) => import_stream(x, stream).await?,
         Record::Consumer(saved) => {
-            let saved = values![&*saved.stream, &*saved.consumer, saved.offset];
+            let saved = values![
+                &*saved.stream,
+                &*saved.consumer,
+                saved.offset,
+                saved.attempts
+            ];
             x.execute(CONSUMER, &saved).await?;
         }
         Record::Lock(lock) => {

@@ -323,11 +323,13 @@ pub(super) async fn streams(Visit { site, base }: Visit) -> Page {
                             th scope="col" { "Consumer" }
                             th.number scope="col" { "Offset" }
                             th.number scope="col" { "Lag" }
+                            th.number scope="col" { "Attempts" }
                         } }
                         tbody { @for consumer in &stream.consumers { tr {
                             th scope="row" { (consumer.name) }
                             td.number { (consumer.offset) }
                             td.number.warn[consumer.lag > 1000] { (consumer.lag) }
+                            td.number.warn[consumer.attempts > 1] { (consumer.attempts) }
                         } } }
                     } }
                 }

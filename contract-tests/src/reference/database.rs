@@ -67,6 +67,8 @@ pub(super) struct State {
     pub(super) streams: BTreeMap<String, Stream>,
     /// Saved offsets by stream and consumer.
     pub(super) offsets: BTreeMap<(String, String), i64>,
+    /// Attempts at the next event, by stream and consumer.
+    pub(super) attempts: BTreeMap<(String, String), i64>,
     pub(super) locks: BTreeMap<String, lock::Record>,
     /// The greatest token so far.
     pub(super) last_token: i64,

@@ -86,6 +86,26 @@ impl Operate for Reference {
         .await
     }
 
+    async fn shorten_claims(&self, queue: &str) -> Result<()> {
+        self.write(Scope::AutoCommit, |work| {
+            for job in work
+                .state
+                .jobs
+                .values_mut()
+                .filter(|job| job.queue == queue)
+            {
+                let lease_s = job.visibility_timeout_s;
+                let ahead = job.claimed_at.filter(|at| *at > work.rules.now);
+                let deadline = ahead.and_then(|at| at.checked_add(lease_s));
+                if deadline.is_some() && deadline == job.claim_expires_at {
+                    job.claim_expires_at = Some(work.rules.after(lease_s));
+                    work.wakes.add(Topic::queue(queue));
+                }
+            }
+        })
+        .await
+    }
+
     async fn list_streams(&self, after: &str, limit: i64) -> Result<Vec<StreamInfo>> {
         self.read(Scope::AutoCommit, |work| {
             let streams = work.state.streams.iter().map(|(name, stream)| {
@@ -109,11 +129,12 @@ impl Operate for Reference {
         self.read(Scope::AutoCommit, |work| {
             let saved = work.state.offsets.iter();
             let later = saved.filter(|((s, c), _)| (&**s, &**c) > (stream, consumer));
-            let consumers = later.map(|((stream, consumer), offset)| {
+            let consumers = later.map(|(key @ (stream, consumer), offset)| {
                 let mut info = ConsumerInfo::default();
                 info.stream.clone_from(stream);
                 info.consumer.clone_from(consumer);
                 info.offset = *offset;
+                info.attempts = work.state.attempts.get(key).copied().unwrap_or(0);
                 info
             });
             first(limit, consumers)
@@ -124,6 +145,7 @@ impl Operate for Reference {
     async fn delete_consumer(&self, stream: &str, consumer: &str) -> Result<bool> {
         let key = (stream.to_owned(), consumer.to_owned());
         self.write(Scope::AutoCommit, |work| {
+            work.state.attempts.remove(&key);
             work.state.offsets.remove(&key).is_some()
         })
         .await

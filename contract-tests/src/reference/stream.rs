@@ -72,6 +72,44 @@ impl Streams for Reference {
             .await
     }
 
+    // `advance_offset` keeps its default body, so that the suite tests that too.
+
+    async fn register_consumer(&self, stream: &str, consumer: &str) -> Result<()> {
+        self.write(Scope::AutoCommit, |work| {
+            let key = consumer_key(stream, consumer, work.rules.fault);
+            work.state.offsets.entry(key).or_default();
+        })
+        .await
+    }
+
+    async fn find_attempts(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        stream: &str,
+        consumer: &str,
+    ) -> Result<Option<i64>> {
+        self.read(scope, |work| {
+            let key = consumer_key(stream, consumer, work.rules.fault);
+            Some(work.state.attempts.get(&key).copied().unwrap_or(0))
+        })
+        .await
+    }
+
+    async fn save_attempts(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        stream: &str,
+        consumer: &str,
+        attempts: i64,
+    ) -> Result<()> {
+        self.write(scope, |work| {
+            let key = consumer_key(stream, consumer, work.rules.fault);
+            work.state.offsets.entry(key.clone()).or_default();
+            work.state.attempts.insert(key, attempts);
+        })
+        .await
+    }
+
     async fn trim_events(&self, stream: &str, after: i64, up_to: i64) -> Result<TrimStep> {
         self.write(Scope::AutoCommit, |work| {
             work.trim_events(stream, after, up_to)
@@ -184,6 +222,10 @@ impl Work<'_> {
             Some(Fault::SaveStopsAtLastEvent) => offset.min(head).max(saved),
             _ => offset.max(saved),
         };
+        if stored != saved {
+            let key = consumer_key(stream, consumer, rules.fault);
+            self.state.attempts.remove(&key);
+        }
         if stored != 0 {
             self.state
                 .offsets

@@ -88,6 +88,7 @@ impl Work<'_> {
             Record::Stream(stream) => state.import_stream(stream),
             Record::Consumer(saved) => {
                 let key = (saved.stream.clone(), saved.consumer.clone());
+                state.attempts.insert(key.clone(), saved.attempts);
                 state.offsets.insert(key, saved.offset);
             }
             Record::Lock(lock) => {

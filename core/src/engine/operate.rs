@@ -100,8 +100,16 @@ pub struct ConsumerInfo {
     pub stream: String,
     /// Name of the consumer.
     pub consumer: String,
-    /// Last offset that it has saved.
+    /// Last offset that it has saved; 0 before its first event.
     pub offset: i64,
+    /// Attempts at its next event that a worker has stored, see
+    /// [`ConsumerOpts::max_attempts`](crate::worker::ConsumerOpts::max_attempts()).
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub attempts: i64,
+}
+
+fn is_zero(number: &i64) -> bool {
+    *number == 0
 }
 
 /// A lock that is held, or has lapsed without a release. Times are unix seconds.
@@ -213,6 +221,14 @@ pub trait Operate: Backend {
     /// Pauses or resumes a queue. Returns `false` if it was so already. A request to claim jobs of a
     /// paused queue gets none. Wakes the queue if it is resumed.
     fn pause_queue(&self, queue: &str, paused: bool) -> impl Future<Output = Result<bool>> + Send;
+
+    /// Corrects the claims of a queue that a clock ahead has made: if `claimed_at` is later than now
+    /// and the deadline is still one lease after it, moves the deadline to one lease from now. Wakes
+    /// the queue if there was such a claim. A sweep calls it; the default does nothing.
+    fn shorten_claims(&self, queue: &str) -> impl Future<Output = Result<()>> + Send {
+        let _ = queue;
+        async { Ok(()) }
+    }
 
     /// Returns streams.
     fn list_streams(

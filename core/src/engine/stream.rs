@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::backend::{Backend, Results, Scope};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::headers::Headers;
 use crate::payload;
 
@@ -96,7 +96,7 @@ impl StreamEvent {
     ///
     /// # Errors
     ///
-    /// [`Error::Codec`](crate::Error::Codec) if the bytes are not a `T`.
+    /// [`Error::Codec`] if the bytes are not a `T`.
     ///
     /// ```
     /// # fn example(event: alkstore::StreamEvent) -> alkstore::Result<()> {
@@ -168,6 +168,69 @@ pub trait Streams: Backend {
         stream: &str,
         consumer: &str,
     ) -> impl Future<Output = Result<i64>> + Send;
+
+    /// Saves the offset `to` if the consumer's offset is `from`, and otherwise returns `false`.
+    /// A consumer without a saved offset is at 0; `to` is greater than `from`.
+    ///
+    /// The store calls it in transactions only. The default relies on that: it calls
+    /// [`Streams::find_offset`] and then [`Streams::save_offset`].
+    fn advance_offset(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        stream: &str,
+        consumer: &str,
+        from: i64,
+        to: i64,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        async move {
+            let mut scope = scope;
+            let same = match &mut scope {
+                Scope::AutoCommit => Scope::AutoCommit,
+                Scope::InTx(connection) => Scope::InTx(&mut **connection),
+            };
+            if self.find_offset(same, stream, consumer).await? != from {
+                return Ok(false);
+            }
+            self.save_offset(scope, stream, consumer, to).await
+        }
+    }
+
+    /// Adds a consumer to the list of consumers at offset 0, unless it has saved an offset. The
+    /// default does nothing: a consumer is then listed from its first save.
+    fn register_consumer(
+        &self,
+        stream: &str,
+        consumer: &str,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (stream, consumer);
+        async { Ok(()) }
+    }
+
+    /// Returns the number of [`Streams::save_attempts`], or 0 if the consumer's offset has changed
+    /// since. The default returns `None`: the engine stores none, and a worker counts in memory.
+    fn find_attempts(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        stream: &str,
+        consumer: &str,
+    ) -> impl Future<Output = Result<Option<i64>>> + Send {
+        let _ = (scope, stream, consumer);
+        async { Ok(None) }
+    }
+
+    /// Stores the number of attempts at a consumer's next event, and registers the consumer. It is
+    /// called only if [`Streams::find_attempts`] returns a number. The default fails.
+    fn save_attempts(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        stream: &str,
+        consumer: &str,
+        attempts: i64,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (scope, stream, consumer, attempts);
+        let lack = "the engine lacks `Streams::save_attempts`";
+        async move { Err(Error::database("counting an attempt failed", lack)) }
+    }
 
     /// Does one step of a trim in a commit of its own: deletes events after the offset `after`, up
     /// to and including `up_to`, in order. A step covers at most

@@ -80,7 +80,8 @@ impl<E: Engine> Store<E> {
 }
 
 impl<E: Engine> Stream<E> {
-    /// Returns a page of the stream's consumers with their saved offsets.
+    /// Returns a page of the stream's consumers with their saved offsets. The consumer of a worker is
+    /// listed from its start, at offset 0.
     ///
     /// # Errors
     ///
@@ -109,7 +110,8 @@ impl<E: Engine> Stream<E> {
     }
 
     /// Deletes the saved offset of a consumer that no longer exists. Returns `false` if it has none. A
-    /// consumer of this name starts at the first event again.
+    /// consumer of this name starts at the first event again; a running worker does so when it gets
+    /// its next event.
     ///
     /// # Errors
     ///

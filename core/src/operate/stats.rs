@@ -67,7 +67,7 @@ pub struct StreamStats {
     pub head: i64,
     /// Offset of the first event that was not trimmed; `None` without events.
     pub first: Option<i64>,
-    /// Consumers that have saved an offset, ordered by name.
+    /// Consumers that have saved an offset or have run in a worker, ordered by name.
     pub consumers: Vec<ConsumerStats>,
 }
 
@@ -81,6 +81,9 @@ pub struct ConsumerStats {
     pub offset: i64,
     /// Number of events after that offset.
     pub lag: i64,
+    /// Attempts at its next event that a worker has stored, see
+    /// [`ConsumerOpts::max_attempts`](crate::worker::ConsumerOpts::max_attempts()).
+    pub attempts: i64,
 }
 
 /// A number that was counted up to a limit.
@@ -212,6 +215,7 @@ fn of_stream(consumers: &[ConsumerInfo], stream: &str, head: i64) -> Vec<Consume
         name: consumer.consumer.clone(),
         offset: consumer.offset,
         lag: head.saturating_sub(consumer.offset).max(0),
+        attempts: consumer.attempts,
     });
     stats.collect()
 }

@@ -114,6 +114,11 @@ impl<E: Engine> EventReceiver<E> {
         }
     }
 
+    /// Returns the offset after which the next page is read. At first it is the saved one.
+    pub(crate) fn fetched(&self) -> i64 {
+        self.fetched
+    }
+
     /// Waits for the next event. Returns `None` once the store is closed or its database is gone; a
     /// new subscription continues from the saved offset.
     ///

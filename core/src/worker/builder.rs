@@ -279,9 +279,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             stream: stream.clone(),
             consumer: consumer.to_owned(),
             opts,
-            process: Box::new(move |shared, event| {
+            process: Box::new(move |shared, step| {
                 let (state, handler) = (state.clone(), Arc::clone(&handler));
-                Box::pin(process(shared, Arc::clone(&name), event, state, handler))
+                Box::pin(process(shared, Arc::clone(&name), step, state, handler))
             }),
         }));
         self
@@ -447,6 +447,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             cancel: StopToken::new(),
             limits: self.limits,
             prefetch: self.prefetch,
+            suspect_event: tokio::sync::Mutex::default(),
             around: self.around.clone(),
             prepare_span: self.prepare_span.clone(),
             queues: queues(&self.parts).cloned().collect(),

@@ -166,15 +166,10 @@ impl<E: Engine> QueuePart<E> {
 
 impl<E: Engine> ConsumerPart<E> {
     async fn drain(&self, shared: &Arc<Shared<E>>) -> Result<Drained> {
-        const PAGE: i64 = 100;
-        let mut drained = Drained::default();
-        for event in self.stream.read_from_consumer(&self.consumer, PAGE).await? {
-            if !self.try_event(event, shared).await? {
-                drained.has_stopped = true;
-                return Ok(drained);
-            }
-            drained.has_worked = true;
-        }
-        Ok(drained)
+        let (has_worked, has_stopped) = self.try_page(shared).await?;
+        Ok(Drained {
+            has_worked,
+            has_stopped,
+        })
     }
 }

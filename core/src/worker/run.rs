@@ -58,6 +58,8 @@ pub(super) struct Shared<E: Engine> {
     pub(super) prepare_span: Option<PrepareSpan>,
     /// The queues of the worker, for its sweeps.
     pub(super) queues: Vec<Queue<E>>,
+    /// Held during an attempt at an event that may have ended a process.
+    pub(super) suspect_event: tokio::sync::Mutex<()>,
 }
 
 /// A function of the application that sees the span of an attempt before it is entered.

@@ -19,6 +19,8 @@ pub struct Summary {
     pub released: u64,
     /// Attempts whose claim was lost before their end.
     pub lost: u64,
+    /// Consumers that stopped after the last attempt at an event, which stays unprocessed.
+    pub stopped: u64,
 }
 
 /// End of an attempt.
@@ -30,6 +32,8 @@ pub(super) enum End {
     Dead,
     Released,
     Lost,
+    /// The last attempt at an event has failed, and its consumer stops.
+    Stopped,
 }
 
 impl End {
@@ -42,13 +46,14 @@ impl End {
             Self::Dead => "dead",
             Self::Released => "released",
             Self::Lost => "lost",
+            Self::Stopped => "stopped",
         }
     }
 }
 
 /// Counters behind a [`Summary`].
 #[derive(Debug, Default)]
-pub(super) struct Counters([AtomicU64; 6]);
+pub(super) struct Counters([AtomicU64; 7]);
 
 impl Counters {
     pub(super) fn add(&self, end: End, attempts: u64) {
@@ -64,6 +69,7 @@ impl Counters {
             dead: count(End::Dead),
             released: count(End::Released),
             lost: count(End::Lost),
+            stopped: count(End::Stopped),
         }
     }
 }

@@ -165,7 +165,14 @@ impl Statements {
                 key,
             )
         };
-        let saved = "stream text, consumer text, \"offset\" bigint";
+        let offsets = Table {
+            name: "offsets",
+            key: "stream, consumer",
+            columns: "stream, consumer, \"offset\", registered, attempts, attempts_after",
+            values: "stream, consumer, \"offset\", true, coalesce(attempts, 0), \"offset\"",
+            fields: "stream text, consumer text, \"offset\" bigint, attempts bigint",
+            payloads: false,
+        };
         let lock = "name text, owner text, token bigint, expires_at bigint";
         Self {
             last_ids: last_ids(schema),
@@ -179,13 +186,7 @@ impl Statements {
             events: events(schema),
             streams: streams(schema),
             trim: trim(schema),
-            offsets: plain(
-                "offsets",
-                "stream, consumer",
-                "stream, consumer, \"offset\"",
-                saved,
-            )
-            .import(schema),
+            offsets: offsets.import(schema),
             locks: plain("locks", "name", "name, owner, token, expires_at", lock).import(schema),
             schedules: schedules.import(schema),
             paused: plain("paused_queues", "queue", "queue", "queue text").import(schema),

@@ -1,0 +1,188 @@
+//! The attempts at a step: retries, and the skip or stop after the last one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use tracing::Instrument as _;
+
+use super::count::Counted;
+use super::step::{Processed, Step};
+use super::{Instance, SkippedEvent};
+use crate::engine::Engine;
+use crate::error::Result;
+use crate::options::EnqueueOpts;
+use crate::worker::attempt::unwound;
+use crate::worker::summary::End;
+use crate::{payload, telemetry};
+
+/// Error of an event whose stored attempts are used up.
+const UNFINISHED: &str = "max attempts exceeded: the process ended during the last attempt";
+/// Longest wait for the attempt at a suspect event of another consumer, whose handler may hang.
+const SUSPECT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// End of a step for this instance of the consumer.
+pub(super) enum Handled {
+    /// The event was processed or skipped.
+    Done,
+    /// The saved offset was changed elsewhere.
+    Moved,
+    /// The consumer stops here.
+    Stopped,
+}
+
+impl<E: Engine> Instance<'_, E> {
+    /// Processes a step, with as many attempts as it takes.
+    pub(super) async fn handle(&mut self, step: &Step) -> Result<Handled> {
+        if let Some(error) = self.final_error.take() {
+            return self.give_up(step, error, Instant::now()).await;
+        }
+        let (shared, mut alone) = (self.shared, None);
+        loop {
+            let (pause, is_suspect) = match self.store_attempt().await? {
+                Counted::Begin => match self.attempt(step).await? {
+                    Some(handled) => return Ok(handled),
+                    None => (self.pauses.next(), false),
+                },
+                Counted::Wait(pause) => (pause, true),
+                Counted::Exhausted => {
+                    return self.give_up(step, UNFINISHED.into(), Instant::now()).await;
+                }
+                Counted::Moved => return Ok(Handled::Moved),
+            };
+            drop(alone.take());
+            if shared.stops_within(pause).await {
+                return Ok(Handled::Stopped);
+            }
+            // The events that were running when a process ended run one at a time, so that only the
+            // cause uses up its attempts.
+            if is_suspect {
+                alone = tokio::select! {
+                    biased;
+                    () = shared.stop.cancelled() => return Ok(Handled::Stopped),
+                    guard = timeout(SUSPECT_TIMEOUT, shared.suspect_event.lock()) => guard.ok(),
+                };
+            }
+        }
+    }
+
+    /// Processes a step without pauses and stored attempts, with one attempt if there is no limit.
+    pub(super) async fn handle_at_once(&mut self, step: &Step) -> Result<Handled> {
+        for _ in 0..self.part.opts.max_attempts.unwrap_or(1) {
+            if let Some(handled) = self.attempt(step).await? {
+                return Ok(handled);
+            }
+        }
+        Ok(Handled::Stopped)
+    }
+
+    /// Makes an attempt. Returns `None` if the step is to be tried again.
+    async fn attempt(&mut self, step: &Step) -> Result<Option<Handled>> {
+        let (part, shared, begun) = (self.part, self.shared, Instant::now());
+        let (offset, attempt) = (step.event.offset, self.count.ended + 1);
+        let work = async {
+            let span =
+                shared.process_span(part.stream.name(), offset, attempt, &step.event.headers);
+            let process = (part.process)(Arc::clone(shared), step.clone());
+            process.instrument(span).await
+        };
+        match unwound(work).await {
+            Ok(Processed::Committed) => {
+                self.record(End::Done, begun);
+                return Ok(Some(Handled::Done));
+            }
+            Ok(Processed::Moved) => return Ok(Some(Handled::Moved)),
+            Ok(Processed::Postponed) => {}
+            Ok(Processed::NotBegun(error)) if shared.store.is_closed() => return Err(error),
+            Ok(Processed::NotBegun(error)) => self.warn(&format!("{error:#}"), offset, attempt),
+            Err(failure) => {
+                self.count.fail();
+                self.stores_attempt = true;
+                let (error, max) = (failure.message(), part.opts.max_attempts);
+                if max.is_some_and(|max| attempt >= i64::from(max)) {
+                    return self.give_up(step, error.to_owned(), begun).await.map(Some);
+                }
+                self.warn(error, offset, attempt);
+            }
+        }
+        self.record(End::Retried, begun);
+        self.take_back().await.map(|()| None)
+    }
+
+    fn warn(&mut self, error: &str, offset: i64, attempt: i64) {
+        if self.note_failure() {
+            let ((stream, consumer), error) = (self.names(), payload::redacted(error));
+            tracing::warn!(
+                error,
+                stream,
+                consumer,
+                offset,
+                attempt,
+                "an event failed and is tried again"
+            );
+        }
+    }
+
+    /// Skips an event into its queue, or stops. If the database fails, the next call of
+    /// [`Instance::handle`] repeats this without a further attempt.
+    async fn give_up(&mut self, step: &Step, error: String, begun: Instant) -> Result<Handled> {
+        self.final_error = Some(error.clone());
+        let queue = self.part.opts.skip_to.as_deref();
+        let is_next = match queue {
+            Some(queue) => self.skip(step, queue, &error).await?,
+            // The next start tries again, perhaps with a corrected handler.
+            None => self.reset_count().await?,
+        };
+        self.final_error = None;
+        if !is_next {
+            return Ok(Handled::Moved);
+        }
+        let ((stream, consumer), error) = (self.names(), payload::redacted(&error));
+        let (offset, attempt) = (step.event.offset, self.count.ended);
+        if queue.is_none() {
+            tracing::error!(
+                error,
+                stream,
+                consumer,
+                offset,
+                attempt,
+                "a consumer has stopped at an event"
+            );
+            self.record(End::Stopped, begun);
+            return Ok(Handled::Stopped);
+        }
+        tracing::error!(
+            error,
+            stream,
+            consumer,
+            offset,
+            attempt,
+            queue,
+            "an event was skipped"
+        );
+        self.record(End::Dead, begun);
+        Ok(Handled::Done)
+    }
+
+    /// Saves the offset of an event and enqueues its job. Returns `false` if the offset has changed.
+    async fn skip(&self, step: &Step, queue: &str, error: &str) -> Result<bool> {
+        let (stream, consumer) = self.names();
+        let skipped = SkippedEvent {
+            stream: stream.to_owned(),
+            consumer: consumer.to_owned(),
+            offset: step.event.offset,
+            error: error.to_owned(),
+        };
+        let (settings, opts) = (self.part.opts.skip_opts.settings()?, EnqueueOpts::default());
+        let Some(mut tx) = step.begin(self.shared, consumer).await? else {
+            return Ok(false);
+        };
+        tx.insert(queue, settings, &opts, &skipped).await?;
+        tx.commit().await.map(|()| true)
+    }
+
+    fn record(&self, end: End, begun: Instant) {
+        self.shared.claims.counters.add(end, 1);
+        telemetry::ended(self.part.stream.name(), end.name(), begun.elapsed());
+    }
+}

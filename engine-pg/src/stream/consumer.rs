@@ -1,0 +1,79 @@
+//! Statements for the consumers of workers. `$1` is the stream and `$2` the consumer.
+
+use crate::sql::set_lock_timeout;
+use crate::statement::Statement;
+
+const SAVING: &str = "saving an offset";
+
+#[derive(Debug)]
+pub(super) struct Statements {
+    pub(super) advance: Statement,
+    pub(super) advance_first: Statement,
+    pub(super) register: Statement,
+    pub(super) find_attempts: Statement,
+    pub(super) save_attempts: Statement,
+}
+
+impl Statements {
+    pub(super) fn new(schema: &str) -> Self {
+        let attempts = format!(
+            "SELECT attempts FROM {schema}.offsets
+             WHERE stream = $1 AND consumer = $2 AND attempts_after = \"offset\""
+        );
+        Self {
+            advance: advance(schema),
+            advance_first: advance_first(schema),
+            register: register(schema),
+            find_attempts: Statement::reading("reading attempts", attempts),
+            save_attempts: save_attempts(schema),
+        }
+    }
+}
+
+/// Moves the offset from `$3` to `$4`.
+fn advance(schema: &str) -> Statement {
+    let wait = set_lock_timeout(5);
+    let text = format!(
+        "UPDATE {schema}.offsets SET \"offset\" = $4
+         WHERE stream = $1 AND consumer = $2 AND \"offset\" = $3 AND {wait}
+         RETURNING true"
+    );
+    Statement::waiting(SAVING, text)
+}
+
+/// Advances from offset 0, at which the consumer may have no row.
+fn advance_first(schema: &str) -> Statement {
+    let wait = set_lock_timeout(5);
+    let text = format!(
+        "INSERT INTO {schema}.offsets AS saved (stream, consumer, \"offset\")
+         SELECT $1::text, $2::text, $4::bigint WHERE {wait}
+         ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = $4 WHERE saved.\"offset\" = $3
+         RETURNING true"
+    );
+    Statement::waiting(SAVING, text)
+}
+
+/// Registers a consumer. It does not wait for the transaction of one that is registered.
+fn register(schema: &str) -> Statement {
+    let wait = set_lock_timeout(3);
+    let text = format!(
+        "INSERT INTO {schema}.offsets (stream, consumer, \"offset\", registered)
+         SELECT $1::text, $2::text, 0, true WHERE {wait} AND NOT EXISTS (
+             SELECT FROM {schema}.offsets WHERE stream = $1 AND consumer = $2 AND registered
+         )
+         ON CONFLICT (stream, consumer) DO UPDATE SET registered = true"
+    );
+    Statement::waiting("registering a consumer", text)
+}
+
+fn save_attempts(schema: &str) -> Statement {
+    let wait = set_lock_timeout(4);
+    let text = format!(
+        "INSERT INTO {schema}.offsets AS saved
+             (stream, consumer, \"offset\", registered, attempts, attempts_after)
+         SELECT $1::text, $2::text, 0, true, $3::bigint, 0 WHERE {wait}
+         ON CONFLICT (stream, consumer) DO UPDATE
+         SET registered = true, attempts = $3, attempts_after = saved.\"offset\""
+    );
+    Statement::waiting("saving attempts", text)
+}
