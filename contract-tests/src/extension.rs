@@ -22,6 +22,12 @@ pub enum Extension {
     /// Heartbeats, acks and renewals do not wait behind transactions, and leases outlast a
     /// transaction that holds the only writer.
     Upkeep,
+    /// A worker's consumer is listed from its start, and its attempts at an event are stored.
+    ConsumerState,
+    /// Schedules keep the maximum of their retry delay.
+    ScheduleBackoff,
+    /// Locks and claims that a clock ahead has made are shortened to their lease.
+    LeaseCorrection,
 }
 
 impl Extension {

@@ -17,6 +17,7 @@ alkstore_macros::cases! {
     a_lock_has_one_owner_until_it_is_released,
     a_lock_holds_through_its_deadline_and_lapses_after_it,
     renew_counts_from_now,
+    a_lock_of_a_clock_ahead_lapses_after_its_ttl,
     a_lapsed_lock_cannot_be_renewed_or_released,
     a_previous_holder_cannot_renew_or_release_the_lock,
     a_released_lock_cannot_be_renewed_or_released_again,

@@ -48,6 +48,7 @@ alkstore_macros::cases! {
     enqueue_times_saturate,
     a_job_is_ready_from_run_at_on,
     a_job_enqueued_by_a_clock_ahead_is_ready_after_the_clock_is_set_back,
+    a_sweep_shortens_a_claim_of_a_clock_ahead,
     jobs_survive_a_restart,
     enqueue_tx_uses_the_default_queue_options,
     enqueue_tx_of_a_queue_uses_its_options,

@@ -43,6 +43,7 @@ alkstore_macros::cases! {
     schedules_fire_independently,
     a_fired_job_has_the_default_settings,
     a_fired_job_has_the_options_of_its_schedule,
+    a_fired_job_has_the_queue_options_of_its_schedule,
     a_replaced_schedule_fires_with_its_new_values,
     a_deleted_schedule_does_not_fire,
     a_fired_job_wakes_its_queue,
@@ -54,6 +55,7 @@ alkstore_macros::cases! {
     a_leader_resets_a_boundary_too_far_ahead,
     a_schedule_continues_after_a_clock_jumps_ahead_and_back,
     a_reset_keeps_boundaries_within_one_interval,
+    a_standby_takes_over_a_lease_that_a_clock_ahead_has_set,
     a_schedule_snapshot_has_parts_of_a_second,
 
     several_runners_fire_each_boundary_once,

@@ -4,6 +4,7 @@ mod consumer;
 mod drain;
 mod panics;
 mod prefetch;
+mod restart;
 mod stop;
 mod transaction;
 
@@ -24,6 +25,7 @@ use consumer::*;
 use drain::*;
 use panics::*;
 use prefetch::*;
+use restart::*;
 use stop::*;
 use transaction::*;
 
@@ -65,6 +67,12 @@ alkstore_macros::cases! {
     a_consumer_processes_each_event_once,
     an_event_is_tried_again_in_its_place,
     an_event_can_be_skipped,
+    a_consumer_is_listed_from_its_start,
+    a_consumer_that_is_deleted_while_it_runs_starts_again,
+    a_consumer_that_stops_at_an_event_is_counted,
+    a_skipped_event_has_the_queue_options_of_its_consumer,
+    an_event_that_ends_the_process_is_skipped,
+    restarts_do_not_skip_a_healthy_event,
 }
 
 /// Returns the queue of the tests.

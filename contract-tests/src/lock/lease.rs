@@ -1,4 +1,5 @@
 use super::*;
+use crate::Extension;
 use crate::Harness;
 use crate::support::{Clock, assert_invalid_argument, attempts, error_of};
 
@@ -127,4 +128,24 @@ pub(super) async fn the_greatest_ttl_saturates<H: Harness>(h: &H) {
     h.advance(CENTURY);
     assert!(refused(&store, "b").await);
     assert!(lock.release().await.unwrap());
+}
+
+/// After the clock is set back, a lock holds for its last `ttl` from the first call of another owner.
+pub(super) async fn a_lock_of_a_clock_ahead_lapses_after_its_ttl<H: Harness>(h: &H) {
+    if Extension::LeaseCorrection.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    // A new lock, one that replaces a lapsed one, and a renewed one.
+    for ttl in [600, 600, 100] {
+        h.advance(8 * 3600);
+        let lock = held(&store, "a", ttl).await;
+        assert!(ttl == 600 || lock.renew(600).await.unwrap());
+        h.advance(-8 * 3600);
+        assert!(refused(&store, "b").await);
+        h.advance(500);
+        assert!(refused(&store, "b").await);
+        h.advance(101);
+        assert!(held(&store, "b", 60).await.token() > lock.token());
+    }
 }

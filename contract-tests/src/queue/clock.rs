@@ -1,4 +1,5 @@
 use super::*;
+use crate::Extension;
 use crate::Harness;
 
 const AHEAD: i64 = 8 * 3600;
@@ -34,4 +35,26 @@ pub(super) async fn a_job_enqueued_by_a_clock_ahead_is_ready_after_the_clock_is_
     let claims = take_many(&queue, "w", 2).await;
     let delayed = [delayed, delayed_and_expires];
     assert!(claims.iter().all(|job| delayed.contains(&job.id)));
+}
+
+/// After the clock is set back, a sweep shortens a claim to its lease, unless a heartbeat has asked for
+/// another one.
+pub(super) async fn a_sweep_shortens_a_claim_of_a_clock_ahead<H: Harness>(h: &H) {
+    if Extension::LeaseCorrection.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let queue = plain(&store);
+    h.advance(AHEAD);
+    let abandoned = put(&queue, EnqueueOpts::default()).await;
+    put(&queue, EnqueueOpts::default()).await;
+    let claims = take_many(&queue, "w", 2).await;
+    assert!(claims[1].heartbeat(3600).await.unwrap());
+    h.advance(-AHEAD);
+    queue.sweep_expired().await.unwrap();
+    h.advance(200);
+    assert!(queue.claim_one("w").await.unwrap().is_none());
+    h.advance(101);
+    let again = queue.claim_batch("w", 2).await.unwrap();
+    assert!(again.iter().map(|job| job.id).eq([abandoned]), "{again:?}");
 }

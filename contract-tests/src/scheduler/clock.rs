@@ -1,7 +1,7 @@
-use alkstore::engine::{Schedules, Scope};
+use alkstore::engine::{Schedules, Scope, Transfer};
 
 use super::*;
-use crate::support::{Clock, attempts, never};
+use crate::support::{Clock, attempts, eventually, never};
 
 /// `run_at` of a fired job is the boundary at which its schedule was due, not the later second in
 /// which the runner noticed it.
@@ -159,4 +159,33 @@ pub(super) async fn a_schedule_snapshot_has_parts_of_a_second<H: Harness>(h: &H)
         right += i32::from(elapsed + tolerance >= pause && elapsed <= longest + tolerance);
     }
     assert!(right >= 2, "{right} of 3");
+}
+
+/// The lease of a leader that died while the clock was ahead lapses one lease after a standby sees it.
+pub(super) async fn a_standby_takes_over_a_lease_that_a_clock_ahead_has_set<H: Harness>(h: &H) {
+    let store = h.open().await;
+    // An imported lock has no stored lease, so the engine cannot correct it.
+    let mut lease = alkstore::LockInfo::default();
+    (lease.name, lease.owner) = ("__alkstore_scheduler".into(), "dead".into());
+    let boundary = schedule(&store, "tick", "@every 10s").await.next_at;
+    (lease.token, lease.expires_at) = (7, boundary + 8 * 3600);
+    let records = [alkstore::Record::Lock(lease)];
+    store
+        .engine()
+        .import(Scope::AutoCommit, &records)
+        .await
+        .unwrap();
+    let runner = Runner::start(&store);
+    let shortened = eventually(h, async || {
+        let lease = store.locks("", 1).await.unwrap().pop();
+        lease.filter(|lease| lease.expires_at < boundary + 3600)
+    })
+    .await;
+    assert_eq!(
+        shortened.owner, "dead",
+        "a leader that is alive could renew"
+    );
+    h.advance(16);
+    within(h, next_job(&queue(&store, "tick"))).await;
+    runner.stop(h).await;
 }

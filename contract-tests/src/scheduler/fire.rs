@@ -1,6 +1,7 @@
 use alkstore::JobState;
 
 use super::*;
+use crate::Extension;
 use crate::support::{Clock, attempts, default_job, job_of, never};
 
 /// Without a runner no schedule fires, however overdue it is.
@@ -277,4 +278,39 @@ async fn assert_looked_at_once<H: Harness>(h: &H, store: &Store<H::Engine>, now:
         .await
         .created_at;
     assert!(fired_at - now <= 3, "it took {} seconds", fired_at - now);
+}
+
+/// A schedule keeps all queue options, also when it is replaced or copied, and its jobs have them.
+pub(super) async fn a_fired_job_has_the_queue_options_of_its_schedule<H: Harness>(h: &H) {
+    if Extension::ScheduleBackoff.skips(h) {
+        return;
+    }
+    let (source, seconds) = (H::new().await, Duration::from_secs);
+    let (first, store) = (source.open().await, h.open().await);
+    let opts = QueueOpts::default()
+        .visibility_timeout(seconds(70))
+        .max_attempts(9)
+        .backoff_base(seconds(3600))
+        .backoff_max(seconds(7200))
+        .dead_letter_retention(seconds(80));
+    let opts = ScheduleOpts::default().queue_opts(opts);
+    schedule(&first, "tick", "@every 1h").await;
+    first
+        .schedule("tick", "@every 1h", "tick", &1, opts)
+        .await
+        .unwrap();
+    first
+        .copy_to(&store, "test")
+        .await
+        .unwrap()
+        .finish(|_| ())
+        .await
+        .unwrap();
+    h.advance(3600);
+    let runner = Runner::start(&store);
+    let job = &fired(h, &queue(&store, "tick"), 1).await[0];
+    assert_eq!((job.visibility_timeout_s, job.max_attempts), (70, 9));
+    assert_eq!((job.backoff_base_s, job.backoff_max_s), (3600, Some(7200)));
+    assert_eq!(job.dead_letter_retention_s, Some(80));
+    runner.stop(h).await;
 }

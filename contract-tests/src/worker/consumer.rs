@@ -2,6 +2,7 @@ use alkstore::Tx;
 use alkstore::worker::{ConsumerOpts, Failure, Received, SkippedEvent};
 
 use super::*;
+use crate::Extension;
 use crate::support::{count_rows, filled};
 
 /// Inserts a row for an event in its transaction. The state is the number of times that the event 3
@@ -25,7 +26,7 @@ async fn project<H: Harness>(
     Ok(Done)
 }
 
-async fn processed<H: Harness>(h: &H, store: &Store<H::Engine>, offset: i64) {
+pub(super) async fn processed<H: Harness>(h: &H, store: &Store<H::Engine>, offset: i64) {
     let stream = store.stream("stream").unwrap();
     eventually(h, async || {
         let saved = stream.get_offset("billing").await.unwrap();
@@ -92,4 +93,84 @@ pub(super) async fn an_event_can_be_skipped<H: Harness>(h: &H) {
     let parts = (&*skipped.stream, &*skipped.consumer, skipped.offset);
     assert_eq!(parts, ("stream", "billing", 3));
     assert_eq!(skipped.error, "not yet");
+}
+
+type Seen = Arc<std::sync::Mutex<Vec<i64>>>;
+
+async fn note<E: Engine>(_: &mut Tx<E>, event: Received<Seen>, n: i64) -> Result<Done, Failure> {
+    event.state.lock().unwrap().push(n);
+    Ok(Done)
+}
+
+/// A consumer that has not got past its first event is listed, so that a trim can wait for it.
+pub(super) async fn a_consumer_is_listed_from_its_start<H: Harness>(h: &H) {
+    if Extension::ConsumerState.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let stream = store.stream("stream").unwrap();
+    stream.publish("no number").await.unwrap();
+    let worker = store.worker("w", Seen::default());
+    let running = Running::start(worker.stream(&stream, "billing", note));
+    let listed = eventually(h, async || stream.consumers("", 9).await.unwrap().pop()).await;
+    assert_eq!((&*listed.consumer, listed.offset), ("billing", 0));
+    running.stop(h).await;
+    assert!(stream.delete_consumer("billing").await.unwrap());
+    assert_eq!(stream.consumers("", 9).await.unwrap(), []);
+}
+
+/// A running consumer that is deleted starts at the first event, also if it would skip its next one.
+pub(super) async fn a_consumer_that_is_deleted_while_it_runs_starts_again<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let (stream, seen) = (filled(&store, 3).await, Seen::default());
+    let opts = ConsumerOpts::default().max_attempts(1).skip_to("skipped");
+    let worker = store.worker("w", Arc::clone(&seen));
+    let running = Running::start(worker.stream_with(&stream, "billing", opts, note));
+    processed(h, &store, 3).await;
+    for payload in [serde_json::json!(4), serde_json::json!("no number")] {
+        seen.lock().unwrap().clear();
+        assert!(stream.delete_consumer("billing").await.unwrap());
+        processed(h, &store, stream.publish(&payload).await.unwrap()).await;
+        assert_eq!(*seen.lock().unwrap(), [1, 2, 3, 4]);
+    }
+    assert_eq!(running.stop(h).await.dead, 1);
+}
+
+/// The summary counts a consumer that gives up. Its next start has all attempts again.
+pub(super) async fn a_consumer_that_stops_at_an_event_is_counted<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let stream = filled(&store, 3).await;
+    for done in [2, 0] {
+        let worker = store.worker("w", Arc::new(AtomicUsize::new(9)));
+        let opts = ConsumerOpts::default().max_attempts(2);
+        let worker = worker.stream_with(&stream, "billing", opts, project::<H>);
+        let summary = within(h, worker.run(StopToken::new())).await.unwrap();
+        assert_eq!(
+            (summary.done, summary.retried, summary.stopped),
+            (done, 1, 1)
+        );
+    }
+}
+
+/// The job of a skipped event has the queue options that the consumer names.
+pub(super) async fn a_skipped_event_has_the_queue_options_of_its_consumer<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let stream = store.stream("stream").unwrap();
+    stream.publish("no number").await.unwrap();
+    let opts = ConsumerOpts::default()
+        .max_attempts(1)
+        .skip_opts(QueueOpts::default().max_attempts(20));
+    let worker = |opts| {
+        store
+            .worker("w", Seen::default())
+            .stream_with(&stream, "billing", opts, note)
+    };
+    let error = error_of(worker(opts.clone()).drain().await);
+    assert!(error.to_string().contains("skip_to"), "{error}");
+    assert_eq!(worker(opts.skip_to("work")).drain().await.unwrap().dead, 1);
+    let queue = store.queue("work", QueueOpts::default()).unwrap();
+    assert_eq!(
+        queue.claim_one("w").await.unwrap().unwrap().max_attempts,
+        20
+    );
 }

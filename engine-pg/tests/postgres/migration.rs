@@ -1,7 +1,11 @@
 //! Migration of databases of earlier versions.
 
+use std::time::Duration;
+
 use alkstore::engine::{ClaimId, Completion, Outcome, Queues as _, Schedules as _, Scope};
-use alkstore::{EnqueueOpts, EnqueueOutcome, JobState, Migrate, OnConflict, Store};
+use alkstore::{
+    EnqueueOpts, EnqueueOutcome, JobState, Migrate, OnConflict, QueueOpts, ScheduleOpts, Store,
+};
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::PostgresOptions;
 
@@ -129,6 +133,14 @@ async fn rights_survive_a_migration() {
         work.claim_one("w").await.unwrap();
     }
     work.sweep_expired().await.unwrap();
+    let capped = QueueOpts::default().backoff_max(Duration::from_secs(9));
+    let opts = ScheduleOpts::default().queue_opts(capped);
+    store
+        .schedule("capped", "@every 1h", "q", &1, opts)
+        .await
+        .unwrap();
+    let version = "SELECT version FROM alkstore.schema_version";
+    assert_eq!(database.sql(version), "6");
     store.close().await;
     database.sql(&format!("DROP OWNED BY {role}; DROP ROLE {role}"));
 }
@@ -199,4 +211,44 @@ async fn a_tool_can_run_the_migrations_for_a_store_that_only_checks() {
             .unwrap()
     );
     assert!(store.try_lock("l", "o", 5).await.unwrap().is_some());
+}
+
+/// Earlier releases check only the version, and this one accepts later revisions.
+#[tokio::test]
+async fn revisions_leave_the_version_until_something_needs_them() {
+    let database = database();
+    let (url, run) = (database.url(), |sql: &str| database.sql(sql));
+    let checking = || PostgresOptions::new().migrate(Migrate::Check);
+    let migrations = checking().migrations().unwrap();
+    for migration in migrations.iter().filter(|one| !one.is_additive) {
+        run(&migration.sql);
+    }
+    let error = checking()
+        .open(&url)
+        .await
+        .expect_err("revisions are missing");
+    assert!(
+        format!("{error:#}").contains("up to version 4,"),
+        "{error:#}"
+    );
+
+    let store = open(&database).await;
+    let fact = async |name| store.stats().await.expect("statistics").facts[name];
+    let newest = migrations.last().expect("a migration").version;
+    assert_eq!(fact("schema_revision").await, newest);
+    let hour = Duration::from_secs(3600);
+    let slow = QueueOpts::default().backoff_base(hour);
+    for (opts, version) in [(slow.clone(), 4), (slow.backoff_max(hour), 6)] {
+        let opts = ScheduleOpts::default().queue_opts(opts);
+        store
+            .schedule("s", "@every 1h", "q", &1, opts)
+            .await
+            .expect("scheduled");
+        assert_eq!(fact("schema_version").await, version);
+    }
+
+    run("UPDATE alkstore.schema_version SET revision = 99");
+    checking().open(&url).await.expect("a later revision");
+    open(&database).await;
+    assert_eq!(fact("schema_revision").await, 99);
 }

@@ -1,11 +1,11 @@
 //! Databases of earlier releases.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use alkstore::engine::{
     ClaimId, Completion, Locks as _, Outcome, Queues as _, Schedules as _, Scope,
 };
-use alkstore::{EnqueueOpts, JobState, Migrate, OnConflict, QueueOpts};
+use alkstore::{EnqueueOpts, JobState, Migrate, OnConflict, QueueOpts, ScheduleOpts};
 use alkstore_sqlite::SqliteOptions;
 use sqlx::Executor as _;
 
@@ -134,4 +134,48 @@ async fn a_tool_can_run_the_migrations_for_a_store_that_only_checks() {
     let queue = store.queue("q", QueueOpts::default()).expect("a queue");
     let enqueued = queue.enqueue_unique("k", "1", EnqueueOpts::default(), OnConflict::Keep);
     enqueued.await.expect("enqueued");
+}
+
+/// Earlier releases check only the version, and this one accepts later revisions.
+#[tokio::test]
+async fn revisions_leave_the_version_until_something_needs_them() {
+    let files = Files::new();
+    let (url, pool) = (files.database(), files.pool().await);
+    let run = async |sql: &str| {
+        let sql = sqlx::raw_sql(sqlx::AssertSqlSafe(sql.to_owned()));
+        pool.execute(sql).await.expect("the statements run");
+    };
+    let checking = || SqliteOptions::new().migrate(Migrate::Check);
+    let migrations = SqliteOptions::migrations();
+    for migration in migrations.iter().filter(|one| !one.is_additive) {
+        run(&migration.sql).await;
+    }
+    let error = checking()
+        .open(&url)
+        .await
+        .expect_err("revisions are missing");
+    assert!(
+        format!("{error:#}").contains("up to version 3,"),
+        "{error:#}"
+    );
+
+    let store = files.open().await;
+    let fact = async |name| store.stats().await.expect("statistics").facts[name];
+    let newest = migrations.last().expect("a migration").version;
+    assert_eq!(fact("schema_revision").await, newest);
+    let hour = Duration::from_secs(3600);
+    let slow = QueueOpts::default().backoff_base(hour);
+    for (opts, version) in [(slow.clone(), 3), (slow.backoff_max(hour), 5)] {
+        let opts = ScheduleOpts::default().queue_opts(opts);
+        store
+            .schedule("s", "@every 1h", "q", &1, opts)
+            .await
+            .expect("scheduled");
+        assert_eq!(fact("schema_version").await, version);
+    }
+
+    run("UPDATE __alkstore_meta SET value = 99 WHERE key = 'schema_revision'").await;
+    checking().open(&url).await.expect("a later revision");
+    files.open().await;
+    assert_eq!(fact("schema_revision").await, 99);
 }
