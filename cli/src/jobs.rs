@@ -96,6 +96,19 @@ pub(crate) async fn find(store: &BoxedStore, id: i64) -> alkstore::Result<Option
     Ok(None)
 }
 
+/// Returns the last error of a job, and says so if its lease has lapsed.
+pub(crate) fn last_error(job: &Job) -> Option<String> {
+    const LAPSED: &str =
+        "the lease lapsed: its process died, hung, or could not reach the database";
+    match &job.last_error {
+        None if job.has_lapsed() => Some(LAPSED.to_owned()),
+        Some(error) if error == alkstore::engine::MAX_ATTEMPTS_EXCEEDED => {
+            Some(format!("{error}; {LAPSED}"))
+        }
+        error => error.clone(),
+    }
+}
+
 fn details(job: &Job) -> String {
     let optional = |time_of: Option<i64>| time_of.map_or("-".to_owned(), time);
     let text = |text: &Option<String>| visible(text.as_deref().unwrap_or("-"));
@@ -120,9 +133,24 @@ fn details(job: &Job) -> String {
         ("died", optional(job.died_at)),
         ("unique key", text(&job.unique_key)),
         ("headers", visible(&headers.join(", "))),
-        ("last error", text(&job.last_error)),
+        ("last error", text(&last_error(job))),
         ("payload", visible(&String::from_utf8_lossy(&job.payload))),
     ];
     let lines = lines.map(|(name, value)| format!("{name:<14} {value}"));
     format!("{:<14} {}\n{}", "id", job.id, lines.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn details_say_that_a_lease_has_lapsed() {
+        let mut job = Job::new(1, "work", Vec::new());
+        assert!(!details(&job).contains("lapsed"));
+        job.attempts = 1;
+        assert!(details(&job).contains("the lease lapsed"));
+        job.last_error = Some("max attempts exceeded".to_owned());
+        assert!(details(&job).contains("max attempts exceeded; the lease lapsed"));
+    }
 }

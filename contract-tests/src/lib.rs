@@ -108,6 +108,7 @@ pub mod crash;
 mod deprecated;
 mod extension;
 pub mod harness;
+pub mod healthy;
 pub mod model;
 #[cfg(feature = "postgres-server")]
 pub mod postgres_server;

@@ -7,6 +7,7 @@ mod prefetch;
 mod restart;
 mod stop;
 mod transaction;
+mod upkeep;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,6 +29,7 @@ use prefetch::*;
 use restart::*;
 use stop::*;
 use transaction::*;
+use upkeep::*;
 
 alkstore_macros::cases! {
     worker:
@@ -64,6 +66,14 @@ alkstore_macros::cases! {
     a_failed_transaction_leaves_nothing,
     the_effects_of_a_lost_claim_are_rolled_back,
 
+    a_job_shows_that_its_lease_has_lapsed,
+    leases_are_kept_while_transactions_hold_all_connections,
+    transactions_longer_than_their_lease_run_once,
+    a_request_waits_for_one_handler_at_most,
+    a_handler_that_blocks_its_thread_keeps_its_claim_up_to_its_limit,
+    a_cancelled_handler_that_ignores_its_token_frees_its_slot,
+    a_job_that_kills_its_process_dies_alone,
+
     a_consumer_processes_each_event_once,
     an_event_is_tried_again_in_its_place,
     an_event_can_be_skipped,
@@ -82,7 +92,7 @@ fn jobs<E: Engine>(store: &Store<E>) -> TypedQueue<E, i64> {
 }
 
 /// Enqueues a job for each number.
-async fn put<E: Engine>(
+pub(crate) async fn put<E: Engine>(
     queue: &TypedQueue<E, i64>,
     numbers: impl IntoIterator<Item = i64>,
 ) -> Vec<i64> {

@@ -19,7 +19,7 @@ use std::time::Duration;
 use alkstore_contract_tests::reference::{Fault, ReferenceHarness};
 use alkstore_contract_tests::{
     CaseFn, batch, lock, name, notify, operate, outbox, payload, queue, run_on, scheduler, store,
-    stream, transfer, tx,
+    stream, transfer, tx, worker,
 };
 
 type Case = (&'static str, CaseFn<ReferenceHarness>);
@@ -101,6 +101,7 @@ mutants! {
         UniqueKeysIgnored ReplaceKeepsPayload ReplaceKeepsAttempts NextRunLost ExpiredJobsBlockKeys
         DeadJobsBlockKeys UniqueForIgnored;
 
+    [worker] LeasesLapseInTx LapseIsNotNoted;
     [batch] BatchResultsSwapped DroppedClaimsStay DroppedClaimsCount;
 
     [lock] LockGivenTwice LocksShareName LockLapsesEarly LockLapsesLate SameOwnerRefused

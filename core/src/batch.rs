@@ -1,59 +1,61 @@
 //! Batching: concurrent calls share a commit.
 //!
-//! A call that finds its lane free runs at once, as if there was no lane. Calls that arrive
-//! meanwhile wait in the lane. When the lane is free again, one of them is woken. The first one that
-//! is polled leads the next batch: it gathers the waiting calls, runs them in one commit and delivers
-//! their results. A lane is never handed to a waiting call, so a future that is not polled, or a
-//! runtime that is not driven, delays the others by [`LEADER_TIMEOUT`](lanes::LEADER_TIMEOUT) at most.
+//! A call that finds its lane free runs on its caller, as if there was no lane. Calls that arrive meanwhile
+//! wait in the lane, each as its writes, a deadline and a channel for its result. Any of them that finds the
+//! lane free starts the next batch, which takes the waiting calls, commits them and sends their results.
+//!
+//! Invariants:
+//!
+//! - A batch with calls of others never depends on the polls of a caller. That of an inline engine ends
+//!   within the poll that starts it, or moves to the background runtime. Any other is a task of its callers'
+//!   runtime, where their connections work.
+//! - A lane is never handed to a call, and a slow holder does not keep it. So a future that is not polled
+//!   delays others by [`SLOW`](lanes::SLOW) at most.
+//! - Jobs that were claimed for a call are either returned by it or released.
 
-mod call;
-mod gathered;
 #[cfg_attr(all(test, alkstore_loom), path = "batch/interleavings/host.rs")]
 mod host;
 #[cfg(test)]
 #[cfg(alkstore_loom)]
 mod interleavings;
 mod lanes;
-mod load;
-mod on_caller;
-mod orphans;
 mod owned;
+mod run;
 #[cfg(test)]
 #[cfg(not(alkstore_loom))]
 mod tests;
-mod waiting;
 
-use std::future::poll_fn;
-use std::pin::pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
+use std::time::Duration;
 
-use crate::engine::{Batch, BatchError, Batches, Batching, Results, Write, Written};
+use tokio::sync::oneshot;
+use tokio::task::yield_now;
+
+use crate::engine::{Batches, Results, Write, Written};
 use crate::error::{Error, Result};
+use crate::runtime::LONGEST_WAIT;
 
-use call::{Call, Event, Outcome, deadline_after};
-use gathered::Gathered;
-use host::{Handle, Instant, Mutex, MutexGuard, sleep_until, spawn, timeout_at};
-use lanes::{CHECK_INTERVAL, LaneGuard, Role};
-use owned::{OwnCall, OwnedWrite};
-use waiting::WaitingCall;
+use host::{Instant, background_runtime, callers_runtime, timeout_at};
+use lanes::{Call, Key, LaneGuard, Outcome};
+use run::{release_untaken, run_batch};
 
 pub(crate) use lanes::Lanes;
+pub(crate) use run::write_alone;
 
 /// Maximum number of writes of a call that shares a batch. A larger call gains nothing, and would
 /// delay the others.
 const MAX_WRITES_PER_CALL: usize = 64;
+
 /// Maximum payload bytes of a call that shares a batch. A larger call is not copied.
 const MAX_BYTES_PER_CALL: usize = 256 << 10;
 
-/// Locks a mutex of this module. A panic cannot leave its value inconsistent.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+/// Interval at which a waiting call checks its lane without being woken.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs a call by itself or in a batch.
 ///
-/// `alone` runs the call by itself; it is passed pinned, because it is large. `write` converts each of its `items`, and `results` the results
-/// of these writes to the result of the call.
+/// `alone` runs the call by itself; it is passed pinned, because it is large. `write` converts each of its
+/// `items`, and `results` the results of these writes to the result of the call.
 pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
     lanes: &Arc<Lanes>,
     engine: &E,
@@ -63,165 +65,135 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
     results: impl FnOnce(Results<Written>) -> T,
 ) -> Result<T> {
     let bytes = items.iter().map(|item| write(*item).bytes()).sum();
-    let (Some(first), true) = (
-        items.first(),
-        items.len() <= MAX_WRITES_PER_CALL && bytes <= MAX_BYTES_PER_CALL,
-    ) else {
-        return alone.await;
+    let first = match items.first() {
+        Some(first) if items.len() <= MAX_WRITES_PER_CALL && bytes <= MAX_BYTES_PER_CALL => {
+            write(*first)
+        }
+        _ => return alone.await,
     };
-    if lanes.orphans.exist() {
-        Box::pin(orphans::release_listed(engine, &lanes.orphans)).await;
-    }
-    let first = write(*first);
     let batching = engine.batching();
-    let key = lane_key(&batching, engine.lane(&first))?;
-    let mut guard = None;
-    if let Some(entered) = lanes.enter(key)? {
-        if lanes.load.expects_others() && others_arrive(lanes, &entered).await {
-            guard = Some(entered);
-        } else if batching.inline || !matches!(first, Write::Claim(_)) {
-            return entered.run(alone, batching.inline).await;
-        } else {
-            let requests: Vec<_> = items.iter().map(|item| write(*item)).collect();
-            let deadline = deadline_after(batching.timeout);
-            let claim = async {
-                match on_caller::claim(engine, entered, &requests, deadline).await? {
-                    Some(written) => Ok(results(written)),
-                    None => alone.await,
-                }
-            };
-            return match timeout_at(deadline, claim).await {
-                Ok(claimed) => claimed,
-                Err(_) => Err(engine.timeout_error(&first)),
-            };
-        }
+    let runtime = match batching.inline {
+        true => None,
+        false => Some(callers_runtime()?.id()),
+    };
+    let key = (engine.lane(&first), runtime);
+    let guard = lanes.enter(key)?;
+    let is_alone = match &guard {
+        Some(guard) => !lanes.expects_others() || !guard.others_arrive().await,
+        None => false,
+    };
+    // A claim that takes several polls must outlive its caller, so that its jobs are released.
+    if is_alone && (batching.inline || !matches!(first, Write::Claim(_))) {
+        return alone.await;
     }
-    let writes = items.iter().map(|item| OwnedWrite::from(write(*item)));
-    let call = Call::new(writes.collect(), bytes, batching.timeout);
-    let deadline = call.deadline;
+    let deadline = deadline_after(batching.timeout);
+    let (sender, outcome) = oneshot::channel();
+    let writes = items.iter().map(|item| write(*item).into()).collect();
+    let call = Call {
+        writes,
+        bytes,
+        deadline,
+        outcome: sender,
+    };
+    let waiting = Waiting {
+        lanes,
+        engine,
+        key,
+        outcome,
+    };
     // Boxed because it is rare: the future of a call that runs at once stays small.
-    match Box::pin(wait(lanes, engine, key, batching, call, guard)).await {
-        Ok(Some(Outcome::Done(written))) => written.map(results),
-        Ok(Some(Outcome::RunAlone)) => match timeout_at(deadline, alone).await {
-            Ok(result) => result,
-            Err(_) => Err(engine.timeout_error(&first)),
-        },
-        Ok(None) => Err(engine.timeout_error(&first)),
-        Err(error) => Err(error),
-    }
-}
-
-/// Runs the writes of one call as a batch of their own.
-pub(crate) async fn write_alone<E: Batches>(
-    engine: &E,
-    writes: &[Write<'_>],
-) -> Result<Vec<Written>> {
-    let mut call = OwnCall::new(writes, deadline_after(engine.batching().timeout));
-    let written = engine.write_batch(Batch::new(&mut call)).await;
-    written.map_err(|error| match error {
-        BatchError::Refused(error)
-        | BatchError::Contended(error)
-        | BatchError::Blocked(error)
-        | BatchError::Failed(error) => error,
-    })
-}
-
-/// Lets other tasks run, and returns `true` if one of them has entered the lane.
-async fn others_arrive(lanes: &Arc<Lanes>, guard: &LaneGuard) -> bool {
-    tokio::task::yield_now().await;
-    let arrived = lanes.has_waiting(guard.key);
-    if !arrived {
-        lanes.load.record(1);
-    }
-    arrived
-}
-
-/// Returns the key of a lane. A batch on a task ends with its runtime, so it has calls of that
-/// runtime only.
-fn lane_key(batching: &Batching, lane: u64) -> Result<lanes::Key> {
-    if batching.inline {
-        return Ok((lane, None));
-    }
-    Ok((lane, Some(runtime()?.id())))
-}
-
-fn runtime() -> Result<Handle> {
-    Handle::try_current()
-        .map_err(|error| Error::database("the operation needs a tokio runtime", error))
-}
-
-/// Waits in a lane, and leads a batch if the lane is free. Returns `None` at the call's deadline.
-async fn wait<E: Batches>(
-    lanes: &Arc<Lanes>,
-    engine: &E,
-    key: lanes::Key,
-    batching: Batching,
-    call: Call,
-    mut guard: Option<LaneGuard>,
-) -> Result<Option<Outcome>> {
-    let waiting = WaitingCall::new(lanes, engine, key, call, guard.is_some())?;
-    let call = &waiting.call;
-    let mut check_lane = waiting.is_first || guard.is_some();
-    loop {
-        let mut until = Instant::now() + CHECK_INTERVAL;
-        if check_lane && call.is_waiting() {
-            let role = guard.take().map(Role::Leader);
-            match role.unwrap_or_else(|| lanes.try_lead(key, batching.inline)) {
-                // Boxed because one call of a batch leads: the futures of the others stay small.
-                Role::Leader(guard) if batching.inline => Box::pin(lead(engine, guard, call)).await,
-                Role::Leader(guard) => drop(spawn(lead_on_task(engine.clone(), guard))),
-                Role::Follower(retry_at) => until = retry_at.map_or(until, |at| at.min(until)),
-            }
+    match Box::pin(waiting.wait(call, guard, is_alone)).await? {
+        Some(Outcome::Done(written)) => written.map(results),
+        Some(Outcome::RunAlone) => {
+            let result = timeout_at(deadline, alone).await;
+            result.unwrap_or_else(|_| Err(engine.timeout_error(&first)))
         }
-        let event = poll_fn(|cx| call.poll(cx));
-        match timeout_at(until.min(call.deadline), event).await {
-            Ok(Event::Ended(outcome)) => return Ok(Some(outcome)),
-            // A leader at its deadline wakes itself when it leaves the lane.
-            _ if Instant::now() >= call.deadline => {
-                return lanes.blocked_by(key).map_or(Ok(None), Err);
-            }
-            // Callers of one batch return together: let them all enter the lane.
-            Ok(Event::LaneIsFree) => tokio::task::yield_now().await,
-            Err(_) => {}
-        }
-        check_lane = true;
+        None => Err(engine.timeout_error(&first)),
     }
 }
 
-/// Runs a batch within the polls of this call, until the batch or the call has ended.
-async fn lead<E: Batches>(engine: &E, guard: LaneGuard, call: &Call) {
-    let mut gathered = Gathered::new(guard);
-    let (lanes, key, number) = gathered.lane();
-    let result = {
-        let mut work = pin!(engine.write_batch(Batch::new(&mut gathered)));
+fn deadline_after(timeout: Duration) -> Instant {
+    Instant::now() + timeout.min(LONGEST_WAIT)
+}
+
+/// The caller's side of a call. Dropping it withdraws the call.
+struct Waiting<'c, E: Batches> {
+    lanes: &'c Arc<Lanes>,
+    engine: &'c E,
+    key: Key,
+    outcome: oneshot::Receiver<Outcome>,
+}
+
+impl<E: Batches> Waiting<'_, E> {
+    /// Waits for the outcome, and starts batches when the lane is free. Returns `None` at the deadline.
+    async fn wait(
+        mut self,
+        call: Call,
+        guard: Option<LaneGuard>,
+        is_alone: bool,
+    ) -> Result<Option<Outcome>> {
+        let deadline = call.deadline;
+        let (lane_is_free, mut guard) = match guard {
+            Some(guard) if is_alone => {
+                let lane_is_free = self.lanes.free_signal(self.key);
+                let batch = run_batch(self.engine.clone(), guard, Some(call));
+                timeout_at(deadline, callers_runtime()?.run_to_end(batch))
+                    .await
+                    .ok();
+                (lane_is_free, None)
+            }
+            guard => {
+                let (lane_is_free, taken) = self.lanes.add(self.key, call, guard.is_some())?;
+                (lane_is_free, guard.or(taken))
+            }
+        };
         loop {
-            let heartbeat = (Instant::now() + CHECK_INTERVAL).min(call.deadline);
+            if let Some(guard) = guard {
+                self.start(guard)?;
+            }
+            let check_at = deadline.min(Instant::now() + CHECK_INTERVAL);
             tokio::select! {
                 biased;
-                result = &mut work => break Some(result),
-                // Another call has led meanwhile, and its batch included this call.
-                () = poll_fn(|cx| call.poll_ended(cx)) => break None,
-                () = sleep_until(heartbeat) => {
-                    if Instant::now() >= call.deadline {
-                        break None;
-                    }
-                    lanes.heartbeat(key, number);
-                }
+                outcome = &mut self.outcome => return outcome.map(Some).map_err(|_| Error::runtime_shut_down()),
+                _ = async { timeout_at(check_at, lane_is_free.notified()).await } => {}
             }
+            if Instant::now() >= deadline {
+                return self.lanes.blocked_by(self.key).map_or(Ok(None), Err);
+            }
+            // Callers of one batch return together: let them all enter the lane.
+            yield_now().await;
+            guard = self.lanes.take(self.key);
         }
-    };
-    if let Some(result) = result {
-        gathered.deliver(engine, result);
+    }
+
+    fn start(&self, guard: LaneGuard) -> Result<()> {
+        let batching = self.engine.batching();
+        let batch = run_batch(self.engine.clone(), guard, None);
+        if batching.inline {
+            // It waits only before it has taken any call, so it can end when they may all have gone.
+            let limited =
+                async move { drop(timeout_at(deadline_after(batching.timeout), batch).await) };
+            background_runtime(&self.lanes.background)?.start_here(limited);
+        } else {
+            let others_follow = self.lanes.is_concurrent();
+            callers_runtime()?.spawn(async move {
+                if others_follow {
+                    yield_now().await;
+                }
+                batch.await;
+            });
+        }
+        Ok(())
     }
 }
 
-/// Runs a batch on a task of its own.
-async fn lead_on_task<E: Batches>(engine: E, guard: LaneGuard) {
-    if guard.lanes.load.is_concurrent() {
-        // Callers of one batch return together: let them all enter the lane.
-        tokio::task::yield_now().await;
+impl<E: Batches> Drop for Waiting<'_, E> {
+    fn drop(&mut self) {
+        if self.outcome.is_terminated() {
+            return;
+        }
+        self.outcome.close();
+        release_untaken(self.lanes, self.engine, self.outcome.try_recv().ok());
+        self.lanes.remove_dropped(self.key);
     }
-    let mut gathered = Gathered::new(guard);
-    let result = engine.write_batch(Batch::new(&mut gathered)).await;
-    gathered.deliver(&engine, result);
 }

@@ -16,7 +16,7 @@ use crate::engine::queue::queues_dyn::DynQueues;
 use crate::engine::scheduler::schedules_dyn::DynSchedules;
 use crate::engine::stream::streams_dyn::DynStreams;
 use crate::engine::transfer::transfer_dyn::DynTransfer;
-use crate::engine::{Backend, Engine, TopicSet, Transaction};
+use crate::engine::{Backend, Background, Engine, TopicSet, Transaction};
 use crate::error::{Error, Result};
 
 /// A type-erased engine.
@@ -79,6 +79,9 @@ impl<E: Engine> DynEngine for E {}
 pub(crate) trait DynBackend: Send + Sync {
     fn begin(&self) -> BoxFuture<'_, Result<BoxedTx>>;
     fn hears_all_wakes(&self) -> bool;
+    fn background(&self) -> Option<Background>;
+    fn max_transactions(&self) -> Option<usize>;
+    fn leases_are_paused(&self) -> bool;
     fn reread_interval(&self) -> Duration;
     fn close(&self) -> BoxFuture<'_, ()>;
     fn as_any(&self) -> &dyn Any;
@@ -94,6 +97,18 @@ impl<E: Backend> DynBackend for E {
 
     fn hears_all_wakes(&self) -> bool {
         Backend::hears_all_wakes(self)
+    }
+
+    fn background(&self) -> Option<Background> {
+        Backend::background(self)
+    }
+
+    fn max_transactions(&self) -> Option<usize> {
+        Backend::max_transactions(self)
+    }
+
+    fn leases_are_paused(&self) -> bool {
+        Backend::leases_are_paused(self)
     }
 
     fn reread_interval(&self) -> Duration {
@@ -176,6 +191,18 @@ impl Backend for BoxedEngine {
 
     fn hears_all_wakes(&self) -> bool {
         DynBackend::hears_all_wakes(&*self.0)
+    }
+
+    fn background(&self) -> Option<Background> {
+        DynBackend::background(&*self.0)
+    }
+
+    fn max_transactions(&self) -> Option<usize> {
+        DynBackend::max_transactions(&*self.0)
+    }
+
+    fn leases_are_paused(&self) -> bool {
+        DynBackend::leases_are_paused(&*self.0)
     }
 
     fn reread_interval(&self) -> Duration {

@@ -30,10 +30,14 @@ pub(crate) mod stream;
 pub(crate) mod transfer;
 pub(crate) mod unique;
 
+pub use crate::background::{Background, Spawner};
+pub use crate::backoff::Backoff;
 pub use crate::deprecated::engine::*;
+pub use crate::lease_clock::LeaseClock;
 pub use crate::options::JobSettings;
 pub use crate::permits::{NoPermit, Permit, Permits};
-pub use crate::runtime::{check_runtime, current_runtime};
+pub use crate::runtime::{LONGEST_WAIT, check_runtime, current_runtime, locked};
+pub use crate::telemetry::log_deaths;
 pub use crate::wake::{Topic, TopicKind, TopicSet, WakeHub};
 pub(crate) use backend::only;
 pub use backend::{
@@ -48,7 +52,7 @@ pub use operate::{
     ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo, StreamInfo,
 };
 pub use queue::{
-    ClaimId, ClaimRequest, Completion, EXPIRED, Job, JobState, MAX_ATTEMPTS_EXCEEDED,
+    ClaimId, ClaimRequest, Completion, EXPIRED, Job, JobState, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED,
     MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, NewJob, Outcome,
     Queues, RunAt, SweepStep, Swept,
 };

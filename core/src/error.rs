@@ -144,6 +144,14 @@ impl Error {
         matches!(self, Self::Database(error) if error.transient)
     }
 
+    /// Creates the error of an operation whose task did not finish.
+    pub(crate) fn runtime_shut_down() -> Self {
+        Self::transient(
+            "the outcome of the operation is unknown",
+            "the runtime that executed it was shut down",
+        )
+    }
+
     /// Returns the same failure for another call of the same batch.
     pub(crate) fn share(&self) -> Self {
         match self {

@@ -78,6 +78,8 @@
 #![deny(missing_docs)]
 #![forbid(unsafe_code)]
 
+mod background;
+mod backoff;
 mod batch;
 mod boxed;
 mod deprecated;
@@ -85,6 +87,7 @@ mod drivers;
 pub mod engine;
 mod error;
 mod headers;
+mod lease_clock;
 mod lock;
 mod name;
 mod notify;

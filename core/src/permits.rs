@@ -1,21 +1,23 @@
 //! A semaphore for engines.
 
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 use tokio::time::{Instant, timeout_at};
 
+use crate::runtime::{LONGEST_WAIT, locked};
+
 /// Interval at which a waiter checks for a free permit, in case another waiter was notified and is not
 /// polled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// Longest limit; a longer one would overflow the clock.
-const MAX_LIMIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 
 /// A bounded number of permits, for connections of an engine.
 ///
 /// The semaphore of the runtime hands a free permit to the first waiter. If that future is never polled
-/// again, the permit is lost to the others. Here a free permit belongs to the first waiter that takes it.
+/// again, the permit is lost to the others. Here the first waiter is only woken, and others take the permit
+/// if it does not.
 ///
 /// ```
 /// use std::time::Duration;
@@ -34,6 +36,8 @@ const MAX_LIMIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 pub struct Permits {
     semaphore: Arc<Semaphore>,
     returned: Arc<Notify>,
+    /// Time of the last poll of a waiter. Each waiter holds a reference.
+    waiters: Arc<Mutex<Option<Instant>>>,
 }
 
 /// A permit of [`Permits`]. Dropping it returns it.
@@ -67,6 +71,7 @@ impl Permits {
         Self {
             semaphore: Arc::new(Semaphore::new(permits.clamp(1, Semaphore::MAX_PERMITS))),
             returned: Arc::default(),
+            waiters: Arc::default(),
         }
     }
 
@@ -92,7 +97,7 @@ impl Permits {
         }
     }
 
-    /// Waits for a permit for at most `limit`.
+    /// Waits for a permit for at most `limit`, behind earlier waiters that are polled.
     ///
     /// # Errors
     ///
@@ -102,15 +107,36 @@ impl Permits {
     ///
     /// A dropped call takes no permit.
     pub async fn acquire(&self, limit: Duration) -> Result<Permit, NoPermit> {
-        let deadline = Instant::now() + limit.min(MAX_LIMIT);
+        if !self.has_waiters()
+            && let Ok(permit) = self.try_acquire()
+        {
+            return Ok(permit);
+        }
+        let deadline = Instant::now() + limit.min(LONGEST_WAIT);
+        let mut is_behind = self.has_waiters();
+        let waiters = Arc::clone(&self.waiters);
+        let mut returned = pin!(self.returned.notified());
         loop {
-            match self.try_acquire() {
-                Err(NoPermit::AllInUse) if Instant::now() < deadline => {}
-                result => return result,
+            if !std::mem::take(&mut is_behind) {
+                match self.try_acquire() {
+                    Err(NoPermit::AllInUse) if Instant::now() < deadline => {}
+                    result => return result,
+                }
+                *locked(&waiters) = Some(Instant::now());
             }
             let check = (Instant::now() + CHECK_INTERVAL).min(deadline);
-            timeout_at(check, self.returned.notified()).await.ok();
+            // After a check the waiter keeps its position.
+            if timeout_at(check, returned.as_mut()).await.is_ok() {
+                returned.set(self.returned.notified());
+            }
         }
+    }
+
+    /// Returns `true` if waiters that are polled need all free permits.
+    fn has_waiters(&self) -> bool {
+        let waiters = Arc::strong_count(&self.waiters) - 1;
+        let is_recent = |polled: Instant| polled.elapsed() < 3 * CHECK_INTERVAL;
+        waiters >= self.available().max(1) && locked(&self.waiters).is_some_and(is_recent)
     }
 
     /// Refuses further permits, and wakes the waiters.
@@ -142,6 +168,21 @@ mod tests {
         let acquired = permits.acquire(Duration::from_secs(5)).await;
         acquired.expect("the permit is free");
         drop(unpolled);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_holder_that_returns_does_not_overtake_a_waiter() {
+        let permits = Permits::new(1);
+        let held = permits.try_acquire().expect("it is free");
+        let mut first = pin!(permits.acquire(Duration::MAX));
+        assert!(poll_immediate(&mut first).await.is_none());
+        drop(held);
+        assert!(
+            poll_immediate(permits.acquire(Duration::MAX))
+                .await
+                .is_none()
+        );
+        assert!(poll_immediate(first).await.is_some());
     }
 
     #[tokio::test]

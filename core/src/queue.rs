@@ -338,7 +338,7 @@ impl<E: Engine> Queue<E> {
                 .send_notify(Scope::AutoCommit, &channel, b"null")
                 .await
             {
-                tracing::warn!(%error, id, "a worker was not told that its job is cancelled");
+                tracing::warn!(error = %format_args!("{error:#}"), id, "a worker was not told that its job is cancelled");
             }
         }
         Ok(was_live)

@@ -1,11 +1,20 @@
-//! Check of the async runtime.
+//! Checks of the async runtime, and helpers for its timers and for mutexes.
 
 use std::panic::catch_unwind;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 
 use crate::error::{Error, Result};
+
+/// Longest time that anything waits, thirty years. A longer one could overflow the clock.
+pub const LONGEST_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+
+/// Locks a mutex whose value no panic can leave half changed, even if it is poisoned.
+pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Checks that the caller runs in a Tokio runtime with a time driver, which this library and the
 /// database drivers need. Engines call it when they open.

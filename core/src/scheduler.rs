@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::time::sleep;
+use tracing::Instrument as _;
 
 use crate::engine::{Engine, JobSettings, NewSchedule, Scope};
 use crate::error::Result;
@@ -152,9 +153,12 @@ impl<E: Engine> Store<E> {
             stop.cancelled().await;
             sleep(STOPPING).await;
         };
+        let (store, token) = (self.clone(), stop.clone());
+        let runner = async move { runner::run(&store, &token).await };
+        let runner = self.background().spawner()?.run(runner.in_current_span());
         tokio::select! {
             biased;
-            ended = runner::run(self, &stop) => ended,
+            ended = runner => ended?,
             // The database does not answer; the lease lapses by itself.
             () = overdue => Ok(()),
         }

@@ -1,5 +1,6 @@
 //! The store: an open database.
 
+pub(crate) mod turns;
 mod writes;
 
 use std::fmt;
@@ -8,9 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::batch::Lanes;
 use crate::boxed::BoxedEngine;
-use crate::engine::{Engine, Open};
+use crate::engine::{Background, Engine, Open};
 use crate::error::{Error, Result};
 use crate::headers::Headers;
+use turns::Turns;
 
 /// An open database. Cheap to clone.
 ///
@@ -31,9 +33,17 @@ use crate::headers::Headers;
 #[derive(Debug)]
 pub struct Store<E> {
     engine: E,
-    closed: Arc<AtomicBool>,
-    lanes: Arc<Lanes>,
+    shared: Arc<Shared>,
     context: Option<Context>,
+}
+
+/// State that all clones of a store share.
+#[derive(Debug)]
+struct Shared {
+    closed: AtomicBool,
+    background: Background,
+    lanes: Arc<Lanes>,
+    turns: Turns,
 }
 
 /// A function that adds headers, see [`Store::with_headers`].
@@ -65,8 +75,7 @@ impl<E: Engine> Clone for Store<E> {
     fn clone(&self) -> Self {
         Self {
             engine: self.engine.clone(),
-            closed: Arc::clone(&self.closed),
-            lanes: Arc::clone(&self.lanes),
+            shared: Arc::clone(&self.shared),
             context: self.context.clone(),
         }
     }
@@ -82,10 +91,16 @@ impl<E: Engine> Store<E> {
     /// }
     /// ```
     pub fn new(engine: E) -> Self {
+        let background = engine.background().unwrap_or_default();
+        let shared = Shared {
+            closed: AtomicBool::new(false),
+            lanes: Arc::new(Lanes::new(background.clone())),
+            background,
+            turns: Turns::new(engine.max_transactions()),
+        };
         Self {
             engine,
-            closed: Arc::default(),
-            lanes: Arc::default(),
+            shared: Arc::new(shared),
             context: None,
         }
     }
@@ -134,8 +149,7 @@ impl<E: Engine> Store<E> {
     pub fn boxed(self) -> BoxedStore {
         Store {
             engine: BoxedEngine::new(self.engine),
-            closed: self.closed,
-            lanes: self.lanes,
+            shared: self.shared,
             context: self.context,
         }
     }
@@ -189,19 +203,28 @@ impl<E: Engine> Store<E> {
     /// # }
     /// ```
     pub async fn close(&self) {
-        self.closed.store(true, Ordering::Release);
-        self.lanes.close();
+        self.shared.closed.store(true, Ordering::Release);
+        self.shared.lanes.close();
         self.engine.close().await;
+        self.shared.background.close().await;
     }
 
     /// Returns `true` after a call of [`Store::close`].
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::Acquire)
+        self.shared.closed.load(Ordering::Acquire)
     }
 
     pub(crate) fn lanes(&self) -> &Arc<Lanes> {
-        &self.lanes
+        &self.shared.lanes
+    }
+
+    pub(crate) fn background(&self) -> &Background {
+        &self.shared.background
+    }
+
+    pub(crate) fn turns(&self) -> &Turns {
+        &self.shared.turns
     }
 
     /// Returns the engine, or an error if the store is closed. Every operation gets it here.

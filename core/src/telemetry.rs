@@ -1,7 +1,9 @@
-//! Spans and metrics. `docs/telemetry.md` lists their names and fields.
+//! Spans, metrics and the log of attempts. `docs/telemetry.md` lists their names and fields.
 //!
 //! Their names are those of OpenTelemetry's conventions for messaging. Without a subscriber a span is
 //! nothing, and without the feature `metrics` neither is a metric.
+
+mod ends;
 
 use std::time::{Duration, SystemTime};
 
@@ -10,6 +12,9 @@ use tracing::{Level, Span};
 
 use crate::headers::Headers;
 use crate::name;
+
+pub use ends::log_deaths;
+pub(crate) use ends::{EndLog, Report};
 
 /// Creates a span of an operation. Without a subscriber, `tracing` would still format its fields for the
 /// `log` crate, if any crate of the program has enabled that.

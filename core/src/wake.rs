@@ -7,7 +7,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 
 use crate::error::{Error, Result};
 use crate::name::LISTENER_RECONNECTED;
+use crate::runtime::locked;
 
 pub use topic::{Topic, TopicKind, TopicSet};
 
@@ -299,8 +300,7 @@ impl WakeHub {
 
 impl Hub {
     fn lock(&self) -> MutexGuard<'_, Topics> {
-        // A panic cannot leave the topics inconsistent.
-        self.topics.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.topics)
     }
 }
 

@@ -40,10 +40,11 @@
 //! | a handler returns an error or panics | the job is retried after its back-off, then a dead letter |
 //! | a payload does not decode | the same, for that job only |
 //! | a handler ignores its token | its future is dropped after [`Worker::abort_after`] |
-//! | a handler blocks its thread | other threads go on; on a runtime with one thread, claims may lapse |
+//! | a handler blocks its thread | its claim and all others are kept; its own up to [`Worker::run_limit`] |
 //! | the database is away | calls are repeated; claims that lapse meanwhile run again elsewhere |
 //! | the worker stops | no new claims; jobs that do not end in time are ready again at once |
 //! | the process dies | its jobs are ready again after their lease |
+//! | a job kills the process each time | it becomes a dead letter; the jobs beside it run apart and survive |
 
 mod attempt;
 mod batch;
@@ -54,6 +55,7 @@ mod consumer;
 mod done;
 mod drain;
 mod handler;
+mod lapsed;
 mod queue;
 mod run;
 mod slots;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use alkstore::Result;
-use alkstore::engine::Backend;
+use alkstore::engine::{Backend, Background};
 use sqlx::pool::PoolConnection;
 use sqlx::{PgConnection, PgTransaction};
 use tokio::time::timeout;
@@ -43,7 +43,15 @@ impl Backend for Postgres {
     }
 
     fn hears_all_wakes(&self) -> bool {
-        self.inner().listener.is_connected()
+        self.inner().listener.hears_all()
+    }
+
+    fn background(&self) -> Option<Background> {
+        Some(self.inner().pool.background.clone())
+    }
+
+    fn max_transactions(&self) -> Option<usize> {
+        Some(self.inner().pool.max_connections)
     }
 
     fn reread_interval(&self) -> Duration {
@@ -53,7 +61,7 @@ impl Backend for Postgres {
     async fn close(&self) {
         let closing = Closing(self.inner());
         if closing.0.live().is_ok() {
-            self.flush_wakes().await;
+            self.inner().flush_wakes().await;
         }
         drop(closing);
         let inner = self.inner();
@@ -72,5 +80,6 @@ impl Drop for Closing<'_> {
     fn drop(&mut self) {
         self.0.closed.store(true, Ordering::Release);
         self.0.hub().close();
+        self.0.notifier.look_again();
     }
 }

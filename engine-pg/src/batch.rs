@@ -18,6 +18,9 @@ use crate::execute::single_attempt;
 /// Lock timeout of a batch.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
+/// Bit of the lanes whose statements take the reserved connection if the pool is full.
+const UPKEEP: u64 = 1;
+
 impl Batches for Postgres {
     fn batching(&self) -> Batching {
         Batching {
@@ -29,9 +32,9 @@ impl Batches for Postgres {
     fn lane(&self, write: &Write<'_>) -> u64 {
         match write {
             Write::Insert(_) => 0,
-            Write::Append(event) => lane_of(1, event.stream),
-            Write::Complete(completion) => lane_of(2, completion.claim.queue),
-            Write::Claim(request) => lane_of(2, request.queue),
+            Write::Append(event) => lane_of(event.stream) & !UPKEEP,
+            Write::Complete(completion) => lane_of(completion.claim.queue) | UPKEEP,
+            Write::Claim(request) => lane_of(request.queue) | UPKEEP,
         }
     }
 
@@ -42,8 +45,10 @@ impl Batches for Postgres {
     async fn write_batch(&self, mut batch: Batch<'_>) -> Result<Vec<Written>, BatchError> {
         let inner = self.inner();
         inner.live().map_err(BatchError::Failed)?;
-        let room = inner.pool.wait_for_room().await;
-        room.map_err(BatchError::Failed)?;
+        if batch.lane() & UPKEEP == 0 {
+            let room = inner.pool.wait_for_room().await;
+            room.map_err(BatchError::Failed)?;
+        }
         let writes = batch.begin(|first, write| discriminant(first) == discriminant(write));
         single_attempt(LOCK_TIMEOUT, self.write(&writes)).await
     }
@@ -87,9 +92,9 @@ impl Postgres {
 
 /// Returns the number of the lane for `name`. Two names with the same number share a lane, which is
 /// harmless.
-fn lane_of(kind: u8, name: &str) -> u64 {
+fn lane_of(name: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (kind, name).hash(&mut hasher);
+    name.hash(&mut hasher);
     hasher.finish()
 }
 

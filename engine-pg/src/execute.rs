@@ -8,11 +8,12 @@ use alkstore::engine::current_runtime;
 use sqlx::postgres::PgRow;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::Instrument as _;
 
 use crate::database::Inner;
 use crate::error::{self, failed};
 use crate::options::LOCK_TIMEOUT;
-use crate::pool::Checkout;
+use crate::pool::{Checkout, Route};
 use crate::statement::{Arguments, Scope, Statement};
 use crate::tx;
 
@@ -28,6 +29,9 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(
 /// Time limit for a session to deallocate its prepared statements.
 const DEALLOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Time that upkeep waits for a connection of the pool before it takes the reserved one.
+const UPKEEP_WAIT: Duration = Duration::from_millis(250);
+
 tokio::task_local! {
     /// Lock timeout of the task's statements, which are then attempted only once.
     static SINGLE_ATTEMPT: Duration;
@@ -39,6 +43,9 @@ pub(crate) async fn single_attempt<T>(lock_timeout: Duration, work: impl Future<
     SINGLE_ATTEMPT.scope(lock_timeout, work).await
 }
 
+/// The server's answer to one attempt; `None` if upkeep found no connection in the pool.
+type Answer = Result<Option<sqlx::Result<Vec<PgRow>>>>;
+
 impl Inner {
     /// Runs a statement and returns its rows.
     ///
@@ -46,7 +53,7 @@ impl Inner {
     /// changed nothing. A statement that waits for a lock gives its connection back between short
     /// attempts; otherwise waiting statements would use up the pool.
     pub(crate) async fn run(
-        &self,
+        self: &Arc<Self>,
         scope: Scope<'_>,
         statement: &Statement,
         arguments: impl Fn() -> Arguments + Send,
@@ -61,7 +68,7 @@ impl Inner {
 
     /// Runs a statement and returns `true` if it returned a row.
     pub(crate) async fn run_any(
-        &self,
+        self: &Arc<Self>,
         scope: Scope<'_>,
         statement: &Statement,
         arguments: impl Fn() -> Arguments + Send,
@@ -99,7 +106,7 @@ impl Inner {
     }
 
     async fn run_auto_commit(
-        &self,
+        self: &Arc<Self>,
         statement: &Statement,
         arguments: &(impl Fn() -> Arguments + Send),
     ) -> Result<Vec<PgRow>> {
@@ -126,18 +133,30 @@ impl Inner {
     /// Runs a statement once. An error of the session, which has changed nothing, is retried on
     /// another connection, and a cancel once.
     async fn run_once(
-        &self,
+        self: &Arc<Self>,
         statement: &Statement,
         arguments: &(impl Fn() -> Arguments + Send),
         lock_timeout: Duration,
         deadline: Instant,
     ) -> Result<Vec<PgRow>> {
         let (mut retries, mut repeats_cancelled) = (0, true);
+        let mut route = self.pool.route(statement.operation, statement.is_upkeep)?;
         loop {
-            let attempt = self.attempt(statement, arguments(), lock_timeout, deadline);
-            let error = match attempt.await? {
-                Ok(rows) => return Ok(rows),
-                Err(error) => error,
+            let arguments = arguments();
+            let answer = if route.runtime.is_current() {
+                self.attempt(&route, statement, arguments, lock_timeout, deadline)
+                    .await?
+            } else {
+                self.attempt_on_task(&route, statement, arguments, lock_timeout, deadline)
+                    .await??
+            };
+            let error = match answer {
+                Some(Ok(rows)) => return Ok(rows),
+                Some(Err(error)) => error,
+                None => {
+                    route = self.pool.reserved_route()?;
+                    continue;
+                }
             };
             self.learn(&error);
             let lost_read =
@@ -161,21 +180,44 @@ impl Inner {
         }
     }
 
-    async fn attempt(
-        &self,
+    fn attempt_on_task(
+        self: &Arc<Self>,
+        route: &Route,
         statement: &Statement,
         arguments: Arguments,
         lock_timeout: Duration,
         deadline: Instant,
-    ) -> Result<sqlx::Result<Vec<PgRow>>> {
-        let limit = self.settings.operation_timeout;
-        let checkout = timeout_at(deadline, self.pool.acquire(statement.reads_only));
-        let mut checkout = match checkout.await {
-            Ok(checkout) => checkout?,
-            Err(_) => return Err(error::no_free_connection(statement.operation, limit)),
+    ) -> impl Future<Output = Result<Answer>> + use<> {
+        let (inner, own, statement) = (Arc::clone(self), route.clone(), statement.clone());
+        let attempt = async move {
+            inner
+                .attempt(&own, &statement, arguments, lock_timeout, deadline)
+                .await
         };
+        route.runtime.run(attempt.in_current_span())
+    }
+
+    async fn attempt(
+        &self,
+        route: &Route,
+        statement: &Statement,
+        arguments: Arguments,
+        lock_timeout: Duration,
+        deadline: Instant,
+    ) -> Answer {
+        let limit = self.settings.operation_timeout;
+        let until = match statement.is_upkeep && !route.is_reserved {
+            true => deadline.min(Instant::now() + UPKEEP_WAIT),
+            false => deadline,
+        };
+        let mut checkout =
+            match timeout_at(until, self.pool.acquire(route, statement.reads_only)).await {
+                Ok(checkout) => checkout?,
+                Err(_) if until < deadline => return Ok(None),
+                Err(_) => return Err(error::no_free_connection(statement.operation, limit)),
+            };
         self.live()?;
-        let waiting = statement.waits.then(|| self.pool.count_lock_wait());
+        let waiting = statement.waits.then(|| checkout.pool.count_lock_wait());
         let lock_timeout = match waiting {
             Some(None) => lock_timeout.min(LATER_LOCK_TIMEOUT),
             _ => lock_timeout,
@@ -193,7 +235,7 @@ impl Inner {
             Err(error) if error::is_of_session(error) && !error::is_stale(error) => {}
             Err(_) => checkout.finish(),
         }
-        Ok(rows)
+        Ok(Some(rows))
     }
 
     async fn fetch_and_commit(
@@ -215,7 +257,7 @@ impl Inner {
         let set = format!("; SET LOCAL {name} = {value}");
         let begin = AssertSqlSafe([tx::BEGIN, &set, tx::SELECT_PID].concat());
         let row = sqlx::raw_sql(begin).fetch_one(&mut *connection).await?;
-        checkout.liveness().set_pid(row.try_get(0)?);
+        checkout.pid = row.try_get(0)?;
         let connection = checkout.connection();
         let rows = self.fetch(connection, statement, arguments, lock_timeout);
         let rows = rows.await;

@@ -54,9 +54,8 @@
 //! - The end of a `Tx` resets the settings and the role that it changed, even without `LOCAL`. Over
 //!   an application's pool the session is left as it is. Session locks and temporary tables remain
 //!   in either case.
-//! - A connection works only while the Tokio runtime that made it runs. If the runtime of a `Tx`
-//!   stops, the transaction is rolled back, and a commit on another runtime fails with a transient
-//!   error.
+//! - A `Tx` that began on a multi-thread runtime works only as long as that runtime. After its shutdown
+//!   the transaction is rolled back, and a commit on another runtime fails with a transient error.
 //!
 //! # Differences from other engines
 //!
@@ -90,7 +89,7 @@
 #![deny(missing_docs)]
 
 mod backend;
-mod backoff;
+
 mod batch;
 mod connect_options;
 mod database;

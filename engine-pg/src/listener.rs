@@ -4,18 +4,18 @@ mod session;
 mod task;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use alkstore::engine::{Topic, WakeHub, current_runtime};
+use alkstore::engine::{Background, Topic, WakeHub, current_runtime, locked};
 use alkstore::{Error, Result};
-use tokio::runtime::Builder;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::connect_options::ConnectTarget;
 use crate::error;
-use crate::notify::notify_channel;
+use crate::notify::{REMINDER_INTERVAL, notify_channel};
 
 const LISTENING: &str = "listening";
 
@@ -34,22 +34,23 @@ pub(crate) struct Config {
     pub(crate) sender: u32,
     /// There is a listening session.
     pub(crate) connected: Arc<AtomicBool>,
+    /// Time of the last notification of another sender on the internal channel.
+    pub(crate) last_wake: Arc<Mutex<Option<std::time::Instant>>>,
+    pub(crate) background: Background,
 }
 
-/// Starts and stops the listening thread. A thread of its own keeps listening when the runtime of
-/// the first receiver stops.
+/// Starts and stops the listening task, which runs on the background runtime.
 #[derive(Debug)]
 pub(crate) struct Listener {
     config: Config,
     hub: WakeHub,
-    thread: Mutex<Option<Thread>>,
+    task: Mutex<Option<Running>>,
 }
 
 #[derive(Debug)]
-struct Thread {
+struct Running {
     requests: mpsc::UnboundedSender<Request>,
-    stop: oneshot::Sender<()>,
-    stopped: oneshot::Receiver<()>,
+    handle: JoinHandle<()>,
 }
 
 /// A request to listen to a channel.
@@ -64,7 +65,7 @@ impl Listener {
         Self {
             config,
             hub: WakeHub::new(),
-            thread: Mutex::default(),
+            task: Mutex::default(),
         }
     }
 
@@ -80,6 +81,14 @@ impl Listener {
     /// Returns whether there is a listening session.
     pub(crate) fn is_connected(&self) -> bool {
         self.config.connected.load(Ordering::Relaxed)
+    }
+
+    /// Returns `true` if no wake can be missed. A busy process sends its wakes after their commits, and may
+    /// die in between. It has notified shortly before, so workers read again for one interval after that.
+    pub(crate) fn hears_all(&self) -> bool {
+        let in_doubt = self.config.reread_interval + 2 * REMINDER_INTERVAL;
+        self.is_connected()
+            && locked(&self.config.last_wake).is_none_or(|at| at.elapsed() > in_doubt)
     }
 
     /// Returns whether there is a listening session, or one can be made.
@@ -108,10 +117,10 @@ impl Listener {
         }
     }
 
-    /// Sends a request to the thread, and starts the thread unless it runs.
+    /// Sends a request to the task, and starts the task unless it runs.
     fn request(&self, request: Request) -> Result<()> {
-        let mut thread = self.thread();
-        let request = match &*thread {
+        let mut task = locked(&self.task);
+        let request = match &*task {
             Some(running) => match running.requests.send(request) {
                 Ok(()) => return Ok(()),
                 Err(unsent) => unsent.0,
@@ -121,63 +130,25 @@ impl Listener {
         let (requests, receiver) = mpsc::unbounded_channel();
         requests.send(request).ok();
         let (config, hub) = (self.config.clone(), self.hub.clone());
-        let (stop, stopping) = oneshot::channel();
-        let stopped = run_on_thread(async move {
-            let listening = async {
-                match config.target.clone() {
-                    Some(target) => task::listen(config, target, hub, receiver).await,
-                    None => wake_at_intervals(config.reread_interval, hub, receiver).await,
-                }
-            };
-            tokio::select! {
-                () = listening => {}
-                // If the engine is dropped instead of closed, the thread runs until the last
-                // receiver is dropped.
-                Ok(()) = stopping => {}
+        // If the engine is dropped instead of closed, it runs until the last receiver is dropped.
+        let handle = self.config.background.spawner()?.spawn(async move {
+            match config.target.clone() {
+                Some(target) => task::listen(config, target, hub, receiver).await,
+                None => wake_at_intervals(config.reread_interval, hub, receiver).await,
             }
-        })?;
-        *thread = Some(Thread {
-            requests,
-            stop,
-            stopped,
         });
+        *task = Some(Running { requests, handle });
         Ok(())
     }
 
-    /// Stops the thread and closes its session.
+    /// Stops the task and closes its session.
     pub(crate) async fn stop(&self) {
-        let thread = self.thread().take();
-        if let Some(thread) = thread {
-            drop(thread.requests);
-            thread.stop.send(()).ok();
-            thread.stopped.await.ok();
+        let task = locked(&self.task).take();
+        if let Some(task) = task {
+            task.handle.abort();
+            task.handle.await.ok();
         }
     }
-
-    fn thread(&self) -> MutexGuard<'_, Option<Thread>> {
-        // A panic leaves no half-done change.
-        self.thread.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Runs `work` on a new thread. The result is ready when the thread has closed its connections.
-fn run_on_thread(work: impl Future<Output = ()> + Send + 'static) -> Result<oneshot::Receiver<()>> {
-    let fail = |error| Error::transient("the listening thread did not start", error);
-    let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(fail)?;
-    // The thread logs where the caller does.
-    let dispatch = tracing::dispatcher::get_default(Clone::clone);
-    let (sender, stopped) = oneshot::channel();
-    std::thread::Builder::new()
-        .name("alkstore-postgres-listener".to_owned())
-        .spawn(move || {
-            let _logging = tracing::dispatcher::set_default(&dispatch);
-            runtime.block_on(work);
-            drop(runtime);
-            sender.send(()).ok();
-        })
-        .map_err(fail)?;
-    Ok(stopped)
 }
 
 /// Wakes all receivers at the interval, since there is no listening session.

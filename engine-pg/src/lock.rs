@@ -34,7 +34,7 @@ impl Statements {
             acquire: acquire(schema, seed),
             renew: extend(schema, "renewing a lock", "expires_at >= clock.now"),
             resume: extend(schema, "resuming a lock", "expires_at IS NOT NULL"),
-            release: Statement::waiting("releasing a lock", release),
+            release: Statement::waiting("releasing a lock", release).upkeep(),
             check: check(schema, seed),
         }
     }
@@ -129,7 +129,7 @@ fn extend(schema: &str, operation: &'static str, condition: &str) -> Statement {
          FROM clock WHERE name = $2 AND token = $3 AND {condition}
          RETURNING token"
     );
-    Statement::waiting(operation, text)
+    Statement::waiting(operation, text).upkeep()
 }
 
 impl Locks for Postgres {

@@ -1,13 +1,11 @@
 //! Wakes and `NOTIFY`.
 //!
-//! The server serializes commits that have a `NOTIFY`. Outside of transactions, a topic therefore
-//! has at most one for each debounce interval. The first is part of the statement that changes the
-//! topic. One more at the end of the interval stands for all later changes.
+//! The server serializes commits that have a `NOTIFY`. So a wake is part of its commit only while that delays
+//! no other: the first for a topic in each debounce interval, and those of one transaction at a time. The
+//! others are marked, and one sender notifies them after their commits.
 
-mod debounce;
 mod operation;
-mod pending;
-mod stalled;
+mod sender;
 
 use alkstore::engine::{Notify, Topic, TopicKind};
 use alkstore::{Error, Result, WakeReceiver};
@@ -15,14 +13,12 @@ use sqlx::Row as _;
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
+use crate::error::NOTIFY_QUEUE_FULL;
 use crate::schema::{MAX_NAME, Schema};
 use crate::statement::{Arguments, Scope, Statement};
 
-pub(crate) use debounce::Notifier;
 pub(crate) use operation::OperationWakes;
-pub(crate) use pending::{defer_until_room, resend_after_commit, wake_deferred};
-
-use pending::queue_full;
+pub(crate) use sender::{Notifier, REMINDER_INTERVAL, wake_deferred};
 
 /// Smallest payload in bytes that the server refuses.
 const PAYLOAD_LIMIT: usize = 8000;
@@ -32,19 +28,18 @@ const NOTIFYING: &str = "notifying";
 #[derive(Debug)]
 pub(crate) struct Statements {
     notify: Statement,
-    wake: Statement,
+    send_marked: Statement,
 }
 
 impl Statements {
     pub(crate) fn new(channel: &str) -> Self {
         let notify = format!(
-            "SELECT CASE WHEN {HAS_ROOM} THEN pg_notify($1, $2)::text IS NOT NULL ELSE false END
-                 AS has_room"
+            "SELECT CASE WHEN {HAS_ROOM} AND CASE WHEN $3 THEN {WAITS_FOR_QUEUE} ELSE true END
+                THEN nullif(pg_notify($1, $2)::text, '') ELSE {TRANSACTION} END AS unsent"
         );
-        let wake = format!("SELECT {}", notify_all(channel, "$1::text[]"));
         Self {
             notify: Statement::new(NOTIFYING, notify),
-            wake: Statement::new(NOTIFYING, wake),
+            send_marked: sender::statement(channel),
         }
     }
 }
@@ -53,13 +48,31 @@ impl Statements {
 /// fails.
 const HAS_ROOM: &str = "pg_notification_queue_usage() < 0.9";
 
-/// The column `has_room`, which notifies the internal channel of each wake in an array. It is
-/// `false`, and nothing is sent, if the `NOTIFY` queue is full.
-pub(crate) fn notify_all(channel: &str, wakes: &str) -> String {
+/// A condition that is always true, and lets the commit wait for the lock of the `NOTIFY` queue. The lock
+/// timeout of the engine's sessions is shorter than a few slow commits of other clients.
+const WAITS_FOR_QUEUE: &str = "set_config('lock_timeout', '5s', true) IS NOT NULL";
+
+/// The id of the current transaction.
+const TRANSACTION: &str = "pg_current_xact_id()::text";
+
+/// A condition that a wake is sent with its commit, which depends on its sender.
+fn is_sent(channel: &str, wake: &str) -> String {
     format!(
-        "(SELECT CASE WHEN cardinality(wakes) = 0 THEN true WHEN {HAS_ROOM} THEN
-             (SELECT count(pg_notify('{channel}', wake)) FROM unnest(wakes) AS wake) > 0
-         ELSE false END FROM (SELECT {wakes} AS wakes) AS given) AS has_room"
+        "CASE left({wake}, 8)
+            WHEN '{GIVES_WAY:08x}' THEN pg_try_advisory_xact_lock(hashtextextended('{channel}', 0))
+            WHEN '{NO_SENDER:08x}' THEN true
+            ELSE {WAITS_FOR_QUEUE} END AND {HAS_ROOM}"
+    )
+}
+
+/// The column `unsent`, which notifies the internal channel of each wake in an array. If they are not
+/// sent, it has the id of the transaction.
+pub(crate) fn notify_all(channel: &str, wakes: &str) -> String {
+    let is_sent = is_sent(channel, "wakes[1]");
+    format!(
+        "(SELECT CASE WHEN cardinality(wakes) = 0 THEN NULL WHEN {is_sent}
+            THEN (SELECT nullif(max(pg_notify('{channel}', wake)::text), '') FROM unnest(wakes) AS wake)
+            ELSE {TRANSACTION} END FROM (SELECT {wakes} AS wakes OFFSET 0) AS given) AS unsent"
     )
 }
 
@@ -73,17 +86,25 @@ pub(crate) fn notify_if(channel: &str, condition: &str, wakes: &str) -> String {
 
 /// The column of [`notify_all`] for one wake. An empty one is not sent.
 pub(crate) fn notify_one(channel: &str, wake: &str) -> String {
+    let is_sent = is_sent(channel, wake);
     format!(
-        "CASE WHEN {wake}::text = '' THEN true WHEN {HAS_ROOM} THEN
-             pg_notify('{channel}', {wake})::text IS NOT NULL
-         ELSE false END AS has_room"
+        "CASE WHEN {wake}::text = '' THEN NULL
+            WHEN {is_sent} THEN nullif(pg_notify('{channel}', {wake})::text, '')
+            ELSE {TRANSACTION} END AS unsent"
     )
 }
 
-/// Reads the column `has_room`. It is `true` without a row or such a column.
-pub(crate) fn has_room(rows: &[PgRow]) -> bool {
-    let has_room = rows.first().map(|row| row.try_get("has_room"));
-    !matches!(has_room, Some(Ok(false)))
+/// Reads the column `unsent`.
+fn unsent(rows: &[PgRow]) -> Option<i64> {
+    rows.first()?
+        .try_get::<Option<&str>, _>("unsent")
+        .ok()??
+        .parse()
+        .ok()
+}
+
+fn queue_full() -> Error {
+    Error::transient("notifying failed", NOTIFY_QUEUE_FULL)
 }
 
 /// Returns the internal channel of a schema. It carries the wakes of all topics without a channel
@@ -104,25 +125,26 @@ impl Notify for Postgres {
         let (inner, statements) = (self.inner(), &self.inner().statements.notify);
         let auto_commit = matches!(scope, Scope::AutoCommit);
         let topic = Topic::channel(channel);
-        let rows = match notify_channel(&topic) {
-            Some(channel) => {
-                let payload = std::str::from_utf8(payload)
-                    .map_err(|error| Error::database("the payload is not UTF-8", error))?;
-                let arguments = || Arguments::default().add(channel).add(payload);
-                inner.run(scope, &statements.notify, arguments).await?
-            }
-            None => {
-                let wake = [encode_for_all(topic)];
-                let arguments = || Arguments::default().add(&wake[..]);
-                inner.run(scope, &statements.wake, arguments).await?
-            }
+        let wake = encode(NO_SENDER, topic);
+        let (channel, payload) = match notify_channel(&topic) {
+            Some(channel) => (
+                channel,
+                std::str::from_utf8(payload)
+                    .map_err(|error| Error::database("the payload is not UTF-8", error))?,
+            ),
+            None => (inner.listener.channel(), wake.as_str()),
         };
-        if !has_room(&rows) {
-            if auto_commit {
-                return Err(queue_full());
-            }
+        let arguments = || {
+            Arguments::default()
+                .add(channel)
+                .add(payload)
+                .add(auto_commit)
+        };
+        match unsent(&inner.run(scope, &statements.notify, arguments).await?) {
+            Some(_) if auto_commit => return Err(queue_full()),
             // The transaction still commits, and the wake follows it.
-            defer_until_room(inner, [encode_for_all(topic)]);
+            Some(transaction) => inner.wake_after(transaction, [wake]),
+            None => {}
         }
         if auto_commit && !inner.listener.is_enabled() {
             inner.hub().wake(topic);
@@ -134,7 +156,7 @@ impl Notify for Postgres {
         let inner = self.inner();
         inner.live()?;
         // The new receiver must not be woken for earlier changes.
-        self.flush_wakes().await;
+        inner.flush_wakes().await;
         // Attached during the LISTEN: the session unlistens channels without a receiver.
         let attached = inner.hub().attach(topic);
         inner.listener.listen(topic).await?;
@@ -152,6 +174,9 @@ impl Notify for Postgres {
 /// The sender of wakes for every process, the sending one included.
 const NO_SENDER: u32 = 0;
 
+/// Like [`NO_SENDER`], for a wake that gives way if another open transaction has one.
+const GIVES_WAY: u32 = u32::MAX;
+
 /// Encodes a wake for the internal channel. The sender's process ignores it, since it has woken its
 /// own receivers.
 fn encode(sender: u32, topic: Topic<'_>) -> String {
@@ -162,11 +187,6 @@ fn encode(sender: u32, topic: Topic<'_>) -> String {
         TopicKind::Schedules => 't',
     };
     format!("{sender:08x}{kind}{}", topic.name)
-}
-
-/// Encodes a wake for every process.
-pub(crate) fn encode_for_all(topic: Topic<'_>) -> String {
-    encode(NO_SENDER, topic)
 }
 
 /// Decodes a wake into its sender and topic.

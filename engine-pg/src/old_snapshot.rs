@@ -3,6 +3,7 @@
 //! While there is one, some statements have a form that does not pass these rows. Otherwise that form is the
 //! slower one.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::database::Inner;
@@ -39,7 +40,7 @@ pub(crate) fn statement() -> Statement {
 impl Inner {
     /// Counts a publish, and returns `true` if there was an old snapshot some publishes ago. A publish in a
     /// transaction looks on its own connection: waiting for a second one could deadlock.
-    pub(crate) async fn has_old_snapshot(&self, scope: Scope<'_>) -> bool {
+    pub(crate) async fn has_old_snapshot(self: &Arc<Self>, scope: Scope<'_>) -> bool {
         let state = &self.old_snapshot;
         if state.publishes.fetch_add(1, Ordering::Relaxed) % PUBLISHES == PUBLISHES - 1 {
             let statement = &self.statements.old_snapshot;

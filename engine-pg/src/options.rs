@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use sqlx::postgres::PgConnectOptions;
 
-use alkstore::engine::without_login;
+use alkstore::engine::{LONGEST_WAIT, without_login};
 use alkstore::{Migrate, Migration, Result};
 
 use crate::connect_options::{Refresh, RefreshError, Refreshed};
@@ -18,8 +18,6 @@ use crate::schema::Schema;
 
 pub(crate) use open::LOCK_TIMEOUT;
 
-/// Longest duration of an option. A longer one could overflow the clock.
-const MAX_DURATION: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// Shortest intervals. Shorter ones would keep the process busy.
 const MIN_REREAD_INTERVAL: Duration = Duration::from_millis(5);
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -36,7 +34,7 @@ impl fmt::Debug for ListenerUrl {
 
 /// Options to open a [`Postgres`](crate::Postgres) engine.
 ///
-/// Durations are capped at ten years, so [`Duration::MAX`] means no limit.
+/// Durations are capped at thirty years, so [`Duration::MAX`] means no limit.
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -133,8 +131,9 @@ impl PostgresOptions {
     /// Sets the maximum number of connections for operations and transactions; the default is 10,
     /// the minimum 1.
     ///
-    /// The listening session comes on top. So does a short-lived connection that cancels abandoned
-    /// statements while all others are in use. The option has no effect on an application's pool.
+    /// Up to two come on top: the listening session, and one that is reserved for heartbeats, the scheduler
+    /// and wakes. Handlers of workers keep a fifth of the pool free for other calls. The option has no effect on
+    /// an application's pool.
     pub fn pool(mut self, max_connections: u32) -> Self {
         self.pool = max_connections.max(1);
         self
@@ -146,7 +145,7 @@ impl PostgresOptions {
     /// It also limits each answer to the listening session. That limit follows the time it took to
     /// connect and is at least 1.5 seconds.
     pub fn acquire_timeout(mut self, timeout: Duration) -> Self {
-        self.acquire_timeout = timeout.min(MAX_DURATION);
+        self.acquire_timeout = timeout.min(LONGEST_WAIT);
         self
     }
 
@@ -158,7 +157,7 @@ impl PostgresOptions {
     /// business SQL too. If an operation times out in a transaction that the application began,
     /// roll the transaction back.
     pub fn operation_timeout(mut self, timeout: Duration) -> Self {
-        self.operation_timeout = timeout.min(MAX_DURATION);
+        self.operation_timeout = timeout.min(LONGEST_WAIT);
         self
     }
 
@@ -166,7 +165,7 @@ impl PostgresOptions {
     /// 5 seconds, the minimum 5 milliseconds. Without a listening session, it is the interval at
     /// which all receivers are woken.
     pub fn reread_interval(mut self, interval: Duration) -> Self {
-        self.reread_interval = interval.clamp(MIN_REREAD_INTERVAL, MAX_DURATION);
+        self.reread_interval = interval.clamp(MIN_REREAD_INTERVAL, LONGEST_WAIT);
         self
     }
 
@@ -174,7 +173,7 @@ impl PostgresOptions {
     /// minimum 50 milliseconds. A connection that is lost without a notice is detected within this
     /// time plus the limit for an answer, see [`PostgresOptions::acquire_timeout`].
     pub fn probe_interval(mut self, interval: Duration) -> Self {
-        self.probe_interval = interval.clamp(MIN_PROBE_INTERVAL, MAX_DURATION);
+        self.probe_interval = interval.clamp(MIN_PROBE_INTERVAL, LONGEST_WAIT);
         self
     }
 
@@ -182,7 +181,7 @@ impl PostgresOptions {
     /// schedules, outside of transactions; the default is 5 milliseconds. Receivers of this process
     /// are woken without this delay.
     pub fn wake_debounce(mut self, interval: Duration) -> Self {
-        self.wake_debounce = interval.min(MAX_DURATION);
+        self.wake_debounce = interval.min(LONGEST_WAIT);
         self
     }
 

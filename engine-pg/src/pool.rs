@@ -8,53 +8,44 @@ mod acquire;
 mod cancel;
 mod checkout;
 mod idle;
+mod route;
 mod session;
-mod watchdog;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use alkstore::Result;
-use alkstore::engine::Permits;
-use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgPool};
+use alkstore::engine::{Background, Permits, locked};
+use sqlx::{Connection as _, PgPool};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::connect_options::ConnectTarget;
-use crate::error::{self, failed};
-
 use idle::IdleSessions;
 use session::Session;
-use watchdog::Watchdog;
 
 pub(crate) use cancel::{CANCEL_AFTER, MAX_PENDING_ERRORS, drained};
 pub(crate) use checkout::Checkout;
+pub(crate) use route::Route;
 pub(crate) use session::{Connector, pid};
-pub(crate) use watchdog::{Liveness, Phase};
 
 /// Time limit for closing a connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time limit for each step on a connection beside the pool.
-const ADMIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A bounded number of connections.
 #[derive(Debug)]
 pub(crate) struct Pool {
     source: Source,
     permits: Permits,
-    max_connections: usize,
+    pub(crate) max_connections: usize,
     acquire_timeout: Duration,
     idle: Mutex<IdleSessions>,
     /// Notified when a connection is returned.
     returned: Notify,
-    /// Server processes whose statements are to be cancelled.
-    cancels: Mutex<Vec<i32>>,
-    /// Held while one connection cancels the statements of all callers.
-    cancelling: Permits,
-    watchdog: Mutex<Watchdog>,
+    pub(crate) background: Background,
+    /// One more connection, for the background runtime. `None` in the reserve itself.
+    reserve: Option<Arc<Self>>,
     /// Number of running statements that may wait for a lock.
     lock_waits: AtomicUsize,
 }
@@ -63,13 +54,35 @@ pub(crate) struct Pool {
 #[derive(Debug)]
 pub(crate) enum Source {
     /// Made by the engine, with the maximum number of them.
-    Own(Box<Connector>, usize),
+    Own(Arc<Connector>, usize),
     /// The application's pool.
     Shared(PgPool),
 }
 
 impl Pool {
-    pub(crate) fn new(source: Source, acquire_timeout: Duration) -> Arc<Self> {
+    pub(crate) fn new(
+        source: Source,
+        acquire_timeout: Duration,
+        background: Background,
+    ) -> Arc<Self> {
+        let reserved = match &source {
+            Source::Own(connector, _) => Source::Own(Arc::clone(connector), 1),
+            // The copy has the hooks with which the application sets up its sessions.
+            Source::Shared(pool) => {
+                let options = pool.options().clone().min_connections(0).max_connections(1);
+                Source::Shared(options.connect_lazy_with(pool.connect_options().as_ref().clone()))
+            }
+        };
+        let reserve = Self::with_reserve(reserved, acquire_timeout, background.clone(), None);
+        Self::with_reserve(source, acquire_timeout, background, Some(reserve))
+    }
+
+    fn with_reserve(
+        source: Source,
+        acquire_timeout: Duration,
+        background: Background,
+        reserve: Option<Arc<Self>>,
+    ) -> Arc<Self> {
         let (max_connections, permits) = match &source {
             Source::Own(_, max) => (*max, *max),
             Source::Shared(pool) => {
@@ -84,9 +97,8 @@ impl Pool {
             acquire_timeout,
             idle: Mutex::default(),
             returned: Notify::new(),
-            cancels: Mutex::default(),
-            cancelling: Permits::new(1),
-            watchdog: Mutex::default(),
+            background,
+            reserve,
             lock_waits: AtomicUsize::new(0),
         })
     }
@@ -107,6 +119,11 @@ impl Pool {
         let closing = idle.into_iter().map(|connection| connection.close());
         let closing = futures::future::join_all(closing);
         timeout(CLOSE_TIMEOUT, closing).await.ok();
+        match (&self.reserve, &self.source) {
+            (Some(reserve), _) => Box::pin(reserve.close()).await,
+            (None, Source::Shared(copy)) => drop(timeout(CLOSE_TIMEOUT, copy.close()).await),
+            (None, Source::Own(..)) => {}
+        }
     }
 
     /// Counts a statement that may wait for a lock. Returns `None` if three quarters of the pool
@@ -119,13 +136,9 @@ impl Pool {
 
     /// Returns the numbers of connections.
     pub(crate) fn facts(&self) -> BTreeMap<&'static str, i64> {
-        let in_use = match &self.source {
-            Source::Own(_, max) => max.saturating_sub(self.permits.available()),
-            Source::Shared(pool) => (pool.size() as usize).saturating_sub(pool.num_idle()),
-        };
         let number = |connections| i64::try_from(connections).unwrap_or(i64::MAX);
         [
-            ("connections_in_use", number(in_use)),
+            ("connections_in_use", number(self.in_use())),
             ("max_connections", number(self.max_connections)),
         ]
         .into()
@@ -134,6 +147,9 @@ impl Pool {
     /// Has the pool check the sessions that were made before a server was found read-only.
     pub(crate) fn suspect_read_only(&self) {
         locked(&self.idle).suspect_read_only();
+        self.reserve
+            .iter()
+            .for_each(|reserve| reserve.suspect_read_only());
     }
 
     fn put(&self, session: Session) {
@@ -141,26 +157,12 @@ impl Pool {
         self.returned.notify_one();
     }
 
-    /// Runs a statement on a new connection beside the pool.
-    pub(crate) async fn run_beside(&self, operation: &'static str, text: String) -> Result<()> {
-        let connector = match &self.source {
-            Source::Own(connector, _) => connector.as_ref(),
-            Source::Shared(pool) => &Connector::pooled(ConnectTarget::Pool(pool.clone())),
-        };
-        let session = connector.connect(ADMIN_TIMEOUT).await;
-        let mut connection = session.map_err(|error| error.error)?.connection;
-        let done = timeout(ADMIN_TIMEOUT, connection.execute(AssertSqlSafe(text))).await;
-        timeout(CLOSE_TIMEOUT, connection.close()).await.ok();
-        match done {
-            Ok(done) => done.map(drop).map_err(|error| failed(operation, error)),
-            Err(_) => Err(error::timed_out(operation, ADMIN_TIMEOUT)),
+    fn in_use(&self) -> usize {
+        match &self.source {
+            Source::Own(_, max) => max.saturating_sub(self.permits.available()),
+            Source::Shared(pool) => (pool.size() as usize).saturating_sub(pool.num_idle()),
         }
     }
-}
-
-/// Locks a mutex. A panic leaves no half-done change.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Counts one statement in [`Pool::count_lock_wait`] until it is dropped.

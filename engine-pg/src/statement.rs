@@ -20,6 +20,7 @@ pub(crate) fn reborrow<'c>(scope: &'c mut Scope<'_>) -> Scope<'c> {
 }
 
 /// A statement, with the schema's name in its text.
+#[derive(Clone)]
 pub(crate) struct Statement {
     pub(crate) text: Arc<str>,
     /// Name of the operation for error messages, such as `claiming`.
@@ -27,6 +28,7 @@ pub(crate) struct Statement {
     pub(crate) reads_only: bool,
     /// The last argument is that of [`set_lock_timeout`](crate::sql::set_lock_timeout).
     pub(crate) waits: bool,
+    pub(crate) is_upkeep: bool,
 }
 
 impl Statement {
@@ -37,6 +39,15 @@ impl Statement {
             operation,
             reads_only: false,
             waits: false,
+            is_upkeep: false,
+        }
+    }
+
+    /// Marks the statement as upkeep of leases, which never waits behind transactions for a connection.
+    pub(crate) fn upkeep(self) -> Self {
+        Self {
+            is_upkeep: true,
+            ..self
         }
     }
 

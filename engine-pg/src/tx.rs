@@ -1,26 +1,21 @@
 //! Transactions that the engine begins.
 
-mod connection;
-
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Waker};
 use std::time::Duration;
 
-use alkstore::engine::{TopicSet, Transaction, current_runtime};
-use alkstore::{Error, Result};
-use sqlx::{Executor as _, PgConnection};
-use tokio::runtime::Handle;
-use tokio::task::JoinError;
+use alkstore::Result;
+use alkstore::engine::{Spawner, TopicSet, Transaction};
+use sqlx::{
+    AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _, SqlSafeStr as _,
+};
+use sqlx_core::transaction::TransactionManager as _;
+use tokio::runtime::RuntimeFlavor;
 use tokio::time::{Instant, timeout};
 
-use crate::database::Inner;
+use crate::database::{Inner, Settings};
 use crate::error::{self, failed, is_lost};
-use crate::notify;
-use crate::pool::{Liveness, Phase};
-
-use connection::{TxConnection, finish_rollback};
+use crate::pool::{CANCEL_AFTER, Checkout, MAX_PENDING_ERRORS, Route, drained, pid};
 
 /// Begins a transaction at the isolation that the engine needs: each statement sees what was
 /// committed before it, and a row as it is once it is locked. The server's default may differ.
@@ -41,9 +36,10 @@ const BEGINNING: &str = "beginning a transaction";
 const COMMITTING: &str = "committing a transaction";
 const ROLLING_BACK: &str = "rolling back a transaction";
 
-const RUNTIME_STOPPED: &str = "the runtime that began the transaction no longer runs, and its \
-     connection works on that runtime only: the transaction was rolled back; begin and end a \
-     transaction on one runtime";
+/// Time limit for the rollback of a dropped transaction. After it the connection is closed.
+const DROP_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Manager = <sqlx::Postgres as sqlx::Database>::TransactionManager;
 
 /// Returns the error that says so if no transaction is open on the connection.
 pub(crate) async fn ended(connection: &mut PgConnection) -> Option<sqlx::Error> {
@@ -54,10 +50,9 @@ pub(crate) async fn ended(connection: &mut PgConnection) -> Option<sqlx::Error> 
 /// An open transaction, see [`Tx`](alkstore::Tx). Dropping it rolls it back and returns its
 /// connection to the pool.
 pub struct PostgresTx {
-    connection: Option<TxConnection>,
-    /// The runtime that began the transaction. Its connection works on this runtime only.
-    runtime: Handle,
-    began: std::time::Instant,
+    checkout: Option<Checkout>,
+    /// The runtime of the connection.
+    runtime: Spawner,
     inner: Arc<Inner>,
 }
 
@@ -69,34 +64,54 @@ impl fmt::Debug for PostgresTx {
 
 impl PostgresTx {
     pub(crate) async fn begin(inner: &Arc<Inner>) -> Result<Self> {
-        let began = std::time::Instant::now();
-        let deadline = Instant::now() + inner.settings.operation_timeout;
-        let runtime = current_runtime(BEGINNING)?;
+        let route = inner.pool.route(BEGINNING, false)?;
+        let (runtime, beginning) = (
+            route.runtime.clone(),
+            Self::begin_on(Arc::clone(inner), route),
+        );
+        match runtime.is_current() {
+            true => Box::pin(beginning).await,
+            false => runtime.run(beginning).await?,
+        }
+    }
+
+    async fn begin_on(inner: Arc<Inner>, route: Route) -> Result<Self> {
+        let limit = inner.settings.operation_timeout;
+        let deadline = Instant::now() + limit;
         loop {
-            let checkout = inner.pool.acquire(false).await?;
+            let mut checkout = inner.pool.acquire(&route, false).await?;
             inner.live()?;
-            // On a task: if the caller's future is dropped, the begun transaction is still rolled
-            // back.
-            let beginning = runtime.spawn(TxConnection::begin(checkout, Arc::clone(inner)));
+            let (inner, runtime) = (Arc::clone(&inner), route.runtime.clone());
+            // A dropped begin still ends, and is rolled back: that keeps the connection.
+            let beginning = route.runtime.run_to_end(timeout(limit, async move {
+                let begun = begin(&mut checkout, &inner.settings).await;
+                begun.inspect_err(|error| checkout.note_error(error))?;
+                Ok(Self {
+                    checkout: Some(checkout),
+                    runtime,
+                    inner,
+                })
+            }));
             match beginning
-                .await
-                .map_err(|error| task_failed(BEGINNING, error))?
+                .await?
+                .map_err(|_| error::timed_out(BEGINNING, limit))?
             {
-                Ok(connection) => {
-                    connection.liveness().enter(Phase::Held, &runtime);
-                    return Ok(Self {
-                        connection: Some(connection),
-                        runtime,
-                        began,
-                        inner: Arc::clone(inner),
-                    });
-                }
+                Ok(tx) => return Ok(tx),
                 Err(error)
                     if is_lost(&error)
                         && error::is_transient(&error)
                         && Instant::now() < deadline => {}
                 Err(error) => return Err(failed(BEGINNING, error)),
             }
+        }
+    }
+
+    /// Returns the runtime that ends the transaction: that of the connection, unless it may not be driven.
+    fn ending_runtime(&self) -> Result<Spawner> {
+        let is_driven = self.runtime.handle().runtime_flavor() != RuntimeFlavor::CurrentThread;
+        match is_driven || self.runtime.is_current() {
+            true => Ok(self.runtime.clone()),
+            false => self.inner.pool.background.spawner(),
         }
     }
 }
@@ -107,132 +122,150 @@ impl Transaction for PostgresTx {
     fn conn(&mut self) -> &mut PgConnection {
         // Only `commit`, `rollback` and `drop` take it, and they consume the transaction.
         #[allow(clippy::expect_used)]
-        let connection = self.connection.as_mut().expect("the transaction is open");
-        connection.get()
+        let checkout = self.checkout.as_mut().expect("the transaction is open");
+        checkout.connection()
     }
 
     async fn commit(mut self, wakes: TopicSet) -> Result<()> {
-        let Some(connection) = self.connection.take() else {
-            return Ok(());
-        };
-        let (inner, began) = (Arc::clone(&self.inner), self.began);
-        let ending = Ending::new(COMMITTING, &self, &connection);
-        ending
-            .run(async move {
-                connection.commit(inner.settings.operation_timeout).await?;
-                notify::resend_after_commit(&inner, began, &wakes);
-                // Otherwise the listening session receives a notification of the commit.
-                if !inner.listener.is_enabled() {
-                    wakes.iter().for_each(|topic| inner.hub().wake(topic));
+        let runtime = self.ending_runtime()?;
+        let committing = async move {
+            let (inner, limit) = (&self.inner, self.inner.settings.operation_timeout);
+            let Some(mut checkout) = self.checkout.take() else {
+                return Ok(());
+            };
+            let committed = timeout(limit, commit(&mut checkout)).await;
+            if let Err(error) = committed.map_err(|_| error::timed_out(COMMITTING, limit))? {
+                checkout.note_error(&error);
+                if !checkout.lost {
+                    roll_back(&mut checkout, limit).await.ok();
                 }
-                Ok(())
-            })
-            .await
+                return Err(failed(COMMITTING, error));
+            }
+            checkout.finish();
+            // Otherwise the listening session receives a notification of the commit.
+            if !inner.listener.is_enabled() {
+                wakes.iter().for_each(|topic| inner.hub().wake(topic));
+            }
+            Ok(())
+        };
+        runtime.run_to_end(committing).await?
     }
 
     async fn rollback(mut self) -> Result<()> {
-        let Some(connection) = self.connection.take() else {
-            return Ok(());
-        };
-        let limit = self.inner.settings.operation_timeout;
-        let ending = Ending::new(ROLLING_BACK, &self, &connection);
-        ending.run(connection.rollback(limit)).await
+        let (runtime, limit) = (
+            self.ending_runtime()?,
+            self.inner.settings.operation_timeout,
+        );
+        match self.checkout.take() {
+            Some(mut checkout) => {
+                runtime
+                    .run_to_end(async move { roll_back(&mut checkout, limit).await })
+                    .await?
+            }
+            None => Ok(()),
+        }
     }
 }
 
 impl Drop for PostgresTx {
     fn drop(&mut self) {
-        let Some(connection) = self.connection.take() else {
+        let Some(mut checkout) = self.checkout.take() else {
             return;
         };
-        let limit = self.inner.settings.operation_timeout;
-        connection.liveness().enter(Phase::Cleanup, &self.runtime);
-        // On another runtime, or without one, the connection is closed, and the server rolls back.
-        if !connection.is_on_this_runtime() {
-            return;
-        }
-        let liveness = Arc::clone(connection.liveness());
-        let mut rollback = Box::pin(connection.send_rollback());
-        // The first poll sends the statement, in case the runtime stops after this.
-        let context = self.runtime.enter();
-        let sent = rollback
-            .as_mut()
-            .poll(&mut Context::from_waker(Waker::noop()));
-        drop(context);
-        if sent.is_pending() {
-            self.runtime
-                .spawn(finish_rollback(rollback, liveness, limit));
-        }
-    }
-}
-
-/// Time for the answer to a commit whose session was terminated meanwhile: it may have arrived before.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The commit or rollback of a transaction. It runs on the transaction's runtime.
-struct Ending {
-    operation: &'static str,
-    runtime: Handle,
-    liveness: Arc<Liveness>,
-    finished: bool,
-}
-
-impl Ending {
-    fn new(operation: &'static str, tx: &PostgresTx, connection: &TxConnection) -> Self {
-        let is_here = Handle::try_current().is_ok_and(|here| here.id() == tx.runtime.id());
-        let phase = match is_here {
-            true => Phase::Operation,
-            false => Phase::Cleanup,
-        };
-        connection.liveness().enter(phase, &tx.runtime);
-        Self {
-            operation,
-            runtime: tx.runtime.clone(),
-            liveness: Arc::clone(connection.liveness()),
-            finished: false,
-        }
-    }
-
-    /// Runs `work` to its end, even if the caller's future is dropped.
-    async fn run(mut self, work: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
-        let has_begun = Arc::new(AtomicBool::new(false));
-        let begun = Arc::clone(&has_begun);
-        let mut task = self.runtime.spawn(async move {
-            begun.store(true, Ordering::Release);
-            work.await
+        let runtime = self.runtime.clone();
+        self.inner.pool.background.spawn(async move {
+            if roll_back(&mut checkout, DROP_TIMEOUT).await.is_ok() && checkout.is_shared() {
+                // The application's pool gets the connection back only if its runtime is still driven.
+                runtime.spawn(async { drop(checkout) });
+            }
         });
-        let ended = tokio::select! {
-            biased;
-            ended = &mut task => Ok(ended),
-            () = self.liveness.terminated() => timeout(ANSWER_TIMEOUT, &mut task).await,
-        };
-        self.finished = true;
-        if let Ok(ended) = ended {
-            return ended.unwrap_or_else(|error| Err(task_failed(self.operation, error)));
-        }
-        task.abort();
-        let reason = match has_begun.load(Ordering::Acquire) {
-            true => "the outcome is unknown: the runtime that began the transaction no longer runs",
-            false => RUNTIME_STOPPED,
-        };
-        Err(Error::transient(self.operation, reason))
     }
 }
 
-impl Drop for Ending {
-    fn drop(&mut self) {
-        if !self.finished {
-            // If the runtime has stopped, the watchdog terminates the connection.
-            self.liveness.enter(Phase::Cleanup, &self.runtime);
+async fn begin(checkout: &mut Checkout, settings: &Settings) -> sqlx::Result<()> {
+    let begin = AssertSqlSafe(Arc::clone(&settings.begin));
+    // A pooler may choose another server process for each transaction.
+    checkout.pid.take_if(|_| !settings.statement_cache);
+    let (is_shared, knows_pid) = (checkout.is_shared(), checkout.pid.is_some());
+    let connection = checkout.start();
+    // The driver turns nested transactions of the application into savepoints if it counts this one. On a
+    // connection of the engine's own the count stays at one.
+    if is_shared || !connection.is_in_transaction() {
+        Manager::begin(connection, Some(begin.into_sql_str())).await?;
+        if !is_shared && !knows_pid {
+            checkout.pid = Some(pid(connection).await?);
         }
-    }
-}
-
-/// Creates the error of a task that did not finish.
-fn task_failed(operation: &str, error: JoinError) -> Error {
-    if error.is_cancelled() {
-        Error::transient(format!("{operation} failed"), "the runtime was shut down")
+    } else if knows_pid {
+        connection.execute(begin).await?;
     } else {
-        Error::database(format!("{operation} failed"), error)
+        checkout.pid = sqlx::raw_sql(begin)
+            .fetch_one(connection)
+            .await?
+            .try_get(0)?;
+    }
+    Ok(())
+}
+
+async fn commit(checkout: &mut Checkout) -> sqlx::Result<()> {
+    if checkout.is_shared() {
+        let connection = checkout.connection();
+        connection.execute(CHECK_OPEN).await?;
+        while connection.is_in_transaction() {
+            Manager::commit(connection).await?;
+        }
+        return Ok(());
+    }
+    // One message, so one round trip.
+    let text = [CHECK_OPEN, "; COMMIT", &checkout.pool.reset()].concat();
+    checkout
+        .connection()
+        .execute(AssertSqlSafe(text))
+        .await
+        .map(drop)
+}
+
+/// Rolls back. If an earlier statement holds that up, it is cancelled.
+async fn roll_back(checkout: &mut Checkout, limit: Duration) -> Result<()> {
+    let (pool, pid) = (Arc::clone(&checkout.pool), checkout.pid);
+    let mut rollback = Box::pin(send_rollback(checkout));
+    let mut rolled_back = timeout(CANCEL_AFTER, &mut rollback).await;
+    let is_cancelled = rolled_back.is_err();
+    if is_cancelled {
+        pool.cancel(pid).await;
+        rolled_back = timeout(limit, &mut rollback).await;
+    }
+    drop(rollback);
+    checkout.lost |= is_cancelled;
+    let rolled_back = rolled_back.map_err(|_| error::timed_out(ROLLING_BACK, limit))?;
+    match &rolled_back {
+        Ok(()) => checkout.finish(),
+        Err(error) => checkout.note_error(error),
+    }
+    rolled_back.map_err(|error| failed(ROLLING_BACK, error))
+}
+
+async fn send_rollback(checkout: &mut Checkout) -> sqlx::Result<()> {
+    if checkout.is_shared() {
+        let connection = checkout.connection();
+        // The driver's rollback fails if an earlier statement still has an answer.
+        drained(connection).await;
+        while connection.is_in_transaction() {
+            Manager::rollback(connection).await?;
+        }
+        return Ok(());
+    }
+    let text: Arc<str> = ["ROLLBACK", &checkout.pool.reset()].concat().into();
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        match checkout
+            .connection()
+            .execute(AssertSqlSafe(Arc::clone(&text)))
+            .await
+        {
+            // The error of an earlier statement.
+            Err(error) if !is_lost(&error) && attempts < MAX_PENDING_ERRORS => {}
+            result => return result.map(drop),
+        }
     }
 }

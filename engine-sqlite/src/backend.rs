@@ -2,13 +2,13 @@
 
 use std::any::Any;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use alkstore::engine::{Backend, check_runtime};
 use alkstore::{Error, Result};
 use sqlx::pool::PoolConnection;
 use sqlx::{ConnectOptions as _, Sqlite as Driver, SqliteConnection};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::Sqlite;
 use crate::backoff::Backoff;
@@ -39,6 +39,15 @@ impl Backend for Sqlite {
             if guard.writer().connection.is_none() {
                 return Err(Error::store_closed());
             }
+            if let Some(gap) = database
+                .writer_lock
+                .gap()
+                .filter(|gap| *gap < backoff.left())
+            {
+                drop(guard);
+                sleep(gap).await;
+                continue;
+            }
             let begin = Arc::new(PendingBegin::new(begin(Arc::clone(database)), grace));
             guard.set_beginning(Arc::clone(&begin));
             let begun = match timeout(backoff.left().max(MIN_TIMEOUT), begin.wait()).await {
@@ -48,15 +57,19 @@ impl Backend for Sqlite {
             match begun {
                 Some(Ok(Some(session))) => {
                     guard.set_open();
+                    database.leases.writer_is_free(database.now());
+                    database.leases.writer_is_held();
                     return Ok(SqliteTx {
                         session,
                         guard,
                         database: Arc::clone(database),
+                        begun: Instant::now(),
                     });
                 }
                 Some(Ok(None)) => {
                     // Other writers may try during the pause.
                     drop(guard);
+                    database.leases.writer_is_held();
                     backoff.wait(OPERATION, Busy::OtherProcess).await?;
                 }
                 Some(Err(failure)) => return Err(failure.into_error(OPERATION)),
@@ -80,6 +93,14 @@ impl Backend for Sqlite {
 
     fn upcast(connection: &mut SqliteConnection) -> &mut (dyn Any + Send) {
         connection
+    }
+
+    fn max_transactions(&self) -> Option<usize> {
+        Some(1)
+    }
+
+    fn leases_are_paused(&self) -> bool {
+        self.database().leases.is_paused()
     }
 
     fn reread_interval(&self) -> Duration {

@@ -13,6 +13,8 @@ pub(crate) struct Backoff {
     /// `None` is never.
     deadline: Option<Instant>,
     attempts: u32,
+    /// The operation extends a lease, and goes before all others.
+    pub(crate) is_upkeep: bool,
 }
 
 impl Backoff {
@@ -20,6 +22,7 @@ impl Backoff {
         Self {
             deadline: Instant::now().checked_add(timeout),
             attempts: 0,
+            is_upkeep: false,
         }
     }
 

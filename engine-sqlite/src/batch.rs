@@ -12,6 +12,7 @@ use tokio::task::coop::consume_budget;
 
 use crate::Sqlite;
 use crate::backoff::Backoff;
+use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::Executor;
 use crate::queue::{claim, complete, insert};
@@ -51,7 +52,7 @@ impl Batches for Sqlite {
         let guard = guard.await.map_err(BatchError::Failed)?;
         // Nothing is awaited from here on.
         let writes = Writes::new(batch.begin(|_, _| true));
-        let run = async |x: &mut Executor<'_>, now| writes.run(x, now).await;
+        let run = async |x: &mut Executor<'_>, now| writes.run(x, database.time(now)).await;
         let changed = |(_, wakes): &(_, [TopicSet; 2]), wake: &mut dyn FnMut(Topic<'_>)| {
             writes.changed(wakes, wake);
         };
@@ -113,16 +114,16 @@ impl<'i> Writes<'i> {
     async fn run(
         &self,
         x: &mut Executor<'_>,
-        now: i64,
+        time: Time,
     ) -> SqlResult<(Vec<Written>, [TopicSet; 2])> {
         let mut written: Vec<_> = (0..self.len).map(|_| Written::Completed(false)).collect();
-        let ids = insert(x, now, &items(&self.jobs)).await?;
+        let ids = insert(x, time.now, &items(&self.jobs)).await?;
         fill(&mut written, &self.jobs, ids, Written::Inserted);
-        let offsets = append(x, now, &items(&self.events)).await?;
+        let offsets = append(x, time.now, &items(&self.events)).await?;
         fill(&mut written, &self.events, offsets, Written::Appended);
-        let (landed, completed) = complete(x, now, &items(&self.completions)).await?;
+        let (landed, completed) = complete(x, time, &items(&self.completions)).await?;
         fill(&mut written, &self.completions, landed, Written::Completed);
-        let (jobs, claimed) = claim(x, now, &items(&self.requests)).await?;
+        let (jobs, claimed) = claim(x, time, &items(&self.requests)).await?;
         fill(&mut written, &self.requests, jobs, Written::Claimed);
         Ok((written, [completed, claimed]))
     }

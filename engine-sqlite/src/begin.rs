@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use crate::database::locked;
 use crate::error::SqlResult;
 use crate::session::SessionLease;
+use alkstore::engine::locked;
 
 /// Result of a begin: `None` if another process holds SQLite's write lock.
 pub(crate) type Begun = SqlResult<Option<SessionLease>>;

@@ -2,10 +2,10 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use alkstore::engine::current_runtime;
+use alkstore::engine::{LeaseClock, current_runtime, locked};
 use alkstore::{Error, Result};
 use rusqlite::Connection;
 use sqlx::SqlitePool;
@@ -32,6 +32,7 @@ pub(crate) struct Database {
     pub(crate) settings: Settings,
     pub(crate) writer_lock: Arc<WriterLock>,
     pub(crate) readers: Readers,
+    pub(crate) leases: LeaseClock,
     pub(crate) pool: SqlitePool,
     /// The pool was created by this crate and is closed with the store.
     pub(crate) owns_pool: bool,
@@ -41,6 +42,13 @@ pub(crate) struct Database {
     pub(crate) lapsed_locks: StaleRows,
     pub(crate) old_channels: StaleRows,
     closed: AtomicBool,
+}
+
+/// The unix second of an operation, and the one by which it judges leases, see [`LeaseClock`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Time {
+    pub(crate) now: i64,
+    pub(crate) leases: i64,
 }
 
 /// Settings that outlive the opening.
@@ -85,6 +93,7 @@ impl Database {
             readers: Readers::new(settings.readers),
             writer_lock: Arc::new_cyclic(|lock| WriterLock::new(Writer::new(writer, lock))),
             sessions: Arc::default(),
+            leases: LeaseClock::new(settings.instant().0),
             wake_versions: Arc::default(),
             watch: Mutex::new(None),
             lapsed_locks: StaleRows::new(lock::LAPSED),
@@ -100,6 +109,13 @@ impl Database {
     /// Returns the engine's clock in unix seconds.
     pub(crate) fn now(&self) -> i64 {
         self.settings.instant().0
+    }
+
+    pub(crate) fn time(&self, now: i64) -> Time {
+        Time {
+            now,
+            leases: self.leases.time(now),
+        }
     }
 
     /// Fails if the store is closed, or if the database cannot be used any more: its file was
@@ -131,7 +147,7 @@ impl Database {
             return Ok(guard);
         }
         current_runtime(operation)?;
-        timeout(backoff.left(), self.writer_lock.lock())
+        timeout(backoff.left(), self.writer_lock.lock(backoff.is_upkeep))
             .await
             .map_err(|_| self.lock_timeout_reason().into_error(operation))?
     }
@@ -180,9 +196,4 @@ impl Database {
     pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::SeqCst)
     }
-}
-
-/// Locks a mutex. Its value is valid even after a panic, which leaves no half-done change.
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -33,7 +33,10 @@ pub(crate) type SqlResult<T> = Result<T, Failure>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Busy {
     /// A `Tx` holds the writer lock.
-    #[error("a transaction of this process holds the writer lock: is a Tx held by the same task?")]
+    #[error(
+        "a transaction of this process held the writer lock for the whole busy timeout: shorten it, \
+         or write through it if it is a Tx held by the same task"
+    )]
     OwnTransaction,
     /// Another process, or a transaction that the application began itself.
     #[error(

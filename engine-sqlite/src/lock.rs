@@ -5,6 +5,7 @@ use alkstore::engine::{Locks, Scope};
 use sqlx::SqliteConnection;
 
 use crate::Sqlite;
+use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::stale_rows::{KEPT_S, Statements};
@@ -50,7 +51,7 @@ impl Locks for Sqlite {
         let acquire = async |x: &mut Executor<'_>, now: i64| {
             let old = now.saturating_sub(KEPT_S);
             database.lapsed_locks.delete_some(x, old).await?;
-            acquire(x, now, name, owner, ttl).await
+            acquire(x, database.time(now), name, owner, ttl).await
         };
         match database.write(OPERATION, acquire).await {
             // The writer was busy for too long. Another owner may have got the lock meanwhile.
@@ -65,10 +66,11 @@ impl Locks for Sqlite {
     async fn renew_lock(&self, name: &str, token: i64, ttl: i64) -> Result<bool> {
         let renew = async |x: &mut Executor<'_>, now: i64| {
             let deadline = now.saturating_add(ttl);
-            x.update(RENEW, &values![name, token, now, deadline, ttl])
+            let leases = self.database().leases.time(now);
+            x.update(RENEW, &values![name, token, leases, deadline, ttl])
                 .await
         };
-        self.database().write("renewing a lock", renew).await
+        self.database().upkeep("renewing a lock", renew).await
     }
 
     async fn resume_lock(&self, name: &str, token: i64, ttl: i64) -> Result<bool> {
@@ -76,12 +78,16 @@ impl Locks for Sqlite {
             let deadline = now.saturating_add(ttl);
             x.update(RESUME, &values![name, token, deadline, ttl]).await
         };
-        self.database().write("resuming a lock", resume).await
+        self.database().upkeep("resuming a lock", resume).await
     }
 
     async fn release_lock(&self, name: &str, token: i64) -> Result<bool> {
         let release = async |x: &mut Executor<'_>, now: i64| {
-            x.update(RELEASE, &values![name, token, now]).await
+            x.update(
+                RELEASE,
+                &values![name, token, self.database().leases.time(now)],
+            )
+            .await
         };
         self.database().write("releasing a lock", release).await
     }
@@ -94,6 +100,7 @@ impl Locks for Sqlite {
     ) -> Result<bool> {
         // In a transaction that writes, no other one can acquire the lock.
         let check = async |x: &mut Executor<'_>, now: i64| {
+            let now = self.database().leases.time(now);
             let held = x.first::<i64>(CHECK, &values![name, token, now]).await?;
             Ok(held.is_some())
         };
@@ -124,12 +131,12 @@ async fn held(x: &mut Executor<'_>, now: i64, name: &str, owner: &str) -> SqlRes
 
 async fn acquire(
     x: &mut Executor<'_>,
-    now: i64,
+    Time { now, leases }: Time,
     name: &str,
     owner: &str,
     ttl: i64,
 ) -> SqlResult<Option<i64>> {
-    if let Some(held) = held(x, now, name, owner).await? {
+    if let Some(held) = held(x, leases, name, owner).await? {
         if held.is_distant {
             x.execute(SHORTEN, &values![name, now]).await?;
         }

@@ -212,7 +212,7 @@ impl SqliteOptions {
     ///
     /// Transactions run on one connection, which the first of them takes out of the pool, so that it
     /// is set up like the others; the pool may replace it. The engine sets SQLite's commit and
-    /// rollback hooks on that connection. The application closes the pool.
+    /// rollback hooks and its progress handler on that connection. The application closes the pool.
     ///
     /// The database is switched to WAL mode.
     ///

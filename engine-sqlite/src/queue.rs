@@ -99,7 +99,8 @@ impl Queues for Sqlite {
         if requests.is_empty() {
             return Ok(Vec::new());
         }
-        let claim = async |x: &mut Executor<'_>, now| claim(x, now, requests).await;
+        let claim =
+            async |x: &mut Executor<'_>, now| claim(x, self.database().time(now), requests).await;
         let claimed = self.database().write_and_wake("claiming", claim, wake);
         Ok(claimed.await?.0)
     }
@@ -113,7 +114,9 @@ impl Queues for Sqlite {
             return Ok(Results::new());
         }
         let statements = complete::statements(completions);
-        let complete = async |x: &mut Executor<'_>, now| complete(x, now, completions).await;
+        let complete = async |x: &mut Executor<'_>, now| {
+            complete(x, self.database().time(now), completions).await
+        };
         let landed = self
             .database()
             .write_in(scope, statements, "ending a claim", complete, wake);
@@ -127,11 +130,11 @@ impl Queues for Sqlite {
         let extend = async |x: &mut Executor<'_>, now| {
             let mut all = Results::with_capacity(claims.len());
             for claim in claims {
-                all.push(complete::extend(x, now, claim, extend).await?);
+                all.push(complete::extend(x, self.database().time(now), claim, extend).await?);
             }
             Ok(all)
         };
-        self.database().write("extending claims", extend).await
+        self.database().upkeep("extending claims", extend).await
     }
 
     async fn next_ready(&self, queue: &str) -> Result<Option<Duration>> {

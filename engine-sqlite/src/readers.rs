@@ -2,13 +2,14 @@
 
 use std::sync::Mutex;
 
+use alkstore::engine::locked;
 use alkstore::engine::{NoPermit, Permit, Permits};
 use alkstore::{Error, Result};
 use rusqlite::Connection;
 use tokio::task::coop::consume_budget;
 
 use crate::backoff::Backoff;
-use crate::database::{Database, locked};
+use crate::database::Database;
 use crate::error::{Busy, Failure, SqlResult};
 use crate::executor::{Executor, complete};
 use crate::location::Role;

@@ -36,7 +36,7 @@ impl Database {
     ) -> Result<T> {
         match (scope, statements) {
             (Scope::AutoCommit, _) => {
-                self.commit_and_wake(statements, operation, run, changed)
+                self.commit_and_wake(statements, false, operation, run, changed)
                     .await
             }
             (Scope::InTx(connection), Statements::One) => {

@@ -8,15 +8,18 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use sqlx::{AssertSqlSafe, Connection as _, Executor as _, SqlSafeStr as _, Sqlite};
+use alkstore::engine::locked;
+use sqlx::{AssertSqlSafe, Connection as _, SqlSafeStr as _, Sqlite};
 use sqlx::{Database, SqliteConnection};
 use sqlx_core::transaction::TransactionManager;
 use tokio::time::timeout;
 
-use crate::database::locked;
 use crate::error::{Failure, SqlResult, TRANSACTION_GONE};
 
 type Manager = <Sqlite as Database>::TransactionManager;
+
+/// Number of SQLite's instructions between two checks for an interrupt. A begin and a rollback have fewer.
+const INTERRUPT_STEPS: i32 = 10_000;
 
 /// Progress of a session's transaction.
 #[derive(Debug, Default)]
@@ -34,6 +37,7 @@ impl Phase {
     const ROLLING_BACK: u8 = 4;
     /// SQLite or the application's SQL ended it.
     const GONE: u8 = 5;
+    const ROLLED_BACK: u8 = 6;
 
     fn set(&self, phase: u8) {
         self.0.store(phase, Ordering::Release);
@@ -57,8 +61,14 @@ impl Phase {
         self.is(Self::IDLE) || self.change(Self::COMMITTING, Self::COMMITTED)
     }
 
+    /// Returns `false` to interrupt a statement that holds up a rollback: its caller has dropped it.
+    fn may_continue(&self) -> bool {
+        !self.is(Self::ROLLING_BACK)
+    }
+
     fn rolled_back(&self) {
         self.change(Self::OPEN, Self::GONE);
+        self.change(Self::ROLLING_BACK, Self::ROLLED_BACK);
     }
 }
 
@@ -67,6 +77,7 @@ impl Phase {
 pub(crate) struct Session {
     connection: SqliteConnection,
     phase: Arc<Phase>,
+    begin: Arc<str>,
 }
 
 impl Session {
@@ -76,16 +87,24 @@ impl Session {
         busy_timeout: Duration,
     ) -> SqlResult<Self> {
         let limit = busy_timeout.as_millis().min(i32::MAX.unsigned_abs().into());
-        let pragma = AssertSqlSafe(format!("PRAGMA busy_timeout = {limit}"));
-        connection.execute(pragma).await?;
+        // A begin that slept in SQLite would keep the writer lock from heartbeats, and miss short gaps.
+        let begin =
+            format!("PRAGMA busy_timeout = 0; BEGIN IMMEDIATE; PRAGMA busy_timeout = {limit}")
+                .into();
         let phase = Arc::new(Phase::default());
         let mut handle = connection.lock_handle().await?;
         let committing = Arc::clone(&phase);
         handle.set_commit_hook(move || committing.may_commit());
         let rolled_back = Arc::clone(&phase);
         handle.set_rollback_hook(move || rolled_back.rolled_back());
+        let progress = Arc::clone(&phase);
+        handle.set_progress_handler(INTERRUPT_STEPS, move || progress.may_continue());
         drop(handle);
-        Ok(Self { connection, phase })
+        Ok(Self {
+            connection,
+            phase,
+            begin,
+        })
     }
 
     pub(crate) fn connection(&mut self) -> &mut SqliteConnection {
@@ -95,7 +114,7 @@ impl Session {
     /// Begins a transaction that may write. [`Session::abandon`] rolls back a begin that was
     /// dropped.
     pub(crate) async fn begin(&mut self) -> SqlResult<()> {
-        let begin = Some("BEGIN IMMEDIATE".into_sql_str());
+        let begin = Some(AssertSqlSafe(Arc::clone(&self.begin)).into_sql_str());
         Manager::begin(&mut self.connection, begin).await?;
         self.phase.set(Phase::OPEN);
         Ok(())
@@ -222,8 +241,12 @@ impl SessionLease {
 
     /// Rolls back, and keeps the session for the next transaction.
     pub(crate) async fn rollback(&mut self) -> SqlResult<()> {
-        let rolled_back = self.get_mut()?.rollback().await;
+        let session = self.get_mut()?;
+        let rolled_back = session.rollback().await;
+        // An interrupted write rolls back by itself, and leaves nothing to the rollback after it.
+        let is_done = session.phase.is(Phase::ROLLED_BACK);
         self.finish(rolled_back)
+            .or_else(|failure| if is_done { Ok(()) } else { Err(failure) })
     }
 
     /// Gives the session back, or closes its connection after a failure, which rolls back.

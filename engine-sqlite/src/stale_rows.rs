@@ -5,9 +5,9 @@
 
 use std::sync::Mutex;
 
+use alkstore::engine::locked;
 use rusqlite::Connection;
 
-use crate::database::locked;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Value, values};
 use crate::notify;

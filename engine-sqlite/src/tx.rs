@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use alkstore::Result;
 use alkstore::engine::{TopicSet, Transaction};
@@ -11,6 +12,13 @@ use crate::database::Database;
 use crate::error::Busy;
 use crate::session::SessionLease;
 use crate::writer_lock::WriterGuard;
+
+/// Time from which a transaction is followed by a gap, in which other processes write.
+const LONG: Duration = Duration::from_millis(100);
+
+/// Shortest and longest gap. A write that waits tries at least twice within the shortest.
+pub(crate) const MIN_GAP: Duration = Duration::from_millis(10);
+const MAX_GAP: Duration = Duration::from_millis(50);
 
 /// A transaction that holds the writer lock. Dropping it rolls it back.
 ///
@@ -32,6 +40,22 @@ pub struct SqliteTx {
     pub(crate) session: SessionLease,
     pub(crate) guard: WriterGuard,
     pub(crate) database: Arc<Database>,
+    pub(crate) begun: Instant,
+}
+
+impl Drop for SqliteTx {
+    fn drop(&mut self) {
+        let (database, held) = (&self.database, self.begun.elapsed());
+        // Another writer has gone ahead if the end was not polled in time.
+        if self.guard.is_held() {
+            database.leases.writer_is_free(database.now());
+        }
+        if held >= LONG {
+            database
+                .writer_lock
+                .leave_gap((held / 20).clamp(MIN_GAP, MAX_GAP));
+        }
+    }
 }
 
 impl fmt::Debug for SqliteTx {

@@ -8,10 +8,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 
 use alkstore::WakeReceiver;
+use alkstore::engine::locked;
 use alkstore::engine::{Topic, TopicKind, WakeHub};
 use rusqlite::Connection;
 
-use crate::database::locked;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, Value, complete, values};
 use crate::notify::kind_id;

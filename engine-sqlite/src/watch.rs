@@ -13,12 +13,13 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use alkstore::engine::locked;
 use alkstore::{Error, Result};
 use notify::{EventKind, RecommendedWatcher, RecursiveMode, Watcher as _, WatcherKind};
 use rusqlite::Connection;
 use tokio::sync::oneshot;
 
-use crate::database::{Database, locked};
+use crate::database::Database;
 use crate::error::SqlResult;
 use crate::identity;
 use crate::location::{Location, Role};
@@ -251,7 +252,7 @@ impl Watcher {
         match watch_file(path, self.events.clone()) {
             Ok(files) => self.files = files,
             Err(error) if first => tracing::warn!(
-                %error,
+                error = %format_args!("{error:#}"),
                 path = %path.display(),
                 "the database file cannot be watched: wakes from other processes are delayed by up \
                  to the re-read interval",

@@ -14,6 +14,7 @@ use crate::database::Database;
 use crate::error::{Failure, SqlResult};
 use crate::executor::{Executor, complete};
 use crate::scope::Statements;
+use crate::tx::MIN_GAP;
 use crate::writer_lock::{WriterGuard, WriterLock};
 
 /// The connection that writes; empty once the database is closed.
@@ -67,7 +68,25 @@ impl Database {
         run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T> + Copy + Send,
         changed: impl Fn(&T, &mut dyn FnMut(Topic<'_>)) + Send,
     ) -> impl Future<Output = Result<T>> {
-        self.commit_and_wake(Statements::Several, operation, run, changed)
+        self.commit_and_wake(Statements::Several, false, operation, run, changed)
+    }
+
+    /// Extends leases, as the next writer of this process.
+    pub(crate) fn upkeep<T>(
+        &self,
+        operation: &'static str,
+        run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T> + Copy + Send,
+    ) -> impl Future<Output = Result<T>> {
+        self.commit_and_wake(Statements::Several, true, operation, run, |_, _| {})
+    }
+
+    /// Pauses after another connection was in the way.
+    async fn wait_for_other(&self, operation: &str, backoff: &mut Backoff) -> Result<()> {
+        self.leases.writer_is_held();
+        if backoff.is_upkeep {
+            self.writer_lock.leave_gap(MIN_GAP);
+        }
+        backoff.wait(operation, self.busy_reason()).await
     }
 
     /// Does the same as [`Database::write_and_wake`]. A single statement begins and commits by itself,
@@ -77,6 +96,7 @@ impl Database {
     pub(crate) async fn commit_and_wake<T>(
         &self,
         statements: Statements,
+        is_upkeep: bool,
         operation: &'static str,
         run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T> + Copy + Send,
         changed: impl Fn(&T, &mut dyn FnMut(Topic<'_>)) + Send,
@@ -89,6 +109,7 @@ impl Database {
         // A write rarely waits: without this a loop of writes would never yield to other tasks.
         consume_budget().await;
         let mut backoff = Backoff::new(self.settings.busy_timeout);
+        backoff.is_upkeep = is_upkeep;
         loop {
             let guard = self
                 .begin_write(operation, statements, &mut backoff)
@@ -99,7 +120,7 @@ impl Database {
             match result {
                 Ok(value) => return Ok(value),
                 Err(RolledBack { failure, .. }) if failure.is_busy() => {
-                    backoff.wait(operation, self.busy_reason()).await?;
+                    self.wait_for_other(operation, &mut backoff).await?;
                 }
                 Err(RolledBack { failure, .. }) => return Err(failure.into_error(operation)),
             }
@@ -128,7 +149,7 @@ impl Database {
             }
             // Other writers may try during the pause.
             drop(guard);
-            backoff.wait(operation, self.busy_reason()).await?;
+            self.wait_for_other(operation, backoff).await?;
         }
     }
 
@@ -145,7 +166,8 @@ impl Database {
             return Err(Failure::new("the connection that writes is closed").into());
         };
         // The clock is read after the wait for the lock, which must not shorten a lease.
-        let result = complete(run(&mut Executor::Sync(connection), self.now()));
+        let now = self.now();
+        let result = complete(run(&mut Executor::Sync(connection), now));
         let result = result.map_err(RolledBack::from).and_then(|value| {
             // A write to a file that was removed must not be acknowledged.
             let committed = match statements {
@@ -163,6 +185,7 @@ impl Database {
             connection.execute_batch("ROLLBACK").ok();
         }
         let value = result?;
+        self.leases.writer_is_free(now);
         if self.wake_versions.hub().is_attached() {
             changed(&value, &mut |topic| {
                 self.wake_versions.committed(connection, topic);

@@ -7,11 +7,12 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use alkstore::engine::locked;
 use alkstore::{Error, Result};
 use tokio::time::timeout;
 
@@ -40,6 +41,8 @@ struct State {
     /// Number of the waiter that was woken to take the lock, and the time of that.
     woken: Option<(u64, Instant)>,
     waiters: VecDeque<Waiter>,
+    /// Time until which no transaction begins.
+    gap_until: Option<Instant>,
     /// Last number that was given to a waiter or holder.
     last: u64,
 }
@@ -84,17 +87,17 @@ impl WriterLock {
         (first && !state.closed && state.is_free()).then(|| state.take(self))
     }
 
-    /// Waits for the lock. Fails once the store is closed.
-    pub(crate) async fn lock(self: &Arc<Self>) -> Result<WriterGuard> {
+    /// Waits for the lock, with `goes_first` before all others. Fails once the store is closed.
+    pub(crate) async fn lock(self: &Arc<Self>, goes_first: bool) -> Result<WriterGuard> {
         match self.try_lock() {
             Some(guard) => Ok(guard),
-            None => Acquire::new(self, false).wait().await,
+            None => Acquire::new(self, false, goes_first).wait().await,
         }
     }
 
     /// Ends all waiting with an error, and takes the lock as the last holder.
     pub(crate) async fn close(self: &Arc<Self>) -> Result<WriterGuard> {
-        let acquire = Acquire::new(self, true);
+        let acquire = Acquire::new(self, true, false);
         let wakers: Vec<_> = {
             let mut state = self.state();
             state.closed = true;
@@ -107,7 +110,7 @@ impl WriterLock {
 
     /// Waits for the lock on a thread without a runtime.
     pub(crate) fn lock_blocking(self: &Arc<Self>) -> Result<WriterGuard> {
-        let acquire = Acquire::new(self, false);
+        let acquire = Acquire::new(self, false, false);
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
         loop {
             if let Poll::Ready(guard) = acquire.poll(&Context::from_waker(&waker)) {
@@ -115,6 +118,19 @@ impl WriterLock {
             }
             thread::park_timeout(RECHECK);
         }
+    }
+
+    /// Keeps transactions of this process from beginning for a time, in which short writes go first.
+    pub(crate) fn leave_gap(&self, time: Duration) {
+        let mut state = self.state();
+        state.gap_until = state.gap_until.max(Some(Instant::now() + time));
+    }
+
+    /// Returns the rest of the time of [`WriterLock::leave_gap`].
+    pub(crate) fn gap(&self) -> Option<Duration> {
+        self.state()
+            .gap_until?
+            .checked_duration_since(Instant::now())
     }
 
     /// Tells whether a transaction of this process holds the lock.
@@ -140,8 +156,7 @@ impl WriterLock {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // No panic can leave the state half changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 }
 
@@ -198,15 +213,19 @@ struct Acquire<'l> {
 }
 
 impl<'l> Acquire<'l> {
-    fn new(lock: &'l Arc<WriterLock>, closing: bool) -> Self {
+    fn new(lock: &'l Arc<WriterLock>, closing: bool, goes_first: bool) -> Self {
         let mut state = lock.state();
         state.last += 1;
         let number = state.last;
-        state.waiters.push_back(Waiter {
-            number,
-            waker: None,
-            unpolled: false,
-        });
+        let position = if goes_first { 0 } else { state.waiters.len() };
+        state.waiters.insert(
+            position,
+            Waiter {
+                number,
+                waker: None,
+                unpolled: false,
+            },
+        );
         drop(state);
         Self {
             lock,
@@ -263,8 +282,15 @@ impl WriterGuard {
     /// Returns the connection that writes. It must not be held across an await.
     pub(crate) fn writer(&self) -> MutexGuard<'_, Writer> {
         // The next begin rolls back a transaction that a panic has left open.
-        let writer = self.lock.writer.lock();
-        writer.unwrap_or_else(PoisonError::into_inner)
+        locked(&self.lock.writer)
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.lock
+            .state()
+            .holder
+            .as_ref()
+            .is_some_and(|holder| holder.number == self.number)
     }
 
     /// Marks the lock as held for a transaction that is being begun.

@@ -1,7 +1,7 @@
 //! The depth of queues over time.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use alkstore::{QueueStats, Stats};
@@ -44,7 +44,7 @@ impl History {
 
 impl Site {
     pub(super) fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        alkstore::engine::locked(&self.history)
     }
 }
 

@@ -270,7 +270,7 @@ pub(super) async fn job(Visit { site, base }: Visit, Query(query): Query<JobQuer
         ),
         (
             "Last error",
-            job.last_error.clone().unwrap_or("–".to_owned()),
+            crate::jobs::last_error(&job).unwrap_or("–".to_owned()),
         ),
     ];
     let id = job.id.to_string();

@@ -1,5 +1,6 @@
 //! One of the two engines, and the objects that it has returned.
 
+use alkstore::engine::LAPSED_AFTER;
 use alkstore::{Engine, Enqueued, Job, JobHandle, Lock, Result, Store};
 
 use super::observation::Observation;
@@ -84,6 +85,8 @@ impl<E: Engine> Known<E> {
         let position = self.jobs.iter().rposition(|id| *id == job.id);
         job_of! {
             id: position.map_or(-1, to_i64),
+            // An engine need not note lapses.
+            last_error: job.last_error.as_ref().map(|error| error.replace(LAPSED_AFTER, "")),
             ..job.clone()
         }
     }

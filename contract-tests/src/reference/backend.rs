@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::engine::{Backend, Scope, TopicSet, WakeHub};
+use alkstore::engine::{Backend, Background, Scope, TopicSet, WakeHub};
 use alkstore::{Error, Result};
 use tokio::sync::watch;
 
@@ -70,7 +70,7 @@ impl Reference {
             let mut state = self.database.committed();
             let mut work = self.database.work(&mut state, &mut wakes);
             if work.rules.breaks(Fault::WaitIsIgnored) {
-                work.rules.now = called;
+                (work.rules.now, work.rules.leases) = (called, called);
             }
             operation(&mut work)
         };
@@ -161,6 +161,18 @@ impl Backend for Reference {
 
     fn hears_all_wakes(&self) -> bool {
         !self.database.is_deaf()
+    }
+
+    fn background(&self) -> Option<Background> {
+        self.database.background()
+    }
+
+    fn max_transactions(&self) -> Option<usize> {
+        Some(1)
+    }
+
+    fn leases_are_paused(&self) -> bool {
+        self.database.leases().is_paused()
     }
 
     fn reread_interval(&self) -> Duration {

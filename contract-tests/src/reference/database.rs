@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use alkstore::engine::TopicSet;
+use alkstore::engine::{Background, LeaseClock, TopicSet, locked};
 use alkstore::testing::Clock;
 use alkstore::{Error, Job, Result};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -32,6 +33,7 @@ pub struct Database {
     started: Option<(Instant, Duration)>,
     connectivity: watch::Sender<Connectivity>,
     calls: AtomicU64,
+    leases: OnceLock<LeaseClock>,
     pub(super) hubs: Hubs,
     pub(super) fault: Option<Fault>,
 }
@@ -168,9 +170,19 @@ impl Database {
 
     /// Locks the committed state for one operation, never while waiting.
     pub(super) fn committed(&self) -> MutexGuard<'_, State> {
-        self.committed
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        locked(&self.committed)
+    }
+
+    pub(super) fn leases(&self) -> &LeaseClock {
+        self.leases
+            .get_or_init(|| LeaseClock::new(self.instant().0))
+    }
+
+    /// Returns the runtime whose clock the database uses, if it does.
+    pub(super) fn background(&self) -> Option<Background> {
+        self.started
+            .and(Handle::try_current().ok())
+            .map(Background::on)
     }
 
     /// Waits until this operation may write.
@@ -212,6 +224,10 @@ impl Database {
             wakes,
             rules: Rules {
                 now,
+                leases: match self.fault {
+                    Some(Fault::LeasesLapseInTx) => now,
+                    _ => self.leases().time(now),
+                },
                 subsec,
                 fault: self.fault,
             },

@@ -50,6 +50,8 @@ faults! {
     DropCommits,
     /// A dropped transaction does not release the writer.
     DropKeepsWriter,
+    /// Leases lapse while a transaction holds the only writer.
+    LeasesLapseInTx,
     /// A commit does not store the business rows.
     CommitLosesRows,
     /// A commit sends no wakes.
@@ -251,6 +253,8 @@ faults! {
     ClaimLapsesLate,
     /// A new claim of a lapsed job does not count an attempt.
     ReclaimForgetsAttempt,
+    /// A lapse leaves the error of an earlier attempt as it is.
+    LapseIsNotNoted,
     /// A lapsed job without attempts left is claimed again.
     ExhaustedIsClaimed,
     /// A lapsed job without attempts left stays as it is.

@@ -11,6 +11,8 @@ use super::Fault;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rules {
     pub(super) now: i64,
+    /// The second by which leases are judged.
+    pub(super) leases: i64,
     /// The time since the second `now` began.
     pub(super) subsec: Duration,
     pub(super) fault: Option<Fault>,
@@ -56,7 +58,7 @@ impl Rules {
             .is_some_and(|deadline| match self.fault {
                 Some(Fault::ClaimLapsesEarly) => deadline <= self.now,
                 Some(Fault::ClaimLapsesLate) => deadline < self.now.saturating_sub(1),
-                _ => deadline < self.now,
+                _ => deadline < self.leases,
             })
     }
 
@@ -64,7 +66,7 @@ impl Rules {
         match self.fault {
             Some(Fault::LockLapsesEarly) => deadline <= self.now,
             Some(Fault::LockLapsesLate) => deadline < self.now.saturating_sub(1),
-            _ => deadline < self.now,
+            _ => deadline < self.leases,
         }
     }
 

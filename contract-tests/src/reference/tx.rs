@@ -107,7 +107,13 @@ impl ReferenceTx {
             Some(Fault::ConsumerIsNotLocked) => Arc::default(),
             _ => Arc::clone(&database.writer),
         };
+        // The writes that have waited for a long transaction go first.
+        if database.leases().is_paused() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
         let writer = database.acquire(writer, timeout).await?;
+        database.leases().writer_is_free(database.instant().0);
+        database.leases().writer_is_held();
         let state = database.committed().clone();
         let before = (database.fault == Some(Fault::UncommittedIsVisible)).then(|| state.clone());
         let (database, wakes) = (Arc::clone(database), TopicSet::default());
@@ -127,7 +133,7 @@ impl ReferenceTx {
     /// Commits the transaction.
     pub fn commit(mut self) {
         self.connection.commit();
-        self.writer = None;
+        self.take_writer();
     }
 
     /// Rolls the transaction back, as a drop does.
@@ -135,9 +141,16 @@ impl ReferenceTx {
         self.undo();
     }
 
+    fn take_writer(&mut self) -> Option<WriterGuard> {
+        let database = &self.connection.database;
+        self.writer
+            .take()
+            .inspect(|_| database.leases().writer_is_free(database.instant().0))
+    }
+
     /// Releases the writer. The committed state was never changed, except by faults.
     fn undo(&mut self) {
-        let Some(writer) = self.writer.take() else {
+        let Some(writer) = self.take_writer() else {
             return;
         };
         let (database, state) = (&self.connection.database, &mut self.connection.state);

@@ -1,8 +1,7 @@
 //! Owned copies of writes, for calls that wait.
 
-use super::host::Instant;
 use crate::engine::{
-    Calls, ClaimId, ClaimRequest, Completion, JobSettings, NewEvent, NewJob, Outcome, RunAt, Write,
+    ClaimId, ClaimRequest, Completion, JobSettings, NewEvent, NewJob, Outcome, RunAt, Write,
 };
 
 /// Owned copy of a [`Write`].
@@ -12,38 +11,6 @@ pub(super) enum OwnedWrite {
     Append(OwnedEvent),
     Complete(OwnedCompletion),
     Claim(OwnedRequest),
-}
-
-/// The writes of a call that runs by itself.
-#[derive(Debug)]
-pub(super) struct OwnCall {
-    writes: Vec<OwnedWrite>,
-    deadline: Instant,
-}
-
-impl OwnCall {
-    pub(super) fn new(writes: &[Write<'_>], deadline: Instant) -> Self {
-        Self {
-            writes: writes.iter().copied().map(OwnedWrite::from).collect(),
-            deadline,
-        }
-    }
-
-    pub(super) fn clear(&mut self) {
-        self.writes.clear();
-    }
-}
-
-impl Calls for OwnCall {
-    fn begin(&mut self, _: &dyn Fn(&Write<'_>, &Write<'_>) -> bool) {}
-
-    fn writes(&self) -> Vec<Write<'_>> {
-        self.writes.iter().map(OwnedWrite::borrow).collect()
-    }
-
-    fn deadline(&self) -> Option<std::time::Instant> {
-        Some(self.deadline.into_std())
-    }
 }
 
 #[derive(Debug)]

@@ -13,9 +13,9 @@ use rstest::rstest;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, timeout};
 
-use super::lanes::{CHECK_INTERVAL, LEADER_TIMEOUT, MAX_BYTES};
-use super::orphans::release_in_background;
-use super::{MAX_BYTES_PER_CALL, batched};
+use super::lanes::{MAX_BYTES, Outcome, SLOW};
+use super::run::release_untaken;
+use super::{CHECK_INTERVAL, MAX_BYTES_PER_CALL, batched};
 use crate::engine::{BatchError, ClaimRequest, Write, Written};
 use crate::error::{Error, Result};
 use ledger::{Entry, Ledger, Plan};
@@ -68,11 +68,7 @@ async fn a_future_that_is_not_polled_delays_others_by_tens_of_milliseconds(#[cas
     let begun = Instant::now();
     let others = timeout(Duration::from_secs(5), join_all(others)).await;
     assert!(others.expect("they go on").iter().all(Result::is_ok));
-    assert!(
-        begun.elapsed() < LEADER_TIMEOUT * 10,
-        "{:?}",
-        begun.elapsed()
-    );
+    assert!(begun.elapsed() < SLOW * 10, "{:?}", begun.elapsed());
     // Later calls are not delayed either.
     for name in 6..20 {
         ledger.write_one(name).await.expect("done");
@@ -333,20 +329,21 @@ fn jobs_of_an_outcome_that_is_never_read_are_released() {
 }
 
 #[test]
-fn a_later_call_releases_jobs_after_the_runtime_of_a_dropped_call_has_ended() {
+fn jobs_are_released_after_the_runtime_of_a_dropped_call_has_ended() {
     let ledger = Ledger::new(Plan::inline());
     let ending = runtime();
     let held = ending.block_on(ledger.hold());
     ending.block_on(async {
         let claimed = Written::Claimed(vec![ledger::claimed()]);
-        // The release waits for the writer on a task of this runtime.
-        release_in_background(&ledger, &ledger.lanes().orphans, vec![claimed]);
+        let outcome = Outcome::Done(Ok([claimed].into()));
+        release_untaken(ledger.lanes(), &ledger, [outcome]);
     });
     drop(ending);
-    drop(held);
     assert_eq!(ledger.released(), 0);
-    runtime()
-        .block_on(ledger.write_one(1))
-        .expect("the ledger is free");
+    drop(held);
+    let begun = Instant::now();
+    while ledger.released() == 0 && begun.elapsed() < Duration::from_secs(10) {
+        std::thread::sleep(Duration::from_millis(1));
+    }
     assert_eq!(ledger.released(), 1);
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
+use crate::background::Background;
 use crate::engine::Engine;
 use crate::error::{Error, Result};
 use crate::wake::TopicSet;
@@ -95,6 +96,24 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// again at [`Backend::reread_interval`] to notice changes by others.
     fn hears_all_wakes(&self) -> bool {
         true
+    }
+
+    /// Returns the runtime of the engine's background work, which the store then uses for its own. By
+    /// default the store starts one.
+    fn background(&self) -> Option<Background> {
+        None
+    }
+
+    /// Returns the number of transactions that can be open at the same time; `None`, the default, is no
+    /// limit. Handlers of workers take turns within it.
+    fn max_transactions(&self) -> Option<usize> {
+        None
+    }
+
+    /// Returns `true` while no lease can be extended or taken over, because a transaction holds the only
+    /// writer. See [`LeaseClock`](crate::engine::LeaseClock).
+    fn leases_are_paused(&self) -> bool {
+        false
     }
 
     /// Returns the longest delay that a lost wake may cause.

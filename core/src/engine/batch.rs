@@ -106,6 +106,9 @@ pub(crate) trait Calls: fmt::Debug + Send + Sync {
 
     /// Returns the latest deadline of the selected calls.
     fn deadline(&self) -> Option<Instant>;
+
+    /// Returns the number of the lane.
+    fn lane(&self) -> u64;
 }
 
 impl fmt::Debug for Batch<'_> {
@@ -150,6 +153,12 @@ impl<'b> Batch<'b> {
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         self.0.deadline()
+    }
+
+    /// Returns the number that [`Batches::lane`] gave to the writes of the batch.
+    #[must_use]
+    pub fn lane(&self) -> u64 {
+        self.0.lane()
     }
 }
 

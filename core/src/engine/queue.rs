@@ -130,6 +130,10 @@ pub const MAX_EXPIRED_PER_FULL_CLAIM: i64 = 16;
 /// The last error of a job whose claims lapsed until no attempts were left.
 pub const MAX_ATTEMPTS_EXCEEDED: &str = "max attempts exceeded";
 
+/// Text that an engine puts before the last error of a job, once, when its claim lapses and it is pending
+/// again. A job without an error keeps none. See [`Job::has_lapsed`].
+pub const LAPSED_AFTER: &str = "the lease lapsed; an earlier attempt failed: ";
+
 /// The last error of a job that was not done before its expiry.
 pub const EXPIRED: &str = "expired";
 
@@ -245,6 +249,25 @@ impl Job {
             unique_key: None,
             last_error: None,
             died_at: None,
+        }
+    }
+
+    /// Returns `true` if the last attempt that counts ended without a result: its lease lapsed, because its
+    /// process died or could not reach the database. For a claimed job this is the attempt before the claim.
+    ///
+    /// ```
+    /// # fn example(job: &alkstore::Job) {
+    /// if job.has_lapsed() {
+    ///     println!("job {} may have been done in part", job.id);
+    /// }
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn has_lapsed(&self) -> bool {
+        match (self.state, self.last_error.as_deref()) {
+            (JobState::Dead, error) => error == Some(MAX_ATTEMPTS_EXCEEDED),
+            (_, Some(error)) => error.starts_with(LAPSED_AFTER),
+            (state, None) => self.attempts > i64::from(state == JobState::Processing),
         }
     }
 

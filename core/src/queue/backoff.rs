@@ -1,7 +1,5 @@
 //! Exponential back-off with jitter.
 
-use std::time::Duration;
-
 /// Maximum delay of a retry in seconds, unless the job has one of its own.
 const MAX_DELAY_S: i64 = 3600;
 
@@ -26,37 +24,6 @@ fn cap(base: i64, max: i64, attempts: i64) -> i64 {
         .filter(|factor| *factor > 0)
         .unwrap_or(i64::MAX);
     base.max(0).saturating_mul(factor).min(max)
-}
-
-/// Growing pauses between failed attempts of a loop: the cap doubles each time, and half of each
-/// pause is random.
-#[derive(Debug)]
-pub(crate) struct Pauses {
-    first: Duration,
-    next: Duration,
-    longest: Duration,
-}
-
-impl Pauses {
-    pub(crate) fn between(first: Duration, longest: Duration) -> Self {
-        Self {
-            first,
-            next: first,
-            longest,
-        }
-    }
-
-    /// Starts again with the first pause, after a success.
-    pub(crate) fn reset(&mut self) {
-        self.next = self.first;
-    }
-
-    /// Returns the pause after one more failure.
-    pub(crate) fn next(&mut self) -> Duration {
-        let pause = self.next;
-        self.next = pause.saturating_mul(2).min(self.longest);
-        pause.mul_f64(0.5 + fastrand::f64() / 2.0)
-    }
 }
 
 #[cfg(test)]
@@ -96,15 +63,5 @@ mod tests {
         assert!((0..200).all(|_| (5_000..=10_000).contains(&delay(5, Some(10_000), 60))));
         assert!((0..200).all(|_| delay(60, Some(60), 7) == 60));
         assert_eq!(delay(60, Some(0), 1), 0);
-    }
-
-    #[test]
-    fn pauses_grow_to_the_longest() {
-        let ms = Duration::from_millis;
-        let mut pauses = Pauses::between(ms(500), ms(4000));
-        for cap in [500, 1000, 2000, 4000, 4000, 4000] {
-            let pause = pauses.next();
-            assert!((ms(cap / 2)..=ms(cap)).contains(&pause), "{pause:?}");
-        }
     }
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::fire;
+use crate::backoff::Backoff;
 use crate::engine::{Engine, Scope, Topic};
 use crate::error::{Error, Result};
 use crate::lock::Lock;
 use crate::name::SCHEDULER_LOCK;
-use crate::queue::backoff::Pauses;
 use crate::scheduler::stop::StopToken;
 use crate::store::Store;
 use crate::wake::WakeReceiver;
@@ -264,7 +264,7 @@ impl<E: Engine> Leadership<E> {
 struct Failing {
     first: Option<Instant>,
     attempts: u64,
-    pauses: Pauses,
+    pauses: Backoff,
 }
 
 impl Failing {
@@ -272,7 +272,7 @@ impl Failing {
         Self {
             first: None,
             attempts: 0,
-            pauses: Pauses::between(PAUSES.0, PAUSES.1),
+            pauses: Backoff::new(PAUSES.0, PAUSES.1),
         }
     }
 
@@ -292,7 +292,7 @@ impl Failing {
         } else {
             tracing::debug!(error, attempts, "the scheduler failed and tries again");
         }
-        self.pauses.next()
+        self.pauses.pause()
     }
 
     /// Records a success.

@@ -15,6 +15,7 @@ use super::Stream;
 use crate::engine::{Engine, StreamEvent};
 use crate::error::{Error, Result};
 use crate::name;
+use crate::runtime::LONGEST_WAIT;
 use crate::wake::WakeReceiver;
 
 /// Size of a page in bytes: it ends with the event that reaches this size.
@@ -325,8 +326,7 @@ impl<E: Engine> EventReceiver<E> {
             Poll::Pending => {
                 if this.pause.is_none() {
                     let interval = this.stream.store().engine().reread_interval();
-                    let soon = Instant::now() + Duration::from_secs(60 * 60 * 24 * 365);
-                    let then = Instant::now().checked_add(interval).unwrap_or(soon);
+                    let then = Instant::now() + interval.min(LONGEST_WAIT);
                     this.pause
                         .set(Some(Box::pin(tokio::time::sleep_until(then))));
                 }

@@ -2,8 +2,8 @@
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -15,21 +15,25 @@ use tracing::Instrument as _;
 use super::claims::HeldClaim;
 use super::done::DoneJobs;
 use super::handler::{Attempt, AttemptResult, Failure, Outcome, TxHandler};
+use super::lapsed::Turn;
 use super::slots::Completing;
 use super::summary::End;
 use super::{Shared, caught};
+use crate::backoff::Backoff;
 use crate::engine::{ClaimId, Completion, Engine, Job, Outcome as Ending, only};
 use crate::error::Result;
 use crate::options::whole_seconds;
-use crate::queue::backoff::Pauses;
 use crate::queue::handle::{after_failure, storable};
 use crate::scheduler::stop::StopToken;
+use crate::telemetry::Report;
 use crate::{payload, telemetry, user_code};
 
 /// First and longest pause between attempts to complete a job while the database is unreachable.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
-/// Seconds until a job runs again whose transaction could not begin or commit.
+/// Seconds until a job runs again whose transaction could not begin.
 const AFTER_INTERRUPTION_S: i64 = 1;
+
+const CLAIM_LOST: &str = "its lease lapsed, or the job was cancelled";
 
 /// A claimed job on its way through a handler.
 pub(super) struct Claimed<E: Engine> {
@@ -44,6 +48,7 @@ pub(super) struct Claimed<E: Engine> {
     committed: AtomicBool,
     /// Receives the job when it is done.
     done: Arc<DoneJobs<E>>,
+    turn: OnceLock<Turn>,
 }
 
 impl<E: Engine> Claimed<E> {
@@ -66,6 +71,7 @@ impl<E: Engine> Claimed<E> {
             claimed,
             committed: AtomicBool::new(false),
             done: Arc::clone(done),
+            turn: OnceLock::new(),
         })
     }
 
@@ -113,9 +119,20 @@ impl<E: Engine> Claimed<E> {
         T: DeserializeOwned + Send + 'static,
         H: for<'t> TxHandler<'t, E, Attempt<S>, T> + 'static,
     {
+        let turn = tokio::select! {
+            biased;
+            turn = self.shared.store.turns().transaction() => turn,
+            () = self.shared.stop.cancelled() => None,
+            () = self.cancel.cancelled() => None,
+        };
+        if turn.is_none() {
+            self.release(0).await;
+            return None;
+        }
         let claimed = Arc::clone(&self);
         let work = async move { claimed.in_tx(state, &*handler).await };
         let result = self.process(work).await;
+        drop(turn);
         if self.committed.load(Ordering::Acquire) {
             self.end(End::Done);
             return None;
@@ -137,12 +154,12 @@ impl<E: Engine> Claimed<E> {
             tx.rollback().await.ok();
             return Ok(outcome);
         }
-        let acked = tx.complete_claim(self.completion(Ending::Done)).await;
-        if !acked.map_err(Failure::of_database)? {
+        // The handler has run, so each failure from here on counts: the handler may be its cause.
+        if !tx.complete_claim(self.completion(Ending::Done)).await? {
             tx.rollback().await.ok();
-            return Err(Failure::interrupted(&"the claim was lost"));
+            return Err(CLAIM_LOST.into());
         }
-        tx.commit().await.map_err(Failure::of_database)?;
+        tx.commit().await?;
         self.committed.store(true, Ordering::Release);
         Ok(outcome)
     }
@@ -173,20 +190,29 @@ impl<E: Engine> Claimed<E> {
         }
     }
 
-    /// Runs an attempt within its time limit. Over it, the token is cancelled, and the attempt has some time
-    /// to end.
+    /// Runs an attempt until its token is cancelled, for whatever cause, and the time that it has after that.
     async fn within_limit(&self, work: impl Future<Output = AttemptResult>) -> AttemptResult {
         let limits = &self.shared.limits;
-        let Some(limit) = limits.attempt else {
-            return work.await;
-        };
+        // The heartbeats keep the limit as well, because the handler may block this thread.
+        let _limit = limits
+            .attempt
+            .map(|limit| self.held.limit(limit, limits.abort));
+        let begun = Instant::now();
         let mut work = std::pin::pin!(work);
-        if let Ok(result) = timeout(limit, &mut work).await {
-            return result;
+        let limit = limits.attempt.unwrap_or(Duration::MAX);
+        tokio::select! {
+            biased;
+            result = &mut work => return result,
+            () = self.cancel.cancelled() => {}
+            () = async { sleep(limit).await }, if limits.attempt.is_some() => self.cancel.cancel(),
         }
-        self.cancel.cancel();
-        let result = timeout(limits.abort, work).await;
-        result.unwrap_or_else(|_| Err(Failure::from(format!("timed out after {limit:?}"))))
+        match timeout(limits.abort, work).await {
+            Ok(result) => result,
+            // The worker stops: it drops all attempts now, and releases their jobs in one call.
+            Err(_) if self.shared.cancel.is_cancelled() => std::future::pending().await,
+            Err(_) if begun.elapsed() >= limit => Err(format!("timed out after {limit:?}").into()),
+            Err(_) => Err("the attempt was cancelled".into()),
+        }
     }
 
     /// Completes the job by the result of its attempt.
@@ -212,41 +238,73 @@ impl<E: Engine> Claimed<E> {
             Err(_) if self.shared.cancel.is_cancelled() => release(0),
             Err(_) => failed(None),
         };
-        self.land(outcome, end).await;
+        let report = match end {
+            End::Retried => Some(Report::Retried),
+            End::Dead => Some(Report::Dead),
+            _ => result
+                .is_err_and(|failure| failure.is_interrupted())
+                .then_some(Report::NotStarted),
+        };
+        if self.land(outcome, end).await
+            && let Some(report) = report
+        {
+            self.shared.log.log(report, job, &text);
+        }
     }
 
-    /// Releases the job before its handler has run.
-    pub(super) async fn release(&self) {
-        self.land(Ending::Release { delay: 0 }, End::Released).await;
+    /// Releases the job before its handler has run, to be ready after `delay` seconds.
+    pub(super) async fn release(&self, delay: i64) {
+        self.land(Ending::Release { delay }, End::Released).await;
     }
 
-    /// Ends the claim. Retries transient errors for as long as it is held.
-    async fn land(&self, outcome: Ending<'_>, end: End) {
+    /// Ends the claim, and returns `false` if it is lost. Retries transient errors for as long as it is held.
+    async fn land(&self, outcome: Ending<'_>, end: End) -> bool {
         let completion = [self.completion(outcome)];
-        let mut pauses = Pauses::between(PAUSES.0, PAUSES.1);
+        let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
         let landed = loop {
             match caught(self.shared.store.complete_claims(&completion)).await {
                 Err(error) if error.is_transient() && self.held.is_held() => {
-                    tracing::debug!(%error, job = self.job.id, "completing a job failed");
-                    sleep(pauses.next()).await;
+                    tracing::debug!(error = %format_args!("{error:#}"), job = self.job.id, "completing a job failed");
+                    sleep(pauses.pause()).await;
                 }
                 result => break result.and_then(only),
             }
         };
-        if let Err(error) = &landed {
-            tracing::warn!(%error, job = self.job.id, "a job was not completed, and runs again");
+        match &landed {
+            Ok(true) => self.end(end),
+            Ok(false) => self.end(End::Lost),
+            Err(error) => self.end_because(End::Lost, &format!("{error:#}")),
         }
-        let landed = landed.unwrap_or(false);
-        self.end(if landed { end } else { End::Lost });
+        landed.unwrap_or(false)
     }
 
     pub(super) fn is_lost(&self) -> bool {
         !self.held.is_held()
     }
 
+    pub(super) fn job(&self) -> &Job {
+        &self.job
+    }
+
+    /// Keeps a turn until the job is completed.
+    pub(super) fn keep(&self, turn: Turn) {
+        self.turn.set(turn).ok();
+    }
+
     pub(super) fn end(&self, end: End) {
+        self.end_because(end, CLAIM_LOST);
+    }
+
+    fn end_because(&self, end: End, cause: &str) {
+        if end == End::Lost {
+            self.shared.log.log(Report::Lost, &self.job, cause);
+        }
         self.held.end(end);
-        telemetry::ended(&self.job.queue, end.name(), self.claimed.elapsed());
+        telemetry::ended(
+            &self.job.queue,
+            end.name(),
+            self.shared.claims.now() - self.claimed,
+        );
     }
 
     pub(super) fn completion<'c>(&'c self, outcome: Ending<'c>) -> Completion<'c> {

@@ -28,6 +28,7 @@ use crate::queue::typed::TypedQueue;
 use crate::scheduler::stop::StopToken;
 use crate::store::Store;
 use crate::stream::Stream;
+use crate::telemetry::EndLog;
 
 impl<E: Engine> Store<E> {
     /// Creates a worker. Its handlers share `state`, a cheap clone for each attempt, as in a web
@@ -62,6 +63,9 @@ impl<E: Engine> Store<E> {
 
 /// Maximum number of slots of a queue. More have no effect.
 const MAX_SLOTS: usize = 1 << 28;
+
+/// Number of jobs for transactions that are claimed together even if they run one by one.
+const MIN_TX_SLOTS: usize = 8;
 
 /// The background work of a service, see [`Store::worker`].
 #[must_use = "a worker does nothing until it runs"]
@@ -170,6 +174,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// back. No transaction is open while the worker waits for jobs. On SQLite a transaction holds the
     /// only writer: do slow work, such as requests to other services, in a plain handler.
     ///
+    /// The handlers of a store's workers use up to four fifths of its connections, and take turns beyond
+    /// that. A job keeps its claim while it waits, and the wait does not count against [`Worker::run_limit`].
+    ///
     /// ```
     /// # use alkstore::worker::{Attempt, Done, Failure};
     /// # use alkstore::{Engine, EnqueueOpts, Result, StopToken, Store, Tx, TypedQueue};
@@ -197,6 +204,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             Some(job) => Box::pin(Arc::clone(job).run_tx(state.clone(), Arc::clone(&handler))),
             None => Box::pin(std::future::ready(None)),
         });
+        // Further jobs would wait for their turn here, while another worker could run them.
+        let slots = slots.min(self.store.turns().max_transactions().max(MIN_TX_SLOTS));
         self.add((**queue).clone(), None, slots, 1, start)
     }
 
@@ -333,7 +342,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Sets the time limit of an attempt at a job; none by default. Over it the attempt's token is
-    /// cancelled, and the attempt has failed if it does not end then.
+    /// cancelled, and the attempt has failed if it does not end then. A handler that blocks its thread cannot be
+    /// dropped: its heartbeats end, and its claim lapses.
     pub fn run_limit(mut self, limit: Duration) -> Self {
         self.limits.attempt = Some(limit);
         self
@@ -439,13 +449,14 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         let worker = format!("{}-{:08x}", self.label, fastrand::u32(..));
         name::check_local(&worker)?;
         Ok(Shared {
-            claims: Arc::new(Claims::new(self.store.clone())),
+            claims: Arc::new(Claims::new(self.store.clone())?),
             store: self.store.clone(),
             worker,
             stop: stop.child(),
             dropped: StopToken::new(),
             cancel: StopToken::new(),
             limits: self.limits,
+            log: EndLog::default(),
             prefetch: self.prefetch,
             suspect_event: tokio::sync::Mutex::default(),
             around: self.around.clone(),

@@ -1,29 +1,33 @@
-//! The claims that a worker holds, and their heartbeats.
+//! The claims that a worker holds, and their heartbeats on the background runtime.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::caught;
 use super::summary::{Counters, End};
-use crate::engine::{ClaimId, Completion, Engine, Job, Outcome, Scope};
+use crate::engine::{
+    Backoff, ClaimId, Completion, Engine, Job, LONGEST_WAIT, Outcome, Scope, Spawner, locked,
+};
 use crate::error::{Error, Result};
 use crate::scheduler::stop::StopToken;
 use crate::store::Store;
 
-/// Pause after a heartbeat that failed.
+/// Longest time from a heartbeat that failed to the next one.
 const RETRY: Duration = Duration::from_secs(1);
-/// Longest time between two heartbeats of a long lease.
-const MAX_LEASE: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+/// Shortest time for the answer to a heartbeat.
+const MIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The claims of a worker.
 #[derive(Debug)]
 pub(super) struct Claims<E: Engine> {
     store: Store<E>,
     held: Mutex<Held>,
+    background: Spawner,
+    failures: Mutex<Backoff>,
     /// Notified when the next heartbeat may be earlier than before.
     changed: Notify,
     pub(super) counters: Counters,
@@ -33,7 +37,9 @@ pub(super) struct Claims<E: Engine> {
 struct Held {
     /// Number of the last claim.
     last: u64,
-    claims: HashMap<u64, Claim>,
+    claims: FxHashMap<u64, Claim>,
+    /// Time at which the heartbeats next look at the claims.
+    wakes_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone)]
@@ -48,7 +54,10 @@ struct Claim {
     /// End of the lease, unless a heartbeat succeeds before.
     ends_at: Instant,
     cancel: StopToken,
-    /// The attempt ended without completing the job. The claim lapses, or is released by the stop of
+    /// Times at which a running attempt with a time limit is cancelled, and then abandoned.
+    cancel_at: Option<Instant>,
+    abandon_at: Option<Instant>,
+    /// The attempt ended without completing the job, or is overdue. The claim lapses, or is released by the stop of
     /// the worker.
     abandoned: bool,
 }
@@ -62,9 +71,15 @@ impl Claim {
         }
     }
 
+    /// Returns the time of the next heartbeat or limit.
+    fn due_at(&self) -> Instant {
+        self.cancel_at
+            .map_or(self.heartbeat_at, |at| at.min(self.heartbeat_at))
+    }
+
     /// Starts a new lease at the time of its request.
     fn renew(&mut self, requested: Instant) {
-        let lease = Duration::from_secs(self.lease_s.unsigned_abs()).min(MAX_LEASE);
+        let lease = Duration::from_secs(self.lease_s.unsigned_abs()).min(LONGEST_WAIT);
         // A third of the lease leaves time for two more attempts. The jitter spreads the workers.
         self.heartbeat_at = requested + lease.mul_f64(0.25 + fastrand::f64() / 12.0);
         self.ends_at = requested + lease;
@@ -72,12 +87,30 @@ impl Claim {
 }
 
 impl<E: Engine> Claims<E> {
-    pub(super) fn new(store: Store<E>) -> Self {
-        Self {
+    pub(super) fn new(store: Store<E>) -> Result<Self> {
+        Ok(Self {
+            background: store.background().spawner()?,
+            failures: Mutex::new(Backoff::new(RETRY, RETRY)),
             store,
             held: Mutex::default(),
             changed: Notify::new(),
             counters: Counters::default(),
+        })
+    }
+
+    /// Returns the time by the clock of the heartbeats. That of the application may be paused.
+    pub(super) fn now(&self) -> Instant {
+        match self.background.is_current() {
+            true => Instant::now(),
+            false => std::time::Instant::now().into(),
+        }
+    }
+
+    /// Wakes the heartbeats if they sleep past this time.
+    fn wake_by(&self, held: &mut Held, time: Instant) {
+        if held.wakes_at.is_none_or(|at| time < at) {
+            held.wakes_at = Some(time);
+            self.changed.notify_one();
         }
     }
 
@@ -99,60 +132,64 @@ impl<E: Engine> Claims<E> {
             ends_at: claimed,
             cancel,
             abandoned: false,
+            cancel_at: None,
+            abandon_at: None,
         };
         claim.renew(claimed);
         let mut held = self.held();
-        let is_next = held
-            .claims
-            .values()
-            .all(|other| claim.heartbeat_at < other.heartbeat_at);
         held.last += 1;
         let number = held.last;
+        self.wake_by(&mut held, claim.heartbeat_at);
         held.claims.insert(number, claim);
-        drop(held);
-        if is_next {
-            self.changed.notify_one();
-        }
         HeldClaim {
             claims: Arc::clone(self),
             number,
         }
     }
 
-    /// Sends heartbeats, one call for all claims with the same lease. Never returns.
-    pub(super) async fn send_heartbeats(&self) {
-        loop {
-            let next = self.next_heartbeat();
-            tokio::select! {
-                () = self.changed.notified() => {}
-                () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {
-                    self.heartbeat().await;
+    /// Sends heartbeats until the result is dropped, one call for all claims with the same lease.
+    pub(super) fn send_heartbeats(self: &Arc<Self>) -> impl Future<Output = Result<()>> + use<E> {
+        let claims = Arc::clone(self);
+        self.background.run(async move {
+            loop {
+                let next = claims.held().wakes_at;
+                tokio::select! {
+                    () = claims.changed.notified() => {}
+                    () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {
+                        claims.heartbeat().await;
+                        let mut held = claims.held();
+                        let alive = held.claims.values().filter(|claim| !claim.abandoned);
+                        held.wakes_at = alive.map(Claim::due_at).min();
+                    }
                 }
             }
-        }
+        })
     }
 
-    fn next_heartbeat(&self) -> Option<Instant> {
-        let held = self.held();
-        let alive = held.claims.values().filter(|claim| !claim.abandoned);
-        alive.map(|claim| claim.heartbeat_at).min()
+    fn apply_limits(&self, now: Instant) {
+        for claim in self.held().claims.values_mut() {
+            if claim.cancel_at.take_if(|at| *at <= now).is_some() {
+                claim.cancel.cancel();
+            }
+            claim.abandoned |= claim.abandon_at.is_some_and(|at| at <= now);
+        }
     }
 
     /// Checks the claims of a queue at once, after one of its jobs was cancelled.
     pub(super) fn check_now(&self, queue: &str) {
-        let now = Instant::now();
+        let now = self.now();
         let mut held = self.held();
         let claims = held.claims.values_mut();
         claims
             .filter(|claim| *claim.queue == *queue)
             .for_each(|claim| claim.heartbeat_at = now);
-        drop(held);
-        self.changed.notify_one();
+        self.wake_by(&mut held, now);
     }
 
     /// Extends all claims that have the lease of a claim that is due.
     async fn heartbeat(&self) {
         let requested = Instant::now();
+        self.apply_limits(requested);
         let claims: Vec<_> = {
             let held = self.held();
             let alive = || held.claims.iter().filter(|(_, claim)| !claim.abandoned);
@@ -165,8 +202,15 @@ impl<E: Engine> Claims<E> {
                 .collect()
         };
         let extended = self.extend_in_time(&claims).await;
-        if let Err(error) = &extended {
-            tracing::warn!(%error, claims = claims.len(), "a heartbeat failed and is sent again");
+        let is_paused = self.store.engine().leases_are_paused();
+        if extended.is_ok() {
+            locked(&self.failures).reset();
+        }
+        if let Err(error) = &extended
+            && !is_paused
+            && locked(&self.failures).should_warn()
+        {
+            tracing::warn!(error = %format_args!("{error:#}"), claims = claims.len(), "a heartbeat failed and is sent again");
         }
         let mut held = self.held();
         for (n, (number, _)) in claims.iter().enumerate() {
@@ -175,8 +219,13 @@ impl<E: Engine> Claims<E> {
             };
             match &extended {
                 Ok(landed) if landed.get(n) == Some(&true) => claim.renew(requested),
+                // No other worker can take the job either.
+                Err(error) if is_paused && error.is_transient() => {
+                    claim.heartbeat_at = requested + MIN_TIMEOUT / 10
+                }
                 Err(_) if Instant::now() < claim.ends_at => {
-                    claim.heartbeat_at = (Instant::now() + RETRY).min(claim.ends_at);
+                    let halfway = (claim.ends_at - requested).max(MIN_TIMEOUT) / 2;
+                    claim.heartbeat_at = (requested + RETRY.min(halfway)).min(claim.ends_at);
                 }
                 // The claim is lost, or its lease has ended without a heartbeat.
                 _ => {
@@ -194,7 +243,9 @@ impl<E: Engine> Claims<E> {
             let alive = held.claims.values().filter(|claim| !claim.abandoned);
             alive.map(|claim| claim.ends_at).min()
         };
-        let limit = limit.unwrap_or_else(Instant::now);
+        let limit = limit
+            .unwrap_or_else(Instant::now)
+            .max(Instant::now() + MIN_TIMEOUT);
         let extended = timeout_at(limit, caught(self.extend(claims))).await;
         extended.unwrap_or_else(|elapsed| Err(Error::transient("extending claims", elapsed)))
     }
@@ -215,14 +266,14 @@ impl<E: Engine> Claims<E> {
         match caught(self.release(&claims)).await {
             Ok(released) => self.counters.add(End::Released, released),
             Err(error) => tracing::warn!(
-                %error,
+                error = %format_args!("{error:#}"),
                 claims = claims.len(),
                 "failed to release the claims of a worker that stops: they lapse"
             ),
         }
     }
 
-    async fn release(&self, claims: &HashMap<u64, Claim>) -> Result<u64> {
+    async fn release(&self, claims: &FxHashMap<u64, Claim>) -> Result<u64> {
         let release = |claim| Completion {
             claim,
             outcome: Outcome::Release { delay: 0 },
@@ -236,8 +287,7 @@ impl<E: Engine> Claims<E> {
     }
 
     fn held(&self) -> MutexGuard<'_, Held> {
-        // A panic cannot leave the claims inconsistent.
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.held)
     }
 }
 
@@ -262,10 +312,34 @@ impl<E: Engine> HeldClaim<E> {
         self.claims.held().claims.contains_key(&self.number)
     }
 
+    /// Cancels the attempt after `limit` and ends its heartbeats `abort` later, unless the result is dropped
+    /// before.
+    pub(super) fn limit(&self, limit: Duration, abort: Duration) -> Limit<'_, E> {
+        let cancel_at = self.claims.now() + limit.min(LONGEST_WAIT);
+        let mut held = self.claims.held();
+        if let Some(claim) = held.claims.get_mut(&self.number) {
+            claim.cancel_at = Some(cancel_at);
+            claim.abandon_at = Some(cancel_at + abort.min(LONGEST_WAIT));
+        }
+        self.claims.wake_by(&mut held, cancel_at);
+        Limit(self)
+    }
+
     /// Ends the heartbeats, and counts the attempt. Without this call, the claim is released when the
     /// worker stops.
     pub(super) fn end(&self, end: End) {
         self.claims.held().claims.remove(&self.number);
         self.claims.counters.add(end, 1);
+    }
+}
+
+/// The time limit of a running attempt.
+pub(super) struct Limit<'c, E: Engine>(&'c HeldClaim<E>);
+
+impl<E: Engine> Drop for Limit<'_, E> {
+    fn drop(&mut self) {
+        if let Some(claim) = self.0.claims.held().claims.get_mut(&self.0.number) {
+            (claim.cancel_at, claim.abandon_at) = (None, None);
+        }
     }
 }

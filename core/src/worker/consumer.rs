@@ -15,9 +15,9 @@ use tokio::time::timeout;
 
 use super::queue::is_final;
 use super::{Shared, caught};
+use crate::backoff::Backoff;
 use crate::engine::{Engine, StreamEvent};
 use crate::error::{Error, Result};
-use crate::queue::backoff::Pauses;
 use crate::stream::Stream;
 use count::Count;
 use retry::Handled;
@@ -89,7 +89,7 @@ struct Instance<'w, E: Engine> {
     final_error: Option<String>,
     /// Failures at this offset, of the handler or of the database.
     failures: u64,
-    pauses: Pauses,
+    pauses: Backoff,
 }
 
 impl<'w, E: Engine> Instance<'w, E> {
@@ -102,7 +102,7 @@ impl<'w, E: Engine> Instance<'w, E> {
             count: Count::default(),
             final_error: None,
             failures: 0,
-            pauses: Pauses::between(PAUSES.0, PAUSES.1),
+            pauses: Backoff::new(PAUSES.0, PAUSES.1),
         }
     }
 
@@ -123,7 +123,7 @@ impl<'w, E: Engine> Instance<'w, E> {
                         let (error, failures) = (format!("{error:#}"), self.failures);
                         tracing::warn!(error, stream, consumer, failures, "reading events failed");
                     }
-                    if self.shared.stops_within(self.pauses.next()).await {
+                    if self.shared.stops_within(self.pauses.pause()).await {
                         return Ok(());
                     }
                 }

@@ -3,7 +3,7 @@
 //! It runs on the task that claims, so that the two do not compete for the database on different threads.
 
 use std::iter::zip;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::Notify;
 
@@ -11,7 +11,7 @@ use super::attempt::Claimed;
 use super::handler::Outcome;
 use super::summary::End;
 use super::{Shared, caught};
-use crate::engine::{Completion, Engine, Outcome as Ending};
+use crate::engine::{Completion, Engine, Outcome as Ending, locked};
 
 /// Maximum number of jobs that are completed together.
 const MAX_BATCH: usize = 100;
@@ -43,8 +43,7 @@ impl<E: Engine> DoneJobs<E> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<E>> {
-        // A panic cannot leave the jobs inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 
     pub(super) fn add(&self, job: Arc<Claimed<E>>) {

@@ -156,7 +156,7 @@ impl<E: Engine> QueuePart<E> {
             .acquire_many_owned(slots)
             .await;
         let Ok(free) = free else { return Ok(false) };
-        let started = self.start_attempts(free, &attempts, shared).await?;
+        let started = self.start_attempts(free, None, &attempts, shared).await?;
         attempts.slots.ended().await;
         attempts.done.close();
         attempts.done.complete_all(shared).await;

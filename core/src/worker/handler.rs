@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::{Engine, Job, StreamEvent};
-use crate::error::Error;
+
 use crate::scheduler::stop::StopToken;
 use crate::tx::Tx;
 use crate::user_code;
@@ -99,7 +99,8 @@ impl From<Done> for Outcome {
 }
 
 /// Failure of an attempt. Every error converts to it, so that `?` works in a handler. The job is
-/// retried after its back-off, with the error and its causes as the last error.
+/// retried after its back-off, with the text of `{:#}` as its last error. That has the causes of this
+/// library's errors and of those of anyhow and eyre. [`Failure::with_causes`] adds those of any other.
 ///
 /// It does not implement `Error` itself, because that would forbid the conversion.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,19 +111,39 @@ pub struct Failure {
 }
 
 impl Failure {
+    /// Creates a failure from an error and its chain of sources.
+    ///
+    /// ```
+    /// # use alkstore::worker::{Done, Failure};
+    /// #[derive(Debug, thiserror::Error)]
+    /// #[error("sending failed")]
+    /// struct NotSent(#[source] std::io::Error);
+    ///
+    /// let sent: Result<(), _> = Err(NotSent(std::io::Error::other("no route")));
+    /// let failure = sent.map_err(Failure::with_causes).unwrap_err();
+    /// assert_eq!(failure.message(), "sending failed: no route");
+    /// ```
+    pub fn with_causes<'e>(
+        error: impl Into<Box<dyn std::error::Error + Send + Sync + 'e>>,
+    ) -> Self {
+        let error = error.into();
+        let mut text = user_code::error_text(&error);
+        // The limit ends a chain that leads back to itself.
+        for cause in std::iter::successors(error.source(), |cause| cause.source()).take(32) {
+            let cause = user_code::error_text(cause);
+            // Many errors repeat the text of their source.
+            if !text.ends_with(&cause) {
+                text = format!("{text}: {cause}");
+            }
+        }
+        text.into()
+    }
+
     /// Creates the failure of an attempt that does not count.
     pub(super) fn interrupted(error: &impl Display) -> Self {
         Self {
-            error: error.to_string(),
+            error: format!("{error:#}"),
             interrupted: true,
-        }
-    }
-
-    /// Converts an error of the database during an attempt: one that is transient does not count.
-    pub(super) fn of_database(error: Error) -> Self {
-        match error.is_transient() {
-            true => Self::interrupted(&error),
-            false => error.into(),
         }
     }
 

@@ -10,12 +10,13 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::attempt::Claimed;
 use super::done::{self, DoneJobs};
+use super::lapsed::LapsedJobs;
 use super::slots::{Group, Slots, Start};
 use super::{Shared, caught};
+use crate::backoff::Backoff;
 use crate::engine::{Engine, Job, Topic};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
-use crate::queue::backoff::Pauses;
 use crate::wake::WakeReceiver;
 use crate::{name, telemetry};
 
@@ -125,7 +126,8 @@ impl<E: Engine> QueuePart<E> {
             .saturating_add(prefetched)
             .min(Semaphore::MAX_PERMITS);
         let slots = Arc::new(Semaphore::new(all_slots));
-        let mut pauses = Pauses::between(PAUSES.0, PAUSES.1);
+        let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
+        let mut lapsed = LapsedJobs::default();
         let topic = Topic::queue(self.queue.shared_name());
         let mut wakes = Wakes {
             listening: Box::pin(self.listen(topic, shared)),
@@ -147,13 +149,18 @@ impl<E: Engine> QueuePart<E> {
                 }
                 tokio::task::yield_now().await;
             }
-            match self.claim(&slots, slot, &mut wakes, attempts, shared).await {
+            match self
+                .claim(&slots, slot, &mut wakes, &mut lapsed, attempts, shared)
+                .await
+            {
                 Ok(()) => pauses.reset(),
                 Err(error) if is_final(&error, shared) => return Err(error),
                 Err(error) => {
                     attempts.done.release_hold();
-                    tracing::warn!(%error, queue = self.queue.name(), "claiming jobs failed");
-                    tokio::time::sleep(pauses.next()).await;
+                    if pauses.should_warn() {
+                        tracing::warn!(error = %format_args!("{error:#}"), queue = self.queue.name(), "claiming jobs failed");
+                    }
+                    tokio::time::sleep(pauses.pause()).await;
                 }
             }
         }
@@ -166,6 +173,7 @@ impl<E: Engine> QueuePart<E> {
         slots: &Arc<Semaphore>,
         mut free: OwnedSemaphorePermit,
         wakes: &mut Wakes<'_>,
+        lapsed: &mut LapsedJobs,
         attempts: &Attempts<E>,
         shared: &Arc<Shared<E>>,
     ) -> Result<()> {
@@ -175,9 +183,12 @@ impl<E: Engine> QueuePart<E> {
         }
         let wanted = free.num_permits().saturating_mul(self.jobs_per_slot);
         let begun = Instant::now();
-        let started = self.start_attempts(free, attempts, shared).await?;
+        let started = self
+            .start_attempts(free, Some(lapsed), attempts, shared)
+            .await?;
         let since_wake = wakes.woken.take().map(|woken| woken.elapsed());
         telemetry::claimed(self.queue.name(), begun.elapsed(), since_wake);
+        lapsed.wait(shared).await;
         if started < wanted && self.idle(wakes, shared).await? {
             wakes.woken = Some(Instant::now());
         }
@@ -188,20 +199,26 @@ impl<E: Engine> QueuePart<E> {
     pub(super) async fn start_attempts(
         &self,
         mut free: OwnedSemaphorePermit,
+        lapsed: Option<&mut LapsedJobs>,
         attempts: &Attempts<E>,
         shared: &Arc<Shared<E>>,
     ) -> Result<usize> {
         let wanted = free.num_permits().saturating_mul(self.jobs_per_slot);
         let wanted = i64::try_from(wanted).unwrap_or(i64::MAX);
-        let (queue, claimed) = (self.queue.shared_name(), Instant::now());
+        let (queue, claimed) = (self.queue.shared_name(), shared.claims.now());
         let jobs = self.complete_and_claim(wanted, attempts, shared).await?;
         let count = jobs.len();
-        let mut jobs = jobs.into_iter().map(|mut job| {
+        let jobs = jobs.into_iter().map(|mut job| {
             if let Some(outbox) = &self.outbox {
                 outbox.as_ref().clone_into(&mut job.queue);
             }
             Claimed::new(shared, queue, job, claimed, &attempts.done)
         });
+        let mut jobs = jobs.collect();
+        if let Some(lapsed) = lapsed {
+            lapsed.admit(&mut jobs, shared).await;
+        }
+        let mut jobs = jobs.into_iter();
         attempts.slots.add(std::iter::from_fn(|| {
             let jobs: Vec<_> = jobs.by_ref().take(self.jobs_per_slot).collect();
             let permit = (!jobs.is_empty()).then(|| free.split(1)).flatten()?;
@@ -285,15 +302,17 @@ impl<E: Engine> QueuePart<E> {
 
     /// Listens to a topic, with as many attempts as it takes.
     async fn listen(&self, topic: Topic<'_>, shared: &Shared<E>) -> Result<WakeReceiver> {
-        let mut pauses = Pauses::between(PAUSES.0, PAUSES.1);
+        let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
         loop {
             let listening = async { shared.store.live()?.listen(topic).await };
             match caught(listening).await {
                 Ok(wakes) => return Ok(wakes),
                 Err(error) if is_final(&error, shared) => return Err(error),
                 Err(error) => {
-                    tracing::warn!(%error, queue = self.queue.name(), "listening failed");
-                    tokio::time::sleep(pauses.next()).await;
+                    if pauses.should_warn() {
+                        tracing::warn!(error = %format_args!("{error:#}"), queue = self.queue.name(), "listening failed");
+                    }
+                    tokio::time::sleep(pauses.pause()).await;
                 }
             }
         }

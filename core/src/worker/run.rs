@@ -14,19 +14,16 @@ use super::claims::Claims;
 use super::consumer::ConsumerPart;
 use super::queue::{QueuePart, is_final};
 use super::{Summary, caught};
-use crate::engine::Engine;
+use crate::engine::{Backoff, Engine, LONGEST_WAIT};
 use crate::error::{Error, Result};
 use crate::headers::Headers;
 use crate::queue::Queue;
 use crate::scheduler::stop::StopToken;
 use crate::store::Store;
-use crate::telemetry;
+use crate::telemetry::{self, EndLog};
 
 /// Time limit for the release of all claims at the end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Longest interval of sweeps.
-const LONGEST_INTERVAL: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// Time limits of a worker.
 #[derive(Debug, Clone, Copy)]
@@ -52,6 +49,7 @@ pub(super) struct Shared<E: Engine> {
     /// Parent of the tokens of all attempts.
     pub(super) cancel: StopToken,
     pub(super) limits: Limits,
+    pub(super) log: EndLog,
     /// Maximum number of jobs of each queue that wait for a slot.
     pub(super) prefetch: usize,
     pub(super) around: Option<Around>,
@@ -130,6 +128,7 @@ pub(super) async fn run<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) 
 }
 
 async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Result<Summary> {
+    let heartbeats = shared.claims.send_heartbeats();
     let mut tasks = JoinSet::new();
     for part in parts {
         tasks.spawn(part.run(Arc::clone(&shared)));
@@ -158,7 +157,7 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     };
     let result = tokio::select! {
         result = work => result,
-        () = shared.claims.send_heartbeats() => Ok(()),
+        result = heartbeats => result,
         () = dropped => Ok(()),
     };
     // A database that does not answer must not hold up the end: the claims lapse.
@@ -169,14 +168,17 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
 
 /// Runs the schedules, and stands by again after the leadership was lost.
 async fn run_schedules<E: Engine>(shared: &Shared<E>) -> Result<()> {
+    let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(1));
     loop {
         match caught(shared.store.run_schedules(shared.stop.clone())).await {
             Ok(()) => return Ok(()),
             Err(Error::LeadershipLost) => {}
             Err(error) if is_final(&error, shared) => return Err(error),
             Err(error) => {
-                tracing::warn!(%error, "the scheduler ended and starts again");
-                if shared.stops_within(Duration::from_secs(1)).await {
+                if backoff.should_warn() {
+                    tracing::warn!(error = %format_args!("{error:#}"), "the scheduler ended and starts again");
+                }
+                if shared.stops_within(backoff.pause()).await {
                     return Ok(());
                 }
             }
@@ -186,9 +188,10 @@ async fn run_schedules<E: Engine>(shared: &Shared<E>) -> Result<()> {
 
 /// Sweeps queues at an interval.
 async fn sweep<E: Engine>(interval: Duration, shared: &Shared<E>) {
+    let mut failures = Backoff::new(interval, interval);
     loop {
         // Spreads the sweeps of many processes.
-        let pause = interval.min(LONGEST_INTERVAL);
+        let pause = interval.min(LONGEST_WAIT);
         let pause = pause.mul_f64(0.75 + fastrand::f64() / 2.0);
         if shared.stops_within(pause).await {
             return;
@@ -200,8 +203,10 @@ async fn sweep<E: Engine>(interval: Duration, shared: &Shared<E>) {
                 .cancelled()
                 .map(|()| Ok(crate::Swept::default()));
             let swept = futures::future::select(Box::pin(sweeping), Box::pin(stopped));
-            if let Err(error) = swept.await.factor_first().0 {
-                tracing::warn!(%error, queue = queue.name(), "a sweep failed");
+            if let Err(error) = swept.await.factor_first().0
+                && failures.should_warn()
+            {
+                tracing::warn!(error = %format_args!("{error:#}"), queue = queue.name(), "a sweep failed");
             }
         }
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::Shared;
 use super::attempt::{Claimed, fail_all};
 use super::summary::End;
-use crate::engine::Engine;
+use crate::engine::{Engine, locked};
 use crate::scheduler::stop::StopToken;
 
 /// Time after which a task whose jobs do not wait for anything lets the others of its thread run.
@@ -56,11 +56,6 @@ struct State<E: Engine> {
     waiting: VecDeque<Group<E>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic cannot leave the jobs or tasks inconsistent.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl<E: Engine> Slots<E> {
     pub(super) fn new(slots: usize, start: &Start<E>, stop: &StopToken) -> Self {
         let state = State {
@@ -79,13 +74,13 @@ impl<E: Engine> Slots<E> {
     pub(super) fn add(&self, groups: impl IntoIterator<Item = Group<E>>) {
         let mut groups = groups.into_iter().collect();
         let started = {
-            let mut state = lock(&self.0.state);
+            let mut state = locked(&self.0.state);
             state.waiting.append(&mut groups);
             let started = state.free.min(state.waiting.len());
             state.free -= started;
             started
         };
-        let mut tasks = lock(&self.0.tasks);
+        let mut tasks = locked(&self.0.tasks);
         while tasks.try_join_next().is_some() {}
         for _ in 0..started {
             tasks.spawn(Arc::clone(&self.0).run());
@@ -94,18 +89,18 @@ impl<E: Engine> Slots<E> {
 
     /// Releases the jobs that have not started.
     pub(super) fn release_waiting(&self) {
-        let waiting = std::mem::take(&mut lock(&self.0.state).waiting);
+        let waiting = std::mem::take(&mut locked(&self.0.state).waiting);
         if !waiting.is_empty() {
-            lock(&self.0.tasks).spawn(async move {
+            locked(&self.0.tasks).spawn(async move {
                 let jobs = waiting.iter().flat_map(|group| &group.jobs);
-                join_all(jobs.map(|job| job.release())).await;
+                join_all(jobs.map(|job| job.release(0))).await;
             });
         }
     }
 
     /// Waits until all attempts have ended.
     pub(super) async fn ended(&self) {
-        while poll_fn(|cx| lock(&self.0.tasks).poll_join_next(cx))
+        while poll_fn(|cx| locked(&self.0.tasks).poll_join_next(cx))
             .await
             .is_some()
         {}
@@ -120,7 +115,7 @@ impl<E: Engine> Slots<E> {
         }
         shared.cancel.cancel();
         if timeout(shared.limits.abort, self.ended()).await.is_err() {
-            lock(&self.0.tasks).abort_all();
+            locked(&self.0.tasks).abort_all();
             timeout(DROP_TIMEOUT, self.ended()).await.ok();
         }
     }
@@ -129,9 +124,9 @@ impl<E: Engine> Slots<E> {
 impl<E: Engine> Drop for Slots<E> {
     fn drop(&mut self) {
         // A task that just passes its slot on would start another one after the abort.
-        let waiting = std::mem::take(&mut lock(&self.0.state).waiting);
+        let waiting = std::mem::take(&mut locked(&self.0.state).waiting);
         // The tasks refer to the set that aborts them.
-        lock(&self.0.tasks).abort_all();
+        locked(&self.0.tasks).abort_all();
         drop(waiting);
     }
 }
@@ -176,7 +171,7 @@ impl<E: Engine> Inner<E> {
 
     /// Returns the next jobs, or frees the slot of the calling task.
     fn next(&self) -> Option<Group<E>> {
-        let mut state = lock(&self.state);
+        let mut state = locked(&self.state);
         let next = match self.stop.is_cancelled() {
             true => None,
             false => state.waiting.pop_front(),
@@ -187,12 +182,12 @@ impl<E: Engine> Inner<E> {
 
     /// Passes the slot of the calling task on to a new one, if jobs wait for it.
     fn pass_on(self: &Arc<Self>) {
-        let mut state = lock(&self.state);
+        let mut state = locked(&self.state);
         if state.waiting.is_empty() {
             state.free += 1;
         } else {
             drop(state);
-            lock(&self.tasks).spawn(Arc::clone(self).run());
+            locked(&self.tasks).spawn(Arc::clone(self).run());
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use alkstore::engine::{Topic, TopicKind, WakeHub};
+use alkstore::engine::{Backoff, Topic, TopicKind, WakeHub, locked};
 use alkstore::{Error, Result};
 use sqlx::postgres::PgNotification;
 use tokio::sync::mpsc;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::session::{AnswerLimit, MAX_CHANNELS, Received, Session};
 use super::{Config, Request};
-use crate::backoff::Backoff;
+
 use crate::connect_options::ConnectTarget;
 use crate::notify::{decode, notify_channel};
 
@@ -74,7 +74,7 @@ impl Task {
                         self.hub.reconnected();
                     }
                     was_connected = true;
-                    backoff.succeeded(std::time::Instant::now());
+                    backoff.reset();
                     self.config.connected.store(true, Ordering::Relaxed);
                     let end = self.serve(session).await;
                     self.config.connected.store(false, Ordering::Relaxed);
@@ -94,11 +94,11 @@ impl Task {
             let pause = backoff.pause();
             match error {
                 None => tracing::debug!("replacing the listening session: too many notifications"),
-                Some(error) if backoff.should_warn(std::time::Instant::now()) => {
-                    tracing::warn!(%error, ?pause, "the listening session was lost, reconnecting");
+                Some(error) if backoff.should_warn() => {
+                    tracing::warn!(error = %format_args!("{error:#}"), ?pause, "the listening session was lost, reconnecting");
                 }
                 Some(error) => {
-                    tracing::debug!(%error, ?pause, "the listening session was lost, reconnecting");
+                    tracing::debug!(error = %format_args!("{error:#}"), ?pause, "the listening session was lost, reconnecting");
                 }
             }
             sleep(pause).await;
@@ -188,9 +188,10 @@ impl Task {
             self.hub.wake(Topic::channel(notification.channel()));
             return;
         }
-        match decode(notification.payload()) {
-            Some((sender, topic)) if sender != self.config.sender => self.hub.wake(topic),
-            _ => {}
+        let wake = decode(notification.payload());
+        if wake.is_none_or(|(sender, _)| sender != self.config.sender) {
+            *locked(&self.config.last_wake) = Some(std::time::Instant::now());
+            wake.inspect(|(_, topic)| self.hub.wake(*topic));
         }
     }
 
@@ -216,7 +217,7 @@ impl Task {
     fn refuse(&mut self, error: &Error) {
         self.take_requests(usize::MAX);
         for request in self.waiting.drain(..) {
-            let error = Error::database("listening failed", error.to_string());
+            let error = Error::database("listening failed", format!("{error:#}"));
             request.listening.send(Err(error)).ok();
         }
     }

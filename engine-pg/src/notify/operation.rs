@@ -7,20 +7,18 @@ use alkstore::engine::Topic;
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
 
-use super::debounce::Delivery;
-use super::pending::{defer_until_room, mark_pending};
-use super::{encode, encode_for_all, has_room};
+use super::{encode, unsent, wake_deferred};
 use crate::database::Inner;
 use crate::error;
 use crate::statement::{Arguments, Scope, Statement, reborrow};
 
-/// The topics that an operation changes. Dropping it before the end wakes them, since the commit
-/// may still take effect.
+/// The topics that an operation changes. Dropping it wakes those that are left, since the commit may
+/// still take effect.
 pub(crate) struct OperationWakes<'a> {
     inner: &'a Arc<Inner>,
     /// Empty in a transaction, whose commit wakes every process through the server.
-    topics: Vec<(Topic<'a>, String, Delivery)>,
-    /// The wakes that the statement itself sends.
+    topics: Vec<Topic<'a>>,
+    /// The wakes that the statement itself sends: of all topics, or none.
     in_statement: Vec<String>,
     /// Column that is `true` in some row if the operation has changed the topics.
     changed: Option<&'static str>,
@@ -32,32 +30,25 @@ impl<'a> OperationWakes<'a> {
         scope: &Scope<'_>,
         topics: impl IntoIterator<Item = Topic<'a>>,
     ) -> Self {
-        let mut wakes = Self {
-            inner,
-            topics: Vec::new(),
-            in_statement: Vec::new(),
-            changed: None,
+        let mut topics = Vec::from_iter(topics);
+        topics.sort_unstable();
+        topics.dedup();
+        let sender = match scope {
+            Scope::AutoCommit => inner.notifier.sender,
+            Scope::InTx(_) => inner.notifier.sender_in_transaction(),
         };
-        for topic in topics {
-            match scope {
-                Scope::InTx(_) => {
-                    let wake = encode_for_all(topic);
-                    if !wakes.in_statement.contains(&wake) {
-                        wakes.in_statement.push(wake);
-                    }
-                }
-                Scope::AutoCommit if wakes.topics.iter().any(|(known, ..)| *known == topic) => {}
-                Scope::AutoCommit => {
-                    let wake = encode(inner.notifier.sender, topic);
-                    let delivery = inner.notifier.plan(&wake);
-                    if delivery != Delivery::Deferred {
-                        wakes.in_statement.push(wake.clone());
-                    }
-                    wakes.topics.push((topic, wake, delivery));
-                }
-            }
+        let mut in_statement: Vec<_> = topics.iter().map(|topic| encode(sender, *topic)).collect();
+        match scope {
+            Scope::InTx(_) => topics.clear(),
+            Scope::AutoCommit if inner.notifier.begin_interval(&in_statement) => {}
+            Scope::AutoCommit => in_statement.clear(),
         }
-        wakes
+        Self {
+            inner,
+            topics,
+            in_statement,
+            changed: None,
+        }
     }
 
     /// Wakes the topics only if a row has `true` in this column, on which the statement's `NOTIFY`
@@ -75,74 +66,57 @@ impl<'a> OperationWakes<'a> {
         statements: &[&Statement],
         arguments: impl Fn(&[String]) -> Arguments + Send + Sync,
     ) -> Result<Vec<PgRow>> {
-        let wakes = std::mem::take(&mut self.in_statement);
         let (inner, auto_commit) = (self.inner, matches!(scope, Scope::AutoCommit));
-        let mut rows = Ok(Vec::new());
-        for statement in statements {
-            let scope = reborrow(&mut scope);
-            rows = inner.run(scope, statement, || arguments(&wakes)).await;
+        let mut wakes = std::mem::take(&mut self.in_statement);
+        let (mut rows, mut next) = (Ok(Vec::new()), 0);
+        while let Some(statement) = statements.get(next) {
+            rows = inner
+                .run(reborrow(&mut scope), statement, || arguments(&wakes))
+                .await;
             match &rows {
                 // The `NOTIFY` queue filled up after the statement had found room.
-                Err(error) if auto_commit && error::found_notify_queue_full(error) => {
-                    self.defer(&wakes);
-                    let without_wakes = || arguments(&[]);
-                    rows = inner.run(Scope::AutoCommit, statement, without_wakes).await;
+                Err(error)
+                    if auto_commit
+                        && !wakes.is_empty()
+                        && error::found_notify_queue_full(error) =>
+                {
+                    wakes.clear()
                 }
-                Ok(rows) if !has_room(rows) => self.defer(&wakes),
+                Ok(rows) if rows.is_empty() => next += 1,
+                _ => break,
+            }
+        }
+        match &rows {
+            Ok(rows) if self.has_changed(rows) => match unsent(rows) {
+                Some(transaction) if !auto_commit => inner.wake_after(transaction, wakes),
+                None if !wakes.is_empty() => self
+                    .topics
+                    .drain(..)
+                    .for_each(|topic| inner.hub().wake(topic)),
                 _ => {}
-            }
-            if rows.as_ref().map_or(true, |rows| !rows.is_empty()) {
-                break;
-            }
-        }
-        self.finish(rows)
-    }
-
-    /// Defers the wakes that the statement could not send.
-    fn defer(&mut self, wakes: &[String]) {
-        // Outside of a transaction, `finish` adds them.
-        let wakes = if self.topics.is_empty() { wakes } else { &[] };
-        defer_until_room(self.inner, wakes.iter().cloned());
-        for (.., delivery) in &mut self.topics {
-            *delivery = Delivery::Deferred;
-        }
-    }
-
-    fn finish(mut self, result: Result<Vec<PgRow>>) -> Result<Vec<PgRow>> {
-        let topics = std::mem::take(&mut self.topics);
-        let is_true = |row: &PgRow, column| matches!(row.try_get(column), Ok(true));
-        let has_changed = |rows: &[PgRow]| match self.changed {
-            Some(column) => rows.iter().any(|row| is_true(row, column)),
-            None => true,
-        };
-        let changed = result.as_deref().map(has_changed);
-        for (topic, wake, delivery) in &topics {
-            match changed {
-                Ok(true) => self.inner.hub().wake(*topic),
-                Ok(false) if *delivery != Delivery::Deferred => self.inner.notifier.forget(wake),
-                _ => {}
-            }
-        }
-        let is_pending = |delivery| match changed {
-            Ok(true) => delivery == Delivery::Deferred,
+            },
             // The commit may have taken effect.
-            Err(error) if error.is_transient() => true,
-            Ok(false) | Err(_) => {
-                let replaces_pending = true;
-                delivery == Delivery::InStatement { replaces_pending }
+            Err(error) if error.is_transient() && !error::was_blocked(error) => {}
+            _ => {
+                self.topics.clear();
+                inner.notifier.end_interval(&wakes);
             }
-        };
-        let pending = topics.into_iter().filter(|(.., d)| is_pending(*d));
-        mark_pending(self.inner, pending.map(|(_, wake, _)| wake));
-        result
+        }
+        rows
+    }
+
+    fn has_changed(&self, rows: &[PgRow]) -> bool {
+        self.changed.is_none_or(|column| {
+            rows.iter()
+                .any(|row| matches!(row.try_get(column), Ok(true)))
+        })
     }
 }
 
 impl Drop for OperationWakes<'_> {
     fn drop(&mut self) {
-        let topics = std::mem::take(&mut self.topics);
-        let changed = topics.iter().map(|(topic, ..)| *topic);
-        changed.for_each(|topic| self.inner.hub().wake(topic));
-        mark_pending(self.inner, topics.into_iter().map(|(_, wake, _)| wake));
+        self.topics
+            .iter()
+            .for_each(|topic| wake_deferred(self.inner, *topic));
     }
 }

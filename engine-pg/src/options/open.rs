@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use alkstore::engine::check_runtime;
+use alkstore::engine::{Background, check_runtime};
 use alkstore::{Error, Result};
 use sqlx::{PgConnection, PgPool};
 use tokio::time::timeout;
@@ -100,12 +100,12 @@ impl PostgresOptions {
             false => first,
         };
         let listener = ConnectTarget::Url(Box::new(parse(url)?), self.refresh.clone());
-        let source = Source::Own(Box::new(connector), self.pool as usize);
+        let source = Source::Own(Arc::new(connector), self.pool as usize);
         self.build(&schema, source, listener, dedicated, begin)
     }
 
-    /// Uses the connections of an application's pool. The listening session is made beside it, with
-    /// the pool's connect options. Close the store before the pool.
+    /// Uses the connections of an application's pool. The listening session and a connection that is
+    /// reserved for heartbeats are made beside it, with the pool's options. Close the store before the pool.
     ///
     /// The engine's own connections are faster: the driver's pool pings a connection each time it
     /// is returned, and the engine checks before each write that the application left no
@@ -168,17 +168,20 @@ impl PostgresOptions {
             Some(url) => ConnectTarget::Url(Box::new(parse(&url.0)?), self.refresh.clone()),
             None => listener,
         };
-        let sender = fastrand::u32(1..);
+        let (notifier, background) = (Notifier::new(self.wake_debounce), Background::new());
+        let sender = notifier.sender;
         Ok(Postgres(Arc::new(Inner {
-            pool: Pool::new(source, self.acquire_timeout),
+            pool: Pool::new(source, self.acquire_timeout, background.clone()),
             statements: schema.statements(),
-            notifier: Notifier::new(self.wake_debounce, sender),
+            notifier,
             listener: Listener::new(Config {
                 target: Some(listener).filter(|_| self.listen),
                 probe_interval: self.probe_interval,
                 reread_interval: self.reread_interval,
                 listen_timeout: self.acquire_timeout,
                 connected: Arc::default(),
+                last_wake: Arc::default(),
+                background,
                 channel: internal_channel(schema),
                 sender,
             }),

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::checkout::Connection;
 use super::session::{self, Connector, Session};
-use super::watchdog::Liveness;
+
 use super::{Checkout, Pool, Source, cancel, locked};
 use crate::error::{self, failed};
 
@@ -26,8 +26,10 @@ const ACQUIRING: &str = "acquiring a connection";
 const CHECKING: &str = "checking a session of the application's pool";
 
 impl Pool {
-    /// Returns a connection for one operation.
-    pub(crate) async fn acquire(self: &Arc<Self>, reads_only: bool) -> Result<Checkout> {
+    pub(super) async fn acquire_from_source(
+        self: &Arc<Self>,
+        reads_only: bool,
+    ) -> Result<Checkout> {
         match &self.source {
             Source::Own(connector, _) => self.acquire_own(connector).await,
             Source::Shared(pool) => Box::pin(self.acquire_shared(pool, reads_only)).await,
@@ -43,11 +45,6 @@ impl Pool {
     }
 
     async fn permit(self: &Arc<Self>) -> Result<Permit> {
-        // The common case needs no timer.
-        if let Ok(permit) = self.permits.try_acquire() {
-            return Ok(permit);
-        }
-        self.start_watchdog();
         let limit = self.acquire_timeout;
         let acquired = self.permits.acquire(limit).await;
         acquired.map_err(|error| match error {
@@ -57,20 +54,19 @@ impl Pool {
     }
 
     async fn acquire_own(self: &Arc<Self>, connector: &Connector) -> Result<Checkout> {
-        // Watched before it connects: the runtime may stop meanwhile.
-        let liveness = self.watch(Some(self.permit().await?));
+        let permit = self.permit().await?;
         if let Some((session, true)) = self.take_idle() {
-            return Ok(Checkout::own(session, liveness));
+            return Ok(Checkout::own(self, session, permit));
         }
         // Boxed because it is rare and large: the futures of all operations contain this one.
-        Box::pin(self.find_or_connect(connector, liveness)).await
+        Box::pin(self.find_or_connect(connector, permit)).await
     }
 
     /// Returns an idle connection that answers, or a new one.
-    pub(super) async fn find_or_connect(
+    async fn find_or_connect(
         self: &Arc<Self>,
         connector: &Connector,
-        liveness: Arc<Liveness>,
+        permit: Permit,
     ) -> Result<Checkout> {
         let deadline = Instant::now() + self.acquire_timeout;
         let mut pause = SERVER_FULL_PAUSES[0];
@@ -78,12 +74,12 @@ impl Pool {
             let returned = self.returned.notified();
             while let Some((mut session, fresh)) = self.take_idle() {
                 if fresh || self.is_usable(&mut session).await {
-                    return Ok(Checkout::own(session, liveness));
+                    return Ok(Checkout::own(self, session, permit));
                 }
             }
             locked(&self.idle).truncate(self.permits.available());
             match connector.connect(self.acquire_timeout).await {
-                Ok(session) => return Ok(Checkout::own(session, liveness)),
+                Ok(session) => return Ok(Checkout::own(self, session, permit)),
                 // A connection of this pool may be returned first.
                 Err(error) if error.server_full && Instant::now() + pause < deadline => {
                     timeout(pause, returned).await.ok();
@@ -93,6 +89,25 @@ impl Pool {
                 Err(error) => return Err(error.error),
             }
         }
+    }
+
+    /// Returns an idle connection that answers, whichever runtime made it.
+    pub(super) async fn borrow_idle(self: &Arc<Self>) -> Option<Checkout> {
+        if let Source::Shared(pool) = &self.source {
+            let mut connection = pool.try_acquire()?;
+            let pid = self.check_shared(&mut connection).await.ok()?;
+            return Some(Checkout::new(
+                self,
+                Connection::Shared(connection),
+                Some(pid),
+                None,
+            ));
+        }
+        let permit = self.permits.try_acquire().ok()?;
+        let mut session = locked(&self.idle).take_any()?;
+        self.is_usable(&mut session)
+            .await
+            .then(|| Checkout::own(self, session, permit))
     }
 
     /// Takes an idle session, and unlocks the list before the caller waits.
@@ -133,7 +148,7 @@ impl Pool {
             match pid {
                 Ok(pid) => {
                     let connection = Connection::Shared(connection);
-                    return Ok(Checkout::new(connection, pid, self.watch(None)));
+                    return Ok(Checkout::new(self, connection, pid, None));
                 }
                 Err(error) => {
                     cancel::close(connection).await;

@@ -6,110 +6,77 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::Result;
+use alkstore::engine::Permit;
 use sqlx::pool::PoolConnection;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
-use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::checkout::Connection;
-use super::watchdog::{Liveness, Phase};
-use super::{ADMIN_TIMEOUT, CLOSE_TIMEOUT, Pool, Source, locked};
-use crate::error::is_lost;
+use super::{CLOSE_TIMEOUT, Pool};
+use crate::error::{failed, is_lost};
 
 /// Time that an abandoned statement has to end before it is cancelled. Most need no cancel, since
 /// their lock timeout is shorter.
 pub(crate) const CANCEL_AFTER: Duration = Duration::from_millis(150);
+/// Time limit for a request to cancel. Later the process may run the statement of another client.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Time limit for a cancelled statement to end.
 const CANCELLED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of errors of abandoned statements that a connection returns.
 pub(crate) const MAX_PENDING_ERRORS: u32 = 4;
 
-/// A request to cancel a statement. One that was not sent in time is withdrawn, because the process
-/// may run another statement later.
-struct Request<'p> {
-    pool: &'p Pool,
-    pid: i32,
-}
-
-impl Drop for Request<'_> {
-    fn drop(&mut self) {
-        locked(&self.pool.cancels).retain(|pid| *pid != self.pid);
-    }
-}
-
-impl Liveness {
-    /// Cancels the current statement of the connection, if its server process is known.
-    pub(crate) async fn cancel(&self) {
-        let Some(pid) = self.set_cancelled() else {
+impl Pool {
+    /// Cancels the statement of a server process, on the reserved connection. The connection of that process
+    /// must not be used again: a late cancel would hit the statement of another caller.
+    pub(crate) async fn cancel(self: &Arc<Self>, pid: Option<i32>) {
+        let (Some(pid), Some(_), Ok(route)) = (pid, &self.reserve, self.reserved_route()) else {
             return;
         };
-        let pool = &self.pool;
-        locked(&pool.cancels).push(pid);
-        let _request = Request { pool, pid };
-        let cancelling = Box::pin(async {
-            let _sending = pool.cancelling.acquire(ADMIN_TIMEOUT).await;
-            let pids = std::mem::take(&mut *locked(&pool.cancels)).into_iter();
-            let calls: Vec<_> = pids
-                .map(|pid| format!("pg_cancel_backend({pid})"))
-                .collect();
-            if calls.is_empty() {
-                return;
-            }
-            let text = format!("SELECT {}", calls.join(", "));
-            if let Err(error) = pool.send_cancels(text).await {
-                tracing::debug!(%error, "abandoned statements were not cancelled");
-            }
+        let (pool, runtime) = (Arc::clone(self), route.runtime.clone());
+        let request = runtime.run(async move {
+            let mut checkout = pool.acquire(&route, true).await?;
+            let text = AssertSqlSafe(format!("SELECT pg_cancel_backend({pid})"));
+            let sent = checkout.start().execute(text).await;
+            sent.map(|_| checkout.finish())
+                .map_err(|error| failed("cancelling a statement", error))
         });
-        timeout(ADMIN_TIMEOUT, cancelling).await.ok();
+        if let Ok(Ok(Err(error))) = timeout(REQUEST_TIMEOUT, request).await {
+            tracing::debug!(error = %format_args!("{error:#}"), "an abandoned statement was not cancelled");
+        }
     }
-}
 
-impl Pool {
-    /// Runs a statement on a free connection of the pool, or else on a new one beside it.
-    async fn send_cancels(self: &Arc<Self>, text: String) -> Result<()> {
-        let permit = self.permits.try_acquire();
-        let (Source::Own(connector, _), Ok(permit)) = (&self.source, permit) else {
-            return self.run_beside("cancelling a statement", text).await;
+    /// Ends the abandoned statement of a connection, then closes the connection.
+    pub(super) fn close_in_background(
+        self: &Arc<Self>,
+        mut connection: Connection,
+        pid: Option<i32>,
+        permit: Option<Permit>,
+    ) {
+        // Heartbeats must not wait for the reserved connection. The server notices the closed socket.
+        let (Some(_), Ok(background)) = (&self.reserve, self.background.spawner()) else {
+            return drop(connection.detach());
         };
-        let liveness = self.watch(Some(permit));
-        let mut checkout = self.find_or_connect(connector, liveness).await?;
-        if checkout.start().execute(AssertSqlSafe(text)).await.is_ok() {
-            checkout.finish();
-        }
-        Ok(())
-    }
-}
-
-/// Ends the abandoned statement of a connection, then closes the connection.
-pub(super) fn close_in_background(mut connection: Connection, liveness: Arc<Liveness>) {
-    let Ok(runtime) = Handle::try_current() else {
-        // The server notices the closed socket when the statement ends.
-        drop(connection.detach());
-        return;
-    };
-    liveness.enter(Phase::Cleanup, &runtime);
-    if !connection.works_on(&runtime) {
-        drop(connection.detach());
-        runtime.spawn(async move { liveness.cancel().await });
-        return;
-    }
-    runtime.spawn(async move {
-        let drain = timeout(CANCEL_AFTER, drained(connection.get()));
-        if drain.await.is_err() {
-            liveness.cancel().await;
-            let drain = timeout(CANCELLED_TIMEOUT, drained(connection.get()));
-            drain.await.ok();
-        }
-        match connection {
-            Connection::Own(session) => {
-                let closing = timeout(CLOSE_TIMEOUT, session.connection.close());
-                closing.await.ok();
+        let pool = Arc::clone(self);
+        background.spawn(async move {
+            if timeout(CANCEL_AFTER, drained(connection.get()))
+                .await
+                .is_err()
+            {
+                pool.cancel(pid).await;
+                timeout(CANCELLED_TIMEOUT, drained(connection.get()))
+                    .await
+                    .ok();
             }
-            Connection::Shared(connection) => close(connection).await,
-        }
-        drop(liveness);
-    });
+            match connection {
+                Connection::Own(session) => {
+                    drop(timeout(CLOSE_TIMEOUT, session.connection.close()).await)
+                }
+                Connection::Shared(connection) => close(connection).await,
+            }
+            drop(permit);
+        });
+    }
 }
 
 /// Closes a connection of the application's pool, which counts it until then.

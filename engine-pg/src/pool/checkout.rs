@@ -1,16 +1,15 @@
 //! Connections in use.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
+use alkstore::engine::Permit;
 use sqlx::PgConnection;
 use sqlx::pool::PoolConnection;
 use tokio::runtime::Handle;
 
-use super::cancel::close_in_background;
-use super::locked;
 use super::session::Session;
-use super::watchdog::Liveness;
+use super::{Pool, locked};
+
 use crate::error::is_lost;
 
 /// A connection that an operation uses. Dropping it returns it to the pool, or closes it if a
@@ -19,8 +18,12 @@ use crate::error::is_lost;
 pub(crate) struct Checkout {
     connection: Option<Connection>,
     busy: bool,
-    lost: bool,
-    liveness: Arc<Liveness>,
+    /// The connection must not be used again.
+    pub(crate) lost: bool,
+    /// Id of the server process, if it is known.
+    pub(crate) pid: Option<i32>,
+    pub(crate) pool: Arc<Pool>,
+    permit: Option<Permit>,
 }
 
 #[derive(Debug)]
@@ -44,30 +47,27 @@ impl Connection {
             Self::Shared(connection) => connection.detach(),
         }
     }
-
-    /// Returns whether the connection works on `runtime`. The runtime of the application's
-    /// connections is unknown; they are expected to work.
-    pub(super) fn works_on(&self, runtime: &Handle) -> bool {
-        match self {
-            Self::Own(session) => session.runtime == runtime.id(),
-            Self::Shared(_) => true,
-        }
-    }
 }
 
 impl Checkout {
-    pub(super) fn own(session: Session, liveness: Arc<Liveness>) -> Self {
+    pub(super) fn own(pool: &Arc<Pool>, session: Session, permit: Permit) -> Self {
         let pid = session.pid;
-        Self::new(Connection::Own(session), pid, liveness)
+        Self::new(pool, Connection::Own(session), pid, Some(permit))
     }
 
-    pub(super) fn new(connection: Connection, pid: Option<i32>, liveness: Arc<Liveness>) -> Self {
-        liveness.set_pid(pid);
+    pub(super) fn new(
+        pool: &Arc<Pool>,
+        connection: Connection,
+        pid: Option<i32>,
+        permit: Option<Permit>,
+    ) -> Self {
         Self {
             connection: Some(connection),
             busy: false,
             lost: false,
-            liveness,
+            pid,
+            pool: Arc::clone(pool),
+            permit,
         }
     }
 
@@ -87,42 +87,18 @@ impl Checkout {
     pub(crate) fn note_error(&mut self, error: &sqlx::Error) {
         if is_lost(error) {
             self.lost = true;
-            locked(&self.liveness.pool.idle).suspect_lost();
+            locked(&self.pool.idle).suspect_lost();
         }
     }
 
-    pub(crate) fn liveness(&self) -> &Arc<Liveness> {
-        &self.liveness
-    }
-
-    /// Returns SQL that follows the end of a transaction, see [`Pool::reset`](super::Pool::reset).
-    pub(crate) fn reset(&self) -> Cow<'static, str> {
-        self.liveness.pool.reset()
-    }
-
-    /// Returns whether the connection works on the current runtime.
-    pub(crate) fn is_on_this_runtime(&self) -> bool {
-        let connection = self.connection.as_ref();
-        Handle::try_current()
-            .is_ok_and(|runtime| connection.is_some_and(|connection| connection.works_on(&runtime)))
-    }
-
-    /// Returns the driver's guard if the connection is from the application's pool.
-    pub(crate) fn into_shared(
-        mut self,
-    ) -> Result<(PoolConnection<sqlx::Postgres>, Arc<Liveness>), Self> {
-        match self.connection.take() {
-            Some(Connection::Shared(connection)) => Ok((connection, Arc::clone(&self.liveness))),
-            connection => {
-                self.connection = connection;
-                Err(self)
-            }
-        }
+    /// Returns `true` if the connection is of an application's pool.
+    pub(crate) fn is_shared(&self) -> bool {
+        matches!(self.connection, Some(Connection::Shared(_)))
     }
 
     /// Returns the connection without marking it busy.
     pub(crate) fn connection(&mut self) -> &mut PgConnection {
-        // Only `drop` and `into_shared` take it.
+        // Only `drop` takes it.
         #[allow(clippy::expect_used)]
         let connection = self.connection.as_mut().expect("the connection is there");
         connection.get()
@@ -135,9 +111,12 @@ impl Drop for Checkout {
             return;
         };
         match connection {
-            connection if self.lost || self.liveness.must_close() => drop(connection.detach()),
-            connection if self.busy => close_in_background(connection, Arc::clone(&self.liveness)),
-            Connection::Own(session) => self.liveness.pool.put(session),
+            connection if self.lost => drop(connection.detach()),
+            connection if self.busy => {
+                self.pool
+                    .close_in_background(connection, self.pid, self.permit.take())
+            }
+            Connection::Own(session) => self.pool.put(session),
             // The driver needs a runtime to take the connection back.
             Connection::Shared(connection) if Handle::try_current().is_err() => {
                 drop(connection.detach());

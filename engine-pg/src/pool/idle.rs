@@ -59,14 +59,15 @@ impl IdleSessions {
         self.sessions.drain(..excess);
     }
 
-    /// Takes all sessions, and closes those that are returned later. The result has the sessions of
-    /// this runtime.
+    pub(super) fn take_any(&mut self) -> Option<Session> {
+        self.sessions.pop().map(|(session, _)| session)
+    }
+
+    /// Takes all sessions, and closes those that are returned later.
     pub(super) fn close(&mut self) -> Vec<PgConnection> {
         self.closed = true;
-        let runtime = Handle::try_current().map(|runtime| runtime.id()).ok();
-        let sessions = std::mem::take(&mut self.sessions).into_iter();
-        sessions
-            .filter(|(session, _)| Some(session.runtime) == runtime)
+        self.sessions
+            .drain(..)
             .map(|(session, _)| session.connection)
             .collect()
     }

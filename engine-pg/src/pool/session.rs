@@ -69,10 +69,6 @@ impl Connector {
         }
     }
 
-    pub(super) fn is_dedicated(&self) -> bool {
-        self.dedicated
-    }
-
     pub(crate) async fn connect(&self, limit: Duration) -> Result<Session, ConnectError> {
         let fail = |error, server_full| ConnectError { error, server_full };
         let options = self.target.options(limit).await;

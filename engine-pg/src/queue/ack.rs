@@ -27,13 +27,13 @@ impl Acks {
         let plain = |jobs: &str| {
             let held = held_uniform(jobs, 5);
             let text = format!("DELETE FROM {schema}.jobs WHERE {held} RETURNING id");
-            Statement::waiting(COMPLETING, text)
+            Statement::waiting(COMPLETING, text).upkeep()
         };
         let unique = delete_unique(schema, channel, &held_uniform(many, 6), "$5::text[]");
         Self {
             one: plain("id = $2"),
             uniform: plain(many),
-            unique: Statement::waiting(COMPLETING, unique),
+            unique: Statement::waiting(COMPLETING, unique).upkeep(),
             any: ack_any(schema),
         }
     }
@@ -59,7 +59,7 @@ fn ack_any(schema: &str) -> Statement {
          )
          SELECT min(ordinal) AS ordinal FROM held GROUP BY id"
     );
-    Statement::waiting(COMPLETING, text)
+    Statement::waiting(COMPLETING, text).upkeep()
 }
 
 impl Postgres {

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use alkstore::engine::{
     ClaimRequest, EXPIRED, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, Scope, Topic,
+    log_deaths,
 };
 use alkstore::{Job, Result};
 use sqlx::Row as _;
@@ -128,7 +129,7 @@ fn claim_top(scans: Scans<'_>) -> Statement {
          SELECT claimed.*, remains FROM remaining LEFT JOIN claimed ON true
          WHERE claimed.id IS NOT NULL OR remains > 0"
     );
-    Statement::new(CLAIMING, text)
+    Statement::new(CLAIMING, text).upkeep()
 }
 
 /// Claims any jobs, with the arguments of [`claim_top`]. If fewer are found than wanted, it moves
@@ -178,7 +179,7 @@ fn claim(scans: Scans<'_>) -> Statement {
          UNION ALL
          SELECT {KEPT}, NULL, NULL, NULL, true FROM deleted WHERE next_run"
     );
-    Statement::new(CLAIMING, text)
+    Statement::new(CLAIMING, text).upkeep()
 }
 
 /// The order in which jobs are claimed.
@@ -258,7 +259,15 @@ impl Postgres {
             let arguments = || inner.arguments().add(queue);
             let end_lapsed = &statements.end_lapsed;
             let ended = self.end_jobs(Scope::AutoCommit, end_lapsed, queue, arguments);
-            ended.await?;
+            let death = |row| {
+                Ok((
+                    get(row, "id")?,
+                    get(row, "attempts")?,
+                    get(row, "last_error")?,
+                ))
+            };
+            let died = ended.await?;
+            log_deaths(queue, &died.iter().map(death).collect::<Result<Vec<_>>>()?);
         }
         let claimed = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
         if remains > 0 || first < totals.len() && claimed >= totals[first - 1] {
@@ -279,7 +288,7 @@ impl Postgres {
                 Err(error) if jobs.is_empty() => return Err(error),
                 // An error would hide the claimed jobs until their claims lapse.
                 Err(error) => {
-                    tracing::warn!(%error, "second claim statement failed, returning fewer jobs");
+                    tracing::warn!(error = %format_args!("{error:#}"), "second claim statement failed, returning fewer jobs");
                 }
             }
         }

@@ -1,8 +1,8 @@
 //! Sweeps, and the end of lapsed claims.
 
 use alkstore::engine::{
-    EXPIRED, MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, MAX_PER_STEP,
-    SweepStep,
+    EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM,
+    MAX_PER_STEP, SweepStep,
 };
 use alkstore::{Result, Swept};
 
@@ -15,7 +15,7 @@ use crate::statement::{Scope, Statement};
 const SWEEPING: &str = "sweeping";
 
 /// Ends lapsed claims of the queue `$2`, most overdue first, and moves expired jobs to dead storage
-/// if they are few. It skips locked jobs: another operation is changing them.
+/// if they are few. It skips locked jobs: another operation is changing them. Returns the jobs that died.
 pub(super) fn end_lapsed(schema: &str, channel: &str) -> Statement {
     let now = "(SELECT now FROM clock)";
     let next_run = next_run(channel, "$3::text[]");
@@ -48,10 +48,12 @@ pub(super) fn end_lapsed(schema: &str, channel: &str) -> Statement {
          {move_to_dead},
          freed AS (
              -- Naming run_at fires the trigger that counts late jobs.
-             UPDATE {schema}.jobs SET worker_id = NULL, claim_expires_at = NULL, run_at = run_at
+             UPDATE {schema}.jobs SET worker_id = NULL, claim_expires_at = NULL, run_at = run_at,
+                last_error = CASE WHEN starts_with(last_error, '{LAPSED_AFTER}') THEN last_error
+                    ELSE '{LAPSED_AFTER}' || last_error END
              WHERE id = ANY (ARRAY(SELECT id FROM lapsed WHERE last_error IS NULL))
          )
-         SELECT {next_run}"
+         SELECT {next_run}, id, attempts, last_error FROM deleted JOIN dying USING (id)"
     );
     Statement::new(SWEEPING, text)
 }

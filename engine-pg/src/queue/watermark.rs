@@ -18,9 +18,10 @@ mod progress;
 mod statements;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use alkstore::engine::locked;
 use alkstore::{Error, Job, Result};
 use tokio::runtime::Handle;
 
@@ -41,8 +42,7 @@ pub(crate) struct Watermarks(Mutex<HashMap<String, Progress>>);
 
 impl Watermarks {
     fn progress(&self) -> MutexGuard<'_, HashMap<String, Progress>> {
-        // A panic cannot leave the positions inconsistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 
     /// Records the jobs of a claim, and the time that it took.
@@ -89,7 +89,7 @@ impl Postgres {
     async fn run_survey(&self, queue: &str, begun: Begun) {
         let survey = self.survey(queue, &begun.from).await;
         if let Err(error) = &survey {
-            tracing::debug!(%error, queue, "reading positions of live jobs failed");
+            tracing::debug!(error = %format_args!("{error:#}"), queue, "reading positions of live jobs failed");
         }
         if let Some(progress) = self.inner().watermarks.progress().get_mut(queue) {
             progress.end_survey(begun.number, survey.ok());

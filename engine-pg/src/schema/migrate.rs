@@ -168,7 +168,7 @@ impl Schema {
         );
         let added = sqlx::raw_sql(AssertSqlSafe(text));
         if let Err(error) = added.execute(&mut *connection).await {
-            tracing::debug!(%error, "the version table still has no primary key");
+            tracing::debug!(error = %format_args!("{error:#}"), "the version table still has no primary key");
             let rolled_back = connection.execute("ROLLBACK").await;
             rolled_back.map_err(|error| failed(MIGRATING, error))?;
         }

@@ -116,10 +116,10 @@ async fn an_exhausted_pool_is_a_transient_error() {
         .acquire_timeout(Duration::from_millis(500));
     let store = open_with(&database, options).await;
     let tx = store.begin_tx().await.unwrap();
-    let error = soon(queue(&store, "work").claim_one("w"))
+    let error = soon(queue(&store, "work").enqueue(&1, alkstore::EnqueueOpts::default()))
         .await
         .unwrap_err();
     assert!(error.is_transient(), "{error}");
     tx.rollback().await.unwrap();
-    assert!(queue(&store, "work").claim_one("w").await.is_ok());
+    crate::support::enqueue(&queue(&store, "work"), 1).await;
 }

@@ -34,6 +34,7 @@ mod support;
 mod tx;
 mod unique;
 mod watermark;
+mod worker;
 
 use alkstore_contract_tests::contract;
 use harness::PostgresHarness;

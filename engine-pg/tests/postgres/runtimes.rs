@@ -84,9 +84,9 @@ fn a_stopped_runtime_keeps_no_connection() {
     });
 }
 
-/// While its runtime runs, it commits from any other.
+/// It commits from any runtime, unless its connection has ended with a multi-thread one.
 #[test]
-fn a_transaction_on_a_stopped_runtime_is_rolled_back() {
+fn a_transaction_outlives_a_stopped_runtime() {
     let database = database();
     let (stops, lives) = (runtime(), runtime());
     let store = lives.block_on(open_with(&database, one_connection()));
@@ -97,11 +97,9 @@ fn a_transaction_on_a_stopped_runtime_is_rolled_back() {
         tx
     };
     let tx = stops.block_on(begin());
-    let error = lives.block_on(within(SOON, tx.commit())).unwrap_err();
-    assert!(error.is_transient(), "{error}");
-    assert!(format!("{error:#}").contains("no longer runs"), "{error:#}");
+    lives.block_on(within(SOON, tx.commit())).unwrap();
     let tx = stops.block_on(begin());
-    lives.block_on(within(SOON, tx.rollback())).ok();
+    lives.block_on(within(SOON, tx.rollback())).unwrap();
     // A transaction without a running operation is never terminated.
     let tx = stops.block_on(begin());
     std::thread::sleep(Duration::from_secs(1));
@@ -115,12 +113,12 @@ fn a_transaction_on_a_stopped_runtime_is_rolled_back() {
     let tx = driven.block_on(begin());
     lives.block_on(tx.commit()).unwrap();
     let tx = driven.block_on(begin());
-    driven.shutdown_background();
+    drop(driven);
     let error = lives.block_on(within(SOON, tx.commit())).unwrap_err();
     assert!(error.is_transient(), "{error}");
     let jobs = queue(&store, "work");
     let claimed = lives.block_on(jobs.claim_batch("w", 9)).unwrap();
-    assert_eq!(claimed.len(), 2);
+    assert_eq!(claimed.len(), 3);
 }
 
 #[test]
@@ -201,8 +199,7 @@ fn calls_outside_of_a_runtime_fail() {
     }
 }
 
-/// A session may be terminated while its runtime is busy, after the server has committed. The caller then
-/// learns of the commit.
+/// The runtime is busy while the server commits.
 #[test]
 fn a_commit_on_a_busy_runtime_is_not_reported_as_rolled_back() {
     let database = database();
@@ -212,7 +209,7 @@ fn a_commit_on_a_busy_runtime_is_not_reported_as_rolled_back() {
         let work = queue(&store, "work");
         let waiting = tokio::spawn({
             let work = work.clone();
-            // Starts the thread that watches connections.
+
             async move { work.get_job(1).await }
         });
         let mut tx = store.begin_tx().await.unwrap();

@@ -298,9 +298,9 @@ async fn sessions_keep_their_settings_after_transactions() {
              INSERT INTO public.seen VALUES (concat_ws(' ', current_setting('plan_cache_mode'),
                  current_setting('enable_seqscan'), current_setting('lock_timeout'),
                  current_setting('transaction_read_only'), current_setting('work_mem')));
-             RETURN NULL;
+             RETURN new;
          END $$;
-         CREATE TRIGGER see AFTER INSERT ON alkstore.jobs FOR EACH ROW EXECUTE FUNCTION see();",
+         CREATE TRIGGER see BEFORE INSERT ON alkstore.jobs FOR EACH ROW EXECUTE FUNCTION see();",
     );
     let own = open_with(&database, PostgresOptions::new().pool(1).listen(false)).await;
     let pool = PgPoolOptions::new()

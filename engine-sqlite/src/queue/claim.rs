@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use alkstore::engine::{
-    ClaimRequest, EXPIRED, MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM,
-    MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, TopicSet,
+    ClaimRequest, EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM,
+    MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, TopicSet, log_deaths,
 };
 use alkstore::{Job, JobState};
 
@@ -12,6 +12,7 @@ use super::columns::job;
 use super::keys::settle;
 use super::pending::{READY, Search, is_ready};
 use super::sweep::{EXPIRE, end_overdue};
+use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{CHUNKS, Executor, Row, Value, chunk, chunked, values};
 use crate::step::Step;
@@ -21,21 +22,25 @@ use crate::step::Step;
 pub(super) const OVERVIEW: &str = concat! {
     "SELECT (SELECT expires_at FROM __alkstore_jobs
              WHERE queue = ?1 AND expires_at IS NOT NULL ORDER BY expires_at DESC LIMIT 1),
-         EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND claim_expires_at < ?2), ",
+         EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND claim_expires_at < ?3), ",
     any_due!(), ", ", is_paused!()
 };
 pub(super) const MANY_EXPIRED: &str = "SELECT 1 FROM __alkstore_jobs
      WHERE queue = ?1 AND expires_at <= ?2 LIMIT 1 OFFSET ?3";
 /// Of the most overdue claims, moves the jobs to dead that have expired or have no attempts left.
-pub(super) const END_LAPSED: &str = move_to_dead!(
-    "CASE WHEN expires_at <= ?2 THEN ?5 ELSE ?3 END",
-    "id IN (SELECT id FROM (
+pub(super) const END_LAPSED: &str = concat!(
+    move_to_dead!(
+        "CASE WHEN expires_at <= ?2 THEN ?5 ELSE ?3 END",
+        "id IN (SELECT id FROM (
                 SELECT id, attempts, max_attempts, expires_at FROM __alkstore_jobs
-                WHERE queue = ?1 AND claim_expires_at < ?2 ORDER BY claim_expires_at LIMIT ?4)
+                WHERE queue = ?1 AND claim_expires_at < ?6 ORDER BY claim_expires_at LIMIT ?4)
             WHERE attempts >= max_attempts OR expires_at <= ?2)"
+    ),
+    " RETURNING id, attempts, last_error"
 );
 pub(super) const RECLAIM: &str =
-    "UPDATE __alkstore_jobs SET worker_id = NULL, claim_expires_at = NULL
+    "UPDATE __alkstore_jobs SET worker_id = NULL, claim_expires_at = NULL,
+    last_error = CASE WHEN instr(last_error, ?4) = 1 THEN last_error ELSE ?4 || last_error END
      WHERE id IN (SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND claim_expires_at < ?2
                   ORDER BY claim_expires_at LIMIT ?3)";
 pub(super) const JOB: &str =
@@ -51,7 +56,7 @@ pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
 /// served together.
 pub(crate) async fn claim(
     x: &mut Executor<'_>,
-    now: i64,
+    time: Time,
     requests: &[ClaimRequest<'_>],
 ) -> SqlResult<(Vec<Vec<Job>>, TopicSet)> {
     let mut wakes = TopicSet::default();
@@ -65,7 +70,7 @@ pub(crate) async fn claim(
         let mut requests: Vec<_> = requests
             .filter(|(request, _)| request.queue == queue)
             .collect();
-        claim_from(x, now, queue, &mut requests, &mut wakes).await?;
+        claim_from(x, time, queue, &mut requests, &mut wakes).await?;
     }
     Ok((claimed, wakes))
 }
@@ -73,19 +78,22 @@ pub(crate) async fn claim(
 /// Claims jobs of one queue, and ends its lapsed claims and expired jobs.
 async fn claim_from(
     x: &mut Executor<'_>,
-    now: i64,
+    time @ Time { now, leases }: Time,
     queue: &str,
     requests: &mut [(&ClaimRequest<'_>, &mut Vec<Job>)],
     wakes: &mut TopicSet,
 ) -> SqlResult<()> {
     let read = |row: &Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?));
-    let overview = x.rows(OVERVIEW, &values![queue, now], read).await?.pop();
+    let overview = x
+        .rows(OVERVIEW, &values![queue, now, leases], read)
+        .await?
+        .pop();
     let (last_expiry, any_lapsed, any_due, is_paused): (Option<i64>, bool, bool, bool) =
         overview.unwrap_or_default();
     if is_paused {
         return Ok(());
     }
-    let ended = any_lapsed && end_lapsed(x, queue, now).await? > 0;
+    let ended = any_lapsed && end_lapsed(x, queue, time).await? > 0;
     let any_next_run = ended && settle(x, now, queue, wakes).await?;
     let only_ready = !any_lapsed && !any_due && last_expiry.is_none_or(|last| last <= now);
     let limits = requests.iter().map(|(request, _)| request.limit);
@@ -183,12 +191,23 @@ async fn has_many_expired(x: &mut Executor<'_>, queue: &str, now: i64) -> SqlRes
 }
 
 /// Ends a bounded number of lapsed claims, most overdue first. Returns the number of jobs that died.
-async fn end_lapsed(x: &mut Executor<'_>, queue: &str, now: i64) -> SqlResult<u64> {
+async fn end_lapsed(
+    x: &mut Executor<'_>,
+    queue: &str,
+    Time { now, leases }: Time,
+) -> SqlResult<u64> {
     let limit = MAX_LAPSED_PER_CLAIM;
-    let end = values![queue, now, MAX_ATTEMPTS_EXCEEDED, limit, EXPIRED];
-    let dead = x.execute(END_LAPSED, &end).await?.changes;
+    let end = values![queue, now, MAX_ATTEMPTS_EXCEEDED, limit, EXPIRED, leases];
+    let died = x
+        .rows(END_LAPSED, &end, |row| {
+            Ok((row.get(0)?, row.get(1)?, row.get(2)?))
+        })
+        .await?;
+    log_deaths(queue, &died);
+    let dead = died.len() as u64;
     // The other jobs of the same claims have attempts left.
     let rest = limit.saturating_sub_unsigned(dead);
-    x.execute(RECLAIM, &values![queue, now, rest]).await?;
+    x.execute(RECLAIM, &values![queue, leases, rest, LAPSED_AFTER])
+        .await?;
     Ok(dead)
 }

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use alkstore::engine::{ClaimId, Completion, Outcome, Results, Topic, TopicSet};
 
 use super::keys::settle;
+use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{CHUNKS, Executor, Value, chunk, chunked, values};
 use crate::notify::mark_changed;
@@ -30,7 +31,7 @@ pub(super) static ACK_MANY: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| 
 pub(super) const RETRY: &str = concat! {
     "UPDATE __alkstore_jobs
      SET worker_id = NULL, claim_expires_at = NULL, run_at = ?5, last_error = ?6,
-         created_at = min(created_at, ?4)", held!()
+         created_at = min(created_at, ?7)", held!()
 };
 pub(super) const RELEASE: &str = concat! {
     "UPDATE __alkstore_jobs SET worker_id = NULL, claim_expires_at = NULL,
@@ -40,11 +41,11 @@ pub(super) const RELEASE: &str = concat! {
 pub(super) const SNOOZE: &str = concat! {
     "UPDATE __alkstore_jobs SET worker_id = NULL, claim_expires_at = NULL,
          attempts = attempts - 1, released = released + 1,
-         run_at = ?5, created_at = min(created_at, ?4)", held!()
+         run_at = ?5, created_at = min(created_at, ?6)", held!()
 };
 pub(super) const FAIL: &str = move_to_dead!(
     "?5",
-    "id = ?1 AND queue = ?3 AND attempts + released = ?4 AND claim_expires_at >= ?2"
+    "id = ?1 AND queue = ?3 AND attempts + released = ?4 AND claim_expires_at >= ?6"
 );
 pub(super) const EXTEND: &str =
     concat! { "UPDATE __alkstore_jobs SET claim_expires_at = ?5", held!() };
@@ -55,7 +56,7 @@ const FEWEST_ACKS: usize = 16;
 /// Ends claims, each by itself. Returns whether each end has landed, and the queues to wake.
 pub(crate) async fn complete(
     x: &mut Executor<'_>,
-    now: i64,
+    time: Time,
     completions: &[Completion<'_>],
 ) -> SqlResult<(Results<bool>, TopicSet)> {
     let mut all = Results::with_capacity(completions.len());
@@ -63,9 +64,9 @@ pub(crate) async fn complete(
     // Queues with jobs whose keys may have to be settled.
     let mut ended = Vec::new();
     for run in completions.chunk_by(are_similar_acks) {
-        let rest = ack_many(x, now, run, &mut all).await?;
+        let rest = ack_many(x, time, run, &mut all).await?;
         for completion in rest {
-            all.push(end(x, now, completion).await?);
+            all.push(end(x, time, completion).await?);
         }
     }
     for (completion, &landed) in zip(completions, &all) {
@@ -78,7 +79,7 @@ pub(crate) async fn complete(
         }
     }
     for queue in ended {
-        settle(x, now, queue, &mut wakes).await?;
+        settle(x, time.now, queue, &mut wakes).await?;
     }
     Ok((all, wakes))
 }
@@ -93,14 +94,14 @@ fn are_similar_acks(one: &Completion<'_>, other: &Completion<'_>) -> bool {
 /// Acks similar jobs together, and adds whether each ack has landed. Returns the last ones, which are too few.
 async fn ack_many<'r, 'c>(
     x: &mut Executor<'_>,
-    now: i64,
+    time: Time,
     mut run: &'r [Completion<'c>],
     all: &mut Results<bool>,
 ) -> SqlResult<&'r [Completion<'c>]> {
     while run.len() >= FEWEST_ACKS {
         let (sql, size) = chunk(&ACK_MANY, run.len());
         let (acks, rest) = run.split_at(size);
-        let [_, queue, claims, at] = held(&run[0].claim, now);
+        let [_, queue, claims, at] = held(&run[0].claim, time);
         let mut values = vec![queue, claims, at];
         values.extend(acks.iter().map(|ack| Value::Int(ack.claim.id)));
         let mut acked: Vec<i64> = x.rows(sql, &values, |row| row.get(0)).await?;
@@ -114,22 +115,23 @@ async fn ack_many<'r, 'c>(
     Ok(run)
 }
 
-async fn end(x: &mut Executor<'_>, now: i64, completion: &Completion<'_>) -> SqlResult<bool> {
-    let [id, queue, claims, at] = held(&completion.claim, now);
-    let after = |delay| Value::Int(now.saturating_add(delay));
+async fn end(x: &mut Executor<'_>, time: Time, completion: &Completion<'_>) -> SqlResult<bool> {
+    let [id, queue, claims, at] = held(&completion.claim, time);
+    let now = Value::Int(time.now);
+    let after = |delay| Value::Int(time.now.saturating_add(delay));
     match completion.outcome {
         Outcome::Done => x.update(ACK, &[id, queue, claims, at]).await,
         Outcome::Retry { delay, error } => {
-            let retry = [id, queue, claims, at, after(delay), Value::Text(error)];
+            let retry = [id, queue, claims, at, after(delay), Value::Text(error), now];
             x.update(RETRY, &retry).await
         }
         Outcome::Release { delay } if delay > 0 => {
-            let snooze = [id, queue, claims, at, after(delay)];
+            let snooze = [id, queue, claims, at, after(delay), now];
             x.update(SNOOZE, &snooze).await
         }
         Outcome::Release { .. } => x.update(RELEASE, &[id, queue, claims, at]).await,
         Outcome::Dead { error } => {
-            let fail = [id, at, queue, claims, Value::Text(error)];
+            let fail = [id, now, queue, claims, Value::Text(error), at];
             x.update(FAIL, &fail).await
         }
     }
@@ -138,12 +140,12 @@ async fn end(x: &mut Executor<'_>, now: i64, completion: &Completion<'_>) -> Sql
 /// Sets the deadline of a claim, and tells whether the claim still held.
 pub(super) async fn extend(
     x: &mut Executor<'_>,
-    now: i64,
+    time: Time,
     claim: &ClaimId<'_>,
     extend: i64,
 ) -> SqlResult<bool> {
-    let [id, queue, claims, at] = held(claim, now);
-    let deadline = Value::Int(now.saturating_add(extend));
+    let [id, queue, claims, at] = held(claim, time);
+    let deadline = Value::Int(time.now.saturating_add(extend));
     x.update(EXTEND, &[id, queue, claims, at, deadline]).await
 }
 
@@ -164,6 +166,6 @@ pub(super) fn statements(completions: &[Completion<'_>]) -> Statements {
 }
 
 /// Returns the values of `held!`.
-fn held<'a>(claim: &ClaimId<'a>, now: i64) -> [Value<'a>; 4] {
-    values![claim.id, claim.queue, claim.claims, now]
+fn held<'a>(claim: &ClaimId<'a>, time: Time) -> [Value<'a>; 4] {
+    values![claim.id, claim.queue, claim.claims, time.leases]
 }

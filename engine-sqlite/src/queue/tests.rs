@@ -169,7 +169,7 @@ fn steps(connection: &mut Connection, now: i64, found: Option<i64>) -> i32 {
     let before = count(connection, StatementStatus::VmStep);
     for _ in 0..CLAIMS {
         let (claimed, _) =
-            complete(claim(&mut Executor::Sync(connection), now, &[request])).expect("claimed");
+            complete(claim(&mut Executor::Sync(connection), at(now), &[request])).expect("claimed");
         let claimed = claimed.concat();
         assert_eq!(claimed.first().map(|job| job.priority), found);
     }
@@ -234,7 +234,7 @@ fn a_claim_of_a_delayed_job_does_not_read_each_priority() {
     };
     let (claimed, _) = complete(claim(
         &mut Executor::Sync(connection),
-        1_000_000,
+        at(1_000_000),
         &[request],
     ))
     .expect("claimed");
@@ -314,4 +314,8 @@ fn the_time_of_the_next_job_is_exact_beside_few_jobs_with_an_expiry() {
     assert_eq!(next(connection), Some(Duration::from_secs(1)));
     fill(connection, 1, "9, 1000000, 3, 0, 30, 5, x'00', NULL, NULL");
     assert_eq!(next(connection), Some(Duration::ZERO));
+}
+
+fn at(now: i64) -> crate::database::Time {
+    crate::database::Time { now, leases: now }
 }

@@ -14,14 +14,14 @@ fn new_lock() -> Arc<WriterLock> {
 }
 
 async fn locked(lock: &Arc<WriterLock>) -> WriterGuard {
-    lock.lock().await.expect("the lock is open")
+    lock.lock(false).await.expect("the lock is open")
 }
 
 #[tokio::test]
 async fn a_waiter_that_is_not_polled_delays_others_only_once() {
     let lock = new_lock();
     let first = locked(&lock).await;
-    let mut unpolled = Box::pin(lock.lock());
+    let mut unpolled = Box::pin(lock.lock(false));
     assert!(poll_immediate(&mut unpolled).await.is_none());
     drop(first);
     let started = Instant::now();
@@ -71,7 +71,7 @@ async fn order() -> Vec<i32> {
 async fn a_woken_waiter_that_is_dropped_wakes_the_next() {
     let lock = new_lock();
     let first = locked(&lock).await;
-    let (mut called, mut next) = (Box::pin(lock.lock()), Box::pin(lock.lock()));
+    let (mut called, mut next) = (Box::pin(lock.lock(false)), Box::pin(lock.lock(false)));
     assert!(poll_immediate(&mut called).await.is_none());
     assert!(poll_immediate(&mut next).await.is_none());
     drop(first);
@@ -85,7 +85,7 @@ async fn a_woken_waiter_that_is_dropped_wakes_the_next() {
 async fn closing_ends_all_waits_and_takes_the_lock_last() {
     let lock = new_lock();
     let first = locked(&lock).await;
-    let mut waiting: Vec<_> = (0..3).map(|_| Box::pin(lock.lock())).collect();
+    let mut waiting: Vec<_> = (0..3).map(|_| Box::pin(lock.lock(false))).collect();
     for call in &mut waiting {
         assert!(poll_immediate(call).await.is_none());
     }
@@ -105,7 +105,7 @@ async fn closing_ends_all_waits_and_takes_the_lock_last() {
     drop(first);
     drop(closing.await.expect("the closing call takes it"));
     assert!(lock.try_lock().is_none());
-    assert!(lock.lock().await.is_err());
+    assert!(lock.lock(false).await.is_err());
     assert!(lock.lock_blocking().is_err());
 }
 

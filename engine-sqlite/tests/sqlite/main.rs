@@ -25,5 +25,6 @@ mod transaction;
 mod tx_end;
 mod unique;
 mod wake;
+mod worker;
 
 alkstore_contract_tests::contract!(sqlite: crate::harness::SqliteHarness);

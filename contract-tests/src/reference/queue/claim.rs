@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use alkstore::engine::{
-    ClaimRequest, EXPIRED, MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM,
+    ClaimRequest, EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM,
     MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM,
 };
 use alkstore::{Job, JobState};
@@ -86,6 +86,12 @@ impl Work<'_> {
             }
             if job.state == JobState::Pending {
                 job.attempts -= i64::from(rules.breaks(Fault::ReclaimForgetsAttempt));
+                if let Some(error) = &mut job.last_error
+                    && !error.starts_with(LAPSED_AFTER)
+                    && !rules.breaks(Fault::LapseIsNotNoted)
+                {
+                    error.insert_str(0, LAPSED_AFTER);
+                }
                 job.worker_id = None;
                 job.claim_expires_at = None;
             }

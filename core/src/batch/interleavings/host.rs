@@ -3,14 +3,17 @@
 use std::cell::Cell;
 use std::future::Future;
 use std::ops::Add;
-use std::pin::Pin;
+
 use std::sync::OnceLock;
-use std::task::{Context, Poll};
+
 use std::time::Duration;
 
+use futures::FutureExt as _;
 pub(super) use loom::sync::{Mutex, MutexGuard};
-use tokio::runtime::TryCurrentError;
 use tokio::time::error::Elapsed;
+
+use crate::background::Background;
+use crate::error::Result;
 
 thread_local! {
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
@@ -49,46 +52,47 @@ impl Add<Duration> for Instant {
     }
 }
 
-#[derive(Debug)]
-pub(super) struct Sleep;
-
-impl Sleep {
-    pub(super) fn reset(self: Pin<&mut Self>, _: Instant) {}
-}
-
-impl Future for Sleep {
-    type Output = ();
-
-    fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
-        Poll::Pending
-    }
-}
-
-pub(super) fn sleep_until(_: Instant) -> Sleep {
-    Sleep
+pub(super) async fn sleep(_: Duration) {
+    std::future::pending().await
 }
 
 pub(super) async fn timeout_at<T>(_: Instant, work: impl Future<Output = T>) -> Result<T, Elapsed> {
     Ok(work.await)
 }
 
-pub(super) type Id = ();
-
-pub(super) struct Handle;
-
-impl Handle {
-    pub(super) fn try_current() -> Result<Self, TryCurrentError> {
-        Ok(Self)
-    }
-
-    pub(super) fn id(&self) -> Id {}
-
-    pub(super) fn spawn(&self, task: impl Future + 'static) {
-        spawn(task);
-    }
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap()
 }
 
-/// Runs a task on a thread of its own.
-pub(super) fn spawn(task: impl Future + 'static) {
-    loom::thread::spawn(|| drop(loom::future::block_on(task)));
+pub(super) type Id = ();
+
+/// Runs each task on a thread of its own.
+pub(super) struct Spawner;
+
+pub(super) fn callers_runtime() -> Result<Spawner> {
+    Ok(Spawner)
+}
+
+pub(super) fn background_runtime(_: &Background) -> Result<Spawner> {
+    Ok(Spawner)
+}
+
+impl Spawner {
+    pub(super) fn id(&self) -> Id {}
+
+    pub(super) fn spawn(&self, task: impl Future + 'static) -> impl Sized {
+        loom::thread::spawn(|| drop(loom::future::block_on(task)))
+    }
+
+    pub(super) fn start_here(&self, task: impl Future + 'static) {
+        let mut task = Box::pin(task);
+        if task.as_mut().now_or_never().is_none() {
+            self.spawn(task);
+        }
+    }
+
+    pub(super) async fn run_to_end(&self, task: impl Future + 'static) -> Result<()> {
+        self.start_here(task);
+        Ok(())
+    }
 }

@@ -42,7 +42,7 @@ impl<E: Engine> Instance<'_, E> {
             let (pause, is_suspect) = match self.store_attempt().await? {
                 Counted::Begin => match self.attempt(step).await? {
                     Some(handled) => return Ok(handled),
-                    None => (self.pauses.next(), false),
+                    None => (self.pauses.pause(), false),
                 },
                 Counted::Wait(pause) => (pause, true),
                 Counted::Exhausted => {

@@ -80,6 +80,7 @@ where
 {
     // A payload of another type fails only if the event is still the consumer's next one.
     let payload = payload::decode(&step.event.payload);
+    let _turn = shared.store.turns().transaction().await;
     let mut tx = match step.begin(&shared, &consumer).await {
         Ok(Some(tx)) => tx,
         Ok(None) => return Ok(Processed::Moved),

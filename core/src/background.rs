@@ -1,0 +1,344 @@
+//! The background runtime of a store.
+//!
+//! An application may stop polling a future, stop driving a runtime, or block its threads. So work that
+//! others depend on runs here: heartbeats, the scheduler, wakes, and the cleanup after dropped calls.
+//!
+//! The runtime has one thread, which starts when it is first needed. Each [`Spawner`] and each task keeps
+//! it alive, and so does the [`Background`] until it is closed or dropped. So no task is cut off, and each
+//! must end by itself.
+
+use std::future::poll_fn;
+use std::panic::resume_unwind;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, Weak};
+use std::task::{Context, Waker};
+
+use tokio::runtime::{Builder, Handle, Id, Runtime};
+use tokio::sync::oneshot;
+use tokio::task::{AbortHandle, JoinError, JoinHandle};
+use tracing::instrument::WithSubscriber as _;
+
+use crate::error::{Error, Result};
+use crate::runtime::locked;
+
+/// A runtime for work that must go on whatever the application's runtimes do. Clones share it.
+///
+/// ```
+/// # async fn example() -> alkstore::Result<()> {
+/// let background = alkstore::engine::Background::new();
+/// assert_eq!(background.spawner()?.run(async { 1 + 1 }).await?, 2);
+/// background.close().await;
+/// # Ok(()) }
+/// ```
+#[derive(Debug, Clone, Default)]
+pub struct Background(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+enum State {
+    #[default]
+    NotStarted,
+    Running(Spawner),
+    /// The thread runs only as long as it has work.
+    Closed(Weak<Thread>),
+}
+
+impl Background {
+    /// Creates a background runtime without starting its thread.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Uses an existing runtime in place of a thread, for an engine that runs on paused time in tests.
+    #[must_use]
+    pub fn on(runtime: Handle) -> Self {
+        Self(Arc::new(Mutex::new(State::Running(runtime.into()))))
+    }
+
+    /// Returns the spawner of the runtime, and starts its thread unless it runs.
+    ///
+    /// # Errors
+    ///
+    /// A transient [`Error::Database`] if the process is out of threads or file handles.
+    pub fn spawner(&self) -> Result<Spawner> {
+        let mut state = locked(&self.0);
+        match &mut *state {
+            State::Running(spawner) => Ok(spawner.clone()),
+            State::NotStarted => {
+                let spawner = Thread::start()?.spawner();
+                *state = State::Running(spawner.clone());
+                Ok(spawner)
+            }
+            State::Closed(last) => {
+                let thread = last.upgrade().map_or_else(Thread::start, Ok)?;
+                *last = Arc::downgrade(&thread);
+                Ok(thread.spawner())
+            }
+        }
+    }
+
+    /// Runs work whose result no caller waits for. If the thread cannot start, the work is dropped with
+    /// a warning.
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        match self.spawner() {
+            Ok(spawner) => drop(spawner.spawn(work)),
+            Err(error) => {
+                tracing::warn!(error = %format_args!("{error:#}"), "background work was dropped")
+            }
+        }
+    }
+
+    /// Returns `true` if the caller runs on this runtime.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        matches!(&*locked(&self.0), State::Running(spawner) if spawner.is_current())
+    }
+
+    /// Ends the thread after its last task. Waits for that only if it has no work.
+    ///
+    /// # Cancel safety
+    ///
+    /// After a dropped call the thread ends all the same.
+    pub async fn close(&self) {
+        let thread = {
+            let mut state = locked(&self.0);
+            let thread = match &*state {
+                State::NotStarted => None,
+                State::Running(spawner) if spawner.thread.is_some() => spawner.thread.clone(),
+                State::Running(_) | State::Closed(_) => return,
+            };
+            *state = State::Closed(thread.as_ref().map(Arc::downgrade).unwrap_or_default());
+            thread
+        };
+        if let Some(thread) = thread.and_then(Arc::into_inner) {
+            drop(thread.stop);
+            thread.stopped.await.ok();
+        }
+    }
+}
+
+/// Starts tasks on one runtime: that of a [`Background`], which it keeps alive, or one of the application.
+#[derive(Debug, Clone)]
+pub struct Spawner {
+    runtime: Handle,
+    thread: Option<Arc<Thread>>,
+}
+
+impl From<Handle> for Spawner {
+    fn from(runtime: Handle) -> Self {
+        Self {
+            runtime,
+            thread: None,
+        }
+    }
+}
+
+impl Spawner {
+    /// Returns the handle of the runtime.
+    #[must_use]
+    pub fn handle(&self) -> &Handle {
+        &self.runtime
+    }
+
+    pub(crate) fn id(&self) -> Id {
+        self.runtime.id()
+    }
+
+    /// Returns `true` if the caller runs on this runtime.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        Handle::try_current().is_ok_and(|current| current.id() == self.id())
+    }
+
+    /// Starts a task, which logs where its caller does.
+    pub fn spawn<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        // One type of task for each result keeps the compiled code small.
+        self.spawn_boxed(Box::pin(work))
+    }
+
+    fn spawn_boxed<T: Send + 'static>(&self, work: Work<T>) -> JoinHandle<T> {
+        let Some(thread) = self.thread.clone() else {
+            return self.runtime.spawn(work);
+        };
+        let work = work.with_current_subscriber();
+        let work: Work<T> = Box::pin(async move {
+            let _alive = thread;
+            work.await
+        });
+        self.runtime.spawn(work)
+    }
+
+    /// Polls `work` once on the calling thread, and continues it on a task if it has to wait.
+    pub(crate) fn start_here(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let mut work = Box::pin(work);
+        // Timers belong to the runtime in whose context they are created.
+        let context = self.runtime.enter();
+        let polled = work.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        drop(context);
+        if polled.is_pending() {
+            self.spawn_boxed(work);
+        }
+    }
+
+    /// Starts `work` on a task, and returns the future of its result. A panic continues in the caller.
+    ///
+    /// # Errors
+    ///
+    /// A transient [`Error::Database`] if the runtime is shut down.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`.
+    pub fn run<F>(&self, work: F) -> impl Future<Output = Result<F::Output>> + Send + use<F>
+    where
+        F: Future<Output: Send + 'static> + Send + 'static,
+    {
+        let task = self.spawn(work);
+        let abort = AbortOnDrop(task.abort_handle());
+        async move {
+            let _abort = abort;
+            task.await.map_err(interrupted)
+        }
+    }
+
+    /// Runs `work` to its end. A caller on the same runtime polls it itself, which is faster than a task.
+    ///
+    /// # Errors
+    ///
+    /// A transient [`Error::Database`] if the runtime is shut down.
+    ///
+    /// # Cancel safety
+    ///
+    /// After a dropped call, a task finishes `work` and drops its result.
+    pub fn run_to_end<F>(&self, work: F) -> impl Future<Output = Result<F::Output>> + Send
+    where
+        F: Future<Output: Send + 'static> + Send + 'static,
+    {
+        self.finish(Box::pin(work))
+    }
+
+    async fn finish<T: Send + 'static>(&self, work: Work<T>) -> Result<T> {
+        if !self.is_current() {
+            return self.spawn_boxed(work).await.map_err(interrupted);
+        }
+        let mut unfinished = Unfinished {
+            work: Some(work),
+            spawner: self,
+        };
+        poll_fn(|cx| {
+            // Taken out during the poll, so that no task continues it after a panic.
+            let Some(mut work) = unfinished.work.take() else {
+                return std::task::Poll::Pending;
+            };
+            let polled = work.as_mut().poll(cx);
+            unfinished.work = polled.is_pending().then_some(work);
+            polled.map(Ok)
+        })
+        .await
+    }
+}
+
+type Work<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Work that moves to a task when it is dropped.
+struct Unfinished<'s, T: Send + 'static> {
+    work: Option<Work<T>>,
+    spawner: &'s Spawner,
+}
+
+impl<T: Send + 'static> Drop for Unfinished<'_, T> {
+    fn drop(&mut self) {
+        if let Some(work) = self.work.take() {
+            self.spawner.spawn_boxed(work);
+        }
+    }
+}
+
+struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+fn interrupted(error: JoinError) -> Error {
+    match error.try_into_panic() {
+        Ok(panic) => resume_unwind(panic),
+        Err(_) => Error::runtime_shut_down(),
+    }
+}
+
+/// The thread of a runtime. Dropping this ends it.
+#[derive(Debug)]
+struct Thread {
+    runtime: Handle,
+    stop: oneshot::Sender<()>,
+    stopped: oneshot::Receiver<()>,
+}
+
+impl Thread {
+    fn start() -> Result<Arc<Self>> {
+        let fail = |error| Error::transient("the background thread did not start", error);
+        let (stop, stopping) = oneshot::channel();
+        let (has_stopped, stopped) = oneshot::channel();
+        // The thread starts first: a runtime that it did not take could not be dropped within another.
+        let (hand_over, handed) = std::sync::mpsc::channel::<Runtime>();
+        let run = move || {
+            if let Ok(runtime) = handed.recv() {
+                runtime.block_on(stopping).ok();
+                runtime.shutdown_background();
+            }
+            drop(has_stopped);
+        };
+        let thread = std::thread::Builder::new().name("alkstore".to_owned());
+        thread.spawn(run).map_err(fail)?;
+        let built = Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(fail)?;
+        let runtime = built.handle().clone();
+        hand_over.send(built).ok();
+        Ok(Arc::new(Self {
+            runtime,
+            stop,
+            stopped,
+        }))
+    }
+
+    fn spawner(self: Arc<Self>) -> Spawner {
+        Spawner {
+            runtime: self.runtime.clone(),
+            thread: Some(self),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+
+    #[rstest::rstest]
+    #[tokio::test]
+    async fn the_thread_ends_after_its_last_task(#[values(true, false)] closes: bool) {
+        let background = Background::new();
+        let spawner = background.spawner().expect("it starts");
+        // A task that does not keep the thread alive ends with it.
+        let until_the_end = spawner.handle().spawn(pending::<()>());
+        let (send, receive) = oneshot::channel();
+        let task = spawner.spawn(receive);
+        drop(spawner);
+        match closes {
+            true => background.close().await,
+            false => drop(background),
+        }
+        send.send(7).expect("the task is alive");
+        assert_eq!(task.await.expect("it is not cut off"), Ok(7));
+        assert!(until_the_end.await.expect_err("it ends").is_cancelled());
+    }
+}

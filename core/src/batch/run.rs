@@ -1,0 +1,175 @@
+//! The execution of a batch, and the delivery of its results.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::deadline_after;
+use super::host::{Instant, background_runtime, sleep};
+use super::lanes::{Call, LaneGuard, Lanes, Outcome, fail};
+use crate::engine::{Backoff, Batch, BatchError, Batches, Calls, ClaimId, Job, Write, Written};
+use crate::error::{Error, Result};
+
+/// Number of attempts to release the jobs of a dropped call, and the first and longest pause between them.
+const RELEASE_ATTEMPTS: u32 = 12;
+const RELEASE_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(5)];
+
+/// The calls of a batch.
+#[derive(Debug)]
+struct Members {
+    lane: u64,
+    /// The lane whose waiting calls join the batch, until it begins.
+    gathers: Option<Arc<LaneGuard>>,
+    calls: Vec<Call>,
+    has_begun: bool,
+}
+
+impl Calls for Members {
+    fn begin(&mut self, can_share: &dyn Fn(&Write<'_>, &Write<'_>) -> bool) {
+        if let Some(guard) = self.gathers.take() {
+            self.calls = guard.gather(can_share);
+        }
+        if !std::mem::replace(&mut self.has_begun, true) {
+            self.calls.retain(|call| !call.outcome.is_closed());
+        }
+    }
+
+    fn writes(&self) -> Vec<Write<'_>> {
+        let writes = self.calls.iter().flat_map(|call| &call.writes);
+        writes.map(|write| write.borrow()).collect()
+    }
+
+    fn deadline(&self) -> Option<std::time::Instant> {
+        let deadlines = self.calls.iter().map(|call| call.deadline);
+        deadlines.max().map(Instant::into_std)
+    }
+
+    fn lane(&self) -> u64 {
+        self.lane
+    }
+}
+
+/// Runs the waiting calls of a lane, or `only` one call, and sends their outcomes.
+pub(super) async fn run_batch<E: Batches>(engine: E, guard: LaneGuard, only: Option<Call>) {
+    let guard = Arc::new(guard);
+    let mut members = Members {
+        lane: guard.key.0,
+        gathers: only.is_none().then(|| Arc::clone(&guard)),
+        calls: Vec::from_iter(only),
+        has_begun: false,
+    };
+    let result = engine.write_batch(Batch::new(&mut members)).await;
+    let calls = members.calls;
+    match result {
+        Ok(written) => {
+            guard.unblock();
+            release_untaken(&guard.lanes, &engine, deliver(calls, written));
+        }
+        Err(BatchError::Blocked(reason)) => sleep(guard.block(calls, reason)).await,
+        Err(error) if members.gathers.is_some() => fail(guard.take_all(), &cause(error)),
+        Err(BatchError::Failed(error)) => fail(calls, &error),
+        Err(BatchError::Refused(error)) if calls.len() == 1 => fail(calls, &error),
+        Err(BatchError::Refused(_) | BatchError::Contended(_)) => {
+            for call in calls {
+                call.outcome.send(Outcome::RunAlone).ok();
+            }
+        }
+    }
+}
+
+/// Runs the writes of one call as a batch of their own, outside of the lanes.
+pub(crate) async fn write_alone<E: Batches>(
+    engine: &E,
+    writes: &[Write<'_>],
+) -> Result<Vec<Written>> {
+    let call = Call {
+        writes: writes.iter().map(|write| (*write).into()).collect(),
+        bytes: 0,
+        deadline: deadline_after(engine.batching().timeout),
+        outcome: oneshot::channel().0,
+    };
+    let mut members = Members {
+        lane: writes.first().map_or(0, |write| engine.lane(write)),
+        gathers: None,
+        calls: vec![call],
+        has_begun: true,
+    };
+    engine
+        .write_batch(Batch::new(&mut members))
+        .await
+        .map_err(cause)
+}
+
+fn cause(error: BatchError) -> Error {
+    match error {
+        BatchError::Refused(error)
+        | BatchError::Contended(error)
+        | BatchError::Blocked(error)
+        | BatchError::Failed(error) => error,
+    }
+}
+
+/// Sends each call its results. Returns those of calls that were dropped meanwhile.
+fn deliver(calls: Vec<Call>, written: Vec<Written>) -> Vec<Outcome> {
+    if written.len() != calls.iter().map(|call| call.writes.len()).sum::<usize>() {
+        fail(
+            calls,
+            &Error::database("the engine broke its contract", "a result is missing"),
+        );
+        return Vec::new();
+    }
+    let mut written = written.into_iter();
+    let send = |call: Call| {
+        let own = written.by_ref().take(call.writes.len()).collect();
+        call.outcome.send(Outcome::Done(Ok(own))).err()
+    };
+    calls.into_iter().filter_map(send).collect()
+}
+
+/// Releases the jobs in outcomes that no caller has taken, without waiting.
+pub(super) fn release_untaken<E: Batches>(
+    lanes: &Lanes,
+    engine: &E,
+    outcomes: impl IntoIterator<Item = Outcome>,
+) {
+    let mut jobs = Vec::new();
+    for outcome in outcomes {
+        let Outcome::Done(Ok(written)) = outcome else {
+            continue;
+        };
+        for written in written {
+            if let Written::Claimed(claimed) = written {
+                jobs.extend(claimed);
+            }
+        }
+    }
+    if !jobs.is_empty()
+        && let Ok(background) = background_runtime(&lanes.background)
+    {
+        background.start_here(release(engine.clone(), jobs));
+    }
+}
+
+async fn release<E: Batches>(engine: E, jobs: Vec<Job>) {
+    let claims = jobs.iter().map(|job| ClaimId {
+        queue: &job.queue,
+        id: job.id,
+        claims: job.claims,
+    });
+    let claims: Vec<_> = claims.collect();
+    let mut backoff = Backoff::new(RELEASE_PAUSES[0], RELEASE_PAUSES[1]);
+    for attempt in 1.. {
+        match engine.release_claims(&claims).await {
+            Ok(()) => return,
+            Err(error) if error.is_transient() && attempt < RELEASE_ATTEMPTS => {
+                sleep(backoff.pause()).await
+            }
+            Err(error) => {
+                let claims = claims.len();
+                tracing::warn!(error = %format_args!("{error:#}"), claims, "failed to release jobs that were claimed for a dropped call");
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The log of attempts that did not succeed.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::engine::{Job, MAX_ATTEMPTS_EXCEEDED};
+use crate::payload::redacted;
+use crate::runtime::locked;
+
+/// Maximum number of lines for one queue and kind in a [`WINDOW`].
+const MAX_LINES: u64 = 20;
+const WINDOW: Duration = Duration::from_secs(60);
+
+const LAPSED: &str = "its lease lapsed: the process died, hung, or could not reach the database";
+
+/// Kind of a line.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Report {
+    Retried,
+    Dead,
+    Lost,
+    /// The handler did not run.
+    NotStarted,
+    /// The attempt before this one ended without a result.
+    Lapsed,
+}
+
+/// Logs the ends of a worker's attempts, up to a limit. The next line tells how many were left out.
+#[derive(Debug, Default)]
+pub(crate) struct EndLog(Mutex<HashMap<(String, Report), (Instant, u64)>>);
+
+impl EndLog {
+    pub(crate) fn log(&self, report: Report, job: &Job, cause: &str) {
+        let mut windows = locked(&self.0);
+        let window = windows.entry((job.queue.clone(), report));
+        let (since, lines) = window.or_insert((Instant::now(), 0));
+        let mut left_out = 0;
+        if since.elapsed() >= WINDOW {
+            left_out = lines.saturating_sub(MAX_LINES);
+            (*since, *lines) = (Instant::now(), 0);
+        }
+        *lines += 1;
+        if *lines <= MAX_LINES {
+            drop(windows);
+            write(
+                report,
+                &job.queue,
+                job.id,
+                job.attempts,
+                redacted(cause),
+                left_out,
+            );
+        }
+    }
+}
+
+/// Logs the jobs that a claim has moved to dead storage, for engines: the id, the attempts and the last
+/// error of each. Of many jobs it names only the first.
+///
+/// ```
+/// use alkstore::engine::{MAX_ATTEMPTS_EXCEEDED, log_deaths};
+///
+/// log_deaths("mail", &[(17, 3, MAX_ATTEMPTS_EXCEEDED.to_owned())]);
+/// ```
+pub fn log_deaths(queue: &str, jobs: &[(i64, i64, String)]) {
+    let mut left_out = (jobs.len() as u64).saturating_sub(MAX_LINES);
+    for ((id, attempt, error), _) in jobs.iter().zip(0..MAX_LINES) {
+        let cause = if error == MAX_ATTEMPTS_EXCEEDED {
+            LAPSED
+        } else {
+            error
+        };
+        write(
+            Report::Dead,
+            super::shown(queue),
+            *id,
+            *attempt,
+            cause,
+            std::mem::take(&mut left_out),
+        );
+    }
+}
+
+fn write(report: Report, queue: &str, id: i64, attempt: i64, cause: &str, left_out: u64) {
+    let left_out = (left_out > 0).then_some(left_out);
+    match report {
+        Report::Retried => {
+            tracing::warn!(
+                queue,
+                id,
+                attempt,
+                cause,
+                left_out,
+                "a job failed and is retried"
+            );
+        }
+        Report::Dead => {
+            tracing::error!(queue, id, attempt, cause, left_out, "a job is dead");
+        }
+        Report::Lost => {
+            tracing::warn!(queue, id, attempt, cause, left_out, "a claim was lost");
+        }
+        Report::NotStarted => {
+            tracing::warn!(queue, id, attempt, cause, left_out, "a job could not start");
+        }
+        Report::Lapsed => {
+            let cause = LAPSED;
+            tracing::warn!(queue, id, attempt, cause, left_out, "a job runs again");
+        }
+    }
+}

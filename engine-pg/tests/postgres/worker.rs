@@ -1,0 +1,140 @@
+//! Workers beside the limits of a server and a pool, and their log.
+
+use std::time::Duration;
+
+use alkstore::worker::{Attempt, Done, Failure};
+use alkstore::{EnqueueOpts, JobState, QueueOpts, ScheduleOpts, StopToken, Store, Tx};
+use alkstore_contract_tests::healthy;
+use alkstore_postgres::{Postgres, PostgresOptions};
+use sqlx::postgres::PgPoolOptions;
+
+use crate::support::{Warnings, database, enqueue, eventually, open, open_with, queue};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn healthy_jobs_run_once() {
+    healthy::run(async |connections| {
+        let database = database();
+        let options = PostgresOptions::new().pool(connections.pool);
+        let engine = if connections.over_pool {
+            let pool = PgPoolOptions::new().max_connections(connections.pool);
+            options
+                .over_pool(pool.connect_lazy(&database.url()).unwrap())
+                .await
+        } else {
+            options.open(&database.url()).await
+        };
+        (Store::new(engine.unwrap()).boxed(), database)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_transaction_that_the_server_ends_counts_as_an_attempt() {
+    async fn idle(tx: &mut Tx<Postgres>, _: Attempt<()>, _: i64) -> Result<Done, Failure> {
+        let limit = "SET LOCAL idle_in_transaction_session_timeout = 50";
+        sqlx::query(limit).execute(tx.connection()).await?;
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        Ok(Done)
+    }
+    let database = database();
+    let store = open(&database).await;
+    let opts = QueueOpts::default()
+        .max_attempts(2)
+        .backoff_base(Duration::ZERO);
+    let work = store.queue("work", opts).unwrap().typed();
+    let id = enqueue(&work, 1).await;
+    let summary = store
+        .worker("w", ())
+        .queue_tx(&work, 1, idle)
+        .drain()
+        .await
+        .unwrap();
+    assert_eq!((summary.retried, summary.dead), (1, 1));
+    let job = work.get_job(id).await.unwrap().unwrap();
+    assert_eq!((job.state, job.attempts), (JobState::Dead, 2));
+    assert!(
+        job.last_error
+            .as_ref()
+            .unwrap()
+            .contains("idle-in-transaction"),
+        "{job:?}"
+    );
+}
+
+#[tokio::test]
+async fn schedules_fire_while_transactions_hold_the_pool() {
+    let database = database();
+    let store = open_with(&database, PostgresOptions::new().pool(1)).await;
+    store
+        .schedule("s", "@every 1s", "work", &1, ScheduleOpts::default())
+        .await
+        .unwrap();
+    let _tx = store.begin_tx().await.unwrap();
+    tokio::select! {
+        ended = store.run_schedules(StopToken::new()) => panic!("{ended:?}"),
+        () = eventually(async || database.sql("SELECT count(*) FROM alkstore.jobs") != "0") => {}
+    }
+}
+
+#[tokio::test]
+async fn failed_attempts_are_logged_without_payloads_and_without_a_flood() {
+    let (database, log) = (database(), Warnings::capture());
+    let store = open(&database).await;
+    let work = store
+        .queue("work", QueueOpts::default().backoff_base(Duration::ZERO))
+        .unwrap();
+    let worker = store
+        .worker("w", ())
+        .queue(&work.clone().typed(), 8, async |_, _: i64| {
+            Err::<Done, _>("no route".into())
+        });
+    let id = enqueue(&work, 1).await;
+    worker.drain().await.unwrap();
+    for (attempt, line) in [
+        (1, "a job failed and is retried"),
+        (2, "a job failed and is retried"),
+        (3, "a job is dead"),
+    ] {
+        assert_eq!(
+            log.count(&format!(r#"{line} "work" {id} {attempt} "no route""#)),
+            1
+        );
+    }
+    work.enqueue_batch(&["secret"; 100], EnqueueOpts::default())
+        .await
+        .unwrap();
+    assert_eq!(worker.drain().await.unwrap().dead, 100);
+    assert_eq!((log.count("not of the type"), log.count("secret")), (40, 0));
+}
+
+#[tokio::test]
+async fn a_death_by_a_lapse_is_logged() {
+    let (database, log) = (database(), Warnings::capture());
+    let work = queue(&open(&database).await, "work");
+    let id = work
+        .enqueue(&1, EnqueueOpts::default().max_attempts(1))
+        .await
+        .unwrap();
+    work.claim_one("w").await.unwrap().unwrap();
+    database.sql("UPDATE alkstore.jobs SET claim_expires_at = 1");
+    assert!(work.claim_one("w").await.unwrap().is_none());
+    assert_eq!(
+        log.count(&format!(r#"a job is dead "work" {id} 1 "its lease lapsed"#)),
+        1
+    );
+}
+
+#[tokio::test]
+async fn a_warning_has_the_causes_of_its_error() {
+    let (database, log) = (database(), Warnings::capture());
+    let store = open(&database).await;
+    database.sql("DROP TABLE alkstore.paused_queues");
+    let worker = store
+        .worker("w", ())
+        .queue(&queue(&store, "work").typed(), 1, async |_, ()| Ok(Done));
+    tokio::select! {
+        ended = worker.run(StopToken::new()) => panic!("{ended:?}"),
+        () = eventually(async || log.count("claiming jobs failed") > 0) => {}
+    }
+    assert_eq!(log.count("paused_queues\" does not exist"), 1);
+}

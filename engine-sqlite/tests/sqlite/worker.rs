@@ -1,0 +1,119 @@
+//! Workers whose transactions hold the only writer.
+
+use std::time::Duration;
+
+use alkstore::worker::{Attempt, Done, Failure};
+use alkstore::{EnqueueOpts, QueueOpts, StopToken, Store, Tx};
+use alkstore_contract_tests::healthy;
+use alkstore_sqlite::{Sqlite, SqliteOptions};
+use rstest::rstest;
+use tokio::time::{sleep, timeout};
+
+use crate::support::{Files, PATIENCE, short_timeout};
+
+const ENDLESS_READ: &str =
+    "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n";
+const ENDLESS_WRITE: &str = "CREATE TABLE endless AS
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT max(i) FROM n";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn healthy_jobs_run_once() {
+    healthy::run(async |connections| {
+        let files = Files::new();
+        let options = SqliteOptions::new().readers(connections.pool as usize);
+        let engine = match connections.over_pool {
+            true => options.over_pool(files.pool().await).await,
+            false => options.open(&files.database()).await,
+        };
+        (Store::new(engine.expect("it opens")).boxed(), files)
+    })
+    .await;
+}
+
+#[rstest]
+#[tokio::test]
+async fn the_end_of_a_transaction_interrupts_its_dropped_statement(
+    #[values(ENDLESS_READ, ENDLESS_WRITE)] sql: &'static str,
+    #[values(true, false)] drops: bool,
+) {
+    let files = Files::new();
+    let store = files.open().await;
+    let mut tx = store.begin_tx().await.expect("it begins");
+    tx.publish_tx("stream", &1).await.expect("published");
+    let statement = sqlx::query(sql).execute(tx.connection());
+    timeout(Duration::from_millis(50), statement)
+        .await
+        .expect_err("it never ends");
+    match drops {
+        true => drop(tx),
+        false => timeout(PATIENCE, tx.rollback())
+            .await
+            .expect("in time")
+            .expect("rolled back"),
+    }
+    let next = store
+        .with_tx(async |tx| tx.publish_tx("stream", &2).await)
+        .await;
+    assert_eq!(next.expect("the writer is free"), 1);
+}
+
+#[tokio::test]
+async fn a_query_over_the_run_limit_is_interrupted() {
+    async fn endless(tx: &mut Tx<Sqlite>, _: Attempt<()>, (): ()) -> Result<Done, Failure> {
+        sqlx::query(ENDLESS_READ).execute(tx.connection()).await?;
+        Ok(Done)
+    }
+    let files = Files::new();
+    let store = files.open().await;
+    let work = store
+        .queue("work", QueueOpts::default())
+        .expect("a queue")
+        .typed();
+    work.enqueue(&(), EnqueueOpts::default())
+        .await
+        .expect("enqueued");
+    let worker = store
+        .worker("w", ())
+        .run_limit(Duration::from_millis(100))
+        .abort_after(Duration::ZERO);
+    let drained = timeout(PATIENCE, worker.queue_tx(&work, 1, endless).drain()).await;
+    assert_eq!(drained.expect("in time").expect("drained").retried, 1);
+}
+
+/// The heartbeats time out again and again, and a rival waits for the writer.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_claim_outlasts_a_transaction_of_another_process() {
+    let files = Files::new();
+    let (store, rival) = (files.open_with(short_timeout()).await, files.open().await);
+    let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(1));
+    let [work, theirs] =
+        [&store, &rival].map(|store| store.queue("work", opts.clone()).expect("a queue").typed());
+    work.enqueue(&(), EnqueueOpts::default())
+        .await
+        .expect("enqueued");
+    let (started, stop) = (StopToken::new(), StopToken::new());
+    let worker =
+        store
+            .worker("w", (started.clone(), stop.clone()))
+            .queue(&work, 1, async |attempt, ()| {
+                attempt.state.0.cancel();
+                attempt.state.1.cancelled().await;
+                assert!(!attempt.cancel.is_cancelled());
+                Ok(Done)
+            });
+    let run = tokio::spawn(worker.run(stop.clone()));
+    started.cancelled().await;
+    let tx = files
+        .pool()
+        .await
+        .begin_with("BEGIN IMMEDIATE")
+        .await
+        .expect("it begins");
+    let (taken, ()) = tokio::join!(theirs.claim_one("rival"), async {
+        sleep(Duration::from_millis(2500)).await;
+        tx.commit().await.expect("it commits");
+    });
+    assert!(taken.expect("it claims").is_none());
+    stop.cancel();
+    assert_eq!(run.await.expect("no panic").expect("it stops").done, 1);
+}
