@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use alkstore::engine::locked;
-use sqlx::{AssertSqlSafe, Connection as _, SqlSafeStr as _, Sqlite};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, SqlSafeStr as _, Sqlite};
 use sqlx::{Database, SqliteConnection};
 use sqlx_core::transaction::TransactionManager;
 use tokio::time::timeout;
@@ -20,6 +20,11 @@ type Manager = <Sqlite as Database>::TransactionManager;
 
 /// Number of SQLite's instructions between two checks for an interrupt. A begin and a rollback have fewer.
 const INTERRUPT_STEPS: i32 = 10_000;
+
+/// Tells that a transaction waits for nothing after its begin. In memory and in attached databases, a commit
+/// may wait for readers.
+const HAS_ONLY_WAL: &str = "SELECT journal_mode = 'wal' AND NOT EXISTS (
+    SELECT 1 FROM pragma_database_list WHERE seq > 1) FROM pragma_journal_mode";
 
 /// Progress of a session's transaction.
 #[derive(Debug, Default)]
@@ -88,9 +93,18 @@ impl Session {
     ) -> SqlResult<Self> {
         let limit = busy_timeout.as_millis().min(i32::MAX.unsigned_abs().into());
         // A begin that slept in SQLite would keep the writer lock from heartbeats, and miss short gaps.
-        let begin =
-            format!("PRAGMA busy_timeout = 0; BEGIN IMMEDIATE; PRAGMA busy_timeout = {limit}")
-                .into();
+
+        let begin = match sqlx::query_scalar(HAS_ONLY_WAL)
+            .fetch_one(&mut connection)
+            .await?
+        {
+            true => "BEGIN IMMEDIATE".into(),
+            false => {
+                format!("PRAGMA busy_timeout = 0; BEGIN IMMEDIATE; PRAGMA busy_timeout = {limit}")
+                    .into()
+            }
+        };
+        connection.execute("PRAGMA busy_timeout = 0").await?;
         let phase = Arc::new(Phase::default());
         let mut handle = connection.lock_handle().await?;
         let committing = Arc::clone(&phase);
