@@ -39,6 +39,7 @@ alkstore_macros::cases! {
     a_worker_uses_its_slots_and_no_more,
     prefetched_jobs_wait_for_a_slot,
     a_prefetched_job_that_is_cancelled_never_starts,
+    jobs_claimed_ahead_go_back_when_handlers_become_slow,
     a_delayed_job_starts_when_it_is_ready,
     a_worker_delivers_the_messages_of_an_outbox,
     a_batch_has_a_result_for_each_job,
@@ -64,6 +65,7 @@ alkstore_macros::cases! {
 
     effects_and_acks_commit_together,
     a_failed_transaction_leaves_nothing,
+    a_handler_that_ends_after_its_lease_commits_nothing,
     the_effects_of_a_lost_claim_are_rolled_back,
 
     a_job_shows_that_its_lease_has_lapsed,

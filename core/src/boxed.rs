@@ -16,7 +16,7 @@ use crate::engine::queue::queues_dyn::DynQueues;
 use crate::engine::scheduler::schedules_dyn::DynSchedules;
 use crate::engine::stream::streams_dyn::DynStreams;
 use crate::engine::transfer::transfer_dyn::DynTransfer;
-use crate::engine::{Backend, Background, Engine, TopicSet, Transaction};
+use crate::engine::{Backend, Background, ClaimId, Engine, TopicSet, Transaction};
 use crate::error::{Error, Result};
 
 /// A type-erased engine.
@@ -128,6 +128,7 @@ impl<E: Backend> DynBackend for E {
 trait DynTransaction: Send {
     fn conn(&mut self) -> &mut (dyn Any + Send);
     fn check_open(&self) -> Result<()>;
+    fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool;
     fn commit(self: Box<Self>, wakes: TopicSet) -> BoxFuture<'static, Result<()>>;
     fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>>;
 }
@@ -142,6 +143,10 @@ impl<E: Backend> DynTransaction for Erased<E> {
 
     fn check_open(&self) -> Result<()> {
         self.0.check_open()
+    }
+
+    fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool {
+        self.0.ack_with_commit(claim)
     }
 
     fn commit(self: Box<Self>, wakes: TopicSet) -> BoxFuture<'static, Result<()>> {
@@ -162,6 +167,10 @@ impl Transaction for BoxedTx {
 
     fn check_open(&self) -> Result<()> {
         self.0.check_open()
+    }
+
+    fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool {
+        self.0.ack_with_commit(claim)
     }
 
     async fn commit(self, wakes: TopicSet) -> Result<()> {

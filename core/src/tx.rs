@@ -1,8 +1,11 @@
 //! Transactions: jobs, events and business writes that commit together.
 
-use crate::engine::{Backend, Engine, Scope, TopicSet, Transaction};
+use tracing::Instrument as _;
+
+use crate::engine::{Backend, Completion, Engine, Scope, TopicSet, Transaction};
 use crate::error::{Error, Result};
 use crate::store::Store;
+use crate::telemetry;
 
 impl<E: Engine> Store<E> {
     /// Begins a transaction that may write.
@@ -232,6 +235,19 @@ impl<E: Engine> Tx<E> {
             return Err(half_done("the transaction was rolled back"));
         }
         self.inner.commit(self.wakes).await
+    }
+
+    /// Acks a claim and commits. If the claim does not hold, it rolls back, and returns `false` or an error.
+    pub(crate) async fn ack_and_commit(mut self, ack: Completion<'_>) -> Result<bool> {
+        if !ack.unique && self.inner.ack_with_commit(&ack.claim) {
+            let span = telemetry::settle(ack.claim.queue, 1);
+            return self.commit().instrument(span).await.map(|()| true);
+        }
+        if !self.complete_claim(ack).await? {
+            self.rollback().await.ok();
+            return Ok(false);
+        }
+        self.commit().await.map(|()| true)
     }
 
     /// Rolls back.

@@ -56,6 +56,7 @@ mod done;
 mod drain;
 mod handler;
 mod lapsed;
+mod prefetch;
 mod queue;
 mod run;
 mod slots;

@@ -11,6 +11,7 @@ use crate::listener::Listener;
 use crate::notify::Notifier;
 use crate::old_snapshot::OldSnapshot;
 use crate::pool::Pool;
+use crate::queue::CommitAck;
 use crate::queue::watermark::Watermarks;
 use crate::schema::Statements;
 use crate::sql::MAX_CLOCK_OFFSET;
@@ -38,6 +39,8 @@ pub(crate) struct Settings {
     pub(crate) statement_cache: bool,
     /// SQL that begins a transaction.
     pub(crate) begin: Arc<str>,
+    /// Only on sessions that are the engine's own.
+    pub(crate) commit_ack: Option<CommitAck>,
     /// A statement outside of a transaction runs at the isolation that the engine needs, and on one
     /// server process. Otherwise the engine begins a transaction for it.
     pub(crate) implicit_commit: bool,

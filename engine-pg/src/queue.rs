@@ -25,6 +25,7 @@ use crate::Postgres;
 use crate::sql::set_lock_timeout;
 use crate::statement::{Arguments, Scope, Statement};
 use ack::Acks;
+pub(crate) use ack::CommitAck;
 use claim::Claims;
 use insert::{Extra, Inserts};
 use job::{DEAD, LIVE, job};

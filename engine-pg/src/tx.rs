@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alkstore::Result;
-use alkstore::engine::{Spawner, TopicSet, Transaction};
+use alkstore::engine::{ClaimId, Spawner, TopicSet, Transaction};
 use sqlx::{
     AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _, SqlSafeStr as _,
 };
@@ -54,6 +54,8 @@ pub struct PostgresTx {
     /// The runtime of the connection.
     runtime: Spawner,
     inner: Arc<Inner>,
+    /// SQL of the acks that are sent with the commit.
+    acks: String,
 }
 
 impl fmt::Debug for PostgresTx {
@@ -90,6 +92,7 @@ impl PostgresTx {
                     checkout: Some(checkout),
                     runtime,
                     inner,
+                    acks: String::new(),
                 })
             }));
             match beginning
@@ -126,6 +129,13 @@ impl Transaction for PostgresTx {
         checkout.connection()
     }
 
+    fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool {
+        let ack = self.inner.settings.commit_ack.as_ref();
+        self.acks
+            .extend(ack.map(|ack| ack.execute(self.inner.clock_offset(), claim)));
+        ack.is_some()
+    }
+
     async fn commit(mut self, wakes: TopicSet) -> Result<()> {
         let runtime = self.ending_runtime()?;
         let committing = async move {
@@ -133,12 +143,18 @@ impl Transaction for PostgresTx {
             let Some(mut checkout) = self.checkout.take() else {
                 return Ok(());
             };
-            let committed = timeout(limit, commit(&mut checkout)).await;
+            let prepare = match &inner.settings.commit_ack {
+                Some(ack) if !self.acks.is_empty() && checkout.needs_commit_ack() => &ack.prepare,
+                _ => "",
+            };
+            let committed = timeout(limit, commit(&mut checkout, [prepare, &self.acks])).await;
             if let Err(error) = committed.map_err(|_| error::timed_out(COMMITTING, limit))? {
                 checkout.note_error(&error);
                 if !checkout.lost {
                     roll_back(&mut checkout, limit).await.ok();
                 }
+                // The session may lack the statement of the ack.
+                checkout.lost |= !prepare.is_empty() || error::is_stale(&error);
                 return Err(failed(COMMITTING, error));
             }
             checkout.finish();
@@ -206,7 +222,7 @@ async fn begin(checkout: &mut Checkout, settings: &Settings) -> sqlx::Result<()>
     Ok(())
 }
 
-async fn commit(checkout: &mut Checkout) -> sqlx::Result<()> {
+async fn commit(checkout: &mut Checkout, [prepare, acks]: [&str; 2]) -> sqlx::Result<()> {
     if checkout.is_shared() {
         let connection = checkout.connection();
         connection.execute(CHECK_OPEN).await?;
@@ -216,7 +232,14 @@ async fn commit(checkout: &mut Checkout) -> sqlx::Result<()> {
         return Ok(());
     }
     // One message, so one round trip.
-    let text = [CHECK_OPEN, "; COMMIT", &checkout.pool.reset()].concat();
+    let text = [
+        prepare,
+        acks,
+        CHECK_OPEN,
+        "; COMMIT",
+        &checkout.pool.reset(),
+    ]
+    .concat();
     checkout
         .connection()
         .execute(AssertSqlSafe(text))

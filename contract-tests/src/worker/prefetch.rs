@@ -76,3 +76,47 @@ pub(super) async fn a_prefetched_job_that_is_cancelled_never_starts<H: Harness>(
     assert_eq!((summary.done, summary.lost), (1, 2));
     assert!(!third.is_cancelled(), "it started");
 }
+
+/// A worker that decides by itself claims nothing ahead of slow handlers. Jobs that it has claimed ahead of
+/// quick ones go back without an attempt when a slow one holds them up.
+pub(super) async fn jobs_claimed_ahead_go_back_when_handlers_become_slow<H: Harness>(h: &H) {
+    let store = h.open().await;
+    for quick in [0, 200] {
+        let queue = store
+            .queue(&format!("after {quick}"), QueueOpts::default())
+            .unwrap()
+            .typed();
+        put(&queue, vec![0; quick]).await;
+        let slow = put(&queue, [1; 3]).await;
+        let (started, release) = (StopToken::new(), StopToken::new());
+        let worker = store
+            .worker("w", (started.clone(), release.clone()))
+            .prefetch_auto();
+        let running = Running::start(worker.queue(&queue, 1, async |attempt, is_slow| {
+            if is_slow == 1 {
+                attempt.state.0.cancel();
+                attempt.state.1.cancelled().await;
+            }
+            Ok(Done)
+        }));
+        within(h, started.cancelled()).await;
+        eventually(h, async || {
+            let next = job(&queue, slow[1]).await;
+            ((next.attempts, next.claims > 0) == (0, quick > 0)).then_some(())
+        })
+        .await;
+        assert!(
+            queue
+                .claim_one("another")
+                .await
+                .unwrap()
+                .unwrap()
+                .ack()
+                .await
+                .unwrap()
+        );
+        release.cancel();
+        all_ended(h, &queue, &slow).await;
+        assert_eq!(running.stop(h).await.done, quick as u64 + 2);
+    }
+}

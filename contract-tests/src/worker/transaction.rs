@@ -74,3 +74,32 @@ pub(super) async fn the_effects_of_a_lost_claim_are_rolled_back<H: Harness>(h: &
     assert_eq!(count_rows::<H>(&store).await, 0);
     assert_eq!(queue.claim_one("next").await.unwrap().unwrap().id, ids[0]);
 }
+
+/// A handler that ends after its claim has lapsed commits nothing, and the next attempt does.
+pub(super) async fn a_handler_that_ends_after_its_lease_commits_nothing<H: Harness>(h: &H) {
+    async fn late<H: Harness>(
+        tx: &mut Tx<H::Engine>,
+        attempt: Attempt<alkstore::testing::Clock>,
+        _: i64,
+    ) -> Result<Done, Failure> {
+        H::insert_row(tx.connection(), &attempt.attempts.to_string()).await?;
+        if attempt.attempts < 3 {
+            attempt.state.advance(Duration::from_secs(400));
+        }
+        Ok(Done)
+    }
+    let store = h.open().await;
+    let queue = store
+        .queue(r"it's \'; work", QueueOpts::default())
+        .unwrap()
+        .typed();
+    put(&queue, [0]).await;
+    let summary = store
+        .worker("w", h.clock())
+        .queue_tx(&queue, 1, late::<H>)
+        .drain()
+        .await
+        .unwrap();
+    assert_eq!((summary.lost, summary.done), (2, 1));
+    assert_eq!(count_rows::<H>(&store).await, 1);
+}

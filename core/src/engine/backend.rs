@@ -7,7 +7,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use crate::background::Background;
-use crate::engine::Engine;
+use crate::engine::{ClaimId, Engine};
 use crate::error::{Error, Result};
 use crate::wake::TopicSet;
 
@@ -64,6 +64,13 @@ pub trait Transaction: Send + Sized + 'static {
     /// [`Error::Database`](crate::Error::Database) with the reason.
     fn check_open(&self) -> Result<()> {
         Ok(())
+    }
+
+    /// Makes the ack of a job without a unique key part of the commit, which saves a round trip. The commit
+    /// then fails and rolls back unless the claim holds. Returns `false`, the default, if the engine cannot do
+    /// that: the store then acks before the commit.
+    fn ack_with_commit(&mut self, _claim: &ClaimId<'_>) -> bool {
+        false
     }
 
     /// Commits, then wakes the topics in `wakes` unless the database itself does.

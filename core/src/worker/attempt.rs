@@ -3,12 +3,13 @@
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
@@ -20,7 +21,7 @@ use super::slots::Completing;
 use super::summary::End;
 use super::{Shared, caught};
 use crate::backoff::Backoff;
-use crate::engine::{ClaimId, Completion, Engine, Job, Outcome as Ending, only};
+use crate::engine::{ClaimId, Completion, Engine, Job, Outcome as Ending, locked, only};
 use crate::error::Result;
 use crate::options::whole_seconds;
 use crate::queue::handle::{after_failure, storable};
@@ -49,6 +50,8 @@ pub(super) struct Claimed<E: Engine> {
     /// Receives the job when it is done.
     done: Arc<DoneJobs<E>>,
     turn: OnceLock<Turn>,
+    /// Allows the claim of another job when it is dropped.
+    slot: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl<E: Engine> Claimed<E> {
@@ -72,6 +75,7 @@ impl<E: Engine> Claimed<E> {
             committed: AtomicBool::new(false),
             done: Arc::clone(done),
             turn: OnceLock::new(),
+            slot: Mutex::default(),
         })
     }
 
@@ -154,12 +158,12 @@ impl<E: Engine> Claimed<E> {
             tx.rollback().await.ok();
             return Ok(outcome);
         }
+        // The claim of the next job overlaps with the commit.
+        self.free_slot();
         // The handler has run, so each failure from here on counts: the handler may be its cause.
-        if !tx.complete_claim(self.completion(Ending::Done)).await? {
-            tx.rollback().await.ok();
+        if !tx.ack_and_commit(self.completion(Ending::Done)).await? {
             return Err(CLAIM_LOST.into());
         }
-        tx.commit().await?;
         self.committed.store(true, Ordering::Release);
         Ok(outcome)
     }
@@ -284,6 +288,14 @@ impl<E: Engine> Claimed<E> {
 
     pub(super) fn job(&self) -> &Job {
         &self.job
+    }
+
+    pub(super) fn take_slot(&self, slot: OwnedSemaphorePermit) {
+        *locked(&self.slot) = Some(slot);
+    }
+
+    pub(super) fn free_slot(&self) {
+        locked(&self.slot).take();
     }
 
     /// Keeps a turn until the job is completed.

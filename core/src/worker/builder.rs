@@ -14,6 +14,7 @@ use super::check::check;
 use super::claims::Claims;
 use super::consumer::{ConsumerOpts, ConsumerPart, process};
 use super::handler::{Attempt, AttemptResult, Failure, Outcome, Received, TxHandler};
+use super::prefetch::Prefetch;
 use super::queue::QueuePart;
 use super::run::{Limits, Part, PrepareSpan, Shared, run};
 use super::slots::Start;
@@ -54,7 +55,7 @@ impl<E: Engine> Store<E> {
                 grace: Duration::from_secs(20),
                 abort: Duration::from_secs(5),
             },
-            prefetch: 0,
+            prefetch: Prefetch::Jobs(0),
             around: None,
             prepare_span: None,
         }
@@ -75,8 +76,7 @@ pub struct Worker<E: Engine, S> {
     state: S,
     pub(super) parts: Vec<Part<E>>,
     limits: Limits,
-    /// Maximum number of jobs of each queue that wait for a slot.
-    prefetch: usize,
+    prefetch: Prefetch,
     around: Option<Around>,
     prepare_span: Option<PrepareSpan>,
 }
@@ -122,7 +122,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         O: Into<Outcome> + 'static,
     {
         let start = self.start(handler);
-        self.add((**queue).clone(), None, slots, 1, start)
+        self.add((**queue).clone(), None, (slots, slots), 1, start)
     }
 
     /// Delivers the messages of an outbox, up to `slots` at the same time, as [`Worker::queue`] runs
@@ -150,7 +150,13 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     {
         let start = self.start(handler);
         let (queue, name) = outbox.parts();
-        self.add(queue.clone(), Some(Arc::clone(name)), slots, 1, start)
+        self.add(
+            queue.clone(),
+            Some(Arc::clone(name)),
+            (slots, slots),
+            1,
+            start,
+        )
     }
 
     fn start<T, F, Fut, O>(&self, handler: F) -> Start<E>
@@ -205,7 +211,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             None => Box::pin(std::future::ready(None)),
         });
         // Further jobs would wait for their turn here, while another worker could run them.
-        let slots = slots.min(self.store.turns().max_transactions().max(MIN_TX_SLOTS));
+        let turns = self.store.turns().max_transactions();
+        let slots = (slots.min(turns.max(MIN_TX_SLOTS)), slots.min(turns));
         self.add((**queue).clone(), None, slots, 1, start)
     }
 
@@ -235,7 +242,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             let shared = Arc::clone(&shared);
             Box::pin(async move { run_batch(jobs, &shared.0, &shared.1).await })
         });
-        self.add((**queue).clone(), None, 1, n, start)
+        self.add((**queue).clone(), None, (1, 1), n, start)
     }
 
     /// Processes the events of a stream in order, from the saved offset of `consumer`, each in a
@@ -300,7 +307,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         mut self,
         queue: Queue<E>,
         outbox: Option<Arc<str>>,
-        slots: usize,
+        (slots, at_once): (usize, usize),
         jobs_per_slot: usize,
         start: Start<E>,
     ) -> Self {
@@ -308,6 +315,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             queue,
             outbox,
             slots: slots.min(MAX_SLOTS),
+            at_once: at_once.min(MAX_SLOTS),
             jobs_per_slot,
             start,
         }));
@@ -364,7 +372,23 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # Ok(()) }
     /// ```
     pub fn prefetch(mut self, jobs: usize) -> Self {
-        self.prefetch = jobs;
+        self.prefetch = Prefetch::Jobs(jobs);
+        self
+    }
+
+    /// Claims ahead as [`Worker::prefetch`] does, by the number of jobs that the slots of each queue finish
+    /// during a few claims: up to 200 for quick handlers, and none for slow ones. If the handlers become slow,
+    /// jobs that have waited for 200 to 400 milliseconds are released without an attempt.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, StopToken, Store, TypedQueue, worker::Done};
+    /// # async fn example<E: Engine>(store: Store<E>, clicks: TypedQueue<E, u64>) -> Result<()> {
+    /// let worker = store.worker("counter", ()).queue(&clicks, 8, async |_, _| Ok(Done));
+    /// worker.prefetch_auto().run(StopToken::new()).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn prefetch_auto(mut self) -> Self {
+        self.prefetch = Prefetch::Auto;
         self
     }
 

@@ -14,7 +14,7 @@ use super::{Shared, caught};
 use crate::engine::{Completion, Engine, Outcome as Ending, locked};
 
 /// Maximum number of jobs that are completed together.
-const MAX_BATCH: usize = 100;
+const MAX_BATCH: usize = 256;
 
 /// Jobs of a queue that are done and not completed.
 pub(super) struct DoneJobs<E: Engine> {

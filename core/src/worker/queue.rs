@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::attempt::Claimed;
 use super::done::{self, DoneJobs};
 use super::lapsed::LapsedJobs;
+use super::prefetch::{Ahead, Prefetch};
 use super::slots::{Group, Slots, Start};
 use super::{Shared, caught};
 use crate::backoff::Backoff;
@@ -39,8 +40,10 @@ pub(super) struct QueuePart<E: Engine> {
     pub(super) queue: Queue<E>,
     /// Name of the outbox, if the queue belongs to one.
     pub(super) outbox: Option<Arc<str>>,
-    /// Maximum number of concurrent attempts.
+    /// Maximum number of attempts that are claimed for.
     pub(super) slots: usize,
+    /// Maximum number of them that run at the same time.
+    pub(super) at_once: usize,
     /// Maximum number of jobs of one attempt.
     pub(super) jobs_per_slot: usize,
     pub(super) start: Start<E>,
@@ -50,13 +53,15 @@ pub(super) struct QueuePart<E: Engine> {
 pub(super) struct Attempts<E: Engine> {
     pub(super) slots: Slots<E>,
     pub(super) done: Arc<DoneJobs<E>>,
+    ahead: Ahead,
 }
 
 impl<E: Engine> Attempts<E> {
     pub(super) fn new(part: &QueuePart<E>, shared: &Shared<E>) -> Self {
         Self {
-            slots: Slots::new(part.slots, &part.start, &shared.stop),
+            slots: Slots::new(part.at_once, &part.start, &shared.stop),
             done: DoneJobs::new(),
+            ahead: Ahead::new(shared.prefetch, part.at_once, part.jobs_per_slot),
         }
     }
 }
@@ -98,6 +103,7 @@ impl<E: Engine> QueuePart<E> {
             () = shared.stop.cancelled() => Ok(()),
             result = work => result,
             () = &mut completing => Ok(()),
+            () = attempts.ahead.release_overdue(&attempts.slots) => Ok(()),
             result = self.watch_cancellations(shared, &listening) => result,
         };
         if result.is_err() {
@@ -120,11 +126,7 @@ impl<E: Engine> QueuePart<E> {
     }
 
     async fn work(&self, attempts: &Attempts<E>, shared: &Arc<Shared<E>>) -> Result<()> {
-        let prefetched = shared.prefetch.div_ceil(self.jobs_per_slot);
-        let all_slots = self
-            .slots
-            .saturating_add(prefetched)
-            .min(Semaphore::MAX_PERMITS);
+        let mut all_slots = self.slots;
         let slots = Arc::new(Semaphore::new(all_slots));
         let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
         let mut lapsed = LapsedJobs::default();
@@ -139,10 +141,28 @@ impl<E: Engine> QueuePart<E> {
             listening?;
         }
         loop {
-            let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
+            let wanted = || {
+                self.slots
+                    .saturating_add(attempts.ahead.attempts())
+                    .min(Semaphore::MAX_PERMITS)
+            };
+            slots.add_permits(wanted().saturating_sub(all_slots));
+            all_slots = all_slots.max(wanted());
+            // While enough jobs wait, a claim waits for more free slots: it costs the same for several jobs.
+            let fewest = 1 + self.slots - self.at_once + attempts.ahead.spare();
+            let fewest = u32::try_from(fewest).unwrap_or(u32::MAX);
+            let Ok(mut slot) = Arc::clone(&slots).acquire_many_owned(fewest).await else {
                 return Ok(());
             };
-            if slots.available_permits() + 1 < all_slots {
+            if all_slots > wanted() {
+                let excess = slot.num_permits().min(all_slots - wanted());
+                slot.split(excess)
+                    .into_iter()
+                    .for_each(OwnedSemaphorePermit::forget);
+                all_slots -= excess;
+                continue;
+            }
+            if slots.available_permits() + slot.num_permits() < all_slots {
                 // Other attempts that are about to end free their slots for the same claim.
                 if self.shares_commits(shared)? {
                     attempts.done.hold_for_claim();
@@ -208,6 +228,9 @@ impl<E: Engine> QueuePart<E> {
         let (queue, claimed) = (self.queue.shared_name(), shared.claims.now());
         let jobs = self.complete_and_claim(wanted, attempts, shared).await?;
         let count = jobs.len();
+        attempts
+            .ahead
+            .adapt(&attempts.slots, &jobs, shared.claims.now() - claimed);
         let jobs = jobs.into_iter().map(|mut job| {
             if let Some(outbox) = &self.outbox {
                 outbox.as_ref().clone_into(&mut job.queue);
@@ -218,20 +241,25 @@ impl<E: Engine> QueuePart<E> {
         if let Some(lapsed) = lapsed {
             lapsed.admit(&mut jobs, shared).await;
         }
-        let mut jobs = jobs.into_iter();
+        let (mut jobs, since) = (jobs.into_iter(), Instant::now());
         attempts.slots.add(std::iter::from_fn(|| {
             let jobs: Vec<_> = jobs.by_ref().take(self.jobs_per_slot).collect();
             let permit = (!jobs.is_empty()).then(|| free.split(1)).flatten()?;
-            Some(Group { jobs, permit })
+            Some(Group {
+                jobs,
+                permit,
+                since,
+            })
         }));
+        attempts.ahead.watch();
         Ok(count)
     }
 
     /// Returns `true` if one commit completes jobs and claims others. With many slots this gains little, and
     /// the slots would be idle during the completion.
     fn shares_commits(&self, shared: &Shared<E>) -> Result<bool> {
-        Ok(self.slots.saturating_add(shared.prefetch) <= MAX_SHARED
-            && shared.store.live()?.batching().inline)
+        let has_few = matches!(shared.prefetch, Prefetch::Jobs(jobs) if self.slots.saturating_add(jobs) <= MAX_SHARED);
+        Ok(has_few && shared.store.live()?.batching().inline)
     }
 
     /// Claims jobs. If the engine can, the same commit completes the jobs that are done.

@@ -12,6 +12,7 @@ use tracing::Span;
 use super::attempt::Around;
 use super::claims::Claims;
 use super::consumer::ConsumerPart;
+use super::prefetch::Prefetch;
 use super::queue::{QueuePart, is_final};
 use super::{Summary, caught};
 use crate::engine::{Backoff, Engine, LONGEST_WAIT};
@@ -50,8 +51,7 @@ pub(super) struct Shared<E: Engine> {
     pub(super) cancel: StopToken,
     pub(super) limits: Limits,
     pub(super) log: EndLog,
-    /// Maximum number of jobs of each queue that wait for a slot.
-    pub(super) prefetch: usize,
+    pub(super) prefetch: Prefetch,
     pub(super) around: Option<Around>,
     pub(super) prepare_span: Option<PrepareSpan>,
     /// The queues of the worker, for its sweeps.

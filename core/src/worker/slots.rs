@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Shared;
 use super::attempt::{Claimed, fail_all};
+use super::prefetch::RunTimes;
 use super::summary::End;
 use crate::engine::{Engine, locked};
 use crate::scheduler::stop::StopToken;
@@ -36,6 +37,7 @@ pub(super) struct Group<E: Engine> {
     pub(super) jobs: Vec<Arc<Claimed<E>>>,
     /// Allows the claim of other jobs when it is dropped.
     pub(super) permit: OwnedSemaphorePermit,
+    pub(super) since: Instant,
 }
 
 /// The slots of a queue. When they are dropped, so are the attempts.
@@ -54,6 +56,7 @@ struct State<E: Engine> {
     free: usize,
     /// Jobs that have not started, in the order of their claims.
     waiting: VecDeque<Group<E>>,
+    ran: RunTimes,
 }
 
 impl<E: Engine> Slots<E> {
@@ -61,6 +64,7 @@ impl<E: Engine> Slots<E> {
         let state = State {
             free: slots,
             waiting: VecDeque::new(),
+            ran: RunTimes::default(),
         };
         Self(Arc::new(Inner {
             start: Arc::clone(start),
@@ -85,6 +89,19 @@ impl<E: Engine> Slots<E> {
         for _ in 0..started {
             tasks.spawn(Arc::clone(&self.0).run());
         }
+    }
+
+    /// Returns the times of the attempts that have ended since the last call.
+    pub(super) fn take_run_times(&self) -> RunTimes {
+        std::mem::take(&mut locked(&self.0.state).ran)
+    }
+
+    /// Returns the time since which the next job waits for a slot.
+    pub(super) fn waiting_since(&self) -> Option<Instant> {
+        locked(&self.0.state)
+            .waiting
+            .front()
+            .map(|group| group.since)
     }
 
     /// Releases the jobs that have not started.
@@ -134,13 +151,16 @@ impl<E: Engine> Drop for Slots<E> {
 impl<E: Engine> Inner<E> {
     /// Runs jobs until none waits.
     async fn run(self: Arc<Self>) {
-        let mut begun = Instant::now();
-        while let Some(Group { jobs, permit }) = self.next() {
+        let (mut begun, mut ran) = (Instant::now(), None);
+        while let Some(Group { jobs, permit, .. }) = self.next(ran.take()) {
             if jobs.iter().all(|job| job.is_lost()) {
                 // They run elsewhere.
                 jobs.iter().for_each(|job| job.end(End::Lost));
                 continue;
             }
+            // A handler in a transaction frees its slot before the commit.
+            jobs[0].take_slot(permit);
+            let started = Instant::now();
             let mut has_waited = false;
             let completing = {
                 let attempt = async { (self.start)(&jobs).await };
@@ -152,11 +172,12 @@ impl<E: Engine> Inner<E> {
                 })
                 .await
             };
-            drop(permit);
+            jobs[0].free_slot();
+            ran = Some(started.elapsed());
             // The state of the application may panic when it is cloned for an attempt.
             let completing = completing.unwrap_or_else(|panic| Some(fail_all(jobs, panic)));
             if let Some(completing) = completing {
-                self.pass_on();
+                self.pass_on(ran);
                 return completing.await;
             }
             if !has_waited && begun.elapsed() > TURN {
@@ -170,8 +191,9 @@ impl<E: Engine> Inner<E> {
     }
 
     /// Returns the next jobs, or frees the slot of the calling task.
-    fn next(&self) -> Option<Group<E>> {
+    fn next(&self, ran: Option<Duration>) -> Option<Group<E>> {
         let mut state = locked(&self.state);
+        state.ran.add(ran);
         let next = match self.stop.is_cancelled() {
             true => None,
             false => state.waiting.pop_front(),
@@ -181,8 +203,9 @@ impl<E: Engine> Inner<E> {
     }
 
     /// Passes the slot of the calling task on to a new one, if jobs wait for it.
-    fn pass_on(self: &Arc<Self>) {
+    fn pass_on(self: &Arc<Self>, ran: Option<Duration>) {
         let mut state = locked(&self.state);
+        state.ran.add(ran);
         if state.waiting.is_empty() {
             state.free += 1;
         } else {

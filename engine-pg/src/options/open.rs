@@ -19,6 +19,7 @@ use crate::listener::{Config, Listener};
 use crate::notify::{Notifier, internal_channel};
 use crate::old_snapshot::OldSnapshot;
 use crate::pool::{Connector, Pool, Source};
+use crate::queue::CommitAck;
 use crate::queue::watermark::Watermarks;
 use crate::schema::Schema;
 use crate::tx::{BEGIN, GUARD, SELECT_PID};
@@ -88,9 +89,16 @@ impl PostgresOptions {
                     .await
                     .map(|begin| begin + SELECT_PID),
             };
-            begin.map_err(|error| failed(OPENING, error))
+            let fail = |error| failed(OPENING, error);
+            let seqscan = setting(&mut connection, "enable_seqscan")
+                .await
+                .map_err(fail)?;
+            Ok((
+                begin.map_err(fail)?,
+                dedicated.then(|| CommitAck::new(&schema.quoted(), &seqscan)),
+            ))
         };
-        let begin = self.limited(opening).await?;
+        let (begin, commit_ack) = self.limited(opening).await?;
         let connector = match dedicated {
             true => {
                 let isolation = ("default_transaction_isolation", "read committed");
@@ -101,7 +109,7 @@ impl PostgresOptions {
         };
         let listener = ConnectTarget::Url(Box::new(parse(url)?), self.refresh.clone());
         let source = Source::Own(Arc::new(connector), self.pool as usize);
-        self.build(&schema, source, listener, dedicated, begin)
+        self.build(&schema, source, listener, dedicated, begin, commit_ack)
     }
 
     /// Uses the connections of an application's pool. The listening session and a connection that is
@@ -153,7 +161,7 @@ impl PostgresOptions {
         let implicit_commit = self.statement_cache && isolation == "read committed";
         let listener = ConnectTarget::Pool(pool.clone());
         let source = Source::Shared(pool);
-        self.build(&schema, source, listener, implicit_commit, begin)
+        self.build(&schema, source, listener, implicit_commit, begin, None)
     }
 
     fn build(
@@ -163,6 +171,7 @@ impl PostgresOptions {
         listener: ConnectTarget,
         implicit_commit: bool,
         begin: String,
+        commit_ack: Option<CommitAck>,
     ) -> Result<Postgres> {
         let listener = match &self.listener_url {
             Some(url) => ConnectTarget::Url(Box::new(parse(&url.0)?), self.refresh.clone()),
@@ -190,6 +199,7 @@ impl PostgresOptions {
                 operation_timeout: self.operation_timeout,
                 statement_cache: self.statement_cache,
                 begin: begin.into(),
+                commit_ack,
                 implicit_commit,
                 clock_offset: self.clock_offset,
             },

@@ -91,6 +91,14 @@ impl Checkout {
         }
     }
 
+    /// Returns `true` at the first call for a session of the engine's own.
+    pub(crate) fn needs_commit_ack(&mut self) -> bool {
+        match &mut self.connection {
+            Some(Connection::Own(session)) => !std::mem::replace(&mut session.has_commit_ack, true),
+            _ => false,
+        }
+    }
+
     /// Returns `true` if the connection is of an application's pool.
     pub(crate) fn is_shared(&self) -> bool {
         matches!(self.connection, Some(Connection::Shared(_)))

@@ -9,7 +9,7 @@ use super::claim_holds;
 use super::complete::{CLAIMS, COMPLETING, add_claims, held};
 use super::unique::delete_unique;
 use crate::Postgres;
-use crate::sql::{NOW, changed, get, set_lock_timeout};
+use crate::sql::{NOW, changed, get, literal, set_lock_timeout};
 use crate::statement::{Scope, Statement};
 
 /// The statements that ack claims.
@@ -115,5 +115,41 @@ impl Postgres {
         // Of a claim that is given twice, the first ack counts.
         let mut acked = acked.collect::<Result<HashSet<i64>>>()?;
         Ok(ids.iter().map(|id| acked.remove(id)).collect())
+    }
+}
+
+/// An ack in the message of a commit. Such a message has no parameters, so the statement is prepared in SQL.
+#[derive(Debug)]
+pub(crate) struct CommitAck {
+    /// Prepares the statement in a session.
+    pub(crate) prepare: String,
+    /// Restores the planner's setting for deferred triggers.
+    restore: String,
+}
+
+impl CommitAck {
+    pub(crate) fn new(schema: &str, enable_seqscan: &str) -> Self {
+        let holds = claim_holds(NOW);
+        // Only an error keeps the rest of the message from committing, and plain SQL cannot raise one.
+        let prepare = format!(
+            "PREPARE alkstore_ack (bigint, bigint, text, bigint) AS WITH acked AS (
+                DELETE FROM {schema}.jobs
+                WHERE id = $2 AND queue = $3 AND attempts + released = $4 AND {holds} RETURNING id
+            )
+            SELECT ('lost the claim of job ' || $2 + count(*))::int FROM acked HAVING count(*) = 0; "
+        );
+        Self {
+            prepare,
+            restore: format!("SET LOCAL enable_seqscan = {}", literal(enable_seqscan)),
+        }
+    }
+
+    /// Returns SQL that acks a claim or fails. A plan from when the table was empty must not read all of it.
+    pub(crate) fn execute(&self, clock_offset: i64, claim: &ClaimId<'_>) -> String {
+        let (id, queue, claims) = (claim.id, literal(claim.queue), claim.claims);
+        format!(
+            "SET LOCAL enable_seqscan = off; EXECUTE alkstore_ack ({clock_offset}, {id}, {queue}, {claims}); {}; ",
+            self.restore
+        )
     }
 }

@@ -1,0 +1,125 @@
+//! Claiming ahead of the free slots.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use super::slots::Slots;
+use crate::engine::{Engine, Job, locked};
+
+/// Maximum number of jobs, and of their payload bytes, that are claimed ahead without being told a number.
+const MAX_JOBS: usize = 200;
+const MAX_BYTES: usize = 8 << 20;
+
+/// Number of claims for whose time the jobs ahead last. With more than one, a slow claim leaves no slot idle.
+const CLAIMS_AHEAD: u32 = 6;
+
+/// Shortest time after which a job that waits for a slot is released.
+const MIN_PATIENCE: Duration = Duration::from_millis(200);
+
+/// Longest time that counts for a claim. One that has waited for a lock says nothing about the next.
+const MAX_CLAIM_TIME: Duration = Duration::from_millis(50);
+
+/// Number of jobs of each queue that wait for a slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Prefetch {
+    Jobs(usize),
+    Auto,
+}
+
+/// Number and total time of attempts.
+#[derive(Debug, Default)]
+pub(super) struct RunTimes(u32, Duration);
+
+impl RunTimes {
+    pub(super) fn add(&mut self, ran: Option<Duration>) {
+        if let Some(ran) = ran {
+            *self = Self(self.0.saturating_add(1), self.1.saturating_add(ran));
+        }
+    }
+}
+
+/// The number of attempts that one queue claims ahead.
+#[derive(Debug)]
+pub(super) struct Ahead {
+    is_auto: bool,
+    slots: usize,
+    jobs_per_slot: usize,
+    /// The number, and the time of the last claim.
+    state: Mutex<(usize, Duration)>,
+    claimed: Notify,
+}
+
+impl Ahead {
+    pub(super) fn new(prefetch: Prefetch, slots: usize, jobs_per_slot: usize) -> Self {
+        let attempts = match prefetch {
+            Prefetch::Jobs(jobs) => jobs.div_ceil(jobs_per_slot),
+            Prefetch::Auto => 0,
+        };
+        Self {
+            is_auto: prefetch == Prefetch::Auto,
+            slots,
+            jobs_per_slot,
+            state: Mutex::new((attempts, Duration::ZERO)),
+            claimed: Notify::new(),
+        }
+    }
+
+    pub(super) fn attempts(&self) -> usize {
+        locked(&self.state).0
+    }
+
+    /// Returns the number of attempts ahead that may end before the next claim.
+    pub(super) fn spare(&self) -> usize {
+        if self.is_auto { self.attempts() / 2 } else { 0 }
+    }
+
+    /// Follows the number of attempts that the slots finish during a claim. It falls at once and grows by
+    /// doubling, so that one quick job among slow ones takes few.
+    pub(super) fn adapt<E: Engine>(&self, slots: &Slots<E>, jobs: &[Job], claim_time: Duration) {
+        if !self.is_auto || jobs.is_empty() {
+            return;
+        }
+
+        let RunTimes(ended @ 1.., ran) = slots.take_run_times() else {
+            return;
+        };
+        let claim_time = claim_time.min(MAX_CLAIM_TIME);
+        let by_time = (claim_time * CLAIMS_AHEAD).as_nanos() * self.slots as u128
+            / (ran / ended).as_nanos().max(1);
+        let largest = jobs.iter().map(|job| job.payload.len()).fold(1, usize::max);
+        let most = MAX_JOBS.min(MAX_BYTES / largest) / self.jobs_per_slot;
+        let mut state = locked(&self.state);
+        let attempts = usize::try_from(by_time)
+            .unwrap_or(most)
+            .min(most)
+            .min(state.0 + ended as usize);
+        *state = (attempts, claim_time);
+    }
+
+    /// Notes that claimed jobs wait for slots.
+    pub(super) fn watch(&self) {
+        if self.is_auto {
+            self.claimed.notify_one();
+        }
+    }
+
+    /// Releases jobs that wait because the handlers have become slow. Never returns.
+    pub(super) async fn release_overdue<E: Engine>(&self, slots: &Slots<E>) {
+        loop {
+            self.claimed.notified().await;
+            while let Some(since) = slots.waiting_since() {
+                let until = since + MIN_PATIENCE.max((CLAIMS_AHEAD + 2) * locked(&self.state).1);
+                if Instant::now() < until {
+                    sleep_until(until).await;
+                    continue;
+                }
+                locked(&self.state).0 = 0;
+                slots.take_run_times();
+                slots.release_waiting();
+            }
+        }
+    }
+}
