@@ -28,6 +28,10 @@ pub enum Extension {
     ScheduleBackoff,
     /// Locks and claims that a clock ahead has made are shortened to their lease.
     LeaseCorrection,
+    /// Transactions that append to a stream do not wait for each other.
+    StagedEvents,
+    /// A transaction can cancel a job, by its id or by its unique key.
+    CancelInTx,
 }
 
 impl Extension {

@@ -61,6 +61,8 @@ mutants! {
     [stream name] StreamsFoldCase;
     [lock name] LockNamesTrimmed;
     [stream notify] PublishWakesNobody TrimWakes;
+    [stream] AppendLosesHeaders AppendPublishesTwice;
+    [queue] CancelTxKeepsJob FindUniqueCrossesQueues;
     [queue notify] EnqueueWakesNobody RetryWakesNobody;
 
     [stream] StreamsShareOffsets OffsetsReusedAfterTrim PublishBatchReversed ReadDescending

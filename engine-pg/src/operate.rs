@@ -44,12 +44,6 @@ impl Statements {
         let pause = format!(
             "INSERT INTO {schema}.paused_queues VALUES ($1) ON CONFLICT DO NOTHING RETURNING queue"
         );
-        let streams = format!(
-            "SELECT name, head, (
-                 SELECT \"offset\" FROM {schema}.events WHERE stream = streams.id
-                 ORDER BY \"offset\" LIMIT 1
-             ) AS first FROM {schema}.streams {page}"
-        );
         let delete_consumer = format!(
             "DELETE FROM {schema}.offsets WHERE stream = $1 AND consumer = $2
              RETURNING \"offset\" > 0 OR registered AS existed"
@@ -60,7 +54,7 @@ impl Statements {
             pause: Statement::new("pausing a queue", pause),
             resume: Statement::new("resuming a queue", resume),
             shorten: shorten(schema, channel),
-            streams: list(streams),
+            streams: list(streams(schema)),
             consumers: list(format!(
                 "SELECT stream, consumer, \"offset\",
                      CASE attempts_after WHEN \"offset\" THEN attempts ELSE 0 END AS attempts
@@ -76,6 +70,35 @@ impl Statements {
             schedules: list(format!("SELECT * FROM {schema}.schedules {page}")),
         }
     }
+}
+
+/// Selects `$2` streams after the name `$1`. Staged events count as if they had their offsets, so a role
+/// that may only read sees them too.
+fn streams(schema: &str) -> String {
+    let next = |after: &str| {
+        format!(
+            "(SELECT stream FROM {schema}.staged_events WHERE stream > {after} ORDER BY stream LIMIT 1)"
+        )
+    };
+    let (first, next) = (next("$1"), next("name"));
+    format!(
+        "WITH RECURSIVE staging (name) AS (
+             SELECT {first} UNION ALL SELECT {next} FROM staging WHERE name IS NOT NULL
+         ),
+         page AS (
+             SELECT name, id AS known, coalesce(head, 0) AS head, coalesce(staged_after, 0) AS start
+             FROM (SELECT * FROM {schema}.streams WHERE name > $1 ORDER BY name LIMIT $2) AS published
+             FULL JOIN (SELECT name FROM staging WHERE name IS NOT NULL LIMIT $2) AS staged USING (name)
+             ORDER BY name LIMIT $2
+         )
+         SELECT name, head + staged AS head, coalesce(
+             (SELECT \"offset\" FROM {schema}.events WHERE stream = known ORDER BY \"offset\" LIMIT 1),
+             CASE WHEN staged > 0 THEN head + 1 END
+         ) AS first
+         FROM page CROSS JOIN LATERAL (
+             SELECT count(*) AS staged FROM {schema}.staged_events WHERE stream = name AND id > start
+         ) AS counted ORDER BY name"
+    )
 }
 
 /// Shortens the claims of the queue `$2` that a clock ahead has made, and then sends the wakes `$3`.

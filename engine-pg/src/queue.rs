@@ -22,7 +22,7 @@ use alkstore::engine::{
 use alkstore::{Enqueued, Job, Result};
 
 use crate::Postgres;
-use crate::sql::set_lock_timeout;
+use crate::sql::{get, set_lock_timeout};
 use crate::statement::{Arguments, Scope, Statement};
 use ack::Acks;
 pub(crate) use ack::CommitAck;
@@ -50,6 +50,7 @@ pub(crate) struct Statements {
     release: Statement,
     cancel: Statement,
     find: Statement,
+    find_unique: Statement,
     read: Statement,
     sweep: Statement,
 }
@@ -74,6 +75,7 @@ impl Statements {
             release: complete::release(schema).upkeep(),
             cancel: cancel(schema, channel),
             find: find(schema),
+            find_unique: unique::find_unique(schema),
             read: read(schema),
             sweep: sweep::sweep(schema, channel),
         }
@@ -165,10 +167,21 @@ impl Queues for Postgres {
     }
 
     async fn cancel_job(&self, queue: &str, id: i64) -> Result<bool> {
+        self.cancel_job_in(Scope::AutoCommit, queue, id).await
+    }
+
+    async fn cancel_job_in(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<bool> {
         let (inner, cancel) = (self.inner(), &self.inner().statements.queue.cancel);
         let arguments = || inner.arguments().add(id).add(queue);
-        let rows = self.end_jobs(Scope::AutoCommit, cancel, queue, arguments);
+        let rows = self.end_jobs(scope, cancel, queue, arguments);
         Ok(!rows.await?.is_empty())
+    }
+
+    async fn find_unique(&self, scope: Scope<'_>, queue: &str, key: &str) -> Result<Option<i64>> {
+        let (inner, find) = (self.inner(), &self.inner().statements.queue.find_unique);
+        let arguments = || Arguments::default().add(queue).add(key);
+        let rows = inner.run(scope, find, arguments).await?;
+        rows.first().map(|row| get(row, "job")).transpose()
     }
 
     async fn find_job(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<Option<Job>> {

@@ -2,28 +2,27 @@
 
 mod append;
 mod consumer;
-
-use std::sync::Arc;
+mod read;
+mod staged;
 
 use alkstore::engine::{After, MAX_PER_STEP, NewEvent, Results, Streams, TrimStep};
-use alkstore::{Headers, Result, StreamEvent};
-use sqlx::postgres::PgRow;
+use alkstore::{Result, StreamEvent};
 
 use crate::Postgres;
 use crate::queue::MAX_BYTES_PER_STEP;
-use crate::sql::{Columns, count, get, set_lock_timeout};
+use crate::sql::{count, get, set_lock_timeout};
 use crate::statement::{Arguments, Scope, Statement};
 use append::Appends;
+use read::{Range, Reads};
+use staged::{Staging, has_staged};
 
 /// The statements of this mechanism.
 #[derive(Debug)]
 pub(crate) struct Statements {
-    plain_appends: Appends,
-    appends_with_headers: Appends,
-    read: Statement,
-    read_saved: Statement,
-    read_saved_in_tx: Statement,
-    read_page: Statement,
+    appends: Appends,
+    appends_after_move: Appends,
+    staging: Staging,
+    reads: Reads,
     save: Statement,
     find: Statement,
     find_in_tx: Statement,
@@ -33,26 +32,16 @@ pub(crate) struct Statements {
 
 impl Statements {
     pub(crate) fn new(schema: &str, channel: &str) -> Self {
-        let id = newest(schema, "id", "$1");
-        let events = format!(
-            "SELECT \"offset\", key, payload, created_at, headers FROM {schema}.events
-             WHERE stream = ({id})"
-        );
-        let first = "ORDER BY \"offset\" LIMIT $3";
         let saved =
             format!("SELECT \"offset\" FROM {schema}.offsets WHERE stream = $1 AND consumer = $2");
         let held = held_offset(schema, &saved);
-        let read = |condition: &str| format!("{events} AND \"offset\" > {condition} {first}");
-        let (reading, finding) = ("reading a stream", "reading an offset");
-        let read_held = format!("{held} {}", read("(SELECT \"offset\" FROM held)"));
+        let finding = "reading an offset";
         let find_held = format!("{held} SELECT \"offset\" FROM held");
         Self {
-            plain_appends: Appends::plain(schema, channel),
-            appends_with_headers: Appends::with_headers(schema, channel),
-            read: Statement::reading(reading, read("$2")),
-            read_saved: Statement::reading(reading, read(&format!("coalesce(({saved}), 0)"))),
-            read_saved_in_tx: Statement::new(reading, read_held),
-            read_page: Statement::reading(reading, page(&read("$2"))),
+            appends: Appends::unless_staged(schema, channel),
+            appends_after_move: Appends::after_move(schema, channel),
+            staging: Staging::new(schema, channel),
+            reads: Reads::new(schema, &saved, &held),
             save: save(schema),
             find: Statement::reading(finding, saved),
             find_in_tx: Statement::new(finding, find_held),
@@ -102,20 +91,6 @@ fn held_offset(schema: &str, saved: &str) -> String {
     )
 }
 
-/// The first of `events`, up to `$4` bytes. The server knows the lengths without fetching the
-/// values. Headers do not count: they are stored with more bytes than their size, so a page would end before
-/// the reader expects it.
-fn page(events: &str) -> String {
-    format!(
-        "SELECT \"offset\", key, payload, created_at, headers FROM (
-             SELECT *, coalesce(sum(octet_length(payload) + coalesce(octet_length(key), 0))
-                 OVER (ORDER BY \"offset\" ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0)
-                 AS before
-             FROM ({events}) AS next
-         ) AS next WHERE before < $4 ORDER BY \"offset\""
-    )
-}
-
 fn save(schema: &str) -> Statement {
     let wait = set_lock_timeout(4);
     let text = format!(
@@ -129,17 +104,22 @@ fn save(schema: &str) -> Statement {
 }
 
 /// Runs one step of a trim of the stream `$1`: deletes events after the offset `$2`, up to and
-/// including `$3`. Returns their number, the last offset, and whether more may be left.
+/// including `$3`. Returns their number, the last offset, and whether more may be left. With `$4` it
+/// does nothing and returns no row if the trim reaches staged events.
 fn trim(schema: &str) -> Statement {
     let id = newest(schema, "id", "$1");
+    let (head, staged) = (newest(schema, "head", "$1"), has_staged(schema, "$1"));
     let events = format!(
         "{schema}.events WHERE stream = ({id})
              AND \"offset\" > $2"
     );
     let text = format!(
-        "WITH sized AS MATERIALIZED (
+        "WITH guard AS MATERIALIZED (
+             SELECT NOT ($4 AND $3 > coalesce(({head}), 0) AND {staged}) AS passes
+         ),
+         sized AS MATERIALIZED (
              SELECT \"offset\", pg_column_size(payload)::bigint AS size FROM {events}
-                 AND \"offset\" <= $3
+                 AND \"offset\" <= $3 AND (SELECT passes FROM guard)
              ORDER BY \"offset\" LIMIT {MAX_PER_STEP}
          ),
          summed AS (
@@ -157,7 +137,7 @@ fn trim(schema: &str) -> Statement {
          )
          SELECT (SELECT count(*) FROM trimmed) AS trimmed, last,
              rows = {MAX_PER_STEP} OR rows < (SELECT count(*) FROM sized) AS more
-         FROM step"
+         FROM step WHERE (SELECT passes FROM guard)"
     );
     Statement::new("trimming a stream", text)
 }
@@ -171,6 +151,14 @@ impl Streams for Postgres {
         self.append(scope, events).await
     }
 
+    async fn stage_event(&self, scope: Scope<'_>, event: &NewEvent<'_>) -> Result<()> {
+        self.stage(scope, event).await
+    }
+
+    async fn publish_staged(&self, stream: &str) -> Result<()> {
+        self.move_all(Scope::AutoCommit, stream).await
+    }
+
     async fn read_events(
         &self,
         scope: Scope<'_>,
@@ -178,23 +166,12 @@ impl Streams for Postgres {
         after: After<'_>,
         limit: i64,
     ) -> Result<Vec<StreamEvent>> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.stream);
-        let statement = match (after, &scope) {
-            (After::Offset(_), _) => &statements.read,
-            (After::SavedBy(_), Scope::AutoCommit) => &statements.read_saved,
-            (After::SavedBy(_), Scope::InTx(_)) => &statements.read_saved_in_tx,
+        let range = Range {
+            after,
+            limit,
+            bytes: None,
         };
-        let arguments = || {
-            let arguments = Arguments::default().add(stream);
-            let arguments = match after {
-                After::Offset(offset) => arguments.add(offset),
-                After::SavedBy(consumer) => arguments.add(consumer),
-            };
-            arguments.add(limit)
-        };
-        let rows = inner.run(scope, statement, arguments).await?;
-        let stream = Arc::from(stream);
-        rows.iter().map(|row| event(&stream, row)).collect()
+        self.read_range(scope, stream, range).await
     }
 
     async fn read_page(
@@ -204,14 +181,12 @@ impl Streams for Postgres {
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<StreamEvent>> {
-        let (inner, read_page) = (self.inner(), &self.inner().statements.stream.read_page);
-        let arguments = || {
-            let arguments = Arguments::default().add(stream).add(offset);
-            arguments.add(limit).add(bytes)
+        let range = Range {
+            after: After::Offset(offset),
+            limit,
+            bytes: Some(bytes),
         };
-        let rows = inner.run(Scope::AutoCommit, read_page, arguments).await?;
-        let stream = Arc::from(stream);
-        rows.iter().map(|row| event(&stream, row)).collect()
+        self.read_range(Scope::AutoCommit, stream, range).await
     }
 
     async fn save_offset(
@@ -300,7 +275,13 @@ impl Streams for Postgres {
     async fn trim_events(&self, stream: &str, after: i64, up_to: i64) -> Result<TrimStep> {
         let (inner, trim) = (self.inner(), &self.inner().statements.stream.trim);
         let arguments = || Arguments::default().add(stream).add(after).add(up_to);
-        let rows = inner.run(Scope::AutoCommit, trim, arguments).await?;
+        let step =
+            |guarded: bool| inner.run(Scope::AutoCommit, trim, move || arguments().add(guarded));
+        let mut rows = step(after == 0).await?;
+        if rows.is_empty() {
+            while self.move_some(Scope::AutoCommit, stream).await? {}
+            rows = step(false).await?;
+        }
         let Some(row) = rows.first() else {
             return Ok(TrimStep::default());
         };
@@ -310,14 +291,4 @@ impl Streams for Postgres {
             next: last.filter(|_| more),
         })
     }
-}
-
-fn event(stream: &Arc<str>, row: &PgRow) -> Result<StreamEvent> {
-    let mut columns = Columns::new(row);
-    let (offset, key) = (columns.get("offset")?, columns.get("key")?);
-    let (payload, created_at) = (columns.get("payload")?, columns.get("created_at")?);
-    let mut event = StreamEvent::new(Arc::clone(stream), offset, payload, created_at);
-    event.key = key;
-    event.headers = Headers::decode(columns.get("headers")?);
-    Ok(event)
 }

@@ -49,6 +49,8 @@ use next_ready::next_ready;
 use unique::insert_unique;
 
 const CANCEL: &str = "DELETE FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2";
+const FIND_UNIQUE: &str =
+    "SELECT job FROM __alkstore_unique_keys WHERE queue = ?1 AND key = ?2 AND free_at IS NULL";
 const FIND: &str = concat! {
     "SELECT ", live_columns!(), " FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2 UNION ALL
      SELECT ", shared_columns!(), ", last_error, NULL, died_at FROM __alkstore_dead_jobs
@@ -145,6 +147,15 @@ impl Queues for Sqlite {
     }
 
     async fn cancel_job(&self, queue: &str, id: i64) -> Result<bool> {
+        self.cancel_job_in(Scope::AutoCommit, queue, id).await
+    }
+
+    async fn cancel_job_in(
+        &self,
+        scope: Scope<'_, SqliteConnection>,
+        queue: &str,
+        id: i64,
+    ) -> Result<bool> {
         let cancel = async |x: &mut Executor<'_>, now| {
             let mut wakes = TopicSet::default();
             let cancelled = x.update(CANCEL, &values![id, queue]).await?;
@@ -153,8 +164,26 @@ impl Queues for Sqlite {
             }
             Ok((cancelled, wakes))
         };
-        let cancelled = self.database().write_and_wake("cancelling", cancel, wake);
+        let cancelled =
+            self.database()
+                .write_in(scope, Statements::Several, "cancelling", cancel, wake);
         Ok(cancelled.await?.0)
+    }
+
+    async fn find_unique(
+        &self,
+        scope: Scope<'_, SqliteConnection>,
+        queue: &str,
+        key: &str,
+    ) -> Result<Option<i64>> {
+        self.database()
+            .read_in(scope, "reading a unique key", async |x, _| {
+                let ids = x
+                    .rows(FIND_UNIQUE, &values![queue, key], |row| row.get(0))
+                    .await;
+                Ok(ids?.pop())
+            })
+            .await
     }
 
     async fn find_job(

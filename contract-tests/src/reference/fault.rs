@@ -459,4 +459,14 @@ faults! {
     ImportForgetsIds,
     /// Imported jobs have all of their attempts.
     ImportForgetsAttempts,
+
+    // Appends and cancels in transactions.
+    /// An appended event has no headers.
+    AppendLosesHeaders,
+    /// An appended event gets two offsets.
+    AppendPublishesTwice,
+    /// A cancel in a transaction reports success and deletes nothing.
+    CancelTxKeepsJob,
+    /// A unique key is found in any queue.
+    FindUniqueCrossesQueues,
 }

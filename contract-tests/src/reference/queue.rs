@@ -86,6 +86,27 @@ impl Queues for Reference {
             .await
     }
 
+    async fn cancel_job_in(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        queue: &str,
+        id: i64,
+    ) -> Result<bool> {
+        self.write(scope, |work| {
+            work.rules.breaks(Fault::CancelTxKeepsJob) || work.cancel_job(queue, id)
+        })
+        .await
+    }
+
+    async fn find_unique(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        queue: &str,
+        key: &str,
+    ) -> Result<Option<i64>> {
+        self.read(scope, |work| work.find_unique(queue, key)).await
+    }
+
     async fn find_job(
         &self,
         scope: Scope<'_, ReferenceConn>,

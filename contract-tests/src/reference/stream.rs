@@ -27,6 +27,23 @@ impl Streams for Reference {
         offsets.map(Results::from)
     }
 
+    async fn stage_event(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        event: &NewEvent<'_>,
+    ) -> Result<()> {
+        self.write(scope, |work| {
+            let headers = event
+                .headers
+                .filter(|_| !work.rules.breaks(Fault::AppendLosesHeaders));
+            work.append_event(&NewEvent { headers, ..*event });
+            if work.rules.breaks(Fault::AppendPublishesTwice) {
+                work.append_event(event);
+            }
+        })
+        .await
+    }
+
     async fn read_events(
         &self,
         scope: Scope<'_, ReferenceConn>,

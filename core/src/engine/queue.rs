@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::engine::backend::{Backend, Results, Scope};
 use crate::engine::unique::{Enqueued, UniqueJob};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::headers::Headers;
 use crate::options::JobSettings;
 use crate::payload;
@@ -381,6 +381,30 @@ pub trait Queues: Backend {
 
     /// Deletes a live job, claimed or not. Returns `false` if there is none.
     fn cancel_job(&self, queue: &str, id: i64) -> impl Future<Output = Result<bool>> + Send;
+
+    /// Deletes a live job as [`Queues::cancel_job`] does, in a scope. The default fails.
+    fn cancel_job_in(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        queue: &str,
+        id: i64,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = (scope, queue, id);
+        let lack = "the engine lacks `Queues::cancel_job_in`";
+        async move { Err(Error::database("cancelling a job failed", lack)) }
+    }
+
+    /// Returns the id of the live job that has a unique key. The default fails.
+    fn find_unique(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        queue: &str,
+        key: &str,
+    ) -> impl Future<Output = Result<Option<i64>>> + Send {
+        let _ = (scope, queue, key);
+        let lack = "the engine lacks `Queues::find_unique`";
+        async move { Err(Error::database("reading a unique key failed", lack)) }
+    }
 
     /// Returns the job, live or dead.
     fn find_job(

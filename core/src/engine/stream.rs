@@ -128,6 +128,24 @@ pub trait Streams: Backend {
         events: &[NewEvent<'_>],
     ) -> impl Future<Output = Result<Results<i64>>> + Send;
 
+    /// Appends an event that may get its offset after the commit, and wakes the stream. Reads,
+    /// publishes, trims and lists treat it as published from the commit on. The default calls
+    /// [`Streams::append_events`], which suits an engine with one writer.
+    fn stage_event(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        event: &NewEvent<'_>,
+    ) -> impl Future<Output = Result<()>> + Send {
+        async move { self.append_events(scope, &[*event]).await.map(drop) }
+    }
+
+    /// Gives the committed events of [`Streams::stage_event`] their offsets. Unlike a read, it waits
+    /// for a transaction that publishes to the stream. The default does nothing.
+    fn publish_staged(&self, stream: &str) -> impl Future<Output = Result<()>> + Send {
+        let _ = stream;
+        async { Ok(()) }
+    }
+
     /// Returns up to `limit` events by ascending offset; `limit` is at least 1. In a transaction,
     /// [`After::SavedBy`] locks the consumer's offset as [`Streams::find_offset`] does.
     fn read_events(

@@ -96,6 +96,70 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         only(landed.instrument(span).await?)
     }
 
+    /// Deletes a live job with the commit, as [`Queue::cancel`](crate::Queue::cancel) does. Returns
+    /// `false` if the queue has none with this id. A handler that is running is not interrupted at
+    /// once, but its ack fails.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName);
+    /// [`Error::Database`](crate::Error::Database), also if the engine cannot cancel in a transaction.
+    ///
+    /// # Cancel safety
+    ///
+    /// After a dropped call the transaction can only be rolled back.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, Tx};
+    /// # async fn example<E: Engine>(tx: &mut Tx<E>) -> Result<()> {
+    /// let was_live = tx.cancel_tx("reminders", 7).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn cancel_tx(&mut self, queue: &str, id: i64) -> Result<bool> {
+        name::check_shared(queue)?;
+        let cancelled =
+            self.run(async |engine, scope| engine.cancel_job_in(scope, queue, id).await);
+        let cancelled = cancelled.await?;
+        if cancelled {
+            // A next run of its key may follow.
+            self.wakes.add(Topic::queue(queue));
+        }
+        Ok(cancelled)
+    }
+
+    /// Deletes the live job of a unique key with the commit, and the run that would follow it.
+    /// Returns `false` if the key has no live job. [`EnqueueOpts::unique_for`] keeps the key taken,
+    /// as after every end of a job.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Tx::cancel_tx`]; also [`Error::InvalidName`](crate::Error::InvalidName) for the key.
+    ///
+    /// # Cancel safety
+    ///
+    /// After a dropped call the transaction can only be rolled back.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, Tx};
+    /// # async fn example<E: Engine>(tx: &mut Tx<E>) -> Result<()> {
+    /// let was_live = tx.cancel_unique_tx("reminders", "booking 7").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn cancel_unique_tx(&mut self, queue: &str, key: &str) -> Result<bool> {
+        name::check_shared(queue)?;
+        name::check_local(key)?;
+        let (mut cancelled, mut last) = (false, None);
+        // The end of a job, here or in another transaction, gives the key to its next run.
+        loop {
+            let found = self.run(async |engine, scope| engine.find_unique(scope, queue, key).await);
+            let Some(id) = found.await?.filter(|id| Some(*id) != last) else {
+                return Ok(cancelled);
+            };
+            cancelled |= self.cancel_tx(queue, id).await?;
+            last = Some(id);
+        }
+    }
+
     /// Returns a job, live or dead, as this transaction sees it.
     ///
     /// # Errors

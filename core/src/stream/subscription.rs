@@ -120,6 +120,17 @@ impl<E: Engine> EventReceiver<E> {
         self.fetched
     }
 
+    /// Returns the next event as [`Self::try_recv`] does, but does not read again at the end of the stream.
+    pub(crate) async fn next_of_backlog(&mut self) -> Result<Option<StreamEvent>> {
+        if self.page.len() == 0 && !self.caught_up {
+            return self.try_recv().await;
+        }
+        Ok(self
+            .page
+            .next()
+            .inspect(|event| self.yielded = event.offset))
+    }
+
     /// Waits for the next event. Returns `None` once the store is closed or its database is gone; a
     /// new subscription continues from the saved offset.
     ///

@@ -196,9 +196,13 @@ impl<E: Engine> Export<E> {
 
     async fn events(&self, stream: &StreamInfo, after: i64) -> Result<(Vec<Record>, Part)> {
         let engine = self.store.live()?;
-        let events = engine
-            .read_page(&stream.name, after, PAGE, PAGE_BYTES)
-            .await?;
+        let read = || engine.read_page(&stream.name, after, PAGE, PAGE_BYTES);
+        let mut events = read().await?;
+        if events.is_empty() && stream.first.is_some() && after < stream.head {
+            // The rest is staged behind a transaction that publishes.
+            engine.publish_staged(&stream.name).await?;
+            events = read().await?;
+        }
         if let Some(last) = events.last() {
             let (after, stream) = (last.offset, stream.clone());
             return Ok((

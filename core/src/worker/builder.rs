@@ -12,14 +12,14 @@ use super::attempt::Around;
 use super::batch::run_batch;
 use super::check::check;
 use super::claims::Claims;
-use super::consumer::{ConsumerOpts, ConsumerPart, process};
+use super::consumer::{ConsumerOpts, ConsumerPart, process, process_set};
 use super::handler::{Attempt, AttemptResult, Failure, Outcome, Received, TxHandler};
 use super::prefetch::Prefetch;
 use super::queue::QueuePart;
 use super::run::{Limits, Part, PrepareSpan, Shared, run};
 use super::slots::Start;
 use super::summary::Summary;
-use crate::engine::{Engine, Job};
+use crate::engine::{Engine, Job, StreamEvent};
 use crate::error::Result;
 use crate::headers::Headers;
 use crate::name;
@@ -277,7 +277,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         self.stream_with(stream, consumer, ConsumerOpts::default(), handler)
     }
 
-    /// Processes the events of a stream as [`Worker::stream`] does, with options for events that fail.
+    /// Processes the events of a stream as [`Worker::stream`] does, with options for batches and for
+    /// events that fail.
     pub fn stream_with<T, H>(
         mut self,
         stream: &Stream<E>,
@@ -298,6 +299,52 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             process: Box::new(move |shared, step| {
                 let (state, handler) = (state.clone(), Arc::clone(&handler));
                 Box::pin(process(shared, Arc::clone(&name), step, state, handler))
+            }),
+        }));
+        self
+    }
+
+    /// Processes the events of a stream as [`Worker::stream_with`] does, with one call of the handler for
+    /// each batch, so that it can use set-based SQL.
+    ///
+    /// The handler gets between one and [`ConsumerOpts::batch()`] events in order, and runs in the span of
+    /// the first. A call is never cut short, so choose a number that it handles quickly. After a failure
+    /// it gets the same events one at a time.
+    ///
+    /// ```
+    /// # use alkstore::worker::{ConsumerOpts, Done, Failure};
+    /// # use alkstore::{Engine, Result, StopToken, Store, Stream, StreamEvent, Tx};
+    /// async fn add<E: Engine>(tx: &mut Tx<E>, _: (), events: Vec<(StreamEvent, i64)>) -> Result<Done, Failure> {
+    ///     let cents: i64 = events.iter().map(|(_, cents)| cents).sum();
+    ///     // sqlx::query("UPDATE totals …").bind(cents).execute(tx.connection()).await?;
+    ///     Ok(Done)
+    /// }
+    ///
+    /// # async fn example<E: Engine>(store: Store<E>, orders: Stream<E>) -> Result<()> {
+    /// let opts = ConsumerOpts::default().batch(500);
+    /// store.worker("totals", ()).stream_batch(&orders, "totals", opts, add).run(StopToken::new()).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn stream_batch<T, H>(
+        mut self,
+        stream: &Stream<E>,
+        consumer: &str,
+        opts: ConsumerOpts,
+        handler: H,
+    ) -> Self
+    where
+        T: DeserializeOwned + Send + 'static,
+        H: for<'t> TxHandler<'t, E, S, Vec<(StreamEvent, T)>> + 'static,
+    {
+        let (state, handler) = (self.state.clone(), Arc::new(handler));
+        let name: Arc<str> = consumer.into();
+        self.parts.push(Part::Consumer(ConsumerPart {
+            stream: stream.clone(),
+            consumer: consumer.to_owned(),
+            opts,
+            process: Box::new(move |shared, step| {
+                let (state, handler) = (state.clone(), Arc::clone(&handler));
+                Box::pin(process_set(shared, Arc::clone(&name), step, state, handler))
             }),
         }));
         self
@@ -450,7 +497,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for zero slots, attempts or time between sweeps,
+    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for zero slots, attempts, batch size or time between sweeps,
     /// and for a queue that was added twice; [`Error::InvalidName`](crate::Error::InvalidName) and
     /// [`Error::ReservedName`](crate::Error::ReservedName) for the label and the names of consumers;
     /// [`Error::Database`](crate::Error::Database) if the store is closed or without a Tokio runtime;

@@ -41,6 +41,9 @@ fn check_consumer<E: Engine>(part: &ConsumerPart<E>) -> Result<()> {
     if part.opts.max_attempts == Some(0) {
         return Err(zero("max_attempts", "an event needs at least one attempt"));
     }
+    if part.opts.batch == Some(0) {
+        return Err(zero("batch", "a transaction needs at least one event"));
+    }
     part.opts.check_skips()?;
     match &part.opts.skip_to {
         Some(queue) => name::check_shared(queue),

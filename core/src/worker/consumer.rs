@@ -1,8 +1,9 @@
 //! The loop that follows a stream for one consumer.
 //!
-//! It reads events and makes a [`Step`] of each. [`step`] has the transaction of a step, [`retry`]
-//! decides after a failure, and [`count`] stores attempts.
+//! It reads events and makes a [`Step`] of each, or of a [`batch`]. [`step`] has the transaction of a
+//! step, [`retry`] decides after a failure, and [`count`] stores attempts.
 
+mod batch;
 mod count;
 mod options;
 mod retry;
@@ -19,12 +20,13 @@ use crate::backoff::Backoff;
 use crate::engine::{Engine, StreamEvent};
 use crate::error::{Error, Result};
 use crate::stream::Stream;
+use batch::Pending;
 use count::Count;
 use retry::Handled;
 use step::{Process, Step};
 
 pub use options::{ConsumerOpts, SkippedEvent};
-pub(super) use step::process;
+pub(super) use step::{process, process_set};
 
 /// First and longest pause after a failure.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
@@ -63,8 +65,21 @@ impl<E: Engine> ConsumerPart<E> {
         let mut instance = Instance::new(self, shared);
         let start = self.stream.get_offset(&self.consumer).await?;
         instance.start_after(start).await?;
-        for event in self.stream.read_since(start, PAGE).await? {
-            let step = instance.step_to(event).await?;
+        let batch = i64::try_from(self.opts.batch.unwrap_or(1)).unwrap_or(i64::MAX);
+        let page = batch * (PAGE / batch).max(1);
+        let mut pending = Pending::from(self.stream.read_since(start, page).await?);
+        while let Some(event) = pending.pop_front() {
+            let mut step = instance.step_to(event).await?;
+            instance.fill(&mut step, &mut pending, None).await?;
+            if step.is_batch() {
+                let (after, last) = (step.after, step.last());
+                if !instance.handle_batch(step, &mut pending).await? {
+                    // If the offset has moved, the first single event finds that out.
+                    instance.single_up_to = last;
+                    pending = self.stream.read_since(after, batch).await?.into();
+                }
+                continue;
+            }
             match instance.handle_at_once(&step).await? {
                 Handled::Done => instance.move_to(step.last()),
                 Handled::Moved => return Ok((true, false)),
@@ -83,6 +98,8 @@ struct Instance<'w, E: Engine> {
     offset: i64,
     /// The next attempt is the first since the start, or follows a failure.
     stores_attempt: bool,
+    /// Offset up to which events are processed one by one.
+    single_up_to: i64,
     /// Attempts at the event after `offset`.
     count: Count,
     /// Error of the last attempt at that event, until the consumer has skipped it or stopped.
@@ -99,6 +116,7 @@ impl<'w, E: Engine> Instance<'w, E> {
             shared,
             offset: 0,
             stores_attempt: true,
+            single_up_to: 0,
             count: Count::default(),
             final_error: None,
             failures: 0,
@@ -136,13 +154,24 @@ impl<'w, E: Engine> Instance<'w, E> {
     async fn follow(&mut self) -> Result<bool> {
         let mut events = self.part.stream.subscribe(&self.part.consumer).await?;
         self.start_after(events.fetched()).await?;
+        let mut pending = Pending::new();
         loop {
             let event = tokio::select! {
                 biased;
                 () = self.shared.stop.cancelled() => return Ok(false),
+                Some(event) = async { pending.pop_front() } => event,
                 event = events.recv() => event.ok_or(Error::Closed)??,
             };
-            let step = self.step_to(event).await?;
+            let mut step = self.step_to(event).await?;
+            self.fill(&mut step, &mut pending, Some(&mut events))
+                .await?;
+            self.split_if_suspect(&mut step, &mut pending);
+            if step.is_batch() {
+                if self.handle_batch(step, &mut pending).await? {
+                    continue;
+                }
+                return Ok(true);
+            }
             let handled = self.handle(&step).await?;
             self.stores_attempt = false;
             match handled {
@@ -170,6 +199,11 @@ impl<'w, E: Engine> Instance<'w, E> {
             *self = Self {
                 offset,
                 stores_attempt: self.stores_attempt,
+                single_up_to: if offset > self.offset {
+                    self.single_up_to
+                } else {
+                    0
+                },
                 ..Self::new(self.part, self.shared)
             };
         }
@@ -189,7 +223,11 @@ impl<'w, E: Engine> Instance<'w, E> {
                 "events were trimmed before the consumer read them"
             );
         }
-        Ok(Step { after, event })
+        Ok(Step {
+            after,
+            event,
+            rest: Vec::new(),
+        })
     }
 
     /// Counts a failure, and returns `true` if it is to be logged: the first, second, fourth, eighth …

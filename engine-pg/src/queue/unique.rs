@@ -37,6 +37,14 @@ pub(super) fn delete_unique(schema: &str, channel: &str, condition: &str, wakes:
     )
 }
 
+/// Selects the live job of the key `$2` in the queue `$1`.
+pub(super) fn find_unique(schema: &str) -> Statement {
+    let text = format!(
+        "SELECT job FROM {schema}.unique_keys WHERE queue = $1 AND key = $2 AND free_at IS NULL"
+    );
+    Statement::reading("reading a unique key", text)
+}
+
 /// Inserts jobs with keys; `$2` to `$16` are arrays with one value for each.
 pub(super) fn insert_unique(schema: &str, channel: &str) -> Statement {
     let run_at = saturating_add("now", "run_at");

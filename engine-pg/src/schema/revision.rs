@@ -15,7 +15,11 @@ const REVISIONS: &[&str] = &[
     ),
     include_str!("r6_schedule_backoff.sql"),
     include_str!("r7_lock_leases.sql"),
+    include_str!("r8_staged_events.sql"),
 ];
+
+/// Revision that has added staged events.
+pub(crate) const STAGED_EVENTS: i64 = 8;
 
 /// Revision that this crate needs, and the greatest version that it opens.
 #[allow(clippy::cast_possible_wrap, reason = "the list is short")]

@@ -3,6 +3,8 @@
 //! The row of a stream hands out its offsets and stays locked until the commit. So offsets have no
 //! gaps and are in commit order, and no reader can pass an event that commits later.
 
+use std::collections::BTreeSet;
+
 use alkstore::Result;
 use alkstore::engine::{NewEvent, Results, Topic};
 
@@ -11,35 +13,62 @@ use crate::notify::{OperationWakes, notify_all, notify_one};
 use crate::sql::{CLOCK, get, set_lock_timeout};
 use crate::statement::{Scope, Statement, reborrow};
 use crate::stream::is_newest;
+use crate::stream::staged::{has_staged, has_staged_after};
 
 const PUBLISHING: &str = "publishing";
 
 /// The statements that append events.
 #[derive(Debug)]
 pub(super) struct Appends {
+    /// For events without headers. They are faster.
+    plain: Forms,
+    /// The headers are the argument `$6`.
+    with_headers: Forms,
+}
+
+impl Appends {
+    /// Creates statements that do nothing and return no row if a stream has staged events.
+    pub(super) fn unless_staged(schema: &str, channel: &str) -> Self {
+        Self::new(schema, channel, true)
+    }
+
+    /// Creates statements that pass staged events: those have committed during the publish.
+    pub(super) fn after_move(schema: &str, channel: &str) -> Self {
+        Self::new(schema, channel, false)
+    }
+
+    fn new(schema: &str, channel: &str, guarded: bool) -> Self {
+        Self {
+            plain: Forms::new(schema, channel, false, guarded),
+            with_headers: Forms::new(schema, channel, true, guarded),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Forms {
     known: Statement,
     known_by_newest: Statement,
     new: Statement,
     any: Statement,
 }
 
-impl Appends {
-    /// Creates the statements for events without headers. They are faster.
-    pub(super) fn plain(schema: &str, channel: &str) -> Self {
-        Self::new(schema, channel, false)
-    }
-
-    /// Creates the statements for all events. The headers are the argument `$6`.
-    pub(super) fn with_headers(schema: &str, channel: &str) -> Self {
-        Self::new(schema, channel, true)
-    }
-
-    fn new(schema: &str, channel: &str, headers: bool) -> Self {
+impl Forms {
+    fn new(schema: &str, channel: &str, headers: bool, guarded: bool) -> Self {
+        let unless = |staged: String| match guarded {
+            true => format!("NOT {staged}"),
+            false => "true".to_owned(),
+        };
+        let guard = unless(has_staged_after(schema, "$2", "staged_after"));
+        let known =
+            |row: &str| append_to_known(schema, channel, headers, &format!("{row} AND {guard}"));
+        let staged = has_staged(schema, "wanted");
+        let any = format!("EXISTS (SELECT FROM unnest($2::text[]) AS wanted WHERE {staged})");
         Self {
-            known: append_to_known(schema, channel, headers, "name = $2"),
-            known_by_newest: append_to_known(schema, channel, headers, &is_newest(schema, "$2")),
-            new: append_to_new(schema, channel, headers),
-            any: append(schema, channel, headers),
+            known: known("name = $2"),
+            known_by_newest: known(&is_newest(schema, "$2")),
+            new: append_to_new(schema, channel, headers, &unless(has_staged(schema, "$2"))),
+            any: append(schema, channel, headers, &unless(any)),
         }
     }
 }
@@ -69,11 +98,11 @@ fn append_to_known(schema: &str, channel: &str, headers: bool, condition: &str) 
 
 /// Appends as [`append_to_known`] does, and creates the stream if it does not exist. The insert
 /// draws an id in either case.
-fn append_to_new(schema: &str, channel: &str, headers: bool) -> Statement {
+fn append_to_new(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement {
     let (wait, generation) = (wait(headers), generation("known.head + excluded.head"));
     let head = format!(
         "INSERT INTO {schema}.streams AS known (name, head)
-         SELECT $2::text, cardinality($4) WHERE {wait}
+         SELECT $2::text, cardinality($4) WHERE {wait} AND {guard}
          ON CONFLICT (name) DO UPDATE
          SET head = known.head + excluded.head, generation = {generation}
          RETURNING id, head"
@@ -108,7 +137,7 @@ fn append_after(schema: &str, channel: &str, head: &str, headers: bool) -> State
 
 /// Appends events with the keys `$3` and payloads `$4` to the streams `$2`, and returns their
 /// offsets. It locks the streams in the order of their names, so that two batches do not deadlock.
-fn append(schema: &str, channel: &str, headers: bool) -> Statement {
+fn append(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement {
     let notify = notify_all(channel, "$5::text[]");
     let (wait, generation) = (wait(headers), generation("known.head + excluded.head"));
     let (column, values) = match headers {
@@ -128,7 +157,7 @@ fn append(schema: &str, channel: &str, headers: bool) -> Statement {
              INSERT INTO {schema}.streams AS known (name, head)
              SELECT stream, size
              FROM (
-                 SELECT stream, count(*) AS size FROM given WHERE {wait}
+                 SELECT stream, count(*) AS size FROM given WHERE {wait} AND {guard}
                  GROUP BY stream ORDER BY stream COLLATE \"C\"
              ) AS sizes
              ON CONFLICT (name) DO UPDATE
@@ -156,18 +185,39 @@ impl Postgres {
         mut scope: Scope<'_>,
         events: &[NewEvent<'_>],
     ) -> Result<Results<i64>> {
+        let statements = &self.inner().statements.stream;
+        let offsets = self
+            .append_by(&statements.appends, reborrow(&mut scope), events)
+            .await?;
+        if offsets.len() == events.len() {
+            return Ok(offsets);
+        }
+        for stream in BTreeSet::from_iter(events.iter().map(|event| event.stream)) {
+            self.move_all(reborrow(&mut scope), stream).await?;
+        }
+        self.append_by(&statements.appends_after_move, scope, events)
+            .await
+    }
+
+    /// Returns the offsets of the events, or none if staged events come first.
+    async fn append_by(
+        &self,
+        appends: &Appends,
+        mut scope: Scope<'_>,
+        events: &[NewEvent<'_>],
+    ) -> Result<Results<i64>> {
         let Some(NewEvent { stream, .. }) = events.first() else {
             return Ok(Results::new());
         };
-        let (inner, statements) = (self.inner(), &self.inner().statements.stream);
+        let inner = self.inner();
         let one_stream = events.iter().all(|event| event.stream == *stream);
         let topics = if one_stream { &events[..1] } else { events };
         let topics = topics.iter().map(|event| Topic::stream(event.stream));
         let wakes = OperationWakes::new(inner, &scope, topics);
         let has_headers = events.iter().any(|event| event.headers.is_some());
         let appends = match has_headers {
-            false => &statements.plain_appends,
-            true => &statements.appends_with_headers,
+            false => &appends.plain,
+            true => &appends.with_headers,
         };
         let arguments = |wakes: &[String]| {
             let arguments = match one_stream {
@@ -195,7 +245,10 @@ impl Postgres {
         };
         let known_or_new = [known, &appends.new];
         let rows = wakes.run(scope, &known_or_new, arguments).await?;
-        let head: i64 = rows.first().map_or(Ok(0), |row| get(row, "head"))?;
+        let Some(row) = rows.first() else {
+            return Ok(Results::new());
+        };
+        let head: i64 = get(row, "head")?;
         let before = head - i64::try_from(events.len()).unwrap_or(i64::MAX);
         Ok((before + 1..=head).collect())
     }

@@ -43,6 +43,17 @@ impl From<&KeyInfo> for TakenKey {
 }
 
 impl Work<'_> {
+    pub(super) fn find_unique(&self, queue: &str, key: &str) -> Option<i64> {
+        let any_queue = self.rules.breaks(Fault::FindUniqueCrossesQueues);
+        let mut live = self
+            .state
+            .keys
+            .iter()
+            .filter(|(_, taken)| taken.free_at.is_none());
+        let found = live.find(|(name, _)| (any_queue || name.0 == queue) && name.1 == key);
+        found.map(|(_, taken)| taken.job)
+    }
+
     /// Frees a key that a job takes after its end.
     pub(in crate::reference) fn free_ended_key(&mut self, name: &(String, String), job: i64) {
         let key = self.state.keys.get(name);

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Error, Result};
 use crate::options::QueueOpts;
 
-/// Options of a consumer for events that fail.
+/// Options of a consumer for batches and for events that fail.
 ///
 /// ```
 /// use alkstore::worker::ConsumerOpts;
@@ -21,9 +21,28 @@ pub struct ConsumerOpts {
     pub skip_to: Option<String>,
     /// Queue options of the jobs in `skip_to`. Default: those of [`QueueOpts::default`].
     pub skip_opts: QueueOpts,
+    /// Maximum number of events in a transaction; `None`, the default, is one.
+    pub batch: Option<usize>,
 }
 
 impl ConsumerOpts {
+    /// Lets up to `n` events that are already there share a transaction. A worker refuses 0.
+    ///
+    /// A batch never waits to fill. It ends with the event that reaches 4 MiB, and with the call of the
+    /// handler that ends after 200 ms or after a stop. If it fails or is postponed, it is rolled back
+    /// without an attempt, and its events are processed one by one. With
+    /// [`max_attempts`](Self::max_attempts()) so are those of the first batch after a start, because
+    /// one of them may have ended the process.
+    ///
+    /// ```
+    /// let opts = alkstore::worker::ConsumerOpts::default().batch(50);
+    /// ```
+    #[must_use]
+    pub fn batch(mut self, n: usize) -> Self {
+        self.batch = Some(n);
+        self
+    }
+
     /// Sets the maximum number of attempts at an event.
     ///
     /// The attempts are stored, so the limit also holds for an event that ends the process. Such an

@@ -87,7 +87,7 @@ impl<E: Engine> Instance<'_, E> {
             process.instrument(span).await
         };
         match unwound(work).await {
-            Ok(Processed::Committed) => {
+            Ok(Processed::Committed { .. }) => {
                 self.record(End::Done, begun);
                 return Ok(Some(Handled::Done));
             }
@@ -174,7 +174,7 @@ impl<E: Engine> Instance<'_, E> {
             error: error.to_owned(),
         };
         let (settings, opts) = (self.part.opts.skip_opts.settings()?, EnqueueOpts::default());
-        let Some(mut tx) = step.begin(self.shared, consumer).await? else {
+        let Some(mut tx) = step.begin(self.shared, consumer, step.last()).await? else {
             return Ok(false);
         };
         tx.insert(queue, settings, &opts, &skipped).await?;

@@ -1,0 +1,104 @@
+//! Batches: events that share a transaction.
+//!
+//! The handler gets the events themselves, not copies. After a failure the consumer reads them again
+//! and processes them one by one, so only single events have attempts.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::Instance;
+use super::step::{Processed, Step};
+use crate::engine::{Engine, StreamEvent};
+use crate::error::Result;
+use crate::stream::subscription::EventReceiver;
+use crate::worker::attempt::unwound;
+use crate::worker::summary::End;
+use crate::{payload, telemetry};
+
+/// Size of a batch in bytes: it ends with the event that reaches this size.
+const MAX_BYTES: usize = 4 << 20;
+
+/// Events that were read and are in no step yet.
+pub(super) type Pending = VecDeque<StreamEvent>;
+
+impl<E: Engine> Instance<'_, E> {
+    /// Adds the events that are already there to a step: the pending ones, then those of the receiver.
+    pub(super) async fn fill(
+        &self,
+        step: &mut Step,
+        pending: &mut Pending,
+        mut receiver: Option<&mut EventReceiver<E>>,
+    ) -> Result<()> {
+        if step.event.offset <= self.single_up_to {
+            return Ok(());
+        }
+        let (limit, mut bytes) = (self.part.opts.batch.unwrap_or(1), step.event.size());
+        while step.rest.len() + 1 < limit && bytes < MAX_BYTES {
+            let next = match (pending.pop_front(), &mut receiver) {
+                (None, Some(receiver)) => receiver.next_of_backlog().await?,
+                (next, _) => next,
+            };
+            let Some(event) = next else { break };
+            // The next step reports the events that were trimmed.
+            if event.offset != step.last() + 1 {
+                pending.push_front(event);
+                break;
+            }
+            bytes += event.size();
+            step.rest.push(event);
+        }
+        Ok(())
+    }
+
+    /// Splits the first batch of a consumer that limits attempts. If one of its events has ended the
+    /// process, that event is then the first after the next start, and its attempts are stored.
+    pub(super) fn split_if_suspect(&mut self, step: &mut Step, pending: &mut Pending) {
+        if step.is_batch() && self.stores_attempt && self.part.opts.max_attempts.is_some() {
+            self.single_up_to = step.last();
+            put_back(std::mem::take(&mut step.rest), pending);
+        }
+    }
+
+    /// Processes a batch. Returns `false` if the caller must read again from the saved offset.
+    pub(super) async fn handle_batch(&mut self, step: Step, pending: &mut Pending) -> Result<bool> {
+        let (part, shared, begun) = (self.part, self.shared, Instant::now());
+        let ((stream, consumer), offset, last) = (self.names(), step.event.offset, step.last());
+        match unwound(async { (part.process)(Arc::clone(shared), step).await }).await {
+            Ok(Processed::Committed { left }) => {
+                let saved = left.first().map_or(last, |next| next.offset - 1);
+                let done = u32::try_from(saved - offset + 1).unwrap_or(u32::MAX);
+                let each = begun.elapsed() / done;
+                shared.claims.counters.add(End::Done, done.into());
+                (0..done).for_each(|_| telemetry::ended(stream, End::Done.name(), each));
+                self.move_to(saved);
+                put_back(left, pending);
+                return Ok(true);
+            }
+            Ok(Processed::Moved) => {}
+            Ok(Processed::NotBegun(error)) => return Err(error),
+            Ok(Processed::Postponed) => self.single_up_to = last,
+            Err(failure) => {
+                let error = payload::redacted(failure.message());
+                tracing::warn!(
+                    error,
+                    stream,
+                    consumer,
+                    offset,
+                    last,
+                    "a batch failed, and its events are tried one by one"
+                );
+                self.single_up_to = last;
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn put_back(events: Vec<StreamEvent>, pending: &mut Pending) {
+    events
+        .into_iter()
+        .rev()
+        .for_each(|event| pending.push_front(event));
+}
