@@ -6,7 +6,7 @@ use sqlx::{AssertSqlSafe, PgConnection, Row as _};
 
 use super::Schema;
 use super::migrate::{MIGRATING, repair};
-use super::revision::NEWEST;
+use super::revision::{NEWEST, STAGED_EVENTS};
 use crate::error::failed;
 
 /// Oldest supported server.
@@ -105,6 +105,11 @@ impl Schema {
         // Version 4 has changed the functions of version 2.
         let lacks_functions = version < 4
             || version_table.owned && self.lacks_functions(connection).await.map_err(fail)?;
+        let (lacks_moves, staged_is_behind) = match version_table.owned && revision >= STAGED_EVENTS
+        {
+            true => self.inspect_staging(connection).await.map_err(fail)?,
+            false => (false, false),
+        };
         let [has_pending, has_lifetime] = OLD_PENDING_INDEXES.map(exists);
         let repairs = [
             (has_pending, repair::DROP_PENDING),
@@ -113,6 +118,8 @@ impl Schema {
             (!has_tokens, repair::LOCK_TOKENS),
             (is_behind, repair::SEQUENCES),
             (lacks_functions, repair::UNIQUE_FUNCTIONS),
+            (lacks_moves, repair::STAGED_FUNCTIONS),
+            (staged_is_behind, repair::STAGED_SEQUENCE),
         ];
         let needed = repairs.into_iter().filter(|(needed, _)| *needed);
         Ok(Found {
@@ -149,6 +156,26 @@ impl Schema {
         let lacks = sqlx::query_scalar(text).persistent(false).bind(&self.name);
         let table = format!("{}.unique_keys", self.quoted());
         lacks.bind(table).fetch_one(connection).await
+    }
+
+    /// Returns whether a function of staged events is missing or names another schema, and whether such
+    /// events were copied without their sequence.
+    async fn inspect_staging(&self, connection: &mut PgConnection) -> sqlx::Result<(bool, bool)> {
+        let schema = self.quoted();
+        let text = format!(
+            "SELECT count(*) < 2, EXISTS (
+                 SELECT FROM pg_sequences
+                 WHERE schemaname = $1 AND sequencename = 'staged_events_seq' AND last_value IS NULL
+             ) AND EXISTS (SELECT FROM {schema}.staged_events)
+             FROM pg_proc WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1)
+                 AND proname IN ('lock_stream', 'move_staged') AND strpos(prosrc, $2) > 0"
+        );
+        let found = sqlx::query_as(AssertSqlSafe(text)).persistent(false);
+        found
+            .bind(&self.name)
+            .bind(format!("{schema}.streams"))
+            .fetch_one(connection)
+            .await
     }
 
     /// Reads the relations of the schema that have names of the library's.

@@ -38,6 +38,10 @@ pub(super) mod repair {
     /// Creates the functions of unique jobs. They contain the schema's name, which may change, and a
     /// copy of the tables may lack them.
     pub(crate) const UNIQUE_FUNCTIONS: &str = include_str!("unique_functions.sql");
+    /// Creates the functions of staged events, for the same reasons.
+    pub(crate) const STAGED_FUNCTIONS: &str = include_str!("staged_functions.sql");
+    /// Advances the sequence of staged events, as [`SEQUENCES`] does for the others.
+    pub(crate) const STAGED_SEQUENCE: &str = "SELECT setval({quote}{schema}.staged_events_seq{quote}, max(id)) FROM {schema}.staged_events";
 }
 
 /// Lock timeout of a migration. All later users of a table wait behind it.

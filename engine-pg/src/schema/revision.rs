@@ -15,7 +15,10 @@ const REVISIONS: &[&str] = &[
     ),
     include_str!("r6_schedule_backoff.sql"),
     include_str!("r7_lock_leases.sql"),
-    include_str!("r8_staged_events.sql"),
+    concat!(
+        include_str!("r8_staged_events.sql"),
+        include_str!("staged_functions.sql")
+    ),
 ];
 
 /// Revision that has added staged events.
