@@ -14,6 +14,8 @@
 //! `ALKSTORE_CRASH_ROUNDS` sets the number of signals, and `ALKSTORE_UNIQUE_ENQUEUES` that of the enqueues by each
 //! of 16 processes.
 
+pub mod consumer;
+
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 

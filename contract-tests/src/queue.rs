@@ -117,6 +117,8 @@ alkstore_macros::cases! {
 
     cancel_deletes_pending_and_claimed_jobs,
     cancel_ignores_dead_jobs_and_other_queues,
+    a_cancel_commits_with_its_transaction,
+    a_cancel_by_key_deletes_the_job_and_its_next_run,
     get_job_returns_jobs_of_its_own_queue_only,
 
     a_job_keeps_the_options_of_its_enqueue,

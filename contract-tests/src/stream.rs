@@ -1,5 +1,6 @@
 //! Streams: durable events in one order, for any number of consumers.
 
+mod append;
 mod buffer;
 mod concurrent;
 mod consumer;
@@ -13,6 +14,7 @@ use alkstore::{Error, Headers};
 use crate::Harness;
 use crate::support::{PanicsIfSerialized, numbers, offsets, read_all, refused};
 
+use append::*;
 use buffer::*;
 use concurrent::*;
 use consumer::*;
@@ -94,6 +96,10 @@ alkstore_macros::cases! {
     a_dropped_subscribe_does_not_affect_later_ones,
     a_subscription_can_move_between_tasks,
     losing_the_database_ends_its_subscriptions,
+    an_appended_event_is_published_by_its_commit,
+    appends_and_publishes_keep_their_order,
+    every_reader_sees_appended_events,
+    an_open_append_holds_up_nobody,
 }
 
 /// The offsets of each stream are 1, 2, 3 and so on.

@@ -2,6 +2,7 @@
 
 mod consumer;
 mod drain;
+mod event_batch;
 mod panics;
 mod prefetch;
 mod restart;
@@ -24,6 +25,7 @@ use crate::support::{assert_invalid_argument, error_of, eventually, never, withi
 
 use consumer::*;
 use drain::*;
+use event_batch::*;
 use panics::*;
 use prefetch::*;
 use restart::*;
@@ -85,6 +87,11 @@ alkstore_macros::cases! {
     a_skipped_event_has_the_queue_options_of_its_consumer,
     an_event_that_ends_the_process_is_skipped,
     restarts_do_not_skip_a_healthy_event,
+    an_event_that_ends_the_process_in_a_batch_is_skipped_alone,
+    a_batch_takes_the_events_that_are_there,
+    a_batch_of_events_is_bounded_in_time,
+    only_the_bad_event_of_a_batch_counts_an_attempt,
+    a_failed_set_of_events_is_split,
 }
 
 /// Returns the queue of the tests.

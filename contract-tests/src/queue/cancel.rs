@@ -1,7 +1,7 @@
-use alkstore::{EnqueueOpts, JobState};
+use alkstore::{EnqueueOpts, JobState, OnConflict};
 
 use super::*;
-use crate::Harness;
+use crate::{Extension, Harness};
 
 /// `cancel` deletes a live job, pending or claimed, and leaves no dead job.
 pub(super) async fn cancel_deletes_pending_and_claimed_jobs<H: Harness>(h: &H) {
@@ -61,4 +61,48 @@ pub(super) async fn get_job_returns_jobs_of_its_own_queue_only<H: Harness>(h: &H
     for id in [live + 1, 0, -1, i64::MIN, i64::MAX] {
         assert_eq!(queue.get_job(id).await.unwrap(), None, "id {id}");
     }
+}
+
+/// `cancel_tx` deletes a job of its queue with the commit, and not with a rollback.
+pub(super) async fn a_cancel_commits_with_its_transaction<H: Harness>(h: &H) {
+    if Extension::CancelInTx.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let queue = plain(&store);
+    let id = put(&queue, EnqueueOpts::default()).await;
+    for commit in [false, true] {
+        let mut tx = store.begin_tx().await.unwrap();
+        assert!(!tx.cancel_tx("other", id).await.unwrap());
+        assert!(tx.cancel_tx(queue.name(), id).await.unwrap());
+        assert!(!tx.cancel_tx(queue.name(), id).await.unwrap());
+        match commit {
+            true => tx.commit().await.unwrap(),
+            false => tx.rollback().await.unwrap(),
+        }
+        assert_eq!(queue.get_job(id).await.unwrap().is_none(), commit);
+    }
+}
+
+/// `cancel_unique_tx` deletes the job of a key and its next run, in its own queue only.
+pub(super) async fn a_cancel_by_key_deletes_the_job_and_its_next_run<H: Harness>(h: &H) {
+    if Extension::CancelInTx.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let [other, queue] = ["a", "b"].map(|name| store.queue(name, QueueOpts::default()).unwrap());
+    let (opts, again) = (EnqueueOpts::default, OnConflict::RunAgain);
+    let kept = other.enqueue_unique("k", &0, opts(), again).await.unwrap();
+    queue.enqueue_unique("k", &1, opts(), again).await.unwrap();
+    let claim = take(&queue, "w").await;
+    queue.enqueue_unique("k", &2, opts(), again).await.unwrap();
+    let mut tx = store.begin_tx().await.unwrap();
+    assert!(tx.cancel_unique_tx("b", "k").await.unwrap());
+    assert!(!tx.cancel_unique_tx("b", "k").await.unwrap());
+    tx.commit().await.unwrap();
+    assert!(!claim.ack().await.unwrap());
+    none_ready(&queue).await;
+    assert_eq!(job(&other, kept.id).await.state, JobState::Pending);
+    let next = queue.enqueue_unique("k", &3, opts(), again).await.unwrap();
+    assert_eq!(next.outcome, alkstore::EnqueueOutcome::New);
 }

@@ -109,3 +109,28 @@ pub(super) async fn restarts_do_not_skip_a_healthy_event<H: Harness>(h: &H) {
     }
     assert_eq!(done, 1);
 }
+
+/// The first end of the process is in the middle of the second batch. Only its cause is skipped.
+pub(super) async fn an_event_that_ends_the_process_in_a_batch_is_skipped_alone<H: Harness>(h: &H) {
+    if Extension::ConsumerState.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let (stream, opts) = (store.stream("stream").unwrap(), skipping(1).batch(4));
+    stream
+        .publish_batch(&[0, 0, 0, 0, 0, 0, 2, 0].map(|n| (None, n)))
+        .await
+        .unwrap();
+    for saved in [4, 6, 6, 6, 6] {
+        within(h, die(&store, opts.clone())).await;
+        assert_eq!(stream.get_offset("billing").await.unwrap(), saved);
+    }
+    let running = Running::start(
+        store
+            .worker("w", StopToken::new())
+            .stream_with(&stream, "billing", opts, hang),
+    );
+    processed(h, &store, 8).await;
+    let summary = running.stop(h).await;
+    assert_eq!((summary.done, summary.dead), (1, 1));
+}

@@ -30,3 +30,25 @@ async fn worker_process() {
 async fn unique_process() {
     crash::enqueue_unique(crash::open::<Postgres>().await).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killed_batched_consumers_count_each_event_once() {
+    let harness = PostgresHarness::new().await;
+    let start = || crash::process("crash::consumer_process", &harness.url());
+    crash::consumer::run(&harness, start).await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_memory_of_a_consumer_does_not_grow_with_its_backlog() {
+    let harness = PostgresHarness::new().await;
+    let start = || crash::process("crash::consumer_process", &harness.url());
+    let peaks = crash::consumer::compare_memory(&harness, start).await;
+    println!("Postgres: {peaks:?} KiB");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "started by another test of this module, in a process of its own"]
+async fn consumer_process() {
+    crash::consumer::work::<PostgresHarness>(crash::open::<Postgres>().await).await;
+}

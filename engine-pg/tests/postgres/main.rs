@@ -29,6 +29,8 @@ mod runtimes;
 mod schema;
 mod server;
 mod sessions;
+mod staged;
+mod staged_crash;
 mod stream;
 mod stress;
 mod support;
