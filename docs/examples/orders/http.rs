@@ -40,7 +40,8 @@ async fn create_order<E: Shop>(
     app.bills
         .enqueue_tx(&mut tx, &order, EnqueueOpts::default())
         .await?;
-    tx.publish_tx(app.orders.name(), &order).await?;
+    tx.append_tx(app.orders.name(), Some(&order.customer), &order)
+        .await?;
     tx.commit().await?;
     Ok((StatusCode::CREATED, Json(order)).into_response())
 }

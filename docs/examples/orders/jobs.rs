@@ -3,19 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::worker::{Attempt, Done, Failure, Outcome, Received, Worker};
+use alkstore::worker::{Attempt, ConsumerOpts, Done, Failure, Outcome, Received, Worker};
 use alkstore::{EnqueueOpts, OnConflict, Tx};
 
 use super::{App, Order, Shop, partner};
 
 /// Creates the worker of the service. Any number of instances may run it.
 pub fn worker<E: Shop>(app: &Arc<App<E>>) -> Worker<E, Arc<App<E>>> {
+    let batched = ConsumerOpts::default().batch(50);
     app.store
         .worker("orders", Arc::clone(app))
         .queue_tx(&app.packing, 4, pack)
         .queue(&app.mail, 8, mail)
         .queue(&app.closing, 1, close_day)
-        .stream(&app.orders, "totals", add_to_totals)
+        .stream_with(&app.orders, "totals", batched, add_to_totals)
         .outbox(&app.bills, 4, bill)
         .schedules()
         .sweep(Duration::from_secs(600))
