@@ -22,6 +22,9 @@ const QUEUE: &str = "mail";
 /// Number of jobs that wait for a slot, for short handlers.
 const PREFETCH: usize = 100;
 
+/// Environment variable that turns [`PREFETCH`] off.
+const DEFAULT_WORKER: &str = "PEER_DEFAULT_WORKER";
+
 /// Channel of the wakes.
 const CHANNEL: &str = "news";
 
@@ -68,7 +71,10 @@ impl<E: Measured> Peer for Ours<E> {
                 Ok(Done)
             });
         }
-        worker.prefetch(PREFETCH).run(StopToken::new()).await?;
+        if std::env::var_os(DEFAULT_WORKER).is_none() {
+            worker = worker.prefetch(PREFETCH);
+        }
+        worker.run(StopToken::new()).await?;
         Err("the worker stopped".into())
     }
 

@@ -16,7 +16,7 @@ pub(crate) struct Machine {
     processor: String,
     memory_gib: u64,
     kernel: String,
-    file_system: String,
+    pub(crate) file_system: String,
     compiler: String,
     postgres: Option<String>,
 }

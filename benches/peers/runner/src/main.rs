@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod bars;
+mod cargo;
 mod case;
 mod cost;
 mod curves;
@@ -28,6 +29,7 @@ mod slot;
 mod svg;
 mod table;
 mod targets;
+mod transactions;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -60,6 +62,10 @@ fn run(options: &Options) -> Result<()> {
         .ancestors()
         .nth(2)
         .ok_or("the package is not in `benches/peers`")?;
+    if options.transactions {
+        let out = options.out(root.join("docs/benchmarks"));
+        return transactions::run(&folder.join("transactions"), out.as_deref(), options);
+    }
     let peers = build(folder, options);
     let needs_postgres = peers
         .iter()

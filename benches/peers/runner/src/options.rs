@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-use crate::peers::Engine;
+use crate::peers::{Engine, OURS_DEFAULT};
+use crate::transactions::Setup;
 
 /// Runs the comparison benchmarks and prints a table of the results.
 #[derive(Debug, Parser)]
@@ -17,6 +18,7 @@ pub(crate) struct Options {
     pub(crate) scale: f64,
     /// Maximum measured time of most measurements, in seconds.
     #[arg(long, default_value = "1", value_parser = parse_positive)]
+    #[arg(default_value_if("transactions", "true", "0.5"))]
     pub(crate) seconds: f64,
     /// Measure for a shorter time: one round with a quarter of the times and backlogs.
     #[arg(long, conflicts_with_all = ["rounds", "scale"])]
@@ -27,6 +29,15 @@ pub(crate) struct Options {
     /// Show only where the processor time of each workload is spent, through `perf`.
     #[arg(long, conflicts_with = "pressure")]
     pub(crate) profile: bool,
+    /// Measure only work in transactions, beside the same work by hand.
+    #[arg(long, conflicts_with_all = ["pressure", "profile"])]
+    pub(crate) transactions: bool,
+    /// Checkout of an earlier release, for the column "before".
+    #[arg(long, value_name = "FOLDER", requires = "transactions")]
+    pub(crate) before: Option<PathBuf>,
+    /// Set-ups to measure, separated by commas.
+    #[arg(long, value_delimiter = ',', requires = "transactions")]
+    setups: Option<Vec<Setup>>,
     /// Folder for the results. Without it, only a complete run writes files.
     #[arg(long, value_name = "FOLDER")]
     out: Option<PathBuf>,
@@ -66,7 +77,10 @@ impl Options {
     /// Returns the folder for the results. Only a complete run may write to `default`, which is in
     /// the repository.
     pub(crate) fn out(&self, default: PathBuf) -> Option<PathBuf> {
-        let is_partial = self.peers.is_some() || self.workloads.is_some() || self.engine.is_some();
+        let is_partial = self.peers.is_some()
+            || self.workloads.is_some()
+            || self.engine.is_some()
+            || self.setups.is_some();
         let is_complete = !is_partial && self.scale >= 1.0;
         self.out.clone().or_else(|| is_complete.then_some(default))
     }
@@ -74,7 +88,7 @@ impl Options {
     /// Returns `true` if a peer is measured. `ours` is, because the others are compared with it. Only
     /// `--pressure` keeps its earlier results.
     pub(crate) fn includes_peer(&self, package: &str) -> bool {
-        let is_needed = package == "ours" && self.pressure.is_none();
+        let is_needed = matches!(package, "ours" | OURS_DEFAULT) && self.pressure.is_none();
         is_needed || includes(self.peers.as_deref(), package)
     }
 
@@ -82,6 +96,12 @@ impl Options {
     pub(crate) fn includes_workload(&self, workload: &str, case: &str) -> bool {
         let selected = self.workloads.as_deref();
         includes(selected, workload) || includes(selected, case)
+    }
+
+    /// Returns `true` if a set-up is measured.
+    pub(crate) fn includes_setup(&self, setup: Setup) -> bool {
+        self.includes_engine(setup.engine())
+            && self.setups.as_ref().is_none_or(|all| all.contains(&setup))
     }
 
     /// Returns `true` if an engine is measured.
@@ -156,6 +176,7 @@ mod tests {
             "--scale 0",
             "--seconds -1",
             "--engine mysql",
+            "--setups hosted",
             "--x",
         ] {
             assert!(parse(line).is_err(), "{line}");

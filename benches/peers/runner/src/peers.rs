@@ -3,13 +3,12 @@
 use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use clap::ValueEnum;
-use serde_json::Value;
 
-use crate::Result;
 use crate::case::Case;
+use crate::{Result, cargo};
 
 /// The database that a library runs on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -39,7 +38,7 @@ impl fmt::Display for Engine {
 /// The package of a peer.
 #[derive(Debug)]
 pub(crate) struct Package {
-    /// Name of the folder.
+    /// Name of the folder, or [`OURS_DEFAULT`].
     pub(crate) name: &'static str,
     engines: &'static [Engine],
 }
@@ -50,10 +49,17 @@ impl Package {
     }
 }
 
+/// Name of `ours` with a worker that has the default settings, without `prefetch`.
+pub(crate) const OURS_DEFAULT: &str = "ours-default";
+
 /// All packages. `ours` comes first, because the others are compared with it.
 pub(crate) const PACKAGES: &[Package] = &[
     Package {
         name: "ours",
+        engines: Engine::ALL,
+    },
+    Package {
+        name: OURS_DEFAULT,
         engines: Engine::ALL,
     },
     Package {
@@ -106,6 +112,8 @@ pub(crate) const PACKAGES: &[Package] = &[
 #[derive(Debug, Clone)]
 pub(crate) struct Peer {
     binary: PathBuf,
+    /// `true` for [`OURS_DEFAULT`].
+    default_worker: bool,
     /// Program that runs the binary, with its arguments. It may be empty.
     wrapper: Vec<OsString>,
     /// Supported workloads, and `full` if the peer supports full durability.
@@ -115,31 +123,9 @@ pub(crate) struct Peer {
 impl Peer {
     /// Builds a package and reads the list of supported workloads.
     pub(crate) fn build(folder: &Path, package: &'static Package) -> Result<Self> {
-        let manifest = folder.join(package.name).join("Cargo.toml");
-        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        // Cargo sets these variables for this package. Build scripts that read them would run
-        // again.
-        for (name, _) in std::env::vars_os() {
-            let is_package = name.to_string_lossy().starts_with("CARGO_PKG_");
-            if is_package || name == "CARGO_MANIFEST_DIR" || name == "CARGO_MANIFEST_PATH" {
-                cargo.env_remove(name);
-            }
-        }
-        let output = cargo
-            .args(["build", "--release", "--locked", "--message-format"])
-            .args(["json-render-diagnostics", "--manifest-path"])
-            .arg(manifest)
-            .stderr(Stdio::inherit())
-            .output()?;
-        if !output.status.success() {
-            return Err(format!("{} does not build", package.name).into());
-        }
-        // The target folder may be anywhere, so the path comes from cargo's output.
-        let binary = String::from_utf8(output.stdout)?
-            .lines()
-            .filter_map(|line| serde_json::from_str::<Value>(line).ok())
-            .find_map(|message| message["executable"].as_str().map(PathBuf::from))
-            .ok_or_else(|| format!("{} has no binary", package.name))?;
+        let default_worker = package.name == OURS_DEFAULT;
+        let name = if default_worker { "ours" } else { package.name };
+        let binary = cargo::build(&folder.join(name), &["--locked"])?;
         let mut workloads = Vec::new();
         for &engine in package.engines {
             let arguments = ["workloads", engine.name()];
@@ -147,8 +133,12 @@ impl Peer {
             let listed = String::from_utf8(output.stdout)?;
             workloads.extend(listed.lines().map(|line| (engine, line.to_owned())));
         }
+        if default_worker {
+            workloads.retain(|(_, name)| name == "worker" || name == "worker_sleep");
+        }
         Ok(Self {
             binary,
+            default_worker,
             wrapper: Vec::new(),
             workloads,
         })
@@ -180,11 +170,17 @@ impl Peer {
 
     /// Creates a command that runs the binary.
     pub(crate) fn command(&self) -> Command {
-        let Some((program, arguments)) = self.wrapper.split_first() else {
-            return Command::new(&self.binary);
+        let mut command = match self.wrapper.split_first() {
+            Some((program, arguments)) => {
+                let mut command = Command::new(program);
+                command.args(arguments).arg(&self.binary);
+                command
+            }
+            None => Command::new(&self.binary),
         };
-        let mut command = Command::new(program);
-        command.args(arguments).arg(&self.binary);
+        if self.default_worker {
+            command.env("PEER_DEFAULT_WORKER", "1");
+        }
         command
     }
 }

@@ -1,0 +1,104 @@
+//! Compares work in transactions with the same work by hand, and with other libraries.
+
+mod measure;
+mod programs;
+mod proxy;
+mod rows;
+mod setup;
+mod table;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum as _;
+
+use crate::Result;
+use crate::machine::Machine;
+use crate::options::Options;
+use measure::Series;
+use programs::Programs;
+use rows::{ROWS, Row, Run};
+use setup::Databases;
+
+pub(crate) use setup::Setup;
+
+/// Start of the written file.
+const HEADER: &str = "<!-- Written by benches/peers/runner. -->\n\n# Comparison: transactions\n\n";
+
+/// The results of all rounds.
+type Results = BTreeMap<(Setup, Run), Series>;
+
+/// Measures the selected rows in rotation, prints the tables, and writes them to `out`.
+pub(crate) fn run(folder: &Path, out: Option<&Path>, options: &Options) -> Result<()> {
+    let rows: Vec<_> = ROWS
+        .iter()
+        .filter(|row| options.includes_workload(row.group, row.id))
+        .collect();
+    let mut setups = Setup::value_variants().to_vec();
+    setups.retain(|setup| options.includes_setup(*setup));
+    let plan = plan(&setups, &rows, options);
+    if plan.is_empty() {
+        return Err("the options select no row; benches/peers/README.md lists them".into());
+    }
+    let programs = Programs::build(
+        folder,
+        plan.iter().map(|(_, run)| run.library),
+        options.before.as_deref(),
+    )?;
+    let databases = Databases::start(&setups)?;
+    let machine = Machine::describe(databases.server())?;
+    let time = Duration::from_secs_f64(options.seconds * options.scale);
+    let (start, mut results) = (Instant::now(), Results::new());
+    for round in 1..=options.rounds {
+        for &(setup, run) in &plan {
+            let series = results.entry((setup, run)).or_default();
+            let text = match series.measure(programs.of(run.library), run, time, || {
+                databases.create(setup)
+            }) {
+                Ok(value) => run.metric().format(value),
+                Err(error) => format!("failed: {error}"),
+            };
+            let seconds = start.elapsed().as_secs_f64();
+            eprintln!("{seconds:5.1} s, round {round}: {setup}: {run}: {text}");
+        }
+    }
+    let before = options.before.as_deref().and_then(programs::commit);
+    let before = before.map(|commit| format!(" \"Before\" is commit {commit}."));
+    let text = format!(
+        "Measured on {machine}.\nThe databases are on {}. Rounds: {}, of {time:?} each.{}\n{}",
+        machine.file_system,
+        options.rounds,
+        before.unwrap_or_default(),
+        table::markdown(&setups, &rows, &results)?
+    );
+    print!("{text}");
+    if let Some(out) = out {
+        std::fs::create_dir_all(out)?;
+        std::fs::write(out.join("transactions.md"), format!("{HEADER}{text}"))?;
+    }
+    match results.values().any(|series| series.error.is_some()) {
+        true => Err("some measurements failed".into()),
+        false => Ok(()),
+    }
+}
+
+/// Plans one round. A run that several rows need is measured once.
+fn plan(setups: &[Setup], rows: &[&Row], options: &Options) -> Vec<(Setup, Run)> {
+    let mut plan = Vec::new();
+    for &setup in setups {
+        for row in rows {
+            let before = row.before().filter(|_| options.before.is_some());
+            let peers = rows::PEERS
+                .into_iter()
+                .filter(|peer| setup != Setup::Sqlite && options.includes_peer(peer));
+            let runs = [row.baseline(), Some(row.ours), before].into_iter();
+            for run in runs.chain(peers.map(|peer| row.peer(peer))).flatten() {
+                if !plan.contains(&(setup, run)) {
+                    plan.push((setup, run));
+                }
+            }
+        }
+    }
+    plan
+}

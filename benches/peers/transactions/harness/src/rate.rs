@@ -1,0 +1,65 @@
+//! Measures operations per second.
+
+use std::time::{Duration, Instant};
+
+use tokio::task::{JoinHandle, JoinSet};
+
+use crate::{Arguments, Library, Result, progress, wait_for_start};
+
+/// Measures tasks that commit one transaction after the other.
+pub(crate) async fn of_writers(
+    library: &'static impl Library,
+    arguments: &Arguments,
+) -> Result<(f64, Duration)> {
+    let (workload, tasks) = (arguments.workload, arguments.tasks);
+    let write = move || async move { library.write(workload).await.map(|_| 1) };
+    // The first transactions open the connections.
+    let first: JoinSet<_> = (0..tasks).map(|_| write()).collect();
+    for written in first.join_all().await {
+        progress::add(written?);
+    }
+    wait_for_start()?;
+    observe(
+        tokio::spawn(progress::repeat(tasks, write)),
+        arguments.time,
+        usize::MAX,
+    )
+    .await
+}
+
+/// Measures a worker or consumer with a backlog.
+pub(crate) async fn of_worker(
+    library: &'static impl Library,
+    arguments: &Arguments,
+) -> Result<(f64, Duration)> {
+    wait_for_start()?;
+    let work = tokio::spawn(library.work(arguments.workload, arguments.tasks));
+    while progress::count() < arguments.tasks && !work.is_finished() {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    observe(work, arguments.time, arguments.backlog).await
+}
+
+/// Returns the rate after a warm-up, and the measured time. Stops before the backlog is empty.
+async fn observe(
+    work: JoinHandle<Result<()>>,
+    time: Duration,
+    backlog: usize,
+) -> Result<(f64, Duration)> {
+    wait(time / 4, backlog / 4);
+    let (before, start) = (progress::count(), Instant::now());
+    wait(time, backlog / 10 * 9);
+    let (operations, time) = (progress::count() - before, start.elapsed());
+    progress::stop();
+    work.await??;
+    Ok((operations as f64 / time.as_secs_f64(), time))
+}
+
+/// Blocks the main thread for a time, or until the counter reaches a limit. A timer of the busy
+/// runtime could be late.
+fn wait(time: Duration, limit: usize) {
+    let start = Instant::now();
+    while start.elapsed() < time && progress::count() < limit {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}

@@ -1,0 +1,94 @@
+//! The measured workloads.
+
+use std::str::FromStr;
+
+/// A measured workload. Its name on the command line is that of its variant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Workload {
+    /// A row and a job in one transaction.
+    Enqueue,
+    /// A row and a job in a transaction that the application began.
+    Join,
+    /// A row and an event, by `publish_tx`.
+    Publish,
+    /// A row and an event, by `append_tx`.
+    Append,
+    /// A job that is completed in the transaction of its handler's row.
+    QueueTx,
+    /// [`Self::QueueTx`] with `prefetch_auto`.
+    QueueTxAuto,
+    /// An event whose offset is saved in the transaction of its handler's row.
+    Consumer,
+    /// [`Self::Consumer`] with 50 events in a commit.
+    ConsumerBatch,
+    /// [`Self::ConsumerBatch`] with one statement for all rows.
+    ConsumerSet,
+    /// A job whose handler does nothing.
+    Worker,
+    /// [`Self::Worker`] with `prefetch(100)`.
+    WorkerPrefetch,
+    /// [`Self::Worker`] with `prefetch_auto`.
+    WorkerAuto,
+    /// Time from the commit of [`Self::Enqueue`] until an idle worker starts the job.
+    Start,
+    /// [`Self::Start`] with the transaction of [`Self::Join`].
+    StartJoin,
+}
+
+/// A group of workloads that are measured and verified in the same way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Transactions of the application.
+    Writes,
+    /// A backlog of jobs that write nothing.
+    Jobs,
+    /// A backlog of jobs that write a row each.
+    TxJobs,
+    /// A backlog of events that write a row each.
+    Events,
+    /// Single jobs for an idle worker.
+    Latency,
+}
+
+impl Workload {
+    /// Returns the group of this workload.
+    #[must_use]
+    pub fn kind(self) -> Kind {
+        match self {
+            Self::Enqueue | Self::Join | Self::Publish | Self::Append => Kind::Writes,
+            Self::Worker | Self::WorkerPrefetch | Self::WorkerAuto => Kind::Jobs,
+            Self::QueueTx | Self::QueueTxAuto => Kind::TxJobs,
+            Self::Consumer | Self::ConsumerBatch | Self::ConsumerSet => Kind::Events,
+            Self::Start | Self::StartJoin => Kind::Latency,
+        }
+    }
+
+    /// Returns the error of a library that cannot run this workload.
+    pub fn unsupported<T>(self) -> crate::Result<T> {
+        Err(format!("the workload {self:?} is not supported").into())
+    }
+}
+
+impl FromStr for Workload {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        Ok(match name {
+            "Enqueue" => Self::Enqueue,
+            "Join" => Self::Join,
+            "Publish" => Self::Publish,
+            "Append" => Self::Append,
+            "QueueTx" => Self::QueueTx,
+            "QueueTxAuto" => Self::QueueTxAuto,
+            "Consumer" => Self::Consumer,
+            "ConsumerBatch" => Self::ConsumerBatch,
+            "ConsumerSet" => Self::ConsumerSet,
+            "Worker" => Self::Worker,
+            "WorkerPrefetch" => Self::WorkerPrefetch,
+            "WorkerAuto" => Self::WorkerAuto,
+            "Start" => Self::Start,
+            "StartJoin" => Self::StartJoin,
+            _ => return Err(format!("unknown workload {name}")),
+        })
+    }
+}
