@@ -56,11 +56,15 @@ pub async fn work<H: Harness>(store: Store<H::Engine>) {
 
 /// Calls `sample` until the consumer has reached an offset.
 async fn reach<E: Engine>(stream: &Stream<E>, offset: i64, mut sample: impl FnMut()) {
-    let begun = Instant::now();
-    while stream.get_offset("c").await.unwrap() < offset {
+    let (mut saved, mut moved) = (0, Instant::now());
+    while saved < offset {
+        let now = stream.get_offset("c").await.unwrap();
+        if now > saved {
+            (saved, moved) = (now, Instant::now());
+        }
         assert!(
-            begun.elapsed() < Duration::from_secs(180),
-            "the consumer is stuck"
+            moved.elapsed() < Duration::from_secs(60),
+            "the consumer is stuck at {saved}"
         );
         sleep(Duration::from_millis(10)).await;
         sample();
