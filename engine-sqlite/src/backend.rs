@@ -67,7 +67,11 @@ impl Backend for Sqlite {
                     });
                 }
                 Some(Ok(None)) => {
-                    // Other writers may try during the pause.
+                    // Each attempt takes a hop to another thread, so all begins of this process pause. Other
+                    // writers may try meanwhile.
+                    database
+                        .writer_lock
+                        .leave_gap(Duration::from_millis(fastrand::u64(2..=7)));
                     drop(guard);
                     database.leases.writer_is_held();
                     backoff.wait(OPERATION, Busy::OtherProcess).await?;

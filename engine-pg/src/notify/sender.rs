@@ -28,6 +28,10 @@ const FIRST_WAKES: u32 = 4;
 /// Shortest and longest time between two checks of open transactions.
 const CHECKS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(100)];
 
+/// Time between two checks while at least this many transactions wait for each. Those between them that carry
+/// their own `NOTIFY` keep the receivers awake.
+const BUSY_CHECKS: (Duration, usize) = (Duration::from_millis(25), 3);
+
 /// Pause before a failed `NOTIFY` is retried, at first and at most.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 
@@ -61,6 +65,8 @@ struct State {
     due: Option<Instant>,
     is_running: bool,
     reminded: Option<Instant>,
+    /// Earliest time of the next check of transactions.
+    next_check: Option<Instant>,
     /// Time of the last wake in a transaction, and their number since a quiet time.
     in_transactions: Option<(Instant, u32)>,
 }
@@ -117,6 +123,13 @@ impl Notifier {
         }
     }
 
+    fn next_check(&self, after: Duration) -> Instant {
+        let at = Instant::now() + after;
+        locked(&self.state)
+            .next_check
+            .map_or(at, |earliest| earliest.max(at))
+    }
+
     /// Takes the wakes to send, and returns the time since the last one in a transaction.
     fn take_marked(&self) -> (Vec<(String, i64)>, Duration) {
         let (mut state, now) = (locked(&self.state), Instant::now());
@@ -126,7 +139,9 @@ impl Notifier {
         state
             .intervals
             .extend(committed.map(|(wake, _)| (wake.clone(), now + self.debounce)));
-        if wakes.iter().any(|(_, id)| *id != COMMITTED)
+        let transactions = wakes.iter().filter(|(_, id)| *id != COMMITTED).count();
+        state.next_check = (transactions >= BUSY_CHECKS.1).then(|| now + BUSY_CHECKS.0);
+        if transactions > 0
             && state
                 .reminded
                 .is_none_or(|at| now - at >= REMINDER_INTERVAL)
@@ -183,7 +198,7 @@ impl Inner {
     ) {
         self.mark(
             wakes.into_iter().map(|wake| (wake, transaction)),
-            Instant::now() + CHECKS[0],
+            self.notifier.next_check(CHECKS[0]),
         );
     }
 
@@ -261,7 +276,8 @@ impl Inner {
         }
         self.mark(
             wakes,
-            Instant::now() + (quiet / 10).clamp(CHECKS[0], CHECKS[1]),
+            self.notifier
+                .next_check((quiet / 10).clamp(CHECKS[0], CHECKS[1])),
         );
         open.map(drop)
     }
