@@ -18,7 +18,7 @@ use crate::execute::single_attempt;
 /// Lock timeout of a batch.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// Bit of the lanes whose statements take the reserved connection if the pool is full.
+/// Bit of the lanes whose statements take the reserved connection while transactions hold the pool.
 const UPKEEP: u64 = 1;
 
 impl Batches for Postgres {

@@ -29,9 +29,6 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(
 /// Time limit for a session to deallocate its prepared statements.
 const DEALLOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time that upkeep waits for a connection of the pool before it takes the reserved one.
-const UPKEEP_WAIT: Duration = Duration::from_millis(250);
-
 tokio::task_local! {
     /// Lock timeout of the task's statements, which are then attempted only once.
     static SINGLE_ATTEMPT: Duration;
@@ -206,16 +203,14 @@ impl Inner {
         deadline: Instant,
     ) -> Answer {
         let limit = self.settings.operation_timeout;
-        let until = match statement.is_upkeep && !route.is_reserved {
-            true => deadline.min(Instant::now() + UPKEEP_WAIT),
-            false => deadline,
+        let checkout = tokio::select! {
+            biased;
+            checkout = timeout_at(deadline, self.pool.acquire(route, statement.reads_only)) => checkout,
+            () = self.pool.held_by_transactions(), if statement.is_upkeep && !route.is_reserved => return Ok(None),
         };
         let mut checkout =
-            match timeout_at(until, self.pool.acquire(route, statement.reads_only)).await {
-                Ok(checkout) => checkout?,
-                Err(_) if until < deadline => return Ok(None),
-                Err(_) => return Err(error::no_free_connection(statement.operation, limit)),
-            };
+            checkout.map_err(|_| error::no_free_connection(statement.operation, limit))??;
+        let _counted = Arc::clone(&checkout.pool.statements);
         self.live()?;
         let waiting = statement.waits.then(|| checkout.pool.count_lock_wait());
         let lock_timeout = match waiting {

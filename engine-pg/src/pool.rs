@@ -48,6 +48,9 @@ pub(crate) struct Pool {
     reserve: Option<Arc<Self>>,
     /// Number of running statements that may wait for a lock.
     lock_waits: AtomicUsize,
+    /// Each connection that runs a single statement holds a reference to the first, each `Tx` to the second.
+    pub(crate) statements: Arc<()>,
+    pub(crate) transactions: Arc<()>,
 }
 
 /// Source of the pool's connections.
@@ -100,6 +103,8 @@ impl Pool {
             background,
             reserve,
             lock_waits: AtomicUsize::new(0),
+            statements: Arc::default(),
+            transactions: Arc::default(),
         })
     }
 

@@ -56,6 +56,7 @@ pub struct PostgresTx {
     inner: Arc<Inner>,
     /// SQL of the acks that are sent with the commit.
     acks: String,
+    _counted: Arc<()>,
 }
 
 impl fmt::Debug for PostgresTx {
@@ -89,6 +90,7 @@ impl PostgresTx {
                 let begun = begin(&mut checkout, &inner.settings).await;
                 begun.inspect_err(|error| checkout.note_error(error))?;
                 Ok(Self {
+                    _counted: Arc::clone(&checkout.pool.transactions),
                     checkout: Some(checkout),
                     runtime,
                     inner,

@@ -7,7 +7,7 @@
 //! | a multi-thread runtime, which is driven until it ends | the caller | of the pool |
 //! | a current-thread runtime, which may stop at any time | the background runtime | of the pool |
 //! | the same over an application's pool, whose connections outlive the store | the caller | of the pool |
-//! | the background runtime, or upkeep that finds the pool full | the background runtime | the reserved one |
+//! | the background runtime, or upkeep while transactions hold the pool | the background runtime | the reserved one |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,9 @@ use super::{Checkout, Pool, Source};
 /// Time without the reserved connection after which an idle one of the pool is taken.
 const BORROW_AFTER: Duration = Duration::from_millis(200);
 
+/// Interval at which upkeep that waits for the pool checks who holds it.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The runtime of an operation, and the source of its connection.
 #[derive(Debug, Clone)]
 pub(crate) struct Route {
@@ -34,7 +37,7 @@ impl Pool {
         let caller = current_runtime(operation)?;
         let has_one_thread = caller.runtime_flavor() == RuntimeFlavor::CurrentThread;
         if has_one_thread && self.background.is_current()
-            || is_upkeep && self.in_use() >= self.max_connections
+            || is_upkeep && self.is_held_by_transactions()
         {
             return self.reserved_route();
         }
@@ -46,6 +49,25 @@ impl Pool {
             runtime,
             is_reserved: false,
         })
+    }
+
+    /// Returns `true` if no connection is free or about to be. A pool that is merely busy with statements is
+    /// waited for: its load would hold up the heartbeats on the reserved connection.
+    fn is_held_by_transactions(&self) -> bool {
+        match self.source {
+            Source::Own(..) => Arc::strong_count(&self.transactions) > self.max_connections,
+            Source::Shared(_) => {
+                self.in_use() >= self.max_connections && Arc::strong_count(&self.statements) == 1
+            }
+        }
+    }
+
+    /// Waits until upkeep should give up its wait for the pool.
+    pub(crate) async fn held_by_transactions(&self) {
+        sleep(CHECK_INTERVAL).await;
+        while !self.is_held_by_transactions() {
+            sleep(CHECK_INTERVAL).await;
+        }
     }
 
     pub(crate) fn reserved_route(&self) -> Result<Route> {
