@@ -90,6 +90,9 @@ impl Schema {
 
     /// Migrates the schema to the newest revision, or checks that it has it. Several processes may do so
     /// at once.
+    ///
+    /// Every statement runs in a transaction and has no name, so a pooler keeps its messages on one
+    /// server session. Only a dropped call leaves a transaction open.
     pub(crate) async fn migrate(
         &self,
         connection: &mut PgConnection,
@@ -97,8 +100,12 @@ impl Schema {
         limit: Duration,
     ) -> Result<()> {
         check_server(connection.server_version_num())?;
-        check_encoding(connection).await?;
-        let found = self.inspect(connection).await?;
+        begin(connection).await?;
+        let found = match check_encoding(connection).await {
+            Ok(()) => self.inspect(connection).await,
+            Err(error) => Err(error),
+        };
+        let found = end(connection, found).await?;
         let is_current = found.revision >= NEWEST && found.repairs.is_empty();
         if migrate == Migrate::Check {
             return match is_current {
@@ -111,15 +118,16 @@ impl Schema {
             self.add_key(connection).await?;
         }
         if !is_current {
-            self.migrate_alone(connection, limit).await?;
+            begin(connection).await?;
+            let migrated = self.migrate_alone(connection, limit).await;
+            end(connection, migrated).await?;
         }
         Ok(())
     }
 
-    /// Migrates while other processes wait. After an error the connection must be closed.
+    /// Migrates in the open transaction, while other processes wait.
     async fn migrate_alone(&self, connection: &mut PgConnection, limit: Duration) -> Result<()> {
         let fail = |error| failed(MIGRATING, error);
-        connection.execute(BEGIN).await.map_err(fail)?;
         // Released with the transaction, which a pooler supports.
         let lock = sqlx::query("SELECT pg_advisory_xact_lock($1)")
             .persistent(false)
@@ -131,9 +139,7 @@ impl Schema {
         let limited = connection.execute(AssertSqlSafe(limits)).await;
         limited.map_err(fail)?;
         let found = self.inspect(connection).await?;
-        self.apply(connection, &found).await.map_err(fail)?;
-        connection.execute("COMMIT").await.map_err(fail)?;
-        Ok(())
+        self.apply(connection, &found).await.map_err(fail)
     }
 
     async fn apply(&self, connection: &mut PgConnection, found: &Found) -> sqlx::Result<()> {
@@ -178,4 +184,18 @@ impl Schema {
         }
         Ok(())
     }
+}
+
+async fn begin(connection: &mut PgConnection) -> Result<()> {
+    let begun = connection.execute(BEGIN).await;
+    begun.map(drop).map_err(|error| failed(MIGRATING, error))
+}
+
+/// Commits the transaction, or rolls it back if its result is an error.
+async fn end<T>(connection: &mut PgConnection, result: Result<T>) -> Result<T> {
+    let text = if result.is_ok() { "COMMIT" } else { "ROLLBACK" };
+    let ended = connection.execute(text).await;
+    let value = result?;
+    ended.map_err(|error| failed(MIGRATING, error))?;
+    Ok(value)
 }
