@@ -11,6 +11,7 @@ use crate::listener::Listener;
 use crate::notify::Notifier;
 use crate::old_snapshot::OldSnapshot;
 use crate::pool::Pool;
+use crate::pooler::Sessions;
 use crate::queue::CommitAck;
 use crate::queue::watermark::Watermarks;
 use crate::schema::Statements;
@@ -35,15 +36,14 @@ pub(crate) struct Inner {
 pub(crate) struct Settings {
     pub(crate) reread_interval: Duration,
     pub(crate) operation_timeout: Duration,
-    /// Sessions keep prepared statements.
-    pub(crate) statement_cache: bool,
+    pub(crate) sessions: Sessions,
     /// SQL that begins a transaction.
     pub(crate) begin: Arc<str>,
     /// Only on sessions that are the engine's own.
     pub(crate) commit_ack: Option<CommitAck>,
-    /// A statement outside of a transaction runs at the isolation that the engine needs, and on one
-    /// server process. Otherwise the engine begins a transaction for it.
-    pub(crate) implicit_commit: bool,
+    /// SQL that begins a transaction for a single statement. `None` if a statement by itself runs at the
+    /// isolation that the engine needs, and in one session.
+    pub(crate) begin_statement: Option<Arc<str>>,
     /// Seconds that tests add to the server's clock.
     pub(crate) clock_offset: Arc<AtomicI64>,
 }

@@ -126,6 +126,12 @@ pub(crate) fn is_startup_refused(error: &sqlx::Error) -> bool {
     })
 }
 
+/// Returns whether a connection may have been refused for the settings that it starts with.
+pub(crate) fn may_refuse_settings(error: &sqlx::Error) -> bool {
+    let is_unavailable = |code: &str| code.starts_with("53") || code.starts_with("57");
+    !is_login_refused(error) && code(error).is_some_and(|code| !is_unavailable(code))
+}
+
 /// Returns whether the connection can no longer be used.
 pub(crate) fn is_lost(error: &sqlx::Error) -> bool {
     match error {

@@ -6,14 +6,14 @@ use std::time::Duration;
 use alkstore::Result;
 use alkstore::engine::current_runtime;
 use sqlx::postgres::PgRow;
-use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Instrument as _;
 
 use crate::database::Inner;
 use crate::error::{self, failed};
-use crate::options::LOCK_TIMEOUT;
-use crate::pool::{Checkout, Route};
+
+use crate::pool::{Checkout, Process, Route};
 use crate::statement::{Arguments, Scope, Statement};
 use crate::tx;
 
@@ -225,8 +225,8 @@ impl Inner {
         match &rows {
             Ok(_) => checkout.finish(),
             Err(error) if error::is_lost(error) => checkout.note_error(error),
-            // The explicit transaction is still open, so the connection is closed.
-            Err(_) if !self.settings.implicit_commit => {}
+            // The explicit transaction was rolled back, or the connection is closed.
+            Err(_) if self.settings.begin_statement.is_some() => {}
             Err(error) if error::is_of_session(error) && !error::is_stale(error) => {}
             Err(_) => checkout.finish(),
         }
@@ -241,18 +241,16 @@ impl Inner {
         lock_timeout: Duration,
     ) -> sqlx::Result<Vec<PgRow>> {
         let lock_timeout = Some(lock_timeout);
-        let connection = checkout.start();
-        if self.settings.implicit_commit {
-            let rows = self.fetch(connection, statement, arguments, lock_timeout);
-            return rows.await;
-        }
+        let Some(begin) = &self.settings.begin_statement else {
+            return self
+                .fetch(checkout.start(), statement, arguments, lock_timeout)
+                .await;
+        };
         // Without a transaction, a pooler could send the messages of one statement to different
         // servers.
-        let (name, value) = LOCK_TIMEOUT;
-        let set = format!("; SET LOCAL {name} = {value}");
-        let begin = AssertSqlSafe([tx::BEGIN, &set, tx::SELECT_PID].concat());
-        let row = sqlx::raw_sql(begin).fetch_one(&mut *connection).await?;
-        checkout.pid = row.try_get(0)?;
+        checkout.process = None;
+        checkout.process =
+            Some(Process::select(checkout.start(), AssertSqlSafe(Arc::clone(begin))).await?);
         let connection = checkout.connection();
         let rows = self.fetch(connection, statement, arguments, lock_timeout);
         let rows = rows.await;
@@ -283,7 +281,7 @@ impl Inner {
         }
         let text = AssertSqlSafe(Arc::clone(&statement.text));
         let rows = sqlx::query_with(text, arguments.0.map_err(sqlx::Error::Encode)?)
-            .persistent(self.settings.statement_cache)
+            .persistent(self.settings.sessions.keep_statements())
             .fetch_all(&mut *connection)
             .await;
         if rows.as_ref().is_err_and(error::is_stale) {

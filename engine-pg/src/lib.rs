@@ -33,8 +33,8 @@
 //! Logical replication copies tables without the state of their sequences. After a move to such a
 //! copy, open the schema once as its owner, which repairs the sequences.
 //!
-//! Behind a pooler in transaction mode, disable [`PostgresOptions::statement_cache`]. Also either
-//! disable [`PostgresOptions::listen`], or set a [`PostgresOptions::listener_url`] that bypasses
+//! The engine finds out whether it is behind a pooler in transaction mode, and then leaves nothing in the
+//! server's sessions. It cannot listen there, and polls unless a [`PostgresOptions::listener_url`] bypasses
 //! the pooler.
 //!
 //! # Transactions
@@ -49,7 +49,7 @@
 //!   wait for that, and so does the end of a job that will run again. A pending job that was kept is
 //!   claimed after the commit.
 //! - End a `Tx` by its methods, not by SQL. If SQL has ended it, the commit fails, and so do later
-//!   writes on its connection. Over an application's pool or without the statement cache, such
+//!   writes on its connection. Over an application's pool or behind a transaction pooler, such
 //!   writes commit by themselves.
 //! - The end of a `Tx` resets the settings and the role that it changed, even without `LOCAL`. Over
 //!   an application's pool the session is left as it is. Session locks and temporary tables remain
@@ -102,6 +102,7 @@ mod old_snapshot;
 mod operate;
 mod options;
 mod pool;
+mod pooler;
 mod queue;
 mod scheduler;
 mod schema;

@@ -24,6 +24,8 @@ const LISTENING: &str = "listening";
 pub(crate) struct Config {
     /// Target of the session. Without one, receivers are woken at the re-read interval.
     pub(crate) target: Option<ConnectTarget>,
+    /// A pooler is the reason why there is no target.
+    pub(crate) is_behind_pooler: bool,
     pub(crate) probe_interval: Duration,
     pub(crate) reread_interval: Duration,
     /// Time limit of [`Listener::listen`].
@@ -130,6 +132,12 @@ impl Listener {
         let (requests, receiver) = mpsc::unbounded_channel();
         requests.send(request).ok();
         let (config, hub) = (self.config.clone(), self.hub.clone());
+        if config.is_behind_pooler {
+            tracing::warn!(
+                interval = ?config.reread_interval,
+                "a transaction pooler cannot listen, so the store polls: set a `listener_url` that bypasses it"
+            );
+        }
         // If the engine is dropped instead of closed, it runs until the last receiver is dropped.
         let handle = self.config.background.spawner()?.spawn(async move {
             match config.target.clone() {

@@ -16,8 +16,6 @@ use alkstore::{Migrate, Migration, Result};
 use crate::connect_options::{Refresh, RefreshError, Refreshed};
 use crate::schema::Schema;
 
-pub(crate) use open::LOCK_TIMEOUT;
-
 /// Shortest intervals. Shorter ones would keep the process busy.
 const MIN_REREAD_INTERVAL: Duration = Duration::from_millis(5);
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -58,7 +56,7 @@ pub struct PostgresOptions {
     pool: u32,
     acquire_timeout: Duration,
     operation_timeout: Duration,
-    reread_interval: Duration,
+    reread_interval: Option<Duration>,
     probe_interval: Duration,
     wake_debounce: Duration,
     listener_url: Option<ListenerUrl>,
@@ -76,7 +74,7 @@ impl Default for PostgresOptions {
             pool: 10,
             acquire_timeout: Duration::from_secs(10),
             operation_timeout: Duration::from_secs(30),
-            reread_interval: Duration::from_secs(5),
+            reread_interval: None,
             probe_interval: Duration::from_secs(5),
             wake_debounce: Duration::from_millis(5),
             listener_url: None,
@@ -163,9 +161,9 @@ impl PostgresOptions {
 
     /// Sets the interval at which subscriptions read again in case a wake was lost; the default is
     /// 5 seconds, the minimum 5 milliseconds. Without a listening session, it is the interval at
-    /// which all receivers are woken.
+    /// which all receivers are woken. If a pooler prevents listening, the default is 250 milliseconds.
     pub fn reread_interval(mut self, interval: Duration) -> Self {
-        self.reread_interval = interval.clamp(MIN_REREAD_INTERVAL, LONGEST_WAIT);
+        self.reread_interval = Some(interval.clamp(MIN_REREAD_INTERVAL, LONGEST_WAIT));
         self
     }
 
@@ -233,8 +231,9 @@ impl PostgresOptions {
         self
     }
 
-    /// Enables prepared statements that sessions keep; they are enabled by default. Disable them
-    /// behind a pooler in transaction mode. Each operation then takes more round trips.
+    /// Enables prepared statements and other state that sessions keep. By default they are used unless the
+    /// engine finds a pooler in transaction mode. Disable them for one that it does not recognize. Each
+    /// operation then takes more round trips.
     pub fn statement_cache(mut self, keep: bool) -> Self {
         self.statement_cache = keep;
         self

@@ -25,10 +25,10 @@ use tokio::time::timeout;
 use idle::IdleSessions;
 use session::Session;
 
-pub(crate) use cancel::{CANCEL_AFTER, MAX_PENDING_ERRORS, drained};
+pub(crate) use cancel::{CANCEL_AFTER, MAX_PENDING_ERRORS, Process, drained};
 pub(crate) use checkout::Checkout;
 pub(crate) use route::Route;
-pub(crate) use session::{Connector, pid};
+pub(crate) use session::Connector;
 
 /// Time limit for closing a connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -6,23 +6,19 @@ use std::time::Duration;
 
 use alkstore::Result;
 use alkstore::engine::{ClaimId, Spawner, TopicSet, Transaction};
-use sqlx::{
-    AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _, SqlSafeStr as _,
-};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, SqlSafeStr as _};
 use sqlx_core::transaction::TransactionManager as _;
 use tokio::runtime::RuntimeFlavor;
 use tokio::time::{Instant, timeout};
 
 use crate::database::{Inner, Settings};
 use crate::error::{self, failed, is_lost};
-use crate::pool::{CANCEL_AFTER, Checkout, MAX_PENDING_ERRORS, Route, drained, pid};
+use crate::pool::{CANCEL_AFTER, Checkout, MAX_PENDING_ERRORS, Process, Route, drained};
+use crate::pooler::Sessions;
 
 /// Begins a transaction at the isolation that the engine needs: each statement sees what was
 /// committed before it, and a row as it is once it is locked. The server's default may differ.
 pub(crate) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
-
-/// Follows [`BEGIN`] where each transaction may run on another server process.
-pub(crate) const SELECT_PID: &str = "; SELECT pg_backend_pid()";
 
 /// Follows [`BEGIN`] on the engine's own sessions. The session is read-only until its reset, except
 /// for the transaction that this begins. If SQL of the application ends the transaction, later
@@ -203,23 +199,22 @@ impl Drop for PostgresTx {
 async fn begin(checkout: &mut Checkout, settings: &Settings) -> sqlx::Result<()> {
     let begin = AssertSqlSafe(Arc::clone(&settings.begin));
     // A pooler may choose another server process for each transaction.
-    checkout.pid.take_if(|_| !settings.statement_cache);
-    let (is_shared, knows_pid) = (checkout.is_shared(), checkout.pid.is_some());
+    checkout
+        .process
+        .take_if(|_| settings.sessions != Sessions::Own);
+    let (is_shared, knows_pid) = (checkout.is_shared(), checkout.process.is_some());
     let connection = checkout.start();
     // The driver turns nested transactions of the application into savepoints if it counts this one. On a
     // connection of the engine's own the count stays at one.
     if is_shared || !connection.is_in_transaction() {
         Manager::begin(connection, Some(begin.into_sql_str())).await?;
         if !is_shared && !knows_pid {
-            checkout.pid = Some(pid(connection).await?);
+            checkout.process = Some(Process::select(connection, Process::SELECT).await?);
         }
     } else if knows_pid {
         connection.execute(begin).await?;
     } else {
-        checkout.pid = sqlx::raw_sql(begin)
-            .fetch_one(connection)
-            .await?
-            .try_get(0)?;
+        checkout.process = Some(Process::select(connection, begin).await?);
     }
     Ok(())
 }
@@ -251,12 +246,12 @@ async fn commit(checkout: &mut Checkout, [prepare, acks]: [&str; 2]) -> sqlx::Re
 
 /// Rolls back. If an earlier statement holds that up, it is cancelled.
 async fn roll_back(checkout: &mut Checkout, limit: Duration) -> Result<()> {
-    let (pool, pid) = (Arc::clone(&checkout.pool), checkout.pid);
+    let (pool, process) = (Arc::clone(&checkout.pool), checkout.process);
     let mut rollback = Box::pin(send_rollback(checkout));
     let mut rolled_back = timeout(CANCEL_AFTER, &mut rollback).await;
     let is_cancelled = rolled_back.is_err();
     if is_cancelled {
-        pool.cancel(pid).await;
+        pool.cancel(process).await;
         rolled_back = timeout(limit, &mut rollback).await;
     }
     drop(rollback);

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use alkstore::engine::{Background, check_runtime};
 use alkstore::{Error, Result};
-use sqlx::{PgConnection, PgPool};
+use sqlx::postgres::PgConnectOptions;
+use sqlx::{AssertSqlSafe, PgConnection, PgPool, Row as _};
 use tokio::time::timeout;
 
 use super::PostgresOptions;
@@ -18,11 +19,12 @@ use crate::error::{self, failed};
 use crate::listener::{Config, Listener};
 use crate::notify::{Notifier, internal_channel};
 use crate::old_snapshot::OldSnapshot;
-use crate::pool::{Connector, Pool, Source};
+use crate::pool::{Connector, Pool, Process, Source};
+use crate::pooler::Sessions;
 use crate::queue::CommitAck;
 use crate::queue::watermark::Watermarks;
 use crate::schema::Schema;
-use crate::tx::{BEGIN, GUARD, SELECT_PID};
+use crate::tx::{BEGIN, GUARD};
 
 const OPENING: &str = "opening the database";
 
@@ -37,9 +39,16 @@ const PLANNER: [(&str, &str); 4] = [
     ("jit", "off"),
 ];
 
-/// Lock timeout in milliseconds for statements that set none themselves. It applies to the locks of
+/// Lock timeout for statements that set none themselves. It applies to the locks of
 /// tables, which are taken before a statement can set one. The statement is retried.
-pub(crate) const LOCK_TIMEOUT: (&str, &str) = ("lock_timeout", "20");
+const LOCK_TIMEOUT: (&str, &str) = ("lock_timeout", "20ms");
+
+/// Default re-read interval, and the one where a pooler prevents listening.
+const REREAD_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Time limit for finding out whether the URL of the listener leads to a pooler.
+const LISTENER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl PostgresOptions {
     /// Connects and migrates the schema. The URL's `sslmode` decides on encryption. Certificates
@@ -70,46 +79,30 @@ impl PostgresOptions {
     /// ```
     pub async fn open(self, url: &str) -> Result<Postgres> {
         let schema = self.check()?;
-        // Behind a pooler without sessions, nothing can be kept in one.
-        let dedicated = self.statement_cache;
-        let mut options = parse(url)?;
-        if !dedicated {
-            options = options.statement_cache_capacity(0);
-        }
-        let target = ConnectTarget::Url(Box::new(options), self.refresh.clone());
-        let first = Connector::pooled(target.clone());
+        let options = parse(url)?;
+        let target = self.target(options.clone());
         let opening = async {
-            let session = first.connect(self.acquire_timeout).await;
+            let session = Connector::pooled(target.clone())
+                .connect(self.acquire_timeout)
+                .await;
             let mut connection = session.map_err(|error| error.error)?.connection;
-            let limit = self.operation_timeout;
-            schema.migrate(&mut connection, self.migrate, limit).await?;
-            let begin = match dedicated {
-                true => begin_dedicated(&mut connection, limit).await,
-                false => begin(&mut connection, BEGIN, limit)
-                    .await
-                    .map(|begin| begin + SELECT_PID),
-            };
-            let fail = |error| failed(OPENING, error);
-            let seqscan = setting(&mut connection, "enable_seqscan")
-                .await
-                .map_err(fail)?;
-            Ok((
-                begin.map_err(fail)?,
-                dedicated.then(|| CommitAck::new(&schema.quoted(), &seqscan)),
-            ))
+            self.prepare(&mut connection, &schema, &target).await
         };
-        let (begin, commit_ack) = self.limited(opening).await?;
-        let connector = match dedicated {
-            true => {
-                let isolation = ("default_transaction_isolation", "read committed");
-                let settings = PLANNER.into_iter().chain([isolation, LOCK_TIMEOUT]);
-                Connector::dedicated(target, settings.collect())
-            }
-            false => first,
+        let (settings, can_listen) = self.limited(opening).await?;
+        let connector = if settings.sessions == Sessions::Own {
+            let isolation = ("default_transaction_isolation", "read committed");
+            let settings = PLANNER.into_iter().chain([isolation, LOCK_TIMEOUT]);
+            Connector::dedicated(target.clone(), settings.collect())
+        } else if settings.sessions.keep_statements() {
+            Connector::pooled(target.clone())
+        } else {
+            let mut connector = Connector::pooled(self.target(options.statement_cache_capacity(0)));
+            connector.learns_types = true;
+            connector
         };
-        let listener = ConnectTarget::Url(Box::new(parse(url)?), self.refresh.clone());
         let source = Source::Own(Arc::new(connector), self.pool as usize);
-        self.build(&schema, source, listener, dedicated, begin, commit_ack)
+        self.build(&schema, source, can_listen.then_some(target), settings)
+            .await
     }
 
     /// Uses the connections of an application's pool. The listening session and a connection that is
@@ -146,37 +139,131 @@ impl PostgresOptions {
     /// ```
     pub async fn over_pool(self, pool: PgPool) -> Result<Postgres> {
         let schema = self.check()?;
-        let fail = |error| failed(OPENING, error);
+        let target = ConnectTarget::Pool(pool.clone());
         let opening = async {
-            let mut connection = pool.acquire().await.map_err(fail)?;
+            let mut connection = pool
+                .acquire()
+                .await
+                .map_err(|error| failed(OPENING, error))?;
             // A failed migration leaves its transaction open.
             connection.close_on_drop();
-            let limit = self.operation_timeout;
-            schema.migrate(&mut connection, self.migrate, limit).await?;
-            let isolation = setting(&mut connection, "default_transaction_isolation").await;
-            let begin = begin(&mut connection, BEGIN, limit).await;
-            Ok((isolation.map_err(fail)?, begin.map_err(fail)?))
+            self.prepare(&mut connection, &schema, &target).await
         };
-        let (isolation, begin) = self.limited(opening).await?;
-        let implicit_commit = self.statement_cache && isolation == "read committed";
-        let listener = ConnectTarget::Pool(pool.clone());
-        let source = Source::Shared(pool);
-        self.build(&schema, source, listener, implicit_commit, begin, None)
+        let (settings, can_listen) = self.limited(opening).await?;
+        self.build(
+            &schema,
+            Source::Shared(pool),
+            can_listen.then_some(target),
+            settings,
+        )
+        .await
     }
 
-    fn build(
+    fn target(&self, options: PgConnectOptions) -> ConnectTarget {
+        ConnectTarget::Url(Box::new(options), self.refresh.clone())
+    }
+
+    /// Migrates the schema. Returns the settings for this server, and whether its connections can listen.
+    async fn prepare(
+        &self,
+        connection: &mut PgConnection,
+        schema: &Schema,
+        target: &ConnectTarget,
+    ) -> Result<(Settings, bool)> {
+        let fail = |error| failed(OPENING, error);
+        schema
+            .migrate(connection, self.migrate, self.operation_timeout)
+            .await?;
+        let found = Sessions::detect(connection, &Connector::pooled(target.clone()))
+            .await
+            .map_err(fail)?;
+        let sessions = match self.statement_cache {
+            true => found,
+            false => Sessions::Shared {
+                keeps_statements: false,
+            },
+        };
+        let over_pool = matches!(target, ConnectTarget::Pool(_));
+        let settings = self.settings(connection, schema, sessions, over_pool).await;
+        Ok((settings.map_err(fail)?, found == Sessions::Own))
+    }
+
+    async fn settings(
+        &self,
+        connection: &mut PgConnection,
+        schema: &Schema,
+        sessions: Sessions,
+        over_pool: bool,
+    ) -> sqlx::Result<Settings> {
+        let (limit, is_own) = (self.operation_timeout, sessions == Sessions::Own);
+        let (begin, commit_ack, implicit_commit) = if over_pool {
+            let isolation = setting(connection, "default_transaction_isolation").await?;
+            (
+                begin(connection, BEGIN, limit).await?,
+                None,
+                is_own && isolation == "read committed",
+            )
+        } else if is_own {
+            let ack = CommitAck::new(
+                &schema.quoted(),
+                &setting(connection, "enable_seqscan").await?,
+            );
+            (begin_dedicated(connection, limit).await?, Some(ack), true)
+        } else {
+            (
+                begin(connection, BEGIN, limit).await? + Process::SELECT,
+                None,
+                false,
+            )
+        };
+        let set = |(name, value)| format!("; SET LOCAL {name} = '{value}'");
+        let set: String = PLANNER.into_iter().chain([LOCK_TIMEOUT]).map(set).collect();
+        Ok(Settings {
+            reread_interval: self.reread_interval.unwrap_or(REREAD_INTERVAL),
+            operation_timeout: limit,
+            sessions,
+            begin: begin.into(),
+            commit_ack,
+            begin_statement: (!implicit_commit)
+                .then(|| [BEGIN, &set, Process::SELECT].concat().into()),
+            clock_offset: Arc::clone(&self.clock_offset),
+        })
+    }
+
+    /// Returns the target of the listener's own URL, unless it turns out to share its sessions.
+    async fn listener_target(&self, url: &str) -> Result<Option<ConnectTarget>> {
+        let target = self.target(parse(url)?);
+        let connector = Connector::pooled(target.clone());
+        let detected = async {
+            let mut session = connector.connect(LISTENER_TIMEOUT).await.ok()?;
+            Sessions::detect(&mut session.connection, &connector)
+                .await
+                .ok()
+        };
+        // One that is unreachable now is tried again when a receiver needs it.
+        let is_shared = self.listen
+            && matches!(
+                timeout(LISTENER_TIMEOUT, detected).await,
+                Ok(Some(Sessions::Shared { .. }))
+            );
+        Ok((!is_shared).then_some(target))
+    }
+
+    async fn build(
         self,
         schema: &Schema,
         source: Source,
-        listener: ConnectTarget,
-        implicit_commit: bool,
-        begin: String,
-        commit_ack: Option<CommitAck>,
+        listener: Option<ConnectTarget>,
+        mut settings: Settings,
     ) -> Result<Postgres> {
         let listener = match &self.listener_url {
-            Some(url) => ConnectTarget::Url(Box::new(parse(&url.0)?), self.refresh.clone()),
+            Some(url) => self.listener_target(&url.0).await?,
             None => listener,
         };
+        let is_behind_pooler = self.listen && listener.is_none();
+        if is_behind_pooler {
+            settings.reread_interval = self.reread_interval.unwrap_or(POLL_INTERVAL);
+        }
         let (notifier, background) = (Notifier::new(self.wake_debounce), Background::new());
         let sender = notifier.sender;
         Ok(Postgres(Arc::new(Inner {
@@ -184,9 +271,10 @@ impl PostgresOptions {
             statements: schema.statements(),
             notifier,
             listener: Listener::new(Config {
-                target: Some(listener).filter(|_| self.listen),
+                target: listener.filter(|_| self.listen),
+                is_behind_pooler,
                 probe_interval: self.probe_interval,
-                reread_interval: self.reread_interval,
+                reread_interval: settings.reread_interval,
                 listen_timeout: self.acquire_timeout,
                 connected: Arc::default(),
                 last_wake: Arc::default(),
@@ -194,15 +282,7 @@ impl PostgresOptions {
                 channel: internal_channel(schema),
                 sender,
             }),
-            settings: Settings {
-                reread_interval: self.reread_interval,
-                operation_timeout: self.operation_timeout,
-                statement_cache: self.statement_cache,
-                begin: begin.into(),
-                commit_ack,
-                implicit_commit,
-                clock_offset: self.clock_offset,
-            },
+            settings,
             watermarks: Watermarks::default(),
             old_snapshot: OldSnapshot::default(),
             closed: AtomicBool::new(false),
@@ -245,8 +325,10 @@ async fn begin(
     operation_timeout: Duration,
 ) -> sqlx::Result<String> {
     let text = "SELECT setting::bigint FROM pg_settings WHERE name = 'lock_timeout'";
-    let current = sqlx::query_scalar::<_, i64>(text).persistent(false);
-    let current = current.fetch_one(connection).await?;
+    let current: i64 = sqlx::raw_sql(text)
+        .fetch_one(connection)
+        .await?
+        .try_get(0)?;
     let timeout = operation_timeout - (operation_timeout / 2).min(Duration::from_millis(100));
     let timeout = i64::from(
         i32::try_from(timeout.as_millis())
@@ -276,6 +358,8 @@ async fn begin_dedicated(
 }
 
 async fn setting(connection: &mut PgConnection, name: &str) -> sqlx::Result<String> {
-    let setting = sqlx::query_scalar("SELECT current_setting($1)").persistent(false);
-    setting.bind(name).fetch_one(connection).await
+    sqlx::raw_sql(AssertSqlSafe(format!("SHOW {name}")))
+        .fetch_one(connection)
+        .await?
+        .try_get(0)
 }

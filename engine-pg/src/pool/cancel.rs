@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use alkstore::engine::Permit;
 use sqlx::pool::PoolConnection;
-use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
 use tokio::time::timeout;
 
 use super::checkout::Connection;
@@ -18,7 +18,7 @@ use crate::error::{failed, is_lost};
 /// Time that an abandoned statement has to end before it is cancelled. Most need no cancel, since
 /// their lock timeout is shorter.
 pub(crate) const CANCEL_AFTER: Duration = Duration::from_millis(150);
-/// Time limit for a request to cancel. Later the process may run the statement of another client.
+/// Time limit for a request to cancel.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time limit for a cancelled statement to end.
@@ -26,17 +26,62 @@ const CANCELLED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of errors of abandoned statements that a connection returns.
 pub(crate) const MAX_PENDING_ERRORS: u32 = 4;
 
+/// The server process of a connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Process {
+    pid: i32,
+    /// Begin of the transaction in microseconds, if the process serves other clients after it.
+    transaction: Option<i64>,
+}
+
+impl Process {
+    /// Selects the process of the current transaction.
+    pub(crate) const SELECT: &str =
+        "; SELECT pg_backend_pid(), (extract(epoch FROM now()) * 1e6)::bigint";
+
+    pub(super) fn of_session(pid: i32) -> Self {
+        Self {
+            pid,
+            transaction: None,
+        }
+    }
+
+    /// Runs SQL that ends with [`Process::SELECT`].
+    pub(crate) async fn select(
+        connection: &mut PgConnection,
+        text: impl sqlx::SqlSafeStr,
+    ) -> sqlx::Result<Self> {
+        let row = sqlx::raw_sql(text).fetch_one(connection).await?;
+        Ok(Self {
+            pid: row.try_get(0)?,
+            transaction: row.try_get(1)?,
+        })
+    }
+
+    fn cancel(self) -> String {
+        let pid = self.pid;
+        match self.transaction {
+            None => format!("SELECT pg_cancel_backend({pid})"),
+            Some(begun) => format!(
+                "SELECT pg_cancel_backend(pid) FROM pg_stat_activity
+                WHERE pid = {pid} AND extract(epoch FROM xact_start) * 1e6 = {begun}"
+            ),
+        }
+    }
+}
+
 impl Pool {
     /// Cancels the statement of a server process, on the reserved connection. The connection of that process
     /// must not be used again: a late cancel would hit the statement of another caller.
-    pub(crate) async fn cancel(self: &Arc<Self>, pid: Option<i32>) {
-        let (Some(pid), Some(_), Ok(route)) = (pid, &self.reserve, self.reserved_route()) else {
+    pub(crate) async fn cancel(self: &Arc<Self>, process: Option<Process>) {
+        let (Some(process), Some(_), Ok(route)) = (process, &self.reserve, self.reserved_route())
+        else {
             return;
         };
         let (pool, runtime) = (Arc::clone(self), route.runtime.clone());
         let request = runtime.run(async move {
             let mut checkout = pool.acquire(&route, true).await?;
-            let text = AssertSqlSafe(format!("SELECT pg_cancel_backend({pid})"));
+            let text = AssertSqlSafe(process.cancel());
             let sent = checkout.start().execute(text).await;
             sent.map(|_| checkout.finish())
                 .map_err(|error| failed("cancelling a statement", error))
@@ -50,7 +95,7 @@ impl Pool {
     pub(super) fn close_in_background(
         self: &Arc<Self>,
         mut connection: Connection,
-        pid: Option<i32>,
+        process: Option<Process>,
         permit: Option<Permit>,
     ) {
         // Heartbeats must not wait for the reserved connection. The server notices the closed socket.
@@ -63,7 +108,7 @@ impl Pool {
                 .await
                 .is_err()
             {
-                pool.cancel(pid).await;
+                pool.cancel(process).await;
                 timeout(CANCELLED_TIMEOUT, drained(connection.get()))
                     .await
                     .ok();

@@ -8,7 +8,7 @@ use sqlx::pool::PoolConnection;
 use tokio::runtime::Handle;
 
 use super::session::Session;
-use super::{Pool, locked};
+use super::{Pool, Process, locked};
 
 use crate::error::is_lost;
 
@@ -20,8 +20,8 @@ pub(crate) struct Checkout {
     busy: bool,
     /// The connection must not be used again.
     pub(crate) lost: bool,
-    /// Id of the server process, if it is known.
-    pub(crate) pid: Option<i32>,
+    /// The server process, if it is known.
+    pub(crate) process: Option<Process>,
     pub(crate) pool: Arc<Pool>,
     permit: Option<Permit>,
 }
@@ -65,7 +65,7 @@ impl Checkout {
             connection: Some(connection),
             busy: false,
             lost: false,
-            pid,
+            process: pid.map(Process::of_session),
             pool: Arc::clone(pool),
             permit,
         }
@@ -122,7 +122,7 @@ impl Drop for Checkout {
             connection if self.lost => drop(connection.detach()),
             connection if self.busy => {
                 self.pool
-                    .close_in_background(connection, self.pid, self.permit.take())
+                    .close_in_background(connection, self.process, self.permit.take())
             }
             Connection::Own(session) => self.pool.put(session),
             // The driver needs a runtime to take the connection back.

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use crate::connect_options::ConnectTarget;
 use crate::error::{self, failed};
+use crate::pooler;
 
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -37,7 +38,9 @@ pub(crate) struct Connector {
     settings: Vec<(&'static str, &'static str)>,
     /// Each session has a server process of its own.
     dedicated: bool,
-    /// Settings are made by `SET`, because a pooler refuses them at the start of a session.
+    /// Connections have no statement cache, see [`pooler::learn_types`].
+    pub(crate) learns_types: bool,
+    /// Settings are made by `SET`, because a pooler refuses or ignores them at the start of a session.
     set_later: AtomicBool,
 }
 
@@ -67,6 +70,7 @@ impl Connector {
             target,
             settings: Vec::new(),
             dedicated: false,
+            learns_types: false,
             set_later: AtomicBool::new(false),
         }
     }
@@ -86,14 +90,14 @@ impl Connector {
     }
 
     async fn establish(&self, options: &PgConnectOptions) -> sqlx::Result<Session> {
-        let (mut connection, is_set) = self.log_in(options).await?;
-        if !is_set {
-            connection.execute(AssertSqlSafe(self.set())).await?;
-        }
+        let mut connection = self.log_in(options).await?;
         let pid = match self.dedicated {
-            true => Some(pid(&mut connection).await?),
+            true => Some(self.apply_settings(&mut connection).await?),
             false => None,
         };
+        if self.learns_types {
+            pooler::learn_types(&mut connection).await?;
+        }
         Ok(Session {
             connection,
             pid,
@@ -103,21 +107,30 @@ impl Connector {
         })
     }
 
-    /// Connects. The result says whether the session has its settings already.
-    async fn log_in(&self, options: &PgConnectOptions) -> sqlx::Result<(PgConnection, bool)> {
-        if self.settings.is_empty() {
-            return Ok((PgConnection::connect_with(options).await?, true));
-        }
-        if !self.set_later.load(Ordering::Acquire) {
+    /// Connects with the settings, or without them if that is refused. Each proxy has its own words for that.
+    async fn log_in(&self, options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
+        if !self.settings.is_empty() && !self.set_later.load(Ordering::Acquire) {
             let with_settings = options.clone().options(self.settings.iter().copied());
             match PgConnection::connect_with(&with_settings).await {
-                Err(error) if error::is_startup_refused(&error) => {}
-                connected => return Ok((connected?, true)),
+                Err(error) if error::may_refuse_settings(&error) => {}
+                connected => return connected,
             }
         }
-        let connection = PgConnection::connect_with(options).await?;
-        self.set_later.store(true, Ordering::Release);
-        Ok((connection, false))
+        PgConnection::connect_with(options).await
+    }
+
+    /// Reads the settings back, and sets them unless the session has started with them. Returns its process.
+    async fn apply_settings(&self, connection: &mut PgConnection) -> sqlx::Result<i32> {
+        let has =
+            |(name, value): &(&str, &str)| format!(" AND current_setting('{name}') = '{value}'");
+        let has_all: String = self.settings.iter().map(has).collect();
+        let text = AssertSqlSafe(format!("SELECT pg_backend_pid(), true{has_all}"));
+        let row = sqlx::raw_sql(text).fetch_one(&mut *connection).await?;
+        if !row.try_get::<bool, _>(1)? {
+            self.set_later.store(true, Ordering::Release);
+            connection.execute(AssertSqlSafe(self.set())).await?;
+        }
+        row.try_get(0)
     }
 
     /// Returns SQL that follows the end of a transaction and restores the session's settings.
@@ -158,14 +171,6 @@ pub(super) async fn state(connection: &mut PgConnection) -> sqlx::Result<State> 
         in_transaction: row.try_get("in_transaction")?,
         is_read_only: row.try_get("is_read_only")?,
     })
-}
-
-/// Reads the id of the server process.
-pub(crate) async fn pid(connection: &mut PgConnection) -> sqlx::Result<i32> {
-    sqlx::raw_sql("SELECT pg_backend_pid()")
-        .fetch_one(connection)
-        .await?
-        .try_get(0)
 }
 
 /// Creates the error of a connection that was not made.

@@ -13,12 +13,16 @@ use alkstore_contract_tests::{Body, Extension, Harness};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{Connection as _, PgConnection, PgPool, Row as _};
 
+use crate::bouncer::{Bouncer, Neighbours};
+
 /// Variable that selects the connections of the suite: unset, the engine's own; `pool`, an
-/// application's pool; `uncached`, sessions without state, as behind a pooler.
+/// application's pool; `uncached`, sessions without state, as behind a pooler; `pooler`, a PgBouncer in
+/// transaction mode that other clients keep busy.
 const MODE: &str = "ALKSTORE_TEST_POSTGRES_MODE";
 
 /// A database on the server that all tests share.
 pub(crate) struct PostgresHarness {
+    pooler: Option<(Neighbours, Bouncer)>,
     database: Database<'static>,
     clock_offset: Arc<AtomicI64>,
 }
@@ -35,11 +39,15 @@ impl PostgresHarness {
         let engine = match std::env::var(MODE).as_deref() {
             Err(_) => options.open(&url).await,
             Ok("uncached") => options.statement_cache(false).open(&url).await,
+            Ok("pooler") => {
+                let (_, bouncer) = self.pooler.as_ref().expect("it has started");
+                options.listener_url(&url).open(&bouncer.url).await
+            }
             Ok("pool") => {
                 let pool = PgPool::connect(&url).await.expect("the database is there");
                 options.over_pool(pool).await
             }
-            Ok(other) => panic!("{MODE} is `pool` or `uncached`, not `{other}`"),
+            Ok(other) => panic!("{MODE} is `pool`, `pooler` or `uncached`, not `{other}`"),
         };
         Store::new(engine.expect("the database opens"))
     }
@@ -55,7 +63,18 @@ impl Harness for PostgresHarness {
     async fn new() -> Self {
         let database = PostgresServer::shared().create_database();
         database.sql("CREATE TABLE business (key text PRIMARY KEY)");
+        let pooler = (std::env::var(MODE).as_deref() == Ok("pooler")).then(|| {
+            let bouncer = Bouncer::before(
+                &database,
+                "transaction\ndefault_pool_size = 30\nmax_client_conn = 400",
+            );
+            (
+                Neighbours::start(&database, &bouncer, Duration::from_millis(5)),
+                bouncer,
+            )
+        });
         Self {
+            pooler,
             database,
             clock_offset: Arc::default(),
         }

@@ -8,6 +8,7 @@
 )]
 
 mod batch;
+mod bouncer;
 mod busy_commits;
 mod cancel;
 mod claim;

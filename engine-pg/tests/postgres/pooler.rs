@@ -1,18 +1,16 @@
 //! Stores behind a pooler.
 
-use std::fs;
-use std::net::{TcpListener, TcpStream};
-use std::os::unix::process::CommandExt as _;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use alkstore::{EnqueueOpts, JobHandle, Queue, Store};
-use alkstore_contract_tests::postgres_server::{Database, PostgresServer, ServerOptions};
+use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use futures::future::join_all;
 
-use crate::support::{database, enqueue, eventually, open_with, queue, soon};
+use crate::bouncer::{Bouncer, Neighbours};
+use crate::support::{
+    Warnings, assert_works, database, enqueue, eventually, open_with, queue, soon, within,
+};
 
 fn options() -> PostgresOptions {
     PostgresOptions::new()
@@ -102,7 +100,7 @@ async fn all_works_through_pgbouncer_in_transaction_mode() {
         return;
     };
     let database = server.create_database();
-    let bouncer = Bouncer::before(&server, &database, "transaction");
+    let bouncer = Bouncer::before(&database, "transaction");
     let open = || async { Store::new(options().open(&bouncer.url).await.unwrap()) };
     let stores = [open().await, open().await];
     assert_all_works(&stores).await;
@@ -124,7 +122,7 @@ async fn settings_that_a_pooler_refuses_are_set_later() {
         return;
     };
     let database = server.create_database();
-    let bouncer = Bouncer::before(&server, &database, "session");
+    let bouncer = Bouncer::before(&database, "session");
     let options = || PostgresOptions::new().listen(false).pool(2);
     let store = Store::new(options().open(&bouncer.url).await.unwrap());
     let work = queue(&store, "work");
@@ -142,68 +140,6 @@ async fn settings_that_a_pooler_refuses_are_set_later() {
         format!("{error:#}").contains("a pooler refused this setting"),
         "{error}"
     );
-}
-
-/// A pgbouncer with two sessions.
-struct Bouncer {
-    process: Child,
-    folder: std::path::PathBuf,
-    url: String,
-}
-
-impl Bouncer {
-    fn before(server: &PostgresServer, database: &Database<'_>, mode: &str) -> Self {
-        let port = TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap()
-            .port();
-        let folder = std::env::temp_dir().join(format!("alkpgb-{}-{port}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
-        let (_, server_port) = server.address();
-        let config = format!(
-            "[databases]\n* = host=127.0.0.1 port={server_port} user=postgres\n\
-             [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nauth_type = any\n\
-             pool_mode = {mode}\ndefault_pool_size = 2\nunix_socket_dir =\n"
-        );
-        let path = folder.join("pgbouncer.ini");
-        fs::write(&path, config).unwrap();
-        let process = Self::run(&path);
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        let name = database.name();
-        let url = format!("postgres://postgres@127.0.0.1:{port}/{name}?sslmode=disable");
-        Self {
-            process,
-            folder,
-            url,
-        }
-    }
-
-    fn run(config: &Path) -> Child {
-        let mut bouncer = Command::new("/usr/sbin/pgbouncer");
-        bouncer
-            .arg("-q")
-            .arg(config)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        // pgbouncer refuses to run as root.
-        if fs::metadata("/proc/self")
-            .is_ok_and(|own| std::os::unix::fs::MetadataExt::uid(&own) == 0)
-        {
-            bouncer.uid(65_534).gid(65_534);
-        }
-        bouncer.spawn().expect("pgbouncer is installed")
-    }
-}
-
-impl Drop for Bouncer {
-    fn drop(&mut self) {
-        self.process.kill().ok();
-        self.process.wait().ok();
-        fs::remove_dir_all(&self.folder).ok();
-    }
 }
 
 #[tokio::test]
@@ -234,4 +170,126 @@ async fn all_works_without_any_wake() {
             .is_some()
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
+async fn opens_through_a_busy_pooler_disturb_no_other_client() {
+    for order in ["transaction", "transaction\nserver_round_robin = 1"] {
+        let database = database();
+        let bouncer = Bouncer::before(&database, order);
+        let _others = Neighbours::start(&database, &bouncer, Duration::ZERO);
+        for n in 0..40 {
+            let engine = match n % 3 {
+                0 => PostgresOptions::new().open(&bouncer.url).await,
+                1 => options().open(&bouncer.url).await,
+                _ => {
+                    PostgresOptions::new()
+                        .over_pool(sqlx::PgPool::connect_lazy(&bouncer.url).unwrap())
+                        .await
+                }
+            };
+            let store = Store::new(engine.unwrap());
+            // The calls of `alkstore doctor`.
+            store.stats().await.unwrap();
+            if n < 3 {
+                assert_works(&store).await;
+            }
+            store.close().await;
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
+async fn behind_a_transaction_pooler_a_store_warns_once_and_polls() {
+    let (database, log) = (database(), Warnings::capture());
+    let bouncer = Bouncer::before(&database, "transaction");
+    for (n, options) in [
+        PostgresOptions::new(),
+        PostgresOptions::new().listener_url(&bouncer.url),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let store = Store::new(options.open(&bouncer.url).await.unwrap());
+        for name in ["one", "two"] {
+            let mut wakes = queue(&store, name).listen().await.unwrap();
+            assert!(within(Duration::from_secs(3), wakes.recv()).await.is_some());
+        }
+        assert_eq!(log.count("the store polls"), n + 1);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
+async fn statements_have_their_planner_settings_behind_any_pooler() {
+    let ignoring = "session\nignore_startup_parameters = options";
+    for (mode, listening) in [("session", 1), (ignoring, 1), ("transaction", 0)] {
+        let database = database();
+        let bouncer = Bouncer::before(&database, &format!("{mode}\ndefault_pool_size = 5"));
+        let store = Store::<Postgres>::open(&bouncer.url).await.unwrap();
+        database.sql(
+            "ALTER TABLE alkstore.jobs ADD seen text DEFAULT current_setting('enable_seqscan')",
+        );
+        let _wakes = queue(&store, "work").listen().await.unwrap();
+        for _ in 0..2 {
+            enqueue(&queue(&store, "work"), 1).await;
+            store.begin_tx().await.unwrap().commit().await.unwrap();
+        }
+        assert_eq!(
+            database.sql("SELECT DISTINCT seen FROM alkstore.jobs"),
+            "off",
+            "{mode}"
+        );
+        assert_eq!(
+            store.stats().await.unwrap().facts["listening"],
+            listening,
+            "{mode}"
+        );
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
+async fn business_sql_works_behind_a_transaction_pooler() {
+    use sqlx::Row as _;
+
+    let database = database();
+    database.sql("CREATE TYPE early AS ENUM ('paid'); CREATE DOMAIN cents AS int NOT NULL");
+    let bouncer = Bouncer::before(&database, "transaction");
+    let _others = Neighbours::start(&database, &bouncer, Duration::ZERO);
+    let store = Store::<Postgres>::open(&bouncer.url).await.unwrap();
+    let read = async |text: &'static str, persistent| {
+        let mut tx = store.begin_tx().await.unwrap();
+        let row = sqlx::query(text)
+            .bind("paid")
+            .persistent(persistent)
+            .fetch_one(tx.connection())
+            .await;
+        assert_eq!(row.unwrap().get_unchecked::<&str, _>(0), "paid");
+        tx.commit().await.unwrap();
+    };
+    join_all((0..20).map(|_| read("SELECT $1::early, ARRAY[$1::early]", true))).await;
+    // The guide's recipe for a type that is younger than the connection.
+    database.sql("CREATE TYPE late AS ENUM ('paid')");
+    read("SELECT $1::late", false).await;
+}
+
+#[tokio::test]
+#[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
+async fn a_dropped_statement_is_cancelled_behind_a_transaction_pooler() {
+    let database = database();
+    let bouncer = Bouncer::before(&database, "transaction");
+    let store = Store::<Postgres>::open(&bouncer.url).await.unwrap();
+    let mut tx = store.begin_tx().await.unwrap();
+    let sleeps = async |count| {
+        database.sql("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'") == count
+    };
+    tokio::select! {
+        ended = sqlx::raw_sql("SELECT pg_sleep(600)").execute(tx.connection()) => panic!("{ended:?}"),
+        () = eventually(async || sleeps("1").await) => {}
+    }
+    drop(tx);
+    eventually(async || sleeps("0").await).await;
 }
