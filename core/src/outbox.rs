@@ -17,6 +17,7 @@ use crate::options::{EnqueueOpts, QueueOpts};
 use crate::queue::Queue;
 use crate::queue::handle::JobHandle;
 use crate::store::Store;
+use crate::telemetry::Report;
 use crate::tx::{HasConnection, Tx};
 use crate::wake::WakeReceiver;
 use crate::{name, user_code};
@@ -233,10 +234,20 @@ impl<E: Engine> Outbox<E> {
                 user_code::panic_text(panic)
             )),
         };
-        match failure {
+        let landed = match &failure {
             None => job.end_ack().await?,
-            Some(error) => job.end_retry(&error, None).await?,
+            Some(error) => job.end_retry(error, None).await?,
         };
+        let (report, cause) = match failure.as_deref() {
+            _ if !landed => (
+                Report::Lost,
+                "the delivery took longer than its lease, or was cancelled",
+            ),
+            None => return Ok(true),
+            Some(error) if job.attempts >= job.max_attempts => (Report::Dead, error),
+            Some(error) => (Report::Retried, error),
+        };
+        self.queue.store().ends().log(report, &job, cause);
         Ok(true)
     }
 

@@ -398,6 +398,13 @@ impl<E: Engine> Queue<E> {
             swept.expired += step.swept.expired;
             swept.purged += step.swept.purged;
             if !step.more {
+                if swept.expired > 0 {
+                    tracing::error!(
+                        queue = self.name(),
+                        jobs = swept.expired,
+                        "expired jobs are dead"
+                    );
+                }
                 return Ok(swept);
             }
             tokio::task::yield_now().await;

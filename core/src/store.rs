@@ -12,6 +12,7 @@ use crate::boxed::BoxedEngine;
 use crate::engine::{Background, Engine, Open};
 use crate::error::{Error, Result};
 use crate::headers::Headers;
+use crate::telemetry::EndLog;
 use turns::Turns;
 
 /// An open database. Cheap to clone.
@@ -44,6 +45,7 @@ struct Shared {
     background: Background,
     lanes: Arc<Lanes>,
     turns: Turns,
+    ends: EndLog,
 }
 
 /// A function that adds headers, see [`Store::with_headers`].
@@ -96,6 +98,7 @@ impl<E: Engine> Store<E> {
             closed: AtomicBool::new(false),
             lanes: Arc::new(Lanes::new(background.clone())),
             background,
+            ends: EndLog::default(),
             turns: Turns::new(engine.max_transactions()),
         };
         Self {
@@ -221,6 +224,10 @@ impl<E: Engine> Store<E> {
 
     pub(crate) fn background(&self) -> &Background {
         &self.shared.background
+    }
+
+    pub(crate) fn ends(&self) -> &EndLog {
+        &self.shared.ends
     }
 
     pub(crate) fn turns(&self) -> &Turns {

@@ -60,6 +60,7 @@ mod prefetch;
 mod queue;
 mod run;
 mod slots;
+mod stalled;
 mod summary;
 #[cfg(feature = "tower")]
 mod tower;

@@ -14,6 +14,9 @@ use crate::runtime::locked;
 const MAX_LINES: u64 = 20;
 const WINDOW: Duration = Duration::from_secs(60);
 
+/// Number of windows from which those that have ended are forgotten.
+const MAX_WINDOWS: usize = 1024;
+
 const LAPSED: &str = "its lease lapsed: the process died, hung, or could not reach the database";
 
 /// Kind of a line.
@@ -28,13 +31,16 @@ pub(crate) enum Report {
     Lapsed,
 }
 
-/// Logs the ends of a worker's attempts, up to a limit. The next line tells how many were left out.
+/// Logs the ends of a store's attempts, up to a limit. The next line tells how many were left out.
 #[derive(Debug, Default)]
 pub(crate) struct EndLog(Mutex<HashMap<(String, Report), (Instant, u64)>>);
 
 impl EndLog {
     pub(crate) fn log(&self, report: Report, job: &Job, cause: &str) {
         let mut windows = locked(&self.0);
+        if windows.len() >= MAX_WINDOWS {
+            windows.retain(|_, (since, _)| since.elapsed() < WINDOW);
+        }
         let window = windows.entry((job.queue.clone(), report));
         let (since, lines) = window.or_insert((Instant::now(), 0));
         let mut left_out = 0;

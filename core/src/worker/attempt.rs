@@ -252,7 +252,7 @@ impl<E: Engine> Claimed<E> {
         if self.land(outcome, end).await
             && let Some(report) = report
         {
-            self.shared.log.log(report, job, &text);
+            self.shared.store.ends().log(report, job, &text);
         }
     }
 
@@ -309,7 +309,7 @@ impl<E: Engine> Claimed<E> {
 
     fn end_because(&self, end: End, cause: &str) {
         if end == End::Lost {
-            self.shared.log.log(Report::Lost, &self.job, cause);
+            self.shared.store.ends().log(Report::Lost, &self.job, cause);
         }
         self.held.end(end);
         telemetry::ended(

@@ -29,7 +29,6 @@ use crate::queue::typed::TypedQueue;
 use crate::scheduler::stop::StopToken;
 use crate::store::Store;
 use crate::stream::Stream;
-use crate::telemetry::EndLog;
 
 impl<E: Engine> Store<E> {
     /// Creates a worker. Its handlers share `state`, a cheap clone for each attempt, as in a web
@@ -527,7 +526,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             dropped: StopToken::new(),
             cancel: StopToken::new(),
             limits: self.limits,
-            log: EndLog::default(),
+
             prefetch: self.prefetch,
             suspect_event: tokio::sync::Mutex::default(),
             around: self.around.clone(),

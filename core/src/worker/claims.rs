@@ -175,7 +175,11 @@ impl<E: Engine> Claims<E> {
         }
     }
 
-    /// Checks the claims of a queue at once, after one of its jobs was cancelled.
+    pub(super) fn has(&self, job: i64) -> bool {
+        self.held().claims.values().any(|claim| claim.id == job)
+    }
+
+    /// Extends the claims of a queue at once, which also finds those of cancelled jobs.
     pub(super) fn check_now(&self, queue: &str) {
         let now = self.now();
         let mut held = self.held();
@@ -323,6 +327,11 @@ impl<E: Engine> HeldClaim<E> {
         }
         self.claims.wake_by(&mut held, cancel_at);
         Limit(self)
+    }
+
+    /// Ends the heartbeats without counting an attempt.
+    pub(super) fn forget(self) {
+        self.claims.held().claims.remove(&self.number);
     }
 
     /// Ends the heartbeats, and counts the attempt. Without this call, the claim is released when the

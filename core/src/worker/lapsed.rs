@@ -60,7 +60,7 @@ impl LapsedJobs {
                     .map(|turn| Box::new(turn) as Turn),
             };
             let Ok(turn) = turn else { return true };
-            shared.log.log(Report::Lapsed, job, "");
+            shared.store.ends().log(Report::Lapsed, job, "");
             claimed.keep(turn);
             any_apart |= runs_apart;
             self.until = None;

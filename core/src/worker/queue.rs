@@ -13,6 +13,7 @@ use super::done::{self, DoneJobs};
 use super::lapsed::LapsedJobs;
 use super::prefetch::{Ahead, Prefetch};
 use super::slots::{Group, Slots, Start};
+use super::stalled::ClaimWatch;
 use super::{Shared, caught};
 use crate::backoff::Backoff;
 use crate::engine::{Engine, Job, Topic};
@@ -54,6 +55,7 @@ pub(super) struct Attempts<E: Engine> {
     pub(super) slots: Slots<E>,
     pub(super) done: Arc<DoneJobs<E>>,
     ahead: Ahead,
+    claim: Arc<ClaimWatch>,
 }
 
 impl<E: Engine> Attempts<E> {
@@ -61,6 +63,7 @@ impl<E: Engine> Attempts<E> {
         Self {
             slots: Slots::new(part.at_once, &part.start, &shared.stop),
             done: DoneJobs::new(),
+            claim: Arc::default(),
             ahead: Ahead::new(shared.prefetch, part.at_once, part.jobs_per_slot),
         }
     }
@@ -93,6 +96,9 @@ impl<E: Engine> QueuePart<E> {
         let done = &attempts.done;
         let listening = Notify::new();
         let work = async {
+            let watch = Arc::clone(&attempts.claim)
+                .watch(Arc::clone(shared), Arc::clone(self.queue.shared_name()));
+            let _watch = shared.store.background().spawner()?.run(watch);
             // No job is claimed before its cancellation would be noticed, unless listening takes long.
             timeout(LISTEN_TIMEOUT, listening.notified()).await.ok();
             self.work(&attempts, shared).await
@@ -226,7 +232,8 @@ impl<E: Engine> QueuePart<E> {
         let wanted = free.num_permits().saturating_mul(self.jobs_per_slot);
         let wanted = i64::try_from(wanted).unwrap_or(i64::MAX);
         let (queue, claimed) = (self.queue.shared_name(), shared.claims.now());
-        let jobs = self.complete_and_claim(wanted, attempts, shared).await?;
+        let claim = pin!(self.complete_and_claim(wanted, attempts, shared));
+        let jobs = attempts.claim.run(shared, claim).await?;
         let count = jobs.len();
         attempts
             .ahead

@@ -21,7 +21,7 @@ use crate::headers::Headers;
 use crate::queue::Queue;
 use crate::scheduler::stop::StopToken;
 use crate::store::Store;
-use crate::telemetry::{self, EndLog};
+use crate::telemetry;
 
 /// Time limit for the release of all claims at the end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,7 +50,7 @@ pub(super) struct Shared<E: Engine> {
     /// Parent of the tokens of all attempts.
     pub(super) cancel: StopToken,
     pub(super) limits: Limits,
-    pub(super) log: EndLog,
+
     pub(super) prefetch: Prefetch,
     pub(super) around: Option<Around>,
     pub(super) prepare_span: Option<PrepareSpan>,

@@ -104,7 +104,7 @@ async fn failed_attempts_are_logged_without_payloads_and_without_a_flood() {
         .await
         .unwrap();
     assert_eq!(worker.drain().await.unwrap().dead, 100);
-    assert_eq!((log.count("not of the type"), log.count("secret")), (40, 0));
+    assert_eq!((log.count("not of the type"), log.count("secret")), (37, 0));
 }
 
 #[tokio::test]
@@ -137,4 +137,60 @@ async fn a_warning_has_the_causes_of_its_error() {
         () = eventually(async || log.count("claiming jobs failed") > 0) => {}
     }
     assert_eq!(log.count("paused_queues\" does not exist"), 1);
+}
+
+/// The answer to a claim arrives while a handler blocks the worker's runtime for more than a lease.
+#[tokio::test]
+async fn jobs_that_are_claimed_for_a_blocked_runtime_keep_their_lease() {
+    let database = database();
+    let store = open(&database).await;
+    database.sql(
+        "CREATE FUNCTION slowly() RETURNS trigger LANGUAGE plpgsql
+            AS $$ BEGIN PERFORM pg_sleep(0.3); RETURN new; END $$;
+         CREATE TRIGGER slowly BEFORE UPDATE OF attempts ON alkstore.jobs
+            FOR EACH ROW WHEN (new.payload = '2') EXECUTE FUNCTION slowly()",
+    );
+    let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(2));
+    let work = store.queue("work", opts).unwrap().typed();
+    work.enqueue_batch(&[0, 1, 2], EnqueueOpts::default())
+        .await
+        .unwrap();
+    let stop = StopToken::new();
+    let worker = store
+        .worker("w", stop.clone())
+        .queue(&work, 2, async |attempt, n| {
+            if n == 1 {
+                tokio::time::sleep(Duration::from_millis(150)).await;
+                std::thread::sleep(Duration::from_secs(3));
+            } else if n == 2 {
+                attempt.state.cancel();
+            }
+            Ok(Done)
+        });
+    let summary = worker.run(stop).await.unwrap();
+    assert_eq!((summary.done, summary.lost), (3, 0));
+}
+
+#[tokio::test]
+async fn a_failed_delivery_and_a_sweep_are_logged() {
+    let (database, log) = (database(), Warnings::capture());
+    let store = open(&database).await;
+    let outbox = store.outbox("mail").unwrap();
+    let id = outbox.enqueue(&1, EnqueueOpts::default()).await.unwrap();
+    outbox
+        .run_once("w", async |_| Err::<(), _>("no route"))
+        .await
+        .unwrap();
+    assert_eq!(
+        log.count(&format!(
+            r#"a job failed and is retried "mail" {id} 1 "no route""#
+        )),
+        1
+    );
+    let work = queue(&store, "work");
+    work.enqueue(&1, EnqueueOpts::default().expires(Duration::ZERO))
+        .await
+        .unwrap();
+    work.sweep_expired().await.unwrap();
+    assert_eq!(log.count(r#"expired jobs are dead "work" 1"#), 1);
 }
