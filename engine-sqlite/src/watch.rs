@@ -26,15 +26,23 @@ use crate::location::{Location, Role};
 use crate::wake_versions::WakeVersions;
 use crate::writer_lock::WriterLock;
 
-/// Delays of the checks after an event. SQLite writes a commit to the log before the index that
-/// makes it visible, usually by microseconds.
-const RECHECKS: [Duration; 5] = [
-    Duration::from_micros(100),
-    Duration::from_micros(500),
-    Duration::from_millis(2),
-    Duration::from_millis(5),
-    Duration::from_millis(20),
-];
+/// Returns the pause before a check, by the number of checks since the last event.
+///
+/// SQLite writes a commit to the log before the index that makes it visible, which causes no event.
+/// Usually microseconds lie between the two, but with `synchronous=FULL` a flush to the disk does.
+fn recheck_pause(checks: u32) -> Option<Duration> {
+    Some(match checks {
+        0 => Duration::from_micros(100),
+        1 => Duration::from_micros(500),
+        2 => Duration::from_millis(2),
+        3 => Duration::from_millis(5),
+        4..8 => Duration::from_millis(20),
+        // Up to one second after the event.
+        8..20 => Duration::from_millis(75),
+        20..24 => Duration::from_millis(250 << (checks - 20)),
+        _ => return None,
+    })
+}
 
 /// Interval at which a database in memory is checked, which has no file to watch. Only commits of
 /// the application's own transactions need this.
@@ -197,13 +205,13 @@ impl Watcher {
     }
 
     fn run(mut self) {
-        // Index of the next check after an event; past the last one no commit is expected.
-        let mut recheck = RECHECKS.len();
+        // The start counts as an event: a commit may be waiting for the disk.
+        let mut checks = 0;
         loop {
-            let pause = RECHECKS.get(recheck).copied().unwrap_or(self.poll);
-            recheck = match self.signals.recv_timeout(pause) {
+            let pause = recheck_pause(checks).unwrap_or(self.poll).min(self.poll);
+            checks = match self.signals.recv_timeout(pause) {
                 Ok(()) => 0,
-                Err(RecvTimeoutError::Timeout) => (recheck + 1).min(RECHECKS.len()),
+                Err(RecvTimeoutError::Timeout) => checks.saturating_add(1),
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             if self.is_stopped() {
@@ -213,7 +221,7 @@ impl Watcher {
                 self.wake_versions.hub().close();
                 return;
             }
-            if recheck == RECHECKS.len() {
+            if pause == self.poll {
                 // The check below detects the commits that were missed until now.
                 self.start_file_watcher(false);
             }
