@@ -212,7 +212,8 @@ impl SqliteOptions {
     ///
     /// Transactions run on one connection, which the first of them takes out of the pool, so that it
     /// is set up like the others; the pool may replace it. The engine sets SQLite's commit and
-    /// rollback hooks and its progress handler on that connection. The application closes the pool.
+    /// rollback hooks and its progress handler on that connection, and raises its `wal_autocheckpoint`.
+    /// The application closes the pool.
     ///
     /// The database is switched to WAL mode.
     ///
@@ -273,7 +274,7 @@ impl SqliteOptions {
         if let (Schema::Older(found), Migrate::Check) = (schema, self.migrate) {
             return Err(Failure::new(not_migrated(found, schema::NEWEST)));
         }
-        if connection.is_readonly("main")? {
+        if connection.is_readonly(rusqlite::MAIN_DB)? {
             return Err(Failure::new("the database is read-only"));
         }
         if !location.memory {
@@ -284,6 +285,7 @@ impl SqliteOptions {
             Schema::Older(_) => check_version(schema::migrate(&mut connection)?)?,
             _ => check_writable(&connection)?,
         }
+        schema::restore_rows(&mut connection)?;
         // Fails if another process is writing. Later writes delete stale rows, too.
         stale_rows::delete_at_open(&mut connection, self.settings.instant().0).ok();
         location.set_opened(&connection)?;

@@ -3,10 +3,13 @@
 //! The *revision* of a schema is its last migration. Its *version* is the last migration that a
 //! release must know to open it.
 
+mod restore;
+
 use alkstore::Migration;
 use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior};
 
-use crate::error::{Failure, SqlResult};
+pub(crate) use self::restore::restore_rows;
+use crate::error::SqlResult;
 
 /// Migrations, each with the version that it leads to.
 ///
@@ -48,11 +51,11 @@ pub(crate) enum Schema {
 
 /// Reads the state of the database's schema.
 pub(crate) fn read(connection: &Connection) -> SqlResult<Schema> {
-    let version = version(connection)?;
-    let revision = match version {
-        newer if newer > NEWEST => return Ok(Schema::Newer(newer)),
-        older if older < BASE => older,
-        _ => meta(connection, "schema_revision")?.unwrap_or(version),
+    let revision = match version(connection)? {
+        Some(newer) if newer > NEWEST => return Ok(Schema::Newer(newer)),
+        Some(older) if older < BASE => older,
+        Some(version) => meta(connection, "schema_revision")?.unwrap_or(version),
+        None => restore::infer_revision(connection)?,
     };
     Ok(match revision < NEWEST {
         true => Schema::Older(revision),
@@ -112,18 +115,17 @@ pub(crate) fn migrate(connection: &mut Connection) -> SqlResult<Schema> {
     Ok(Schema::Current)
 }
 
-/// Reads the version of the schema; 0 if the database has none of this crate.
-fn version(connection: &Connection) -> SqlResult<i64> {
+/// Reads the version of the schema; 0 if the database has none of this crate, `None` if its row was deleted.
+fn version(connection: &Connection) -> SqlResult<Option<i64>> {
     let known: i64 = connection.query_row(
         "SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name = '__alkstore_meta'",
         [],
         |row| row.get(0),
     )?;
     if known == 0 {
-        return Ok(0);
+        return Ok(Some(0));
     }
-    let version = meta(connection, "schema_version")?;
-    version.ok_or_else(|| Failure::new("the table __alkstore_meta has no schema version"))
+    meta(connection, "schema_version")
 }
 
 fn meta(connection: &Connection, key: &str) -> SqlResult<Option<i64>> {

@@ -179,3 +179,41 @@ async fn revisions_leave_the_version_until_something_needs_them() {
     files.open().await;
     assert_eq!(fact("schema_revision").await, 99);
 }
+
+#[tokio::test]
+async fn a_database_of_each_revision_opens_after_its_tables_were_emptied() {
+    let migrations = SqliteOptions::migrations();
+    for applied in 1..=migrations.len() {
+        let files = Files::new();
+        let suite = rusqlite::Connection::open(files.database()).expect("a connection");
+        let run = |sql: &str| suite.execute_batch(sql).expect("the statements run");
+        migrations[..applied].iter().for_each(|one| run(&one.sql));
+        let empty = "SELECT group_concat('DELETE FROM ' || name, ';') FROM sqlite_schema WHERE type = 'table'";
+        let empty: String = suite
+            .query_row(empty, [], |row| row.get(0))
+            .expect("the tables");
+        for migrate in [Migrate::Apply, Migrate::Check] {
+            run(&empty);
+            let store = files.open_with(SqliteOptions::new().migrate(migrate)).await;
+            let facts = store.stats().await.expect("statistics").facts;
+            let newest = migrations.last().expect("a migration").version;
+            assert_eq!(
+                (facts["schema_version"], facts["schema_revision"]),
+                (3, newest)
+            );
+            let queue = store.queue("q", QueueOpts::default()).expect("a queue");
+            for expected in 1..=2 {
+                let id = queue.enqueue("x", EnqueueOpts::default()).await;
+                assert_eq!(id.expect("enqueued"), expected, "no id is used twice");
+                let job = queue.claim_one("w").await.expect("claimed");
+                assert!(job.expect("a job").ack().await.expect("acked"));
+            }
+            store.close().await;
+        }
+        run(&empty);
+        run("ALTER TABLE __alkstore_jobs ADD COLUMN later");
+        let error = SqliteOptions::new().open(&files.database()).await;
+        let error = format!("{:#}", error.expect_err("its version is unknown"));
+        assert!(error.contains("a later release"), "{error}");
+    }
+}

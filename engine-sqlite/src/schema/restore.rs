@@ -1,0 +1,58 @@
+//! Restoring the rows that migrations insert, after a test suite has emptied all tables.
+
+use std::collections::BTreeSet;
+
+use rusqlite::{Connection, TransactionBehavior};
+
+use super::{BASE, NEWEST, meta, migrations};
+use crate::error::{Failure, SqlResult};
+
+/// Returns the last migration whose tables, columns, indexes and triggers all exist.
+pub(super) fn infer_revision(connection: &Connection) -> SqlResult<i64> {
+    let found = objects(connection)?;
+    let model = Connection::open_in_memory()?;
+    let mut revision = None;
+    for migration in migrations() {
+        model.execute_batch(&migration.sql)?;
+        if objects(&model)?.is_subset(&found) {
+            revision = Some(migration.version);
+        }
+    }
+    let is_later = revision == Some(NEWEST) && objects(&model)? != found;
+    revision.filter(|_| !is_later).ok_or_else(|| {
+        Failure::new(
+            "the table __alkstore_meta has no schema version, and the other tables are incomplete or \
+             of a later release: open the database with the release that created it",
+        )
+    })
+}
+
+fn objects(connection: &Connection) -> SqlResult<BTreeSet<(String, Option<String>)>> {
+    let mut statement = connection.prepare(
+        "SELECT s.name, c.name FROM sqlite_schema s LEFT JOIN pragma_table_info(s.name) c
+         WHERE s.name GLOB '__alkstore_*'",
+    )?;
+    let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
+    Ok(rows.collect::<Result<_, _>>()?)
+}
+
+/// Inserts the missing rows of an up-to-date schema. Takes the write lock only if there are any.
+pub(crate) fn restore_rows(connection: &mut Connection) -> SqlResult<()> {
+    let has_last_job = connection
+        .prepare("SELECT 1 FROM __alkstore_last_job")?
+        .exists([])?;
+    if has_last_job && meta(connection, "schema_version")?.is_some() {
+        return Ok(());
+    }
+    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    // The update lets the triggers raise the version for the rows that were kept.
+    transaction.execute_batch(&format!(
+        "INSERT OR IGNORE INTO __alkstore_meta
+             VALUES ('schema_version', {BASE}), ('schema_revision', {NEWEST});
+         INSERT INTO __alkstore_last_job
+             SELECT (SELECT coalesce(max(id), 0) FROM __alkstore_dead_jobs)
+             WHERE NOT EXISTS (SELECT 1 FROM __alkstore_last_job);
+         UPDATE __alkstore_schedules SET backoff_max_s = backoff_max_s"
+    ))?;
+    Ok(transaction.commit()?)
+}
