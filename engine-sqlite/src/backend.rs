@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use alkstore::engine::{Backend, check_runtime};
 use alkstore::{Error, Result};
 use sqlx::pool::PoolConnection;
-use sqlx::{ConnectOptions as _, Sqlite as Driver, SqliteConnection};
+use sqlx::{AssertSqlSafe, ConnectOptions as _, Sqlite as Driver, SqliteConnection};
 use tokio::time::{sleep, timeout};
 
 use crate::Sqlite;
@@ -145,7 +145,22 @@ async fn connect(database: &Database) -> SqlResult<Session> {
         database.pool.acquire().await?.detach()
     };
     database.location.check_connection(&mut connection).await?;
+    let pages = database.checkpoints.fallback_pages();
+    raise_autocheckpoint(&mut connection, pages).await?;
     Session::new(connection, database.settings.busy_timeout).await
+}
+
+/// Leaves a log of fewer pages to the checkpoint thread. Automatic checkpoints that are off stay off.
+async fn raise_autocheckpoint(connection: &mut SqliteConnection, pages: i64) -> SqlResult<()> {
+    const PRAGMA: &str = "PRAGMA wal_autocheckpoint";
+    let present: i64 = sqlx::query_scalar(PRAGMA)
+        .fetch_one(&mut *connection)
+        .await?;
+    if (1..pages).contains(&present) {
+        let raise = sqlx::query(AssertSqlSafe(format!("{PRAGMA} = {pages}")));
+        raise.execute(connection).await?;
+    }
+    Ok(())
 }
 
 /// Returns the reason why a begin timed out.

@@ -12,6 +12,7 @@ use sqlx::SqlitePool;
 use tokio::time::timeout;
 
 use crate::backoff::Backoff;
+use crate::checkpoint::Checkpoints;
 use crate::error::{Busy, SqlResult};
 use crate::location::Location;
 use crate::readers::Readers;
@@ -26,11 +27,15 @@ use crate::{lock, notify};
 /// Longest time limit for each step of closing.
 const MAX_CLOSE_TIME: Duration = Duration::from_secs(5);
 
+/// Longest delay of a write while the log grows faster than the disk takes it.
+const MAX_THROTTLE: Duration = Duration::from_millis(200);
+
 /// An open database, shared by all clones of a store.
 pub(crate) struct Database {
     pub(crate) location: Location,
     pub(crate) settings: Settings,
     pub(crate) writer_lock: Arc<WriterLock>,
+    pub(crate) checkpoints: Checkpoints,
     pub(crate) readers: Readers,
     pub(crate) leases: LeaseClock,
     pub(crate) pool: SqlitePool,
@@ -91,7 +96,10 @@ impl Database {
     ) -> Self {
         Self {
             readers: Readers::new(settings.readers),
-            writer_lock: Arc::new_cyclic(|lock| WriterLock::new(Writer::new(writer, lock))),
+            checkpoints: Checkpoints::take_over(&writer),
+            writer_lock: Arc::new(WriterLock::new(Writer {
+                connection: Some(writer),
+            })),
             sessions: Arc::default(),
             leases: LeaseClock::new(settings.instant().0),
             wake_versions: Arc::default(),
@@ -143,10 +151,18 @@ impl Database {
         operation: &str,
         backoff: &Backoff,
     ) -> Result<WriterGuard> {
+        if self.checkpoints.is_behind() && !backoff.is_upkeep && current_runtime(operation).is_ok()
+        {
+            let limit = backoff.left().min(self.settings.busy_timeout) / 4;
+            Box::pin(self.checkpoints.catch_up(limit.min(MAX_THROTTLE))).await;
+        }
         if let Some(guard) = self.writer_lock.try_lock() {
             return Ok(guard);
         }
         current_runtime(operation)?;
+        if self.checkpoints.is_restarting() {
+            self.leases.writer_is_held();
+        }
         timeout(backoff.left(), self.writer_lock.lock(backoff.is_upkeep))
             .await
             .map_err(|_| self.lock_timeout_reason().into_error(operation))?
@@ -182,7 +198,7 @@ impl Database {
         self.readers.close();
         self.sessions.close(limit).await;
         if let Ok(Ok(guard)) = timeout(limit, self.writer_lock.close()).await {
-            let checkpoints = guard.writer().checkpoints.stop();
+            let checkpoints = self.checkpoints.stop();
             for thread in [watch, checkpoints].into_iter().flatten() {
                 timeout(limit, thread).await.ok();
             }

@@ -146,6 +146,14 @@ impl Identity {
         self.process += 1;
     }
 
+    /// Returns the size of the log's file; 0 if there is none.
+    pub(crate) fn log_bytes(&self) -> i64 {
+        let log = self
+            .database()
+            .and_then(|path| std::fs::metadata(&files(path)[1]).ok());
+        log.map_or(0, |log| i64::try_from(log.len()).unwrap_or(i64::MAX))
+    }
+
     /// Returns the path of the database, unless it is in memory.
     pub(crate) fn database(&self) -> Option<&Path> {
         self.database.as_deref()

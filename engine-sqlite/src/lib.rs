@@ -57,7 +57,7 @@
 //! | `schema_version` | last migration that a release must know to open the database |
 //! | `schema_revision` | last migration that was applied |
 //! | `wal_bytes` | size of the write-ahead log |
-//! | `wal_pages_to_copy` | pages of the log that no checkpoint has copied; a long read prevents it |
+//! | `wal_pages_to_copy` | pages of the log that no checkpoint has copied; a long read prevents it. Missing before SQLite 3.51 |
 //!
 //! # The file
 //!
@@ -75,6 +75,7 @@ mod database;
 mod error;
 mod executor;
 mod identity;
+mod library;
 mod location;
 mod lock;
 mod notify;

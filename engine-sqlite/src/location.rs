@@ -6,7 +6,6 @@ mod target;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
@@ -20,7 +19,7 @@ use crate::identity::Identity;
 const STATEMENTS: usize = 256;
 
 /// Size to which SQLite truncates the log after a checkpoint.
-const MAX_WAL_BYTES: i64 = 64 << 20;
+const MAX_WAL_BYTES: i64 = 48 << 20;
 
 /// Location of a database.
 #[derive(Debug, Clone)]
@@ -105,7 +104,8 @@ impl Location {
         let connection = connection.map_err(|error| self.add_open_reason(error.into()))?;
         // There may be another file at this path by now.
         self.identity.check()?;
-        connection.busy_timeout(Duration::ZERO)?;
+        // The method of the newest rusqlite does not link with an older library of the system.
+        connection.query_row("PRAGMA busy_timeout = 0", [], |_| Ok(()))?;
         connection.set_prepared_statement_cache_capacity(STATEMENTS);
         // Without this SQLite prepares a statement again whenever certain bound values change, such
         // as a limit. That costs more than the statement.

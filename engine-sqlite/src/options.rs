@@ -18,7 +18,7 @@ use crate::database::{Database, Settings};
 use crate::error::{Busy, Failure, SqlResult};
 use crate::location::{Location, Role};
 use crate::schema::{self, Schema};
-use crate::stale_rows;
+use crate::{library, stale_rows};
 
 /// Longest busy timeout that SQLite takes: 31 bits of milliseconds.
 const MAX_BUSY_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
@@ -279,6 +279,7 @@ impl SqliteOptions {
         }
         if !location.memory {
             set_wal(&connection)?;
+            library::warn_about_wal_reset_bug();
         }
         connection.pragma_update(None, "synchronous", self.synchronous.pragma())?;
         match schema {

@@ -34,6 +34,9 @@ impl Database {
         run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T> + Copy + Send,
         changed: impl Fn(&T, &mut dyn FnMut(Topic<'_>)) + Send,
     ) -> Result<T> {
+        if matches!(scope, Scope::InTx(_)) {
+            self.check_log_for_tx();
+        }
         match (scope, statements) {
             (Scope::AutoCommit, _) => {
                 self.commit_and_wake(statements, false, operation, run, changed)

@@ -95,6 +95,7 @@ impl Transaction for SqliteTx {
                 failure.into_error(OPERATION)
             }
         })?;
+        self.database.check_log_for_tx();
         let versions = &self.database.wake_versions;
         if versions.hub().is_attached()
             && let Some(connection) = &mut self.guard.writer().connection

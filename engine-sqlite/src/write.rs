@@ -1,36 +1,25 @@
 //! Write transactions on the connection that writes.
 
-use std::sync::Weak;
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use alkstore::engine::{BatchError, Topic};
 use alkstore::{Error, Result};
 use rusqlite::Connection;
-use tokio::task::coop::consume_budget;
+use tokio::task::coop::{consume_budget, poll_proceed};
 
 use crate::backoff::Backoff;
-use crate::checkpoint::Checkpoints;
 use crate::database::Database;
 use crate::error::{Failure, SqlResult};
 use crate::executor::{Executor, complete};
 use crate::scope::Statements;
 use crate::tx::MIN_GAP;
-use crate::writer_lock::{WriterGuard, WriterLock};
+use crate::writer_lock::WriterGuard;
 
 /// The connection that writes; empty once the database is closed.
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
     pub(crate) connection: Option<Connection>,
-    pub(crate) checkpoints: Checkpoints,
-}
-
-impl Writer {
-    pub(crate) fn new(connection: Connection, lock: &Weak<WriterLock>) -> Self {
-        Self {
-            checkpoints: Checkpoints::take_over(&connection, lock.clone()),
-            connection: Some(connection),
-        }
-    }
 }
 
 /// A write transaction that was rolled back.
@@ -167,12 +156,16 @@ impl Database {
         };
         // The clock is read after the wait for the lock, which must not shorten a lease.
         let now = self.now();
-        let result = complete(run(&mut Executor::Sync(connection), now));
+        let run = || complete(run(&mut Executor::Sync(connection), now));
+        let result = match statements {
+            Statements::One => charge_task(run),
+            Statements::Several => run(),
+        };
         let result = result.map_err(RolledBack::from).and_then(|value| {
             // A write to a file that was removed must not be acknowledged.
             let committed = match statements {
                 Statements::One => Ok(()),
-                Statements::Several => self.commit(connection),
+                Statements::Several => charge_task(|| self.commit(connection)),
             };
             let committed = committed.and_then(|()| self.location.identity.check_after_write());
             committed.map(|()| value).map_err(|failure| RolledBack {
@@ -191,7 +184,7 @@ impl Database {
                 self.wake_versions.committed(connection, topic);
             });
         }
-        writer.checkpoints.committed(&self.location, connection);
+        self.check_log_after_commit(connection);
         Ok(value)
     }
 
@@ -228,6 +221,27 @@ impl Database {
             BatchError::Refused(error)
         }
     }
+}
+
+/// Runs a commit, and charges a slow one to the task's budget, so that the task yields before its next
+/// operation. A yield within this one would let the caller drop the result of a committed write.
+fn charge_task<T>(commit: impl FnOnce() -> T) -> T {
+    /// Longer than a commit that does not wait for the disk.
+    const SLOW: Duration = Duration::from_micros(250);
+    /// Tokio's budget has 128 units, so a commit of 2 ms uses it up.
+    const UNIT_MICROS: u128 = 15;
+    let begun = Instant::now();
+    let result = commit();
+    let time = begun.elapsed();
+    if time >= SLOW {
+        for _ in 0..(time.as_micros() / UNIT_MICROS).min(u8::MAX.into()) {
+            match poll_proceed(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(unit) => unit.made_progress(),
+                Poll::Pending => break,
+            }
+        }
+    }
+    result
 }
 
 fn begin(connection: &Connection, statements: Statements) -> SqlResult<()> {

@@ -1,19 +1,17 @@
 //! Facts about the database's files.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use alkstore::Result;
 
 use crate::database::Database;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row};
+use crate::library::{NOOP_CHECKPOINT, has_noop_checkpoint};
 
 pub(super) const PAGES: &str = "PRAGMA page_count";
 const PAGE_SIZE: &str = "PRAGMA page_size";
 const FREE_PAGES: &str = "PRAGMA freelist_count";
-/// Reports the length of the log and copies nothing.
-const LOG: &str = "PRAGMA wal_checkpoint(NOOP)";
 const VERSION: &str = "SELECT value FROM __alkstore_meta WHERE key = 'schema_version'";
 const REVISION: &str = "SELECT value FROM __alkstore_meta WHERE key = 'schema_revision'";
 
@@ -22,8 +20,7 @@ impl Database {
     pub(super) async fn facts(&self) -> Result<BTreeMap<&'static str, i64>> {
         let read = async |x: &mut Executor<'_>, _| facts(x).await;
         let mut facts = self.read("reading facts about the database", read).await?;
-        let log = self.location.identity.database().map(log_bytes);
-        facts.insert("wal_bytes", log.unwrap_or(0));
+        facts.insert("wal_bytes", self.location.identity.log_bytes());
         Ok(facts)
     }
 }
@@ -32,10 +29,7 @@ async fn facts(x: &mut Executor<'_>) -> SqlResult<BTreeMap<&'static str, i64>> {
     let pages = x.first::<i64>(PAGES, &[]).await?.unwrap_or(0);
     let page_size = x.first::<i64>(PAGE_SIZE, &[]).await?.unwrap_or(0);
     let free = x.first::<i64>(FREE_PAGES, &[]).await?.unwrap_or(0);
-    // Without a log, as in memory, both numbers are -1.
-    let read = |row: &Row<'_>| Ok((row.get::<i64>(1)?, row.get::<i64>(2)?));
-    let (length, copied) = x.rows(LOG, &[], read).await?.pop().unwrap_or_default();
-    Ok([
+    let mut facts = BTreeMap::from([
         ("database_bytes", pages.saturating_mul(page_size)),
         ("free_bytes", free.saturating_mul(page_size)),
         ("schema_version", x.first(VERSION, &[]).await?.unwrap_or(0)),
@@ -43,15 +37,13 @@ async fn facts(x: &mut Executor<'_>) -> SqlResult<BTreeMap<&'static str, i64>> {
             "schema_revision",
             x.first(REVISION, &[]).await?.unwrap_or(0),
         ),
-        ("wal_pages_to_copy", length.saturating_sub(copied).max(0)),
-    ]
-    .into())
-}
-
-/// Returns the size of the write-ahead log.
-fn log_bytes(database: &Path) -> i64 {
-    let mut log = database.as_os_str().to_owned();
-    log.push("-wal");
-    let size = std::fs::metadata(log).map_or(0, |log| log.len());
-    i64::try_from(size).unwrap_or(i64::MAX)
+    ]);
+    if has_noop_checkpoint() {
+        // Without a log, as in memory, both numbers are -1.
+        let read = |row: &Row<'_>| Ok((row.get::<i64>(1)?, row.get::<i64>(2)?));
+        let log = x.rows(NOOP_CHECKPOINT, &[], read).await?.pop();
+        let (length, copied) = log.unwrap_or_default();
+        facts.insert("wal_pages_to_copy", length.saturating_sub(copied).max(0));
+    }
+    Ok(facts)
 }

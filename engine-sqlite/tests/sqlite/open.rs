@@ -189,7 +189,7 @@ async fn the_journal_mode_is_wal_and_user_version_is_kept() {
         );
         assert_eq!((mode.as_str(), level), ("wal", number));
         let limit: i64 = pragma(engine.pool(), "journal_size_limit").await;
-        assert_eq!(limit, 64 << 20);
+        assert_eq!(limit, 48 << 20);
         Store::new(engine).close().await;
     }
     assert_eq!(pragma::<i64>(&pool, "user_version").await, 41);

@@ -1,0 +1,166 @@
+//! The work of the checkpoint thread: copying the log, and restarting it.
+//!
+//! SQLite restarts the log only when all of it is copied and no reader uses it. Under steady reads and
+//! writes that moment never comes, so the thread pauses the writers of all processes. Reads that begin
+//! after the copy do not use the log, so the pause lasts for about two reads.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use super::statement::{self, Log, Mode, PAUSE};
+use super::{MAX_LENGTH, Shared};
+use crate::database::Database;
+use crate::identity::Identity;
+use crate::library::{has_noop_checkpoint, has_wal_reset_bug};
+use crate::location::Role;
+use crate::writer_lock::WriterLock;
+
+/// Longest wait of a restart for other connections.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+
+/// Longest wait of one attempt. SQLite keeps waiting for a reader's slot even after newer readers have
+/// taken it over, and only the next attempt notices that.
+const ATTEMPT: Duration = Duration::from_millis(25);
+
+/// State of the checkpoint thread.
+pub(super) struct Checkpointer {
+    connection: Connection,
+    identity: Identity,
+    writer_lock: Weak<WriterLock>,
+    shared: Arc<Shared>,
+    page_size: i64,
+    max_wait: Duration,
+    blocked: Option<Blocked>,
+}
+
+/// The last restart, which has timed out.
+#[derive(Clone, Copy)]
+struct Blocked {
+    length: i64,
+    /// Number of copied pages. It stays the same until the oldest read ends.
+    copied: i64,
+    /// Number of timeouts in a row before this one.
+    repeats: u32,
+}
+
+impl Checkpointer {
+    pub(super) fn new(database: &Database) -> Option<Self> {
+        let connection = database.location.connect(Role::Reader).ok()?;
+        statement::allow_waits(&connection);
+        Some(Self {
+            connection,
+            identity: database.location.identity.clone(),
+            writer_lock: Arc::downgrade(&database.writer_lock),
+            shared: Arc::clone(&database.checkpoints.shared),
+            page_size: database.checkpoints.page_size,
+            max_wait: MAX_WAIT.min(database.settings.busy_timeout / 2),
+            blocked: None,
+        })
+    }
+
+    /// Runs the checkpoints that are due.
+    pub(super) fn run(&mut self) {
+        let reported = self.shared.reported.swap(0, Relaxed);
+        if reported > 0 && !has_wal_reset_bug() {
+            statement::run(&self.connection, Mode::Passive, Duration::ZERO);
+        }
+        let (length, mode) = match self.measure() {
+            Some(length) => (length, Mode::Restart),
+            None if reported > 0 => (reported, Mode::Restart),
+            // The size of the file tells the length only if each restart empties it.
+            None => (self.identity.log_bytes(), Mode::Truncate),
+        };
+        if self.blocked.is_some_and(|blocked| length < blocked.length) {
+            self.shared.tolerated.store(0, Relaxed);
+        }
+        if length >= MAX_LENGTH + self.shared.tolerated.load(Relaxed) {
+            let next = self.restart(length, mode);
+            self.shared.tolerated.store(next - MAX_LENGTH, Relaxed);
+        }
+        self.shared.is_behind.store(false, Relaxed);
+    }
+
+    /// Returns the length of the log, if SQLite can tell it.
+    fn measure(&self) -> Option<i64> {
+        let run = || statement::run(&self.connection, Mode::Noop, Duration::ZERO);
+        Some(has_noop_checkpoint().then(run)??.pages * self.page_size)
+    }
+
+    /// Restarts the log, unless the read that prevented the last restart is still open. Returns the length
+    /// at which the next restart is due.
+    fn restart(&mut self, length: i64, mode: Mode) -> i64 {
+        const STEP: i64 = MAX_LENGTH / 2;
+        if let Some(blocked) = self.blocked {
+            let probe = if has_wal_reset_bug() {
+                mode
+            } else {
+                Mode::Passive
+            };
+            let log = self.after_other_checkpoints(probe, Duration::ZERO);
+            if log.is_some_and(|log| log.copied == blocked.copied && log.copied < log.pages) {
+                return length + STEP;
+            }
+        }
+        match self.after_other_checkpoints(mode, self.max_wait) {
+            Some(log) if log.is_busy => {
+                let repeats = self.blocked.map_or(0, |blocked| blocked.repeats + 1);
+                self.blocked = Some(Blocked {
+                    length,
+                    copied: log.copied,
+                    repeats,
+                });
+                tracing::warn!(
+                    wal_bytes = length,
+                    "a long read or transaction prevents checkpoints: the write-ahead log grows until it ends",
+                );
+                // A series of long reads pauses the writers less and less often.
+                length + (STEP << repeats.min(7))
+            }
+            Some(_) => {
+                self.blocked = None;
+                MAX_LENGTH
+            }
+            None => MAX_LENGTH,
+        }
+    }
+
+    /// Runs a checkpoint once no other connection runs one; `None` if it fails or is no longer needed.
+    fn after_other_checkpoints(&self, mode: Mode, wait: Duration) -> Option<Log> {
+        let begun = Instant::now();
+        loop {
+            let log = match mode {
+                Mode::Passive => statement::run(&self.connection, mode, wait)?,
+                _ => self.with_writers_paused(mode, wait)?,
+            };
+            if !log.is_contended() {
+                return Some(log);
+            }
+            std::thread::sleep(PAUSE * 5);
+            if begun.elapsed() > MAX_WAIT || self.measure().is_some_and(|now| now < MAX_LENGTH) {
+                return None;
+            }
+        }
+    }
+
+    /// Repeats a checkpoint until it succeeds or has waited for `wait`, not counting the time of the disk.
+    fn with_writers_paused(&self, mode: Mode, mut wait: Duration) -> Option<Log> {
+        let _guard = self.writer_lock.upgrade()?.lock_blocking().ok()?;
+        self.shared.is_restarting.store(true, Relaxed);
+        let begun = Instant::now();
+        let log = loop {
+            let log = statement::run(&self.connection, mode, wait.min(ATTEMPT));
+            wait = wait.saturating_sub(ATTEMPT);
+            // However slow the disk is, writers must not reach their busy timeout.
+            let is_over = wait.is_zero() || begun.elapsed() > self.max_wait * 3 / 2;
+            if is_over || log.is_none_or(|log| !log.is_busy || log.is_contended()) {
+                break log;
+            }
+        };
+        self.shared.reported.store(0, Relaxed);
+        self.shared.is_restarting.store(false, Relaxed);
+        log
+    }
+}

@@ -1,0 +1,81 @@
+//! One checkpoint, with a time limit for its waits.
+
+use std::cell::Cell;
+use std::ffi::{c_int, c_void};
+use std::time::{Duration, Instant};
+
+use rusqlite::{Connection, ffi};
+
+use crate::library::NOOP_CHECKPOINT;
+
+/// Pause between two attempts at a lock. SQLite's own pauses grow to 100 ms, and miss the gaps between
+/// the writes of another process.
+pub(super) const PAUSE: Duration = Duration::from_micros(200);
+
+thread_local! {
+    /// Time that the running checkpoint may still wait for locks.
+    static LEFT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// Only measures.
+    Noop,
+    /// Copies the pages that no reader holds back, while others write.
+    Passive,
+    /// Takes SQLite's write lock, copies all pages, and waits until no reader uses the log.
+    Restart,
+    /// Also empties the file.
+    Truncate,
+}
+
+/// State of the log after a checkpoint.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Log {
+    /// Another connection was in the way.
+    pub(super) is_busy: bool,
+    pub(super) pages: i64,
+    pub(super) copied: i64,
+}
+
+impl Log {
+    /// Tells whether nothing was done, because another connection is running a checkpoint.
+    pub(super) fn is_contended(self) -> bool {
+        self.is_busy && self.pages < 0
+    }
+}
+
+/// Lets the checkpoints of a connection wait for locks.
+#[allow(
+    unsafe_code,
+    reason = "the wrapper of the newest rusqlite does not link with an older SQLite"
+)]
+pub(super) fn allow_waits(connection: &Connection) {
+    extern "C" fn pause(_: *mut c_void, _attempts: c_int) -> c_int {
+        let (left, begun) = (LEFT.get(), Instant::now());
+        std::thread::sleep(PAUSE.min(left));
+        LEFT.set(left.saturating_sub(begun.elapsed()));
+        c_int::from(!left.is_zero())
+    }
+    // SAFETY: the connection is open and no other thread uses it. The handler does not read its pointer.
+    unsafe { ffi::sqlite3_busy_handler(connection.handle(), Some(pause), std::ptr::null_mut()) };
+}
+
+/// Runs a checkpoint; `None` if it fails. A failure loses nothing: the log stays for the next one.
+pub(super) fn run(connection: &Connection, mode: Mode, wait: Duration) -> Option<Log> {
+    LEFT.set(wait);
+    let pragma = connection.prepare_cached(match mode {
+        Mode::Noop => NOOP_CHECKPOINT,
+        Mode::Passive => "PRAGMA wal_checkpoint(PASSIVE)",
+        Mode::Restart => "PRAGMA wal_checkpoint(RESTART)",
+        Mode::Truncate => "PRAGMA wal_checkpoint(TRUNCATE)",
+    });
+    let log = pragma.ok()?.query_row([], |row| {
+        Ok(Log {
+            is_busy: row.get(0)?,
+            pages: row.get(1)?,
+            copied: row.get(2)?,
+        })
+    });
+    log.ok()
+}
