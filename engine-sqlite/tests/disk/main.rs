@@ -1,0 +1,15 @@
+//! The engine on a slow disk: in this program, each flush takes 35 ms.
+//!
+//! `.ci/sqlite-versions` also runs it on the system's SQLite.
+
+#![cfg(target_os = "linux")]
+#![allow(
+    clippy::expect_used,
+    clippy::print_stdout,
+    reason = "a panic is how a test fails, and a long run prints its figures"
+)]
+
+mod commits;
+mod library;
+mod log;
+mod support;
