@@ -30,8 +30,8 @@
 //! GRANT USAGE ON ALL SEQUENCES IN SCHEMA alkstore TO app;
 //! ```
 //!
-//! Logical replication copies tables without the state of their sequences. After a move to such a
-//! copy, open the schema once as its owner, which repairs the sequences.
+//! After a move by logical replication or a dump, the first open advances job ids and fencing tokens
+//! past all those of the source.
 //!
 //! The engine finds out whether it is behind a pooler in transaction mode, and then leaves nothing in the
 //! server's sessions. It cannot listen there, and polls unless a [`PostgresOptions::listener_url`] bypasses

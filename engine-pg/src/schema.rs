@@ -2,6 +2,7 @@
 
 mod inspect;
 mod migrate;
+mod reserve;
 mod revision;
 
 use alkstore::{Error, Result};
@@ -25,6 +26,7 @@ pub(crate) struct Statements {
     pub(crate) operate: operate::Statements,
     pub(crate) transfer: transfer::Statements,
     pub(crate) old_snapshot: Statement,
+    pub(crate) renewal: reserve::Renewal,
 }
 
 /// A validated schema name.
@@ -82,6 +84,7 @@ impl Schema {
             operate: operate::Statements::new(schema, &self.name, channel),
             transfer: transfer::Statements::new(schema),
             old_snapshot: old_snapshot::statement(),
+            renewal: reserve::Renewal::new(schema),
         }
     }
 }

@@ -103,6 +103,9 @@ impl Postgres {
         let row = rows.first().ok_or_else(|| {
             Error::transient("reading positions of live jobs", "the server sent no row")
         })?;
-        Survey::read(row)
+        let survey = Survey::read(row)?;
+        let renewal = &inner.statements.renewal;
+        renewal.run_if_due(inner, survey.next_id()).await;
+        Ok(survey)
     }
 }

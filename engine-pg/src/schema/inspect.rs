@@ -6,7 +6,7 @@ use sqlx::{AssertSqlSafe, PgConnection, Row as _};
 
 use super::Schema;
 use super::migrate::{MIGRATING, repair};
-use super::revision::{NEWEST, STAGED_EVENTS};
+use super::revision::{NEWEST, RESERVATIONS, STAGED_EVENTS};
 use crate::error::failed;
 
 /// Oldest supported server.
@@ -42,6 +42,8 @@ pub(super) struct Found {
     pub(super) revision: i64,
     /// The version table lacks its primary key, and this role may add it.
     pub(super) lacks_key: bool,
+    /// The function that reserves ids exists, and is that of this schema.
+    pub(super) can_reserve: bool,
     /// SQL of the repairs that the schema needs.
     pub(super) repairs: Vec<&'static str>,
 }
@@ -65,6 +67,7 @@ impl Schema {
             return Ok(Found {
                 revision: 0,
                 lacks_key: false,
+                can_reserve: false,
                 repairs: vec![
                     repair::PENDING_INDEXES,
                     repair::LOCK_TOKENS,
@@ -99,83 +102,45 @@ impl Schema {
             return Err(self.occupied(name));
         }
         let has_tokens = exists(TOKEN_SEQUENCE);
-        let is_behind = has_tokens
-            && version_table.owned
-            && self.sequences_are_behind(connection).await.map_err(fail)?;
-        // Version 4 has changed the functions of version 2.
-        let lacks_functions = version < 4
-            || version_table.owned && self.lacks_functions(connection).await.map_err(fail)?;
-        let (lacks_moves, staged_is_behind) = match version_table.owned && revision >= STAGED_EVENTS
-        {
-            true => self.inspect_staging(connection).await.map_err(fail)?,
-            false => (false, false),
+        let functions = self.functions(connection).await.map_err(fail)?;
+        let has = |name: &str| functions.iter().any(|function| function == name);
+        let lacks = |since: i64, names: &[&str]| {
+            version_table.owned && revision >= since && !names.iter().all(|name| has(name))
         };
+        // Version 4 has changed the functions of version 2.
+        let lacks_functions = version < 4 || lacks(4, &["end_unique", "insert_unique"]);
+        let lacks_moves = lacks(STAGED_EVENTS, &["lock_stream", "move_staged"]);
+        let can_reserve = has("reserve_ids");
         let [has_pending, has_lifetime] = OLD_PENDING_INDEXES.map(exists);
         let repairs = [
             (has_pending, repair::DROP_PENDING),
             (has_lifetime, repair::DROP_LIFETIME),
             (has_pending || has_lifetime, repair::PENDING_INDEXES),
             (!has_tokens, repair::LOCK_TOKENS),
-            (is_behind, repair::SEQUENCES),
             (lacks_functions, repair::UNIQUE_FUNCTIONS),
             (lacks_moves, repair::STAGED_FUNCTIONS),
-            (staged_is_behind, repair::STAGED_SEQUENCE),
+            (
+                lacks(RESERVATIONS, &["reserve_ids"]),
+                repair::RESERVE_FUNCTION,
+            ),
         ];
         let needed = repairs.into_iter().filter(|(needed, _)| *needed);
         Ok(Found {
             revision,
             lacks_key: version_table.owned && !version_table.has_key,
+            can_reserve,
             repairs: needed.map(|(_, repair)| repair).collect(),
         })
     }
 
-    /// Returns whether a table has an id or token that its sequence has not reached.
-    async fn sequences_are_behind(&self, connection: &mut PgConnection) -> sqlx::Result<bool> {
-        let schema = self.quoted();
-        let text = format!(
-            "SELECT EXISTS (
-                 SELECT FROM pg_sequences
-                 JOIN (VALUES
-                     ('jobs_id_seq', (SELECT max(id) FROM {schema}.jobs)),
-                     ('jobs_id_seq', (SELECT max(id) FROM {schema}.dead_jobs)),
-                     ('streams_id_seq', (SELECT max(id) FROM {schema}.streams)),
-                     ('{TOKEN_SEQUENCE}', (SELECT max(token) FROM {schema}.locks))
-                 ) AS used (name, id) ON sequencename = name
-                 WHERE schemaname = $1 AND id >= coalesce(last_value + increment_by, start_value)
-             )"
-        );
-        let behind = sqlx::query_scalar(AssertSqlSafe(text)).persistent(false);
-        behind.bind(&self.name).fetch_one(connection).await
-    }
-
-    /// Returns whether a function of unique jobs is missing or is that of a schema with another name.
-    async fn lacks_functions(&self, connection: &mut PgConnection) -> sqlx::Result<bool> {
-        let text = "SELECT count(*) < 2 FROM pg_proc
+    /// Reads the names of the schema's functions, without those from when it had another name.
+    async fn functions(&self, connection: &mut PgConnection) -> sqlx::Result<Vec<String>> {
+        let text = "SELECT proname::text FROM pg_proc
              WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1)
-                 AND proname IN ('end_unique', 'insert_unique') AND strpos(prosrc, $2) > 0";
-        let lacks = sqlx::query_scalar(text).persistent(false).bind(&self.name);
-        let table = format!("{}.unique_keys", self.quoted());
-        lacks.bind(table).fetch_one(connection).await
-    }
-
-    /// Returns whether a function of staged events is missing or names another schema, and whether such
-    /// events were copied without their sequence.
-    async fn inspect_staging(&self, connection: &mut PgConnection) -> sqlx::Result<(bool, bool)> {
-        let schema = self.quoted();
-        let text = format!(
-            "SELECT count(*) < 2, EXISTS (
-                 SELECT FROM pg_sequences
-                 WHERE schemaname = $1 AND sequencename = 'staged_events_seq' AND last_value IS NULL
-             ) AND EXISTS (SELECT FROM {schema}.staged_events)
-             FROM pg_proc WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1)
-                 AND proname IN ('lock_stream', 'move_staged') AND strpos(prosrc, $2) > 0"
-        );
-        let found = sqlx::query_as(AssertSqlSafe(text)).persistent(false);
-        found
-            .bind(&self.name)
-            .bind(format!("{schema}.streams"))
-            .fetch_one(connection)
-            .await
+                 AND strpos(prosrc, $2) > 0";
+        let names = sqlx::query_scalar(text).persistent(false).bind(&self.name);
+        let prefix = format!(" {}.", self.quoted());
+        names.bind(prefix).fetch_all(connection).await
     }
 
     /// Reads the relations of the schema that have names of the library's.

@@ -8,6 +8,7 @@ use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 
 use super::Schema;
 use super::inspect::{Found, MARK, VERSION_TABLE, check_encoding, check_server};
+use super::reserve::{self, RESERVED_IDS};
 use super::revision::{self, NEWEST};
 use crate::error::failed;
 use crate::queue::watermark::{TOOK_LONG, late_jobs};
@@ -32,16 +33,13 @@ pub(super) mod repair {
     pub(crate) const PENDING_INDEXES: &str = include_str!("pending_indexes.sql");
     /// Draws the tokens of locks from one sequence. Each lock used to count its own.
     pub(crate) const LOCK_TOKENS: &str = include_str!("lock_tokens.sql");
-    /// Advances sequences that are behind the ids in the tables. Logical replication copies tables
-    /// without their sequences.
-    pub(crate) const SEQUENCES: &str = include_str!("sequences.sql");
     /// Creates the functions of unique jobs. They contain the schema's name, which may change, and a
     /// copy of the tables may lack them.
     pub(crate) const UNIQUE_FUNCTIONS: &str = include_str!("unique_functions.sql");
     /// Creates the functions of staged events, for the same reasons.
     pub(crate) const STAGED_FUNCTIONS: &str = include_str!("staged_functions.sql");
-    /// Advances the sequence of staged events, as [`SEQUENCES`] does for the others.
-    pub(crate) const STAGED_SEQUENCE: &str = "SELECT setval({quote}{schema}.staged_events_seq{quote}, max(id)) FROM {schema}.staged_events";
+    /// Creates the function that reserves ids, for the same reasons.
+    pub(crate) const RESERVE_FUNCTION: &str = include_str!("reserve_function.sql");
 }
 
 /// Lock timeout of a migration. All later users of a table wait behind it.
@@ -83,6 +81,7 @@ impl Schema {
         step.replace("{schema}", &schema)
             .replace("{name}", &literal(&self.name))
             .replace("{late_jobs}", &late_jobs(&schema))
+            .replace("{reserved_ids}", &RESERVED_IDS.to_string())
             .replace("{took_long}", TOOK_LONG)
             .replace("{job_ids}", &literal(&format!("{schema}.jobs_id_seq")))
             .replace("{quote}", &format!("$alkstore_{:x}$", self.hash()))
@@ -107,20 +106,20 @@ impl Schema {
         };
         let found = end(connection, found).await?;
         let is_current = found.revision >= NEWEST && found.repairs.is_empty();
-        if migrate == Migrate::Check {
-            return match is_current {
-                true => Ok(()),
-                false => Err(not_migrated(found.revision, NEWEST)),
-            };
+        if migrate == Migrate::Check && !is_current {
+            return Err(not_migrated(found.revision, NEWEST));
         }
         // Before the migration, which updates the row of the version.
-        if found.lacks_key {
+        if found.lacks_key && migrate != Migrate::Check {
             self.add_key(connection).await?;
         }
         if !is_current {
             begin(connection).await?;
             let migrated = self.migrate_alone(connection, limit).await;
             end(connection, migrated).await?;
+        }
+        if found.can_reserve || !is_current {
+            reserve::at_open(connection, &self.quoted()).await?;
         }
         Ok(())
     }

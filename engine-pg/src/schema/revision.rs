@@ -19,7 +19,14 @@ const REVISIONS: &[&str] = &[
         include_str!("r8_staged_events.sql"),
         include_str!("staged_functions.sql")
     ),
+    concat!(
+        include_str!("r9_reserved_ids.sql"),
+        include_str!("reserve_function.sql")
+    ),
 ];
+
+/// Revision that has added reservations of ids.
+pub(super) const RESERVATIONS: i64 = 9;
 
 /// Revision that has added staged events.
 pub(crate) const STAGED_EVENTS: i64 = 8;

@@ -25,6 +25,7 @@ mod notify;
 mod open;
 mod pooler;
 mod process;
+mod replication;
 mod round_trips;
 mod runtimes;
 mod schema;

@@ -72,6 +72,11 @@ pub(super) struct Survey {
 }
 
 impl Survey {
+    /// Returns the id of the next job.
+    pub(super) fn next_id(&self) -> i64 {
+        self.mark.position.1
+    }
+
     pub(super) fn read(row: &PgRow) -> Result<Self> {
         let (priorities, run_ats): (Vec<i64>, Vec<i64>) =
             (get(row, "priorities")?, get(row, "run_ats")?);

@@ -1,0 +1,55 @@
+//! Reservations of ids, which keep a copy of the tables from giving out an id again.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use alkstore::Result;
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
+
+use crate::database::Inner;
+use crate::error::failed;
+use crate::statement::{Arguments, Scope, Statement};
+
+const RESERVING: &str = "reserving ids";
+
+/// Size of a reservation. Ids stay exact as floats for 900 moves.
+pub(super) const RESERVED_IDS: i64 = 10_000_000_000_000;
+
+/// Advances the sequences of a copy and renews the reservations, in one message.
+pub(super) async fn at_open(connection: &mut PgConnection, schema: &str) -> Result<()> {
+    let text =
+        format!("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SELECT {schema}.reserve_ids()");
+    let reserved = connection.execute(AssertSqlSafe(text)).await;
+    reserved.map(drop).map_err(|error| failed(RESERVING, error))
+}
+
+/// Renewal of the reservations by a process that stays open.
+#[derive(Debug)]
+pub(crate) struct Renewal {
+    statement: Statement,
+    /// Job id at the last renewal.
+    renewed_at: AtomicI64,
+}
+
+impl Renewal {
+    pub(super) fn new(schema: &str) -> Self {
+        Self {
+            statement: Statement::new(RESERVING, format!("SELECT FROM {schema}.reserve_ids()")),
+            renewed_at: AtomicI64::new(0),
+        }
+    }
+
+    /// Renews the reservations if jobs have used a tenth of theirs. The next call repeats a failed
+    /// renewal.
+    pub(crate) async fn run_if_due(&self, inner: &Arc<Inner>, job_id: i64) {
+        if job_id.saturating_sub(self.renewed_at.load(Ordering::Relaxed)) < RESERVED_IDS / 10 {
+            return;
+        }
+        match Box::pin(inner.run(Scope::AutoCommit, &self.statement, Arguments::default)).await {
+            Ok(_) => self.renewed_at.store(job_id, Ordering::Relaxed),
+            Err(error) => {
+                tracing::debug!(error = %format_args!("{error:#}"), "reserving ids failed");
+            }
+        }
+    }
+}
