@@ -12,6 +12,7 @@ use sqlx::postgres::PgRow;
 
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
+use crate::schema::NEWEST;
 use crate::sql::{CLOCK, get, literal};
 use crate::statement::{Arguments, Scope, Statement};
 
@@ -136,8 +137,8 @@ fn facts(schema: &str, name: &str) -> Statement {
                  WHERE schemaname = {name}), 0)::bigint AS schema_bytes,
              round(100 * pg_notification_queue_usage())::bigint AS notify_queue_percent,
              floor(extract(epoch FROM clock_timestamp()))::bigint AS time,
-             (SELECT version FROM {schema}.schema_version) AS schema_version,
-             (SELECT revision FROM {schema}.schema_version) AS schema_revision"
+             (SELECT coalesce(max(version), {NEWEST}) FROM {schema}.schema_version) AS schema_version,
+             (SELECT coalesce(max(revision), {NEWEST}) FROM {schema}.schema_version) AS schema_revision"
     );
     Statement::reading("reading facts about the database", text)
 }

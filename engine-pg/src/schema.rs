@@ -10,7 +10,7 @@ use alkstore::{Error, Result};
 use crate::statement::Statement;
 use crate::{lock, notify, old_snapshot, operate, queue, scheduler, sql, stream, transfer};
 
-pub(crate) use revision::STAGED_EVENTS;
+pub(crate) use revision::{NEWEST, STAGED_EVENTS};
 
 /// Length in bytes to which the server truncates names.
 pub(crate) const MAX_NAME: usize = 63;

@@ -26,8 +26,13 @@ const TABLES: [&str; 7] = [
     "locks",
     "schedules",
 ];
-/// The tables that later versions added.
-const LATER_TABLES: [(i64, &str); 3] = [(2, "unique_keys"), (2, "next_runs"), (3, "paused_queues")];
+/// The relations that later versions added.
+const LATER_RELATIONS: [(i64, &str); 4] = [
+    (2, "unique_keys"),
+    (2, "next_runs"),
+    (3, "paused_queues"),
+    (4, "late_jobs_seq"),
+];
 
 /// Indexes of pending jobs that older releases made.
 const OLD_PENDING_INDEXES: [&str; 2] = ["jobs_pending", "jobs_lifetime"];
@@ -81,16 +86,18 @@ impl Schema {
         let Some(version_table) = version_table.filter(|table| table.marked || complete) else {
             return Err(self.occupied(&first.name));
         };
-        let table = format!("{}.{VERSION_TABLE}", self.quoted());
-        // The column of the revision is missing before the first additive migration.
-        let text = format!(
-            "SELECT version, coalesce((to_jsonb(stored) ->> 'revision')::bigint, version)
-             FROM {table} AS stored"
-        );
-        let stored = sqlx::query_as(AssertSqlSafe(text))
-            .persistent(false)
-            .fetch_optional(&mut *connection);
-        let (version, revision): (i64, i64) = stored.await.map_err(fail)?.unwrap_or_default();
+        let (version, revision) = match self.stored_version(connection).await.map_err(fail)? {
+            Some(stored) => stored,
+            // The tables were emptied. Any feature may have been used since.
+            None if complete => {
+                let added = LATER_RELATIONS.iter().filter(|(_, name)| exists(name));
+                let base = added.map(|(version, _)| *version).max().unwrap_or(1);
+                let revision = self.default_revision(connection).await.map_err(fail)?;
+                let revision = revision.unwrap_or(base);
+                (revision, revision)
+            }
+            None => (0, 0),
+        };
         if version == 0 {
             return Err(self.occupied(VERSION_TABLE));
         }
@@ -98,7 +105,7 @@ impl Schema {
             return Err(too_new(version));
         }
         let is_foreign = |(added, name): &&(i64, &str)| version < *added && exists(name);
-        if let Some((_, name)) = LATER_TABLES.iter().find(is_foreign) {
+        if let Some((_, name)) = LATER_RELATIONS.iter().find(is_foreign) {
             return Err(self.occupied(name));
         }
         let has_tokens = exists(TOKEN_SEQUENCE);
@@ -131,6 +138,31 @@ impl Schema {
             can_reserve,
             repairs: needed.map(|(_, repair)| repair).collect(),
         })
+    }
+
+    /// Reads the version and the revision from their row.
+    async fn stored_version(
+        &self,
+        connection: &mut PgConnection,
+    ) -> sqlx::Result<Option<(i64, i64)>> {
+        // The column of the revision is missing before the first additive migration.
+        let text = format!(
+            "SELECT version, coalesce((to_jsonb(stored) ->> 'revision')::bigint, version)
+             FROM {}.{VERSION_TABLE} AS stored ORDER BY version DESC",
+            self.quoted()
+        );
+        let stored = sqlx::query_as(AssertSqlSafe(text)).persistent(false);
+        stored.fetch_optional(connection).await
+    }
+
+    /// Reads the revision from the default of its column.
+    async fn default_revision(&self, connection: &mut PgConnection) -> sqlx::Result<Option<i64>> {
+        let text = "SELECT pg_get_expr(adbin, adrelid)::bigint FROM pg_attrdef
+             JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum
+             WHERE adrelid = $1::regclass AND attname = 'revision'";
+        let table = format!("{}.{VERSION_TABLE}", self.quoted());
+        let revision = sqlx::query_scalar(text).persistent(false).bind(table);
+        revision.fetch_optional(connection).await
     }
 
     /// Reads the names of the schema's functions, without those from when it had another name.
@@ -168,7 +200,7 @@ impl Schema {
             &[VERSION_TABLE][..],
             &OLD_PENDING_INDEXES,
             &TABLES,
-            &LATER_TABLES.map(|(_, name)| name),
+            &LATER_RELATIONS.map(|(_, name)| name),
             &SEQUENCES,
         ]
         .concat();

@@ -33,7 +33,7 @@ pub(crate) const STAGED_EVENTS: i64 = 8;
 
 /// Revision that this crate needs, and the greatest version that it opens.
 #[allow(clippy::cast_possible_wrap, reason = "the list is short")]
-pub(super) const NEWEST: i64 = BASE + REVISIONS.len() as i64;
+pub(crate) const NEWEST: i64 = BASE + REVISIONS.len() as i64;
 
 /// Statements that create a relation, each with the privilege that the users of the jobs get on it.
 const GRANTS: [(&str, &str); 2] = [
@@ -58,7 +58,11 @@ fn complete(number: i64, sql: &str) -> String {
         let names = created.filter_map(|rest| rest.split([' ', '\n', '(', ';']).next());
         text.extend(names.map(|name| grant.replace("{relation}", name)));
     }
-    format!("{text}\nUPDATE {{schema}}.schema_version SET revision = {number};\n")
+    // The default outlasts the row.
+    format!(
+        "{text}\nALTER TABLE {{schema}}.schema_version ALTER revision SET DEFAULT {number};\n\
+         UPDATE {{schema}}.schema_version SET revision = DEFAULT;\n"
+    )
 }
 
 #[cfg(test)]

@@ -252,3 +252,25 @@ async fn revisions_leave_the_version_until_something_needs_them() {
     open(&database).await;
     assert_eq!(fact("schema_revision").await, 99);
 }
+
+#[tokio::test]
+async fn a_schema_of_any_revision_opens_after_its_tables_were_emptied() {
+    let database = database();
+    let migrations = PostgresOptions::new().migrations().unwrap();
+    let empty = || {
+        let truncate = "SELECT format('TRUNCATE %s RESTART IDENTITY', string_agg('alkstore.' || tablename, ','))
+             FROM pg_tables WHERE schemaname = 'alkstore'";
+        database.sql(&database.sql(truncate));
+    };
+    for applied in 1..=migrations.len() {
+        let sql: String = migrations[..applied].iter().map(|one| &*one.sql).collect();
+        database.sql(&format!("DROP SCHEMA IF EXISTS alkstore CASCADE; {sql}"));
+        empty();
+        open(&database).await.close().await;
+    }
+    empty();
+    let store = open_with(&database, PostgresOptions::new().migrate(Migrate::Check)).await;
+    assert_works(&store).await;
+    let facts = store.stats().await.unwrap().facts;
+    assert_eq!(facts["schema_revision"], migrations.last().unwrap().version);
+}
