@@ -17,7 +17,7 @@ use crate::tx::BEGIN;
 
 /// The migrations from each version to the next, beginning with an empty database.
 const MIGRATIONS: [&str; 4] = [
-    include_str!("v1.sql"),
+    concat!(include_str!("create.sql"), include_str!("v1.sql")),
     include_str!("v2.sql"),
     include_str!("v3.sql"),
     include_str!("v4.sql"),
@@ -26,9 +26,9 @@ const MIGRATIONS: [&str; 4] = [
 /// Repairs of a schema that has the newest version but was made by an older release.
 pub(super) mod repair {
     /// Drops the single index of pending jobs.
-    pub(crate) const DROP_PENDING: &str = "DROP INDEX {schema}.jobs_pending";
+    pub(crate) const DROP_PENDING: &str = "DROP INDEX {schema}.jobs_pending;";
     /// Drops the single index of expiring jobs.
-    pub(crate) const DROP_LIFETIME: &str = "DROP INDEX {schema}.jobs_lifetime";
+    pub(crate) const DROP_LIFETIME: &str = "DROP INDEX {schema}.jobs_lifetime;";
     /// Creates the missing indexes of pending jobs.
     pub(crate) const PENDING_INDEXES: &str = include_str!("pending_indexes.sql");
     /// Draws the tokens of locks from one sequence. Each lock used to count its own.
@@ -42,8 +42,6 @@ pub(super) mod repair {
     pub(crate) const RESERVE_FUNCTION: &str = include_str!("reserve_function.sql");
 }
 
-/// Lock timeout of a migration. All later users of a table wait behind it.
-const MIGRATION_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '1s'";
 /// Lock timeout for adding the primary key of the version table. The next open tries again.
 const KEY_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
 
@@ -66,11 +64,8 @@ impl Schema {
             .zip(sql)
             .map(|(version, sql)| Migration::new(version, sql))
             .collect();
-        if let Some(first) = migrations.first_mut() {
-            let create = format!("CREATE SCHEMA IF NOT EXISTS {};\n", self.quoted());
-            first.sql.insert_str(0, &create);
-        }
-        let additive = |(number, sql): (_, String)| Migration::additive(number, self.text(&sql));
+        let additive =
+            |(number, sql): (_, String)| Migration::additive(number, self.text(&with_locks(&sql)));
         migrations.extend(revision::after(0).map(additive));
         migrations
     }
@@ -134,7 +129,7 @@ impl Schema {
         lock.execute(&mut *connection).await.map_err(fail)?;
         // The server stops when the caller does.
         let limit = i32::try_from(limit.as_millis()).unwrap_or(i32::MAX);
-        let limits = format!("{MIGRATION_LOCK_TIMEOUT}; SET LOCAL statement_timeout = {limit}");
+        let limits = format!("SET LOCAL statement_timeout = {limit}");
         let limited = connection.execute(AssertSqlSafe(limits)).await;
         limited.map_err(fail)?;
         let found = self.inspect(connection).await?;
@@ -142,27 +137,12 @@ impl Schema {
     }
 
     async fn apply(&self, connection: &mut PgConnection, found: &Found) -> sqlx::Result<()> {
-        let schema = self.quoted();
-        // `CREATE SCHEMA IF NOT EXISTS` needs the right to create schemas even if this one exists.
-        let exists = sqlx::query("SELECT FROM pg_namespace WHERE nspname = $1")
-            .persistent(false)
-            .bind(&self.name)
-            .fetch_optional(&mut *connection)
-            .await?;
-        if exists.is_none() {
-            let create = AssertSqlSafe(format!("CREATE SCHEMA {schema}"));
-            connection.execute(create).await?;
-        }
         let applied = usize::try_from(found.revision).unwrap_or(0);
         let steps = MIGRATIONS.iter().skip(applied).chain(&found.repairs);
-        let mut steps: Vec<_> = steps.map(|step| self.text(step)).collect();
-        steps.extend(revision::after(found.revision).map(|(_, step)| self.text(&step)));
-        for step in steps {
-            sqlx::raw_sql(AssertSqlSafe(step))
-                .execute(&mut *connection)
-                .await?;
-        }
-        Ok(())
+        let mut sql: String = steps.copied().collect();
+        sql.extend(revision::after(found.revision).map(|(_, step)| step));
+        let text = AssertSqlSafe(self.text(&with_locks(&sql)));
+        connection.execute(text).await.map(drop)
     }
 
     /// Adds the primary key that the version table of early schemas lacks. In a publication of all
@@ -183,6 +163,17 @@ impl Schema {
         }
         Ok(())
     }
+}
+
+/// Prepends the statement that stops autovacuum on the tables that `sql` alters.
+fn with_locks(sql: &str) -> String {
+    let altered = ["ALTER TABLE {schema}.", " ON {schema}."].into_iter();
+    let mut tables: Vec<_> = altered
+        .flat_map(|prefix| revision::names_after(prefix, sql))
+        .collect();
+    tables.sort_unstable();
+    tables.dedup();
+    include_str!("lock_tables.sql").replace("{tables}", &tables.join(" ")) + sql
 }
 
 async fn begin(connection: &mut PgConnection) -> Result<()> {

@@ -48,14 +48,19 @@ pub(super) fn after(applied: i64) -> impl Iterator<Item = (i64, String)> {
     missing.map(|(number, sql)| (number, complete(number, sql)))
 }
 
+/// Returns the name that follows each occurrence of `prefix`.
+pub(super) fn names_after<'s>(prefix: &'s str, sql: &'s str) -> impl Iterator<Item = &'s str> {
+    let rests = sql.split(prefix).skip(1);
+    rests.filter_map(|rest| rest.split([' ', '\r', '\n', '(', ';']).next())
+}
+
 /// Adds the grants on new relations, and the statement that stores the revision.
 fn complete(number: i64, sql: &str) -> String {
     let raise = format!("EXECUTE FUNCTION {{schema}}.raise_version({number})");
     let mut text = sql.replace("{raise_version}", &raise);
     for (create, privilege) in GRANTS {
         let grant = include_str!("grant.sql").replace("{privilege}", privilege);
-        let created = sql.split(create).skip(1);
-        let names = created.filter_map(|rest| rest.split([' ', '\n', '(', ';']).next());
+        let names = names_after(create, sql);
         text.extend(names.map(|name| grant.replace("{relation}", name)));
     }
     // The default outlasts the row.

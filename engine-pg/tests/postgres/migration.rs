@@ -6,10 +6,10 @@ use alkstore::engine::{ClaimId, Completion, Outcome, Queues as _, Schedules as _
 use alkstore::{
     EnqueueOpts, EnqueueOutcome, JobState, Migrate, OnConflict, QueueOpts, ScheduleOpts, Store,
 };
-use alkstore_contract_tests::postgres_server::Database;
+use alkstore_contract_tests::postgres_server::{Database, PostgresServer, ServerOptions};
 use alkstore_postgres::PostgresOptions;
 
-use crate::support::{assert_works, database, open, open_with, queue};
+use crate::support::{assert_works, database, eventually, open, open_with, queue};
 
 /// Creates the schema `alkstore` in version 1.
 fn create_version_1(database: &Database<'_>) {
@@ -273,4 +273,50 @@ async fn a_schema_of_any_revision_opens_after_its_tables_were_emptied() {
     assert_works(&store).await;
     let facts = store.stats().await.unwrap().facts;
     assert_eq!(facts["schema_revision"], migrations.last().unwrap().version);
+}
+
+#[tokio::test]
+async fn a_migration_outwaits_autovacuum() {
+    let options = ServerOptions::new()
+        .setting("autovacuum_naptime", "1")
+        .setting("deadlock_timeout", "1500");
+    let Some(server) = PostgresServer::start_or_skip(&options) else {
+        return;
+    };
+    let database = server.create_database();
+    create_version_1(&database);
+    database.sql(
+        "ALTER TABLE alkstore.jobs SET (autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1);
+         INSERT INTO alkstore.jobs (queue, max_attempts, visibility_timeout_s, backoff_base_s, payload,
+             priority, run_at, created_at)
+         SELECT 'old', 1, 1, 1, '', 0, 0, 0 FROM generate_series(1, 10000);
+         DELETE FROM alkstore.jobs",
+    );
+    let vacuums =
+        "SELECT count(*) FROM pg_stat_progress_vacuum WHERE relid = 'alkstore.jobs'::regclass";
+    eventually(async || database.sql(vacuums) == "1").await;
+    assert_works(&open(&database).await).await;
+}
+
+#[tokio::test]
+async fn the_owner_of_the_schema_gets_the_same_from_printed_migrations() {
+    const OBJECTS: &str = "
+        SELECT concat_ws(' ', table_name, ordinal_position, column_name, data_type, column_default)
+        FROM information_schema.columns WHERE table_schema = 'alkstore'
+        UNION ALL SELECT indexdef FROM pg_indexes WHERE schemaname = 'alkstore'
+        UNION ALL SELECT pg_get_triggerdef(oid) FROM pg_trigger
+        UNION ALL SELECT pg_get_functiondef(oid) FROM pg_proc WHERE pronamespace = 'alkstore'::regnamespace
+        UNION ALL SELECT stored::text FROM alkstore.schema_version AS stored
+        ORDER BY 1";
+    let (printed, applied) = (database(), database());
+    let role = format!("{}_owner", printed.name());
+    printed.sql(&format!(
+        "CREATE ROLE {role}; CREATE SCHEMA alkstore AUTHORIZATION {role}"
+    ));
+    for migration in PostgresOptions::new().migrations().unwrap() {
+        printed.sql(&format!("SET ROLE {role}; {}", migration.sql));
+    }
+    open(&applied).await.close().await;
+    assert_eq!(printed.sql(OBJECTS), applied.sql(OBJECTS));
+    printed.sql(&format!("DROP OWNED BY {role}; DROP ROLE {role}"));
 }
