@@ -150,11 +150,16 @@ fn of_queue(queue: &QueueStats) -> Vec<Finding> {
 }
 
 /// Facts with the value from which they are a finding.
-const LIMITS: [(&str, i64, &str); 6] = [
+const LIMITS: [(&str, i64, &str); 7] = [
     (
         "oldest_snapshot_s",
         600,
         "a long transaction keeps dead rows: end it, or see pg_stat_activity",
+    ),
+    (
+        "oldest_snapshot_xids",
+        1_000_000,
+        "dead rows are kept: see pg_stat_activity, pg_prepared_xacts and pg_replication_slots",
     ),
     (
         "dead_tuples",

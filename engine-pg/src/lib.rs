@@ -75,6 +75,7 @@
 //! | name | meaning |
 //! |---|---|
 //! | `oldest_snapshot_s` | seconds since the oldest transaction began that keeps dead rows; those of other roles need the right `pg_read_all_stats` |
+//! | `oldest_snapshot_xids` | age in transactions of the oldest session of any role, prepared transaction, replica or replication slot that keeps dead rows |
 //! | `dead_tuples` | dead rows of the library's tables |
 //! | `schema_bytes` | size of these tables with their indexes |
 //! | `schema_version` | last migration that a release must know to open the database |

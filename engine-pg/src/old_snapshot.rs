@@ -10,14 +10,22 @@ use crate::database::Inner;
 use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement};
 
-/// Number of transactions since the oldest snapshot. Replicas report theirs in sessions without a database or
-/// in their slots.
-pub(crate) const AGE: &str = "coalesce(greatest(
-         (SELECT max(age(backend_xmin)) FROM pg_stat_activity
-          WHERE coalesce(datname = current_database(), true)),
-         (SELECT max(age(xmin)) FROM pg_replication_slots),
-         (SELECT max(age(transaction)) FROM pg_prepared_xacts)
-     ), 0)::bigint";
+/// Everything that keeps deleted rows of this database, for a `FROM`: its `pid`, its `age` in transactions,
+/// and the time `since` which it does, if the server shows that. Replicas report their snapshots in sessions
+/// without a database or in their slots. The snapshot of a vacuum keeps nothing.
+pub(crate) const HOLDERS: &str = "(
+         SELECT pid, greatest(age(backend_xmin), age(backend_xid)), xact_start FROM pg_stat_activity
+         WHERE coalesce(datname = current_database(), true)
+             AND coalesce(backend_xmin, backend_xid) IS NOT NULL
+             AND pid NOT IN (SELECT pid FROM pg_stat_progress_vacuum)
+         UNION ALL
+         SELECT NULL, age(xmin), NULL FROM pg_replication_slots
+         UNION ALL
+         SELECT NULL, age(transaction), prepared FROM pg_prepared_xacts WHERE database = current_database()
+     ) AS holders (pid, age, since)";
+
+/// Number of transactions since the oldest of [`HOLDERS`].
+pub(crate) const AGE: &str = "coalesce(max(age), 0)::bigint";
 
 /// Age from which the rows that a snapshot keeps matter.
 pub(crate) const MIN_AGE: i64 = if cfg!(debug_assertions) { 100 } else { 1000 };
@@ -33,7 +41,7 @@ pub(crate) struct OldSnapshot {
 }
 
 pub(crate) fn statement() -> Statement {
-    let text = format!("SELECT {AGE} AS age");
+    let text = format!("SELECT {AGE} AS age FROM {HOLDERS}");
     Statement::reading("looking for old snapshots", text)
 }
 

@@ -12,6 +12,7 @@ use sqlx::postgres::PgRow;
 
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
+use crate::old_snapshot::{AGE, HOLDERS};
 use crate::schema::NEWEST;
 use crate::sql::{CLOCK, get, literal};
 use crate::statement::{Arguments, Scope, Statement};
@@ -128,9 +129,8 @@ fn facts(schema: &str, name: &str) -> Statement {
     let name = literal(name);
     let text = format!(
         "SELECT
-             -- Other roles' sessions show no times without the right to see them.
-             coalesce((SELECT floor(extract(epoch FROM max(now() - xact_start)))
-                 FROM pg_stat_activity WHERE backend_xmin IS NOT NULL), 0)::bigint AS oldest_snapshot_s,
+             greatest(floor(extract(epoch FROM now() - min(since))), 0)::bigint AS oldest_snapshot_s,
+             {AGE} AS oldest_snapshot_xids,
              coalesce((SELECT sum(n_dead_tup) FROM pg_stat_all_tables
                  WHERE schemaname = {name}), 0)::bigint AS dead_tuples,
              coalesce((SELECT sum(pg_total_relation_size(relid)) FROM pg_stat_all_tables
@@ -138,14 +138,16 @@ fn facts(schema: &str, name: &str) -> Statement {
              round(100 * pg_notification_queue_usage())::bigint AS notify_queue_percent,
              floor(extract(epoch FROM clock_timestamp()))::bigint AS time,
              (SELECT coalesce(max(version), {NEWEST}) FROM {schema}.schema_version) AS schema_version,
-             (SELECT coalesce(max(revision), {NEWEST}) FROM {schema}.schema_version) AS schema_revision"
+             (SELECT coalesce(max(revision), {NEWEST}) FROM {schema}.schema_version) AS schema_revision
+         FROM {HOLDERS} WHERE pid IS DISTINCT FROM pg_backend_pid()"
     );
     Statement::reading("reading facts about the database", text)
 }
 
 /// The columns of [`facts`].
-const FACTS: [&str; 6] = [
+const FACTS: [&str; 7] = [
     "oldest_snapshot_s",
+    "oldest_snapshot_xids",
     "dead_tuples",
     "schema_bytes",
     "notify_queue_percent",

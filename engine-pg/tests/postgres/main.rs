@@ -22,6 +22,7 @@ mod lock_waits;
 mod migration;
 mod model;
 mod notify;
+mod old_snapshot;
 mod open;
 mod pooler;
 mod process;

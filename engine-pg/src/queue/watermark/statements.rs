@@ -1,6 +1,6 @@
 //! The SQL of watermarks.
 
-use crate::old_snapshot::AGE;
+use crate::old_snapshot::{AGE, HOLDERS};
 use crate::queue::insert::IDS_PER_DRAW;
 use crate::queue::{NEAR_QUEUE, candidates};
 use crate::sql::{NOW, literal};
@@ -167,7 +167,7 @@ pub(in crate::queue) fn survey(schema: &str) -> Statement {
                  SELECT FROM pg_trigger
                  WHERE tgrelid = {jobs}::regclass AND tgname = 'late_job' AND tgenabled IN ('O', 'A')
              ) AS counts_late,
-             {AGE} AS oldest_snapshot,
+             (SELECT {AGE} FROM {HOLDERS}) AS oldest_snapshot,
              pg_stat_get_dead_tuples({jobs}::regclass) AS deleted"
     );
     Statement::reading("reading positions of live jobs", text)
