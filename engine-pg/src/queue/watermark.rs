@@ -50,7 +50,8 @@ impl Watermarks {
         let mut queues = self.progress();
         if !queues.contains_key(queue) {
             if queues.len() >= MAX_QUEUES {
-                queues.clear();
+                let oldest = queues.values().map(|progress| progress.surveyed).min();
+                queues.retain(|_, progress| Some(progress.surveyed) != oldest);
             }
             queues.insert(queue.to_owned(), Progress::new());
         }

@@ -424,6 +424,46 @@ async fn an_old_snapshot_does_not_slow_claims_and_publishes_down() {
     assert_unaffected_by_snapshot(blocks_after_much_work).await;
 }
 
+#[tokio::test]
+async fn single_claims_are_cheap_soon_after_batches_beside_an_old_snapshot() {
+    let database = database();
+    let store = open_with(&database, options().pool(1)).await;
+    database.sql("ALTER TABLE alkstore.jobs SET (autovacuum_enabled = false)");
+    let work = queue(&store, "work");
+    let _snapshot = hold_snapshot(&database).await;
+    // A session reports its statistics when it ends.
+    let entries = async || -> i64 {
+        database.terminate("application_name LIKE 'alkstore%'");
+        if database.server().version() < 15 {
+            tokio::time::sleep(Duration::from_millis(1200)).await;
+        }
+        eventually(async || work.get_job(0).await.is_ok()).await;
+        let read =
+            "SELECT idx_tup_read FROM pg_stat_user_indexes WHERE indexrelname = 'jobs_ready'";
+        database.sql(read).parse().unwrap()
+    };
+    process(&work, 60).await;
+    // The jobs of the second round are late.
+    for opts in [EnqueueOpts::default(), EnqueueOpts::default().run_at(1)] {
+        for _ in 0..4 {
+            work.enqueue_batch(&[1; 1000], opts.clone()).await.unwrap();
+            let jobs = work.claim_batch("w", 1000).await.unwrap();
+            assert_eq!(work.ack_batch(&jobs).await.unwrap(), 1000);
+        }
+        // A mark is 40 ms behind the clock.
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        for _ in 0..8 {
+            process(&work, 1).await;
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let before = entries().await;
+        process(&work, 20).await;
+        // One full survey may pass all 8000 entries.
+        let read = entries().await - before;
+        assert!((20..12_000).contains(&read), "{read} index entries");
+    }
+}
+
 /// Returns the blocks that 300 jobs read after 5000 have ended whose deadlines have passed.
 async fn blocks_beside_passed_deadlines(with_snapshot: bool) -> i64 {
     let database = database();

@@ -26,6 +26,14 @@ const MIN_CLAIMS: u64 = 4;
 /// deleted rows, a process would otherwise need many slow claims until it knows its first positions.
 const FIRST_SURVEYS: u64 = 8;
 const SLOW: Duration = Duration::from_millis(50);
+/// Time after which slow claims lead to a survey, although the last one gave them no positions.
+const RECHECK: Duration = Duration::from_secs(1);
+/// Number of jobs between two surveys from which the positions lag: they follow from an earlier survey's mark.
+const LAGGING_JOBS: u32 = 1000;
+/// Number of surveys that bring positions up to date. One is due after each small claim.
+const CATCH_UP: u8 = 4;
+/// Maximum number of jobs of a small claim. In a larger one, the lag costs little for each job.
+const SMALL_CLAIM: usize = 16;
 /// Number of deleted rows from which the positions matter, also without an old snapshot. Two are left of each job.
 const MIN_DELETED: i64 = if cfg!(debug_assertions) { 1000 } else { 40_000 };
 /// Maximum number of priorities whose positions are kept.
@@ -171,6 +179,18 @@ pub(super) struct Progress {
     interval: u64,
     /// Number of surveys.
     surveys: u64,
+    /// Beginning of the last survey.
+    pub(super) surveyed: Instant,
+    /// The last survey has not ended.
+    is_surveying: bool,
+    /// Remaining surveys of [`CATCH_UP`].
+    catch_up: u8,
+    /// The last claim was small, and came after the last survey.
+    after_small_claim: bool,
+    /// Number of surveys in a row that left no positions, without those that catch up.
+    misses: u64,
+    /// Number of deleted rows at the last survey.
+    deleted: i64,
     full: Option<Full>,
     /// The mark of the last survey.
     last: Option<Mark>,
@@ -190,6 +210,12 @@ impl Progress {
             claiming: Duration::ZERO,
             interval: INTERVALS[0],
             surveys: 0,
+            surveyed: Instant::now(),
+            is_surveying: false,
+            catch_up: 0,
+            after_small_claim: false,
+            misses: 0,
+            deleted: 0,
             full: None,
             last: None,
             waiting: None,
@@ -209,12 +235,24 @@ impl Progress {
         let [claims, jobs] = self.since_survey;
         let is_full_running =
             |full: &Full| full.took.is_none() && full.begun.elapsed() < FULL_TIMEOUT;
+        let may_help = || {
+            self.surveys < FIRST_SURVEYS
+                || claims >= MIN_CLAIMS
+                    && (self.starts().is_some() || self.surveyed.elapsed() >= RECHECK)
+        };
+        let lags = self.has_deleted && self.catch_up > 0;
         let is_due = claims >= MIN_CLAIMS && claims.saturating_mul(jobs) >= self.interval
-            || self.surveys < FIRST_SURVEYS && self.claiming >= SLOW;
+            || self.claiming >= SLOW && may_help()
+            || lags && self.after_small_claim && !self.is_surveying;
         is_due && !self.full.as_ref().is_some_and(is_full_running)
     }
 
     pub(super) fn begin_survey(&mut self) -> Begun {
+        if self.since_survey[1] >= u64::from(LAGGING_JOBS) {
+            self.catch_up = CATCH_UP;
+        }
+        (self.is_surveying, self.after_small_claim) = (true, false);
+        self.surveyed = Instant::now();
         (self.since_survey, self.claiming) = ([0; 2], Duration::ZERO);
         self.interval = (self.interval * 2).min(INTERVALS[1]);
         self.surveys += 1;
@@ -268,7 +306,10 @@ impl Progress {
         if self.waiting.is_none()
             && let Some(last) = self.last
         {
-            self.waiting = Some((last, survey.writers));
+            match survey.writers.is_empty() {
+                true => self.settled = Some(last),
+                false => self.waiting = Some((last, survey.writers)),
+            }
         }
         self.last = survey.counts_late.then_some(mark);
     }
@@ -277,6 +318,7 @@ impl Progress {
     pub(super) fn record(&mut self, jobs: &[Job], took: Duration) {
         self.claiming = self.claiming.saturating_add(took);
         let [claims, total] = &mut self.since_survey;
+        self.after_small_claim = jobs.len() <= SMALL_CLAIM;
         *claims += 1;
         *total += jobs.len().max(1) as u64;
         self.note_priorities(jobs.iter().map(|job| job.priority));
@@ -290,8 +332,28 @@ impl Progress {
             full.took = Some(full.begun.elapsed());
         }
         // Results of surveys that run at the same time have no order.
-        if let Some(survey) = survey.filter(|_| number == self.surveys) {
-            self.apply(survey);
+        if number != self.surveys {
+            return;
+        }
+        self.is_surveying = false;
+        let was_catching_up = self.catch_up > 0;
+        self.catch_up = self.catch_up.saturating_sub(1);
+        let Some(survey) = survey else { return };
+        // This includes the jobs of other processes.
+        let newly_deleted = survey.deleted - self.deleted;
+        self.deleted = survey.deleted;
+        self.apply(survey);
+        if !self.starts.limits.is_empty() {
+            self.misses = 0;
+            if newly_deleted >= 2 * i64::from(LAGGING_JOBS) {
+                self.catch_up = CATCH_UP;
+            }
+        } else if !was_catching_up {
+            // Attempts become rarer while late jobs or an open transaction defeat them.
+            self.misses += 1;
+            if self.misses.is_power_of_two() {
+                self.catch_up = CATCH_UP;
+            }
         }
     }
 
@@ -380,9 +442,33 @@ mod tests {
             progress.record(&[], SLOW);
             assert!(progress.is_survey_due());
             let begun = progress.begin_survey();
-            progress.end_survey(begun.number, Some(survey()));
+            progress.end_survey(begun.number, None);
         }
         progress.record(&[], SLOW);
         assert!(!progress.is_survey_due());
+    }
+
+    #[test]
+    fn positions_return_within_two_claims_after_a_late_job_is_noticed() {
+        let mut progress = Progress::new();
+        for _ in 0..20 {
+            let begun = next_survey(&mut progress);
+            progress.end_survey(begun.number, Some(survey()));
+        }
+        let late = || {
+            let mut survey = survey();
+            survey.mark.late = 1;
+            Some(survey)
+        };
+        let begun = next_survey(&mut progress);
+        progress.end_survey(begun.number, late());
+        for _ in 0..2 {
+            assert!(progress.starts().is_none());
+            progress.record(&[], Duration::ZERO);
+            assert!(progress.is_survey_due());
+            let begun = progress.begin_survey();
+            progress.end_survey(begun.number, late());
+        }
+        assert!(progress.starts().is_some());
     }
 }
