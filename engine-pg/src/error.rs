@@ -132,6 +132,17 @@ pub(crate) fn may_refuse_settings(error: &sqlx::Error) -> bool {
     !is_login_refused(error) && code(error).is_some_and(|code| !is_unavailable(code))
 }
 
+/// Returns whether either side refused the other's certificate. The driver passes the errors of rustls
+/// on as I/O errors, and does not export their type.
+fn is_certificate_refused(error: &sqlx::Error) -> bool {
+    let sqlx::Error::Io(error) = error else {
+        return false;
+    };
+    let names = |word: &&str| error.to_string().to_ascii_lowercase().contains(word);
+    error.kind() == std::io::ErrorKind::InvalidData
+        && ["certificate", "unknownca"].iter().any(names)
+}
+
 /// Returns whether the connection can no longer be used.
 pub(crate) fn is_lost(error: &sqlx::Error) -> bool {
     match error {
@@ -153,6 +164,7 @@ pub(crate) fn is_lost(error: &sqlx::Error) -> bool {
 /// Returns whether a retry of the same operation can succeed.
 pub(crate) fn is_transient(error: &sqlx::Error) -> bool {
     match error {
+        _ if is_certificate_refused(error) => false,
         sqlx::Error::Io(_) | sqlx::Error::PoolTimedOut => true,
         _ if server_error(error).is_some_and(is_notify_queue_full) => true,
         _ if is_startup_refused(error) => false,
@@ -218,6 +230,9 @@ fn hint(error: &sqlx::Error) -> Option<&'static str> {
             "a pooler refused this setting: remove it from the URL, or add it to pgbouncer's \
              ignore_startup_parameters",
         );
+    }
+    if is_certificate_refused(error) {
+        return Some("a certificate was refused: check the host name, sslrootcert and sslcert");
     }
     Some(match code(error)? {
         "3D000" => "the database does not exist",

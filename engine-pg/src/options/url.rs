@@ -1,12 +1,16 @@
 //! Parsing of database URLs.
 
-use std::str::FromStr as _;
+mod parameters;
+mod tls;
 
 use alkstore::engine::{Open as _, scheme, without_login};
 use alkstore::{Error, Result};
+use sqlx::ConnectOptions as _;
 use sqlx::postgres::PgConnectOptions;
+use sqlx_core::Url;
 
 use crate::Postgres;
+use parameters::Parameters;
 
 const EXAMPLE: &str = "postgres://role:password@host:port/database";
 
@@ -27,61 +31,25 @@ pub(super) fn parse(url: &str) -> Result<PgConnectOptions> {
         }
         _ => refused(reason),
     };
-    if let Some(parameter) = unknown_parameter(url) {
-        let known = PARAMETERS.join(", ");
-        let reason = format!("it has the unknown parameter {parameter:?}; use {known}");
-        return Err(invalid(reason));
-    }
-    let options = PgConnectOptions::from_str(url)
-        .map_err(|error| invalid(format!("it must be like `{EXAMPLE}`: {error}")))?;
+    let malformed =
+        |error: &dyn std::error::Error| invalid(format!("it must be like `{EXAMPLE}`: {error}"));
+    let mut parsed = Url::parse(url).map_err(|error| malformed(&error))?;
+    let parameters = Parameters::of(&parsed).map_err(invalid)?;
+    // The driver would log the others with their values, which can be secrets.
+    parsed
+        .query_pairs_mut()
+        .clear()
+        .extend_pairs(parameters.of_driver());
+    let options = PgConnectOptions::from_url(&parsed).map_err(|error| malformed(&error))?;
+    let options = tls::configure(options, &parameters).map_err(invalid)?;
+    parameters.warn_of_ignored();
+    let name = parameters.get("fallback_application_name");
     // Supported servers print all digits by default, and some poolers refuse the setting.
     let options = options.extra_float_digits(None);
     Ok(match options.get_application_name() {
         Some(_) => options,
-        None => options.application_name("alkstore"),
+        None => options.application_name(name.unwrap_or("alkstore")),
     })
-}
-
-/// Parameters that the driver knows. It ignores others with a warning, and a misspelt `sslmode`
-/// could disable encryption.
-const PARAMETERS: [&str; 12] = [
-    "application_name",
-    "dbname",
-    "host",
-    "hostaddr",
-    "options",
-    "password",
-    "port",
-    "sslcert",
-    "sslkey",
-    "sslmode",
-    "sslrootcert",
-    "user",
-];
-
-/// Aliases that the driver accepts, and parameters of its own.
-const OTHER_PARAMETERS: [&str; 7] = [
-    "ssl-mode",
-    "ssl-root-cert",
-    "ssl-ca",
-    "ssl-cert",
-    "ssl-key",
-    "statement-cache-capacity",
-    "",
-];
-
-/// Returns the first parameter that the driver does not know.
-fn unknown_parameter(url: &str) -> Option<&str> {
-    let (_, query) = url.split('#').next()?.split_once('?')?;
-    let mut names = query.split('&').filter_map(|pair| pair.split('=').next());
-    let known = |name: &&str| {
-        // `options[name]`. The brackets may be percent-encoded.
-        let decoded = name.replace("%5B", "[").replace("%5b", "[");
-        decoded.starts_with("options[")
-            || PARAMETERS.contains(name)
-            || OTHER_PARAMETERS.contains(name)
-    };
-    names.find(|name| !known(name))
 }
 
 #[cfg(test)]
@@ -96,6 +64,7 @@ mod tests {
             "postgres://app:se?c@ret@host/db",
             "postgres://app:se?c=ret@host/db",
             "postgres://app:se#c?cret@host:notaport/db",
+            "postgres://app:12?secret=x@host/db",
             "mysql://app:secret@host/db",
             "sqlite:app.db",
             "secret",
@@ -106,12 +75,12 @@ mod tests {
     }
 
     #[test]
-    fn unknown_parameters_are_refused() {
+    fn misspelt_parameters_are_refused() {
         for (url, parameter) in [
             ("postgres://app:secret@host/app?sslmod=require", "sslmod"),
             (
-                "postgres://host/app?sslmode=disable&connect_timeout=3",
-                "connect_timeout",
+                "postgres://host/app?sslmode=disable&conect_timeout=3",
+                "conect_timeout",
             ),
             ("postgres://host/app?sslMode=require#part", "sslMode"),
             ("postgres://host/app?optionsx[a]=b", "optionsx[a]"),

@@ -37,6 +37,8 @@ mod staged_crash;
 mod stream;
 mod stress;
 mod support;
+#[cfg(all(unix, feature = "tls"))]
+mod tls;
 mod tx;
 mod unique;
 mod watermark;

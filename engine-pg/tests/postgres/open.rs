@@ -8,7 +8,7 @@ use alkstore_postgres::PostgresOptions;
 use futures::future::join_all;
 use sqlx::{Connection as _, Executor as _, PgConnection, PgPool};
 
-use crate::support::{assert_works, database, enqueue, open, open_with, queue, soon};
+use crate::support::{Warnings, assert_works, database, enqueue, open, open_with, queue, soon};
 
 async fn refused(database: &Database<'_>, url: &str) -> Error {
     let opened = PostgresOptions::new().open(url).await;
@@ -399,4 +399,29 @@ async fn a_migration_gives_up_soon_on_a_locked_table() {
     assert_eq!(database.sql(waiting), "0");
     reader.execute("ROLLBACK").await.unwrap();
     assert_works(&open(&database).await).await;
+}
+
+#[tokio::test]
+async fn parameters_of_other_clients_are_accepted_with_a_warning() {
+    let database = database();
+    let mut url = database.url();
+    url.push(if url.contains('?') { '&' } else { '?' });
+    url.push_str("pgbouncer=true");
+    let ignored = [
+        ("channel_binding", "require"),
+        ("connect_timeout", "10"),
+        ("target_session_attrs", "read-write"),
+        ("sslpassword", "secret"),
+        ("supa", "base-pooler.x"),
+    ];
+    url.extend(ignored.map(|(name, value)| format!("&{name}={value}")));
+    let warnings = Warnings::capture();
+    assert_works(&Store::new(
+        PostgresOptions::new().open(&url).await.unwrap(),
+    ))
+    .await;
+    for (name, _) in ignored {
+        assert!(warnings.count(name) > 0, "{name}");
+    }
+    assert_eq!(warnings.count("secret") + warnings.count("pgbouncer"), 0);
 }
