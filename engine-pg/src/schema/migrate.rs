@@ -66,8 +66,21 @@ impl Schema {
             .collect();
         let additive =
             |(number, sql): (_, String)| Migration::additive(number, self.text(&with_locks(&sql)));
-        migrations.extend(revision::after(0).map(additive));
+        let mut revisions: Vec<_> = revision::after(0).collect();
+        if let Some((_, first)) = revisions.first_mut() {
+            first.insert_str(0, &self.early_repairs());
+        }
+        migrations.extend(revisions.into_iter().map(additive));
         migrations
+    }
+
+    /// Returns the repairs of version 1 with their conditions, for a tool that cannot inspect the schema.
+    fn early_repairs(&self) -> String {
+        let quote = format!("$repair_{:x}$", self.hash());
+        let quoted = |sql| format!("{quote}\n{sql}{quote}");
+        include_str!("early_schema.sql")
+            .replace("{pending_indexes}", &quoted(repair::PENDING_INDEXES))
+            .replace("{lock_tokens}", &quoted(repair::LOCK_TOKENS))
     }
 
     /// Returns the text of a step with the names of this schema.

@@ -315,6 +315,14 @@ async fn the_owner_of_the_schema_gets_the_same_from_printed_migrations() {
     ));
     for migration in PostgresOptions::new().migrations().unwrap() {
         printed.sql(&format!("SET ROLE {role}; {}", migration.sql));
+        if migration.version == 1 {
+            // As the earliest releases made it.
+            printed.sql(
+                "ALTER TABLE alkstore.locks ALTER token DROP IDENTITY;
+                 DROP INDEX alkstore.locks_lapsed, alkstore.jobs_ready;
+                 CREATE INDEX jobs_pending ON alkstore.jobs (queue)",
+            );
+        }
     }
     open(&applied).await.close().await;
     assert_eq!(printed.sql(OBJECTS), applied.sql(OBJECTS));
