@@ -105,11 +105,18 @@ pub(crate) enum Command {
     /// Writes everything that is stored to the standard output, one JSON value in each line
     Export,
     /// Reads the output of `export` from the standard input into an empty database
-    Import {
-        /// Name of the import, by which it can be started again
-        #[arg(long, default_value = "export")]
-        name: String,
-    },
+    Import(Import),
+}
+
+/// Options of an import.
+#[derive(Debug, Args)]
+pub(crate) struct Import {
+    /// Name of the import, by which it can be started again
+    #[arg(long, default_value = "export")]
+    pub(crate) name: String,
+    /// Maximum length of a line; 520 MiB by default
+    #[arg(long, value_name = "BYTES")]
+    pub(crate) max_line_bytes: Option<usize>,
 }
 
 /// A page of jobs.

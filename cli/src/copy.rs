@@ -1,23 +1,20 @@
-//! Copies, exports and imports of a database.
+//! Copies of a database.
 
-use std::io::{BufRead as _, Write as _};
 use std::time::Duration;
 
-use alkstore::{BoxedStore, Copied, Migrate, Record};
+use alkstore::{BoxedStore, Copied, Migrate};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
 use crate::arguments::{Copy, Database};
-use crate::output::{Output, print, without_secrets};
+use crate::output::{Output, without_secrets};
 use crate::{Result, open};
 
 /// Pause between two copies of new events.
 const FOLLOW: Duration = Duration::from_secs(1);
 /// Time that running jobs have to end before the queues are copied.
 const RUNNING: Duration = Duration::from_secs(30);
-/// Number of records that are written in one commit.
-const PAGE: usize = 1000;
 
 pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> Result<u8> {
     let from = open::existing(database, &copy.from).await?;
@@ -100,55 +97,10 @@ async fn pause_all(store: &BoxedStore) -> Result<Vec<String>> {
     Ok(paused)
 }
 
-fn progress() -> ProgressBar {
+pub(crate) fn progress() -> ProgressBar {
     let progress = ProgressBar::new_spinner();
     if let Ok(style) = ProgressStyle::with_template("{spinner} {msg}, {elapsed}") {
         progress.set_style(style);
     }
     progress
-}
-
-pub(crate) async fn export(store: &BoxedStore) -> Result<u8> {
-    let mut export = store.export();
-    let mut output = std::io::BufWriter::new(std::io::stdout());
-    while let Some(records) = export.next().await? {
-        for record in records {
-            serde_json::to_writer(&mut output, &record)?;
-            output.write_all(b"\n")?;
-        }
-    }
-    output.flush()?;
-    Ok(0)
-}
-
-pub(crate) async fn import(database: &Database, name: &str) -> Result<u8> {
-    let store = open::open(database, database.url()?, Migrate::Apply).await?;
-    let import = store.import(name).await?;
-    let progress = progress();
-    let (mut page, mut written) = (Vec::with_capacity(PAGE), 0);
-    let mut lines = std::io::stdin().lock().lines().enumerate();
-    loop {
-        let line = lines.next();
-        let is_last = line.is_none();
-        if let Some((number, line)) = line {
-            let record: Record = serde_json::from_str(&line?)
-                .map_err(|error| format!("line {} is no record: {error}", number + 1))?;
-            page.push(record);
-        }
-        if page.len() == PAGE || is_last {
-            import.write(&page).await?;
-            written += page.len();
-            page.clear();
-            progress.set_message(format!("{written} records"));
-            progress.tick();
-        }
-        if is_last {
-            break;
-        }
-    }
-    import.finish().await?;
-    progress.finish_and_clear();
-    print(&format!("imported {written} records"))?;
-    store.close().await;
-    Ok(0)
 }

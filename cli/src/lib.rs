@@ -18,6 +18,7 @@ mod arguments;
 mod change;
 mod copy;
 mod doctor;
+mod file;
 mod jobs;
 mod migrate;
 mod open;
@@ -63,7 +64,7 @@ async fn execute(arguments: Arguments) -> Result<u8> {
     match arguments.command {
         Command::Migrate(migrate) => return migrate::migrate(&database, &migrate, &output).await,
         Command::Copy(copy) => return copy::copy(&database, &copy, &output).await,
-        Command::Import { name } => return copy::import(&database, &name).await,
+        Command::Import(import) => return file::import(&database, &import).await,
         _ => {}
     }
     let store = open::existing(&database, database.url()?).await?;
@@ -84,9 +85,9 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         Command::Consumers { stream } => streams::consumers(&store, stream, &output).await,
         Command::Tail(tail) => streams::tail(&store, &tail, &output).await,
         Command::Doctor => doctor::doctor(&store, &output).await,
-        Command::Export => copy::export(&store).await,
+        Command::Export => file::export(&store).await,
         Command::Serve(serve) => serve::serve(&store, serve).await,
-        Command::Migrate(_) | Command::Copy(_) | Command::Import { .. } => Ok(0),
+        Command::Migrate(_) | Command::Copy(_) | Command::Import(_) => Ok(0),
     };
     store.close().await;
     done

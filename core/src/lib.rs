@@ -134,7 +134,9 @@ pub use scheduler::stop::StopToken;
 pub use store::{BoxedStore, Store};
 pub use stream::Stream;
 pub use stream::subscription::EventReceiver;
-pub use transfer::{Copied, DatabaseCopy, Export, Import};
+pub use transfer::{
+    Copied, DatabaseCopy, Export, ExportFileError, ExportReader, ExportWriter, Import,
+};
 pub use tx::{HasConnection, Joined, JoinedTx, Tx};
 pub use wake::{Wake, WakeReceiver};
 

@@ -1,6 +1,7 @@
 //! Moving everything that is stored to another database, which may have another engine.
 
 mod export;
+mod file;
 mod import;
 
 use crate::engine::{Engine, Record};
@@ -8,6 +9,7 @@ use crate::error::Result;
 use crate::store::Store;
 
 pub use export::Export;
+pub use file::{ExportFileError, ExportReader, ExportWriter};
 pub use import::Import;
 
 /// Numbers of the entries that a copy has written.

@@ -38,7 +38,7 @@ enum Part {
 }
 
 impl<E: Engine> Store<E> {
-    /// Returns everything that is stored, as records.
+    /// Returns everything that is stored, as records. [`ExportWriter`](crate::ExportWriter) writes them to a file.
     ///
     /// The pages are read one after the other. Stop whatever writes to the database first: of a job that moves
     /// meanwhile, the export may have two records or none.

@@ -1,8 +1,9 @@
 //! Writing everything that another database has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 
-use crate::engine::{Engine, Record, Scope};
+use crate::engine::{Engine, Record, Scope, locked};
 use crate::error::{Error, Result};
 use crate::name;
 use crate::store::Store;
@@ -17,6 +18,44 @@ const PAGE: i64 = 1000;
 pub struct Import<E: Engine> {
     store: Store<E>,
     mark: String,
+    written: Mutex<Written>,
+}
+
+/// Summary of the written records, which shows if an export is cut off.
+#[derive(Debug, Default)]
+struct Written {
+    /// The records are an export, in which the events of a stream are followed by its own record.
+    is_export: bool,
+    /// The source has the mark of this import, so it is a partial copy itself.
+    has_mark: bool,
+    begun_streams: BTreeSet<Arc<str>>,
+    ended_streams: BTreeSet<Arc<str>>,
+}
+
+impl Written {
+    fn add(&mut self, record: &Record, mark: &str) {
+        match record {
+            Record::LastIds(_) => self.is_export = true,
+            Record::Paused { queue } => self.has_mark |= queue == mark,
+            Record::Event(event) => _ = self.begun_streams.insert(Arc::clone(&event.stream)),
+            Record::Stream(stream) => _ = self.ended_streams.insert(stream.name.as_str().into()),
+            _ => {}
+        }
+    }
+
+    fn check(&self) -> Result<()> {
+        match self.begun_streams.difference(&self.ended_streams).next() {
+            Some(stream) if self.is_export => Err(Error::InvalidArgument {
+                argument: "records",
+                value: "cut off".to_owned(),
+                reason: format!(
+                    "the stream {stream:?} lacks its end; repeat the import with the whole export"
+                )
+                .into(),
+            }),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl<E: Engine> Store<E> {
@@ -35,12 +74,12 @@ impl<E: Engine> Store<E> {
     /// A dropped call may have marked the database as one that is being written.
     ///
     /// ```
-    /// # use std::io::BufRead;
     /// # use alkstore::{Engine, Store};
     /// # async fn example<E: Engine>(store: Store<E>) -> Result<(), Box<dyn std::error::Error>> {
     /// let import = store.import("backup.jsonl").await?;
-    /// for line in std::io::stdin().lock().lines() {
-    ///     import.write(&[serde_json::from_str(&line?)?]).await?;
+    /// let mut file = alkstore::ExportReader::new(std::io::stdin());
+    /// while let Some(records) = file.next_page()? {
+    ///     import.write(&records).await?;
     /// }
     /// import.finish().await?;
     /// # Ok(()) }
@@ -69,7 +108,11 @@ impl<E: Engine> Store<E> {
         }
         engine.clear(&mark).await?;
         let store = self.clone();
-        Ok(Import { store, mark })
+        Ok(Import {
+            store,
+            mark,
+            written: Mutex::default(),
+        })
     }
 }
 
@@ -98,13 +141,22 @@ impl<E: Engine> Import<E> {
                 crate::scheduler::check_settings(self.store.engine(), schedule.settings)?;
             }
         }
-        self.store.live()?.import(Scope::AutoCommit, records).await
+        self.store
+            .live()?
+            .import(Scope::AutoCommit, records)
+            .await?;
+        let mut written = locked(&self.written);
+        records
+            .iter()
+            .for_each(|record| written.add(record, &self.mark));
+        Ok(())
     }
 
     /// Ends the import. The database is then like any other.
     ///
     /// # Errors
     ///
+    /// [`Error::InvalidArgument`] if the records are an export that is cut off within a stream;
     /// [`Error::Database`]. Another import with the same name continues.
     ///
     /// # Cancel safety
@@ -112,7 +164,12 @@ impl<E: Engine> Import<E> {
     /// A dropped call has ended the import or has not.
     pub async fn finish(self) -> Result<()> {
         let engine = self.store.live()?;
-        engine.pause_queue(&self.mark, false).await.map(drop)
+        let written = std::mem::take(&mut *locked(&self.written));
+        written.check()?;
+        engine
+            .pause_queue(&self.mark, written.has_mark)
+            .await
+            .map(drop)
     }
 
     /// Returns the last offset of each stream.

@@ -1,0 +1,84 @@
+//! Exports to a file, and imports from one.
+
+use std::collections::BTreeSet;
+use std::io::{stdin, stdout};
+
+use alkstore::{BoxedStore, ExportFileError, ExportReader, ExportWriter, Migrate, Record};
+use encoding_rs_io::DecodeReaderBytesBuilder;
+
+use crate::arguments::{Database, Import};
+use crate::copy::progress;
+use crate::output::print;
+use crate::{BoxError, Result, open};
+
+pub(crate) async fn export(store: &BoxedStore) -> Result<u8> {
+    let (mut export, mut file) = (store.export(), ExportWriter::new(stdout()));
+    while let Some(records) = export.next().await? {
+        file.write(&records)?;
+    }
+    file.finish()?;
+    Ok(0)
+}
+
+pub(crate) async fn import(database: &Database, arguments: &Import) -> Result<u8> {
+    let url = database.url()?;
+    // PowerShell's `>` writes UTF-16.
+    let input = DecodeReaderBytesBuilder::new()
+        .utf8_passthru(true)
+        .strip_bom(true)
+        .build(stdin());
+    let mut file = ExportReader::new(input);
+    if let Some(bytes) = arguments.max_line_bytes {
+        file = file.max_line_bytes(bytes);
+    }
+    // Read first, so that a wrong file leaves the database untouched.
+    let mut page = file.next_page().map_err(explain)?;
+    let store = open::open(database, url, Migrate::Apply).await?;
+    let import = store.import(&arguments.name).await?;
+    let (progress, mut written) = (progress(), 0);
+    let mut missing = BTreeSet::new();
+    while let Some(records) = page {
+        import.write(&records).await?;
+        written += records.len();
+        track_missing_streams(&mut missing, records);
+        progress.set_message(format!("{written} records"));
+        progress.tick();
+        page = file.next_page().map_err(explain)?;
+    }
+    import.finish().await?;
+    progress.finish_and_clear();
+    if !file.is_verified() {
+        eprintln!(
+            "alkstore: this export has no end mark: compare `alkstore stats` with its source"
+        );
+        // A whole export can have such an offset too, so it is no error.
+        for stream in missing {
+            eprintln!(
+                "alkstore: the export seems cut off: it has a saved offset of {stream:?}, but not the stream"
+            );
+        }
+    }
+    print(&format!("imported {written} records"))?;
+    store.close().await;
+    Ok(0)
+}
+
+fn explain(error: ExportFileError) -> BoxError {
+    match error {
+        ExportFileError::LineTooLong { .. } => {
+            format!("{error}: --max-line-bytes raises it").into()
+        }
+        error => error.into(),
+    }
+}
+
+/// Tracks the streams that a consumer has read, and that have not followed in the file so far.
+fn track_missing_streams(missing: &mut BTreeSet<String>, records: Vec<Record>) {
+    for record in records {
+        match record {
+            Record::Consumer(saved) if saved.offset > 0 => _ = missing.insert(saved.stream),
+            Record::Stream(stream) => _ = missing.remove(&stream.name),
+            _ => {}
+        }
+    }
+}
