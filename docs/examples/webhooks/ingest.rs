@@ -13,9 +13,9 @@ const REPEAT_EVERY: usize = 10;
 
 /// A line of the input.
 #[derive(Deserialize)]
-struct Delivery<'a> {
-    delivery: &'a str,
-    event: &'a str,
+struct Delivery {
+    delivery: String,
+    event: String,
     payload: Value,
 }
 
@@ -32,11 +32,14 @@ pub(crate) async fn ingest(
     service: &Service,
     lines: impl Iterator<Item = &str>,
 ) -> Result<(), BoxError> {
-    for (number, line) in lines.filter(|line| !line.trim().is_empty()).enumerate() {
-        let delivery: Delivery<'_> = match serde_json::from_str(line) {
+    // Files that were concatenated have a byte order mark each.
+    let lines = lines.map(|line| line.trim_start_matches('\u{feff}').trim());
+    let lines = lines.enumerate().filter(|(_, line)| !line.is_empty());
+    for (number, (index, line)) in lines.enumerate() {
+        let delivery: Delivery = match serde_json::from_str(line) {
             Ok(delivery) => delivery,
             Err(error) => {
-                service.counters.malformed(number + 1, &error);
+                service.counters.malformed(index + 1, &error);
                 continue;
             }
         };
@@ -57,11 +60,11 @@ pub(crate) async fn ingest(
 }
 
 /// Ingests one delivery in a transaction. Rolls back and returns `false` if it is a repetition.
-async fn ingest_delivery(service: &Service, delivery: &Delivery<'_>) -> Result<bool, BoxError> {
+async fn ingest_delivery(service: &Service, delivery: &Delivery) -> Result<bool, BoxError> {
     let repository = repository(&delivery.payload);
     let work = Work {
-        delivery: delivery.delivery.into(),
-        event: delivery.event.into(),
+        delivery: delivery.delivery.clone(),
+        event: delivery.event.clone(),
         action: delivery.payload["action"].as_str().map(Into::into),
     };
     let mut tx = service.store.begin_tx().await?;
@@ -79,13 +82,13 @@ async fn ingest_delivery(service: &Service, delivery: &Delivery<'_>) -> Result<b
     tx.notify_tx(CHANNEL, &delivery.delivery).await?;
     let connection = tx.connection();
     let is_new =
-        business::insert_delivery(connection, delivery.delivery, delivery.event, repository)
+        business::insert_delivery(connection, &delivery.delivery, &delivery.event, repository)
             .await?;
     if !is_new {
         tx.rollback().await?;
         return Ok(false);
     }
-    business::set_job(tx.connection(), delivery.delivery, job).await?;
+    business::set_job(tx.connection(), &delivery.delivery, job).await?;
     tx.commit().await?;
     Ok(true)
 }

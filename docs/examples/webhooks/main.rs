@@ -25,7 +25,7 @@ mod report;
 mod run;
 mod workers;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use alkstore::{BoxedStore, Drivers};
@@ -54,8 +54,9 @@ async fn main() -> ExitCode {
 async fn webhooks() -> Result<bool, BoxError> {
     let arguments = Arguments::parse();
     let input = match &arguments.file {
-        Some(file) => std::fs::read_to_string(file)
-            .map_err(|error| format!("cannot read {}: {error}", file.display()))?,
+        Some(file) => {
+            read(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?
+        }
         None => SAMPLE.to_owned(),
     };
     println!("database: {}", without_password(&arguments.store));
@@ -66,6 +67,16 @@ async fn webhooks() -> Result<bool, BoxError> {
     store.close().await;
     println!("{report}");
     Ok(report.is_complete())
+}
+
+/// Reads a text in UTF-8 or UTF-16, with any line breaks and without its byte order mark.
+fn read(file: &Path) -> std::io::Result<String> {
+    let decoded = encoding_rs_io::DecodeReaderBytesBuilder::new()
+        .utf8_passthru(true)
+        .strip_bom(true)
+        .build(std::fs::File::open(file)?);
+    let text = std::io::read_to_string(decoded)?;
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Opens the database with the engine for its URL.
