@@ -37,7 +37,8 @@ type Source = Arc<dyn StdError + Send + Sync>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The encoded payload of a notify is not below the engine's limit.
+    /// The encoded payload is not below the [limit of the store](crate::Store::with_payload_limit), or
+    /// below the engine's limit for a notify.
     #[error("the encoded payload must be shorter than {limit} bytes")]
     PayloadTooLarge {
         /// The first size in bytes that is refused.
@@ -52,7 +53,7 @@ pub enum Error {
     /// The name breaks a rule that all engines share.
     #[error("the name {} is invalid: {reason}", Shown(name))]
     InvalidName {
-        /// The name as it was given.
+        /// The name as it was given, up to 16 MiB of it.
         name: String,
         /// The rule that it breaks.
         reason: &'static str,
@@ -60,7 +61,7 @@ pub enum Error {
     /// The schedule's spec is not `@every <n><unit>`.
     #[error("the schedule spec {} is invalid: {reason}", Shown(spec))]
     InvalidSpec {
-        /// The spec as it was given.
+        /// The spec as it was given, up to 16 MiB of it.
         spec: String,
         /// Rule that it breaks.
         reason: &'static str,
@@ -236,6 +237,19 @@ impl StdError for CodecError {
     }
 }
 
+/// Copies refused input for its error, without doubling a huge one.
+pub(crate) fn excerpt(input: &str) -> String {
+    truncated(input, 16 << 20).to_owned()
+}
+
+/// Returns the whole characters within the first `bytes` bytes.
+pub(crate) fn truncated(text: &str, bytes: usize) -> &str {
+    (0..=bytes.min(text.len()))
+        .rev()
+        .find_map(|end| text.get(..end))
+        .unwrap_or_default()
+}
+
 /// Text of a caller in quotes, escaped and truncated, so that a log line stays one line.
 struct Shown<'a>(&'a str);
 
@@ -295,7 +309,7 @@ mod tests {
         let (name, reason) = ("a name".to_owned(), "a reason");
         let codec = crate::payload::decode::<u8>(b"[]").expect_err("a list is no number");
         let unencodable = std::collections::BTreeMap::from([((), ())]);
-        let encoding = crate::payload::encode(&unencodable).expect_err("keys are text");
+        let encoding = crate::payload::encode(&unencodable, 100).expect_err("keys are text");
         vec![
             Error::PayloadTooLarge { limit: 8000 },
             Error::ReservedName { name: name.clone() },

@@ -92,15 +92,18 @@ impl Headers {
         if self.is_empty() {
             return Ok(None);
         }
+        let check = |bytes: usize| match bytes {
+            ..=MAX_BYTES => Ok(()),
+            _ => Err(Error::InvalidArgument {
+                argument: "headers",
+                value: format!("{bytes} bytes"),
+                reason: format!("they must have at most {MAX_BYTES} bytes as JSON").into(),
+            }),
+        };
+        check(self.size())?;
         // A map of texts can always be encoded.
         let text = serde_json::to_string(&self.0).unwrap_or_default();
-        if text.len() > MAX_BYTES {
-            return Err(Error::InvalidArgument {
-                argument: "headers",
-                value: format!("{} bytes", text.len()),
-                reason: format!("they must have at most {MAX_BYTES} bytes as JSON").into(),
-            });
-        }
+        check(text.len())?;
         Ok(Some(text))
     }
 

@@ -1,9 +1,12 @@
 //! Validation of names, the same for every engine.
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, excerpt};
 
 /// Maximum length of a name in bytes.
 pub const MAX_NAME_BYTES: usize = 255;
+
+/// Maximum length of an event's key in bytes.
+const MAX_KEY_BYTES: usize = 1 << 20;
 
 /// Prefix of the library's own names. No other shared name may start with it.
 pub const RESERVED_PREFIX: &str = "__alkstore_";
@@ -45,18 +48,20 @@ pub(crate) fn check_shared(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Validates the key of an event: any text of any length, but not empty and without NUL. A key is
+/// Validates the key of an event: any text of up to 1 MiB, but not empty and without NUL. A key is
 /// stored with its event; nothing is looked up by it.
 pub(crate) fn check_key(key: &str) -> Result<()> {
     let reason = if key.is_empty() {
         "an empty key is none; publish without a key"
+    } else if key.len() > MAX_KEY_BYTES {
+        "a key must have at most 1 MiB"
     } else if key.as_bytes().contains(&0) {
         CONTAINS_NUL
     } else {
         return Ok(());
     };
     Err(Error::InvalidName {
-        name: key.to_owned(),
+        name: excerpt(key),
         reason,
     })
 }
@@ -88,7 +93,7 @@ fn check_closely(name: &str) -> Result<()> {
         return Ok(());
     };
     Err(Error::InvalidName {
-        name: name.to_owned(),
+        name: excerpt(name),
         reason,
     })
 }

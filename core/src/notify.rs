@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::engine::{Engine, Scope, Topic};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::store::Store;
 use crate::tx::{HasConnection, Tx};
 use crate::wake::WakeReceiver;
@@ -17,9 +17,9 @@ impl<E: Engine> Store<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`], [`Error::ReservedName`]; [`Error::Codec`];
-    /// [`Error::PayloadTooLarge`] on Postgres from 8000 encoded bytes on;
-    /// [`Error::Database`].
+    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Codec`](crate::Error::Codec);
+    /// [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) on Postgres from 8000 encoded bytes on;
+    /// [`Error::Database`](crate::Error::Database).
     ///
     /// # Cancel safety
     ///
@@ -37,7 +37,7 @@ impl<E: Engine> Store<E> {
     where
         P: Serialize + Sync + ?Sized,
     {
-        let payload = encode(self.engine(), channel, payload)?;
+        let payload = encode(self, channel, payload)?;
         let engine = self.live()?;
         engine
             .send_notify(Scope::AutoCommit, channel, &payload)
@@ -48,7 +48,7 @@ impl<E: Engine> Store<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`], [`Error::ReservedName`]; [`Error::Database`].
+    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Database`](crate::Error::Database).
     ///
     /// # Cancel safety
     ///
@@ -70,16 +70,13 @@ impl<E: Engine> Store<E> {
 }
 
 /// Validates the arguments of a notify and encodes its payload.
-pub(crate) fn encode<E: Engine, P>(engine: &E, channel: &str, payload: &P) -> Result<Vec<u8>>
+pub(crate) fn encode<E: Engine, P>(store: &Store<E>, channel: &str, payload: &P) -> Result<Vec<u8>>
 where
     P: Serialize + ?Sized,
 {
     name::check_shared(channel)?;
-    let payload = payload::encode(payload)?;
-    match engine.notify_limit() {
-        Some(limit) if payload.len() >= limit => Err(Error::PayloadTooLarge { limit }),
-        _ => Ok(payload),
-    }
+    let limit = store.engine().notify_limit().unwrap_or(usize::MAX);
+    payload::encode(payload, limit.min(store.payload_limit()))
 }
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
@@ -103,7 +100,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     where
         P: Serialize + Sync + ?Sized,
     {
-        let payload = encode(self.store.engine(), channel, payload)?;
+        let payload = encode(&self.store, channel, payload)?;
         self.wakes.add(Topic::channel(channel));
         self.run(async |engine, scope| engine.send_notify(scope, channel, &payload).await)
             .await

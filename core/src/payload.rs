@@ -1,5 +1,6 @@
 //! Encoding and decoding of payloads.
 
+mod buffer;
 pub(crate) mod text;
 
 use std::{fmt, io};
@@ -12,24 +13,45 @@ use serde_json::ser::{CompactFormatter, Formatter};
 
 use crate::error::CodecError;
 use crate::error::{Error, Result};
+use buffer::Buffer;
 
 /// The deepest nesting of arrays and objects that can be read back.
 const MAX_DEPTH: usize = 127;
 
+/// First size of an encoded payload that a store refuses by default.
+pub(crate) const DEFAULT_LIMIT: usize = 256 << 20;
+/// Maximum size of the payloads of one call, unless the limit of a payload is higher. Postgres takes
+/// less than 1 GiB in a statement.
+const MAX_BATCH_BYTES: usize = 512 << 20;
+
 /// Encodes a payload to exactly the bytes of `serde_json::to_vec`.
 ///
 /// Returns [`Error::Codec`] if that fails, if the value nests deeper than 127 containers, or if it
-/// holds raw JSON that could not be decoded again.
-pub(crate) fn encode<P: Serialize + ?Sized>(payload: &P) -> Result<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(128);
-    write(&mut bytes, payload)?;
-    Ok(bytes)
+/// holds raw JSON that could not be decoded again. Stops with [`Error::PayloadTooLarge`] at `limit`
+/// bytes.
+pub(crate) fn encode<P: Serialize + ?Sized>(payload: &P, limit: usize) -> Result<Vec<u8>> {
+    let mut buffer = Buffer::with_capacity(128);
+    write(&mut buffer, payload, limit)?;
+    Ok(buffer.bytes)
 }
 
-fn write<P: Serialize + ?Sized>(bytes: &mut Vec<u8>, payload: &P) -> Result<()> {
-    let mut serializer = serde_json::Serializer::with_formatter(bytes, Shallow { depth: 0 });
+fn write<P: Serialize + ?Sized>(buffer: &mut Buffer, payload: &P, limit: usize) -> Result<()> {
+    buffer.limit_next(limit);
+    let mut serializer = serde_json::Serializer::with_formatter(&mut *buffer, Shallow { depth: 0 });
     let written = payload.serialize(&mut serializer);
+    if buffer.has_reached_limit() {
+        return Err(Error::PayloadTooLarge { limit });
+    }
     written.map_err(|error| codec("the payload cannot be encoded", error))
+}
+
+#[cold]
+fn batch_too_large(max: usize) -> Error {
+    Error::InvalidArgument {
+        argument: "payloads",
+        value: "too large".to_owned(),
+        reason: format!("a batch must have at most {max} bytes; split it").into(),
+    }
 }
 
 /// Several payloads, encoded as by [`encode`] into one buffer.
@@ -41,14 +63,23 @@ pub(crate) struct Encoded {
 impl Encoded {
     pub(crate) fn new<'p, P: Serialize + ?Sized + 'p>(
         payloads: impl ExactSizeIterator<Item = &'p P>,
+        limit: usize,
     ) -> Result<Self> {
-        let mut bytes = Vec::with_capacity(128 * payloads.len());
-        let mut ends = Vec::with_capacity(payloads.len());
+        let max = limit.max(MAX_BATCH_BYTES);
+        let expected = payloads.len().min(1 << 16);
+        let mut buffer = Buffer::with_capacity(128 * expected);
+        let mut ends = Vec::with_capacity(expected);
         for payload in payloads {
-            write(&mut bytes, payload)?;
-            ends.push(bytes.len());
+            write(&mut buffer, payload, limit)?;
+            if buffer.bytes.len() > max {
+                return Err(batch_too_large(max));
+            }
+            ends.push(buffer.bytes.len());
         }
-        Ok(Self { bytes, ends })
+        Ok(Self {
+            bytes: buffer.bytes,
+            ends,
+        })
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
@@ -195,6 +226,10 @@ mod tests {
     use serde::Serializer;
     use serde::ser::SerializeSeq;
     use serde_json::{Value, json};
+
+    fn encode(payload: &impl Serialize) -> Result<Vec<u8>> {
+        super::encode(payload, DEFAULT_LIMIT)
+    }
 
     /// Nested arrays, created while they are serialized.
     struct Deep(usize);

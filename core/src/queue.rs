@@ -105,7 +105,7 @@ impl<E: Engine> Queue<E> {
         P: Serialize + Sync + ?Sized,
     {
         opts.check()?;
-        let payload = payload::encode(payload)?;
+        let payload = payload::encode(payload, self.store.payload_limit())?;
         let headers = self.store.headers(&opts.headers)?;
         let job = new_job(
             &self.name,
@@ -173,7 +173,7 @@ impl<E: Engine> Queue<E> {
         P: Serialize + Sync,
     {
         opts.check()?;
-        let encoded = Encoded::new(payloads.iter())?;
+        let encoded = Encoded::new(payloads.iter(), self.store.payload_limit())?;
         let headers = self.store.headers(&opts.headers)?;
         let headers = headers.as_deref();
         let job = |payload| new_job(&self.name, payload, &opts, self.settings, headers);

@@ -64,7 +64,7 @@ impl<E: Engine> Store<E> {
         let interval_s = spec::interval(spec)?;
         let settings = opts.settings()?;
         check_settings(self.engine(), settings)?;
-        let payload = &payload::encode(payload)?;
+        let payload = &payload::encode(payload, self.payload_limit())?;
         let (priority, expires) = (opts.priority, opts.expires);
         let new = NewSchedule {
             name,

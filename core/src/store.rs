@@ -36,6 +36,7 @@ pub struct Store<E> {
     engine: E,
     shared: Arc<Shared>,
     context: Option<Context>,
+    payload_limit: usize,
 }
 
 /// State that all clones of a store share.
@@ -79,6 +80,7 @@ impl<E: Engine> Clone for Store<E> {
             engine: self.engine.clone(),
             shared: Arc::clone(&self.shared),
             context: self.context.clone(),
+            payload_limit: self.payload_limit,
         }
     }
 }
@@ -105,6 +107,7 @@ impl<E: Engine> Store<E> {
             engine,
             shared: Arc::new(shared),
             context: None,
+            payload_limit: crate::payload::DEFAULT_LIMIT,
         }
     }
 
@@ -154,6 +157,7 @@ impl<E: Engine> Store<E> {
             engine: BoxedEngine::new(self.engine),
             shared: self.shared,
             context: self.context,
+            payload_limit: self.payload_limit,
         }
     }
 
@@ -174,6 +178,29 @@ impl<E: Engine> Store<E> {
     pub fn with_headers(mut self, add: impl Fn(&mut Headers) + Send + Sync + 'static) -> Self {
         self.context = Some(Context(Arc::new(add)));
         self
+    }
+
+    /// Returns the store with another limit for new payloads: an encoded payload of `bytes` bytes or more
+    /// is refused with [`Error::PayloadTooLarge`]. The default is 256 MiB. SQLite and Postgres store
+    /// less than 1 GB in a row.
+    ///
+    /// Stored payloads of any size are still read, requeued and copied. Clones and handles made before
+    /// keep their limit.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Store};
+    /// # fn example<E: Engine>(store: Store<E>) {
+    /// let store = store.with_payload_limit(16 << 20);
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_payload_limit(mut self, bytes: usize) -> Self {
+        self.payload_limit = bytes;
+        self
+    }
+
+    pub(crate) fn payload_limit(&self) -> usize {
+        self.payload_limit
     }
 
     /// Encodes the headers of a call, with those that the store adds.

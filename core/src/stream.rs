@@ -148,7 +148,7 @@ impl<E: Engine> Stream<E> {
         P: Serialize + Sync + ?Sized,
     {
         key.map_or(Ok(()), name::check_key)?;
-        let payload = payload::encode(payload)?;
+        let payload = payload::encode(payload, self.store.payload_limit())?;
         let headers = self.store.headers(headers)?;
         let event = NewEvent {
             stream: &self.name,
@@ -185,7 +185,10 @@ impl<E: Engine> Stream<E> {
             .iter()
             .filter_map(|(key, _)| *key)
             .try_for_each(name::check_key)?;
-        let payloads = Encoded::new(events.iter().map(|(_, payload)| payload))?;
+        let payloads = Encoded::new(
+            events.iter().map(|(_, payload)| payload),
+            self.store.payload_limit(),
+        )?;
         let headers = self.store.headers(&Headers::new())?;
         let events: Vec<_> = std::iter::zip(events, payloads.iter())
             .map(|((key, _), payload)| NewEvent {

@@ -17,7 +17,7 @@ use crate::payload;
 pub struct NewEvent<'a> {
     /// The stream.
     pub stream: &'a str,
-    /// The key, if any: not empty, of any length.
+    /// The key, if any: not empty, of up to 1 MiB.
     pub key: Option<&'a str>,
     /// The encoded payload, stored as it is.
     pub payload: &'a [u8],

@@ -249,5 +249,7 @@ pub(crate) fn after_failure<'e>(job: &Job, error: &'e str, delay: Option<i64>) -
 
 /// Replaces NUL characters, which text columns of Postgres cannot hold.
 pub(crate) fn storable(error: &str) -> String {
-    error.replace('\0', "\u{fffd}")
+    // Refusing a longer text would lose the end of the attempt.
+    const MAX_BYTES: usize = 1 << 20;
+    crate::error::truncated(error, MAX_BYTES).replace('\0', "\u{fffd}")
 }

@@ -55,7 +55,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         P: Serialize + Sync + ?Sized,
     {
         opts.check()?;
-        let payload = payload::encode(payload)?;
+        let payload = payload::encode(payload, self.store.payload_limit())?;
         let headers = self.store.headers(&opts.headers)?;
         let job = new_job(queue, &payload, opts, settings, headers.as_deref());
         self.wakes.add(Topic::queue(queue));

@@ -48,7 +48,7 @@ impl<E: Engine> Queue<E> {
         P: Serialize + Sync + ?Sized,
     {
         let unique_for_s = check(key, &opts)?;
-        let payload = payload::encode(payload)?;
+        let payload = payload::encode(payload, self.store.payload_limit())?;
         let headers = self.store.headers(&opts.headers)?;
         let job = new_job(
             &self.name,
@@ -105,7 +105,10 @@ impl<E: Engine> Queue<E> {
         let unique_for_s = opts.check_unique()?;
         jobs.iter()
             .try_for_each(|(key, _)| name::check_local(key))?;
-        let payloads = Encoded::new(jobs.iter().map(|(_, payload)| payload))?;
+        let payloads = Encoded::new(
+            jobs.iter().map(|(_, payload)| payload),
+            self.store.payload_limit(),
+        )?;
         let headers = self.store.headers(&opts.headers)?;
         let headers = headers.as_deref();
         let jobs: Vec<_> = std::iter::zip(jobs, payloads.iter())
@@ -160,7 +163,7 @@ impl<E: Engine> Queue<E> {
         T: HasConnection<E::Conn>,
     {
         let unique_for_s = check(key, &opts)?;
-        let payload = payload::encode(payload)?;
+        let payload = payload::encode(payload, self.store.payload_limit())?;
         let headers = self.store.headers(&opts.headers)?;
         let job = UniqueJob {
             job: new_job(

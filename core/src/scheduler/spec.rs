@@ -1,13 +1,17 @@
 //! Specs of schedules.
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, excerpt};
+use crate::name::MAX_NAME_BYTES;
 
 /// The seconds of a spec.
 pub(super) fn interval(spec: &str) -> Result<i64> {
     let invalid = |reason| Error::InvalidSpec {
-        spec: spec.to_owned(),
+        spec: excerpt(spec),
         reason,
     };
+    if spec.len() > MAX_NAME_BYTES {
+        return Err(invalid("it is longer than 255 bytes"));
+    }
     let shape = "it must be `@every <n><unit>`, with s, m, h or d as unit";
     let rest = spec.strip_prefix("@every ").ok_or_else(|| invalid(shape))?;
     let unit = match rest.bytes().next_back() {

@@ -188,7 +188,10 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ) -> Result<(Vec<u8>, Option<String>)> {
         name::check_shared(stream)?;
         key.map_or(Ok(()), name::check_key)?;
-        let encoded = (payload::encode(payload)?, self.store.headers(headers)?);
+        let encoded = (
+            payload::encode(payload, self.store.payload_limit())?,
+            self.store.headers(headers)?,
+        );
         self.wakes.add(Topic::stream(stream));
         Ok(encoded)
     }
