@@ -1,5 +1,7 @@
 //! Changes to jobs and queues.
 
+use std::collections::HashSet;
+
 use alkstore::{BoxedEngine, BoxedStore, Job, JobState, Queue};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
@@ -8,22 +10,21 @@ use crate::arguments::Selection;
 use crate::output::{self, Output};
 use crate::{NOT_FOUND, Result, jobs, open};
 
-/// Number of jobs that are changed between two steps of the progress bar.
-const STEP: u64 = 1000;
 /// Number of jobs that are shown before a change.
 const SHOWN: usize = 20;
 
 impl Selection {
-    /// Returns `true` for a job that the selection contains.
-    fn contains(&self, job: &Job) -> bool {
-        let error = job.last_error.as_deref().unwrap_or_default();
-        let has_error = self
-            .error
-            .as_deref()
-            .is_none_or(|text| error.contains(text));
-        match self.ids.is_empty() {
-            true => has_error,
-            false => self.ids.contains(&job.id),
+    /// Returns a filter for the selected jobs, which counts them in `progress`.
+    fn filter(&self, progress: ProgressBar) -> impl Fn(&Job) -> bool + Send + Sync {
+        let ids: HashSet<_> = self.ids.iter().copied().collect();
+        let text = self.error.as_deref().unwrap_or_default();
+        move |job| {
+            let is_selected = match ids.is_empty() {
+                true => job.last_error.as_deref().unwrap_or_default().contains(text),
+                false => ids.contains(&job.id),
+            };
+            progress.inc(is_selected.into());
+            is_selected
         }
     }
 }
@@ -44,9 +45,8 @@ pub(crate) async fn requeue(
         }
         return report("requeued", requeued.len() as u64, selection, output);
     }
-    let filter = |job: &Job| selection.contains(job);
-    let requeue = async |step| queue.requeue_where(filter, step).await;
-    let requeued = in_steps("requeued", selection.limit, requeue).await?;
+    let filter = selection.filter(progress("requeued"));
+    let requeued = queue.requeue_where(filter, selection.limit).await?;
     report("requeued", requeued, selection, output)
 }
 
@@ -59,31 +59,9 @@ pub(crate) async fn purge(
     if !selection.yes {
         return preview(&queue, selection, "delete", output).await;
     }
-    let filter = |job: &Job| selection.contains(job);
-    let purge = async |step| queue.purge_dead(filter, step).await;
-    let purged = in_steps("purged", selection.limit, purge).await?;
+    let filter = selection.filter(progress("purged"));
+    let purged = queue.purge_dead(filter, selection.limit).await?;
     report("purged", purged, selection, output)
-}
-
-/// Changes up to `limit` jobs in steps and shows how many are done.
-async fn in_steps(
-    done: &'static str,
-    limit: u64,
-    change: impl AsyncFn(u64) -> alkstore::Result<u64>,
-) -> Result<u64> {
-    let progress = progress(done);
-    let mut changed = 0;
-    while changed < limit {
-        let step = STEP.min(limit - changed);
-        let count = change(step).await?;
-        changed += count;
-        progress.set_position(changed);
-        if count < step {
-            break;
-        }
-    }
-    progress.finish_and_clear();
-    Ok(changed)
 }
 
 /// Shows the first jobs that a change would affect.
@@ -93,13 +71,22 @@ async fn preview(
     verb: &str,
     output: &Output,
 ) -> Result<u8> {
-    let (mut selected, mut after) = (Vec::new(), None);
+    let mut selected = Vec::new();
     let limit = usize::try_from(selection.limit)
         .unwrap_or(usize::MAX)
         .min(SHOWN);
+    let filter = selection.filter(ProgressBar::hidden());
+    let mut after = None;
     while selected.len() < limit {
-        let page = queue.jobs(JobState::Dead, after, 1000).await?;
-        selected.extend(page.jobs.into_iter().filter(|job| selection.contains(job)));
+        let page = queue
+            .jobs_within(JobState::Dead, after, 1000, jobs::PAGE_BYTES)
+            .await?;
+        selected.extend(
+            page.jobs
+                .into_iter()
+                .filter(&filter)
+                .map(|job| output.listed(job)),
+        );
         after = page.next;
         if after.is_none() {
             break;
@@ -144,7 +131,8 @@ pub(crate) async fn cancel(
     let mut live = Vec::new();
     for id in ids {
         let job = queue.get_job(*id).await?;
-        live.extend(job.filter(|job| job.state != JobState::Dead));
+        let job = job.filter(|job| job.state != JobState::Dead);
+        live.extend(job.map(|job| output.listed(job)));
     }
     let status = if live.len() < ids.len() { NOT_FOUND } else { 0 };
     if !yes {

@@ -1,7 +1,7 @@
 //! Jobs: lists and single ones.
 
 use alkstore::engine::Transfer as _;
-use alkstore::{BoxedStore, Job, JobState};
+use alkstore::{BoxedEngine, BoxedStore, Job, JobCursor, JobPage, JobState, Queue};
 use serde::Serialize;
 
 use crate::arguments::Jobs;
@@ -10,6 +10,10 @@ use crate::{NOT_FOUND, Result, open};
 
 /// Longest error in a table, in characters.
 const MAX_ERROR: usize = 60;
+/// Maximum number of jobs in a list.
+const MAX_JOBS: usize = 1000;
+/// Number of bytes of jobs that are read at a time.
+pub(crate) const PAGE_BYTES: usize = 1 << 20;
 
 /// A page of jobs as JSON.
 #[derive(Serialize)]
@@ -21,7 +25,10 @@ struct Page<'p> {
 
 pub(crate) async fn jobs(store: &BoxedStore, list: &Jobs, output: &Output) -> Result<u8> {
     let queue = open::queue(store, &list.queue)?;
-    let page = queue.jobs(list.state(), list.after, list.limit).await?;
+    let page = read(&queue, list.state(), list.after, list.limit, |job| {
+        output.listed(job)
+    })
+    .await?;
     let next = page.next.map(|next| next.to_string());
     let shown = Page {
         jobs: &page.jobs,
@@ -35,6 +42,29 @@ pub(crate) async fn jobs(store: &BoxedStore, list: &Jobs, output: &Output) -> Re
         }
     })?;
     Ok(0)
+}
+
+/// Reads up to `limit` jobs in steps of bounded size, and keeps the part of each that `keep` returns.
+pub(crate) async fn read(
+    queue: &Queue<BoxedEngine>,
+    state: JobState,
+    after: Option<JobCursor>,
+    limit: usize,
+    keep: impl Fn(Job) -> Job,
+) -> alkstore::Result<JobPage> {
+    let (mut page, limit) = (JobPage::default(), limit.min(MAX_JOBS));
+    page.next = after;
+    loop {
+        let missing = limit - page.jobs.len();
+        let step = queue
+            .jobs_within(state, page.next, missing, PAGE_BYTES)
+            .await?;
+        page.jobs.extend(step.jobs.into_iter().map(&keep));
+        page.next = step.next;
+        if page.next.is_none() || page.jobs.len() >= limit {
+            return Ok(page);
+        }
+    }
 }
 
 /// Formats jobs of one state.

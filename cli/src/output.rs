@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind, Write as _, stdout};
 
+use alkstore::Job;
 use alkstore::engine::scheme;
 use comfy_table::{CellAlignment, Table, presets};
 use jiff::Timestamp;
@@ -18,6 +19,11 @@ pub(crate) struct Output {
 impl Output {
     pub(crate) fn new(json: bool) -> Self {
         Self { json }
+    }
+
+    /// Returns the part of a job that a list shows: JSON has all of it.
+    pub(crate) fn listed(self, job: Job) -> Job {
+        if self.json { job } else { summary(job) }
     }
 
     /// Prints a value as JSON, or as the text that `show` returns.
@@ -43,6 +49,13 @@ impl Output {
         };
         print(&line)
     }
+}
+
+/// Drops the large parts of a job, which no table shows.
+pub(crate) fn summary(mut job: Job) -> Job {
+    job.payload = Vec::new();
+    job.last_error = job.last_error.map(|error| short(&error, 2000));
+    job
 }
 
 /// Prints a line.

@@ -1,5 +1,6 @@
 //! Streams: their events and consumers.
 
+use alkstore::engine::Streams as _;
 use alkstore::{BoxedStore, StreamEvent};
 use serde_json::json;
 
@@ -9,6 +10,8 @@ use crate::output::{Output, table, time, visible};
 
 /// Number of events that are read at a time.
 const PAGE: i64 = 1000;
+/// Number of bytes after which such a read ends.
+const PAGE_BYTES: i64 = 1 << 20;
 
 pub(crate) async fn consumers(
     store: &BoxedStore,
@@ -62,14 +65,17 @@ pub(crate) async fn tail(store: &BoxedStore, tail: &Tail, output: &Output) -> Re
     // Attached before the first read, so that no event is missed between them.
     let mut wakes = stream.listen().await?;
     let mut offset = match tail.after {
-        Some(after) => after,
+        Some(after) => after.max(0),
         None => last(store, &tail.stream)
             .await?
             .saturating_sub(i64::from(tail.last))
             .max(0),
     };
     loop {
-        let events = stream.read_since(offset, PAGE).await?;
+        let events = store
+            .engine()
+            .read_page(&tail.stream, offset, PAGE, PAGE_BYTES)
+            .await?;
         for event in &events {
             output.print_line(event, || show(event))?;
             offset = event.offset;

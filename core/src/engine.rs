@@ -41,7 +41,8 @@ pub use crate::telemetry::log_deaths;
 pub use crate::wake::{Topic, TopicKind, TopicSet, WakeHub};
 pub(crate) use backend::only;
 pub use backend::{
-    Backend, MAX_PER_STEP, Open, Results, Scope, Transaction, scheme, without_login,
+    Backend, EXPORT_PAGE_BYTES, MAX_PER_STEP, Open, Results, Scope, Transaction, scheme,
+    without_login,
 };
 pub(crate) use batch::Calls;
 pub use batch::{Batch, BatchError, Batches, Batching, Write, Written};

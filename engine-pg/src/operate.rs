@@ -195,7 +195,19 @@ impl Operate for Postgres {
         after: JobPosition,
         limit: i64,
     ) -> Result<Vec<Job>> {
-        self.read_list(queue, list, after, limit).await
+        self.list_jobs_within(queue, list, after, limit, i64::MAX)
+            .await
+    }
+
+    async fn list_jobs_within(
+        &self,
+        queue: &str,
+        list: JobList,
+        after: JobPosition,
+        limit: i64,
+        bytes: i64,
+    ) -> Result<Vec<Job>> {
+        self.read_list(queue, list, after, limit, bytes).await
     }
 
     async fn take_dead(&self, scope: Scope<'_>, queue: &str, ids: &[i64]) -> Result<Vec<Job>> {

@@ -30,6 +30,19 @@ pub(crate) fn saturating_add(a: &str, b: &str) -> String {
     )
 }
 
+/// Selects `rows` up to the one at which the sum of `size` reaches `bytes`. The server knows the lengths of
+/// values without fetching them.
+pub(crate) fn within_bytes(rows: &str, order: &str, size: &str, bytes: &str) -> String {
+    format!(
+        "SELECT * FROM (
+             SELECT *, coalesce(sum({size}) OVER (
+                 ORDER BY {order} ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING
+             ), 0) AS before
+             FROM ({rows}) AS next
+         ) AS next WHERE before < {bytes} ORDER BY {order}"
+    )
+}
+
 /// The sum of a time and a duration that is not negative. It saturates, and is shorter than
 /// [`saturating_add`].
 pub(crate) fn add_duration(time: &str, duration: &str) -> String {

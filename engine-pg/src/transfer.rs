@@ -1,5 +1,6 @@
 //! Reading and writing everything that is stored, in SQL.
 
+mod entry;
 mod statements;
 
 use alkstore::engine::{KeyInfo, LastIds, Record, Transfer};
@@ -96,11 +97,16 @@ impl Postgres {
                     true => &statements.dead_jobs,
                     false => &statements.jobs,
                 };
+                let jobs: Vec<_> = jobs
+                    .iter()
+                    .map(|job| entry::job(job))
+                    .collect::<Result<_>>()?;
                 self.import_entries(scope, table, &jobs, &payloads).await
             }
             [Record::Key(_), ..] => {
                 let keys = entries!(records, Key);
-                self.import_entries(scope, &statements.unique_keys, &keys, &[])
+                let taken: Vec<_> = keys.iter().map(|key| entry::key(key)).collect();
+                self.import_entries(scope, &statements.unique_keys, &taken, &[])
                     .await?;
                 let next_runs = keys.iter().filter_map(|key| {
                     let mut next = key.next_run.clone()?;
@@ -109,12 +115,17 @@ impl Postgres {
                 });
                 let next_runs: Vec<_> = next_runs.collect();
                 let payloads: Vec<_> = next_runs.iter().map(|job| &*job.payload).collect();
+                let next_runs: Vec<_> = next_runs.iter().map(entry::job).collect::<Result<_>>()?;
                 self.import_entries(scope, &statements.next_runs, &next_runs, &payloads)
                     .await
             }
             [Record::Event(_), ..] => {
                 let events = entries!(records, Event);
                 let payloads: Vec<_> = events.iter().map(|event| &*event.payload).collect();
+                let events: Vec<_> = events
+                    .into_iter()
+                    .map(entry::event)
+                    .collect::<Result<_>>()?;
                 self.import_entries(scope, &statements.events, &events, &payloads)
                     .await
             }
@@ -144,6 +155,7 @@ impl Postgres {
             [Record::Schedule(_), ..] => {
                 let schedules = entries!(records, Schedule);
                 let payloads: Vec<_> = schedules.iter().map(|one| &*one.payload).collect();
+                let schedules: Vec<_> = schedules.into_iter().map(entry::schedule).collect();
                 self.import_entries(scope, &statements.schedules, &schedules, &payloads)
                     .await
             }

@@ -77,7 +77,20 @@ impl Operate for Sqlite {
         after: JobPosition,
         limit: i64,
     ) -> Result<Vec<Job>> {
-        let list = async |x: &mut Executor<'_>, _| list_jobs(x, queue, list, after, limit).await;
+        self.list_jobs_within(queue, list, after, limit, i64::MAX)
+            .await
+    }
+
+    async fn list_jobs_within(
+        &self,
+        queue: &str,
+        list: JobList,
+        after: JobPosition,
+        limit: i64,
+        bytes: i64,
+    ) -> Result<Vec<Job>> {
+        let list =
+            async |x: &mut Executor<'_>, _| list_jobs(x, queue, list, after, limit, bytes).await;
         self.database().read(LISTING, list).await
     }
 

@@ -166,6 +166,13 @@ async fn import(x: &mut Executor<'_>, record: &Record) -> SqlResult<()> {
 }
 
 async fn import_event(x: &mut Executor<'_>, event: &StreamEvent) -> SqlResult<()> {
+    if !(1..END).contains(&event.offset) {
+        // It would be stored in another stream.
+        return Err(Failure::new(format!(
+            "the offset {} is not between 1 and 2^40 - 1",
+            event.offset
+        )));
+    }
     let headers = event.headers.encode();
     let headers = headers.map_err(|error| Failure::new(format!("wrong headers: {error}")))?;
     let values = values![

@@ -106,7 +106,8 @@ pub(super) async fn queue(Visit { site, base }: Visit, Query(query): Query<Queue
         .map(str::parse::<JobCursor>)
         .transpose();
     let after = or_error!(base, after);
-    let page = or_error!(base, queue.jobs(state, after, PAGE).await);
+    let page = jobs::read(&queue, state, after, PAGE, output::summary);
+    let page = or_error!(base, page.await);
     let is_paused = or_error!(base, queue.is_paused().await);
     let content = html! {
         (message(&query))

@@ -39,6 +39,9 @@ fn no_result() -> Error {
 /// takes fewer where that many would hold up other writers.
 pub const MAX_PER_STEP: i64 = 1000;
 
+/// Number of bytes after which a page of an export ends.
+pub const EXPORT_PAGE_BYTES: i64 = 4 << 20;
+
 /// The transaction that an operation runs in.
 #[derive(Debug)]
 pub enum Scope<'c, C: ?Sized> {

@@ -209,6 +209,20 @@ pub trait Operate: Backend {
         limit: i64,
     ) -> impl Future<Output = Result<Vec<Job>>> + Send;
 
+    /// Returns the jobs of [`Operate::list_jobs`], ending with the one at which the sum of
+    /// [`Job::page_bytes`] reaches `bytes`, which is at least 1. The default ignores `bytes`.
+    fn list_jobs_within(
+        &self,
+        queue: &str,
+        list: JobList,
+        after: JobPosition,
+        limit: i64,
+        bytes: i64,
+    ) -> impl Future<Output = Result<Vec<Job>>> + Send {
+        let _ = bytes;
+        self.list_jobs(queue, list, after, limit)
+    }
+
     /// Deletes those of the given jobs that are dead, and returns them. Frees their unique keys if these
     /// are still taken after the end of the jobs.
     fn take_dead(

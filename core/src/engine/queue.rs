@@ -285,6 +285,16 @@ impl Job {
     pub fn payload_as<T: DeserializeOwned>(&self) -> Result<T> {
         payload::decode(&self.payload)
     }
+
+    /// Returns the number of bytes that the job counts in a page: those of its payload and last error.
+    ///
+    /// ```
+    /// assert_eq!(alkstore::Job::new(1, "mail", b"true".to_vec()).page_bytes(), 4);
+    /// ```
+    #[must_use]
+    pub fn page_bytes(&self) -> usize {
+        self.payload.len() + self.last_error.as_ref().map_or(0, String::len)
+    }
 }
 
 /// Counts of a sweep.

@@ -83,7 +83,8 @@ pub trait Transfer: Backend {
     fn last_ids(&self) -> impl Future<Output = Result<LastIds>> + Send;
 
     /// Returns jobs of all queues, either live or dead ones, with ids greater than `after`, ascending: up
-    /// to `limit`, ending with the job at which the sum of their payloads reaches `bytes`.
+    /// to `limit`, ending with the job at which the sum of their payloads reaches `bytes`. Their last
+    /// errors may count too.
     fn export_jobs(
         &self,
         dead: bool,
@@ -92,7 +93,8 @@ pub trait Transfer: Backend {
         bytes: i64,
     ) -> impl Future<Output = Result<Vec<Job>>> + Send;
 
-    /// Returns up to `limit` taken keys after the key `key` of `queue`, ascending by queue and key.
+    /// Returns up to `limit` taken keys after the key `key` of `queue`, ascending by queue and key. The
+    /// page may end once the payloads of its next runs reach [`EXPORT_PAGE_BYTES`](super::EXPORT_PAGE_BYTES).
     fn export_keys(
         &self,
         queue: &str,

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use super::lists::number;
 use crate::engine::{Engine, Job, JobList, JobPosition, JobState};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
@@ -90,6 +91,8 @@ impl<E: Engine> Queue<E> {
     /// their enqueue, then delayed ones by time, then those that expire. Claimed jobs are ordered by the
     /// deadline of their claim, and dead ones by id. A page reads no other jobs than it returns.
     ///
+    /// The jobs are in memory at once. [`Queue::jobs_within`] also limits their size.
+    ///
     /// # Errors
     ///
     /// [`Error::InvalidArgument`] for the end of a page of another state; [`Error::Database`].
@@ -120,6 +123,34 @@ impl<E: Engine> Queue<E> {
         after: Option<JobCursor>,
         limit: usize,
     ) -> Result<JobPage> {
+        self.jobs_within(state, after, limit, usize::MAX).await
+    }
+
+    /// Returns a page as [`Queue::jobs`] does, but ends it with the job at which payloads and errors reach
+    /// `bytes` bytes. So a short page need not be the last one. An engine of a third party may ignore `bytes`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Queue::jobs`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Nothing changes.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, JobState, Queue, Result};
+    /// # async fn example<E: Engine>(mail: Queue<E>) -> Result<()> {
+    /// let page = mail.jobs_within(JobState::Dead, None, 100, 1 << 20).await?;
+    /// let is_last = page.next.is_none();
+    /// # Ok(()) }
+    /// ```
+    pub async fn jobs_within(
+        &self,
+        state: JobState,
+        after: Option<JobCursor>,
+        limit: usize,
+        bytes: usize,
+    ) -> Result<JobPage> {
         let lists: &[JobList] = match state {
             JobState::Pending => &[JobList::Ready, JobList::Delayed, JobList::Expiring],
             JobState::Processing => &[JobList::Processing],
@@ -138,22 +169,28 @@ impl<E: Engine> Queue<E> {
         };
         let first = first.ok_or_else(other_state)?;
         let engine = self.live()?;
-        let limit = limit.min(MAX_PAGE);
+        let (limit, mut bytes) = (limit.min(MAX_PAGE), bytes.max(1));
         let mut page = JobPage {
             jobs: Vec::new(),
             next: after,
         };
         for &list in &lists[first..] {
             let missing = limit - page.jobs.len();
-            if missing == 0 {
+            if missing == 0 || bytes == 0 {
                 return Ok(page);
             }
             let start = after.filter(|after| after.list == list);
             let start = start.map_or(JobList::START, |after| after.after);
-            let missing = i64::try_from(missing).unwrap_or(i64::MAX);
             let jobs = engine
-                .list_jobs(self.shared_name(), list, start, missing)
+                .list_jobs_within(
+                    self.shared_name(),
+                    list,
+                    start,
+                    number(missing),
+                    number(bytes),
+                )
                 .await?;
+            bytes = bytes.saturating_sub(jobs.iter().map(Job::page_bytes).sum());
             if let Some(last) = jobs.last() {
                 let after = list.position(last);
                 page.next = Some(JobCursor { list, after });
@@ -161,7 +198,7 @@ impl<E: Engine> Queue<E> {
             page.jobs
                 .extend(jobs.into_iter().map(|job| self.named(job)));
         }
-        if page.jobs.len() < limit {
+        if page.jobs.len() < limit && bytes > 0 {
             page.next = None;
         }
         Ok(page)

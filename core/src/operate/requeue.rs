@@ -10,6 +10,8 @@ use crate::queue::Queue;
 
 /// Number of dead jobs that are read at a time, and of those that one commit requeues or deletes.
 const PAGE: usize = 100;
+/// Number of bytes after which such a page ends.
+const PAGE_BYTES: usize = 1 << 20;
 
 impl<E: Engine> Queue<E> {
     /// Enqueues a dead job again and returns the id of the new job, which has the payload, the headers and
@@ -67,7 +69,9 @@ impl<E: Engine> Queue<E> {
     ) -> Result<u64> {
         let (mut requeued, mut after, mut first_new) = (0, None, i64::MAX);
         while requeued < limit {
-            let JobPage { jobs, next } = self.jobs(JobState::Dead, after, PAGE).await?;
+            let JobPage { jobs, next } = self
+                .jobs_within(JobState::Dead, after, PAGE, PAGE_BYTES)
+                .await?;
             let is_old = |job: &&Job| job.id < first_new && filter(job);
             let left = usize::try_from(limit - requeued).unwrap_or(usize::MAX);
             let (unique, plain): (Vec<_>, Vec<_>) = jobs
@@ -117,7 +121,9 @@ impl<E: Engine> Queue<E> {
     ) -> Result<u64> {
         let (mut purged, mut after) = (0, None);
         while purged < limit {
-            let page = self.jobs(JobState::Dead, after, PAGE).await?;
+            let page = self
+                .jobs_within(JobState::Dead, after, PAGE, PAGE_BYTES)
+                .await?;
             let ids = page.jobs.iter().filter(|job| filter(job)).map(|job| job.id);
             let left = usize::try_from(limit - purged).unwrap_or(usize::MAX);
             let ids: Vec<_> = ids.take(left).collect();

@@ -208,9 +208,10 @@ async fn consumers<E: Engine>(engine: &E) -> Result<Vec<ConsumerInfo>> {
 }
 
 fn of_stream(consumers: &[ConsumerInfo], stream: &str, head: i64) -> Vec<ConsumerStats> {
-    let own = consumers
+    let start = consumers.partition_point(|consumer| *consumer.stream < *stream);
+    let own = consumers[start..]
         .iter()
-        .filter(|consumer| consumer.stream == stream);
+        .take_while(|consumer| consumer.stream == stream);
     let stats = own.map(|consumer| ConsumerStats {
         name: consumer.consumer.clone(),
         offset: consumer.offset,

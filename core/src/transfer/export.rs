@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::engine::{Engine, Record, StreamInfo};
+use crate::engine::{EXPORT_PAGE_BYTES, Engine, Record, StreamInfo};
 use crate::error::Result;
 use crate::name::RESERVED_PREFIX;
 use crate::store::Store;
 
 /// Maximum number of records in a page.
 const PAGE: i64 = 1000;
-/// Number of payload bytes after which a page ends.
-const PAGE_BYTES: i64 = 8 << 20;
+/// Maximum number of schedules in a page. Each has a payload, and their list has no limit in bytes.
+const SCHEDULES: i64 = 4;
 
 /// All entries of a database, see [`Store::export`].
 #[derive(Debug)]
@@ -112,7 +112,9 @@ impl<E: Engine> Export<E> {
             }
             Part::Jobs { dead, after } => {
                 let dead = *dead;
-                let jobs = engine.export_jobs(dead, *after, PAGE, PAGE_BYTES).await?;
+                let jobs = engine
+                    .export_jobs(dead, *after, PAGE, EXPORT_PAGE_BYTES)
+                    .await?;
                 let next = match jobs.last() {
                     Some(last) => Part::Jobs {
                         dead,
@@ -171,7 +173,7 @@ impl<E: Engine> Export<E> {
                 (records(locks, Record::Lock), next)
             }
             Part::Schedules { after } => {
-                let schedules = engine.list_schedules(after, PAGE).await?;
+                let schedules = engine.list_schedules(after, SCHEDULES).await?;
                 let next = match schedules.last() {
                     Some(last) => Part::Schedules {
                         after: last.name.clone(),
@@ -196,7 +198,7 @@ impl<E: Engine> Export<E> {
 
     async fn events(&self, stream: &StreamInfo, after: i64) -> Result<(Vec<Record>, Part)> {
         let engine = self.store.live()?;
-        let read = || engine.read_page(&stream.name, after, PAGE, PAGE_BYTES);
+        let read = || engine.read_page(&stream.name, after, PAGE, EXPORT_PAGE_BYTES);
         let mut events = read().await?;
         if events.is_empty() && stream.first.is_some() && after < stream.head {
             // The rest is staged behind a transaction that publishes.

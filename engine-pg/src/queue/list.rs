@@ -7,7 +7,7 @@ use sqlx::postgres::PgRow;
 use super::job::{DEAD, LIVE, job};
 use super::{IN_QUEUE, candidates};
 use crate::Postgres;
-use crate::sql::{NOW, get};
+use crate::sql::{NOW, get, within_bytes};
 use crate::statement::{Arguments, Scope, Statement};
 
 const LISTING: &str = "listing jobs";
@@ -31,7 +31,6 @@ pub(crate) struct Lists {
 
 impl Lists {
     pub(crate) fn new(schema: &str) -> Self {
-        let listing = |text| Statement::reading(LISTING, text);
         let (ready, delayed) = (candidates::ready(schema), candidates::delayed(schema));
         // The jobs `$2` of one queue, after the position `$3`, `$4`, `$5`.
         let after = |jobs: &str, position: &str, arguments: &str| {
@@ -58,11 +57,23 @@ impl Lists {
              ORDER BY id LIMIT $1"
         );
         Self {
-            ready: listing(ready),
-            delayed: listing(after(&delayed, "run_at, priority, id", "$3, $4, $5")),
-            expiring: listing(after(&expiring, "expires_at, id", "$3, $4")),
-            processing: listing(after(&processing, "claim_expires_at, id", "$3, $4")),
-            dead: listing(dead),
+            ready: page(&ready, "priority DESC, run_at, id", "$6"),
+            delayed: page(
+                &after(&delayed, "run_at, priority, id", "$3, $4, $5"),
+                "run_at, priority, id",
+                "$6",
+            ),
+            expiring: page(
+                &after(&expiring, "expires_at, id", "$3, $4"),
+                "expires_at, id",
+                "$5",
+            ),
+            processing: page(
+                &after(&processing, "claim_expires_at, id", "$3, $4"),
+                "claim_expires_at, id",
+                "$5",
+            ),
+            dead: page(&dead, "id", "$4"),
             take_dead: take_dead(schema),
             count: count(schema),
             queues: queues(schema),
@@ -200,15 +211,14 @@ fn queues(schema: &str) -> Statement {
 
 /// Returns up to `$2` jobs of all queues with ids greater than `$1`, up to the job that reaches `$3` bytes.
 fn export(table: &str, columns: &str) -> Statement {
-    let text = format!(
-        "SELECT {columns} FROM (
-             SELECT *, coalesce(sum(octet_length(payload)) OVER (
-                 ORDER BY id ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING
-             ), 0) AS before
-             FROM (SELECT * FROM {table} WHERE id > $1 ORDER BY id LIMIT $2) AS next
-         ) AS next WHERE before < $3 ORDER BY id"
-    );
-    Statement::reading(LISTING, text)
+    let jobs = format!("SELECT {columns} FROM {table} WHERE id > $1 ORDER BY id LIMIT $2");
+    page(&jobs, "id", "$3")
+}
+
+/// Returns `jobs` up to the one at which [`Job::page_bytes`] reaches `bytes`.
+fn page(jobs: &str, order: &str, bytes: &str) -> Statement {
+    let size = "octet_length(payload) + coalesce(octet_length(last_error), 0)";
+    Statement::reading(LISTING, within_bytes(jobs, order, size, bytes))
 }
 
 impl Postgres {
@@ -236,36 +246,37 @@ impl Postgres {
         list: JobList,
         [first, second, id]: JobPosition,
         limit: i64,
+        bytes: i64,
     ) -> Result<Vec<Job>> {
         let (inner, lists) = (self.inner(), &self.inner().statements.queue.lists);
         let arguments = || Arguments::default().add(limit).add(queue);
         let rows = match list {
             JobList::Ready => {
-                let arguments = || arguments().add(!first).add(second).add(id);
+                let arguments = || arguments().add(!first).add(second).add(id).add(bytes);
                 inner
                     .run(Scope::AutoCommit, &lists.ready, arguments)
                     .await?
             }
             JobList::Delayed => {
-                let arguments = || arguments().add(first).add(second).add(id);
+                let arguments = || arguments().add(first).add(second).add(id).add(bytes);
                 inner
                     .run(Scope::AutoCommit, &lists.delayed, arguments)
                     .await?
             }
             JobList::Expiring => {
-                let arguments = || arguments().add(second).add(id);
+                let arguments = || arguments().add(second).add(id).add(bytes);
                 inner
                     .run(Scope::AutoCommit, &lists.expiring, arguments)
                     .await?
             }
             JobList::Processing => {
-                let arguments = || arguments().add(second).add(id);
+                let arguments = || arguments().add(second).add(id).add(bytes);
                 inner
                     .run(Scope::AutoCommit, &lists.processing, arguments)
                     .await?
             }
             JobList::Dead => {
-                let arguments = || arguments().add(id);
+                let arguments = || arguments().add(id).add(bytes);
                 inner.run(Scope::AutoCommit, &lists.dead, arguments).await?
             }
         };

@@ -1,7 +1,9 @@
 //! The statements of a transfer. Each import takes its entries as JSON, so that the server converts them.
 
+use alkstore::engine::EXPORT_PAGE_BYTES;
+
 use crate::queue::watermark::late_jobs;
-use crate::sql::{literal, saturating_add};
+use crate::sql::{literal, saturating_add, within_bytes};
 use crate::statement::Statement;
 
 /// Number of ids that one draw from the sequence of jobs stands for.
@@ -11,7 +13,7 @@ const IDS_PER_DRAW: i64 = 1000;
 const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims bigint, attempts bigint,
      max_attempts bigint, worker_id text, claimed_at bigint, claim_expires_at bigint, created_at bigint,
      expires_at bigint, visibility_timeout_s bigint, backoff_base_s bigint, backoff_max_s bigint,
-     dead_letter_retention_s bigint, headers json, unique_key text, last_error text, died_at bigint";
+     dead_letter_retention_s bigint, stored_headers text, unique_key text, last_error text, died_at bigint";
 const SCHEDULE: &str = "name text, spec text, interval_s bigint, next_at bigint, fired_at bigint,
      queue text, priority bigint, expires bigint, max_attempts bigint, visibility_timeout_s bigint,
      backoff_base_s bigint, backoff_max_s bigint, dead_letter_retention_s bigint";
@@ -116,7 +118,7 @@ impl Statements {
              dead_letter_retention_s, headers, unique_key, last_error";
         let values = kept
             .replace("released", "claims - attempts")
-            .replace("headers", "nullif(headers::text, '{}')");
+            .replace("headers", "stored_headers");
         let jobs = Table {
             name: "jobs",
             key: "id",
@@ -137,8 +139,7 @@ impl Statements {
             name: "next_runs",
             key: "queue, key",
             columns: &format!("{next}, key"),
-            values: &format!("{next}, unique_key")
-                .replace("headers", "nullif(headers::text, '{}')"),
+            values: &format!("{next}, unique_key").replace("headers", "stored_headers"),
             ..jobs
         };
         let plain = |name, key, columns, fields| Table {
@@ -237,6 +238,8 @@ fn keys(schema: &str) -> Statement {
          FROM {schema}.unique_keys AS keys LEFT JOIN {schema}.next_runs USING (queue, key)
          WHERE (queue, key) > ($1, $2) ORDER BY queue, key LIMIT $3"
     );
+    let bytes = EXPORT_PAGE_BYTES.to_string();
+    let text = within_bytes(&text, "queue, key", "octet_length(payload)", &bytes);
     Statement::reading("reading unique keys", text)
 }
 
@@ -275,7 +278,7 @@ fn streams(schema: &str) -> Statement {
 }
 
 fn events(schema: &str) -> Statement {
-    let fields = "stream text, \"offset\" bigint, key text, created_at bigint, headers json";
+    let fields = "stream text, \"offset\" bigint, key text, created_at bigint, stored_headers text";
     let entries = entries(fields, true);
     let heads = "SELECT stream, max(\"offset\") FROM entries GROUP BY stream";
     let heads = set_heads(schema, heads);
@@ -283,7 +286,7 @@ fn events(schema: &str) -> Statement {
         "WITH entries AS MATERIALIZED (SELECT * FROM {entries}),
          heads AS ({heads} RETURNING id, name)
          INSERT INTO {schema}.events (stream, \"offset\", key, created_at, headers, payload)
-         SELECT heads.id, \"offset\", key, created_at, nullif(headers::text, '{{}}'), payload
+         SELECT heads.id, \"offset\", key, created_at, stored_headers, payload
          FROM entries JOIN heads ON heads.name = entries.stream
          ON CONFLICT (stream, \"offset\") DO UPDATE
          SET (key, created_at, headers, payload)

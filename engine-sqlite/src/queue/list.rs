@@ -5,7 +5,7 @@ use alkstore::engine::{JobList, JobPosition};
 
 use super::columns::job;
 use crate::error::SqlResult;
-use crate::executor::{Executor, values};
+use crate::executor::{Executor, Row, values};
 
 macro_rules! jobs {
     ($index:literal, $condition:literal) => {
@@ -100,6 +100,18 @@ pub(crate) const OLDEST_READY: &str = concat! {
     "SELECT run_at FROM ", pending!(ready), " AND priority = ?2 ORDER BY run_at LIMIT 1"
 };
 
+/// Returns a reader of jobs that ends after the one that reaches `bytes`.
+pub(super) fn jobs_within(mut bytes: i64) -> impl FnMut(&Row<'_>) -> SqlResult<Option<Job>> {
+    move |row| {
+        if bytes <= 0 {
+            return Ok(None);
+        }
+        let job = job(row)?;
+        bytes = bytes.saturating_sub_unsigned(job.page_bytes() as u64);
+        Ok(Some(job))
+    }
+}
+
 /// Returns jobs of a list after a position.
 pub(crate) async fn list_jobs(
     x: &mut Executor<'_>,
@@ -107,30 +119,35 @@ pub(crate) async fn list_jobs(
     list: JobList,
     [first, second, id]: JobPosition,
     limit: i64,
+    bytes: i64,
 ) -> SqlResult<Vec<Job>> {
+    let mut read = jobs_within(bytes);
     match list {
         JobList::Ready => {
             let priority = !first;
             let same = values![queue, priority, second, id, limit];
-            let mut jobs = x.rows(READY_OF_PRIORITY, &same, job).await?;
+            let mut jobs = x.rows_while(READY_OF_PRIORITY, &same, &mut read).await?;
             let missing = limit.saturating_sub_unsigned(jobs.len() as u64);
             let below = values![queue, priority, missing];
-            jobs.extend(x.rows(READY_BELOW, &below, job).await?);
+            jobs.extend(x.rows_while(READY_BELOW, &below, &mut read).await?);
             Ok(jobs)
         }
         JobList::Delayed => {
             let after = values![queue, first, second, id, limit];
-            x.rows(DELAYED, &after, job).await
+            x.rows_while(DELAYED, &after, &mut read).await
         }
         JobList::Expiring => {
-            x.rows(EXPIRING, &values![queue, second, id, limit], job)
+            x.rows_while(EXPIRING, &values![queue, second, id, limit], &mut read)
                 .await
         }
         JobList::Processing => {
-            x.rows(PROCESSING, &values![queue, second, id, limit], job)
+            x.rows_while(PROCESSING, &values![queue, second, id, limit], &mut read)
                 .await
         }
-        JobList::Dead => x.rows(DEAD, &values![queue, id, limit], job).await,
+        JobList::Dead => {
+            x.rows_while(DEAD, &values![queue, id, limit], &mut read)
+                .await
+        }
     }
 }
 

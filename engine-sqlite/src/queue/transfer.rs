@@ -1,9 +1,9 @@
 //! Jobs and keys of another database.
 
-use alkstore::engine::KeyInfo;
+use alkstore::engine::{EXPORT_PAGE_BYTES, KeyInfo};
 use alkstore::{Headers, Job, JobState};
 
-use super::columns::job;
+use super::list::jobs_within;
 use crate::error::{Failure, SqlResult};
 use crate::executor::{Executor, Row, Value, values};
 
@@ -46,16 +46,8 @@ pub(crate) async fn export_jobs(
     bytes: i64,
 ) -> SqlResult<Vec<Job>> {
     let sql = if dead { EXPORT_DEAD } else { EXPORT_LIVE };
-    let mut left = usize::try_from(bytes).unwrap_or(usize::MAX);
-    x.rows_while(sql, &values![after, limit], |row| {
-        if left == 0 {
-            return Ok(None);
-        }
-        let job = job(row)?;
-        left = left.saturating_sub(job.payload.len());
-        Ok(Some(job))
-    })
-    .await
+    x.rows_while(sql, &values![after, limit], jobs_within(bytes))
+        .await
 }
 
 /// Writes a job as it is.
@@ -117,13 +109,19 @@ pub(crate) async fn export_keys(
     };
     let keys = x.rows(KEYS, &values![queue, key, limit], read).await?;
     let mut all = Vec::with_capacity(keys.len());
+    let mut bytes = EXPORT_PAGE_BYTES;
     for (mut info, runs_again) in keys {
         if runs_again {
             let next = |row: &Row<'_>| next_run(&info.queue, row);
             let key = values![&*info.queue, &*info.key];
             info.next_run = x.rows(NEXT_RUN, &key, next).await?.pop();
         }
+        let size = info.next_run.as_ref().map_or(0, Job::page_bytes);
+        bytes = bytes.saturating_sub_unsigned(size as u64);
         all.push(info);
+        if bytes <= 0 {
+            break;
+        }
     }
     Ok(all)
 }

@@ -1,0 +1,48 @@
+//! Entries as the server reads them: as JSON without their payloads, which are sent as bytes.
+
+use std::mem::take;
+
+use alkstore::engine::KeyInfo;
+use alkstore::{Job, Result, ScheduleInfo, StreamEvent};
+use serde::Serialize;
+
+/// An entry with its headers as a text, because the server refuses JSON that has a NUL character.
+#[derive(Serialize)]
+pub(super) struct Entry<T> {
+    #[serde(flatten)]
+    fields: T,
+    stored_headers: Option<String>,
+}
+
+pub(super) fn job(job: &Job) -> Result<Entry<Job>> {
+    let mut fields = job.clone();
+    fields.payload = Vec::new();
+    let stored_headers = take(&mut fields.headers).encode()?;
+    Ok(Entry {
+        fields,
+        stored_headers,
+    })
+}
+
+pub(super) fn event(event: &StreamEvent) -> Result<Entry<StreamEvent>> {
+    let mut fields = event.clone();
+    fields.payload = Vec::new();
+    let stored_headers = take(&mut fields.headers).encode()?;
+    Ok(Entry {
+        fields,
+        stored_headers,
+    })
+}
+
+pub(super) fn schedule(schedule: &ScheduleInfo) -> ScheduleInfo {
+    let mut fields = schedule.clone();
+    fields.payload = Vec::new();
+    fields
+}
+
+/// Keeps only the presence of the next run, which is an entry of its own.
+pub(super) fn key(key: &KeyInfo) -> KeyInfo {
+    let mut fields = key.clone();
+    fields.next_run = fields.next_run.map(|_| Job::new(0, "", Vec::new()));
+    fields
+}
