@@ -94,6 +94,7 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
     history::record(&site);
     Router::new()
         .route("/", get(views::queues))
+        .route(&format!("/{}", page::HOME), get(views::queues))
         .route("/queue", get(views::queue))
         .route("/job", get(views::job))
         .route("/streams", get(views::streams))

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Form;
-use axum::extract::{OriginalUri, Request, State};
+use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -13,7 +13,7 @@ use serde::Deserialize;
 use subtle::ConstantTimeEq as _;
 
 use super::Site;
-use super::page::{Page, Visit, base};
+use super::page::{HOME, Page, Visit, base};
 
 const COOKIE: &str = "alkstore_token";
 
@@ -26,7 +26,8 @@ const HEADERS: [(header::HeaderName, &str); 5] = [
     ),
     (header::X_FRAME_OPTIONS, "DENY"),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    (header::REFERRER_POLICY, "no-referrer"),
+    // With `no-referrer`, a browser sends the page's own forms with the origin `null`.
+    (header::REFERRER_POLICY, "same-origin"),
     (header::CACHE_CONTROL, "no-store"),
 ];
 
@@ -59,9 +60,7 @@ fn refusal(site: &Site, request: &Request) -> Option<Response> {
         return None;
     }
     if !has_token(site, headers) {
-        let original = request.extensions().get::<OriginalUri>();
-        let original = original.map_or(request.uri(), |original| &original.0);
-        let login = format!("{}login", base(original, request.uri()));
+        let login = base(request.uri(), request.extensions(), headers) + "login";
         return match is_change {
             true => Some((StatusCode::UNAUTHORIZED, "the token is missing").into_response()),
             false => Some(Redirect::to(&login).into_response()),
@@ -159,7 +158,7 @@ pub(super) async fn login(Visit { site, base }: Visit, Form(login): Form<Login>)
         "{COOKIE}={}; HttpOnly; SameSite=Strict; Path=/",
         login.token
     );
-    let to_page = Redirect::to(&base);
+    let to_page = Redirect::to(&(base + HOME));
     match HeaderValue::from_str(&cookie) {
         Ok(cookie) => ([(header::SET_COOKIE, cookie)], to_page).into_response(),
         Err(_) => (StatusCode::BAD_REQUEST, "the token is no header value").into_response(),

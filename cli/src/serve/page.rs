@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, OriginalUri};
 use axum::http::request::Parts;
-use axum::http::{StatusCode, Uri};
+use axum::http::{Extensions, HeaderMap, StatusCode, Uri};
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 
@@ -14,7 +14,7 @@ use crate::output::short;
 /// The site that a request is for.
 pub(super) struct Visit {
     pub(super) site: Arc<Site>,
-    /// Path that the site is mounted at, with a `/` at its end.
+    /// URL of the site's folder, see [`base`].
     pub(super) base: String,
 }
 
@@ -22,11 +22,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Visit {
     type Rejection = StatusCode;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, StatusCode> {
-        let original = parts.extensions.get::<OriginalUri>();
-        let base = base(
-            original.map_or(&parts.uri, |original| &original.0),
-            &parts.uri,
-        );
+        let base = base(&parts.uri, &parts.extensions, &parts.headers);
         let site = parts.extensions.get::<Arc<Site>>();
         let site = site.cloned().ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
         Ok(Self { site, base })
@@ -41,9 +37,12 @@ pub(super) struct Page {
     content: Markup,
 }
 
+/// Name of the first page in links. A router that is nested at `/ops` does not answer `/ops/`.
+pub(super) const HOME: &str = "all-queues";
+
 /// The pages in the navigation.
 const PAGES: [(&str, &str); 4] = [
-    ("Queues", "."),
+    ("Queues", HOME),
     ("Streams", "streams"),
     ("Schedules", "schedules"),
     ("Locks", "locks"),
@@ -80,12 +79,12 @@ impl IntoResponse for Page {
                     meta charset="utf-8";
                     meta name="viewport" content="width=device-width, initial-scale=1";
                     title { (self.title) " · alkstore" }
-                    base href=(self.base);
+                    @if self.base != "./" { base href=(self.base); }
                     link rel="stylesheet" href="style.css";
                     script src="page.js" defer {}
                 }
                 body {
-                    a.skip href="#content" { "Skip to the content" }
+                    a.skip href={ @if self.base != "./" { (HOME) } "#content" } { "Skip to the content" }
                     header {
                         strong { "alkstore" }
                         nav aria-label="Pages" {
@@ -107,11 +106,32 @@ impl IntoResponse for Page {
     }
 }
 
-/// Returns the path that the site is mounted at, with a `/` at its end.
-pub(super) fn base(original: &Uri, own: &Uri) -> String {
-    let original = original.path();
-    let mounted = original.strip_suffix(own.path()).unwrap_or(original);
-    format!("{}/", mounted.trim_end_matches('/'))
+/// Returns the URL of the site's folder, with a `/` at its end. It is relative to the request, because a
+/// proxy may have stripped a prefix.
+pub(super) fn base(own: &Uri, extensions: &Extensions, headers: &HeaderMap) -> String {
+    let original = extensions.get::<OriginalUri>();
+    let original = original.map_or(own, |original| &original.0).path();
+    if original == "/"
+        && let Some(prefix) = forwarded_prefix(headers)
+    {
+        // The browser may be at `/ops` or at `/ops/`.
+        return format!("/{prefix}/");
+    }
+    match original.rsplit('/').next() {
+        Some(folder) if own.path() == "/" && !folder.is_empty() => format!("./{folder}/"),
+        _ => "./".to_owned(),
+    }
+}
+
+/// Returns the prefix that a proxy has stripped, if it is a plain path.
+fn forwarded_prefix(headers: &HeaderMap) -> Option<&str> {
+    let prefix = headers
+        .get("x-forwarded-prefix")?
+        .to_str()
+        .ok()?
+        .trim_matches('/');
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%".contains(&byte);
+    (!prefix.is_empty() && prefix.bytes().all(is_plain)).then_some(prefix)
 }
 
 /// Creates a link with a query.
@@ -157,16 +177,5 @@ mod tests {
     fn links_encode_names() {
         let encoded = link("queue", &[("name", "a&b=c d/é"), ("state", "dead")]);
         assert_eq!(encoded, "queue?name=a%26b%3Dc+d%2F%C3%A9&state=dead");
-    }
-
-    #[test]
-    fn the_base_is_where_the_site_is_mounted() {
-        let base = |original: &'static str, own: &'static str| {
-            base(&Uri::from_static(original), &Uri::from_static(own))
-        };
-        assert_eq!(base("/", "/"), "/");
-        assert_eq!(base("/queue?name=a", "/queue?name=a"), "/");
-        assert_eq!(base("/ops", "/"), "/ops/");
-        assert_eq!(base("/ops/queue", "/queue"), "/ops/");
     }
 }

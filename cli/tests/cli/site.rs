@@ -72,7 +72,6 @@ async fn pages_show_everything_and_escape_it() {
             page.contains(expected) && !page.contains("<script>"),
             "{path}: {page}"
         );
-        assert!(page.contains("<base href=\"/ops/\">"), "{path}: {page}");
     }
     let (_, hidden) = get(&site, "/ops/job?id=6").await;
     assert!(!hidden.contains("hacked"), "{hidden}");
