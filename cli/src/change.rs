@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::arguments::Selection;
 use crate::output::{self, Output};
-use crate::{NOT_FOUND, Result, jobs, open};
+use crate::{NOT_FOUND, Result, jobs, label};
 
 /// Number of jobs that are shown before a change.
 const SHOWN: usize = 20;
@@ -34,7 +34,7 @@ pub(crate) async fn requeue(
     selection: &Selection,
     output: &Output,
 ) -> Result<u8> {
-    let queue = open::queue(store, &selection.queue)?;
+    let queue = label::queue(store, &selection.queue)?;
     if !selection.yes {
         return preview(&queue, selection, "requeue", output).await;
     }
@@ -55,7 +55,7 @@ pub(crate) async fn purge(
     selection: &Selection,
     output: &Output,
 ) -> Result<u8> {
-    let queue = open::queue(store, &selection.queue)?;
+    let queue = label::queue(store, &selection.queue)?;
     if !selection.yes {
         return preview(&queue, selection, "delete", output).await;
     }
@@ -127,7 +127,7 @@ pub(crate) async fn cancel(
     yes: bool,
     output: &Output,
 ) -> Result<u8> {
-    let queue = open::queue(store, queue)?;
+    let queue = label::queue(store, queue)?;
     let mut live = Vec::new();
     for id in ids {
         let job = queue.get_job(*id).await?;
@@ -157,7 +157,7 @@ pub(crate) async fn pause(
     paused: bool,
     output: &Output,
 ) -> Result<u8> {
-    let queue = open::queue(store, name)?;
+    let queue = label::queue(store, name)?;
     let changed = match paused {
         true => queue.pause().await?,
         false => queue.resume().await?,

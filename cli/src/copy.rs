@@ -9,7 +9,7 @@ use tokio::task::spawn_blocking;
 
 use crate::arguments::{Copy, Database};
 use crate::output::{Output, without_secrets};
-use crate::{Result, open};
+use crate::{Result, label, open};
 
 /// Pause between two copies of new events.
 const FOLLOW: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
     };
     let copied = copying.finish(show).await?;
     for queue in &paused {
-        open::queue(&to, queue)?.resume().await?;
+        label::queue(&to, queue)?.resume().await?;
     }
     progress.finish_and_clear();
     let (jobs, events, others) = (copied.jobs, copied.events, copied.others);
@@ -74,8 +74,8 @@ async fn pause_all(store: &BoxedStore) -> Result<Vec<String>> {
     let stats = store.stats().await?;
     let mut paused = Vec::new();
     for queue in stats.queues.iter().filter(|queue| !queue.is_paused) {
-        let name = crate::state::queue_name(queue);
-        open::queue(store, &name)?.pause().await?;
+        let name = label::of_stats(queue);
+        label::queue(store, &name)?.pause().await?;
         paused.push(name);
     }
     let ended = async {

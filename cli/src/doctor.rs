@@ -3,8 +3,8 @@
 use alkstore::{BoxedStore, QueueStats, Stats, StreamStats};
 use serde::Serialize;
 
+use crate::label;
 use crate::output::{Output, duration, now, table};
-use crate::state::queue_name;
 use crate::{FINDINGS, Result};
 
 /// Age of a ready job, in seconds, after which workers seem to be missing.
@@ -110,7 +110,7 @@ fn of_queue(queue: &QueueStats) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut add = |finding, advice| {
         findings.push(Finding {
-            subject: format!("queue {}", queue_name(queue)),
+            subject: format!("queue {}", label::of_stats(queue)),
             finding,
             advice,
         });

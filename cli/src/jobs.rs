@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::arguments::Jobs;
 use crate::output::{Output, duration, now, short, table, time, visible};
-use crate::{NOT_FOUND, Result, open};
+use crate::{NOT_FOUND, Result, label};
 
 /// Longest error in a table, in characters.
 const MAX_ERROR: usize = 60;
@@ -24,7 +24,7 @@ struct Page<'p> {
 }
 
 pub(crate) async fn jobs(store: &BoxedStore, list: &Jobs, output: &Output) -> Result<u8> {
-    let queue = open::queue(store, &list.queue)?;
+    let queue = label::queue(store, &list.queue)?;
     let page = read(&queue, list.state(), list.after, list.limit, |job| {
         output.listed(job)
     })
@@ -119,7 +119,7 @@ pub(crate) async fn find(store: &BoxedStore, id: i64) -> alkstore::Result<Option
             .export_jobs(dead, id.saturating_sub(1), 1, 1)
             .await?;
         if let Some(mut job) = next.into_iter().find(|job| job.id == id) {
-            job.queue = job.queue.replacen("__alkstore_outbox:", "outbox:", 1);
+            job.queue = label::of_stored(&job.queue);
             return Ok(Some(job));
         }
     }

@@ -20,6 +20,7 @@ mod copy;
 mod doctor;
 mod file;
 mod jobs;
+mod label;
 mod migrate;
 mod open;
 mod output;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use alkstore::engine::scheme;
-use alkstore::{BoxedStore, Drivers, Migrate, Queue, QueueOpts, Store};
+use alkstore::{BoxedStore, Drivers, Migrate, Store};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 
@@ -61,12 +61,4 @@ fn check_file(url: &str) -> Result<()> {
         return Err(format!("there is no database at {path}").into());
     }
     Ok(())
-}
-
-/// Returns the queue of a name, or of `outbox:NAME`.
-pub(crate) fn queue(store: &BoxedStore, name: &str) -> Result<Queue<alkstore::BoxedEngine>> {
-    Ok(match name.strip_prefix("outbox:") {
-        Some(outbox) => store.outbox(outbox)?.queue().clone(),
-        None => store.queue(name, QueueOpts::default())?,
-    })
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use alkstore::{BoxedStore, QueueStats, ScheduleInfo, Stats};
 
-use crate::Result;
 use crate::output::{Output, duration, fact, now, table, time};
+use crate::{Result, label};
 
 /// Pause between two answers of `--watch`.
 const WATCH: Duration = Duration::from_secs(2);
@@ -68,7 +68,7 @@ pub(crate) async fn queues(store: &BoxedStore, output: &Output) -> Result<u8> {
 fn show_queues(queues: &[QueueStats]) -> String {
     let rows = queues.iter().map(|queue| {
         [
-            queue_name(queue),
+            label::of_stats(queue),
             queue.ready.to_string(),
             queue.oldest_ready_s.map_or("-".to_owned(), duration),
             queue.delayed.to_string(),
@@ -91,12 +91,6 @@ fn show_queues(queues: &[QueueStats]) -> String {
     table(headings, &[1, 2, 3, 4, 5, 6], rows.collect(), "no queues")
 }
 
-/// Returns the name by which other commands take the queue.
-pub(crate) fn queue_name(queue: &QueueStats) -> String {
-    let prefix = if queue.is_outbox { "outbox:" } else { "" };
-    format!("{prefix}{}", queue.name)
-}
-
 pub(crate) async fn schedules(store: &BoxedStore, output: &Output) -> Result<u8> {
     let mut all = Vec::<ScheduleInfo>::new();
     loop {
@@ -116,7 +110,7 @@ fn show_schedules(schedules: &[ScheduleInfo]) -> String {
         [
             schedule.name.clone(),
             schedule.spec.clone(),
-            schedule.queue.clone(),
+            label::of_stored(&schedule.queue),
             schedule.fired_at.map_or("-".to_owned(), time),
             time(schedule.next_at),
         ]

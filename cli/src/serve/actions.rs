@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use serde::Deserialize;
 
 use super::page::{Page, Visit, link};
-use crate::{Result, open};
+use crate::{Result, label};
 
 /// Maximum number of jobs that one request changes.
 const MAX_JOBS: u64 = 10_000;
@@ -38,7 +38,7 @@ async fn change(
     (state, done): (&str, &str),
     make: impl AsyncFnOnce(Queue<BoxedEngine>) -> Result<u64>,
 ) -> Response {
-    let changed = async { make(open::queue(&site.store, &change.queue)?).await };
+    let changed = async { make(label::queue(&site.store, &change.queue)?).await };
     match changed.await {
         Ok(count) => {
             let count = count.to_string();

@@ -8,7 +8,7 @@ use alkstore::{QueueStats, Stats};
 use tokio::runtime::Handle;
 
 use super::Site;
-use crate::state::queue_name;
+use crate::label;
 
 /// Time between two samples.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ impl History {
         let depths = stats
             .queues
             .iter()
-            .map(|queue| (queue_name(queue), depth(queue)));
+            .map(|queue| (label::of_stats(queue), depth(queue)));
         self.0.push_back(depths.collect());
     }
 

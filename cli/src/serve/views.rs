@@ -10,8 +10,7 @@ use super::Site;
 use super::json::pretty;
 use super::page::{Page, Visit, curve, link, text};
 use crate::output::{self, duration, fact, now, time};
-use crate::state::queue_name;
-use crate::{jobs, open};
+use crate::{jobs, label};
 
 /// Number of jobs on a page.
 const PAGE: usize = 50;
@@ -60,7 +59,7 @@ pub(super) async fn queues(Visit { site, base }: Visit) -> Page {
 }
 
 fn queue_row(site: &Site, queue: &QueueStats) -> Markup {
-    let name = queue_name(queue);
+    let name = label::of_stats(queue);
     let to = |state| link("queue", &[("name", &name), ("state", state)]);
     let history = site.history().of(&name);
     html! {
@@ -98,7 +97,7 @@ const STATES: [(JobState, &str, &str); 3] = [
 ];
 
 pub(super) async fn queue(Visit { site, base }: Visit, Query(query): Query<QueueQuery>) -> Page {
-    let queue = or_error!(base, open::queue(&site.store, &query.name));
+    let queue = or_error!(base, label::queue(&site.store, &query.name));
     let state = query.state.unwrap_or(JobState::Pending);
     let after = query
         .after
@@ -353,7 +352,7 @@ pub(super) async fn schedules(Visit { site, base }: Visit) -> Page {
         [
             schedule.name.clone(),
             schedule.spec.clone(),
-            schedule.queue.clone(),
+            label::of_stored(&schedule.queue),
             fired,
             next,
         ]

@@ -1,0 +1,59 @@
+//! Labels: the names by which the command and the page show and take queues.
+//!
+//! A label is the name of a queue, or `outbox:NAME`. A name that would look like another one, or that a
+//! form would change, is URL-encoded after a reserved prefix, which no queue can have.
+
+use alkstore::{BoxedEngine, BoxedStore, Queue, QueueOpts, QueueStats};
+
+use crate::Result;
+
+const OUTBOX: &str = "outbox:";
+const ENCODED_QUEUE: &str = "__alkstore_queue:";
+/// Prefix of an encoded outbox. The stored name of its queue has the same one.
+const ENCODED_OUTBOX: &str = "__alkstore_outbox:";
+
+/// Returns the label of a queue in the statistics.
+pub(crate) fn of_stats(queue: &QueueStats) -> String {
+    label(&queue.name, queue.is_outbox)
+}
+
+/// Returns the label for the stored name of a queue.
+pub(crate) fn of_stored(queue: &str) -> String {
+    let outbox = queue.strip_prefix(ENCODED_OUTBOX);
+    label(outbox.unwrap_or(queue), outbox.is_some())
+}
+
+fn label(name: &str, is_outbox: bool) -> String {
+    let is_invisible = |c: char| c.is_control() || c.is_whitespace();
+    let is_plain = name
+        .split(' ')
+        .all(|word| !word.is_empty() && !word.contains(is_invisible));
+    let encoded =
+        || String::from_iter(form_urlencoded::byte_serialize(name.as_bytes())).replace("%3A", ":");
+    match is_outbox {
+        true if is_plain => format!("{OUTBOX}{name}"),
+        true => format!("{ENCODED_OUTBOX}{}", encoded()),
+        false if is_plain && !name.starts_with(OUTBOX) => name.to_owned(),
+        false => format!("{ENCODED_QUEUE}{}", encoded()),
+    }
+}
+
+/// Returns the queue of a label.
+pub(crate) fn queue(store: &BoxedStore, label: &str) -> Result<Queue<BoxedEngine>> {
+    let decoded = |prefix| label.strip_prefix(prefix).map(decode);
+    if let Some(outbox) = decoded(ENCODED_OUTBOX)
+        .as_deref()
+        .or(label.strip_prefix(OUTBOX))
+    {
+        return Ok(store.outbox(outbox)?.queue().clone());
+    }
+    let name = decoded(ENCODED_QUEUE);
+    Ok(store.queue(name.as_deref().unwrap_or(label), QueueOpts::default())?)
+}
+
+fn decode(name: &str) -> String {
+    let pair = format!("={}", name.replace('&', "%26"));
+    form_urlencoded::parse(pair.as_bytes())
+        .map(|(_, value)| value)
+        .collect()
+}
