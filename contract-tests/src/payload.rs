@@ -1,5 +1,6 @@
 //! Payloads: the engine stores exactly the bytes that `serde_json` writes.
 
+mod limits;
 mod refusal;
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use serde_json::{Value, json};
 use crate::Harness;
 use crate::support::{find_job, read_all};
 
+use limits::*;
 use refusal::*;
 
 alkstore_macros::cases! {
@@ -33,6 +35,9 @@ alkstore_macros::cases! {
     a_payload_that_fails_to_serialize_stores_nothing,
     maps_with_keys_that_are_not_strings_are_refused,
     a_refused_payload_leaves_the_transaction_usable,
+    a_payload_at_the_limit_is_refused,
+    a_stored_payload_above_the_limit_stays_usable,
+    keys_specs_and_errors_have_limits,
 }
 
 /// Returns values whose bytes an engine could change if it decoded them.

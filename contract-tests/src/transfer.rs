@@ -18,6 +18,7 @@ alkstore_macros::cases! {
     a_copied_claim_lapses_and_its_job_runs_again,
     only_an_empty_database_is_a_target,
     an_interrupted_copy_can_be_started_again,
+    an_import_that_is_cut_off_does_not_finish,
     events_are_copied_while_others_are_published,
 }
 
@@ -275,4 +276,22 @@ async fn events_are_copied_while_others_are_published<H: Harness>(h: &H) {
     assert_eq!(offsets(&read_all(&target, "s").await), [3, 4]);
     let streams: Vec<StreamInfo> = target.streams("", 10).await.unwrap();
     assert_eq!((streams[0].head, streams[0].first), (4, Some(3)));
+}
+
+/// An import that ends within a stream fails, and succeeds when it is repeated with all records.
+async fn an_import_that_is_cut_off_does_not_finish<H: Harness>(h: &H) {
+    let (source, target) = (reference(), h.open().await);
+    fill(&source).await;
+    let (import, mut export) = (target.import("test").await.unwrap(), source.export());
+    while let Some(page) = export.next().await.unwrap() {
+        if matches!(page[0], Record::Event(_)) {
+            import.write(&page[..1]).await.unwrap();
+            break;
+        }
+        import.write(&page).await.unwrap();
+    }
+    let error = import.finish().await.unwrap_err();
+    assert!(error.to_string().contains("cut off"), "{error}");
+    copy(&source, &target).await;
+    assert_eq!(records(&target).await, records(&source).await);
 }

@@ -126,7 +126,7 @@ fn a_job_is_cancelled() {
 }
 
 /// Returns the exported entries without the last ids.
-fn entries(target: &Target) -> Vec<String> {
+pub(crate) fn entries(target: &Target) -> Vec<String> {
     let lines = target.run(&["export"]);
     lines
         .lines()

@@ -9,5 +9,8 @@
 
 mod browser;
 mod commands;
+mod files;
 mod site;
+#[cfg(target_os = "linux")]
+mod sizes;
 mod support;

@@ -1,19 +1,13 @@
 //! The page, without a browser.
 
-use alkstore::{BoxedStore, Drivers};
+use alkstore::{EnqueueOpts, QueueOpts};
 use alkstore_cli::serve::{PageOpts, router};
-use alkstore_sqlite::Sqlite;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use axum::{Router, response::Response};
 use tower::ServiceExt as _;
 
 use crate::support::Target;
-
-async fn open(target: &Target) -> BoxedStore {
-    let store = Drivers::new().with::<Sqlite>().open(&target.url()).await;
-    store.expect("the database opens")
-}
 
 async fn send(site: &Router, request: Request<Body>) -> Response {
     site.clone()
@@ -35,26 +29,26 @@ async fn get(site: &Router, path: &str) -> (StatusCode, String) {
     )
 }
 
-async fn post(
-    site: &Router,
-    path: &str,
-    headers: &[(&str, &str)],
-    form: &'static str,
-) -> StatusCode {
+async fn post(site: &Router, path: &str, headers: &[(&str, &str)], form: &str) -> StatusCode {
     let mut request =
         Request::post(path).header("content-type", "application/x-www-form-urlencoded");
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    send(site, request.body(Body::from(form)).expect("a request"))
-        .await
-        .status()
+    send(
+        site,
+        request
+            .body(Body::from(form.to_owned()))
+            .expect("a request"),
+    )
+    .await
+    .status()
 }
 
 #[tokio::test]
 async fn pages_show_everything_and_escape_it() {
     let target = Target::sqlite().seed();
-    let site = Router::new().nest("/ops", router(open(&target).await, PageOpts::default()));
+    let site = Router::new().nest("/ops", router(target.open().await, PageOpts::default()));
     for (path, expected) in [
         ("/ops", "outbox:invoices"),
         ("/ops/queue?name=mail", "Pending"),
@@ -82,10 +76,8 @@ async fn pages_show_everything_and_escape_it() {
 #[tokio::test]
 async fn changes_need_the_option_and_the_page_itself() {
     let target = Target::sqlite().seed();
-    let store = open(&target).await;
-    let mail = store
-        .queue("mail", alkstore::QueueOpts::default())
-        .expect("a queue");
+    let store = target.open().await;
+    let mail = store.queue("mail", QueueOpts::default()).expect("a queue");
     let reads = router(store.clone(), PageOpts::default());
     assert_eq!(
         post(&reads, "/pause", &[], "queue=mail").await,
@@ -128,7 +120,7 @@ async fn changes_need_the_option_and_the_page_itself() {
 #[tokio::test]
 async fn a_token_guards_every_page() {
     let target = Target::sqlite().seed();
-    let site = router(open(&target).await, PageOpts::default().token("secret"));
+    let site = router(target.open().await, PageOpts::default().token("secret"));
     let (status, _) = get(&site, "/queue?name=mail").await;
     assert_eq!(status, StatusCode::SEE_OTHER, "to the form for the token");
     assert_eq!(get(&site, "/login").await.0, StatusCode::OK);
@@ -157,4 +149,95 @@ async fn a_token_guards_every_page() {
         let response = send(&site, request.expect("a request")).await;
         assert_eq!(response.status(), StatusCode::OK, "{name}");
     }
+}
+
+/// Returns the values of the attributes that follow `start`.
+fn values(page: &str, start: &str) -> Vec<String> {
+    let values = page
+        .split(start)
+        .skip(1)
+        .filter_map(|rest| rest.split('"').next());
+    values.map(|value| value.replace("&amp;", "&")).collect()
+}
+
+/// Resolves a link as a browser does.
+fn resolve(path: &str, link: &str) -> String {
+    match (
+        link.split('#').next().unwrap_or_default(),
+        path.rsplit_once('/'),
+    ) {
+        ("", _) => path.to_owned(),
+        (link, Some((folder, _))) if !link.starts_with('/') => {
+            format!("{folder}/{}", link.trim_start_matches("./"))
+        }
+        (link, _) => link.to_owned(),
+    }
+}
+
+#[tokio::test]
+async fn links_and_redirects_work_behind_a_proxy_that_strips_a_prefix() {
+    let target = Target::sqlite().seed();
+    let store = target.open().await;
+    let plain = router(store.clone(), PageOpts::default());
+    let nested = Router::new().nest("/admin", plain.clone());
+    for (site, start) in [(&plain, "/ops/"), (&nested, "/ops/admin")] {
+        let (mut open, mut seen) = (vec![start.to_owned()], std::collections::BTreeSet::new());
+        while let Some(path) = open.pop() {
+            let (status, page) = get(
+                site,
+                path.strip_prefix("/ops").expect("a path of the proxy"),
+            )
+            .await;
+            assert_eq!(status, StatusCode::OK, "{path}");
+            let base = resolve(&path, &values(&page, "<base href=\"").concat());
+            let links = values(
+                &page.replace("<base href", "").replace("src=", "href="),
+                "href=\"",
+            );
+            let links = links.iter().map(|link| resolve(&base, link));
+            open.extend(links.filter(|link| seen.insert(link.clone())));
+        }
+        assert!(seen.len() > 20, "{seen:?}");
+    }
+    let guarded = router(store, PageOpts::default().token("secret"));
+    for (path, prefix) in [("/ops/", ""), ("/ops", "/ops")] {
+        let request = Request::get("/")
+            .header("x-forwarded-prefix", prefix)
+            .body(Body::empty());
+        let response = send(&guarded, request.expect("a request")).await;
+        let location = response.headers()["location"].to_str().expect("a URL");
+        assert_eq!(resolve(path, location), "/ops/login");
+    }
+}
+
+#[tokio::test]
+async fn queues_whose_names_look_alike_are_operated_separately() -> alkstore::Result<()> {
+    for target in Target::both() {
+        let store = target.open().await;
+        let site = router(store.clone(), PageOpts::default().allow_changes(true));
+        for name in ["x", "outbox:x", "x ", "x\n+", "x__alkstore_outbox:"] {
+            for queue in [
+                &store.queue(name, QueueOpts::default())?,
+                store.outbox(name)?.queue(),
+            ] {
+                let id = queue.enqueue(&1, EnqueueOpts::default()).await?;
+                let (_, page) = get(&site, &format!("/job?id={id}")).await;
+                let label = values(&page, "name=\"queue\" value=\"").concat();
+                assert!(!label.contains(char::is_whitespace), "{label:?}");
+                let label = String::from_iter(form_urlencoded::byte_serialize(label.as_bytes()));
+                assert!(get(&site, "/").await.1.contains(&format!("name={label}&")));
+                post(&site, "/cancel", &[], &format!("queue={label}&id={id}")).await;
+                assert_eq!(queue.get_job(id).await?, None, "{label}");
+            }
+        }
+        target.run(&["pause", "__alkstore_queue:outbox:x"]);
+        assert!(
+            store
+                .queue("outbox:x", QueueOpts::default())?
+                .is_paused()
+                .await?
+        );
+        store.close().await;
+    }
+    Ok(())
 }

@@ -3,7 +3,10 @@
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use alkstore::{BoxedStore, Drivers};
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
+use alkstore_postgres::Postgres;
+use alkstore_sqlite::Sqlite;
 use tempfile::TempDir;
 
 /// The entries of a seeded database, as `alkstore export` writes them.
@@ -36,6 +39,11 @@ impl Target {
         }
     }
 
+    pub(crate) async fn open(&self) -> BoxedStore {
+        let drivers = Drivers::new().with::<Sqlite>().with::<Postgres>();
+        drivers.open(&self.url()).await.expect("the database opens")
+    }
+
     /// Imports the seed.
     pub(crate) fn seed(self) -> Self {
         let imported = run(&self.url(), &["import"], SEED);
@@ -56,7 +64,7 @@ fn path(folder: &Path) -> String {
 }
 
 /// Runs the command with an input.
-pub(crate) fn run(url: &str, arguments: &[&str], input: &str) -> Output {
+pub(crate) fn run(url: &str, arguments: &[&str], input: impl AsRef<[u8]>) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_alkstore"));
     let command = command
         .args(arguments)
@@ -69,7 +77,7 @@ pub(crate) fn run(url: &str, arguments: &[&str], input: &str) -> Output {
     let mut child = child.expect("the command starts");
     let mut stdin = child.stdin.take().expect("an input");
     // A command that fails early does not read all of it.
-    std::io::Write::write_all(&mut stdin, input.as_bytes()).ok();
+    std::io::Write::write_all(&mut stdin, input.as_ref()).ok();
     drop(stdin);
     child.wait_with_output().expect("the command ends")
 }

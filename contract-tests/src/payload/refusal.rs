@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use alkstore::{EnqueueOpts, Error, QueueOpts, ScheduleOpts};
+use alkstore::{Engine, EnqueueOpts, Error, QueueOpts, ScheduleOpts, Store};
 use serde::ser::{Error as _, SerializeSeq};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -48,11 +48,10 @@ impl Serialize for Failing {
 }
 
 /// Calls every method that takes a payload, and returns the errors.
-async fn entries<H: Harness, P: Serialize + Sync>(
-    h: &H,
+pub(super) async fn entries<E: Engine, P: Serialize + Sync>(
+    store: &Store<E>,
     payload: &P,
 ) -> Vec<(&'static str, Error)> {
-    let store = h.open().await;
     let opts = EnqueueOpts::default;
     let stream = store.stream("stream").unwrap();
     let queue = store.queue("queue", QueueOpts::default()).unwrap();
@@ -106,7 +105,7 @@ async fn entries<H: Harness, P: Serialize + Sync>(
 async fn assert_refused<H: Harness, P: Serialize + Sync>(h: &H, payload: &P) {
     let store = h.open().await;
     let mut wakes = store.listen("channel").await.unwrap();
-    for (entry, error) in entries(h, payload).await {
+    for (entry, error) in entries(&store, payload).await {
         assert!(
             matches!(error, Error::Codec(_)),
             "{entry} returned {error:?}"

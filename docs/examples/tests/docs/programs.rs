@@ -66,3 +66,24 @@ fn two_processes_share_the_deliveries_on_postgres() {
         assert!(output.ends_with("complete\n"), "{output}");
     }
 }
+
+#[test]
+fn deliveries_with_a_byte_order_mark_and_escapes_are_ingested() {
+    let text = "\u{feff}{\"delivery\":\"\\u00e9\",\"event\":\"push\",\"payload\":{}}\r\n\r\n";
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    for bytes in [text.as_bytes(), &utf16] {
+        std::fs::write(&file, bytes).expect("the file is written");
+        let output = output(
+            env!("CARGO_BIN_EXE_webhooks"),
+            &file.path().to_string_lossy(),
+        );
+        let line = output
+            .lines()
+            .find(|line| line.contains("deliveries ingested"));
+        assert!(
+            line.is_some_and(|line| line.split(' ').any(|word| word == "1")),
+            "{output}"
+        );
+    }
+}

@@ -1,0 +1,89 @@
+//! Imports of files that are cut off, too large, or saved by other programs.
+
+use crate::commands::entries;
+use crate::support::{SEED, Target, run};
+
+const FIRST_RELEASE: &str = include_str!("../releases/stored/export-1658019.jsonl");
+
+fn head(file: &str, lines: usize) -> String {
+    file.split_inclusive('\n').take(lines).collect()
+}
+
+/// Imports a file, checks the exit status, and returns the standard error.
+fn import(target: &Target, file: impl AsRef<[u8]>, status: i32) -> String {
+    let output = run(&target.url(), &["import"], file);
+    assert_eq!(output.status.code(), Some(status), "{output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+fn a_file_that_is_cut_off_fails_and_the_import_can_be_repeated() {
+    let source = Target::sqlite();
+    let locks = (10..1100).map(|n| {
+        format!(r#"{{"record":"lock","name":"{n}","owner":"o","token":{n},"expires_at":1}}"#) + "\n"
+    });
+    import(&source, String::from_iter(locks) + SEED, 0);
+    let file = source.run(&["export"]);
+    for target in Target::both() {
+        for lines in [0, 5, 1050] {
+            assert!(import(&target, head(&file, lines), 1).contains("cut off"));
+        }
+        assert_eq!(import(&target, &file, 0), "");
+        assert_eq!(entries(&target), entries(&source));
+    }
+}
+
+#[test]
+fn a_file_without_an_end_mark_is_checked_by_its_streams() {
+    for target in Target::both() {
+        assert!(import(&target, head(FIRST_RELEASE, 12), 1).contains("cut off"));
+        let copy = Target::sqlite();
+        import(&copy, target.run(&["export"]), 0);
+        assert!(
+            copy.run(&["queues"]).contains("__alkstore_import"),
+            "it is partial too"
+        );
+        assert!(!import(&target, FIRST_RELEASE, 0).contains("cut off"));
+        assert_eq!(entries(&target).len(), 17);
+    }
+    assert!(import(&Target::sqlite(), head(FIRST_RELEASE, 9), 0).contains("seems cut off"));
+}
+
+#[test]
+fn files_of_editors_and_shells_import_like_the_clean_one() {
+    let source = Target::sqlite();
+    import(&source, FIRST_RELEASE, 0);
+    let clean = source.run(&["export"]);
+    let windows = format!("\u{feff}{}", clean.replace('\n', " \r\n\r\n"));
+    let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for file in [utf16, windows.into_bytes(), clean.trim_end().into()] {
+        let target = Target::sqlite();
+        import(&target, file, 0);
+        assert_eq!(target.run(&["export"]), clean);
+    }
+}
+
+#[test]
+fn a_stored_key_above_the_limit_and_a_header_with_a_nul_are_imported() {
+    let key = "k".repeat((1 << 20) + 1);
+    let file = SEED.replace("customer-7", &key).replace("acme", r"a\u0000");
+    for target in Target::both() {
+        import(&target, &file, 0);
+        let exported = target.run(&["export"]);
+        assert!(exported.contains(&key) && exported.contains(r#""a\u0000""#));
+    }
+}
+
+#[test]
+fn a_long_line_names_its_limit_and_the_option() {
+    let output = run(
+        &Target::sqlite().url(),
+        &["import", "--max-line-bytes=99"],
+        SEED,
+    );
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        error.contains("limit of 99 bytes: --max-line-bytes"),
+        "{error}"
+    );
+}
