@@ -20,7 +20,9 @@ fn import(target: &Target, file: impl AsRef<[u8]>, status: i32) -> String {
 fn a_file_that_is_cut_off_fails_and_the_import_can_be_repeated() {
     let source = Target::sqlite();
     let locks = (10..1100).map(|n| {
-        format!(r#"{{"record":"lock","name":"{n}","owner":"o","token":{n},"expires_at":1}}"#) + "\n"
+        format!(
+            r#"{{"record":"lock","name":"{n}","owner":"o","token":{n},"expires_at":4000000000}}"#
+        ) + "\n"
     });
     import(&source, String::from_iter(locks) + SEED, 0);
     let file = source.run(&["export"]);

@@ -130,7 +130,7 @@ async fn calls(target: Target, rows: usize) -> Result<Vec<Cost>> {
     done("enqueue_batch", ids.len());
     let claims = queue.claim_batch("w", limit).await?;
     done("claim_batch", claims.len());
-    done("ack_batch", count(queue.ack_batch(claims).await?));
+    done("ack_batch", queue.ack_batch(&claims).await?);
     done(
         "publish_batch",
         stream.publish_batch(&vec![(None, 1); rows]).await?.len(),
