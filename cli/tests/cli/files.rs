@@ -89,3 +89,11 @@ fn a_long_line_names_its_limit_and_the_option() {
         "{error}"
     );
 }
+
+#[test]
+fn a_name_that_no_call_accepts_is_refused() {
+    let target = Target::sqlite();
+    assert!(import(&target, SEED.replace("report", ""), 1).contains("empty"));
+    assert!(import(&target, SEED.replace("mail", &"m".repeat(256)), 1).contains("255 bytes"));
+    import(&target, SEED.replace("invoices", &"i".repeat(255)), 0);
+}

@@ -116,6 +116,26 @@ impl<E: Engine> Store<E> {
     }
 }
 
+/// Refuses an entry that no call could reach by its name.
+fn check_names(record: &Record) -> Result<()> {
+    let check_queue = |queue| name::check_local(name::outbox_of(queue).unwrap_or(queue));
+    match record {
+        Record::LastIds(_) => Ok(()),
+        Record::Event(event) => name::check_local(&event.stream),
+        Record::Stream(stream) => name::check_local(&stream.name),
+        Record::Consumer(saved) => {
+            name::check_local(&saved.stream).and(name::check_local(&saved.consumer))
+        }
+        Record::Lock(lock) => name::check_local(&lock.name),
+        Record::Schedule(schedule) => {
+            name::check_local(&schedule.name).and(check_queue(&schedule.queue))
+        }
+        Record::Job(job) => check_queue(&job.queue),
+        Record::Key(key) => check_queue(&key.queue).and(name::check_local(&key.key)),
+        Record::Paused { queue } => check_queue(queue),
+    }
+}
+
 fn refused(reason: String) -> Error {
     Error::InvalidArgument {
         argument: "target",
@@ -129,6 +149,7 @@ impl<E: Engine> Import<E> {
     ///
     /// # Errors
     ///
+    /// [`Error::InvalidName`] for a name that no call accepts.
     /// [`Error::InvalidArgument`] for a schedule with an option that the engine cannot store.
     /// [`Error::Database`]; then some of the records may be written. Write them again.
     ///
@@ -137,6 +158,7 @@ impl<E: Engine> Import<E> {
     /// A dropped call may have written some of the records. Write them again.
     pub async fn write(&self, records: &[Record]) -> Result<()> {
         for record in records {
+            check_names(record)?;
             if let Record::Schedule(schedule) = record {
                 crate::scheduler::check_settings(self.store.engine(), schedule.settings)?;
             }
