@@ -264,10 +264,12 @@ async fn a_commit_writes_few_pages() {
     stream.publish("x").await.expect("published");
     store
         .on_writer(|connection| {
-            connection.wal_hook(Some(|_, pages| {
-                LOG.set(pages);
-                Ok(())
-            }));
+            connection
+                .wal_hook(Some(|_: &mut rusqlite::hooks::Wal, pages| {
+                    LOG.set(pages);
+                    Ok(())
+                }))
+                .expect("a hook");
         })
         .await;
     let written = |before: i32| LOG.replace(0).saturating_sub(before);
