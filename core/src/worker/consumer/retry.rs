@@ -177,6 +177,11 @@ impl<E: Engine> Instance<'_, E> {
         let Some(mut tx) = step.begin(self.shared, consumer, step.last()).await? else {
             return Ok(false);
         };
+        // The limit is for the payloads of the application: a consumer must be able to skip.
+        tx.store = tx
+            .store
+            .clone()
+            .with_payload_limit(crate::payload::DEFAULT_LIMIT);
         tx.insert(queue, settings, &opts, &skipped).await?;
         tx.commit().await.map(|()| true)
     }
