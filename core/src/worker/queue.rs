@@ -31,6 +31,9 @@ const LONGEST_SLEEP: Duration = Duration::from_secs(120);
 const MAX_SHARED: usize = 8;
 /// Time limit for the completion of jobs after all attempts have ended.
 const COMPLETE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that a stop waits for a claim that is on its way.
+const LAST_CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Time that the first claim waits for the queue to listen.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time in which a busy queue is woken again. Until then, the time of the next job is not read.
@@ -103,10 +106,17 @@ impl<E: Engine> QueuePart<E> {
             timeout(LISTEN_TIMEOUT, listening.notified()).await.ok();
             self.work(&attempts, shared).await
         };
+        let stopped = async {
+            shared.stop.cancelled().await;
+            // A dropped claim would go on, and could take jobs after the run has ended.
+            if attempts.claim.is_running() && !shared.store.engine().batching().inline {
+                tokio::time::sleep(LAST_CLAIM_TIMEOUT).await;
+            }
+        };
         let mut completing = pin!(done.complete_all(shared));
         let result = tokio::select! {
             biased;
-            () = shared.stop.cancelled() => Ok(()),
+            () = stopped => Ok(()),
             result = work => result,
             () = &mut completing => Ok(()),
             () = attempts.ahead.release_overdue(&attempts.slots) => Ok(()),
@@ -179,6 +189,7 @@ impl<E: Engine> QueuePart<E> {
                 .claim(&slots, slot, &mut wakes, &mut lapsed, attempts, shared)
                 .await
             {
+                _ if shared.stop.is_cancelled() => return Ok(()),
                 Ok(()) => pauses.reset(),
                 Err(error) if is_final(&error, shared) => return Err(error),
                 Err(error) => {
@@ -214,6 +225,9 @@ impl<E: Engine> QueuePart<E> {
             .await?;
         let since_wake = wakes.woken.take().map(|woken| woken.elapsed());
         telemetry::claimed(self.queue.name(), begun.elapsed(), since_wake);
+        if shared.stop.is_cancelled() {
+            return Ok(());
+        }
         lapsed.wait(shared).await;
         if started < wanted && self.idle(wakes, shared).await? {
             wakes.woken = Some(Instant::now());

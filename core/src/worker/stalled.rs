@@ -38,6 +38,10 @@ pub(super) struct ClaimWatch {
 }
 
 impl ClaimWatch {
+    pub(super) fn is_running(&self) -> bool {
+        locked(&self.polled).is_some()
+    }
+
     /// Runs a claim under watch.
     pub(super) async fn run<E: Engine, T>(
         &self,
