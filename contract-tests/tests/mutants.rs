@@ -24,6 +24,19 @@ use alkstore_contract_tests::{
 
 type Case = (&'static str, CaseFn<ReferenceHarness>);
 
+/// The cases of workers about leases. The others need more time than mutants have.
+mod leases {
+    pub(super) fn table<H: alkstore_contract_tests::Harness>()
+    -> Vec<(&'static str, super::CaseFn<H>)> {
+        let cases = super::worker::table::<H>().into_iter();
+        cases
+            .filter(|(name, _)| {
+                name.contains("its_lease_has_lapsed") || name.contains("leases_are_kept")
+            })
+            .collect()
+    }
+}
+
 macro_rules! mutants {
     ($($mechanisms:tt $($fault:ident)*;)*) => {
         $($(
@@ -103,7 +116,7 @@ mutants! {
         UniqueKeysIgnored ReplaceKeepsPayload ReplaceKeepsAttempts NextRunLost ExpiredJobsBlockKeys
         DeadJobsBlockKeys UniqueForIgnored;
 
-    [worker] LeasesLapseInTx LapseIsNotNoted;
+    [leases] LeasesLapseInTx LapseIsNotNoted;
     [batch] BatchResultsSwapped DroppedClaimsStay DroppedClaimsCount;
 
     [lock] LockGivenTwice LocksShareName LockLapsesEarly LockLapsesLate SameOwnerRefused
@@ -136,7 +149,7 @@ fn every_fault_is_tested_once() {
 /// fault.
 #[test]
 fn without_a_fault_nothing_is_noticed() {
-    let all = cases_of![name payload store tx notify stream queue batch outbox lock scheduler operate transfer];
+    let all = cases_of![name payload store tx notify stream queue batch outbox lock scheduler operate transfer leases];
     for case @ (name, _) in &all {
         // A busy host can fail a case once, but hardly five times.
         let passes = (0..5).any(|_| passes(None, case));

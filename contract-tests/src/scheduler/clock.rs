@@ -177,6 +177,7 @@ pub(super) async fn a_standby_takes_over_a_lease_that_a_clock_ahead_has_set<H: H
         .unwrap();
     let runner = Runner::start(&store);
     let shortened = eventually(h, async || {
+        super::wake_runners(&store).await;
         let lease = store.locks("", 1).await.unwrap().pop();
         lease.filter(|lease| lease.expires_at < boundary + 3600)
     })
@@ -186,6 +187,7 @@ pub(super) async fn a_standby_takes_over_a_lease_that_a_clock_ahead_has_set<H: H
         "a leader that is alive could renew"
     );
     h.advance(16);
+    super::wake_runners(&store).await;
     within(h, next_job(&queue(&store, "tick"))).await;
     runner.stop(h).await;
 }
