@@ -58,10 +58,10 @@ async fn statements_are_prepared_again_after_a_change_of_a_column_type() {
         let error = read(store, id).await.unwrap_err();
         assert!(error.is_transient(), "{error}");
         assert!(read(store, id).await.unwrap().is_some());
-        sqlx::raw_sql("BEGIN").execute(&mut own).await.unwrap();
+        sqlx::raw_sql("BEGIN").execute(&mut *own).await.unwrap();
         let error = store.join_tx(&mut own).get_job_tx("work", id).await;
         assert!(error.unwrap_err().is_transient());
-        sqlx::raw_sql("ROLLBACK").execute(&mut own).await.unwrap();
+        sqlx::raw_sql("ROLLBACK").execute(&mut *own).await.unwrap();
         let job = store.join_tx(&mut own).get_job_tx("work", id).await;
         assert!(job.unwrap().is_some());
         alter("text");
