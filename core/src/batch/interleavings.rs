@@ -9,11 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::poll_immediate;
-use loom::future::block_on;
-use loom::thread;
 use rstest::rstest;
 
-use super::host::{Mutex, set_step};
+use super::host::{Mutex, on_thread, set_step};
 use super::{Lanes, batched};
 use crate::engine::{
     Backend, Batch, BatchError, Batches, Batching, ClaimId, ClaimRequest, Job, TopicSet,
@@ -82,6 +80,11 @@ impl Claims {
         Ok(())
     }
 
+    fn start(&self, number: i64) -> loom::thread::JoinHandle<Result<()>> {
+        let claims = self.clone();
+        on_thread(async move { Box::pin(claims.claim(number)).await })
+    }
+
     fn make(&self, number: i64) -> Written {
         self.0.made.lock().unwrap().push(number);
         Written::Claimed(vec![Job::new(number, "queue", Vec::new())])
@@ -116,17 +119,10 @@ fn explore(plan: Plan, body: impl Fn(Claims) + Sync + Send + 'static) {
 fn each_call_runs_once(#[case] plan: Plan) {
     explore(plan, |claims| {
         // Each batch on a task takes one of the five threads that loom has.
-        let others = if claims.0.plan.inline { 2 } else { 1 };
-        let others: Vec<_> = (1..=others)
-            .map(|number| {
-                let claims = claims.clone();
-                thread::spawn(move || block_on(claims.claim(number)))
-            })
-            .collect();
-        block_on(claims.claim(0)).unwrap();
-        let calls = 0..=i64::try_from(others.len()).unwrap();
-        for other in others {
-            other.join().unwrap().unwrap();
+        let calls = 0..if claims.0.plan.inline { 3 } else { 2 };
+        let threads: Vec<_> = calls.clone().map(|number| claims.start(number)).collect();
+        for thread in threads {
+            thread.join().unwrap().unwrap();
         }
         for number in calls {
             assert_eq!(claims.count(number), (1, 0));
@@ -141,9 +137,9 @@ fn a_dropped_call_blocks_no_other_and_releases_its_job(#[case] plan: Plan) {
     explore(plan, |claims| {
         let dropped = {
             let claims = claims.clone();
-            thread::spawn(move || block_on(poll_immediate(Box::pin(claims.claim(1)))))
+            on_thread(async move { poll_immediate(Box::pin(claims.claim(1))).await })
         };
-        block_on(claims.claim(0)).unwrap();
+        claims.start(0).join().unwrap().unwrap();
         let heard = dropped.join().unwrap().is_some();
         assert_eq!(claims.count(0), (1, 0));
         if claims.0.plan.inline {
@@ -158,21 +154,23 @@ fn a_dropped_call_blocks_no_other_and_releases_its_job(#[case] plan: Plan) {
 #[case::on_tasks(ON_TASKS)]
 fn closing_ends_all_calls(#[case] plan: Plan) {
     explore(plan, |claims| {
-        let other = {
+        let other = claims.start(1);
+        let (closed, is_closed) = futures::channel::oneshot::channel();
+        let own = {
             let claims = claims.clone();
-            thread::spawn(move || block_on(claims.claim(1)))
+            on_thread(async move {
+                let own = Box::pin(claims.claim(0)).await;
+                is_closed.await.unwrap();
+                Box::pin(claims.claim(2)).await.unwrap_err();
+                own
+            })
         };
-        let closing = {
-            let claims = claims.clone();
-            thread::spawn(move || claims.0.lanes.close())
-        };
-        let own = block_on(claims.claim(0));
-        let other = other.join().unwrap();
-        closing.join().unwrap();
+        claims.0.lanes.close();
+        closed.send(()).unwrap();
+        let (own, other) = (own.join().unwrap(), other.join().unwrap());
         for (number, result) in [(0, own), (1, other)] {
             assert_eq!(claims.count(number), (usize::from(result.is_ok()), 0));
         }
-        block_on(claims.claim(2)).unwrap_err();
     });
 }
 

@@ -3,9 +3,7 @@
 use std::cell::Cell;
 use std::future::Future;
 use std::ops::Add;
-
 use std::sync::OnceLock;
-
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -64,6 +62,17 @@ pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap()
 }
 
+/// Runs `task` on a new thread. A call without optimization overflows loom's default stack.
+pub(super) fn on_thread<F>(task: F) -> loom::thread::JoinHandle<F::Output>
+where
+    F: Future + Send + 'static,
+    F::Output: Send,
+{
+    let task = Box::pin(task);
+    let thread = loom::thread::Builder::new().stack_size(0x8000);
+    thread.spawn(|| loom::future::block_on(task)).unwrap()
+}
+
 pub(super) type Id = ();
 
 /// Runs each task on a thread of its own.
@@ -80,18 +89,18 @@ pub(super) fn background_runtime(_: &Background) -> Result<Spawner> {
 impl Spawner {
     pub(super) fn id(&self) -> Id {}
 
-    pub(super) fn spawn(&self, task: impl Future + 'static) -> impl Sized {
-        loom::thread::spawn(|| drop(loom::future::block_on(task)))
+    pub(super) fn spawn(&self, task: impl Future + Send + 'static) -> impl Sized {
+        on_thread(task.map(drop))
     }
 
-    pub(super) fn start_here(&self, task: impl Future + 'static) {
+    pub(super) fn start_here(&self, task: impl Future + Send + 'static) {
         let mut task = Box::pin(task);
         if task.as_mut().now_or_never().is_none() {
             self.spawn(task);
         }
     }
 
-    pub(super) async fn run_to_end(&self, task: impl Future + 'static) -> Result<()> {
+    pub(super) async fn run_to_end(&self, task: impl Future + Send + 'static) -> Result<()> {
         self.start_here(task);
         Ok(())
     }
