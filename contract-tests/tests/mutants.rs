@@ -158,7 +158,9 @@ fn without_a_fault_nothing_is_noticed() {
 }
 
 fn assert_noticed(fault: Fault, cases: &[Case]) {
-    match cases.iter().find(|case| !passes(Some(fault), case)) {
+    // Faults of shared commits show only if calls overlap, which a busy host can prevent.
+    let mut rounds = cases.iter().cycle().take(4 * cases.len());
+    match rounds.find(|case| !passes(Some(fault), case)) {
         Some((name, _)) => println!("{fault:?} is noticed by {name}"),
         None => panic!(
             "{fault:?} survives: none of {} cases noticed it",
