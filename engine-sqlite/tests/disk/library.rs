@@ -55,6 +55,8 @@ async fn open_twice() {
             }
         }
     }
+    // With only one dispatcher, a call site that another test reaches first stays disabled.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let _guard = tracing::subscriber::set_default(tracing_subscriber::registry().with(Count));
     let path = std::env::var(DATABASE).expect("a database");
     for _ in 0..2 {

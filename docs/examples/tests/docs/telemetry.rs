@@ -61,6 +61,8 @@ fn words(cell: &str) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn the_page_lists_the_spans_with_their_fields() {
+    // With only one dispatcher, a call site that another test reaches first stays disabled.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let spans = Spans::default();
     let subscriber = tracing_subscriber::registry().with(spans.clone());
     let _subscribed = tracing::subscriber::set_default(subscriber);
