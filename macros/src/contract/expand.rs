@@ -57,6 +57,8 @@ pub(super) fn contract(contract: &Contract) -> TokenStream {
     let boxed = variant(contract, &format_ident!("boxed"));
     quote! {
         type #alias = #harness;
+        // Cargo builds the tests again when the variable changes.
+        const _: ::std::option::Option<&str> = ::std::option_env!("ALKSTORE_CASES");
 
         mod #engine {
             mod static_dispatch {
@@ -96,6 +98,15 @@ pub(super) fn tests(tests: &MechanismTests) -> TokenStream {
             .skip_reason(case)
             .map(|reason| quote! { #[ignore = #reason] });
         let path = case_path(mechanism, case);
+        if !is_selected(&path) {
+            return quote! {
+                #[test]
+                #[ignore = "not selected by ALKSTORE_CASES"]
+                fn #case() {
+                    ::std::panic!("build without ALKSTORE_CASES to run it on {}", ::std::any::type_name::<super::Harness>());
+                }
+            };
+        }
         quote! {
             #[test]
             #ignore
@@ -107,6 +118,13 @@ pub(super) fn tests(tests: &MechanismTests) -> TokenStream {
         }
     });
     quote! { mod #mechanism { #(#cases)* } }
+}
+
+/// Returns `false` if `ALKSTORE_CASES` is set and none of its comma-separated texts is part of `path`.
+fn is_selected(path: &str) -> bool {
+    std::env::var("ALKSTORE_CASES").map_or(true, |parts| {
+        parts.split(',').any(|part| path.contains(part))
+    })
 }
 
 /// Name of the macro that passes on the names of a mechanism's cases.

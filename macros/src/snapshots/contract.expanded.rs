@@ -1,4 +1,5 @@
 type SqliteUnderTest = SqliteHarness;
+const _: ::std::option::Option<&str> = ::std::option_env!("ALKSTORE_CASES");
 mod sqlite {
     mod static_dispatch {
         type Harness = super::super::SqliteUnderTest;
