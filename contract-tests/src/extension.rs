@@ -32,6 +32,10 @@ pub enum Extension {
     StagedEvents,
     /// A transaction can cancel a job, by its id or by its unique key.
     CancelInTx,
+    /// Plain SQL in any transaction can enqueue a job and append an event.
+    SqlProducers,
+    /// Schedules can follow a cron expression, be paused and be run at once.
+    Cron,
 }
 
 impl Extension {

@@ -23,6 +23,8 @@ const REVISIONS: &[&str] = &[
         include_str!("r9_reserved_ids.sql"),
         include_str!("reserve_function.sql")
     ),
+    include_str!("r10_sql_producers.sql"),
+    include_str!("r11_cron.sql"),
 ];
 
 /// Revision that has added reservations of ids.

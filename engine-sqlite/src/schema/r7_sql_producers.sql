@@ -1,0 +1,1 @@
+-- Enqueue and append from SQL.
