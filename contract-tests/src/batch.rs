@@ -24,6 +24,7 @@ alkstore_macros::cases! {
     a_claim_dropped_midway_returns_its_job,
     claims_that_time_out_return_their_jobs,
     a_call_that_is_not_polled_blocks_no_other,
+    a_write_holds_no_row_between_its_polls,
     a_call_may_be_dropped_by_its_waker,
 
     a_retry_that_waits_for_its_row_blocks_no_other_call,

@@ -140,7 +140,9 @@ impl Inner {
         let mut route = self.pool.route(statement.operation, statement.is_upkeep)?;
         loop {
             let arguments = arguments();
-            let answer = if route.runtime.is_current() {
+            // An explicit transaction holds its rows, and a pooler's session, over several round trips. Its
+            // commit must not depend on the caller's next poll.
+            let answer = if route.runtime.is_current() && self.settings.begin_statement.is_none() {
                 self.attempt(&route, statement, arguments, lock_timeout, deadline)
                     .await?
             } else {

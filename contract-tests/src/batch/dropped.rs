@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use alkstore::{Engine, JobHandle, JobState, QueueOpts, Store};
+use alkstore::{Engine, EnqueueOpts, JobHandle, JobState, OnConflict, QueueOpts, Store};
 use futures::future::{join_all, poll_immediate};
 use tokio::time::timeout;
 
@@ -142,6 +142,36 @@ pub(super) async fn a_call_that_is_not_polled_blocks_no_other<H: Harness>(h: &H)
             Some(done) => done.unwrap(),
             None => within(h, waiting).await.unwrap(),
         };
+    }
+}
+
+/// A write that is not polled again after any of its round trips blocks no other write of the same row.
+pub(super) async fn a_write_holds_no_row_between_its_polls<H: Harness>(h: &H) {
+    let (store, other) = (h.open().await, h.open().await);
+    let write = async |store: &Store<H::Engine>, kind| {
+        let (stream, queue) = (store.stream("stream")?, work(store, QueueOpts::default()));
+        match kind {
+            0 => stream.publish(&1).await.map(drop),
+            1 => store.try_lock("door", "owner", 60).await.map(drop),
+            _ => queue
+                .enqueue_unique("key", &1, EnqueueOpts::default(), OnConflict::Replace)
+                .await
+                .map(drop),
+        }
+    };
+    for kind in 0..3 {
+        'polls: for polls in 1..8 {
+            let mut stopped = Box::pin(write(&store, kind));
+            for _ in 0..polls {
+                if let Some(done) = poll_immediate(&mut stopped).await {
+                    done.unwrap();
+                    continue 'polls;
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            within(h, write(&other, kind)).await.unwrap();
+            within(h, stopped).await.unwrap();
+        }
     }
 }
 
