@@ -58,6 +58,10 @@ pub(crate) enum Command {
         /// Id of the job
         id: i64,
     },
+    /// Enqueues a job, or one for each line of the standard input: all or none
+    Enqueue(Enqueue),
+    /// Publishes an event, or one for each line of the standard input: all or none
+    Publish(Publish),
     /// Runs dead jobs again
     Requeue(Selection),
     /// Deletes dead jobs
@@ -106,6 +110,40 @@ pub(crate) enum Command {
     Export,
     /// Reads the output of `export` from the standard input into an empty database
     Import(Import),
+}
+
+/// New jobs.
+#[derive(Debug, Args)]
+#[command(allow_negative_numbers = true)]
+pub(crate) struct Enqueue {
+    /// Name of the queue, or `outbox:NAME`
+    pub(crate) queue: String,
+    /// Payload; without it, or with `-`, JSON lines are read from the standard input
+    #[arg(value_name = "JSON")]
+    pub(crate) payload: Option<String>,
+    /// Time until the jobs are ready
+    #[arg(long, value_name = "SECONDS")]
+    pub(crate) delay: Option<u32>,
+    /// Priority; higher is claimed first
+    #[arg(long, default_value_t = 0)]
+    pub(crate) priority: i64,
+    /// Maximum number of attempts
+    #[arg(long, value_name = "N")]
+    pub(crate) max_attempts: Option<i64>,
+}
+
+/// New events.
+#[derive(Debug, Args)]
+#[command(allow_negative_numbers = true)]
+pub(crate) struct Publish {
+    /// Name of the stream
+    pub(crate) stream: String,
+    /// Payload; without it, or with `-`, JSON lines are read from the standard input
+    #[arg(value_name = "JSON")]
+    pub(crate) payload: Option<String>,
+    /// Key of the events
+    #[arg(long)]
+    pub(crate) key: Option<String>,
 }
 
 /// Options of an import.

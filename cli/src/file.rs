@@ -22,12 +22,7 @@ pub(crate) async fn export(store: &BoxedStore) -> Result<u8> {
 
 pub(crate) async fn import(database: &Database, arguments: &Import) -> Result<u8> {
     let url = database.url()?;
-    // PowerShell's `>` writes UTF-16.
-    let input = DecodeReaderBytesBuilder::new()
-        .utf8_passthru(true)
-        .strip_bom(true)
-        .build(stdin());
-    let mut file = ExportReader::new(input);
+    let mut file = ExportReader::new(text_input());
     if let Some(bytes) = arguments.max_line_bytes {
         file = file.max_line_bytes(bytes);
     }
@@ -61,6 +56,14 @@ pub(crate) async fn import(database: &Database, arguments: &Import) -> Result<u8
     print(&format!("imported {written} records"))?;
     store.close().await;
     Ok(0)
+}
+
+/// Returns the standard input as UTF-8. PowerShell's `>` writes UTF-16.
+pub(crate) fn text_input() -> impl std::io::Read {
+    DecodeReaderBytesBuilder::new()
+        .utf8_passthru(true)
+        .strip_bom(true)
+        .build(stdin())
 }
 
 fn explain(error: ExportFileError) -> BoxError {

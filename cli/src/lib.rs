@@ -24,6 +24,7 @@ mod label;
 mod migrate;
 mod open;
 mod output;
+mod produce;
 pub mod serve;
 mod state;
 mod streams;
@@ -73,6 +74,8 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         Command::Stats { watch } => state::stats(&store, watch, &output).await,
         Command::Queues => state::queues(&store, &output).await,
         Command::Schedules => state::schedules(&store, &output).await,
+        Command::Enqueue(new) => produce::enqueue(&store, &new, &output).await,
+        Command::Publish(new) => produce::publish(&store, &new, &output).await,
         Command::Locks => state::locks(&store, &output).await,
         Command::Jobs(list) => jobs::jobs(&store, &list, &output).await,
         Command::Job { id } => jobs::job(&store, id, &output).await,
