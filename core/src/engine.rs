@@ -57,7 +57,9 @@ pub use queue::{
     MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, NewJob, Outcome,
     Queues, RunAt, SweepStep, Swept,
 };
-pub use scheduler::{Advance, DueSchedule, NewSchedule, ScheduleSnapshot, Schedules};
+pub use scheduler::{
+    Advance, CatchUp, DueSchedule, NewSchedule, ScheduleOutlook, ScheduleSnapshot, Schedules,
+};
 pub use stream::{After, NewEvent, StreamEvent, Streams, TrimStep};
 pub use transfer::{KeyInfo, LastIds, Record, Transfer};
 pub use unique::{EnqueueOutcome, Enqueued, OnConflict, UniqueJob};

@@ -58,10 +58,10 @@ pub enum Error {
         /// The rule that it breaks.
         reason: &'static str,
     },
-    /// The schedule's spec is not `@every <n><unit>`.
+    /// The interval, cron expression or time zone of a schedule is invalid.
     #[error("the schedule spec {} is invalid: {reason}", Shown(spec))]
     InvalidSpec {
-        /// The spec as it was given, up to 16 MiB of it.
+        /// The spec or time zone as it was given, up to 16 MiB of it.
         spec: String,
         /// Rule that it breaks.
         reason: &'static str,

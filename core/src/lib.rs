@@ -12,6 +12,7 @@
 //! | notify | [`Store::listen`] | best effort, nothing stored |
 //! | lock | [`Store::try_lock`] | mutual exclusion within its time, fencing tokens for the rest |
 //! | scheduler | [`Store::schedule`] | every elapsed boundary, up to a cap of 64 |
+//! | cron | `Store::schedule_cron` | one job for each boundary, in a time zone; missed ones by [`CatchUp`] |
 //! | transaction | [`Store::begin_tx`] | all of these and the business writes, or none |
 //!
 //! This crate names no database. Add an engine, `alkstore-sqlite` for one host with nothing to install
@@ -115,8 +116,8 @@ pub use boxed::{BoxedEngine, BoxedTx};
 pub use deprecated::OnConnection;
 pub use drivers::Drivers;
 pub use engine::{
-    ConsumerInfo, Engine, EnqueueOutcome, Enqueued, Job, JobState, LockInfo, Migrate, Migration,
-    OnConflict, Open, Record, ScheduleInfo, StreamEvent, StreamInfo, Swept,
+    CatchUp, ConsumerInfo, Engine, EnqueueOutcome, Enqueued, Job, JobState, LockInfo, Migrate,
+    Migration, OnConflict, Open, Record, ScheduleInfo, StreamEvent, StreamInfo, Swept,
 };
 pub use error::{CodecError, DatabaseError, Error, Result, StoreClosed};
 pub use headers::Headers;
@@ -130,6 +131,8 @@ pub use queue::Queue;
 pub use queue::handle::JobHandle;
 pub use queue::typed::TypedQueue;
 pub use scheduler::Schedule;
+#[cfg(feature = "cron")]
+pub use scheduler::cron::CronOpts;
 pub use scheduler::stop::StopToken;
 pub use store::{BoxedStore, Store};
 pub use stream::Stream;
@@ -188,6 +191,15 @@ mod spawnable {
             tx.get_job_tx("q", id).await
         }));
         send(store.run_schedules(StopToken::new()));
+        send(store.pause_schedule("s"));
+        send(store.run_schedule("s"));
+        #[cfg(feature = "cron")]
+        send(async move {
+            let queue = store.queue("q", QueueOpts::default())?;
+            store
+                .schedule_cron("s", "@daily", "UTC", &queue, &1, CronOpts::default())
+                .await
+        });
         send(async move {
             let outbox = store.outbox("o")?;
             outbox

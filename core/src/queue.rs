@@ -54,7 +54,7 @@ impl<E: Engine> Store<E> {
 pub struct Queue<E> {
     store: Store<E>,
     name: Arc<str>,
-    settings: JobSettings,
+    pub(crate) settings: JobSettings,
 }
 
 impl<E: Engine> Clone for Queue<E> {

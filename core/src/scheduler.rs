@@ -1,6 +1,11 @@
-//! The scheduler: enqueues jobs at fixed intervals, each boundary once.
+//! The scheduler: enqueues jobs at fixed intervals or by cron, each boundary once.
 
+mod boundaries;
+mod control;
+#[cfg(feature = "cron")]
+pub(crate) mod cron;
 mod fire;
+mod outlook;
 mod runner;
 mod spec;
 pub(crate) mod stop;
@@ -11,7 +16,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 use tracing::Instrument as _;
 
-use crate::engine::{Engine, JobSettings, NewSchedule, Scope};
+use crate::engine::{Engine, JobSettings, NewSchedule};
 use crate::error::Result;
 use crate::options::ScheduleOpts;
 use crate::scheduler::stop::StopToken;
@@ -29,7 +34,8 @@ impl<E: Engine> Store<E> {
     /// interval from now: `@every 1d` counts from the registration, not from midnight.
     /// A schedule that is replaced with the same spec keeps its next boundary,
     /// unless a clock that jumped has set it further ahead than one interval. A changed spec sets a
-    /// new boundary. Schedules fire only while [`Store::run_schedules`] runs.
+    /// new boundary. A paused schedule stays paused. Schedules fire only while [`Store::run_schedules`] runs.
+    /// For times of the day, use `Store::schedule_cron`.
     ///
     /// # Errors
     ///
@@ -87,7 +93,7 @@ impl<E: Engine> Store<E> {
         })
     }
 
-    /// Deletes a schedule. Returns `false` if there is none of this name. Jobs that it fired stay.
+    /// Deletes a schedule of either kind. Returns `false` if there is none of this name. Jobs that it fired stay.
     ///
     /// # Errors
     ///
@@ -114,7 +120,8 @@ impl<E: Engine> Store<E> {
     /// when it stops, or after its lease of 15 seconds when it dies. Each boundary enqueues one job in
     /// the transaction that advances the boundary, so it fires once even if two runners believe that
     /// they lead. After a time without a runner, the latest 64 boundaries of a schedule fire; older
-    /// ones are skipped, and the next boundary keeps its phase.
+    /// ones are skipped, and the next boundary keeps its phase. A cron schedule follows its
+    /// [`CatchUp`](crate::CatchUp) instead.
     ///
     /// The leader sleeps until the next boundary by the engine's clock, and renews its lease every 5
     /// seconds. A new or changed schedule wakes it. A fired job is ready from the boundary at which
@@ -179,12 +186,9 @@ pub(crate) fn check_settings<E: Engine>(engine: &E, settings: JobSettings) -> Re
 
 /// Fires the schedules that are due, and returns `true` if there were any.
 pub(crate) async fn fire_due<E: Engine>(store: &Store<E>) -> Result<bool> {
-    let snapshot = store.live()?.read_schedules(Scope::AutoCommit, 0).await?;
-    let is_due = snapshot.until_next() == Some(Duration::ZERO);
-    if is_due {
-        fire::some(store).await?;
-    }
-    Ok(is_due)
+    let outlook = store.live()?.schedule_outlook().await?;
+    fire::due(store, &outlook).await?;
+    Ok(outlook.until_next() == Some(Duration::ZERO))
 }
 
 /// A stored schedule.
@@ -197,7 +201,7 @@ pub struct Schedule {
     pub spec: String,
     /// Queue of the fired jobs.
     pub queue: String,
-    /// Interval of the spec in seconds.
+    /// Interval of the spec in seconds; 0 for a cron schedule.
     pub interval_s: i64,
     /// Next boundary, a unix second.
     pub next_at: i64,

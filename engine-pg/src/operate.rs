@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use alkstore::engine::{
-    ConsumerInfo, JobCounts, JobList, JobPosition, JobSettings, LockInfo, Operate, ScheduleInfo,
-    StreamInfo, Topic,
+    ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo, StreamInfo,
+    Topic,
 };
 use alkstore::{Job, Result};
 use sqlx::postgres::PgRow;
@@ -13,6 +13,7 @@ use sqlx::postgres::PgRow;
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
 use crate::old_snapshot::{AGE, HOLDERS};
+use crate::scheduler::row;
 use crate::schema::NEWEST;
 use crate::sql::{CLOCK, get, literal};
 use crate::statement::{Arguments, Scope, Statement};
@@ -69,7 +70,10 @@ impl Statements {
                 "SELECT name, owner, token, expires_at FROM {schema}.locks
                  WHERE expires_at IS NOT NULL AND name > $1 ORDER BY name LIMIT $2"
             )),
-            schedules: list(format!("SELECT * FROM {schema}.schedules {page}")),
+            schedules: list(format!(
+                "SELECT {} FROM {schema}.schedules {page}",
+                row::COLUMNS
+            )),
         }
     }
 }
@@ -295,7 +299,7 @@ impl Operate for Postgres {
 
     async fn list_schedules(&self, after: &str, limit: i64) -> Result<Vec<ScheduleInfo>> {
         let schedules = &self.inner().statements.operate.schedules;
-        self.list(schedules, after, limit, schedule).await
+        self.list(schedules, after, limit, row::read).await
     }
 }
 
@@ -311,24 +315,4 @@ impl Postgres {
         let rows = self.inner().run(Scope::AutoCommit, statement, arguments);
         rows.await?.iter().map(read).collect()
     }
-}
-
-fn schedule(row: &PgRow) -> Result<ScheduleInfo> {
-    let settings = JobSettings {
-        visibility_timeout_s: get(row, "visibility_timeout_s")?,
-        max_attempts: get(row, "max_attempts")?,
-        backoff_base_s: get(row, "backoff_base_s")?,
-        backoff_max_s: get(row, "backoff_max_s")?,
-        dead_letter_retention_s: get(row, "dead_letter_retention_s")?,
-    };
-    let mut schedule = ScheduleInfo::new(get::<String>(row, "name")?, settings);
-    schedule.spec = get(row, "spec")?;
-    schedule.interval_s = get(row, "interval_s")?;
-    schedule.next_at = get(row, "next_at")?;
-    schedule.fired_at = get(row, "fired_at")?;
-    schedule.queue = get(row, "queue")?;
-    schedule.payload = get(row, "payload")?;
-    schedule.priority = get(row, "priority")?;
-    schedule.expires = get(row, "expires")?;
-    Ok(schedule)
 }

@@ -1,10 +1,13 @@
 //! Schedules in SQL.
 
+pub(crate) mod row;
+
 use std::time::Duration;
 
 use alkstore::Result;
 use alkstore::engine::{
-    Advance, DueSchedule, JobSettings, NewSchedule, Results, ScheduleSnapshot, Schedules, Topic,
+    Advance, DueSchedule, JobSettings, NewSchedule, Results, ScheduleInfo, ScheduleOutlook,
+    ScheduleSnapshot, Schedules, Topic,
 };
 use sqlx::postgres::PgRow;
 
@@ -13,7 +16,10 @@ use crate::notify::{OperationWakes, notify_all};
 use crate::sql::{NOW, add_duration, changed, get, saturating_add, set_lock_timeout};
 use crate::statement::{Arguments, Scope, Statement};
 
-/// The columns of a schedule, except for its spec.
+/// Microseconds since the server's second began.
+const SUBSEC_US: &str = "date_part('microseconds', statement_timestamp())::bigint % 1000000";
+
+/// The columns of a due interval schedule.
 const COLUMNS: &str = "name, interval_s, next_at, queue, payload, priority, expires, \
      visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s";
 
@@ -26,6 +32,10 @@ pub(crate) struct Statements {
     read_in_tx: Statement,
     reset: Statement,
     advance: Statement,
+    outlook: Statement,
+    lock: Statement,
+    lock_cron: Statement,
+    pub(crate) put: Statement,
 }
 
 impl Statements {
@@ -41,6 +51,10 @@ impl Statements {
             read_in_tx: Statement::new(reading, snapshot(schema, "FOR UPDATE")),
             reset: reset(schema),
             advance: advance(schema),
+            outlook: Statement::reading(reading, outlook(schema)),
+            lock: row::lock(schema),
+            lock_cron: row::lock_cron(schema),
+            put: row::put(schema, channel),
         }
     }
 }
@@ -51,6 +65,8 @@ fn upsert(schema: &str, channel: &str) -> Statement {
     let next_at = saturating_add("(SELECT now FROM clock)", "$3");
     let notify = notify_all(channel, "$12::text[]");
     let wait = set_lock_timeout(15);
+    let kept = "CASE WHEN known.spec = excluded.spec
+         THEN least(known.next_at, known.masked_next_at, excluded.next_at) ELSE excluded.next_at END";
     let text = format!(
         "WITH clock AS MATERIALIZED (SELECT {NOW} AS now),
          stored AS (
@@ -58,7 +74,9 @@ fn upsert(schema: &str, channel: &str) -> Statement {
              SELECT $2, $3, {next_at}, $4, $5, $6, $7, $8, $9, $10, $11, $14, $13 WHERE {wait}
              ON CONFLICT (name) DO UPDATE SET
                  spec = excluded.spec,
-                 interval_s = excluded.interval_s,
+                 interval_s = CASE WHEN known.is_paused THEN known.interval_s ELSE excluded.interval_s END,
+                 masked_interval_s = CASE WHEN known.is_paused THEN excluded.interval_s END,
+                 zone = NULL, catch_up = NULL, planned_at = NULL,
                  queue = excluded.queue,
                  payload = excluded.payload,
                  priority = excluded.priority,
@@ -68,9 +86,9 @@ fn upsert(schema: &str, channel: &str) -> Statement {
                  backoff_base_s = excluded.backoff_base_s,
                  backoff_max_s = excluded.backoff_max_s,
                  dead_letter_retention_s = excluded.dead_letter_retention_s,
-                 next_at = CASE WHEN known.spec = excluded.spec
-                     THEN least(known.next_at, excluded.next_at) ELSE excluded.next_at END
-             RETURNING next_at
+                 next_at = CASE WHEN known.is_paused THEN known.next_at ELSE {kept} END,
+                 masked_next_at = CASE WHEN known.is_paused THEN {kept} END
+             RETURNING coalesce(masked_next_at, next_at) AS next_at
          )
          SELECT next_at, {notify} FROM stored"
     );
@@ -81,10 +99,7 @@ fn upsert(schema: &str, channel: &str) -> Statement {
 /// it returns one row.
 fn snapshot(schema: &str, lock: &str) -> String {
     format!(
-        "WITH clock AS MATERIALIZED (
-             SELECT {NOW} AS now,
-                 date_part('microseconds', statement_timestamp())::bigint % 1000000 AS subsec_us
-         ),
+        "WITH clock AS MATERIALIZED (SELECT {NOW} AS now, {SUBSEC_US} AS subsec_us),
          due AS MATERIALIZED (
              SELECT {COLUMNS} FROM {schema}.schedules
              WHERE next_at <= (SELECT now FROM clock)
@@ -93,9 +108,20 @@ fn snapshot(schema: &str, lock: &str) -> String {
              {lock}
          )
          SELECT now, subsec_us, due.*,
-             (SELECT next_at FROM {schema}.schedules ORDER BY next_at, name LIMIT 1) AS first_at
+             (SELECT min(next_at) FROM {schema}.schedules WHERE masked_next_at IS NULL) AS first_at
          FROM clock LEFT JOIN due ON true
          ORDER BY due.next_at, due.name"
+    )
+}
+
+/// Reads the server's time and the earliest boundary of each kind.
+fn outlook(schema: &str) -> String {
+    let cron = format!("{schema}.schedules WHERE {}", row::IS_ACTIVE_CRON);
+    format!(
+        "SELECT {NOW} AS now, {SUBSEC_US} AS subsec_us,
+             (SELECT min(next_at) FROM {schema}.schedules WHERE masked_next_at IS NULL) AS first_at,
+             (SELECT min(masked_next_at) FROM {cron}) AS cron_next_at,
+             (SELECT max(planned_at) FROM {cron}) AS cron_planned_at"
     )
 }
 
@@ -189,15 +215,63 @@ impl Schedules for Postgres {
         let rows = inner.run(scope, statement, arguments).await?;
         let mut snapshot = ScheduleSnapshot::default();
         for row in &rows {
-            snapshot.now = get(row, "now")?;
-            snapshot.next_at = get(row, "first_at")?;
-            let micros: i64 = get(row, "subsec_us")?;
-            snapshot.subsec = Duration::from_micros(u64::try_from(micros).unwrap_or(0));
+            read_times(row, &mut snapshot)?;
             if get::<Option<String>>(row, "name")?.is_some() {
                 snapshot.due.push(due(row)?);
             }
         }
         Ok(snapshot)
+    }
+
+    async fn schedule_outlook(&self) -> Result<ScheduleOutlook> {
+        let (inner, read) = (self.inner(), &self.inner().statements.schedule.outlook);
+        let rows = inner
+            .run(Scope::AutoCommit, read, || inner.arguments())
+            .await?;
+        let mut outlook = ScheduleOutlook::default();
+        if let Some(row) = rows.first() {
+            read_times(row, &mut outlook.intervals)?;
+            outlook.cron_next_at = get(row, "cron_next_at")?;
+            outlook.cron_planned_at = get(row, "cron_planned_at")?;
+        }
+        Ok(outlook)
+    }
+
+    async fn lock_schedule(&self, scope: Scope<'_>, name: &str) -> Result<Option<ScheduleInfo>> {
+        let (inner, lock) = (self.inner(), &self.inner().statements.schedule.lock);
+        let arguments = || Arguments::default().add(name);
+        let rows = inner.run(scope, lock, arguments).await?;
+        rows.first().map(row::read).transpose()
+    }
+
+    async fn lock_cron_schedules(
+        &self,
+        scope: Scope<'_>,
+        due_by: i64,
+        planned_after: i64,
+        limit: i64,
+    ) -> Result<Vec<ScheduleInfo>> {
+        let (inner, lock) = (self.inner(), &self.inner().statements.schedule.lock_cron);
+        let arguments = || {
+            Arguments::default()
+                .add(due_by)
+                .add(planned_after)
+                .add(limit)
+        };
+        let rows = inner.run(scope, lock, arguments).await?;
+        rows.iter().map(row::read).collect()
+    }
+
+    async fn put_schedule(
+        &self,
+        scope: Scope<'_>,
+        schedule: &ScheduleInfo,
+        replace: bool,
+    ) -> Result<bool> {
+        let (inner, put) = (self.inner(), &self.inner().statements.schedule.put);
+        let wakes = OperationWakes::new(inner, &scope, [Topic::SCHEDULES]);
+        let arguments = |wakes: &[String]| row::arguments(schedule, replace, wakes);
+        Ok(!wakes.run(scope, &[put], arguments).await?.is_empty())
     }
 
     async fn reset_boundaries(&self) -> Result<()> {
@@ -224,6 +298,14 @@ impl Schedules for Postgres {
         let rows = inner.run(scope, advance, arguments).await?;
         changed(&rows, steps.len())
     }
+}
+
+fn read_times(row: &PgRow, snapshot: &mut ScheduleSnapshot) -> Result<()> {
+    snapshot.now = get(row, "now")?;
+    snapshot.next_at = get(row, "first_at")?;
+    let micros: i64 = get(row, "subsec_us")?;
+    snapshot.subsec = Duration::from_micros(u64::try_from(micros).unwrap_or(0));
+    Ok(())
 }
 
 fn due(row: &PgRow) -> Result<DueSchedule> {

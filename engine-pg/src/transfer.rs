@@ -4,11 +4,12 @@ mod entry;
 mod statements;
 
 use alkstore::engine::{KeyInfo, LastIds, Record, Transfer};
-use alkstore::{Error, Headers, Job, JobState, Result};
+use alkstore::{Error, Headers, Job, JobState, Result, ScheduleInfo};
 use serde::Serialize;
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
+use crate::scheduler::row;
 use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement, reborrow};
 
@@ -49,6 +50,11 @@ impl Transfer for Postgres {
         let arguments = || Arguments::default().add(paused);
         let cleared = inner.run(Scope::AutoCommit, clear, arguments);
         cleared.await.map(drop)
+    }
+
+    fn imports(&self, _: &Record) -> bool {
+        // The import fails for a kind that it does not know.
+        true
     }
 
     async fn import(&self, mut scope: Scope<'_>, records: &[Record]) -> Result<()> {
@@ -153,10 +159,11 @@ impl Postgres {
                     .await
             }
             [Record::Schedule(_), ..] => {
-                let schedules = entries!(records, Schedule);
-                let payloads: Vec<_> = schedules.iter().map(|one| &*one.payload).collect();
-                let schedules: Vec<_> = schedules.into_iter().map(entry::schedule).collect();
-                self.import_entries(scope, &statements.schedules, &schedules, &payloads)
+                self.import_schedules(scope, entries!(records, Schedule))
+                    .await
+            }
+            [Record::ExtendedSchedule(_), ..] => {
+                self.import_schedules(scope, entries!(records, ExtendedSchedule))
                     .await
             }
             [Record::Paused { .. }, ..] => {
@@ -168,6 +175,19 @@ impl Postgres {
                 format!("{other:?}"),
             )),
         }
+    }
+
+    async fn import_schedules(
+        &self,
+        scope: &mut Scope<'_>,
+        schedules: Vec<&ScheduleInfo>,
+    ) -> Result<()> {
+        let (inner, put) = (self.inner(), &self.inner().statements.schedule.put);
+        for schedule in schedules {
+            let arguments = || row::arguments(schedule, true, &[]);
+            inner.run(reborrow(scope), put, arguments).await?;
+        }
+        Ok(())
     }
 
     /// Runs a statement on entries, which the server reads as JSON, and their payloads.

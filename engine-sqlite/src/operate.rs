@@ -6,8 +6,8 @@ mod facts;
 use std::collections::BTreeMap;
 
 use alkstore::engine::{
-    ConsumerInfo, JobCounts, JobList, JobPosition, JobSettings, LockInfo, Operate, ScheduleInfo,
-    Scope, StreamInfo, Topic,
+    ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo, Scope,
+    StreamInfo, Topic,
 };
 use alkstore::{Job, Result};
 use sqlx::SqliteConnection;
@@ -17,6 +17,7 @@ use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::notify::mark_changed;
 use crate::queue::{list_jobs, take_dead};
+use crate::scheduler::row;
 use crate::scope::Statements;
 
 const PAUSE: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)";
@@ -35,11 +36,6 @@ const CONSUMERS: &str = "SELECT stream, consumer, \"offset\",
 const DELETE_CONSUMER: &str = "DELETE FROM __alkstore_offsets WHERE stream = ?1 AND consumer = ?2";
 const LOCKS: &str = "SELECT name, owner, token, expires_at FROM __alkstore_locks
      WHERE name > ?1 ORDER BY name LIMIT ?2";
-const SCHEDULES: &str =
-    "SELECT name, spec, interval_s, next_at, fired_at, queue, priority, expires,
-         max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload,
-         backoff_max_s
-     FROM __alkstore_schedules WHERE name > ?1 ORDER BY name LIMIT ?2";
 
 const LISTING: &str = "listing entries";
 
@@ -205,7 +201,7 @@ impl Operate for Sqlite {
     }
 
     async fn list_schedules(&self, after: &str, limit: i64) -> Result<Vec<ScheduleInfo>> {
-        self.list(SCHEDULES, after, limit, schedule).await
+        self.list(row::LIST, after, limit, row::read).await
     }
 }
 
@@ -220,24 +216,4 @@ impl Sqlite {
         let list = async |x: &mut Executor<'_>, _| x.rows(sql, &values![after, limit], read).await;
         self.database().read(LISTING, list).await
     }
-}
-
-fn schedule(row: &Row<'_>) -> SqlResult<ScheduleInfo> {
-    let settings = JobSettings {
-        max_attempts: row.get(8)?,
-        visibility_timeout_s: row.get(9)?,
-        backoff_base_s: row.get(10)?,
-        backoff_max_s: row.get(13)?,
-        dead_letter_retention_s: row.get(11)?,
-    };
-    let mut schedule = ScheduleInfo::new(row.get::<String>(0)?, settings);
-    schedule.spec = row.get(1)?;
-    schedule.interval_s = row.get(2)?;
-    schedule.next_at = row.get(3)?;
-    schedule.fired_at = row.get(4)?;
-    schedule.queue = row.get(5)?;
-    schedule.priority = row.get(6)?;
-    schedule.expires = row.get(7)?;
-    schedule.payload = row.get(12)?;
-    Ok(schedule)
 }

@@ -7,8 +7,8 @@ use sqlx::SqliteConnection;
 use crate::Sqlite;
 use crate::error::{Failure, SqlResult};
 use crate::executor::{Executor, values};
-use crate::queue;
 use crate::scope::Statements;
+use crate::{queue, scheduler};
 
 const EXPORTING: &str = "exporting entries";
 
@@ -31,11 +31,6 @@ const CONSUMER: &str = "INSERT OR REPLACE INTO __alkstore_offsets (stream, consu
      VALUES (?1, ?2, ?3, ?3, ?4)";
 const LOCK: &str = "INSERT OR REPLACE INTO __alkstore_locks (name, owner, token, expires_at)
      VALUES (?1, ?2, ?3, ?4)";
-const SCHEDULE: &str =
-    "INSERT OR REPLACE INTO __alkstore_schedules (name, spec, interval_s, next_at,
-         fired_at, queue, priority, expires, max_attempts, visibility_timeout_s, backoff_base_s,
-         dead_letter_retention_s, payload, backoff_max_s)
-     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14)";
 const PAUSED: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)";
 /// Greatest offset plus one.
 const END: i64 = 1 << 40;
@@ -91,6 +86,11 @@ impl Transfer for Sqlite {
         self.database().write("deleting all entries", clear).await
     }
 
+    fn imports(&self, _: &Record) -> bool {
+        // The import fails for a kind that it does not know.
+        true
+    }
+
     async fn import(&self, scope: Scope<'_, SqliteConnection>, records: &[Record]) -> Result<()> {
         let import = async |x: &mut Executor<'_>, _| {
             for record in records {
@@ -133,25 +133,8 @@ async fn import(x: &mut Executor<'_>, record: &Record) -> SqlResult<()> {
             let lock = values![&*lock.name, &*lock.owner, lock.token, lock.expires_at];
             x.execute(LOCK, &lock).await?;
         }
-        Record::Schedule(schedule) => {
-            let settings = schedule.settings;
-            let schedule = values![
-                &*schedule.name,
-                &*schedule.spec,
-                schedule.interval_s,
-                schedule.next_at,
-                schedule.fired_at,
-                &*schedule.queue,
-                schedule.priority,
-                schedule.expires,
-                settings.max_attempts,
-                settings.visibility_timeout_s,
-                settings.backoff_base_s,
-                settings.dead_letter_retention_s,
-                &*schedule.payload,
-                settings.backoff_max_s,
-            ];
-            x.execute(SCHEDULE, &schedule).await?;
+        Record::Schedule(schedule) | Record::ExtendedSchedule(schedule) => {
+            scheduler::row::put(x, schedule, true).await?;
         }
         Record::Job(job) => queue::import_job(x, job).await?,
         Record::Key(key) => queue::import_key(x, key).await?,

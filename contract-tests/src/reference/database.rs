@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use alkstore::engine::{Background, LeaseClock, TopicSet, locked};
 use alkstore::testing::Clock;
-use alkstore::{Error, Job, Result};
+use alkstore::{Error, Job, Result, ScheduleInfo};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -15,7 +15,6 @@ use tokio::time::Instant;
 use super::notify::Hubs;
 use super::queue::TakenKey;
 use super::rules::Rules;
-use super::scheduler::Schedule;
 use super::stream::Stream;
 use super::writer::{Writer, WriterGuard};
 use super::{Fault, lock};
@@ -74,7 +73,7 @@ pub(super) struct State {
     pub(super) locks: BTreeMap<String, lock::Record>,
     /// The greatest token so far.
     pub(super) last_token: i64,
-    pub(super) schedules: BTreeMap<String, Schedule>,
+    pub(super) schedules: BTreeMap<String, ScheduleInfo>,
     /// Paused queues.
     pub(super) paused: BTreeSet<String>,
 }

@@ -161,12 +161,13 @@ impl Operate for Reference {
 
     async fn list_schedules(&self, after: &str, limit: i64) -> Result<Vec<ScheduleInfo>> {
         self.read(Scope::AutoCommit, |work| {
-            let schedules = work
-                .state
-                .schedules
-                .values()
-                .map(|schedule| schedule.info());
-            first(limit, schedules.filter(|schedule| *schedule.name > *after))
+            let schedules = work.state.schedules.values();
+            first(
+                limit,
+                schedules
+                    .filter(|schedule| *schedule.name > *after)
+                    .cloned(),
+            )
         })
         .await
     }

@@ -3,23 +3,13 @@
 use std::time::Duration;
 
 use alkstore::engine::{
-    Advance, DueSchedule, JobSettings, NewSchedule, Results, ScheduleSnapshot, Schedules, Scope,
-    Topic,
+    Advance, DueSchedule, JobSettings, NewSchedule, Results, ScheduleOutlook, ScheduleSnapshot,
+    Schedules, Scope, Topic,
 };
 use alkstore::{Result, ScheduleInfo};
 
 use super::database::Work;
 use super::{Fault, Reference, ReferenceConn};
-
-/// A schedule, due or not.
-#[derive(Debug, Clone)]
-pub(super) struct Schedule {
-    spec: String,
-    /// The last boundary that has fired.
-    fired_at: Option<i64>,
-    /// The values of the schedule in a snapshot.
-    when_due: DueSchedule,
-}
 
 impl Schedules for Reference {
     async fn upsert_schedule(&self, schedule: &NewSchedule<'_>) -> Result<i64> {
@@ -44,6 +34,61 @@ impl Schedules for Reference {
         self.read(scope, |work| work.read_schedules(limit)).await
     }
 
+    async fn schedule_outlook(&self) -> Result<ScheduleOutlook> {
+        self.read(Scope::AutoCommit, |work| {
+            let mut outlook = ScheduleOutlook::default();
+            outlook.intervals = work.read_schedules(0);
+            outlook.cron_next_at = work.active_cron().map(|one| one.next_at).min();
+            outlook.cron_planned_at = work.active_cron().filter_map(|one| one.planned_at).max();
+            outlook
+        })
+        .await
+    }
+
+    async fn lock_schedule(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        name: &str,
+    ) -> Result<Option<ScheduleInfo>> {
+        self.read(scope, |work| work.state.schedules.get(name).cloned())
+            .await
+    }
+
+    async fn lock_cron_schedules(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        due_by: i64,
+        planned_after: i64,
+        limit: i64,
+    ) -> Result<Vec<ScheduleInfo>> {
+        self.read(scope, |work| {
+            let mut due: Vec<_> = work.active_cron().cloned().collect();
+            due.retain(|one| one.next_at <= due_by || one.planned_at > Some(planned_after));
+            due.sort_by_key(|one| one.next_at);
+            due.truncate(usize::try_from(limit).unwrap_or(0));
+            due
+        })
+        .await
+    }
+
+    async fn put_schedule(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        schedule: &ScheduleInfo,
+        replace: bool,
+    ) -> Result<bool> {
+        self.write(scope, |work| {
+            let schedules = &mut work.state.schedules;
+            let is_stored = replace || !schedules.contains_key(&schedule.name);
+            if is_stored {
+                schedules.insert(schedule.name.clone(), schedule.clone());
+                work.wakes.add(Topic::SCHEDULES);
+            }
+            is_stored
+        })
+        .await
+    }
+
     async fn reset_boundaries(&self) -> Result<()> {
         self.write(Scope::AutoCommit, |work| work.reset_boundaries())
             .await
@@ -64,37 +109,16 @@ impl Schedules for Reference {
     }
 }
 
-impl Schedule {
-    pub(super) fn info(&self) -> ScheduleInfo {
-        let due = &self.when_due;
-        let mut info = ScheduleInfo::new(&*due.name, due.settings);
-        info.spec.clone_from(&self.spec);
-        info.interval_s = due.interval_s;
-        info.next_at = due.next_at;
-        info.fired_at = self.fired_at;
-        info.queue.clone_from(&due.queue);
-        info.payload.clone_from(&due.payload);
-        (info.priority, info.expires) = (due.priority, due.expires);
-        info
-    }
-}
-
-impl From<&ScheduleInfo> for Schedule {
-    fn from(info: &ScheduleInfo) -> Self {
-        Self {
-            spec: info.spec.clone(),
-            fired_at: info.fired_at,
-            when_due: DueSchedule {
-                name: info.name.clone(),
-                interval_s: info.interval_s,
-                next_at: info.next_at,
-                queue: info.queue.clone(),
-                payload: info.payload.clone(),
-                priority: info.priority,
-                expires: info.expires,
-                settings: info.settings,
-            },
-        }
+fn when_due(info: &ScheduleInfo) -> DueSchedule {
+    DueSchedule {
+        name: info.name.clone(),
+        interval_s: info.interval_s,
+        next_at: info.next_at,
+        queue: info.queue.clone(),
+        payload: info.payload.clone(),
+        priority: info.priority,
+        expires: info.expires,
+        settings: info.settings,
     }
 }
 
@@ -103,6 +127,7 @@ impl Work<'_> {
         let rules = self.rules;
         let old = self.state.schedules.remove(new.name);
         let fired_at = old.as_ref().and_then(|old| old.fired_at);
+        let is_paused = old.as_ref().is_some_and(|old| old.is_paused);
         let first = match rules.fault {
             Some(Fault::FirstFireAtOnce) => rules.now,
             _ => rules.after(new.interval_s),
@@ -113,13 +138,11 @@ impl Work<'_> {
             _ => old.spec == new.spec,
         });
         let next_at = kept.map_or(first, |old| match rules.fault {
-            Some(Fault::UpsertKeepsBoundary | Fault::UpsertKeepsFarBoundary) => {
-                old.when_due.next_at
-            }
-            _ => old.when_due.next_at.min(first),
+            Some(Fault::UpsertKeepsBoundary | Fault::UpsertKeepsFarBoundary) => old.next_at,
+            _ => old.next_at.min(first),
         });
         let (payload, queue) = (rules.payload(new.payload), new.queue.to_owned());
-        let (payload, queue) = match (rules.fault, old.map(|old| old.when_due)) {
+        let (payload, queue) = match (rules.fault, old) {
             (Some(Fault::UpsertKeepsPayload), Some(old)) => (old.payload, queue),
             (Some(Fault::UpsertKeepsQueue), Some(old)) => (payload, old.queue),
             _ => (payload, queue),
@@ -132,26 +155,22 @@ impl Work<'_> {
             Some(Fault::ScheduleOptionsForgotten) => (0, None, plain),
             _ => (new.priority, new.expires, new.settings),
         };
-        let when_due = DueSchedule {
-            name: new.name.into(),
-            interval_s: new.interval_s,
-            next_at,
-            queue,
-            payload,
-            priority,
-            expires,
-            settings,
-        };
-        let schedule = Schedule {
-            spec: new.spec.into(),
-            fired_at,
-            when_due,
-        };
+        let mut schedule = ScheduleInfo::new(new.name, settings);
+        (schedule.spec, schedule.interval_s) = (new.spec.into(), new.interval_s);
+        (schedule.next_at, schedule.fired_at) = (next_at, fired_at);
+        (schedule.queue, schedule.payload) = (queue, payload);
+        (schedule.priority, schedule.expires) = (priority, expires);
+        schedule.is_paused = is_paused;
         self.state.schedules.insert(new.name.into(), schedule);
         if !rules.breaks(Fault::UpsertWakesNobody) {
             self.wakes.add(Topic::SCHEDULES);
         }
         next_at
+    }
+
+    fn active_cron(&self) -> impl Iterator<Item = &ScheduleInfo> {
+        let schedules = self.state.schedules.values();
+        schedules.filter(|schedule| schedule.zone.is_some() && !schedule.is_paused)
     }
 
     fn delete_schedule(&mut self, name: &str) -> bool {
@@ -168,12 +187,12 @@ impl Work<'_> {
             self.state
                 .schedules
                 .values()
-                .map(|schedule| &schedule.when_due)
+                .filter(|schedule| !schedule.is_extended())
         };
-        let is_due = |schedule: &&DueSchedule| {
+        let is_due = |schedule: &&ScheduleInfo| {
             rules.is_due(schedule.next_at) && !rules.breaks(Fault::SnapshotHidesDue)
         };
-        let mut due: Vec<_> = all().filter(is_due).cloned().collect();
+        let mut due: Vec<_> = all().filter(is_due).map(when_due).collect();
         due.sort_by_key(|schedule| schedule.next_at);
         due.truncate(usize::try_from(limit).unwrap_or(0));
         let next_at = all().map(|schedule| schedule.next_at).min();
@@ -192,8 +211,8 @@ impl Work<'_> {
 
     fn reset_boundaries(&mut self) {
         let rules = self.rules;
-        for schedule in self.state.schedules.values_mut() {
-            let due = &mut schedule.when_due;
+        let schedules = self.state.schedules.values_mut();
+        for due in schedules.filter(|schedule| !schedule.is_extended()) {
             let one_away = rules.after(due.interval_s);
             match rules.fault {
                 Some(Fault::ResetIgnored) => {}
@@ -205,11 +224,12 @@ impl Work<'_> {
 
     fn advance_schedule(&mut self, step: &Advance<'_>) -> bool {
         let rules = self.rules;
-        let Some(schedule) = self.state.schedules.get_mut(step.name) else {
+        let schedule = self.state.schedules.get_mut(step.name);
+        let Some(schedule) = schedule.filter(|schedule| !schedule.is_extended()) else {
             return false;
         };
-        let interval_s = schedule.when_due.interval_s;
-        let next_at = &mut schedule.when_due.next_at;
+        let interval_s = schedule.interval_s;
+        let next_at = &mut schedule.next_at;
         if *next_at != step.from && !rules.breaks(Fault::AdvanceIgnoresFrom) {
             return false;
         }

@@ -67,6 +67,11 @@ impl Transfer for Reference {
         .await
     }
 
+    fn imports(&self, _: &Record) -> bool {
+        // The import fails for a kind that it does not know.
+        true
+    }
+
     async fn import(&self, scope: Scope<'_, ReferenceConn>, records: &[Record]) -> Result<()> {
         self.write(scope, |work| {
             records.iter().for_each(|record| work.import(record));
@@ -95,10 +100,10 @@ impl Work<'_> {
                 state.last_token = state.last_token.max(lock.token);
                 state.locks.insert(lock.name.clone(), lock.into());
             }
-            Record::Schedule(schedule) => {
+            Record::Schedule(schedule) | Record::ExtendedSchedule(schedule) => {
                 state
                     .schedules
-                    .insert(schedule.name.clone(), schedule.into());
+                    .insert(schedule.name.clone(), schedule.clone());
             }
             Record::Job(job) => {
                 let mut job = Job::clone(job);
@@ -115,7 +120,7 @@ impl Work<'_> {
             Record::Paused { queue } => {
                 state.paused.insert(queue.clone());
             }
-            _ => {}
+            other => unreachable!("the reference engine knows every kind: {other:?}"),
         }
     }
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::engine::backend::{Backend, Scope};
 use crate::engine::queue::Job;
+use crate::engine::scheduler::CatchUp;
 use crate::error::Result;
 use crate::options::JobSettings;
 use crate::payload;
@@ -132,9 +133,9 @@ pub struct LockInfo {
 pub struct ScheduleInfo {
     /// Name of the schedule.
     pub name: String,
-    /// Spec, such as `@every 5m`.
+    /// Spec, such as `@every 5m` or `30 8 * * mon-fri`.
     pub spec: String,
-    /// Interval in seconds.
+    /// Interval in seconds; 0 for a cron schedule.
     pub interval_s: i64,
     /// Next boundary.
     pub next_at: i64,
@@ -152,6 +153,18 @@ pub struct ScheduleInfo {
     /// Settings of the fired jobs.
     #[serde(flatten)]
     pub settings: JobSettings,
+    /// IANA time zone of a cron schedule; `None` for an interval schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// Rule for the missed boundaries of a cron schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catch_up: Option<CatchUp>,
+    /// Time at which `next_at` of a cron schedule was computed. It reveals a clock that was ahead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planned_at: Option<i64>,
+    /// The schedule is paused. Its `next_at` stays, and may be in the past.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
 }
 
 impl ScheduleInfo {
@@ -176,7 +189,18 @@ impl ScheduleInfo {
             priority: 0,
             expires: None,
             settings,
+            zone: None,
+            catch_up: None,
+            planned_at: None,
+            is_paused: false,
         }
+    }
+
+    /// Returns `true` for a cron schedule and for a paused one. Engines keep these from
+    /// [`Schedules::read_schedules`](super::Schedules::read_schedules).
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        self.zone.is_some() || self.is_paused
     }
 }
 

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use alkstore_macros::facade;
+use serde::{Deserialize, Serialize};
 
-use crate::engine::{Backend, JobSettings, Results, Scope};
-use crate::error::Result;
+use crate::engine::{Backend, JobSettings, Results, ScheduleInfo, Scope};
+use crate::error::{Error, Result};
 
 /// A schedule to insert or replace.
 #[derive(Debug, Clone, Copy)]
@@ -92,11 +93,67 @@ pub struct Advance<'a> {
     pub to: i64,
 }
 
-/// Operations on schedules.
+/// Rule for the boundaries that a cron schedule has missed while it was paused or had no runner.
+///
+/// ```
+/// use alkstore::CatchUp;
+///
+/// assert_eq!(CatchUp::from_name("latest"), Some(CatchUp::default()));
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum CatchUp {
+    /// Fires the latest one.
+    #[default]
+    Latest,
+    /// Fires the latest 64, oldest first.
+    All,
+    /// Fires none that is more than 60 seconds late.
+    Skip,
+}
+
+impl CatchUp {
+    /// Returns the name under which the rule is stored.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Latest => "latest",
+            Self::All => "all",
+            Self::Skip => "skip",
+        }
+    }
+
+    /// Returns the rule with this name.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Latest, Self::All, Self::Skip]
+            .into_iter()
+            .find(|rule| rule.name() == name)
+    }
+}
+
+/// The next boundaries of both kinds of schedules at one instant. Paused schedules do not count.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct ScheduleOutlook {
+    /// The clock and the earliest boundary of the interval schedules, without due schedules.
+    pub intervals: ScheduleSnapshot,
+    /// Earliest boundary of the cron schedules.
+    pub cron_next_at: Option<i64>,
+    /// Greatest [`ScheduleInfo::planned_at`] of the cron schedules.
+    pub cron_planned_at: Option<i64>,
+}
+
+/// Operations on schedules. Interval and cron schedules share one namespace.
+///
+/// `read_schedules`, `reset_boundaries` and `advance_schedules` concern only interval schedules that are
+/// not paused. For cron schedules and pauses, an engine implements the last four methods together.
 #[facade]
 pub trait Schedules: Backend {
     /// Inserts or replaces a schedule and returns its next boundary: now plus the interval, or the
     /// present boundary if the schedule has the same spec and that boundary is earlier. Wakes [`Topic::SCHEDULES`](crate::engine::Topic::SCHEDULES).
+    /// A paused schedule stays paused, and a cron schedule becomes an interval schedule.
     fn upsert_schedule(
         &self,
         schedule: &NewSchedule<'_>,
@@ -130,4 +187,58 @@ pub trait Schedules: Backend {
         scope: Scope<'_, Self::Conn>,
         steps: &[Advance<'_>],
     ) -> impl Future<Output = Result<Results<bool>>> + Send;
+
+    /// Returns the clock and the next boundaries, in one round trip. The default knows no cron schedules.
+    fn schedule_outlook(&self) -> impl Future<Output = Result<ScheduleOutlook>> + Send {
+        async move {
+            let intervals = self.read_schedules(Scope::AutoCommit, 0).await?;
+            Ok(ScheduleOutlook {
+                intervals,
+                ..ScheduleOutlook::default()
+            })
+        }
+    }
+
+    /// Returns a schedule of either kind, locked until the transaction ends. The default fails.
+    fn lock_schedule(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        name: &str,
+    ) -> impl Future<Output = Result<Option<ScheduleInfo>>> + Send {
+        let _ = (scope, name);
+        async { Err(lacks("lock_schedule")) }
+    }
+
+    /// Returns up to `limit` cron schedules that are not paused and have `next_at <= due_by` or
+    /// `planned_at > planned_after`, earliest boundary first, locked until the transaction ends. The
+    /// default fails.
+    fn lock_cron_schedules(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        due_by: i64,
+        planned_after: i64,
+        limit: i64,
+    ) -> impl Future<Output = Result<Vec<ScheduleInfo>>> + Send {
+        let _ = (scope, due_by, planned_after, limit);
+        async { Err(lacks("lock_cron_schedules")) }
+    }
+
+    /// Stores a schedule of either kind as it is, and wakes [`Topic::SCHEDULES`](crate::engine::Topic::SCHEDULES).
+    /// Unless `replace` is set, it keeps an existing schedule and returns `false`. The default fails.
+    fn put_schedule(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        schedule: &ScheduleInfo,
+        replace: bool,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = (scope, schedule, replace);
+        async { Err(lacks("put_schedule")) }
+    }
+}
+
+fn lacks(method: &str) -> Error {
+    Error::database(
+        format!("the engine lacks `Schedules::{method}`"),
+        "its schedules cannot follow cron, be paused or be run now",
+    )
 }

@@ -63,7 +63,7 @@ pub enum Record {
     Consumer(ConsumerInfo),
     /// A lock.
     Lock(LockInfo),
-    /// A schedule.
+    /// An interval schedule that is not paused.
     Schedule(ScheduleInfo),
     /// A job, live or dead.
     Job(Box<Job>),
@@ -74,6 +74,18 @@ pub enum Record {
         /// Name of the queue.
         queue: String,
     },
+    /// A cron schedule, or a paused schedule of either kind.
+    ExtendedSchedule(ScheduleInfo),
+}
+
+impl From<ScheduleInfo> for Record {
+    /// Chooses the kind, so that a release that would misread the schedule refuses its record.
+    fn from(schedule: ScheduleInfo) -> Self {
+        match schedule.is_extended() {
+            true => Self::ExtendedSchedule(schedule),
+            false => Self::Schedule(schedule),
+        }
+    }
 }
 
 /// Reading and writing all entries of a database.
@@ -104,6 +116,23 @@ pub trait Transfer: Backend {
 
     /// Deletes everything but events, and resumes all queues except for `paused`.
     fn clear(&self, paused: &str) -> impl Future<Output = Result<()>> + Send;
+
+    /// Returns `true` if [`Transfer::import`] stores this record, or fails for it. The store refuses other
+    /// records, so that none is dropped. The default accepts the kinds up to [`Record::Paused`].
+    fn imports(&self, record: &Record) -> bool {
+        matches!(
+            record,
+            Record::LastIds(_)
+                | Record::Event(_)
+                | Record::Stream(_)
+                | Record::Consumer(_)
+                | Record::Lock(_)
+                | Record::Schedule(_)
+                | Record::Job(_)
+                | Record::Key(_)
+                | Record::Paused { .. }
+        )
+    }
 
     /// Writes records as they are, with their ids, offsets, tokens and times. An entry that exists is
     /// replaced, and a stream loses the events before its first one. Numbers that the database gives out

@@ -55,7 +55,7 @@ impl<E: Engine> Store<E> {
         self.live()?.list_locks(after, number(limit)).await
     }
 
-    /// Returns a page of the schedules.
+    /// Returns a page of the schedules of both kinds. See also [`ScheduleInfo::next_boundaries`].
     ///
     /// # Errors
     ///

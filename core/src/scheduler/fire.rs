@@ -1,19 +1,34 @@
 //! Firing: advances boundaries and enqueues their jobs in one transaction.
 
-use crate::engine::{Advance, DueSchedule, Engine, NewJob, RunAt, Scope, Topic};
+use std::time::Duration;
+
+use crate::engine::{
+    Advance, DueSchedule, Engine, NewJob, RunAt, ScheduleInfo, ScheduleOutlook, Scope, Topic,
+};
 use crate::error::Result;
 use crate::store::Store;
 
 /// Maximum number of missed boundaries of a schedule that fire.
-const MAX_CATCH_UP: i64 = 64;
+pub(super) const MAX_CATCH_UP: u8 = 64;
 /// Maximum number of schedules that fire in one transaction.
-const MAX_DUE: i64 = 16;
+pub(super) const MAX_DUE: i64 = 16;
 
 /// Maximum number of payload bytes in one statement. Each missed boundary has a copy of its payload.
 const MAX_BYTES: usize = 16 << 20;
 
-/// Fires the most overdue schedules.
-pub(super) async fn some<E: Engine>(store: &Store<E>) -> Result<()> {
+/// Fires the most overdue schedules of each kind that has any.
+pub(super) async fn due<E: Engine>(store: &Store<E>, outlook: &ScheduleOutlook) -> Result<()> {
+    if outlook.intervals.until_next() == Some(Duration::ZERO) {
+        intervals(store).await?;
+    }
+    #[cfg(feature = "cron")]
+    if outlook.is_cron_due() {
+        super::cron::fire(store).await?;
+    }
+    Ok(())
+}
+
+async fn intervals<E: Engine>(store: &Store<E>) -> Result<()> {
     let mut tx = store.begin_tx().await?;
     let (engine, conn, wakes) = tx.parts();
     let snapshot = engine
@@ -45,13 +60,40 @@ pub(super) async fn some<E: Engine>(store: &Store<E>) -> Result<()> {
         wakes.add(Topic::queue(&due.queue));
         jobs.extend((0..step.fires).map(|_| job(due, snapshot.now)));
     }
-    let mut rest = &jobs[..];
+    insert(engine, conn, &jobs).await?;
+    tx.commit().await
+}
+
+/// Inserts jobs in statements of a bounded size.
+pub(super) async fn insert<E: Engine>(
+    engine: &E,
+    conn: &mut E::Conn,
+    jobs: &[NewJob<'_>],
+) -> Result<()> {
+    let mut rest = jobs;
     while !rest.is_empty() {
         let (some, others) = rest.split_at(within_limit(rest));
         engine.insert_jobs(Scope::InTx(&mut *conn), some).await?;
         rest = others;
     }
-    tx.commit().await
+    Ok(())
+}
+
+/// Creates a job with the payload and options of a schedule.
+pub(super) fn job_of<'s>(
+    schedule: &'s ScheduleInfo,
+    run_at: RunAt,
+    headers: Option<&'s str>,
+) -> NewJob<'s> {
+    NewJob {
+        queue: &schedule.queue,
+        payload: &schedule.payload,
+        run_at,
+        priority: schedule.priority,
+        expires: schedule.expires,
+        settings: schedule.settings,
+        headers,
+    }
 }
 
 /// Returns the number of jobs, at least one, whose payloads have up to [`MAX_BYTES`].
@@ -79,21 +121,21 @@ fn job(due: &DueSchedule, now: i64) -> NewJob<'_> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct CatchUp {
+struct Elapsed {
     fires: i64,
     skipped: i64,
     next_at: i64,
 }
 
 /// Returns the elapsed boundaries of a due schedule and the next one.
-fn catch_up(due: &DueSchedule, now: i64) -> CatchUp {
+fn catch_up(due: &DueSchedule, now: i64) -> Elapsed {
     let late = now.saturating_sub(due.next_at).max(0);
     let passed = (late / due.interval_s.max(1)).saturating_add(1);
-    let fires = passed.min(MAX_CATCH_UP);
+    let fires = passed.min(MAX_CATCH_UP.into());
     let next_at = due
         .next_at
         .saturating_add(due.interval_s.saturating_mul(passed));
-    CatchUp {
+    Elapsed {
         fires,
         skipped: passed - fires,
         next_at,
@@ -122,17 +164,17 @@ mod tests {
     }
 
     #[rstest]
-    #[case(due(100, 10), 100, CatchUp { fires: 1, skipped: 0, next_at: 110 })]
-    #[case(due(100, 10), 109, CatchUp { fires: 1, skipped: 0, next_at: 110 })]
-    #[case(due(100, 10), 110, CatchUp { fires: 2, skipped: 0, next_at: 120 })]
-    #[case(due(100, 10), 735, CatchUp { fires: 64, skipped: 0, next_at: 740 })]
-    #[case(due(100, 10), 740, CatchUp { fires: 64, skipped: 1, next_at: 750 })]
-    #[case(due(0, i64::MAX), 5, CatchUp { fires: 1, skipped: 0, next_at: i64::MAX })]
-    #[case(due(i64::MIN, 1), i64::MAX, CatchUp { fires: 64, skipped: i64::MAX - 64, next_at: -1 })]
+    #[case(due(100, 10), 100, Elapsed { fires: 1, skipped: 0, next_at: 110 })]
+    #[case(due(100, 10), 109, Elapsed { fires: 1, skipped: 0, next_at: 110 })]
+    #[case(due(100, 10), 110, Elapsed { fires: 2, skipped: 0, next_at: 120 })]
+    #[case(due(100, 10), 735, Elapsed { fires: 64, skipped: 0, next_at: 740 })]
+    #[case(due(100, 10), 740, Elapsed { fires: 64, skipped: 1, next_at: 750 })]
+    #[case(due(0, i64::MAX), 5, Elapsed { fires: 1, skipped: 0, next_at: i64::MAX })]
+    #[case(due(i64::MIN, 1), i64::MAX, Elapsed { fires: 64, skipped: i64::MAX - 64, next_at: -1 })]
     fn boundaries_keep_their_phase(
         #[case] due: DueSchedule,
         #[case] now: i64,
-        #[case] expected: CatchUp,
+        #[case] expected: Elapsed,
     ) {
         assert_eq!(catch_up(&due, now), expected);
     }

@@ -198,6 +198,8 @@ struct Leadership<E> {
     renew_at: Instant,
     /// Latest second of the engine's clock that was seen.
     clock: i64,
+    /// Overdue cron schedules that this build cannot fire were reported.
+    has_reported_cron: bool,
 }
 
 impl<E: Engine> Leadership<E> {
@@ -207,6 +209,7 @@ impl<E: Engine> Leadership<E> {
             ends_at: asked + LEASE,
             renew_at: asked,
             clock: i64::MIN,
+            has_reported_cron: false,
         }
     }
 
@@ -218,17 +221,23 @@ impl<E: Engine> Leadership<E> {
             self.renew(store, asked).await?;
             asked = Instant::now();
         }
-        let snapshot = store.live()?.read_schedules(Scope::AutoCommit, 0).await?;
-        let went_back = snapshot.now < self.clock;
-        self.clock = snapshot.now;
+        let outlook = store.live()?.schedule_outlook().await?;
+        if !cfg!(feature = "cron") && outlook.is_cron_due() && !self.has_reported_cron {
+            self.has_reported_cron = true;
+            tracing::error!(
+                "cron schedules do not fire: the leader was built without the feature cron"
+            );
+        }
+        let went_back = outlook.intervals.now < self.clock;
+        self.clock = outlook.intervals.now;
         if went_back {
             store.live()?.reset_boundaries().await?;
             return Ok(asked);
         }
-        match snapshot.until_next() {
+        match outlook.until_next() {
             None => Ok(self.renew_at),
             Some(Duration::ZERO) => {
-                fire::some(store).await?;
+                fire::due(store, &outlook).await?;
                 Ok(asked)
             }
             // Counted from the request: a request sent that much later reaches the database when

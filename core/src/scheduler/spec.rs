@@ -12,7 +12,8 @@ pub(super) fn interval(spec: &str) -> Result<i64> {
     if spec.len() > MAX_NAME_BYTES {
         return Err(invalid("it is longer than 255 bytes"));
     }
-    let shape = "it must be `@every <n><unit>`, with s, m, h or d as unit";
+    let shape =
+        "it must be `@every <n><unit>`, with s, m, h or d as unit; for cron, use `schedule_cron`";
     let rest = spec.strip_prefix("@every ").ok_or_else(|| invalid(shape))?;
     let unit = match rest.bytes().next_back() {
         Some(b's') => 1,

@@ -180,7 +180,7 @@ impl<E: Engine> Export<E> {
                     },
                     None => Part::Paused,
                 };
-                (records(schedules, Record::Schedule), next)
+                (records(schedules, Record::from), next)
             }
             Part::Paused => (self.paused().await?, first_stream()),
             Part::Streams { after } => {

@@ -127,13 +127,33 @@ fn check_names(record: &Record) -> Result<()> {
             name::check_local(&saved.stream).and(name::check_local(&saved.consumer))
         }
         Record::Lock(lock) => name::check_local(&lock.name),
-        Record::Schedule(schedule) => {
+        Record::Schedule(schedule) | Record::ExtendedSchedule(schedule) => {
             name::check_local(&schedule.name).and(check_queue(&schedule.queue))
         }
         Record::Job(job) => check_queue(&job.queue),
         Record::Key(key) => check_queue(&key.queue).and(name::check_local(&key.key)),
         Record::Paused { queue } => check_queue(queue),
     }
+}
+
+/// Refuses a record of which the engine would drop anything.
+fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
+    let reason = match record {
+        _ if !engine.imports(record) => "the engine lacks this kind, see `Transfer::imports`",
+        Record::Schedule(schedule) if schedule.is_extended() => {
+            "a cron or paused schedule must have the kind `extended_schedule`"
+        }
+        Record::Schedule(schedule) | Record::ExtendedSchedule(schedule) => {
+            return crate::scheduler::check_settings(engine, schedule.settings);
+        }
+        _ => return Ok(()),
+    };
+    let fields = serde_json::to_value(record).unwrap_or_default();
+    Err(Error::InvalidArgument {
+        argument: "records",
+        value: format!("of the kind {}", fields["record"]),
+        reason: reason.into(),
+    })
 }
 
 fn refused(reason: String) -> Error {
@@ -150,7 +170,7 @@ impl<E: Engine> Import<E> {
     /// # Errors
     ///
     /// [`Error::InvalidName`] for a name that no call accepts.
-    /// [`Error::InvalidArgument`] for a schedule with an option that the engine cannot store.
+    /// [`Error::InvalidArgument`] for a kind of record, or an option of a schedule, that the engine cannot store.
     /// [`Error::Database`]; then some of the records may be written. Write them again.
     ///
     /// # Cancel safety
@@ -159,9 +179,7 @@ impl<E: Engine> Import<E> {
     pub async fn write(&self, records: &[Record]) -> Result<()> {
         for record in records {
             check_names(record)?;
-            if let Record::Schedule(schedule) = record {
-                crate::scheduler::check_settings(self.store.engine(), schedule.settings)?;
-            }
+            check_storable(self.store.engine(), record)?;
         }
         self.store
             .live()?

@@ -9,7 +9,7 @@ use super::consumer::ConsumerPart;
 use super::queue::{Attempts, QueuePart};
 use super::run::{Part, Shared};
 use super::{Summary, Worker};
-use crate::engine::{Engine, Scope};
+use crate::engine::Engine;
 use crate::error::Result;
 use crate::scheduler;
 use crate::scheduler::stop::StopToken;
@@ -139,10 +139,7 @@ impl<E: Engine> Part<E> {
         let engine = shared.store.live()?;
         match self {
             Self::Queue(part) => engine.next_ready(part.queue.shared_name()).await,
-            Self::Schedules => {
-                let snapshot = engine.read_schedules(Scope::AutoCommit, 0).await?;
-                Ok(snapshot.until_next())
-            }
+            Self::Schedules => Ok(engine.schedule_outlook().await?.until_next()),
             Self::Consumer(_) | Self::Sweep(_) => Ok(None),
         }
     }

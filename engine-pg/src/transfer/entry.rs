@@ -3,7 +3,7 @@
 use std::mem::take;
 
 use alkstore::engine::KeyInfo;
-use alkstore::{Job, Result, ScheduleInfo, StreamEvent};
+use alkstore::{Job, Result, StreamEvent};
 use serde::Serialize;
 
 /// An entry with its headers as a text, because the server refuses JSON that has a NUL character.
@@ -32,12 +32,6 @@ pub(super) fn event(event: &StreamEvent) -> Result<Entry<StreamEvent>> {
         fields,
         stored_headers,
     })
-}
-
-pub(super) fn schedule(schedule: &ScheduleInfo) -> ScheduleInfo {
-    let mut fields = schedule.clone();
-    fields.payload = Vec::new();
-    fields
 }
 
 /// Keeps only the presence of the next run, which is an entry of its own.

@@ -14,9 +14,6 @@ const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims
      max_attempts bigint, worker_id text, claimed_at bigint, claim_expires_at bigint, created_at bigint,
      expires_at bigint, visibility_timeout_s bigint, backoff_base_s bigint, backoff_max_s bigint,
      dead_letter_retention_s bigint, stored_headers text, unique_key text, last_error text, died_at bigint";
-const SCHEDULE: &str = "name text, spec text, interval_s bigint, next_at bigint, fired_at bigint,
-     queue text, priority bigint, expires bigint, max_attempts bigint, visibility_timeout_s bigint,
-     backoff_base_s bigint, backoff_max_s bigint, dead_letter_retention_s bigint";
 
 /// The statements of this mechanism.
 #[derive(Debug)]
@@ -34,7 +31,6 @@ pub(crate) struct Statements {
     pub(super) trim: Statement,
     pub(super) offsets: Statement,
     pub(super) locks: Statement,
-    pub(super) schedules: Statement,
     pub(super) paused: Statement,
 }
 
@@ -150,11 +146,6 @@ impl Statements {
             fields,
             payloads: false,
         };
-        let columns = SCHEDULE.replace(" bigint", "").replace(" text", "") + ", payload";
-        let schedules = Table {
-            payloads: true,
-            ..plain("schedules", "name", &columns, SCHEDULE)
-        };
         let key =
             "queue text, key text, job bigint, unique_for_s bigint, free_at bigint, next_run json";
         let unique_keys = Table {
@@ -189,7 +180,6 @@ impl Statements {
             trim: trim(schema),
             offsets: offsets.import(schema),
             locks: plain("locks", "name", "name, owner, token, expires_at", lock).import(schema),
-            schedules: schedules.import(schema),
             paused: plain("paused_queues", "queue", "queue", "queue text").import(schema),
         }
     }

@@ -1,0 +1,105 @@
+//! Pausing, resuming and running schedules of both kinds.
+
+use super::fire;
+use crate::engine::{Engine, RunAt, Scope, Topic, only};
+use crate::error::Result;
+use crate::name;
+use crate::store::Store;
+
+impl<E: Engine> Store<E> {
+    /// Pauses a schedule. It fires nothing until it is resumed, even if it is registered again. Returns
+    /// `false` if there is none of this name. Idempotent.
+    ///
+    /// The first pause raises the schema's version: earlier releases then refuse the database.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName);
+    /// [`Error::Database`](crate::Error::Database), also if the engine lacks the operation.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call has paused the schedule or has not.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, Store};
+    /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
+    /// let exists = store.pause_schedule("report").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn pause_schedule(&self, name: &str) -> Result<bool> {
+        self.set_schedule_paused(name, true).await
+    }
+
+    /// Resumes a schedule. Returns `false` if there is none of this name. Idempotent.
+    ///
+    /// Missed boundaries fire as after a time without a runner: up to 64 of an interval schedule, and
+    /// those of a cron schedule by its [`CatchUp`](crate::CatchUp).
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName);
+    /// [`Error::Database`](crate::Error::Database), also if the engine lacks the operation.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call has resumed the schedule or has not.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, Store};
+    /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
+    /// let exists = store.resume_schedule("report").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn resume_schedule(&self, name: &str) -> Result<bool> {
+        self.set_schedule_paused(name, false).await
+    }
+
+    /// Enqueues one job of a schedule now, and returns its id; `None` if there is no schedule of this name.
+    /// It needs no runner, works during a pause, and changes no boundary.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName);
+    /// [`Error::Database`](crate::Error::Database), also if the engine lacks the operation.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call has enqueued the job or has not.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, Store};
+    /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
+    /// let job_id = store.run_schedule("report").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn run_schedule(&self, name: &str) -> Result<Option<i64>> {
+        name::check_shared(name)?;
+        let mut tx = self.begin_tx().await?;
+        let (engine, conn, wakes) = tx.parts();
+        let Some(schedule) = engine.lock_schedule(Scope::InTx(&mut *conn), name).await? else {
+            return tx.rollback().await.map(|()| None);
+        };
+        let jobs = [fire::job_of(&schedule, RunAt::Now, None)];
+        let id = only(engine.insert_jobs(Scope::InTx(conn), &jobs).await?)?;
+        wakes.add(Topic::queue(&schedule.queue));
+        tx.commit().await.map(|()| Some(id))
+    }
+
+    async fn set_schedule_paused(&self, name: &str, is_paused: bool) -> Result<bool> {
+        name::check_shared(name)?;
+        let mut tx = self.begin_tx().await?;
+        let (engine, conn, wakes) = tx.parts();
+        let Some(mut schedule) = engine.lock_schedule(Scope::InTx(&mut *conn), name).await? else {
+            return tx.rollback().await.map(|()| false);
+        };
+        if schedule.is_paused != is_paused {
+            schedule.is_paused = is_paused;
+            engine
+                .put_schedule(Scope::InTx(conn), &schedule, true)
+                .await?;
+            wakes.add(Topic::SCHEDULES);
+        }
+        tx.commit().await.map(|()| true)
+    }
+}

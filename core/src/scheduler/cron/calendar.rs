@@ -1,0 +1,110 @@
+//! The boundaries of a cron expression in a time zone, across its clock changes.
+
+use std::iter::successors;
+
+use jiff::tz::{AmbiguousOffset, TimeZone, TimeZoneDatabase};
+use jiff::{SignedDuration, Timestamp};
+
+use super::expression::Expression;
+use crate::engine::ScheduleInfo;
+use crate::error::{Error, Result, excerpt};
+use crate::name::MAX_NAME_BYTES;
+
+const SECOND: SignedDuration = SignedDuration::from_secs(1);
+const UNKNOWN_ZONE: &str = "unknown time zone; use an IANA name, such as `Europe/Berlin` or `UTC`";
+
+/// A cron expression in a time zone. Times are unix seconds.
+pub(in crate::scheduler) struct Calendar {
+    expression: Expression,
+    zone: TimeZone,
+}
+
+impl Calendar {
+    pub(super) fn new(spec: &str, zone: &str) -> Result<Self> {
+        let invalid = |text, reason| Error::InvalidSpec {
+            spec: excerpt(text),
+            reason,
+        };
+        Ok(Self {
+            expression: Expression::parse(spec).map_err(|reason| invalid(spec, reason))?,
+            zone: find_zone(zone).ok_or_else(|| invalid(zone, UNKNOWN_ZONE))?,
+        })
+    }
+
+    pub(in crate::scheduler) fn of(schedule: &ScheduleInfo) -> Result<Self> {
+        Self::new(&schedule.spec, schedule.zone.as_deref().unwrap_or_default())
+    }
+
+    /// Returns the zone's name as IANA spells it.
+    pub(super) fn zone_name(&self) -> Option<&str> {
+        self.zone.iana_name()
+    }
+
+    /// Returns the first boundary after `time`; `None` outside of the years that the parser knows.
+    pub(in crate::scheduler) fn after(&self, time: i64) -> Option<i64> {
+        let time = Timestamp::from_second(time).ok()?;
+        let next = match self.expression.has_fixed_hours {
+            true => self.fixed_after(time),
+            false => self.matching_after(time),
+        };
+        next.map(Timestamp::as_second)
+    }
+
+    /// Returns the latest `count` boundaries after `after` and up to `until`, ascending. It searches backwards
+    /// in growing spans, so that years of missed boundaries are not visited.
+    pub(super) fn latest(&self, after: i64, until: i64, count: usize) -> Vec<i64> {
+        let (mut found, mut end, mut span) = (Vec::new(), until, 60_i64);
+        while end > after && found.len() < count {
+            let start = end.saturating_sub(span).max(after);
+            let later = successors(self.after(start), |at| self.after(*at));
+            found.splice(..0, later.take_while(|at| *at <= end));
+            (end, span) = (start, span.saturating_mul(2));
+        }
+        found.split_off(found.len().saturating_sub(count))
+    }
+
+    /// Returns the next instant at which the wall clock first reaches or passes a matching time.
+    fn fixed_after(&self, time: Timestamp) -> Option<Timestamp> {
+        let mut wall = self.zone.to_datetime(time);
+        loop {
+            wall = self.expression.after(wall)?;
+            let candidates = self.zone.to_ambiguous_timestamp(wall);
+            let mut at = candidates.earlier().ok()?;
+            if matches!(candidates.offset(), AmbiguousOffset::Gap { .. }) {
+                at = self.change_after(at)?;
+            }
+            if at > time {
+                return Some(at);
+            }
+        }
+    }
+
+    /// Returns the next instant at which the wall clock shows a matching time.
+    fn matching_after(&self, mut time: Timestamp) -> Option<Timestamp> {
+        loop {
+            let first = time.checked_add(SECOND).ok()?;
+            let offset = self.zone.to_offset(first);
+            let wall = self.expression.after(offset.to_datetime(time))?;
+            let at = offset.to_timestamp(wall).ok()?;
+            match self.change_after(first) {
+                Some(change) if change <= at => time = change.checked_sub(SECOND).ok()?,
+                _ => return Some(at),
+            }
+        }
+    }
+
+    fn change_after(&self, time: Timestamp) -> Option<Timestamp> {
+        Some(self.zone.following(time).next()?.timestamp())
+    }
+}
+
+/// Finds a zone in the data that is compiled in. The host's data is never read.
+fn find_zone(name: &str) -> Option<TimeZone> {
+    if name.len() > MAX_NAME_BYTES {
+        return None;
+    }
+    TimeZoneDatabase::bundled()
+        .get(name)
+        .ok()
+        .filter(|zone| !zone.is_unknown())
+}
