@@ -46,7 +46,7 @@ impl Statements {
 
 /// A condition that the server's `NOTIFY` queue has room. If it is full, a commit with a `NOTIFY`
 /// fails.
-const HAS_ROOM: &str = "pg_notification_queue_usage() < 0.9";
+pub(crate) const HAS_ROOM: &str = "pg_notification_queue_usage() < 0.9";
 
 /// A condition that is always true, and lets the commit wait for the lock of the `NOTIFY` queue. The lock
 /// timeout of the engine's sessions is shorter than a few slow commits of other clients.
@@ -172,14 +172,14 @@ impl Notify for Postgres {
 }
 
 /// The sender of wakes for every process, the sending one included.
-const NO_SENDER: u32 = 0;
+pub(crate) const NO_SENDER: u32 = 0;
 
 /// Like [`NO_SENDER`], for a wake that gives way if another open transaction has one.
 const GIVES_WAY: u32 = u32::MAX;
 
 /// Encodes a wake for the internal channel. The sender's process ignores it, since it has woken its
 /// own receivers.
-fn encode(sender: u32, topic: Topic<'_>) -> String {
+pub(crate) fn encode(sender: u32, topic: Topic<'_>) -> String {
     let kind = match topic.kind {
         TopicKind::Channel => 'c',
         TopicKind::Stream => 's',

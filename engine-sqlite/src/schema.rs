@@ -29,7 +29,11 @@ const REVISIONS: &[&str] = &[
     include_str!("schema/r4_consumers.sql"),
     include_str!("schema/r5_schedule_backoff.sql"),
     include_str!("schema/r6_lock_leases.sql"),
-    include_str!("schema/r7_sql_producers.sql"),
+    concat!(
+        include_str!("schema/r7_sql_producers.sql"),
+        include_str!("schema/r7_sql_checks.sql"),
+        include_str!("schema/r7_sql_unique.sql")
+    ),
     include_str!("schema/r8_cron.sql"),
 ];
 

@@ -6,7 +6,7 @@ use sqlx::{AssertSqlSafe, PgConnection, Row as _};
 
 use super::Schema;
 use super::migrate::{MIGRATING, repair};
-use super::revision::{NEWEST, RESERVATIONS, STAGED_EVENTS};
+use super::revision::{NEWEST, RESERVATIONS, SQL_PRODUCERS, STAGED_EVENTS};
 use crate::error::failed;
 
 /// Oldest supported server.
@@ -129,6 +129,10 @@ impl Schema {
             (
                 lacks(RESERVATIONS, &["reserve_ids"]),
                 repair::RESERVE_FUNCTION,
+            ),
+            (
+                lacks(SQL_PRODUCERS, &["enqueue", "append"]),
+                repair::PRODUCER_FUNCTIONS,
             ),
         ];
         let needed = repairs.into_iter().filter(|(needed, _)| *needed);

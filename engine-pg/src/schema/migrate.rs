@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use alkstore::engine::not_migrated;
+use alkstore::engine::{Topic, not_migrated};
 use alkstore::{Migrate, Migration, Result};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 
@@ -11,6 +11,7 @@ use super::inspect::{Found, MARK, VERSION_TABLE, check_encoding, check_server};
 use super::reserve::{self, RESERVED_IDS};
 use super::revision::{self, NEWEST};
 use crate::error::failed;
+use crate::notify::{HAS_ROOM, NO_SENDER, encode, internal_channel};
 use crate::queue::watermark::{TOOK_LONG, late_jobs};
 use crate::sql::literal;
 use crate::tx::BEGIN;
@@ -40,6 +41,11 @@ pub(super) mod repair {
     pub(crate) const STAGED_FUNCTIONS: &str = include_str!("staged_functions.sql");
     /// Creates the function that reserves ids, for the same reasons.
     pub(crate) const RESERVE_FUNCTION: &str = include_str!("reserve_function.sql");
+    /// Creates the functions that producers call, for the same reasons.
+    pub(crate) const PRODUCER_FUNCTIONS: &str = concat!(
+        include_str!("producer_checks.sql"),
+        include_str!("producer_functions.sql")
+    );
 }
 
 /// Lock timeout for adding the primary key of the version table. The next open tries again.
@@ -91,6 +97,16 @@ impl Schema {
             .replace("{late_jobs}", &late_jobs(&schema))
             .replace("{reserved_ids}", &RESERVED_IDS.to_string())
             .replace("{took_long}", TOOK_LONG)
+            .replace("{has_room}", HAS_ROOM)
+            .replace("{channel}", &literal(&internal_channel(self)))
+            .replace(
+                "{queue_wake}",
+                &literal(&encode(NO_SENDER, Topic::queue(""))),
+            )
+            .replace(
+                "{stream_wake}",
+                &literal(&encode(NO_SENDER, Topic::stream(""))),
+            )
             .replace("{job_ids}", &literal(&format!("{schema}.jobs_id_seq")))
             .replace("{quote}", &format!("$alkstore_{:x}$", self.hash()))
     }

@@ -23,9 +23,16 @@ const REVISIONS: &[&str] = &[
         include_str!("r9_reserved_ids.sql"),
         include_str!("reserve_function.sql")
     ),
-    include_str!("r10_sql_producers.sql"),
+    concat!(
+        include_str!("r10_sql_producers.sql"),
+        include_str!("producer_checks.sql"),
+        include_str!("producer_functions.sql")
+    ),
     include_str!("r11_cron.sql"),
 ];
+
+/// Revision that has added the functions `enqueue` and `append`.
+pub(super) const SQL_PRODUCERS: i64 = 10;
 
 /// Revision that has added reservations of ids.
 pub(super) const RESERVATIONS: i64 = 9;
