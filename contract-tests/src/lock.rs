@@ -3,6 +3,7 @@
 mod isolation;
 mod lease;
 mod race;
+mod renewing;
 mod token;
 
 use alkstore::{Engine, Lock, Store};
@@ -10,6 +11,7 @@ use alkstore::{Engine, Lock, Store};
 use isolation::*;
 use lease::*;
 use race::*;
+use renewing::*;
 use token::*;
 
 alkstore_macros::cases! {
@@ -33,6 +35,10 @@ alkstore_macros::cases! {
     a_lock_is_not_part_of_a_transaction,
     a_lock_outlives_its_store,
     locks_of_different_names_are_separate,
+    with_lock_runs_alone_and_releases_at_any_end,
+    with_lock_renews_while_its_body_blocks,
+    with_lock_outlasts_a_transaction_of_its_body,
+    with_lock_cancels_its_token_when_the_lock_is_lost,
 }
 
 /// Acquires the lock, which must be free or held by `owner`.

@@ -122,6 +122,7 @@ pub use engine::{
 pub use error::{CodecError, DatabaseError, Error, Result, StoreClosed};
 pub use headers::Headers;
 pub use lock::Lock;
+pub use lock::held::HeldLock;
 pub use name::{LISTENER_RECONNECTED, MAX_NAME_BYTES, RESERVED_PREFIX, SCHEDULER_LOCK};
 pub use operate::jobs::{JobCursor, JobPage};
 pub use operate::stats::{ConsumerStats, Count, QueueStats, Stats, StreamStats};

@@ -1,5 +1,7 @@
 //! Named locks with a lease and fencing tokens.
 
+pub(crate) mod held;
+
 use std::sync::Arc;
 
 use crate::engine::Engine;
