@@ -8,7 +8,7 @@
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use alkstore::{EnqueueOpts, Job, JobState, QueueOpts, Record, Result, StreamEvent};
+use alkstore::{EnqueueOpts, Job, JobState, OnConflict, QueueOpts, Record, Result, StreamEvent};
 
 use crate::support::Target;
 
@@ -137,6 +137,23 @@ async fn calls(target: Target, rows: usize) -> Result<Vec<Cost>> {
     );
     done("read_since", stream.read_since(0, limit).await?.len());
     done("trim_to", count(stream.trim_to(limit).await?));
+    let keys = Vec::from_iter((0..rows).map(|key| key.to_string()));
+    let unique = Vec::from_iter(keys.iter().map(|key| (key.as_str(), 1)));
+    let expired = opts().expires(Duration::ZERO);
+    let enqueued = queue
+        .enqueue_unique_batch(&unique, expired, OnConflict::Keep)
+        .await?;
+    done("enqueue_unique_batch", enqueued.len());
+    done("sweep_expired", count(queue.sweep_expired().await?.expired));
+    let dead = store.stats().await?.queues[0].dead;
+    done(
+        "stats",
+        if dead.is_more {
+            rows
+        } else {
+            count(dead.at_least)
+        },
+    );
     store.close().await;
     Ok(costs)
 }

@@ -447,9 +447,11 @@ async fn single_claims_are_cheap_soon_after_batches_beside_an_old_snapshot() {
         database.sql(read).parse().unwrap()
     };
     process(&work, 60).await;
+    let batches: i64 =
+        std::env::var("ALKSTORE_TEST_BATCHES").map_or(4, |text| text.parse().unwrap());
     // The jobs of the second round are late.
     for opts in [EnqueueOpts::default(), EnqueueOpts::default().run_at(1)] {
-        for _ in 0..4 {
+        for _ in 0..batches {
             work.enqueue_batch(&[1; 1000], opts.clone()).await.unwrap();
             let jobs = work.claim_batch("w", 1000).await.unwrap();
             assert_eq!(work.ack_batch(&jobs).await.unwrap(), 1000);
@@ -462,9 +464,12 @@ async fn single_claims_are_cheap_soon_after_batches_beside_an_old_snapshot() {
         }
         let before = entries().await;
         process(&work, 20).await;
-        // One full survey may pass all 8000 entries.
+        // One full survey may pass the entries of all batches.
         let read = entries().await - before;
-        assert!((20..12_000).contains(&read), "{read} index entries");
+        assert!(
+            (20..2000 * batches + 4000).contains(&read),
+            "{read} index entries"
+        );
     }
 }
 
