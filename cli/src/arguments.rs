@@ -10,7 +10,7 @@ use crate::Result;
 /// Shows and operates the queues, streams, locks and schedules of a database.
 ///
 /// Exit status: 0 for success, 1 for an error, 2 for wrong arguments, 3 if `doctor` found something, 4 if there
-/// is no such job.
+/// is no such job or schedule.
 #[derive(Debug, Parser)]
 #[command(name = "alkstore", version)]
 pub(crate) struct Arguments {
@@ -96,6 +96,13 @@ pub(crate) enum Command {
     },
     /// Lists schedules
     Schedules,
+    /// Shows the next boundaries of a schedule, or pauses, resumes or runs it
+    Schedule {
+        /// Name of the schedule
+        name: String,
+        /// Change to make
+        action: Option<crate::schedules::Action>,
+    },
     /// Lists locks that were not released
     Locks,
     /// Migrates the schema
@@ -245,7 +252,7 @@ pub(crate) struct Serve {
     /// Token that visitors need; required unless the address is a loopback one
     #[arg(long, env = "ALKSTORE_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<String>,
-    /// Lets visitors requeue, cancel and purge jobs, and pause queues
+    /// Lets visitors requeue, cancel and purge jobs, pause queues, and pause and run schedules
     #[arg(long)]
     pub(crate) allow_changes: bool,
 }

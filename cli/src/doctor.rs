@@ -53,7 +53,7 @@ async fn examine(store: &BoxedStore, stats: &Stats, now: i64) -> Result<Vec<Find
     for stream in &stats.streams {
         findings.extend(of_stream(store, stream, now).await?);
     }
-    let late = stats.schedules.iter();
+    let late = stats.schedules.iter().filter(|one| !one.is_paused);
     for schedule in late.filter(|one| one.next_at < now.saturating_sub(LATE_FIRE_S)) {
         findings.push(Finding {
             subject: format!("schedule {}", schedule.name),

@@ -25,6 +25,7 @@ mod migrate;
 mod open;
 mod output;
 mod produce;
+mod schedules;
 pub mod serve;
 mod state;
 mod streams;
@@ -44,7 +45,7 @@ type Result<T, E = BoxError> = std::result::Result<T, E>;
 
 /// Exit status of `doctor` if it found something.
 const FINDINGS: u8 = 3;
-/// Exit status if there is no such job.
+/// Exit status if there is no such job or schedule.
 const NOT_FOUND: u8 = 4;
 
 /// Runs the command with the arguments of the process.
@@ -73,7 +74,8 @@ async fn execute(arguments: Arguments) -> Result<u8> {
     let done = match arguments.command {
         Command::Stats { watch } => state::stats(&store, watch, &output).await,
         Command::Queues => state::queues(&store, &output).await,
-        Command::Schedules => state::schedules(&store, &output).await,
+        Command::Schedules => schedules::list(&store, &output).await,
+        Command::Schedule { name, action } => schedules::one(&store, &name, action, &output).await,
         Command::Enqueue(new) => produce::enqueue(&store, &new, &output).await,
         Command::Publish(new) => produce::publish(&store, &new, &output).await,
         Command::Locks => state::locks(&store, &output).await,

@@ -5,6 +5,7 @@ mod guard;
 mod history;
 mod json;
 mod page;
+mod schedules;
 mod views;
 
 use std::net::SocketAddr;
@@ -98,7 +99,7 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
         .route("/queue", get(views::queue))
         .route("/job", get(views::job))
         .route("/streams", get(views::streams))
-        .route("/schedules", get(views::schedules))
+        .route("/schedules", get(schedules::list).post(schedules::change))
         .route("/locks", get(views::locks))
         .route("/requeue", post(actions::requeue))
         .route("/cancel", post(actions::cancel))

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use alkstore::{BoxedStore, QueueStats, ScheduleInfo, Stats};
+use alkstore::{BoxedStore, QueueStats, Stats};
 
-use crate::output::{Output, duration, fact, now, table, time};
-use crate::{Result, label};
+use crate::output::{Output, duration, fact, now, table};
+use crate::{Result, label, schedules};
 
 /// Pause between two answers of `--watch`.
 const WATCH: Duration = Duration::from_secs(2);
@@ -53,7 +53,7 @@ fn show(stats: &Stats) -> String {
     let parts = [
         show_queues(&stats.queues),
         streams,
-        show_schedules(&stats.schedules),
+        schedules::show(&stats.schedules),
         facts,
     ];
     parts.join("\n\n")
@@ -89,34 +89,6 @@ fn show_queues(queues: &[QueueStats]) -> String {
         "state",
     ];
     table(headings, &[1, 2, 3, 4, 5, 6], rows.collect(), "no queues")
-}
-
-pub(crate) async fn schedules(store: &BoxedStore, output: &Output) -> Result<u8> {
-    let mut all = Vec::<ScheduleInfo>::new();
-    loop {
-        let last = all.last().map_or("", |schedule| &schedule.name);
-        let page = store.schedules(last, PAGE).await?;
-        if page.is_empty() {
-            break;
-        }
-        all.extend(page);
-    }
-    output.print(&all, || show_schedules(&all))?;
-    Ok(0)
-}
-
-fn show_schedules(schedules: &[ScheduleInfo]) -> String {
-    let rows = schedules.iter().map(|schedule| {
-        [
-            schedule.name.clone(),
-            schedule.spec.clone(),
-            label::of_stored(&schedule.queue),
-            schedule.fired_at.map_or("-".to_owned(), time),
-            time(schedule.next_at),
-        ]
-    });
-    let headings = ["schedule", "spec", "queue", "last fired", "next"];
-    table(headings, &[], rows.collect(), "no schedules")
 }
 
 pub(crate) async fn locks(store: &BoxedStore, output: &Output) -> Result<u8> {

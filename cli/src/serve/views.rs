@@ -339,32 +339,6 @@ pub(super) async fn streams(Visit { site, base }: Visit) -> Page {
     Page::new("Streams", base, content)
 }
 
-pub(super) async fn schedules(Visit { site, base }: Visit) -> Page {
-    let schedules = or_error!(base, site.store.schedules("", LIST).await);
-    let now = now();
-    let rows = schedules.iter().map(|schedule| {
-        let next = schedule.next_at.saturating_sub(now);
-        let next = match next {
-            ..0 => format!("{} late", duration(-next)),
-            next => format!("in {}", duration(next)),
-        };
-        let fired = schedule.fired_at.map_or("–".to_owned(), time);
-        [
-            schedule.name.clone(),
-            schedule.spec.clone(),
-            label::of_stored(&schedule.queue),
-            fired,
-            next,
-        ]
-    });
-    let headings = ["Schedule", "Spec", "Queue", "Last fired", "Next"];
-    Page::new(
-        "Schedules",
-        base,
-        list(headings, rows.collect(), "There are no schedules."),
-    )
-}
-
 pub(super) async fn locks(Visit { site, base }: Visit) -> Page {
     let locks = or_error!(base, site.store.locks("", LIST).await);
     let now = now();

@@ -241,3 +241,65 @@ async fn queues_whose_names_look_alike_are_operated_separately() -> alkstore::Re
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn schedules_are_paused_resumed_and_run_by_the_page_and_the_command() -> alkstore::Result<()>
+{
+    for target in Target::both() {
+        let store = target.open().await;
+        let reports = store.queue("reports", QueueOpts::default())?;
+        let opts = alkstore::CronOpts::default();
+        store
+            .schedule_cron("report", "30 8 * * *", "Asia/Tokyo", &reports, &(), opts)
+            .await?;
+        assert_eq!(
+            target
+                .run(&["schedule", "report"])
+                .matches("T23:30:00Z")
+                .count(),
+            1 + 5
+        );
+        let site = router(store.clone(), PageOpts::default().allow_changes(true));
+        let path = "/schedules?name=report";
+
+        assert!(
+            target
+                .run(&["schedule", "report", "pause"])
+                .contains("paused")
+        );
+        let (_, page) = get(&site, "/schedules").await;
+        assert!(
+            page.contains("Resume") && page.contains("in Asia/Tokyo"),
+            "{page}"
+        );
+        assert_eq!(
+            post(&site, path, &[], "change=resume").await,
+            StatusCode::SEE_OTHER
+        );
+        assert!(!target.run(&["schedules"]).contains("paused"));
+        post(&site, path, &[], "change=pause").await;
+        assert!(target.run(&["schedules"]).contains("paused"));
+        assert!(
+            !target
+                .run(&["schedule", "report", "resume"])
+                .contains("paused")
+        );
+
+        let reads = router(store, PageOpts::default());
+        assert_eq!(
+            post(&reads, path, &[], "change=run").await,
+            StatusCode::FORBIDDEN
+        );
+        post(&site, path, &[], "change=run").await;
+        target.run(&["schedule", "report", "run"]);
+        assert_eq!(reports.claim_batch("w", 9).await?.len(), 2);
+
+        assert_eq!(
+            post(&site, "/schedules?name=x", &[], "change=run").await,
+            StatusCode::NOT_FOUND
+        );
+        let missing = crate::support::run(&target.url(), &["schedule", "x", "run"], "");
+        assert_eq!(missing.status.code(), Some(4));
+    }
+    Ok(())
+}

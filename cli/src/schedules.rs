@@ -1,0 +1,114 @@
+//! Schedules: their boundaries, and changes to them.
+
+use alkstore::{BoxedStore, ScheduleInfo};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::output::{Output, table, time, visible};
+use crate::{NOT_FOUND, Result, label};
+
+/// A change to a schedule.
+#[derive(Debug, Clone, Copy, clap::ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Action {
+    /// Fires no boundary from now on
+    Pause,
+    /// Fires boundaries again
+    Resume,
+    /// Enqueues its job now, and leaves its boundaries as they are
+    Run,
+}
+
+impl Action {
+    /// Returns `None` if there is no such schedule, and otherwise the id of the job that was enqueued, if any.
+    pub(crate) async fn apply(self, store: &BoxedStore, name: &str) -> Result<Option<Option<i64>>> {
+        Ok(match self {
+            Self::Pause => store.pause_schedule(name).await?.then_some(None),
+            Self::Resume => store.resume_schedule(name).await?.then_some(None),
+            Self::Run => store.run_schedule(name).await?.map(Some),
+        })
+    }
+}
+
+#[derive(Serialize)]
+struct Detailed<'s> {
+    #[serde(flatten)]
+    schedule: &'s ScheduleInfo,
+    next_boundaries: Vec<i64>,
+}
+
+pub(crate) async fn list(store: &BoxedStore, output: &Output) -> Result<u8> {
+    let all = all(store).await?;
+    output.print(&all, || show(&all))?;
+    Ok(0)
+}
+
+pub(crate) async fn one(
+    store: &BoxedStore,
+    name: &str,
+    action: Option<Action>,
+    output: &Output,
+) -> Result<u8> {
+    if let Some(action) = action
+        && let Some(Some(id)) = action.apply(store, name).await?
+    {
+        output.print(&json!({ "ids": [id] }), || format!("enqueued job {id}"))?;
+        return Ok(0);
+    }
+    let all = all(store).await?;
+    let Some(schedule) = all.iter().find(|schedule| schedule.name == name) else {
+        eprintln!("alkstore: there is no schedule {}", visible(name));
+        return Ok(NOT_FOUND);
+    };
+    let next_boundaries = schedule.next_boundaries();
+    let next = next_boundaries.iter().map(|at| [time(*at)]).collect();
+    output.print(
+        &Detailed {
+            schedule,
+            next_boundaries,
+        },
+        || {
+            let next = table(["next boundaries"], &[], next, "no next boundary");
+            format!("{}\n\n{next}", show(std::slice::from_ref(schedule)))
+        },
+    )?;
+    Ok(0)
+}
+
+async fn all(store: &BoxedStore) -> Result<Vec<ScheduleInfo>> {
+    let mut all = Vec::<ScheduleInfo>::new();
+    loop {
+        let last = all.last().map_or("", |schedule| &schedule.name);
+        let page = store.schedules(last, 1000).await?;
+        if page.is_empty() {
+            return Ok(all);
+        }
+        all.extend(page);
+    }
+}
+
+pub(crate) fn show(schedules: &[ScheduleInfo]) -> String {
+    let rows = schedules.iter().map(|schedule| {
+        [
+            schedule.name.clone(),
+            spec(schedule),
+            label::of_stored(&schedule.queue),
+            schedule.fired_at.map_or("-".to_owned(), time),
+            if schedule.is_paused {
+                "paused".to_owned()
+            } else {
+                time(schedule.next_at)
+            },
+        ]
+    });
+    let headings = ["schedule", "spec", "queue", "last fired", "next"];
+    table(headings, &[], rows.collect(), "no schedules")
+}
+
+/// Returns the spec with its time zone.
+pub(crate) fn spec(schedule: &ScheduleInfo) -> String {
+    match &schedule.zone {
+        Some(zone) => format!("{} in {zone}", schedule.spec),
+        None => schedule.spec.clone(),
+    }
+}

@@ -1,0 +1,109 @@
+//! The page of schedules, and its changes.
+
+use alkstore::ScheduleInfo;
+use axum::Form;
+use axum::extract::Query;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::page::{Page, Visit, link};
+use crate::label;
+use crate::output::{duration, now, time};
+use crate::schedules::{Action, spec};
+
+#[derive(Deserialize)]
+pub(super) struct Notice {
+    /// Id of a job that was just enqueued.
+    job: Option<i64>,
+}
+
+pub(super) async fn list(Visit { site, base }: Visit, Query(notice): Query<Notice>) -> Page {
+    let schedules = match site.store.schedules("", 1000).await {
+        Ok(schedules) => schedules,
+        Err(error) => {
+            return Page::error(StatusCode::SERVICE_UNAVAILABLE, base, &format!("{error:#}"));
+        }
+    };
+    let content = html! {
+        @if let Some(job) = notice.job { p.notice role="status" { "Enqueued job " (job) "." } }
+        div.live {
+            @if schedules.is_empty() {
+                p.empty { "There are no schedules." }
+            } @else {
+                div.scroll { table {
+                    thead { tr {
+                        @for heading in ["Schedule", "Spec", "Queue", "Last fired", "Next", "Boundaries"] {
+                            th scope="col" { (heading) }
+                        }
+                        @if site.opts.allow_changes { th scope="col" { span.hidden { "Change" } } }
+                    } }
+                    tbody { @for schedule in &schedules { (row(schedule, site.opts.allow_changes)) } }
+                } }
+            }
+        }
+    };
+    Page::new("Schedules", base, content)
+}
+
+fn row(schedule: &ScheduleInfo, allow_changes: bool) -> Markup {
+    let switch = if schedule.is_paused {
+        ("resume", "Resume")
+    } else {
+        ("pause", "Pause")
+    };
+    html! {
+        tr {
+            th scope="row" { (schedule.name) }
+            td { (spec(schedule)) }
+            td { (label::of_stored(&schedule.queue)) }
+            td { (schedule.fired_at.map_or("–".to_owned(), time)) }
+            td {
+                @match schedule.next_at.saturating_sub(now()) {
+                    _ if schedule.is_paused => span.badge { "paused" },
+                    late @ ..0 => { (duration(late.saturating_neg())) " late" }
+                    next => { "in " (duration(next)) }
+                }
+            }
+            td { @for at in schedule.next_boundaries() { div { time { (time(at)) } } } }
+            @if allow_changes {
+                // A field of the form would change the line breaks in a name.
+                td { form method="post" action=(link("schedules", &[("name", &schedule.name)])) {
+                    @for (action, label) in [switch, ("run", "Run now")] {
+                        button name="change" value=(action) aria-label={ (label) ": " (schedule.name) } { (label) }
+                    }
+                } }
+            }
+        }
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct Named {
+    name: String,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Change {
+    change: Action,
+}
+
+pub(super) async fn change(
+    Visit { site, base }: Visit,
+    Query(named): Query<Named>,
+    Form(form): Form<Change>,
+) -> Response {
+    let (status, error) = match form.change.apply(&site.store, &named.name).await {
+        Ok(Some(job)) => {
+            let notice = job.map(|job| format!("?job={job}")).unwrap_or_default();
+            return Redirect::to(&format!("{base}schedules{notice}")).into_response();
+        }
+        Ok(None) => (
+            StatusCode::NOT_FOUND,
+            "There is no such schedule.".to_owned(),
+        ),
+        Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}")),
+    };
+    Page::error(status, base, &error).into_response()
+}
