@@ -58,3 +58,13 @@ pub struct EnginesGuide;
 #[cfg(doctest)]
 #[doc = include_str!("../guide/operating.md")]
 pub struct OperatingGuide;
+
+/// The code examples of the guide page `locks`.
+#[cfg(doctest)]
+#[doc = include_str!("../guide/locks.md")]
+pub struct LocksGuide;
+
+/// The code examples of the guide page `schedules`.
+#[cfg(doctest)]
+#[doc = include_str!("../guide/schedules.md")]
+pub struct SchedulesGuide;

@@ -12,7 +12,7 @@ mod shop;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use alkstore::{Outbox, QueueOpts, ScheduleOpts, Store, Stream, TypedQueue};
+use alkstore::{CronOpts, Outbox, QueueOpts, Store, Stream, TypedQueue};
 use serde::{Deserialize, Serialize};
 
 pub use shop::{Customer, Shop};
@@ -61,15 +61,23 @@ impl<E: Shop> App<E> {
         partner: SocketAddr,
     ) -> Result<Arc<Self>, BoxError> {
         let store = E::open(&pool, options).await?;
-        let opts = ScheduleOpts::default();
+        let closing = store.queue("closing", QueueOpts::default())?.typed();
+        let opts = CronOpts::default();
         store
-            .schedule("close the day", "@every 1d", "closing", &(), opts)
+            .schedule_cron(
+                "close the day",
+                "0 22 * * *",
+                "Europe/Berlin",
+                &closing,
+                &(),
+                opts,
+            )
             .await?;
         Ok(Arc::new(Self {
             pool,
             packing: store.queue("packing", QueueOpts::default())?.typed(),
             mail: store.queue("mail", QueueOpts::default())?.typed(),
-            closing: store.queue("closing", QueueOpts::default())?.typed(),
+            closing,
             orders: store.stream("orders")?,
             bills: store.outbox("bills")?,
             store,

@@ -67,16 +67,17 @@ async fn bill<E: Shop>(message: Attempt<Arc<App<E>>>, order: Order) -> Result<Do
 /// Closes the day, one instance at a time.
 async fn close_day<E: Shop>(attempt: Attempt<Arc<App<E>>>, (): ()) -> Result<Outcome, Failure> {
     let store = &attempt.state.store;
-    let owner = format!("job {}, claim {}", attempt.id, attempt.claims);
-    let Some(lock) = store.try_lock("books", &owner, 30).await? else {
+    let closed = store.with_lock("books", 30, async |lock| {
+        // Slow work, such as a report, belongs here. If this process is suspended meanwhile and another
+        // closes the day, the token of this one is too old, and its write changes nothing.
+        let mut tx = store.begin_tx().await?;
+        let orders = E::close_day(tx.connection(), lock.token()).await?;
+        tx.commit().await?;
+        Ok::<_, Failure>(orders)
+    });
+    let Some(orders) = closed.await? else {
         return Ok(Outcome::Snooze(Duration::from_secs(10)));
     };
-    // Slow work, such as a report, belongs here. If the lock lapses meanwhile and another instance
-    // closes the day, the token of this one is too old, and its write changes nothing.
-    let mut tx = store.begin_tx().await?;
-    let orders = E::close_day(tx.connection(), lock.token()).await?;
-    tx.commit().await?;
-    lock.release().await?;
     println!("the day is closed, with {orders} orders");
     Ok(Outcome::Done)
 }

@@ -39,6 +39,9 @@ async fn start(partner: &Partner) -> SocketAddr {
 }
 
 async fn orders_are_processed<E: Shop>(pool: E::Pool, options: E::Options, clock: Clock) {
+    // The next midnight in UTC is far from the closing of a day.
+    let now = std::time::UNIX_EPOCH.elapsed().expect("a time").as_secs();
+    clock.advance(Duration::from_secs(86_400 - now % 86_400));
     let partner = Partner::default();
     let app = App::<E>::open(pool, options, start(&partner).await)
         .await
