@@ -68,6 +68,8 @@ impl Work<'_> {
         let rules = self.rules;
         let name = (new.job.queue.to_owned(), new.key.to_owned());
         self.end_if_expired(&name);
+        // The run that follows may have expired, too.
+        self.end_if_expired(&name);
         let free_at = |key: &TakenKey| key.free_at.is_none_or(|free_at| free_at > rules.now);
         let taken = self.state.keys.get(&name).filter(|key| free_at(key));
         let Some(taken) = taken.filter(|_| !rules.breaks(Fault::UniqueKeysIgnored)) else {
