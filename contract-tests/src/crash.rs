@@ -14,6 +14,7 @@
 //! `ALKSTORE_CRASH_ROUNDS` sets the number of signals, and `ALKSTORE_UNIQUE_ENQUEUES` that of the enqueues by each
 //! of 16 processes.
 
+pub mod capture;
 pub mod consumer;
 
 use std::process::{Child, Command, Stdio};

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use alkstore::engine::Backend;
 use alkstore::testing::Clock;
-use alkstore::{BoxedEngine, Engine, Result, Store};
+use alkstore::{BoxedEngine, Engine, Error, Result, Store};
 use futures::future::BoxFuture;
 
 use crate::Extension;
+use crate::sql::SqlCall;
 
 /// The connection type of a harness's engine.
 pub type Conn<H> = <<H as Harness>::Engine as Backend>::Conn;
@@ -84,6 +85,26 @@ pub trait Harness: Sized + Send + Sync + 'static {
     /// Returns `true` if the engine has this extension. By default it has none, and their cases are
     /// skipped.
     fn has(&self, _extension: Extension) -> bool {
+        false
+    }
+
+    /// Runs an enqueue or append as plain SQL in the transaction of the connection, for
+    /// [`Extension::SqlProducers`]. By default it fails.
+    fn call_sql(
+        connection: &mut Conn<Self>,
+        call: &SqlCall,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (connection, call);
+        async {
+            Err(Error::database(
+                "running SQL failed",
+                "the harness lacks `call_sql`",
+            ))
+        }
+    }
+
+    /// Returns `true` if receivers notice new rows themselves, so that a producer has no wake to leave out.
+    fn watches_commits(&self) -> bool {
         false
     }
 
@@ -210,6 +231,14 @@ impl<H: Harness> Harness for Boxed<H> {
 
     fn has(&self, extension: Extension) -> bool {
         self.0.has(extension)
+    }
+
+    async fn call_sql(connection: &mut (dyn Any + Send), call: &SqlCall) -> Result<()> {
+        H::call_sql(Self::downcast(connection), call).await
+    }
+
+    fn watches_commits(&self) -> bool {
+        self.0.watches_commits()
     }
 
     fn notify_limit(&self) -> Option<usize> {

@@ -114,6 +114,7 @@ pub mod model;
 pub mod postgres_server;
 pub mod reference;
 mod run;
+pub mod sql;
 pub mod stops;
 pub mod stress;
 mod support;

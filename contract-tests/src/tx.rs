@@ -6,6 +6,8 @@ mod effects;
 mod joined;
 mod observer;
 mod outcome;
+mod sql;
+mod sql_parity;
 mod waiting;
 mod write;
 
@@ -19,6 +21,8 @@ use cancel::*;
 use effects::*;
 use joined::*;
 use outcome::*;
+use sql::*;
+use sql_parity::*;
 use waiting::*;
 use write::*;
 
@@ -79,6 +83,14 @@ alkstore_macros::cases! {
     a_dropped_with_tx_leaves_all_or_nothing,
     an_applications_rollback_is_complete_after_a_dropped_operation,
     a_dropped_write_leaves_all_or_nothing,
+    sql_commits_and_rolls_back_with_its_transaction,
+    sql_wakes_queues_and_streams,
+    sql_can_leave_out_the_wake,
+    json_from_sql_that_cannot_be_decoded_fails_its_job_alone,
+    sql_stores_the_same_rows_as_the_api,
+    sql_resolves_unique_keys_like_the_api,
+    sql_ends_an_expired_job_that_has_its_key,
+    sql_refuses_the_same_arguments_as_the_api,
 }
 
 /// Reads in a transaction return its own writes.

@@ -55,7 +55,7 @@ pub async fn work<H: Harness>(store: Store<H::Engine>) {
 }
 
 /// Calls `sample` until the consumer has reached an offset.
-async fn reach<E: Engine>(stream: &Stream<E>, offset: i64, mut sample: impl FnMut()) {
+pub(super) async fn reach<E: Engine>(stream: &Stream<E>, offset: i64, mut sample: impl FnMut()) {
     let (mut saved, mut moved) = (0, Instant::now());
     while saved < offset {
         let now = stream.get_offset("c").await.unwrap();

@@ -8,6 +8,7 @@ use alkstore::testing::Clock;
 use alkstore::{Result, Store};
 
 use super::{Database, Fault, Reference, ReferenceConn, ReferenceTx};
+use crate::sql::SqlCall;
 use crate::{Body, Extension, Harness};
 
 /// A database of the reference engine for one case.
@@ -72,6 +73,10 @@ impl Harness for ReferenceHarness {
 
     async fn insert_row(connection: &mut ReferenceConn, key: &str) -> Result<()> {
         connection.insert_row(key)
+    }
+
+    async fn call_sql(connection: &mut ReferenceConn, call: &SqlCall) -> Result<()> {
+        connection.call_sql(call).await
     }
 
     async fn count_rows(connection: &mut ReferenceConn) -> Result<i64> {

@@ -1,5 +1,7 @@
 //! Transactions: a copy of the state that replaces it at the commit.
 
+mod sql;
+
 use std::mem;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;

@@ -1,7 +1,9 @@
 //! Processes that are killed or suspended. They run this test binary.
 
+use alkstore::{Error, Result};
 use alkstore_contract_tests::{Harness as _, crash};
 use alkstore_postgres::Postgres;
+use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 
 use crate::harness::PostgresHarness;
 
@@ -51,4 +53,34 @@ async fn the_memory_of_a_consumer_does_not_grow_with_its_backlog() {
 #[ignore = "started by another test of this module, in a process of its own"]
 async fn consumer_process() {
     crash::consumer::work::<PostgresHarness>(crash::open::<Postgres>().await).await;
+}
+
+impl crash::capture::Capture for PostgresHarness {
+    const TRIGGER: &str = "
+        CREATE FUNCTION capture() RETURNS trigger LANGUAGE plpgsql AS $$
+        BEGIN
+            PERFORM alkstore.append('accounts',
+                jsonb_build_object('id', new.id, 'change', new.balance - old.balance), key => new.id::text);
+            RETURN NULL;
+        END $$;
+        CREATE TRIGGER capture AFTER UPDATE ON accounts FOR EACH ROW EXECUTE FUNCTION capture()";
+
+    async fn query(connection: &mut PgConnection, sql: String) -> Result<Vec<i64>> {
+        let rows = connection.fetch_all(AssertSqlSafe(sql)).await;
+        let rows = rows.map_err(|error| Error::database("business SQL failed", error))?;
+        Ok(rows.iter().map(|row| row.get(0)).collect())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_consumer_of_captured_changes_ends_with_the_sum_of_the_table() {
+    let harness = PostgresHarness::new().await;
+    let start = || crash::process("crash::capture_process", &harness.url());
+    crash::capture::run(&harness, start).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "started by another test of this module, in a process of its own"]
+async fn capture_process() {
+    crash::capture::work::<PostgresHarness>(crash::open::<Postgres>().await).await;
 }

@@ -9,6 +9,7 @@ use alkstore::engine::Backend as _;
 use alkstore::testing::Clock;
 use alkstore::{Error, Result, Store};
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
+use alkstore_contract_tests::sql::{SqlCall, SqlValue};
 use alkstore_contract_tests::{Body, Extension, Harness};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{Connection as _, PgConnection, PgPool, Row as _};
@@ -110,6 +111,32 @@ impl Harness for PostgresHarness {
         let insert = sqlx::query("INSERT INTO business VALUES ($1)").bind(key);
         insert.execute(connection).await.map_err(Self::database)?;
         Ok(())
+    }
+
+    async fn call_sql(connection: &mut PgConnection, call: &SqlCall) -> Result<()> {
+        let arguments = call.arguments.keys().zip(1..).map(|(name, n)| match *name {
+            "headers" => format!("headers => ${n}::jsonb"),
+            _ => format!("{name} => ${n}"),
+        });
+        let text = format!(
+            "SELECT alkstore.{}({})",
+            call.function,
+            Vec::from_iter(arguments).join(", ")
+        );
+        let mut query = sqlx::query(sqlx::AssertSqlSafe(text)).persistent(false);
+        for value in call.arguments.values() {
+            query = match value {
+                SqlValue::Text(text) => query.bind(text),
+                SqlValue::Integer(integer) => query.bind(integer),
+                SqlValue::Boolean(boolean) => query.bind(boolean),
+                other => panic!("{other:?} cannot be bound"),
+            };
+        }
+        query
+            .execute(connection)
+            .await
+            .map(drop)
+            .map_err(Self::database)
     }
 
     async fn count_rows(connection: &mut PgConnection) -> Result<i64> {

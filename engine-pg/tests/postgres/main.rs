@@ -12,6 +12,7 @@ mod bouncer;
 mod busy_commits;
 mod cancel;
 mod claim;
+mod clients;
 mod cost;
 #[cfg(unix)]
 mod crash;
@@ -32,6 +33,7 @@ mod runtimes;
 mod schema;
 mod server;
 mod sessions;
+mod sql_producers;
 mod staged;
 mod staged_crash;
 mod stream;

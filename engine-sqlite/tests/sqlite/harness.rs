@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use alkstore::testing::Clock;
 use alkstore::{Error, Result, Store};
+use alkstore_contract_tests::sql::{SqlCall, SqlValue};
 use alkstore_contract_tests::{Body, Extension, Harness};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 use sqlx::{Connection as _, SqliteConnection, SqlitePool};
@@ -76,6 +77,30 @@ impl Harness for SqliteHarness {
             .await
             .map(|_| ())
             .map_err(failed)
+    }
+
+    async fn call_sql(connection: &mut SqliteConnection, call: &SqlCall) -> Result<()> {
+        let names = Vec::from_iter(call.arguments.keys().copied());
+        let text = format!(
+            "INSERT INTO alkstore_{} ({}) VALUES ({})",
+            call.function,
+            names.join(", "),
+            vec!["?"; names.len()].join(", ")
+        );
+        let mut query = sqlx::query(sqlx::AssertSqlSafe(text));
+        for value in call.arguments.values() {
+            query = match value {
+                SqlValue::Text(text) => query.bind(text),
+                SqlValue::Integer(integer) => query.bind(integer),
+                SqlValue::Boolean(boolean) => query.bind(boolean),
+                other => panic!("{other:?} cannot be bound"),
+            };
+        }
+        query.execute(connection).await.map(drop).map_err(failed)
+    }
+
+    fn watches_commits(&self) -> bool {
+        true
     }
 
     async fn count_rows(connection: &mut SqliteConnection) -> Result<i64> {

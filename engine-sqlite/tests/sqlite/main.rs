@@ -7,6 +7,7 @@
 )]
 
 mod cancel;
+mod clients;
 #[cfg(unix)]
 mod crash;
 mod file_handles;
@@ -19,6 +20,7 @@ mod open;
 mod options;
 mod process;
 mod reader;
+mod sql_producers;
 mod stress;
 mod support;
 mod transaction;
