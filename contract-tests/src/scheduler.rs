@@ -1,10 +1,14 @@
 //! Schedules and their runners.
 
 mod clock;
+mod control;
+mod cron;
+mod cron_fire;
 mod fire;
 mod lead;
 mod register;
 mod stop;
+mod wall_clock;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,6 +20,9 @@ use crate::Harness;
 use crate::support::within;
 
 use clock::*;
+use control::*;
+use cron::*;
+use cron_fire::*;
 use fire::*;
 use lead::*;
 use register::*;
@@ -68,6 +75,26 @@ alkstore_macros::cases! {
     a_lapsed_lock_can_be_resumed_unless_it_was_acquired_since,
     a_schedule_advances_from_its_current_boundary_only,
     a_schedule_snapshot_starts_with_the_most_overdue,
+
+    cron_specs_have_their_boundaries_in_their_zone,
+    invalid_cron_specs_are_refused_with_their_cause,
+    cron_boundaries_follow_clock_changes,
+    the_same_cron_spec_and_zone_keep_the_boundary,
+    both_kinds_of_schedules_share_their_names,
+
+    a_cron_job_has_the_options_of_its_queue,
+    a_handler_reads_its_boundary_in_each_attempt,
+    two_runners_fire_each_cron_boundary_of_a_year_once,
+    two_leaders_fire_a_cron_boundary_once,
+    missed_cron_boundaries_fire_by_the_rule_of_their_schedule,
+    a_stored_cron_boundary_fires_as_stored,
+    a_cron_schedule_outlasts_a_clock_that_goes_back,
+
+    a_paused_schedule_fires_nothing_until_it_is_resumed,
+    a_replaced_schedule_stays_paused,
+    a_cron_schedule_and_a_resume_wake_the_runners,
+    running_a_schedule_now_changes_no_boundary,
+    a_runner_of_intervals_leaves_other_schedules_alone,
 
     a_runner_ends_when_its_token_is_cancelled,
     a_runner_with_a_cancelled_token_ends_at_once,

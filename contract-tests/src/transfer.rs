@@ -3,17 +3,19 @@
 use std::time::Duration;
 
 use alkstore::{
-    Engine, EnqueueOpts, Error, OnConflict, QueueOpts, Record, ScheduleOpts, Store, StreamInfo,
+    CatchUp, CronOpts, Engine, EnqueueOpts, Error, OnConflict, QueueOpts, Record, ScheduleOpts,
+    Store, StreamInfo,
 };
 
 use crate::reference::{Database, Reference};
 use crate::support::{offsets, read_all};
-use crate::{Harness, model};
+use crate::{Extension, Harness, model};
 
 alkstore_macros::cases! {
     transfer:
     a_copy_to_another_engine_and_back_changes_nothing,
     any_database_can_be_copied,
+    cron_and_paused_schedules_are_copied_or_refused,
     numbers_continue_after_a_copy,
     a_copied_claim_lapses_and_its_job_runs_again,
     only_an_empty_database_is_a_target,
@@ -294,4 +296,56 @@ async fn an_import_that_is_cut_off_does_not_finish<H: Harness>(h: &H) {
     assert!(error.to_string().contains("cut off"), "{error}");
     copy(&source, &target).await;
     assert_eq!(records(&target).await, records(&source).await);
+}
+
+/// Cron and paused schedules have a kind of record of their own. An engine without them refuses it.
+async fn cron_and_paused_schedules_are_copied_or_refused<H: Harness>(h: &H) {
+    let (source, target) = (reference(), h.open().await);
+    let queue = source
+        .queue("q", QueueOpts::default().max_attempts(7))
+        .unwrap();
+    for (name, rule) in [
+        ("a", CatchUp::All),
+        ("b", CatchUp::Skip),
+        ("c", CatchUp::Latest),
+    ] {
+        let opts = CronOpts::default().catch_up(rule).priority(3);
+        source
+            .schedule_cron(name, "@daily", "Asia/Tokyo", &queue, name, opts)
+            .await
+            .unwrap();
+    }
+    for name in ["d", "e"] {
+        source
+            .schedule(name, "@every 1h", "q", name, ScheduleOpts::default())
+            .await
+            .unwrap();
+    }
+    for name in ["b", "e"] {
+        source.pause_schedule(name).await.unwrap();
+    }
+    let before = records(&source).await;
+    let text = serde_json::to_string(&before).unwrap();
+    assert_eq!(text.matches("extended_schedule").count(), 4);
+    let import = target.import("test").await.unwrap();
+    let write = async |text: &str| {
+        import
+            .write(&serde_json::from_str::<Vec<_>>(text).unwrap())
+            .await
+    };
+    let mislabelled = write(&text.replace("extended_schedule", "schedule")).await;
+    assert!(matches!(mislabelled, Err(Error::InvalidArgument { .. })));
+    if let Err(error) = write(&text).await {
+        assert!(!h.has(Extension::Cron), "{error}");
+        assert!(error.to_string().contains("extended_schedule"), "{error}");
+        assert_eq!(target.schedules("", 9).await.unwrap(), []);
+        return;
+    }
+    assert_eq!(
+        target.schedules("", 9).await.unwrap(),
+        source.schedules("", 9).await.unwrap()
+    );
+    source.unschedule("a").await.unwrap();
+    copy(&source, &target).await;
+    assert_eq!(records(&target).await, before[1..]);
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use alkstore::engine::{ClaimId, Completion, Outcome, Queues as _, Schedules as _, Scope};
 use alkstore::{
-    EnqueueOpts, EnqueueOutcome, JobState, Migrate, OnConflict, QueueOpts, ScheduleOpts, Store,
+    CronOpts, EnqueueOpts, EnqueueOutcome, JobState, Migrate, OnConflict, QueueOpts, ScheduleOpts,
+    Store,
 };
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer, ServerOptions};
 use alkstore_postgres::PostgresOptions;
@@ -327,4 +328,40 @@ async fn the_owner_of_the_schema_gets_the_same_from_printed_migrations() {
     open(&applied).await.close().await;
     assert_eq!(printed.sql(OBJECTS), applied.sql(OBJECTS));
     printed.sql(&format!("DROP OWNED BY {role}; DROP ROLE {role}"));
+}
+
+#[tokio::test]
+async fn the_first_cron_schedule_or_pause_raises_the_version() {
+    for is_cron in [true, false] {
+        let database = database();
+        let store = open(&database).await;
+        let version = async || store.stats().await.unwrap().facts["schema_version"];
+        store
+            .schedule("s", "@every 1h", "q", &1, ScheduleOpts::default())
+            .await
+            .unwrap();
+        store.run_schedule("s").await.unwrap();
+        store.resume_schedule("s").await.unwrap();
+        assert_eq!(version().await, 4);
+        if is_cron {
+            let queue = store.queue("q", QueueOpts::default()).unwrap();
+            store
+                .schedule_cron("c", "@daily", "UTC", &queue, &1, CronOpts::default())
+                .await
+                .unwrap();
+        } else {
+            store.pause_schedule("s").await.unwrap();
+        }
+        assert_eq!(version().await, 11);
+
+        // A process of an earlier release sets these columns when it registers the name.
+        let mut tx = store.begin_tx().await.unwrap();
+        let replace = sqlx::query("UPDATE alkstore.schedules SET interval_s = 60, next_at = 5");
+        let error = replace
+            .execute(tx.connection())
+            .await
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("schedule_needs_a_later_release"), "{error}");
+    }
 }

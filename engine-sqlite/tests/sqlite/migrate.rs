@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use alkstore::engine::{
     ClaimId, Completion, Locks as _, Outcome, Queues as _, Schedules as _, Scope,
 };
-use alkstore::{EnqueueOpts, JobState, Migrate, OnConflict, QueueOpts, ScheduleOpts};
+use alkstore::{CronOpts, EnqueueOpts, JobState, Migrate, OnConflict, QueueOpts, ScheduleOpts};
 use alkstore_sqlite::SqliteOptions;
 use sqlx::Executor as _;
 
@@ -215,5 +215,41 @@ async fn a_database_of_each_revision_opens_after_its_tables_were_emptied() {
         let error = SqliteOptions::new().open(&files.database()).await;
         let error = format!("{:#}", error.expect_err("its version is unknown"));
         assert!(error.contains("a later release"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn the_first_cron_schedule_or_pause_raises_the_version() {
+    for is_cron in [true, false] {
+        let files = Files::new();
+        let store = files.open().await;
+        let version = async || store.stats().await.unwrap().facts["schema_version"];
+        store
+            .schedule("s", "@every 1h", "q", &1, ScheduleOpts::default())
+            .await
+            .unwrap();
+        store.run_schedule("s").await.unwrap();
+        store.resume_schedule("s").await.unwrap();
+        assert_eq!(version().await, 3);
+        if is_cron {
+            let queue = store.queue("q", QueueOpts::default()).unwrap();
+            store
+                .schedule_cron("c", "@daily", "UTC", &queue, &1, CronOpts::default())
+                .await
+                .unwrap();
+        } else {
+            store.pause_schedule("s").await.unwrap();
+        }
+        assert_eq!(version().await, 8);
+
+        // A process of an earlier release sets these columns when it registers the name.
+        let mut tx = store.begin_tx().await.unwrap();
+        let replace = sqlx::query("UPDATE __alkstore_schedules SET interval_s = 60, next_at = 5");
+        let error = replace
+            .execute(tx.connection())
+            .await
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("schedule_needs_a_later_release"), "{error}");
     }
 }

@@ -108,3 +108,6 @@ fn find_zone(name: &str) -> Option<TimeZone> {
         .ok()
         .filter(|zone| !zone.is_unknown())
 }
+
+#[cfg(test)]
+mod tests;

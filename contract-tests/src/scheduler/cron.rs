@@ -1,0 +1,154 @@
+//! Registration of cron schedules, and their boundaries.
+
+use alkstore::CatchUp::Latest;
+use alkstore::{CronOpts, Error};
+
+use super::wall_clock::*;
+use super::*;
+use crate::Extension;
+
+/// A spec is read on the wall clock of its zone.
+pub(super) async fn cron_specs_have_their_boundaries_in_their_zone<H: Harness>(h: &H) {
+    if Extension::Cron.skips(h) {
+        return;
+    }
+    let store = open_at(h, MONDAY + 10).await;
+    for (spec, first, days) in [
+        ("30 8 * * tue-FRI", 8 * HOUR + 1800, [1, 2, 3, 4, 8]),
+        ("0 0 * * 0", 0, [6, 13, 20, 27, 34]),
+        ("0 0 * * 7", 0, [6, 13, 20, 27, 34]),
+        ("@weekly", 0, [6, 13, 20, 27, 34]),
+        ("0 0 13 * fri", 0, [4, 11, 12, 18, 25]),
+        ("0 0 5-25/10 Jan,mar *", 0, [4, 14, 24, 64, 74]),
+        ("0 0 29 2 *", 0, [59, 1520, 2981, 4442, 5903]),
+        ("@yearly", 0, [366, 731, 1096, 1461, 1827]),
+    ] {
+        let expected = days.map(|day| MONDAY - HOUR + day * DAY + first);
+        assert_eq!(cron(&store, "s", spec, Latest).await, expected[0], "{spec}");
+        let info = listed(&store, "s").await;
+        assert_eq!(info.next_boundaries(), expected, "{spec}");
+        assert_eq!((&*info.spec, info.zone.as_deref()), (spec, Some(BERLIN)));
+    }
+}
+
+/// The refusal of a spec or zone names its cause, and nothing is stored.
+pub(super) async fn invalid_cron_specs_are_refused_with_their_cause<H: Harness>(h: &H) {
+    if Extension::Cron.skips(h) {
+        return;
+    }
+    let store = open_at(h, MONDAY + 10).await;
+    let queue = queue(&store, "q");
+    for (spec, zone, cause) in [
+        ("@daily", "Europe/Atlantis", "time zone"),
+        ("@daily", "", "time zone"),
+        ("@daily", "localtime", "time zone"),
+        ("@daily", "Etc/Unknown", "time zone"),
+        ("@daily", "+02:00", "time zone"),
+        ("0 0 0 * * *", "UTC", "five fields"),
+        ("", "UTC", "five fields"),
+        ("@reboot", "UTC", "five fields"),
+        ("@every 5m", "UTC", "`schedule`"),
+        ("0 0 30 2 *", "UTC", "never"),
+        ("60 * * * *", "UTC", "its minute"),
+        ("*/0 * * * *", "UTC", "its minute"),
+        ("1,,2 * * * *", "UTC", "its minute"),
+        ("0 24 * * *", "UTC", "its hour"),
+        ("0 17-9 * * *", "UTC", "its hour"),
+        ("0 0 L * *", "UTC", "its day of month"),
+        ("0 0 * mon *", "UTC", "its month"),
+        ("0 0 * * 8", "UTC", "its day of week"),
+        ("0 0 * * \0", "UTC", "its day of week"),
+        (&"0,".repeat(200), "UTC", "longer"),
+    ] {
+        let result = store
+            .schedule_cron("s", spec, zone, &queue, &1, CronOpts::default())
+            .await;
+        let is_named =
+            matches!(&result, Err(Error::InvalidSpec { reason, .. }) if reason.contains(cause));
+        assert!(is_named, "{spec} in {zone}: {result:?}");
+    }
+    let reserved = store.schedule_cron(
+        "__alkstore_s",
+        "@daily",
+        "UTC",
+        &queue,
+        &1,
+        CronOpts::default(),
+    );
+    assert!(matches!(reserved.await, Err(Error::ReservedName { .. })));
+    let interval = store.schedule("s", "0 0 * * *", "q", &1, ScheduleOpts::default());
+    let error = interval.await.unwrap_err().to_string();
+    assert!(error.contains("schedule_cron"), "{error}");
+    assert_eq!(store.schedules("", 9).await.unwrap(), []);
+}
+
+/// A skipped time fires at the end of the gap and a repeated one the first time. `*` follows elapsed time.
+pub(super) async fn cron_boundaries_follow_clock_changes<H: Harness>(h: &H) {
+    if Extension::Cron.skips(h) {
+        return;
+    }
+    let store = open_at(h, MONDAY + 10).await;
+    for (change, spec, minutes) in [
+        (SPRING, "30 2 * * *", [0, 1410, 2850]),
+        (SPRING, "0,30 2,3 * * *", [0, 30, 1380]),
+        (SPRING, "30 * * * *", [-30, 30, 90]),
+        (AUTUMN, "30 2 * * *", [-30, 1470, 2910]),
+        (AUTUMN, "30 * * * *", [-30, 30, 90]),
+        (AUTUMN, "30 */2 * * *", [-30, 30, 150]),
+    ] {
+        set_clock(h, &store, change - HOUR).await;
+        cron(&store, "s", spec, Latest).await;
+        let next = listed(&store, "s").await.next_boundaries();
+        assert_eq!(next[..3], minutes.map(|n| change + n * 60), "{spec}");
+    }
+}
+
+/// An overdue boundary outlasts a registration with the same spec and zone, and no other.
+pub(super) async fn the_same_cron_spec_and_zone_keep_the_boundary<H: Harness>(h: &H) {
+    if Extension::Cron.skips(h) {
+        return;
+    }
+    let store = open_at(h, MONDAY + 10).await;
+    let first = cron(&store, "s", "@daily", Latest).await;
+    h.advance(2 * DAY);
+    let other = queue(&store, "other");
+    for (zone, expected) in [
+        (BERLIN, first),
+        ("europe/berlin", first),
+        ("UTC", MONDAY + 3 * DAY),
+    ] {
+        let again = store.schedule_cron("s", "@daily", zone, &other, &2, CronOpts::default());
+        assert_eq!(again.await.unwrap().next_at, expected, "{zone}");
+        let info = listed(&store, "s").await;
+        assert_eq!((info.next_at, &*info.queue), (expected, "other"));
+    }
+}
+
+/// A name has one schedule, of the kind that was registered last.
+pub(super) async fn both_kinds_of_schedules_share_their_names<H: Harness>(h: &H) {
+    if Extension::Cron.skips(h) {
+        return;
+    }
+    let store = open_at(h, MONDAY + 10).await;
+    let other = h.open().await;
+    tokio::join!(
+        cron(&store, "s", "@daily", Latest),
+        cron(&other, "s", "@daily", Latest),
+        schedule(&other, "s", "@every 1h")
+    );
+    assert_eq!(store.stats().await.unwrap().schedules.len(), 1);
+    for _ in 0..2 {
+        schedule(&store, "s", "@every 1h").await;
+        h.advance(HOUR);
+        let jobs = fire_now(h, &store, "s").await;
+        assert_eq!((jobs.len(), jobs[0].boundary()), (1, None));
+        assert_eq!(listed(&store, "s").await.zone, None);
+        let next = cron(&store, "s", "@hourly", Latest).await;
+        h.advance(HOUR);
+        assert_eq!(boundaries(&fire_now(h, &store, "s").await), [next]);
+    }
+    assert!(store.unschedule("s").await.unwrap());
+    h.advance(DAY);
+    assert_eq!(fire_now(h, &store, "s").await, []);
+    assert_eq!(store.schedules("", 9).await.unwrap(), []);
+}

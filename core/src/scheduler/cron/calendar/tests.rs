@@ -1,0 +1,159 @@
+//! The calendar against a brute force that reads the wall clock in each minute of a year.
+
+use jiff::civil::date;
+use jiff::tz::Offset;
+use rstest::rstest;
+
+use super::*;
+
+const DAY: i64 = 24 * 60;
+
+/// A reading of the wall clock. Sunday is 0.
+#[derive(Clone, Copy)]
+struct Wall {
+    minute: i64,
+    hour: i64,
+    day: i8,
+    month: i8,
+    weekday: i8,
+}
+
+/// A spec, and its meaning without the parser.
+type Rule = (&'static str, fn(&Wall) -> bool);
+
+#[rustfmt::skip]
+const FIXED: [Rule; 10] = [
+    ("30 2 * * *", |t| t.minute == 30 && t.hour == 2),
+    ("0,15,45 1-3 * * 7", |t| matches!((t.minute, t.hour, t.weekday), (0 | 15 | 45, 1..=3, 0))),
+    ("*/20 1,2 * * Sat-SUN", |t| t.minute % 20 == 0 && matches!((t.hour, t.weekday), (1 | 2, 6 | 0))),
+    ("30 8 * * mon-fri", |t| matches!((t.minute, t.hour, t.weekday), (30, 8, 1..=5))),
+    ("59 23 13 * 5", |t| t.minute == 59 && t.hour == 23 && (t.day == 13 || t.weekday == 5)),
+    ("0 12 29-31 FEB,dec *", |t| matches!((t.minute, t.hour, t.day, t.month), (0, 12, 29.., 2 | 12))),
+    ("0 3 */10 */3 *", |t| t.minute == 0 && t.hour == 3 && t.day % 10 == 1 && t.month % 3 == 1),
+    ("@daily", |t| t.minute == 0 && t.hour == 0),
+    ("@weekly", |t| t.minute == 0 && t.hour == 0 && t.weekday == 0),
+    ("@monthly", |t| t.minute == 0 && t.hour == 0 && t.day == 1),
+];
+
+#[rustfmt::skip]
+const ELAPSED: [Rule; 4] = [
+    ("@hourly", |t| t.minute == 0),
+    ("*/15 * * * 0", |t| t.minute % 15 == 0 && t.weekday == 0),
+    ("30 */2 * * *", |t| t.minute == 30 && t.hour % 2 == 0),
+    ("59 1-5/2 * * *", |t| t.minute == 59 && matches!(t.hour, 1 | 3 | 5)),
+];
+
+fn instant(minute: i64) -> Timestamp {
+    Timestamp::from_second(minute * 60).unwrap()
+}
+
+/// Returns each minute of the days from `first_day` on, which counts from 1970.
+fn walls(first_day: i64) -> impl Iterator<Item = Wall> {
+    (first_day..).flat_map(|day| {
+        let date = Offset::UTC.to_datetime(instant(day * DAY));
+        let (day, month, weekday) = (
+            date.day(),
+            date.month(),
+            date.weekday().to_sunday_zero_offset(),
+        );
+        (0..DAY).map(move |n| Wall {
+            minute: n % 60,
+            hour: n / 60,
+            day,
+            month,
+            weekday,
+        })
+    })
+}
+
+#[rstest]
+#[case("Europe/Berlin", 2024)]
+#[case("America/New_York", 2024)]
+#[case("Australia/Lord_Howe", 2024)]
+#[case("Africa/Casablanca", 2024)]
+#[case("Pacific/Apia", 2011)]
+fn boundaries_equal_those_of_a_brute_force(#[case] name: &str, #[case] year: i16) {
+    let zone = find_zone(name).unwrap();
+    let start = Offset::UTC
+        .to_timestamp(date(year, 1, 1).into())
+        .unwrap()
+        .as_second()
+        / 60;
+    let end = start + 366 * DAY;
+    let walls: Vec<_> = walls(start / DAY - 1).take(369 * 24 * 60).collect();
+    let position = |minute| {
+        let offset = i64::from(zone.to_offset(instant(minute)).seconds()) / 60;
+        usize::try_from(minute + offset - start + DAY).unwrap()
+    };
+    let shown: Vec<_> = (start..=end)
+        .map(|minute| (minute * 60, position(minute)))
+        .collect();
+    let changes = shown.windows(2).filter(|pair| pair[1].1 != pair[0].1 + 1);
+    let changes: Vec<_> = changes.map(|pair| pair[1].0).collect();
+    assert!(changes.len() >= 2, "{changes:?}");
+
+    for (rules, is_fixed) in [(&FIXED[..], true), (&ELAPSED[..], false)] {
+        for (spec, matches) in rules {
+            let (mut expected, mut reached) = (Vec::new(), shown[0].1);
+            for &(at, wall) in &shown[1..] {
+                let mut fires = !is_fixed && matches(&walls[wall]);
+                while is_fixed && reached < wall {
+                    reached += 1;
+                    fires |= matches(&walls[reached]);
+                }
+                if fires {
+                    expected.push(at);
+                }
+            }
+            let calendar = Calendar::new(spec, name).unwrap();
+            assert_eq!(
+                calendar.latest(start * 60, end * 60, usize::MAX),
+                expected,
+                "{spec}"
+            );
+            assert_eq!(
+                calendar.latest(0, end * 60, 3),
+                expected[expected.len() - 3..],
+                "{spec}"
+            );
+            // A search may also begin next to a gap, or within a repeated hour.
+            let near = changes
+                .iter()
+                .flat_map(|change| (-12..12).map(move |n| change + n * 600));
+            for from in near.flat_map(|at| [at - 1, at, at + 1]) {
+                if let Some(next) = expected.get(expected.partition_point(|at| *at <= from)) {
+                    assert_eq!(calendar.after(from), Some(*next), "{spec} after {from}");
+                }
+            }
+        }
+    }
+}
+
+#[rstest]
+fn extreme_times_end_the_search(#[values("@yearly", "* * * * *")] spec: &str) {
+    let calendar = Calendar::new(spec, "Europe/Berlin").unwrap();
+    for time in [i64::MIN, Timestamp::MAX.as_second(), i64::MAX] {
+        assert_eq!(calendar.after(time), None);
+    }
+    assert_eq!(calendar.latest(i64::MIN, 0, 64).len(), 64);
+}
+
+#[test]
+fn a_random_spec_is_refused_or_has_a_boundary() {
+    let parts = [
+        "*", "0", "1", "7", "31", "99", "-", "/", ",", "sun", "feb", "WWW", "LLL", "é",
+    ];
+    let (mut rng, mut accepted) = (fastrand::Rng::with_seed(1), 0);
+    for _ in 0..3000 {
+        let field: String = (0..rng.usize(1..6))
+            .map(|_| parts[rng.usize(..parts.len())])
+            .collect();
+        let mut fields = ["*"; 5];
+        fields[rng.usize(..5)] = &field;
+        if let Ok(calendar) = Calendar::new(&fields.join(" "), "UTC") {
+            assert!(calendar.after(0) > Some(0), "{fields:?}");
+            accepted += 1;
+        }
+    }
+    assert!(accepted > 100, "{accepted}");
+}
