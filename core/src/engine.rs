@@ -20,10 +20,12 @@
 
 pub(crate) mod backend;
 pub(crate) mod batch;
+mod job;
 pub(crate) mod lock;
 pub(crate) mod migration;
 pub(crate) mod notify;
 pub(crate) mod operate;
+pub(crate) mod policy;
 pub(crate) mod queue;
 pub(crate) mod scheduler;
 pub(crate) mod stream;
@@ -36,6 +38,7 @@ pub use crate::deprecated::engine::*;
 pub use crate::lease_clock::LeaseClock;
 pub use crate::options::JobSettings;
 pub use crate::permits::{NoPermit, Permit, Permits};
+pub use crate::policy::pace::Pace;
 pub use crate::runtime::{LONGEST_WAIT, check_runtime, current_runtime, locked};
 pub use crate::telemetry::log_deaths;
 pub use crate::wake::{Topic, TopicKind, TopicSet, WakeHub};
@@ -46,14 +49,16 @@ pub use backend::{
 };
 pub(crate) use batch::Calls;
 pub use batch::{Batch, BatchError, Batches, Batching, Write, Written};
+pub use job::{Job, JobState};
 pub use lock::Locks;
 pub use migration::{Migrate, Migration, not_migrated};
 pub use notify::Notify;
 pub use operate::{
     ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo, StreamInfo,
 };
+pub use policy::{HeldGroup, NewGroup, POLICY_REREAD, PolicyCounts, PolicyList, Progress};
 pub use queue::{
-    ClaimId, ClaimRequest, Completion, EXPIRED, Job, JobState, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED,
+    ClaimId, ClaimRequest, Completion, EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED,
     MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, NewJob, Outcome,
     Queues, RunAt, SweepStep, Swept,
 };

@@ -97,6 +97,7 @@ mod options;
 mod outbox;
 mod payload;
 mod permits;
+mod policy;
 mod queue;
 mod runtime;
 mod scheduler;
@@ -116,8 +117,8 @@ pub use boxed::{BoxedEngine, BoxedTx};
 pub use deprecated::OnConnection;
 pub use drivers::Drivers;
 pub use engine::{
-    CatchUp, ConsumerInfo, Engine, EnqueueOutcome, Enqueued, Job, JobState, LockInfo, Migrate,
-    Migration, OnConflict, Open, Record, ScheduleInfo, StreamEvent, StreamInfo, Swept,
+    CatchUp, ConsumerInfo, Engine, EnqueueOutcome, Enqueued, HeldGroup, Job, JobState, LockInfo,
+    Migrate, Migration, OnConflict, Open, Record, ScheduleInfo, StreamEvent, StreamInfo, Swept,
 };
 pub use error::{CodecError, DatabaseError, Error, Result, StoreClosed};
 pub use headers::Headers;
@@ -128,6 +129,8 @@ pub use operate::jobs::{JobCursor, JobPage};
 pub use operate::stats::{ConsumerStats, Count, QueueStats, Stats, StreamStats};
 pub use options::{EnqueueOpts, QueueOpts, ScheduleOpts};
 pub use outbox::{Delivery, Outbox};
+pub use policy::wait::Waited;
+pub use policy::{Policy, Rate};
 pub use queue::Queue;
 pub use queue::handle::JobHandle;
 pub use queue::typed::TypedQueue;

@@ -183,6 +183,8 @@ pub struct EnqueueOpts {
     /// Seconds for which the key of a unique job stays taken after the job has ended. Only for
     /// [`Queue::enqueue_unique`](crate::Queue::enqueue_unique).
     pub unique_for: Option<i64>,
+    /// Group of the job within its queue.
+    pub group: Option<String>,
 }
 
 impl EnqueueOpts {
@@ -240,6 +242,16 @@ impl EnqueueOpts {
     #[must_use]
     pub fn unique_for(mut self, time: Duration) -> Self {
         self.unique_for = Some(whole_seconds(time));
+        self
+    }
+
+    /// Puts the job into a group, such as a tenant or an account. A name has up to 255 bytes.
+    ///
+    /// The job is [waiting](crate::JobState::Waiting) until a claim finds room for it in its group. Without a
+    /// [`Policy::group_limit`](crate::Policy::group_limit()) there always is.
+    #[must_use]
+    pub fn group(mut self, group: impl Into<String>) -> Self {
+        self.group = Some(group.into());
         self
     }
 

@@ -106,7 +106,7 @@ impl<E: Engine> Queue<E> {
     {
         opts.check()?;
         let payload = payload::encode(payload, self.store.payload_limit())?;
-        let headers = self.store.headers(&opts.headers)?;
+        let headers = self.store.job_headers(&opts)?;
         let job = new_job(
             &self.name,
             &payload,
@@ -174,7 +174,7 @@ impl<E: Engine> Queue<E> {
     {
         opts.check()?;
         let encoded = Encoded::new(payloads.iter(), self.store.payload_limit())?;
-        let headers = self.store.headers(&opts.headers)?;
+        let headers = self.store.job_headers(&opts)?;
         let headers = headers.as_deref();
         let job = |payload| new_job(&self.name, payload, &opts, self.settings, headers);
         let jobs: Vec<_> = encoded.iter().map(job).collect();

@@ -12,6 +12,7 @@ use crate::boxed::BoxedEngine;
 use crate::engine::{Background, Engine, Open};
 use crate::error::{Error, Result};
 use crate::headers::Headers;
+use crate::policy::wait::Waiters;
 use crate::telemetry::EndLog;
 use turns::Turns;
 
@@ -47,6 +48,7 @@ struct Shared {
     lanes: Arc<Lanes>,
     turns: Turns,
     ends: EndLog,
+    waiters: Waiters,
 }
 
 /// A function that adds headers, see [`Store::with_headers`].
@@ -101,6 +103,7 @@ impl<E: Engine> Store<E> {
             lanes: Arc::new(Lanes::new(background.clone())),
             background,
             ends: EndLog::default(),
+            waiters: Waiters::default(),
             turns: Turns::new(engine.max_transactions()),
         };
         Self {
@@ -255,6 +258,10 @@ impl<E: Engine> Store<E> {
 
     pub(crate) fn ends(&self) -> &EndLog {
         &self.shared.ends
+    }
+
+    pub(crate) fn waiters(&self) -> &Waiters {
+        &self.shared.waiters
     }
 
     pub(crate) fn turns(&self) -> &Turns {

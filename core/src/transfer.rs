@@ -28,7 +28,7 @@ impl Copied {
     fn add(&mut self, records: &[Record]) {
         for record in records {
             match record {
-                Record::Job(_) => self.jobs += 1,
+                Record::Job(_) | Record::ExtendedJob(_) => self.jobs += 1,
                 Record::Event(_) => self.events += 1,
                 Record::Stream(_) | Record::LastIds(_) => {}
                 _ => self.others += 1,

@@ -238,12 +238,16 @@ impl<E: Engine> Tx<E> {
     }
 
     /// Acks a claim and commits. If the claim does not hold, it rolls back, and returns `false` or an error.
-    pub(crate) async fn ack_and_commit(mut self, ack: Completion<'_>) -> Result<bool> {
-        if !ack.unique && self.inner.ack_with_commit(&ack.claim) {
+    pub(crate) async fn ack_and_commit(
+        mut self,
+        ack: Completion<'_>,
+        output: Option<&[u8]>,
+    ) -> Result<bool> {
+        if !ack.unique && output.is_none() && self.inner.ack_with_commit(&ack.claim) {
             let span = telemetry::settle(ack.claim.queue, 1);
             return self.commit().instrument(span).await.map(|()| true);
         }
-        if !self.complete_claim(ack).await? {
+        if !self.complete_claim(ack, output).await? {
             self.rollback().await.ok();
             return Ok(false);
         }

@@ -58,6 +58,7 @@ mod handler;
 mod lapsed;
 mod prefetch;
 mod queue;
+mod report;
 mod run;
 mod slots;
 mod stalled;

@@ -7,7 +7,8 @@ use alkstore_macros::facade;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::backend::{Backend, Scope};
-use crate::engine::queue::Job;
+use crate::engine::job::Job;
+use crate::engine::policy::{HeldGroup, PolicyCounts, PolicyList};
 use crate::engine::scheduler::CatchUp;
 use crate::error::Result;
 use crate::options::JobSettings;
@@ -304,4 +305,37 @@ pub trait Operate: Backend {
         after: &str,
         limit: i64,
     ) -> impl Future<Output = Result<Vec<ScheduleInfo>>> + Send;
+
+    /// Returns the policy of each queue and the numbers of its jobs, each up to `limit`. The default has none.
+    fn count_policy_jobs(
+        &self,
+        queues: &[&str],
+        limit: i64,
+    ) -> impl Future<Output = Result<Vec<PolicyCounts>>> + Send {
+        let _ = limit;
+        std::future::ready(Ok(vec![PolicyCounts::default(); queues.len()]))
+    }
+
+    /// Returns jobs as [`Operate::list_jobs_within`] does. The default has none.
+    fn list_policy_jobs(
+        &self,
+        queue: &str,
+        list: PolicyList,
+        after: JobPosition,
+        limit: i64,
+        bytes: i64,
+    ) -> impl Future<Output = Result<Vec<Job>>> + Send {
+        let _ = (queue, list, after, limit, bytes);
+        async { Ok(Vec::new()) }
+    }
+
+    /// Returns up to `limit` groups that a dead job holds up, by name. The default has none.
+    fn held_groups(
+        &self,
+        queue: &str,
+        limit: i64,
+    ) -> impl Future<Output = Result<Vec<HeldGroup>>> + Send {
+        let _ = (queue, limit);
+        async { Ok(Vec::new()) }
+    }
 }

@@ -1,19 +1,17 @@
 //! Jobs: the values that the library and an engine exchange, and the operations of an engine on them.
 
-use std::fmt;
 use std::future::Future;
 use std::time::Duration;
 
 use alkstore_macros::facade;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 use crate::engine::backend::{Backend, Results, Scope};
+use crate::engine::job::Job;
+use crate::engine::policy::{Progress, lacks_policies};
 use crate::engine::unique::{Enqueued, UniqueJob};
 use crate::error::{Error, Result};
-use crate::headers::Headers;
 use crate::options::JobSettings;
-use crate::payload;
+use crate::policy::Policy;
 
 /// Time at which a job is ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,7 +51,7 @@ pub struct NewJob<'a> {
     pub expires: Option<i64>,
     /// Settings that the job carries from its queue's options.
     pub settings: JobSettings,
-    /// The encoded headers, if there are any, stored as they are.
+    /// The encoded headers, if there are any, stored as they are. With policies, see [`NewJob::group_and_headers`].
     pub headers: Option<&'a str>,
 }
 
@@ -112,7 +110,8 @@ pub struct Completion<'a> {
     pub claim: ClaimId<'a>,
     /// The attempt's outcome.
     pub outcome: Outcome<'a>,
-    /// `true` if the job has a unique key, which its end frees.
+    /// `true` if the job has a unique key, which its end frees. With [`Queues::has_policies`], also if it has a group
+    /// or [`Job::has_policy`].
     pub unique: bool,
 }
 
@@ -137,173 +136,13 @@ pub const LAPSED_AFTER: &str = "the lease lapsed; an earlier attempt failed: ";
 /// The last error of a job that was not done before its expiry.
 pub const EXPIRED: &str = "expired";
 
-/// State of a job. An acked or cancelled job is deleted and has none.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum JobState {
-    /// Not claimed: ready, or waiting for its `run_at`.
-    Pending,
-    /// Claimed. The claim may have lapsed.
-    Processing,
-    /// Dead letter: failed for good, out of attempts, or expired.
-    Dead,
-}
-
-impl fmt::Display for JobState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Pending => "pending",
-            Self::Processing => "processing",
-            Self::Dead => "dead",
-        })
-    }
-}
-
-/// A job as it was when it was read. Times are unix seconds.
-///
-/// It is a value: only the [`JobHandle`](crate::JobHandle) of a claim can act on the job. Serialized, the
-/// payload is its text, or an array of its bytes if they are not UTF-8.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Job {
-    /// Id, unique in the database and never reused.
-    pub id: i64,
-    /// Queue that the job is in.
-    pub queue: String,
-    /// State of the job.
-    pub state: JobState,
-    /// Encoded payload, byte for byte as it was enqueued.
-    #[serde(with = "payload::text")]
-    pub payload: Vec<u8>,
-    /// Priority; higher is claimed first.
-    pub priority: i64,
-    /// Time at which the job is ready.
-    pub run_at: i64,
-    /// Number of claims so far. It never decreases.
-    pub claims: i64,
-    /// Number of attempts so far. Each claim adds one, and a release takes one back.
-    pub attempts: i64,
-    /// Maximum number of attempts.
-    pub max_attempts: i64,
-    /// Worker that holds the job, or that held a dead job last.
-    pub worker_id: Option<String>,
-    /// Time of the last claim.
-    pub claimed_at: Option<i64>,
-    /// Deadline of the claim, which holds up to and including this second. `None` without a claim.
-    pub claim_expires_at: Option<i64>,
-    /// Time of the enqueue.
-    pub created_at: i64,
-    /// Time at which the job expires; `None` is never.
-    pub expires_at: Option<i64>,
-    /// Lease of a claim in seconds.
-    pub visibility_timeout_s: i64,
-    /// Base of the retry delay in seconds.
-    pub backoff_base_s: i64,
-    /// Maximum of the retry delay in seconds; `None` is an hour.
-    pub backoff_max_s: Option<i64>,
-    /// Seconds for which the dead job is kept; `None` is for ever.
-    pub dead_letter_retention_s: Option<i64>,
-    /// Headers that the job was enqueued with.
-    pub headers: Headers,
-    /// Key of a job that was enqueued with one.
-    pub unique_key: Option<String>,
-    /// Error of the last failed attempt.
-    pub last_error: Option<String>,
-    /// Time at which the job died.
-    pub died_at: Option<i64>,
-}
-
-impl Job {
-    /// Creates a pending job with empty fields, for engines to fill in.
-    ///
-    /// ```
-    /// use alkstore::{Job, JobState};
-    ///
-    /// let mut job = Job::new(7, "mail", b"1".to_vec());
-    /// assert_eq!((job.state, job.attempts), (JobState::Pending, 0));
-    /// job.attempts = 1;
-    /// ```
-    #[must_use]
-    pub fn new(id: i64, queue: impl Into<String>, payload: Vec<u8>) -> Self {
-        Self {
-            id,
-            queue: queue.into(),
-            state: JobState::Pending,
-            payload,
-            priority: 0,
-            run_at: 0,
-            claims: 0,
-            attempts: 0,
-            max_attempts: 0,
-            worker_id: None,
-            claimed_at: None,
-            claim_expires_at: None,
-            created_at: 0,
-            expires_at: None,
-            visibility_timeout_s: 0,
-            backoff_base_s: 0,
-            backoff_max_s: None,
-            dead_letter_retention_s: None,
-            headers: Headers::new(),
-            unique_key: None,
-            last_error: None,
-            died_at: None,
-        }
-    }
-
-    /// Returns `true` if the last attempt that counts ended without a result: its lease lapsed, because its
-    /// process died or could not reach the database. For a claimed job this is the attempt before the claim.
-    ///
-    /// ```
-    /// # fn example(job: &alkstore::Job) {
-    /// if job.has_lapsed() {
-    ///     println!("job {} may have been done in part", job.id);
-    /// }
-    /// # }
-    /// ```
-    #[must_use]
-    pub fn has_lapsed(&self) -> bool {
-        match (self.state, self.last_error.as_deref()) {
-            (JobState::Dead, error) => error == Some(MAX_ATTEMPTS_EXCEEDED),
-            (_, Some(error)) => error.starts_with(LAPSED_AFTER),
-            (state, None) => self.attempts > i64::from(state == JobState::Processing),
-        }
-    }
-
-    /// Decodes the payload.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Codec`](crate::Error::Codec) if the bytes are not a `T`.
-    ///
-    /// ```
-    /// # fn example(job: alkstore::Job) -> alkstore::Result<()> {
-    /// let numbers: Vec<u8> = job.payload_as()?;
-    /// # Ok(()) }
-    /// ```
-    pub fn payload_as<T: DeserializeOwned>(&self) -> Result<T> {
-        payload::decode(&self.payload)
-    }
-
-    /// Returns the number of bytes that the job counts in a page: those of its payload and last error.
-    ///
-    /// ```
-    /// assert_eq!(alkstore::Job::new(1, "mail", b"true".to_vec()).page_bytes(), 4);
-    /// ```
-    #[must_use]
-    pub fn page_bytes(&self) -> usize {
-        self.payload.len() + self.last_error.as_ref().map_or(0, String::len)
-    }
-}
-
 /// Counts of a sweep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Swept {
     /// Number of expired live jobs that were moved to dead storage.
     pub expired: u64,
-    /// Number of dead jobs that were deleted after their retention.
+    /// Number of dead or done jobs that were deleted after their retention.
     pub purged: u64,
 }
 
@@ -416,7 +255,7 @@ pub trait Queues: Backend {
         async move { Err(Error::database("reading a unique key failed", lack)) }
     }
 
-    /// Returns the job, live or dead.
+    /// Returns the job: live, dead, or done and within its retention.
     fn find_job(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -439,4 +278,55 @@ pub trait Queues: Backend {
     /// A step covers at most [`MAX_PER_STEP`](crate::engine::MAX_PER_STEP) jobs, and at least one if
     /// there is any.
     fn sweep_jobs(&self, queue: &str) -> impl Future<Output = Result<SweepStep>> + Send;
+
+    /// Returns `true` if the engine has policies, groups, done jobs and progress. It then implements the methods
+    /// below and those of [`Operate`](super::Operate) for them, and its claims, completions and sweeps follow the
+    /// [`Policy`]. The end of a job with a group or a policy wakes its queue.
+    fn has_policies(&self) -> bool {
+        false
+    }
+
+    /// Stores a valid policy, or deletes it if it is empty, and wakes the queue. The default fails.
+    fn set_policy(&self, queue: &str, policy: Policy) -> impl Future<Output = Result<()>> + Send {
+        let _ = (queue, policy);
+        async { Err(lacks_policies("setting a policy failed")) }
+    }
+
+    /// Returns the policy of a queue. The default is the empty one.
+    fn read_policy(&self, queue: &str) -> impl Future<Output = Result<Policy>> + Send {
+        let _ = queue;
+        async { Ok(Policy::default()) }
+    }
+
+    /// Acks claims as [`Queues::complete_claims`] does, with one output for each. A job that is kept has its
+    /// output. The default fails.
+    fn ack_with_outputs(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        acks: &[Completion<'_>],
+        outputs: &[Option<&[u8]>],
+    ) -> impl Future<Output = Result<Results<bool>>> + Send {
+        let _ = (scope, acks, outputs);
+        async { Err(lacks_policies("saving an output failed")) }
+    }
+
+    /// Stores the progress of the claims that hold. Returns `true` for each that it has put off, because its row is
+    /// locked. The default fails.
+    fn save_progress(
+        &self,
+        reports: &[Progress<'_>],
+    ) -> impl Future<Output = Result<Results<bool>>> + Send {
+        let _ = reports;
+        async { Err(lacks_policies("saving progress failed")) }
+    }
+
+    /// Returns those of `ids` that are not live jobs of the queue. The default fails.
+    fn ended_jobs(
+        &self,
+        queue: &str,
+        ids: &[i64],
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (queue, ids);
+        async { Err(lacks_policies("waiting for jobs failed")) }
+    }
 }

@@ -6,8 +6,8 @@ use alkstore_macros::facade;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::backend::{Backend, Scope};
+use crate::engine::job::Job;
 use crate::engine::operate::{ConsumerInfo, LockInfo, ScheduleInfo, StreamInfo};
-use crate::engine::queue::Job;
 use crate::engine::stream::StreamEvent;
 use crate::error::Result;
 
@@ -76,6 +76,25 @@ pub enum Record {
     },
     /// A cron schedule, or a paused schedule of either kind.
     ExtendedSchedule(ScheduleInfo),
+    /// A job that has a group, or is done.
+    ExtendedJob(Box<Job>),
+    /// The policy of a queue.
+    Policy {
+        /// Name of the queue.
+        queue: String,
+        /// Its policy.
+        policy: crate::Policy,
+    },
+}
+
+impl From<Job> for Record {
+    /// Chooses the kind, so that a release that would misread the job refuses its record.
+    fn from(job: Job) -> Self {
+        match job.group.is_some() || job.done_at.is_some() {
+            true => Self::ExtendedJob(Box::new(job)),
+            false => Self::Job(Box::new(job)),
+        }
+    }
 }
 
 impl From<ScheduleInfo> for Record {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::lists::number;
-use crate::engine::{Engine, Job, JobList, JobPosition, JobState};
+use crate::engine::{Engine, Job, JobList, JobPosition, JobState, PolicyList};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 
@@ -22,8 +22,15 @@ const MAX_PAGE: usize = 1000;
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JobCursor {
-    list: JobList,
+    list: List,
     after: JobPosition,
+}
+
+/// One of the lists that an engine keeps in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum List {
+    Jobs(JobList),
+    Policy(PolicyList),
 }
 
 /// A page of jobs.
@@ -37,12 +44,15 @@ pub struct JobPage {
 }
 
 /// The lists with their names in a cursor.
-const LISTS: [(JobList, &str); 5] = [
-    (JobList::Ready, "ready"),
-    (JobList::Delayed, "delayed"),
-    (JobList::Expiring, "expiring"),
-    (JobList::Processing, "processing"),
-    (JobList::Dead, "dead"),
+const LISTS: [(List, &str); 8] = [
+    (List::Policy(PolicyList::Opened), "opened"),
+    (List::Policy(PolicyList::Waiting), "waiting"),
+    (List::Policy(PolicyList::Done), "done"),
+    (List::Jobs(JobList::Ready), "ready"),
+    (List::Jobs(JobList::Delayed), "delayed"),
+    (List::Jobs(JobList::Expiring), "expiring"),
+    (List::Jobs(JobList::Processing), "processing"),
+    (List::Jobs(JobList::Dead), "dead"),
 ];
 
 impl fmt::Display for JobCursor {
@@ -151,10 +161,17 @@ impl<E: Engine> Queue<E> {
         limit: usize,
         bytes: usize,
     ) -> Result<JobPage> {
-        let lists: &[JobList] = match state {
-            JobState::Pending => &[JobList::Ready, JobList::Delayed, JobList::Expiring],
-            JobState::Processing => &[JobList::Processing],
-            JobState::Dead => &[JobList::Dead],
+        let lists: &[List] = match state {
+            JobState::Waiting => &[List::Policy(PolicyList::Waiting)],
+            JobState::Done => &[List::Policy(PolicyList::Done)],
+            JobState::Pending => &[
+                List::Jobs(JobList::Ready),
+                List::Policy(PolicyList::Opened),
+                List::Jobs(JobList::Delayed),
+                List::Jobs(JobList::Expiring),
+            ],
+            JobState::Processing => &[List::Jobs(JobList::Processing)],
+            JobState::Dead => &[List::Jobs(JobList::Dead)],
         };
         let first = match after {
             None => Some(0),
@@ -181,18 +198,25 @@ impl<E: Engine> Queue<E> {
             }
             let start = after.filter(|after| after.list == list);
             let start = start.map_or(JobList::START, |after| after.after);
-            let jobs = engine
-                .list_jobs_within(
-                    self.shared_name(),
-                    list,
-                    start,
-                    number(missing),
-                    number(bytes),
-                )
-                .await?;
+            let (queue, rows, size) = (self.shared_name(), number(missing), number(bytes));
+            let jobs = match list {
+                List::Jobs(list) => {
+                    engine
+                        .list_jobs_within(queue, list, start, rows, size)
+                        .await?
+                }
+                List::Policy(list) => {
+                    engine
+                        .list_policy_jobs(queue, list, start, rows, size)
+                        .await?
+                }
+            };
             bytes = bytes.saturating_sub(jobs.iter().map(Job::page_bytes).sum());
             if let Some(last) = jobs.last() {
-                let after = list.position(last);
+                let after = match list {
+                    List::Jobs(list) => list.position(last),
+                    List::Policy(list) => list.position(last),
+                };
                 page.next = Some(JobCursor { list, after });
             }
             page.jobs

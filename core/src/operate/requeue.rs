@@ -2,8 +2,8 @@
 
 use super::jobs::JobPage;
 use crate::engine::{
-    Engine, EnqueueOutcome, Job, JobSettings, JobState, NewJob, OnConflict, RunAt, Scope, Topic,
-    UniqueJob,
+    Engine, EnqueueOutcome, Job, JobSettings, JobState, NewGroup, NewJob, OnConflict, RunAt, Scope,
+    Topic, UniqueJob,
 };
 use crate::error::Result;
 use crate::queue::Queue;
@@ -152,7 +152,7 @@ impl<E: Engine> Queue<E> {
         let mut tx = self.store().begin_tx().await?;
         let dead = tx.run(async |engine, scope| engine.take_dead(scope, queue, ids).await);
         let dead = dead.await?;
-        let headers = dead.iter().map(|job| job.headers.encode());
+        let headers = dead.iter().map(group_and_headers);
         let headers = headers.collect::<Result<Vec<_>>>()?;
         let (mut plain, mut unique) = (Vec::new(), Vec::new());
         for (dead, headers) in dead.iter().zip(&headers) {
@@ -201,4 +201,13 @@ fn again<'a>(queue: &'a str, dead: &'a Job, headers: Option<&'a str>) -> NewJob<
         },
         headers,
     }
+}
+
+/// Returns the text for [`NewJob::headers`], by which a dead job keeps its place in its group.
+fn group_and_headers(dead: &Job) -> Result<Option<String>> {
+    let (headers, place) = (dead.headers.encode()?, dead.place.or(Some(dead.id)));
+    Ok(match &dead.group {
+        Some(name) => Some(NewGroup { name, place }.before(headers)),
+        None => headers,
+    })
 }

@@ -5,9 +5,10 @@ use std::fmt;
 
 use serde::{Serialize, Serializer};
 
-use crate::engine::{ConsumerInfo, Engine, JobCounts, ScheduleInfo};
+use crate::engine::{ConsumerInfo, Engine, JobCounts, PolicyCounts, ScheduleInfo};
 use crate::error::Result;
 use crate::name;
+use crate::policy::Policy;
 use crate::store::Store;
 
 /// Greatest numbers that are counted, each with the number of queues up to which it applies. So the
@@ -55,6 +56,12 @@ pub struct QueueStats {
     pub dead: Count,
     /// Seconds for which the oldest ready job has been ready; `None` without one.
     pub oldest_ready_s: Option<i64>,
+    /// Jobs that wait in their groups.
+    pub waiting: Count,
+    /// Done jobs that are kept.
+    pub done: Count,
+    /// The queue's policy.
+    pub policy: Policy,
 }
 
 /// The state of a stream.
@@ -156,7 +163,8 @@ impl<E: Engine> Store<E> {
         let counted: Vec<_> = names.iter().map(String::as_str).collect();
         // One more than is shown tells whether there are more.
         let counts = engine.count_jobs(&counted, limit + 1).await?;
-        let queues = std::iter::zip(&names, counts);
+        let of_policies = engine.count_policy_jobs(&counted, limit + 1).await?;
+        let queues = std::iter::zip(&names, counts).zip(of_policies);
         let streams = engine.list_streams("", MAX_ENTRIES).await?;
         let consumers = consumers(engine).await?;
         let streams = streams.into_iter().map(|stream| StreamStats {
@@ -167,7 +175,7 @@ impl<E: Engine> Store<E> {
         });
         Ok(Stats {
             queues: queues
-                .map(|(name, counts)| queue(name, counts, limit))
+                .map(|((name, counts), of_policy)| queue(name, counts, of_policy, limit))
                 .collect(),
             streams: streams.collect(),
             schedules: engine.list_schedules("", MAX_ENTRIES).await?,
@@ -176,19 +184,22 @@ impl<E: Engine> Store<E> {
     }
 }
 
-fn queue(name: &str, counts: JobCounts, limit: i64) -> QueueStats {
+fn queue(name: &str, counts: JobCounts, of_policy: PolicyCounts, limit: i64) -> QueueStats {
     let outbox = name::outbox_of(name);
     let count = |count| Count::new(count, limit);
     QueueStats {
         name: outbox.unwrap_or(name).to_owned(),
         is_outbox: outbox.is_some(),
         is_paused: counts.is_paused,
-        ready: count(counts.ready),
+        ready: count(counts.ready + of_policy.opened),
         delayed: count(counts.delayed),
         processing: count(counts.processing),
         lapsed: count(counts.lapsed),
         dead: count(counts.dead),
-        oldest_ready_s: counts.oldest_ready_s,
+        oldest_ready_s: counts.oldest_ready_s.max(of_policy.unclaimed_s),
+        waiting: count(of_policy.waiting),
+        done: count(of_policy.done),
+        policy: of_policy.policy,
     }
 }
 

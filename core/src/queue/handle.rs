@@ -92,6 +92,32 @@ impl<E: Engine> JobHandle<E> {
         self.end_ack().await
     }
 
+    /// Acks the job with a result, which a queue with [`Policy::keep_done`](crate::Policy::keep_done) keeps.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Codec`](crate::Error::Codec) and [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge), which leave
+    /// the claim as it is; [`Error::Database`](crate::Error::Database), also if the engine lacks policies.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`JobHandle::ack`].
+    ///
+    /// ```
+    /// # use alkstore::{Engine, JobHandle, Result};
+    /// # async fn example<E: Engine>(job: JobHandle<E>) -> Result<()> {
+    /// job.ack_with("exports/17.csv").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn ack_with<O: serde::Serialize + Sync + ?Sized>(&self, output: &O) -> Result<bool> {
+        let output = crate::payload::encode(output, self.store.payload_limit())?;
+        only(
+            self.store
+                .ack_with_outputs(&[self.completion(Outcome::Done)], &[Some(&output)])
+                .await?,
+        )
+    }
+
     /// Fails the attempt with `error`. The job is ready again after `delay` seconds; without attempts
     /// left it becomes a dead letter.
     ///
@@ -231,7 +257,7 @@ impl<E: Engine> JobHandle<E> {
         Completion {
             claim: self.claim(),
             outcome,
-            unique: self.job.unique_key.is_some(),
+            unique: self.job.end_has_effects(),
         }
     }
 }

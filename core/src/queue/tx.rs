@@ -56,7 +56,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     {
         opts.check()?;
         let payload = payload::encode(payload, self.store.payload_limit())?;
-        let headers = self.store.headers(&opts.headers)?;
+        let headers = self.store.job_headers(opts)?;
         let job = new_job(queue, &payload, opts, settings, headers.as_deref());
         self.wakes.add(Topic::queue(queue));
         let ids = self.run(async |engine, scope| engine.insert_jobs(scope, &[job]).await);
@@ -83,15 +83,23 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// # }
     /// ```
     pub async fn ack_tx(&mut self, job: &JobHandle<E>) -> Result<bool> {
-        self.complete_claim(job.completion(Outcome::Done)).await
+        self.complete_claim(job.completion(Outcome::Done), None)
+            .await
     }
 
-    pub(crate) async fn complete_claim(&mut self, end: Completion<'_>) -> Result<bool> {
+    pub(crate) async fn complete_claim(
+        &mut self,
+        end: Completion<'_>,
+        output: Option<&[u8]>,
+    ) -> Result<bool> {
         if end.unique {
-            // A next run of its key may follow.
+            // A next run of its key, or a job that has waited for its end, may follow.
             self.wakes.add(Topic::queue(end.claim.queue));
         }
-        let landed = self.run(async |engine, scope| engine.complete_claims(scope, &[end]).await);
+        let landed = self.run(async |engine, scope| match output {
+            None => engine.complete_claims(scope, &[end]).await,
+            Some(_) => Box::pin(engine.ack_with_outputs(scope, &[end], &[output])).await,
+        });
         let span = telemetry::settle(end.claim.queue, 1);
         only(landed.instrument(span).await?)
     }
@@ -121,7 +129,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             self.run(async |engine, scope| engine.cancel_job_in(scope, queue, id).await);
         let cancelled = cancelled.await?;
         if cancelled {
-            // A next run of its key may follow.
+            // A next run of its key, or a job that has waited for its end, may follow.
             self.wakes.add(Topic::queue(queue));
         }
         Ok(cancelled)

@@ -49,7 +49,7 @@ impl<E: Engine> Queue<E> {
     {
         let unique_for_s = check(key, &opts)?;
         let payload = payload::encode(payload, self.store.payload_limit())?;
-        let headers = self.store.headers(&opts.headers)?;
+        let headers = self.store.job_headers(&opts)?;
         let job = new_job(
             &self.name,
             &payload,
@@ -109,7 +109,7 @@ impl<E: Engine> Queue<E> {
             jobs.iter().map(|(_, payload)| payload),
             self.store.payload_limit(),
         )?;
-        let headers = self.store.headers(&opts.headers)?;
+        let headers = self.store.job_headers(&opts)?;
         let headers = headers.as_deref();
         let jobs: Vec<_> = std::iter::zip(jobs, payloads.iter())
             .map(|((key, _), payload)| UniqueJob {
@@ -164,7 +164,7 @@ impl<E: Engine> Queue<E> {
     {
         let unique_for_s = check(key, &opts)?;
         let payload = payload::encode(payload, self.store.payload_limit())?;
-        let headers = self.store.headers(&opts.headers)?;
+        let headers = self.store.job_headers(&opts)?;
         let job = UniqueJob {
             job: new_job(
                 &self.name,

@@ -5,14 +5,43 @@ use std::pin::pin;
 use tracing::Instrument as _;
 
 use crate::batch::{batched, write_alone};
+use crate::engine::policy::{NewGroup, lacks_policies};
 use crate::engine::{
     ClaimRequest, Completion, Engine, Job, NewEvent, NewJob, Results, Scope, Write, Written,
 };
 use crate::error::Result;
+use crate::options::EnqueueOpts;
 use crate::store::Store;
-use crate::telemetry;
+use crate::{name, telemetry};
 
 impl<E: Engine> Store<E> {
+    /// Returns the text for [`NewJob::headers`].
+    #[inline]
+    pub(crate) fn job_headers(&self, opts: &EnqueueOpts) -> Result<Option<String>> {
+        let headers = self.headers(&opts.headers)?;
+        let Some(name) = &opts.group else {
+            return Ok(headers);
+        };
+        name::check_local(name)?;
+        if !self.engine.has_policies() {
+            return Err(lacks_policies("enqueueing into a group failed"));
+        }
+        Ok(Some(NewGroup::new(name).before(headers)))
+    }
+
+    /// Acks claims with their outputs, without waiting for a batch.
+    pub(crate) async fn ack_with_outputs(
+        &self,
+        acks: &[Completion<'_>],
+        outputs: &[Option<&[u8]>],
+    ) -> Result<Results<bool>> {
+        let span = telemetry::settle(acks.first().map_or("", |ack| ack.claim.queue), acks.len());
+        let acked = self
+            .live()?
+            .ack_with_outputs(Scope::AutoCommit, acks, outputs);
+        Box::pin(acked.instrument(span)).await
+    }
+
     /// Inserts jobs and commits.
     pub(crate) async fn insert_jobs(&self, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {
         let engine = self.live()?;

@@ -29,6 +29,7 @@ pub(crate) enum Report {
     NotStarted,
     /// The attempt before this one ended without a result.
     Lapsed,
+    OutputDropped,
 }
 
 /// Logs the ends of a store's attempts, up to a limit. The next line tells how many were left out.
@@ -111,6 +112,9 @@ fn write(report: Report, queue: &str, id: i64, attempt: i64, cause: &str, left_o
         }
         Report::NotStarted => {
             tracing::warn!(queue, id, attempt, cause, left_out, "a job could not start");
+        }
+        Report::OutputDropped => {
+            tracing::warn!(queue, id, attempt, cause, left_out, "an output may be lost");
         }
         Report::Lapsed => {
             let cause = LAPSED;

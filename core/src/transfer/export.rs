@@ -1,8 +1,11 @@
 //! Reading everything that is stored.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use crate::engine::{EXPORT_PAGE_BYTES, Engine, Record, StreamInfo};
+use crate::engine::{
+    EXPORT_PAGE_BYTES, Engine, JobList, JobPosition, PolicyCounts, PolicyList, Record, StreamInfo,
+};
 use crate::error::Result;
 use crate::name::RESERVED_PREFIX;
 use crate::store::Store;
@@ -26,14 +29,39 @@ pub struct Export<E: Engine> {
 #[derive(Debug)]
 enum Part {
     LastIds,
-    Jobs { dead: bool, after: i64 },
-    Keys { queue: String, key: String },
-    Consumers { stream: String, consumer: String },
-    Locks { after: String },
-    Schedules { after: String },
+    Policies,
+    /// Done jobs of one of these queues. They come before the live ones, so that no job is exported as both.
+    Done {
+        queues: Arc<[String]>,
+        index: usize,
+        after: JobPosition,
+    },
+    Jobs {
+        dead: bool,
+        after: i64,
+    },
+    Keys {
+        queue: String,
+        key: String,
+    },
+    Consumers {
+        stream: String,
+        consumer: String,
+    },
+    Locks {
+        after: String,
+    },
+    Schedules {
+        after: String,
+    },
     Paused,
-    Streams { after: String },
-    Events { stream: StreamInfo, after: i64 },
+    Streams {
+        after: String,
+    },
+    Events {
+        stream: StreamInfo,
+        after: i64,
+    },
     End,
 }
 
@@ -103,13 +131,16 @@ impl<E: Engine> Export<E> {
     async fn page(&self) -> Result<(Vec<Record>, Part)> {
         let engine = self.store.live()?;
         Ok(match &self.next {
-            Part::LastIds => {
-                let next = Part::Jobs {
-                    dead: true,
-                    after: 0,
-                };
-                (vec![Record::LastIds(engine.last_ids().await?)], next)
-            }
+            Part::LastIds => (
+                vec![Record::LastIds(engine.last_ids().await?)],
+                Part::Policies,
+            ),
+            Part::Policies => self.policies().await?,
+            Part::Done {
+                queues,
+                index,
+                after,
+            } => self.done(queues, *index, *after).await?,
             Part::Jobs { dead, after } => {
                 let dead = *dead;
                 let jobs = engine
@@ -129,7 +160,7 @@ impl<E: Engine> Export<E> {
                         key: String::new(),
                     },
                 };
-                (records(jobs, |job| Record::Job(Box::new(job))), next)
+                (records(jobs, Record::from), next)
             }
             Part::Keys { queue, key } => {
                 let keys = engine.export_keys(queue, key, PAGE).await?;
@@ -227,6 +258,61 @@ impl<E: Engine> Export<E> {
         let counts = engine.count_jobs(&names, 0).await?;
         let paused = std::iter::zip(queues, counts).filter(|(_, counts)| counts.is_paused);
         Ok(paused.map(|(queue, _)| Record::Paused { queue }).collect())
+    }
+
+    async fn policies(&self) -> Result<(Vec<Record>, Part)> {
+        let engine = self.store.live()?;
+        let mut queues = engine.list_queues(i64::MAX).await?;
+        queues.sort_unstable();
+        let names: Vec<_> = queues.iter().map(String::as_str).collect();
+        let counts = engine.count_policy_jobs(&names, 1).await?;
+        let (mut policies, mut with_done) = (Vec::new(), Vec::new());
+        for (queue, PolicyCounts { policy, done, .. }) in std::iter::zip(queues, counts) {
+            with_done.extend((done > 0).then(|| queue.clone()));
+            policies.extend((!policy.is_empty()).then_some(Record::Policy { queue, policy }));
+        }
+        Ok((
+            policies,
+            Part::Done {
+                queues: with_done.into(),
+                index: 0,
+                after: JobList::START,
+            },
+        ))
+    }
+
+    async fn done(
+        &self,
+        queues: &Arc<[String]>,
+        index: usize,
+        after: JobPosition,
+    ) -> Result<(Vec<Record>, Part)> {
+        let Some(queue) = queues.get(index) else {
+            return Ok((
+                Vec::new(),
+                Part::Jobs {
+                    dead: true,
+                    after: 0,
+                },
+            ));
+        };
+        let jobs = self
+            .store
+            .live()?
+            .list_policy_jobs(queue, PolicyList::Done, after, PAGE, EXPORT_PAGE_BYTES)
+            .await?;
+        let (index, after) = match jobs.last() {
+            Some(last) => (index, PolicyList::Done.position(last)),
+            None => (index + 1, JobList::START),
+        };
+        Ok((
+            records(jobs, Record::from),
+            Part::Done {
+                queues: Arc::clone(queues),
+                index,
+                after,
+            },
+        ))
     }
 }
 

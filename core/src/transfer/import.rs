@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use crate::engine::{Engine, Record, Scope, locked};
+use crate::engine::{Engine, JobState, Record, Scope, locked};
 use crate::error::{Error, Result};
 use crate::name;
 use crate::store::Store;
@@ -130,7 +130,10 @@ fn check_names(record: &Record) -> Result<()> {
         Record::Schedule(schedule) | Record::ExtendedSchedule(schedule) => {
             name::check_local(&schedule.name).and(check_queue(&schedule.queue))
         }
-        Record::Job(job) => check_queue(&job.queue),
+        Record::Job(job) | Record::ExtendedJob(job) => {
+            check_queue(&job.queue).and(job.group.as_deref().map_or(Ok(()), name::check_local))
+        }
+        Record::Policy { queue, policy } => check_queue(queue).and(policy.check()),
         Record::Key(key) => check_queue(&key.queue).and(name::check_local(&key.key)),
         Record::Paused { queue } => check_queue(queue),
     }
@@ -145,6 +148,25 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
         }
         Record::Schedule(schedule) | Record::ExtendedSchedule(schedule) => {
             return crate::scheduler::check_settings(engine, schedule.settings);
+        }
+        Record::Job(job)
+            if job.group.is_some() || matches!(job.state, JobState::Waiting | JobState::Done) =>
+        {
+            "a grouped or done job must have the kind `extended_job`"
+        }
+        Record::ExtendedJob(job) if job.state == JobState::Waiting && job.group.is_none() => {
+            "a waiting job must have a group"
+        }
+        Record::ExtendedJob(job)
+            if job.state == JobState::Done && job.done_at.and(job.kept_until).is_none() =>
+        {
+            "a done job must have `done_at` and `kept_until`"
+        }
+        Record::Key(key)
+            if !engine.has_policies()
+                && key.next_run.as_ref().is_some_and(|job| job.group.is_some()) =>
+        {
+            "the engine lacks groups, see `Queues::has_policies`"
         }
         _ => return Ok(()),
     };

@@ -17,6 +17,7 @@ use super::claims::HeldClaim;
 use super::done::DoneJobs;
 use super::handler::{Attempt, AttemptResult, Failure, Outcome, TxHandler};
 use super::lapsed::Turn;
+use super::report::Reports;
 use super::slots::Completing;
 use super::summary::End;
 use super::{Shared, caught};
@@ -39,8 +40,8 @@ const CLAIM_LOST: &str = "its lease lapsed, or the job was cancelled";
 /// A claimed job on its way through a handler.
 pub(super) struct Claimed<E: Engine> {
     job: Arc<Job>,
-    /// Queue in the database; `job.queue` may be the name of an outbox.
-    queue: Arc<str>,
+    /// Has the queue in the database; `job.queue` may be the name of an outbox.
+    reports: Arc<Reports>,
     cancel: StopToken,
     held: HeldClaim<E>,
     shared: Arc<Shared<E>>,
@@ -67,7 +68,11 @@ impl<E: Engine> Claimed<E> {
         telemetry::started(&job.queue, job.run_time());
         Arc::new(Self {
             job: Arc::new(job),
-            queue: Arc::clone(queue),
+            reports: Arc::new(Reports {
+                reporter: Arc::clone(&shared.reporter),
+                queue: Arc::clone(queue),
+                output: Mutex::default(),
+            }),
             cancel,
             held,
             shared: Arc::clone(shared),
@@ -161,7 +166,10 @@ impl<E: Engine> Claimed<E> {
         // The claim of the next job overlaps with the commit.
         self.free_slot();
         // The handler has run, so each failure from here on counts: the handler may be its cause.
-        if !tx.ack_and_commit(self.completion(Ending::Done)).await? {
+        if !tx
+            .ack_and_commit(self.completion(Ending::Done), self.output().as_deref())
+            .await?
+        {
             return Err(CLAIM_LOST.into());
         }
         self.committed.store(true, Ordering::Release);
@@ -169,7 +177,16 @@ impl<E: Engine> Claimed<E> {
     }
 
     pub(super) fn attempt<S>(&self, state: S) -> Attempt<S> {
-        Attempt::new(state, self.cancel.clone(), Arc::clone(&self.job))
+        Attempt::new(
+            state,
+            self.cancel.clone(),
+            Arc::clone(&self.job),
+            Arc::clone(&self.reports),
+        )
+    }
+
+    pub(super) fn output(&self) -> Option<Arc<[u8]>> {
+        locked(&self.reports.output).clone()
     }
 
     /// Runs the work of a handler in a span of its own, with the application's wrapper and within the
@@ -265,8 +282,16 @@ impl<E: Engine> Claimed<E> {
     async fn land(&self, outcome: Ending<'_>, end: End) -> bool {
         let completion = [self.completion(outcome)];
         let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
+        let (store, output) = (
+            &self.shared.store,
+            self.output().filter(|_| outcome == Ending::Done),
+        );
         let landed = loop {
-            match caught(self.shared.store.complete_claims(&completion)).await {
+            let ended = match output.as_deref() {
+                None => caught(store.complete_claims(&completion)).await,
+                output => caught(store.ack_with_outputs(&completion, &[output])).await,
+            };
+            match ended {
                 Err(error) if error.is_transient() && self.held.is_held() => {
                     tracing::debug!(error = %format_args!("{error:#}"), job = self.job.id, "completing a job failed");
                     sleep(pauses.pause()).await;
@@ -311,6 +336,13 @@ impl<E: Engine> Claimed<E> {
         if end == End::Lost {
             self.shared.store.ends().log(Report::Lost, &self.job, cause);
         }
+        if end == End::Done && !self.job.has_policy && self.output().is_some() {
+            self.shared.store.ends().log(
+                Report::OutputDropped,
+                &self.job,
+                "its queue had no `keep_done` at the claim",
+            );
+        }
         self.held.end(end);
         telemetry::ended(
             &self.job.queue,
@@ -321,14 +353,14 @@ impl<E: Engine> Claimed<E> {
 
     pub(super) fn completion<'c>(&'c self, outcome: Ending<'c>) -> Completion<'c> {
         let claim = ClaimId {
-            queue: &self.queue,
+            queue: &self.reports.queue,
             id: self.job.id,
             claims: self.job.claims,
         };
         Completion {
             claim,
             outcome,
-            unique: self.job.unique_key.is_some(),
+            unique: self.job.end_has_effects(),
         }
     }
 }

@@ -519,6 +519,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         let worker = format!("{}-{:08x}", self.label, fastrand::u32(..));
         name::check_local(&worker)?;
         Ok(Shared {
+            reporter: super::report::Reporter::new(&self.store),
             claims: Arc::new(Claims::new(self.store.clone())?),
             store: self.store.clone(),
             worker,

@@ -133,7 +133,14 @@ pub(super) fn end_all<E: Engine>(jobs: &[Arc<Claimed<E>>], landed: impl IntoIter
 /// Completes jobs in one call, or one by one if that fails.
 pub(super) async fn complete<E: Engine>(jobs: &[Arc<Claimed<E>>], shared: &Shared<E>) {
     let ends = completions(jobs);
-    match caught(shared.store.complete_at_once(&ends)).await {
+    let completed = if has_output(jobs) {
+        let outputs: Vec<_> = jobs.iter().map(|job| job.output()).collect();
+        let outputs: Vec<_> = outputs.iter().map(Option::as_deref).collect();
+        caught(shared.store.ack_with_outputs(&ends, &outputs)).await
+    } else {
+        caught(shared.store.complete_at_once(&ends)).await
+    };
+    match completed {
         Ok(landed) => end_all(jobs, landed),
         // One of them may be the cause.
         Err(_) => {
@@ -141,4 +148,8 @@ pub(super) async fn complete<E: Engine>(jobs: &[Arc<Claimed<E>>], shared: &Share
             futures::future::join_all(complete).await;
         }
     }
+}
+
+pub(super) fn has_output<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> bool {
+    jobs.iter().any(|job| job.output().is_some())
 }

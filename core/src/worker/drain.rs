@@ -82,6 +82,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     async fn drain_all(&self, shared: &Arc<Shared<E>>) -> Result<()> {
+        let _progress = shared.reporter.start(&shared.store)?;
         let mut has_worked = true;
         let mut parts: Vec<_> = self.parts.iter().collect();
         while std::mem::take(&mut has_worked) {

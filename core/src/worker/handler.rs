@@ -5,6 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::report::Reports;
 use crate::engine::{Engine, Job, StreamEvent};
 
 use crate::scheduler::stop::StopToken;
@@ -21,11 +22,17 @@ pub struct Attempt<S> {
     /// cancelled, or the attempt has reached its time limit.
     pub cancel: StopToken,
     job: Arc<Job>,
+    pub(super) reports: Arc<Reports>,
 }
 
 impl<S> Attempt<S> {
-    pub(super) fn new(state: S, cancel: StopToken, job: Arc<Job>) -> Self {
-        Self { state, cancel, job }
+    pub(super) fn new(state: S, cancel: StopToken, job: Arc<Job>, reports: Arc<Reports>) -> Self {
+        Self {
+            state,
+            cancel,
+            job,
+            reports,
+        }
     }
 
     /// Returns the job as it was claimed.

@@ -1,6 +1,7 @@
 //! Claiming ahead of the free slots.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -50,6 +51,8 @@ pub(super) struct Ahead {
     /// The number, and the time of the last claim.
     state: Mutex<(usize, Duration)>,
     claimed: Notify,
+    /// The queue has a limit or a rate, so nothing is claimed ahead.
+    is_limited: AtomicBool,
 }
 
 impl Ahead {
@@ -64,11 +67,28 @@ impl Ahead {
             jobs_per_slot,
             state: Mutex::new((attempts, Duration::ZERO)),
             claimed: Notify::new(),
+            is_limited: AtomicBool::new(false),
         }
     }
 
     pub(super) fn attempts(&self) -> usize {
-        locked(&self.state).0
+        if self.is_limited() {
+            0
+        } else {
+            locked(&self.state).0
+        }
+    }
+
+    pub(super) fn is_limited(&self) -> bool {
+        self.is_limited.load(Ordering::Relaxed)
+    }
+
+    /// Learns from claimed jobs whether the queue is limited, and returns that.
+    pub(super) fn follow_policy(&self, jobs: &[Job]) -> bool {
+        if let Some(job) = jobs.first() {
+            self.is_limited.store(job.is_limited, Ordering::Relaxed);
+        }
+        self.is_limited()
     }
 
     /// Returns the number of attempts ahead that may end before the next claim.

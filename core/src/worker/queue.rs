@@ -158,6 +158,9 @@ impl<E: Engine> QueuePart<E> {
         }
         loop {
             let wanted = || {
+                if attempts.ahead.is_limited() {
+                    return self.at_once;
+                }
                 self.slots
                     .saturating_add(attempts.ahead.attempts())
                     .min(Semaphore::MAX_PERMITS)
@@ -165,7 +168,11 @@ impl<E: Engine> QueuePart<E> {
             slots.add_permits(wanted().saturating_sub(all_slots));
             all_slots = all_slots.max(wanted());
             // While enough jobs wait, a claim waits for more free slots: it costs the same for several jobs.
-            let fewest = 1 + self.slots - self.at_once + attempts.ahead.spare();
+            let fewest = if attempts.ahead.is_limited() {
+                1
+            } else {
+                1 + self.slots - self.at_once + attempts.ahead.spare()
+            };
             let fewest = u32::try_from(fewest).unwrap_or(u32::MAX);
             let Ok(mut slot) = Arc::clone(&slots).acquire_many_owned(fewest).await else {
                 return Ok(());
@@ -249,6 +256,8 @@ impl<E: Engine> QueuePart<E> {
         let claim = pin!(self.complete_and_claim(wanted, attempts, shared));
         let jobs = attempts.claim.run(shared, claim).await?;
         let count = jobs.len();
+        let ahead = attempts.ahead.attempts();
+        let is_limited = attempts.ahead.follow_policy(&jobs);
         attempts
             .ahead
             .adapt(&attempts.slots, &jobs, shared.claims.now() - claimed);
@@ -258,7 +267,16 @@ impl<E: Engine> QueuePart<E> {
             }
             Claimed::new(shared, queue, job, claimed, &attempts.done)
         });
-        let mut jobs = jobs.collect();
+        let mut jobs: Vec<_> = jobs.collect();
+        if is_limited && lapsed.is_some() {
+            // Only this claim has told of the limit. The jobs ahead would count against it without running.
+            let running = free
+                .num_permits()
+                .saturating_sub(ahead)
+                .saturating_mul(self.jobs_per_slot);
+            let surplus = jobs.split_off(running.min(count));
+            futures::future::join_all(surplus.iter().map(|job| job.release(0))).await;
+        }
         if let Some(lapsed) = lapsed {
             lapsed.admit(&mut jobs, shared).await;
         }
@@ -299,11 +317,12 @@ impl<E: Engine> QueuePart<E> {
             return caught(claim).await;
         }
         let request = self.queue.request(&shared.worker, wanted);
-        let both = async {
-            let ends = done::completions(&done.jobs);
-            caught(shared.store.complete_and_claim(&ends, request)).await
-        };
-        if let Ok((landed, jobs)) = both.await {
+        if !done::has_output(&done.jobs)
+            && let Ok((landed, jobs)) = {
+                let ends = done::completions(&done.jobs);
+                caught(shared.store.complete_and_claim(&ends, request)).await
+            }
+        {
             done::end_all(&done.jobs, landed);
             done.jobs.clear();
             return Ok(jobs);

@@ -14,6 +14,7 @@ use super::claims::Claims;
 use super::consumer::ConsumerPart;
 use super::prefetch::Prefetch;
 use super::queue::{QueuePart, is_final};
+use super::report::Reporter;
 use super::{Summary, caught};
 use crate::engine::{Backoff, Engine, LONGEST_WAIT};
 use crate::error::{Error, Result};
@@ -43,6 +44,7 @@ pub(super) struct Shared<E: Engine> {
     /// Name that the jobs are claimed by.
     pub(super) worker: String,
     pub(super) claims: Arc<Claims<E>>,
+    pub(super) reporter: Arc<Reporter>,
     /// Cancelled when no more jobs are to be claimed.
     pub(super) stop: StopToken,
     /// Cancelled when the caller has dropped the run.
@@ -128,6 +130,7 @@ pub(super) async fn run<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) 
 }
 
 async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Result<Summary> {
+    let _progress = shared.reporter.start(&shared.store)?;
     let heartbeats = shared.claims.send_heartbeats();
     let mut tasks = JoinSet::new();
     for part in parts {

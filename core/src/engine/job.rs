@@ -1,0 +1,243 @@
+//! A stored job.
+
+use std::fmt;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::queue::{LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED};
+use crate::error::Result;
+use crate::headers::Headers;
+use crate::payload;
+
+/// State of a job. A cancelled job is deleted and has none, like an acked one that is not kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum JobState {
+    /// Not claimed: ready, or waiting for its `run_at`.
+    Pending,
+    /// Claimed. The claim may have lapsed.
+    Processing,
+    /// Dead letter: failed for good, out of attempts, or expired.
+    Dead,
+    /// Live, and not yet opened by its [group](crate::EnqueueOpts::group()).
+    Waiting,
+    /// Acked, and kept by [`Policy::keep_done`](crate::Policy::keep_done).
+    Done,
+}
+
+impl fmt::Display for JobState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Pending => "pending",
+            Self::Processing => "processing",
+            Self::Dead => "dead",
+            Self::Waiting => "waiting",
+            Self::Done => "done",
+        })
+    }
+}
+
+/// A job as it was when it was read. Times are unix seconds.
+///
+/// It is a value: only the [`JobHandle`](crate::JobHandle) of a claim can act on the job. Serialized, the
+/// payload is its text, or an array of its bytes if they are not UTF-8.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Job {
+    /// Id, unique in the database and never reused.
+    pub id: i64,
+    /// Queue that the job is in.
+    pub queue: String,
+    /// State of the job.
+    pub state: JobState,
+    /// Encoded payload, byte for byte as it was enqueued.
+    #[serde(with = "payload::text")]
+    pub payload: Vec<u8>,
+    /// Priority; higher is claimed first.
+    pub priority: i64,
+    /// Time at which the job is ready.
+    pub run_at: i64,
+    /// Number of claims so far. It never decreases.
+    pub claims: i64,
+    /// Number of attempts so far. Each claim adds one, and a release takes one back.
+    pub attempts: i64,
+    /// Maximum number of attempts.
+    pub max_attempts: i64,
+    /// Worker that holds the job, or that held a dead job last.
+    pub worker_id: Option<String>,
+    /// Time of the last claim.
+    pub claimed_at: Option<i64>,
+    /// Deadline of the claim, which holds up to and including this second. `None` without a claim.
+    pub claim_expires_at: Option<i64>,
+    /// Time of the enqueue.
+    pub created_at: i64,
+    /// Time at which the job expires; `None` is never.
+    pub expires_at: Option<i64>,
+    /// Lease of a claim in seconds.
+    pub visibility_timeout_s: i64,
+    /// Base of the retry delay in seconds.
+    pub backoff_base_s: i64,
+    /// Maximum of the retry delay in seconds; `None` is an hour.
+    pub backoff_max_s: Option<i64>,
+    /// Seconds for which the dead job is kept; `None` is for ever.
+    pub dead_letter_retention_s: Option<i64>,
+    /// Headers that the job was enqueued with.
+    pub headers: Headers,
+    /// Key of a job that was enqueued with one.
+    pub unique_key: Option<String>,
+    /// Error of the last failed attempt.
+    pub last_error: Option<String>,
+    /// Time at which the job died.
+    pub died_at: Option<i64>,
+    /// Group of a job that was enqueued with one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// Id by which a requeued job is ordered in its group: the one of its first enqueue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place: Option<i64>,
+    /// Latest encoded progress of a live job, from this attempt or an earlier one.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "payload::text::optional"
+    )]
+    pub progress: Option<Vec<u8>>,
+    /// Encoded result of a done job.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "payload::text::optional"
+    )]
+    pub output: Option<Vec<u8>>,
+    /// Time of the ack of a done job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub done_at: Option<i64>,
+    /// Time from which a done job is no longer returned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_until: Option<i64>,
+    /// Set by a claim only: the queue has a policy.
+    #[serde(skip)]
+    pub has_policy: bool,
+    /// Set by a claim only: the policy has a limit or a rate.
+    #[serde(skip)]
+    pub is_limited: bool,
+}
+
+impl Job {
+    /// Creates a pending job with empty fields, for engines to fill in.
+    ///
+    /// ```
+    /// use alkstore::{Job, JobState};
+    ///
+    /// let mut job = Job::new(7, "mail", b"1".to_vec());
+    /// assert_eq!((job.state, job.attempts), (JobState::Pending, 0));
+    /// job.attempts = 1;
+    /// ```
+    #[must_use]
+    pub fn new(id: i64, queue: impl Into<String>, payload: Vec<u8>) -> Self {
+        Self {
+            id,
+            queue: queue.into(),
+            state: JobState::Pending,
+            payload,
+            priority: 0,
+            run_at: 0,
+            claims: 0,
+            attempts: 0,
+            max_attempts: 0,
+            worker_id: None,
+            claimed_at: None,
+            claim_expires_at: None,
+            created_at: 0,
+            expires_at: None,
+            visibility_timeout_s: 0,
+            backoff_base_s: 0,
+            backoff_max_s: None,
+            dead_letter_retention_s: None,
+            headers: Headers::new(),
+            unique_key: None,
+            last_error: None,
+            died_at: None,
+            group: None,
+            place: None,
+            progress: None,
+            output: None,
+            done_at: None,
+            kept_until: None,
+            has_policy: false,
+            is_limited: false,
+        }
+    }
+
+    /// Returns `true` if the last attempt that counts ended without a result: its lease lapsed, because its
+    /// process died or could not reach the database. For a claimed job this is the attempt before the claim.
+    ///
+    /// ```
+    /// # fn example(job: &alkstore::Job) {
+    /// if job.has_lapsed() {
+    ///     println!("job {} may have been done in part", job.id);
+    /// }
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn has_lapsed(&self) -> bool {
+        match (self.state, self.last_error.as_deref()) {
+            (JobState::Dead, error) => error == Some(MAX_ATTEMPTS_EXCEEDED),
+            (JobState::Done, _) => false,
+            (_, Some(error)) => error.starts_with(LAPSED_AFTER),
+            (state, None) => self.attempts > i64::from(state == JobState::Processing),
+        }
+    }
+
+    /// Decodes the payload.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Codec`](crate::Error::Codec) if the bytes are not a `T`.
+    ///
+    /// ```
+    /// # fn example(job: alkstore::Job) -> alkstore::Result<()> {
+    /// let numbers: Vec<u8> = job.payload_as()?;
+    /// # Ok(()) }
+    /// ```
+    pub fn payload_as<T: DeserializeOwned>(&self) -> Result<T> {
+        payload::decode(&self.payload)
+    }
+
+    /// Decodes the result of a done job, if its handler has set one.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Codec`](crate::Error::Codec) if the bytes are not a `T`.
+    pub fn output_as<T: DeserializeOwned>(&self) -> Result<Option<T>> {
+        self.output.as_deref().map(payload::decode).transpose()
+    }
+
+    /// Decodes the progress of a live job, if its handler has reported any.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Codec`](crate::Error::Codec) if the bytes are not a `T`.
+    pub fn progress_as<T: DeserializeOwned>(&self) -> Result<Option<T>> {
+        self.progress.as_deref().map(payload::decode).transpose()
+    }
+
+    /// Returns the value of [`Completion::unique`](super::Completion::unique) for a claimed job.
+    pub(crate) fn end_has_effects(&self) -> bool {
+        self.unique_key.is_some() || self.group.is_some() || self.has_policy
+    }
+
+    /// Returns the number of bytes that the job counts in a page: those of its payload, output and last error.
+    ///
+    /// ```
+    /// assert_eq!(alkstore::Job::new(1, "mail", b"true".to_vec()).page_bytes(), 4);
+    /// ```
+    #[must_use]
+    pub fn page_bytes(&self) -> usize {
+        self.payload.len()
+            + self.output.as_ref().map_or(0, Vec::len)
+            + self.last_error.as_ref().map_or(0, String::len)
+    }
+}

@@ -1,0 +1,165 @@
+//! The output and the progress that a handler reports.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::sync::Notify;
+
+use super::{Attempt, caught};
+use crate::engine::policy::lacks_policies;
+use crate::engine::{Backoff, ClaimId, Engine, Progress, locked};
+use crate::error::Result;
+use crate::payload;
+use crate::store::Store;
+
+/// Time in which the progress of a worker's attempts gathers for one commit.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Size from which an encoded progress is refused.
+const PROGRESS_LIMIT: usize = 16 << 10;
+
+/// The reports of one attempt.
+#[derive(Debug)]
+pub(super) struct Reports {
+    pub(super) reporter: Arc<Reporter>,
+    /// Queue in the database.
+    pub(super) queue: Arc<str>,
+    pub(super) output: Mutex<Option<Arc<[u8]>>>,
+}
+
+/// The part that the attempts of a worker share.
+#[derive(Debug)]
+pub(super) struct Reporter {
+    has_policies: bool,
+    output_limit: usize,
+    unsaved: Mutex<HashMap<Claim, Vec<u8>>>,
+    changed: Notify,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Claim {
+    queue: Arc<str>,
+    id: i64,
+    claims: i64,
+}
+
+impl<S> Attempt<S> {
+    /// Sets the result of the job, in place of an earlier one. It commits with the ack if this attempt succeeds and
+    /// the queue has [`Policy::keep_done`](crate::Policy::keep_done).
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Codec`](crate::Error::Codec) and [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) as for a
+    /// payload; [`Error::Database`](crate::Error::Database) if the engine lacks policies.
+    ///
+    /// ```
+    /// # use alkstore::worker::{Attempt, Done, Failure};
+    /// async fn add(attempt: Attempt<()>, (a, b): (i64, i64)) -> Result<Done, Failure> {
+    ///     attempt.output(&(a + b))?;
+    ///     Ok(Done)
+    /// }
+    /// ```
+    pub fn output<T: Serialize + ?Sized>(&self, value: &T) -> Result<()> {
+        let reporter = &self.reports.reporter;
+        let value = reporter.encode(value, reporter.output_limit)?;
+        *locked(&self.reports.output) = Some(value.into());
+        Ok(())
+    }
+
+    /// Reports progress, without waiting. Others see the latest value in [`Job::progress`](crate::Job::progress)
+    /// within a second, while the claim holds. On SQLite they do not while a transaction is open.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Attempt::output`], with a limit of 16 KiB.
+    ///
+    /// ```
+    /// # use alkstore::worker::{Attempt, Done, Failure};
+    /// async fn export(attempt: Attempt<()>, pages: u32) -> Result<Done, Failure> {
+    ///     for page in 0..pages {
+    ///         attempt.progress(&(100 * page / pages))?;
+    ///     }
+    ///     Ok(Done)
+    /// }
+    /// ```
+    pub fn progress<T: Serialize + ?Sized>(&self, value: &T) -> Result<()> {
+        let Reports {
+            reporter, queue, ..
+        } = &*self.reports;
+        let value = reporter.encode(value, PROGRESS_LIMIT)?;
+        let claim = Claim {
+            queue: Arc::clone(queue),
+            id: self.id,
+            claims: self.claims,
+        };
+        locked(&reporter.unsaved).insert(claim, value);
+        reporter.changed.notify_one();
+        Ok(())
+    }
+}
+
+impl Reporter {
+    pub(super) fn new<E: Engine>(store: &Store<E>) -> Arc<Self> {
+        Arc::new(Self {
+            has_policies: store.engine().has_policies(),
+            output_limit: store.payload_limit(),
+            unsaved: Mutex::default(),
+            changed: Notify::new(),
+        })
+    }
+
+    fn encode<T: Serialize + ?Sized>(&self, value: &T, limit: usize) -> Result<Vec<u8>> {
+        match self.has_policies {
+            true => payload::encode(value, limit),
+            false => Err(lacks_policies("reporting an output or progress failed")),
+        }
+    }
+
+    /// Saves progress on the background runtime until the result is dropped.
+    pub(super) fn start<E: Engine>(
+        self: &Arc<Self>,
+        store: &Store<E>,
+    ) -> Result<impl Send + use<E>> {
+        Ok(store
+            .background()
+            .spawner()?
+            .run(Arc::clone(self).save_all(store.clone())))
+    }
+
+    async fn save_all<E: Engine>(self: Arc<Self>, store: Store<E>) {
+        let mut failures = Backoff::new(INTERVAL, INTERVAL);
+        loop {
+            self.changed.notified().await;
+            tokio::time::sleep(INTERVAL).await;
+            let unsaved = Vec::from_iter(std::mem::take(&mut *locked(&self.unsaved)));
+            if unsaved.is_empty() {
+                continue;
+            }
+            let reports = Vec::from_iter(unsaved.iter().map(|(claim, value)| Progress {
+                claim: ClaimId {
+                    queue: &claim.queue,
+                    id: claim.id,
+                    claims: claim.claims,
+                },
+                value,
+            }));
+            let put_off = caught(async { store.live()?.save_progress(&reports).await }).await;
+            let put_off = put_off.unwrap_or_else(|error| {
+                if !store.engine().leases_are_paused() && failures.should_warn() {
+                    tracing::warn!(error = %format_args!("{error:#}"), "saving progress failed");
+                }
+                smallvec::smallvec![error.is_transient(); unsaved.len()]
+            });
+            for ((claim, value), _) in unsaved
+                .into_iter()
+                .zip(put_off)
+                .filter(|(_, put_off)| *put_off)
+            {
+                locked(&self.unsaved).entry(claim).or_insert(value);
+                self.changed.notify_one();
+            }
+        }
+    }
+}
