@@ -54,6 +54,8 @@ pub(crate) struct Database {
 pub(crate) struct Time {
     pub(crate) now: i64,
     pub(crate) leases: i64,
+    /// The unix microsecond, for rates.
+    pub(crate) now_us: i64,
 }
 
 /// Settings that outlive the opening.
@@ -120,8 +122,12 @@ impl Database {
     }
 
     pub(crate) fn time(&self, now: i64) -> Time {
+        let (second, subsec) = self.settings.instant();
         Time {
             now,
+            now_us: second
+                .saturating_mul(1_000_000)
+                .saturating_add(subsec.subsec_micros().into()),
             leases: self.leases.time(now),
         }
     }

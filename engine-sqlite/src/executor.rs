@@ -85,6 +85,14 @@ pub(crate) enum Row<'a> {
 }
 
 impl Row<'_> {
+    /// Returns a column if it is a text.
+    pub(crate) fn text(&self, column: usize) -> Option<&str> {
+        match self {
+            Self::Sync(row) => row.get_ref(column).ok()?.as_str().ok(),
+            Self::Async(row) => row.try_get(column).ok()?,
+        }
+    }
+
     /// Reads a column, by its name or its position.
     #[inline]
     pub(crate) fn get<T>(&self, column: impl RowIndex + ColumnIndex<SqliteRow>) -> SqlResult<T>

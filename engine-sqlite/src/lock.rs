@@ -131,7 +131,7 @@ async fn held(x: &mut Executor<'_>, now: i64, name: &str, owner: &str) -> SqlRes
 
 async fn acquire(
     x: &mut Executor<'_>,
-    Time { now, leases }: Time,
+    Time { now, leases, .. }: Time,
     name: &str,
     owner: &str,
     ttl: i64,

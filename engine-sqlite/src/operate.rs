@@ -6,8 +6,8 @@ mod facts;
 use std::collections::BTreeMap;
 
 use alkstore::engine::{
-    ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo, Scope,
-    StreamInfo, Topic,
+    ConsumerInfo, HeldGroup, JobCounts, JobList, JobPosition, LockInfo, Operate, PolicyCounts,
+    PolicyList, ScheduleInfo, Scope, StreamInfo, Topic,
 };
 use alkstore::{Job, Result};
 use sqlx::SqliteConnection;
@@ -16,14 +16,14 @@ use crate::Sqlite;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::notify::mark_changed;
-use crate::queue::{list_jobs, take_dead};
+use crate::queue::{count_policy_jobs, held_groups, list_jobs, list_policy_jobs, take_dead};
 use crate::scheduler::row;
 use crate::scope::Statements;
 
 const PAUSE: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)";
 const RESUME: &str = "DELETE FROM __alkstore_paused_queues WHERE queue = ?1";
 const SHORTEN: &str = "UPDATE __alkstore_jobs SET claim_expires_at = ?2 + visibility_timeout_s
-     WHERE queue = ?1 AND claim_expires_at > ?2 AND claimed_at > ?2
+     WHERE queue = ?1 AND claim_expires_at > ?2 AND claim_expires_at <= 9223372036854775807 AND claimed_at > ?2
          AND claim_expires_at - visibility_timeout_s = claimed_at";
 const STREAMS: &str = "SELECT name, (SELECT min(e.place) & 1099511627775 FROM __alkstore_events e
          WHERE e.place > (s.id << 40) AND e.place < ((s.id + 1) << 40)),
@@ -90,6 +90,35 @@ impl Operate for Sqlite {
         self.database().read(LISTING, list).await
     }
 
+    async fn count_policy_jobs(&self, queues: &[&str], limit: i64) -> Result<Vec<PolicyCounts>> {
+        let mut counts = Vec::with_capacity(queues.len());
+        for queue in queues {
+            let count =
+                async |x: &mut Executor<'_>, now| count_policy_jobs(x, now, queue, limit).await;
+            counts.push(self.database().read("counting jobs", count).await?);
+        }
+        Ok(counts)
+    }
+
+    async fn list_policy_jobs(
+        &self,
+        queue: &str,
+        list: PolicyList,
+        after: JobPosition,
+        limit: i64,
+        bytes: i64,
+    ) -> Result<Vec<Job>> {
+        let list = async |x: &mut Executor<'_>, now| {
+            list_policy_jobs(x, now, queue, list, after, limit, bytes).await
+        };
+        self.database().read(LISTING, list).await
+    }
+
+    async fn held_groups(&self, queue: &str, limit: i64) -> Result<Vec<HeldGroup>> {
+        let list = async |x: &mut Executor<'_>, _| held_groups(x, queue, limit).await;
+        self.database().read(LISTING, list).await
+    }
+
     async fn take_dead(
         &self,
         scope: Scope<'_, SqliteConnection>,
@@ -103,7 +132,11 @@ impl Operate for Sqlite {
                 Statements::Several,
                 "deleting dead jobs",
                 take,
-                |_, _| {},
+                |jobs, wake| {
+                    if jobs.iter().any(|job| job.group.is_some()) {
+                        wake(Topic::queue(queue))
+                    }
+                },
             )
             .await
     }

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use alkstore::engine::{
-    ClaimId, ClaimRequest, Completion, NewJob, Queues, Results, Scope, SweepStep, Topic, TopicSet,
-    UniqueJob,
+    ClaimId, ClaimRequest, Completion, NewJob, Progress, Queues, Results, Scope, SweepStep, Topic,
+    TopicSet, UniqueJob,
 };
-use alkstore::{Enqueued, Job, Result};
+use alkstore::{Enqueued, Job, Policy, Result};
 use sqlx::SqliteConnection;
 
 use crate::Sqlite;
@@ -26,18 +26,24 @@ mod insert;
 mod pending;
 mod claim;
 mod complete;
+mod groups;
 mod keys;
 mod list;
 mod next_ready;
+mod policy;
+mod policy_lists;
 mod sweep;
 mod transfer;
 mod unique;
 
 pub(crate) use claim::claim;
 pub(crate) use complete::complete;
+pub(crate) use groups::held_groups;
 pub(crate) use insert::insert;
 pub(crate) use list::{COUNT_DEAD, COUNT_LIVE, NEXT_QUEUE, OLDEST_READY, list_jobs, take_dead};
 pub(crate) use pending::READY_BY_PRIORITY;
+pub(crate) use policy::set_policy;
+pub(crate) use policy_lists::{count_policy_jobs, list_policy_jobs};
 
 pub(crate) use transfer::{
     LAST_JOB, SET_LAST_JOB, export_jobs, export_keys, import_job, import_key,
@@ -53,9 +59,11 @@ const FIND_UNIQUE: &str =
     "SELECT job FROM __alkstore_unique_keys WHERE queue = ?1 AND key = ?2 AND free_at IS NULL";
 const FIND: &str = concat! {
     "SELECT ", live_columns!(), " FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2 UNION ALL
-     SELECT ", shared_columns!(), ", last_error, NULL, died_at FROM __alkstore_dead_jobs
-     WHERE id = ?1 AND queue = ?2"
+     SELECT ", dead_columns!(), " FROM __alkstore_dead_jobs WHERE id = ?1 AND queue = ?2
+    UNION ALL
+    SELECT ", done_columns!(), " FROM __alkstore_done_jobs WHERE id = ?1 AND queue = ?2 AND kept_until > ?3"
 };
+const IS_LIVE: &str = "SELECT 1 FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2";
 
 const READ: &str = concat! {
     "SELECT ", live_columns!(), " FROM __alkstore_jobs WHERE queue = ?1 AND id > ?2
@@ -76,7 +84,10 @@ impl Queues for Sqlite {
             let runs = jobs.chunk_by(|one, next| one.queue == next.queue);
             runs.for_each(|run| wake(Topic::queue(run[0].queue)));
         };
-        let statements = Statements::for_items(jobs.len());
+        // A grouped job also writes a check.
+        let statements = Statements::for_items(
+            jobs.len() + usize::from(jobs[0].group_and_headers().0.is_some()),
+        );
         self.database()
             .write_in(scope, statements, "enqueueing", insert, changed)
             .await
@@ -193,8 +204,8 @@ impl Queues for Sqlite {
         id: i64,
     ) -> Result<Option<Job>> {
         self.database()
-            .read_in(scope, "reading a job", async |x, _| {
-                Ok(x.rows(FIND, &values![id, queue], job).await?.pop())
+            .read_in(scope, "reading a job", async |x, now| {
+                Ok(x.rows(FIND, &values![id, queue, now], job).await?.pop())
             })
             .await
     }
@@ -224,6 +235,66 @@ impl Queues for Sqlite {
             let_others_write(begun).await;
         }
         Ok(step)
+    }
+
+    fn has_policies(&self) -> bool {
+        true
+    }
+
+    async fn set_policy(&self, queue: &str, policy: Policy) -> Result<()> {
+        let set = async |x: &mut Executor<'_>, _| set_policy(x, queue, policy).await;
+        self.database()
+            .write_and_wake("setting a policy", set, |(), wake| {
+                wake(Topic::queue(queue))
+            })
+            .await
+    }
+
+    async fn read_policy(&self, queue: &str) -> Result<Policy> {
+        let read = async |x: &mut Executor<'_>, _| policy::Gate::read(x, queue).await;
+        Ok(self.database().read("reading a policy", read).await?.policy)
+    }
+
+    async fn ack_with_outputs(
+        &self,
+        scope: Scope<'_, SqliteConnection>,
+        acks: &[Completion<'_>],
+        outputs: &[Option<&[u8]>],
+    ) -> Result<Results<bool>> {
+        let database = self.database();
+        let ack = async |x: &mut Executor<'_>, now| {
+            complete::complete_with(x, database.time(now), acks, outputs).await
+        };
+        Ok(database
+            .write_in(scope, Statements::Several, "ending a claim", ack, wake)
+            .await?
+            .0)
+    }
+
+    async fn save_progress(&self, reports: &[Progress<'_>]) -> Result<Results<bool>> {
+        let save = async |x: &mut Executor<'_>, now| {
+            for report in reports {
+                complete::save_progress(x, self.database().time(now), report).await?;
+            }
+            Ok(Results::from_elem(false, reports.len()))
+        };
+        self.database().write("saving progress", save).await
+    }
+
+    async fn ended_jobs(&self, queue: &str, ids: &[i64]) -> Result<Vec<i64>> {
+        let read = async |x: &mut Executor<'_>, _| {
+            let mut ended = Vec::new();
+            for id in ids {
+                if x.first::<i64>(IS_LIVE, &values![*id, queue])
+                    .await?
+                    .is_none()
+                {
+                    ended.push(*id);
+                }
+            }
+            Ok(ended)
+        };
+        self.database().read("reading jobs", read).await
     }
 }
 

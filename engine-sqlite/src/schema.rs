@@ -29,12 +29,13 @@ const REVISIONS: &[&str] = &[
     include_str!("schema/r4_consumers.sql"),
     include_str!("schema/r5_schedule_backoff.sql"),
     include_str!("schema/r6_lock_leases.sql"),
-    concat!(
-        include_str!("schema/r7_sql_producers.sql"),
-        include_str!("schema/r7_sql_checks.sql"),
-        include_str!("schema/r7_sql_unique.sql")
-    ),
+    include_str!("schema/r7_policies.sql"),
     include_str!("schema/r8_cron.sql"),
+    concat!(
+        include_str!("schema/r9_sql_producers.sql"),
+        include_str!("schema/r9_sql_checks.sql"),
+        include_str!("schema/r9_sql_unique.sql")
+    ),
 ];
 
 /// Version of a new database.

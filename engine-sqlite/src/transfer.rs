@@ -36,9 +36,12 @@ const PAUSED: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)
 const END: i64 = 1 << 40;
 
 /// The deletes of [`Transfer::clear`]. That of jobs notes the keys that have ended, so these come later.
-const CLEAR: [&str; 8] = [
+const CLEAR: [&str; 11] = [
     "DELETE FROM __alkstore_jobs",
     "DELETE FROM __alkstore_dead_jobs",
+    "DELETE FROM __alkstore_done_jobs",
+    "DELETE FROM __alkstore_group_checks",
+    "DELETE FROM __alkstore_policies",
     "DELETE FROM __alkstore_unique_keys",
     "DELETE FROM __alkstore_next_runs",
     "DELETE FROM __alkstore_ended_keys",
@@ -136,7 +139,8 @@ async fn import(x: &mut Executor<'_>, record: &Record) -> SqlResult<()> {
         Record::Schedule(schedule) | Record::ExtendedSchedule(schedule) => {
             scheduler::row::put(x, schedule, true).await?;
         }
-        Record::Job(job) => queue::import_job(x, job).await?,
+        Record::Policy { queue, policy } => queue::set_policy(x, queue, *policy).await?,
+        Record::Job(job) | Record::ExtendedJob(job) => queue::import_job(x, job).await?,
         Record::Key(key) => queue::import_key(x, key).await?,
         Record::Paused { queue } => drop(x.execute(PAUSED, &values![&**queue]).await?),
         other => {

@@ -9,8 +9,10 @@ use alkstore::engine::{
 use alkstore::{Job, JobState};
 
 use super::columns::job;
+use super::groups;
 use super::keys::settle;
 use super::pending::{READY, Search, is_ready};
+use super::policy::Gate;
 use super::sweep::{EXPIRE, end_overdue};
 use crate::database::Time;
 use crate::error::SqlResult;
@@ -18,12 +20,12 @@ use crate::executor::{CHUNKS, Executor, Row, Value, chunk, chunked, values};
 use crate::step::Step;
 
 /// Selects the last expiry of the queue's jobs, and tells whether claims have lapsed, whether delayed
-/// jobs are due, and whether the queue is paused.
+/// jobs are due, whether the queue is paused, and whether it is gated.
 pub(super) const OVERVIEW: &str = concat! {
     "SELECT (SELECT expires_at FROM __alkstore_jobs
              WHERE queue = ?1 AND expires_at IS NOT NULL ORDER BY expires_at DESC LIMIT 1),
          EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND claim_expires_at < ?3), ",
-    any_due!(), ", ", is_paused!()
+    any_due!(), ", ", is_paused!(), ", ", is_gated!()
 };
 pub(super) const MANY_EXPIRED: &str = "SELECT 1 FROM __alkstore_jobs
      WHERE queue = ?1 AND expires_at <= ?2 LIMIT 1 OFFSET ?3";
@@ -48,7 +50,7 @@ pub(super) const JOB: &str =
 /// Claims jobs until the same deadline.
 pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
     let head = "UPDATE __alkstore_jobs SET attempts = attempts + 1, worker_id = ?1, claimed_at = ?2, \
-                claim_expires_at = ?3 WHERE id IN (";
+                claim_expires_at = ?3, turn = NULL WHERE id IN (";
     chunked(head, |row| format!("?{}", row + 4), ")")
 });
 
@@ -78,18 +80,31 @@ pub(crate) async fn claim(
 /// Claims jobs of one queue, and ends its lapsed claims and expired jobs.
 async fn claim_from(
     x: &mut Executor<'_>,
-    time @ Time { now, leases }: Time,
+    time @ Time { now, leases, .. }: Time,
     queue: &str,
     requests: &mut [(&ClaimRequest<'_>, &mut Vec<Job>)],
     wakes: &mut TopicSet,
 ) -> SqlResult<()> {
-    let read = |row: &Row<'_>| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?));
+    let read = |row: &Row<'_>| {
+        Ok((
+            row.get(0)?,
+            row.get(1)?,
+            row.get(2)?,
+            row.get(3)?,
+            row.get(4)?,
+        ))
+    };
     let overview = x
         .rows(OVERVIEW, &values![queue, now, leases], read)
         .await?
         .pop();
-    let (last_expiry, any_lapsed, any_due, is_paused): (Option<i64>, bool, bool, bool) =
-        overview.unwrap_or_default();
+    let (last_expiry, any_lapsed, any_due, is_paused, is_gated): (
+        Option<i64>,
+        bool,
+        bool,
+        bool,
+        bool,
+    ) = overview.unwrap_or_default();
     if is_paused {
         return Ok(());
     }
@@ -98,7 +113,20 @@ async fn claim_from(
     let only_ready = !any_lapsed && !any_due && last_expiry.is_none_or(|last| last <= now);
     let limits = requests.iter().map(|(request, _)| request.limit);
     let wanted = limits.fold(0_i64, i64::saturating_add);
-    let mut jobs = pick(x, queue, now, wanted, only_ready).await?;
+    let mut jobs = if is_gated {
+        // First, because an expired job may hold up its group, or count against the limit.
+        let any_expired = last_expiry.is_some() && end_expired(x, queue, now, wakes).await?;
+        Box::pin(pick_gated(
+            x,
+            queue,
+            time,
+            wanted,
+            only_ready && !any_expired,
+        ))
+        .await?
+    } else {
+        pick(x, queue, now, wanted, only_ready).await?
+    };
     let too_few = i64::try_from(jobs.len()).is_ok_and(|jobs| jobs < wanted);
     let mut unassigned = &mut jobs[..];
     for (request, _) in &*requests {
@@ -113,13 +141,55 @@ async fn claim_from(
         **claimed = jobs.by_ref().take(count(request.limit)).collect();
     }
     let any_expiry = last_expiry.is_some() || any_next_run;
-    if any_expiry && (too_few || !has_many_expired(x, queue, now).await?) {
-        let mut step = Step::new(MAX_EXPIRED_PER_CLAIM);
-        if end_overdue(x, &EXPIRE, queue, now, &mut step).await? > 0 {
-            settle(x, now, queue, wakes).await?;
-        }
+    if any_expiry && !is_gated && (too_few || !has_many_expired(x, queue, now).await?) {
+        end_expired(x, queue, now, wakes).await?;
     }
     Ok(())
+}
+
+/// Moves a bounded number of expired jobs to dead storage. Returns `true` if there were any.
+async fn end_expired(
+    x: &mut Executor<'_>,
+    queue: &str,
+    now: i64,
+    wakes: &mut TopicSet,
+) -> SqlResult<bool> {
+    let any = end_overdue(
+        x,
+        &EXPIRE,
+        queue,
+        now,
+        &mut Step::new(MAX_EXPIRED_PER_CLAIM),
+    )
+    .await?
+        > 0;
+    if any {
+        settle(x, now, queue, wakes).await?;
+    }
+    Ok(any)
+}
+
+/// Does the same as [`pick`] within the queue's policy, and with grouped jobs.
+async fn pick_gated(
+    x: &mut Executor<'_>,
+    queue: &str,
+    Time { now, now_us, .. }: Time,
+    wanted: i64,
+    only_ready: bool,
+) -> SqlResult<Vec<Job>> {
+    let gate = Gate::read(x, queue).await?;
+    let wanted = wanted.min(gate.allowed(x, queue, now_us).await?);
+    groups::open(x, queue, &gate.policy, now, wanted).await?;
+    let mut jobs = Vec::new();
+    if wanted > 0 {
+        let others = pick(x, queue, now, wanted, only_ready).await?;
+        jobs = groups::with_opened(x, queue, now, wanted, others).await?;
+    }
+    gate.charge(x, queue, now_us, jobs.len()).await?;
+    for job in &mut jobs {
+        (job.has_policy, job.is_limited) = (!gate.policy.is_empty(), gate.policy.is_limited());
+    }
+    Ok(jobs)
 }
 
 /// Selects the jobs to claim, in the order of claims. `only_ready` tells that no other jobs can be
@@ -194,7 +264,7 @@ async fn has_many_expired(x: &mut Executor<'_>, queue: &str, now: i64) -> SqlRes
 async fn end_lapsed(
     x: &mut Executor<'_>,
     queue: &str,
-    Time { now, leases }: Time,
+    Time { now, leases, .. }: Time,
 ) -> SqlResult<u64> {
     let limit = MAX_LAPSED_PER_CLAIM;
     let end = values![queue, now, MAX_ATTEMPTS_EXCEEDED, limit, EXPIRED, leases];

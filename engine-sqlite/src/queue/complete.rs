@@ -3,9 +3,10 @@
 use std::iter::zip;
 use std::sync::LazyLock;
 
-use alkstore::engine::{ClaimId, Completion, Outcome, Results, Topic, TopicSet};
+use alkstore::engine::{ClaimId, Completion, Outcome, Progress, Results, Topic, TopicSet};
 
 use super::keys::settle;
+use super::sweep::PURGE_DONE;
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{CHUNKS, Executor, Value, chunk, chunked, values};
@@ -15,15 +16,30 @@ use crate::scope::Statements;
 // Selects the claim `?1`, `?2`, `?3` if it has not lapsed at `?4`, and the job was not claimed since.
 macro_rules! held {
     () => {
-        " WHERE id = ?1 AND queue = ?2 AND attempts + released = ?3 AND claim_expires_at >= ?4"
+        " WHERE id = ?1 AND queue = ?2 AND attempts + released = ?3 
+        AND claim_expires_at BETWEEN ?4 AND 9223372036854775807"
     };
 }
-pub(super) const ACK: &str = concat! { "DELETE FROM __alkstore_jobs", held!() };
+/// Acks a job unless its queue keeps done jobs.
+pub(super) const ACK: &str = concat! {
+    "DELETE FROM __alkstore_jobs", held!(),
+    " AND (SELECT keep_done_s FROM __alkstore_policies WHERE queue = ?2) IS NULL"
+};
+
+/// Acks a job at `?5` with the output `?6` if its queue keeps done jobs. The cast of a sum that overflows saturates.
+const KEEP: &str = concat! {
+    "INSERT INTO __alkstore_done_jobs (", shared_columns!(), ", last_error, done_at, kept_until, output)
+    SELECT ", shared_columns!(), ", last_error, ?5, CAST(?5 + keep_done_s AS INTEGER), ?6
+    FROM __alkstore_jobs JOIN __alkstore_policies USING (queue)", held!(), " AND keep_done_s IS NOT NULL"
+};
+
+const PROGRESS: &str = concat! { "UPDATE __alkstore_jobs SET progress = ?5", held!() };
 /// Acks several jobs of one queue with the same number of claims, and returns their ids. Without the `+`
 /// SQLite could search all claims of the queue.
 pub(super) static ACK_MANY: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
     let head = "DELETE FROM __alkstore_jobs WHERE +queue = ?1 AND attempts + released = ?2 \
-                AND claim_expires_at >= ?3 AND id IN (";
+                AND claim_expires_at BETWEEN ?3 AND 9223372036854775807 \
+        AND (SELECT keep_done_s FROM __alkstore_policies WHERE queue = ?1) IS NULL AND id IN (";
     chunked(head, |row| format!("?{}", row + 4), ") RETURNING id")
 });
 /// Makes a job ready again at `?5`. A clock that was ahead at the enqueue must not let it count as ready
@@ -45,7 +61,8 @@ pub(super) const SNOOZE: &str = concat! {
 };
 pub(super) const FAIL: &str = move_to_dead!(
     "?5",
-    "id = ?1 AND queue = ?3 AND attempts + released = ?4 AND claim_expires_at >= ?6"
+    "id = ?1 AND queue = ?3 AND attempts + released = ?4 
+    AND claim_expires_at BETWEEN ?6 AND 9223372036854775807"
 );
 pub(super) const EXTEND: &str =
     concat! { "UPDATE __alkstore_jobs SET claim_expires_at = ?5", held!() };
@@ -59,14 +76,35 @@ pub(crate) async fn complete(
     time: Time,
     completions: &[Completion<'_>],
 ) -> SqlResult<(Results<bool>, TopicSet)> {
+    complete_with(x, time, completions, &[]).await
+}
+
+/// Does the same as [`complete`], with outputs for the jobs that are kept.
+pub(super) async fn complete_with(
+    x: &mut Executor<'_>,
+    time: Time,
+    completions: &[Completion<'_>],
+    outputs: &[Option<&[u8]>],
+) -> SqlResult<(Results<bool>, TopicSet)> {
     let mut all = Results::with_capacity(completions.len());
     let mut wakes = TopicSet::default();
     // Queues with jobs whose keys may have to be settled.
     let mut ended = Vec::new();
     for run in completions.chunk_by(are_similar_acks) {
+        let start = all.len();
         let rest = ack_many(x, time, run, &mut all).await?;
         for completion in rest {
             all.push(end(x, time, completion).await?);
+        }
+        if run[0].outcome == Outcome::Done && !all[start..].contains(&true) {
+            Box::pin(keep(
+                x,
+                time,
+                run,
+                outputs.get(start..).unwrap_or_default(),
+                &mut all[start..],
+            ))
+            .await?;
         }
     }
     for (completion, &landed) in zip(completions, &all) {
@@ -82,6 +120,50 @@ pub(crate) async fn complete(
         settle(x, time.now, queue, &mut wakes).await?;
     }
     Ok((all, wakes))
+}
+
+/// Acks jobs of one queue of which none was deleted, as they are kept or their claims are lost.
+async fn keep(
+    x: &mut Executor<'_>,
+    time: Time,
+    acks: &[Completion<'_>],
+    outputs: &[Option<&[u8]>],
+    landed: &mut [bool],
+) -> SqlResult<()> {
+    let mut kept = 0;
+    for (n, (ack, landed)) in zip(acks, landed).enumerate() {
+        let claim @ [id, queue, claims, at] = held(&ack.claim, time);
+        let output = outputs.get(n).copied().flatten();
+        // A single ack has no transaction, so another process may have removed the policy in between.
+        *landed = x
+            .update(
+                KEEP,
+                &[id, queue, claims, at, time.now.into(), output.into()],
+            )
+            .await?
+            || x.update(ACK, &claim).await?;
+        kept += i64::from(*landed && ack.unique);
+    }
+    if kept > 0 {
+        // More than were added, so that a backlog shrinks.
+        x.execute(
+            PURGE_DONE.end,
+            &values![acks[0].claim.queue, time.now, 2 * kept],
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn save_progress(
+    x: &mut Executor<'_>,
+    time: Time,
+    report: &Progress<'_>,
+) -> SqlResult<()> {
+    let [id, queue, claims, at] = held(&report.claim, time);
+    x.execute(PROGRESS, &[id, queue, claims, at, report.value.into()])
+        .await
+        .map(drop)
 }
 
 /// Tells whether one statement can ack both jobs.

@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use alkstore::engine::{NewJob, Results};
 
+use super::groups;
 use crate::error::SqlResult;
 use crate::executor::{CHUNKS, Executor, Value, chunk, chunked, values};
 
@@ -78,6 +79,11 @@ static ALL: Inserts = inserts!(
     "?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, "
 );
 
+const GROUPED: &str = concat! {
+    "INSERT INTO __alkstore_jobs (", inserted_columns!(), ", group_key, place, joins_at, claim_expires_at, id)
+    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ", new_id!(), ")"
+};
+
 /// Inserts jobs and returns their ids.
 pub(crate) async fn insert(
     x: &mut Executor<'_>,
@@ -88,6 +94,9 @@ pub(crate) async fn insert(
     let Some((first, mut rest)) = jobs.split_first() else {
         return Ok(ids);
     };
+    if jobs.iter().any(|job| job.group_and_headers().0.is_some()) {
+        return Box::pin(insert_grouped(x, now, jobs)).await;
+    }
     let is_similar = |job: &NewJob<'_>| {
         NewJob {
             payload: first.payload,
@@ -126,8 +135,49 @@ pub(super) async fn insert_with_key(
     job: &NewJob<'_>,
     key: &str,
 ) -> SqlResult<i64> {
-    let job = columns(now, job, Some(key));
-    Ok(x.execute(ALL.first, &job).await?.last_id)
+    let id = x
+        .execute(ALL.first, &columns(now, job, Some(key)))
+        .await?
+        .last_id;
+    if let (Some(group), _) = job.group_and_headers() {
+        groups::join(x, id, group.name, group.place).await?;
+    }
+    Ok(id)
+}
+
+/// Inserts jobs of which some have groups, with the effect of [`groups::join`].
+async fn insert_grouped(
+    x: &mut Executor<'_>,
+    now: i64,
+    jobs: &[NewJob<'_>],
+) -> SqlResult<Results<i64>> {
+    let (mut ids, mut checked) = (Results::with_capacity(jobs.len()), None);
+    for job in jobs {
+        let (group, place) = groups::columns(job.group_and_headers().0);
+        let run_at = job.run_at.resolve(now);
+        let joins_at = group.map(|_| {
+            if run_at > now {
+                run_at
+            } else {
+                groups::AT_ONCE
+            }
+        });
+        let check = (job.queue, group, joins_at);
+        if group.is_some() && checked.replace(check) != Some(check) {
+            x.execute(
+                groups::CHECK,
+                &values![job.queue, group, joins_at, run_at.max(now)],
+            )
+            .await?;
+        }
+        let row = [
+            &columns(now, job, None)[..],
+            &values![group, place, joins_at, group.and(Some("waiting"))],
+        ]
+        .concat();
+        ids.push(x.execute(GROUPED, &row).await?.last_id);
+    }
+    Ok(ids)
 }
 
 fn is_plain(job: &NewJob<'_>) -> bool {
@@ -148,7 +198,7 @@ pub(super) fn columns<'a>(now: i64, job: &NewJob<'a>, key: Option<&'a str>) -> [
         job.settings.dead_letter_retention_s,
         job.payload,
         job.settings.backoff_max_s,
-        job.headers,
+        job.group_and_headers().1,
         key,
     ]
 }

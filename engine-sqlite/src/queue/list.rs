@@ -1,11 +1,12 @@
 //! Lists and numbers of jobs.
 
 use alkstore::Job;
-use alkstore::engine::{JobList, JobPosition};
+use alkstore::engine::{JobList, JobPosition, Topic};
 
 use super::columns::job;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
+use crate::notify::mark_changed;
 
 macro_rules! jobs {
     ($index:literal, $condition:literal) => {
@@ -33,14 +34,9 @@ pub(super) const EXPIRING: &str = concat! {
     " AND (expires_at, id) > (?2, ?3) ORDER BY expires_at, id LIMIT ?4"
 };
 pub(super) const PROCESSING: &str = concat! {
-    "SELECT ", live_columns!(), " FROM ", jobs!("claimed", "claim_expires_at IS NOT NULL"),
+    "SELECT ", live_columns!(), " FROM ", jobs!("claimed", "claim_expires_at <= 9223372036854775807"),
     " AND (claim_expires_at, id) > (?2, ?3) ORDER BY claim_expires_at, id LIMIT ?4"
 };
-macro_rules! dead_columns {
-    () => {
-        concat! { shared_columns!(), ", last_error, NULL, died_at" }
-    };
-}
 pub(super) const DEAD: &str = concat! {
     "SELECT ", dead_columns!(), " FROM __alkstore_dead_jobs
      WHERE queue = ?1 AND id > ?2 ORDER BY id LIMIT ?3"
@@ -60,7 +56,7 @@ macro_rules! next_queue {
         }
     };
 }
-/// Selects the first queue after `?1` that has jobs or is paused.
+/// Selects the first queue after `?1` that has jobs or a policy, or is paused.
 pub(crate) const NEXT_QUEUE: &str = concat! {
     "SELECT min(queue) FROM (",
     next_queue!("ready", "expires_at IS NULL AND run_at <= created_at AND claim_expires_at IS NULL"),
@@ -68,7 +64,9 @@ pub(crate) const NEXT_QUEUE: &str = concat! {
     next_queue!("expiring", "expires_at IS NOT NULL"),
     next_queue!("claimed", "claim_expires_at IS NOT NULL"),
     "SELECT * FROM (SELECT queue FROM __alkstore_dead_jobs WHERE queue > ?1 ORDER BY queue LIMIT 1)
-     UNION ALL
+     UNION ALL SELECT min(queue) FROM __alkstore_policies WHERE queue > ?1
+    UNION ALL SELECT min(queue) FROM __alkstore_done_jobs WHERE queue > ?1
+    UNION ALL
      SELECT * FROM (SELECT queue FROM __alkstore_paused_queues WHERE queue > ?1 ORDER BY queue LIMIT 1))"
 };
 
@@ -86,7 +84,7 @@ pub(crate) const COUNT_LIVE: &str = concat! {
     " + coalesce(sum(run_at <= ?2 OR run_at <= created_at), 0), ",
     count!(concat!(pending!(due), " AND run_at > ?2")),
     " + coalesce(sum(run_at > ?2 AND run_at > created_at), 0), ",
-    count!(jobs!("claimed", "claim_expires_at >= ?2")), ", ",
+    count!(jobs!("claimed", "claim_expires_at BETWEEN ?2 AND 9223372036854775807")), ", ",
     count!(jobs!("claimed", "claim_expires_at < ?2")), ",
      min(CASE WHEN run_at <= ?2 THEN run_at END),
      (SELECT run_at FROM ", pending!(due), " AND run_at <= ?2 ORDER BY run_at LIMIT 1)
@@ -166,6 +164,9 @@ pub(crate) async fn take_dead(
         if let Some(key) = &dead.unique_key {
             x.execute(FREE_ENDED_KEY, &values![queue, key.as_str(), *id])
                 .await?;
+        }
+        if dead.group.is_some() {
+            mark_changed(x, Topic::queue(queue)).await?;
         }
         jobs.push(dead);
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::policy::Gate;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 
@@ -12,13 +13,25 @@ const UNKNOWN: Duration = Duration::from_secs(1);
 
 /// Selects the deadline of the next claim that lapses, and the times at which the next delayed jobs
 /// are ready: without an expiry, and with one. Of the latter it reads up to `?3`, and counts them. Tells
-/// whether the queue is paused.
+/// whether the queue is paused, and whether it is gated.
 pub(super) const NEXT: &str = concat! {
     "SELECT (SELECT claim_expires_at FROM __alkstore_jobs
-             WHERE queue = ?1 AND claim_expires_at IS NOT NULL ORDER BY claim_expires_at LIMIT 1),
+             WHERE queue = ?1 AND claim_expires_at <= 9223372036854775807 ORDER BY claim_expires_at LIMIT 1),
          (SELECT run_at FROM ", pending!(due), " ORDER BY run_at LIMIT 1),
-         min(CASE WHEN expires_at > ?2 THEN run_at END), count(*), ", is_paused!(), "
+         min(CASE WHEN expires_at > ?2 THEN run_at END), count(*), ", is_paused!(), ", ", is_gated!(), "
      FROM (SELECT run_at, expires_at FROM ", pending!(delayed_expiring), " LIMIT ?3)"
+};
+
+/// Selects further times for a gated queue: now if a job is ready, the next check of a group, and the next expiry,
+/// which may free a group.
+const NEXT_GATED: &str = concat! {
+    "SELECT min(at) FROM (
+        SELECT ?2 AS at WHERE EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND turn IS NOT NULL)
+        UNION ALL SELECT (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END FROM ", pending!(ready), ")
+        UNION ALL SELECT (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END
+            FROM ", pending!(ready_expiring), ")
+        UNION ALL SELECT min(due_at) FROM __alkstore_group_checks WHERE queue = ?1
+        UNION ALL SELECT min(expires_at) FROM __alkstore_jobs WHERE queue = ?1 AND expires_at IS NOT NULL)"
 };
 
 /// Returns the time until the next delayed job of the queue is ready or the next claim lapses, unless the
@@ -28,7 +41,7 @@ pub(super) async fn next_ready(
     (now, subsec): (i64, Duration),
     queue: &str,
 ) -> SqlResult<Option<Duration>> {
-    type Times = (Option<i64>, Option<i64>, Option<i64>, i64, bool);
+    type Times = (Option<i64>, Option<i64>, Option<i64>, i64, bool, bool);
     let read = |row: &Row<'_>| -> SqlResult<Times> {
         Ok((
             row.get(0)?,
@@ -36,20 +49,37 @@ pub(super) async fn next_ready(
             row.get(2)?,
             row.get(3)?,
             row.get(4)?,
+            row.get(5)?,
         ))
     };
     let next = values![queue, now, MAX_READ + 1];
-    let (deadline, due, expiring, read, is_paused) =
+    let (deadline, due, expiring, read, is_paused, is_gated) =
         x.rows(NEXT, &next, read).await?.pop().unwrap_or_default();
     if is_paused {
         return Ok(None);
     }
     // A claim still holds in the second of its deadline.
     let lapses = deadline.map(|deadline| deadline.saturating_add(1));
-    let next = [lapses, due, expiring].into_iter().flatten().min();
+    let (mut gated, mut closed) = (None, Duration::ZERO);
+    if is_gated {
+        let now_us = now
+            .saturating_mul(1_000_000)
+            .saturating_add(subsec.subsec_micros().into());
+        gated = x
+            .first::<Option<i64>>(NEXT_GATED, &values![queue, now])
+            .await?
+            .flatten();
+        closed = Gate::read(x, queue)
+            .await?
+            .closed_for(x, queue, now_us)
+            .await?;
+    }
+    let next = [lapses, due, expiring, gated].into_iter().flatten().min();
     let until = next.map(|next| {
         let seconds = u64::try_from(next.saturating_sub(now)).unwrap_or(0);
-        Duration::from_secs(seconds).saturating_sub(subsec)
+        Duration::from_secs(seconds)
+            .saturating_sub(subsec)
+            .max(closed)
     });
     Ok(if read > MAX_READ {
         Some(until.map_or(UNKNOWN, |until| until.min(UNKNOWN)))

@@ -39,6 +39,14 @@ pub(super) const PURGE: EndOverdue = EndOverdue {
     reason: None,
 };
 
+pub(super) const PURGE_DONE: EndOverdue = EndOverdue {
+    sizes: "SELECT length(payload) + coalesce(length(output), 0) FROM __alkstore_done_jobs
+        WHERE queue = ?1 AND kept_until <= ?2 ORDER BY kept_until LIMIT ?3",
+    end: "DELETE FROM __alkstore_done_jobs WHERE id IN (
+        SELECT id FROM __alkstore_done_jobs WHERE queue = ?1 AND kept_until <= ?2 ORDER BY kept_until LIMIT +?3)",
+    reason: None,
+};
+
 pub(super) const FREE_KEYS: EndOverdue = EndOverdue {
     sizes: "SELECT length(key) FROM __alkstore_unique_keys
          WHERE queue = ?1 AND free_at <= ?2 ORDER BY free_at LIMIT ?3",
@@ -59,6 +67,7 @@ pub(super) async fn sweep(
     let expired = end_overdue(x, &EXPIRE, queue, now, &mut step).await?;
     settle(x, now, queue, &mut wakes).await?;
     let purged = end_overdue(x, &PURGE, queue, now, &mut step).await?;
+    let purged = purged + end_overdue(x, &PURGE_DONE, queue, now, &mut step).await?;
     end_overdue(x, &FREE_KEYS, queue, now, &mut step).await?;
     let step = SweepStep {
         swept: Swept::new(expired, purged),

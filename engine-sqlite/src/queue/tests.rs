@@ -317,5 +317,9 @@ fn the_time_of_the_next_job_is_exact_beside_few_jobs_with_an_expiry() {
 }
 
 fn at(now: i64) -> crate::database::Time {
-    crate::database::Time { now, leases: now }
+    crate::database::Time {
+        now,
+        leases: now,
+        now_us: now * 1_000_000,
+    }
 }

@@ -3,24 +3,30 @@
 use alkstore::engine::{EXPORT_PAGE_BYTES, KeyInfo};
 use alkstore::{Headers, Job, JobState};
 
+use super::groups;
 use super::list::jobs_within;
 use crate::error::{Failure, SqlResult};
-use crate::executor::{Executor, Row, Value, values};
+use crate::executor::{Executor, Row, values};
 
 const EXPORT_LIVE: &str = concat! {
     "SELECT ", live_columns!(), " FROM __alkstore_jobs WHERE id > ?1 ORDER BY id LIMIT ?2"
 };
 const EXPORT_DEAD: &str = concat! {
-    "SELECT ", shared_columns!(), ", last_error, NULL, died_at FROM __alkstore_dead_jobs
+    "SELECT ", dead_columns!(), " FROM __alkstore_dead_jobs
      WHERE id > ?1 ORDER BY id LIMIT ?2"
 };
 const IMPORT_LIVE: &str = concat! {
-    "INSERT OR REPLACE INTO __alkstore_jobs (", shared_columns!(), ", last_error, claim_expires_at)
-     VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_jobs (", shared_columns!(), ", last_error, claim_expires_at, progress)
+    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 };
 const IMPORT_DEAD: &str = concat! {
     "INSERT OR REPLACE INTO __alkstore_dead_jobs (", shared_columns!(), ", last_error, died_at, purge_at)
-     VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+};
+
+const IMPORT_DONE: &str = concat! {
+    "INSERT OR REPLACE INTO __alkstore_done_jobs (", shared_columns!(), ", last_error, done_at, kept_until, output)
+    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 };
 pub(crate) const LAST_JOB: &str = concat! { "SELECT ", new_id!(), " - 1" };
 pub(crate) const SET_LAST_JOB: &str = "UPDATE __alkstore_last_job SET id = max(id, ?1)";
@@ -32,8 +38,8 @@ const KEYS: &str =
      LEFT JOIN __alkstore_next_runs n ON n.queue = k.queue AND n.unique_key = k.key
      WHERE (k.queue, k.key) > (?1, ?2) ORDER BY k.queue, k.key LIMIT ?3";
 const NEXT_RUN: &str = "SELECT priority, run_at, max_attempts, created_at, expires_at,
-         visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, backoff_max_s, headers
-     FROM __alkstore_next_runs WHERE queue = ?1 AND unique_key = ?2";
+         visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, backoff_max_s, headers, group_key
+    FROM __alkstore_next_runs WHERE queue = ?1 AND unique_key = ?2";
 const IMPORT_KEY: &str = "INSERT OR REPLACE INTO __alkstore_unique_keys
          (queue, key, job, unique_for_s, free_at) VALUES (?1, ?2, ?3, ?4, ?5)";
 
@@ -72,6 +78,8 @@ pub(crate) async fn import_job(x: &mut Executor<'_>, job: &Job) -> SqlResult<()>
         &*job.payload,
         job.claims.saturating_sub(job.attempts),
         headers.as_deref(),
+        job.group.as_deref(),
+        job.place,
         job.last_error.as_deref(),
     ]
     .to_vec();
@@ -84,9 +92,28 @@ pub(crate) async fn import_job(x: &mut Executor<'_>, job: &Job) -> SqlResult<()>
         x.execute(IMPORT_DEAD, &values).await?;
         // No live job has shown this id here.
         x.execute(SET_LAST_JOB, &values![job.id]).await?;
+    } else if job.state == JobState::Done {
+        values.extend(values![job.done_at, job.kept_until, job.output.as_deref()]);
+        x.execute(IMPORT_DONE, &values).await?;
+        x.execute(SET_LAST_JOB, &values![job.id]).await?;
     } else {
-        values.push(Value::from(job.claim_expires_at));
+        values.extend(values![job.claim_expires_at, job.progress.as_deref()]);
         x.execute(IMPORT_LIVE, &values).await?;
+    }
+    match job.group.as_deref() {
+        Some(group) if job.state == JobState::Waiting => {
+            groups::join(x, job.id, group, job.place).await?
+        }
+        // It raises the version.
+        Some(group) if job.state != JobState::Done => {
+            _ = x
+                .execute(
+                    groups::CHECK,
+                    &values![&*job.queue, group, groups::AT_ONCE, job.created_at],
+                )
+                .await?
+        }
+        _ => {}
     }
     Ok(())
 }
@@ -137,6 +164,7 @@ fn next_run(queue: &str, row: &Row<'_>) -> SqlResult<Job> {
     job.backoff_base_s = row.get(6)?;
     job.dead_letter_retention_s = row.get(7)?;
     job.backoff_max_s = row.get(9)?;
+    job.group = row.get(11)?;
     job.headers = Headers::decode(row.get::<Option<String>>(10)?.as_deref());
     Ok(job)
 }
@@ -163,6 +191,7 @@ pub(crate) async fn import_key(x: &mut Executor<'_>, info: &KeyInfo) -> SqlResul
             headers.as_deref(),
             key,
             info.unique_for_s,
+            next.group.as_deref()
         ];
         x.execute(super::unique::SET_NEXT_RUN, &next).await?;
     }

@@ -6,26 +6,28 @@ use alkstore::{EnqueueOutcome, Enqueued, OnConflict};
 use super::insert::{columns, insert_with_key};
 use super::keys::{DROP_NEXT_RUN, settle, take_key};
 use crate::error::SqlResult;
-use crate::executor::{Executor, Row, Value, values};
+use crate::executor::{Executor, Row, values};
 use crate::notify::mark_changed;
 
 /// Selects the job that has the key `?2`, or that had it until lately. Such a job is neither pending
 /// nor processing.
-pub(super) const HOLDER: &str = "SELECT k.job, j.id IS NOT NULL AND j.claim_expires_at IS NULL,
-         j.claim_expires_at IS NOT NULL, j.expires_at IS NOT NULL AND j.expires_at <= ?3
+pub(super) const HOLDER: &str =
+    "SELECT k.job, j.id IS NOT NULL AND typeof(j.claim_expires_at) <> 'integer',
+         typeof(j.claim_expires_at) = 'integer', j.expires_at IS NOT NULL AND j.expires_at <= ?3
      FROM __alkstore_unique_keys k LEFT JOIN __alkstore_jobs j ON j.id = k.job
      WHERE k.queue = ?1 AND k.key = ?2 AND (k.free_at IS NULL OR k.free_at > ?3)";
 pub(super) const EXPIRE_HOLDER: &str = move_to_dead!("?3", "id = ?1");
-/// Replaces the pending job `?14`. The other values are those of an insert.
+/// Replaces the pending job `?14`. `?15` is its group, and the other values are those of an insert.
 pub(super) const REPLACE: &str = "UPDATE __alkstore_jobs SET priority = ?2, run_at = ?3,
          max_attempts = ?4, created_at = ?5, expires_at = ?6, visibility_timeout_s = ?7,
          backoff_base_s = ?8, dead_letter_retention_s = ?9, payload = ?10, backoff_max_s = ?11,
          headers = ?12, released = released + attempts, attempts = 0, claimed_at = NULL,
-         last_error = NULL
+         last_error = NULL,
+    claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL, group_key = ?15
      WHERE id = ?14 AND queue = ?1 AND unique_key = ?13";
 pub(super) const SET_NEXT_RUN: &str = concat! {
-    "INSERT OR REPLACE INTO __alkstore_next_runs (", inserted_columns!(), ", unique_for_s)
-     VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_next_runs (", inserted_columns!(), ", unique_for_s, group_key)
+    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 };
 
 /// The job that has a key.
@@ -108,10 +110,11 @@ async fn resolve(
     holder: &Holder,
 ) -> SqlResult<EnqueueOutcome> {
     let (queue, key) = (new.job.queue, new.key);
+    let (group, _) = super::groups::columns(new.job.group_and_headers().0);
     let mut values = columns(now, &new.job, Some(key)).to_vec();
     match new.on_conflict {
         OnConflict::Replace | OnConflict::RunAgain if holder.is_pending => {
-            values.push(Value::Int(holder.id));
+            values.extend(values![holder.id, group]);
             x.execute(REPLACE, &values).await?;
             x.execute(DROP_NEXT_RUN, &values![queue, key]).await?;
             take_key(x, queue, key, holder.id, new.unique_for_s).await?;
@@ -119,7 +122,7 @@ async fn resolve(
             Ok(EnqueueOutcome::Replaced)
         }
         OnConflict::RunAgain if holder.is_processing => {
-            values.push(Value::Int(new.unique_for_s));
+            values.extend(values![new.unique_for_s, group]);
             x.execute(SET_NEXT_RUN, &values).await?;
             Ok(EnqueueOutcome::WillRunAgain)
         }

@@ -27,7 +27,7 @@ CREATE VIEW __alkstore_check_name (name) AS
 CREATE TRIGGER __alkstore_check_name_call INSTEAD OF INSERT ON __alkstore_check_name BEGIN
     INSERT INTO __alkstore_check_text VALUES (new.name);
     SELECT RAISE(ABORT,
-        'alkstore: queue, stream and unique_key must be text of at most 255 bytes that is not blank')
+        'alkstore: queue, stream, unique_key and group_key must be text of at most 255 bytes that is not blank')
     WHERE typeof(new.name) NOT IN ('text', 'integer') OR length(CAST(new.name AS BLOB)) > 255
         -- The white space of Unicode.
         OR new.name NOT GLOB '[!-~]*' AND ltrim(new.name, char(9, 10, 11, 12, 13, 32, 133, 160, 5760, 8192,

@@ -7,8 +7,8 @@
 -- A job with checked values. Without `on_conflict` it is inserted as it is.
 CREATE VIEW __alkstore_new_job (queue, payload, priority, run_at, created_at, expires_at, max_attempts,
     visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key,
-    on_conflict, unique_for_s, wake) AS
-    SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL
+    on_conflict, unique_for_s, wake, group_key) AS
+    SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL
     WHERE 0;
 CREATE TRIGGER __alkstore_new_job_call INSTEAD OF INSERT ON __alkstore_new_job
     WHEN new.on_conflict IS NULL
@@ -19,15 +19,18 @@ BEGIN
         new.max_attempts, new.visibility_timeout_s, new.backoff_base_s, new.backoff_max_s,
         new.dead_letter_retention_s, new.headers, new.unique_key,
         (SELECT max(coalesce((SELECT max(id) FROM __alkstore_jobs), 0), id) + 1 FROM __alkstore_last_job));
+    UPDATE __alkstore_jobs SET group_key = new.group_key
+    WHERE new.group_key IS NOT NULL AND id = (SELECT max(id) FROM __alkstore_jobs);
 END;
 
 CREATE VIEW alkstore_enqueue (queue, payload, delay_s, run_at, priority, expires_s, max_attempts,
     visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key,
-    on_conflict, unique_for_s, wake) AS
-    SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL
+    on_conflict, unique_for_s, wake, group_key) AS
+    SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL
     WHERE 0;
 CREATE TRIGGER __alkstore_enqueue_call INSTEAD OF INSERT ON alkstore_enqueue BEGIN
     INSERT INTO __alkstore_check_message VALUES (new.queue, new.payload, new.headers, new.wake);
+    INSERT INTO __alkstore_check_name SELECT new.group_key WHERE new.group_key IS NOT NULL;
     -- Some drivers bind 60 as 60.0 or '60', which these comparisons accept.
     SELECT CASE
         WHEN new.delay_s <> CAST(new.delay_s AS INTEGER)
@@ -69,7 +72,7 @@ CREATE TRIGGER __alkstore_enqueue_call INSTEAD OF INSERT ON alkstore_enqueue BEG
         nullif(json(new.headers), '{}'),
         CASE typeof(new.unique_key) WHEN 'integer' THEN CAST(new.unique_key AS TEXT) ELSE new.unique_key END,
         CASE WHEN new.unique_key IS NOT NULL THEN coalesce(new.on_conflict, 'keep') END,
-        coalesce(new.unique_for_s, 0), coalesce(new.wake, 1));
+        coalesce(new.unique_for_s, 0), coalesce(new.wake, 1), CAST(new.group_key AS TEXT));
 END;
 
 CREATE VIEW alkstore_append (stream, payload, key, headers, wake) AS

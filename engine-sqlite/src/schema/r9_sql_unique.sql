@@ -11,7 +11,7 @@ BEGIN
     INSERT INTO __alkstore_new_job
     SELECT queue, payload, priority, run_at, created_at, expires_at, max_attempts,
         visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key,
-        NULL, NULL, NULL
+        NULL, NULL, NULL, group_key
     FROM __alkstore_next_runs WHERE queue = new.queue AND unique_key = new.unique_key;
     UPDATE __alkstore_unique_keys SET job = (SELECT max(id) FROM __alkstore_jobs), free_at = NULL,
         unique_for_s = (SELECT unique_for_s FROM __alkstore_next_runs
@@ -31,10 +31,10 @@ CREATE TRIGGER __alkstore_expire_key_call INSTEAD OF INSERT ON __alkstore_expire
 BEGIN
     INSERT INTO __alkstore_dead_jobs (queue, payload, priority, run_at, created_at, expires_at, max_attempts,
         visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key,
-        id, attempts, released, worker_id, claimed_at, last_error, died_at, purge_at)
+        id, attempts, released, worker_id, group_key, place, claimed_at, last_error, died_at, purge_at)
     SELECT queue, payload, priority, run_at, created_at, expires_at, max_attempts,
         visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key,
-        id, attempts, released, worker_id, claimed_at, 'expired', new.now,
+        id, attempts, released, worker_id, group_key, place, claimed_at, 'expired', new.now,
         CAST(new.now + dead_letter_retention_s AS INTEGER)
     FROM __alkstore_jobs
     WHERE id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
@@ -59,8 +59,9 @@ BEGIN
         visibility_timeout_s = new.visibility_timeout_s, backoff_base_s = new.backoff_base_s,
         backoff_max_s = new.backoff_max_s, dead_letter_retention_s = new.dead_letter_retention_s,
         headers = new.headers, released = released + attempts, attempts = 0, claimed_at = NULL,
-        last_error = NULL
-    WHERE new.on_conflict <> 'keep' AND claim_expires_at IS NULL
+        last_error = NULL, claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL,
+        group_key = new.group_key
+    WHERE new.on_conflict <> 'keep' AND typeof(claim_expires_at) <> 'integer'
         AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
     INSERT INTO __alkstore_replaced_job
     VALUES (changes(), new.queue, new.unique_key, new.unique_for_s, new.wake);
@@ -70,18 +71,18 @@ BEGIN
     WHERE new.on_conflict = 'run_again' AND queue = new.queue AND unique_key = new.unique_key;
     INSERT INTO __alkstore_next_runs (queue, payload, priority, run_at, created_at, expires_at, max_attempts,
         visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key,
-        unique_for_s)
+        unique_for_s, group_key)
     SELECT new.queue, new.payload, new.priority, new.run_at, new.created_at, new.expires_at,
         new.max_attempts, new.visibility_timeout_s, new.backoff_base_s, new.backoff_max_s,
-        new.dead_letter_retention_s, new.headers, new.unique_key, new.unique_for_s
-    FROM __alkstore_jobs WHERE new.on_conflict = 'run_again' AND claim_expires_at IS NOT NULL
+        new.dead_letter_retention_s, new.headers, new.unique_key, new.unique_for_s, new.group_key
+    FROM __alkstore_jobs WHERE new.on_conflict = 'run_again' AND typeof(claim_expires_at) = 'integer'
         AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
 
     -- A free key gets a new job.
     INSERT INTO __alkstore_new_job
     SELECT new.queue, new.payload, new.priority, new.run_at, new.created_at, new.expires_at,
         new.max_attempts, new.visibility_timeout_s, new.backoff_base_s, new.backoff_max_s,
-        new.dead_letter_retention_s, new.headers, new.unique_key, NULL, NULL, NULL
+        new.dead_letter_retention_s, new.headers, new.unique_key, NULL, NULL, NULL, new.group_key
     WHERE NOT EXISTS (SELECT 1 FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
     INSERT INTO __alkstore_unique_keys (queue, key, job, unique_for_s)
     SELECT new.queue, new.unique_key, (SELECT max(id) FROM __alkstore_jobs), new.unique_for_s

@@ -1,0 +1,141 @@
+//! Policies, and the number of claims that they allow.
+
+use std::time::Duration;
+
+use alkstore::engine::{POLICY_REREAD, Pace, Topic};
+use alkstore::{Policy, Rate};
+
+use super::groups;
+use crate::error::SqlResult;
+use crate::executor::{Executor, Row, values};
+use crate::notify::mark_changed;
+
+const READ: &str = "SELECT keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us
+    FROM __alkstore_policies WHERE queue = ?1";
+const WRITE: &str = "INSERT OR REPLACE INTO __alkstore_policies
+    (queue, keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us)
+    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)";
+const DELETE: &str = "DELETE FROM __alkstore_policies WHERE queue = ?1";
+const SET_NEXT_CLAIM: &str = "UPDATE __alkstore_policies SET next_claim_us = ?2 WHERE queue = ?1";
+
+/// Counts claims, with the lapsed ones that were not ended yet.
+const CLAIMS: &str = "SELECT count(*) FROM __alkstore_jobs
+    WHERE queue = ?1 AND claim_expires_at <= 9223372036854775807";
+
+/// A queue's policy, with the state of its rate.
+#[derive(Debug, Default)]
+pub(crate) struct Gate {
+    pub(crate) policy: Policy,
+    next_claim_us: i64,
+}
+
+impl Gate {
+    pub(crate) async fn read(x: &mut Executor<'_>, queue: &str) -> SqlResult<Self> {
+        let read = |row: &Row<'_>| {
+            let mut policy = Policy::default();
+            policy.keep_done_s = row.get(0)?;
+            policy.limit = row.get(1)?;
+            let rate = Option::zip(row.get(2)?, row.get(3)?);
+            policy.rate = rate.map(|(claims, period_ms)| Rate::new(claims, period_ms));
+            policy.burst = row.get(4)?;
+            policy.group_limit = row.get(5)?;
+            policy.hold_on_dead = row.get(6)?;
+            Ok(Self {
+                policy,
+                next_claim_us: row.get(7)?,
+            })
+        };
+        Ok(x.rows(READ, &values![queue], read)
+            .await?
+            .pop()
+            .unwrap_or_default())
+    }
+
+    /// Returns the number of claims that the limit and the rate allow now.
+    pub(super) async fn allowed(
+        &self,
+        x: &mut Executor<'_>,
+        queue: &str,
+        now_us: i64,
+    ) -> SqlResult<i64> {
+        let by_rate = Pace::of(&self.policy)
+            .map_or(i64::MAX, |pace| pace.allowed(self.next_claim_us, now_us));
+        Ok(self.room(x, queue).await?.min(by_rate))
+    }
+
+    /// Counts claims against the rate.
+    pub(super) async fn charge(
+        &self,
+        x: &mut Executor<'_>,
+        queue: &str,
+        now_us: i64,
+        claims: usize,
+    ) -> SqlResult<()> {
+        if let Some(pace) = Pace::of(&self.policy) {
+            let next = pace.after(
+                self.next_claim_us,
+                now_us,
+                i64::try_from(claims).unwrap_or(i64::MAX),
+            );
+            if claims > 0 || next < self.next_claim_us {
+                x.execute(SET_NEXT_CLAIM, &values![queue, next]).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the time for which no claim is allowed, unless the queue is woken.
+    pub(super) async fn closed_for(
+        &self,
+        x: &mut Executor<'_>,
+        queue: &str,
+        now_us: i64,
+    ) -> SqlResult<Duration> {
+        let next =
+            Pace::of(&self.policy).map_or(now_us, |pace| pace.after(self.next_claim_us, now_us, 0));
+        let by_rate =
+            Duration::from_micros(u64::try_from(next.saturating_sub(now_us)).unwrap_or(0));
+        Ok(match self.room(x, queue).await? {
+            0 => by_rate.max(POLICY_REREAD),
+            _ => by_rate,
+        })
+    }
+
+    async fn room(&self, x: &mut Executor<'_>, queue: &str) -> SqlResult<i64> {
+        let Some(limit) = self.policy.limit else {
+            return Ok(i64::MAX);
+        };
+        let claims: Option<i64> = x.first(CLAIMS, &values![queue]).await?;
+        Ok((limit - claims.unwrap_or(0)).max(0))
+    }
+}
+
+pub(crate) async fn set_policy(x: &mut Executor<'_>, queue: &str, policy: Policy) -> SqlResult<()> {
+    let old = Gate::read(x, queue).await?;
+    if policy.is_empty() {
+        x.execute(DELETE, &values![queue]).await?;
+    } else {
+        let (rate, period_ms) = policy
+            .rate
+            .map(|rate| (rate.claims, rate.period_ms))
+            .unzip();
+        let row = values![
+            queue,
+            policy.keep_done_s,
+            policy.limit,
+            rate,
+            period_ms,
+            policy.burst,
+            policy.group_limit,
+            i64::from(policy.hold_on_dead),
+            old.next_claim_us
+        ];
+        x.execute(WRITE, &row).await?;
+    }
+    if (policy.group_limit, policy.hold_on_dead)
+        != (old.policy.group_limit, old.policy.hold_on_dead)
+    {
+        groups::check_all(x, queue).await?;
+    }
+    mark_changed(x, Topic::queue(queue)).await
+}
