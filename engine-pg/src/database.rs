@@ -12,8 +12,8 @@ use crate::notify::Notifier;
 use crate::old_snapshot::OldSnapshot;
 use crate::pool::Pool;
 use crate::pooler::Sessions;
-use crate::queue::CommitAck;
 use crate::queue::watermark::Watermarks;
+use crate::queue::{CommitAck, KnownQueues};
 use crate::schema::Statements;
 use crate::sql::MAX_CLOCK_OFFSET;
 use crate::statement::Arguments;
@@ -27,6 +27,7 @@ pub(crate) struct Inner {
     pub(crate) notifier: Notifier,
     pub(crate) listener: Listener,
     pub(crate) watermarks: Watermarks,
+    pub(crate) known_queues: KnownQueues,
     pub(crate) old_snapshot: OldSnapshot,
     pub(crate) closed: AtomicBool,
 }

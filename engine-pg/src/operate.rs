@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use alkstore::engine::{
-    ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo, StreamInfo,
-    Topic,
+    ConsumerInfo, HeldGroup, JobCounts, JobList, JobPosition, LockInfo, Operate, PolicyCounts,
+    PolicyList, ScheduleInfo, StreamInfo, Topic,
 };
 use alkstore::{Job, Result};
 use sqlx::postgres::PgRow;
@@ -13,6 +13,7 @@ use sqlx::postgres::PgRow;
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
 use crate::old_snapshot::{AGE, HOLDERS};
+use crate::queue::WAITING;
 use crate::scheduler::row;
 use crate::schema::NEWEST;
 use crate::sql::{CLOCK, get, literal};
@@ -118,6 +119,7 @@ fn shorten(schema: &str, channel: &str) -> Statement {
                  SELECT id FROM {schema}.jobs
                  WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE \"C\", 0)
                      AND queue = $2 AND claim_expires_at > {now} AND claimed_at > {now}
+                    AND claim_expires_at < {WAITING} - 1
                      AND claim_expires_at::numeric - visibility_timeout_s = claimed_at
                  FOR NO KEY UPDATE SKIP LOCKED
              ))
@@ -212,6 +214,26 @@ impl Operate for Postgres {
         bytes: i64,
     ) -> Result<Vec<Job>> {
         self.read_list(queue, list, after, limit, bytes).await
+    }
+
+    async fn count_policy_jobs(&self, queues: &[&str], limit: i64) -> Result<Vec<PolicyCounts>> {
+        self.count_under_policies(queues, limit).await
+    }
+
+    async fn list_policy_jobs(
+        &self,
+        queue: &str,
+        list: PolicyList,
+        after: JobPosition,
+        limit: i64,
+        bytes: i64,
+    ) -> Result<Vec<Job>> {
+        self.read_policy_list(queue, list, after, limit, bytes)
+            .await
+    }
+
+    async fn held_groups(&self, queue: &str, limit: i64) -> Result<Vec<HeldGroup>> {
+        self.read_held_groups(queue, limit).await
     }
 
     async fn take_dead(&self, scope: Scope<'_>, queue: &str, ids: &[i64]) -> Result<Vec<Job>> {

@@ -10,6 +10,9 @@ mod insert;
 mod job;
 mod list;
 mod next_ready;
+mod policy;
+mod policy_lists;
+mod results;
 mod sweep;
 mod unique;
 pub(crate) mod watermark;
@@ -17,18 +20,20 @@ pub(crate) mod watermark;
 use std::time::Duration;
 
 use alkstore::engine::{
-    ClaimId, ClaimRequest, Completion, NewJob, Queues, Results, SweepStep, UniqueJob,
+    ClaimId, ClaimRequest, Completion, NewJob, Progress, Queues, Results, SweepStep, UniqueJob,
 };
-use alkstore::{Enqueued, Job, Result};
+use alkstore::{Enqueued, Job, Policy, Result};
 
 use crate::Postgres;
-use crate::sql::{get, set_lock_timeout};
+use crate::sql::{NOW, get, set_lock_timeout};
 use crate::statement::{Arguments, Scope, Statement};
 use ack::Acks;
 pub(crate) use ack::CommitAck;
 use claim::Claims;
 use insert::{Extra, Inserts};
-use job::{DEAD, LIVE, job};
+use job::{DEAD, DONE, LIVE, any_job, job};
+pub(crate) use job::{JOINS_AT, WAITING};
+pub(crate) use policy::{KnownQueues, complete_functions};
 use watermark::Scans;
 
 /// The statements of this mechanism.
@@ -40,11 +45,17 @@ pub(crate) struct Statements {
     claims: Claims,
     claims_from_starts: Claims,
     end_lapsed: Statement,
+    end_overdue: Statement,
+    insert_grouped: Statement,
+    policies: policy::Policies,
+    policy_lists: policy_lists::PolicyLists,
+    results: results::Statements,
     acks: Acks,
     complete: Statement,
     extend: Statement,
     extend_all: Statement,
     next_ready: Statement,
+    next_gated: Statement,
     survey: Statement,
     pub(crate) lists: list::Lists,
     release: Statement,
@@ -64,12 +75,18 @@ impl Statements {
             insert_unique: unique::insert_unique(schema, channel),
             claims: Claims::new(scans(None)),
             claims_from_starts: Claims::new(scans(Some(5))),
-            end_lapsed: sweep::end_lapsed(schema, channel).upkeep(),
+            end_lapsed: sweep::end_lapsed(schema, channel, false).upkeep(),
+            end_overdue: sweep::end_lapsed(schema, channel, true).upkeep(),
+            insert_grouped: insert::insert_grouped(schema, channel),
+            policies: policy::Policies::new(schema, channel),
+            policy_lists: policy_lists::PolicyLists::new(schema),
+            results: results::Statements::new(schema, channel),
             acks: Acks::new(schema, channel),
             complete: complete::complete(schema, channel).upkeep(),
             extend: extend::extend(schema).upkeep(),
             extend_all: extend::extend_all(schema).upkeep(),
-            next_ready: next_ready::next_ready(schema).upkeep(),
+            next_ready: next_ready::next_ready(schema, false).upkeep(),
+            next_gated: next_ready::next_ready(schema, true).upkeep(),
             survey: watermark::survey(schema).upkeep(),
             lists: list::Lists::new(schema),
             release: complete::release(schema).upkeep(),
@@ -107,21 +124,24 @@ fn is_paused(schema: &str) -> String {
 /// No index fits it, so that the planner finds the job by its primary key. The plain comparison
 /// fits the index of claim deadlines, and a plan from when that was empty would read every claim.
 fn claim_holds(now: &str) -> String {
-    format!("coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= {now}")
+    format!(
+        "coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= {now} AND worker_id IS NOT NULL"
+    )
 }
 
 fn cancel(schema: &str, channel: &str) -> Statement {
     let wait = set_lock_timeout(5);
     let jobs = format!("id = $2 AND queue = $3 AND {wait}");
-    let text = unique::delete_unique(schema, channel, &jobs, "$4::text[]");
+    let text = unique::delete_unique(schema, channel, &jobs, "$4::text[]", false);
     Statement::waiting("cancelling a job", text)
 }
 
 fn find(schema: &str) -> Statement {
     let text = format!(
-        "SELECT {LIVE} FROM {schema}.jobs WHERE id = $1 AND queue = $2
-         UNION ALL
-         SELECT {DEAD} FROM {schema}.dead_jobs WHERE id = $1 AND queue = $2"
+        "SELECT {DONE} FROM (SELECT * FROM {schema}.done_jobs WHERE id = $2 OFFSET 0) AS by_id
+        WHERE queue = $3 AND kept_until > {NOW}
+        UNION ALL SELECT {LIVE}, NULL, NULL, NULL FROM {schema}.jobs WHERE id = $2 AND queue = $3
+        UNION ALL SELECT {DEAD}, NULL, NULL, NULL FROM {schema}.dead_jobs WHERE id = $2 AND queue = $3"
     );
     Statement::reading("reading a job", text)
 }
@@ -186,9 +206,9 @@ impl Queues for Postgres {
 
     async fn find_job(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<Option<Job>> {
         let (inner, find) = (self.inner(), &self.inner().statements.queue.find);
-        let arguments = || Arguments::default().add(id).add(queue);
+        let arguments = || inner.arguments().add(id).add(queue);
         let rows = inner.run(scope, find, arguments).await?;
-        rows.first().map(job).transpose()
+        rows.first().map(any_job).transpose()
     }
 
     async fn read_jobs(
@@ -206,5 +226,34 @@ impl Queues for Postgres {
 
     async fn sweep_jobs(&self, queue: &str) -> Result<SweepStep> {
         self.sweep(queue).await
+    }
+
+    fn has_policies(&self) -> bool {
+        true
+    }
+
+    async fn set_policy(&self, queue: &str, policy: Policy) -> Result<()> {
+        self.store_policy(Scope::AutoCommit, queue, policy).await
+    }
+
+    async fn read_policy(&self, queue: &str) -> Result<Policy> {
+        self.stored_policy(queue).await
+    }
+
+    async fn ack_with_outputs(
+        &self,
+        scope: Scope<'_>,
+        acks: &[Completion<'_>],
+        outputs: &[Option<&[u8]>],
+    ) -> Result<Results<bool>> {
+        self.ack_under_policy(scope, acks, outputs).await
+    }
+
+    async fn save_progress(&self, reports: &[Progress<'_>]) -> Result<Results<bool>> {
+        self.store_progress(reports).await
+    }
+
+    async fn ended_jobs(&self, queue: &str, ids: &[i64]) -> Result<Vec<i64>> {
+        self.find_ended(queue, ids).await
     }
 }

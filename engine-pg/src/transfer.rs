@@ -58,8 +58,9 @@ impl Transfer for Postgres {
     }
 
     async fn import(&self, mut scope: Scope<'_>, records: &[Record]) -> Result<()> {
-        let same_kind = |a: &Record, b: &Record| match (a, b) {
-            (Record::Job(a), Record::Job(b)) => is_dead(a) == is_dead(b),
+        let same_kind = |a: &Record, b: &Record| match (table_of(a), table_of(b)) {
+            (Some(a), Some(b)) => a == b,
+            _ if matches!(a, Record::Policy { .. }) => false,
             _ => std::mem::discriminant(a) == std::mem::discriminant(b),
         };
         for records in records.chunk_by(same_kind) {
@@ -90,8 +91,23 @@ impl Postgres {
                 self.import_entries(scope, &statements.set_last_ids, &ids, &[])
                     .await
             }
-            [Record::Job(first), ..] => {
-                let jobs = entries!(records, Job);
+            [Record::Policy { queue, policy }] => {
+                self.store_policy(reborrow(scope), queue, *policy).await
+            }
+            [Record::Job(first) | Record::ExtendedJob(first), ..] => {
+                if records
+                    .iter()
+                    .any(|record| matches!(record, Record::ExtendedJob(_)))
+                {
+                    self.inner()
+                        .run(
+                            reborrow(scope),
+                            &statements.require_policies,
+                            Arguments::default,
+                        )
+                        .await?;
+                }
+                let jobs: Vec<_> = records.iter().filter_map(job_of).collect();
                 let payloads: Vec<_> = jobs.iter().map(|job| &*job.payload).collect();
                 let ids = LastIds {
                     job: jobs.iter().map(|job| job.id).max().unwrap_or(0),
@@ -99,9 +115,10 @@ impl Postgres {
                 };
                 self.import_entries(scope, &statements.set_last_ids, &[ids], &[])
                     .await?;
-                let table = match is_dead(first) {
-                    true => &statements.dead_jobs,
-                    false => &statements.jobs,
+                let table = match first.state {
+                    JobState::Dead => &statements.dead_jobs,
+                    JobState::Done => &statements.done_jobs,
+                    _ => &statements.jobs,
                 };
                 let jobs: Vec<_> = jobs
                     .iter()
@@ -212,8 +229,19 @@ impl Postgres {
     }
 }
 
-fn is_dead(job: &Job) -> bool {
-    job.state == JobState::Dead
+/// Returns the state that stands for the table of a job.
+fn table_of(record: &Record) -> Option<JobState> {
+    job_of(record).map(|job| match job.state {
+        JobState::Dead | JobState::Done => job.state,
+        _ => JobState::Pending,
+    })
+}
+
+fn job_of(record: &Record) -> Option<&Job> {
+    match record {
+        Record::Job(job) | Record::ExtendedJob(job) => Some(job),
+        _ => None,
+    }
 }
 
 fn key_info(row: &PgRow) -> Result<KeyInfo> {
@@ -235,6 +263,7 @@ fn key_info(row: &PgRow) -> Result<KeyInfo> {
         next.backoff_max_s = get(row, "backoff_max_s")?;
         next.dead_letter_retention_s = get(row, "dead_letter_retention_s")?;
         next.headers = Headers::decode(get::<Option<String>>(row, "headers")?.as_deref());
+        next.group = get(row, "group_key")?;
         info.next_run = Some(next);
     }
     Ok(info)

@@ -283,6 +283,7 @@ impl PostgresOptions {
                 sender,
             }),
             settings,
+            known_queues: crate::queue::KnownQueues::default(),
             watermarks: Watermarks::default(),
             old_snapshot: OldSnapshot::default(),
             closed: AtomicBool::new(false),

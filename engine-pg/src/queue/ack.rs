@@ -7,7 +7,7 @@ use alkstore::engine::{ClaimId, Completion, Results};
 
 use super::claim_holds;
 use super::complete::{CLAIMS, COMPLETING, add_claims, held};
-use super::unique::delete_unique;
+use super::unique::{delete_unique, end_gated};
 use crate::Postgres;
 use crate::sql::{NOW, changed, get, literal, set_lock_timeout};
 use crate::statement::{Scope, Statement};
@@ -24,12 +24,13 @@ pub(super) struct Acks {
 impl Acks {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
         let many = "id = ANY ($2::bigint[])";
+        let ended = end_gated(schema, NOW, "$3", "true");
         let plain = |jobs: &str| {
             let held = held_uniform(jobs, 5);
-            let text = format!("DELETE FROM {schema}.jobs WHERE {held} RETURNING id");
+            let text = format!("DELETE FROM {schema}.jobs WHERE {held} RETURNING id, {ended}");
             Statement::waiting(COMPLETING, text).upkeep()
         };
-        let unique = delete_unique(schema, channel, &held_uniform(many, 6), "$5::text[]");
+        let unique = delete_unique(schema, channel, &held_uniform(many, 6), "$5::text[]", true);
         Self {
             one: plain("id = $2"),
             uniform: plain(many),
@@ -52,10 +53,11 @@ fn held_uniform(jobs: &str, lock_timeout: usize) -> String {
 /// Acks any claims of jobs without keys. Returns the position of each acked one.
 fn ack_any(schema: &str) -> Statement {
     let held = held(schema, "ordinal", CLAIMS, &set_lock_timeout(5));
+    let ended = end_gated(schema, NOW, "jobs.queue", "true");
     let text = format!(
         "WITH {held},
          done AS (
-             DELETE FROM {schema}.jobs WHERE id = ANY (ARRAY(SELECT id FROM held))
+             DELETE FROM {schema}.jobs WHERE id = ANY (ARRAY(SELECT id FROM held)) RETURNING {ended}
          )
          SELECT min(ordinal) AS ordinal FROM held GROUP BY id"
     );
@@ -71,6 +73,9 @@ impl Postgres {
         let Some(Completion { claim: first, .. }) = completions.first() else {
             return Ok(Results::new());
         };
+        if completions[0].unique && self.inner().known_queues.contains(first.queue) {
+            return Box::pin(self.ack_under_policy(scope, completions, &[])).await;
+        }
         let is_like_first =
             |claim: &ClaimId<'_>| claim.queue == first.queue && claim.claims == first.claims;
         if completions.iter().all(|end| is_like_first(&end.claim)) {
@@ -129,12 +134,13 @@ pub(crate) struct CommitAck {
 
 impl CommitAck {
     pub(crate) fn new(schema: &str, enable_seqscan: &str) -> Self {
-        let holds = claim_holds(NOW);
+        let (holds, ended) = (claim_holds(NOW), end_gated(schema, NOW, "$3", "true"));
         // Only an error keeps the rest of the message from committing, and plain SQL cannot raise one.
         let prepare = format!(
             "PREPARE alkstore_ack (bigint, bigint, text, bigint) AS WITH acked AS (
                 DELETE FROM {schema}.jobs
-                WHERE id = $2 AND queue = $3 AND attempts + released = $4 AND {holds} RETURNING id
+                WHERE id = $2 AND queue = $3 AND attempts + released = $4 AND {holds}
+                RETURNING id, {ended}
             )
             SELECT ('lost the claim of job ' || $2 + count(*))::int FROM acked HAVING count(*) = 0; "
         );

@@ -13,6 +13,7 @@ use sqlx::postgres::PgRow;
 
 use super::dead::move_to_dead;
 use super::job::{KEPT, LIVE, job};
+use super::policy::has_groups;
 use super::watermark::Scans;
 use super::{IN_QUEUE, NEAR_QUEUE, candidates, is_paused};
 use crate::Postgres;
@@ -25,6 +26,9 @@ const CLAIMING: &str = "claiming";
 /// Maximum number of jobs of several requests in [`claim_top`], which searches an array once for
 /// each of them.
 const MAX_SEARCHED: i64 = 128;
+
+/// Added to the next step of a queue with a policy. A column of its own would be sent with each job.
+const HAS_POLICY: i32 = 4;
 
 /// The statements that claim jobs.
 #[derive(Debug)]
@@ -59,9 +63,12 @@ fn update(schema: &str, worker: &str) -> String {
 /// The workers `$3` share them: `$4` has the running total of their limits.
 ///
 /// The column `remains` is the next step:
+/// - 3: the queue is gated; nothing was claimed.
 /// - 2: lapsed claims or a few expired jobs must be ended first; nothing was claimed.
 /// - 1: [`claim`] may find more; nothing was claimed if a delayed or expiring job is ready.
 /// - 0: nothing. A paused queue is at this step.
+///
+/// [`HAS_POLICY`] is added to it.
 ///
 /// A row without a job carries `remains` where no job was claimed.
 ///
@@ -90,10 +97,16 @@ fn claim_top(scans: Scans<'_>) -> Statement {
         scans.first_ready("priority, run_at, id", "true"),
     );
     let lower = scans.first_ready("priority", "priority < (SELECT priority FROM top)");
+    let has_groups = has_groups(schema);
     let from_deadline = scans.start_bound("claim_expires_at", "deadline");
     let text = format!(
         "WITH {starts}
-         paused AS MATERIALIZED (SELECT WHERE {is_paused}),
+         policy AS MATERIALIZED (
+            SELECT coalesce(claim_limit, rate, group_limit) IS NOT NULL AS gates
+            FROM {schema}.policies WHERE queue = $2
+        ), stopped AS MATERIALIZED (
+            SELECT CASE WHEN {is_paused} THEN 0 WHEN (SELECT gates FROM policy) OR {has_groups} THEN 3 END AS step
+        ),
          overdue AS MATERIALIZED (
              SELECT WHERE EXISTS (
                  SELECT FROM {schema}.jobs
@@ -110,7 +123,7 @@ fn claim_top(scans: Scans<'_>) -> Statement {
                  AND (run_at, id) >= ((SELECT run_at FROM top), (SELECT id FROM top))
                  AND {is_ready}
                  AND NOT EXISTS (SELECT FROM overdue) AND NOT EXISTS (SELECT FROM others)
-                 AND NOT EXISTS (SELECT FROM paused)
+                 AND (SELECT step FROM stopped) IS NULL
              ORDER BY run_at, id LIMIT {WANTED}
              FOR NO KEY UPDATE SKIP LOCKED
          ) AS ids),
@@ -118,13 +131,14 @@ fn claim_top(scans: Scans<'_>) -> Statement {
              {update} WHERE id = ANY ((SELECT ids FROM picked)::bigint[]) RETURNING {LIVE}
          ),
          remaining AS MATERIALIZED (
-             SELECT CASE WHEN EXISTS (SELECT FROM paused) THEN 0
+             SELECT CASE WHEN step IS NOT NULL THEN step
                  WHEN EXISTS (SELECT FROM overdue) THEN 2
                  WHEN EXISTS (SELECT FROM others) THEN 1
                  WHEN (SELECT count(*) FROM claimed) < {WANTED} AND (
                      EXISTS ({lower}) OR EXISTS ({expired})
                  ) THEN 1
-                 ELSE 0 END AS remains
+                 ELSE 0 END + coalesce((SELECT {HAS_POLICY} FROM policy), 0) AS remains
+            FROM stopped
          )
          SELECT claimed.*, remains FROM remaining LEFT JOIN claimed ON true
          WHERE claimed.id IS NOT NULL OR remains > 0"
@@ -177,7 +191,7 @@ fn claim(scans: Scans<'_>) -> Statement {
          )
          SELECT *, false AS next_run FROM claimed
          UNION ALL
-         SELECT {KEPT}, NULL, NULL, NULL, true FROM deleted WHERE next_run"
+         SELECT {KEPT}, NULL, NULL, NULL, NULL, true FROM deleted WHERE next_run"
     );
     Statement::new(CLAIMING, text).upkeep()
 }
@@ -217,8 +231,6 @@ impl Postgres {
             for (at, limit) in std::iter::zip(same, limits) {
                 let limit = usize::try_from(limit).unwrap_or(usize::MAX);
                 claimed[at].extend(jobs.by_ref().take(limit));
-                // A job that was enqueued between two statements can come before the earlier ones.
-                claimed[at].sort_unstable_by_key(claim_order);
             }
         }
         Ok(claimed)
@@ -230,6 +242,56 @@ impl Postgres {
             Some(*total)
         };
         let totals: Vec<_> = limits.iter().scan(0, add).collect();
+        let known = &self.inner().known_queues;
+        if known.is_gated(queue)
+            && let Some(jobs) = Box::pin(self.claim_gated(queue, workers, &totals, false)).await?
+        {
+            return Ok(jobs);
+        }
+        let Some(mut jobs) = self.claim_ungated(queue, workers, &totals).await? else {
+            known.note(queue, true);
+            return Ok(Box::pin(self.claim_gated(queue, workers, &totals, true))
+                .await?
+                .unwrap_or_default());
+        };
+        // A job that was enqueued between two statements can come before the earlier ones of its worker.
+        let mut rest = &mut jobs[..];
+        for limit in limits {
+            let (own, others) = rest.split_at_mut(
+                usize::try_from(*limit)
+                    .unwrap_or(usize::MAX)
+                    .min(rest.len()),
+            );
+            own.sort_unstable_by_key(claim_order);
+            rest = others;
+        }
+        Ok(jobs)
+    }
+
+    /// Runs a statement of [`end_lapsed`](super::sweep::end_lapsed), and logs the jobs that have died.
+    pub(super) async fn end_overdue(&self, statement: &Statement, queue: &str) -> Result<()> {
+        let arguments = || self.inner().arguments().add(queue);
+        let died = self
+            .end_jobs(Scope::AutoCommit, statement, queue, arguments)
+            .await?;
+        let death = |row| {
+            Ok((
+                get(row, "id")?,
+                get(row, "attempts")?,
+                get(row, "last_error")?,
+            ))
+        };
+        log_deaths(queue, &died.iter().map(death).collect::<Result<Vec<_>>>()?);
+        Ok(())
+    }
+
+    /// Returns `None` if the queue is gated.
+    async fn claim_ungated(
+        &self,
+        queue: &str,
+        workers: &[&str],
+        totals: &[i64],
+    ) -> Result<Option<Vec<Job>>> {
         let first = totals
             .partition_point(|total| *total <= MAX_SEARCHED)
             .max(1);
@@ -255,19 +317,11 @@ impl Postgres {
             .first()
             .map_or(Ok(0), |row| get::<i32>(row, "remains"))?;
         let mut jobs = jobs_of(&rows)?;
-        if remains == 2 {
-            let arguments = || inner.arguments().add(queue);
-            let end_lapsed = &statements.end_lapsed;
-            let ended = self.end_jobs(Scope::AutoCommit, end_lapsed, queue, arguments);
-            let death = |row| {
-                Ok((
-                    get(row, "id")?,
-                    get(row, "attempts")?,
-                    get(row, "last_error")?,
-                ))
-            };
-            let died = ended.await?;
-            log_deaths(queue, &died.iter().map(death).collect::<Result<Vec<_>>>()?);
+        let (has_policy, remains) = (remains >= HAS_POLICY, remains % HAS_POLICY);
+        match remains {
+            3 => return Ok(None),
+            2 => self.end_overdue(&statements.end_lapsed, queue).await?,
+            _ => {}
         }
         let claimed = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
         if remains > 0 || first < totals.len() && claimed >= totals[first - 1] {
@@ -293,6 +347,10 @@ impl Postgres {
             }
         }
         inner.watermarks.record(queue, &jobs, begun.elapsed());
-        Ok(jobs)
+        if has_policy {
+            inner.known_queues.note(queue, false);
+            jobs.iter_mut().for_each(|job| job.has_policy = true);
+        }
+        Ok(Some(jobs))
     }
 }

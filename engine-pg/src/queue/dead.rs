@@ -6,12 +6,17 @@ use crate::notify::notify_if;
 use crate::sql::saturating_add;
 
 /// The subqueries `deleted` and `moved`, which move the jobs of `dying (id, last_error)` to dead
-/// storage at `clock.now`. Jobs that do not satisfy `condition` are deleted only.
+/// storage at `clock.now`. Jobs that do not satisfy `condition` are deleted only, and those without an error
+/// are done.
 pub(super) fn move_to_dead(schema: &str, condition: &str) -> String {
     let now = "(SELECT now FROM clock)";
     let (purge_at, end_key) = (
         saturating_add(now, "dead_letter_retention_s"),
-        end_key(schema, now),
+        end_key(
+            schema,
+            now,
+            "id IN (SELECT id FROM dying WHERE last_error IS NULL)",
+        ),
     );
     format!(
         "deleted AS (

@@ -10,7 +10,7 @@ use crate::notify::OperationWakes;
 use crate::sql::get;
 use crate::statement::{Arguments, Scope};
 
-pub(super) use statements::{ENQUEUEING, Extra, IDS_PER_DRAW, Inserts};
+pub(super) use statements::{ENQUEUEING, Extra, IDS_PER_DRAW, Inserts, insert_grouped};
 
 /// Limit for durations whose sums cannot overflow: 34 thousand years.
 const MAX_PLAIN_S: i64 = 1 << 40;
@@ -24,6 +24,9 @@ impl Postgres {
         let Some(first) = jobs.first() else {
             return Ok(Results::new());
         };
+        if jobs.iter().any(|job| job.group_and_headers().0.is_some()) {
+            return Box::pin(self.insert_grouped(scope, jobs)).await;
+        }
         let (inner, statements) = (self.inner(), &self.inner().statements.queue);
         let offset = inner.clock_offset();
         let uniform = is_plain(first, offset) && jobs.iter().all(|job| is_alike(job, first));
@@ -72,6 +75,29 @@ impl Postgres {
             .flat_map(|(head, block)| std::iter::zip(head.., block))
             .map(|(id, _)| id)
             .collect())
+    }
+
+    async fn insert_grouped(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {
+        let (inner, insert) = (self.inner(), &self.inner().statements.queue.insert_grouped);
+        let wakes = OperationWakes::new(
+            inner,
+            &scope,
+            jobs.iter().map(|job| Topic::queue(job.queue)),
+        );
+        let arguments = |wakes: &[String]| {
+            add_columns(inner.arguments(), jobs)
+                .add(wakes)
+                .add_column(jobs, |job| job.settings.backoff_max_s)
+                .add_column(jobs, |job| job.group_and_headers().1)
+                .add_column(jobs, |job| Some(job.group_and_headers().0?.name))
+                .add_column(jobs, |job| job.group_and_headers().0?.place)
+        };
+        wakes
+            .run(scope, &[insert], arguments)
+            .await?
+            .iter()
+            .map(|row| get(row, "id"))
+            .collect()
     }
 }
 

@@ -1,12 +1,13 @@
 //! Lists and numbers of jobs, and dead jobs that are taken out.
 
-use alkstore::engine::{JobCounts, JobList, JobPosition};
+use alkstore::engine::{JobCounts, JobList, JobPosition, Topic};
 use alkstore::{Job, Result};
 use sqlx::postgres::PgRow;
 
-use super::job::{DEAD, LIVE, job};
+use super::job::{DEAD, LIVE, OPENED, WAITING, job};
 use super::{IN_QUEUE, candidates};
 use crate::Postgres;
+use crate::notify::wake_deferred;
 use crate::sql::{NOW, get, within_bytes};
 use crate::statement::{Arguments, Scope, Statement};
 
@@ -51,7 +52,11 @@ impl Lists {
              ) AS pending ORDER BY priority DESC, run_at, id LIMIT $1"
         );
         let expiring = live("expires_at IS NOT NULL AND claim_expires_at IS NULL");
-        let processing = live("claim_expires_at IS NOT NULL");
+        // Parked jobs lie between the two ranges.
+        let [processing, endless] = [format!("< {OPENED}"), format!("> {WAITING}")].map(|range| {
+            let jobs = format!("{schema}.jobs WHERE {IN_QUEUE} AND claim_expires_at {range}");
+            after(&jobs, "claim_expires_at, id", "$3, $4")
+        });
         let dead = format!(
             "SELECT {DEAD} FROM {schema}.dead_jobs WHERE queue = $2 AND id > $3
              ORDER BY id LIMIT $1"
@@ -69,7 +74,9 @@ impl Lists {
                 "$5",
             ),
             processing: page(
-                &after(&processing, "claim_expires_at, id", "$3, $4"),
+                &format!(
+                    "({processing}) UNION ALL ({endless}) ORDER BY claim_expires_at, id LIMIT $1"
+                ),
                 "claim_expires_at, id",
                 "$5",
             ),
@@ -113,12 +120,13 @@ fn count(schema: &str) -> Statement {
     let ready = jobs(format!("{pending} <= created_at"));
     let due = jobs(format!("{pending} > created_at AND run_at <= now"));
     let delayed = jobs(format!("{pending} > created_at AND run_at > now"));
-    let claimed = |condition| {
+    let lapsed = jobs("claim_expires_at < now".to_owned());
+    let (processing, endless) = (
         jobs(format!(
-            "claim_expires_at IS NOT NULL AND claim_expires_at {condition} now"
-        ))
-    };
-    let (processing, lapsed) = (claimed(">="), claimed("<"));
+            "claim_expires_at >= now AND claim_expires_at < {OPENED}"
+        )),
+        jobs(format!("claim_expires_at > {WAITING}")),
+    );
     let dead = up_to(format!("{schema}.dead_jobs WHERE queue = given.queue"));
     let first = |condition: &str| {
         format!(
@@ -129,7 +137,7 @@ fn count(schema: &str) -> Statement {
     let (top, below) = (first(""), first("AND priority < tops.priority"));
     let text = format!(
         "SELECT {ready} + {due} + expiring.ready AS ready, {delayed} + expiring.delayed AS delayed,
-             {processing} AS processing, {lapsed} AS lapsed, {dead} AS dead,
+             least({processing} + {endless}, $3) AS processing, {lapsed} AS lapsed, {dead} AS dead,
              now, least(now, expiring.oldest, (
                  SELECT run_at FROM {schema}.jobs
                  WHERE {near} AND {pending} > created_at AND run_at <= now
@@ -161,7 +169,7 @@ fn count(schema: &str) -> Statement {
     Statement::reading("counting jobs", text)
 }
 
-/// Returns the names of up to `$1` queues that have jobs or are paused. The indexes of live jobs begin with the
+/// Returns the names of up to `$1` queues that have jobs, a policy or a pause. The indexes of live jobs begin with the
 /// hash of the queue, so each step finds the next hash.
 fn queues(schema: &str) -> Statement {
     let hash = "hashtextextended(queue, 0)";
@@ -196,13 +204,19 @@ fn queues(schema: &str) -> Statement {
              ({first_dead})
              UNION ALL
              SELECT next.* FROM dead CROSS JOIN LATERAL ({later_dead}) AS next
-         )
+        ), done AS (
+            SELECT min(queue) AS queue FROM {schema}.done_jobs
+            UNION ALL
+            SELECT (SELECT min(queue) FROM {schema}.done_jobs WHERE queue > done.queue) FROM done WHERE queue IS NOT NULL
+        )
          SELECT queue FROM (
              (SELECT queue FROM ready LIMIT $1)
              UNION (SELECT queue FROM delayed LIMIT $1)
              UNION (SELECT queue FROM expiring LIMIT $1)
              UNION (SELECT queue FROM claimed LIMIT $1)
-             UNION (SELECT queue FROM dead LIMIT $1)
+             UNION (SELECT queue FROM done WHERE queue IS NOT NULL LIMIT $1)
+            UNION (SELECT queue FROM {schema}.policies LIMIT $1)
+            UNION (SELECT queue FROM dead LIMIT $1)
              UNION (SELECT queue FROM {schema}.paused_queues LIMIT $1)
          ) AS names LIMIT $1"
     );
@@ -216,7 +230,7 @@ fn export(table: &str, columns: &str) -> Statement {
 }
 
 /// Returns `jobs` up to the one at which [`Job::page_bytes`] reaches `bytes`.
-fn page(jobs: &str, order: &str, bytes: &str) -> Statement {
+pub(super) fn page(jobs: &str, order: &str, bytes: &str) -> Statement {
     let size = "octet_length(payload) + coalesce(octet_length(last_error), 0)";
     Statement::reading(LISTING, within_bytes(jobs, order, size, bytes))
 }
@@ -291,8 +305,14 @@ impl Postgres {
     ) -> Result<Vec<Job>> {
         let (inner, take_dead) = (self.inner(), &self.inner().statements.queue.lists.take_dead);
         let arguments = || Arguments::default().add(queue).add(ids);
+        // A transaction requeues them, which wakes the queue.
+        let is_purge = matches!(scope, Scope::AutoCommit);
         let rows = inner.run(scope, take_dead, arguments).await?;
-        rows.iter().map(job).collect()
+        let jobs = rows.iter().map(job).collect::<Result<Vec<_>>>()?;
+        if is_purge && jobs.iter().any(|job| job.group.is_some()) {
+            wake_deferred(inner, Topic::queue(queue));
+        }
+        Ok(jobs)
     }
 
     pub(crate) async fn count(&self, queues: &[&str], limit: i64) -> Result<Vec<JobCounts>> {

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use alkstore::Result;
+use alkstore::engine::POLICY_REREAD;
 
+use super::policy::{claims, has_groups};
 use super::{NEAR_QUEUE, candidates, is_paused};
 use crate::Postgres;
 use crate::sql::get;
@@ -22,7 +24,17 @@ const LOCKED_PAUSE_S: &str = "0.05";
 /// Claims skip a locked job, and no wake follows if its transaction rolls back. The caller has claimed
 /// all other jobs that were ready at their enqueue, so one that is left was locked. Other rows have an
 /// `xmax` if they were.
-pub(super) fn next_ready(schema: &str) -> Statement {
+///
+/// The statement for a gated queue also knows groups, the limit and the rate. The other one may answer too early
+/// for such a queue, which the next claim then finds gated.
+pub(super) fn next_ready(schema: &str, is_gated: bool) -> Statement {
+    let (of_groups, pause) = match is_gated {
+        true => gated(schema),
+        false => (
+            format!("SELECT 0, true WHERE {}", has_groups(schema)),
+            format!("CASE WHEN locked THEN {LOCKED_PAUSE_S} ELSE 0 END"),
+        ),
+    };
     let (ready, delayed) = (candidates::ready(schema), candidates::delayed(schema));
     let is_paused = is_paused(schema);
     let columns = "run_at, expires_at, last_error, xmax <> 0 AS locked";
@@ -49,18 +61,47 @@ pub(super) fn next_ready(schema: &str) -> Statement {
              UNION ALL
              SELECT run_at, locked FROM expiring WHERE expires_at > (SELECT now FROM clock)
              UNION ALL
-             SELECT now + 1, false FROM clock WHERE (SELECT count(*) FROM expiring) > {MAX_SEARCHED}
+             {of_groups}
+            UNION ALL
+            SELECT now + 1, false FROM clock WHERE (SELECT count(*) FROM expiring) > {MAX_SEARCHED}
          )
-         SELECT min(greatest(at - now, CASE WHEN locked THEN {LOCKED_PAUSE_S} ELSE 0 END))::float8
+         SELECT min(greatest(at - now, {pause}))::float8
              AS seconds
          FROM times CROSS JOIN clock WHERE NOT {is_paused}"
     );
     Statement::reading("reading the time of the next job", text)
 }
 
+/// Returns further times of a gated queue, and the shortest wait in seconds. An expiry may free a group.
+fn gated(schema: &str) -> (String, String) {
+    let times = format!(
+        "SELECT 0, true WHERE EXISTS (SELECT FROM {schema}.jobs WHERE queue = $2 AND turn IS NOT NULL)
+        UNION ALL (SELECT due_at, true FROM {schema}.group_checks WHERE {NEAR_QUEUE} ORDER BY due_at, since LIMIT 1)
+        UNION ALL (SELECT expires_at, true FROM {schema}.jobs WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL
+            ORDER BY expires_at, id LIMIT 1)"
+    );
+    let (claims, full) = (claims(schema), POLICY_REREAD.as_secs_f64());
+    // Under a rate, jobs are left over without being locked.
+    let pause = format!(
+        "coalesce((
+            SELECT greatest(
+                CASE WHEN claim_limit IS NOT NULL AND claim_limit <= {claims} THEN {full} END,
+                CASE WHEN rate IS NOT NULL
+                    THEN greatest(0, least(next_claim_us / 1e6 - (SELECT now FROM clock), interval_us / 1e6)) END
+            ) FROM {schema}.policies WHERE queue = $2
+        ), CASE WHEN locked THEN {LOCKED_PAUSE_S} ELSE 0 END)"
+    );
+    (times, pause)
+}
+
 impl Postgres {
     pub(super) async fn find_next_ready(&self, queue: &str) -> Result<Option<Duration>> {
-        let (inner, next_ready) = (self.inner(), &self.inner().statements.queue.next_ready);
+        let (inner, statements) = (self.inner(), &self.inner().statements.queue);
+        let next_ready = if inner.known_queues.is_gated(queue) {
+            &statements.next_gated
+        } else {
+            &statements.next_ready
+        };
         let arguments = || inner.arguments().add(queue);
         let rows = inner.run(Scope::AutoCommit, next_ready, arguments).await?;
         let seconds = rows.first().map_or(Ok(None), |row| get(row, "seconds"))?;

@@ -1,22 +1,29 @@
 //! Sweeps, and the end of lapsed claims.
 
 use alkstore::engine::{
-    EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM,
-    MAX_PER_STEP, SweepStep,
+    EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM,
+    MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, MAX_PER_STEP, SweepStep, Topic,
 };
 use alkstore::{Result, Swept};
 
 use super::dead::{move_to_dead, next_run};
 use super::{IN_QUEUE, MAX_BYTES_PER_STEP};
 use crate::Postgres;
+use crate::notify::wake_deferred;
 use crate::sql::{NOW, count, get};
 use crate::statement::{Scope, Statement};
 
 const SWEEPING: &str = "sweeping";
 
 /// Ends lapsed claims of the queue `$2`, most overdue first, and moves expired jobs to dead storage
-/// if they are few. It skips locked jobs: another operation is changing them. Returns the jobs that died.
-pub(super) fn end_lapsed(schema: &str, channel: &str) -> Statement {
+/// if they are few, or if the queue is gated: there they may hold up others.
+/// It skips locked jobs: another operation is changing them. Returns the jobs that died.
+pub(super) fn end_lapsed(schema: &str, channel: &str, is_gated: bool) -> Statement {
+    let most = if is_gated {
+        MAX_EXPIRED_PER_CLAIM
+    } else {
+        MAX_EXPIRED_PER_FULL_CLAIM + 1
+    };
     let now = "(SELECT now FROM clock)";
     let next_run = next_run(channel, "$3::text[]");
     let move_to_dead = move_to_dead(schema, "true");
@@ -36,12 +43,12 @@ pub(super) fn end_lapsed(schema: &str, channel: &str) -> Statement {
              WHERE {IN_QUEUE} AND expires_at IS NOT NULL AND expires_at <= {now}
                  AND id <> ALL (ARRAY(SELECT id FROM lapsed))
              ORDER BY expires_at, id
-             LIMIT {MAX_EXPIRED_PER_FULL_CLAIM} + 1
+             LIMIT {most}
              FOR UPDATE SKIP LOCKED
          ),
          dying (id, last_error) AS MATERIALIZED (
              SELECT id, '{EXPIRED}' FROM expired
-             WHERE (SELECT count(*) FROM expired) <= {MAX_EXPIRED_PER_FULL_CLAIM}
+             WHERE {is_gated} OR (SELECT count(*) FROM expired) < {most}
              UNION ALL
              SELECT id, last_error FROM lapsed WHERE last_error IS NOT NULL
          ),
@@ -69,7 +76,7 @@ fn within_step(rows: &str) -> String {
 }
 
 /// Runs one step of a sweep of the queue `$2`: moves expired jobs to dead storage, and deletes dead
-/// ones past their retention. Returns both numbers, and whether more may be left. It also deletes keys
+/// and done ones past their retention. Returns both numbers, and whether more may be left. It also deletes keys
 /// that have become free some time after the end of their jobs.
 ///
 /// A job without retention is deleted at once. The statement could not delete it from dead storage,
@@ -79,6 +86,7 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
     let next_run = next_run(channel, "$3::text[]");
     let move_to_dead = move_to_dead(schema, "dead_letter_retention_s IS DISTINCT FROM 0");
     let (first_expired, first_past) = (within_step("expired"), within_step("past"));
+    let first_done = within_step("done");
     let size = "pg_column_size(payload)::bigint AS size";
     let text = format!(
         "WITH clock AS MATERIALIZED (SELECT {NOW} AS now),
@@ -100,8 +108,14 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
          ),
          first_past AS MATERIALIZED ({first_past}),
          purged AS (
-             DELETE FROM {schema}.dead_jobs WHERE id = ANY (ARRAY(SELECT id FROM first_past))
-         ),
+             DELETE FROM {schema}.dead_jobs WHERE id = ANY (ARRAY(SELECT id FROM first_past)) RETURNING group_key
+        ), done AS MATERIALIZED (
+            SELECT id, kept_until AS at, coalesce(pg_column_size(output), 0) + {size} FROM {schema}.done_jobs
+            WHERE queue = $2 AND kept_until <= {now} ORDER BY kept_until, id
+            LIMIT {MAX_PER_STEP} - (SELECT count(*) FROM expired) - (SELECT count(*) FROM past) FOR UPDATE SKIP LOCKED
+        ), purged_done AS (
+            DELETE FROM {schema}.done_jobs WHERE id = ANY (ARRAY({first_done})) RETURNING id
+        ),
          free_keys AS MATERIALIZED (
              SELECT key FROM {schema}.unique_keys
              WHERE queue = $2 AND free_at IS NOT NULL AND free_at <= {now}
@@ -114,11 +128,13 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
          )
          SELECT {next_run}, (SELECT count(*) FROM dying) AS expired,
              (SELECT count(*) FROM first_past)
-                 + (SELECT count(*) FROM deleted WHERE dead_letter_retention_s = 0) AS purged,
+                 + (SELECT count(*) FROM deleted WHERE dead_letter_retention_s = 0)
+                + (SELECT count(*) FROM purged_done) AS purged,
+            EXISTS (SELECT FROM purged WHERE group_key IS NOT NULL) AS frees_group,
              (SELECT count(*) FROM expired) + (SELECT count(*) FROM past) >= {MAX_PER_STEP}
                  OR (SELECT count(*) FROM dying) < (SELECT count(*) FROM expired)
                  OR (SELECT count(*) FROM first_past) < (SELECT count(*) FROM past)
-                 OR (SELECT count(*) FROM free_keys) = {MAX_PER_STEP} AS more"
+                 OR (SELECT count(*) FROM free_keys) = {MAX_PER_STEP} OR EXISTS (SELECT FROM done) AS more"
     );
     Statement::new(SWEEPING, text)
 }
@@ -132,6 +148,9 @@ impl Postgres {
         let Some(row) = rows.first() else {
             return Ok(SweepStep::default());
         };
+        if get(row, "frees_group")? {
+            wake_deferred(inner, Topic::queue(queue));
+        }
         Ok(SweepStep {
             swept: Swept::new(count(row, "expired")?, count(row, "purged")?),
             more: get(row, "more")?,

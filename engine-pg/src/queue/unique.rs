@@ -1,6 +1,6 @@
 //! Unique jobs, and the end of their keys.
 //!
-//! The functions of `schema/unique_functions.sql` decide, since the right answer needs the latest
+//! The functions of `schema/key_functions.sql` decide, since the right answer needs the latest
 //! commits after each wait.
 
 use alkstore::engine::{OnConflict, Results, Topic, UniqueJob};
@@ -13,21 +13,38 @@ use crate::notify::{OperationWakes, notify_if};
 use crate::sql::{NOW, get, saturating_add, set_lock_timeout};
 use crate::statement::{Arguments, Scope, Statement};
 
-/// The column `next_run` of a deleted job: `true` if another job with its key has become live.
+/// The column `next_run` of a deleted job: `true` if another job with its key has become live, or anything else
+/// may wait for its end.
 ///
 /// Each statement that deletes live jobs for good returns it. The server evaluates it for every row,
 /// even if nothing reads it.
-pub(super) fn end_key(schema: &str, now: &str) -> String {
+pub(super) fn end_key(schema: &str, now: &str, is_done: &str) -> String {
+    let gated = end_gated(schema, now, "jobs.queue", is_done);
     format!(
-        "CASE WHEN unique_key IS NOT NULL THEN {schema}.end_unique({now}, queue, unique_key, id)
-         END AS next_run"
+        "greatest({gated},
+            CASE WHEN unique_key IS NOT NULL THEN {schema}.end_key({now}, queue, unique_key, id) END
+        ) AS next_run"
+    )
+}
+
+/// The part of [`end_key`] for groups and policies. Every ack has it, because a policy may be newer than the claim.
+pub(super) fn end_gated(schema: &str, now: &str, queue: &str, is_done: &str) -> String {
+    format!(
+        "CASE WHEN group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = {queue})
+        THEN {schema}.end_gated({now}, jobs, {is_done}) END"
     )
 }
 
 /// Deletes the jobs that satisfy a condition, and ends their keys. Returns the columns `id` and
 /// `next_run` of each job.
-pub(super) fn delete_unique(schema: &str, channel: &str, condition: &str, wakes: &str) -> String {
-    let end_key = end_key(schema, &format!("(SELECT {NOW})"));
+pub(super) fn delete_unique(
+    schema: &str,
+    channel: &str,
+    condition: &str,
+    wakes: &str,
+    is_done: bool,
+) -> String {
+    let end_key = end_key(schema, &format!("(SELECT {NOW})"), &is_done.to_string());
     let notify = notify_if(channel, "EXISTS (SELECT FROM ended WHERE next_run)", wakes);
     format!(
         "WITH ended AS (
@@ -45,34 +62,34 @@ pub(super) fn find_unique(schema: &str) -> Statement {
     Statement::reading("reading a unique key", text)
 }
 
-/// Inserts jobs with keys; `$2` to `$16` are arrays with one value for each.
+/// Inserts jobs with keys; `$2` to `$18` are arrays with one value for each.
 pub(super) fn insert_unique(schema: &str, channel: &str) -> Statement {
     let run_at = saturating_add("now", "run_at");
     let expires_at = saturating_add("now", "expires");
     let changed = "EXISTS (SELECT FROM inserted WHERE (result).wakes)";
-    let notify = notify_if(channel, changed, "$17::text[]");
-    let wait = set_lock_timeout(18);
+    let notify = notify_if(channel, changed, "$19::text[]");
+    let wait = set_lock_timeout(20);
     // All batches lock their keys in one order, so that they do not deadlock.
     let text = format!(
         "WITH given AS MATERIALIZED (
              SELECT * FROM unnest(
                  $2::text[], $3::text[], $4::text[], $5::bigint[], $6::bytea[], $7::bool[],
                  $8::bigint[], $9::bigint[], $10::bigint[], $11::bigint[], $12::bigint[],
-                 $13::bigint[], $14::bigint[], $15::bigint[], $16::text[]
+                 $13::bigint[], $14::bigint[], $15::bigint[], $16::text[], $17::text[], $18::bigint[]
              ) WITH ORDINALITY AS given (
                  policy, queue, key, unique_for, payload, is_relative,
                  run_at, priority, expires, visibility, attempts,
-                 backoff, retention, backoff_max, headers, ordinal
+                 backoff, retention, backoff_max, headers, group_key, place, ordinal
              ) CROSS JOIN (SELECT {NOW} AS now) AS clock
              WHERE {wait}
              ORDER BY queue COLLATE \"C\", key COLLATE \"C\", ordinal
          ),
          inserted AS MATERIALIZED (
-             SELECT ordinal, {schema}.insert_unique(
+             SELECT ordinal, {schema}.insert_keyed(
                  now, policy, queue, key, unique_for, payload,
                  CASE WHEN is_relative THEN {run_at} ELSE run_at END, priority, {expires_at},
-                 visibility, attempts, backoff, retention, backoff_max, headers
-             ) AS result FROM given
+                 visibility, attempts, backoff, retention, backoff_max, headers, group_key, place
+            ) AS result FROM given
          )
          SELECT (result).id, (result).outcome, (result).wakes, {notify}
          FROM inserted ORDER BY ordinal"
@@ -103,7 +120,9 @@ fn add_columns(arguments: Arguments, jobs: &[UniqueJob<'_>], in_tx: bool) -> Arg
         .add_column(jobs, |job| job.job.settings.backoff_base_s)
         .add_column(jobs, |job| job.job.settings.dead_letter_retention_s)
         .add_column(jobs, |job| job.job.settings.backoff_max_s)
-        .add_column(jobs, |job| job.job.headers)
+        .add_column(jobs, |job| job.job.group_and_headers().1)
+        .add_column(jobs, |job| Some(job.job.group_and_headers().0?.name))
+        .add_column(jobs, |job| job.job.group_and_headers().0?.place)
 }
 
 fn enqueued(row: &PgRow) -> Result<Enqueued> {

@@ -6,7 +6,7 @@ use sqlx::{AssertSqlSafe, PgConnection, Row as _};
 
 use super::Schema;
 use super::migrate::{MIGRATING, repair};
-use super::revision::{NEWEST, RESERVATIONS, SQL_PRODUCERS, STAGED_EVENTS};
+use super::revision::{NEWEST, POLICIES, RESERVATIONS, SQL_PRODUCERS, STAGED_EVENTS};
 use crate::error::failed;
 
 /// Oldest supported server.
@@ -126,6 +126,13 @@ impl Schema {
             (!has_tokens, repair::LOCK_TOKENS),
             (lacks_functions, repair::UNIQUE_FUNCTIONS),
             (lacks_moves, repair::STAGED_FUNCTIONS),
+            (
+                lacks(
+                    POLICIES,
+                    &["claim_gated", "open_groups", "insert_keyed", "end_key"],
+                ),
+                repair::POLICY_FUNCTIONS,
+            ),
             (
                 lacks(RESERVATIONS, &["reserve_ids"]),
                 repair::RESERVE_FUNCTION,

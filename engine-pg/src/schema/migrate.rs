@@ -38,6 +38,11 @@ pub(super) mod repair {
     /// copy of the tables may lack them.
     pub(crate) const UNIQUE_FUNCTIONS: &str = include_str!("unique_functions.sql");
     /// Creates the functions of staged events, for the same reasons.
+    pub(crate) const POLICY_FUNCTIONS: &str = concat!(
+        include_str!("group_functions.sql"),
+        include_str!("key_functions.sql"),
+        include_str!("policy_functions.sql")
+    );
     pub(crate) const STAGED_FUNCTIONS: &str = include_str!("staged_functions.sql");
     /// Creates the function that reserves ids, for the same reasons.
     pub(crate) const RESERVE_FUNCTION: &str = include_str!("reserve_function.sql");
@@ -92,7 +97,8 @@ impl Schema {
     /// Returns the text of a step with the names of this schema.
     pub(super) fn text(&self, step: &str) -> String {
         let schema = self.quoted();
-        step.replace("{schema}", &schema)
+        crate::queue::complete_functions(step)
+            .replace("{schema}", &schema)
             .replace("{name}", &literal(&self.name))
             .replace("{late_jobs}", &late_jobs(&schema))
             .replace("{reserved_ids}", &RESERVED_IDS.to_string())

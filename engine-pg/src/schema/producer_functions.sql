@@ -12,7 +12,7 @@ CREATE OR REPLACE FUNCTION {schema}.enqueue(
     priority bigint = NULL, expires_s bigint = NULL, max_attempts bigint = NULL,
     visibility_timeout_s bigint = NULL, backoff_base_s bigint = NULL, backoff_max_s bigint = NULL,
     dead_letter_retention_s bigint = NULL, headers jsonb = NULL, unique_key text = NULL,
-    on_conflict text = NULL, unique_for_s bigint = NULL, wake boolean = NULL
+    on_conflict text = NULL, unique_for_s bigint = NULL, wake boolean = NULL, group_key text = NULL
 ) RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
 DECLARE
     now bigint := floor(date_part('epoch', clock_timestamp()));
@@ -29,8 +29,11 @@ BEGIN
         PERFORM {schema}.refuse_argument('payload', 'have at most 256 MiB');
     END IF;
     IF num_nonnulls(delay_s, expires_s, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, on_conflict, unique_for_s) > 0
+        dead_letter_retention_s, headers, on_conflict, unique_for_s, group_key) > 0
     THEN
+        IF group_key IS NOT NULL THEN
+            PERFORM {schema}.check_name_argument('group_key', group_key COLLATE "C");
+        END IF;
         IF least(max_attempts, visibility_timeout_s) < 1 THEN
             PERFORM {schema}.refuse_argument(
                 CASE WHEN max_attempts < 1 THEN 'max_attempts' ELSE 'visibility_timeout_s' END,
@@ -67,17 +70,20 @@ BEGIN
             visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s,
             encoded_headers)
         RETURNING id INTO job;
+        IF group_key IS NOT NULL THEN
+            PERFORM {schema}.join_group(job, group_key COLLATE "C", NULL);
+        END IF;
         -- The job may be before the position from which claims scan.
         IF run_at < now OR expires_at <= now OR {took_long} THEN
             PERFORM nextval({late_jobs});
         END IF;
     ELSE
         PERFORM {schema}.check_name_argument('unique_key', unique_key COLLATE "C");
-        SELECT id, wakes AND wake INTO job, wake FROM {schema}.insert_unique(
+        SELECT id, wakes AND wake INTO job, wake FROM {schema}.insert_keyed(
             now, coalesce(nullif(on_conflict, 'keep'), 'hold'), queue COLLATE "C", unique_key,
             coalesce(unique_for_s, 0), body, run_at, priority, expires_at,
             visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s,
-            encoded_headers);
+            encoded_headers, group_key, NULL);
     END IF;
     -- An assignment is faster than PERFORM.
     is_sent := CASE WHEN wake IS NOT FALSE AND {has_room}
@@ -142,7 +148,7 @@ END
 -- With their types, because the application may have functions of these names in the same schema.
 REVOKE ALL ON FUNCTION
     {schema}.enqueue(text, anycompatible, bigint, bigint, bigint, bigint, bigint, bigint, bigint, bigint,
-        bigint, jsonb, text, text, bigint, boolean),
+        bigint, jsonb, text, text, bigint, boolean, text),
     {schema}.append(text, anycompatible, text, jsonb, boolean),
     {schema}.require_staged_events()
 FROM PUBLIC;

@@ -24,15 +24,24 @@ const REVISIONS: &[&str] = &[
         include_str!("reserve_function.sql")
     ),
     concat!(
-        include_str!("r10_sql_producers.sql"),
+        include_str!("r10_policies.sql"),
+        include_str!("group_functions.sql"),
+        include_str!("key_functions.sql"),
+        include_str!("policy_functions.sql")
+    ),
+    include_str!("r11_cron.sql"),
+    concat!(
+        include_str!("r12_sql_producers.sql"),
         include_str!("producer_checks.sql"),
         include_str!("producer_functions.sql")
     ),
-    include_str!("r11_cron.sql"),
 ];
 
 /// Revision that has added the functions `enqueue` and `append`.
-pub(super) const SQL_PRODUCERS: i64 = 10;
+pub(super) const SQL_PRODUCERS: i64 = 12;
+
+/// Revision that has added policies and groups.
+pub(super) const POLICIES: i64 = 10;
 
 /// Revision that has added reservations of ids.
 pub(super) const RESERVATIONS: i64 = 9;

@@ -12,15 +12,29 @@ pub(super) struct Entry<T> {
     #[serde(flatten)]
     fields: T,
     stored_headers: Option<String>,
+    /// The output or the progress of a job, in the hex format of `bytea`.
+    value: Option<String>,
 }
 
 pub(super) fn job(job: &Job) -> Result<Entry<Job>> {
     let mut fields = job.clone();
     fields.payload = Vec::new();
     let stored_headers = take(&mut fields.headers).encode()?;
+    let value = fields
+        .output
+        .take()
+        .or(fields.progress.take())
+        .map(|bytes| {
+            let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+            "\\x"
+                .chars()
+                .chain(digits.filter_map(|digit| char::from_digit(digit.into(), 16)))
+                .collect()
+        });
     Ok(Entry {
         fields,
         stored_headers,
+        value,
     })
 }
 
@@ -31,6 +45,7 @@ pub(super) fn event(event: &StreamEvent) -> Result<Entry<StreamEvent>> {
     Ok(Entry {
         fields,
         stored_headers,
+        value: None,
     })
 }
 

@@ -3,6 +3,7 @@
 use alkstore::engine::EXPORT_PAGE_BYTES;
 
 use crate::queue::watermark::late_jobs;
+use crate::queue::{JOINS_AT, WAITING};
 use crate::sql::{literal, saturating_add, within_bytes};
 use crate::statement::Statement;
 
@@ -13,7 +14,8 @@ const IDS_PER_DRAW: i64 = 1000;
 const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims bigint, attempts bigint,
      max_attempts bigint, worker_id text, claimed_at bigint, claim_expires_at bigint, created_at bigint,
      expires_at bigint, visibility_timeout_s bigint, backoff_base_s bigint, backoff_max_s bigint,
-     dead_letter_retention_s bigint, stored_headers text, unique_key text, last_error text, died_at bigint";
+     dead_letter_retention_s bigint, stored_headers text, unique_key text, last_error text, died_at bigint,
+    \"group\" text, place bigint, state text, done_at bigint, kept_until bigint, value bytea";
 
 /// The statements of this mechanism.
 #[derive(Debug)]
@@ -24,6 +26,8 @@ pub(crate) struct Statements {
     pub(super) set_last_ids: Statement,
     pub(super) jobs: Statement,
     pub(super) dead_jobs: Statement,
+    pub(super) done_jobs: Statement,
+    pub(super) require_policies: Statement,
     pub(super) unique_keys: Statement,
     pub(super) next_runs: Statement,
     pub(super) events: Statement,
@@ -111,15 +115,19 @@ impl Statements {
         let purge_at = saturating_add("died_at", "dead_letter_retention_s");
         let kept = "id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
              claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-             dead_letter_retention_s, headers, unique_key, last_error";
+             dead_letter_retention_s, headers, unique_key, last_error, group_key, place";
         let values = kept
+            .replace("group_key", "\"group\"")
             .replace("released", "claims - attempts")
             .replace("headers", "stored_headers");
         let jobs = Table {
             name: "jobs",
             key: "id",
-            columns: &format!("{kept}, claim_expires_at"),
-            values: &format!("{values}, claim_expires_at"),
+            columns: &format!("{kept}, claim_expires_at, joins_at, progress"),
+            values: &format!(
+                "{values}, CASE state WHEN 'waiting' THEN {WAITING} ELSE claim_expires_at END,
+                CASE state WHEN 'waiting' THEN {JOINS_AT} END, value"
+            ),
             fields: JOB,
             payloads: true,
         };
@@ -129,13 +137,19 @@ impl Statements {
             values: &format!("{values}, died_at, {purge_at}"),
             ..jobs
         };
+        let done_jobs = Table {
+            name: "done_jobs",
+            columns: &format!("{kept}, done_at, kept_until, output"),
+            values: &format!("{values}, done_at, kept_until, value"),
+            ..jobs
+        };
         let next = "queue, payload, priority, run_at, created_at, expires_at, max_attempts,
              visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers";
         let next_runs = Table {
             name: "next_runs",
             key: "queue, key",
-            columns: &format!("{next}, key"),
-            values: &format!("{next}, unique_key").replace("headers", "stored_headers"),
+            columns: &format!("{next}, key, group_key"),
+            values: &format!("{next}, unique_key, \"group\"").replace("headers", "stored_headers"),
             ..jobs
         };
         let plain = |name, key, columns, fields| Table {
@@ -173,6 +187,8 @@ impl Statements {
             set_last_ids: set_last_ids(schema),
             jobs: count_late(schema, &jobs.import(schema)),
             dead_jobs: dead_jobs.import(schema),
+            done_jobs: done_jobs.import(schema),
+            require_policies: importing(format!("SELECT {schema}.require_policies()")),
             unique_keys: unique_keys.import(schema),
             next_runs: next_runs.import(schema),
             events: events(schema),
@@ -189,7 +205,11 @@ impl Statements {
 fn count_late(schema: &str, import: &Statement) -> Statement {
     let (text, sequence) = (&import.text, late_jobs(schema));
     importing(format!(
-        "WITH imported AS ({text} RETURNING id) SELECT nextval({sequence}) FROM imported LIMIT 1"
+        "WITH imported AS ({text} RETURNING queue, group_key, joins_at, created_at), checks AS (
+            INSERT INTO {schema}.group_checks SELECT queue, group_key, joins_at, min(created_at) FROM imported
+            WHERE joins_at IS NOT NULL GROUP BY 1, 2, 3
+        )
+        SELECT nextval({sequence}) FROM imported LIMIT 1"
     ))
 }
 
@@ -224,8 +244,8 @@ fn set_last_ids(schema: &str) -> Statement {
 fn keys(schema: &str) -> Statement {
     let text = format!(
         "SELECT keys.*, payload, priority, run_at, max_attempts, created_at, expires_at,
-             visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers
-         FROM {schema}.unique_keys AS keys LEFT JOIN {schema}.next_runs USING (queue, key)
+             visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, group_key
+        FROM {schema}.unique_keys AS keys LEFT JOIN {schema}.next_runs USING (queue, key)
          WHERE (queue, key) > ($1, $2) ORDER BY queue, key LIMIT $3"
     );
     let bytes = EXPORT_PAGE_BYTES.to_string();
@@ -237,6 +257,9 @@ fn clear(schema: &str) -> Statement {
     let tables = [
         "jobs",
         "dead_jobs",
+        "done_jobs",
+        "policies",
+        "group_checks",
         "unique_keys",
         "next_runs",
         "offsets",

@@ -2,6 +2,7 @@
 
 use crate::notify::{notify_all, notify_one};
 use crate::queue::watermark::count_late;
+use crate::queue::{JOINS_AT, WAITING};
 use crate::sql::{NOW, literal, saturating_add};
 use crate::statement::Statement;
 
@@ -137,6 +138,44 @@ fn insert_any(schema: &str, channel: &str, extra: &Extra) -> Statement {
              RETURNING id, run_at < created_at OR expires_at <= created_at AS is_late
          )
          SELECT id, {notify}, {late} FROM inserted ORDER BY id"
+    );
+    Statement::new(ENQUEUEING, text)
+}
+
+/// Inserts jobs as [`insert_any`] does. Those with a group `$15` wait there, as after the function `join_group`.
+pub(in crate::queue) fn insert_grouped(schema: &str, channel: &str) -> Statement {
+    let (run_at, expires_at) = (
+        saturating_add("now", "run_at"),
+        saturating_add("now", "expires"),
+    );
+    let (notify, late) = (
+        notify_all(channel, "$12::text[]"),
+        count_late(schema, "is_late"),
+    );
+    let text = format!(
+        "WITH clock AS MATERIALIZED (SELECT {NOW} AS now), inserted AS (
+            INSERT INTO {schema}.jobs ({COLUMNS}, backoff_max_s, headers, group_key, place, claim_expires_at, joins_at)
+            SELECT *, CASE WHEN group_key IS NOT NULL THEN {WAITING} END,
+                CASE WHEN group_key IS NOT NULL THEN {JOINS_AT} END
+            FROM (
+                SELECT queue, payload, CASE WHEN is_relative THEN {run_at} ELSE run_at END AS run_at, priority,
+                    now AS created_at, {expires_at}, visibility, attempts, backoff, retention, backoff_max, headers,
+                    group_key, place
+                FROM clock, unnest(
+                    $2::text[], $3::bytea[], $4::bool[], $5::bigint[], $6::bigint[], $7::bigint[], $8::bigint[],
+                    $9::bigint[], $10::bigint[], $11::bigint[], $13::bigint[], $14::text[], $15::text[], $16::bigint[]
+                ) WITH ORDINALITY AS given (
+                    queue, payload, is_relative, run_at, priority, expires, visibility, attempts, backoff, retention,
+                    backoff_max, headers, group_key, place, ordinal
+                ) ORDER BY ordinal
+            ) AS resolved
+            RETURNING id, queue, group_key, joins_at, greatest(run_at, created_at) AS since,
+                run_at < created_at OR expires_at <= created_at AS is_late
+        ), checks AS (
+            INSERT INTO {schema}.group_checks SELECT DISTINCT queue, group_key, joins_at, since FROM inserted
+            WHERE group_key IS NOT NULL AND (SELECT {schema}.require_policies())
+        )
+        SELECT id, {notify}, {late} FROM inserted ORDER BY id"
     );
     Statement::new(ENQUEUEING, text)
 }
