@@ -36,6 +36,10 @@ pub enum Extension {
     SqlProducers,
     /// Schedules can follow a cron expression, be paused and be run at once.
     Cron,
+    /// Queues have policies, and jobs have groups, outputs and progress.
+    Policies,
+    /// The offset of a consumer can be moved back.
+    Rewind,
 }
 
 impl Extension {

@@ -126,6 +126,7 @@ pub mod notify;
 pub mod operate;
 pub mod outbox;
 pub mod payload;
+pub mod policy;
 pub mod queue;
 pub mod scheduler;
 pub mod store;
@@ -160,6 +161,7 @@ pub fn cases() -> Vec<&'static str> {
         worker::CASES,
         operate::CASES,
         transfer::CASES,
+        policy::CASES,
     ]
     .concat()
 }

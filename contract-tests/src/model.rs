@@ -28,6 +28,7 @@ mod lock;
 mod observation;
 mod operation;
 mod outbox;
+mod policy;
 mod queue;
 mod scheduler;
 mod step;
@@ -38,7 +39,7 @@ mod values;
 
 use std::time::Duration;
 
-use proptest::strategy::{Strategy as _, ValueTree as _};
+use proptest::strategy::{BoxedStrategy, Strategy as _, ValueTree as _};
 use proptest::test_runner::{Config, RngSeed, TestCaseError, TestError, TestRunner};
 use tokio::time::{sleep, timeout};
 
@@ -73,12 +74,33 @@ pub fn run<H: Harness>() {
     }
 }
 
+/// Does the same as [`run`] for an engine with [`Extension::Policies`](crate::Extension::Policies), with sequences
+/// of policies and grouped jobs.
+///
+/// # Panics
+///
+/// If the engine differs from the reference.
+pub fn run_policies<H: Harness>() {
+    if let Err(difference) = compare_over(policy::sequence().boxed(), ReferenceHarness::new, H::new)
+    {
+        panic!("{difference}");
+    }
+}
+
 /// Compares two engines over random sequences of operations, each on new databases.
 ///
 /// # Errors
 ///
 /// The shortest sequence found with different results, and both results.
 pub fn compare<M: Harness, H: Harness>(
+    model: impl AsyncFn() -> M,
+    tested: impl AsyncFn() -> H,
+) -> Result<(), String> {
+    compare_over(operation::sequence().boxed(), model, tested)
+}
+
+fn compare_over<M: Harness, H: Harness>(
+    sequences: BoxedStrategy<Vec<Operation>>,
     model: impl AsyncFn() -> M,
     tested: impl AsyncFn() -> H,
 ) -> Result<(), String> {
@@ -94,7 +116,7 @@ pub fn compare<M: Harness, H: Harness>(
         }
         Err(TestCaseError::fail("the host is too slow for the sequence"))
     };
-    let tested = TestRunner::new(config()).run(&operation::sequence(), |operations| {
+    let tested = TestRunner::new(config()).run(&sequences, |operations| {
         let run = async { timeout(DEADLINE, run(&operations)).await };
         let hangs = |_| Err(TestCaseError::fail("the sequence does not end"));
         runtime.block_on(run).unwrap_or_else(hangs)

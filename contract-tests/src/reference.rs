@@ -27,6 +27,7 @@ mod harness;
 mod lock;
 mod notify;
 mod operate;
+mod policy;
 mod queue;
 mod rules;
 mod scheduler;

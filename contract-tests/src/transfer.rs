@@ -103,7 +103,7 @@ async fn fill<E: Engine>(store: &Store<E>) {
 }
 
 /// Returns everything that is stored, except for the last ids.
-async fn records<E: Engine>(store: &Store<E>) -> Vec<Record> {
+pub(crate) async fn records<E: Engine>(store: &Store<E>) -> Vec<Record> {
     let (mut export, mut all) = (store.export(), Vec::new());
     while let Some(records) = export.next().await.unwrap() {
         all.extend(records);
@@ -112,11 +112,11 @@ async fn records<E: Engine>(store: &Store<E>) -> Vec<Record> {
     all
 }
 
-fn reference() -> Store<Reference> {
+pub(crate) fn reference() -> Store<Reference> {
     Store::new(Reference::new(Database::new()))
 }
 
-async fn copy<E: Engine, F: Engine>(from: &Store<E>, to: &Store<F>) {
+pub(crate) async fn copy<E: Engine, F: Engine>(from: &Store<E>, to: &Store<F>) {
     let copy = from.copy_to(to, "test").await.unwrap();
     copy.finish(|_| ()).await.unwrap();
 }

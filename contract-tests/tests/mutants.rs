@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use alkstore_contract_tests::reference::{Fault, ReferenceHarness};
 use alkstore_contract_tests::{
-    CaseFn, batch, lock, name, notify, operate, outbox, payload, queue, run_on, scheduler, store,
-    stream, transfer, tx, worker,
+    CaseFn, batch, lock, name, notify, operate, outbox, payload, policy, queue, run_on, scheduler,
+    store, stream, transfer, tx, worker,
 };
 
 type Case = (&'static str, CaseFn<ReferenceHarness>);
@@ -134,6 +134,11 @@ mutants! {
     [operate] PauseIgnored NextReadyIgnoresPause ResumeWakesNobody TakeDeadTakesLive TakeDeadKeepsJob
         TakeDeadKeepsKey TakeDeadFreesLaterKey;
     [lock] CheckIgnoresToken CheckIgnoresDeadline;
+    [policy] DoneJobsAreDeleted OutputLost EndWakesNobody ProgressLost RetentionOfDoneIgnored
+        AcksPurgeNothing LimitIgnored RateIgnored LimitIsNotReported GroupsOpenOneMore
+        GroupsOpenByPriority RetryFreesGroup DelayedJobsKeepTheirPlace DeadHoldsNothing
+        DeadAlwaysHolds RequeueLosesPlace GroupsTakeNoTurns RemovedPolicyStrandsJobs
+        WaitingJobsAreHidden;
     [transfer] ImportForgetsIds ImportForgetsAttempts;
 }
 
@@ -149,7 +154,7 @@ fn every_fault_is_tested_once() {
 /// fault.
 #[test]
 fn without_a_fault_nothing_is_noticed() {
-    let all = cases_of![name payload store tx notify stream queue batch outbox lock scheduler operate transfer leases];
+    let all = cases_of![name payload store tx notify stream queue batch outbox lock scheduler operate transfer policy leases];
     for case @ (name, _) in &all {
         // A busy host can fail a case once, but hardly five times.
         let passes = (0..5).any(|_| passes(None, case));

@@ -16,7 +16,7 @@ use crate::errors::Errors;
 use parse::{CaseList, Contract, MechanismTests};
 
 /// Mechanisms of the contract, each after those that it builds on.
-const MECHANISMS: [&str; 14] = [
+const MECHANISMS: [&str; 15] = [
     "name",
     "payload",
     "store",
@@ -31,6 +31,7 @@ const MECHANISMS: [&str; 14] = [
     "worker",
     "operate",
     "transfer",
+    "policy",
 ];
 
 /// Expands `cases!`: makes the cases of one mechanism public, and generates the macro that passes

@@ -32,4 +32,5 @@ mechanisms! {
     worker: __alkstore_worker_cases,
     operate: __alkstore_operate_cases,
     transfer: __alkstore_transfer_cases,
+    policy: __alkstore_policy_cases,
 }

@@ -85,6 +85,7 @@ impl<E: Engine> Known<E> {
         let position = self.jobs.iter().rposition(|id| *id == job.id);
         job_of! {
             id: position.map_or(-1, to_i64),
+            place: job.place.map(|_| 0),
             // An engine need not note lapses.
             last_error: job.last_error.as_ref().map(|error| error.replace(LAPSED_AFTER, "")),
             ..job.clone()
@@ -157,6 +158,7 @@ impl<'h, H: Harness> EngineUnderTest<'h, H> {
     async fn try_to(&mut self, operation: &Operation) -> Result<Observation> {
         match operation {
             Operation::Queue(store, operation) => self.queue(*store, operation).await,
+            Operation::Policy(store, operation) => self.policy(*store, operation).await,
             Operation::Claim(operation) => self.claim(operation).await,
             Operation::Stream(store, operation) => self.stream(*store, operation).await,
             Operation::Lock(store, operation) => self.lock(*store, operation).await,

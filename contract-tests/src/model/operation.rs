@@ -23,6 +23,7 @@ pub(super) enum Operation {
     Outbox(usize, OutboxOperation),
     Schedule(usize, ScheduleOperation),
     Tx(usize, TxOperation),
+    Policy(usize, super::policy::PolicyOperation),
     /// Moves the clock forwards.
     Advance(i64),
     /// Ends a process, with or without a close, and starts another.

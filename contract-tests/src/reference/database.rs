@@ -76,6 +76,11 @@ pub(super) struct State {
     pub(super) schedules: BTreeMap<String, ScheduleInfo>,
     /// Paused queues.
     pub(super) paused: BTreeSet<String>,
+    /// Policies, each with the microsecond of its next claim.
+    pub(super) policies: BTreeMap<String, (alkstore::Policy, i64)>,
+    /// Time and turn of the opened jobs that no claim has taken since.
+    pub(super) opened: BTreeMap<i64, (i64, i64)>,
+    pub(super) done: BTreeMap<i64, Job>,
 }
 
 /// One operation: the state that it reads and changes, and its time.

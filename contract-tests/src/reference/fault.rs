@@ -469,4 +469,44 @@ faults! {
     CancelTxKeepsJob,
     /// A unique key is found in any queue.
     FindUniqueCrossesQueues,
+
+    // Policies.
+    /// An ack deletes a job although its queue keeps done jobs.
+    DoneJobsAreDeleted,
+    /// A done job has no output.
+    OutputLost,
+    /// The end of a job under a policy wakes no receiver.
+    EndWakesNobody,
+    /// Progress is not stored.
+    ProgressLost,
+    /// Done jobs are returned after their retention.
+    RetentionOfDoneIgnored,
+    /// Acks delete no done jobs.
+    AcksPurgeNothing,
+    /// Claims exceed the limit.
+    LimitIgnored,
+    /// Claims do not count against the rate.
+    RateIgnored,
+    /// Claimed jobs do not say that their queue is limited.
+    LimitIsNotReported,
+    /// A group opens one job too many.
+    GroupsOpenOneMore,
+    /// Priority counts between waiting jobs.
+    GroupsOpenByPriority,
+    /// A job that waits for its retry does not count as open.
+    RetryFreesGroup,
+    /// A delayed job joins its group at its enqueue.
+    DelayedJobsKeepTheirPlace,
+    /// No dead job holds up its group.
+    DeadHoldsNothing,
+    /// A dead job holds up its group without `hold_on_dead`.
+    DeadAlwaysHolds,
+    /// A requeued job goes to the end of its group.
+    RequeueLosesPlace,
+    /// Opened jobs are claimed by id.
+    GroupsTakeNoTurns,
+    /// No job opens without a group limit.
+    RemovedPolicyStrandsJobs,
+    /// Waiting jobs are neither listed nor counted.
+    WaitingJobsAreHidden,
 }

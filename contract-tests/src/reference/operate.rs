@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use alkstore::engine::{
-    ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo, Scope,
-    StreamInfo, Topic,
+    ConsumerInfo, HeldGroup, JobCounts, JobList, JobPosition, LockInfo, Operate, PolicyCounts,
+    PolicyList, ScheduleInfo, Scope, StreamInfo, Topic,
 };
 use alkstore::{Job, JobState, Result};
 
@@ -24,7 +24,12 @@ impl Operate for Reference {
     async fn list_queues(&self, limit: i64) -> Result<Vec<String>> {
         self.read(Scope::AutoCommit, |work| {
             let state = &work.state;
-            let queues = state.jobs.values().map(|job| &job.queue);
+            let queues = state
+                .jobs
+                .values()
+                .chain(state.done.values())
+                .map(|job| &job.queue)
+                .chain(state.policies.keys());
             let queues: BTreeSet<_> = queues.chain(&state.paused).collect();
             first(limit, queues.into_iter().cloned())
         })
@@ -49,11 +54,52 @@ impl Operate for Reference {
         limit: i64,
     ) -> Result<Vec<Job>> {
         self.read(Scope::AutoCommit, |work| {
-            let is_listed =
-                |job: &&Job| job.queue == queue && is_in(list, job) && list.position(job) > after;
+            let is_listed = |job: &&Job| {
+                job.queue == queue
+                    && is_in(list, job)
+                    && !(job.state == JobState::Pending && work.state.opened.contains_key(&job.id))
+                    && list.position(job) > after
+            };
             let mut jobs: Vec<_> = work.state.jobs.values().filter(is_listed).collect();
             jobs.sort_by_key(|job| list.position(job));
             first(limit, jobs.into_iter().cloned())
+        })
+        .await
+    }
+
+    async fn count_policy_jobs(&self, queues: &[&str], limit: i64) -> Result<Vec<PolicyCounts>> {
+        self.read(Scope::AutoCommit, |work| {
+            queues
+                .iter()
+                .map(|queue| work.count_policy_jobs(queue, limit))
+                .collect()
+        })
+        .await
+    }
+
+    async fn list_policy_jobs(
+        &self,
+        queue: &str,
+        list: PolicyList,
+        after: JobPosition,
+        limit: i64,
+        _bytes: i64,
+    ) -> Result<Vec<Job>> {
+        self.read(Scope::AutoCommit, |work| {
+            first(
+                limit,
+                work.policy_list(queue, list)
+                    .into_iter()
+                    .filter(|job| list.position(job) > after)
+                    .cloned(),
+            )
+        })
+        .await
+    }
+
+    async fn held_groups(&self, queue: &str, limit: i64) -> Result<Vec<HeldGroup>> {
+        self.read(Scope::AutoCommit, |work| {
+            first(limit, work.held_groups(queue))
         })
         .await
     }
@@ -177,8 +223,13 @@ impl Work<'_> {
     fn count_jobs(&self, queue: &str, limit: i64) -> JobCounts {
         let (rules, state) = (self.rules, &self.state);
         let jobs = || state.jobs.values().filter(|job| job.queue == queue);
-        let pending =
-            || jobs().filter(|job| job.state == JobState::Pending && !rules.has_expired(job));
+        let pending = || {
+            jobs().filter(|job| {
+                job.state == JobState::Pending
+                    && !rules.has_expired(job)
+                    && !state.opened.contains_key(&job.id)
+            })
+        };
         let ready = || pending().filter(|job| rules.is_ready(job));
         let count = |jobs: usize| i64::try_from(jobs).unwrap_or(i64::MAX).min(limit);
         let claimed = || jobs().filter(|job| job.state == JobState::Processing);
@@ -202,6 +253,7 @@ impl Work<'_> {
             return None;
         }
         let job = job.clone();
+        self.wake_after_end(queue);
         if !self.rules.breaks(Fault::TakeDeadKeepsJob) {
             self.state.jobs.remove(&id);
         }

@@ -8,10 +8,10 @@ mod unique;
 use std::time::Duration;
 
 use alkstore::engine::{
-    ClaimId, ClaimRequest, Completion, JobSettings, NewJob, Queues, Results, RunAt, Scope,
-    SweepStep, Topic, UniqueJob,
+    ClaimId, ClaimRequest, Completion, JobSettings, NewJob, Progress, Queues, Results, RunAt,
+    Scope, SweepStep, Topic, UniqueJob,
 };
-use alkstore::{Enqueued, Headers, Job, JobState, Result};
+use alkstore::{Enqueued, Headers, Job, JobState, Policy, Result};
 
 pub(super) use unique::TakenKey;
 
@@ -137,6 +137,69 @@ impl Queues for Reference {
         self.write(Scope::AutoCommit, |work| work.sweep_jobs(queue))
             .await
     }
+
+    fn has_policies(&self) -> bool {
+        true
+    }
+
+    async fn set_policy(&self, queue: &str, policy: Policy) -> Result<()> {
+        self.write(Scope::AutoCommit, |work| work.set_policy(queue, policy))
+            .await
+    }
+
+    async fn read_policy(&self, queue: &str) -> Result<Policy> {
+        self.read(Scope::AutoCommit, |work| work.policy(queue))
+            .await
+    }
+
+    async fn ack_with_outputs(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        acks: &[Completion<'_>],
+        outputs: &[Option<&[u8]>],
+    ) -> Result<Results<bool>> {
+        self.write(scope, |work| {
+            let landed = work.complete_claims(acks);
+            for ((ack, output), landed) in acks.iter().zip(outputs).zip(&landed) {
+                if let Some(job) = work.state.done.get_mut(&ack.claim.id)
+                    && *landed
+                    && !work.rules.breaks(Fault::OutputLost)
+                {
+                    job.output = output.map(<[u8]>::to_vec);
+                }
+            }
+            landed.into()
+        })
+        .await
+    }
+
+    async fn save_progress(&self, reports: &[Progress<'_>]) -> Result<Results<bool>> {
+        self.write(Scope::AutoCommit, |work| {
+            for report in reports {
+                if let Some(job) = work.state.jobs.get_mut(&report.claim.id)
+                    && work.rules.holds(job, &report.claim)
+                    && !work.rules.breaks(Fault::ProgressLost)
+                {
+                    job.progress = Some(report.value.to_vec());
+                }
+            }
+            Results::from_elem(false, reports.len())
+        })
+        .await
+    }
+
+    async fn ended_jobs(&self, queue: &str, ids: &[i64]) -> Result<Vec<i64>> {
+        self.read(Scope::AutoCommit, |work| {
+            let has_ended = |id: &i64| {
+                work.state
+                    .jobs
+                    .get(id)
+                    .is_none_or(|job| job.queue != queue || job.state == JobState::Dead)
+            };
+            ids.iter().copied().filter(has_ended).collect()
+        })
+        .await
+    }
 }
 
 impl Work<'_> {
@@ -162,7 +225,11 @@ impl Work<'_> {
     }
 
     fn find_job(&self, queue: &str, id: i64) -> Option<Job> {
-        let job = self.state.jobs.get(&id)?;
+        let job = self.state.jobs.get(&id).or(self
+            .state
+            .done
+            .get(&id)
+            .filter(|job| self.is_kept(queue, job)))?;
         let found = match self.rules.fault {
             Some(Fault::FindCrossesQueues) => true,
             Some(Fault::DeadAreInvisible) => job.queue == queue && job.state != JobState::Dead,
@@ -175,10 +242,13 @@ impl Work<'_> {
 impl Rules {
     fn new_job(self, id: i64, new: &NewJob<'_>) -> Job {
         let settings = self.settings(new.settings);
+        let (group, headers) = new.group_and_headers();
         job_of! {
             id,
             queue: new.queue.into(),
-            state: JobState::Pending,
+            state: group.map_or(JobState::Pending, |_| JobState::Waiting),
+            group: group.map(|group| group.name.into()),
+            place: group.and_then(|group| group.place),
             payload: self.payload(new.payload),
             priority: match self.fault {
                 Some(Fault::PriorityNarrowed) => {
@@ -216,7 +286,7 @@ impl Rules {
             },
             headers: match self.fault {
                 Some(Fault::HeadersLost) => Headers::new(),
-                _ => Headers::decode(new.headers),
+                _ => Headers::decode(headers),
             },
             dead_letter_retention_s: settings.dead_letter_retention_s,
             last_error: None,
@@ -249,6 +319,7 @@ impl Rules {
     /// Moves a live job to dead.
     fn move_to_dead(self, job: &mut Job, error: &str) {
         job.state = JobState::Dead;
+        job.progress = None;
         job.claim_expires_at = None;
         job.last_error = Some(error.into());
         if self.breaks(Fault::DeadForgetsWorker) {
@@ -269,6 +340,7 @@ impl Work<'_> {
         let next = of_queue.filter_map(|job| match (job.state, job.claim_expires_at) {
             (JobState::Pending, _) if rules.breaks(Fault::NextReadyForgetsDelayed) => None,
             (JobState::Pending, _) => Some(job.run_at),
+            (JobState::Waiting, _) if !rules.is_ready(job) => Some(job.run_at),
             // The claim still holds in the second of its deadline.
             (JobState::Processing, Some(deadline)) => {
                 let lapses = !rules.breaks(Fault::NextReadyForgetsLapses);
@@ -276,9 +348,21 @@ impl Work<'_> {
             }
             _ => None,
         });
+        let to_open = self.jobs_to_open(queue).first().map(|_| rules.now);
+        let grouped =
+            self.state.jobs.values().filter(|job| {
+                job.group.is_some() && job.queue == queue && job.state != JobState::Dead
+            });
+        let next = next
+            .chain(to_open)
+            .chain(grouped.filter_map(|job| job.expires_at));
         let seconds = next.min()?.saturating_sub(rules.now);
         let seconds = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
-        Some(seconds.saturating_sub(rules.subsec))
+        Some(
+            seconds
+                .saturating_sub(rules.subsec)
+                .max(self.closed_for(queue)),
+        )
     }
 }
 

@@ -105,13 +105,17 @@ impl Work<'_> {
                     .schedules
                     .insert(schedule.name.clone(), schedule.clone());
             }
-            Record::Job(job) => {
+            Record::Policy { queue, policy } => self.set_policy(queue, *policy),
+            Record::Job(job) | Record::ExtendedJob(job) => {
                 let mut job = Job::clone(job);
                 if rules.breaks(Fault::ImportForgetsAttempts) {
                     job.attempts = 0;
                 }
                 state.last_job = state.last_job.max(job.id);
-                state.jobs.insert(job.id, job);
+                match job.state {
+                    JobState::Done => state.done.insert(job.id, job),
+                    _ => state.jobs.insert(job.id, job),
+                };
             }
             Record::Key(key) => {
                 let name = (key.queue.clone(), key.key.clone());

@@ -45,6 +45,7 @@ impl<'c> Request<'c> {
                         _ => return Err(invalid()),
                     };
                 }
+                ("group_key", Text(text)) => opts.group = Some(text.clone()),
                 ("delay_s", &Integer(n)) => opts.delay = Some(n),
                 ("run_at", &Integer(n)) => opts.run_at = Some(n),
                 ("priority", &Integer(n)) => opts.priority = n,

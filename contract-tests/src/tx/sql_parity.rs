@@ -168,6 +168,9 @@ pub(super) async fn sql_stores_the_same_rows_as_the_api<H: Harness>(h: &H) {
             2 => random_enqueue(&name, &mut rng).with("unique_key", &*key),
             3 => random_enqueue(&name, &mut rng)
                 .with(rng.choice(&INTEGERS[2..]).unwrap().0, rng.i64(-1..2)),
+            4 if h.has(Extension::Policies) => {
+                random_enqueue(&name, &mut rng).with("group_key", &*key)
+            }
             _ => random_enqueue(&name, &mut rng),
         };
         accepted += u64::from(pair.call(&call).await.is_none());
@@ -192,6 +195,12 @@ pub(super) async fn sql_resolves_unique_keys_like_the_api<H: Harness>(h: &H) {
                 .with("unique_key", "k")
                 .with("on_conflict", policy)
                 .with("unique_for_s", rng.choice([0, 0, 90_000, MAX]).unwrap());
+            let call = match rng.u8(..4) {
+                group @ 0..2 if h.has(Extension::Policies) => {
+                    call.with("group_key", &*group.to_string())
+                }
+                _ => call,
+            };
             assert_eq!(pair.call(&call).await, None);
             let step = rng.u8(..4);
             for (store, claim) in pair.stores.iter().zip(&mut claims) {

@@ -8,3 +8,8 @@ use crate::harness::PostgresHarness;
 fn random_sequences_give_the_results_of_the_reference() {
     model::run::<PostgresHarness>();
 }
+
+#[test]
+fn policies_and_groups_agree_with_the_model() {
+    alkstore_contract_tests::model::run_policies::<PostgresHarness>();
+}

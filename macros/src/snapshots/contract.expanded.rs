@@ -45,6 +45,9 @@ mod sqlite {
         ::alkstore_contract_tests::__alkstore_transfer_cases! {
             static_dispatch {}
         }
+        ::alkstore_contract_tests::__alkstore_policy_cases! {
+            static_dispatch {}
+        }
     }
     mod boxed {
         type Harness = ::alkstore_contract_tests::Boxed<super::super::SqliteUnderTest>;
@@ -88,6 +91,9 @@ mod sqlite {
             boxed {}
         }
         ::alkstore_contract_tests::__alkstore_transfer_cases! {
+            boxed {}
+        }
+        ::alkstore_contract_tests::__alkstore_policy_cases! {
             boxed {}
         }
     }

@@ -18,8 +18,17 @@ impl Work<'_> {
         }
         self.end_lapsed(request.queue);
         self.settle_keys();
-        let mut claimed = self.pick(request);
-        self.end_expired(request, claimed.len());
+        let is_gated = self.is_gated(request.queue);
+        if is_gated {
+            self.end_expired(request, 0);
+            self.settle_keys();
+            self.open_groups(request.queue);
+        }
+        let limit = request.limit.min(self.allowed_claims(request.queue));
+        let mut claimed = self.pick(&ClaimRequest { limit, ..*request });
+        if !is_gated {
+            self.end_expired(request, claimed.len());
+        }
         for id in &claimed {
             if let Some(job) = self.state.jobs.get_mut(id) {
                 self.rules.claim_job(job, request.worker);
@@ -29,10 +38,12 @@ impl Work<'_> {
         if self.rules.breaks(Fault::ClaimBatchReversed) {
             claimed.reverse();
         }
-        claimed
+        let mut jobs: Vec<_> = claimed
             .iter()
             .filter_map(|id| self.state.jobs.get(id).cloned())
-            .collect()
+            .collect();
+        self.charge(request.queue, &mut jobs);
+        jobs
     }
 
     /// Moves expired jobs to dead, up to the limits of a claim.
@@ -114,7 +125,16 @@ impl Work<'_> {
         };
         let mut jobs: Vec<_> = self.state.jobs.values().filter(claimable).collect();
         jobs.sort_by_key(|job| {
-            let (high_first, ready, oldest) = (Reverse(job.priority), job.run_at, job.id);
+            // An opened job follows the others that are ready since the same second.
+            let opened = self
+                .state
+                .opened
+                .get(&job.id)
+                .filter(|_| !rules.breaks(Fault::GroupsTakeNoTurns));
+            let (ready, oldest) = opened.map_or((job.run_at, job.id), |(at, turn)| {
+                (*at, i64::MAX / 2 + turn)
+            });
+            let high_first = Reverse(job.priority);
             match rules.fault {
                 Some(Fault::ClaimIgnoresPriority) => (Reverse(0), ready, oldest),
                 Some(Fault::ClaimTakesLowFirst) => (Reverse(!job.priority), ready, oldest),

@@ -31,7 +31,7 @@ impl Work<'_> {
             Outcome::Done => match rules.fault {
                 Some(Fault::AckKeepsJob) => {}
                 Some(Fault::AckMovesToDead) => rules.move_to_dead(job, "done"),
-                _ => drop(self.state.jobs.remove(&end.claim.id)),
+                _ => self.ack(end.claim.id),
             },
             Outcome::Retry { delay, error } => {
                 rules.release_job(job, delay, error);
@@ -52,6 +52,7 @@ impl Work<'_> {
                 }
             }
         }
+        self.wake_after_end(end.claim.queue);
         true
     }
 

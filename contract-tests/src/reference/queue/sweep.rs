@@ -18,6 +18,7 @@ impl Work<'_> {
         });
         let cancelled = found && self.state.jobs.remove(&id).is_some();
         self.settle_keys();
+        self.wake_after_end(queue);
         cancelled
     }
 
@@ -30,6 +31,8 @@ impl Work<'_> {
         let expired = self.move_expired(queue, limit);
         self.settle_keys();
         let purged = self.purge_dead(queue, limit - expired);
+        let purged = purged + self.purge_done(queue, limit - expired - purged);
+        self.wake_after_end(queue);
         let more = expired + purged >= limit && !rules.breaks(Fault::SweepStopsEarly);
         let mut swept = Swept::new(expired as u64, purged as u64);
         if rules.breaks(Fault::SweepCountsNothing) {

@@ -80,7 +80,7 @@ impl Work<'_> {
         let outcome = match (new.on_conflict, state) {
             (OnConflict::Keep, _) => EnqueueOutcome::Kept,
             _ if !is_live => EnqueueOutcome::Kept,
-            (_, Some(JobState::Pending)) => {
+            (_, Some(JobState::Pending | JobState::Waiting)) => {
                 self.replace(id, &name, new);
                 EnqueueOutcome::Replaced
             }
@@ -123,6 +123,8 @@ impl Work<'_> {
         let mut job = rules.new_job(id, &new.job);
         if let Some(old) = self.state.jobs.get(&id) {
             job.claims = old.claims;
+            job.place = old.place.filter(|_| job.group.is_some());
+            self.state.opened.remove(&id);
             if rules.breaks(Fault::ReplaceKeepsPayload) {
                 job.payload.clone_from(&old.payload);
             }

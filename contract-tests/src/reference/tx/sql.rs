@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::Arc;
 
 use alkstore::engine::{
-    JobSettings, NewEvent, NewJob, Queues as _, RunAt, Scope, Streams as _, UniqueJob,
+    JobSettings, NewEvent, NewGroup, NewJob, Queues as _, RunAt, Scope, Streams as _, UniqueJob,
 };
 use alkstore::{Result, Store};
 
@@ -30,6 +30,10 @@ impl ReferenceConn {
         let engine = Reference::new(Arc::clone(&self.database));
         let (scope, queue, opts) = (Scope::InTx(self), &request.queue, &request.opts);
         let headers = opts.headers.encode()?;
+        let headers = match &opts.group {
+            Some(group) => Some(NewGroup::new(group).before(headers)),
+            None => headers,
+        };
         let (payload, headers) = (request.payload.get().as_bytes(), headers.as_deref());
         if request.is_append {
             let event = NewEvent {

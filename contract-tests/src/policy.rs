@@ -1,0 +1,130 @@
+//! Policies: limits, groups, and done jobs with their results.
+
+mod groups;
+mod limits;
+mod results;
+mod stored;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use alkstore::engine::Queues as _;
+use alkstore::worker::{Attempt, Done};
+use alkstore::{
+    Engine, EnqueueOpts, Error, Job, JobHandle, JobState, Policy, Queue, QueueOpts, StopToken,
+    Store,
+};
+
+use crate::support::{error_of, eventually, is_store_closed, never, refused, within};
+use crate::{Extension, Harness};
+use groups::*;
+use limits::*;
+use results::*;
+use stored::*;
+
+alkstore_macros::cases! {
+    policy:
+    a_group_opens_its_jobs_in_order,
+    a_retried_job_keeps_its_place,
+    a_delayed_job_joins_when_it_is_ready,
+    groups_survive_a_clock_that_is_set_back,
+    waiting_jobs_expire_and_are_cancelled_and_replaced,
+    a_dead_job_frees_its_group,
+    a_dead_job_can_hold_its_group,
+    groups_take_turns,
+    open_transactions_strand_no_job,
+    concurrent_groups_run_in_order,
+    waiting_jobs_are_visible,
+    a_limit_holds_over_all_stores,
+    a_rate_spaces_claims_evenly,
+    a_worker_follows_a_fast_rate,
+    a_limited_queue_is_not_prefetched,
+    acks_keep_done_jobs,
+    a_handler_sets_the_output,
+    wait_answers_with_the_end_of_a_job,
+    progress_is_visible_during_the_attempt,
+    done_jobs_end_with_their_retention,
+    the_last_valid_policy_holds,
+    a_changed_policy_strands_no_job,
+    a_copy_has_policies_groups_and_done_jobs,
+    groups_and_policies_are_never_ignored,
+}
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Opens the queue of the cases with a policy. Returns `None`, and reports the case as skipped, without the extension.
+async fn open<H: Harness>(h: &H, policy: Policy) -> Option<(Store<H::Engine>, Queue<H::Engine>)> {
+    if Extension::Policies.skips(h) {
+        return None;
+    }
+    let store = h.open().await;
+    let queue = work(&store);
+    queue.set_policy(policy).await.unwrap();
+    Some((store, queue))
+}
+
+fn work<E: Engine>(store: &Store<E>) -> Queue<E> {
+    store.queue("work", QueueOpts::default()).unwrap()
+}
+
+fn serial() -> Policy {
+    Policy::default().group_limit(1)
+}
+
+fn keeping() -> Policy {
+    Policy::default().keep_done(MINUTE)
+}
+
+fn of(group: &str) -> EnqueueOpts {
+    EnqueueOpts::default().group(group)
+}
+
+fn number(job: &Job) -> i64 {
+    job.payload_as().unwrap()
+}
+
+async fn put<E: Engine>(queue: &Queue<E>, group: &str, numbers: impl Into<Vec<i64>>) -> Vec<i64> {
+    queue
+        .enqueue_batch(&numbers.into(), of(group))
+        .await
+        .unwrap()
+}
+
+/// Claims all jobs that can be claimed, which must have these payloads.
+async fn claim<E: Engine, const N: usize>(
+    queue: &Queue<E>,
+    expected: [i64; N],
+) -> [JobHandle<E>; N] {
+    let jobs = queue.claim_batch("w", 100).await.unwrap();
+    assert_eq!(Vec::from_iter(jobs.iter().map(|job| number(job))), expected);
+    jobs.try_into().unwrap()
+}
+
+/// Claims and acks a job, and returns its payload.
+async fn run_one<E: Engine>(queue: &Queue<E>) -> Option<i64> {
+    let job = queue.claim_one("w").await.unwrap()?;
+    let number = number(&job);
+    assert!(job.ack().await.unwrap());
+    Some(number)
+}
+
+async fn run_all<E: Engine>(queue: &Queue<E>) -> Vec<i64> {
+    let mut order = Vec::new();
+    while let Some(number) = run_one(queue).await {
+        order.push(number);
+    }
+    order
+}
+
+/// Returns the payloads of the jobs in a state, from pages of two.
+async fn listed<E: Engine>(queue: &Queue<E>, state: JobState) -> Vec<i64> {
+    let (mut numbers, mut after) = (Vec::new(), None);
+    loop {
+        let page = queue.jobs(state, after, 2).await.unwrap();
+        numbers.extend(page.jobs.iter().map(number));
+        let Some(next) = page.next else {
+            return numbers;
+        };
+        after = Some(next.to_string().parse().unwrap());
+    }
+}
