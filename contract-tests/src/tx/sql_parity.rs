@@ -67,7 +67,7 @@ async fn stored<E: Engine>(store: &Store<E>) -> Vec<Record> {
     }
     for record in &mut records {
         match record {
-            Record::Job(job) => make_relative(job),
+            Record::Job(job) | Record::ExtendedJob(job) => make_relative(job),
             Record::Event(event) => event.created_at = days_from_now(event.created_at),
             Record::Key(key) => {
                 key.free_at = key.free_at.map(days_from_now);

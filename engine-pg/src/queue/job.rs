@@ -62,9 +62,7 @@ pub(super) fn job(row: &PgRow) -> Result<Job> {
     job.headers = Headers::decode(columns.get("headers")?);
     job.unique_key = columns.get("unique_key")?;
     job.group = columns.get("group_key")?;
-    job.place = columns
-        .get::<Option<i64>>("place")?
-        .filter(|_| job.group.is_some());
+    job.place = columns.get("place")?;
     job.last_error = columns.get("last_error")?;
     job.claim_expires_at = columns.get("claim_expires_at")?;
     job.died_at = columns.get("died_at")?;

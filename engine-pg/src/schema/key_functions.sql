@@ -151,7 +151,8 @@ BEGIN
                 headers = insert_keyed.headers,
                 attempts = 0, released = released + attempts, last_error = NULL,
                 claimed_at = NULL,
-                claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL, progress = NULL
+                claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL, progress = NULL,
+                place = CASE group_key WHEN new_group THEN place END
             WHERE id = taken.job AND {is_unclaimed} AND group_key IS NOT DISTINCT FROM live.group_key;
             CONTINUE WHEN NOT FOUND;
             IF live.group_key IS NOT NULL THEN

@@ -17,7 +17,7 @@ BEGIN
         ~ '^(0[9abcd]|20|c285|c2a0|e19a80|e2808[0-9a]|e280a[89f]|e2819f|e38080)*$'
     THEN
         PERFORM {schema}.refuse_argument(argument, 'not be null, empty or blank');
-    ELSIF argument <> 'unique_key' AND starts_with(given, '__alkstore_') THEN
+    ELSIF argument IN ('queue', 'stream') AND starts_with(given, '__alkstore_') THEN
         PERFORM {schema}.refuse_argument(argument, 'not begin with __alkstore_');
     END IF;
 END

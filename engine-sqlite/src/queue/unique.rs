@@ -23,7 +23,8 @@ pub(super) const REPLACE: &str = "UPDATE __alkstore_jobs SET priority = ?2, run_
          backoff_base_s = ?8, dead_letter_retention_s = ?9, payload = ?10, backoff_max_s = ?11,
          headers = ?12, released = released + attempts, attempts = 0, claimed_at = NULL,
          last_error = NULL,
-    claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL, group_key = ?15
+    claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL, group_key = ?15,
+    place = CASE group_key WHEN ?15 THEN place END
      WHERE id = ?14 AND queue = ?1 AND unique_key = ?13";
 pub(super) const SET_NEXT_RUN: &str = concat! {
     "INSERT OR REPLACE INTO __alkstore_next_runs (", inserted_columns!(), ", unique_for_s, group_key)

@@ -60,7 +60,7 @@ BEGIN
         backoff_max_s = new.backoff_max_s, dead_letter_retention_s = new.dead_letter_retention_s,
         headers = new.headers, released = released + attempts, attempts = 0, claimed_at = NULL,
         last_error = NULL, claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL,
-        group_key = new.group_key
+        group_key = new.group_key, place = CASE group_key WHEN new.group_key THEN place END
     WHERE new.on_conflict <> 'keep' AND typeof(claim_expires_at) <> 'integer'
         AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
     INSERT INTO __alkstore_replaced_job

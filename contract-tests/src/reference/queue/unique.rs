@@ -123,7 +123,7 @@ impl Work<'_> {
         let mut job = rules.new_job(id, &new.job);
         if let Some(old) = self.state.jobs.get(&id) {
             job.claims = old.claims;
-            job.place = old.place.filter(|_| job.group.is_some());
+            job.place = old.place.filter(|_| job.group == old.group);
             self.state.opened.remove(&id);
             if rules.breaks(Fault::ReplaceKeepsPayload) {
                 job.payload.clone_from(&old.payload);
