@@ -140,7 +140,7 @@ pub(crate) async fn fill<H: Harness>(h: &H, sequences: usize) {
         let operations = operation::sequence().new_tree(&mut runner);
         let operations = operations.expect("a sequence").current();
         let mut tested = EngineUnderTest::new(h).await;
-        for operation in &operations {
+        for operation in operations.iter().filter(|one| one.runs_on(h)) {
             tested.run(operation).await;
         }
         for store in &tested.stores {
@@ -179,9 +179,12 @@ async fn run_both<M: Harness, H: Harness>(
     tested: &H,
     operations: &[Operation],
 ) -> Outcome {
+    let operations = operations
+        .iter()
+        .filter(|one| one.runs_on(model) && one.runs_on(tested));
     let mut model = EngineUnderTest::new(model).await;
     let mut tested = EngineUnderTest::new(tested).await;
-    for operation in operations.iter().chain([&Operation::ReadStoredData]) {
+    for operation in operations.chain([&Operation::ReadStoredData]) {
         let second = early_second().await;
         let (expected, actual) = (model.run(operation).await, tested.run(operation).await);
         if since_epoch().as_secs() != second {

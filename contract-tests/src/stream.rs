@@ -6,6 +6,7 @@ mod concurrent;
 mod consumer;
 mod read;
 mod receiver;
+mod rewind;
 mod subscribe;
 mod trim;
 
@@ -20,6 +21,7 @@ use concurrent::*;
 use consumer::*;
 use read::*;
 use receiver::*;
+use rewind::*;
 use subscribe::*;
 use trim::*;
 
@@ -47,6 +49,8 @@ alkstore_macros::cases! {
     an_offset_beyond_the_last_event_can_be_saved,
     consumers_do_not_share_offsets,
     concurrent_saves_keep_the_greatest_offset,
+    a_rewind_moves_one_offset_back,
+    a_rewind_resets_attempts,
     a_trim_deletes_events_up_to_and_including_its_offset,
     a_trim_before_the_first_event_deletes_nothing,
     a_trim_beyond_the_last_event_deletes_existing_events_only,

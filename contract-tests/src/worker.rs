@@ -83,6 +83,7 @@ alkstore_macros::cases! {
     an_event_can_be_skipped,
     a_consumer_is_listed_from_its_start,
     a_consumer_that_is_deleted_while_it_runs_starts_again,
+    a_running_consumer_follows_a_rewind,
     a_consumer_that_stops_at_an_event_is_counted,
     a_skipped_event_has_the_queue_options_of_its_consumer,
     an_event_that_ends_the_process_is_skipped,

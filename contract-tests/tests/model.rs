@@ -18,6 +18,7 @@ fn a_mutant_is_noticed_by_a_short_sequence() {
         Fault::LapsedHandleActs,
         Fault::RetryAddsToRunAt,
         Fault::SavedOffsetMovesBack,
+        Fault::RewindIgnored,
         Fault::StaleTokenReleases,
         Fault::UpsertResetsBoundary,
         Fault::SnoozeIgnoresDelay,

@@ -86,6 +86,7 @@ mutants! {
         ConsumersShareOffset StreamsShareConsumers TrimExclusive TrimMiscounts
         TrimForgetsConsumers TrimCrossesStreams TrimInOneStep TrimStopsEarly;
     [stream] EventHeadersLost;
+    [stream] RewindIgnored RewindMovesForwards RewindKeepsAttempts RewindUnlistsConsumer;
     [stream tx] OffsetsHaveGaps;
 
     [queue] DelayAbsolute DelayIgnored RunAtNotBeforeNow PriorityNarrowed ExpiresAbsolute

@@ -1,5 +1,6 @@
 //! Streams: durable events that any number of consumers read in order.
 
+mod rewind;
 pub(crate) mod subscription;
 mod tx;
 

@@ -238,6 +238,18 @@ impl Streams for Postgres {
         inner.run_any(scope, advance, arguments).await
     }
 
+    async fn rewind_offset(
+        &self,
+        scope: Scope<'_>,
+        stream: &str,
+        consumer: &str,
+        offset: i64,
+    ) -> Result<bool> {
+        let (inner, statements) = (self.inner(), &self.inner().statements.stream.consumer);
+        let arguments = || Arguments::default().add(stream).add(consumer).add(offset);
+        inner.run_any(scope, &statements.rewind, arguments).await
+    }
+
     async fn register_consumer(&self, stream: &str, consumer: &str) -> Result<()> {
         let (inner, statements) = (self.inner(), &self.inner().statements.stream.consumer);
         let arguments = || Arguments::default().add(stream).add(consumer);

@@ -66,6 +66,8 @@ const ADVANCE: &str = "UPDATE __alkstore_offsets SET \"offset\" = ?4
 const ADVANCE_FIRST: &str = "INSERT INTO __alkstore_offsets (stream, consumer, \"offset\")
      VALUES (?1, ?2, ?4)
      ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = ?4 WHERE \"offset\" = ?3";
+const REWIND: &str = "UPDATE __alkstore_offsets SET \"offset\" = ?3, attempts = 0
+     WHERE stream = ?1 AND consumer = ?2 AND \"offset\" > ?3";
 const REGISTER: &str =
     "INSERT OR IGNORE INTO __alkstore_offsets (stream, consumer, \"offset\") VALUES (?1, ?2, 0)";
 const ATTEMPTS: &str = "SELECT attempts FROM __alkstore_offsets
@@ -173,6 +175,27 @@ impl Streams for Sqlite {
         };
         self.database()
             .write_in(scope, Statements::One, "saving an offset", save, |_, _| {})
+            .await
+    }
+
+    async fn rewind_offset(
+        &self,
+        scope: Scope<'_, SqliteConnection>,
+        stream: &str,
+        consumer: &str,
+        offset: i64,
+    ) -> Result<bool> {
+        let rewind = async |x: &mut Executor<'_>, _| {
+            x.update(REWIND, &values![stream, consumer, offset]).await
+        };
+        self.database()
+            .write_in(
+                scope,
+                Statements::One,
+                "rewinding a consumer",
+                rewind,
+                |_, _| {},
+            )
             .await
     }
 

@@ -12,6 +12,7 @@ use super::scheduler::{self, ScheduleOperation};
 use super::stream::{self, StreamOperation};
 use super::tx::{self, TxOperation};
 use super::values::{either, seconds};
+use crate::{Extension, Harness};
 
 /// One operation. Its first number selects the store.
 #[derive(Debug, Clone)]
@@ -33,6 +34,13 @@ pub(super) enum Operation {
     },
     /// Reads all jobs, events, offsets, locks and schedules.
     ReadStoredData,
+}
+
+impl Operation {
+    /// Returns `false` if the operation needs an extension that the engine lacks.
+    pub(super) fn runs_on(&self, h: &impl Harness) -> bool {
+        !matches!(self, Self::Stream(_, StreamOperation::Rewind(..))) || h.has(Extension::Rewind)
+    }
 }
 
 /// Returns sequences of 40 operations on average.

@@ -24,6 +24,7 @@ pub(super) enum StreamOperation {
     ReadFromConsumer(usize, usize, i64),
     SaveOffset(usize, usize, i64),
     GetOffset(usize, usize),
+    Rewind(usize, usize, i64),
     Trim(usize, i64),
 }
 
@@ -42,6 +43,8 @@ pub(super) fn operation() -> impl Strategy<Value = StreamOperation> {
         2 => (either(), either(), offset())
             .prop_map(|(stream, consumer, offset)| Op::SaveOffset(stream, consumer, offset)),
         1 => (either(), either()).prop_map(|(stream, consumer)| Op::GetOffset(stream, consumer)),
+        2 => (either(), either(), offset())
+            .prop_map(|(stream, consumer, offset)| Op::Rewind(stream, consumer, offset)),
         1 => (either(), offset()).prop_map(|(stream, up_to)| Op::Trim(stream, up_to)),
     ]
 }
@@ -83,6 +86,12 @@ impl<H: Harness> EngineUnderTest<'_, H> {
             Op::GetOffset(number, consumer) => {
                 let saved = stream(number)?.get_offset(CONSUMERS[*consumer]).await?;
                 Ok(Observation::Count(saved))
+            }
+            Op::Rewind(number, consumer, offset) => {
+                let moved = stream(number)?
+                    .rewind(CONSUMERS[*consumer], *offset)
+                    .await?;
+                Ok(Observation::Flag(moved))
             }
             Op::Trim(number, up_to) => {
                 let trimmed = stream(number)?.trim_to(*up_to).await?;

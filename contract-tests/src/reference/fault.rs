@@ -509,4 +509,14 @@ faults! {
     RemovedPolicyStrandsJobs,
     /// Waiting jobs are neither listed nor counted.
     WaitingJobsAreHidden,
+
+    // Rewinds.
+    /// A rewind reports success and keeps the offset.
+    RewindIgnored,
+    /// A rewind can skip events.
+    RewindMovesForwards,
+    /// The attempts at an event count for the first one after a rewind.
+    RewindKeepsAttempts,
+    /// A consumer that is rewound to 0 is not listed.
+    RewindUnlistsConsumer,
 }

@@ -91,6 +91,17 @@ impl Streams for Reference {
 
     // `advance_offset` keeps its default body, so that the suite tests that too.
 
+    async fn rewind_offset(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        stream: &str,
+        consumer: &str,
+        offset: i64,
+    ) -> Result<bool> {
+        self.write(scope, |work| work.rewind_offset(stream, consumer, offset))
+            .await
+    }
+
     async fn register_consumer(&self, stream: &str, consumer: &str) -> Result<()> {
         self.write(Scope::AutoCommit, |work| {
             let key = consumer_key(stream, consumer, work.rules.fault);
@@ -253,6 +264,24 @@ impl Work<'_> {
             Some(Fault::SaveNeverMoves) => false,
             _ => stored > saved,
         }
+    }
+
+    fn rewind_offset(&mut self, stream: &str, consumer: &str, offset: i64) -> bool {
+        let rules = self.rules;
+        if self.find_offset(stream, consumer) <= offset && !rules.breaks(Fault::RewindMovesForwards)
+        {
+            return false;
+        }
+        let key = consumer_key(stream, consumer, rules.fault);
+        if !rules.breaks(Fault::RewindKeepsAttempts) {
+            self.state.attempts.remove(&key);
+        }
+        match rules.fault {
+            Some(Fault::RewindIgnored) => None,
+            Some(Fault::RewindUnlistsConsumer) if offset == 0 => self.state.offsets.remove(&key),
+            _ => self.state.offsets.insert(key, offset),
+        };
+        true
     }
 
     fn find_offset(&self, stream: &str, consumer: &str) -> i64 {

@@ -174,3 +174,36 @@ pub(super) async fn a_skipped_event_has_the_queue_options_of_its_consumer<H: Har
         20
     );
 }
+
+/// A rewind from another process replays without a further publish, once over all instances, also if
+/// they are at work.
+pub(super) async fn a_running_consumer_follows_a_rewind<H: Harness>(h: &H) {
+    if Extension::Rewind.skips(h) {
+        return;
+    }
+    let (store, seen) = (h.open().await, Seen::default());
+    let stream = filled(&store, 30).await;
+    let running = [(h.open().await, 1), (h.open().await, 4)].map(|(store, batch)| {
+        let (stream, opts) = (
+            store.stream("stream").unwrap(),
+            ConsumerOpts::default().batch(batch),
+        );
+        let worker = store.worker("w", Arc::clone(&seen));
+        Running::start(worker.stream_with(&stream, "billing", opts, note))
+    });
+    eventually(h, async || {
+        stream.rewind("billing", 0).await.unwrap().then_some(())
+    })
+    .await;
+    processed(h, &store, 30).await;
+    let both = std::mem::take(&mut *seen.lock().unwrap());
+    let before = (1..).take(both.len() - 30);
+    assert_eq!(both, Vec::from_iter(before.chain(1..=30)));
+    tokio::time::sleep(h.quiet_period()).await;
+    assert!(stream.rewind("billing", 27).await.unwrap());
+    processed(h, &store, 30).await;
+    for running in running {
+        running.stop(h).await;
+    }
+    assert_eq!(*seen.lock().unwrap(), [28, 29, 30]);
+}

@@ -213,6 +213,21 @@ pub trait Streams: Backend {
         }
     }
 
+    /// Moves a saved offset back to `offset`, which is at least 0, and resets the stored attempts. The
+    /// consumer stays listed. Returns `false`, and changes nothing, unless it has saved a greater
+    /// offset. The default fails.
+    fn rewind_offset(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        stream: &str,
+        consumer: &str,
+        offset: i64,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = (scope, stream, consumer, offset);
+        let lack = "the engine lacks `Streams::rewind_offset`";
+        async move { Err(Error::database("rewinding a consumer failed", lack)) }
+    }
+
     /// Adds a consumer to the list of consumers at offset 0, unless it has saved an offset. The
     /// default does nothing: a consumer is then listed from its first save.
     fn register_consumer(

@@ -20,6 +20,7 @@ use crate::backoff::Backoff;
 use crate::engine::{Engine, StreamEvent};
 use crate::error::{Error, Result};
 use crate::stream::Stream;
+use crate::wake::WakeReceiver;
 use batch::Pending;
 use count::Count;
 use retry::Handled;
@@ -130,8 +131,9 @@ impl<'w, E: Engine> Instance<'w, E> {
     }
 
     async fn work(&mut self) -> Result<()> {
+        let mut rewinds = None;
         loop {
-            match caught(self.follow()).await {
+            match caught(self.follow(&mut rewinds)).await {
                 Ok(true) => {}
                 Ok(false) => return Ok(()),
                 Err(error) if is_final(&error, self.shared) => return Err(error),
@@ -151,7 +153,11 @@ impl<'w, E: Engine> Instance<'w, E> {
 
     /// Follows the stream from the saved offset, until that is changed elsewhere. Returns `false` if
     /// the consumer stops.
-    async fn follow(&mut self) -> Result<bool> {
+    async fn follow(&mut self, rewinds: &mut Option<WakeReceiver>) -> Result<bool> {
+        let rewinds = match rewinds {
+            Some(rewinds) => rewinds,
+            None => rewinds.insert(self.part.stream.listen_to_rewinds().await?),
+        };
         let mut events = self.part.stream.subscribe(&self.part.consumer).await?;
         self.start_after(events.fetched()).await?;
         let mut pending = Pending::new();
@@ -161,6 +167,12 @@ impl<'w, E: Engine> Instance<'w, E> {
                 () = self.shared.stop.cancelled() => return Ok(false),
                 Some(event) = async { pending.pop_front() } => event,
                 event = events.recv() => event.ok_or(Error::Closed)??,
+                Some(_) = rewinds.recv() => {
+                    if self.part.stream.get_offset(&self.part.consumer).await? < self.offset {
+                        return Ok(true);
+                    }
+                    continue;
+                }
             };
             let mut step = self.step_to(event).await?;
             self.fill(&mut step, &mut pending, Some(&mut events))

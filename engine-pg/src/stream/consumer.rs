@@ -9,6 +9,7 @@ const SAVING: &str = "saving an offset";
 pub(super) struct Statements {
     pub(super) advance: Statement,
     pub(super) advance_first: Statement,
+    pub(super) rewind: Statement,
     pub(super) register: Statement,
     pub(super) find_attempts: Statement,
     pub(super) save_attempts: Statement,
@@ -23,6 +24,7 @@ impl Statements {
         Self {
             advance: advance(schema),
             advance_first: advance_first(schema),
+            rewind: rewind(schema),
             register: register(schema),
             find_attempts: Statement::reading("reading attempts", attempts),
             save_attempts: save_attempts(schema),
@@ -51,6 +53,17 @@ fn advance_first(schema: &str) -> Statement {
          RETURNING true"
     );
     Statement::waiting(SAVING, text)
+}
+
+/// Moves the offset back to `$3`. Only a registered consumer is listed at 0.
+fn rewind(schema: &str) -> Statement {
+    let wait = set_lock_timeout(4);
+    let text = format!(
+        "UPDATE {schema}.offsets SET \"offset\" = $3, registered = true, attempts = 0
+         WHERE stream = $1 AND consumer = $2 AND \"offset\" > $3 AND {wait}
+         RETURNING true"
+    );
+    Statement::waiting("rewinding a consumer", text)
 }
 
 /// Registers a consumer. It does not wait for the transaction of one that is registered.

@@ -68,7 +68,7 @@ pub(in crate::worker) enum Processed {
         /// The events of a batch for which no time was left.
         left: Vec<StreamEvent>,
     },
-    /// Another instance has moved the saved offset, or the consumer was deleted.
+    /// Another instance has moved the saved offset, or the consumer was rewound or deleted.
     Moved,
     /// The handler has postponed the event.
     Postponed,
@@ -99,7 +99,7 @@ where
     // A payload of another type fails only if the event is still the consumer's next one.
     let mut payload = payload::decode(&step.event.payload);
     let _turn = shared.store.turns().transaction().await;
-    // An offset never moves back, and the time may end after the first event.
+    // A save never moves back, and the time may end after the first event.
     let (stream, first) = (Arc::clone(&step.event.stream), step.event.offset);
     let mut tx = match step.begin(&shared, &consumer, first).await {
         Ok(Some(tx)) => tx,
