@@ -16,6 +16,7 @@
 
 pub mod capture;
 pub mod consumer;
+pub mod keyed;
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;

@@ -3,11 +3,13 @@
 mod consumer;
 mod drain;
 mod event_batch;
+mod keyed;
 mod panics;
 mod prefetch;
 mod restart;
 mod stop;
 mod transaction;
+mod trim;
 mod upkeep;
 
 use std::sync::Arc;
@@ -26,11 +28,13 @@ use crate::support::{assert_invalid_argument, error_of, eventually, never, withi
 use consumer::*;
 use drain::*;
 use event_batch::*;
+use keyed::*;
 use panics::*;
 use prefetch::*;
 use restart::*;
 use stop::*;
 use transaction::*;
+use trim::*;
 use upkeep::*;
 
 alkstore_macros::cases! {
@@ -93,6 +97,15 @@ alkstore_macros::cases! {
     a_batch_of_events_is_bounded_in_time,
     only_the_bad_event_of_a_batch_counts_an_attempt,
     a_failed_set_of_events_is_split,
+
+    keyed_events_run_side_by_side_and_in_order,
+    keyed_jobs_have_the_values_of_their_events,
+    keyed_consumers_hold_up_only_the_bad_key,
+    keyed_consumers_pause_at_their_backlog,
+    keyed_consumers_that_cannot_work_are_refused,
+    a_worker_trims_by_age_or_number,
+    a_worker_trims_up_to_its_slowest_consumer,
+    a_worker_trims_at_its_interval,
 }
 
 /// Returns the queue of the tests.

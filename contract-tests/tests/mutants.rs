@@ -24,17 +24,25 @@ use alkstore_contract_tests::{
 
 type Case = (&'static str, CaseFn<ReferenceHarness>);
 
-/// The cases of workers about leases. The others need more time than mutants have.
-mod leases {
-    pub(super) fn table<H: alkstore_contract_tests::Harness>()
-    -> Vec<(&'static str, super::CaseFn<H>)> {
-        let cases = super::worker::table::<H>().into_iter();
-        cases
-            .filter(|(name, _)| {
-                name.contains("its_lease_has_lapsed") || name.contains("leases_are_kept")
-            })
-            .collect()
-    }
+/// Names groups of the cases of workers by parts of their names. The other cases need more time than
+/// mutants have.
+macro_rules! worker_cases {
+    ($($group:ident: $parts:expr;)*) => {$(
+        mod $group {
+            pub(super) fn table<H: alkstore_contract_tests::Harness>()
+            -> Vec<(&'static str, super::CaseFn<H>)> {
+                let mut cases = super::worker::table::<H>();
+                cases.retain(|(name, _)| $parts.iter().any(|part| name.contains(part)));
+                cases
+            }
+        }
+    )*};
+}
+
+worker_cases! {
+    leases: ["its_lease_has_lapsed", "leases_are_kept"];
+    keyed: ["keyed_"];
+    trims: ["a_worker_trims"];
 }
 
 macro_rules! mutants {
@@ -117,6 +125,8 @@ mutants! {
         UniqueKeysIgnored ReplaceKeepsPayload ReplaceKeepsAttempts NextRunLost ExpiredJobsBlockKeys
         DeadJobsBlockKeys UniqueForIgnored;
 
+    [keyed] PageLosesKeys PageLosesHeaders PageIgnoresLimit;
+    [trims] PageLosesTimes TrimTakesOneMore;
     [leases] LeasesLapseInTx LapseIsNotNoted;
     [batch] BatchResultsSwapped DroppedClaimsStay DroppedClaimsCount;
 
@@ -155,7 +165,7 @@ fn every_fault_is_tested_once() {
 /// fault.
 #[test]
 fn without_a_fault_nothing_is_noticed() {
-    let all = cases_of![name payload store tx notify stream queue batch outbox lock scheduler operate transfer policy leases];
+    let all = cases_of![name payload store tx notify stream queue batch outbox lock scheduler operate transfer policy leases keyed trims];
     for case @ (name, _) in &all {
         // A busy host can fail a case once, but hardly five times.
         let passes = (0..5).any(|_| passes(None, case));

@@ -9,6 +9,10 @@ use crate::error::{Error, Result};
 /// Maximum size of encoded headers in bytes.
 const MAX_BYTES: usize = 16 << 10;
 
+/// Headers with the offset and the key of the event that a job was made from.
+pub(crate) const EVENT_OFFSET: &str = "alkstore-offset";
+pub(crate) const EVENT_KEY: &str = "alkstore-key";
+
 /// Small texts by name that travel with a job, a message or an event, apart from the payload: a
 /// tenant, a content type, the context of a trace.
 ///
@@ -77,11 +81,39 @@ impl Headers {
             .sum()
     }
 
+    /// Encodes the headers of an event for its job. It cannot fail, so no event holds up its stream.
+    pub(crate) fn encode_with_origin(mut self, offset: i64, key: Option<String>) -> String {
+        self.insert(EVENT_OFFSET, offset.to_string());
+        // The publisher may have passed on the headers of another such job.
+        self.0.remove(EVENT_KEY);
+        self.0.extend(key.map(|key| (EVENT_KEY.to_owned(), key)));
+        self.to_json()
+    }
+
+    /// Returns the other headers, if these have a valid offset and key of an event.
+    fn without_origin(&self) -> Option<Self> {
+        self.get(EVENT_OFFSET)?.parse::<i64>().ok()?;
+        self.get(EVENT_KEY)
+            .map_or(Ok(()), crate::name::check_key)
+            .ok()?;
+        Some(
+            self.iter()
+                .filter(|(name, _)| ![EVENT_OFFSET, EVENT_KEY].contains(name))
+                .collect(),
+        )
+    }
+
+    fn to_json(&self) -> String {
+        // A map of texts can always be encoded.
+        serde_json::to_string(&self.0).unwrap_or_default()
+    }
+
     /// Encodes the headers as engines store them; `None` if there are none.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`] if they are larger than 16 KiB.
+    /// [`Error::InvalidArgument`] if they are larger than 16 KiB, without the offset and key that
+    /// [`Worker::stream_by_key`](crate::worker::Worker::stream_by_key) adds.
     ///
     /// ```
     /// let headers: alkstore::Headers = [("tenant", "acme")].into_iter().collect();
@@ -92,6 +124,9 @@ impl Headers {
         if self.is_empty() {
             return Ok(None);
         }
+        if let Some(others) = self.without_origin() {
+            return others.encode().map(|_| Some(self.to_json()));
+        }
         let check = |bytes: usize| match bytes {
             ..=MAX_BYTES => Ok(()),
             _ => Err(Error::InvalidArgument {
@@ -101,8 +136,7 @@ impl Headers {
             }),
         };
         check(self.size())?;
-        // A map of texts can always be encoded.
-        let text = serde_json::to_string(&self.0).unwrap_or_default();
+        let text = self.to_json();
         check(text.len())?;
         Ok(Some(text))
     }

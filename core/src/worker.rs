@@ -54,7 +54,9 @@ mod claims;
 mod consumer;
 mod done;
 mod drain;
+mod forward;
 mod handler;
+mod keyed;
 mod lapsed;
 mod prefetch;
 mod queue;
@@ -65,6 +67,7 @@ mod stalled;
 mod summary;
 #[cfg(feature = "tower")]
 mod tower;
+mod trim;
 
 use std::panic::AssertUnwindSafe;
 
@@ -79,6 +82,7 @@ pub use handler::{Attempt, AttemptResult, Done, Failure, Outcome, Received, TxHa
 pub use summary::Summary;
 #[cfg(feature = "tower")]
 pub use tower::service;
+pub use trim::TrimOpts;
 
 use run::Shared;
 

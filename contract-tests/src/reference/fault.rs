@@ -519,4 +519,16 @@ faults! {
     RewindKeepsAttempts,
     /// A consumer that is rewound to 0 is not listed.
     RewindUnlistsConsumer,
+
+    // Consumers by key, and trims of workers.
+    /// A page of events has no keys.
+    PageLosesKeys,
+    /// A page of events has no headers.
+    PageLosesHeaders,
+    /// A page of events has no times.
+    PageLosesTimes,
+    /// A page has more events than its limit.
+    PageIgnoresLimit,
+    /// A trim deletes one event too many.
+    TrimTakesOneMore,
 }

@@ -223,7 +223,19 @@ impl Work<'_> {
     }
 
     fn read_page(&self, stream: &str, offset: i64, limit: i64, bytes: i64) -> Vec<StreamEvent> {
-        let events = self.read_events(stream, After::Offset(offset), limit);
+        let limit = match self.rules.fault {
+            Some(Fault::PageIgnoresLimit) => i64::MAX,
+            _ => limit,
+        };
+        let mut events = self.read_events(stream, After::Offset(offset), limit);
+        for event in &mut events {
+            match self.rules.fault {
+                Some(Fault::PageLosesKeys) => event.key = None,
+                Some(Fault::PageLosesHeaders) => event.headers = Headers::new(),
+                Some(Fault::PageLosesTimes) => event.created_at = 0,
+                _ => {}
+            }
+        }
         let mut left = match self.rules.fault {
             Some(Fault::PageIgnoresBytes) => usize::MAX,
             _ => usize::try_from(bytes).unwrap_or(usize::MAX),
@@ -303,6 +315,7 @@ impl Work<'_> {
             .and_then(|last| step.nth(last))
             .copied();
         let goes = |offset: i64| match rules.fault {
+            Some(Fault::TrimTakesOneMore) => offset - 1 <= next.unwrap_or(up_to),
             Some(Fault::TrimExclusive) => offset < next.unwrap_or(up_to),
             _ => offset > after && offset <= next.unwrap_or(up_to),
         };

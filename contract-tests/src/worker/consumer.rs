@@ -95,9 +95,13 @@ pub(super) async fn an_event_can_be_skipped<H: Harness>(h: &H) {
     assert_eq!(skipped.error, "not yet");
 }
 
-type Seen = Arc<std::sync::Mutex<Vec<i64>>>;
+pub(super) type Seen = Arc<std::sync::Mutex<Vec<i64>>>;
 
-async fn note<E: Engine>(_: &mut Tx<E>, event: Received<Seen>, n: i64) -> Result<Done, Failure> {
+pub(super) async fn note<E: Engine>(
+    _: &mut Tx<E>,
+    event: Received<Seen>,
+    n: i64,
+) -> Result<Done, Failure> {
     event.state.lock().unwrap().push(n);
     Ok(Done)
 }

@@ -55,6 +55,7 @@ impl<E: Engine> Store<E> {
                 abort: Duration::from_secs(5),
             },
             prefetch: Prefetch::Jobs(0),
+            max_backlog: super::forward::DEFAULT_BACKLOG,
             around: None,
             prepare_span: None,
         }
@@ -76,6 +77,7 @@ pub struct Worker<E: Engine, S> {
     pub(super) parts: Vec<Part<E>>,
     limits: Limits,
     prefetch: Prefetch,
+    pub(super) max_backlog: u32,
     around: Option<Around>,
     prepare_span: Option<PrepareSpan>,
 }
@@ -514,7 +516,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
 
     /// Validates the worker, and returns the state of a run.
     pub(super) fn shared(&self, stop: &StopToken) -> Result<Shared<E>> {
-        check(&self.parts)?;
+        check(self)?;
         name::check_local(&self.label)?;
         let worker = format!("{}-{:08x}", self.label, fastrand::u32(..));
         name::check_local(&worker)?;
@@ -527,8 +529,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             dropped: StopToken::new(),
             cancel: StopToken::new(),
             limits: self.limits,
-
             prefetch: self.prefetch,
+            max_backlog: self.max_backlog.into(),
+            consumers: self.parts.iter().filter_map(Part::consumer).collect(),
             suspect_event: tokio::sync::Mutex::default(),
             around: self.around.clone(),
             prepare_span: self.prepare_span.clone(),

@@ -2,19 +2,28 @@
 
 use std::collections::HashSet;
 
+use super::Worker;
 use super::consumer::ConsumerPart;
+use super::forward::ForwardPart;
 use super::queue::QueuePart;
 use super::run::Part;
 use crate::engine::Engine;
+use crate::engine::policy::lacks_policies;
 use crate::error::{Error, Result};
 use crate::name;
 
 /// Returns an error if a part has options that cannot work.
-pub(super) fn check<E: Engine>(parts: &[Part<E>]) -> Result<()> {
+pub(super) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
+    if worker.max_backlog == 0 {
+        return Err(zero("max_backlog", "a backlog needs room for one job"));
+    }
+    let parts = &worker.parts;
     let mut names = HashSet::new();
     parts.iter().try_for_each(|part| match part {
         Part::Queue(part) => check_queue(part, &mut names),
         Part::Consumer(part) => check_consumer(part),
+        Part::Forward(part) => check_forward(part, parts),
+        Part::Trim(part) => part.opts.check(),
         Part::Sweep(interval) if interval.is_zero() => {
             Err(zero("interval", "sweeps need some time between them"))
         }
@@ -51,7 +60,24 @@ fn check_consumer<E: Engine>(part: &ConsumerPart<E>) -> Result<()> {
     }
 }
 
-fn zero(argument: &'static str, reason: &'static str) -> Error {
+fn check_forward<E: Engine>(part: &ForwardPart<E>, parts: &[Part<E>]) -> Result<()> {
+    let consumers = parts.iter().filter_map(Part::consumer);
+    let same = consumers
+        .filter(|(stream, consumer)| stream == part.stream.name() && consumer == part.consumer());
+    if same.count() > 1 {
+        return Err(Error::InvalidArgument {
+            argument: "queue",
+            value: part.consumer().to_owned(),
+            reason: "another consumer of the stream has its name".into(),
+        });
+    }
+    if !part.queue.live()?.has_policies() {
+        return Err(lacks_policies("processing a stream by key failed"));
+    }
+    Ok(())
+}
+
+pub(super) fn zero(argument: &'static str, reason: &'static str) -> Error {
     Error::InvalidArgument {
         argument,
         value: "0".to_owned(),

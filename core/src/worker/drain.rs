@@ -123,6 +123,8 @@ impl<E: Engine> Part<E> {
         match self {
             Self::Queue(queue) => queue.drain(shared).await.map(Drained::from),
             Self::Consumer(consumer) => consumer.drain(shared).await,
+            Self::Forward(forward) => forward.drain(shared).await.map(Drained::from),
+            Self::Trim(trim) => trim.trim(shared).await.map(|()| Drained::default()),
             Self::Schedules => scheduler::fire_due(&shared.store).await.map(Drained::from),
             Self::Sweep(_) => {
                 let mut swept = 0;
@@ -141,7 +143,7 @@ impl<E: Engine> Part<E> {
         match self {
             Self::Queue(part) => engine.next_ready(part.queue.shared_name()).await,
             Self::Schedules => Ok(engine.schedule_outlook().await?.until_next()),
-            Self::Consumer(_) | Self::Sweep(_) => Ok(None),
+            Self::Consumer(_) | Self::Forward(_) | Self::Trim(_) | Self::Sweep(_) => Ok(None),
         }
     }
 }

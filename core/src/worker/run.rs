@@ -12,9 +12,11 @@ use tracing::Span;
 use super::attempt::Around;
 use super::claims::Claims;
 use super::consumer::ConsumerPart;
+use super::forward::ForwardPart;
 use super::prefetch::Prefetch;
 use super::queue::{QueuePart, is_final};
 use super::report::Reporter;
+use super::trim::TrimPart;
 use super::{Summary, caught};
 use crate::engine::{Backoff, Engine, LONGEST_WAIT};
 use crate::error::{Error, Result};
@@ -52,8 +54,11 @@ pub(super) struct Shared<E: Engine> {
     /// Parent of the tokens of all attempts.
     pub(super) cancel: StopToken,
     pub(super) limits: Limits,
-
     pub(super) prefetch: Prefetch,
+    /// Number of live jobs at which the forwarding of a stream pauses.
+    pub(super) max_backlog: i64,
+    /// The stream and name of each consumer of the worker, for its trims.
+    pub(super) consumers: Vec<(String, String)>,
     pub(super) around: Option<Around>,
     pub(super) prepare_span: Option<PrepareSpan>,
     /// The queues of the worker, for its sweeps.
@@ -99,16 +104,30 @@ impl<E: Engine> Shared<E> {
 pub(super) enum Part<E: Engine> {
     Queue(QueuePart<E>),
     Consumer(ConsumerPart<E>),
+    Forward(ForwardPart<E>),
+    Trim(TrimPart<E>),
     Schedules,
     /// Sweeps the queues at about this interval.
     Sweep(Duration),
 }
 
 impl<E: Engine> Part<E> {
+    /// Returns the names of the stream and the consumer, if the part saves an offset.
+    pub(super) fn consumer(&self) -> Option<(String, String)> {
+        let (stream, consumer) = match self {
+            Self::Consumer(part) => (&part.stream, &*part.consumer),
+            Self::Forward(part) => (&part.stream, part.consumer()),
+            _ => return None,
+        };
+        Some((stream.name().to_owned(), consumer.to_owned()))
+    }
+
     async fn run(self, shared: Arc<Shared<E>>) -> Result<()> {
         match self {
             Self::Queue(queue) => queue.run(&shared).await,
             Self::Consumer(consumer) => consumer.run(&shared).await,
+            Self::Forward(forward) => forward.run(&shared).await,
+            Self::Trim(trim) => trim.run(&shared).await,
             Self::Schedules => run_schedules(&shared).await,
             Self::Sweep(interval) => {
                 sweep(interval, &shared).await;
@@ -193,10 +212,7 @@ async fn run_schedules<E: Engine>(shared: &Shared<E>) -> Result<()> {
 async fn sweep<E: Engine>(interval: Duration, shared: &Shared<E>) {
     let mut failures = Backoff::new(interval, interval);
     loop {
-        // Spreads the sweeps of many processes.
-        let pause = interval.min(LONGEST_WAIT);
-        let pause = pause.mul_f64(0.75 + fastrand::f64() / 2.0);
-        if shared.stops_within(pause).await {
+        if shared.stops_within(about(interval)).await {
             return;
         }
         for queue in &shared.queues {
@@ -213,6 +229,13 @@ async fn sweep<E: Engine>(interval: Duration, shared: &Shared<E>) {
             }
         }
     }
+}
+
+/// Varies an interval by up to a quarter, which spreads the work of many processes.
+pub(super) fn about(interval: Duration) -> Duration {
+    interval
+        .min(LONGEST_WAIT)
+        .mul_f64(0.75 + fastrand::f64() / 2.0)
 }
 
 /// Cancels a token when it is dropped.

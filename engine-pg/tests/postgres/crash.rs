@@ -84,3 +84,16 @@ async fn a_killed_consumer_of_captured_changes_ends_with_the_sum_of_the_table() 
 async fn capture_process() {
     crash::capture::work::<PostgresHarness>(crash::open::<Postgres>().await).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killed_keyed_consumers_book_each_event_once_and_in_order() {
+    let harness = PostgresHarness::new().await;
+    let start = || crash::process("crash::keyed_process", &harness.url());
+    crash::keyed::run(&harness, start).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "started by another test of this module, in a process of its own"]
+async fn keyed_process() {
+    crash::keyed::work::<PostgresHarness>(crash::open::<Postgres>().await).await;
+}

@@ -1,0 +1,231 @@
+use std::sync::Mutex;
+
+use alkstore::engine::{NewEvent, Queues as _, Scope, Streams as _};
+use alkstore::worker::{Attempt, Failure};
+use alkstore::{Headers, Policy, Stream, Tx};
+use tokio::sync::Barrier;
+
+use super::consumer::{Seen, note};
+use super::*;
+use crate::Extension;
+use crate::support::{filled, numbers, read_all};
+
+async fn forwarded<H: Harness>(h: &H, stream: &Stream<H::Engine>, offset: i64) {
+    eventually(h, async || {
+        (stream.get_offset("work").await.unwrap() >= offset).then_some(())
+    })
+    .await;
+}
+
+/// Publishes the number to the stream `effects`, and then fails if it is the state.
+async fn copy<E: Engine>(tx: &mut Tx<E>, attempt: Attempt<i64>, n: i64) -> Result<Done, Failure> {
+    tx.publish_tx("effects", &n).await?;
+    if n == attempt.state {
+        return Err("a bad event".into());
+    }
+    Ok(Done)
+}
+
+/// Four keys run at once on two stores with two slots each. Events without a key keep their order too,
+/// and a rewind forwards events again.
+pub(super) async fn keyed_events_run_side_by_side_and_in_order<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) || Extension::Rewind.skips(h) {
+        return;
+    }
+    let (seen, all_keys) = (Seen::default(), Arc::new(Barrier::new(4)));
+    let running = [h.open().await, h.open().await].map(|store| {
+        let worker = store.worker("w", (Arc::clone(&seen), Arc::clone(&all_keys)));
+        let stream = store.stream("stream").unwrap();
+        Running::start(
+            worker.stream_by_key(&stream, &jobs(&store), 2, async |attempt, n| {
+                if n % 5 == 0 {
+                    attempt.state.1.wait().await;
+                }
+                attempt.state.0.lock().unwrap().push(n);
+                Ok(Done)
+            }),
+        )
+    });
+    let stream = h.open().await.stream("stream").unwrap();
+    let keys = [Some("a"), Some("b"), Some(" "), None]
+        .into_iter()
+        .flat_map(|key| [key; 5]);
+    stream
+        .publish_batch(&Vec::from_iter(keys.zip(0..)))
+        .await
+        .unwrap();
+    eventually(h, async || (seen.lock().unwrap().len() == 20).then_some(())).await;
+    assert!(stream.rewind("work", 18).await.unwrap());
+    eventually(h, async || (seen.lock().unwrap().len() == 22).then_some(())).await;
+    let mut done = 0;
+    for running in running {
+        done += running.stop(h).await.done;
+    }
+    let mut seen = seen.lock().unwrap();
+    seen.sort_by_key(|n| n / 5);
+    assert_eq!((done, &*seen), (22, &Vec::from_iter((0..20).chain(18..20))));
+}
+
+/// Payload bytes, key, offset and headers reach the handler at any valid size, also after a requeue.
+pub(super) async fn keyed_jobs_have_the_values_of_their_events<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let (long, filler) = ("k".repeat(1 << 20), "h".repeat((16 << 10) - 8));
+    let headers = Headers::from_iter([("h", &filler)]).encode().unwrap();
+    let keys = [
+        Some("é 'a'"),
+        None,
+        Some(" "),
+        Some("__alkstore_no_key"),
+        Some(&*long),
+    ];
+    let events = keys.map(|key| NewEvent {
+        stream: "stream",
+        key,
+        payload: b" 7 ",
+        headers: headers.as_deref(),
+    });
+    store
+        .engine()
+        .append_events(Scope::AutoCommit, &events)
+        .await
+        .unwrap();
+    let queue = store
+        .queue("work", QueueOpts::default().max_attempts(1))
+        .unwrap()
+        .typed::<i64>();
+    let (stream, seen) = (
+        store.stream("stream").unwrap(),
+        Arc::<Mutex<Vec<Job>>>::default(),
+    );
+    let worker = store.worker("w", Arc::clone(&seen));
+    let worker = worker.stream_by_key(&stream, &queue, 8, async |attempt, _| {
+        attempt.state.lock().unwrap().push(attempt.job().clone());
+        Err::<Done, _>("a bad event".into())
+    });
+    for _ in 0..2 {
+        assert_eq!(worker.drain().await.unwrap().dead, 5);
+        let mut seen = std::mem::take(&mut *seen.lock().unwrap());
+        seen.sort_by_key(Job::event_offset);
+        for ((job, key), offset) in seen.iter().zip(keys).zip(1..) {
+            assert_eq!(
+                (job.event_offset(), &*job.payload),
+                (Some(offset), &b" 7 "[..])
+            );
+            assert!(
+                job.event_key() == key && job.headers.get("h") == Some(&filler),
+                "event {offset}"
+            );
+        }
+        // A release with other names would break the order of stored jobs.
+        let groups = [0, 1, 2].map(|nth| seen[nth].group.as_deref().unwrap());
+        assert_eq!(
+            groups,
+            [
+                "é 'a'",
+                "__alkstore_no_key",
+                "__alkstore_key:af639d4c8601817f"
+            ]
+        );
+        assert_eq!(queue.requeue_where(|_| true, 9).await.unwrap(), 5);
+    }
+}
+
+/// A dead event holds up its key and no other, even with more events behind it than the backlog has room
+/// for. The queue keeps its other rules.
+pub(super) async fn keyed_consumers_hold_up_only_the_bad_key<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let queue = store
+        .queue("work", QueueOpts::default().max_attempts(1))
+        .unwrap()
+        .typed();
+    let (stream, policy) = (
+        store.stream("stream").unwrap(),
+        Policy::default().limit(9).group_limit(5),
+    );
+    queue.set_policy(policy).await.unwrap();
+    let events = (1..=10).map(|n| (Some(if n <= 8 { "bad" } else { "good" }), n));
+    stream.publish_batch(&Vec::from_iter(events)).await.unwrap();
+    let failing_at = |n| {
+        store
+            .worker("w", n)
+            .stream_by_key_tx(&stream, &queue, 4, copy)
+            .max_backlog(3)
+    };
+    let summary = failing_at(2).drain().await.unwrap();
+    assert_eq!((summary.done, summary.dead), (3, 1));
+    assert_eq!(
+        queue.policy().await.unwrap(),
+        policy.group_limit(1).hold_on_dead()
+    );
+    let held = queue.held_groups(9).await.unwrap().remove(0);
+    assert_eq!((&*held.group, held.waiting), ("bad", 6));
+    queue.requeue(held.dead_job).await.unwrap();
+    failing_at(0).drain().await.unwrap();
+    assert_eq!(
+        numbers(&read_all(&store, "effects").await),
+        [1, 9, 10, 2, 3, 4, 5, 6, 7, 8]
+    );
+}
+
+/// All instances together forward no more than the backlog, and continue when it has room.
+pub(super) async fn keyed_consumers_pause_at_their_backlog<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let stream = filled(&store, 8).await;
+    jobs(&store).pause().await.unwrap();
+    let worker = |store: &Store<H::Engine>| {
+        let (stream, worker) = (
+            store.stream("stream").unwrap(),
+            store.worker("w", 0).max_backlog(5),
+        );
+        worker.stream_by_key_tx(&stream, &jobs(store), 2, copy)
+    };
+    let running = [h.open().await, h.open().await].map(|store| Running::start(worker(&store)));
+    forwarded(h, &stream, 5).await;
+    never(h, forwarded(h, &stream, 6)).await;
+    worker(&store).drain().await.unwrap();
+    assert_eq!(stream.get_offset("work").await.unwrap(), 5);
+    jobs(&store).resume().await.unwrap();
+    eventually(h, async || {
+        (read_all(&store, "effects").await.len() >= 8).then_some(())
+    })
+    .await;
+    for running in running {
+        running.stop(h).await;
+    }
+    assert_eq!(
+        numbers(&read_all(&store, "effects").await),
+        Vec::from_iter(1..=8)
+    );
+}
+
+/// A worker without room, with two handlers for one offset or without groups forwards nothing.
+pub(super) async fn keyed_consumers_that_cannot_work_are_refused<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let stream = filled(&store, 1).await;
+    let worker = || {
+        store
+            .worker("w", Seen::default())
+            .stream_by_key(&stream, &jobs(&store), 1, async |_, _| Ok(Done))
+    };
+    assert_invalid_argument(
+        &error_of(worker().max_backlog(0).drain().await),
+        "max_backlog",
+        0,
+    );
+    let error = error_of(worker().stream(&stream, "work", note).drain().await);
+    assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
+    if !store.engine().has_policies() {
+        let error = error_of(within(h, worker().run(StopToken::new())).await);
+        assert!(format!("{error:#}").contains("lacks policies"), "{error}");
+    }
+    assert_eq!(stream.get_offset("work").await.unwrap(), 0);
+}

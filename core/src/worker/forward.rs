@@ -1,0 +1,189 @@
+//! The loop that makes a job of each event of a stream.
+//!
+//! Every process runs it. A batch of jobs commits with the consumer's offset, which is moved first, so
+//! batches neither repeat nor overlap.
+
+mod backlog;
+mod group;
+
+use std::mem::take;
+use std::time::Duration;
+
+use tracing::Instrument as _;
+
+use super::queue::is_final;
+use super::{Shared, caught};
+use crate::engine::{Backoff, Engine, LONGEST_WAIT, NewGroup, StreamEvent, Topic};
+use crate::error::{Error, Result};
+use crate::options::EnqueueOpts;
+use crate::queue::{Queue, new_job};
+use crate::stream::Stream;
+use crate::telemetry;
+use backlog::Backlog;
+
+pub(super) const DEFAULT_BACKLOG: u32 = 10_000;
+/// Maximum number of events in a batch.
+const BATCH: i64 = 500;
+/// Size of a batch in bytes: it ends with the event that reaches this size.
+const BATCH_BYTES: i64 = 4 << 20;
+/// First and longest pause after a failure.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+
+/// A stream and the queue that gets its events.
+pub(super) struct ForwardPart<E: Engine> {
+    pub(super) stream: Stream<E>,
+    pub(super) queue: Queue<E>,
+}
+
+/// Result of a step.
+#[derive(PartialEq)]
+enum Forwarded {
+    /// The offset has moved, here or in another process.
+    Batch,
+    /// No event is left.
+    All,
+    /// The backlog has no room. The caller tries again after this pause.
+    Paused(Duration),
+}
+
+impl<E: Engine> ForwardPart<E> {
+    pub(super) fn consumer(&self) -> &str {
+        self.queue.name()
+    }
+
+    /// Forwards events until the worker stops.
+    pub(super) async fn run(&self, shared: &Shared<E>) -> Result<()> {
+        let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
+        loop {
+            let result = tokio::select! {
+                result = caught(self.follow(shared, &mut pauses)) => result,
+                () = shared.grace_is_over() => Ok(()),
+            };
+            let error = match result {
+                Err(error) if !is_final(&error, shared) => format!("{error:#}"),
+                ended => return ended,
+            };
+            if pauses.should_warn() {
+                let (stream, queue) = (self.stream.name(), self.queue.name());
+                tracing::warn!(error, stream, queue, "forwarding events failed");
+            }
+            if shared.stops_within(pauses.pause()).await {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Forwards a batch. Returns `false` without events or room.
+    pub(super) async fn drain(&self, shared: &Shared<E>) -> Result<bool> {
+        self.prepare().await?;
+        let mut backlog = Backlog::new(shared.max_backlog);
+        Ok(self.step(shared, &mut backlog).await? == Forwarded::Batch)
+    }
+
+    async fn follow(&self, shared: &Shared<E>, pauses: &mut Backoff) -> Result<()> {
+        self.prepare().await?;
+        let mut publishes = self.stream.listen().await?;
+        let mut rewinds = self.stream.listen_to_rewinds().await?;
+        let reread = shared.store.engine().reread_interval().min(LONGEST_WAIT);
+        let mut backlog = Backlog::new(shared.max_backlog);
+        while !shared.stop.is_cancelled() {
+            match self.step(shared, &mut backlog).await? {
+                Forwarded::Batch => tokio::task::yield_now().await,
+                Forwarded::Paused(pause) => _ = shared.stops_within(pause).await,
+                Forwarded::All => tokio::select! {
+                    _ = shared.stops_within(reread) => {}
+                    wake = publishes.recv() => wake.map(drop).ok_or(Error::Closed)?,
+                    Some(_) = rewinds.recv() => {}
+                },
+            }
+            pauses.reset();
+        }
+        Ok(())
+    }
+
+    /// Stores the rules that keep the order, and lists the consumer, so that trims consider it.
+    async fn prepare(&self) -> Result<()> {
+        let stored = self.queue.policy().await?;
+        let ordered = stored.group_limit(1).hold_on_dead();
+        if ordered != stored {
+            self.queue.set_policy(ordered).await?;
+        }
+        let engine = self.stream.live()?;
+        engine
+            .register_consumer(self.stream.name(), self.consumer())
+            .await
+    }
+
+    async fn step(&self, shared: &Shared<E>, backlog: &mut Backlog) -> Result<Forwarded> {
+        let (stream, consumer) = (self.stream.name(), self.consumer());
+        let after = self.stream.get_offset(consumer).await?;
+        let room = backlog.room_after(after, &self.queue).await?;
+        if room == 0 {
+            return Ok(Forwarded::Paused(backlog.pause()));
+        }
+        let events = self
+            .stream
+            .read_page(after, room.min(BATCH), BATCH_BYTES)
+            .await?;
+        let Some(missed) = events.first().map(|first| first.offset - after - 1) else {
+            return Ok(Forwarded::All);
+        };
+        if self.commit(shared, after, events).await? && missed > 0 {
+            tracing::warn!(
+                stream,
+                consumer,
+                after,
+                missed,
+                "events were trimmed before the consumer read them"
+            );
+        }
+        Ok(Forwarded::Batch)
+    }
+
+    /// Enqueues the jobs of events. Returns `false` if the saved offset is no longer `after`.
+    async fn commit(
+        &self,
+        shared: &Shared<E>,
+        after: i64,
+        mut events: Vec<StreamEvent>,
+    ) -> Result<bool> {
+        let (stream, consumer) = (self.stream.name(), self.consumer());
+        let (queue, opts) = (&**self.queue.shared_name(), EnqueueOpts::default());
+        let last = events.last().map_or(after, |last| last.offset);
+        let headers: Vec<_> = events.iter_mut().map(take_headers).collect();
+        let jobs: Vec<_> = std::iter::zip(&events, &headers)
+            .map(|(event, headers)| {
+                new_job(
+                    queue,
+                    &event.payload,
+                    &opts,
+                    self.queue.settings,
+                    Some(headers),
+                )
+            })
+            .collect();
+        let _turn = shared.store.turns().transaction().await;
+        let mut tx = shared.store.begin_tx().await?;
+        let advanced = tx.run(async |engine, scope| {
+            engine
+                .advance_offset(scope, stream, consumer, after, last)
+                .await
+        });
+        if !advanced.await? {
+            return tx.rollback().await.map(|()| false);
+        }
+        tx.wakes.add(Topic::queue(queue));
+        let inserted = tx.run(async |engine, scope| engine.insert_jobs(scope, &jobs).await);
+        inserted
+            .instrument(telemetry::send("enqueue", queue, jobs.len()))
+            .await?;
+        tx.commit().await.map(|()| true)
+    }
+}
+
+/// Moves the key and the headers of an event into the text that an engine gets with its job.
+fn take_headers(event: &mut StreamEvent) -> String {
+    let group = group::of_key(event.key.as_deref());
+    let headers = take(&mut event.headers).encode_with_origin(event.offset, event.key.take());
+    NewGroup::new(&group).before(Some(headers))
+}

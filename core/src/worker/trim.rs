@@ -1,0 +1,161 @@
+//! Trimming a stream at an interval.
+
+mod options;
+
+use super::queue::is_final;
+use super::run::{Part, about};
+use super::{Shared, Worker, caught};
+use crate::engine::{Backoff, Engine, MAX_PER_STEP, Scope, StreamInfo};
+use crate::error::Result;
+use crate::stream::Stream;
+
+pub use options::TrimOpts;
+
+/// Number of streams or consumers that are listed at a time.
+const PAGE: u8 = 100;
+/// Size in bytes of the events that are read at a time for their age.
+const PAGE_BYTES: i64 = 1 << 20;
+
+impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
+    /// Deletes the old events of a stream at an interval, by their age or number. Any number of processes
+    /// may do so.
+    ///
+    /// An event stays until the consumers of this worker and all of [`Stream::consumers`] have processed it,
+    /// unless [`TrimOpts::past_consumers()`] is set. [`Worker::run`] refuses options without a limit, with a
+    /// negative one, or with an interval of zero.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use alkstore::{Engine, Result, StopToken, Store, Stream, worker::TrimOpts};
+    /// # async fn example<E: Engine>(store: Store<E>, orders: Stream<E>) -> Result<()> {
+    /// let week = TrimOpts::default().max_age(Duration::from_secs(7 * 86_400));
+    /// store.worker("upkeep", ()).trim(&orders, week).run(StopToken::new()).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn trim(mut self, stream: &Stream<E>, opts: TrimOpts) -> Self {
+        let stream = stream.clone();
+        self.parts.push(Part::Trim(TrimPart { stream, opts }));
+        self
+    }
+}
+
+/// A stream with its limits.
+pub(super) struct TrimPart<E: Engine> {
+    stream: Stream<E>,
+    pub(super) opts: TrimOpts,
+}
+
+impl<E: Engine> TrimPart<E> {
+    /// Trims until the worker stops.
+    pub(super) async fn run(&self, shared: &Shared<E>) -> Result<()> {
+        let interval = self.opts.interval;
+        let mut failures = Backoff::new(interval, interval);
+        while !shared.stops_within(about(interval)).await {
+            let trimmed = tokio::select! {
+                trimmed = caught(self.trim(shared)) => trimmed,
+                () = shared.stop.cancelled() => break,
+            };
+            match trimmed {
+                Ok(()) => failures.reset(),
+                Err(error) if is_final(&error, shared) => return Err(error),
+                Err(error) if failures.should_warn() => {
+                    let (error, stream) = (format!("{error:#}"), self.stream.name());
+                    tracing::warn!(error, stream, "a trim failed");
+                }
+                Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Trims in steps. Each reads the consumers again, because one may be new or rewound.
+    pub(super) async fn trim(&self, shared: &Shared<E>) -> Result<()> {
+        let Some(StreamInfo {
+            head,
+            first: Some(first),
+            ..
+        }) = self.info().await?
+        else {
+            return Ok(());
+        };
+        let last_surplus = self.opts.max_events.map_or(0, |kept| head - kept);
+        let mut after = first - 1;
+        while after < head {
+            let mut up_to = match after < last_surplus {
+                true => last_surplus,
+                false => self.last_old(after).await?,
+            };
+            if up_to > after && !self.opts.past_consumers {
+                up_to = up_to.min(self.slowest(shared).await?);
+            }
+            if up_to <= after {
+                break;
+            }
+            let step = self
+                .stream
+                .live()?
+                .trim_events(self.stream.name(), after, up_to);
+            after = step.await?.next.unwrap_or(up_to);
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Finds the stream in the list of streams, which begins after a name.
+    async fn info(&self) -> Result<Option<StreamInfo>> {
+        let (engine, name) = (self.stream.live()?, self.stream.name());
+        // The list counts appended events, which a step of a trim need not reach without their offsets.
+        engine.publish_staged(name).await?;
+        let mut after = name.to_owned();
+        after.pop();
+        loop {
+            let page = engine.list_streams(&after, PAGE.into()).await?;
+            match page.last() {
+                Some(last) if *last.name < *name => after.clone_from(&last.name),
+                _ => return Ok(page.into_iter().find(|stream| stream.name == name)),
+            }
+        }
+    }
+
+    /// Returns the offset up to which the next page of events is too old. Times need not ascend with
+    /// offsets, so a binary search could delete a young event.
+    async fn last_old(&self, after: i64) -> Result<i64> {
+        let Some(age) = self.opts.max_age_s else {
+            return Ok(after);
+        };
+        let now = self
+            .stream
+            .live()?
+            .read_schedules(Scope::AutoCommit, 0)
+            .await?
+            .now;
+        let page = self
+            .stream
+            .read_page(after, MAX_PER_STEP, PAGE_BYTES)
+            .await?;
+        let old = page
+            .iter()
+            .take_while(|event| now.saturating_sub(event.created_at) > age);
+        Ok(old.last().map_or(after, |event| event.offset))
+    }
+
+    /// Returns the smallest saved offset. The worker's own consumers count before they are listed.
+    async fn slowest(&self, shared: &Shared<E>) -> Result<i64> {
+        let (mut slowest, mut after) = (i64::MAX, String::new());
+        for (stream, consumer) in &shared.consumers {
+            if stream == self.stream.name() {
+                slowest = slowest.min(self.stream.get_offset(consumer).await?);
+            }
+        }
+        loop {
+            let page = self.stream.consumers(&after, PAGE.into()).await?;
+            let is_last = page.len() < PAGE.into();
+            for listed in page {
+                (slowest, after) = (slowest.min(listed.offset), listed.consumer);
+            }
+            if is_last {
+                return Ok(slowest);
+            }
+        }
+    }
+}
