@@ -53,7 +53,7 @@ pub(crate) enum Command {
     Queues,
     /// Lists jobs of a queue
     Jobs(Jobs),
-    /// Shows a job with its payload
+    /// Shows a job with its payload, progress and output
     Job {
         /// Id of the job
         id: i64,
@@ -66,7 +66,7 @@ pub(crate) enum Command {
     Requeue(Selection),
     /// Deletes dead jobs
     Purge(Selection),
-    /// Deletes pending or running jobs
+    /// Deletes waiting, pending or running jobs
     Cancel {
         /// Name of the queue, or `outbox:NAME`
         queue: String,
@@ -87,6 +87,8 @@ pub(crate) enum Command {
         /// Name of the queue, or `outbox:NAME`
         queue: String,
     },
+    /// Shows or changes the policy of a queue; rules that are not given stay
+    Policy(crate::policy::Rules),
     /// Shows the events of a stream
     Tail(Tail),
     /// Lists consumers with their offset and lag
@@ -137,6 +139,9 @@ pub(crate) struct Enqueue {
     /// Maximum number of attempts
     #[arg(long, value_name = "N")]
     pub(crate) max_attempts: Option<i64>,
+    /// Group of the jobs, such as a tenant
+    #[arg(long)]
+    pub(crate) group: Option<String>,
 }
 
 /// New events.
@@ -166,15 +171,22 @@ pub(crate) struct Import {
 
 /// A page of jobs.
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct Jobs {
     /// Name of the queue, or `outbox:NAME`
     pub(crate) queue: String,
     /// Lists dead jobs instead of pending ones
-    #[arg(long, conflicts_with = "processing")]
+    #[arg(long, group = "state")]
     dead: bool,
     /// Lists claimed jobs instead of pending ones
-    #[arg(long)]
+    #[arg(long, group = "state")]
     processing: bool,
+    /// Lists jobs that wait in their groups instead of pending ones
+    #[arg(long, group = "state")]
+    waiting: bool,
+    /// Lists done jobs that the policy keeps instead of pending ones
+    #[arg(long, group = "state")]
+    done: bool,
     /// Maximum number of jobs
     #[arg(long, default_value_t = 50)]
     pub(crate) limit: usize,
@@ -185,9 +197,13 @@ pub(crate) struct Jobs {
 
 impl Jobs {
     pub(crate) fn state(&self) -> JobState {
-        match (self.dead, self.processing) {
-            (true, _) => JobState::Dead,
-            (_, true) => JobState::Processing,
+        match self {
+            Self { dead: true, .. } => JobState::Dead,
+            Self {
+                processing: true, ..
+            } => JobState::Processing,
+            Self { waiting: true, .. } => JobState::Waiting,
+            Self { done: true, .. } => JobState::Done,
             _ => JobState::Pending,
         }
     }

@@ -131,7 +131,7 @@ pub(crate) async fn cancel(
     let mut live = Vec::new();
     for id in ids {
         let job = queue.get_job(*id).await?;
-        let job = job.filter(|job| job.state != JobState::Dead);
+        let job = job.filter(|job| !matches!(job.state, JobState::Dead | JobState::Done));
         live.extend(job.map(|job| output.listed(job)));
     }
     let status = if live.len() < ids.len() { NOT_FOUND } else { 0 };

@@ -1,14 +1,13 @@
 //! Checks of a database: findings, each with its remedy.
 
-use alkstore::{BoxedStore, QueueStats, Stats, StreamStats};
+mod queues;
+
+use alkstore::{BoxedStore, Stats, StreamStats};
 use serde::Serialize;
 
-use crate::label;
 use crate::output::{Output, duration, now, table};
 use crate::{FINDINGS, Result};
 
-/// Age of a ready job, in seconds, after which workers seem to be missing.
-const OLD_JOB_S: i64 = 300;
 /// Time after a boundary, in seconds, at which a schedule should have fired.
 const LATE_FIRE_S: i64 = 60;
 /// Age of an unread event, in seconds, after which its consumer seems to be stuck.
@@ -49,7 +48,7 @@ pub(crate) async fn doctor(store: &BoxedStore, output: &Output) -> Result<u8> {
 }
 
 async fn examine(store: &BoxedStore, stats: &Stats, now: i64) -> Result<Vec<Finding>> {
-    let mut findings: Vec<_> = stats.queues.iter().flat_map(of_queue).collect();
+    let mut findings = queues::examine(store, &stats.queues).await?;
     for stream in &stats.streams {
         findings.extend(of_stream(store, stream, now).await?);
     }
@@ -104,49 +103,6 @@ async fn of_stream(store: &BoxedStore, stats: &StreamStats, now: i64) -> Result<
         }
     }
     Ok(findings)
-}
-
-fn of_queue(queue: &QueueStats) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let mut add = |finding, advice| {
-        findings.push(Finding {
-            subject: format!("queue {}", label::of_stats(queue)),
-            finding,
-            advice,
-        });
-    };
-    if queue.name.starts_with("__alkstore_import:") {
-        add(
-            "an import has not finished".to_owned(),
-            "start it again with the same name",
-        );
-        return findings;
-    }
-    if queue.is_paused {
-        add("paused".to_owned(), "`alkstore resume` ends the pause");
-    } else if let Some(age) = queue.oldest_ready_s.filter(|age| *age >= OLD_JOB_S) {
-        let waiting = format!(
-            "{} jobs wait, the oldest for {}",
-            queue.ready,
-            duration(age)
-        );
-        add(waiting, "run a worker for this queue, or more of them");
-    }
-    if queue.lapsed.at_least > 0 {
-        let lapsed = format!("{} claims have lapsed", queue.lapsed);
-        add(
-            lapsed,
-            "their workers crashed; the next claim makes the jobs ready",
-        );
-    }
-    if queue.dead.at_least > 0 {
-        let dead = format!("{} dead jobs", queue.dead);
-        add(
-            dead,
-            "`alkstore jobs --dead` shows their errors, `alkstore requeue` runs them again",
-        );
-    }
-    findings
 }
 
 /// Facts with the value from which they are a finding.

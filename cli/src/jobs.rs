@@ -1,19 +1,22 @@
 //! Jobs: lists and single ones.
 
-use alkstore::engine::Transfer as _;
+use alkstore::engine::{Operate as _, Transfer as _};
 use alkstore::{BoxedEngine, BoxedStore, Job, JobCursor, JobPage, JobState, Queue};
 use serde::Serialize;
 
 use crate::arguments::Jobs;
-use crate::output::{Output, duration, now, short, table, time, visible};
+use crate::output::{Output, duration, now, short, sparse_table, time, visible};
 use crate::{NOT_FOUND, Result, label};
 
-/// Longest error in a table, in characters.
-const MAX_ERROR: usize = 60;
+/// Longest error or progress in a table, in characters.
+const MAX_TEXT: usize = 60;
 /// Maximum number of jobs in a list.
 const MAX_JOBS: usize = 1000;
 /// Number of bytes of jobs that are read at a time.
 pub(crate) const PAGE_BYTES: usize = 1 << 20;
+
+/// Explanation for a job that is not found.
+pub(crate) const GONE: &str = "a job that is done is deleted, unless a policy keeps it";
 
 /// A page of jobs as JSON.
 #[derive(Serialize)]
@@ -71,7 +74,9 @@ pub(crate) async fn read(
 pub(crate) fn show(jobs: &[Job], state: JobState) -> String {
     let now = now();
     let rows = jobs.iter().map(|job| {
-        let detail = match state {
+        let detail = match job.state {
+            JobState::Done => job.done_at.map_or(String::new(), time),
+            JobState::Waiting if job.run_at <= now => "when its group opens it".to_owned(),
             JobState::Dead => job.died_at.map_or(String::new(), time),
             JobState::Processing => {
                 let left = job.claim_expires_at.unwrap_or(now).saturating_sub(now);
@@ -90,21 +95,32 @@ pub(crate) fn show(jobs: &[Job], state: JobState) -> String {
             job.priority.to_string(),
             format!("{}/{}", job.attempts, job.max_attempts),
             detail,
-            short(error, MAX_ERROR),
+            job.group.clone().unwrap_or_default(),
+            short(&progress(job).unwrap_or_default(), MAX_TEXT),
+            short(error, MAX_TEXT),
         ]
     });
     let detail = match state {
         JobState::Dead => "died",
+        JobState::Done => "done",
         JobState::Processing => "worker",
         _ => "runs",
     };
-    let headings = ["id", "priority", "attempts", detail, "last error"];
-    table(headings, &[0, 1, 2], rows.collect(), "no jobs")
+    let headings = [
+        "id",
+        "priority",
+        "attempts",
+        detail,
+        "group",
+        "progress",
+        "last error",
+    ];
+    sparse_table(headings, &[0, 1, 2], &[4, 5], rows.collect(), "no jobs")
 }
 
 pub(crate) async fn job(store: &BoxedStore, id: i64, output: &Output) -> Result<u8> {
     let Some(job) = find(store, id).await? else {
-        eprintln!("alkstore: there is no job {id}; a job that is done is deleted");
+        eprintln!("alkstore: there is no job {id}; {GONE}");
         return Ok(NOT_FOUND);
     };
     output.print(&job, || details(&job))?;
@@ -112,7 +128,7 @@ pub(crate) async fn job(store: &BoxedStore, id: i64, output: &Output) -> Result<
 }
 
 /// Finds a job by its id in any queue. Its queue has the name that the commands take.
-pub(crate) async fn find(store: &BoxedStore, id: i64) -> alkstore::Result<Option<Job>> {
+pub(crate) async fn find(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
     for dead in [false, true] {
         let next = store
             .engine()
@@ -123,7 +139,30 @@ pub(crate) async fn find(store: &BoxedStore, id: i64) -> alkstore::Result<Option
             return Ok(Some(job));
         }
     }
+    find_done(store, id).await
+}
+
+/// Looks for a job in each queue that has done ones.
+async fn find_done(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
+    let queues = store.engine().list_queues(i64::MAX).await?;
+    let queues: Vec<_> = queues.iter().map(String::as_str).collect();
+    let counts = store.engine().count_policy_jobs(&queues, 1).await?;
+    for (queue, _) in std::iter::zip(queues, counts).filter(|(_, counts)| counts.done > 0) {
+        let name = label::of_stored(queue);
+        let queue = label::queue(store, &name)?;
+        if let Some(mut job) = queue.get_job(id).await? {
+            job.queue = name;
+            return Ok(Some(job));
+        }
+    }
     Ok(None)
+}
+
+/// Returns the progress of a job as text.
+pub(crate) fn progress(job: &Job) -> Option<String> {
+    job.progress
+        .as_deref()
+        .map(|progress| String::from_utf8_lossy(progress).into_owned())
 }
 
 /// Returns the last error of a job, and says so if its lease has lapsed.
@@ -166,7 +205,22 @@ fn details(job: &Job) -> String {
         ("last error", text(&last_error(job))),
         ("payload", visible(&String::from_utf8_lossy(&job.payload))),
     ];
-    let lines = lines.map(|(name, value)| format!("{name:<14} {value}"));
+    let output = job.output.as_deref().map(String::from_utf8_lossy);
+    let further = [
+        ("group", job.group.clone()),
+        ("progress", progress(job)),
+        ("done", job.done_at.map(time)),
+        ("kept until", job.kept_until.map(time)),
+        ("output", output.map(String::from)),
+    ];
+    let further = further
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, visible(&value?))));
+    let lines: Vec<_> = lines
+        .into_iter()
+        .chain(further)
+        .map(|(name, value)| format!("{name:<14} {value}"))
+        .collect();
     format!("{:<14} {}\n{}", "id", job.id, lines.join("\n"))
 }
 

@@ -24,6 +24,7 @@ mod label;
 mod migrate;
 mod open;
 mod output;
+mod policy;
 mod produce;
 mod schedules;
 pub mod serve;
@@ -78,6 +79,7 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         Command::Schedule { name, action } => schedules::one(&store, &name, action, &output).await,
         Command::Enqueue(new) => produce::enqueue(&store, &new, &output).await,
         Command::Publish(new) => produce::publish(&store, &new, &output).await,
+        Command::Policy(rules) => policy::policy(&store, &rules, &output).await,
         Command::Locks => state::locks(&store, &output).await,
         Command::Jobs(list) => jobs::jobs(&store, &list, &output).await,
         Command::Job { id } => jobs::job(&store, id, &output).await,

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, Write as _, stdout};
 
 use alkstore::Job;
 use alkstore::engine::scheme;
-use comfy_table::{CellAlignment, Table, presets};
+use comfy_table::{CellAlignment, ColumnConstraint, Table, presets};
 use jiff::Timestamp;
 use serde::Serialize;
 
@@ -54,6 +54,10 @@ impl Output {
 /// Drops the large parts of a job, which no table shows.
 pub(crate) fn summary(mut job: Job) -> Job {
     job.payload = Vec::new();
+    job.output = None;
+    job.progress = job
+        .progress
+        .map(|progress| short(&String::from_utf8_lossy(&progress), 200).into_bytes());
     job.last_error = job.last_error.map(|error| short(&error, 2000));
     job
 }
@@ -78,9 +82,22 @@ pub(crate) fn table<const N: usize>(
     rows: Vec<[String; N]>,
     none: &str,
 ) -> String {
+    sparse_table(headings, numbers, &[], rows, none)
+}
+
+/// Formats a [`table`] without those of the `optional` columns that are empty in every row.
+pub(crate) fn sparse_table<const N: usize>(
+    headings: [&str; N],
+    numbers: &[usize],
+    optional: &[usize],
+    rows: Vec<[String; N]>,
+    none: &str,
+) -> String {
     if rows.is_empty() {
         return none.to_owned();
     }
+    let mut hidden = optional.to_vec();
+    hidden.retain(|column| rows.iter().all(|row| row[*column].is_empty()));
     let mut table = Table::new();
     table
         .load_style(presets::NOTHING)
@@ -89,6 +106,9 @@ pub(crate) fn table<const N: usize>(
     for column in table.column_iter_mut().enumerate() {
         let (index, column) = column;
         column.set_padding((0, 2));
+        if hidden.contains(&index) {
+            column.set_constraint(ColumnConstraint::Hidden);
+        }
         if numbers.contains(&index) {
             column.set_cell_alignment(CellAlignment::Right);
         }

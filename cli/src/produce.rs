@@ -19,6 +19,7 @@ pub(crate) async fn enqueue(store: &BoxedStore, new: &Enqueue, output: &Output) 
     let mut opts = EnqueueOpts::default().priority(new.priority);
     opts.delay = new.delay.map(i64::from);
     opts.max_attempts = new.max_attempts;
+    opts.group.clone_from(&new.group);
     let ids = queue
         .enqueue_batch(&payloads(new.payload.as_deref())?, opts)
         .await?;

@@ -3,10 +3,14 @@
 mod actions;
 mod guard;
 mod history;
+mod job;
 mod json;
+mod locks;
 mod page;
+mod queue;
+mod queues;
 mod schedules;
-mod views;
+mod streams;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -94,13 +98,13 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
     });
     history::record(&site);
     Router::new()
-        .route("/", get(views::queues))
-        .route(&format!("/{}", page::HOME), get(views::queues))
-        .route("/queue", get(views::queue))
-        .route("/job", get(views::job))
-        .route("/streams", get(views::streams))
+        .route("/", get(queues::show))
+        .route(&format!("/{}", page::HOME), get(queues::show))
+        .route("/queue", get(queue::show))
+        .route("/job", get(job::show))
+        .route("/streams", get(streams::show))
         .route("/schedules", get(schedules::list).post(schedules::change))
-        .route("/locks", get(views::locks))
+        .route("/locks", get(locks::show))
         .route("/requeue", post(actions::requeue))
         .route("/cancel", post(actions::cancel))
         .route("/purge", post(actions::purge))

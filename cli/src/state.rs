@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use alkstore::{BoxedStore, QueueStats, Stats};
+use alkstore::{BoxedStore, Count, QueueStats, Stats};
 
-use crate::output::{Output, duration, fact, now, table};
-use crate::{Result, label, schedules};
+use crate::output::{Output, duration, fact, now, sparse_table, table};
+use crate::{Result, label, policy, schedules};
 
 /// Pause between two answers of `--watch`.
 const WATCH: Duration = Duration::from_secs(2);
@@ -66,6 +66,11 @@ pub(crate) async fn queues(store: &BoxedStore, output: &Output) -> Result<u8> {
 }
 
 fn show_queues(queues: &[QueueStats]) -> String {
+    let has_policies = policy::is_used(queues);
+    let optional = |count: Count| match has_policies {
+        true => count.to_string(),
+        false => String::new(),
+    };
     let rows = queues.iter().map(|queue| {
         [
             label::of_stats(queue),
@@ -75,7 +80,10 @@ fn show_queues(queues: &[QueueStats]) -> String {
             queue.processing.to_string(),
             queue.lapsed.to_string(),
             queue.dead.to_string(),
+            optional(queue.waiting),
+            optional(queue.done),
             if queue.is_paused { "paused" } else { "" }.to_owned(),
+            policy::show(&queue.policy),
         ]
     });
     let headings = [
@@ -86,9 +94,18 @@ fn show_queues(queues: &[QueueStats]) -> String {
         "processing",
         "lapsed",
         "dead",
+        "waiting",
+        "done",
         "state",
+        "policy",
     ];
-    table(headings, &[1, 2, 3, 4, 5, 6], rows.collect(), "no queues")
+    sparse_table(
+        headings,
+        &[1, 2, 3, 4, 5, 6, 7, 8],
+        &[7, 8, 10],
+        rows.collect(),
+        "no queues",
+    )
 }
 
 pub(crate) async fn locks(store: &BoxedStore, output: &Output) -> Result<u8> {

@@ -24,7 +24,9 @@ impl History {
         if self.0.len() == SAMPLES {
             self.0.pop_front();
         }
-        let depth = |queue: &QueueStats| queue.ready.at_least + queue.lapsed.at_least;
+        let depth = |queue: &QueueStats| {
+            queue.ready.at_least + queue.lapsed.at_least + queue.waiting.at_least
+        };
         let depths = stats
             .queues
             .iter()

@@ -169,6 +169,23 @@ pub(super) fn text(text: &str) -> Markup {
     html! { span title=(text) { (short(text, 80)) } }
 }
 
+/// Returns the value, or a page that shows the error.
+macro_rules! or_error {
+    ($base:expr, $result:expr) => {
+        match $result {
+            Ok(value) => value,
+            Err(error) => {
+                return Page::error(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    $base,
+                    &format!("{error:#}"),
+                );
+            }
+        }
+    };
+}
+pub(super) use or_error;
+
 #[cfg(test)]
 mod tests {
     use super::*;

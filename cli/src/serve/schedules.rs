@@ -8,7 +8,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::page::{Page, Visit, link};
+use super::page::{Page, Visit, link, or_error};
 use crate::label;
 use crate::output::{duration, now, time};
 use crate::schedules::{Action, spec};
@@ -20,12 +20,7 @@ pub(super) struct Notice {
 }
 
 pub(super) async fn list(Visit { site, base }: Visit, Query(notice): Query<Notice>) -> Page {
-    let schedules = match site.store.schedules("", 1000).await {
-        Ok(schedules) => schedules,
-        Err(error) => {
-            return Page::error(StatusCode::SERVICE_UNAVAILABLE, base, &format!("{error:#}"));
-        }
-    };
+    let schedules = or_error!(base, site.store.schedules("", 1000).await);
     let content = html! {
         @if let Some(job) = notice.job { p.notice role="status" { "Enqueued job " (job) "." } }
         div.live {

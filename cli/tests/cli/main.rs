@@ -10,6 +10,7 @@
 mod browser;
 mod commands;
 mod files;
+mod policies;
 mod produce;
 mod site;
 #[cfg(target_os = "linux")]

@@ -16,7 +16,7 @@ async fn send(site: &Router, request: Request<Body>) -> Response {
         .expect("a router does not fail")
 }
 
-async fn get(site: &Router, path: &str) -> (StatusCode, String) {
+pub(crate) async fn get(site: &Router, path: &str) -> (StatusCode, String) {
     let request = Request::get(path).body(Body::empty()).expect("a request");
     let response = send(site, request).await;
     let status = response.status();

@@ -1,0 +1,128 @@
+//! Checks of queues and their groups.
+
+use std::time::Duration;
+
+use alkstore::engine::Queues as _;
+use alkstore::{BoxedStore, Count, JobState, QueueStats};
+
+use super::Finding;
+use crate::output::{self, duration};
+use crate::{Result, label};
+
+/// Age of a ready job, in seconds, after which workers seem to be missing.
+const OLD_JOB_S: i64 = 300;
+/// Maximum number of held groups that are named for a queue.
+const MAX_GROUPS: usize = 20;
+/// Number of looks at a limited queue with a backlog.
+const SAMPLES: usize = 10;
+/// Pause between two of them.
+const SAMPLE_PAUSE: Duration = Duration::from_millis(50);
+
+pub(super) async fn examine(store: &BoxedStore, queues: &[QueueStats]) -> Result<Vec<Finding>> {
+    let mut findings = Vec::new();
+    for queue in queues {
+        let mut backlog_s = queue
+            .oldest_ready_s
+            .filter(|age| *age >= OLD_JOB_S && !queue.is_paused);
+        if backlog_s.is_some() && queue.policy.is_limited() && is_served(store, queue).await? {
+            backlog_s = None;
+        }
+        findings.extend(of_queue(queue, backlog_s));
+        if queue.policy.hold_on_dead {
+            findings.extend(of_groups(store, &label::of_stats(queue)).await?);
+        }
+    }
+    Ok(findings)
+}
+
+/// Returns `true` if workers use up the limit or rate of a queue, or take its next job meanwhile. With short
+/// jobs or a high rate, a claim is due at most moments although workers keep up.
+async fn is_served(store: &BoxedStore, stats: &QueueStats) -> Result<bool> {
+    if stats
+        .policy
+        .limit
+        .is_some_and(|limit| stats.processing.at_least >= limit.unsigned_abs())
+    {
+        return Ok(true);
+    }
+    let queue = label::queue(store, &label::of_stats(stats))?;
+    let mut first = None;
+    for _ in 0..SAMPLES {
+        let mut next = queue.jobs(JobState::Pending, None, 1).await?.jobs.pop();
+        if next.is_none() {
+            next = queue.jobs(JobState::Waiting, None, 1).await?.jobs.pop();
+        }
+        let Some(next) = next else { return Ok(true) };
+        let is_due = store.engine().next_ready(&next.queue).await? == Some(Duration::ZERO);
+        if !is_due || *first.get_or_insert(next.id) != next.id {
+            return Ok(true);
+        }
+        tokio::time::sleep(SAMPLE_PAUSE).await;
+    }
+    Ok(false)
+}
+
+async fn of_groups(store: &BoxedStore, name: &str) -> Result<Vec<Finding>> {
+    let queue = label::queue(store, name)?;
+    let held = queue.held_groups(MAX_GROUPS + 1).await?;
+    let mut findings = Vec::from_iter(held.iter().take(MAX_GROUPS).map(|held| Finding {
+        subject: format!("group {} of {name}", held.group),
+        finding: format!(
+            "dead job {} holds up {}",
+            held.dead_job,
+            output::jobs(held.waiting.unsigned_abs())
+        ),
+        advice: "`alkstore requeue` runs it again in its place, `alkstore purge` skips it",
+    }));
+    if held.len() > MAX_GROUPS {
+        findings.push(Finding {
+            subject: format!("queue {name}"),
+            finding: format!("more than {MAX_GROUPS} groups are held up"),
+            advice: "`alkstore jobs --dead` shows them all",
+        });
+    }
+    Ok(findings)
+}
+
+fn of_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut add = |finding, advice| {
+        findings.push(Finding {
+            subject: format!("queue {}", label::of_stats(queue)),
+            finding,
+            advice,
+        });
+    };
+    if queue.name.starts_with("__alkstore_import:") {
+        add(
+            "an import has not finished".to_owned(),
+            "start it again with the same name",
+        );
+        return findings;
+    }
+    if queue.is_paused {
+        add("paused".to_owned(), "`alkstore resume` ends the pause");
+    } else if let Some(age) = backlog_s {
+        let jobs = Count {
+            at_least: queue.ready.at_least + queue.waiting.at_least,
+            is_more: queue.ready.is_more || queue.waiting.is_more,
+        };
+        let waiting = format!("{jobs} jobs wait, the oldest for {}", duration(age));
+        add(waiting, "run a worker for this queue, or more of them");
+    }
+    if queue.lapsed.at_least > 0 {
+        let lapsed = format!("{} claims have lapsed", queue.lapsed);
+        add(
+            lapsed,
+            "their workers crashed; the next claim makes the jobs ready",
+        );
+    }
+    if queue.dead.at_least > 0 {
+        let dead = format!("{} dead jobs", queue.dead);
+        add(
+            dead,
+            "`alkstore jobs --dead` shows their errors, `alkstore requeue` runs them again",
+        );
+    }
+    findings
+}

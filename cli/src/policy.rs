@@ -1,0 +1,148 @@
+//! The policy of a queue: its flags, and its text.
+
+use std::time::Duration;
+
+use alkstore::{BoxedStore, Policy, QueueStats};
+use clap::{Args, ValueEnum};
+use jiff::{Span, SpanRelativeTo};
+
+use crate::output::Output;
+use crate::{Result, label};
+
+/// Changes to a policy.
+#[derive(Debug, Args)]
+#[command(allow_negative_numbers = true)]
+pub(crate) struct Rules {
+    /// Name of the queue, or `outbox:NAME`
+    queue: String,
+    /// Maximum number of claims at the same time, over all processes
+    #[arg(long, value_name = "N")]
+    limit: Option<i64>,
+    /// Maximum number of claims in a period, such as `5/s` or `100/15m`
+    #[arg(long, value_name = "N/PERIOD", value_parser = parse_rate)]
+    rate: Option<(i64, Duration)>,
+    /// Number of claims that the rate allows at once after a pause
+    #[arg(long, value_name = "N")]
+    burst: Option<i64>,
+    /// Maximum number of open jobs of each group; with 1 they run in order
+    #[arg(long, value_name = "N")]
+    group_limit: Option<i64>,
+    /// Holds up a group until its dead jobs are requeued or purged
+    #[arg(long)]
+    hold_on_dead: bool,
+    /// Keeps done jobs and their outputs for a time, such as `90s` or `1d`
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    keep_done: Option<Duration>,
+    /// Removes rules, and those that need them, before the other flags apply
+    #[arg(long, value_name = "RULE", value_delimiter = ',')]
+    remove: Vec<Rule>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Rule {
+    Limit,
+    Rate,
+    Burst,
+    GroupLimit,
+    HoldOnDead,
+    KeepDone,
+    All,
+}
+
+pub(crate) async fn policy(store: &BoxedStore, rules: &Rules, output: &Output) -> Result<u8> {
+    let queue = label::queue(store, &rules.queue)?;
+    let stored = queue.policy().await?;
+    let policy = rules.apply(stored);
+    if policy != stored {
+        queue.set_policy(policy).await?;
+    }
+    output.print(&policy, || match policy.is_empty() {
+        true => "no policy".to_owned(),
+        false => show(&policy),
+    })?;
+    Ok(0)
+}
+
+impl Rules {
+    fn apply(&self, mut policy: Policy) -> Policy {
+        for rule in &self.remove {
+            match rule {
+                Rule::Limit => policy.limit = None,
+                Rule::Rate => (policy.rate, policy.burst) = (None, None),
+                Rule::Burst => policy.burst = None,
+                Rule::GroupLimit => (policy.group_limit, policy.hold_on_dead) = (None, false),
+                Rule::HoldOnDead => policy.hold_on_dead = false,
+                Rule::KeepDone => policy.keep_done_s = None,
+                Rule::All => policy = Policy::default(),
+            }
+        }
+        policy.limit = self.limit.or(policy.limit);
+        policy.burst = self.burst.or(policy.burst);
+        policy.group_limit = self.group_limit.or(policy.group_limit);
+        policy.hold_on_dead |= self.hold_on_dead;
+        if let Some((claims, period)) = self.rate {
+            policy = policy.rate(claims, period);
+        }
+        self.keep_done.map_or(policy, |time| policy.keep_done(time))
+    }
+}
+
+/// Formats the rules with the names and values of their flags.
+pub(crate) fn show(policy: &Policy) -> String {
+    let rules = [
+        policy.limit.map(|claims| format!("limit {claims}")),
+        policy
+            .rate
+            .map(|rate| format!("rate {}/{}", rate.claims, show_time(rate.period_ms.into()))),
+        policy.burst.map(|claims| format!("burst {claims}")),
+        policy.group_limit.map(|jobs| format!("group-limit {jobs}")),
+        policy.hold_on_dead.then(|| "hold-on-dead".to_owned()),
+        policy
+            .keep_done_s
+            .map(|seconds| format!("keep-done {}", show_time(i128::from(seconds) * 1000))),
+    ];
+    Vec::from_iter(rules.into_iter().flatten()).join(", ")
+}
+
+/// Returns `true` if a list of queues needs the columns for waiting and done jobs.
+pub(crate) fn is_used(queues: &[QueueStats]) -> bool {
+    queues
+        .iter()
+        .any(|queue| !queue.policy.is_empty() || queue.waiting.at_least + queue.done.at_least > 0)
+}
+
+/// Formats a time in the largest unit that does not round it.
+fn show_time(ms: i128) -> String {
+    let units = [
+        (86_400_000, "d"),
+        (3_600_000, "h"),
+        (60_000, "m"),
+        (1000, "s"),
+    ];
+    let (size, unit) = units
+        .into_iter()
+        .find(|(size, _)| ms % size == 0)
+        .unwrap_or((1, "ms"));
+    format!("{}{unit}", ms / size)
+}
+
+fn parse_time(text: &str) -> Result<Duration, &'static str> {
+    text.parse::<Span>()
+        .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
+        .and_then(Duration::try_from)
+        .map_err(|_| "expected a time in ms, s, m, h, d or w, such as 90s")
+}
+
+fn parse_rate(text: &str) -> Result<(i64, Duration), &'static str> {
+    const EXPECTED: &str = "expected a whole number and a period, such as 5/s or 100/15m";
+    let (claims, period) = text.split_once('/').ok_or(EXPECTED)?;
+    let one = if period.starts_with(char::is_alphabetic) {
+        "1"
+    } else {
+        ""
+    };
+    Ok((
+        claims.parse().map_err(|_| EXPECTED)?,
+        parse_time(&format!("{one}{period}"))?,
+    ))
+}

@@ -1,0 +1,107 @@
+//! The page of a job.
+
+use alkstore::{Job, JobState};
+use axum::extract::Query;
+use axum::http::StatusCode;
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::json::pretty;
+use super::page::{Page, Visit, link, or_error};
+use crate::jobs;
+use crate::output::time;
+
+#[derive(Deserialize)]
+pub(super) struct JobQuery {
+    id: i64,
+    /// The payload was asked for.
+    payload: Option<String>,
+    /// The output was asked for.
+    output: Option<String>,
+}
+
+pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQuery>) -> Page {
+    let found = or_error!(base, jobs::find(&site.store, query.id).await);
+    let Some(job) = found else {
+        let gone = format!("There is no job {}: {}.", query.id, jobs::GONE);
+        return Page::error(StatusCode::NOT_FOUND, base, &gone);
+    };
+    let optional = |at: Option<i64>| at.map_or("–".to_owned(), time);
+    let facts = [
+        ("Queue", job.queue.clone()),
+        ("State", job.state.to_string()),
+        ("Priority", job.priority.to_string()),
+        (
+            "Attempts",
+            format!("{} of {}", job.attempts, job.max_attempts),
+        ),
+        ("Enqueued", time(job.created_at)),
+        ("Ready", time(job.run_at)),
+        ("Expires", optional(job.expires_at)),
+        ("Worker", job.worker_id.clone().unwrap_or("–".to_owned())),
+        ("Claimed until", optional(job.claim_expires_at)),
+        ("Died", optional(job.died_at)),
+        (
+            "Unique key",
+            job.unique_key.clone().unwrap_or("–".to_owned()),
+        ),
+        (
+            "Last error",
+            jobs::last_error(&job).unwrap_or("–".to_owned()),
+        ),
+    ];
+    let further = [
+        ("Group", job.group.clone()),
+        ("Progress", jobs::progress(&job)),
+        ("Done", job.done_at.map(time)),
+        ("Kept until", job.kept_until.map(time)),
+    ];
+    let id = job.id.to_string();
+    let content = html! {
+        @if site.opts.allow_changes { (job_actions(&job)) }
+        dl.details {
+            @for (name, value) in &facts { dt { (name) } dd { (value) } }
+            @for (name, value) in &further { @if let Some(value) = value { dt { (name) } dd { (value) } } }
+            @for (name, value) in job.headers.iter() { dt { "Header " code { (name) } } dd { (value) } }
+        }
+        h2 { "Payload" }
+        (on_request(&id, "payload", &job.payload, query.payload.is_some()))
+        @if let Some(output) = &job.output {
+            h2 { "Output" }
+            (on_request(&id, "output", output, query.output.is_some()))
+        }
+    };
+    Page::new(format!("Job {id}"), base, content)
+}
+
+/// Shows a part of a job that may be private or large, or a link to it.
+fn on_request(id: &str, part: &str, json: &[u8], is_requested: bool) -> Markup {
+    html! {
+        @if is_requested { pre id=(part) { (pretty(json)) } } @else {
+            p { a href=(link("job", &[("id", id), (part, "show")])) { "Show the " (part) }
+                " (" (json.len()) " bytes)" }
+        }
+    }
+}
+
+fn job_actions(job: &Job) -> Markup {
+    let Some((action, label)) = action(job.state) else {
+        return html! {};
+    };
+    html! { div.actions {
+        form method="post" action=(action) {
+            input type="hidden" name="queue" value=(job.queue);
+            input type="hidden" name="id" value=(job.id);
+            button type="submit" { (label) }
+        }
+    } }
+}
+
+/// Returns what can be done about a job in this state, with the word for it.
+pub(super) fn action(state: JobState) -> Option<(&'static str, &'static str)> {
+    match state {
+        JobState::Done => None,
+        JobState::Dead => Some(("requeue", "Run again")),
+        _ => Some(("cancel", "Cancel")),
+    }
+}

@@ -1,0 +1,48 @@
+//! The page of locks.
+
+use axum::http::StatusCode;
+use maud::{Markup, html};
+
+use super::page::{Page, Visit, or_error};
+use crate::output::{duration, now};
+
+/// Number of locks on the page.
+const LIST: usize = 1000;
+
+pub(super) async fn show(Visit { site, base }: Visit) -> Page {
+    let locks = or_error!(base, site.store.locks("", LIST).await);
+    let now = now();
+    let rows = locks.iter().map(|lock| {
+        let left = lock.expires_at.saturating_sub(now);
+        let left = if left < 0 {
+            "lapsed".to_owned()
+        } else {
+            format!("{} left", duration(left))
+        };
+        [
+            lock.name.clone(),
+            lock.owner.clone(),
+            lock.token.to_string(),
+            left,
+        ]
+    });
+    let headings = ["Lock", "Owner", "Token", "Lease"];
+    Page::new(
+        "Locks",
+        base,
+        list(headings, rows.collect(), "No lock is held."),
+    )
+}
+
+fn list<const N: usize>(headings: [&str; N], rows: Vec<[String; N]>, none: &str) -> Markup {
+    html! { div.live {
+        @if rows.is_empty() { p.empty { (none) } } @else {
+            div.scroll { table {
+                thead { tr { @for heading in headings { th scope="col" { (heading) } } } }
+                tbody { @for row in &rows { tr { @for (index, cell) in row.iter().enumerate() {
+                    @if index == 0 { th scope="row" { (cell) } } @else { td { (cell) } }
+                } } } }
+            } }
+        }
+    } }
+}

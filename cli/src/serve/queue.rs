@@ -1,0 +1,198 @@
+//! The page of a queue and its jobs.
+
+use alkstore::{BoxedEngine, HeldGroup, Job, JobCursor, JobState, Queue};
+use axum::extract::Query;
+use axum::http::StatusCode;
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::Site;
+use super::job::action;
+use super::page::{Page, Visit, link, or_error, text};
+use crate::output::{self, duration, now, time};
+use crate::{jobs, label, policy};
+
+/// Number of jobs on a page.
+const PAGE: usize = 50;
+/// Number of held groups on a page.
+const GROUPS: usize = 10;
+
+#[derive(Deserialize)]
+pub(super) struct QueueQuery {
+    name: String,
+    state: Option<JobState>,
+    after: Option<String>,
+    /// A change that was made, and the number of jobs.
+    done: Option<String>,
+    count: Option<u64>,
+}
+
+/// The states, with the words of the page.
+const STATES: [(JobState, &str, &str); 5] = [
+    (JobState::Waiting, "waiting", "Waiting"),
+    (JobState::Pending, "pending", "Pending"),
+    (JobState::Processing, "processing", "Processing"),
+    (JobState::Dead, "dead", "Dead"),
+    (JobState::Done, "done", "Done"),
+];
+
+pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<QueueQuery>) -> Page {
+    let queue = or_error!(base, label::queue(&site.store, &query.name));
+    let state = query.state.unwrap_or(JobState::Pending);
+    let after = query
+        .after
+        .as_deref()
+        .map(str::parse::<JobCursor>)
+        .transpose();
+    let after = or_error!(base, after);
+    let page = jobs::read(&queue, state, after, PAGE, output::summary);
+    let page = or_error!(base, page.await);
+    let is_paused = or_error!(base, queue.is_paused().await);
+    let policy = or_error!(base, queue.policy().await);
+    let held = match policy.hold_on_dead {
+        true => or_error!(base, queue.held_groups(GROUPS + 1).await),
+        false => Vec::new(),
+    };
+    let content = html! {
+        (message(&query))
+        div.live {
+            @if !policy.is_empty() { p { "Policy: " (policy::show(&policy)) } }
+            @if !held.is_empty() { (held_groups(&held)) }
+            nav.tabs aria-label="States" { @for (other, name, label) in STATES {
+                a href=(link("queue", &[("name", &query.name), ("state", name)]))
+                    aria-current=[(other == state).then_some("page")] { (label) }
+            } }
+            @if site.opts.allow_changes { (queue_actions(&query.name, state, is_paused)) }
+            @else if is_paused { p { span.badge { "paused" } } }
+            (job_table(&site, &queue, &query.name, state, &page.jobs))
+            @if let Some(next) = page.next {
+                @let state = state.to_string();
+                @let next = next.to_string();
+                p { a href=(link("queue", &[("name", &query.name), ("state", &state), ("after", &next)])) {
+                    "Next page"
+                } }
+            }
+        }
+    };
+    Page::new(query.name, base, content)
+}
+
+fn held_groups(held: &[HeldGroup]) -> Markup {
+    html! { div.notice {
+        @for one in held.iter().take(GROUPS) { div {
+            a href=(link("job", &[("id", &one.dead_job.to_string())])) { "Dead job " (one.dead_job) }
+            " holds up " (output::jobs(one.waiting.unsigned_abs())) " of group " strong { (text(&one.group)) } "."
+        } }
+        @if held.len() > GROUPS { div { "More groups are held up: see the dead jobs." } }
+    } }
+}
+
+fn message(query: &QueueQuery) -> Markup {
+    let done = match query.done.as_deref() {
+        Some("requeued") => "Requeued",
+        Some("cancelled") => "Cancelled",
+        Some("purged") => "Deleted",
+        _ => return html! {},
+    };
+    let jobs = output::jobs(query.count.unwrap_or(0));
+    html! { p.notice role="status" { (done) " " (jobs) "." } }
+}
+
+fn queue_actions(name: &str, state: JobState, is_paused: bool) -> Markup {
+    let (action, label) = match is_paused {
+        true => ("resume", "Resume the queue"),
+        false => ("pause", "Pause the queue"),
+    };
+    html! {
+        div.actions {
+            form method="post" action=(action) {
+                input type="hidden" name="queue" value=(name);
+                button type="submit" { (label) }
+            }
+            @if state == JobState::Dead {
+                form method="post" {
+                    input type="hidden" name="queue" value=(name);
+                    label { "Error contains " input name="error" placeholder="any error"; }
+                    button type="submit" formaction="requeue" { "Run all again" }
+                    button.danger type="submit" formaction="purge"
+                        data-confirm="Delete these dead jobs for good?" { "Delete all" }
+                }
+            }
+        }
+    }
+}
+
+fn job_table(
+    site: &Site,
+    queue: &Queue<BoxedEngine>,
+    name: &str,
+    state: JobState,
+    jobs: &[Job],
+) -> Markup {
+    if jobs.is_empty() {
+        return html! { p.empty { "No " (state) " jobs in " (queue.name()) "." } };
+    }
+    let now = now();
+    let detail = match state {
+        JobState::Dead => "Died",
+        JobState::Done => "Done",
+        JobState::Processing => "Worker",
+        _ => "Ready",
+    };
+    let action = action(state).filter(|_| site.opts.allow_changes);
+    let has_groups = jobs.iter().any(|job| job.group.is_some());
+    let has_progress = jobs.iter().any(|job| job.progress.is_some());
+    html! {
+        div.scroll { table {
+            thead { tr {
+                th.number scope="col" { "Id" }
+                th.number scope="col" { "Attempts" }
+                th scope="col" { (detail) }
+                @if has_groups { th scope="col" { "Group" } }
+                @if has_progress { th scope="col" { "Progress" } }
+                th scope="col" { "Last error" }
+                @if action.is_some() { th scope="col" { span.hidden { "Change" } } }
+            } }
+            tbody { @for job in jobs {
+                tr {
+                    td.number { a href=(link("job", &[("id", &job.id.to_string())])) { (job.id) } }
+                    td.number { (job.attempts) " of " (job.max_attempts) }
+                    td { (when(job, now)) }
+                    @if has_groups { td { (text(job.group.as_deref().unwrap_or("–"))) } }
+                    @if has_progress { td { (text(jobs::progress(job).as_deref().unwrap_or("–"))) } }
+                    td { (text(job.last_error.as_deref().unwrap_or("–"))) }
+                    @if let Some(action) = action {
+                        td { form method="post" action=(action.0) {
+                            input type="hidden" name="queue" value=(name);
+                            input type="hidden" name="id" value=(job.id);
+                            button type="submit" aria-label=(format!("{} job {}", action.1, job.id)) {
+                                (action.1)
+                            }
+                        } }
+                    }
+                }
+            } }
+        } }
+    }
+}
+
+fn when(job: &Job, now: i64) -> Markup {
+    let ago = |second: i64| format!("{} ago", duration(now.saturating_sub(second).max(0)));
+    match (job.died_at.or(job.done_at), job.claim_expires_at) {
+        (Some(ended), _) => html! { time datetime=(time(ended)) { (ago(ended)) } },
+        (None, Some(until)) => {
+            let left = until.saturating_sub(now);
+            let left = if left < 0 {
+                "lapsed".to_owned()
+            } else {
+                format!("{} left", duration(left))
+            };
+            html! { (job.worker_id.as_deref().unwrap_or_default()) ", " (left) }
+        }
+        _ if job.run_at <= now => html! { time datetime=(time(job.run_at)) { (ago(job.run_at)) } },
+        _ => {
+            let left = duration(job.run_at.saturating_sub(now));
+            html! { time datetime=(time(job.run_at)) { "in " (left) } }
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Policies, groups and done jobs in the command and on the page.
+
+use std::time::Duration;
+
+use alkstore::worker::{Done, Outcome};
+use alkstore::{QueueOpts, StopToken};
+use alkstore_cli::serve::{PageOpts, router};
+
+use crate::commands::entries;
+use crate::site::get;
+use crate::support::{Target, run};
+
+/// Runs a command line, and checks its status and a part of its output. Returns the output with single spaces.
+#[track_caller]
+fn check(target: &Target, line: &str, status: i32, expected: &str) -> String {
+    let output = run(&target.url(), &Vec::from_iter(line.split(' ')), "");
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    assert_eq!(
+        output.status.code(),
+        Some(status),
+        "{line} on {}: {text}",
+        target.url()
+    );
+    assert!(
+        text.contains(expected),
+        "{line} on {}: {text}",
+        target.url()
+    );
+    text
+}
+
+#[test]
+fn flags_change_only_their_rules() {
+    for target in Target::both().map(Target::seed) {
+        for (flags, expected) in [
+            ("--rate 5/s --burst 2", "rate 5/1s, burst 2"),
+            ("--rate 100/90s --limit 3", "limit 3, rate 100/90s, burst 2"),
+            ("--remove rate,limit --keep-done 1d", "keep-done 1d"),
+            (
+                "--group-limit 1 --hold-on-dead",
+                "group-limit 1, hold-on-dead, keep-done 1d",
+            ),
+            ("--remove group-limit", "keep-done 1d"),
+            ("--remove all", "no policy"),
+        ] {
+            check(
+                &target,
+                &format!("policy outbox:invoices {flags}"),
+                0,
+                expected,
+            );
+            assert_eq!(target.run(&["policy", "outbox:invoices"]).trim(), expected);
+        }
+    }
+}
+
+#[test]
+fn a_senseless_policy_is_refused() {
+    let target = Target::sqlite().seed();
+    for (flags, status, expected) in [
+        ("--limit 0", 1, "limit"),
+        ("--group-limit -1", 1, "group_limit"),
+        ("--limit 1 --burst 2", 1, "needs a rate"),
+        ("--hold-on-dead", 1, "needs a group limit"),
+        ("--rate 5/0s", 1, "period"),
+        ("--rate 5", 2, "5/s"),
+        ("--rate 0.5/s", 2, "whole number"),
+        ("--keep-done 7", 2, "90s"),
+        ("--keep-done=-1d", 2, "90s"),
+        ("--keep-done 99999999999999999999d", 2, "90s"),
+    ] {
+        check(&target, &format!("policy mail {flags}"), status, expected);
+    }
+    check(&target, "policy mail", 0, "no policy");
+}
+
+/// Leaves job 1 done, job 2 dead, and job 3 waiting behind it.
+async fn hold_a_group(target: &Target) {
+    let store = target.open().await;
+    check(
+        target,
+        "policy sync --group-limit 1 --hold-on-dead --keep-done 1h",
+        0,
+        "1h",
+    );
+    let arguments = ["enqueue", "sync", "--group", "<ada>"];
+    assert!(
+        run(&target.url(), &arguments, "true\nfalse\ntrue")
+            .status
+            .success()
+    );
+    let sync = store
+        .queue("sync", QueueOpts::default())
+        .expect("a queue")
+        .typed::<bool>();
+    let worker = store
+        .worker("test", ())
+        .queue(&sync, 1, async |attempt, is_good| {
+            attempt.output("<receipt>")?;
+            Ok(if is_good {
+                Outcome::Done
+            } else {
+                Outcome::Fail {
+                    error: "refused".into(),
+                }
+            })
+        });
+    worker.drain().await.expect("the jobs run");
+    store.close().await;
+}
+
+#[tokio::test]
+async fn commands_know_waiting_and_done_jobs_also_after_a_copy() {
+    for [source, target] in [Target::both(), [Target::postgres(), Target::sqlite()]] {
+        hold_a_group(&source).await;
+        let copied = source.run(&["copy", &source.url(), &target.url()]);
+        assert!(copied.starts_with("copied 3 jobs"), "{copied}");
+        assert_eq!(entries(&source), entries(&target));
+        for (line, status, expected) in [
+            ("queues", 0, "DEAD WAITING DONE STATE POLICY"),
+            ("stats", 0, "0 0 0 1 1 1 group-limit 1"),
+            (
+                "jobs sync --waiting",
+                0,
+                "3 0 0/3 when its group opens it <ada>",
+            ),
+            ("jobs sync --done", 0, "DONE GROUP LAST ERROR 1 0 1/3"),
+            ("jobs sync --done --json", 0, "<receipt>"),
+            ("jobs sync --done --dead", 2, "cannot be used"),
+            ("job 1", 0, "output \"<receipt>\""),
+            ("job 3", 0, "group <ada>"),
+            ("doctor", 3, "group <ada> of sync dead job 2 holds up 1 job"),
+            ("cancel sync 1 --yes", 4, "cancelled 0 jobs"),
+            ("requeue sync 2 --yes", 0, "requeued 1 job"),
+            ("doctor", 0, "nothing found"),
+            ("cancel sync 3 --yes", 0, "cancelled 1 job"),
+        ] {
+            check(&target, line, status, expected);
+        }
+    }
+}
+
+#[tokio::test]
+async fn pages_escape_groups_and_hide_outputs() {
+    for target in Target::both() {
+        hold_a_group(&target).await;
+        let site = router(target.open().await, PageOpts::default().allow_changes(true));
+        for (path, present, absent) in [
+            ("/", "keep-done 1h", "receipt"),
+            ("/queue?name=sync", "holds up 1 job of group", "<ada>"),
+            ("/queue?name=sync&state=waiting", "Cancel job 3", "<ada>"),
+            ("/queue?name=sync&state=done", "job?id=1", "Cancel"),
+            ("/job?id=1", "&lt;ada&gt;", "Cancel"),
+            ("/job?id=1&payload=show", "Show the output", "receipt"),
+            ("/job?id=1&output=show", "&lt;receipt&gt;", "<receipt>"),
+        ] {
+            let (_, page) = get(&site, path).await;
+            assert!(
+                page.contains(present) && !page.contains(absent),
+                "{path}: {page}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn progress_is_shown() {
+    for target in Target::both() {
+        let store = target.open().await;
+        target.run(&["enqueue", "sync", "null"]);
+        let sync = store
+            .queue("sync", QueueOpts::default())
+            .expect("a queue")
+            .typed::<()>();
+        let seen = StopToken::new();
+        let worker = store
+            .worker("test", seen.clone())
+            .queue(&sync, 1, async |attempt, ()| {
+                attempt.progress("<half>")?;
+                attempt.state.cancelled().await;
+                Ok(Done)
+            });
+        let site = router(store, PageOpts::default());
+        let look = async {
+            for path in ["/job?id=1", "/queue?name=sync&state=processing"] {
+                while !get(&site, path).await.1.contains("&lt;half&gt;") {
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+            }
+            check(&target, "job 1", 0, "progress \"<half>\"");
+            check(&target, "jobs sync --processing", 0, "<half>");
+            seen.cancel();
+        };
+        let both = async { tokio::join!(worker.drain(), look).0.expect("the job runs") };
+        tokio::time::timeout(Duration::from_secs(30), both)
+            .await
+            .expect("the progress appears");
+    }
+}
+
+#[tokio::test]
+async fn doctor_asks_for_workers_only_if_the_policy_has_room() {
+    for target in Target::both().map(Target::seed) {
+        let asks = || check(&target, "doctor", 3, "mail").contains("run a worker");
+        // The seed has old ready jobs and one valid claim.
+        target.run(&["policy", "mail", "--limit", "1"]);
+        assert!(!asks());
+        target.run(&["policy", "mail", "--limit", "9", "--rate", "1/h"]);
+        assert!(asks());
+        let mail = target
+            .open()
+            .await
+            .queue("mail", QueueOpts::default())
+            .expect("a queue");
+        let claimed = mail.claim_one("test").await.expect("a claim");
+        assert!(claimed.is_some() && !asks());
+    }
+}
