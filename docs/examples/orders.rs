@@ -11,8 +11,9 @@ mod shop;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use alkstore::{CronOpts, Outbox, QueueOpts, Store, Stream, TypedQueue};
+use alkstore::{CronOpts, Outbox, Policy, QueueOpts, Store, Stream, TypedQueue};
 use serde::{Deserialize, Serialize};
 
 pub use shop::{Customer, Shop};
@@ -46,6 +47,8 @@ pub struct App<E: Shop> {
     pub mail: TypedQueue<E, String>,
     /// Days to close.
     pub closing: TypedQueue<E, ()>,
+    /// Customers whose orders to export.
+    pub exports: TypedQueue<E, String>,
     /// Every order, for projections.
     pub orders: Stream<E>,
     /// Orders to bill.
@@ -73,13 +76,25 @@ impl<E: Shop> App<E> {
                 opts,
             )
             .await?;
+        let exports = store.queue("exports", QueueOpts::default())?.typed();
+        exports
+            .set_policy(Policy::default().keep_done(Duration::from_secs(86_400)))
+            .await?;
+        // The partner allows five requests a second, and needs the bills of a customer in order.
+        let bills = store.outbox("bills")?;
+        let paced = Policy::default().rate(5, Duration::from_secs(1));
+        bills
+            .queue()
+            .set_policy(paced.group_limit(1).hold_on_dead())
+            .await?;
         Ok(Arc::new(Self {
             pool,
             packing: store.queue("packing", QueueOpts::default())?.typed(),
             mail: store.queue("mail", QueueOpts::default())?.typed(),
             closing,
             orders: store.stream("orders")?,
-            bills: store.outbox("bills")?,
+            bills,
+            exports,
             store,
             partner,
         }))

@@ -19,7 +19,8 @@ const PAGE: i64 = 1000;
 /// Maximum number of payloads that a failed assertion shows.
 const SHOWN: usize = 20;
 
-/// Asserts that the queue has a live job whose payload matches, and returns the first one.
+/// Asserts that the queue has a live job whose payload matches, and returns the first one. Jobs that wait in
+/// their groups are live; dead and done ones are not.
 ///
 /// # Panics
 ///

@@ -15,6 +15,7 @@ pub fn worker<E: Shop>(app: &Arc<App<E>>) -> Worker<E, Arc<App<E>>> {
         .worker("orders", Arc::clone(app))
         .queue_tx(&app.packing, 4, pack)
         .queue(&app.mail, 8, mail)
+        .queue(&app.exports, 2, export)
         .queue(&app.closing, 1, close_day)
         .stream_with(&app.orders, "totals", batched, add_to_totals)
         .outbox(&app.bills, 4, bill)
@@ -43,6 +44,21 @@ async fn pack<E: Shop>(
 async fn mail<E: Shop>(_: Attempt<Arc<App<E>>>, customer: String) -> Result<Done, Failure> {
     println!("mail to {customer}: your parcels are on their way");
     Ok(Done)
+}
+
+/// Exports the orders of a customer. Its progress is their number so far.
+async fn export<E: Shop>(attempt: Attempt<Arc<App<E>>>, customer: String) -> Result<Done, Failure> {
+    let mut orders = Vec::<Order>::new();
+    loop {
+        let after = orders.last().map_or(0, |order| order.id);
+        let page = E::orders(&attempt.state.pool, &customer, after).await?;
+        if page.is_empty() {
+            attempt.output(&orders)?;
+            return Ok(Done);
+        }
+        orders.extend(page);
+        attempt.progress(&orders.len())?;
+    }
 }
 
 /// Adds an order to the totals of its customer. The totals commit with the consumer's offset: exactly

@@ -1,6 +1,5 @@
 //! Another company's service, which sends the bills. It runs in the same process, for the example.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -20,7 +19,7 @@ pub struct Partner(Arc<Mutex<Bills>>);
 #[derive(Default)]
 struct Bills {
     requests: u64,
-    orders: BTreeSet<i64>,
+    orders: Vec<i64>,
 }
 
 impl Partner {
@@ -31,14 +30,14 @@ impl Partner {
             .with_state(self.clone())
     }
 
-    /// Returns the number of billed orders.
+    /// Returns the ids of the billed orders, as they arrived.
     #[must_use]
-    pub fn billed(&self) -> usize {
+    pub fn billed(&self) -> Vec<i64> {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .orders
-            .len()
+            .clone()
     }
 }
 
@@ -49,7 +48,9 @@ async fn receive(State(partner): State<Partner>, Json(order): Json<Order>) -> St
     if bills.requests % 3 == 1 {
         return StatusCode::SERVICE_UNAVAILABLE;
     }
-    bills.orders.insert(order.id);
+    if !bills.orders.contains(&order.id) {
+        bills.orders.push(order.id);
+    }
     StatusCode::NO_CONTENT
 }
 

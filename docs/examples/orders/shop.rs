@@ -56,6 +56,13 @@ pub trait Shop: Engine {
         name: &str,
     ) -> impl Future<Output = sqlx::Result<Option<Customer>>> + Send;
 
+    /// Returns the next orders of a customer after an id.
+    fn orders(
+        pool: &Self::Pool,
+        customer: &str,
+        after: i64,
+    ) -> impl Future<Output = sqlx::Result<Vec<Order>>> + Send;
+
     /// Closes the day of all open orders and returns their number. With a fencing token that is older
     /// than that of an earlier closing, it closes none.
     fn close_day(
@@ -104,6 +111,14 @@ macro_rules! shop {
                 let sql = "SELECT orders, cents FROM customers WHERE name = $1";
                 let totals = sqlx::query_as(sql).bind(name).fetch_optional(pool).await?;
                 Ok(totals.map(|(orders, cents)| Customer { orders, cents }))
+            }
+
+            async fn orders(pool: &Self::Pool, customer: &str, after: i64) -> sqlx::Result<Vec<Order>> {
+                let sql = "SELECT id, customer, item, cents FROM orders
+                           WHERE customer = $1 AND id > $2 ORDER BY id LIMIT 100";
+                let rows = sqlx::query_as(sql).bind(customer).bind(after).fetch_all(pool).await?;
+                let order = |(id, customer, item, cents)| Order { id, customer, item, cents };
+                Ok(rows.into_iter().map(order).collect())
             }
 
             async fn close_day(connection: &mut Self::Conn, token: i64) -> sqlx::Result<u64> {

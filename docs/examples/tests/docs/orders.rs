@@ -3,15 +3,19 @@
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::testing::{Clock, assert_enqueued, assert_published, refute_enqueued};
+use alkstore::JobState;
+use alkstore::testing::{
+    Clock, assert_enqueued, assert_enqueued_tx, assert_published, refute_enqueued,
+};
 use alkstore_contract_tests::postgres_server::PostgresServer;
 use alkstore_examples::orders::partner::{self, Partner};
 use alkstore_examples::orders::{App, Customer, Order, Shop, http, jobs};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
-use axum::body::Body;
+use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{PgPool, SqlitePool};
@@ -62,10 +66,17 @@ async fn orders_are_processed<E: Shop>(pool: E::Pool, options: E::Options, clock
     assert_published(&app.orders, |order: &Order| order.cents == 150).await;
     refute_enqueued(&app.packing, |order| order.cents < 0).await;
 
+    let bills = app.bills.queue().clone().typed::<Order>();
+    let second = assert_enqueued(&bills, |order| order.cents == 150).await;
+    assert_eq!(second.state, JobState::Waiting);
+    let mut tx = app.store.begin_tx().await.expect("a transaction");
+    assert_enqueued_tx(&mut tx, &bills, |order| order.cents == 150).await;
+    tx.commit().await.expect("a commit");
+
     let worker = jobs::worker(&app);
     let summary = worker.drain().await.expect("the jobs run");
-    // Two parcels, two events and a bill; the partner has refused the other one.
-    assert_eq!((summary.done, summary.retried), (5, 1));
+    // Two parcels and two events. The partner has refused the first bill, and the second waits for it.
+    assert_eq!((summary.done, summary.retried), (4, 1));
     let totals = E::customer(&app.pool, "ada")
         .await
         .expect("the totals are read");
@@ -84,15 +95,51 @@ async fn orders_are_processed<E: Shop>(pool: E::Pool, options: E::Options, clock
         .expect("the jobs run");
     assert_eq!(
         (summary.done, summary.dead),
-        (2, 0),
-        "one mail and one bill"
+        (3, 0),
+        "one mail and two bills"
     );
-    assert_eq!(partner.billed(), 2);
+    assert_eq!(partner.billed(), [1, 2]);
     let summary = worker
         .drain_through(&clock, 24 * HOUR)
         .await
         .expect("the jobs run");
     assert_eq!(summary.done, 1, "the day is closed");
+    orders_are_exported(&app, &clock).await;
+}
+
+async fn orders_are_exported<E: Shop>(app: &Arc<App<E>>, clock: &Clock) {
+    let send = async |method: &str, path: &str| {
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .body(Body::empty());
+        let response = http::router(Arc::clone(app))
+            .oneshot(request.expect("a request"))
+            .await;
+        let (head, body) = response.expect("the router cannot fail").into_parts();
+        (head, to_bytes(body, usize::MAX).await.expect("a body"))
+    };
+    let (started, _) = send("POST", "/customers/ada/exports").await;
+    let path = started.headers["location"].to_str().expect("a path");
+    let (head, progress) = send("GET", path).await;
+    assert_eq!(head.status, StatusCode::ACCEPTED);
+    assert_eq!(progress, r#"{"exported":0}"#);
+
+    let (worker, waiting) = (jobs::worker(app), format!("{path}?wait=5"));
+    let ((head, result), summary) = tokio::join!(send("GET", &waiting), worker.drain());
+    assert_eq!(
+        (head.status, summary.expect("the job runs").done),
+        (StatusCode::OK, 1)
+    );
+    let orders: Vec<Order> = serde_json::from_slice(&result).expect("orders");
+    assert_eq!(
+        Vec::from_iter(orders.iter().map(|order| order.cents)),
+        [250, 150]
+    );
+    refute_enqueued(&app.exports, |_| true).await;
+
+    clock.advance(25 * HOUR);
+    assert_eq!(send("GET", path).await.0.status, StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
