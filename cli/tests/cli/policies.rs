@@ -8,27 +8,7 @@ use alkstore_cli::serve::{PageOpts, router};
 
 use crate::commands::entries;
 use crate::site::get;
-use crate::support::{Target, run};
-
-/// Runs a command line, and checks its status and a part of its output. Returns the output with single spaces.
-#[track_caller]
-fn check(target: &Target, line: &str, status: i32, expected: &str) -> String {
-    let output = run(&target.url(), &Vec::from_iter(line.split(' ')), "");
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
-    let text = Vec::from_iter(text.split_whitespace()).join(" ");
-    assert_eq!(
-        output.status.code(),
-        Some(status),
-        "{line} on {}: {text}",
-        target.url()
-    );
-    assert!(
-        text.contains(expected),
-        "{line} on {}: {text}",
-        target.url()
-    );
-    text
-}
+use crate::support::{Target, check};
 
 #[test]
 fn flags_change_only_their_rules() {
@@ -75,8 +55,9 @@ fn a_senseless_policy_is_refused() {
     check(&target, "policy mail", 0, "no policy");
 }
 
-/// Leaves job 1 done, job 2 dead, and job 3 waiting behind it.
-async fn hold_a_group(target: &Target) {
+/// Leaves a done job, a dead one, and one that waits behind it. Returns a function that puts their ids in place
+/// of `#1` to `#3`.
+async fn hold_a_group(target: &Target) -> impl Fn(&str) -> String {
     let store = target.open().await;
     check(
         target,
@@ -84,12 +65,10 @@ async fn hold_a_group(target: &Target) {
         0,
         "1h",
     );
-    let arguments = ["enqueue", "sync", "--group", "<ada>"];
-    assert!(
-        run(&target.url(), &arguments, "true\nfalse\ntrue")
-            .status
-            .success()
-    );
+    let ids = [("#1", "true"), ("#2", "false"), ("#3", "true")].map(|(mark, payload)| {
+        let answer = target.run(&["enqueue", "sync", payload, "--group", "<ada>"]);
+        (mark, answer.trim().replace("enqueued job ", ""))
+    });
     let sync = store
         .queue("sync", QueueOpts::default())
         .expect("a queue")
@@ -108,12 +87,16 @@ async fn hold_a_group(target: &Target) {
         });
     worker.drain().await.expect("the jobs run");
     store.close().await;
+    move |text| {
+        ids.iter()
+            .fold(text.to_owned(), |text, (mark, id)| text.replace(mark, id))
+    }
 }
 
 #[tokio::test]
 async fn commands_know_waiting_and_done_jobs_also_after_a_copy() {
     for [source, target] in [Target::both(), [Target::postgres(), Target::sqlite()]] {
-        hold_a_group(&source).await;
+        let with_ids = hold_a_group(&source).await;
         let copied = source.run(&["copy", &source.url(), &target.url()]);
         assert!(copied.starts_with("copied 3 jobs"), "{copied}");
         assert_eq!(entries(&source), entries(&target));
@@ -123,20 +106,24 @@ async fn commands_know_waiting_and_done_jobs_also_after_a_copy() {
             (
                 "jobs sync --waiting",
                 0,
-                "3 0 0/3 when its group opens it <ada>",
+                "#3 0 0/3 when its group opens it <ada>",
             ),
-            ("jobs sync --done", 0, "DONE GROUP LAST ERROR 1 0 1/3"),
+            ("jobs sync --done", 0, "DONE GROUP LAST ERROR #1 0 1/3"),
             ("jobs sync --done --json", 0, "<receipt>"),
             ("jobs sync --done --dead", 2, "cannot be used"),
-            ("job 1", 0, "output \"<receipt>\""),
-            ("job 3", 0, "group <ada>"),
-            ("doctor", 3, "group <ada> of sync dead job 2 holds up 1 job"),
-            ("cancel sync 1 --yes", 4, "cancelled 0 jobs"),
-            ("requeue sync 2 --yes", 0, "requeued 1 job"),
+            ("job #1", 0, "output \"<receipt>\""),
+            ("job #3", 0, "group <ada>"),
+            (
+                "doctor",
+                3,
+                "group <ada> of sync dead job #2 holds up 1 job",
+            ),
+            ("cancel sync #1 --yes", 4, "cancelled 0 jobs"),
+            ("requeue sync #2 --yes", 0, "requeued 1 job"),
             ("doctor", 0, "nothing found"),
-            ("cancel sync 3 --yes", 0, "cancelled 1 job"),
+            ("cancel sync #3 --yes", 0, "cancelled 1 job"),
         ] {
-            check(&target, line, status, expected);
+            check(&target, &with_ids(line), status, &with_ids(expected));
         }
     }
 }
@@ -144,20 +131,20 @@ async fn commands_know_waiting_and_done_jobs_also_after_a_copy() {
 #[tokio::test]
 async fn pages_escape_groups_and_hide_outputs() {
     for target in Target::both() {
-        hold_a_group(&target).await;
+        let with_ids = hold_a_group(&target).await;
         let site = router(target.open().await, PageOpts::default().allow_changes(true));
         for (path, present, absent) in [
             ("/", "keep-done 1h", "receipt"),
             ("/queue?name=sync", "holds up 1 job of group", "<ada>"),
-            ("/queue?name=sync&state=waiting", "Cancel job 3", "<ada>"),
-            ("/queue?name=sync&state=done", "job?id=1", "Cancel"),
-            ("/job?id=1", "&lt;ada&gt;", "Cancel"),
-            ("/job?id=1&payload=show", "Show the output", "receipt"),
-            ("/job?id=1&output=show", "&lt;receipt&gt;", "<receipt>"),
+            ("/queue?name=sync&state=waiting", "Cancel job #3", "<ada>"),
+            ("/queue?name=sync&state=done", "job?id=#1", "Cancel"),
+            ("/job?id=#1", "&lt;ada&gt;", "Cancel"),
+            ("/job?id=#1&payload=show", "Show the output", "receipt"),
+            ("/job?id=#1&output=show", "&lt;receipt&gt;", "<receipt>"),
         ] {
-            let (_, page) = get(&site, path).await;
+            let (_, page) = get(&site, &with_ids(path)).await;
             assert!(
-                page.contains(present) && !page.contains(absent),
+                page.contains(&with_ids(present)) && !page.contains(absent),
                 "{path}: {page}"
             );
         }

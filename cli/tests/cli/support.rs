@@ -81,3 +81,23 @@ pub(crate) fn run(url: &str, arguments: &[&str], input: impl AsRef<[u8]>) -> Out
     drop(stdin);
     child.wait_with_output().expect("the command ends")
 }
+
+/// Runs a command line, and checks its status and a part of its output. Returns the output with single spaces.
+#[track_caller]
+pub(crate) fn check(target: &Target, line: &str, status: i32, expected: &str) -> String {
+    let output = run(&target.url(), &Vec::from_iter(line.split(' ')), "");
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
+    assert_eq!(
+        output.status.code(),
+        Some(status),
+        "{line} on {}: {text}",
+        target.url()
+    );
+    assert!(
+        text.contains(expected),
+        "{line} on {}: {text}",
+        target.url()
+    );
+    text
+}
