@@ -10,7 +10,7 @@ use crate::Result;
 /// Shows and operates the queues, streams, locks and schedules of a database.
 ///
 /// Exit status: 0 for success, 1 for an error, 2 for wrong arguments, 3 if `doctor` found something, 4 if there
-/// is no such job or schedule.
+/// is no such job, schedule or consumer.
 #[derive(Debug, Parser)]
 #[command(name = "alkstore", version)]
 pub(crate) struct Arguments {
@@ -96,6 +96,8 @@ pub(crate) enum Command {
         /// Only those of this stream
         stream: Option<String>,
     },
+    /// Moves a consumer back, so that it handles events again
+    Rewind(Rewind),
     /// Lists schedules
     Schedules,
     /// Shows the next boundaries of a schedule, or pauses, resumes or runs it
@@ -246,6 +248,22 @@ pub(crate) struct Tail {
     /// Waits for new events
     #[arg(short, long)]
     pub(crate) follow: bool,
+}
+
+/// A consumer and its new offset.
+#[derive(Debug, Args)]
+#[command(allow_negative_numbers = true)]
+pub(crate) struct Rewind {
+    /// Name of the stream
+    pub(crate) stream: String,
+    /// Name of the consumer
+    pub(crate) consumer: String,
+    /// Offset after which the consumer starts again; 0 for all events
+    #[arg(value_parser = clap::value_parser!(i64).range(0..))]
+    pub(crate) offset: i64,
+    /// Moves the consumer; otherwise the command only shows the change
+    #[arg(long)]
+    pub(crate) yes: bool,
 }
 
 /// Creates or updates the schema.

@@ -46,7 +46,7 @@ type Result<T, E = BoxError> = std::result::Result<T, E>;
 
 /// Exit status of `doctor` if it found something.
 const FINDINGS: u8 = 3;
-/// Exit status if there is no such job or schedule.
+/// Exit status if there is no such job, schedule or consumer.
 const NOT_FOUND: u8 = 4;
 
 /// Runs the command with the arguments of the process.
@@ -92,6 +92,7 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         Command::Resume { queue } => change::pause(&store, &queue, false, &output).await,
         Command::Consumers { stream } => streams::consumers(&store, stream, &output).await,
         Command::Tail(tail) => streams::tail(&store, &tail, &output).await,
+        Command::Rewind(rewind) => streams::rewind(&store, &rewind, &output).await,
         Command::Doctor => doctor::doctor(&store, &output).await,
         Command::Export => file::export(&store).await,
         Command::Serve(serve) => serve::serve(&store, serve).await,

@@ -4,9 +4,9 @@ use alkstore::engine::Streams as _;
 use alkstore::{BoxedStore, StreamEvent};
 use serde_json::json;
 
-use crate::Result;
-use crate::arguments::Tail;
+use crate::arguments::{Rewind, Tail};
 use crate::output::{Output, table, time, visible};
+use crate::{NOT_FOUND, Result};
 
 /// Number of events that are read at a time.
 const PAGE: i64 = 1000;
@@ -56,6 +56,45 @@ pub(crate) async fn consumers(
             rows.collect(),
             "no consumers",
         )
+    })?;
+    Ok(0)
+}
+
+pub(crate) async fn rewind(store: &BoxedStore, rewind: &Rewind, output: &Output) -> Result<u8> {
+    let (stream, consumer, to) = (
+        store.stream(&rewind.stream)?,
+        &rewind.consumer,
+        rewind.offset,
+    );
+    let from = stream.get_offset(consumer).await?;
+    if from == 0 {
+        eprintln!(
+            "alkstore: no consumer {consumer:?} is past the start of {:?}",
+            rewind.stream
+        );
+        return Ok(NOT_FOUND);
+    }
+    if to > from {
+        return Err(format!("{consumer:?} is at offset {from}: a rewind only moves back").into());
+    }
+    let first = stream.read_since(to, 1).await?.pop();
+    let trimmed = first.map_or(from, |first| from.min(first.offset - 1)) - to;
+    let changed = rewind.yes && stream.rewind(consumer, to).await?;
+    let answer = json!({ "from": from, "to": to, "trimmed": trimmed, "changed": changed });
+    output.print(&answer, || {
+        let change = format!("{consumer:?} from offset {from} to {to}");
+        let text = match (changed, rewind.yes || to == from) {
+            (true, _) => format!("rewound {change}"),
+            (_, true) => format!("{consumer:?} is not past offset {to}"),
+            _ => format!("this would rewind {change}, and repeat its effects: add --yes to do it"),
+        };
+        match trimmed {
+            0 => text,
+            _ => format!(
+                "{text}\nevents up to offset {} are trimmed, and are not replayed",
+                to + trimmed
+            ),
+        }
     })?;
     Ok(0)
 }

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::support::{SEED, Target, run};
+use crate::support::{SEED, Target, check, run};
 
 /// Units of ages, which change from day to day.
 const UNITS: [&str; 4] = ["s", "min", "h", "d"];
@@ -111,6 +111,35 @@ fn a_queue_is_paused_and_resumed() {
             .find(|queue| queue["name"] == "mail");
         assert_eq!(mail.expect("the queue is listed")["is_paused"], true);
         assert_eq!(target.run(&["resume", "mail"]), "mail is running\n");
+    }
+}
+
+#[tokio::test]
+async fn a_consumer_is_rewound_after_a_yes() {
+    for target in Target::both().map(Target::seed) {
+        let orders = target.open().await.stream("orders").expect("a stream");
+        orders.save_offset("billing", 3).await.expect("it is saved");
+        orders.trim_to(1).await.expect("it is trimmed");
+        for (arguments, status, expected, offset) in [
+            ("billing 2", 0, "add --yes", 3),
+            ("biling 2 --yes", 4, "no consumer", 3),
+            ("billing -1 --yes", 2, "-1", 3),
+            ("billing 2 --yes", 0, "from offset 3 to 2", 2),
+            ("billing 2 --yes", 0, "not past", 2),
+            ("billing 3 --yes", 1, "only moves back", 2),
+            ("billing 0 --yes", 0, "up to offset 1 are trimmed", 0),
+        ] {
+            check(
+                &target,
+                &format!("rewind orders {arguments}"),
+                status,
+                expected,
+            );
+            assert_eq!(
+                orders.get_offset("billing").await.expect("an offset"),
+                offset
+            );
+        }
     }
 }
 
