@@ -20,7 +20,8 @@
 //! ```
 //!
 //! The environment variables of `proptest` work: `PROPTEST_CASES` sets the number of sequences, and
-//! `PROPTEST_RNG_SEED` selects others. Without them each run has the same 100 sequences.
+//! `PROPTEST_RNG_SEED` selects others. Without them each run has the same 100 sequences, and
+//! ten with rewinds.
 
 mod claim;
 mod engine;
@@ -81,8 +82,12 @@ pub fn run<H: Harness>() {
 ///
 /// If the engine differs from the reference.
 pub fn run_policies<H: Harness>() {
-    if let Err(difference) = compare_over(policy::sequence().boxed(), ReferenceHarness::new, H::new)
-    {
+    if let Err(difference) = compare_over(
+        config(),
+        policy::sequence().boxed(),
+        ReferenceHarness::new,
+        H::new,
+    ) {
         panic!("{difference}");
     }
 }
@@ -96,10 +101,19 @@ pub fn compare<M: Harness, H: Harness>(
     model: impl AsyncFn() -> M,
     tested: impl AsyncFn() -> H,
 ) -> Result<(), String> {
-    compare_over(operation::sequence().boxed(), model, tested)
+    compare_over(config(), operation::sequence().boxed(), &model, &tested)?;
+    let mut fewer = config();
+    fewer.cases = fewer.cases.div_ceil(10);
+    compare_over(
+        fewer,
+        stream::sequence_with_rewinds().boxed(),
+        &model,
+        &tested,
+    )
 }
 
 fn compare_over<M: Harness, H: Harness>(
+    config: Config,
     sequences: BoxedStrategy<Vec<Operation>>,
     model: impl AsyncFn() -> M,
     tested: impl AsyncFn() -> H,
@@ -116,7 +130,7 @@ fn compare_over<M: Harness, H: Harness>(
         }
         Err(TestCaseError::fail("the host is too slow for the sequence"))
     };
-    let tested = TestRunner::new(config()).run(&sequences, |operations| {
+    let tested = TestRunner::new(config).run(&sequences, |operations| {
         let run = async { timeout(DEADLINE, run(&operations)).await };
         let hangs = |_| Err(TestCaseError::fail("the sequence does not end"));
         runtime.block_on(run).unwrap_or_else(hangs)
@@ -140,7 +154,7 @@ pub(crate) async fn fill<H: Harness>(h: &H, sequences: usize) {
         let operations = operation::sequence().new_tree(&mut runner);
         let operations = operations.expect("a sequence").current();
         let mut tested = EngineUnderTest::new(h).await;
-        for operation in operations.iter().filter(|one| one.runs_on(h)) {
+        for operation in &operations {
             tested.run(operation).await;
         }
         for store in &tested.stores {

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use super::engine::EngineUnderTest;
 use super::observation::Observation;
+use super::operation::Operation;
 use super::values::{Payload, either, key, limit, offset, payload};
 use crate::Harness;
 
@@ -43,10 +44,19 @@ pub(super) fn operation() -> impl Strategy<Value = StreamOperation> {
         2 => (either(), either(), offset())
             .prop_map(|(stream, consumer, offset)| Op::SaveOffset(stream, consumer, offset)),
         1 => (either(), either()).prop_map(|(stream, consumer)| Op::GetOffset(stream, consumer)),
-        2 => (either(), either(), offset())
-            .prop_map(|(stream, consumer, offset)| Op::Rewind(stream, consumer, offset)),
         1 => (either(), offset()).prop_map(|(stream, up_to)| Op::Trim(stream, up_to)),
     ]
+}
+
+/// Returns sequences of operations on streams, with rewinds among them.
+pub(super) fn sequence_with_rewinds() -> impl Strategy<Value = Vec<Operation>> {
+    let rewind = (either(), either(), offset())
+        .prop_map(|(stream, consumer, offset)| StreamOperation::Rewind(stream, consumer, offset));
+    let any = (either(), prop_oneof![3 => operation(), 1 => rewind]);
+    vec(
+        any.prop_map(|(store, one)| Operation::Stream(store, one)),
+        1..80,
+    )
 }
 
 impl<H: Harness> EngineUnderTest<'_, H> {
