@@ -68,3 +68,18 @@ pub struct LocksGuide;
 #[cfg(doctest)]
 #[doc = include_str!("../guide/schedules.md")]
 pub struct SchedulesGuide;
+
+/// The code examples of the guide page `policies`.
+#[cfg(doctest)]
+#[doc = include_str!("../guide/policies.md")]
+pub struct PoliciesGuide;
+
+/// The code examples of the guide page `groups`.
+#[cfg(doctest)]
+#[doc = include_str!("../guide/groups.md")]
+pub struct GroupsGuide;
+
+/// The code examples of the guide page `results`.
+#[cfg(doctest)]
+#[doc = include_str!("../guide/results.md")]
+pub struct ResultsGuide;

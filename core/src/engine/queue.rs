@@ -225,7 +225,7 @@ pub trait Queues: Backend {
     ) -> impl Future<Output = Result<Results<bool>>> + Send;
 
     /// Returns the time until the next pending job of a queue is ready or its next claim lapses: zero
-    /// if there is a job to claim, `None` without any live job.
+    /// if there is a job to claim, `None` without any live job. A limit or a rate prolongs it.
     fn next_ready(&self, queue: &str) -> impl Future<Output = Result<Option<Duration>>> + Send;
 
     /// Deletes a live job, claimed or not. Returns `false` if there is none.
