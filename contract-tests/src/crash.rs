@@ -17,6 +17,7 @@
 pub mod capture;
 pub mod consumer;
 pub mod keyed;
+pub mod limits;
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;

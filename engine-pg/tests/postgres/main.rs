@@ -25,6 +25,8 @@ mod model;
 mod notify;
 mod old_snapshot;
 mod open;
+#[cfg(unix)]
+mod policy;
 mod pooler;
 mod process;
 mod replication;

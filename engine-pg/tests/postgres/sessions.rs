@@ -43,6 +43,7 @@ async fn statements_are_prepared_again_after_a_change_of_a_column_type() {
     let alter = |kind: &str| {
         database.sql(&format!(
             "ALTER TABLE alkstore.jobs ALTER COLUMN last_error TYPE {kind};
+             ALTER TABLE alkstore.done_jobs ALTER COLUMN last_error TYPE {kind};
              ALTER TABLE alkstore.dead_jobs ALTER COLUMN last_error TYPE {kind}"
         ));
     };

@@ -18,6 +18,8 @@ mod migrate;
 mod model;
 mod open;
 mod options;
+#[cfg(unix)]
+mod policy;
 mod process;
 mod reader;
 mod sql_producers;

@@ -1,0 +1,89 @@
+//! Policies over several processes, and beside earlier releases.
+
+use alkstore::{EnqueueOpts, Policy, QueueOpts};
+use alkstore_contract_tests::{Harness as _, crash};
+use alkstore_postgres::Postgres;
+
+use crate::harness::PostgresHarness;
+use crate::support::{database, eventually, open, open_with, queue, soon};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killed_and_suspended_processes_keep_the_limit_and_the_rate() {
+    let trigger = "CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            INSERT INTO claims SELECT new.queue, new.claimed_at, count(worker_id) FROM alkstore.jobs
+            WHERE hashtextextended(queue, 0) = hashtextextended(new.queue, 0)
+                AND claim_expires_at BETWEEN new.claimed_at AND new.claimed_at + 1000;
+            RETURN NULL;
+        END $$;
+        CREATE TRIGGER note AFTER UPDATE ON alkstore.jobs
+            FOR EACH ROW WHEN (new.attempts > old.attempts) EXECUTE FUNCTION note()";
+    let harness = PostgresHarness::new().await;
+    let start = || crash::process("policy::limited_process", &harness.url());
+    println!(
+        "Postgres: {}",
+        crash::limits::run(&harness, trigger, start).await
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "started by another test of this module, in a process of its own"]
+async fn limited_process() {
+    crash::limits::work(crash::open::<Postgres>().await).await;
+}
+
+#[tokio::test]
+async fn the_first_policy_or_group_raises_the_version() -> alkstore::Result<()> {
+    let (plain, none) = (EnqueueOpts::default, Policy::default());
+    for (policy, opts, version) in [
+        (none, plain(), 4),
+        (none.limit(1), plain(), 10),
+        (none, plain().group("a"), 10),
+    ] {
+        let harness = PostgresHarness::new().await;
+        let store = harness.open().await;
+        let queue = store.queue("work", QueueOpts::default())?;
+        queue.set_policy(policy).await?;
+        queue.enqueue(&1, opts).await?;
+        assert_eq!(store.stats().await?.facts["schema_version"], version);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_thousand_callers_wait_without_a_connection() -> alkstore::Result<()> {
+    let (database, hour) = (database(), std::time::Duration::from_secs(3600));
+    let store = open_with(&database, alkstore_postgres::PostgresOptions::new().pool(1)).await;
+    let work = queue(&store, "work");
+    work.set_policy(Policy::default().keep_done(hour)).await?;
+    let mut waits = Vec::new();
+    for id in work
+        .enqueue_batch(&[1; 1000], EnqueueOpts::default())
+        .await?
+    {
+        let work = work.clone();
+        waits.push(tokio::spawn(async move { work.wait(id, hour).await }));
+        store.ping().await?;
+    }
+    eventually(async || store.stats().await.unwrap().facts["connections_in_use"] == 0).await;
+    // It has the only connection of the pool.
+    let tx = store.begin_tx().await?;
+    assert!(waits.iter().all(|wait| !wait.is_finished()));
+    let sessions = database.sql("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name LIKE 'alkstore%'");
+    assert!(
+        sessions.parse::<u32>().unwrap() <= 3,
+        "{sessions}: one of the pool, the reserved one and the listener"
+    );
+    tx.rollback().await?;
+
+    let other = queue(&open(&database).await, "work");
+    for waits in waits.chunks_mut(50) {
+        other.ack_batch(&other.claim_batch("w", 50).await?).await?;
+        for wait in waits {
+            assert!(matches!(
+                soon(wait).await.unwrap()?,
+                alkstore::Waited::Done(_)
+            ));
+        }
+    }
+    Ok(())
+}

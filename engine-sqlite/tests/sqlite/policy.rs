@@ -1,0 +1,45 @@
+//! Policies over several processes, and beside earlier releases.
+
+use alkstore::{EnqueueOpts, Policy, QueueOpts};
+use alkstore_contract_tests::{Harness as _, crash};
+use alkstore_sqlite::Sqlite;
+
+use crate::harness::SqliteHarness;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killed_and_suspended_processes_keep_the_limit_and_the_rate() {
+    let trigger = "CREATE TRIGGER note AFTER UPDATE ON __alkstore_jobs WHEN new.attempts > old.attempts BEGIN
+            INSERT INTO claims SELECT new.queue, new.claimed_at, count(worker_id) FROM __alkstore_jobs
+            WHERE queue = new.queue AND claim_expires_at BETWEEN new.claimed_at AND new.claimed_at + 1000;
+        END";
+    let harness = SqliteHarness::new().await;
+    let start = || crash::process("policy::limited_process", &harness.database());
+    println!(
+        "Sqlite: {}",
+        crash::limits::run(&harness, trigger, start).await
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "started by another test of this module, in a process of its own"]
+async fn limited_process() {
+    crash::limits::work(crash::open::<Sqlite>().await).await;
+}
+
+#[tokio::test]
+async fn the_first_policy_or_group_raises_the_version() -> alkstore::Result<()> {
+    let (plain, none) = (EnqueueOpts::default, Policy::default());
+    for (policy, opts, version) in [
+        (none, plain(), 3),
+        (none.limit(1), plain(), 7),
+        (none, plain().group("a"), 7),
+    ] {
+        let harness = SqliteHarness::new().await;
+        let store = harness.open().await;
+        let queue = store.queue("work", QueueOpts::default())?;
+        queue.set_policy(policy).await?;
+        queue.enqueue(&1, opts).await?;
+        assert_eq!(store.stats().await?.facts["schema_version"], version);
+    }
+    Ok(())
+}
