@@ -37,8 +37,8 @@ type Source = Arc<dyn StdError + Send + Sync>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The encoded payload is not below the [limit of the store](crate::Store::with_payload_limit), or
-    /// below the engine's limit for a notify.
+    /// The encoded payload or output is not below the [limit of the store](crate::Store::with_payload_limit),
+    /// or below the engine's limit for a notify. Progress must be below 16 KiB.
     #[error("the encoded payload must be shorter than {limit} bytes")]
     PayloadTooLarge {
         /// The first size in bytes that is refused.

@@ -24,8 +24,9 @@ pub struct JobSettings {
 
 /// Options of a queue.
 ///
-/// A queue is a name, not a registered object. Its options are copied onto each job at the enqueue,
-/// and every later step uses the job's own copy: jobs that are already there keep theirs.
+/// A queue is a name, and only its [`Policy`](crate::Policy) and its pause are stored. Its options are copied
+/// onto each job at the enqueue, and every later step uses the job's own copy: jobs that are already there
+/// keep theirs.
 ///
 /// ```
 /// use std::time::Duration;

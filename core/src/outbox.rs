@@ -116,7 +116,8 @@ impl<E: Engine> Outbox<E> {
         &self.name
     }
 
-    /// Returns the queue of the messages, to list and requeue them, or to pause the outbox.
+    /// Returns the queue of the messages, to list and requeue them, to pause the outbox, or to set its
+    /// policy.
     ///
     /// ```
     /// # use alkstore::{Engine, JobState, Outbox, Result};
@@ -251,8 +252,8 @@ impl<E: Engine> Outbox<E> {
         Ok(true)
     }
 
-    /// Returns the current state of a message's job, live or dead, with the outbox as its queue. In a
-    /// transaction, use [`Tx::outbox_get_job_tx`](crate::Tx::outbox_get_job_tx).
+    /// Returns the current state of a message's job, live, dead or kept as done, with the outbox as its
+    /// queue. In a transaction, use [`Tx::outbox_get_job_tx`](crate::Tx::outbox_get_job_tx).
     ///
     /// # Errors
     ///

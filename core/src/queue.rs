@@ -219,7 +219,8 @@ impl<E: Engine> Queue<E> {
         }
     }
 
-    /// Claims up to `n` jobs, by priority from high to low, then `run_at`, then id.
+    /// Claims up to `n` jobs, by priority from high to low, then `run_at`, then id. The queue's
+    /// [`Policy`](crate::Policy) may allow fewer, and its groups take turns.
     ///
     /// A claim is exclusive until its deadline, `visibility_timeout_s` from now; after that the job
     /// can be claimed again. Each claim adds one to the job's attempts. Zero or a negative `n` claims
@@ -344,7 +345,7 @@ impl<E: Engine> Queue<E> {
         Ok(was_live)
     }
 
-    /// Returns the current state of a job, live or dead.
+    /// Returns the current state of a job, live, dead or kept as done.
     ///
     /// # Errors
     ///
@@ -367,7 +368,7 @@ impl<E: Engine> Queue<E> {
         Ok(found.await?.map(|job| self.named(job)))
     }
 
-    /// Moves expired live jobs to dead storage and deletes dead jobs after their retention. Dead
+    /// Moves expired live jobs to dead storage and deletes dead and done jobs after their retention. Dead
     /// jobs are not deleted by themselves after it: call this from time to time, or use
     /// [`Worker::sweep`](crate::worker::Worker::sweep).
     ///
@@ -411,7 +412,8 @@ impl<E: Engine> Queue<E> {
         }
     }
 
-    /// Returns a receiver of this queue's wakes. Each enqueue wakes it, and each retry.
+    /// Returns a receiver of this queue's wakes. Each enqueue and retry wakes it, and under a policy each end
+    /// of a job.
     ///
     /// A delayed job wakes it at the enqueue, not when the job is ready, and a lapsed claim does not
     /// wake it. So wait with a timeout: [`recv_timeout`](WakeReceiver::recv_timeout).

@@ -28,8 +28,11 @@ use turns::Turns;
 /// | queue, outbox | [`queue`](Store::queue), [`outbox`](Store::outbox) |
 /// | stream | [`stream`](Store::stream) |
 /// | notify | [`notify`](Store::notify), [`listen`](Store::listen) |
-/// | lock | [`try_lock`](Store::try_lock) |
-/// | scheduler | [`schedule`](Store::schedule), [`unschedule`](Store::unschedule), [`run_schedules`](Store::run_schedules) |
+/// | lock | [`with_lock`](Store::with_lock), [`try_lock`](Store::try_lock) |
+/// | scheduler | [`schedule`](Store::schedule), `schedule_cron`, [`unschedule`](Store::unschedule), [`run_schedules`](Store::run_schedules) |
+/// | one schedule | [`pause_schedule`](Store::pause_schedule), [`resume_schedule`](Store::resume_schedule), [`run_schedule`](Store::run_schedule) |
+/// | worker | [`worker`](Store::worker) |
+/// | operating | [`stats`](Store::stats), [`ping`](Store::ping), [`copy_to`](Store::copy_to), [`export`](Store::export), [`import`](Store::import) |
 ///
 /// Dropping the last clone, handles and receivers included, stops the engine's background work.
 #[derive(Debug)]

@@ -96,7 +96,8 @@ impl<E: Engine> Stream<E> {
         self.publish_with_key(None, payload).await
     }
 
-    /// Publishes an event with a key. The key is stored with the event and does not affect the order.
+    /// Publishes an event with a key. The key is stored with the event and does not affect its offset.
+    /// [`Worker::stream_by_key`](crate::worker::Worker::stream_by_key) runs different keys side by side.
     ///
     /// # Errors
     ///
@@ -269,8 +270,8 @@ impl<E: Engine> Stream<E> {
         .await
     }
 
-    /// Saves the offset of `consumer`. It never moves backwards: returns `false`, and changes
-    /// nothing, if this offset or a greater one is saved already, or if `offset` is below 1.
+    /// Saves the offset of `consumer`. Unlike [`Stream::rewind`], it never moves backwards: returns `false`,
+    /// and changes nothing, if this offset or a greater one is saved already, or if `offset` is below 1.
     ///
     /// # Errors
     ///

@@ -16,11 +16,11 @@ pub use import::Import;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Copied {
-    /// Number of jobs, live and dead.
+    /// Number of jobs, live, dead and done.
     pub jobs: u64,
     /// Number of events.
     pub events: u64,
-    /// Number of saved offsets, locks, schedules and keys.
+    /// Number of saved offsets, locks, schedules, keys, policies and pauses.
     pub others: u64,
 }
 

@@ -1,8 +1,8 @@
 //! Workers: run a service's background work until it stops.
 //!
 //! A [`Worker`] claims jobs, runs their handlers, keeps the claims alive, and completes the jobs by the
-//! results. It also delivers the messages of outboxes, processes streams, fires schedules and sweeps, so
-//! that a service has one call to start and one token to stop.
+//! results. It also delivers the messages of outboxes, processes and trims streams, fires schedules and
+//! sweeps, so that a service has one call to start and one token to stop.
 //!
 //! ```
 //! use std::time::Duration;

@@ -60,7 +60,8 @@
 //! # Differences from other engines
 //!
 //! - Times are those of the server's clock.
-//! - Ids of jobs that are enqueued one by one increase by 1000. Those of a batch are consecutive.
+//! - Ids of jobs that are enqueued one by one increase by 1000. Those of a batch without keys or
+//!   groups are consecutive.
 //! - The encoded payload of a notify must be shorter than 8000 bytes. Any Postgres client can
 //!   `LISTEN` to a channel whose name has at most 63 bytes.
 //! - If the server's `NOTIFY` queue is full, commits still succeed, and their wakes follow once the

@@ -65,7 +65,7 @@ pub struct Job {
     pub attempts: i64,
     /// Maximum number of attempts.
     pub max_attempts: i64,
-    /// Worker that holds the job, or that held a dead job last.
+    /// Worker that holds the job, or that held a dead or done job last.
     pub worker_id: Option<String>,
     /// Time of the last claim.
     pub claimed_at: Option<i64>,

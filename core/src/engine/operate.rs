@@ -215,7 +215,7 @@ pub trait Operate: Backend {
     /// Returns numbers that tell how the database and the engine are doing, by name.
     fn facts(&self) -> impl Future<Output = Result<BTreeMap<&'static str, i64>>> + Send;
 
-    /// Returns the names of up to `limit` queues that have jobs or are paused, in any order.
+    /// Returns the names of up to `limit` queues that have jobs or a policy, or are paused, in any order.
     fn list_queues(&self, limit: i64) -> impl Future<Output = Result<Vec<String>>> + Send;
 
     /// Counts the jobs of each queue, each kind up to `limit`.
@@ -249,7 +249,7 @@ pub trait Operate: Backend {
     }
 
     /// Deletes those of the given jobs that are dead, and returns them. Frees their unique keys if these
-    /// are still taken after the end of the jobs.
+    /// are still taken after the end of the jobs. Wakes the queue if a job had a group.
     fn take_dead(
         &self,
         scope: Scope<'_, Self::Conn>,

@@ -81,7 +81,7 @@ pub struct ClaimId<'a> {
 /// Outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome<'a> {
-    /// The job is done and is deleted.
+    /// The job is done. It is deleted, unless [`Policy::keep_done`] keeps it.
     Done,
     /// The job is pending again after a delay.
     Retry {
@@ -193,7 +193,8 @@ pub trait Queues: Backend {
     ) -> impl Future<Output = Result<Results<Enqueued>>> + Send;
 
     /// Claims jobs and returns them for each request, in claim order: priority from high to low,
-    /// then `run_at`, then id. Expired jobs are never handed out.
+    /// then `run_at`, then id. Expired jobs are never handed out. A [`Policy`] limits the claims, and groups
+    /// take turns.
     ///
     /// For each request the engine first ends up to [`MAX_LAPSED_PER_CLAIM`] lapsed claims of the
     /// queue, most overdue first. A job past its expiry ([`EXPIRED`]) or without attempts left
@@ -274,9 +275,9 @@ pub trait Queues: Backend {
     ) -> impl Future<Output = Result<Vec<Job>>> + Send;
 
     /// Does one step of a sweep in a commit of its own: moves expired live jobs of the queue to
-    /// dead storage ([`EXPIRED`]), most overdue first, and deletes dead jobs after their retention.
-    /// A step covers at most [`MAX_PER_STEP`](crate::engine::MAX_PER_STEP) jobs, and at least one if
-    /// there is any.
+    /// dead storage ([`EXPIRED`]), most overdue first, and deletes dead and done jobs after their retention.
+    /// A step covers at most [`MAX_PER_STEP`](crate::engine::MAX_PER_STEP) jobs, and at least one if there is
+    /// any.
     fn sweep_jobs(&self, queue: &str) -> impl Future<Output = Result<SweepStep>> + Send;
 
     /// Returns `true` if the engine has policies, groups, done jobs and progress. It then implements the methods

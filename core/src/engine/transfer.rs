@@ -65,7 +65,7 @@ pub enum Record {
     Lock(LockInfo),
     /// An interval schedule that is not paused.
     Schedule(ScheduleInfo),
-    /// A job, live or dead.
+    /// A live or dead job without a group.
     Job(Box<Job>),
     /// A taken key of a unique job.
     Key(Box<KeyInfo>),

@@ -8,11 +8,11 @@ pub enum OnConflict {
     /// The live job stays as it is.
     #[default]
     Keep,
-    /// A pending job gets the new payload, time, priority and options. A job that is processing stays
-    /// as it is.
+    /// A waiting or pending job gets the new payload, time, priority and options. A job that is processing
+    /// stays as it is.
     Replace,
-    /// A pending job is replaced. A job that is processing runs again after it has ended, with the new
-    /// payload and options.
+    /// A waiting or pending job is replaced. A job that is processing runs again after it has ended, with the
+    /// new payload and options.
     RunAgain,
 }
 
@@ -61,7 +61,7 @@ pub enum EnqueueOutcome {
     New,
     /// The key is taken, and nothing changed.
     Kept,
-    /// The pending job of the key was replaced.
+    /// The waiting or pending job of the key was replaced.
     Replaced,
     /// The job of the key is processing. It runs again with the new payload, as a job with an id of its
     /// own.

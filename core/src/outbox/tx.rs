@@ -41,8 +41,8 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             .await
     }
 
-    /// Returns the job of a message, live or dead, as this transaction sees it, with the outbox as its
-    /// queue.
+    /// Returns the job of a message, live, dead or kept as done, as this transaction sees it, with the outbox
+    /// as its queue.
     ///
     /// # Errors
     ///

@@ -69,8 +69,8 @@ impl<E: Engine> JobHandle<E> {
         }
     }
 
-    /// Completes the job and deletes it. To commit the ack with business writes, use
-    /// [`Tx::ack_tx`](crate::Tx::ack_tx).
+    /// Completes the job and deletes it, unless [`Policy::keep_done`](crate::Policy::keep_done) keeps it. To
+    /// commit the ack with business writes, use [`Tx::ack_tx`](crate::Tx::ack_tx).
     ///
     /// # Errors
     ///

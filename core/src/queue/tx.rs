@@ -168,7 +168,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         }
     }
 
-    /// Returns a job, live or dead, as this transaction sees it.
+    /// Returns a job, live, dead or kept as done, as this transaction sees it.
     ///
     /// # Errors
     ///

@@ -12,8 +12,8 @@ use crate::tx::{HasConnection, Tx};
 use crate::{name, telemetry};
 
 impl<E: Engine> Queue<E> {
-    /// Enqueues a job unless the queue has a live one with the same key: pending or processing. Dead,
-    /// done, cancelled and expired jobs do not count, unless [`EnqueueOpts::unique_for`] keeps the key
+    /// Enqueues a job unless the queue has a live one with the same key: waiting, pending or processing.
+    /// Dead, done, cancelled and expired jobs do not count, unless [`EnqueueOpts::unique_for`] keeps the key
     /// taken after the end of the job. `on_conflict` says what happens otherwise.
     ///
     /// The key is a name of up to 255 bytes. An open transaction that enqueued the same key is waited
