@@ -1,0 +1,288 @@
+//! Policies against plain queues, in turns. Arguments select engines (`sqlite`, `postgres`) and sections (`claims`,
+//! `throughput`, `keyed`, `retention`).
+
+#![allow(
+    clippy::expect_used,
+    reason = "a bench panics if its database does not open"
+)]
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use alkstore::worker::{Attempt, Done, Failure, Received, Worker};
+use alkstore::{
+    BoxedEngine, BoxedStore, EnqueueOpts, Policy, Queue, QueueOpts, Result, StopToken, Store, Tx,
+};
+use alkstore_benches::PAYLOAD;
+use alkstore_benches::table::{micros, print_header, print_row, quantile};
+use alkstore_contract_tests::postgres_server::PostgresServer;
+use alkstore_postgres::Postgres;
+use alkstore_sqlite::Sqlite;
+
+const ROUNDS: usize = 5;
+
+#[tokio::main(worker_threads = 2)]
+async fn main() -> Result<()> {
+    for engine in selected(&["sqlite", "postgres"]) {
+        for section in selected(&["claims", "throughput", "keyed", "retention"]) {
+            match section {
+                "claims" => claims(engine).await?,
+                "throughput" => throughput(engine).await?,
+                "keyed" => keyed(engine).await?,
+                _ => retention(engine).await?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the names that are among the arguments, or all if none is.
+fn selected(names: &[&'static str]) -> Vec<&'static str> {
+    let given = Vec::from_iter(
+        names
+            .iter()
+            .copied()
+            .filter(|name| std::env::args().any(|argument| argument == *name)),
+    );
+    if given.is_empty() {
+        names.to_vec()
+    } else {
+        given
+    }
+}
+
+/// A new database with one queue.
+struct Fresh {
+    store: BoxedStore,
+    queue: Queue<BoxedEngine>,
+    _database: Box<dyn Send>,
+}
+
+impl Fresh {
+    async fn new(engine: &str, policy: Policy) -> Result<Self> {
+        let (store, _database): (_, Box<dyn Send>) = if engine == "sqlite" {
+            let folder = tempfile::tempdir().expect("a temporary folder");
+            (
+                Store::<Sqlite>::open(&folder.path().join("bench.db").to_string_lossy())
+                    .await?
+                    .boxed(),
+                Box::new(folder),
+            )
+        } else {
+            let database = PostgresServer::shared().create_database();
+            (
+                Store::<Postgres>::open(&database.url()).await?.boxed(),
+                Box::new(database),
+            )
+        };
+        let queue = store.queue("work", QueueOpts::default())?;
+        queue.set_policy(policy).await?;
+        Ok(Self {
+            store,
+            queue,
+            _database,
+        })
+    }
+
+    /// Enqueues batches, which are groups under a group limit.
+    async fn fill(self, batches: usize, jobs: usize) -> Result<Self> {
+        let group_limit = self.queue.policy().await?.group_limit;
+        for batch in 0..batches {
+            let mut opts = EnqueueOpts::default();
+            opts.group = group_limit.map(|_| batch.to_string());
+            self.queue.enqueue_batch(&vec![PAYLOAD; jobs], opts).await?;
+        }
+        Ok(self)
+    }
+
+    /// Returns the time in which a worker handles a number of jobs or events.
+    async fn work(
+        &self,
+        jobs: usize,
+        parts: impl FnOnce(Counting) -> Counting,
+    ) -> Result<Duration> {
+        let (stop, begun) = (StopToken::new(), Instant::now());
+        parts(
+            self.store
+                .worker("w", Arc::new(Left(jobs.into(), stop.clone()))),
+        )
+        .run(stop)
+        .await?;
+        Ok(begun.elapsed())
+    }
+}
+
+type Counting = Worker<BoxedEngine, Arc<Left>>;
+
+/// The number of jobs until a worker stops.
+struct Left(AtomicUsize, StopToken);
+
+impl Left {
+    fn one_less(&self) -> Result<Done, Failure> {
+        if self.0.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.1.cancel();
+        }
+        Ok(Done)
+    }
+}
+
+async fn claims(engine: &str) -> Result<()> {
+    print_header(
+        &format!("{engine}: 900 single claims, µs"),
+        &["groups × jobs", "median", "p99", "longest"],
+    );
+    let mut shapes = Vec::new();
+    for (groups, jobs) in [(1, 1000), (1, 100_000), (100, 10), (10_000, 10)] {
+        let fresh = Fresh::new(engine, Policy::default().group_limit(1)).await?;
+        shapes.push((
+            format!("{groups} × {jobs}"),
+            fresh.fill(groups, jobs).await?,
+            Vec::new(),
+        ));
+    }
+    for _ in 0..900 {
+        for (_, fresh, times) in &mut shapes {
+            let begun = Instant::now();
+            let job = fresh.queue.claim_one("w").await?.expect("a job");
+            times.push(begun.elapsed());
+            job.ack().await?;
+        }
+    }
+    for (name, _, mut times) in shapes {
+        let [median, p99, longest] =
+            [0.5, 0.99, 1.0].map(|share| micros(quantile(&mut times, share)));
+        print_row(&[name, median, p99, longest]);
+    }
+    Ok(())
+}
+
+async fn throughput(engine: &str) -> Result<()> {
+    print_header(
+        &format!("{engine}: a worker, 10,000 jobs"),
+        &["slots", "plain, jobs/s", "1,000 groups", "kept", "limited"],
+    );
+    let none = Policy::default();
+    let policies = [
+        none,
+        none.group_limit(1),
+        none.keep_done(Duration::from_secs(3600)),
+        none.limit(1000),
+    ];
+    for slots in [8, 64] {
+        let mut times = policies.map(|_| Vec::new());
+        for _ in 0..ROUNDS {
+            for (policy, times) in policies.iter().zip(&mut times) {
+                let fresh = Fresh::new(engine, *policy).await?.fill(1000, 10).await?;
+                let queue = fresh.queue.clone().typed::<String>();
+                times.push(
+                    fresh
+                        .work(10_000, |worker| {
+                            worker.queue(&queue, slots, async |attempt, _| attempt.state.one_less())
+                        })
+                        .await?,
+                );
+            }
+        }
+        print_ratios(&slots.to_string(), 10_000.0, &mut times);
+    }
+    Ok(())
+}
+
+async fn keyed(engine: &str) -> Result<()> {
+    async fn slow(left: &Left) -> Result<Done, Failure> {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        left.one_less()
+    }
+    print_header(
+        &format!("{engine}: events of 50 keys, 10 ms each"),
+        &[
+            "slots",
+            "serial, events/s",
+            "by key in transactions",
+            "by key",
+        ],
+    );
+    let keys = Vec::from_iter((0..2400).map(|event| (event % 50).to_string()));
+    let events = Vec::from_iter(keys.iter().map(|key| (Some(key.as_str()), 1)));
+    let mut times = [(); 3].map(|()| Vec::new());
+    for kind in [0, 1, 2].repeat(3) {
+        let fresh = Fresh::new(engine, Policy::default()).await?;
+        let (stream, queue) = (
+            fresh.store.stream("events")?,
+            fresh.queue.clone().typed::<i64>(),
+        );
+        stream.publish_batch(&events).await?;
+        // Handlers that run one at a time get an eighth of the events, so that all runs take about as long.
+        let share = if kind == 0 || kind == 1 && engine == "sqlite" {
+            8
+        } else {
+            1
+        };
+        let time = fresh.work(events.len() / share as usize, |worker| match kind {
+            0 => worker.stream(
+                &stream,
+                "serial",
+                async |_: &mut Tx<_>, event: Received<Arc<Left>>, _: i64| slow(&event.state).await,
+            ),
+            1 => worker.stream_by_key_tx(
+                &stream,
+                &queue,
+                8,
+                async |_: &mut Tx<_>, attempt: Attempt<Arc<Left>>, _: i64| {
+                    slow(&attempt.state).await
+                },
+            ),
+            _ => worker.stream_by_key(&stream, &queue, 8, async |attempt, _| {
+                slow(&attempt.state).await
+            }),
+        });
+        times[kind].push(time.await? * share);
+    }
+    print_ratios("8", 2400.0, &mut times);
+    Ok(())
+}
+
+/// Prints the median throughput of the first times, and those of the others as multiples of it.
+fn print_ratios(name: &str, jobs: f64, times: &mut [Vec<Duration>]) {
+    let medians = Vec::from_iter(
+        times
+            .iter_mut()
+            .map(|times| quantile(times, 0.5).as_secs_f64()),
+    );
+    let mut row = vec![name.to_owned(), format!("{:.0}", jobs / medians[0])];
+    row.extend(
+        medians[1..]
+            .iter()
+            .map(|time| format!("{:.2}", medians[0] / time)),
+    );
+    print_row(&row);
+}
+
+/// Counts the done jobs that are still stored after a million, without a sweep in between.
+async fn retention(engine: &str) -> Result<()> {
+    print_header(
+        &format!("{engine}: a retention of one second"),
+        &["jobs", "jobs/s", "done jobs stored at the end"],
+    );
+    for jobs in [250_000_u32, 1_000_000] {
+        let mut fresh =
+            Fresh::new(engine, Policy::default().keep_done(Duration::from_secs(1))).await?;
+        let begun = Instant::now();
+        for _ in 0..jobs / 500 {
+            fresh = fresh.fill(1, 500).await?;
+            fresh
+                .queue
+                .ack_batch(&fresh.queue.claim_batch("w", 500).await?)
+                .await?;
+        }
+        let rate = f64::from(jobs) / begun.elapsed().as_secs_f64();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        print_row(&[
+            jobs.to_string(),
+            format!("{rate:.0}"),
+            fresh.queue.sweep_expired().await?.purged.to_string(),
+        ]);
+    }
+    Ok(())
+}
