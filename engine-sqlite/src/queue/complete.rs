@@ -33,6 +33,18 @@ const KEEP: &str = concat! {
     FROM __alkstore_jobs JOIN __alkstore_policies USING (queue)", held!(), " AND keep_done_s IS NOT NULL"
 };
 
+/// Does the same without outputs for several jobs, with the arguments of [`ACK_MANY`] and the time `?4`.
+static KEEP_MANY: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
+    let head = concat! {
+        "INSERT INTO __alkstore_done_jobs (", shared_columns!(), ", last_error, done_at, kept_until)
+        SELECT ", shared_columns!(), ", last_error, ?4, CAST(?4 + keep_done_s AS INTEGER)
+        FROM (SELECT keep_done_s FROM __alkstore_policies WHERE queue = ?1) CROSS JOIN __alkstore_jobs
+        WHERE keep_done_s IS NOT NULL AND +queue = ?1 AND attempts + released = ?2
+            AND claim_expires_at BETWEEN ?3 AND 9223372036854775807 AND id IN ("
+    };
+    chunked(head, |row| format!("?{}", row + 5), ") RETURNING id")
+});
+
 const PROGRESS: &str = concat! { "UPDATE __alkstore_jobs SET progress = ?5", held!() };
 /// Acks several jobs of one queue with the same number of claims, and returns their ids. Without the `+`
 /// SQLite could search all claims of the queue.
@@ -92,17 +104,18 @@ pub(super) async fn complete_with(
     let mut ended = Vec::new();
     for run in completions.chunk_by(are_similar_acks) {
         let start = all.len();
-        let rest = ack_many(x, time, run, &mut all).await?;
+        let rest = ack_many(x, time, run, false, &mut all).await?;
         for completion in rest {
             all.push(end(x, time, completion).await?);
         }
         if run[0].outcome == Outcome::Done && !all[start..].contains(&true) {
+            all.truncate(start);
             Box::pin(keep(
                 x,
                 time,
                 run,
                 outputs.get(start..).unwrap_or_default(),
-                &mut all[start..],
+                &mut all,
             ))
             .await?;
         }
@@ -128,23 +141,27 @@ async fn keep(
     time: Time,
     acks: &[Completion<'_>],
     outputs: &[Option<&[u8]>],
-    landed: &mut [bool],
+    all: &mut Results<bool>,
 ) -> SqlResult<()> {
-    let mut kept = 0;
-    for (n, (ack, landed)) in zip(acks, landed).enumerate() {
+    let start = all.len();
+    let rest = match outputs {
+        [] => ack_many(x, time, acks, true, all).await?,
+        _ => acks,
+    };
+    for (n, ack) in rest.iter().enumerate() {
         let claim @ [id, queue, claims, at] = held(&ack.claim, time);
         let output = outputs.get(n).copied().flatten();
-        // A single ack has no transaction, so another process may have removed the policy in between.
-        *landed = x
+        let is_kept = x
             .update(
                 KEEP,
                 &[id, queue, claims, at, time.now.into(), output.into()],
             )
-            .await?
-            || x.update(ACK, &claim).await?;
-        kept += i64::from(*landed && ack.unique);
+            .await?;
+        // A single ack has no transaction, so another process may have removed the policy in between.
+        all.push(is_kept || x.update(ACK, &claim).await?);
     }
-    if kept > 0 {
+    let kept: i64 = all[start..].iter().map(|landed| i64::from(*landed)).sum();
+    if kept > 0 && statements(acks) == Statements::Several {
         // More than were added, so that a backlog shrinks.
         x.execute(
             PURGE_DONE.end,
@@ -178,13 +195,20 @@ async fn ack_many<'r, 'c>(
     x: &mut Executor<'_>,
     time: Time,
     mut run: &'r [Completion<'c>],
+    keeps: bool,
     all: &mut Results<bool>,
 ) -> SqlResult<&'r [Completion<'c>]> {
-    while run.len() >= FEWEST_ACKS {
-        let (sql, size) = chunk(&ACK_MANY, run.len());
+    let (statements, fewest) = if keeps {
+        (&KEEP_MANY, 2)
+    } else {
+        (&ACK_MANY, FEWEST_ACKS)
+    };
+    while run.len() >= fewest {
+        let (sql, size) = chunk(statements, run.len());
         let (acks, rest) = run.split_at(size);
         let [_, queue, claims, at] = held(&run[0].claim, time);
         let mut values = vec![queue, claims, at];
+        values.extend(keeps.then_some(Value::Int(time.now)));
         values.extend(acks.iter().map(|ack| Value::Int(ack.claim.id)));
         let mut acked: Vec<i64> = x.rows(sql, &values, |row| row.get(0)).await?;
         all.extend(acks.iter().map(|ack| {

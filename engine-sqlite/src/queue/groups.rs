@@ -27,6 +27,9 @@ macro_rules! of_group {
 
 pub(super) const CHECK: &str =
     "INSERT OR IGNORE INTO __alkstore_group_checks VALUES (?1, ?2, ?3, ?4)";
+/// Raises the version to the revision of groups. A trigger would cost each check, or each insert of a job.
+pub(super) const RAISE_VERSION: &str =
+    "UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7";
 const JOIN: &str = "UPDATE __alkstore_jobs SET group_key = ?2, place = ?3 WHERE id = ?1";
 const DUE: &str =
     "SELECT group_key FROM __alkstore_group_checks INDEXED BY __alkstore_group_checks_due
@@ -51,7 +54,8 @@ const DELAYED: &str = concat! {
     "SELECT joins_at, coalesce(place, id), id", of_group!(),
     "joins_at > -9223372036854775808 ORDER BY joins_at, coalesce(place, id) LIMIT +?3"
 };
-const OPEN: &str = "UPDATE __alkstore_jobs AS job SET claim_expires_at = 'opened', joins_at = NULL, opened_at = ?2,
+/// With `OR FAIL` SQLite does not copy the pages that a statement changes. The claim rolls back as a whole.
+const OPEN: &str = "UPDATE OR FAIL __alkstore_jobs AS job SET claim_expires_at = 'opened', joins_at = NULL, opened_at = ?2,
     turn = 1 + coalesce((SELECT max(turn) FROM __alkstore_jobs
         WHERE queue = job.queue AND priority = job.priority AND turn IS NOT NULL), 0)
     WHERE id = ?1";

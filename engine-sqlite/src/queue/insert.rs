@@ -151,6 +151,7 @@ async fn insert_grouped(
     now: i64,
     jobs: &[NewJob<'_>],
 ) -> SqlResult<Results<i64>> {
+    x.execute(groups::RAISE_VERSION, &[]).await?;
     let (mut ids, mut checked) = (Results::with_capacity(jobs.len()), None);
     for job in jobs {
         let (group, place) = groups::columns(job.group_and_headers().0);

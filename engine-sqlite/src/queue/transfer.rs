@@ -100,20 +100,11 @@ pub(crate) async fn import_job(x: &mut Executor<'_>, job: &Job) -> SqlResult<()>
         values.extend(values![job.claim_expires_at, job.progress.as_deref()]);
         x.execute(IMPORT_LIVE, &values).await?;
     }
-    match job.group.as_deref() {
-        Some(group) if job.state == JobState::Waiting => {
-            groups::join(x, job.id, group, job.place).await?
-        }
-        // It raises the version.
-        Some(group) if job.state != JobState::Done => {
-            _ = x
-                .execute(
-                    groups::CHECK,
-                    &values![&*job.queue, group, groups::AT_ONCE, job.created_at],
-                )
-                .await?
-        }
-        _ => {}
+    if job.group.is_some() || job.state == JobState::Done {
+        x.execute(groups::RAISE_VERSION, &[]).await?;
+    }
+    if let (Some(group), JobState::Waiting) = (&job.group, job.state) {
+        groups::join(x, job.id, group, job.place).await?;
     }
     Ok(())
 }

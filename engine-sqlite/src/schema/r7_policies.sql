@@ -40,7 +40,6 @@ CREATE TABLE __alkstore_group_checks (
     PRIMARY KEY (queue, group_key, due_at)
 ) WITHOUT ROWID;
 CREATE INDEX __alkstore_group_checks_due ON __alkstore_group_checks (queue, due_at, since);
-CREATE TRIGGER __alkstore_group_used AFTER INSERT ON __alkstore_group_checks BEGIN {raise_version}; END;
 
 -- Setting the group of a job makes it wait there. No trigger relies on a conflict, because the statement that
 -- fires it can override the policy.
@@ -53,25 +52,25 @@ BEGIN
     INSERT INTO __alkstore_group_checks SELECT queue, group_key, joins_at, max(run_at, created_at)
     FROM __alkstore_jobs WHERE id = new.id AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
         WHERE queue = new.queue AND group_key = new.group_key AND due_at = joins_at);
+    {raise_version};
 END;
 CREATE TRIGGER __alkstore_job_leaves_group AFTER UPDATE OF group_key ON __alkstore_jobs
-    WHEN old.group_key IS NOT NULL
+    WHEN old.group_key IS NOT NULL AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
+        WHERE queue = old.queue AND group_key = old.group_key AND due_at = -9223372036854775808)
 BEGIN
-    INSERT INTO __alkstore_group_checks SELECT old.queue, old.group_key, -9223372036854775808, new.created_at
-    WHERE NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
-        WHERE queue = old.queue AND group_key = old.group_key AND due_at = -9223372036854775808);
+    INSERT INTO __alkstore_group_checks VALUES (old.queue, old.group_key, -9223372036854775808, new.created_at);
 END;
-CREATE TRIGGER __alkstore_grouped_job_gone AFTER DELETE ON __alkstore_jobs WHEN old.group_key IS NOT NULL BEGIN
-    INSERT INTO __alkstore_group_checks SELECT old.queue, old.group_key, -9223372036854775808, strftime('%s', 'now')
-    WHERE NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
-        WHERE queue = old.queue AND group_key = old.group_key AND due_at = -9223372036854775808);
+CREATE TRIGGER __alkstore_grouped_job_gone AFTER DELETE ON __alkstore_jobs
+    WHEN old.group_key IS NOT NULL AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
+        WHERE queue = old.queue AND group_key = old.group_key AND due_at = -9223372036854775808)
+BEGIN
+    INSERT INTO __alkstore_group_checks VALUES (old.queue, old.group_key, -9223372036854775808, strftime('%s', 'now'));
 END;
 CREATE TRIGGER __alkstore_grouped_dead_job_gone AFTER DELETE ON __alkstore_dead_jobs
-    WHEN old.group_key IS NOT NULL
+    WHEN old.group_key IS NOT NULL AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
+        WHERE queue = old.queue AND group_key = old.group_key AND due_at = -9223372036854775808)
 BEGIN
-    INSERT INTO __alkstore_group_checks SELECT old.queue, old.group_key, -9223372036854775808, strftime('%s', 'now')
-    WHERE NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
-        WHERE queue = old.queue AND group_key = old.group_key AND due_at = -9223372036854775808);
+    INSERT INTO __alkstore_group_checks VALUES (old.queue, old.group_key, -9223372036854775808, strftime('%s', 'now'));
 END;
 
 CREATE TABLE __alkstore_done_jobs (
@@ -104,5 +103,4 @@ CREATE INDEX __alkstore_done_jobs_kept ON __alkstore_done_jobs (queue, kept_unti
 -- One statement moves a job here, as to dead storage.
 CREATE TRIGGER __alkstore_job_done AFTER INSERT ON __alkstore_done_jobs BEGIN
     DELETE FROM __alkstore_jobs WHERE id = new.id;
-    {raise_version};
 END;
