@@ -51,6 +51,7 @@ mod batch;
 mod builder;
 mod check;
 mod claims;
+mod closures;
 mod consumer;
 mod done;
 mod drain;

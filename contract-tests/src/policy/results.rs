@@ -1,5 +1,5 @@
 use alkstore::worker::Failure;
-use alkstore::{EnqueueOutcome, OnConflict, Tx, Waited};
+use alkstore::{EnqueueOutcome, OnConflict, Waited};
 use futures::future::join_all;
 
 use super::*;
@@ -56,25 +56,25 @@ pub(super) async fn a_handler_sets_the_output<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, keeping()).await else {
         return;
     };
-    fn double(attempt: &Attempt<()>, number: i64) -> Result<Done, Failure> {
+    fn double(attempt: &Attempt<()>, number: i64) -> Result<(), Failure> {
         if number > 0 || attempt.attempts == 1 {
             attempt.output(&(2 * number))?;
         }
         if number == 0 && attempt.attempts == 1 {
             Err("once".into())
         } else {
-            Ok(Done)
+            Ok(())
         }
     }
     let typed = queue.clone().typed();
     let plain = store
         .worker("w", ())
         .queue(&typed, 4, async |attempt, number| double(&attempt, number));
-    let in_tx = store.worker("w", ()).queue_tx(
-        &typed,
-        4,
-        async |_: &mut Tx<H::Engine>, attempt: Attempt<()>, number: i64| double(&attempt, number),
-    );
+    let in_tx = store
+        .worker("w", ())
+        .queue_tx_fn(&typed, 4, async |_, attempt, number| {
+            double(&attempt, number)
+        });
     for worker in [plain, in_tx] {
         let mut ids = queue
             .enqueue_batch(&[0, 1, 2], EnqueueOpts::default())

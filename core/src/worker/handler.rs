@@ -99,6 +99,13 @@ pub enum Outcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Done;
 
+/// A handler may end with `Ok(())`.
+impl From<()> for Outcome {
+    fn from((): ()) -> Self {
+        Self::Done
+    }
+}
+
 impl From<Done> for Outcome {
     fn from(_: Done) -> Self {
         Self::Done
@@ -179,6 +186,15 @@ pub type AttemptResult = Result<Outcome, Failure>;
 
 /// A handler that runs in a transaction. Implemented for functions and async closures with these
 /// arguments: the transaction, the [`Attempt`] or [`Received`] event, and the payload.
+///
+/// A closure must name the types of its arguments, as in `async |tx: &mut Tx<_>, _: Attempt<_>, name: String|`.
+/// Otherwise the compiler asks for type annotations, or finds this implementation "not general enough".
+/// [`Worker::queue_tx_fn`](super::Worker::queue_tx_fn) and [`Worker::stream_fn`](super::Worker::stream_fn) infer them.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a handler for a transaction",
+    label = "write `async |tx: &mut Tx<_>, attempt: {A}, payload: {T}| {{ …; Ok(()) }}`",
+    note = "a function returns `Result<(), alkstore::worker::Failure>`, to which `?` converts every error"
+)]
 pub trait TxHandler<'t, E: Engine, A, T>: Send + Sync {
     /// Result of an attempt.
     type Output: Into<Outcome>;
