@@ -102,7 +102,7 @@ impl Statements {
 /// Maximum number of payload bytes in one step of a sweep or a trim. A step has at least one row.
 pub(crate) const MAX_BYTES_PER_STEP: i64 = 8 << 20;
 
-/// A condition on jobs whose queue has the same hash as the queue `$2`. The indexes begin with this
+/// A condition on jobs whose queue has the same hash as the queue `$2`. Most indexes begin with this
 /// hash, which is compared and moved faster than a name.
 ///
 /// Two queues can share a hash. [`IN_QUEUE`] compares the name too. It does not fit where only the

@@ -264,6 +264,7 @@ fn key_info(row: &PgRow) -> Result<KeyInfo> {
         next.dead_letter_retention_s = get(row, "dead_letter_retention_s")?;
         next.headers = Headers::decode(get::<Option<String>>(row, "headers")?.as_deref());
         next.group = get(row, "group_key")?;
+        next.place = get(row, "place")?;
         info.next_run = Some(next);
     }
     Ok(info)

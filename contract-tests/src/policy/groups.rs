@@ -280,3 +280,65 @@ pub(super) async fn waiting_jobs_are_visible<H: Harness>(h: &H) {
         [3, 1, 1, 0]
     );
 }
+
+/// A batch with keys, a next run and a replaced job are in the order of their first enqueues.
+pub(super) async fn unique_jobs_keep_the_order_of_their_enqueues<H: Harness>(h: &H) {
+    let Some((_, queue)) = open(h, serial()).await else {
+        return;
+    };
+    let unique = async |jobs: &[(&str, i64)]| {
+        queue
+            .enqueue_unique_batch(jobs, of("a"), OnConflict::RunAgain)
+            .await
+            .unwrap()
+    };
+    unique(&[("z", 1), ("y", 0), ("x", 3)]).await;
+    let [first] = claim(&queue, [1]).await;
+    unique(&[("z", 4)]).await;
+    put(&queue, "a", [5]).await;
+    queue.enqueue(&6, of("a").delay(MINUTE)).await.unwrap();
+    h.advance(120);
+    unique(&[("y", 2)]).await;
+    first.ack().await.unwrap();
+    assert_eq!(run_all(&queue).await, [2, 3, 4, 5, 6]);
+}
+
+/// A dead job runs again without its key if a later job of its held group has taken that.
+pub(super) async fn a_held_job_is_requeued_although_its_key_is_taken<H: Harness>(h: &H) {
+    let Some((_, queue)) = open(h, serial().hold_on_dead()).await else {
+        return;
+    };
+    let unique = async |number: i64| {
+        queue
+            .enqueue_unique("key", &number, of("a"), OnConflict::Keep)
+            .await
+            .unwrap()
+            .id
+    };
+    let id = unique(1).await;
+    let [job] = claim(&queue, [1]).await;
+    job.fail(None).await.unwrap();
+    unique(2).await;
+    assert!(queue.requeue(id).await.unwrap().is_some());
+    assert_eq!(run_all(&queue).await, [1, 2]);
+}
+
+/// Claims pass any number of jobs that a transaction is cancelling, and open those before them in a group.
+pub(super) async fn locked_jobs_hold_up_only_those_behind_them<H: Harness>(h: &H) {
+    let Some((store, queue)) = open(h, Policy::default().limit(2)).await else {
+        return;
+    };
+    let plain = queue
+        .enqueue_batch(&Vec::from_iter(1..=41), EnqueueOpts::default())
+        .await
+        .unwrap();
+    let grouped = put(&queue, "a", [42, 43]).await;
+    let mut tx = store.begin_tx().await.unwrap();
+    for id in plain[..40].iter().chain(&grouped[1..]) {
+        tx.cancel_tx("work", *id).await.unwrap();
+    }
+    if !h.concurrent_writers() {
+        tx.commit().await.unwrap();
+    }
+    claim(&queue, [41, 42]).await;
+}

@@ -94,7 +94,8 @@ pub struct Job {
     /// Group of a job that was enqueued with one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// Id by which a requeued job is ordered in its group: the one of its first enqueue.
+    /// Number that orders the job in its group instead of its id, which is from the time of its first enqueue. A job
+    /// has one if it was requeued or replaced, or is the next run of a key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<i64>,
     /// Latest encoded progress of a live job, from this attempt or an earlier one.

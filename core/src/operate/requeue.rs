@@ -145,8 +145,22 @@ impl<E: Engine> Queue<E> {
     /// Requeues dead jobs in one commit and returns the ids of the new ones. Does nothing if a live job has
     /// the key of one of them.
     async fn requeue_dead(&self, ids: &[i64]) -> Result<Vec<i64>> {
+        match self.requeue_with(ids, true).await? {
+            Requeued::As(new) => return Ok(new),
+            Requeued::KeyIsTaken { is_grouped }
+                if is_grouped && self.policy().await?.hold_on_dead => {}
+            Requeued::KeyIsTaken { .. } => return Ok(Vec::new()),
+        }
+        // The job that has the key may wait behind this one, which would hold up the group for ever.
+        Ok(match self.requeue_with(ids, false).await? {
+            Requeued::As(new) => new,
+            Requeued::KeyIsTaken { .. } => Vec::new(),
+        })
+    }
+
+    async fn requeue_with(&self, ids: &[i64], keeps_keys: bool) -> Result<Requeued> {
         if ids.is_empty() {
-            return Ok(Vec::new());
+            return Ok(Requeued::As(Vec::new()));
         }
         let queue = self.shared_name();
         let mut tx = self.store().begin_tx().await?;
@@ -157,7 +171,7 @@ impl<E: Engine> Queue<E> {
         let (mut plain, mut unique) = (Vec::new(), Vec::new());
         for (dead, headers) in dead.iter().zip(&headers) {
             let job = again(queue, dead, headers.as_deref());
-            match &dead.unique_key {
+            match dead.unique_key.as_ref().filter(|_| keeps_keys) {
                 None => plain.push(job),
                 Some(key) => unique.push(UniqueJob {
                     job,
@@ -174,13 +188,20 @@ impl<E: Engine> Queue<E> {
         for enqueued in inserted.await? {
             if enqueued.outcome != EnqueueOutcome::New {
                 tx.rollback().await?;
-                return Ok(Vec::new());
+                return Ok(Requeued::KeyIsTaken {
+                    is_grouped: dead.iter().all(|job| job.group.is_some()),
+                });
             }
             new.push(enqueued.id);
         }
         tx.commit().await?;
-        Ok(new)
+        Ok(Requeued::As(new))
     }
+}
+
+enum Requeued {
+    As(Vec<i64>),
+    KeyIsTaken { is_grouped: bool },
 }
 
 /// Creates the job that runs a dead one again.

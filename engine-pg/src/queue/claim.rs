@@ -147,7 +147,7 @@ fn claim_top(scans: Scans<'_>) -> Statement {
 }
 
 /// Claims any jobs, with the arguments of [`claim_top`]. If fewer are found than wanted, it moves
-/// expired jobs to dead storage. It also returns each of those whose key has a next run.
+/// expired jobs to dead storage. It also returns each of those whose end must wake the queue.
 fn claim(scans: Scans<'_>) -> Statement {
     let schema = scans.schema;
     let (is_ready, is_paused) = (candidates::is_ready(), is_paused(schema));

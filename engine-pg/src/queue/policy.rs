@@ -79,7 +79,7 @@ pub(crate) fn complete_functions(sql: &str) -> String {
         ("{claims}", claims(schema)),
         ("{has_groups}", has_groups(schema)),
         ("{has_others}", candidates::has_others(scans)),
-        ("{candidates}", candidates::candidates(scans, "allowed")),
+        ("{candidates}", candidates::candidates(scans, "reach")),
         ("{ready}", candidates::ready(schema)),
         ("{is_ready}", candidates::is_ready()),
     ];

@@ -69,7 +69,8 @@ pub(super) fn insert_unique(schema: &str, channel: &str) -> Statement {
     let changed = "EXISTS (SELECT FROM inserted WHERE (result).wakes)";
     let notify = notify_if(channel, changed, "$19::text[]");
     let wait = set_lock_timeout(20);
-    // All batches lock their keys in one order, so that they do not deadlock.
+    // All batches lock their keys in one order, so that they do not deadlock. Grouped jobs must get their ids in
+    // the given order instead: a deadlock of two such batches ends with a lock timeout, and is retried.
     let text = format!(
         "WITH given AS MATERIALIZED (
              SELECT * FROM unnest(
@@ -82,7 +83,7 @@ pub(super) fn insert_unique(schema: &str, channel: &str) -> Statement {
                  backoff, retention, backoff_max, headers, group_key, place, ordinal
              ) CROSS JOIN (SELECT {NOW} AS now) AS clock
              WHERE {wait}
-             ORDER BY queue COLLATE \"C\", key COLLATE \"C\", ordinal
+             ORDER BY CASE WHEN group_key IS NOT NULL THEN ordinal END, queue COLLATE \"C\", key COLLATE \"C\", ordinal
          ),
          inserted AS MATERIALIZED (
              SELECT ordinal, {schema}.insert_keyed(

@@ -1,13 +1,31 @@
 -- The functions of groups. Each change to a group inserts a check in its own transaction. A claim deletes the
 -- checks that it sees, and reads their groups in a later statement, so it misses no change.
 
--- Raises the version for the first grouped or done job. It leaves that to another transaction that is at it,
--- because no enqueue waits for another.
+-- Raises the version for the first grouped or done job. A check without a queue has a deferred trigger do it, so
+-- that the row of the version is locked only during the commit.
 CREATE OR REPLACE FUNCTION {schema}.require_policies() RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
-    UPDATE {schema}.schema_version SET version = 10
-    WHERE version = (SELECT version FROM {schema}.schema_version WHERE version < 10 FOR UPDATE SKIP LOCKED);
+    IF EXISTS (SELECT FROM {schema}.schema_version WHERE version < 10) THEN
+        INSERT INTO {schema}.group_checks VALUES ('', gen_random_uuid(), 0, 0);
+    END IF;
     RETURN true;
+END
+{quote};
+CREATE OR REPLACE FUNCTION {schema}.raise_for_groups() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
+BEGIN
+    UPDATE {schema}.schema_version SET version = 10 WHERE version < 10;
+    DELETE FROM {schema}.group_checks WHERE queue = '' AND group_key = new.group_key;
+    RETURN NULL;
+END
+{quote};
+REVOKE ALL ON FUNCTION {schema}.raise_for_groups() FROM PUBLIC;
+DO {quote}
+BEGIN
+    CREATE CONSTRAINT TRIGGER first_group AFTER INSERT ON {schema}.group_checks INITIALLY DEFERRED
+        FOR EACH ROW WHEN (new.queue = '') EXECUTE FUNCTION {schema}.raise_for_groups();
+EXCEPTION WHEN duplicate_object THEN
+    NULL;
 END
 {quote};
 
@@ -83,7 +101,7 @@ BEGIN
             SELECT *, bool_and((
                 SELECT (jobs.group_key, jobs.joins_at) = (name, next.joins_at) FROM {schema}.jobs
                 WHERE jobs.id = next.id FOR NO KEY UPDATE SKIP LOCKED
-            ) IS TRUE) OVER (PARTITION BY name) AS is_free
+            ) IS TRUE) OVER (PARTITION BY name ORDER BY nth) AS is_free
             FROM next WHERE joins_at <= now
         ), turns AS MATERIALIZED (
             -- The first jobs of all groups come before the second ones.
@@ -96,12 +114,12 @@ BEGIN
             -- A clock that was ahead may have used up the check of a delayed job.
             INSERT INTO {schema}.group_checks
             SELECT of_queue, name, joins_at, greatest(joins_at, now) FROM next
-            WHERE (joins_at > now OR nth = 128) AND (
+            WHERE (joins_at > now OR nth = 128 AND id IN (SELECT job FROM turns)) AND (
                 SELECT true FROM {schema}.group_checks
                 WHERE queue = of_queue AND group_key = name AND due_at = joins_at ORDER BY id LIMIT 1
             ) IS NULL
         )
-        SELECT count(*) FILTER (WHERE is_free), blocked || array_agg(name) FILTER (WHERE NOT is_free AND nth = 1)
+        SELECT count(*) FILTER (WHERE is_free), blocked || array_agg(DISTINCT name) FILTER (WHERE NOT is_free)
         INTO opened, blocked FROM locked;
         wanted := wanted - opened;
         EXIT WHEN wanted <= -128 OR greatest(cardinality(due), opened) < 128;

@@ -10,6 +10,7 @@ DECLARE
     next_job bigint;
     next_run_at bigint;
     next_group text;
+    next_place bigint;
 BEGIN
     DELETE FROM {schema}.unique_keys
     WHERE queue = end_key.queue AND key = end_key.key AND job = end_key.job
@@ -43,9 +44,9 @@ BEGIN
         expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
         dead_letter_retention_s, headers
     FROM run
-    RETURNING run_at, (SELECT group_key FROM run) INTO next_run_at, next_group;
+    RETURNING run_at, (SELECT group_key FROM run), (SELECT place FROM run) INTO next_run_at, next_group, next_place;
     IF next_group IS NOT NULL THEN
-        PERFORM {schema}.join_group(next_job, next_group, NULL);
+        PERFORM {schema}.join_group(next_job, next_group, next_place);
     END IF;
     IF next_run_at < now THEN
         PERFORM nextval({late_jobs});
@@ -152,7 +153,7 @@ BEGIN
                 attempts = 0, released = released + attempts, last_error = NULL,
                 claimed_at = NULL,
                 claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL, progress = NULL,
-                place = CASE group_key WHEN new_group THEN place END
+                place = CASE group_key WHEN new_group THEN coalesce(place, id) END
             WHERE id = taken.job AND {is_unclaimed} AND group_key IS NOT DISTINCT FROM live.group_key;
             CONTINUE WHEN NOT FOUND;
             IF live.group_key IS NOT NULL THEN
@@ -181,10 +182,11 @@ BEGIN
             WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
             DELETE FROM {schema}.next_runs
             WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
-            INSERT INTO {schema}.next_runs (group_key, queue, key, payload, priority, run_at, created_at,
+            INSERT INTO {schema}.next_runs (group_key, place, queue, key, payload, priority, run_at, created_at,
                 expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
                 dead_letter_retention_s, headers)
-            VALUES (new_group, queue, key, payload, priority, run_at, now,
+            VALUES (new_group, CASE WHEN new_group IS NOT NULL THEN nextval({job_ids}) END,
+                queue, key, payload, priority, run_at, now,
                 expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
                 dead_letter_retention_s, headers);
             outcome := 'will_run_again';

@@ -56,6 +56,7 @@ DECLARE
     now_us numeric;
     first_us numeric;
     allowed bigint := least(totals[cardinality(totals)], 1000000);
+    reach bigint;
     others bigint[];
     picked bigint[] := '{}';
 BEGIN
@@ -99,19 +100,20 @@ BEGIN
     END IF;
     PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
 
-    IF allowed > 0 THEN
-        -- Each list has spare jobs, in case transactions lock some.
+    -- Each further round looks past jobs that transactions have locked.
+    reach := allowed + 2;
+    WHILE cardinality(picked) < allowed AND reach < 8 * allowed + 100000 LOOP
         IF state.has_others THEN
-            others := ARRAY(WITH RECURSIVE {candidates} SELECT id FROM candidates LIMIT allowed + 16);
+            others := ARRAY(WITH RECURSIVE {candidates} SELECT id FROM candidates LIMIT reach);
         ELSE
-            others := ARRAY(SELECT id FROM {ready} ORDER BY priority DESC, run_at, id LIMIT allowed + 16);
+            others := ARRAY(SELECT id FROM {ready} ORDER BY priority DESC, run_at, id LIMIT reach);
         END IF;
         picked := ARRAY(
             SELECT merged.id FROM (
                 SELECT id, priority, run_at, 0 AS turn FROM {schema}.jobs WHERE id = ANY (others)
                 UNION ALL
                 (SELECT id, priority, opened_at, turn FROM {schema}.jobs
-                WHERE queue = of_queue AND turn IS NOT NULL ORDER BY priority DESC, turn LIMIT allowed + 16)
+                WHERE queue = of_queue AND turn IS NOT NULL ORDER BY priority DESC, turn LIMIT reach)
                 ORDER BY priority DESC, run_at, turn, id
             ) AS merged CROSS JOIN LATERAL (
                 SELECT FROM {schema}.jobs
@@ -121,7 +123,11 @@ BEGIN
             ) AS locked
             LIMIT allowed
         );
-    END IF;
+        IF cardinality(picked) < allowed AND cardinality(others) < reach THEN
+            EXIT WHEN NOT EXISTS (SELECT FROM {schema}.jobs WHERE queue = of_queue AND turn IS NOT NULL OFFSET reach);
+        END IF;
+        reach := 8 * reach;
+    END LOOP;
     IF picked <> '{}' THEN
         RETURN QUERY WITH positions AS MATERIALIZED (
             SELECT jsonb_object_agg(id, nth - 1) AS of_id FROM unnest(picked) WITH ORDINALITY AS pick (id, nth)

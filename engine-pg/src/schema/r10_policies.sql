@@ -26,7 +26,7 @@ ALTER TABLE {schema}.jobs ADD group_key text COLLATE "C", ADD place bigint,
     ADD opened_at bigint, ADD turn bigint,
     ADD progress bytea;
 ALTER TABLE {schema}.dead_jobs ADD group_key text COLLATE "C", ADD place bigint;
-ALTER TABLE {schema}.next_runs ADD group_key text COLLATE "C";
+ALTER TABLE {schema}.next_runs ADD group_key text COLLATE "C", ADD place bigint;
 CREATE INDEX jobs_groups ON {schema}.jobs (queue, group_key, joins_at, coalesce(place, id))
     WHERE group_key IS NOT NULL;
 CREATE INDEX jobs_turns ON {schema}.jobs (queue, priority DESC, turn) WHERE turn IS NOT NULL;

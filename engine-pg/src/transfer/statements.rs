@@ -148,8 +148,9 @@ impl Statements {
         let next_runs = Table {
             name: "next_runs",
             key: "queue, key",
-            columns: &format!("{next}, key, group_key"),
-            values: &format!("{next}, unique_key, \"group\"").replace("headers", "stored_headers"),
+            columns: &format!("{next}, key, group_key, place"),
+            values: &format!("{next}, unique_key, \"group\", place")
+                .replace("headers", "stored_headers"),
             ..jobs
         };
         let plain = |name, key, columns, fields| Table {
@@ -244,7 +245,7 @@ fn set_last_ids(schema: &str) -> Statement {
 fn keys(schema: &str) -> Statement {
     let text = format!(
         "SELECT keys.*, payload, priority, run_at, max_attempts, created_at, expires_at,
-             visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, group_key
+             visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, group_key, place
         FROM {schema}.unique_keys AS keys LEFT JOIN {schema}.next_runs USING (queue, key)
          WHERE (queue, key) > ($1, $2) ORDER BY queue, key LIMIT $3"
     );

@@ -87,3 +87,15 @@ async fn a_thousand_callers_wait_without_a_connection() -> alkstore::Result<()> 
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn the_version_is_raised_although_an_earlier_first_use_rolls_back() -> alkstore::Result<()> {
+    let database = database();
+    let (store, opts) = (open(&database).await, EnqueueOpts::default().group("a"));
+    let mut tx = store.begin_tx().await?;
+    tx.enqueue_tx("work", opts.clone(), &1).await?;
+    soon(queue(&store, "work").enqueue(&2, opts)).await?;
+    tx.rollback().await?;
+    assert_eq!(store.stats().await?.facts["schema_version"], 10);
+    Ok(())
+}

@@ -30,7 +30,8 @@ pub(super) const CHECK: &str =
 /// Raises the version to the revision of groups. A trigger would cost each check, or each insert of a job.
 pub(super) const RAISE_VERSION: &str =
     "UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7";
-const JOIN: &str = "UPDATE __alkstore_jobs SET group_key = ?2, place = ?3 WHERE id = ?1";
+const JOIN: &str =
+    "UPDATE __alkstore_jobs SET group_key = ?2, place = coalesce(?3, place) WHERE id = ?1";
 const DUE: &str =
     "SELECT group_key FROM __alkstore_group_checks INDEXED BY __alkstore_group_checks_due
     WHERE queue = ?1 AND due_at <= ?2 ORDER BY due_at, since LIMIT +?3";

@@ -17,8 +17,8 @@ pub(super) const TAKE_KEY: &str =
 pub(super) const DROP_NEXT_RUN: &str =
     "DELETE FROM __alkstore_next_runs WHERE queue = ?1 AND unique_key = ?2";
 pub(super) const START_NEXT_RUN: &str = concat! {
-    "INSERT INTO __alkstore_jobs (", inserted_columns!(), ", id)
-     SELECT ", inserted_columns!(), ", ", new_id!(), " FROM __alkstore_next_runs
+    "INSERT INTO __alkstore_jobs (", inserted_columns!(), ", place, id)
+    SELECT ", inserted_columns!(), ", place, ", new_id!(), " FROM __alkstore_next_runs
      WHERE queue = ?1 AND unique_key = ?2"
 };
 /// Selects the keys whose jobs have ended, their `unique_for_s`, and that and the group of the runs that

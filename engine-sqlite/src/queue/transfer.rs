@@ -38,7 +38,7 @@ const KEYS: &str =
      LEFT JOIN __alkstore_next_runs n ON n.queue = k.queue AND n.unique_key = k.key
      WHERE (k.queue, k.key) > (?1, ?2) ORDER BY k.queue, k.key LIMIT ?3";
 const NEXT_RUN: &str = "SELECT priority, run_at, max_attempts, created_at, expires_at,
-         visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, backoff_max_s, headers, group_key
+         visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, backoff_max_s, headers, group_key, place
     FROM __alkstore_next_runs WHERE queue = ?1 AND unique_key = ?2";
 const IMPORT_KEY: &str = "INSERT OR REPLACE INTO __alkstore_unique_keys
          (queue, key, job, unique_for_s, free_at) VALUES (?1, ?2, ?3, ?4, ?5)";
@@ -156,6 +156,7 @@ fn next_run(queue: &str, row: &Row<'_>) -> SqlResult<Job> {
     job.dead_letter_retention_s = row.get(7)?;
     job.backoff_max_s = row.get(9)?;
     job.group = row.get(11)?;
+    job.place = row.get(12)?;
     job.headers = Headers::decode(row.get::<Option<String>>(10)?.as_deref());
     Ok(job)
 }
@@ -182,7 +183,8 @@ pub(crate) async fn import_key(x: &mut Executor<'_>, info: &KeyInfo) -> SqlResul
             headers.as_deref(),
             key,
             info.unique_for_s,
-            next.group.as_deref()
+            next.group.as_deref(),
+            next.place
         ];
         x.execute(super::unique::SET_NEXT_RUN, &next).await?;
     }

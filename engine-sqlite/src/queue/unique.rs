@@ -24,11 +24,11 @@ pub(super) const REPLACE: &str = "UPDATE __alkstore_jobs SET priority = ?2, run_
          headers = ?12, released = released + attempts, attempts = 0, claimed_at = NULL,
          last_error = NULL,
     claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL, group_key = ?15,
-    place = CASE group_key WHEN ?15 THEN place END
+    place = CASE group_key WHEN ?15 THEN coalesce(place, id) END
      WHERE id = ?14 AND queue = ?1 AND unique_key = ?13";
 pub(super) const SET_NEXT_RUN: &str = concat! {
-    "INSERT OR REPLACE INTO __alkstore_next_runs (", inserted_columns!(), ", unique_for_s, group_key)
-    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_next_runs (", inserted_columns!(), ", unique_for_s, group_key, place)
+    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 };
 
 /// The job that has a key.
@@ -123,7 +123,7 @@ async fn resolve(
             Ok(EnqueueOutcome::Replaced)
         }
         OnConflict::RunAgain if holder.is_processing => {
-            values.extend(values![new.unique_for_s, group]);
+            values.extend(values![new.unique_for_s, group, None::<i64>]);
             x.execute(SET_NEXT_RUN, &values).await?;
             Ok(EnqueueOutcome::WillRunAgain)
         }

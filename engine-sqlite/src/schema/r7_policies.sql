@@ -26,6 +26,7 @@ ALTER TABLE __alkstore_jobs ADD COLUMN progress BLOB;
 ALTER TABLE __alkstore_dead_jobs ADD COLUMN group_key TEXT;
 ALTER TABLE __alkstore_dead_jobs ADD COLUMN place INTEGER;
 ALTER TABLE __alkstore_next_runs ADD COLUMN group_key TEXT;
+ALTER TABLE __alkstore_next_runs ADD COLUMN place INTEGER;
 CREATE INDEX __alkstore_jobs_groups ON __alkstore_jobs (queue, group_key, joins_at, coalesce(place, id))
     WHERE group_key IS NOT NULL;
 CREATE INDEX __alkstore_jobs_turns ON __alkstore_jobs (queue, priority DESC, turn) WHERE turn IS NOT NULL;
@@ -71,6 +72,16 @@ CREATE TRIGGER __alkstore_grouped_dead_job_gone AFTER DELETE ON __alkstore_dead_
         WHERE queue = old.queue AND group_key = old.group_key AND due_at = -9223372036854775808)
 BEGIN
     INSERT INTO __alkstore_group_checks VALUES (old.queue, old.group_key, -9223372036854775808, strftime('%s', 'now'));
+END;
+
+-- A next run gets its id later, so its place is behind the newest job.
+CREATE TRIGGER __alkstore_grouped_next_run AFTER INSERT ON __alkstore_next_runs
+    WHEN new.group_key IS NOT NULL AND new.place IS NULL
+BEGIN
+    UPDATE __alkstore_next_runs
+    SET place = (SELECT max(coalesce((SELECT max(id) FROM __alkstore_jobs), 0), id) FROM __alkstore_last_job)
+    WHERE queue = new.queue AND unique_key = new.unique_key;
+    {raise_version};
 END;
 
 CREATE TABLE __alkstore_done_jobs (

@@ -13,6 +13,10 @@ BEGIN
         visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key,
         NULL, NULL, NULL, group_key
     FROM __alkstore_next_runs WHERE queue = new.queue AND unique_key = new.unique_key;
+    UPDATE __alkstore_jobs
+    SET place = (SELECT place FROM __alkstore_next_runs WHERE queue = new.queue AND unique_key = new.unique_key)
+    WHERE id = (SELECT max(id) FROM __alkstore_jobs)
+        AND EXISTS (SELECT 1 FROM __alkstore_next_runs WHERE queue = new.queue AND unique_key = new.unique_key);
     UPDATE __alkstore_unique_keys SET job = (SELECT max(id) FROM __alkstore_jobs), free_at = NULL,
         unique_for_s = (SELECT unique_for_s FROM __alkstore_next_runs
             WHERE queue = new.queue AND unique_key = new.unique_key)
@@ -60,7 +64,7 @@ BEGIN
         backoff_max_s = new.backoff_max_s, dead_letter_retention_s = new.dead_letter_retention_s,
         headers = new.headers, released = released + attempts, attempts = 0, claimed_at = NULL,
         last_error = NULL, claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL,
-        group_key = new.group_key, place = CASE group_key WHEN new.group_key THEN place END
+        group_key = new.group_key, place = CASE group_key WHEN new.group_key THEN coalesce(place, id) END
     WHERE new.on_conflict <> 'keep' AND typeof(claim_expires_at) <> 'integer'
         AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
     INSERT INTO __alkstore_replaced_job

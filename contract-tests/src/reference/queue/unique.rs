@@ -86,7 +86,9 @@ impl Work<'_> {
             }
             (OnConflict::Replace, _) => EnqueueOutcome::Kept,
             (OnConflict::RunAgain, _) => {
-                let next = (self.rules.new_job(0, &new.job), new.unique_for_s);
+                let mut job = self.rules.new_job(0, &new.job);
+                job.place = job.group.as_ref().map(|_| self.state.last_job);
+                let next = (job, new.unique_for_s);
                 if let Some(taken) = self.state.keys.get_mut(&name)
                     && !rules.breaks(Fault::NextRunLost)
                 {
@@ -123,7 +125,10 @@ impl Work<'_> {
         let mut job = rules.new_job(id, &new.job);
         if let Some(old) = self.state.jobs.get(&id) {
             job.claims = old.claims;
-            job.place = old.place.filter(|_| job.group == old.group);
+            job.place = old
+                .place
+                .or(Some(id))
+                .filter(|_| job.group.is_some() && job.group == old.group);
             self.state.opened.remove(&id);
             if rules.breaks(Fault::ReplaceKeepsPayload) {
                 job.payload.clone_from(&old.payload);
