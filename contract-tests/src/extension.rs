@@ -40,6 +40,8 @@ pub enum Extension {
     Policies,
     /// The offset of a consumer can be moved back.
     Rewind,
+    /// The numbers of attempts are stored by minute and by worker.
+    Activity,
 }
 
 impl Extension {

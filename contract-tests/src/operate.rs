@@ -1,5 +1,6 @@
 //! Operating: lists, dead jobs, paused queues and statistics.
 
+mod activity;
 mod dead;
 mod lists;
 mod pause;
@@ -7,6 +8,7 @@ mod stats;
 
 use alkstore::{Engine, EnqueueOpts, JobState, Queue, QueueOpts, Store};
 
+use activity::*;
 use dead::*;
 use lists::*;
 use pause::*;
@@ -38,6 +40,12 @@ alkstore_macros::cases! {
     counts_end_at_their_limit,
     statistics_have_the_lag_of_consumers,
     a_closed_store_has_no_statistics,
+
+    a_worker_records_its_activity_at_its_stop,
+    concurrent_records_of_activity_add_up,
+    activity_keeps_the_latest_workers,
+    old_activity_is_deleted,
+    activity_is_not_copied_and_prevents_no_import,
 }
 
 fn queue<E: Engine>(store: &Store<E>) -> Queue<E> {

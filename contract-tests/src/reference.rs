@@ -19,6 +19,7 @@
 //! # Ok(()) }
 //! ```
 
+mod activity;
 mod backend;
 mod batch;
 mod database;

@@ -57,6 +57,63 @@ async fn an_idle_worker_makes_no_calls() {
     assert_eq!(run.await.unwrap().unwrap().done, 0);
 }
 
+/// Activity costs a call in about ten seconds of work, none after it, and none if it is switched off.
+#[tokio::test(start_paused = true)]
+async fn activity_is_recorded_in_aggregate() {
+    for records in [true, false] {
+        let database = Database::on_tokio_time();
+        let store = process(&database);
+        let jobs = queue(&store, "work");
+        let worker = store.worker("w", ()).record_activity(records);
+        let (stop, run) = start(worker.queue(&jobs, 4, async |_, _| Ok(Done)));
+        for round in 1..=2 {
+            jobs.enqueue_batch(&[0; 100], EnqueueOpts::default())
+                .await
+                .unwrap();
+            sleep(Duration::from_secs(5)).await;
+            let before = database.calls();
+            sleep(Duration::from_secs(50)).await;
+            assert_eq!(database.calls() - before, u64::from(records));
+            let done = store
+                .activity()
+                .await
+                .unwrap()
+                .pop()
+                .map(|queue| queue.last_hour().done);
+            assert_eq!(done, records.then_some(100 * round));
+        }
+        let before = database.calls();
+        stop.cancel();
+        run.await.unwrap().unwrap();
+        assert_eq!(database.calls(), before);
+    }
+}
+
+/// A record that fails is dropped, and one that hangs delays the stop by two seconds.
+#[tokio::test(start_paused = true)]
+async fn a_failed_record_of_activity_harms_nothing() {
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let jobs = queue(&store, "work");
+    let (stop, run) = start(store.worker("w", ()).queue(&jobs, 1, async |_, _| Ok(Done)));
+    for connectivity in [
+        Connectivity::Failing { transient: false },
+        Connectivity::Up,
+        Connectivity::Silent,
+    ] {
+        database.set_connectivity(Connectivity::Up);
+        jobs.enqueue(&0, EnqueueOpts::default()).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        database.set_connectivity(connectivity);
+        sleep(Duration::from_secs(10)).await;
+    }
+    stop.cancel();
+    let ended = tokio::time::timeout(Duration::from_millis(2100), run).await;
+    assert_eq!(ended.expect("it ends").unwrap().unwrap().done, 3);
+    database.set_connectivity(Connectivity::Up);
+    assert_eq!(store.activity().await.unwrap()[0].last_hour().done, 1);
+}
+
 /// A delayed job starts when its second begins.
 #[tokio::test(start_paused = true)]
 async fn a_delayed_job_starts_on_time() {

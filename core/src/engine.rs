@@ -18,6 +18,7 @@
 //!   gives an empty result.
 //! - After [`Backend::close`] the store calls no other method.
 
+mod activity;
 pub(crate) mod backend;
 pub(crate) mod batch;
 mod job;
@@ -42,6 +43,7 @@ pub use crate::policy::pace::Pace;
 pub use crate::runtime::{LONGEST_WAIT, check_runtime, current_runtime, locked};
 pub use crate::telemetry::log_deaths;
 pub use crate::wake::{Topic, TopicKind, TopicSet, WakeHub};
+pub use activity::{ActivityRow, AttemptCounts};
 pub(crate) use backend::only;
 pub use backend::{
     Backend, EXPORT_PAGE_BYTES, MAX_PER_STEP, Open, Results, Scope, Transaction, scheme,

@@ -117,14 +117,16 @@ pub use boxed::{BoxedEngine, BoxedTx};
 pub use deprecated::OnConnection;
 pub use drivers::Drivers;
 pub use engine::{
-    CatchUp, ConsumerInfo, Engine, EnqueueOutcome, Enqueued, HeldGroup, Job, JobState, LockInfo,
-    Migrate, Migration, OnConflict, Open, Record, ScheduleInfo, StreamEvent, StreamInfo, Swept,
+    AttemptCounts, CatchUp, ConsumerInfo, Engine, EnqueueOutcome, Enqueued, HeldGroup, Job,
+    JobState, LockInfo, Migrate, Migration, OnConflict, Open, Record, ScheduleInfo, StreamEvent,
+    StreamInfo, Swept,
 };
 pub use error::{CodecError, DatabaseError, Error, Result, StoreClosed};
 pub use headers::Headers;
 pub use lock::Lock;
 pub use lock::held::HeldLock;
 pub use name::{LISTENER_RECONNECTED, MAX_NAME_BYTES, RESERVED_PREFIX, SCHEDULER_LOCK};
+pub use operate::activity::{QueueActivity, WorkerActivity};
 pub use operate::jobs::{JobCursor, JobPage};
 pub use operate::stats::{ConsumerStats, Count, QueueStats, Stats, StreamStats};
 pub use options::{EnqueueOpts, QueueOpts, ScheduleOpts};

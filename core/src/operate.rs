@@ -1,6 +1,7 @@
 //! Operating a service: its jobs and dead letters, paused queues, and the state of everything that is
 //! stored.
 
+pub(crate) mod activity;
 pub(crate) mod jobs;
 mod lists;
 pub(crate) mod requeue;

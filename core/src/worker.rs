@@ -46,6 +46,7 @@
 //! | the process dies | its jobs are ready again after their lease |
 //! | a job kills the process each time | it becomes a dead letter; the jobs beside it run apart and survive |
 
+mod activity;
 mod attempt;
 mod batch;
 mod builder;

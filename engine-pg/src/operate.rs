@@ -1,11 +1,13 @@
 //! Lists, paused queues and facts in SQL.
 
+mod activity;
+
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use alkstore::engine::{
-    ConsumerInfo, HeldGroup, JobCounts, JobList, JobPosition, LockInfo, Operate, PolicyCounts,
-    PolicyList, ScheduleInfo, StreamInfo, Topic,
+    ActivityRow, AttemptCounts, ConsumerInfo, HeldGroup, JobCounts, JobList, JobPosition, LockInfo,
+    Operate, PolicyCounts, PolicyList, ScheduleInfo, StreamInfo, Topic,
 };
 use alkstore::{Job, Result};
 use sqlx::postgres::PgRow;
@@ -22,6 +24,7 @@ use crate::statement::{Arguments, Scope, Statement};
 /// The statements of this mechanism.
 #[derive(Debug)]
 pub(crate) struct Statements {
+    activity: activity::Statements,
     ping: Statement,
     facts: Statement,
     pause: Statement,
@@ -53,6 +56,7 @@ impl Statements {
              RETURNING \"offset\" > 0 OR registered AS existed"
         );
         Self {
+            activity: activity::Statements::new(schema),
             ping: Statement::reading("checking the database", "SELECT 1".to_owned()),
             facts: facts(schema, name),
             pause: Statement::new("pausing a queue", pause),
@@ -322,6 +326,14 @@ impl Operate for Postgres {
     async fn list_schedules(&self, after: &str, limit: i64) -> Result<Vec<ScheduleInfo>> {
         let schedules = &self.inner().statements.operate.schedules;
         self.list(schedules, after, limit, row::read).await
+    }
+
+    async fn record_activity(&self, worker: &str, queues: &[(&str, AttemptCounts)]) -> Result<()> {
+        self.add_activity(worker, queues).await
+    }
+
+    async fn list_activity(&self, limit: i64) -> Result<Vec<ActivityRow>> {
+        self.read_activity(limit).await
     }
 }
 

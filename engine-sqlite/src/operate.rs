@@ -1,13 +1,14 @@
 //! Lists, dead jobs, paused queues and facts.
 
+mod activity;
 mod counts;
 mod facts;
 
 use std::collections::BTreeMap;
 
 use alkstore::engine::{
-    ConsumerInfo, HeldGroup, JobCounts, JobList, JobPosition, LockInfo, Operate, PolicyCounts,
-    PolicyList, ScheduleInfo, Scope, StreamInfo, Topic,
+    ActivityRow, AttemptCounts, ConsumerInfo, HeldGroup, JobCounts, JobList, JobPosition, LockInfo,
+    Operate, PolicyCounts, PolicyList, ScheduleInfo, Scope, StreamInfo, Topic,
 };
 use alkstore::{Job, Result};
 use sqlx::SqliteConnection;
@@ -235,6 +236,17 @@ impl Operate for Sqlite {
 
     async fn list_schedules(&self, after: &str, limit: i64) -> Result<Vec<ScheduleInfo>> {
         self.list(row::LIST, after, limit, row::read).await
+    }
+
+    async fn record_activity(&self, worker: &str, queues: &[(&str, AttemptCounts)]) -> Result<()> {
+        let record =
+            async |x: &mut Executor<'_>, now| activity::record(x, now, worker, queues).await;
+        self.database().write("recording activity", record).await
+    }
+
+    async fn list_activity(&self, limit: i64) -> Result<Vec<ActivityRow>> {
+        let list = async |x: &mut Executor<'_>, now| activity::list(x, now, limit).await;
+        self.database().read(LISTING, list).await
     }
 }
 

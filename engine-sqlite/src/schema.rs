@@ -36,6 +36,7 @@ const REVISIONS: &[&str] = &[
         include_str!("schema/r9_sql_checks.sql"),
         include_str!("schema/r9_sql_unique.sql")
     ),
+    include_str!("schema/r10_activity.sql"),
 ];
 
 /// Version of a new database.

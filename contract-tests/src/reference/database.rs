@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::activity::Activity;
 use super::notify::Hubs;
 use super::queue::TakenKey;
 use super::rules::Rules;
@@ -81,6 +82,7 @@ pub(super) struct State {
     /// Time and turn of the opened jobs that no claim has taken since.
     pub(super) opened: BTreeMap<i64, (i64, i64)>,
     pub(super) done: BTreeMap<i64, Job>,
+    pub(super) activity: Activity,
 }
 
 /// One operation: the state that it reads and changes, and its time.

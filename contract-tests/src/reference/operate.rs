@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use alkstore::engine::{
-    ConsumerInfo, HeldGroup, JobCounts, JobList, JobPosition, LockInfo, Operate, PolicyCounts,
-    PolicyList, ScheduleInfo, Scope, StreamInfo, Topic,
+    ActivityRow, AttemptCounts, ConsumerInfo, HeldGroup, JobCounts, JobList, JobPosition, LockInfo,
+    Operate, PolicyCounts, PolicyList, ScheduleInfo, Scope, StreamInfo, Topic,
 };
 use alkstore::{Job, JobState, Result};
 
@@ -214,6 +214,20 @@ impl Operate for Reference {
                     .filter(|schedule| *schedule.name > *after)
                     .cloned(),
             )
+        })
+        .await
+    }
+
+    async fn record_activity(&self, worker: &str, queues: &[(&str, AttemptCounts)]) -> Result<()> {
+        self.write(Scope::AutoCommit, |work| {
+            work.state.activity.record(work.rules.now, worker, queues)
+        })
+        .await
+    }
+
+    async fn list_activity(&self, limit: i64) -> Result<Vec<ActivityRow>> {
+        self.read(Scope::AutoCommit, |work| {
+            work.state.activity.list(work.rules.now, limit)
         })
         .await
     }

@@ -53,6 +53,7 @@ impl Transfer for Reference {
             let state = std::mem::take(&mut *work.state);
             *work.state = State {
                 rows: state.rows,
+                activity: state.activity,
                 streams: state.streams,
                 last_job: state.last_job,
                 last_token: state.last_token,

@@ -6,6 +6,7 @@ use std::future::Future;
 use alkstore_macros::facade;
 use serde::{Deserialize, Serialize};
 
+use crate::engine::activity::{ActivityRow, AttemptCounts};
 use crate::engine::backend::{Backend, Scope};
 use crate::engine::job::Job;
 use crate::engine::policy::{HeldGroup, PolicyCounts, PolicyList};
@@ -336,6 +337,25 @@ pub trait Operate: Backend {
         limit: i64,
     ) -> impl Future<Output = Result<Vec<HeldGroup>>> + Send {
         let _ = (queue, limit);
+        async { Ok(Vec::new()) }
+    }
+
+    /// Adds attempts to two rows of each queue: that of the current minute, and that of the worker. The queues
+    /// are distinct. Then deletes the rows beyond the limits of [`ActivityRow`], possibly in another commit: of
+    /// a queue's workers, this one and the latest others stay. The default does nothing.
+    fn record_activity(
+        &self,
+        worker: &str,
+        queues: &[(&str, AttemptCounts)],
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (worker, queues);
+        async { Ok(()) }
+    }
+
+    /// Returns the latest `limit` rows of minutes and the latest `limit` rows of workers, whatever their age, in
+    /// any order. The default has none.
+    fn list_activity(&self, limit: i64) -> impl Future<Output = Result<Vec<ActivityRow>>> + Send {
+        let _ = limit;
         async { Ok(Vec::new()) }
     }
 }

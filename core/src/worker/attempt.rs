@@ -344,6 +344,9 @@ impl<E: Engine> Claimed<E> {
             );
         }
         self.held.end(end);
+        if let Some(activity) = &self.shared.activity {
+            activity.add(&self.reports.queue, end);
+        }
         telemetry::ended(
             &self.job.queue,
             end.name(),

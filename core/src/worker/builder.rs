@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use tracing::Span;
 
+use super::activity::Unrecorded;
 use super::attempt::Around;
 use super::batch::run_batch;
 use super::check::check;
@@ -56,6 +57,7 @@ impl<E: Engine> Store<E> {
             },
             prefetch: Prefetch::Jobs(0),
             max_backlog: super::forward::DEFAULT_BACKLOG,
+            records_activity: true,
             around: None,
             prepare_span: None,
         }
@@ -78,6 +80,7 @@ pub struct Worker<E: Engine, S> {
     limits: Limits,
     prefetch: Prefetch,
     pub(super) max_backlog: u32,
+    pub(super) records_activity: bool,
     around: Option<Around>,
     prepare_span: Option<PrepareSpan>,
 }
@@ -521,6 +524,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         let worker = format!("{}-{:08x}", self.label, fastrand::u32(..));
         name::check_local(&worker)?;
         Ok(Shared {
+            activity: self.records_activity.then(Unrecorded::default),
             reporter: super::report::Reporter::new(&self.store),
             claims: Arc::new(Claims::new(self.store.clone())?),
             store: self.store.clone(),

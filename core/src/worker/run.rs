@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::Span;
 
+use super::activity::{Recorder, Unrecorded};
 use super::attempt::Around;
 use super::claims::Claims;
 use super::consumer::ConsumerPart;
@@ -47,6 +48,8 @@ pub(super) struct Shared<E: Engine> {
     pub(super) worker: String,
     pub(super) claims: Arc<Claims<E>>,
     pub(super) reporter: Arc<Reporter>,
+    /// `None` if the worker records no activity.
+    pub(super) activity: Option<Unrecorded>,
     /// Cancelled when no more jobs are to be claimed.
     pub(super) stop: StopToken,
     /// Cancelled when the caller has dropped the run.
@@ -150,6 +153,7 @@ pub(super) async fn run<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) 
 
 async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Result<Summary> {
     let _progress = shared.reporter.start(&shared.store)?;
+    let recorder = Recorder::start(&shared);
     let heartbeats = shared.claims.send_heartbeats();
     let mut tasks = JoinSet::new();
     for part in parts {
@@ -185,6 +189,7 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     // A database that does not answer must not hold up the end: the claims lapse.
     let release = timeout(RELEASE_TIMEOUT, shared.claims.release_all());
     release.await.ok();
+    recorder.finish().await;
     result.map(|()| shared.claims.counters.summary())
 }
 

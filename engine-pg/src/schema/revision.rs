@@ -35,6 +35,7 @@ const REVISIONS: &[&str] = &[
         include_str!("producer_checks.sql"),
         include_str!("producer_functions.sql")
     ),
+    include_str!("r13_activity.sql"),
 ];
 
 /// Revision that has added the functions `enqueue` and `append`.

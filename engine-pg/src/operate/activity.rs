@@ -1,0 +1,131 @@
+//! Attempts of workers, by minute and by worker.
+
+use alkstore::Result;
+use alkstore::engine::{ActivityRow, AttemptCounts};
+
+use crate::Postgres;
+use crate::sql::{NOW, get, set_lock_timeout};
+use crate::statement::{Scope, Statement};
+
+const RECORDING: &str = "recording activity";
+
+#[derive(Debug)]
+pub(super) struct Statements {
+    add: Statement,
+    trim: Statement,
+    list: Statement,
+}
+
+impl Statements {
+    pub(super) fn new(schema: &str) -> Self {
+        let list = format!(
+            "(SELECT queue, NULL::text AS worker, {NOW} - minute_at AS age_s, done, retried, dead
+                 FROM {schema}.queue_activity ORDER BY minute_at DESC LIMIT $2)
+             UNION ALL (SELECT queue, worker, {NOW} - recorded_at, done, retried, dead
+                 FROM {schema}.worker_activity ORDER BY recorded_at DESC LIMIT $2)"
+        );
+        Self {
+            add: add(schema),
+            trim: trim(schema),
+            list: Statement::reading("listing entries", list),
+        }
+    }
+}
+
+/// Adds the attempts of the worker `$2`. All workers lock the rows of a minute in the same order.
+fn add(schema: &str) -> Statement {
+    let lock_timeout = set_lock_timeout(7);
+    let sums = "done = stored.done + excluded.done, retried = stored.retried + excluded.retried,
+         dead = stored.dead + excluded.dead";
+    let text = format!(
+        "WITH added AS (
+             SELECT * FROM unnest($3::text[], $4::bigint[], $5::bigint[], $6::bigint[])
+                 AS added (queue, done, retried, dead)
+             WHERE {lock_timeout}
+         ),
+         minutes AS (
+             INSERT INTO {schema}.queue_activity AS stored (minute_at, queue, done, retried, dead)
+             SELECT {NOW} / 60 * 60, * FROM added ORDER BY queue
+             ON CONFLICT (minute_at, queue) DO UPDATE SET {sums}
+         )
+         INSERT INTO {schema}.worker_activity AS stored (recorded_at, worker, queue, done, retried, dead)
+         SELECT {NOW}, $2::text, * FROM added ORDER BY queue
+         ON CONFLICT (queue, worker) DO UPDATE SET recorded_at = excluded.recorded_at, {sums}"
+    );
+    Statement::waiting(RECORDING, text)
+}
+
+/// Deletes old rows, and the surplus workers of the queues `$3`. It waits for no row and has a commit of its
+/// own, so it cannot deadlock with [`add`].
+fn trim(schema: &str) -> Statement {
+    let (ahead, most) = (ActivityRow::MAX_AHEAD_S, ActivityRow::MAX_WORKERS);
+    let outside = |time, kept_s| format!("{time} <= {NOW} - {kept_s} OR {time} > {NOW} + {ahead}");
+    let old_minute = outside("minute_at", ActivityRow::MINUTE_KEPT_S);
+    let old_worker = outside("recorded_at", ActivityRow::WORKER_KEPT_S);
+    let delete = |table: &str, condition: &str| {
+        format!(
+            "DELETE FROM {schema}.{table} WHERE ctid = ANY (ARRAY(
+                 SELECT ctid FROM {schema}.{table} WHERE {condition} FOR UPDATE SKIP LOCKED
+             ))"
+        )
+    };
+    let unwanted = format!(
+        "ctid = ANY (ARRAY(
+             SELECT ctid FROM {schema}.worker_activity WHERE {old_worker}
+             UNION SELECT surplus.ctid FROM unnest($3::text[]) AS name CROSS JOIN LATERAL (
+                 SELECT ctid FROM {schema}.worker_activity WHERE queue = name
+                 ORDER BY worker <> $2, recorded_at DESC, worker OFFSET {most}
+             ) AS surplus
+         ))"
+    );
+    let minutes = delete("queue_activity", &old_minute);
+    let workers = delete("worker_activity", &unwanted);
+    Statement::new(RECORDING, format!("WITH minutes AS ({minutes}) {workers}"))
+}
+
+impl Postgres {
+    pub(super) async fn add_activity(
+        &self,
+        worker: &str,
+        queues: &[(&str, AttemptCounts)],
+    ) -> Result<()> {
+        let (inner, statements) = (self.inner(), &self.inner().statements.operate.activity);
+        let names = || {
+            inner
+                .arguments()
+                .add(worker)
+                .add_column(queues, |(queue, _)| *queue)
+        };
+        let counts = || {
+            names()
+                .add_column(queues, |(_, counts)| counts.done)
+                .add_column(queues, |(_, counts)| counts.retried)
+                .add_column(queues, |(_, counts)| counts.dead)
+        };
+        inner
+            .run(Scope::AutoCommit, &statements.add, counts)
+            .await?;
+        inner
+            .run(Scope::AutoCommit, &statements.trim, names)
+            .await?;
+        Ok(())
+    }
+
+    pub(super) async fn read_activity(&self, limit: i64) -> Result<Vec<ActivityRow>> {
+        let (inner, statements) = (self.inner(), &self.inner().statements.operate.activity);
+        let arguments = || inner.arguments().add(limit);
+        let rows = inner
+            .run(Scope::AutoCommit, &statements.list, arguments)
+            .await?;
+        let read = |row| {
+            let mut activity = ActivityRow::default();
+            activity.queue = get(row, "queue")?;
+            activity.worker = get(row, "worker")?;
+            activity.age_s = get(row, "age_s")?;
+            activity.attempts =
+                AttemptCounts::new(get(row, "done")?, get(row, "retried")?, get(row, "dead")?);
+            Ok(activity)
+        };
+        rows.iter().map(read).collect()
+    }
+}
