@@ -289,6 +289,9 @@ pub(crate) struct Serve {
     /// Lets visitors requeue, cancel and purge jobs, pause queues, and pause and run schedules
     #[arg(long)]
     pub(crate) allow_changes: bool,
+    /// Hides the payloads, outputs, progress, errors, keys, groups and headers of jobs, and disables the search
+    #[arg(long)]
+    pub(crate) hide_data: bool,
 }
 
 /// The databases of a copy.

@@ -6,6 +6,7 @@ use alkstore::{BoxedStore, Stats, StreamStats};
 use serde::Serialize;
 
 use crate::output::{Output, duration, now, table};
+use crate::privacy::Privacy;
 use crate::{FINDINGS, Result};
 
 /// Time after a boundary, in seconds, at which a schedule should have fired.
@@ -17,18 +18,14 @@ const GREAT_LAG: i64 = 10_000;
 
 /// A finding, with the advice that belongs to it.
 #[derive(Debug, Serialize)]
-struct Finding {
-    subject: String,
-    finding: String,
-    advice: &'static str,
+pub(crate) struct Finding {
+    pub(crate) subject: String,
+    pub(crate) finding: String,
+    pub(crate) advice: &'static str,
 }
 
 pub(crate) async fn doctor(store: &BoxedStore, output: &Output) -> Result<u8> {
-    store.ping().await?;
-    let stats = store.stats().await?;
-    // Schedules fire by the clock of the database's server.
-    let ahead = stats.facts.get("clock_ahead_s").copied().unwrap_or(0);
-    let findings = examine(store, &stats, now().saturating_add(ahead)).await?;
+    let findings = examine(store, Privacy::Shown).await?;
     output.print(&findings, || {
         let rows = findings.iter().map(|one| {
             [
@@ -47,8 +44,14 @@ pub(crate) async fn doctor(store: &BoxedStore, output: &Output) -> Result<u8> {
     Ok(if findings.is_empty() { 0 } else { FINDINGS })
 }
 
-async fn examine(store: &BoxedStore, stats: &Stats, now: i64) -> Result<Vec<Finding>> {
-    let mut findings = queues::examine(store, &stats.queues).await?;
+/// Runs all checks. A limited queue with a backlog is watched for up to half a second.
+pub(crate) async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<Finding>> {
+    store.ping().await?;
+    let stats = store.stats().await?;
+    // Schedules fire by the clock of the database's server.
+    let ahead = stats.facts.get("clock_ahead_s").copied().unwrap_or(0);
+    let now = now().saturating_add(ahead);
+    let mut findings = queues::examine(store, &stats.queues, privacy).await?;
     for stream in &stats.streams {
         findings.extend(of_stream(store, stream, now).await?);
     }
@@ -60,7 +63,7 @@ async fn examine(store: &BoxedStore, stats: &Stats, now: i64) -> Result<Vec<Find
             advice: "run the schedules in a worker: it needs `schedules()`",
         });
     }
-    findings.extend(of_database(stats));
+    findings.extend(of_database(&stats));
     Ok(findings)
 }
 

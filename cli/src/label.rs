@@ -3,7 +3,7 @@
 //! A label is the name of a queue, or `outbox:NAME`. A name that would look like another one, or that a
 //! form would change, is URL-encoded after a reserved prefix, which no queue can have.
 
-use alkstore::{BoxedEngine, BoxedStore, Queue, QueueOpts, QueueStats};
+use alkstore::{BoxedEngine, BoxedStore, Queue, QueueActivity, QueueOpts, QueueStats};
 
 use crate::Result;
 
@@ -14,6 +14,11 @@ const ENCODED_OUTBOX: &str = "__alkstore_outbox:";
 
 /// Returns the label of a queue in the statistics.
 pub(crate) fn of_stats(queue: &QueueStats) -> String {
+    label(&queue.name, queue.is_outbox)
+}
+
+/// Returns the label of a queue that was active.
+pub(crate) fn of_activity(queue: &QueueActivity) -> String {
     label(&queue.name, queue.is_outbox)
 }
 

@@ -25,6 +25,7 @@ mod migrate;
 mod open;
 mod output;
 mod policy;
+mod privacy;
 mod produce;
 mod schedules;
 pub mod serve;

@@ -1,15 +1,20 @@
 //! The web page: a router to mount in a service, or to serve by the command.
 
 mod actions;
+mod activity;
+mod findings;
 mod guard;
 mod history;
 mod job;
 mod json;
 mod locks;
+mod metrics;
+mod overview;
 mod page;
 mod queue;
 mod queues;
 mod schedules;
+mod search;
 mod streams;
 
 use std::net::SocketAddr;
@@ -25,7 +30,9 @@ use tokio::net::TcpListener;
 use crate::Result;
 use crate::arguments::Serve;
 use crate::output::print;
+use crate::privacy::Privacy;
 
+use findings::Checks;
 use history::History;
 
 /// Options of the page.
@@ -38,6 +45,7 @@ use history::History;
 #[derive(Clone, Default)]
 pub struct PageOpts {
     allow_changes: bool,
+    privacy: Privacy,
     token: Option<String>,
     /// Requests must be for a name of this machine.
     only_local: bool,
@@ -48,6 +56,7 @@ impl std::fmt::Debug for PageOpts {
         let has_token = self.token.is_some();
         f.debug_struct("PageOpts")
             .field("allow_changes", &self.allow_changes)
+            .field("hide_data", &self.privacy.hides())
             .field("has_token", &has_token)
             .finish_non_exhaustive()
     }
@@ -58,6 +67,22 @@ impl PageOpts {
     #[must_use]
     pub fn allow_changes(mut self, allow: bool) -> Self {
         self.allow_changes = allow;
+        self
+    }
+
+    /// Hides the payloads, outputs, progress, errors, keys, groups and headers of jobs, and refuses searches and
+    /// filters, which would reveal them. Names of queues, streams, consumers, schedules, locks and workers stay.
+    ///
+    /// ```
+    /// let opts = alkstore_cli::serve::PageOpts::default().hide_data(true);
+    /// ```
+    #[must_use]
+    pub fn hide_data(mut self, hide: bool) -> Self {
+        self.privacy = if hide {
+            Privacy::Hidden
+        } else {
+            Privacy::Shown
+        };
         self
     }
 
@@ -75,9 +100,10 @@ struct Site {
     store: BoxedStore,
     opts: PageOpts,
     history: Mutex<History>,
+    checks: Mutex<Checks>,
 }
 
-/// Creates the router of the page, for a service that mounts it.
+/// Creates the router of the page, for a service that mounts it. `/metrics` answers Prometheus.
 ///
 /// While the router exists, a task on the caller's Tokio runtime reads the statistics every few seconds, for the
 /// curves of the queues.
@@ -95,6 +121,7 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
         store,
         opts,
         history: Mutex::default(),
+        checks: Mutex::default(),
     });
     history::record(&site);
     Router::new()
@@ -105,6 +132,7 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
         .route("/streams", get(streams::show))
         .route("/schedules", get(schedules::list).post(schedules::change))
         .route("/locks", get(locks::show))
+        .route(metrics::PATH, get(metrics::show))
         .route("/requeue", post(actions::requeue))
         .route("/cancel", post(actions::cancel))
         .route("/purge", post(actions::purge))
@@ -143,6 +171,7 @@ pub(crate) async fn serve(store: &BoxedStore, serve: Serve) -> Result<u8> {
         allow_changes: serve.allow_changes,
         only_local: serve.token.is_none(),
         token: serve.token,
+        ..PageOpts::default().hide_data(serve.hide_data)
     };
     let listener = TcpListener::bind(serve.listen).await?;
     let address: SocketAddr = listener.local_addr()?;

@@ -7,6 +7,7 @@ use alkstore::{BoxedStore, Count, JobState, QueueStats};
 
 use super::Finding;
 use crate::output::{self, duration};
+use crate::privacy::Privacy;
 use crate::{Result, label};
 
 /// Age of a ready job, in seconds, after which workers seem to be missing.
@@ -18,7 +19,11 @@ const SAMPLES: usize = 10;
 /// Pause between two of them.
 const SAMPLE_PAUSE: Duration = Duration::from_millis(50);
 
-pub(super) async fn examine(store: &BoxedStore, queues: &[QueueStats]) -> Result<Vec<Finding>> {
+pub(super) async fn examine(
+    store: &BoxedStore,
+    queues: &[QueueStats],
+    privacy: Privacy,
+) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for queue in queues {
         let mut backlog_s = queue
@@ -29,7 +34,7 @@ pub(super) async fn examine(store: &BoxedStore, queues: &[QueueStats]) -> Result
         }
         findings.extend(of_queue(queue, backlog_s));
         if queue.policy.hold_on_dead {
-            findings.extend(of_groups(store, &label::of_stats(queue)).await?);
+            findings.extend(of_groups(store, &label::of_stats(queue), privacy).await?);
         }
     }
     Ok(findings)
@@ -62,11 +67,11 @@ async fn is_served(store: &BoxedStore, stats: &QueueStats) -> Result<bool> {
     Ok(false)
 }
 
-async fn of_groups(store: &BoxedStore, name: &str) -> Result<Vec<Finding>> {
+async fn of_groups(store: &BoxedStore, name: &str, privacy: Privacy) -> Result<Vec<Finding>> {
     let queue = label::queue(store, name)?;
     let held = queue.held_groups(MAX_GROUPS + 1).await?;
     let mut findings = Vec::from_iter(held.iter().take(MAX_GROUPS).map(|held| Finding {
-        subject: format!("group {} of {name}", held.group),
+        subject: format!("group {} of {name}", privacy.text(&held.group)),
         finding: format!(
             "dead job {} holds up {}",
             held.dead_job,
@@ -118,7 +123,10 @@ fn of_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<Finding> {
         );
     }
     if queue.dead.at_least > 0 {
-        let dead = format!("{} dead jobs", queue.dead);
+        let dead = match queue.dead.at_least {
+            1 => "1 dead job".to_owned(),
+            _ => format!("{} dead jobs", queue.dead),
+        };
         add(
             dead,
             "`alkstore jobs --dead` shows their errors, `alkstore requeue` runs them again",

@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use serde::Deserialize;
 
 use super::page::{Page, Visit, link};
+use super::search;
 use crate::{Result, label};
 
 /// Maximum number of jobs that one request changes.
@@ -38,6 +39,9 @@ async fn change(
     (state, done): (&str, &str),
     make: impl AsyncFnOnce(Queue<BoxedEngine>) -> Result<u64>,
 ) -> Response {
+    if site.opts.privacy.hides() && !change.error.is_empty() {
+        return search::refusal(base).into_response();
+    }
     let changed = async { make(label::queue(&site.store, &change.queue)?).await };
     match changed.await {
         Ok(count) => {

@@ -12,8 +12,8 @@ use maud::html;
 use serde::Deserialize;
 use subtle::ConstantTimeEq as _;
 
-use super::Site;
 use super::page::{HOME, Page, Visit, base};
+use super::{Site, metrics};
 
 const COOKIE: &str = "alkstore_token";
 
@@ -35,6 +35,11 @@ const HEADERS: [(header::HeaderName, &str); 5] = [
 pub(super) async fn check(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
     let mut response = match refusal(&site, &request) {
         Some(refusal) => refusal,
+        None if request.method() == Method::POST && request.uri().path() != "/login" => {
+            let response = next.run(request).await;
+            site.checks().outdate();
+            response
+        }
         None => next.run(request).await,
     };
     for (name, value) in HEADERS {
@@ -61,8 +66,11 @@ fn refusal(site: &Site, request: &Request) -> Option<Response> {
     }
     if !has_token(site, headers) {
         let login = base(request.uri(), request.extensions(), headers) + "login";
-        return match is_change {
-            true => Some((StatusCode::UNAUTHORIZED, "the token is missing").into_response()),
+        return match is_change || path == metrics::PATH {
+            true => {
+                let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];
+                Some((StatusCode::UNAUTHORIZED, scheme, "the token is missing").into_response())
+            }
             false => Some(Redirect::to(&login).into_response()),
         };
     }

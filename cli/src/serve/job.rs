@@ -22,7 +22,7 @@ pub(super) struct JobQuery {
 
 pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQuery>) -> Page {
     let found = or_error!(base, jobs::find(&site.store, query.id).await);
-    let Some(job) = found else {
+    let Some(job) = found.map(|job| site.opts.privacy.job(job)) else {
         let gone = format!("There is no job {}: {}.", query.id, jobs::GONE);
         return Page::error(StatusCode::NOT_FOUND, base, &gone);
     };
@@ -65,7 +65,8 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQue
             @for (name, value) in job.headers.iter() { dt { "Header " code { (name) } } dd { (value) } }
         }
         h2 { "Payload" }
-        (on_request(&id, "payload", &job.payload, query.payload.is_some()))
+        @if site.opts.privacy.hides() { p.empty { "This page hides the data of jobs." } }
+        @else { (on_request(&id, "payload", &job.payload, query.payload.is_some())) }
         @if let Some(output) = &job.output {
             h2 { "Output" }
             (on_request(&id, "output", output, query.output.is_some()))

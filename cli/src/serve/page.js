@@ -1,17 +1,32 @@
 // Shows the latest state every few seconds, except while somebody reads or writes in it.
 const interval = 5000;
 
+const isInUse = (live) =>
+  (live.contains(document.activeElement) && !document.activeElement.matches("summary")) || !getSelection().isCollapsed;
+
 async function refresh() {
   const live = document.querySelector(".live");
-  const inUse = live && (live.contains(document.activeElement) || !getSelection().isCollapsed);
-  if (live && !inUse && !document.hidden) {
-    const answer = await fetch(location.href);
-    const next = new DOMParser().parseFromString(await answer.text(), "text/html").querySelector(".live");
-    if (next && answer.ok) live.replaceWith(next);
-  }
+  if (!live || isInUse(live) || document.hidden) return;
+  const next = await load().catch(() => null);
+  document.getElementById("stale").hidden = Boolean(next);
+  if (next && !isInUse(live)) replace(live, next);
 }
 
-setInterval(() => refresh().catch(() => {}), interval);
+async function load() {
+  const answer = await fetch(location.href, { signal: AbortSignal.timeout(4 * interval) });
+  return new DOMParser().parseFromString(await answer.text(), "text/html").querySelector(".live");
+}
+
+// Keeps tables scrolled and findings unfolded.
+function replace(live, next) {
+  const positions = [...live.querySelectorAll(".scroll")].map((box) => ({ left: box.scrollLeft, top: box.scrollTop }));
+  if (live.querySelector("details[open]")) next.querySelector("details")?.setAttribute("open", "");
+  live.replaceWith(next);
+  next.querySelectorAll(".scroll").forEach((box, index) => box.scrollTo(positions[index]));
+}
+
+const repeat = () => setTimeout(() => refresh().finally(repeat), interval);
+repeat();
 
 document.addEventListener("click", (event) => {
   const question = event.target.dataset.confirm;

@@ -96,6 +96,7 @@ impl IntoResponse for Page {
                         }
                     }
                     main #content tabindex="-1" {
+                        p #stale.notice.bad role="alert" hidden { "The last refresh failed, so this page is out of date." }
                         h1 { (self.title) }
                         (self.content)
                     }
@@ -157,7 +158,7 @@ pub(super) fn curve(numbers: &[u64]) -> Markup {
     let points: Vec<_> = points.collect();
     let last = numbers.last().copied().unwrap_or(0);
     html! {
-        svg.curve viewBox="0 0 120 24" role="img"
+        svg.curve viewBox="0 0 120 24" preserveAspectRatio="none" role="img"
             aria-label=(format!("waiting jobs in the last ten minutes: now {last}, at most {greatest}")) {
             polyline points=(points.join(" ")) {}
         }
@@ -166,7 +167,7 @@ pub(super) fn curve(numbers: &[u64]) -> Markup {
 
 /// Shows a text that may be long.
 pub(super) fn text(text: &str) -> Markup {
-    html! { span title=(text) { (short(text, 80)) } }
+    html! { span.text title=(text) { (short(text, 80)) } }
 }
 
 /// Returns the value, or a page that shows the error.

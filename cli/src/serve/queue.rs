@@ -6,14 +6,17 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::Site;
 use super::job::action;
 use super::page::{Page, Visit, link, or_error, text};
+use super::{Site, activity, search};
 use crate::output::{self, duration, now, time};
+use crate::privacy::Privacy;
 use crate::{jobs, label, policy};
 
 /// Number of jobs on a page.
-const PAGE: usize = 50;
+pub(super) const PAGE: usize = 50;
+/// Number of characters of a payload in a list.
+const PREVIEW: usize = 200;
 /// Number of held groups on a page.
 const GROUPS: usize = 10;
 
@@ -25,6 +28,23 @@ pub(super) struct QueueQuery {
     /// A change that was made, and the number of jobs.
     done: Option<String>,
     count: Option<u64>,
+    /// Id or text to search for.
+    #[serde(default)]
+    search: String,
+}
+
+impl QueueQuery {
+    /// Creates a link to another list of the queue, with the same search.
+    fn link(&self, state: &str, after: &str) -> String {
+        let mut query = vec![
+            ("name", &*self.name),
+            ("state", state),
+            ("after", after),
+            ("search", &self.search),
+        ];
+        query.retain(|(_, value)| !value.is_empty());
+        link("queue", &query)
+    }
 }
 
 /// The states, with the words of the page.
@@ -45,8 +65,20 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<QueueQ
         .map(str::parse::<JobCursor>)
         .transpose();
     let after = or_error!(base, after);
-    let page = jobs::read(&queue, state, after, PAGE, output::summary);
-    let page = or_error!(base, page.await);
+    let (privacy, text) = (site.opts.privacy, query.search.trim());
+    let (found, page) = if text.is_empty() {
+        let page = jobs::read(&queue, state, after, PAGE, |job| listed(privacy.job(job)));
+        (None, or_error!(base, page.await))
+    } else if privacy.hides() {
+        return search::refusal(base);
+    } else {
+        let found = or_error!(base, search::find(&queue, state, after, text).await);
+        (Some(found.summary()), found.page)
+    };
+    let active = or_error!(base, site.store.activity().await);
+    let active = active
+        .iter()
+        .find(|queue| label::of_activity(queue) == query.name);
     let is_paused = or_error!(base, queue.is_paused().await);
     let policy = or_error!(base, queue.policy().await);
     let held = match policy.hold_on_dead {
@@ -54,22 +86,24 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<QueueQ
         false => Vec::new(),
     };
     let content = html! {
+        @if !privacy.hides() { (search::form(&query.name, state, text)) }
         (message(&query))
-        div.live {
+        // A search is too costly to be refreshed.
+        div.live[found.is_none()] {
             @if !policy.is_empty() { p { "Policy: " (policy::show(&policy)) } }
-            @if !held.is_empty() { (held_groups(&held)) }
+            @if !held.is_empty() { (held_groups(&held, privacy)) }
+            @if let Some(active) = active { (activity::show(active)) }
             nav.tabs aria-label="States" { @for (other, name, label) in STATES {
-                a href=(link("queue", &[("name", &query.name), ("state", name)]))
-                    aria-current=[(other == state).then_some("page")] { (label) }
+                a href=(query.link(name, "")) aria-current=[(other == state).then_some("page")] { (label) }
             } }
-            @if site.opts.allow_changes { (queue_actions(&query.name, state, is_paused)) }
+            // Beside a search, "Delete all" would seem to mean its results.
+            @if let Some(found) = &found { (found) }
+            @else if site.opts.allow_changes { (queue_actions(&query.name, state, is_paused, privacy)) }
             @else if is_paused { p { span.badge { "paused" } } }
-            (job_table(&site, &queue, &query.name, state, &page.jobs))
+            @if found.is_none() || !page.jobs.is_empty() { (job_table(&site, &queue, &query.name, state, &page.jobs)) }
             @if let Some(next) = page.next {
-                @let state = state.to_string();
-                @let next = next.to_string();
-                p { a href=(link("queue", &[("name", &query.name), ("state", &state), ("after", &next)])) {
-                    "Next page"
+                p { a href=(query.link(&state.to_string(), &next.to_string())) {
+                    @if found.is_some() { "Search further" } @else { "Next page" }
                 } }
             }
         }
@@ -77,11 +111,19 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<QueueQ
     Page::new(query.name, base, content)
 }
 
-fn held_groups(held: &[HeldGroup]) -> Markup {
+/// Returns the part of a job that a list shows.
+pub(super) fn listed(job: Job) -> Job {
+    let preview = output::short(&String::from_utf8_lossy(&job.payload), PREVIEW);
+    let mut job = output::summary(job);
+    job.payload = preview.into_bytes();
+    job
+}
+
+fn held_groups(held: &[HeldGroup], privacy: Privacy) -> Markup {
     html! { div.notice {
         @for one in held.iter().take(GROUPS) { div {
             a href=(link("job", &[("id", &one.dead_job.to_string())])) { "Dead job " (one.dead_job) }
-            " holds up " (output::jobs(one.waiting.unsigned_abs())) " of group " strong { (text(&one.group)) } "."
+            " holds up " (output::jobs(one.waiting.unsigned_abs())) " of group " strong { (text(privacy.text(&one.group))) } "."
         } }
         @if held.len() > GROUPS { div { "More groups are held up: see the dead jobs." } }
     } }
@@ -98,7 +140,7 @@ fn message(query: &QueueQuery) -> Markup {
     html! { p.notice role="status" { (done) " " (jobs) "." } }
 }
 
-fn queue_actions(name: &str, state: JobState, is_paused: bool) -> Markup {
+fn queue_actions(name: &str, state: JobState, is_paused: bool, privacy: Privacy) -> Markup {
     let (action, label) = match is_paused {
         true => ("resume", "Resume the queue"),
         false => ("pause", "Pause the queue"),
@@ -112,7 +154,7 @@ fn queue_actions(name: &str, state: JobState, is_paused: bool) -> Markup {
             @if state == JobState::Dead {
                 form method="post" {
                     input type="hidden" name="queue" value=(name);
-                    label { "Error contains " input name="error" placeholder="any error"; }
+                    @if !privacy.hides() { label { "Error contains " input name="error" placeholder="any error"; } }
                     button type="submit" formaction="requeue" { "Run all again" }
                     button.danger type="submit" formaction="purge"
                         data-confirm="Delete these dead jobs for good?" { "Delete all" }
@@ -140,6 +182,7 @@ fn job_table(
         _ => "Ready",
     };
     let action = action(state).filter(|_| site.opts.allow_changes);
+    let has_payloads = !site.opts.privacy.hides();
     let has_groups = jobs.iter().any(|job| job.group.is_some());
     let has_progress = jobs.iter().any(|job| job.progress.is_some());
     html! {
@@ -148,6 +191,7 @@ fn job_table(
                 th.number scope="col" { "Id" }
                 th.number scope="col" { "Attempts" }
                 th scope="col" { (detail) }
+                @if has_payloads { th scope="col" { "Payload" } }
                 @if has_groups { th scope="col" { "Group" } }
                 @if has_progress { th scope="col" { "Progress" } }
                 th scope="col" { "Last error" }
@@ -158,6 +202,7 @@ fn job_table(
                     td.number { a href=(link("job", &[("id", &job.id.to_string())])) { (job.id) } }
                     td.number { (job.attempts) " of " (job.max_attempts) }
                     td { (when(job, now)) }
+                    @if has_payloads { td { code { (text(&String::from_utf8_lossy(&job.payload))) } } }
                     @if has_groups { td { (text(job.group.as_deref().unwrap_or("–"))) } }
                     @if has_progress { td { (text(jobs::progress(job).as_deref().unwrap_or("–"))) } }
                     td { (text(job.last_error.as_deref().unwrap_or("–"))) }

@@ -1,33 +1,34 @@
 //! The page of all queues.
 
-use alkstore::QueueStats;
+use alkstore::QueueActivity;
 use axum::http::StatusCode;
 use maud::{Markup, html};
 
-use super::Site;
+use super::overview::{self, Overview};
 use super::page::{Page, Visit, curve, link, or_error};
+use super::{Site, activity, findings};
 use crate::output::{duration, fact};
-use crate::{label, policy};
+use crate::policy;
 
 pub(super) async fn show(Visit { site, base }: Visit) -> Page {
-    let stats = or_error!(base, site.store.stats().await);
+    let (report, stats, activity) =
+        tokio::join!(site.report(), site.store.stats(), site.store.activity());
+    let (stats, activity) = (or_error!(base, stats), or_error!(base, activity));
+    let queues = overview::join(&stats, &activity);
     let has_policies = policy::is_used(&stats.queues);
     let content = html! {
+        @if !site.opts.privacy.hides() {
+            form.search role="search" action="job" {
+                input type="number" name="id" aria-label="Job id" placeholder="Job id" required;
+                button { "Find" }
+            }
+        }
         div.live {
-            @if stats.queues.is_empty() { p.empty { "No queue has jobs." } } @else {
-                div.scroll { table {
-                    thead { tr {
-                        th scope="col" { "Queue" }
-                        th scope="col" { "Last ten minutes" }
-                        @for column in ["Ready", "Oldest", "Delayed", "Processing", "Lapsed", "Dead"] {
-                            th.number scope="col" { (column) }
-                        }
-                        @if has_policies {
-                            th.number scope="col" { "Waiting" }
-                            th.number scope="col" { "Done" }
-                        }
-                    } }
-                    tbody { @for queue in &stats.queues { (queue_row(&site, queue, has_policies)) } }
+            (findings::show(report.as_deref()))
+            @if queues.is_empty() { p.empty { "No queue has jobs, or was active during the last day." } } @else {
+                div.scroll { table.queues {
+                    (headings(has_policies))
+                    tbody { @for (name, queue) in &queues { (row(&site, name, queue, has_policies)) } }
                 } }
             }
             h2 { "Database" }
@@ -39,27 +40,59 @@ pub(super) async fn show(Visit { site, base }: Visit) -> Page {
     Page::new("Queues", base, content)
 }
 
-fn queue_row(site: &Site, queue: &QueueStats, has_policies: bool) -> Markup {
-    let name = label::of_stats(queue);
-    let to = |state| link("queue", &[("name", &name), ("state", state)]);
-    let history = site.history().of(&name);
+fn headings(has_policies: bool) -> Markup {
+    html! { thead { tr {
+        th scope="col" { "Queue" }
+        th.chart scope="col" { "Last hour" }
+        th.number scope="col" { "Done" br; "in 1 h" }
+        th.number scope="col" { "Failed" br; "in 1 h" }
+        th.chart scope="col" { "Backlog," br; "10 min" }
+        @for column in ["Ready", "Oldest", "Delayed", "Processing", "Lapsed", "Dead"] {
+            th.number scope="col" { (column) }
+        }
+        @if has_policies {
+            th.number scope="col" { "Waiting" }
+            th.number scope="col" { "Done," br; "kept" }
+        }
+    } } }
+}
+
+fn row(site: &Site, name: &str, queue: &Overview<'_>, has_policies: bool) -> Markup {
+    let to = |state| link("queue", &[("name", name), ("state", state)]);
+    let history = site.history().of(name);
+    let hour = queue
+        .activity
+        .map(QueueActivity::last_hour)
+        .unwrap_or_default();
+    let (lapsed, dead) = (
+        queue.count(|jobs| jobs.lapsed),
+        queue.count(|jobs| jobs.dead),
+    );
+    let policy = queue
+        .stats
+        .map(|stats| &stats.policy)
+        .filter(|policy| !policy.is_empty());
     html! {
         tr {
             th scope="row" {
                 a href=(to("pending")) { (name) }
-                @if queue.is_paused { " " span.badge { "paused" } }
-                @if !queue.policy.is_empty() { div.policy { (policy::show(&queue.policy)) } }
+                @if queue.is_paused() { " " span.badge { "paused" } }
+                @if let Some(idle_s) = queue.idle_s() { div.note { "active " (duration(idle_s)) " ago" } }
+                @if let Some(policy) = policy { div.note { (policy::show(policy)) } }
             }
-            td { (curve(&history)) }
-            td.number { (queue.ready) }
-            td.number { (queue.oldest_ready_s.map_or("–".to_owned(), duration)) }
-            td.number { (queue.delayed) }
-            td.number { a href=(to("processing")) { (queue.processing) } }
-            td.number.warn[queue.lapsed.at_least > 0] { (queue.lapsed) }
-            td.number.bad[queue.dead.at_least > 0] { a href=(to("dead")) { (queue.dead) } }
+            td.chart { @if let Some(activity) = queue.activity { (activity::bars(activity)) } }
+            td.number { (hour.done) }
+            td.number.warn[hour.failed() > 0] { (hour.failed()) }
+            td.chart { (curve(&history)) }
+            td.number { (queue.count(|jobs| jobs.ready)) }
+            td.number { (queue.oldest_ready_s().map_or("–".to_owned(), duration)) }
+            td.number { (queue.count(|jobs| jobs.delayed)) }
+            td.number { a href=(to("processing")) { (queue.count(|jobs| jobs.processing)) } }
+            td.number.warn[lapsed.at_least > 0] { (lapsed) }
+            td.number.bad[dead.at_least > 0] { a href=(to("dead")) { (dead) } }
             @if has_policies {
-                td.number { a href=(to("waiting")) { (queue.waiting) } }
-                td.number { a href=(to("done")) { (queue.done) } }
+                td.number { a href=(to("waiting")) { (queue.count(|jobs| jobs.waiting)) } }
+                td.number { a href=(to("done")) { (queue.count(|jobs| jobs.done)) } }
             }
         }
     }

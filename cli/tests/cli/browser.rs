@@ -152,16 +152,30 @@ async fn a_dead_job_is_requeued_by_a_click() {
         "--url",
         &target.url(),
     ]);
-    let (_site, address) = start(&mut serve, "http://").expect("the page is served");
+    let (site, address) = start(&mut serve, "http://").expect("the page is served");
 
     let browser = Browser::start(&port).await;
     browser.open(&address).await;
+    browser
+        .find("//*[@aria-label='Findings']//li[contains(., '2 dead jobs')]")
+        .await;
     browser.click("//a[text()='mail']").await;
     browser.click("//a[text()='Dead']").await;
+    browser.find("//a[@aria-current][text()='Dead']").await;
+    let field = browser.find("//input[@name='search']").await;
+    browser
+        .post(&format!("{field}/value"), &json!({ "text": "refused" }))
+        .await;
+    browser.click("//button[text()='Search']").await;
+    browser
+        .find("//p[text()='Found the text in 1 of 2 jobs.']")
+        .await;
     browser
         .click("//button[@aria-label='Run again job 6']")
         .await;
-    assert_eq!(browser.text("//*[@role='status']").await, "Requeued 1 job.");
+    browser
+        .find("//*[@role='status'][text()='Requeued 1 job.']")
+        .await;
     for page in ["Streams", "Schedules", "Locks", "Queues"] {
         browser.click(&format!("//nav/a[text()='{page}']")).await;
         browser.find(&format!("//h1[text()='{page}']")).await;
@@ -176,5 +190,8 @@ async fn a_dead_job_is_requeued_by_a_click() {
         "Job 7 · alkstore",
         "the payload's script has not run"
     );
+    browser.open(&address).await;
+    drop(site);
+    browser.find("//*[@id='stale'][not(@hidden)]").await;
     browser.close().await;
 }

@@ -10,8 +10,10 @@
 mod browser;
 mod commands;
 mod files;
+mod health;
 mod policies;
 mod produce;
+mod search;
 mod site;
 #[cfg(target_os = "linux")]
 mod sizes;

@@ -57,7 +57,7 @@ fn a_senseless_policy_is_refused() {
 
 /// Leaves a done job, a dead one, and one that waits behind it. Returns a function that puts their ids in place
 /// of `#1` to `#3`.
-async fn hold_a_group(target: &Target) -> impl Fn(&str) -> String {
+pub(crate) async fn hold_a_group(target: &Target) -> impl Fn(&str) -> String {
     let store = target.open().await;
     check(
         target,
@@ -168,12 +168,15 @@ async fn progress_is_shown() {
                 attempt.state.cancelled().await;
                 Ok(Done)
             });
+        let hiding = router(store.clone(), PageOpts::default().hide_data(true));
         let site = router(store, PageOpts::default());
         let look = async {
             for path in ["/job?id=1", "/queue?name=sync&state=processing"] {
                 while !get(&site, path).await.1.contains("&lt;half&gt;") {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
+                let (_, page) = get(&hiding, path).await;
+                assert!(page.contains("test-") && !page.contains("half"), "{page}");
             }
             check(&target, "job 1", 0, "progress \"<half>\"");
             check(&target, "jobs sync --processing", 0, "<half>");

@@ -9,7 +9,7 @@ use tower::ServiceExt as _;
 
 use crate::support::Target;
 
-async fn send(site: &Router, request: Request<Body>) -> Response {
+pub(crate) async fn send(site: &Router, request: Request<Body>) -> Response {
     site.clone()
         .oneshot(request)
         .await
@@ -29,7 +29,24 @@ pub(crate) async fn get(site: &Router, path: &str) -> (StatusCode, String) {
     )
 }
 
-async fn post(site: &Router, path: &str, headers: &[(&str, &str)], form: &str) -> StatusCode {
+/// Returns a page as soon as it contains a text, such as the result of a check in the background.
+pub(crate) async fn wait_for(site: &Router, path: &str, text: &str) -> String {
+    for _ in 0..200 {
+        let (_, page) = get(site, path).await;
+        if page.contains(text) {
+            return page;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+    panic!("{path} lacks {text}: {}", get(site, path).await.1);
+}
+
+pub(crate) async fn post(
+    site: &Router,
+    path: &str,
+    headers: &[(&str, &str)],
+    form: &str,
+) -> StatusCode {
     let mut request =
         Request::post(path).header("content-type", "application/x-www-form-urlencoded");
     for (name, value) in headers {

@@ -1,0 +1,39 @@
+//! Hiding the data of jobs.
+
+use alkstore::{Headers, Job};
+
+/// The text in place of a hidden one.
+const HIDDEN: &str = "(hidden)";
+
+/// Visibility of payloads, outputs, progress, errors, keys, groups and headers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Privacy {
+    #[default]
+    Shown,
+    Hidden,
+}
+
+impl Privacy {
+    pub(crate) fn hides(self) -> bool {
+        self == Self::Hidden
+    }
+
+    pub(crate) fn text(self, text: &str) -> &str {
+        if self.hides() { HIDDEN } else { text }
+    }
+
+    /// Returns the part of a job that may be shown.
+    pub(crate) fn job(self, mut job: Job) -> Job {
+        if self.hides() {
+            (job.payload, job.headers) = (Vec::new(), Headers::default());
+            (job.output, job.progress) = (None, None);
+            for text in [&mut job.last_error, &mut job.unique_key, &mut job.group]
+                .into_iter()
+                .flatten()
+            {
+                HIDDEN.clone_into(text);
+            }
+        }
+        job
+    }
+}

@@ -1,0 +1,100 @@
+//! The findings of `doctor`. A task checks on demand, and all visitors share its report.
+
+use std::sync::{Arc, MutexGuard};
+use std::time::{Duration, Instant};
+
+use maud::{Markup, html};
+use tokio::task::{AbortHandle, JoinHandle};
+
+use super::Site;
+use crate::doctor::{Finding, examine};
+use crate::output::duration;
+
+/// Time after the start of a check at which a request starts the next.
+const INTERVAL: Duration = Duration::from_secs(15);
+/// Time for which that request waits for the result.
+const WAIT: Duration = Duration::from_millis(200);
+/// Number of findings that are visible without a click.
+const UNFOLDED: usize = 5;
+
+/// The result of a check.
+pub(super) struct Report {
+    ended: Instant,
+    pub(super) findings: Result<Vec<Finding>, String>,
+}
+
+#[derive(Default)]
+pub(super) struct Checks {
+    report: Option<Arc<Report>>,
+    started: Option<Instant>,
+    task: Option<AbortHandle>,
+}
+
+impl Checks {
+    /// Lets the next request start a check, after a change.
+    pub(super) fn outdate(&mut self) {
+        self.started = None;
+    }
+}
+
+impl Site {
+    pub(super) fn checks(&self) -> MutexGuard<'_, Checks> {
+        alkstore::engine::locked(&self.checks)
+    }
+
+    /// Returns the latest report; `None` during the first check.
+    pub(super) async fn report(self: &Arc<Self>) -> Option<Arc<Report>> {
+        if let Some(check) = self.start_due_check() {
+            tokio::time::timeout(WAIT, check).await.ok();
+        }
+        self.checks().report.clone()
+    }
+
+    fn start_due_check(self: &Arc<Self>) -> Option<JoinHandle<()>> {
+        let mut checks = self.checks();
+        let is_running = checks.task.as_ref().is_some_and(|task| !task.is_finished());
+        if is_running || checks.started.is_some_and(|at| at.elapsed() < INTERVAL) {
+            return None;
+        }
+        let site = Arc::clone(self);
+        let task = tokio::spawn(async move {
+            let findings = examine(&site.store, site.opts.privacy).await;
+            let findings = findings.map_err(|error| format!("{error:#}"));
+            site.checks().report = Some(Arc::new(Report {
+                ended: Instant::now(),
+                findings,
+            }));
+        });
+        (checks.started, checks.task) = (Some(Instant::now()), Some(task.abort_handle()));
+        Some(task)
+    }
+}
+
+pub(super) fn show(report: Option<&Report>) -> Markup {
+    let Some(report) = report else {
+        return html! { section.findings { "Checking for problems…" } };
+    };
+    let age = duration(i64::try_from(report.ended.elapsed().as_secs()).unwrap_or(i64::MAX));
+    let findings = report.findings.as_deref().unwrap_or_default();
+    let (unfolded, folded) = findings.split_at(findings.len().min(UNFOLDED));
+    let (class, title) = match report.findings.as_deref() {
+        Ok([]) => ("healthy", "No problems found".to_owned()),
+        Ok([_]) => ("unhealthy", "1 finding".to_owned()),
+        Ok(all) => ("unhealthy", format!("{} findings", all.len())),
+        Err(error) => ("unhealthy", format!("The check failed: {error}")),
+    };
+    html! { section.findings.(class) aria-label="Findings" {
+        h2 { (title) " " span.note { "checked " (age) " ago" } }
+        @if !unfolded.is_empty() { (list(unfolded)) }
+        @if !folded.is_empty() { details { summary { (folded.len()) " more" } (list(folded)) } }
+    } }
+}
+
+fn list(findings: &[Finding]) -> Markup {
+    html! { ul { @for one in findings { li {
+        span { strong { (one.subject) } ": " (one.finding) }
+        span.note { @for (index, part) in one.advice.split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
+        } }
+    } } } }
+}

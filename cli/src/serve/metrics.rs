@@ -1,0 +1,150 @@
+//! The state of the database as gauges, in the text format of Prometheus.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use alkstore::Stats;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+
+use super::overview::{self, Overview};
+use super::page::Visit;
+
+pub(super) const PATH: &str = "/metrics";
+
+/// The name of a gauge without its prefix, and its help text.
+type Gauge = (&'static str, &'static str);
+
+const FINDINGS: Gauge = ("findings", "Findings of the last check by doctor.");
+const JOBS: Gauge = ("queue_jobs", "Jobs by state, counted up to a limit.");
+const CAPPED: Gauge = (
+    "queue_jobs_capped",
+    "1 if the queue has more jobs than were counted.",
+);
+const OLDEST: Gauge = (
+    "queue_oldest_ready_seconds",
+    "Wait of the oldest ready job.",
+);
+const PAUSED: Gauge = ("queue_paused", "1 if the queue is paused.");
+const ATTEMPTS: Gauge = (
+    "queue_recent_attempts",
+    "Attempts recorded in the last full minute.",
+);
+const IDLE: Gauge = (
+    "queue_idle_seconds",
+    "Time since a worker last recorded attempts.",
+);
+const HEAD: Gauge = ("stream_head", "Offset of the last event.");
+const LAG: Gauge = ("consumer_lag", "Events after the saved offset.");
+const NEXT: Gauge = (
+    "schedule_next_timestamp_seconds",
+    "Next boundary, unless paused.",
+);
+const FACT: Gauge = ("database_fact", "A fact about the database and its engine.");
+
+pub(super) async fn show(Visit { site, .. }: Visit) -> Response {
+    let read = async { tokio::try_join!(site.store.stats(), site.store.activity()) };
+    let (report, read) = tokio::join!(site.report(), read);
+    let (stats, activity) = match read {
+        Ok(read) => read,
+        Err(error) => {
+            return (StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}")).into_response();
+        }
+    };
+    let mut samples = Samples::default();
+    if let Some(Ok(findings)) = report.as_ref().map(|report| &report.findings) {
+        samples.add(FINDINGS, &[], findings.len());
+    }
+    for (name, queue) in overview::join(&stats, &activity) {
+        samples.add_queue(&name, &queue);
+    }
+    samples.add_others(&stats);
+    let kind = [(
+        header::CONTENT_TYPE,
+        "text/plain; version=0.0.4; charset=utf-8",
+    )];
+    (kind, String::from_iter(samples.0.into_values().flatten())).into_response()
+}
+
+/// The lines of each gauge, which the format wants together.
+#[derive(Default)]
+struct Samples(BTreeMap<&'static str, Vec<String>>);
+
+impl Samples {
+    fn add_queue(&mut self, name: &str, queue: &Overview<'_>) {
+        let label = ("queue", name);
+        let counts = [
+            ("ready", queue.count(|jobs| jobs.ready)),
+            ("delayed", queue.count(|jobs| jobs.delayed)),
+            ("waiting", queue.count(|jobs| jobs.waiting)),
+            ("processing", queue.count(|jobs| jobs.processing)),
+            ("lapsed", queue.count(|jobs| jobs.lapsed)),
+            ("dead", queue.count(|jobs| jobs.dead)),
+            ("done", queue.count(|jobs| jobs.done)),
+        ];
+        for (state, count) in counts {
+            self.add(JOBS, &[label, ("state", state)], count.at_least);
+        }
+        let is_capped = counts.iter().any(|(_, count)| count.is_more);
+        self.add(CAPPED, &[label], u8::from(is_capped));
+        self.add(OLDEST, &[label], queue.oldest_ready_s().unwrap_or(0));
+        self.add(PAUSED, &[label], u8::from(queue.is_paused()));
+        let minute = queue
+            .activity
+            .and_then(|activity| activity.minutes.iter().nth_back(1));
+        let minute = minute.copied().unwrap_or_default();
+        for (outcome, count) in [
+            ("done", minute.done),
+            ("retried", minute.retried),
+            ("dead", minute.dead),
+        ] {
+            self.add(ATTEMPTS, &[label, ("outcome", outcome)], count);
+        }
+        if let Some(idle_s) = queue.idle_s() {
+            self.add(IDLE, &[label], idle_s);
+        }
+    }
+
+    fn add_others(&mut self, stats: &Stats) {
+        for stream in &stats.streams {
+            let label = ("stream", &*stream.name);
+            self.add(HEAD, &[label], stream.head);
+            for consumer in &stream.consumers {
+                self.add(LAG, &[label, ("consumer", &consumer.name)], consumer.lag);
+            }
+        }
+        for schedule in stats.schedules.iter().filter(|one| !one.is_paused) {
+            self.add(NEXT, &[("schedule", &schedule.name)], schedule.next_at);
+        }
+        for (name, value) in &stats.facts {
+            self.add(FACT, &[("name", name)], value);
+        }
+    }
+
+    fn add(&mut self, (name, help): Gauge, labels: &[(&str, &str)], value: impl Display) {
+        let escaped = |text: &str| {
+            text.replace('\\', r"\\")
+                .replace('"', "\\\"")
+                .replace('\n', r"\n")
+        };
+        let labels = Vec::from_iter(
+            labels
+                .iter()
+                .map(|(label, text)| format!("{label}=\"{}\"", escaped(text))),
+        );
+        let labels = if labels.is_empty() {
+            String::new()
+        } else {
+            format!("{{{}}}", labels.join(","))
+        };
+        let head = || {
+            vec![format!(
+                "# HELP alkstore_{name} {help}\n# TYPE alkstore_{name} gauge\n"
+            )]
+        };
+        self.0
+            .entry(name)
+            .or_insert_with(head)
+            .push(format!("alkstore_{name}{labels} {value}\n"));
+    }
+}

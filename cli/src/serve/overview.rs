@@ -1,0 +1,55 @@
+//! The statistics of queues, joined with their activity.
+
+use std::collections::BTreeMap;
+
+use alkstore::{Count, QueueActivity, QueueStats, Stats};
+
+use crate::label;
+
+/// Number of queues at which the statistics end.
+const MAX_QUEUES: usize = 1000;
+
+/// A queue that has jobs or was active lately.
+#[derive(Default)]
+pub(super) struct Overview<'q> {
+    pub(super) stats: Option<&'q QueueStats>,
+    pub(super) activity: Option<&'q QueueActivity>,
+}
+
+impl Overview<'_> {
+    pub(super) fn count(&self, of: fn(&QueueStats) -> Count) -> Count {
+        self.stats.map(of).unwrap_or_default()
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.stats.is_some_and(|stats| stats.is_paused)
+    }
+
+    pub(super) fn oldest_ready_s(&self) -> Option<i64> {
+        self.stats?.oldest_ready_s
+    }
+
+    /// Returns the seconds since the last record of a worker.
+    pub(super) fn idle_s(&self) -> Option<i64> {
+        Some(self.activity?.workers.first()?.age_s)
+    }
+}
+
+/// Returns the queues by their labels.
+pub(super) fn join<'q>(
+    stats: &'q Stats,
+    activity: &'q [QueueActivity],
+) -> BTreeMap<String, Overview<'q>> {
+    let mut queues = BTreeMap::<_, Overview<'_>>::new();
+    for queue in &stats.queues {
+        queues.entry(label::of_stats(queue)).or_default().stats = Some(queue);
+    }
+    for queue in activity {
+        let label = label::of_activity(queue);
+        // A queue beyond the end of the statistics would look empty although it may have jobs.
+        if queues.len() < MAX_QUEUES || queues.contains_key(&label) {
+            queues.entry(label).or_default().activity = Some(queue);
+        }
+    }
+    queues
+}

@@ -1,0 +1,97 @@
+//! The search for jobs. It has no index, so each request reads a bounded part of a list.
+
+use alkstore::{BoxedEngine, Job, JobCursor, JobPage, JobState, Queue};
+use axum::http::StatusCode;
+use maud::{Markup, html};
+
+use super::page::{Page, link};
+use super::queue::{PAGE, listed};
+use crate::jobs::PAGE_BYTES;
+use crate::output;
+
+/// Number of jobs after which a request ends.
+const MAX_JOBS: usize = 2000;
+/// Number of bytes after which a request ends.
+const MAX_BYTES: usize = 16 << 20;
+
+/// The result of one request.
+#[derive(Default)]
+pub(super) struct Found {
+    /// The jobs that contain the text, and the end of those that were read.
+    pub(super) page: JobPage,
+    read: usize,
+    /// The job whose id the text is, in any state.
+    by_id: Option<(i64, JobState)>,
+}
+
+pub(super) async fn find(
+    queue: &Queue<BoxedEngine>,
+    state: JobState,
+    after: Option<JobCursor>,
+    text: &str,
+) -> alkstore::Result<Found> {
+    let (mut found, mut bytes) = (Found::default(), 0);
+    if let Ok(id) = text.parse() {
+        found.by_id = queue.get_job(id).await?.map(|job| (id, job.state));
+    }
+    let (page, text) = (&mut found.page, text.to_lowercase());
+    page.next = after;
+    loop {
+        let step = queue
+            .jobs_within(state, page.next, PAGE, PAGE_BYTES)
+            .await?;
+        found.read += step.jobs.len();
+        bytes += step.jobs.iter().map(Job::page_bytes).sum::<usize>();
+        page.jobs.extend(
+            step.jobs
+                .into_iter()
+                .filter(|job| contains(job, &text))
+                .map(listed),
+        );
+        page.next = step.next;
+        if page.next.is_none()
+            || page.jobs.len() >= PAGE
+            || found.read >= MAX_JOBS
+            || bytes >= MAX_BYTES
+        {
+            return Ok(found);
+        }
+    }
+}
+
+fn contains(job: &Job, lowercase: &str) -> bool {
+    let has = |text: &str| text.to_lowercase().contains(lowercase);
+    has(&String::from_utf8_lossy(&job.payload))
+        || [&job.last_error, &job.unique_key, &job.group]
+            .into_iter()
+            .flatten()
+            .any(|text| has(text))
+        || job.headers.iter().any(|(_, value)| has(value))
+}
+
+impl Found {
+    pub(super) fn summary(&self) -> Markup {
+        html! { p role="status" {
+            @if let Some((id, state)) = self.by_id {
+                a href=(link("job", &[("id", &id.to_string())])) { "Job " (id) } " is " (state) ". "
+            }
+            "Found the text in " (self.page.jobs.len()) " of " (output::jobs(self.read as u64)) "."
+            @if self.page.next.is_some() { " Later jobs were not searched yet." }
+        } }
+    }
+}
+
+pub(super) fn form(queue: &str, state: JobState, text: &str) -> Markup {
+    html! { form.search role="search" action="queue" {
+        input type="hidden" name="name" value=(queue);
+        input type="hidden" name="state" value=(state);
+        input type="search" name="search" value=(text) aria-label="Id or text" placeholder="Id or text";
+        button { "Search" }
+    } }
+}
+
+/// Refuses a search or a filter, whose result would reveal hidden data.
+pub(super) fn refusal(base: String) -> Page {
+    let reason = "This page hides the data of jobs, so it cannot search or filter them.";
+    Page::error(StatusCode::FORBIDDEN, base, reason)
+}

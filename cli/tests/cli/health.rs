@@ -1,0 +1,95 @@
+//! Findings, activity and metrics.
+
+use alkstore::worker::Done;
+use alkstore::{EnqueueOpts, QueueOpts, Result, StopToken};
+use alkstore_cli::serve::{PageOpts, router};
+use axum::body::Body;
+use axum::http::Request;
+
+use crate::site::{get, post, send, wait_for};
+use crate::support::Target;
+
+#[tokio::test]
+async fn a_queue_that_keeps_up_is_shown_with_its_workers() -> Result<()> {
+    for target in Target::both() {
+        let (store, stop) = (target.open().await, StopToken::new());
+        let mail = store.queue("mail", QueueOpts::default())?.typed::<()>();
+        mail.enqueue(&(), EnqueueOpts::default()).await?;
+        let worker = store
+            .worker("<mailer>", stop.clone())
+            .queue(&mail, 1, async |attempt, ()| {
+                attempt.state.cancel();
+                Ok(Done)
+            });
+        worker.run(stop).await?;
+        let site = router(store, PageOpts::default());
+        for (path, expected) in [
+            ("/", "in the last hour: 1 done, 0 failed"),
+            ("/queue?name=mail", "&lt;mailer&gt;-"),
+            (
+                "/metrics",
+                r#"alkstore_queue_jobs{queue="mail",state="ready"} 0"#,
+            ),
+            ("/metrics", r#"alkstore_queue_idle_seconds{queue="mail"}"#),
+        ] {
+            let (_, page) = get(&site, path).await;
+            assert!(page.contains(expected), "{path}: {page}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn findings_are_reused_until_the_page_changes_something() -> Result<()> {
+    let target = Target::sqlite();
+    let store = target.open().await;
+    let site = router(store.clone(), PageOpts::default().allow_changes(true));
+    wait_for(&site, "/", "No problems found").await;
+    store.queue("a", QueueOpts::default())?.pause().await?;
+    assert!(get(&site, "/").await.1.contains("No problems found"));
+    post(&site, "/pause", &[], "queue=<b>").await;
+    let page = wait_for(&site, "/", "2 findings").await;
+    assert!(page.contains("queue &lt;b&gt;</strong>: paused"), "{page}");
+    assert!(
+        get(&site, "/metrics")
+            .await
+            .1
+            .contains("\nalkstore_findings 2\n")
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn metrics_escape_labels_and_need_the_token() -> Result<()> {
+    let target = Target::sqlite().seed();
+    let store = target.open().await;
+    target.run(&["publish", "a\"b\\c\nd", "1"]);
+    let site = router(store.clone(), PageOpts::default());
+    let (_, text) = get(&site, "/metrics").await;
+    for expected in [
+        r#"alkstore_stream_head{stream="a\"b\\c\nd"} 1"#,
+        r#"alkstore_queue_jobs{queue="mail",state="dead"} 2"#,
+        r#"alkstore_queue_paused{queue="thumbnails"} 1"#,
+        r#"alkstore_consumer_lag{stream="orders",consumer="billing"} 2"#,
+        "# TYPE alkstore_queue_jobs gauge",
+    ] {
+        assert_eq!(
+            text.lines().filter(|line| *line == expected).count(),
+            1,
+            "{expected}: {text}"
+        );
+    }
+    let guarded = router(store.clone(), PageOpts::default().token("secret"));
+    for (value, status) in [("", 401), ("Bearer wrong", 401), ("Bearer secret", 200)] {
+        let request = Request::get("/metrics")
+            .header("authorization", value)
+            .body(Body::empty());
+        assert_eq!(
+            send(&guarded, request.expect("a request")).await.status(),
+            status
+        );
+    }
+    store.close().await;
+    assert_eq!(get(&site, "/metrics").await.0, 503);
+    Ok(())
+}
