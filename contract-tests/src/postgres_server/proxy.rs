@@ -51,6 +51,9 @@ struct State {
     connections: Vec<TcpStream>,
     served: u64,
     round_trips: u64,
+    /// Bytes that mark the next answer to lose.
+    lose: Option<Vec<u8>>,
+    lost_answers: u64,
 }
 
 /// The side of a connection that has sent the last data.
@@ -78,6 +81,8 @@ impl Proxy {
             connections: Vec::new(),
             served: 0,
             round_trips: 0,
+            lose: None,
+            lost_answers: 0,
         };
         let shared = Arc::new(Shared {
             state: Mutex::new(state),
@@ -115,6 +120,24 @@ impl Proxy {
     /// Delays all data in each direction, as a distant server does.
     pub fn set_delay(&self, delay: Duration) {
         self.shared.state().delay = delay;
+    }
+
+    /// Drops the next read from the server that contains `bytes`, and closes its connection.
+    ///
+    /// ```no_run
+    /// use alkstore_contract_tests::postgres_server::{PostgresServer, Proxy, ServerOptions};
+    ///
+    /// let server = PostgresServer::start(&ServerOptions::new());
+    /// Proxy::to(server.address()).lose_answer(b"COMMIT\0");
+    /// ```
+    pub fn lose_answer(&self, bytes: &[u8]) {
+        self.shared.state().lose = Some(bytes.to_vec());
+    }
+
+    /// Returns the number of answers that [`Proxy::lose_answer`] has dropped.
+    #[must_use]
+    pub fn lost_answers(&self) -> u64 {
+        self.shared.state().lost_answers
     }
 
     /// Returns the number of connections so far, refused ones included.
@@ -217,6 +240,8 @@ fn pump(
     mut to: TcpStream,
     (shared, last): (&Shared, &Mutex<Side>),
 ) {
+    // Otherwise the second part of an answer waits for a delayed acknowledgement.
+    to.set_nodelay(true).ok();
     let mut buffer = [0; 16 * 1024];
     loop {
         let read = match from.read(&mut buffer) {
@@ -229,6 +254,11 @@ fn pump(
         );
         let mut state = shared.state();
         state.round_trips += u64::from(read > 0 && side == Side::Client && side != previous);
+        let is_marked = |mark: &mut Vec<u8>| (0..read).any(|at| buffer[at..read].starts_with(mark));
+        if side == Side::Server && state.lose.take_if(is_marked).is_some() {
+            state.lost_answers += 1;
+            break;
+        }
         let delay = state.delay;
         drop(state);
         thread::sleep(delay);
