@@ -139,6 +139,8 @@ pub use queue::typed::TypedQueue;
 pub use scheduler::Schedule;
 #[cfg(feature = "cron")]
 pub use scheduler::cron::CronOpts;
+#[cfg(all(fuzzing, feature = "cron"))]
+pub use scheduler::cron::fuzz_spec;
 pub use scheduler::stop::StopToken;
 pub use store::{BoxedStore, Store};
 pub use stream::Stream;

@@ -147,3 +147,15 @@ impl Open for Postgres {
         PostgresOptions::new().open(target).await
     }
 }
+
+/// Parses a URL, for `benches/fuzz`.
+#[cfg(fuzzing)]
+pub fn fuzz_url(url: &str) -> Result<()> {
+    options::url::parse(url).map(drop)
+}
+
+/// Decodes a wake and encodes it again, for `benches/fuzz`.
+#[cfg(fuzzing)]
+pub fn fuzz_wake(payload: &str) -> Option<String> {
+    notify::decode(payload).map(|(sender, topic)| notify::encode(sender, topic))
+}

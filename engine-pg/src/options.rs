@@ -1,7 +1,7 @@
 //! Options of the engine.
 
 mod open;
-mod url;
+pub(crate) mod url;
 
 use std::fmt;
 use std::sync::Arc;

@@ -151,3 +151,9 @@ impl Open for Sqlite {
         SqliteOptions::new().open(target).await
     }
 }
+
+/// Parses a path or URL, for `benches/fuzz`.
+#[cfg(fuzzing)]
+pub fn fuzz_url(target: &str) -> Result<String> {
+    Ok(location::Location::parse(target)?.display_name())
+}

@@ -162,3 +162,12 @@ impl CronOpts {
         self
     }
 }
+
+/// Returns the boundary of a cron or interval spec that follows `time`, for `benches/fuzz`.
+#[cfg(fuzzing)]
+pub fn fuzz_spec(spec: &str, zone: &str, time: i64) -> Result<Option<i64>> {
+    match super::spec::interval(spec) {
+        Ok(seconds) => Ok(time.checked_add(seconds)),
+        Err(_) => Ok(Calendar::new(spec, zone)?.after(time)),
+    }
+}

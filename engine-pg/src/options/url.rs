@@ -14,7 +14,7 @@ use parameters::Parameters;
 
 const EXAMPLE: &str = "postgres://role:password@host:port/database";
 
-pub(super) fn parse(url: &str) -> Result<PgConnectOptions> {
+pub(crate) fn parse(url: &str) -> Result<PgConnectOptions> {
     let refused = |reason: String| Error::InvalidArgument {
         argument: "url",
         value: without_login(url),

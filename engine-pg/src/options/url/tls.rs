@@ -65,6 +65,9 @@ fn check_file(name: &str, path: &str) -> io::Result<()> {
     if path.trim_start().starts_with("-----BEGIN") {
         return Ok(());
     }
+    // Generated paths must not reach the files of the machine.
+    #[cfg(fuzzing)]
+    let path = "";
     File::open(path).map(drop).map_err(|error| {
         let reason = format!("the file of {name} cannot be read: {error}");
         io::Error::new(error.kind(), reason)
