@@ -1,0 +1,153 @@
+//! The store of the bank, with its queues, policies and schedules.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use alkstore::{
+    BoxedEngine, BoxedStore, CatchUp, CronOpts, JobState, Outbox, Policy, QueueOpts, ScheduleOpts,
+    Store, Stream, TypedQueue,
+};
+use alkstore_postgres::PostgresOptions;
+use alkstore_sqlite::{SqliteOptions, Synchronous};
+
+use crate::books::{Books, Entry, Kind};
+use crate::client::Config;
+use crate::{EngineName, Plant, Result};
+
+pub(crate) const CHANNEL: &str = "balances";
+pub(crate) const LEASE_S: i64 = 2;
+pub(crate) const MAX_ATTEMPTS: i64 = 1000;
+pub(crate) const LIMIT: u8 = 3;
+pub(crate) const GROUP_LIMIT: u8 = 2;
+/// Claims a second on the rated queue.
+pub(crate) const RATE: u8 = 4;
+/// Events that a trim leaves.
+pub(crate) const KEPT_EVENTS: i64 = 5;
+
+pub(crate) struct Bank {
+    pub(crate) store: BoxedStore,
+    pub(crate) config: Config,
+}
+
+impl Bank {
+    pub(crate) async fn open(config: &Config, clock_offset_s: i64) -> Result<Self> {
+        let offset = Arc::new(clock_offset_s.into());
+        let store = match config.arguments.engine {
+            EngineName::Postgres => {
+                let options = PostgresOptions::new().pool(10).clock_offset(offset);
+                Store::new(options.open(&config.target).await?).boxed()
+            }
+            EngineName::Sqlite => {
+                let mut options = SqliteOptions::new().clock_offset(offset);
+                if config.syncs_commits && !config.has(Plant::NoSync) {
+                    options = options.synchronous(Synchronous::Full);
+                }
+                Store::new(options.open(&config.target).await?).boxed()
+            }
+        };
+        Ok(Self {
+            store,
+            config: config.clone(),
+        })
+    }
+
+    /// Creates the tables, policies and schedules. Returns the first boundaries of the interval
+    /// schedule and the cron schedule.
+    pub(crate) async fn create(config: &Config) -> Result<[i64; 2]> {
+        // A minute in the past, so that both schedules fire in the shortest run.
+        let bank = Self::open(config, -60).await?;
+        let (store, policy) = (&bank.store, Policy::default);
+        store.with_tx(Books::create).await?;
+        let mut policies = vec![(Kind::Request, policy().keep_done(Duration::from_secs(60)))];
+        if !config.has(Plant::NoPolicy) {
+            policies.extend([
+                (Kind::Grouped, policy().group_limit(1).hold_on_dead()),
+                (
+                    Kind::Limited,
+                    policy().limit(LIMIT.into()).group_limit(GROUP_LIMIT.into()),
+                ),
+                (
+                    Kind::Rated,
+                    policy().rate(RATE.into(), Duration::from_secs(1)),
+                ),
+            ]);
+        }
+        for (kind, policy) in policies {
+            bank.queue(kind)?.set_policy(policy).await?;
+        }
+        let (name, entry) = (Kind::Interval.name(), Entry::default());
+        let opts = ScheduleOpts::default().queue_opts(queue_opts());
+        let interval = store
+            .schedule(&name, "@every 3s", &name, &entry, opts)
+            .await?;
+        let (queue, opts) = (
+            bank.queue(Kind::Cron)?,
+            CronOpts::default().catch_up(CatchUp::All),
+        );
+        let cron = store
+            .schedule_cron(
+                queue.name(),
+                "* * * * *",
+                "Europe/Berlin",
+                &queue,
+                &entry,
+                opts,
+            )
+            .await?;
+        store.close().await;
+        Ok([interval.next_at, cron.next_at])
+    }
+
+    pub(crate) fn queue(&self, kind: Kind) -> Result<TypedQueue<BoxedEngine, Entry>> {
+        Ok(self.store.queue(&kind.name(), queue_opts())?.typed())
+    }
+
+    pub(crate) fn stream(&self, kind: Kind) -> Result<Stream<BoxedEngine>> {
+        Ok(self.store.stream(&kind.name())?)
+    }
+
+    pub(crate) fn outbox(&self) -> Result<Outbox<BoxedEngine>> {
+        Ok(self.store.outbox_with("receipts", queue_opts())?)
+    }
+
+    /// Returns whether a queue has at least this number of jobs in a state. New business waits for
+    /// that to end, so that a slow machine builds no backlog.
+    pub(crate) async fn has_jobs(&self, kind: Kind, state: JobState, jobs: usize) -> Result<bool> {
+        Ok(self.queue(kind)?.jobs(state, None, jobs).await?.jobs.len() == jobs)
+    }
+
+    /// Describes the streams and queues that have work left.
+    pub(crate) async fn backlog(&self) -> Result<Vec<String>> {
+        // A read gives staged events their offsets.
+        self.stream(Kind::Transfer)?.read_since(0, 1000).await?;
+        let stats = self.store.stats().await?;
+        let streams = stats.streams.iter().filter(|stream| {
+            let is_long = stream
+                .first
+                .is_some_and(|first| stream.head - first >= KEPT_EVENTS);
+            is_long || stream.consumers.iter().any(|consumer| consumer.lag > 0)
+        });
+        let queues = stats.queues.iter().filter(|q| {
+            let counts = [
+                q.ready,
+                q.delayed,
+                q.processing,
+                q.lapsed,
+                q.waiting,
+                q.dead,
+            ];
+            counts.iter().any(|count| count.at_least > 0)
+        });
+        let streams = streams.map(|stream| format!("{stream:?}"));
+        Ok(streams
+            .chain(queues.map(|queue| format!("{queue:?}")))
+            .collect())
+    }
+}
+
+fn queue_opts() -> QueueOpts {
+    QueueOpts::default()
+        .visibility_timeout(Duration::from_secs(LEASE_S.unsigned_abs()))
+        .max_attempts(MAX_ATTEMPTS)
+        .constant_backoff(Duration::from_secs(1))
+}

@@ -1,0 +1,183 @@
+//! The business tables. Entries have no unique key, so a doubled effect stays visible.
+
+use alkstore_postgres::sqlx::{
+    AssertSqlSafe, Executor as _, PgConnection, Row as _, SqliteConnection,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::Result;
+
+pub(crate) type Tx = alkstore::Tx<alkstore::BoxedEngine>;
+
+/// Number of accounts. Each opens with a balance of zero.
+pub(crate) const ACCOUNTS: i64 = 8;
+
+/// The mechanism that writes an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum Kind {
+    Transfer,
+    Fee,
+    Grouped,
+    Consumer,
+    BatchConsumer,
+    KeyConsumer,
+    Published,
+    UniqueKeep,
+    UniqueRunAgain,
+    Limited,
+    Rated,
+    Request,
+    Output,
+    Lock,
+    Interval,
+    Cron,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 16] = [
+        Self::Transfer,
+        Self::Fee,
+        Self::Grouped,
+        Self::Consumer,
+        Self::BatchConsumer,
+        Self::KeyConsumer,
+        Self::Published,
+        Self::UniqueKeep,
+        Self::UniqueRunAgain,
+        Self::Limited,
+        Self::Rated,
+        Self::Request,
+        Self::Output,
+        Self::Lock,
+        Self::Interval,
+        Self::Cron,
+    ];
+
+    /// Returns the name of its queue, stream, consumer or schedule.
+    pub(crate) fn name(self) -> String {
+        format!("{self:?}")
+    }
+}
+
+/// A row of the books, and the payload of all jobs and events.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) id: i64,
+    pub(crate) payer: i64,
+    pub(crate) payee: i64,
+    /// Cents of a transfer, size of a batch, or fencing token of a lock.
+    pub(crate) value: i64,
+    /// Position among the payer's transfers, in a batch, or among the holders of the lock.
+    pub(crate) serial: i64,
+}
+
+impl Entry {
+    pub(crate) fn new(id: i64) -> Self {
+        Self {
+            id,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) async fn book(self, tx: &mut Tx, kind: Kind) -> Result {
+        let Self {
+            id,
+            payer,
+            payee,
+            value,
+            serial,
+        } = self;
+        let insert = format!(
+            "INSERT INTO entries (kind, id, payer, payee, value, serial)
+             VALUES ('{kind:?}', {id}, {payer}, {payee}, {value}, {serial})"
+        );
+        execute(tx, insert).await?;
+        crate::journal::Note::Attempted(kind).send();
+        Ok(())
+    }
+}
+
+/// The tables at the end of a run.
+pub(crate) struct Books {
+    /// Id and balance of each account.
+    pub(crate) accounts: Vec<[i64; 2]>,
+    entries: std::collections::HashMap<Kind, Vec<Entry>>,
+}
+
+impl Books {
+    pub(crate) async fn create(tx: &mut Tx) -> Result {
+        let counter = if is_postgres(tx) {
+            "BIGSERIAL"
+        } else {
+            "INTEGER"
+        };
+        let tables = format!(
+            "CREATE TABLE accounts (id BIGINT PRIMARY KEY, balance BIGINT, serial BIGINT);
+             CREATE TABLE entries (n {counter} PRIMARY KEY, kind TEXT, id BIGINT, payer BIGINT,
+                 payee BIGINT, value BIGINT, serial BIGINT);
+             CREATE INDEX holders ON entries (serial) WHERE kind = 'Lock'"
+        );
+        execute(tx, tables).await?;
+        for id in 0..ACCOUNTS {
+            execute(tx, format!("INSERT INTO accounts VALUES ({id}, 0, 0)")).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn read(tx: &mut Tx) -> Result<Self> {
+        let accounts = rows(tx, "SELECT id, balance FROM accounts".into()).await?;
+        let mut entries = std::collections::HashMap::new();
+        for kind in Kind::ALL {
+            let select = format!(
+                "SELECT id, payer, payee, value, serial FROM entries WHERE kind = '{kind:?}' ORDER BY n"
+            );
+            let rows = rows(tx, select).await?.into_iter();
+            let rows = rows.map(|[id, payer, payee, value, serial]| Entry {
+                id,
+                payer,
+                payee,
+                value,
+                serial,
+            });
+            entries.insert(kind, rows.collect());
+        }
+        Ok(Self { accounts, entries })
+    }
+
+    /// Returns the entries of a kind, in the order of their inserts.
+    pub(crate) fn of(&self, kind: Kind) -> &[Entry] {
+        &self.entries[&kind]
+    }
+}
+
+pub(crate) fn is_postgres(tx: &mut Tx) -> bool {
+    tx.connection().is::<PgConnection>()
+}
+
+pub(crate) async fn execute(tx: &mut Tx, sql: String) -> Result {
+    rows::<0>(tx, sql).await.map(drop)
+}
+
+pub(crate) async fn number(tx: &mut Tx, sql: String) -> Result<i64> {
+    let [number] = rows(tx, sql).await?.pop().ok_or("the query has no row")?;
+    Ok(number)
+}
+
+async fn rows<const N: usize>(tx: &mut Tx, sql: String) -> Result<Vec<[i64; N]>> {
+    let (connection, sql) = (tx.connection(), AssertSqlSafe(sql));
+    if let Some(postgres) = connection.downcast_mut::<PgConnection>() {
+        let rows = postgres.fetch_all(sql).await?;
+        return Ok(rows
+            .iter()
+            .map(|row| std::array::from_fn(|at| row.get(at)))
+            .collect());
+    }
+    let sqlite = connection
+        .downcast_mut::<SqliteConnection>()
+        .ok_or("unknown driver")?;
+    let rows = sqlite.fetch_all(sql).await?;
+    Ok(rows
+        .iter()
+        .map(|row| std::array::from_fn(|at| row.get(at)))
+        .collect())
+}

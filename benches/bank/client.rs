@@ -1,0 +1,161 @@
+//! A client process: a worker, and loops that bring in business.
+
+use std::time::Duration;
+
+use alkstore::StopToken;
+use fastrand::Rng;
+use futures::future::{FutureExt as _, LocalBoxFuture, join_all};
+use serde::{Deserialize, Serialize};
+
+use crate::bank::{Bank, CHANNEL};
+use crate::books::Kind;
+use crate::journal::Note;
+use crate::{Arguments, Plant, Result, block_on, disk, handlers, teller};
+
+/// Variable with the [`Config`] of a client, as JSON.
+pub(crate) const VARIABLE: &str = "ALKSTORE_BANK_CLIENT";
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Config {
+    pub(crate) arguments: Arguments,
+    pub(crate) target: String,
+    /// Selects `Synchronous::Full` on SQLite.
+    pub(crate) syncs_commits: bool,
+    /// Seed of this process.
+    pub(crate) seed: u64,
+}
+
+impl Config {
+    pub(crate) fn has(&self, plant: Plant) -> bool {
+        self.arguments.plant.contains(&plant)
+    }
+}
+
+/// A line of a client's standard input.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Order {
+    /// Lets this number of further writes to the disk succeed.
+    AllowWrites(i64),
+    /// Keeps further syncs of the log from ending.
+    StallSyncs,
+    /// Ends new business. The worker continues.
+    Close,
+}
+
+/// Runs a client until it is killed or its standard input ends.
+pub(crate) fn main(config: &str) -> Result {
+    let config: Config = serde_json::from_str(config)?;
+    // The library catches some panics, but none is expected here.
+    std::panic::set_hook(Box::new(|panic| {
+        eprintln!("a client {panic}");
+        std::process::exit(2);
+    }));
+    disk::report_syncs();
+    let closed = StopToken::new();
+    let close = closed.clone();
+    std::thread::spawn(move || {
+        let orders = serde_json::Deserializer::from_reader(std::io::stdin()).into_iter();
+        for order in orders.map_while(std::result::Result::ok) {
+            match order {
+                Order::AllowWrites(writes) => disk::allow_writes(writes),
+                Order::StallSyncs => disk::stall_syncs(),
+                Order::Close => close.cancel(),
+            }
+        }
+        std::process::exit(0);
+    });
+    block_on(async {
+        let bank = retry(async || Bank::open(&config, 0).await).await;
+        let worker = handlers::worker(&bank)?.run(StopToken::new());
+        tokio::select! {
+            ended = worker => Err(format!("the worker ended: {ended:?}").into()),
+            () = listen(&bank) => Err("the listener ended".into()),
+            () = serve(&bank, &closed) => Ok(()),
+        }
+    })
+}
+
+async fn listen(bank: &Bank) {
+    let mut wakes = retry(async || Ok(bank.store.listen(CHANNEL).await?)).await;
+    while let Some(wake) = wakes.recv().await {
+        if !wake.is_reconnect() {
+            Note::Woken {
+                process: std::process::id(),
+            }
+            .send();
+        }
+    }
+}
+
+async fn serve(bank: &Bank, closed: &StopToken) {
+    // A trim waits only for consumers that are listed.
+    for (kind, consumers) in [(Kind::Transfer, 3), (Kind::Published, 1)] {
+        let listed = async || Ok(bank.stream(kind)?.consumers("", 9).await?.len());
+        while retry(listed).await < consumers {
+            pause(50).await;
+        }
+    }
+    let (mut rng, never) = (Rng::with_seed(bank.config.seed), StopToken::new());
+    let pause_ms = u64::from(bank.config.arguments.pause_ms);
+    let mut every = |mean_ms, stop| Loop {
+        bank,
+        stop,
+        mean_ms,
+        rng: rng.fork(),
+    };
+    let business = join_all([
+        every(pause_ms, closed).run(teller::transfer),
+        every(pause_ms * 8, closed).run(teller::request),
+        every(pause_ms * 8, closed).run(teller::pay_once),
+        every(1500, closed).run(teller::count_under_lock),
+        every(10_000, closed).run(teller::batches),
+        every(15_000, closed).run(teller::change_policy),
+    ]);
+    join_all([
+        business.map(|_| Note::Closed.send()).boxed_local(),
+        every(400, &never).run(async |bank, _| handlers::claim(bank, Kind::Limited).await),
+        every(300, &never).run(async |bank, _| handlers::claim(bank, Kind::Rated).await),
+        every(2000, &never).run(async |bank, _| handlers::requeue(bank).await),
+    ])
+    .await;
+}
+
+/// Repeats a step with random pauses.
+struct Loop<'a> {
+    bank: &'a Bank,
+    stop: &'a StopToken,
+    mean_ms: u64,
+    rng: Rng,
+}
+
+impl<'a> Loop<'a> {
+    fn run(mut self, step: impl AsyncFn(&Bank, &mut Rng) -> Result + 'a) -> LocalBoxFuture<'a, ()> {
+        Box::pin(async move {
+            while !self.stop.is_cancelled() {
+                noted(step(self.bank, &mut self.rng).await);
+                let pause = Duration::from_millis(self.rng.u64(..=2 * self.mean_ms));
+                tokio::time::timeout(pause, self.stop.cancelled())
+                    .await
+                    .ok();
+            }
+        })
+    }
+}
+
+pub(crate) async fn retry<T>(call: impl AsyncFn() -> Result<T>) -> T {
+    loop {
+        match noted(call().await) {
+            Some(value) => return value,
+            None => pause(200).await,
+        }
+    }
+}
+
+fn noted<T>(result: Result<T>) -> Option<T> {
+    let note = |error| Note::CallFailed(format!("{error:#}").chars().take(200).collect()).send();
+    result.map_err(note).ok()
+}
+
+pub(crate) async fn pause(ms: u64) {
+    tokio::time::sleep(Duration::from_millis(ms)).await;
+}

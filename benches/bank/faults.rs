@@ -1,0 +1,171 @@
+//! The faults, and the system that they hit.
+
+use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use crate::client::{Config, Order};
+use crate::disk::{self, LogEnd};
+use crate::fleet::{CLIENTS, Fleet};
+use crate::journal::{Epoch, Note, now};
+use crate::servers::Servers;
+use crate::{Arguments, EngineName, Result};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fault {
+    Kill,
+    Suspend,
+    Restart,
+    Promotion,
+    LostCommitAnswer,
+    /// Loses any answer that leaves no transaction open, such as that of a claim.
+    LostAnswer,
+    FullDisk,
+    /// Cuts the log. The clients then change between `Full` and `Normal`.
+    PowerCut,
+}
+
+impl Fault {
+    /// Returns the faults of one round, in random order.
+    pub(crate) fn round(engine: EngineName, cuts_power: bool, rng: &mut Rng) -> Vec<Self> {
+        let mut faults = vec![Self::Kill, Self::Kill, Self::Suspend];
+        match engine {
+            EngineName::Postgres => {
+                faults.extend([Self::Restart, Self::Promotion]);
+                faults.extend([Self::LostCommitAnswer, Self::LostAnswer].repeat(2));
+            }
+            EngineName::Sqlite if cuts_power => {
+                faults.extend([Self::FullDisk, Self::PowerCut, Self::PowerCut])
+            }
+            EngineName::Sqlite => faults.push(Self::FullDisk),
+        }
+        rng.shuffle(&mut faults);
+        faults
+    }
+}
+
+/// The clients and their database.
+pub(crate) struct System {
+    pub(crate) fleet: Fleet,
+    pub(crate) epochs: Vec<Epoch>,
+    /// Number of cuts that removed bytes from the log, under `Normal` and under `Full`.
+    pub(crate) shortening_cuts: [u32; 2],
+    servers: Option<Servers>,
+    folder: tempfile::TempDir,
+}
+
+impl System {
+    pub(crate) fn new(arguments: &Arguments) -> Result<Self> {
+        let folder = tempfile::tempdir()?;
+        let servers = (arguments.engine == EngineName::Postgres).then(Servers::start);
+        let file = folder.path().join("bank.db").display().to_string();
+        let fleet = Fleet::new(Config {
+            arguments: arguments.clone(),
+            target: servers.as_ref().map_or(file, Servers::url),
+            syncs_commits: true,
+            seed: arguments.seed,
+        });
+        Ok(Self {
+            fleet,
+            epochs: Vec::new(),
+            shortening_cuts: [0; 2],
+            servers,
+            folder,
+        })
+    }
+
+    /// Starts the clients. The log that they find is on the disk.
+    pub(crate) fn power_on(&mut self) -> Result {
+        let found = LogEnd::of(&self.log());
+        self.fleet
+            .notes
+            .extend(found.map(|end| Note::Synced { end, at: now() }));
+        self.fleet.fill()
+    }
+
+    /// Injects a fault and ends it. Returns the number of times that it struck.
+    pub(crate) fn inject(&mut self, fault: Fault, rng: &mut Rng) -> Result<u32> {
+        self.fleet.collect()?;
+        let servers = self.servers.as_mut().ok_or("the fault needs Postgres");
+        match fault {
+            Fault::Kill => {
+                // The first client is spared, so that a leak can show.
+                let client = rng.usize(1..CLIENTS);
+                self.fleet.kill(client..client + 1)?;
+                self.fleet.fill()?;
+            }
+            Fault::Suspend => {
+                let client = rng.usize(..CLIENTS);
+                self.fleet.signal(client, "STOP")?;
+                sleep(Duration::from_millis(rng.u64(1000..4500)));
+                self.fleet.signal(client, "CONT")?;
+            }
+            Fault::Restart => servers?.restart(),
+            Fault::Promotion => servers?.promote()?,
+            Fault::LostCommitAnswer => return self.lose_answers(b"C\0\0\0\x0bCOMMIT\0", rng),
+            Fault::LostAnswer => return self.lose_answers(b"Z\0\0\0\x05I", rng),
+            Fault::FullDisk => {
+                self.fleet.order(Order::AllowWrites(rng.i64(0..100)))?;
+                self.fleet.wait_for("a refused write", |notes| {
+                    notes.iter().any(|note| matches!(note, Note::WriteRefused))
+                })?;
+                sleep(Duration::from_millis(rng.u64(..2000)));
+                self.fleet.order(Order::AllowWrites(i64::MAX))?;
+            }
+            Fault::PowerCut => self.cut_power(rng.fork())?,
+        }
+        Ok(1)
+    }
+
+    pub(crate) fn log_bytes(&self) -> Result<u64> {
+        match &self.servers {
+            Some(servers) => servers.log_bytes(),
+            None => Ok(self.log().metadata()?.len()),
+        }
+    }
+
+    fn lose_answers(&mut self, mark: &[u8], rng: &mut Rng) -> Result<u32> {
+        let proxy = &self
+            .servers
+            .as_ref()
+            .ok_or("the fault needs Postgres")?
+            .proxy;
+        let answers = rng.u32(1..10);
+        for _ in 0..answers {
+            let before = proxy.lost_answers();
+            proxy.lose_answer(mark);
+            self.fleet
+                .wait_for("an answer to lose", |_| proxy.lost_answers() > before)?;
+        }
+        Ok(answers)
+    }
+
+    fn cut_power(&mut self, rng: Rng) -> Result {
+        // Otherwise a cut rarely falls between a commit's writes and its sync.
+        self.fleet.order(Order::StallSyncs)?;
+        sleep(Duration::from_millis(200));
+        self.fleet.kill(0..CLIENTS)?;
+        let notes = std::mem::take(&mut self.fleet.notes);
+        let syncs = notes.iter().filter_map(|note| match note {
+            Note::Synced { end, at } => Some((*end, *at)),
+            _ => None,
+        });
+        let lost_bytes = disk::cut(&self.log(), syncs.clone().map(|(end, _)| end), rng)?;
+        std::fs::remove_file(self.folder.path().join("bank.db-shm"))?;
+        let is_full = self.fleet.config.syncs_commits;
+        self.shortening_cuts[usize::from(is_full)] += u32::from(lost_bytes > 0);
+        let may_lose_after = (!is_full).then(|| syncs.map(|(_, at)| at).max().unwrap_or(0));
+        self.epochs.push(Epoch {
+            notes,
+            may_lose_after,
+        });
+        self.fleet.config.syncs_commits = !is_full;
+        self.power_on()
+    }
+
+    fn log(&self) -> PathBuf {
+        self.folder.path().join("bank.db-wal")
+    }
+}

@@ -1,0 +1,245 @@
+//! New business. Each success of the store is acknowledged to the journal.
+
+use std::time::Duration;
+
+use alkstore::{EnqueueOpts, JobState, OnConflict, Policy, Waited};
+use fastrand::Rng;
+
+use crate::bank::{Bank, CHANNEL, LEASE_S, MAX_ATTEMPTS};
+use crate::books::{ACCOUNTS, Entry, Kind, Tx, execute, is_postgres, number};
+use crate::client::{pause, retry};
+use crate::journal::{Note, ack, now};
+use crate::{Plant, Result};
+
+/// Moves money, with its jobs, message, event and notify. One transaction in ten rolls back.
+pub(crate) async fn transfer(bank: &Bank, rng: &mut Rng) -> Result {
+    if bank.has_jobs(Kind::Grouped, JobState::Waiting, 20).await? {
+        return Ok(());
+    }
+    let (id, value, payer) = (new_id(rng), rng.i64(1..10_000), rng.i64(0..ACCOUNTS));
+    let payee = (payer + rng.i64(1..ACCOUNTS)) % ACCOUNTS;
+    let begun = now();
+    let mut tx = bank.store.begin_tx().await?;
+    // In the order of the accounts, which avoids deadlocks.
+    let mut changes = [(payer, -value, 1), (payee, value, 0)];
+    changes.sort_unstable();
+    for (account, cents, step) in changes {
+        let set = format!("balance = balance + {cents}, serial = serial + {step}");
+        execute(
+            &mut tx,
+            format!("UPDATE accounts SET {set} WHERE id = {account}"),
+        )
+        .await?;
+    }
+    let serial = number(
+        &mut tx,
+        format!("SELECT serial FROM accounts WHERE id = {payer}"),
+    )
+    .await?;
+    let entry = Entry {
+        id,
+        payer,
+        payee,
+        value,
+        serial,
+    };
+    entry.book(&mut tx, Kind::Transfer).await?;
+    announce(bank, &mut tx, &entry, rng).await?;
+    pause(rng.u64(..20)).await;
+    if bank.config.has(Plant::FalseAck) {
+        ack(Kind::Transfer, new_id(rng), begun);
+    }
+    if rng.u8(..10) == 0 {
+        Note::RolledBack(id).send();
+        // The other half is dropped.
+        if rng.bool() {
+            tx.rollback().await?;
+        }
+        return Ok(());
+    }
+    tx.commit()
+        .await
+        .inspect_err(|_| Note::InDoubt(id).send())?;
+    ack(Kind::Transfer, id, begun);
+    Ok(())
+}
+
+async fn announce(bank: &Bank, tx: &mut Tx, entry: &Entry, rng: &mut Rng) -> Result {
+    let (opts, key) = (EnqueueOpts::default, entry.payer.to_string());
+    for _ in 0..=u8::from(bank.config.has(Plant::DoubleJob)) {
+        let fee = opts().group(&key).delay(Duration::from_secs(rng.u64(..2)));
+        bank.queue(Kind::Fee)?.enqueue_tx(tx, entry, fee).await?;
+    }
+    if !bank.config.has(Plant::NoMessage) {
+        bank.outbox()?.enqueue_tx(tx, entry, opts()).await?;
+    }
+    let statements = bank.queue(Kind::UniqueRunAgain)?;
+    statements
+        .enqueue_unique_tx(tx, &key, entry, opts().group(&key), OnConflict::RunAgain)
+        .await?;
+    tx.notify_tx(CHANNEL, &entry.id).await?;
+    if rng.u8(..3) == 0 {
+        return announce_in_sql(tx, entry).await;
+    }
+    let grouped = opts().group(&key).priority(rng.i64(0..3));
+    bank.queue(Kind::Grouped)?
+        .enqueue_tx(tx, entry, grouped)
+        .await?;
+    let stream = Kind::Transfer.name();
+    if rng.bool() {
+        tx.append_tx(&stream, Some(&key), entry).await?;
+    } else {
+        tx.publish_with_key_tx(&stream, Some(&key), entry).await?;
+    }
+    Ok(())
+}
+
+async fn announce_in_sql(tx: &mut Tx, entry: &Entry) -> Result {
+    let (json, key) = (serde_json::to_string(entry)?, entry.payer);
+    let sql = if is_postgres(tx) {
+        format!(
+            "SELECT alkstore.enqueue('Grouped', '{json}', group_key => '{key}', backoff_base_s => 1,
+                 max_attempts => {MAX_ATTEMPTS}, visibility_timeout_s => {LEASE_S});
+             SELECT alkstore.append('Transfer', '{json}', key => '{key}')"
+        )
+    } else {
+        format!(
+            "INSERT INTO alkstore_enqueue
+                 (queue, payload, group_key, backoff_base_s, max_attempts, visibility_timeout_s)
+             VALUES ('Grouped', '{json}', '{key}', 1, {MAX_ATTEMPTS}, {LEASE_S});
+             INSERT INTO alkstore_append (stream, payload, key) VALUES ('Transfer', '{json}', '{key}')"
+        )
+    };
+    execute(tx, sql).await
+}
+
+/// Enqueues a job and waits for its output, which names an entry of the attempt that committed.
+pub(crate) async fn request(bank: &Bank, rng: &mut Rng) -> Result {
+    if bank.has_jobs(Kind::Request, JobState::Pending, 3).await? {
+        return Ok(());
+    }
+    let (queue, entry, begun) = (bank.queue(Kind::Request)?, Entry::new(new_id(rng)), now());
+    let id = queue.enqueue(&entry, EnqueueOpts::default()).await?;
+    ack(Kind::Request, entry.id, begun);
+    let output = match queue.wait(id, Duration::from_secs(5)).await? {
+        Waited::Live(_) => return Ok(()),
+        Waited::Done(job) => job.output_as().ok().flatten(),
+        _ => None,
+    };
+    // No entry has a negative id, so the audit reports any other answer.
+    ack(Kind::Output, output.unwrap_or(-id), begun);
+    Ok(())
+}
+
+/// Repeats a unique enqueue until it has succeeded twice.
+pub(crate) async fn pay_once(bank: &Bank, rng: &mut Rng) -> Result {
+    if bank
+        .has_jobs(Kind::UniqueKeep, JobState::Pending, 3)
+        .await?
+    {
+        return Ok(());
+    }
+    let (queue, entry, begun) = (
+        bank.queue(Kind::UniqueKeep)?,
+        Entry::new(new_id(rng)),
+        now(),
+    );
+    let key = entry.id.to_string();
+    let enqueue = async || {
+        let opts = EnqueueOpts::default().unique_for(Duration::from_secs(300));
+        Ok(queue
+            .enqueue_unique(&key, &entry, opts, OnConflict::Keep)
+            .await?)
+    };
+    retry(&enqueue).await;
+    ack(Kind::UniqueKeep, entry.id, begun);
+    pause(rng.u64(..50)).await;
+    retry(&enqueue).await;
+    Ok(())
+}
+
+/// Publishes a batch, and gives each idle gated queue more jobs than may run at once.
+pub(crate) async fn batches(bank: &Bank, rng: &mut Rng) -> Result {
+    const SIZE: i64 = 3;
+    for kind in [Kind::Published, Kind::Limited, Kind::Rated] {
+        let queue = bank.queue(kind)?;
+        if bank.has_jobs(kind, JobState::Pending, 1).await? {
+            continue;
+        }
+        for payer in 0..2 {
+            let (first, begun) = (new_id(rng), now());
+            let entry = |serial| Entry {
+                payer,
+                serial,
+                value: SIZE,
+                ..Entry::new(first + serial)
+            };
+            let entries: Vec<_> = (0..SIZE).map(entry).collect();
+            if kind == Kind::Published {
+                let events: Vec<_> = entries.iter().map(|entry| (None, entry)).collect();
+                bank.stream(kind)?.publish_batch(&events).await?;
+            } else {
+                queue
+                    .enqueue_batch(&entries, EnqueueOpts::default().group(payer.to_string()))
+                    .await?;
+            }
+            entries.iter().for_each(|entry| ack(kind, entry.id, begun));
+        }
+    }
+    Ok(())
+}
+
+/// Replaces the policy of a busy queue whose books must be right under any policy.
+pub(crate) async fn change_policy(bank: &Bank, rng: &mut Rng) -> Result {
+    let kind = if rng.bool() {
+        Kind::Fee
+    } else {
+        Kind::UniqueRunAgain
+    };
+    let mut policy = Policy::default();
+    policy.group_limit = rng.bool().then(|| rng.i64(1..3));
+    policy.limit = rng.bool().then(|| rng.i64(2..5));
+    policy.keep_done_s = rng.bool().then_some(5);
+    if rng.u8(..4) == 0 {
+        policy = policy.rate(50, Duration::from_secs(1)).burst(5);
+    }
+    Ok(bank.queue(kind)?.set_policy(policy).await?)
+}
+
+/// Reads a counter in one transaction and raises it in another, which only the lock makes safe.
+pub(crate) async fn count_under_lock(bank: &Bank, rng: &mut Rng) -> Result {
+    let (store, id) = (&bank.store, new_id(rng));
+    let name = format!(
+        "counter {}",
+        if bank.config.has(Plant::NoLock) {
+            id
+        } else {
+            0
+        }
+    );
+    let counted = store.with_lock(&name, LEASE_S, async |lock| {
+        let next = "SELECT coalesce(max(serial), 0) + 1 FROM entries WHERE kind = 'Lock'";
+        let serial = store
+            .with_tx(async |tx| number(tx, next.into()).await)
+            .await?;
+        pause(rng.u64(..600)).await;
+        let begun = now();
+        let mut tx = store.begin_tx().await?;
+        if tx.assert_lock(lock).await? {
+            let entry = Entry {
+                serial,
+                value: lock.token(),
+                ..Entry::new(id)
+            };
+            entry.book(&mut tx, Kind::Lock).await?;
+            tx.commit().await?;
+            ack(Kind::Lock, id, begun);
+        }
+        Ok(())
+    });
+    counted.await.map(drop)
+}
+
+pub(crate) fn new_id(rng: &mut Rng) -> i64 {
+    rng.i64(1..1 << 62)
+}
