@@ -7,6 +7,7 @@
     reason = "the service shows its work"
 )]
 
+#[cfg(feature = "orders")]
 pub mod orders;
 
 /// The code examples of the README.
