@@ -13,6 +13,20 @@ pub struct Database<'s> {
 
 impl<'s> Database<'s> {
     pub(super) fn create(server: &'s PostgresServer, options: &str) -> Self {
+        Self::from_template(server, "template0", options)
+    }
+
+    /// Creates a copy of this database, to which nothing may be connected.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the server does not create it.
+    #[must_use]
+    pub fn duplicate(&self) -> Self {
+        Self::from_template(self.server, &self.name, "")
+    }
+
+    fn from_template(server: &'s PostgresServer, template: &str, options: &str) -> Self {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         // Several test processes may use an external server at once.
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -24,7 +38,7 @@ impl<'s> Database<'s> {
         }
         server.sql(
             "postgres",
-            &format!("CREATE DATABASE {name} TEMPLATE template0 {options}"),
+            &format!("CREATE DATABASE {name} TEMPLATE {template} {options}"),
         );
         Self { server, name }
     }

@@ -58,12 +58,35 @@ impl PostgresHarness {
     }
 }
 
+/// Returns a database with the business table. It is a copy of one that was migrated once, which takes longer than
+/// most cases. Other modes test their migration too, and an external server would keep the original for good.
+fn migrated_database() -> Database<'static> {
+    fn create() -> Database<'static> {
+        let database = PostgresServer::shared().create_database();
+        database.sql("CREATE TABLE business (key text PRIMARY KEY)");
+        database
+    }
+    static ORIGINAL: std::sync::LazyLock<Database<'static>> = std::sync::LazyLock::new(|| {
+        let database = create();
+        for migration in PostgresOptions::new()
+            .migrations()
+            .expect("the schema's name is valid")
+        {
+            database.sql(&migration.sql);
+        }
+        database
+    });
+    match PostgresServer::shared().is_own() && std::env::var_os(MODE).is_none() {
+        true => ORIGINAL.duplicate(),
+        false => create(),
+    }
+}
+
 impl Harness for PostgresHarness {
     type Engine = Postgres;
 
     async fn new() -> Self {
-        let database = PostgresServer::shared().create_database();
-        database.sql("CREATE TABLE business (key text PRIMARY KEY)");
+        let database = migrated_database();
         let pooler = (std::env::var(MODE).as_deref() == Ok("pooler")).then(|| {
             let bouncer = Bouncer::before(
                 &database,

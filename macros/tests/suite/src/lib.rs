@@ -72,4 +72,4 @@ macro_rules! mechanisms_without_cases {
     )*};
 }
 mechanisms_without_cases! { name payload store tx notify stream batch outbox scheduler worker operate
-transfer }
+transfer policy }

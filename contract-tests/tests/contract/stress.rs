@@ -1,5 +1,4 @@
 //! The stress test on the reference engine.
-#![forbid(unsafe_code)]
 
 use alkstore_contract_tests::reference::ReferenceHarness;
 use alkstore_contract_tests::{Harness as _, stops, stress};

@@ -1,5 +1,4 @@
 //! The comparison over random sequences notices wrong engines, and shortens the sequences.
-#![forbid(unsafe_code)]
 #![allow(clippy::expect_used, clippy::print_stdout, reason = "these are tests")]
 
 use alkstore_contract_tests::model::compare;

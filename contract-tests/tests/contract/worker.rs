@@ -1,5 +1,4 @@
 //! Workers on a paused clock: hours take no time, and each call of the engine is counted.
-#![forbid(unsafe_code)]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,5 +1,4 @@
 //! Consumers on a paused clock: their logs, their calls of the engine, and failures of the database.
-#![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
 use std::fmt::Debug;
@@ -59,7 +58,7 @@ struct Setup {
 impl Setup {
     async fn new(events: i64) -> Self {
         let (database, log) = (Database::on_tokio_time(), Log::default());
-        let _guard = tracing::subscriber::set_default(log.clone());
+        let _guard = crate::log_to(log.clone());
         let store = Store::new(Reference::new(Arc::clone(&database)));
         let stream = store.stream("s").unwrap();
         for n in 1..=events {

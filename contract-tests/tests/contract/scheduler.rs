@@ -1,6 +1,5 @@
 //! The scheduler's loop on a paused clock. An outage of minutes takes no time, and a late timer is
 //! the fault of the scheduler.
-#![forbid(unsafe_code)]
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -128,7 +127,7 @@ async fn an_idle_leader_makes_few_calls() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_outlives_an_outage_that_is_shorter_than_its_lease() {
     let warnings = Warnings::default();
-    let _guard = tracing::subscriber::set_default(warnings.clone());
+    let _guard = crate::log_to(warnings.clone());
     for connectivity in [AWAY, BROKEN] {
         let database = Database::on_tokio_time();
         let store = process(&database);
@@ -160,7 +159,7 @@ async fn a_leader_outlives_an_outage_that_is_shorter_than_its_lease() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_gives_up_with_its_lease_and_says_why() {
     let warnings = Warnings::default();
-    let _guard = tracing::subscriber::set_default(warnings.clone());
+    let _guard = crate::log_to(warnings.clone());
     for (connectivity, cause) in [
         (AWAY, "the database is away"),
         (BROKEN, "the database is broken"),
@@ -188,7 +187,7 @@ async fn a_leader_gives_up_with_its_lease_and_says_why() {
 #[tokio::test(start_paused = true)]
 async fn a_stand_by_outlives_any_outage() {
     let warnings = Warnings::default();
-    let _guard = tracing::subscriber::set_default(warnings.clone());
+    let _guard = crate::log_to(warnings.clone());
     let database = Database::on_tokio_time();
     let store = process(&database);
     schedule(&store, "@every 1s").await;

@@ -1,8 +1,7 @@
 //! Mutants: engines with one fault each. At least one case of the mechanism beside a fault must
 //! notice it.
 //!
-//! `cargo test --test mutants -- --nocapture` shows which case noticed which mutant.
-#![forbid(unsafe_code)]
+//! `cargo test --test contract -- mutants --nocapture` shows which case noticed which mutant.
 #![allow(
     clippy::expect_used,
     clippy::panic,
