@@ -7,10 +7,12 @@
 //! | mechanism | start at | promise |
 //! |---|---|---|
 //! | queue | [`Store::queue`] | at least once, one holder at a time while its claim lasts |
+//! | worker | [`Store::worker`] | runs queues, outboxes, consumers and schedules, with retries, heartbeats and one stop |
+//! | policy | [`Queue::set_policy`] | limits, rates, order by key and results, over all processes |
 //! | outbox | [`Store::outbox`] | as a queue: what was committed is delivered |
 //! | stream | [`Store::stream`] | every committed event to every consumer, in order; effects exactly once when the offset commits with them |
 //! | notify | [`Store::listen`] | best effort, nothing stored |
-//! | lock | [`Store::try_lock`] | mutual exclusion within its time, fencing tokens for the rest |
+//! | lock | [`Store::with_lock`] | mutual exclusion within its time, fencing tokens for the rest |
 //! | scheduler | [`Store::schedule`] | every elapsed boundary, up to a cap of 64 |
 //! | cron | `Store::schedule_cron` | one job for each boundary, in a time zone; missed ones by [`CatchUp`] |
 //! | transaction | [`Store::begin_tx`] | all of these and the business writes, or none |
@@ -19,40 +21,31 @@
 //! or `alkstore-postgres` for many hosts. The code below is the same on both:
 //!
 //! ```
-//! use alkstore::{Engine, EnqueueOpts, QueueOpts, Result, Store};
+//! use alkstore::{Engine, EnqueueOpts, QueueOpts, Result, StopToken, Store};
 //!
-//! async fn tour<E: Engine>(store: Store<E>) -> Result<()> {
+//! async fn tour<E: Engine>(store: Store<E>, stop: StopToken) -> Result<()> {
+//!     let mail = store.queue("mail", QueueOpts::default())?.typed::<String>();
+//!
 //!     // Business writes and what follows from them commit together.
 //!     let mut tx = store.begin_tx().await?;
 //!     // sqlx::query("INSERT INTO users …").execute(tx.connection()).await?;
-//!     tx.enqueue_tx("mail", EnqueueOpts::default(), &"welcome").await?;
-//!     tx.publish_tx("users", &"signed up").await?;
+//!     mail.enqueue_tx(&mut tx, &"ada".into(), EnqueueOpts::default()).await?;
+//!     tx.append_tx("users", None, "ada").await?;
 //!     tx.commit().await?;
 //!
-//!     // A worker claims the job. If it crashes, another worker gets the job.
-//!     let mail = store.queue("mail", QueueOpts::default())?;
-//!     while let Some(job) = mail.claim_one("worker-1").await? {
-//!         println!("sending {}", job.payload_as::<String>()?);
-//!         job.ack().await?;
-//!     }
-//!
-//!     // A consumer follows the stream from its saved offset. The effects of an event and the
-//!     // offset commit together, so each effect happens once, with any number of instances.
-//!     let mut events = store.stream("users")?.subscribe("billing").await?;
-//!     while let Some(event) = events.try_recv().await? {
-//!         let mut tx = store.begin_tx().await?;
-//!         if tx.save_offset_tx("users", "billing", event.offset).await? {
-//!             // sqlx::query("UPDATE invoices …").execute(tx.connection()).await?;
-//!             tx.commit().await?;
-//!         } else {
-//!             tx.rollback().await?; // Another instance has processed this event.
-//!         }
-//!     }
-//!
-//!     // One process at a time.
-//!     if let Some(lock) = store.try_lock("report", "host-1", 30).await? {
-//!         lock.release().await?;
-//!     }
+//!     // Any number of processes may run this worker. If one crashes, another gets its jobs.
+//!     let worker = store
+//!         .worker("app", ())
+//!         .queue(&mail, 8, async |_attempt, name| {
+//!             println!("welcome, {name}");
+//!             Ok(())
+//!         })
+//!         // The effects of an event commit with the consumer's offset, so they happen once.
+//!         .stream_fn(&store.stream("users")?, "billing", async |tx, _event, name: String| {
+//!             tx.enqueue_tx("invoices", EnqueueOpts::default(), &name).await?;
+//!             Ok(())
+//!         });
+//!     worker.run(stop).await?;
 //!     Ok(())
 //! }
 //! ```
@@ -65,7 +58,7 @@
 //! - Times are unix seconds of the engine's clock, and durations are seconds, both `i64`. Sums
 //!   saturate: `i64::MAX` means never. Builder methods of options take a [`Duration`] and round it
 //!   up.
-//! - A method named `…_tx` runs in a transaction. Other methods commit before they return.
+//! - A method of a [`Tx`] or named `…_tx` runs in a transaction. Other methods commit before they return.
 //! - Names come first, then the payload, then the options; only [`Tx::enqueue_tx`] and
 //!   [`Tx::outbox_enqueue_tx`] take the options before the payload.
 //! - Payloads are JSON. A finite float is read back with the same bits. NaN and infinity are stored

@@ -99,7 +99,9 @@ impl<E: Engine> Queue<E> {
     ///
     /// Pending jobs come in about the order in which they will be claimed: first those that were ready at
     /// their enqueue, then delayed ones by time, then those that expire. Claimed jobs are ordered by the
-    /// deadline of their claim, and dead ones by id. A page reads no other jobs than it returns.
+    /// deadline of their claim, and dead ones by id. Grouped jobs that were opened follow the ready ones by
+    /// id. Waiting jobs are ordered by id, and done ones by the end of their retention, latest first.
+    /// A page reads no other jobs than it returns.
     ///
     /// The jobs are in memory at once. [`Queue::jobs_within`] also limits their size.
     ///

@@ -15,10 +15,11 @@ const PAGE_BYTES: usize = 1 << 20;
 
 impl<E: Engine> Queue<E> {
     /// Enqueues a dead job again and returns the id of the new job, which has the payload, the headers and
-    /// the options of the dead one, and all of its attempts. The dead job is gone with the same commit.
+    /// the options of the dead one, its place in its group, and no used attempt.
+    /// The dead job is gone with the same commit.
     ///
     /// Returns `None` if there is no dead job with this id, or if a live job has its unique key. Then
-    /// nothing changes.
+    /// nothing changes. A job that holds up its group is requeued without its key instead.
     ///
     /// # Errors
     ///

@@ -501,7 +501,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for zero slots, attempts, batch size or time between sweeps,
+    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for zero slots, attempts, batch size, backlog or time
+    /// between sweeps, for a trim without a limit,
     /// and for a queue that was added twice; [`Error::InvalidName`](crate::Error::InvalidName) and
     /// [`Error::ReservedName`](crate::Error::ReservedName) for the label and the names of consumers;
     /// [`Error::Database`](crate::Error::Database) if the store is closed or without a Tokio runtime;
