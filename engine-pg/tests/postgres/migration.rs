@@ -365,3 +365,35 @@ async fn the_first_cron_schedule_or_pause_raises_the_version() {
         assert!(error.contains("schedule_needs_a_later_release"), "{error}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_migration_does_not_deadlock_with_a_business_transaction() {
+    use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
+
+    for [first, second] in [["jobs", "streams"], ["streams", "jobs"]] {
+        let database = database();
+        for released in &PostgresOptions::new().migrations().unwrap()[..4] {
+            database.sql(&released.sql);
+        }
+        let mut business = PgConnection::connect(&database.url()).await.unwrap();
+        business
+            .execute(AssertSqlSafe(format!(
+                "BEGIN; DELETE FROM alkstore.{first}"
+            )))
+            .await
+            .unwrap();
+        // It goes on as soon as the migration waits for it.
+        let rest = format!(
+            "DO $$ BEGIN
+                WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid))) LOOP
+                    PERFORM pg_sleep(0.01);
+                END LOOP;
+            END $$;
+            DELETE FROM alkstore.{second}; COMMIT"
+        );
+        let (store, committed) =
+            tokio::join!(open(&database), business.execute(AssertSqlSafe(rest)));
+        committed.unwrap();
+        assert_works(&store).await;
+    }
+}
