@@ -80,14 +80,22 @@ pub async fn run<H: Capture>(h: &H, trigger: &str, command: impl Fn() -> Command
         Vec::from_iter((0..8).map(|_| start())),
         fastrand::Rng::with_seed(7),
     );
-    let (begun, mut rounds) = (Instant::now(), 0);
+    let (begun, mut rounds, mut blocked) = (Instant::now(), 0, Duration::ZERO);
     while begun.elapsed() < seconds.unwrap_or(4) * SECOND {
         sleep(SECOND / 2).await;
         rng.shuffle(&mut processes);
         processes[0].signal("STOP");
+        // With one writer, a process that is suspended within its commit stops all others.
+        let (probing, stopped) = (store.clone(), Instant::now());
+        let probe = tokio::spawn(async move {
+            drop(probing.begin_tx().await);
+        });
         for process in &mut processes[1..4] {
             *process = start();
             sleep(Duration::from_millis(700)).await;
+        }
+        if !probe.is_finished() {
+            blocked += stopped.elapsed();
         }
         processes[0].signal("CONT");
         rounds += 1;
@@ -107,11 +115,17 @@ pub async fn run<H: Capture>(h: &H, trigger: &str, command: impl Fn() -> Command
         "{per_second:?}"
     );
     let whole_seconds = (times[times.len() - 1] - times[0] - 1).max(1);
-    let percent = 100 * per_second[1..].iter().rev().skip(1).sum::<i64>() / (RATE * whole_seconds);
-    assert!(seconds.is_none() || percent >= 90, "{per_second:?}");
+    let blocked = i64::try_from(blocked.as_secs()).unwrap();
+    let used = 100 * per_second[1..].iter().rev().skip(1).sum::<i64>() / RATE;
+    let (percent, while_writable) = (
+        used / whole_seconds,
+        used / (whole_seconds - blocked).max(1),
+    );
+    assert!(seconds.is_none() || while_writable >= 90, "{per_second:?}");
     let (limited, paced, kills) = (valid.len(), times.len(), 3 * rounds);
     format!(
-        "{kills} kills, {rounds} stops: {limited} claims within the limit, {paced} at {percent} % of the rate"
+        "{kills} kills, {rounds} stops: {limited} claims within the limit, {paced} at {percent} % of the rate; \
+        {while_writable} % without {blocked} s in which a suspended process held the writer"
     )
 }
 
