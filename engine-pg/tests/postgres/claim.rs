@@ -144,7 +144,10 @@ async fn a_handle_finds_its_job_without_scanning_claims() {
              WHERE indexrelname = 'jobs_claimed'";
         database.sql(scans).parse().unwrap()
     };
-    let store = open(&database).await;
+    // Surveys of watermarks read the index too, as often as claims are slow. A clock offset switches them off.
+    let options =
+        alkstore_postgres::PostgresOptions::new().clock_offset(std::sync::Arc::new(1.into()));
+    let store = crate::support::open_with(&database, options).await;
     let work = queue(&store, "work");
     work.enqueue_batch(&[1; 200], EnqueueOpts::default())
         .await
