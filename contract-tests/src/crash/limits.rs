@@ -121,7 +121,7 @@ pub async fn run<H: Capture>(h: &H, trigger: &str, command: impl Fn() -> Command
         used / whole_seconds,
         used / (whole_seconds - blocked).max(1),
     );
-    assert!(seconds.is_none() || while_writable >= 90, "{per_second:?}");
+    assert!(seconds.is_none() || percent >= 90, "{per_second:?}");
     let (limited, paced, kills) = (valid.len(), times.len(), 3 * rounds);
     format!(
         "{kills} kills, {rounds} stops: {limited} claims within the limit, {paced} at {percent} % of the rate; \
