@@ -168,7 +168,7 @@ pub trait Harness: Sized + Send + Sync + 'static {
 
 /// The same engine behind the boxed store.
 #[derive(Debug)]
-pub struct Boxed<H>(H);
+pub struct Boxed<H>(pub(crate) H);
 
 impl<H: Harness> Boxed<H> {
     fn downcast(connection: &mut (dyn Any + Send)) -> &mut Conn<H> {

@@ -106,6 +106,7 @@
 #[cfg(unix)]
 pub mod crash;
 mod deprecated;
+mod erased;
 mod extension;
 pub mod harness;
 pub mod healthy;
@@ -139,29 +140,26 @@ pub mod worker;
 pub use alkstore_macros::__contract_tests;
 pub use alkstore_macros::contract;
 
+pub use erased::Erased;
 pub use extension::Extension;
 pub use harness::{Body, Boxed, Conn, Harness};
 pub use run::{CaseFn, run, run_on};
 
-/// Returns the names of all cases, by mechanism.
-#[must_use]
-pub fn cases() -> Vec<&'static str> {
-    [
-        name::CASES,
-        payload::CASES,
-        store::CASES,
-        tx::CASES,
-        notify::CASES,
-        stream::CASES,
-        queue::CASES,
-        batch::CASES,
-        outbox::CASES,
-        lock::CASES,
-        scheduler::CASES,
-        worker::CASES,
-        operate::CASES,
-        transfer::CASES,
-        policy::CASES,
-    ]
-    .concat()
+macro_rules! all_cases {
+    ($($mechanism:ident)*) => {
+        /// Returns the names of all cases, by mechanism.
+        #[must_use]
+        pub fn cases() -> Vec<&'static str> {
+            [$($mechanism::CASES),*].concat()
+        }
+
+        /// Returns all cases with their names.
+        fn table<H: Harness>() -> Vec<(&'static str, CaseFn<H>)> {
+            [$($mechanism::table()),*].concat()
+        }
+    };
+}
+
+all_cases! {
+    name payload store tx notify stream queue batch outbox lock scheduler worker operate transfer policy
 }

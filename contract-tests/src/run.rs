@@ -14,7 +14,7 @@ use crate::Harness;
 pub type CaseFn<H> = for<'h> fn(&'h H) -> BoxFuture<'h, ()>;
 
 /// The time limit of a case, which only ends cases that hang.
-const DEADLINE: Duration = Duration::from_secs(60);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Runs one case with a new harness, as each test of the matrix does.
 ///
@@ -59,6 +59,7 @@ pub(crate) fn multi_thread() -> Runtime {
     let runtime = builder
         .worker_threads(2)
         .thread_name(name)
+        .on_thread_start(crate::erased::inherit())
         .enable_all()
         .build();
     runtime.expect("the system has resources to spare")

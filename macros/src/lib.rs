@@ -128,8 +128,11 @@ pub fn cases(input: TokenStream) -> TokenStream {
 ///
 /// The macro expects the cases in the crate `alkstore_contract_tests`. If a dependency on it is
 /// renamed, name it before `skip`: `sqlite: SqliteHarness, crate: renamed`. That crate has a module
-/// with [`cases!`] for every mechanism, the trait `Harness`, the type `Boxed<H>`, which is the
-/// harness of the boxed engine, and the function `run`, which runs one case on a fresh harness.
+/// with [`cases!`] for every mechanism, the trait `Harness`, and the functions `run` and
+/// `Erased::run`, which run one case on a fresh harness and on its boxed store.
+///
+/// `only: boxed`, after `crate` and before `skip`, leaves out the tests with static dispatch. They take
+/// most of the build time, because they are compiled for each engine.
 ///
 /// # Example
 ///

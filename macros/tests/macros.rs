@@ -40,6 +40,12 @@ contract! {
     },
 }
 
+contract! {
+    without_static_dispatch: crate::Suite<u32>,
+    only: boxed,
+    skip: { queue::a_job_is_done_once = "an example of a skipped case" },
+}
+
 pub struct NewJob<'a>(&'a str);
 
 #[facade]

@@ -16,7 +16,7 @@ use alkstore_contract_tests::{cases, contract};
 use tracing::Dispatch;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 
-contract!(reference: ReferenceHarness);
+contract!(reference: ReferenceHarness, only: boxed);
 
 #[test]
 fn every_case_has_a_name_of_its_own() {

@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use alkstore_contract_tests::reference::{Fault, ReferenceHarness};
 use alkstore_contract_tests::{
-    CaseFn, batch, lock, name, notify, operate, outbox, payload, policy, queue, run_on, scheduler,
+    CaseFn, Erased, batch, lock, name, notify, operate, outbox, payload, policy, queue, scheduler,
     store, stream, transfer, tx, worker,
 };
 
-type Case = (&'static str, CaseFn<ReferenceHarness>);
+type Case = (&'static str, CaseFn<Erased>);
 
 /// Names groups of the cases of workers by parts of their names. The other cases need more time than
 /// mutants have.
@@ -59,7 +59,7 @@ macro_rules! mutants {
 
 macro_rules! cases_of {
     ($($mechanism:ident)*) => {
-        [$($mechanism::table::<ReferenceHarness>()),*].concat()
+        [$($mechanism::table::<Erased>()),*].concat()
     };
 }
 
@@ -191,7 +191,10 @@ fn passes(fault: Option<Fault>, &(name, case): &Case) -> bool {
     silence_panics();
     let run = move || {
         let setup = async { ReferenceHarness::with_fault(fault) };
-        catch_unwind(AssertUnwindSafe(|| run_on(name, DEADLINE, setup, case))).is_ok()
+        catch_unwind(AssertUnwindSafe(|| {
+            Erased::run_on(name, DEADLINE, setup, case)
+        }))
+        .is_ok()
     };
     let thread = thread::Builder::new().name(SILENCED.into()).spawn(run);
     thread

@@ -52,30 +52,23 @@ pub(super) fn contract(contract: &Contract) -> TokenStream {
         engine, harness, ..
     } = contract;
     let alias = format_ident!("{}UnderTest", camel_case(engine));
-    let path = contract.path.clone().unwrap_or_else(default_path);
-    let unboxed = variant(contract, &format_ident!("static_dispatch"));
-    let boxed = variant(contract, &format_ident!("boxed"));
+    let unboxed = (!contract.only_boxed).then(|| variant(contract, &alias, "static_dispatch"));
+    let boxed = variant(contract, &alias, "boxed");
     quote! {
         type #alias = #harness;
         // Cargo builds the tests again when the variable changes.
         const _: ::std::option::Option<&str> = ::std::option_env!("ALKSTORE_CASES");
 
         mod #engine {
-            mod static_dispatch {
-                type Harness = super::super::#alias;
-                #unboxed
-            }
-
-            mod boxed {
-                type Harness = #path::Boxed<super::super::#alias>;
-                #boxed
-            }
+            #unboxed
+            #boxed
         }
     }
 }
 
-/// Generates the calls for all mechanisms, for one variant of the engine.
-fn variant(contract: &Contract, variant: &Ident) -> TokenStream {
+/// Generates the module of one variant of the engine, with a call for each mechanism.
+fn variant(contract: &Contract, alias: &Ident, variant: &str) -> TokenStream {
+    let variant = format_ident!("{variant}");
     let given = &contract.path;
     let path = given.clone().unwrap_or_else(default_path);
     let calls = MECHANISMS.iter().map(|mechanism| {
@@ -86,13 +79,22 @@ fn variant(contract: &Contract, variant: &Ident) -> TokenStream {
             #path::#cases_macro! { #variant { #(#skips),* } #given }
         }
     });
-    calls.collect()
+    quote! {
+        mod #variant {
+            type Harness = super::super::#alias;
+            #(#calls)*
+        }
+    }
 }
 
 /// Generates a module with a test for each case of one mechanism.
 pub(super) fn tests(tests: &MechanismTests) -> TokenStream {
     let CaseList { mechanism, cases } = &tests.list;
     let crate_path = &tests.path;
+    let run = match tests.is_boxed() {
+        true => quote! { #crate_path::Erased::run },
+        false => quote! { #crate_path::run },
+    };
     let cases = cases.iter().map(|case| {
         let ignore = tests
             .skip_reason(case)
@@ -111,7 +113,7 @@ pub(super) fn tests(tests: &MechanismTests) -> TokenStream {
             #[test]
             #ignore
             fn #case() {
-                #crate_path::run::<super::Harness>(#path, |harness| {
+                #run::<super::Harness>(#path, |harness| {
                     #crate_path::#mechanism::cases::#case(harness)
                 });
             }

@@ -8,6 +8,8 @@ use syn::{LitStr, Path, Result, Token, Type, braced, bracketed, parse_quote};
 use crate::errors::Errors;
 
 mod keyword {
+    syn::custom_keyword!(boxed);
+    syn::custom_keyword!(only);
     syn::custom_keyword!(skip);
 }
 
@@ -44,12 +46,13 @@ impl CaseList {
     }
 }
 
-/// `sqlite: SqliteHarness, crate: renamed, skip: { notify::a_case = "reason" }`
+/// `sqlite: SqliteHarness, crate: renamed, only: boxed, skip: { notify::a_case = "reason" }`
 pub(super) struct Contract {
     pub(super) engine: Ident,
     pub(super) harness: Type,
     /// Path of the crate with the cases, if not the default.
     pub(super) path: Option<Path>,
+    pub(super) only_boxed: bool,
     pub(super) skips: Vec<Skip>,
 }
 
@@ -76,6 +79,13 @@ impl Parse for Contract {
             path = Some(input.call(Path::parse_mod_style)?);
             more = input.parse::<Option<Token![,]>>()?.is_some();
         }
+        let only_boxed = more && input.peek(keyword::only);
+        if only_boxed {
+            input.parse::<keyword::only>()?;
+            input.parse::<Token![:]>()?;
+            input.parse::<keyword::boxed>()?;
+            more = input.parse::<Option<Token![,]>>()?.is_some();
+        }
         if more && !input.is_empty() {
             input.parse::<keyword::skip>()?;
             input.parse::<Token![:]>()?;
@@ -86,6 +96,7 @@ impl Parse for Contract {
             engine,
             harness,
             path,
+            only_boxed,
             skips,
         })
     }
@@ -163,6 +174,11 @@ pub(super) fn default_path() -> Path {
 }
 
 impl MechanismTests {
+    /// Returns `true` for the tests on the boxed store.
+    pub(super) fn is_boxed(&self) -> bool {
+        self.variant == "boxed"
+    }
+
     /// Returns the reason if a case is skipped.
     pub(super) fn skip_reason(&self, case: &Ident) -> Option<&LitStr> {
         let skip = self.skips.iter().find(|skip| skip.case == *case)?;
@@ -172,7 +188,7 @@ impl MechanismTests {
     /// Reports skips of cases that do not exist. Both variants get the same skips, so only one of
     /// them reports.
     pub(super) fn check_skips(&self, errors: &mut Errors) {
-        if self.variant != "static_dispatch" {
+        if !self.is_boxed() {
             return;
         }
         let CaseList { mechanism, cases } = &self.list;

@@ -50,7 +50,7 @@ mod sqlite {
         }
     }
     mod boxed {
-        type Harness = ::alkstore_contract_tests::Boxed<super::super::SqliteUnderTest>;
+        type Harness = super::super::SqliteUnderTest;
         ::alkstore_contract_tests::__alkstore_name_cases! {
             boxed {}
         }

@@ -2,8 +2,6 @@
 //! test.
 #![allow(missing_docs, reason = "the real suite documents these items")]
 
-use std::marker::PhantomData;
-
 use futures::future::BoxFuture;
 
 #[doc(hidden)]
@@ -15,9 +13,18 @@ pub trait Harness: Send + Sync {
     const VARIANT: &'static str = "static_dispatch";
 }
 
-pub struct Boxed<H>(PhantomData<H>);
+pub struct Erased;
 
-impl<H: Harness> Harness for Boxed<H> {
+impl Erased {
+    pub fn run<H: Harness>(
+        name: &'static str,
+        case: impl for<'h> FnOnce(&'h Self) -> BoxFuture<'h, ()> + Send + 'static,
+    ) {
+        run(name, case);
+    }
+}
+
+impl Harness for Erased {
     const VARIANT: &'static str = "boxed";
 }
 
