@@ -1,16 +1,17 @@
 //! Databases and exports that releases wrote: all of their content is there, and work continues.
 //!
 //! The name of a file in `stored` has the commit that wrote it. The SQL files are the output of
-//! `pg_dump --inserts`. Each `-keys` database has its export beside it. The other databases were
-//! filled by the same calls as the database of `export-1658019.jsonl`.
+//! `pg_dump`. Each `-keys` database has its export beside it. The other databases were filled by the
+//! same calls as the database of their commit's export, and those of bb61c16 like that of 1658019.
 
 use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use alkstore::{
-    BoxedStore, EnqueueOpts, EnqueueOutcome, OnConflict, QueueOpts, Record, Result, Store,
+    BoxedStore, EnqueueOpts, EnqueueOutcome, ExportReader, OnConflict, QueueOpts, Result, Store,
+    Waited,
 };
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
 use alkstore_postgres::PostgresOptions;
@@ -20,48 +21,55 @@ use tempfile::TempDir;
 
 const FOLDER: &str = "tests/releases/stored";
 
-/// Time of the engines' clocks: shortly after the files were written.
-const NOW: i64 = 1_798_162_000;
+/// Time of the engines' clocks: shortly after the last files were written, and within a day of the first.
+pub(crate) const NOW: i64 = 1_798_193_000;
 /// Length of the leases and delays in the files: twenty years.
 const LEASE: i64 = 630_720_000;
+/// Length of the leases and retentions in queues with a policy: nine years.
+const POLICY_LEASE: i64 = 283_824_000;
+/// Next boundary of the cron schedule, on a Monday.
+const BOUNDARY: i64 = 1_798_443_000;
 
-enum Target {
+pub(crate) enum Target {
     Sqlite(TempDir),
     Postgres(Database<'static>),
 }
 
 impl Target {
-    fn sqlite() -> Self {
+    pub(crate) fn sqlite() -> Self {
         Self::Sqlite(tempfile::tempdir().expect("a folder"))
     }
 
-    fn postgres() -> Self {
+    pub(crate) fn postgres() -> Self {
         Self::Postgres(PostgresServer::shared().create_database())
     }
 
     /// Restores a database file or a dump.
-    fn restore(self, file: &str) -> Self {
+    pub(crate) fn restore(self, file: &str) -> Self {
         match &self {
             Self::Sqlite(folder) => {
                 fs::copy(format!("{FOLDER}/{file}"), folder.path().join("app.db")).expect("a copy");
             }
-            Self::Postgres(database) => drop(database.sql(&read(file))),
+            Self::Postgres(database) => drop(database.sql(&with_inserts(&read(file)))),
         }
         self
     }
 
-    async fn import(self, records: &[Value]) -> Result<Self> {
-        let records: Vec<Record> = serde_json::from_value(records.into()).expect("records");
+    async fn import(self, file: &str) -> Result<Self> {
+        let text = read(file);
+        let mut reader = ExportReader::new(text.as_bytes());
         let store = self.open(NOW).await?;
         let import = store.import("export").await?;
-        import.write(&records).await?;
+        while let Some(records) = reader.next_page().expect("a whole export") {
+            import.write(&records).await?;
+        }
         import.finish().await?;
         store.close().await;
         Ok(self)
     }
 
     /// Opens a store whose clock starts at `time`.
-    async fn open(&self, time: i64) -> Result<BoxedStore> {
+    pub(crate) async fn open(&self, time: i64) -> Result<BoxedStore> {
         let now = UNIX_EPOCH.elapsed().expect("a time").as_secs();
         let offset = Arc::new(AtomicI64::new(time - now.cast_signed()));
         Ok(match self {
@@ -80,6 +88,29 @@ impl Target {
 
 fn read(file: &str) -> String {
     fs::read_to_string(format!("{FOLDER}/{file}")).expect("the file exists")
+}
+
+/// Replaces the `COPY` blocks of a dump, which only psql runs, with inserts.
+fn with_inserts(dump: &str) -> String {
+    let literal = |field: &str| match field {
+        r"\N" => "NULL".to_owned(),
+        _ => format!("E'{}'", field.replace('\'', "''")),
+    };
+    let (mut lines, mut sql) = (dump.lines(), Vec::new());
+    while let Some(line) = lines.next() {
+        let copy = line.strip_prefix("COPY ");
+        let Some(table) = copy.and_then(|copy| copy.strip_suffix(" FROM stdin;")) else {
+            sql.push(line.to_owned());
+            continue;
+        };
+        for row in lines.by_ref().take_while(|row| *row != r"\.") {
+            let values = Vec::from_iter(row.split('\t').map(literal)).join(", ");
+            sql.push(format!(
+                "INSERT INTO {table} OVERRIDING SYSTEM VALUE VALUES ({values});"
+            ));
+        }
+    }
+    sql.join("\n")
 }
 
 fn records(file: &str) -> Vec<Value> {
@@ -101,6 +132,39 @@ fn plain_records(later_s: i64, id_step: i64, token: i64) -> Vec<Value> {
             ("token" | "lock_token", _) => *value = token.into(),
             (_, Some(time)) if field.ends_with("_at") => *value = (time + later_s).into(),
             _ => {}
+        }
+    }
+    records
+}
+
+/// Returns the records of `export-2176618.jsonl` without its end mark.
+fn policy_records() -> Vec<Value> {
+    let mut records = records("export-2176618.jsonl");
+    records.pop();
+    records
+}
+
+/// Returns [`policy_records`] with the ids, times and names of `postgres-2176618.sql`.
+fn postgres_policy_records() -> Vec<Value> {
+    let mut records = policy_records();
+    for record in &mut records {
+        if record["state"] == "done" {
+            record["worker_id"] = "w-1abc0cad".into();
+        }
+        // The payload of this event is the id of the done job.
+        if record["stream"] == "appended" {
+            record["payload"] = "6001".into();
+        }
+        for (field, value) in record.as_object_mut().expect("an object") {
+            *value = Value::from(match (field.as_str(), value.as_i64()) {
+                ("id" | "job", Some(id @ ..=9)) => (id - 1) * 1000 + 1,
+                ("id" | "job", Some(id @ 10..=11)) => id * 1000 + 1,
+                ("id" | "job", Some(id)) => (id + 1) * 1000 + 1,
+                ("token" | "lock_token", _) => 2,
+                ("next_at", Some(BOUNDARY)) => BOUNDARY,
+                (_, Some(time)) if field.ends_with("_at") || field == "kept_until" => time + 2,
+                _ => continue,
+            });
         }
     }
     records
@@ -210,6 +274,63 @@ async fn check_keys(target: Target, expected: &[Value]) -> Result<()> {
     Ok(())
 }
 
+/// Continues the groups, results, appended events and cron schedule, which [`check_plain`] only reads.
+async fn check_policies(target: Target, expected: &[Value]) -> Result<()> {
+    let store = target.open(NOW).await?;
+    assert_eq!(store.stream("appended")?.publish(&8).await?, 2);
+
+    let done = expected.iter().find(|record| record["state"] == "done");
+    let done = done.and_then(|job| job["id"].as_i64()).expect("an id");
+    let exports = store.queue("exports", QueueOpts::default())?;
+    let Waited::Done(job) = exports.wait(done, Duration::from_secs(60)).await? else {
+        panic!("the job is not done");
+    };
+    assert_eq!(job.output_as::<String>()?.as_deref(), Some("report.csv"));
+
+    let sync = store.queue("sync", QueueOpts::default())?;
+    let unique = || sync.enqueue_unique("key", "new", EnqueueOpts::default(), OnConflict::Keep);
+    assert_eq!(unique().await?.outcome, EnqueueOutcome::Kept);
+    assert_eq!(drain(&store, "sync").await?, ["free 1", "free 2"]);
+    assert_eq!(unique().await?.outcome, EnqueueOutcome::New);
+    assert_eq!(drain(&store, "sync").await?, ["new"]);
+    let held = sync.held_groups(10).await?;
+    assert_eq!(
+        (held.len(), &*held[0].group, held[0].waiting),
+        (1, "held", 1)
+    );
+    sync.requeue(held[0].dead_job).await?;
+    assert_eq!(drain(&store, "sync").await?, ["held 1", "held 2"]);
+
+    // The stored claim takes one of the five that the limit allows.
+    sync.enqueue_batch(&[0; 5], EnqueueOpts::default()).await?;
+    assert_eq!(sync.ack_batch(&sync.claim_batch("new", 5).await?).await?, 4);
+    assert_eq!(drain(&store, "sync").await?, [0]);
+    store.close().await;
+
+    let tuesday = BOUNDARY + 86_400;
+    let store = target.open(tuesday + 60).await?;
+    let exports = store.queue("exports", QueueOpts::default())?;
+    store.worker("new", ()).schedules().drain().await?;
+    assert!(exports.claim_one("new").await?.is_none());
+    assert!(store.resume_schedule("report").await?);
+    store.worker("new", ()).schedules().drain().await?;
+    let fired = exports.claim_batch("new", 5).await?;
+    assert_eq!(
+        (fired.len(), fired[0].boundary(), fired[0].payload_as()?),
+        (1, Some(tuesday), 2)
+    );
+    assert_eq!(exports.ack_batch(&fired).await?, 1);
+    store.close().await;
+
+    let store = target.open(NOW + POLICY_LEASE).await?;
+    assert_eq!(drain(&store, "sync").await?, ["busy 1", "busy 2"]);
+    let exports = store.queue("exports", QueueOpts::default())?;
+    assert!(exports.get_job(done).await?.is_none());
+    assert!(exports.get_job(fired[0].id).await?.is_some());
+    store.close().await;
+    Ok(())
+}
+
 #[tokio::test]
 async fn sqlite_1_opens_whole() -> Result<()> {
     let target = Target::sqlite().restore("sqlite-bb61c16.db");
@@ -226,6 +347,13 @@ async fn sqlite_3_opens_whole() -> Result<()> {
 async fn sqlite_3_keeps_keys_headers_and_pauses() -> Result<()> {
     let target = Target::sqlite().restore("sqlite-1658019-keys.db");
     check_keys(target, &records("sqlite-1658019-keys.jsonl")).await
+}
+
+#[tokio::test]
+async fn sqlite_8_opens_whole() -> Result<()> {
+    let target = || Target::sqlite().restore("sqlite-2176618.db");
+    check_plain(target(), &policy_records()).await?;
+    check_policies(target(), &policy_records()).await
 }
 
 #[tokio::test]
@@ -247,12 +375,29 @@ async fn postgres_4_keeps_keys_headers_and_pauses() -> Result<()> {
 }
 
 #[tokio::test]
+async fn postgres_11_opens_whole() -> Result<()> {
+    let target = || Target::postgres().restore("postgres-2176618.sql");
+    check_plain(target(), &postgres_policy_records()).await?;
+    check_policies(target(), &postgres_policy_records()).await
+}
+
+#[tokio::test]
+async fn an_export_with_policies_is_imported_whole_by_both_engines() -> Result<()> {
+    for empty in [Target::sqlite, Target::postgres] {
+        let target = || empty().import("export-2176618.jsonl");
+        check_plain(target().await?, &policy_records()).await?;
+        check_policies(target().await?, &policy_records()).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn exports_are_imported_whole_by_both_engines() -> Result<()> {
     for empty in [Target::sqlite, Target::postgres] {
         let plain = records("export-1658019.jsonl");
-        check_plain(empty().import(&plain).await?, &plain).await?;
-        for keys in ["sqlite-1658019-keys.jsonl", "postgres-1658019-keys.jsonl"].map(records) {
-            check_keys(empty().import(&keys).await?, &keys).await?;
+        check_plain(empty().import("export-1658019.jsonl").await?, &plain).await?;
+        for keys in ["sqlite-1658019-keys.jsonl", "postgres-1658019-keys.jsonl"] {
+            check_keys(empty().import(keys).await?, &records(keys)).await?;
         }
     }
     Ok(())
