@@ -18,6 +18,16 @@ mod at_1658019 {
     mod service;
     mod types;
 }
+mod at_2176618 {
+    mod command;
+    mod engine;
+    mod forwarded;
+    #[allow(dead_code, reason = "`.ci/last-release` runs this program")]
+    mod handover;
+    pub(crate) mod harness;
+    mod service;
+    mod types;
+}
 mod contract;
 mod renamed;
 mod stored;
