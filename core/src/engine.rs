@@ -21,8 +21,10 @@
 mod activity;
 pub(crate) mod backend;
 pub(crate) mod batch;
+mod deprecated;
 mod job;
 pub(crate) mod lock;
+pub(crate) mod log;
 pub(crate) mod migration;
 pub(crate) mod notify;
 pub(crate) mod operate;
@@ -35,13 +37,10 @@ pub(crate) mod unique;
 
 pub use crate::background::{Background, Spawner};
 pub use crate::backoff::Backoff;
-pub use crate::deprecated::engine::*;
 pub use crate::lease_clock::LeaseClock;
 pub use crate::options::JobSettings;
 pub use crate::permits::{NoPermit, Permit, Permits};
-pub use crate::policy::pace::Pace;
 pub use crate::runtime::{LONGEST_WAIT, check_runtime, current_runtime, locked};
-pub use crate::telemetry::log_deaths;
 pub use crate::wake::{Topic, TopicKind, TopicSet, WakeHub};
 pub use activity::{ActivityRow, AttemptCounts};
 pub(crate) use backend::only;
@@ -51,14 +50,16 @@ pub use backend::{
 };
 pub(crate) use batch::Calls;
 pub use batch::{Batch, BatchError, Batches, Batching, Write, Written};
+pub use deprecated::*;
 pub use job::{Job, JobState};
 pub use lock::Locks;
+pub use log::log_deaths;
 pub use migration::{Migrate, Migration, not_migrated};
 pub use notify::Notify;
 pub use operate::{
     ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo, StreamInfo,
 };
-pub use policy::{HeldGroup, NewGroup, POLICY_REREAD, PolicyCounts, PolicyList, Progress};
+pub use policy::{HeldGroup, NewGroup, POLICY_REREAD, Pace, PolicyCounts, PolicyList, Progress};
 pub use queue::{
     ClaimId, ClaimRequest, Completion, EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED,
     MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, NewJob, Outcome,

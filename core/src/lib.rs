@@ -94,6 +94,7 @@ mod policy;
 mod queue;
 mod runtime;
 mod scheduler;
+mod stop;
 mod store;
 mod stream;
 mod telemetry;
@@ -109,6 +110,7 @@ pub use boxed::{BoxedEngine, BoxedTx};
 #[allow(deprecated, reason = "a former name")]
 pub use deprecated::OnConnection;
 pub use drivers::Drivers;
+pub use engine::policy::{Policy, Rate};
 pub use engine::{
     AttemptCounts, CatchUp, ConsumerInfo, Engine, EnqueueOutcome, Enqueued, HeldGroup, Job,
     JobState, LockInfo, Migrate, Migration, OnConflict, Open, Record, ScheduleInfo, StreamEvent,
@@ -125,7 +127,6 @@ pub use operate::stats::{ConsumerStats, Count, QueueStats, Stats, StreamStats};
 pub use options::{EnqueueOpts, QueueOpts, ScheduleOpts};
 pub use outbox::{Delivery, Outbox};
 pub use policy::wait::Waited;
-pub use policy::{Policy, Rate};
 pub use queue::Queue;
 pub use queue::handle::JobHandle;
 pub use queue::typed::TypedQueue;
@@ -134,7 +135,7 @@ pub use scheduler::Schedule;
 pub use scheduler::cron::CronOpts;
 #[cfg(all(fuzzing, feature = "cron"))]
 pub use scheduler::cron::fuzz_spec;
-pub use scheduler::stop::StopToken;
+pub use stop::StopToken;
 pub use store::{BoxedStore, Store};
 pub use stream::Stream;
 pub use stream::subscription::EventReceiver;

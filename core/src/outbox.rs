@@ -11,13 +11,13 @@ use std::sync::Arc;
 use futures::FutureExt;
 use serde::Serialize;
 
+use crate::engine::log::Report;
 use crate::engine::{Engine, Job, Swept};
 use crate::error::Result;
 use crate::options::{EnqueueOpts, QueueOpts};
 use crate::queue::Queue;
 use crate::queue::handle::JobHandle;
 use crate::store::Store;
-use crate::telemetry::Report;
 use crate::tx::{HasConnection, Tx};
 use crate::wake::WakeReceiver;
 use crate::{name, user_code};

@@ -8,7 +8,6 @@ mod fire;
 mod outlook;
 mod runner;
 mod spec;
-pub(crate) mod stop;
 
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use tracing::Instrument as _;
 use crate::engine::{Engine, JobSettings, NewSchedule};
 use crate::error::Result;
 use crate::options::ScheduleOpts;
-use crate::scheduler::stop::StopToken;
+use crate::stop::StopToken;
 use crate::store::Store;
 use crate::{name, payload};
 

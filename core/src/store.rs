@@ -1,6 +1,7 @@
 //! The store: an open database.
 
 pub(crate) mod turns;
+pub(crate) mod waiters;
 mod writes;
 
 use std::fmt;
@@ -9,12 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::batch::Lanes;
 use crate::boxed::BoxedEngine;
+use crate::engine::log::EndLog;
 use crate::engine::{Background, Engine, Open};
 use crate::error::{Error, Result};
 use crate::headers::Headers;
-use crate::policy::wait::Waiters;
-use crate::telemetry::EndLog;
 use turns::Turns;
+use waiters::Waiters;
 
 /// An open database. Cheap to clone.
 ///

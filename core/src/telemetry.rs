@@ -1,9 +1,7 @@
-//! Spans, metrics and the log of attempts. `docs/telemetry.md` lists their names and fields.
+//! Spans and metrics. `docs/telemetry.md` lists their names and fields.
 //!
 //! Their names are those of OpenTelemetry's conventions for messaging. Without a subscriber a span is
 //! nothing, and without the feature `metrics` neither is a metric.
-
-mod ends;
 
 use std::time::{Duration, SystemTime};
 
@@ -12,9 +10,6 @@ use tracing::{Level, Span};
 
 use crate::headers::Headers;
 use crate::name;
-
-pub use ends::log_deaths;
-pub(crate) use ends::{EndLog, Report};
 
 /// Creates a span of an operation. Without a subscriber, `tracing` would still format its fields for the
 /// `log` crate, if any crate of the program has enabled that.
@@ -29,7 +24,7 @@ macro_rules! operation_span {
 }
 
 /// Returns the name that the application knows: that of the outbox, if the queue is behind one.
-fn shown(destination: &str) -> &str {
+pub(crate) fn shown(destination: &str) -> &str {
     name::outbox_of(destination).unwrap_or(destination)
 }
 

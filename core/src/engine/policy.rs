@@ -1,12 +1,17 @@
 //! Policies, groups and done jobs: the values that the library and an engine exchange.
 
+mod pace;
+mod rules;
+
 use std::time::Duration;
 
 use serde::Serialize;
 
 use super::{ClaimId, Job, JobPosition, NewJob};
 use crate::error::Error;
-use crate::policy::Policy;
+
+pub use pace::Pace;
+pub use rules::{Policy, Rate};
 
 /// Longest wait for the end of a job without a read. The end of a claim from before the queue's policy may wake no
 /// receiver.

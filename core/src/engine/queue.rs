@@ -7,11 +7,11 @@ use alkstore_macros::facade;
 
 use crate::engine::backend::{Backend, Results, Scope};
 use crate::engine::job::Job;
+use crate::engine::policy::Policy;
 use crate::engine::policy::{Progress, lacks_policies};
 use crate::engine::unique::{Enqueued, UniqueJob};
 use crate::error::{Error, Result};
 use crate::options::JobSettings;
-use crate::policy::Policy;
 
 /// Time at which a job is ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

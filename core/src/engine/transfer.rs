@@ -83,7 +83,7 @@ pub enum Record {
         /// Name of the queue.
         queue: String,
         /// Its policy.
-        policy: crate::Policy,
+        policy: super::policy::Policy,
     },
 }
 

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::Lock;
 use crate::engine::{Engine, LONGEST_WAIT};
 use crate::error::{Error, Result};
-use crate::scheduler::stop::StopToken;
+use crate::stop::StopToken;
 use crate::store::Store;
 
 /// Pause after a renewal that failed.

@@ -5,10 +5,10 @@ use std::fmt;
 
 use serde::{Serialize, Serializer};
 
+use crate::engine::policy::Policy;
 use crate::engine::{ConsumerInfo, Engine, JobCounts, PolicyCounts, ScheduleInfo};
 use crate::error::Result;
 use crate::name;
-use crate::policy::Policy;
 use crate::store::Store;
 
 /// Greatest numbers that are counted, each with the number of queues up to which it applies. So the

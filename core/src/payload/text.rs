@@ -52,7 +52,7 @@ pub(crate) mod optional {
 mod tests {
     use rstest::rstest;
 
-    use crate::StreamEvent;
+    use crate::engine::StreamEvent;
 
     #[rstest]
     #[case(b"{\"a\": \"\\u0000\"}", "\"{\\\"a\\\": \\\"\\\\u0000\\\"}\"")]

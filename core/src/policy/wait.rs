@@ -2,8 +2,8 @@
 //!
 //! The waiting calls of a queue share one task, which asks for all their jobs in one statement after a wake.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex};
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::engine::{Engine, Job, JobState, LONGEST_WAIT, POLICY_REREAD, Topic, locked};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
+use crate::store::waiters::Waiter;
 
 /// Shortest time between two reads of a busy queue.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
@@ -28,17 +29,6 @@ pub enum Waited {
     Live(Job),
     /// The queue has no such job: it was cancelled, requeued or never committed, or is past its retention.
     Unknown,
-}
-
-/// The waiting calls of a store. A queue has an entry for as long as its task runs.
-#[derive(Debug, Default)]
-pub(crate) struct Waiters(Mutex<HashMap<Arc<str>, Vec<Waiter>>>);
-
-/// A waiting call, which reads its job again when this is dropped.
-#[derive(Debug)]
-struct Waiter {
-    job: i64,
-    wake: oneshot::Sender<()>,
 }
 
 impl<E: Engine> Queue<E> {

@@ -10,7 +10,7 @@ use crate::engine::{Engine, Scope, Topic};
 use crate::error::{Error, Result};
 use crate::lock::Lock;
 use crate::name::SCHEDULER_LOCK;
-use crate::scheduler::stop::StopToken;
+use crate::stop::StopToken;
 use crate::store::Store;
 use crate::wake::WakeReceiver;
 

@@ -12,7 +12,7 @@ use super::run::about;
 use super::summary::End;
 use super::{Shared, Worker, caught};
 use crate::engine::{AttemptCounts, Backoff, Engine, locked};
-use crate::scheduler::stop::StopToken;
+use crate::stop::StopToken;
 
 /// Mean time in which attempts gather for one record.
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -22,12 +22,12 @@ use super::slots::Completing;
 use super::summary::End;
 use super::{Shared, caught};
 use crate::backoff::Backoff;
+use crate::engine::log::Report;
 use crate::engine::{ClaimId, Completion, Engine, Job, Outcome as Ending, locked, only};
 use crate::error::Result;
 use crate::options::whole_seconds;
 use crate::queue::handle::{after_failure, storable};
-use crate::scheduler::stop::StopToken;
-use crate::telemetry::Report;
+use crate::stop::StopToken;
 use crate::{payload, telemetry, user_code};
 
 /// First and longest pause between attempts to complete a job while the database is unreachable.

@@ -27,7 +27,7 @@ use crate::name;
 use crate::outbox::Outbox;
 use crate::queue::Queue;
 use crate::queue::typed::TypedQueue;
-use crate::scheduler::stop::StopToken;
+use crate::stop::StopToken;
 use crate::store::Store;
 use crate::stream::Stream;
 

@@ -13,7 +13,7 @@ use crate::engine::{
     Backoff, ClaimId, Completion, Engine, Job, LONGEST_WAIT, Outcome, Scope, Spawner, locked,
 };
 use crate::error::{Error, Result};
-use crate::scheduler::stop::StopToken;
+use crate::stop::StopToken;
 use crate::store::Store;
 
 /// Longest time from a heartbeat that failed to the next one.

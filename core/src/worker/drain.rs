@@ -12,7 +12,7 @@ use super::{Summary, Worker};
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::scheduler;
-use crate::scheduler::stop::StopToken;
+use crate::stop::StopToken;
 use crate::testing::Clock;
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::report::Reports;
 use crate::engine::{Engine, Job, StreamEvent};
 
-use crate::scheduler::stop::StopToken;
+use crate::stop::StopToken;
 use crate::tx::Tx;
 use crate::user_code;
 

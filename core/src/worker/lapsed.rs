@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Shared;
 use super::attempt::Claimed;
 use crate::engine::Engine;
-use crate::telemetry::Report;
+use crate::engine::log::Report;
 
 /// Time for which a queue claims nothing, so that the released jobs keep their position.
 const PATIENCE: Duration = Duration::from_secs(2);

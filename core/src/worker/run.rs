@@ -23,7 +23,7 @@ use crate::engine::{Backoff, Engine, LONGEST_WAIT};
 use crate::error::{Error, Result};
 use crate::headers::Headers;
 use crate::queue::Queue;
-use crate::scheduler::stop::StopToken;
+use crate::stop::StopToken;
 use crate::store::Store;
 use crate::telemetry;
 

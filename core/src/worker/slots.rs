@@ -18,7 +18,7 @@ use super::attempt::{Claimed, fail_all};
 use super::prefetch::RunTimes;
 use super::summary::End;
 use crate::engine::{Engine, locked};
-use crate::scheduler::stop::StopToken;
+use crate::stop::StopToken;
 
 /// Time after which a task whose jobs do not wait for anything lets the others of its thread run.
 const TURN: Duration = Duration::from_micros(200);

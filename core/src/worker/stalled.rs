@@ -15,7 +15,7 @@ use super::claims::HeldClaim;
 use super::{Shared, caught};
 use crate::engine::{Backoff, Engine, JobList, locked};
 use crate::error::Result;
-use crate::scheduler::stop::StopToken;
+use crate::stop::StopToken;
 
 /// Interval at which a claim shows that it is polled.
 const TICK: Duration = Duration::from_millis(100);

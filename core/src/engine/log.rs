@@ -82,7 +82,7 @@ pub fn log_deaths(queue: &str, jobs: &[(i64, i64, String)]) {
         };
         write(
             Report::Dead,
-            super::shown(queue),
+            crate::telemetry::shown(queue),
             *id,
             *attempt,
             cause,

@@ -1,0 +1,92 @@
+//! Checks `ARCHITECTURE.md` against the source.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const PAGE: &str = include_str!("../../../ARCHITECTURE.md");
+
+/// Returns the first block of text after a heading.
+fn block(heading: &str) -> &'static str {
+    let (_, section) = PAGE.split_once(heading).expect("the heading");
+    let block = section.split("```").nth(1).expect("a block");
+    block.trim_start_matches("text").trim()
+}
+
+/// Returns the Rust files below a folder, without those of tests.
+fn sources(path: &Path) -> Vec<PathBuf> {
+    match fs::read_dir(path) {
+        _ if path.file_stem().is_some_and(|name| name == "tests") => Vec::new(),
+        Ok(entries) => entries
+            .flat_map(|entry| sources(&entry.expect("an entry").path()))
+            .collect(),
+        Err(_) => Vec::from_iter(
+            path.extension()
+                .filter(|kind| *kind == "rs")
+                .map(|_| path.to_owned()),
+        ),
+    }
+}
+
+/// Returns the text of a file without its comments and tests.
+fn code(file: &Path) -> String {
+    let text = fs::read_to_string(file).expect("a source file");
+    let lines = text.lines().take_while(|line| *line != "mod tests {");
+    lines
+        .filter(|line| !line.trim().starts_with("//"))
+        .collect()
+}
+
+/// Returns the first segment of each path after `root`.
+fn imports<'c>(code: &'c str, root: &'c str) -> impl Iterator<Item = &'c str> {
+    let lists = code
+        .split(root)
+        .skip(1)
+        .flat_map(|rest| match rest.strip_prefix('{') {
+            Some(list) => list
+                .split('}')
+                .next()
+                .unwrap_or_default()
+                .split(',')
+                .collect(),
+            None => vec![rest],
+        });
+    lists.filter_map(|path| {
+        path.trim()
+            .split(|c: char| !c.is_alphanumeric() && c != '_')
+            .next()
+    })
+}
+
+#[test]
+fn no_import_of_core_runs_upward() {
+    let mut layers = BTreeMap::new();
+    for (layer, line) in block("## Layers of core").lines().rev().enumerate() {
+        let (modules, _) = line.split_once("   ").expect("a description");
+        layers.extend(modules.split_whitespace().map(|module| (module, layer)));
+    }
+    let root = Path::new("../../core/src");
+    let (mut checked, mut upward) = (0, Vec::new());
+    for file in sources(root) {
+        let path = file
+            .strip_prefix(root)
+            .expect("a file of core")
+            .with_extension("");
+        let module = path
+            .iter()
+            .next()
+            .and_then(|name| name.to_str())
+            .expect("a module");
+        let layer = layers
+            .get(module)
+            .unwrap_or_else(|| panic!("{module} is in no layer"));
+        let (code, parents) = (code(&file), "super::".repeat(path.iter().count()));
+        for used in imports(&code, "crate::").chain(imports(&code, &parents)) {
+            checked += 1;
+            if used != module && layers.get(used).is_none_or(|other| other >= layer) {
+                upward.push(format!("{} imports {used}", path.display()));
+            }
+        }
+    }
+    assert!(checked > 0 && upward.is_empty(), "{upward:#?}");
+}
