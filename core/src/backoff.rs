@@ -1,5 +1,6 @@
 //! Pauses between retries, and a limit on the warnings about them.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -55,6 +56,15 @@ impl Backoff {
     pub fn reset(&mut self) {
         self.next = self.first;
         self.works_since.get_or_insert_with(Instant::now);
+    }
+
+    /// Notes the result of a call. `warn` gets the text of a failure that should be logged.
+    pub(crate) fn note<T>(&mut self, result: &Result<T, impl Display>, warn: impl FnOnce(&str)) {
+        match result {
+            Ok(_) => self.reset(),
+            Err(error) if self.should_warn() => warn(&format!("{error:#}")),
+            Err(_) => {}
+        }
     }
 
     /// Returns `true` if this failure should be logged. Warnings become rarer during an outage, down to

@@ -46,53 +46,23 @@
 //! | the process dies | its jobs are ready again after their lease |
 //! | a job kills the process each time | it becomes a dead letter; the jobs beside it run apart and survive |
 
-mod activity;
-mod attempt;
-mod batch;
-mod builder;
-mod check;
-mod claims;
-mod closures;
 mod consumer;
-mod done;
 mod drain;
-mod forward;
 mod handler;
-mod keyed;
-mod lapsed;
-mod prefetch;
-mod queue;
-mod report;
+mod jobs;
+mod registration;
+mod retry;
 mod run;
-mod slots;
-mod stalled;
 mod summary;
-#[cfg(feature = "tower")]
-mod tower;
-mod trim;
+mod upkeep;
 
-use std::panic::AssertUnwindSafe;
-
-use futures::FutureExt;
-
-use crate::error::{Error, Result};
-use crate::user_code;
-
-pub use builder::Worker;
 pub use consumer::{ConsumerOpts, SkippedEvent};
 pub use handler::{Attempt, AttemptResult, Done, Failure, Outcome, Received, TxHandler};
-pub use summary::Summary;
+pub use registration::Worker;
 #[cfg(feature = "tower")]
-pub use tower::service;
-pub use trim::TrimOpts;
+pub use registration::tower::service;
+pub use summary::Summary;
+pub use upkeep::trim::TrimOpts;
 
+use retry::caught;
 use run::Shared;
-
-/// Converts a panic of the engine to a transient error, so that the worker goes on.
-async fn caught<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
-    let caught = AssertUnwindSafe(call).catch_unwind().await;
-    caught.unwrap_or_else(|panic| {
-        let text = user_code::panic_text(panic);
-        Err(Error::transient("the engine panicked", text))
-    })
-}

@@ -5,6 +5,7 @@
 
 mod batch;
 mod count;
+pub(crate) mod forward;
 mod options;
 mod retry;
 mod step;
@@ -14,7 +15,6 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::queue::is_final;
 use super::{Shared, caught};
 use crate::backoff::Backoff;
 use crate::engine::{Engine, StreamEvent};
@@ -27,7 +27,7 @@ use retry::Handled;
 use step::{Process, Step};
 
 pub use options::{ConsumerOpts, SkippedEvent};
-pub(super) use step::{process, process_set};
+pub(crate) use step::{process, process_set};
 
 /// First and longest pause after a failure.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
@@ -37,17 +37,17 @@ const TAKE_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 const PAGE: i64 = 100;
 
 /// A consumer with its handler.
-pub(super) struct ConsumerPart<E: Engine> {
-    pub(super) stream: Stream<E>,
-    pub(super) consumer: String,
-    pub(super) opts: ConsumerOpts,
-    pub(super) process: Process<E>,
+pub(crate) struct ConsumerPart<E: Engine> {
+    pub(crate) stream: Stream<E>,
+    pub(crate) consumer: String,
+    pub(crate) opts: ConsumerOpts,
+    pub(crate) process: Process<E>,
 }
 
 impl<E: Engine> ConsumerPart<E> {
     /// Processes events until the worker stops. The transaction of an event that does not end in time
     /// is rolled back, and its attempt does not count.
-    pub(super) async fn run(&self, shared: &Arc<Shared<E>>) -> Result<()> {
+    pub(crate) async fn run(&self, shared: &Arc<Shared<E>>) -> Result<()> {
         let mut instance = Instance::new(self, shared);
         let result = tokio::select! {
             result = instance.work() => result,
@@ -62,7 +62,7 @@ impl<E: Engine> ConsumerPart<E> {
 
     /// Processes a page of events without pauses, with one attempt at each if there is no limit.
     /// Returns whether the offset has moved, and whether an event still fails.
-    pub(super) async fn try_page(&self, shared: &Arc<Shared<E>>) -> Result<(bool, bool)> {
+    pub(crate) async fn try_page(&self, shared: &Arc<Shared<E>>) -> Result<(bool, bool)> {
         let mut instance = Instance::new(self, shared);
         let start = self.stream.get_offset(&self.consumer).await?;
         instance.start_after(start).await?;
@@ -131,24 +131,19 @@ impl<'w, E: Engine> Instance<'w, E> {
     }
 
     async fn work(&mut self) -> Result<()> {
-        let mut rewinds = None;
-        loop {
-            match caught(self.follow(&mut rewinds)).await {
-                Ok(true) => {}
-                Ok(false) => return Ok(()),
-                Err(error) if is_final(&error, self.shared) => return Err(error),
-                Err(error) => {
-                    if self.note_failure() {
-                        let (stream, consumer) = self.names();
-                        let (error, failures) = (format!("{error:#}"), self.failures);
-                        tracing::warn!(error, stream, consumer, failures, "reading events failed");
-                    }
-                    if self.shared.stops_within(self.pauses.pause()).await {
-                        return Ok(());
-                    }
-                }
+        let (shared, (stream, consumer), mut rewinds) = (self.shared, self.names(), None);
+        while !shared.stop.is_cancelled() {
+            let result = caught(self.follow(&mut rewinds)).await;
+            self.failures += u64::from(result.is_err());
+            let failures = self.failures;
+            let warn = |error: &str| {
+                tracing::warn!(error, stream, consumer, failures, "reading events failed")
+            };
+            if shared.or_pause(result, &mut self.pauses, warn).await? == Some(false) {
+                break;
             }
         }
+        Ok(())
     }
 
     /// Follows the stream from the saved offset, until that is changed elsewhere. Returns `false` if
@@ -240,11 +235,5 @@ impl<'w, E: Engine> Instance<'w, E> {
             event,
             rest: Vec::new(),
         })
-    }
-
-    /// Counts a failure, and returns `true` if it is to be logged: the first, second, fourth, eighth …
-    fn note_failure(&mut self) -> bool {
-        self.failures += 1;
-        self.failures.is_power_of_two()
     }
 }

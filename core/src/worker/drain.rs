@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 use super::consumer::ConsumerPart;
-use super::queue::{Attempts, QueuePart};
+use super::jobs::{Attempts, QueuePart};
 use super::run::{Part, Shared};
 use super::{Summary, Worker};
 use crate::engine::Engine;

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::report::Reports;
+use super::upkeep::report::Reports;
 use crate::engine::{Engine, Job, StreamEvent};
 
 use crate::stop::StopToken;
@@ -22,11 +22,11 @@ pub struct Attempt<S> {
     /// cancelled, or the attempt has reached its time limit.
     pub cancel: StopToken,
     job: Arc<Job>,
-    pub(super) reports: Arc<Reports>,
+    pub(crate) reports: Arc<Reports>,
 }
 
 impl<S> Attempt<S> {
-    pub(super) fn new(state: S, cancel: StopToken, job: Arc<Job>, reports: Arc<Reports>) -> Self {
+    pub(crate) fn new(state: S, cancel: StopToken, job: Arc<Job>, reports: Arc<Reports>) -> Self {
         Self {
             state,
             cancel,
@@ -60,7 +60,7 @@ pub struct Received<S> {
 }
 
 impl<S> Received<S> {
-    pub(super) fn new(state: S, event: StreamEvent) -> Self {
+    pub(crate) fn new(state: S, event: StreamEvent) -> Self {
         Self { state, event }
     }
 }
@@ -154,14 +154,14 @@ impl Failure {
     }
 
     /// Creates the failure of an attempt that does not count.
-    pub(super) fn interrupted(error: &impl Display) -> Self {
+    pub(crate) fn interrupted(error: &impl Display) -> Self {
         Self {
             error: format!("{error:#}"),
             interrupted: true,
         }
     }
 
-    pub(super) fn is_interrupted(&self) -> bool {
+    pub(crate) fn is_interrupted(&self) -> bool {
         self.interrupted
     }
 

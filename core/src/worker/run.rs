@@ -3,23 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::Span;
 
-use super::activity::{Recorder, Unrecorded};
-use super::attempt::Around;
-use super::claims::Claims;
+use super::Summary;
 use super::consumer::ConsumerPart;
-use super::forward::ForwardPart;
-use super::prefetch::Prefetch;
-use super::queue::{QueuePart, is_final};
-use super::report::Reporter;
-use super::trim::TrimPart;
-use super::{Summary, caught};
-use crate::engine::{Backoff, Engine, LONGEST_WAIT};
+use super::consumer::forward::ForwardPart;
+use super::jobs::QueuePart;
+use super::jobs::attempt::Around;
+use super::jobs::prefetch::Prefetch;
+use super::upkeep::activity::{Recorder, Unrecorded};
+use super::upkeep::claims::Claims;
+use super::upkeep::report::Reporter;
+use super::upkeep::trim::TrimPart;
+use super::upkeep::{run_schedules, sweep};
+use crate::engine::Engine;
 use crate::error::{Error, Result};
 use crate::headers::Headers;
 use crate::queue::Queue;
@@ -32,50 +32,50 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time limits of a worker.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Limits {
+pub(crate) struct Limits {
     /// Time limit of an attempt.
-    pub(super) attempt: Option<Duration>,
+    pub(crate) attempt: Option<Duration>,
     /// Time that attempts have after a stop, before their tokens are cancelled.
-    pub(super) grace: Duration,
+    pub(crate) grace: Duration,
     /// Time that a cancelled attempt has to end, before its future is dropped.
-    pub(super) abort: Duration,
+    pub(crate) abort: Duration,
 }
 
 /// State that the parts and attempts of one run share.
-pub(super) struct Shared<E: Engine> {
-    pub(super) store: Store<E>,
+pub(crate) struct Shared<E: Engine> {
+    pub(crate) store: Store<E>,
     /// Name that the jobs are claimed by.
-    pub(super) worker: String,
-    pub(super) claims: Arc<Claims<E>>,
-    pub(super) reporter: Arc<Reporter>,
+    pub(crate) worker: String,
+    pub(crate) claims: Arc<Claims<E>>,
+    pub(crate) reporter: Arc<Reporter>,
     /// `None` if the worker records no activity.
-    pub(super) activity: Option<Unrecorded>,
+    pub(crate) activity: Option<Unrecorded>,
     /// Cancelled when no more jobs are to be claimed.
-    pub(super) stop: StopToken,
+    pub(crate) stop: StopToken,
     /// Cancelled when the caller has dropped the run.
-    pub(super) dropped: StopToken,
+    pub(crate) dropped: StopToken,
     /// Parent of the tokens of all attempts.
-    pub(super) cancel: StopToken,
-    pub(super) limits: Limits,
-    pub(super) prefetch: Prefetch,
+    pub(crate) cancel: StopToken,
+    pub(crate) limits: Limits,
+    pub(crate) prefetch: Prefetch,
     /// Number of live jobs at which the forwarding of a stream pauses.
-    pub(super) max_backlog: i64,
+    pub(crate) max_backlog: i64,
     /// The stream and name of each consumer of the worker, for its trims.
-    pub(super) consumers: Vec<(String, String)>,
-    pub(super) around: Option<Around>,
-    pub(super) prepare_span: Option<PrepareSpan>,
+    pub(crate) consumers: Vec<(String, String)>,
+    pub(crate) around: Option<Around>,
+    pub(crate) prepare_span: Option<PrepareSpan>,
     /// The queues of the worker, for its sweeps.
-    pub(super) queues: Vec<Queue<E>>,
+    pub(crate) queues: Vec<Queue<E>>,
     /// Held during an attempt at an event that may have ended a process.
-    pub(super) suspect_event: tokio::sync::Mutex<()>,
+    pub(crate) suspect_event: tokio::sync::Mutex<()>,
 }
 
 /// A function of the application that sees the span of an attempt before it is entered.
-pub(super) type PrepareSpan = Arc<dyn Fn(&Span, &Headers, i64) + Send + Sync>;
+pub(crate) type PrepareSpan = Arc<dyn Fn(&Span, &Headers, i64) + Send + Sync>;
 
 impl<E: Engine> Shared<E> {
     /// Creates the span of an attempt.
-    pub(super) fn process_span(
+    pub(crate) fn process_span(
         &self,
         destination: &str,
         id: i64,
@@ -90,12 +90,12 @@ impl<E: Engine> Shared<E> {
     }
 
     /// Waits for this time. Returns `true` at once when the worker stops.
-    pub(super) async fn stops_within(&self, time: Duration) -> bool {
+    pub(crate) async fn stops_within(&self, time: Duration) -> bool {
         timeout(time, self.stop.cancelled()).await.is_ok()
     }
 
     /// Waits for the stop and the time that running attempts have after it.
-    pub(super) async fn grace_is_over(&self) {
+    pub(crate) async fn grace_is_over(&self) {
         self.stop.cancelled().await;
         timeout(self.limits.grace, self.dropped.cancelled())
             .await
@@ -104,7 +104,7 @@ impl<E: Engine> Shared<E> {
 }
 
 /// A part of a worker's work.
-pub(super) enum Part<E: Engine> {
+pub(crate) enum Part<E: Engine> {
     Queue(QueuePart<E>),
     Consumer(ConsumerPart<E>),
     Forward(ForwardPart<E>),
@@ -116,7 +116,7 @@ pub(super) enum Part<E: Engine> {
 
 impl<E: Engine> Part<E> {
     /// Returns the names of the stream and the consumer, if the part saves an offset.
-    pub(super) fn consumer(&self) -> Option<(String, String)> {
+    pub(crate) fn consumer(&self) -> Option<(String, String)> {
         let (stream, consumer) = match self {
             Self::Consumer(part) => (&part.stream, &*part.consumer),
             Self::Forward(part) => (&part.stream, part.consumer()),
@@ -132,17 +132,14 @@ impl<E: Engine> Part<E> {
             Self::Forward(forward) => forward.run(&shared).await,
             Self::Trim(trim) => trim.run(&shared).await,
             Self::Schedules => run_schedules(&shared).await,
-            Self::Sweep(interval) => {
-                sweep(interval, &shared).await;
-                Ok(())
-            }
+            Self::Sweep(interval) => sweep(interval, &shared).await,
         }
     }
 }
 
 /// Runs all parts on tasks of their own, so that they do not depend on the polls of the caller. If the
 /// caller drops the call, the parts stop without a grace.
-pub(super) async fn run<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Result<Summary> {
+pub(crate) async fn run<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Result<Summary> {
     let runtime = Handle::try_current()
         .map_err(|error| Error::database("a worker needs a Tokio runtime", error))?;
     let _dropped = CancelOnDrop(shared.dropped.clone());
@@ -191,56 +188,6 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     release.await.ok();
     recorder.finish().await;
     result.map(|()| shared.claims.counters.summary())
-}
-
-/// Runs the schedules, and stands by again after the leadership was lost.
-async fn run_schedules<E: Engine>(shared: &Shared<E>) -> Result<()> {
-    let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(1));
-    loop {
-        match caught(shared.store.run_schedules(shared.stop.clone())).await {
-            Ok(()) => return Ok(()),
-            Err(Error::LeadershipLost) => {}
-            Err(error) if is_final(&error, shared) => return Err(error),
-            Err(error) => {
-                if backoff.should_warn() {
-                    tracing::warn!(error = %format_args!("{error:#}"), "the scheduler ended and starts again");
-                }
-                if shared.stops_within(backoff.pause()).await {
-                    return Ok(());
-                }
-            }
-        }
-    }
-}
-
-/// Sweeps queues at an interval.
-async fn sweep<E: Engine>(interval: Duration, shared: &Shared<E>) {
-    let mut failures = Backoff::new(interval, interval);
-    loop {
-        if shared.stops_within(about(interval)).await {
-            return;
-        }
-        for queue in &shared.queues {
-            let sweeping = caught(queue.sweep_expired());
-            let stopped = shared
-                .stop
-                .cancelled()
-                .map(|()| Ok(crate::Swept::default()));
-            let swept = futures::future::select(Box::pin(sweeping), Box::pin(stopped));
-            if let Err(error) = swept.await.factor_first().0
-                && failures.should_warn()
-            {
-                tracing::warn!(error = %format_args!("{error:#}"), queue = queue.name(), "a sweep failed");
-            }
-        }
-    }
-}
-
-/// Varies an interval by up to a quarter, which spreads the work of many processes.
-pub(super) fn about(interval: Duration) -> Duration {
-    interval
-        .min(LONGEST_WAIT)
-        .mul_f64(0.75 + fastrand::f64() / 2.0)
 }
 
 /// Cancels a token when it is dropped.

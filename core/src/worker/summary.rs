@@ -25,7 +25,7 @@ pub struct Summary {
 
 /// End of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum End {
+pub(crate) enum End {
     Done,
     Snoozed,
     Retried,
@@ -38,7 +38,7 @@ pub(super) enum End {
 
 impl End {
     /// Returns the name of the outcome in metrics.
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Done => "done",
             Self::Snoozed => "snoozed",
@@ -53,14 +53,14 @@ impl End {
 
 /// Counters behind a [`Summary`].
 #[derive(Debug, Default)]
-pub(super) struct Counters([AtomicU64; 7]);
+pub(crate) struct Counters([AtomicU64; 7]);
 
 impl Counters {
-    pub(super) fn add(&self, end: End, attempts: u64) {
+    pub(crate) fn add(&self, end: End, attempts: u64) {
         self.0[end as usize].fetch_add(attempts, Ordering::Relaxed);
     }
 
-    pub(super) fn summary(&self) -> Summary {
+    pub(crate) fn summary(&self) -> Summary {
         let count = |end: End| self.0[end as usize].load(Ordering::Relaxed);
         Summary {
             done: count(End::Done),

@@ -13,7 +13,7 @@ use super::step::{Processed, Step};
 use crate::engine::{Engine, StreamEvent};
 use crate::error::Result;
 use crate::stream::subscription::EventReceiver;
-use crate::worker::attempt::unwound;
+use crate::worker::jobs::attempt::unwound;
 use crate::worker::summary::End;
 use crate::{payload, telemetry};
 

@@ -78,7 +78,7 @@ impl ConsumerOpts {
     }
 
     /// Validates the options of skips.
-    pub(in crate::worker) fn check_skips(&self) -> Result<()> {
+    pub(crate) fn check_skips(&self) -> Result<()> {
         match &self.skip_to {
             None if self.skip_opts != QueueOpts::default() => {
                 return Err(Error::InvalidArgument {

@@ -12,7 +12,7 @@ use super::{Instance, SkippedEvent};
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::options::EnqueueOpts;
-use crate::worker::attempt::unwound;
+use crate::worker::jobs::attempt::unwound;
 use crate::worker::summary::End;
 use crate::{payload, telemetry};
 
@@ -110,7 +110,8 @@ impl<E: Engine> Instance<'_, E> {
     }
 
     fn warn(&mut self, error: &str, offset: i64, attempt: i64) {
-        if self.note_failure() {
+        self.failures += 1;
+        if self.failures.is_power_of_two() {
             let ((stream, consumer), error) = (self.names(), payload::redacted(error));
             tracing::warn!(
                 error,

@@ -21,7 +21,7 @@ const MAX_TIME: Duration = Duration::from_millis(200);
 
 /// The work of one transaction of a consumer.
 #[derive(Clone)]
-pub(in crate::worker) struct Step {
+pub(crate) struct Step {
     /// The saved offset that the step follows.
     pub(super) after: i64,
     pub(super) event: StreamEvent,
@@ -63,7 +63,7 @@ impl Step {
 }
 
 /// End of a step that is not a failed attempt.
-pub(in crate::worker) enum Processed {
+pub(crate) enum Processed {
     Committed {
         /// The events of a batch for which no time was left.
         left: Vec<StreamEvent>,
@@ -77,13 +77,13 @@ pub(in crate::worker) enum Processed {
 }
 
 /// [`process`] with its handler, type-erased.
-pub(in crate::worker) type Process<E> = Box<
+pub(crate) type Process<E> = Box<
     dyn Fn(Arc<Shared<E>>, Step) -> BoxFuture<'static, Result<Processed, Failure>> + Send + Sync,
 >;
 
 /// Processes a step with a call of the handler for each event. Every failure of a single event counts as
 /// an attempt, also a transient one of the commit: the handler may cause it each time.
-pub(in crate::worker) async fn process<E, S, T, H>(
+pub(crate) async fn process<E, S, T, H>(
     shared: Arc<Shared<E>>,
     consumer: Arc<str>,
     step: Step,
@@ -131,7 +131,7 @@ where
 }
 
 /// Processes a step as [`process`] does, with one call of the handler for all events.
-pub(in crate::worker) async fn process_set<E, S, T, H>(
+pub(crate) async fn process_set<E, S, T, H>(
     shared: Arc<Shared<E>>,
     consumer: Arc<str>,
     step: Step,

@@ -2,14 +2,14 @@
 
 use serde::de::DeserializeOwned;
 
-use super::forward::ForwardPart;
-use super::run::Part;
-use super::{Attempt, Failure, Outcome, TxHandler, Worker};
 use crate::engine::{Engine, Job};
 use crate::headers::{EVENT_KEY, EVENT_OFFSET};
 use crate::queue::Queue;
 use crate::queue::typed::TypedQueue;
 use crate::stream::Stream;
+use crate::worker::consumer::forward::ForwardPart;
+use crate::worker::run::Part;
+use crate::worker::{Attempt, Failure, Outcome, TxHandler, Worker};
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Processes the events of a stream side by side over all processes, and those of each key in order.

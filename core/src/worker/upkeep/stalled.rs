@@ -12,10 +12,10 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::claims::HeldClaim;
-use super::{Shared, caught};
 use crate::engine::{Backoff, Engine, JobList, locked};
 use crate::error::Result;
 use crate::stop::StopToken;
+use crate::worker::{Shared, caught};
 
 /// Interval at which a claim shows that it is polled.
 const TICK: Duration = Duration::from_millis(100);
@@ -31,19 +31,19 @@ const PAGE: i64 = 100;
 
 /// The claim of a queue that is on its way.
 #[derive(Debug, Default)]
-pub(super) struct ClaimWatch {
+pub(crate) struct ClaimWatch {
     /// Time of its last poll.
     polled: Mutex<Option<Instant>>,
     begun: Notify,
 }
 
 impl ClaimWatch {
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         locked(&self.polled).is_some()
     }
 
     /// Runs a claim under watch.
-    pub(super) async fn run<E: Engine, T>(
+    pub(crate) async fn run<E: Engine, T>(
         &self,
         shared: &Shared<E>,
         claim: impl Future<Output = T>,
@@ -60,7 +60,7 @@ impl ClaimWatch {
     }
 
     /// Watches the claims of a queue, on the background runtime. Never returns.
-    pub(super) async fn watch<E: Engine>(self: Arc<Self>, shared: Arc<Shared<E>>, queue: Arc<str>) {
+    pub(crate) async fn watch<E: Engine>(self: Arc<Self>, shared: Arc<Shared<E>>, queue: Arc<str>) {
         loop {
             self.begun.notified().await;
             let polled = *locked(&self.polled);

@@ -13,12 +13,12 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, timeout};
 
-use super::Shared;
 use super::attempt::{Claimed, fail_all};
 use super::prefetch::RunTimes;
-use super::summary::End;
 use crate::engine::{Engine, locked};
 use crate::stop::StopToken;
+use crate::worker::Shared;
+use crate::worker::summary::End;
 
 /// Time after which a task whose jobs do not wait for anything lets the others of its thread run.
 const TURN: Duration = Duration::from_micros(200);
@@ -26,22 +26,22 @@ const TURN: Duration = Duration::from_micros(200);
 const DROP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs an attempt at the jobs of one slot, type-erased. The slot is free while the returned future runs.
-pub(super) type Start<E> =
+pub(crate) type Start<E> =
     Arc<dyn Fn(&[Arc<Claimed<E>>]) -> BoxFuture<'_, Option<Completing>> + Send + Sync>;
 
 /// Completes jobs that are not left to the task that claims.
-pub(super) type Completing = BoxFuture<'static, ()>;
+pub(crate) type Completing = BoxFuture<'static, ()>;
 
 /// The jobs of one slot.
-pub(super) struct Group<E: Engine> {
-    pub(super) jobs: Vec<Arc<Claimed<E>>>,
+pub(crate) struct Group<E: Engine> {
+    pub(crate) jobs: Vec<Arc<Claimed<E>>>,
     /// Allows the claim of other jobs when it is dropped.
-    pub(super) permit: OwnedSemaphorePermit,
-    pub(super) since: Instant,
+    pub(crate) permit: OwnedSemaphorePermit,
+    pub(crate) since: Instant,
 }
 
 /// The slots of a queue. When they are dropped, so are the attempts.
-pub(super) struct Slots<E: Engine>(Arc<Inner<E>>);
+pub(crate) struct Slots<E: Engine>(Arc<Inner<E>>);
 
 struct Inner<E: Engine> {
     start: Start<E>,
@@ -60,7 +60,7 @@ struct State<E: Engine> {
 }
 
 impl<E: Engine> Slots<E> {
-    pub(super) fn new(slots: usize, start: &Start<E>, stop: &StopToken) -> Self {
+    pub(crate) fn new(slots: usize, start: &Start<E>, stop: &StopToken) -> Self {
         let state = State {
             free: slots,
             waiting: VecDeque::new(),
@@ -75,7 +75,7 @@ impl<E: Engine> Slots<E> {
     }
 
     /// Adds claimed jobs, which start in this order as soon as slots are free.
-    pub(super) fn add(&self, groups: impl IntoIterator<Item = Group<E>>) {
+    pub(crate) fn add(&self, groups: impl IntoIterator<Item = Group<E>>) {
         let mut groups = groups.into_iter().collect();
         let started = {
             let mut state = locked(&self.0.state);
@@ -92,12 +92,12 @@ impl<E: Engine> Slots<E> {
     }
 
     /// Returns the times of the attempts that have ended since the last call.
-    pub(super) fn take_run_times(&self) -> RunTimes {
+    pub(crate) fn take_run_times(&self) -> RunTimes {
         std::mem::take(&mut locked(&self.0.state).ran)
     }
 
     /// Returns the time since which the next job waits for a slot.
-    pub(super) fn waiting_since(&self) -> Option<Instant> {
+    pub(crate) fn waiting_since(&self) -> Option<Instant> {
         locked(&self.0.state)
             .waiting
             .front()
@@ -105,7 +105,7 @@ impl<E: Engine> Slots<E> {
     }
 
     /// Releases the jobs that have not started.
-    pub(super) fn release_waiting(&self) {
+    pub(crate) fn release_waiting(&self) {
         let waiting = std::mem::take(&mut locked(&self.0.state).waiting);
         if !waiting.is_empty() {
             locked(&self.0.tasks).spawn(async move {
@@ -116,7 +116,7 @@ impl<E: Engine> Slots<E> {
     }
 
     /// Waits until all attempts have ended.
-    pub(super) async fn ended(&self) {
+    pub(crate) async fn ended(&self) {
         while poll_fn(|cx| locked(&self.0.tasks).poll_join_next(cx))
             .await
             .is_some()
@@ -125,7 +125,7 @@ impl<E: Engine> Slots<E> {
 
     /// Lets running attempts end: after the grace their tokens are cancelled, and then their futures are
     /// dropped.
-    pub(super) async fn end(&self, shared: &Shared<E>) {
+    pub(crate) async fn end(&self, shared: &Shared<E>) {
         tokio::select! {
             () = self.ended() => return,
             () = shared.grace_is_over() => {}

@@ -11,10 +11,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Shared;
 use super::attempt::Claimed;
 use crate::engine::Engine;
 use crate::engine::log::Report;
+use crate::worker::Shared;
 
 /// Time for which a queue claims nothing, so that the released jobs keep their position.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -26,11 +26,11 @@ const PUT_OFF_S: i64 = 2;
 const HEAD_START: Duration = Duration::from_millis(100);
 
 /// The turn of a lapsed job, which ends when it is dropped.
-pub(super) type Turn = Box<dyn Send + Sync>;
+pub(crate) type Turn = Box<dyn Send + Sync>;
 
 /// The lapsed jobs of one queue.
 #[derive(Debug, Default)]
-pub(super) struct LapsedJobs {
+pub(crate) struct LapsedJobs {
     /// End of the patience with the jobs that have the turn.
     until: Option<Instant>,
     any_released: bool,
@@ -38,7 +38,7 @@ pub(super) struct LapsedJobs {
 
 impl LapsedJobs {
     /// Releases the jobs that must not run now, and leaves the others in `jobs`.
-    pub(super) async fn admit<E: Engine>(
+    pub(crate) async fn admit<E: Engine>(
         &mut self,
         jobs: &mut Vec<Arc<Claimed<E>>>,
         shared: &Shared<E>,
@@ -79,7 +79,7 @@ impl LapsedJobs {
     }
 
     /// Waits a while for the turn of the released jobs.
-    pub(super) async fn wait<E: Engine>(&self, shared: &Shared<E>) {
+    pub(crate) async fn wait<E: Engine>(&self, shared: &Shared<E>) {
         if let Some(until) = self.until.filter(|_| self.any_released) {
             timeout_at(until, shared.store.turns().lapsed.write())
                 .await

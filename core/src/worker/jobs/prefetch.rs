@@ -25,17 +25,17 @@ const MAX_CLAIM_TIME: Duration = Duration::from_millis(50);
 
 /// Number of jobs of each queue that wait for a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Prefetch {
+pub(crate) enum Prefetch {
     Jobs(usize),
     Auto,
 }
 
 /// Number and total time of attempts.
 #[derive(Debug, Default)]
-pub(super) struct RunTimes(u32, Duration);
+pub(crate) struct RunTimes(u32, Duration);
 
 impl RunTimes {
-    pub(super) fn add(&mut self, ran: Option<Duration>) {
+    pub(crate) fn add(&mut self, ran: Option<Duration>) {
         if let Some(ran) = ran {
             *self = Self(self.0.saturating_add(1), self.1.saturating_add(ran));
         }
@@ -44,7 +44,7 @@ impl RunTimes {
 
 /// The number of attempts that one queue claims ahead.
 #[derive(Debug)]
-pub(super) struct Ahead {
+pub(crate) struct Ahead {
     is_auto: bool,
     slots: usize,
     jobs_per_slot: usize,
@@ -56,7 +56,7 @@ pub(super) struct Ahead {
 }
 
 impl Ahead {
-    pub(super) fn new(prefetch: Prefetch, slots: usize, jobs_per_slot: usize) -> Self {
+    pub(crate) fn new(prefetch: Prefetch, slots: usize, jobs_per_slot: usize) -> Self {
         let attempts = match prefetch {
             Prefetch::Jobs(jobs) => jobs.div_ceil(jobs_per_slot),
             Prefetch::Auto => 0,
@@ -71,7 +71,7 @@ impl Ahead {
         }
     }
 
-    pub(super) fn attempts(&self) -> usize {
+    pub(crate) fn attempts(&self) -> usize {
         if self.is_limited() {
             0
         } else {
@@ -79,12 +79,12 @@ impl Ahead {
         }
     }
 
-    pub(super) fn is_limited(&self) -> bool {
+    pub(crate) fn is_limited(&self) -> bool {
         self.is_limited.load(Ordering::Relaxed)
     }
 
     /// Learns from claimed jobs whether the queue is limited, and returns that.
-    pub(super) fn follow_policy(&self, jobs: &[Job]) -> bool {
+    pub(crate) fn follow_policy(&self, jobs: &[Job]) -> bool {
         if let Some(job) = jobs.first() {
             self.is_limited.store(job.is_limited, Ordering::Relaxed);
         }
@@ -92,13 +92,13 @@ impl Ahead {
     }
 
     /// Returns the number of attempts ahead that may end before the next claim.
-    pub(super) fn spare(&self) -> usize {
+    pub(crate) fn spare(&self) -> usize {
         if self.is_auto { self.attempts() / 2 } else { 0 }
     }
 
     /// Follows the number of attempts that the slots finish during a claim. It falls at once and grows by
     /// doubling, so that one quick job among slow ones takes few.
-    pub(super) fn adapt<E: Engine>(&self, slots: &Slots<E>, jobs: &[Job], claim_time: Duration) {
+    pub(crate) fn adapt<E: Engine>(&self, slots: &Slots<E>, jobs: &[Job], claim_time: Duration) {
         if !self.is_auto || jobs.is_empty() {
             return;
         }
@@ -120,14 +120,14 @@ impl Ahead {
     }
 
     /// Notes that claimed jobs wait for slots.
-    pub(super) fn watch(&self) {
+    pub(crate) fn watch(&self) {
         if self.is_auto {
             self.claimed.notify_one();
         }
     }
 
     /// Releases jobs that wait because the handlers have become slow. Never returns.
-    pub(super) async fn release_overdue<E: Engine>(&self, slots: &Slots<E>) {
+    pub(crate) async fn release_overdue<E: Engine>(&self, slots: &Slots<E>) {
         loop {
             self.claimed.notified().await;
             while let Some(since) = slots.waiting_since() {

@@ -1,5 +1,12 @@
 //! The loop that claims the jobs of one queue and starts their attempts.
 
+pub(crate) mod attempt;
+pub(crate) mod batch;
+mod done;
+mod lapsed;
+pub(crate) mod prefetch;
+pub(crate) mod slots;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,12 +15,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::attempt::Claimed;
-use super::done::{self, DoneJobs};
-use super::lapsed::LapsedJobs;
-use super::prefetch::{Ahead, Prefetch};
-use super::slots::{Group, Slots, Start};
-use super::stalled::ClaimWatch;
+use super::upkeep::stalled::ClaimWatch;
 use super::{Shared, caught};
 use crate::backoff::Backoff;
 use crate::engine::{Engine, Job, Topic};
@@ -21,6 +23,11 @@ use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::wake::WakeReceiver;
 use crate::{name, telemetry};
+use attempt::Claimed;
+use done::DoneJobs;
+use lapsed::LapsedJobs;
+use prefetch::{Ahead, Prefetch};
+use slots::{Group, Slots, Start};
 
 /// First and longest pause after a failed claim.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
@@ -40,29 +47,29 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
 const BUSY_TIME: Duration = Duration::from_millis(5);
 
 /// A queue with its handler.
-pub(super) struct QueuePart<E: Engine> {
-    pub(super) queue: Queue<E>,
+pub(crate) struct QueuePart<E: Engine> {
+    pub(crate) queue: Queue<E>,
     /// Name of the outbox, if the queue belongs to one.
-    pub(super) outbox: Option<Arc<str>>,
+    pub(crate) outbox: Option<Arc<str>>,
     /// Maximum number of attempts that are claimed for.
-    pub(super) slots: usize,
+    pub(crate) slots: usize,
     /// Maximum number of them that run at the same time.
-    pub(super) at_once: usize,
+    pub(crate) at_once: usize,
     /// Maximum number of jobs of one attempt.
-    pub(super) jobs_per_slot: usize,
-    pub(super) start: Start<E>,
+    pub(crate) jobs_per_slot: usize,
+    pub(crate) start: Start<E>,
 }
 
 /// The attempts of a queue.
-pub(super) struct Attempts<E: Engine> {
-    pub(super) slots: Slots<E>,
-    pub(super) done: Arc<DoneJobs<E>>,
+pub(crate) struct Attempts<E: Engine> {
+    pub(crate) slots: Slots<E>,
+    pub(crate) done: Arc<DoneJobs<E>>,
     ahead: Ahead,
     claim: Arc<ClaimWatch>,
 }
 
 impl<E: Engine> Attempts<E> {
-    pub(super) fn new(part: &QueuePart<E>, shared: &Shared<E>) -> Self {
+    pub(crate) fn new(part: &QueuePart<E>, shared: &Shared<E>) -> Self {
         Self {
             slots: Slots::new(part.at_once, &part.start, &shared.stop),
             done: DoneJobs::new(),
@@ -94,7 +101,7 @@ impl Wakes<'_> {
 
 impl<E: Engine> QueuePart<E> {
     /// Claims jobs and runs their attempts until the worker stops, then lets the attempts end.
-    pub(super) async fn run(&self, shared: &Arc<Shared<E>>) -> Result<()> {
+    pub(crate) async fn run(&self, shared: &Arc<Shared<E>>) -> Result<()> {
         let attempts = Attempts::new(self, shared);
         let done = &attempts.done;
         let listening = Notify::new();
@@ -156,7 +163,9 @@ impl<E: Engine> QueuePart<E> {
         if let Ok(listening) = timeout(LISTEN_TIMEOUT, wakes.recv()).await {
             listening?;
         }
-        loop {
+        let warn =
+            |error: &str| tracing::warn!(%error, queue = self.queue.name(), "claiming jobs failed");
+        while !shared.stop.is_cancelled() {
             let wanted = || {
                 if attempts.ahead.is_limited() {
                     return self.at_once;
@@ -192,22 +201,13 @@ impl<E: Engine> QueuePart<E> {
                 }
                 tokio::task::yield_now().await;
             }
-            match self
-                .claim(&slots, slot, &mut wakes, &mut lapsed, attempts, shared)
-                .await
-            {
-                _ if shared.stop.is_cancelled() => return Ok(()),
-                Ok(()) => pauses.reset(),
-                Err(error) if is_final(&error, shared) => return Err(error),
-                Err(error) => {
-                    attempts.done.release_hold();
-                    if pauses.should_warn() {
-                        tracing::warn!(error = %format_args!("{error:#}"), queue = self.queue.name(), "claiming jobs failed");
-                    }
-                    tokio::time::sleep(pauses.pause()).await;
-                }
+            let claim = self.claim(&slots, slot, &mut wakes, &mut lapsed, attempts, shared);
+            let claimed = claim.await.inspect_err(|_| attempts.done.release_hold());
+            if !shared.stop.is_cancelled() {
+                shared.or_pause(claimed, &mut pauses, warn).await?;
             }
         }
+        Ok(())
     }
 
     /// Claims jobs for all free slots and starts their attempts. If fewer jobs were ready, waits until
@@ -243,7 +243,7 @@ impl<E: Engine> QueuePart<E> {
     }
 
     /// Claims jobs for free slots, starts their attempts, and returns the number of jobs.
-    pub(super) async fn start_attempts(
+    pub(crate) async fn start_attempts(
         &self,
         mut free: OwnedSemaphorePermit,
         lapsed: Option<&mut LapsedJobs>,
@@ -371,23 +371,15 @@ impl<E: Engine> QueuePart<E> {
     /// Listens to a topic, with as many attempts as it takes.
     async fn listen(&self, topic: Topic<'_>, shared: &Shared<E>) -> Result<WakeReceiver> {
         let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
-        loop {
-            let listening = async { shared.store.live()?.listen(topic).await };
-            match caught(listening).await {
-                Ok(wakes) => return Ok(wakes),
-                Err(error) if is_final(&error, shared) => return Err(error),
-                Err(error) => {
-                    if pauses.should_warn() {
-                        tracing::warn!(error = %format_args!("{error:#}"), queue = self.queue.name(), "listening failed");
-                    }
-                    tokio::time::sleep(pauses.pause()).await;
-                }
+        let warn =
+            |error: &str| tracing::warn!(%error, queue = self.queue.name(), "listening failed");
+        while !shared.stop.is_cancelled() {
+            let listening = caught(async { shared.store.live()?.listen(topic).await }).await;
+            if let Some(wakes) = shared.or_pause(listening, &mut pauses, warn).await? {
+                return Ok(wakes);
             }
         }
+        // The stop ends the run of the queue.
+        std::future::pending().await
     }
-}
-
-/// Returns `true` for an error after which the worker cannot go on.
-pub(super) fn is_final<E: Engine>(error: &Error, shared: &Shared<E>) -> bool {
-    matches!(error, Error::Closed) || shared.store.is_closed()
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::error::{Error, Result};
 use crate::options::{at_least, whole_seconds};
-use crate::worker::check::zero;
+use crate::worker::registration::check::zero;
 
 /// Limits for the events of a stream, see [`Worker::trim`](crate::worker::Worker::trim). At least one must
 /// be set. An event is deleted if it is beyond either.
@@ -66,7 +66,7 @@ impl TrimOpts {
         self
     }
 
-    pub(in crate::worker) fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         if self.max_age_s.is_none() && self.max_events.is_none() {
             return Err(Error::InvalidArgument {
                 argument: "opts",

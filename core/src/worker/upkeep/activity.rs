@@ -8,11 +8,11 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::run::about;
-use super::summary::End;
-use super::{Shared, Worker, caught};
 use crate::engine::{AttemptCounts, Backoff, Engine, locked};
 use crate::stop::StopToken;
+use crate::worker::retry::about;
+use crate::worker::summary::End;
+use crate::worker::{Shared, Worker, caught};
 
 /// Mean time in which attempts gather for one record.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -40,13 +40,13 @@ impl<E: Engine, S> Worker<E, S> {
 
 /// Attempts since the last record.
 #[derive(Debug, Default)]
-pub(super) struct Unrecorded {
+pub(crate) struct Unrecorded {
     queues: Mutex<BTreeMap<Arc<str>, AttemptCounts>>,
     first_added: Notify,
 }
 
 impl Unrecorded {
-    pub(super) fn add(&self, queue: &Arc<str>, end: End) {
+    pub(crate) fn add(&self, queue: &Arc<str>, end: End) {
         let attempt = match end {
             End::Done => AttemptCounts::new(1, 0, 0),
             End::Retried => AttemptCounts::new(0, 1, 0),
@@ -63,20 +63,20 @@ impl Unrecorded {
 
 /// The task that writes the records. It is not on the store's background runtime, where a slow record would
 /// take the connection of the heartbeats.
-pub(super) struct Recorder {
+pub(crate) struct Recorder {
     task: JoinSet<()>,
     stop: StopToken,
 }
 
 impl Recorder {
-    pub(super) fn start<E: Engine>(shared: &Arc<Shared<E>>) -> Self {
+    pub(crate) fn start<E: Engine>(shared: &Arc<Shared<E>>) -> Self {
         let (mut task, stop) = (JoinSet::new(), StopToken::new());
         task.spawn(record_all(Arc::clone(shared), stop.clone()));
         Self { task, stop }
     }
 
     /// Writes the last record.
-    pub(super) async fn finish(mut self) {
+    pub(crate) async fn finish(mut self) {
         self.stop.cancel();
         timeout(STOP_TIMEOUT, self.task.join_next()).await.ok();
     }
@@ -106,11 +106,12 @@ async fn record_all<E: Engine>(shared: Arc<Shared<E>>, stop: StopToken) {
         }
         let queues = Vec::from_iter(queues.iter().map(|(queue, counts)| (&**queue, *counts)));
         // A failed record may have committed, so a repetition could count twice.
-        if let Err(error) = caught(engine.record_activity(&shared.worker, &queues)).await
-            && !error.is_transient()
-            && failures.should_warn()
-        {
-            tracing::warn!(error = %format_args!("{error:#}"), "recording activity failed");
+        let recorded = caught(engine.record_activity(&shared.worker, &queues)).await;
+        if !recorded.as_ref().is_err_and(|error| error.is_transient()) {
+            failures.note(
+                &recorded,
+                |error| tracing::warn!(%error, "recording activity failed"),
+            );
         }
     }
 }

@@ -11,17 +11,16 @@ use std::time::Duration;
 
 use tracing::Instrument as _;
 
-use super::queue::is_final;
-use super::{Shared, caught};
 use crate::engine::{Backoff, Engine, LONGEST_WAIT, NewGroup, StreamEvent, Topic};
 use crate::error::{Error, Result};
 use crate::options::EnqueueOpts;
 use crate::queue::{Queue, new_job};
 use crate::stream::Stream;
 use crate::telemetry;
+use crate::worker::{Shared, caught};
 use backlog::Backlog;
 
-pub(super) const DEFAULT_BACKLOG: u32 = 10_000;
+pub(crate) const DEFAULT_BACKLOG: u32 = 10_000;
 /// Maximum number of events in a batch.
 const BATCH: i64 = 500;
 /// Size of a batch in bytes: it ends with the event that reaches this size.
@@ -30,9 +29,9 @@ const BATCH_BYTES: i64 = 4 << 20;
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 /// A stream and the queue that gets its events.
-pub(super) struct ForwardPart<E: Engine> {
-    pub(super) stream: Stream<E>,
-    pub(super) queue: Queue<E>,
+pub(crate) struct ForwardPart<E: Engine> {
+    pub(crate) stream: Stream<E>,
+    pub(crate) queue: Queue<E>,
 }
 
 /// Result of a step.
@@ -47,34 +46,27 @@ enum Forwarded {
 }
 
 impl<E: Engine> ForwardPart<E> {
-    pub(super) fn consumer(&self) -> &str {
+    pub(crate) fn consumer(&self) -> &str {
         self.queue.name()
     }
 
     /// Forwards events until the worker stops.
-    pub(super) async fn run(&self, shared: &Shared<E>) -> Result<()> {
+    pub(crate) async fn run(&self, shared: &Shared<E>) -> Result<()> {
         let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
-        loop {
+        let (stream, queue) = (self.stream.name(), self.queue.name());
+        let warn = |error: &str| tracing::warn!(error, stream, queue, "forwarding events failed");
+        while !shared.stop.is_cancelled() {
             let result = tokio::select! {
                 result = caught(self.follow(shared, &mut pauses)) => result,
                 () = shared.grace_is_over() => Ok(()),
             };
-            let error = match result {
-                Err(error) if !is_final(&error, shared) => format!("{error:#}"),
-                ended => return ended,
-            };
-            if pauses.should_warn() {
-                let (stream, queue) = (self.stream.name(), self.queue.name());
-                tracing::warn!(error, stream, queue, "forwarding events failed");
-            }
-            if shared.stops_within(pauses.pause()).await {
-                return Ok(());
-            }
+            shared.or_pause(result, &mut pauses, warn).await?;
         }
+        Ok(())
     }
 
     /// Forwards a batch. Returns `false` without events or room.
-    pub(super) async fn drain(&self, shared: &Shared<E>) -> Result<bool> {
+    pub(crate) async fn drain(&self, shared: &Shared<E>) -> Result<bool> {
         self.prepare().await?;
         let mut backlog = Backlog::new(shared.max_backlog);
         Ok(self.step(shared, &mut backlog).await? == Forwarded::Batch)

@@ -8,16 +8,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::attempt::Claimed;
-use super::handler::Outcome;
-use super::summary::End;
-use super::{Shared, caught};
 use crate::engine::{Completion, Engine, Outcome as Ending, locked};
+use crate::worker::handler::Outcome;
+use crate::worker::summary::End;
+use crate::worker::{Shared, caught};
 
 /// Maximum number of jobs that are completed together.
 const MAX_BATCH: usize = 256;
 
 /// Jobs of a queue that are done and not completed.
-pub(super) struct DoneJobs<E: Engine> {
+pub(crate) struct DoneJobs<E: Engine> {
     state: Mutex<State<E>>,
     changed: Notify,
 }
@@ -31,7 +31,7 @@ struct State<E: Engine> {
 }
 
 impl<E: Engine> DoneJobs<E> {
-    pub(super) fn new() -> Arc<Self> {
+    pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::new(State {
                 jobs: Vec::new(),
@@ -46,18 +46,18 @@ impl<E: Engine> DoneJobs<E> {
         locked(&self.state)
     }
 
-    pub(super) fn add(&self, job: Arc<Claimed<E>>) {
+    pub(crate) fn add(&self, job: Arc<Claimed<E>>) {
         self.state().jobs.push(job);
         self.changed.notify_one();
     }
 
     /// Leaves the jobs to a claim that follows.
-    pub(super) fn hold_for_claim(&self) {
+    pub(crate) fn hold_for_claim(&self) {
         self.state().claim_follows = true;
     }
 
     /// Takes jobs for a claim.
-    pub(super) fn take_for_claim(&self) -> Taken<'_, E> {
+    pub(crate) fn take_for_claim(&self) -> Taken<'_, E> {
         let mut state = self.state();
         state.claim_follows = false;
         let jobs = take_some(&mut state.jobs);
@@ -68,19 +68,19 @@ impl<E: Engine> DoneJobs<E> {
     }
 
     /// Ends the wait for a claim, after which no claim follows.
-    pub(super) fn release_hold(&self) {
+    pub(crate) fn release_hold(&self) {
         self.state().claim_follows = false;
         self.changed.notify_one();
     }
 
     /// Lets [`DoneJobs::complete_all`] return when no job is left.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.state().closed = true;
         self.changed.notify_one();
     }
 
     /// Completes all jobs, also those that are added later.
-    pub(super) async fn complete_all(&self, shared: &Shared<E>) {
+    pub(crate) async fn complete_all(&self, shared: &Shared<E>) {
         loop {
             let (jobs, closed) = {
                 let mut state = self.state();
@@ -99,9 +99,9 @@ impl<E: Engine> DoneJobs<E> {
 }
 
 /// Jobs that a claim completes. They return to the others if the claim is dropped before.
-pub(super) struct Taken<'d, E: Engine> {
+pub(crate) struct Taken<'d, E: Engine> {
     from: &'d DoneJobs<E>,
-    pub(super) jobs: Vec<Arc<Claimed<E>>>,
+    pub(crate) jobs: Vec<Arc<Claimed<E>>>,
 }
 
 impl<E: Engine> Drop for Taken<'_, E> {
@@ -119,19 +119,19 @@ fn take_some<T>(jobs: &mut Vec<T>) -> Vec<T> {
 }
 
 /// Returns the completions of jobs that are done.
-pub(super) fn completions<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> Vec<Completion<'_>> {
+pub(crate) fn completions<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> Vec<Completion<'_>> {
     jobs.iter()
         .map(|job| job.completion(Ending::Done))
         .collect()
 }
 
 /// Records the results of completions.
-pub(super) fn end_all<E: Engine>(jobs: &[Arc<Claimed<E>>], landed: impl IntoIterator<Item = bool>) {
+pub(crate) fn end_all<E: Engine>(jobs: &[Arc<Claimed<E>>], landed: impl IntoIterator<Item = bool>) {
     zip(jobs, landed).for_each(|(job, landed)| job.end(if landed { End::Done } else { End::Lost }));
 }
 
 /// Completes jobs in one call, or one by one if that fails.
-pub(super) async fn complete<E: Engine>(jobs: &[Arc<Claimed<E>>], shared: &Shared<E>) {
+pub(crate) async fn complete<E: Engine>(jobs: &[Arc<Claimed<E>>], shared: &Shared<E>) {
     let ends = completions(jobs);
     let completed = if has_output(jobs) {
         let outputs: Vec<_> = jobs.iter().map(|job| job.output()).collect();
@@ -150,6 +150,6 @@ pub(super) async fn complete<E: Engine>(jobs: &[Arc<Claimed<E>>], shared: &Share
     }
 }
 
-pub(super) fn has_output<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> bool {
+pub(crate) fn has_output<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> bool {
     jobs.iter().any(|job| job.output().is_some())
 }

@@ -2,18 +2,18 @@
 
 use std::collections::HashSet;
 
-use super::Worker;
-use super::consumer::ConsumerPart;
-use super::forward::ForwardPart;
-use super::queue::QueuePart;
-use super::run::Part;
 use crate::engine::Engine;
 use crate::engine::policy::lacks_policies;
 use crate::error::{Error, Result};
 use crate::name;
+use crate::worker::Worker;
+use crate::worker::consumer::ConsumerPart;
+use crate::worker::consumer::forward::ForwardPart;
+use crate::worker::jobs::QueuePart;
+use crate::worker::run::Part;
 
 /// Returns an error if a part has options that cannot work.
-pub(super) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
+pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
     if worker.max_backlog == 0 {
         return Err(zero("max_backlog", "a backlog needs room for one job"));
     }
@@ -77,7 +77,7 @@ fn check_forward<E: Engine>(part: &ForwardPart<E>, parts: &[Part<E>]) -> Result<
     Ok(())
 }
 
-pub(super) fn zero(argument: &'static str, reason: &'static str) -> Error {
+pub(crate) fn zero(argument: &'static str, reason: &'static str) -> Error {
     Error::InvalidArgument {
         argument,
         value: "0".to_owned(),

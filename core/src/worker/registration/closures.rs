@@ -5,11 +5,11 @@
 
 use serde::de::DeserializeOwned;
 
-use super::{Attempt, Failure, Received, TxHandler, Worker};
 use crate::engine::Engine;
 use crate::queue::typed::TypedQueue;
 use crate::stream::Stream;
 use crate::tx::Tx;
+use crate::worker::{Attempt, Failure, Received, TxHandler, Worker};
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Does the same as [`Worker::queue_tx`], for a closure without types.

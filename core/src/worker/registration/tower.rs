@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use futures::future::BoxFuture;
 use tower_service::Service;
 
-use super::{Attempt, Failure, Outcome};
+use crate::worker::{Attempt, Failure, Outcome};
 
 /// Creates a handler from a service of tower, so that its layers, such as timeouts and rate limits, can
 /// be used for jobs. Each attempt gets a clone of the service and waits until it is ready.

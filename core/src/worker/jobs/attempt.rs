@@ -13,14 +13,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
-use super::claims::HeldClaim;
 use super::done::DoneJobs;
-use super::handler::{Attempt, AttemptResult, Failure, Outcome, TxHandler};
 use super::lapsed::Turn;
-use super::report::Reports;
 use super::slots::Completing;
-use super::summary::End;
-use super::{Shared, caught};
 use crate::backoff::Backoff;
 use crate::engine::log::Report;
 use crate::engine::{ClaimId, Completion, Engine, Job, Outcome as Ending, locked, only};
@@ -28,6 +23,11 @@ use crate::error::Result;
 use crate::options::whole_seconds;
 use crate::queue::handle::{after_failure, storable};
 use crate::stop::StopToken;
+use crate::worker::handler::{Attempt, AttemptResult, Failure, Outcome, TxHandler};
+use crate::worker::summary::End;
+use crate::worker::upkeep::claims::HeldClaim;
+use crate::worker::upkeep::report::Reports;
+use crate::worker::{Shared, caught};
 use crate::{payload, telemetry, user_code};
 
 /// First and longest pause between attempts to complete a job while the database is unreachable.
@@ -38,7 +38,7 @@ const AFTER_INTERRUPTION_S: i64 = 1;
 const CLAIM_LOST: &str = "its lease lapsed, or the job was cancelled";
 
 /// A claimed job on its way through a handler.
-pub(super) struct Claimed<E: Engine> {
+pub(crate) struct Claimed<E: Engine> {
     job: Arc<Job>,
     /// Has the queue in the database; `job.queue` may be the name of an outbox.
     reports: Arc<Reports>,
@@ -56,7 +56,7 @@ pub(super) struct Claimed<E: Engine> {
 }
 
 impl<E: Engine> Claimed<E> {
-    pub(super) fn new(
+    pub(crate) fn new(
         shared: &Arc<Shared<E>>,
         queue: &Arc<str>,
         job: Job,
@@ -85,7 +85,7 @@ impl<E: Engine> Claimed<E> {
     }
 
     /// Runs a handler. Returns the completion of the job by the result.
-    pub(super) async fn run<S, T, F, Fut, O>(
+    pub(crate) async fn run<S, T, F, Fut, O>(
         self: Arc<Self>,
         state: S,
         handler: Arc<F>,
@@ -108,7 +108,7 @@ impl<E: Engine> Claimed<E> {
 
     /// Leaves the completion of a job that is done to the task that claims. Others may wait for locks, or
     /// need a statement of their own: their completion is returned.
-    pub(super) fn complete_later(self: Arc<Self>, result: AttemptResult) -> Option<Completing> {
+    pub(crate) fn complete_later(self: Arc<Self>, result: AttemptResult) -> Option<Completing> {
         if matches!(result, Ok(Outcome::Done)) && self.job.unique_key.is_none() {
             let done = Arc::clone(&self.done);
             done.add(self);
@@ -118,7 +118,7 @@ impl<E: Engine> Claimed<E> {
     }
 
     /// Runs a handler in a transaction, which commits together with the ack.
-    pub(super) async fn run_tx<S, T, H>(
+    pub(crate) async fn run_tx<S, T, H>(
         self: Arc<Self>,
         state: S,
         handler: Arc<H>,
@@ -176,7 +176,7 @@ impl<E: Engine> Claimed<E> {
         Ok(outcome)
     }
 
-    pub(super) fn attempt<S>(&self, state: S) -> Attempt<S> {
+    pub(crate) fn attempt<S>(&self, state: S) -> Attempt<S> {
         Attempt::new(
             state,
             self.cancel.clone(),
@@ -185,13 +185,13 @@ impl<E: Engine> Claimed<E> {
         )
     }
 
-    pub(super) fn output(&self) -> Option<Arc<[u8]>> {
+    pub(crate) fn output(&self) -> Option<Arc<[u8]>> {
         locked(&self.reports.output).clone()
     }
 
     /// Runs the work of a handler in a span of its own, with the application's wrapper and within the
     /// time limit.
-    pub(super) async fn process(
+    pub(crate) async fn process(
         &self,
         work: impl Future<Output = AttemptResult> + Send + 'static,
     ) -> AttemptResult {
@@ -237,7 +237,7 @@ impl<E: Engine> Claimed<E> {
     }
 
     /// Completes the job by the result of its attempt.
-    pub(super) async fn complete(&self, result: AttemptResult) {
+    pub(crate) async fn complete(&self, result: AttemptResult) {
         let job = &*self.job;
         let text = storable(match &result {
             Ok(Outcome::Retry { error, .. } | Outcome::Fail { error }) => error,
@@ -274,7 +274,7 @@ impl<E: Engine> Claimed<E> {
     }
 
     /// Releases the job before its handler has run, to be ready after `delay` seconds.
-    pub(super) async fn release(&self, delay: i64) {
+    pub(crate) async fn release(&self, delay: i64) {
         self.land(Ending::Release { delay }, End::Released).await;
     }
 
@@ -307,28 +307,28 @@ impl<E: Engine> Claimed<E> {
         landed.unwrap_or(false)
     }
 
-    pub(super) fn is_lost(&self) -> bool {
+    pub(crate) fn is_lost(&self) -> bool {
         !self.held.is_held()
     }
 
-    pub(super) fn job(&self) -> &Job {
+    pub(crate) fn job(&self) -> &Job {
         &self.job
     }
 
-    pub(super) fn take_slot(&self, slot: OwnedSemaphorePermit) {
+    pub(crate) fn take_slot(&self, slot: OwnedSemaphorePermit) {
         *locked(&self.slot) = Some(slot);
     }
 
-    pub(super) fn free_slot(&self) {
+    pub(crate) fn free_slot(&self) {
         locked(&self.slot).take();
     }
 
     /// Keeps a turn until the job is completed.
-    pub(super) fn keep(&self, turn: Turn) {
+    pub(crate) fn keep(&self, turn: Turn) {
         self.turn.set(turn).ok();
     }
 
-    pub(super) fn end(&self, end: End) {
+    pub(crate) fn end(&self, end: End) {
         self.end_because(end, CLAIM_LOST);
     }
 
@@ -354,7 +354,7 @@ impl<E: Engine> Claimed<E> {
         );
     }
 
-    pub(super) fn completion<'c>(&'c self, outcome: Ending<'c>) -> Completion<'c> {
+    pub(crate) fn completion<'c>(&'c self, outcome: Ending<'c>) -> Completion<'c> {
         let claim = ClaimId {
             queue: &self.reports.queue,
             id: self.job.id,
@@ -369,14 +369,14 @@ impl<E: Engine> Claimed<E> {
 }
 
 /// A future of the application around that of an attempt.
-pub(super) type Around = Arc<
+pub(crate) type Around = Arc<
     dyn Fn(Arc<Job>, BoxFuture<'static, AttemptResult>) -> BoxFuture<'static, AttemptResult>
         + Send
         + Sync,
 >;
 
 /// Completes the jobs of a slot after a panic outside of their attempts.
-pub(super) fn fail_all<E: Engine>(
+pub(crate) fn fail_all<E: Engine>(
     jobs: Vec<Arc<Claimed<E>>>,
     panic: Box<dyn Any + Send>,
 ) -> Completing {
@@ -387,7 +387,7 @@ pub(super) fn fail_all<E: Engine>(
 }
 
 /// Converts a panic to a failure.
-pub(super) async fn unwound<T>(
+pub(crate) async fn unwound<T>(
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     AssertUnwindSafe(work)

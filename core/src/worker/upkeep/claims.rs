@@ -7,14 +7,14 @@ use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::caught;
-use super::summary::{Counters, End};
 use crate::engine::{
     Backoff, ClaimId, Completion, Engine, Job, LONGEST_WAIT, Outcome, Scope, Spawner, locked,
 };
 use crate::error::{Error, Result};
 use crate::stop::StopToken;
 use crate::store::Store;
+use crate::worker::caught;
+use crate::worker::summary::{Counters, End};
 
 /// Longest time from a heartbeat that failed to the next one.
 const RETRY: Duration = Duration::from_secs(1);
@@ -23,14 +23,14 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The claims of a worker.
 #[derive(Debug)]
-pub(super) struct Claims<E: Engine> {
+pub(crate) struct Claims<E: Engine> {
     store: Store<E>,
     held: Mutex<Held>,
     background: Spawner,
     failures: Mutex<Backoff>,
     /// Notified when the next heartbeat may be earlier than before.
     changed: Notify,
-    pub(super) counters: Counters,
+    pub(crate) counters: Counters,
 }
 
 #[derive(Debug, Default)]
@@ -87,7 +87,7 @@ impl Claim {
 }
 
 impl<E: Engine> Claims<E> {
-    pub(super) fn new(store: Store<E>) -> Result<Self> {
+    pub(crate) fn new(store: Store<E>) -> Result<Self> {
         Ok(Self {
             background: store.background().spawner()?,
             failures: Mutex::new(Backoff::new(RETRY, RETRY)),
@@ -99,7 +99,7 @@ impl<E: Engine> Claims<E> {
     }
 
     /// Returns the time by the clock of the heartbeats. That of the application may be paused.
-    pub(super) fn now(&self) -> Instant {
+    pub(crate) fn now(&self) -> Instant {
         match self.background.is_current() {
             true => Instant::now(),
             false => std::time::Instant::now().into(),
@@ -116,7 +116,7 @@ impl<E: Engine> Claims<E> {
 
     /// Keeps a claim alive until the returned guard is dropped. `cancel` is cancelled if the claim is
     /// lost.
-    pub(super) fn hold(
+    pub(crate) fn hold(
         self: &Arc<Self>,
         queue: &Arc<str>,
         job: &Job,
@@ -148,7 +148,7 @@ impl<E: Engine> Claims<E> {
     }
 
     /// Sends heartbeats until the result is dropped, one call for all claims with the same lease.
-    pub(super) fn send_heartbeats(self: &Arc<Self>) -> impl Future<Output = Result<()>> + use<E> {
+    pub(crate) fn send_heartbeats(self: &Arc<Self>) -> impl Future<Output = Result<()>> + use<E> {
         let claims = Arc::clone(self);
         self.background.run(async move {
             loop {
@@ -175,12 +175,12 @@ impl<E: Engine> Claims<E> {
         }
     }
 
-    pub(super) fn has(&self, job: i64) -> bool {
+    pub(crate) fn has(&self, job: i64) -> bool {
         self.held().claims.values().any(|claim| claim.id == job)
     }
 
     /// Extends the claims of a queue at once, which also finds those of cancelled jobs.
-    pub(super) fn check_now(&self, queue: &str) {
+    pub(crate) fn check_now(&self, queue: &str) {
         let now = self.now();
         let mut held = self.held();
         let claims = held.claims.values_mut();
@@ -207,14 +207,10 @@ impl<E: Engine> Claims<E> {
         };
         let extended = self.extend_in_time(&claims).await;
         let is_paused = self.store.engine().leases_are_paused();
-        if extended.is_ok() {
-            locked(&self.failures).reset();
-        }
-        if let Err(error) = &extended
-            && !is_paused
-            && locked(&self.failures).should_warn()
-        {
-            tracing::warn!(error = %format_args!("{error:#}"), claims = claims.len(), "a heartbeat failed and is sent again");
+        if extended.is_ok() || !is_paused {
+            locked(&self.failures).note(&extended, |error| {
+                tracing::warn!(%error, claims = claims.len(), "a heartbeat failed and is sent again");
+});
         }
         let mut held = self.held();
         for (n, (number, _)) in claims.iter().enumerate() {
@@ -262,7 +258,7 @@ impl<E: Engine> Claims<E> {
     }
 
     /// Releases all claims in one call: their jobs are ready at once, and the attempts do not count.
-    pub(super) async fn release_all(&self) {
+    pub(crate) async fn release_all(&self) {
         let claims = std::mem::take(&mut self.held().claims);
         if claims.is_empty() {
             return;
@@ -305,20 +301,20 @@ impl<E: Engine> Drop for HeldClaim<E> {
 
 /// A claim with heartbeats until its attempt is completed.
 #[derive(Debug)]
-pub(super) struct HeldClaim<E: Engine> {
+pub(crate) struct HeldClaim<E: Engine> {
     claims: Arc<Claims<E>>,
     number: u64,
 }
 
 impl<E: Engine> HeldClaim<E> {
     /// Returns `true` while the worker holds the claim.
-    pub(super) fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.claims.held().claims.contains_key(&self.number)
     }
 
     /// Cancels the attempt after `limit` and ends its heartbeats `abort` later, unless the result is dropped
     /// before.
-    pub(super) fn limit(&self, limit: Duration, abort: Duration) -> Limit<'_, E> {
+    pub(crate) fn limit(&self, limit: Duration, abort: Duration) -> Limit<'_, E> {
         let cancel_at = self.claims.now() + limit.min(LONGEST_WAIT);
         let mut held = self.claims.held();
         if let Some(claim) = held.claims.get_mut(&self.number) {
@@ -330,20 +326,20 @@ impl<E: Engine> HeldClaim<E> {
     }
 
     /// Ends the heartbeats without counting an attempt.
-    pub(super) fn forget(self) {
+    pub(crate) fn forget(self) {
         self.claims.held().claims.remove(&self.number);
     }
 
     /// Ends the heartbeats, and counts the attempt. Without this call, the claim is released when the
     /// worker stops.
-    pub(super) fn end(&self, end: End) {
+    pub(crate) fn end(&self, end: End) {
         self.claims.held().claims.remove(&self.number);
         self.claims.counters.add(end, 1);
     }
 }
 
 /// The time limit of a running attempt.
-pub(super) struct Limit<'c, E: Engine>(&'c HeldClaim<E>);
+pub(crate) struct Limit<'c, E: Engine>(&'c HeldClaim<E>);
 
 impl<E: Engine> Drop for Limit<'_, E> {
     fn drop(&mut self) {

@@ -8,14 +8,14 @@ use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
 use super::attempt::{Claimed, unwound};
-use super::handler::{Attempt, AttemptResult, Failure, Outcome};
 use super::slots::Completing;
 use crate::engine::Engine;
 use crate::payload;
+use crate::worker::handler::{Attempt, AttemptResult, Failure, Outcome};
 
 /// Runs the jobs of a slot together. Each is an attempt of its own, which waits for its result. Returns the
 /// completion of the jobs by the results.
-pub(super) async fn run_batch<E, S, T, F, Fut, O>(
+pub(crate) async fn run_batch<E, S, T, F, Fut, O>(
     jobs: &[Arc<Claimed<E>>],
     state: &S,
     handler: &F,

@@ -7,12 +7,12 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::Notify;
 
-use super::{Attempt, caught};
 use crate::engine::policy::lacks_policies;
 use crate::engine::{Backoff, ClaimId, Engine, Progress, locked};
 use crate::error::Result;
 use crate::payload;
 use crate::store::Store;
+use crate::worker::{Attempt, caught};
 
 /// Time in which the progress of a worker's attempts gathers for one commit.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -22,16 +22,16 @@ const PROGRESS_LIMIT: usize = 16 << 10;
 
 /// The reports of one attempt.
 #[derive(Debug)]
-pub(super) struct Reports {
-    pub(super) reporter: Arc<Reporter>,
+pub(crate) struct Reports {
+    pub(crate) reporter: Arc<Reporter>,
     /// Queue in the database.
-    pub(super) queue: Arc<str>,
-    pub(super) output: Mutex<Option<Arc<[u8]>>>,
+    pub(crate) queue: Arc<str>,
+    pub(crate) output: Mutex<Option<Arc<[u8]>>>,
 }
 
 /// The part that the attempts of a worker share.
 #[derive(Debug)]
-pub(super) struct Reporter {
+pub(crate) struct Reporter {
     has_policies: bool,
     output_limit: usize,
     unsaved: Mutex<HashMap<Claim, Vec<u8>>>,
@@ -101,7 +101,7 @@ impl<S> Attempt<S> {
 }
 
 impl Reporter {
-    pub(super) fn new<E: Engine>(store: &Store<E>) -> Arc<Self> {
+    pub(crate) fn new<E: Engine>(store: &Store<E>) -> Arc<Self> {
         Arc::new(Self {
             has_policies: store.engine().has_policies(),
             output_limit: store.payload_limit(),
@@ -118,7 +118,7 @@ impl Reporter {
     }
 
     /// Saves progress on the background runtime until the result is dropped.
-    pub(super) fn start<E: Engine>(
+    pub(crate) fn start<E: Engine>(
         self: &Arc<Self>,
         store: &Store<E>,
     ) -> Result<impl Send + use<E>> {
@@ -146,12 +146,14 @@ impl Reporter {
                 value,
             }));
             let put_off = caught(async { store.live()?.save_progress(&reports).await }).await;
-            let put_off = put_off.unwrap_or_else(|error| {
-                if !store.engine().leases_are_paused() && failures.should_warn() {
-                    tracing::warn!(error = %format_args!("{error:#}"), "saving progress failed");
-                }
-                smallvec::smallvec![error.is_transient(); unsaved.len()]
-            });
+            if put_off.is_ok() || !store.engine().leases_are_paused() {
+                failures.note(
+                    &put_off,
+                    |error| tracing::warn!(%error, "saving progress failed"),
+                );
+            }
+            let put_off = put_off
+                .unwrap_or_else(|error| smallvec::smallvec![error.is_transient(); unsaved.len()]);
             for ((claim, value), _) in unsaved
                 .into_iter()
                 .zip(put_off)

@@ -2,12 +2,11 @@
 
 mod options;
 
-use super::queue::is_final;
-use super::run::{Part, about};
-use super::{Shared, Worker, caught};
-use crate::engine::{Backoff, Engine, MAX_PER_STEP, Scope, StreamInfo};
+use crate::engine::{Engine, MAX_PER_STEP, Scope, StreamInfo};
 use crate::error::Result;
 use crate::stream::Stream;
+use crate::worker::run::Part;
+use crate::worker::{Shared, Worker};
 
 pub use options::TrimOpts;
 
@@ -40,36 +39,23 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
 }
 
 /// A stream with its limits.
-pub(super) struct TrimPart<E: Engine> {
+pub(crate) struct TrimPart<E: Engine> {
     stream: Stream<E>,
-    pub(super) opts: TrimOpts,
+    pub(crate) opts: TrimOpts,
 }
 
 impl<E: Engine> TrimPart<E> {
     /// Trims until the worker stops.
-    pub(super) async fn run(&self, shared: &Shared<E>) -> Result<()> {
-        let interval = self.opts.interval;
-        let mut failures = Backoff::new(interval, interval);
-        while !shared.stops_within(about(interval)).await {
-            let trimmed = tokio::select! {
-                trimmed = caught(self.trim(shared)) => trimmed,
-                () = shared.stop.cancelled() => break,
-            };
-            match trimmed {
-                Ok(()) => failures.reset(),
-                Err(error) if is_final(&error, shared) => return Err(error),
-                Err(error) if failures.should_warn() => {
-                    let (error, stream) = (format!("{error:#}"), self.stream.name());
-                    tracing::warn!(error, stream, "a trim failed");
-                }
-                Err(_) => {}
-            }
-        }
-        Ok(())
+    pub(crate) async fn run(&self, shared: &Shared<E>) -> Result<()> {
+        let stream = self.stream.name();
+        let warn = |_: &_, error: &str| tracing::warn!(error, stream, "a trim failed");
+        shared
+            .every(self.opts.interval, &[self], |part| part.trim(shared), warn)
+            .await
     }
 
     /// Trims in steps. Each reads the consumers again, because one may be new or rewound.
-    pub(super) async fn trim(&self, shared: &Shared<E>) -> Result<()> {
+    pub(crate) async fn trim(&self, shared: &Shared<E>) -> Result<()> {
         let Some(StreamInfo {
             head,
             first: Some(first),

@@ -1,4 +1,10 @@
-//! The worker's options.
+//! The worker's options, and the registration of its handlers.
+
+pub(crate) mod check;
+mod closures;
+mod keyed;
+#[cfg(feature = "tower")]
+pub(crate) mod tower;
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,18 +14,17 @@ use futures::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use tracing::Span;
 
-use super::activity::Unrecorded;
-use super::attempt::Around;
-use super::batch::run_batch;
-use super::check::check;
-use super::claims::Claims;
 use super::consumer::{ConsumerOpts, ConsumerPart, process, process_set};
 use super::handler::{Attempt, AttemptResult, Failure, Outcome, Received, TxHandler};
-use super::prefetch::Prefetch;
-use super::queue::QueuePart;
+use super::jobs::QueuePart;
+use super::jobs::attempt::Around;
+use super::jobs::batch::run_batch;
+use super::jobs::prefetch::Prefetch;
+use super::jobs::slots::Start;
 use super::run::{Limits, Part, PrepareSpan, Shared, run};
-use super::slots::Start;
 use super::summary::Summary;
+use super::upkeep::activity::Unrecorded;
+use super::upkeep::claims::Claims;
 use crate::engine::{Engine, Job, StreamEvent};
 use crate::error::Result;
 use crate::headers::Headers;
@@ -30,6 +35,7 @@ use crate::queue::typed::TypedQueue;
 use crate::stop::StopToken;
 use crate::store::Store;
 use crate::stream::Stream;
+use check::check;
 
 impl<E: Engine> Store<E> {
     /// Creates a worker. Its handlers share `state`, a cheap clone for each attempt, as in a web
@@ -56,7 +62,7 @@ impl<E: Engine> Store<E> {
                 abort: Duration::from_secs(5),
             },
             prefetch: Prefetch::Jobs(0),
-            max_backlog: super::forward::DEFAULT_BACKLOG,
+            max_backlog: super::consumer::forward::DEFAULT_BACKLOG,
             records_activity: true,
             around: None,
             prepare_span: None,
@@ -76,11 +82,11 @@ pub struct Worker<E: Engine, S> {
     store: Store<E>,
     label: String,
     state: S,
-    pub(super) parts: Vec<Part<E>>,
+    pub(crate) parts: Vec<Part<E>>,
     limits: Limits,
     prefetch: Prefetch,
-    pub(super) max_backlog: u32,
-    pub(super) records_activity: bool,
+    pub(crate) max_backlog: u32,
+    pub(crate) records_activity: bool,
     around: Option<Around>,
     prepare_span: Option<PrepareSpan>,
 }
@@ -519,14 +525,14 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Validates the worker, and returns the state of a run.
-    pub(super) fn shared(&self, stop: &StopToken) -> Result<Shared<E>> {
+    pub(crate) fn shared(&self, stop: &StopToken) -> Result<Shared<E>> {
         check(self)?;
         name::check_local(&self.label)?;
         let worker = format!("{}-{:08x}", self.label, fastrand::u32(..));
         name::check_local(&worker)?;
         Ok(Shared {
             activity: self.records_activity.then(Unrecorded::default),
-            reporter: super::report::Reporter::new(&self.store),
+            reporter: super::upkeep::report::Reporter::new(&self.store),
             claims: Arc::new(Claims::new(self.store.clone())?),
             store: self.store.clone(),
             worker,

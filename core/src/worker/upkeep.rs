@@ -1,0 +1,35 @@
+//! The work beside the handlers: heartbeats, progress, records of activity, trims, schedules and sweeps.
+
+pub(crate) mod activity;
+pub(crate) mod claims;
+pub(crate) mod report;
+pub(crate) mod stalled;
+pub(crate) mod trim;
+
+use std::time::Duration;
+
+use super::{Shared, caught};
+use crate::engine::{Backoff, Engine};
+use crate::error::{Error, Result};
+use crate::queue::Queue;
+
+/// Runs the schedules, and stands by again after the leadership was lost.
+pub(crate) async fn run_schedules<E: Engine>(shared: &Shared<E>) -> Result<()> {
+    let mut pauses = Backoff::new(Duration::from_secs(1), Duration::from_secs(1));
+    let warn = |error: &str| tracing::warn!(%error, "the scheduler ended and starts again");
+    while !shared.stop.is_cancelled() {
+        let result = caught(shared.store.run_schedules(shared.stop.clone())).await;
+        if !matches!(result, Err(Error::LeadershipLost)) {
+            shared.or_pause(result, &mut pauses, warn).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Sweeps the worker's queues at an interval.
+pub(crate) async fn sweep<E: Engine>(interval: Duration, shared: &Shared<E>) -> Result<()> {
+    let warn = |queue: &Queue<E>, error: &str| tracing::warn!(%error, queue = queue.name(), "a sweep failed");
+    shared
+        .every(interval, &shared.queues, Queue::sweep_expired, warn)
+        .await
+}
