@@ -31,7 +31,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
-use crate::engine::{Batches, Results, Write, Written};
+use crate::engine::{Batches, Change, Results, Written};
 use crate::error::{Error, Result};
 use crate::runtime::LONGEST_WAIT;
 
@@ -60,11 +60,11 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
     lanes: &Arc<Lanes>,
     engine: &E,
     items: &[I],
-    write: impl Fn(I) -> Write<'i>,
+    write: impl Fn(I) -> Change<'i>,
     alone: impl Future<Output = Result<T>>,
     results: impl FnOnce(Results<Written>) -> T,
 ) -> Result<T> {
-    let bytes = items.iter().map(|item| write(*item).bytes()).sum();
+    let bytes = items.iter().map(|item| write(*item).payload().len()).sum();
     let first = match items.first() {
         Some(first) if items.len() <= MAX_WRITES_PER_CALL && bytes <= MAX_BYTES_PER_CALL => {
             write(*first)
@@ -76,14 +76,14 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
         true => None,
         false => Some(callers_runtime()?.id()),
     };
-    let key = (engine.lane(&first), runtime);
+    let key = (first.with_write(|write| engine.lane(write)), runtime);
     let guard = lanes.enter(key)?;
     let is_alone = match &guard {
         Some(guard) => !lanes.expects_others() || !guard.others_arrive().await,
         None => false,
     };
     // A claim that takes several polls must outlive its caller, so that its jobs are released.
-    if is_alone && (batching.inline || !matches!(first, Write::Claim(_))) {
+    if is_alone && (batching.inline || !matches!(first, Change::Claim(_))) {
         return alone.await;
     }
     let deadline = deadline_after(batching.timeout);
@@ -101,14 +101,15 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
         key,
         outcome,
     };
+    let timed_out = || Err(first.with_write(|write| engine.timeout_error(write)));
     // Boxed because it is rare: the future of a call that runs at once stays small.
     match Box::pin(waiting.wait(call, guard, is_alone)).await? {
         Some(Outcome::Done(written)) => written.map(results),
         Some(Outcome::RunAlone) => {
             let result = timeout_at(deadline, alone).await;
-            result.unwrap_or_else(|_| Err(engine.timeout_error(&first)))
+            result.unwrap_or_else(|_| timed_out())
         }
-        None => Err(engine.timeout_error(&first)),
+        None => timed_out(),
     }
 }
 

@@ -19,6 +19,7 @@
 //! - After [`Backend::close`] the store calls no other method.
 
 mod activity;
+mod adapter;
 pub(crate) mod backend;
 pub(crate) mod batch;
 mod deprecated;
@@ -43,13 +44,14 @@ pub use crate::permits::{NoPermit, Permit, Permits};
 pub use crate::runtime::{LONGEST_WAIT, check_runtime, current_runtime, locked};
 pub use crate::wake::{Topic, TopicKind, TopicSet, WakeHub};
 pub use activity::{ActivityRow, AttemptCounts};
+pub use adapter::{Adapter, Completion, NewGroup, NewJob, UniqueJob, Write};
 pub(crate) use backend::only;
 pub use backend::{
     Backend, EXPORT_PAGE_BYTES, MAX_PER_STEP, Open, Results, Scope, Transaction, scheme,
     without_login,
 };
-pub(crate) use batch::Calls;
-pub use batch::{Batch, BatchError, Batches, Batching, Write, Written};
+pub use batch::{Batch, BatchError, Batches, Batching, Sharing, Writes, Written};
+pub(crate) use batch::{Calls, Change};
 pub use deprecated::*;
 pub use job::{Job, JobState};
 pub use lock::Locks;
@@ -59,18 +61,18 @@ pub use notify::Notify;
 pub use operate::{
     ConsumerInfo, JobCounts, JobList, JobPosition, LockInfo, Operate, ScheduleInfo, StreamInfo,
 };
-pub use policy::{HeldGroup, NewGroup, POLICY_REREAD, Pace, PolicyCounts, PolicyList, Progress};
+pub use policy::{HeldGroup, POLICY_REREAD, Pace, PolicyCounts, PolicyList, Progress};
 pub use queue::{
-    ClaimId, ClaimRequest, Completion, EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED,
-    MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, NewJob, Outcome,
-    Queues, RunAt, SweepStep, Swept,
+    ClaimId, ClaimRequest, EXPIRED, Enqueue, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED,
+    MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, Outcome, Queues,
+    RunAt, Settlement, SweepStep, Swept,
 };
 pub use scheduler::{
     Advance, CatchUp, DueSchedule, NewSchedule, ScheduleOutlook, ScheduleSnapshot, Schedules,
 };
 pub use stream::{After, NewEvent, StreamEvent, Streams, TrimStep};
 pub use transfer::{KeyInfo, LastIds, Record, Transfer};
-pub use unique::{EnqueueOutcome, Enqueued, OnConflict, UniqueJob};
+pub use unique::{EnqueueOutcome, Enqueued, KeyedEnqueue, OnConflict};
 
 /// A database with all mechanisms. Implemented for every type that implements the parts.
 #[diagnostic::on_unimplemented(

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::engine::{
-    ClaimRequest, Engine, Job, JobSettings, NewJob, Outcome, RunAt, Scope, Swept, Topic, only,
+    ClaimRequest, Engine, Enqueue, Job, JobSettings, Outcome, RunAt, Scope, Swept, Topic, only,
 };
 use crate::error::Result;
 use crate::options::{EnqueueOpts, QueueOpts};
@@ -107,14 +107,8 @@ impl<E: Engine> Queue<E> {
         opts.check()?;
         let payload = payload::encode(payload, self.store.payload_limit())?;
         let headers = self.store.job_headers(&opts)?;
-        let job = new_job(
-            &self.name,
-            &payload,
-            &opts,
-            self.settings,
-            headers.as_deref(),
-        );
-        only(self.store.insert_jobs(&[job]).await?)
+        let job = new_job(&self.name, &payload, &opts, self.settings, &headers);
+        only(self.store.enqueue_jobs(&[job]).await?)
     }
 
     /// Enqueues a job in a transaction, with this queue's options, and returns its id. The commit
@@ -175,14 +169,13 @@ impl<E: Engine> Queue<E> {
         opts.check()?;
         let encoded = Encoded::new(payloads.iter(), self.store.payload_limit())?;
         let headers = self.store.job_headers(&opts)?;
-        let headers = headers.as_deref();
-        let job = |payload| new_job(&self.name, payload, &opts, self.settings, headers);
+        let job = |payload| new_job(&self.name, payload, &opts, self.settings, &headers);
         let jobs: Vec<_> = encoded.iter().map(job).collect();
         self.store.live()?;
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(self.store.insert_jobs(&jobs).await?.into_vec())
+        Ok(self.store.enqueue_jobs(&jobs).await?.into_vec())
     }
 
     /// Claims the next job, if one is ready, as [`Queue::claim_batch`] does.
@@ -280,13 +273,13 @@ impl<E: Engine> Queue<E> {
         let ends: Vec<_> = claims
             .into_iter()
             .filter(|handle| handle.queue == *self.name)
-            .map(|handle| handle.completion(Outcome::Done))
+            .map(|handle| handle.settlement(Outcome::Done))
             .collect();
         self.store.live()?;
         if ends.is_empty() {
             return Ok(0);
         }
-        let landed = self.store.complete_claims(&ends).await?;
+        let landed = self.store.settle_claims(&ends).await?;
         Ok(landed.into_iter().filter(|landed| *landed).count())
     }
 
@@ -484,22 +477,24 @@ impl<E: Engine> Queue<E> {
 pub(crate) fn new_job<'a>(
     queue: &'a str,
     payload: &'a [u8],
-    opts: &EnqueueOpts,
+    opts: &'a EnqueueOpts,
     settings: JobSettings,
-    headers: Option<&'a str>,
-) -> NewJob<'a> {
+    headers: &'a Option<String>,
+) -> Enqueue<'a> {
     let run_at = match (opts.delay, opts.run_at) {
         (Some(delay), _) => RunAt::After(delay),
         (None, Some(run_at)) => RunAt::At(run_at),
         (None, None) => RunAt::Now,
     };
-    NewJob {
+    Enqueue {
         queue,
         payload,
         run_at,
         priority: opts.priority,
         expires: opts.expires,
         settings: opts.over(settings),
-        headers,
+        headers: headers.as_deref(),
+        group: opts.group.as_deref(),
+        requeued_to: None,
     }
 }

@@ -2,7 +2,7 @@
 
 use tracing::Instrument as _;
 
-use crate::engine::{Backend, Completion, Engine, Scope, TopicSet, Transaction};
+use crate::engine::{Backend, Engine, Scope, Settlement, TopicSet, Transaction};
 use crate::error::{Error, Result};
 use crate::store::Store;
 use crate::telemetry;
@@ -238,16 +238,12 @@ impl<E: Engine> Tx<E> {
     }
 
     /// Acks a claim and commits. If the claim does not hold, it rolls back, and returns `false` or an error.
-    pub(crate) async fn ack_and_commit(
-        mut self,
-        ack: Completion<'_>,
-        output: Option<&[u8]>,
-    ) -> Result<bool> {
-        if !ack.unique && output.is_none() && self.inner.ack_with_commit(&ack.claim) {
+    pub(crate) async fn ack_and_commit(mut self, ack: Settlement<'_>) -> Result<bool> {
+        if !ack.has_effects && ack.output.is_none() && self.inner.ack_with_commit(&ack.claim) {
             let span = telemetry::settle(ack.claim.queue, 1);
             return self.commit().instrument(span).await.map(|()| true);
         }
-        if !self.complete_claim(ack, output).await? {
+        if !self.settle(ack).await? {
             self.rollback().await.ok();
             return Ok(false);
         }

@@ -14,7 +14,7 @@ use rstest::rstest;
 use super::host::{Mutex, on_thread, set_step};
 use super::{Lanes, batched};
 use crate::engine::{
-    Backend, Batch, BatchError, Batches, Batching, ClaimId, ClaimRequest, Job, TopicSet,
+    Backend, Batch, BatchError, Batches, Batching, Change, ClaimId, ClaimRequest, Job, TopicSet,
     Transaction, Write, Written,
 };
 use crate::error::{Error, Result};
@@ -72,7 +72,7 @@ impl Claims {
             Ok([self.make(number)].into_iter().collect())
         };
         let lanes = &self.0.lanes;
-        let written = batched(lanes, self, &[request], Write::Claim, alone, |all| all).await?;
+        let written = batched(lanes, self, &[request], Change::Claim, alone, |all| all).await?;
         let [Written::Claimed(jobs)] = &written[..] else {
             panic!("one result for one call: {written:?}")
         };

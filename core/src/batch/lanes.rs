@@ -14,7 +14,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::host::{Id, Instant, Mutex, locked};
 use super::owned::OwnedWrite;
-use crate::engine::{Background, Backoff, Results, Write, Written};
+use crate::engine::{Background, Backoff, Change, Results, Written};
 use crate::error::{Error, Result};
 
 /// Number of a lane, and the runtime of its batches if they run on tasks.
@@ -255,7 +255,7 @@ impl LaneGuard {
 
     /// Removes the calls of the next batch: the first one, and those whose writes can share a batch with
     /// its writes.
-    pub(super) fn gather(&self, can_share: &dyn Fn(&Write<'_>, &Write<'_>) -> bool) -> Vec<Call> {
+    pub(super) fn gather(&self, can_share: &dyn Fn(&Change<'_>, &Change<'_>) -> bool) -> Vec<Call> {
         let (mut writes, mut bytes) = (0, 0);
         let batch = self.lanes.with(self.key, |lane| {
             let mut batch = Vec::<Call>::with_capacity(lane.waiting.len());

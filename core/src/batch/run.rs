@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::deadline_after;
 use super::host::{Instant, background_runtime, sleep};
 use super::lanes::{Call, LaneGuard, Lanes, Outcome, fail};
-use crate::engine::{Backoff, Batch, BatchError, Batches, Calls, ClaimId, Job, Write, Written};
+use crate::engine::{Backoff, Batch, BatchError, Batches, Calls, Change, ClaimId, Job, Written};
 use crate::error::{Error, Result};
 
 /// Number of attempts to release the jobs of a dropped call, and the first and longest pause between them.
@@ -26,7 +26,7 @@ struct Members {
 }
 
 impl Calls for Members {
-    fn begin(&mut self, can_share: &dyn Fn(&Write<'_>, &Write<'_>) -> bool) {
+    fn begin(&mut self, can_share: &dyn Fn(&Change<'_>, &Change<'_>) -> bool) {
         if let Some(guard) = self.gathers.take() {
             self.calls = guard.gather(can_share);
         }
@@ -35,7 +35,7 @@ impl Calls for Members {
         }
     }
 
-    fn writes(&self) -> Vec<Write<'_>> {
+    fn writes(&self) -> Vec<Change<'_>> {
         let writes = self.calls.iter().flat_map(|call| &call.writes);
         writes.map(|write| write.borrow()).collect()
     }
@@ -81,7 +81,7 @@ pub(super) async fn run_batch<E: Batches>(engine: E, guard: LaneGuard, only: Opt
 /// Runs the writes of one call as a batch of their own, outside of the lanes.
 pub(crate) async fn write_alone<E: Batches>(
     engine: &E,
-    writes: &[Write<'_>],
+    writes: &[Change<'_>],
 ) -> Result<Vec<Written>> {
     let call = Call {
         writes: writes.iter().map(|write| (*write).into()).collect(),
@@ -90,7 +90,9 @@ pub(crate) async fn write_alone<E: Batches>(
         outcome: oneshot::channel().0,
     };
     let mut members = Members {
-        lane: writes.first().map_or(0, |write| engine.lane(write)),
+        lane: writes
+            .first()
+            .map_or(0, |first| first.with_write(|write| engine.lane(write))),
         gathers: None,
         calls: vec![call],
         has_begun: true,

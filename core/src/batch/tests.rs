@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::lanes::{MAX_BYTES, Outcome, SLOW};
 use super::run::release_untaken;
 use super::{CHECK_INTERVAL, MAX_BYTES_PER_CALL, batched};
-use crate::engine::{BatchError, ClaimRequest, Write, Written};
+use crate::engine::{BatchError, Change, ClaimRequest, Written};
 use crate::error::{Error, Result};
 use ledger::{Entry, Ledger, Plan};
 
@@ -262,7 +262,7 @@ async fn jobs_claimed_for_a_dropped_call_are_released(#[case] begun: bool) {
             ledger.lanes(),
             &ledger,
             &requests,
-            Write::Claim,
+            Change::Claim,
             alone,
             |written| written,
         )
@@ -304,7 +304,7 @@ fn jobs_of_an_outcome_that_is_never_read_are_released() {
             &lanes,
             &ledger,
             &requests,
-            Write::Claim,
+            Change::Claim,
             alone,
             drop,
         ));

@@ -5,51 +5,67 @@
 //! engine decides which writes may share a lane and a batch, and executes a batch in one commit.
 
 use std::fmt;
+use std::mem::discriminant;
 use std::time::{Duration, Instant};
 
 use alkstore_macros::facade;
 
-use crate::engine::{Backend, ClaimId, ClaimRequest, Completion, Job, NewEvent, NewJob};
+use crate::engine::{Backend, ClaimId, ClaimRequest, Enqueue, Job, NewEvent, Settlement, Write};
 use crate::error::{Error, Result};
 
-/// One write of a batch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Write<'a> {
-    /// Inserts a job.
-    Insert(NewJob<'a>),
-    /// Appends an event.
+/// One write of a call.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Change<'a> {
+    Enqueue(Enqueue<'a>),
     Append(NewEvent<'a>),
-    /// Ends a claim.
-    Complete(Completion<'a>),
-    /// Claims jobs.
+    /// It has no output, for which a [`Write`] has no room.
+    Settle(Settlement<'a>),
     Claim(ClaimRequest<'a>),
 }
 
-impl Write<'_> {
-    /// Returns the operation's name for error messages.
-    ///
-    /// ```
-    /// # use alkstore::engine::{ClaimRequest, Write};
-    /// let request = ClaimRequest { queue: "mail", worker: "worker-1", limit: 1 };
-    /// assert_eq!(Write::Claim(request).operation(), "claiming");
-    /// ```
-    #[must_use]
-    pub fn operation(&self) -> &'static str {
+impl Change<'_> {
+    #[inline]
+    pub(crate) fn payload(&self) -> &[u8] {
         match self {
-            Self::Insert(_) => "enqueueing",
-            Self::Append(_) => "publishing",
-            Self::Complete(_) => "ending a claim",
-            Self::Claim(_) => "claiming",
+            Self::Enqueue(job) => job.payload,
+            Self::Append(event) => event.payload,
+            Self::Settle(_) | Self::Claim(_) => &[],
         }
     }
+}
 
-    /// Returns the size of the payload in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        match self {
-            Self::Insert(job) => job.payload.len(),
-            Self::Append(event) => event.payload.len(),
-            Self::Complete(_) | Self::Claim(_) => 0,
-        }
+/// The kinds of writes that an engine can run in one commit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Sharing {
+    /// Any mix of them.
+    AnyKinds,
+    /// Those of one field of [`Writes`].
+    OneKind,
+}
+
+/// The writes of a batch by their kind, see [`Batch::take`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Writes<'a> {
+    /// Jobs to enqueue. Those of a queue are neighbours, in the order of their calls.
+    pub jobs: Vec<Enqueue<'a>>,
+    /// Events to append, likewise by their stream.
+    pub events: Vec<NewEvent<'a>>,
+    /// Claims to end.
+    pub settlements: Vec<Settlement<'a>>,
+    /// Requests to claim jobs.
+    pub requests: Vec<ClaimRequest<'a>>,
+    /// Position in the batch of each of these writes.
+    positions: Vec<usize>,
+}
+
+impl Writes<'_> {
+    /// Returns the result of [`Batches::write_batch`], from those of the writes in the order of the fields.
+    pub fn results(&self, results: impl IntoIterator<Item = Written>) -> Vec<Written> {
+        let mut results = Vec::from_iter(std::iter::zip(&self.positions, results));
+        results.sort_unstable_by_key(|(position, _)| **position);
+        results.into_iter().map(|(_, written)| written).collect()
     }
 }
 
@@ -94,15 +110,19 @@ pub struct Batching {
 }
 
 /// The calls of one batch, handed to [`Batches::write_batch`].
-pub struct Batch<'b>(&'b mut (dyn Calls + 'static));
+pub struct Batch<'b> {
+    pub(super) calls: &'b mut (dyn Calls + 'static),
+    /// Texts that the results of [`Batch::begin`] borrow.
+    pub(super) packed: Vec<Option<String>>,
+}
 
 /// Source of a batch's writes. The store implements it.
 pub(crate) trait Calls: fmt::Debug + Send + Sync {
     /// Selects the calls of the batch.
-    fn begin(&mut self, can_share: &dyn Fn(&Write<'_>, &Write<'_>) -> bool);
+    fn begin(&mut self, can_share: &dyn Fn(&Change<'_>, &Change<'_>) -> bool);
 
     /// Returns the writes of the selected calls.
-    fn writes(&self) -> Vec<Write<'_>>;
+    fn writes(&self) -> Vec<Change<'_>>;
 
     /// Returns the latest deadline of the selected calls.
     fn deadline(&self) -> Option<Instant>;
@@ -113,31 +133,47 @@ pub(crate) trait Calls: fmt::Debug + Send + Sync {
 
 impl fmt::Debug for Batch<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Batch").field(&self.0).finish()
+        f.debug_tuple("Batch").field(&self.calls).finish()
     }
 }
 
 impl<'b> Batch<'b> {
     pub(crate) fn new(calls: &'b mut (dyn Calls + 'static)) -> Self {
-        Self(calls)
+        Self {
+            calls,
+            packed: Vec::new(),
+        }
     }
 
-    /// Selects the calls of the batch and returns their writes: the call that has waited longest, and
-    /// those of its lane whose writes `can_share` a batch with its first one.
-    ///
-    /// Calls that were dropped before are not part of the batch. If none is left, there are no writes
-    /// and nothing to do.
+    /// Selects the calls of the batch as [`Batch::begin`] does, and returns their writes by kind.
     ///
     /// ```
-    /// # use alkstore::engine::{Batch, BatchError, Written};
-    /// # async fn example(batch: &mut Batch<'_>) -> Result<Vec<Written>, BatchError> {
-    /// let writes = batch.begin(|_first, _write| true);
-    /// println!("{} writes share a commit", writes.len());
-    /// # Ok(Vec::new()) }
+    /// # use alkstore::engine::{Batch, Sharing};
+    /// # fn example(batch: &mut Batch<'_>) {
+    /// println!("{} jobs share a commit", batch.take(Sharing::AnyKinds).jobs.len());
+    /// # }
     /// ```
-    pub fn begin(&mut self, can_share: impl Fn(&Write<'_>, &Write<'_>) -> bool) -> Vec<Write<'_>> {
-        self.0.begin(&can_share);
-        self.0.writes()
+    pub fn take(&mut self, sharing: Sharing) -> Writes<'_> {
+        self.calls.begin(&|first, other| {
+            sharing == Sharing::AnyKinds || discriminant(first) == discriminant(other)
+        });
+        let (changes, mut writes) = (self.calls.writes(), Writes::default());
+        writes.positions.extend(0..changes.len());
+        writes.positions.sort_by_key(|at| match changes[*at] {
+            Change::Enqueue(job) => (0, Some(job.queue)),
+            Change::Append(event) => (1, Some(event.stream)),
+            Change::Settle(_) => (2, None),
+            Change::Claim(_) => (3, None),
+        });
+        for at in &writes.positions {
+            match changes[*at] {
+                Change::Enqueue(job) => writes.jobs.push(job),
+                Change::Append(event) => writes.events.push(event),
+                Change::Settle(settlement) => writes.settlements.push(settlement),
+                Change::Claim(request) => writes.requests.push(request),
+            }
+        }
+        writes
     }
 
     /// Returns the latest deadline of the batch's calls. `None` before [`Batch::begin`], and if no
@@ -152,13 +188,13 @@ impl<'b> Batch<'b> {
     /// ```
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
-        self.0.deadline()
+        self.calls.deadline()
     }
 
     /// Returns the number that [`Batches::lane`] gave to the writes of the batch.
     #[must_use]
     pub fn lane(&self) -> u64 {
-        self.0.lane()
+        self.calls.lane()
     }
 }
 
@@ -179,8 +215,8 @@ pub trait Batches: Backend {
     /// Executes a batch in one commit and returns one result for each write, in order.
     ///
     /// The engine first waits for its resources, such as a connection or the writer. It calls
-    /// [`Batch::begin`] when there is nothing left to wait for: only that call selects the calls of
-    /// the batch. An error before `begin` applies to all waiting calls.
+    /// [`Batch::take`] or [`Batch::begin`] when there is nothing left to wait for: only that call selects the
+    /// calls of the batch. An error before `begin` applies to all waiting calls.
     ///
     /// # Cancel safety
     ///

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::queue::{LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED};
 use crate::error::Result;
 use crate::headers::Headers;
+use crate::options::JobSettings;
 use crate::payload;
 
 /// State of a job. A cancelled job is deleted and has none, like an acked one that is not kept.
@@ -225,9 +226,15 @@ impl Job {
         self.progress.as_deref().map(payload::decode).transpose()
     }
 
-    /// Returns the value of [`Completion::unique`](super::Completion::unique) for a claimed job.
-    pub(crate) fn end_has_effects(&self) -> bool {
-        self.unique_key.is_some() || self.group.is_some() || self.has_policy
+    /// Returns the settings that the job was enqueued with.
+    pub(crate) fn settings(&self) -> JobSettings {
+        JobSettings {
+            visibility_timeout_s: self.visibility_timeout_s,
+            max_attempts: self.max_attempts,
+            backoff_base_s: self.backoff_base_s,
+            backoff_max_s: self.backoff_max_s,
+            dead_letter_retention_s: self.dead_letter_retention_s,
+        }
     }
 
     /// Returns the number of bytes that the job counts in a page: those of its payload, output and last error.

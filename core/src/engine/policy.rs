@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{ClaimId, Job, JobPosition, NewJob};
+use super::{ClaimId, Job, JobPosition};
 use crate::error::Error;
 
 pub use pace::Pace;
@@ -16,57 +16,6 @@ pub use rules::{Policy, Rate};
 /// Longest wait for the end of a job without a read. The end of a claim from before the queue's policy may wake no
 /// receiver.
 pub const POLICY_REREAD: Duration = Duration::from_secs(1);
-
-/// Separates the group of a new job from its headers. Neither a name nor JSON contains it.
-const SEPARATOR: char = '\0';
-
-/// The group of a new job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct NewGroup<'a> {
-    /// Name of the group.
-    pub name: &'a str,
-    /// The job's [`Job::place`].
-    pub place: Option<i64>,
-}
-
-impl<'a> NewGroup<'a> {
-    /// Creates the group of a job that is enqueued for the first time.
-    #[must_use]
-    pub fn new(name: &'a str) -> Self {
-        Self { name, place: None }
-    }
-
-    /// Returns the text for [`NewJob::headers`]. Engines create that type by literal, so it cannot get a field.
-    #[must_use]
-    pub fn before(self, headers: Option<String>) -> String {
-        let place = self
-            .place
-            .map(|place| place.to_string())
-            .unwrap_or_default();
-        let (name, headers) = (self.name, headers.unwrap_or_default());
-        format!("{SEPARATOR}{name}{SEPARATOR}{place}{SEPARATOR}{headers}")
-    }
-}
-
-impl<'a> NewJob<'a> {
-    /// Returns the job's group, and the headers to store. An engine with
-    /// [`has_policies`](super::Queues::has_policies) reads [`NewJob::headers`] only through this; others get no
-    /// groups.
-    #[must_use]
-    pub fn group_and_headers(&self) -> (Option<NewGroup<'a>>, Option<&'a str>) {
-        let Some(text) = self.headers.and_then(|text| text.strip_prefix(SEPARATOR)) else {
-            return (None, self.headers);
-        };
-        let mut parts = text.splitn(3, SEPARATOR);
-        let name = parts.next().unwrap_or_default();
-        let place = parts.next().and_then(|place| place.parse().ok());
-        (
-            Some(NewGroup { name, place }),
-            parts.next().filter(|headers| !headers.is_empty()),
-        )
-    }
-}
 
 /// The progress of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

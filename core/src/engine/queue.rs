@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use alkstore_macros::facade;
 
+use crate::engine::adapter::{self, Completion, NewJob, UniqueJob};
 use crate::engine::backend::{Backend, Results, Scope};
 use crate::engine::job::Job;
 use crate::engine::policy::Policy;
 use crate::engine::policy::{Progress, lacks_policies};
-use crate::engine::unique::{Enqueued, UniqueJob};
+use crate::engine::unique::{Enqueued, KeyedEnqueue};
 use crate::error::{Error, Result};
 use crate::options::JobSettings;
 
@@ -36,9 +37,10 @@ impl RunAt {
     }
 }
 
-/// A job to insert.
+/// A job to enqueue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NewJob<'a> {
+#[non_exhaustive]
+pub struct Enqueue<'a> {
     /// The queue.
     pub queue: &'a str,
     /// The encoded payload, stored as it is.
@@ -51,8 +53,43 @@ pub struct NewJob<'a> {
     pub expires: Option<i64>,
     /// Settings that the job carries from its queue's options.
     pub settings: JobSettings,
-    /// The encoded headers, if there are any, stored as they are. With policies, see [`NewJob::group_and_headers`].
+    /// The encoded headers, if there are any, stored as they are.
     pub headers: Option<&'a str>,
+    /// The group. Only an engine with [`Queues::has_policies`] gets one.
+    pub group: Option<&'a str>,
+    /// The [`Job::place`] in its group that a requeued job returns to.
+    pub requeued_to: Option<i64>,
+}
+
+impl<'a> Enqueue<'a> {
+    /// Creates a job without options.
+    #[inline]
+    pub(crate) fn new(queue: &'a str, payload: &'a [u8], settings: JobSettings) -> Self {
+        Self {
+            queue,
+            payload,
+            run_at: RunAt::Now,
+            priority: 0,
+            expires: None,
+            settings,
+            headers: None,
+            group: None,
+            requeued_to: None,
+        }
+    }
+
+    /// Returns `true` if the jobs differ at most in their payloads, so that a statement can send the rest once.
+    #[inline]
+    #[must_use]
+    pub fn are_alike(jobs: &[Self]) -> bool {
+        let options = |job: &Self| Self {
+            payload: &[],
+            ..*job
+        };
+        jobs.iter()
+            .skip(1)
+            .all(|job| options(job) == options(&jobs[0]))
+    }
 }
 
 /// A request to claim jobs.
@@ -68,7 +105,7 @@ pub struct ClaimRequest<'a> {
 
 /// Identity of one claim of one job. Each claim adds one to the job's number of claims, which never
 /// decreases, so a pair of id and number is never used twice.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClaimId<'a> {
     /// The queue.
     pub queue: &'a str,
@@ -105,14 +142,51 @@ pub enum Outcome<'a> {
 
 /// The end of one claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Completion<'a> {
+#[non_exhaustive]
+pub struct Settlement<'a> {
     /// The claim to end.
     pub claim: ClaimId<'a>,
     /// The attempt's outcome.
     pub outcome: Outcome<'a>,
-    /// `true` if the job has a unique key, which its end frees. With [`Queues::has_policies`], also if it has a group
-    /// or [`Job::has_policy`].
-    pub unique: bool,
+    /// The encoded result of a done job. If one settlement of a call has it, all are [`Outcome::Done`].
+    pub output: Option<&'a [u8]>,
+    /// The end of the job concerns more than its row: at the claim it had a unique key, a group or a policy.
+    pub has_effects: bool,
+}
+
+impl<'a> Settlement<'a> {
+    /// Creates the end of a job's claim. `queue` is the name in the database.
+    #[inline]
+    pub(crate) fn of(queue: &'a str, job: &Job, outcome: Outcome<'a>) -> Self {
+        let (id, claims) = (job.id, job.claims);
+        Self {
+            claim: ClaimId { queue, id, claims },
+            outcome,
+            output: None,
+            has_effects: job.unique_key.is_some() || job.group.is_some() || job.has_policy,
+        }
+    }
+
+    /// Creates the release of a claim, after which its job is ready at once.
+    #[must_use]
+    pub fn release(claim: ClaimId<'a>) -> Self {
+        Self {
+            claim,
+            outcome: Outcome::Release { delay: 0 },
+            output: None,
+            has_effects: false,
+        }
+    }
+
+    /// Returns `true` if the job is pending afterwards.
+    #[inline]
+    #[must_use]
+    pub fn stays_live(&self) -> bool {
+        matches!(
+            self.outcome,
+            Outcome::Retry { .. } | Outcome::Release { .. }
+        )
+    }
 }
 
 /// Maximum number of lapsed claims that one claim request ends.
@@ -169,8 +243,39 @@ pub struct SweepStep {
 }
 
 /// Operations on jobs.
+///
+/// The store calls [`Queues::enqueue_jobs`], [`Queues::enqueue_keyed`] and [`Queues::settle_claims`]. By default they
+/// call their counterparts with exhaustive arguments. An engine that overrides them implements the counterparts with
+/// [`Adapter`](super::Adapter).
 #[facade]
 pub trait Queues: Backend {
+    /// Enqueues jobs by the rules of [`Queues::insert_jobs`], which the default calls.
+    fn enqueue_jobs(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        jobs: &[Enqueue<'_>],
+    ) -> impl Future<Output = Result<Results<i64>>> + Send {
+        adapter::enqueue_jobs(self, scope, jobs)
+    }
+
+    /// Enqueues jobs by the rules of [`Queues::insert_unique`], which the default calls.
+    fn enqueue_keyed(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        jobs: &[KeyedEnqueue<'_>],
+    ) -> impl Future<Output = Result<Results<Enqueued>>> + Send {
+        adapter::enqueue_keyed(self, scope, jobs)
+    }
+
+    /// Ends claims by the rules of [`Queues::complete_claims`] and [`Queues::ack_with_outputs`], which the default calls.
+    fn settle_claims(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        settlements: &[Settlement<'_>],
+    ) -> impl Future<Output = Result<Results<bool>>> + Send {
+        adapter::settle_claims(self, scope, settlements)
+    }
+
     /// Inserts jobs and returns their ids, ascending. Wakes their queues.
     fn insert_jobs(
         &self,

@@ -50,6 +50,21 @@ pub struct DueSchedule {
     pub settings: JobSettings,
 }
 
+impl From<ScheduleInfo> for DueSchedule {
+    fn from(stored: ScheduleInfo) -> Self {
+        Self {
+            name: stored.name,
+            interval_s: stored.interval_s,
+            next_at: stored.next_at,
+            queue: stored.queue,
+            payload: stored.payload,
+            priority: stored.priority,
+            expires: stored.expires,
+            settings: stored.settings,
+        }
+    }
+}
+
 /// Due schedules and the next boundary at one instant.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ScheduleSnapshot {
@@ -175,6 +190,11 @@ pub trait Schedules: Backend {
         scope: Scope<'_, Self::Conn>,
         limit: i64,
     ) -> impl Future<Output = Result<ScheduleSnapshot>> + Send;
+
+    /// Returns the engine's clock, a unix second. The default takes it from [`Schedules::read_schedules`].
+    fn read_clock(&self, scope: Scope<'_, Self::Conn>) -> impl Future<Output = Result<i64>> + Send {
+        async move { Ok(self.read_schedules(scope, 0).await?.now) }
+    }
 
     /// Moves each boundary that is later than now plus the schedule's interval to that time. The
     /// clock had been ahead when such a boundary was set.

@@ -1,6 +1,6 @@
 //! Unique jobs: the values that the library and an engine exchange.
 
-use crate::engine::NewJob;
+use crate::engine::Enqueue;
 
 /// Policy of an enqueue whose key belongs to a live job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -19,9 +19,10 @@ pub enum OnConflict {
 /// A job to insert unless its key is taken. A key is taken by a live job of the queue, and for a
 /// time after that job has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct UniqueJob<'a> {
+#[non_exhaustive]
+pub struct KeyedEnqueue<'a> {
     /// The job.
-    pub job: NewJob<'a>,
+    pub job: Enqueue<'a>,
     /// The key within the job's queue.
     pub key: &'a str,
     /// Policy if the key is taken.

@@ -2,8 +2,7 @@
 
 use super::jobs::JobPage;
 use crate::engine::{
-    Engine, EnqueueOutcome, Job, JobSettings, JobState, NewGroup, NewJob, OnConflict, RunAt, Scope,
-    Topic, UniqueJob,
+    Engine, Enqueue, EnqueueOutcome, Job, JobState, KeyedEnqueue, OnConflict, RunAt, Scope, Topic,
 };
 use crate::error::Result;
 use crate::queue::Queue;
@@ -167,14 +166,14 @@ impl<E: Engine> Queue<E> {
         let mut tx = self.store().begin_tx().await?;
         let dead = tx.run(async |engine, scope| engine.take_dead(scope, queue, ids).await);
         let dead = dead.await?;
-        let headers = dead.iter().map(group_and_headers);
+        let headers = dead.iter().map(|job| job.headers.encode());
         let headers = headers.collect::<Result<Vec<_>>>()?;
         let (mut plain, mut unique) = (Vec::new(), Vec::new());
         for (dead, headers) in dead.iter().zip(&headers) {
             let job = again(queue, dead, headers.as_deref());
             match dead.unique_key.as_ref().filter(|_| keeps_keys) {
                 None => plain.push(job),
-                Some(key) => unique.push(UniqueJob {
+                Some(key) => unique.push(KeyedEnqueue {
                     job,
                     key,
                     on_conflict: OnConflict::Keep,
@@ -183,9 +182,9 @@ impl<E: Engine> Queue<E> {
             }
         }
         tx.wakes.add(Topic::queue(queue));
-        let inserted = tx.run(async |engine, scope| engine.insert_jobs(scope, &plain).await);
+        let inserted = tx.run(async |engine, scope| engine.enqueue_jobs(scope, &plain).await);
         let mut new = inserted.await?.into_vec();
-        let inserted = tx.run(async |engine, scope| engine.insert_unique(scope, &unique).await);
+        let inserted = tx.run(async |engine, scope| engine.enqueue_keyed(scope, &unique).await);
         for enqueued in inserted.await? {
             if enqueued.outcome != EnqueueOutcome::New {
                 tx.rollback().await?;
@@ -206,30 +205,17 @@ enum Requeued {
 }
 
 /// Creates the job that runs a dead one again.
-fn again<'a>(queue: &'a str, dead: &'a Job, headers: Option<&'a str>) -> NewJob<'a> {
+fn again<'a>(queue: &'a str, dead: &'a Job, headers: Option<&'a str>) -> Enqueue<'a> {
     let lifetime = |expires_at: i64| expires_at.saturating_sub(dead.created_at);
-    NewJob {
+    Enqueue {
         queue,
         payload: &dead.payload,
         run_at: RunAt::Now,
         priority: dead.priority,
         expires: dead.expires_at.map(lifetime),
-        settings: JobSettings {
-            visibility_timeout_s: dead.visibility_timeout_s,
-            max_attempts: dead.max_attempts,
-            backoff_base_s: dead.backoff_base_s,
-            backoff_max_s: dead.backoff_max_s,
-            dead_letter_retention_s: dead.dead_letter_retention_s,
-        },
+        settings: dead.settings(),
+        group: dead.group.as_deref(),
+        requeued_to: dead.group.as_ref().and(dead.place.or(Some(dead.id))),
         headers,
     }
-}
-
-/// Returns the text for [`NewJob::headers`], by which a dead job keeps its place in its group.
-fn group_and_headers(dead: &Job) -> Result<Option<String>> {
-    let (headers, place) = (dead.headers.encode()?, dead.place.or(Some(dead.id)));
-    Ok(match &dead.group {
-        Some(name) => Some(NewGroup { name, place }.before(headers)),
-        None => headers,
-    })
 }

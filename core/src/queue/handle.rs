@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 
 use super::backoff;
-use crate::engine::{ClaimId, Completion, Engine, Job, Outcome, only};
+use crate::engine::{ClaimId, Engine, Job, Outcome, Settlement, only};
 use crate::error::Result;
 use crate::options::at_least;
 use crate::store::Store;
@@ -111,11 +111,9 @@ impl<E: Engine> JobHandle<E> {
     /// ```
     pub async fn ack_with<O: serde::Serialize + Sync + ?Sized>(&self, output: &O) -> Result<bool> {
         let output = crate::payload::encode(output, self.store.payload_limit())?;
-        only(
-            self.store
-                .ack_with_outputs(&[self.completion(Outcome::Done)], &[Some(&output)])
-                .await?,
-        )
+        let mut ack = self.settlement(Outcome::Done);
+        ack.output = Some(&output);
+        only(self.store.settle_claims(&[ack]).await?)
     }
 
     /// Fails the attempt with `error`. The job is ready again after `delay` seconds; without attempts
@@ -248,17 +246,13 @@ impl<E: Engine> JobHandle<E> {
     async fn end(&self, outcome: Outcome<'_>) -> Result<bool> {
         only(
             self.store
-                .complete_claims(&[self.completion(outcome)])
+                .settle_claims(&[self.settlement(outcome)])
                 .await?,
         )
     }
 
-    pub(crate) fn completion<'h>(&'h self, outcome: Outcome<'h>) -> Completion<'h> {
-        Completion {
-            claim: self.claim(),
-            outcome,
-            unique: self.job.end_has_effects(),
-        }
+    pub(crate) fn settlement<'h>(&'h self, outcome: Outcome<'h>) -> Settlement<'h> {
+        Settlement::of(self.claim().queue, &self.job, outcome)
     }
 }
 

@@ -4,7 +4,7 @@ use serde::Serialize;
 use tracing::Instrument as _;
 
 use super::new_job;
-use crate::engine::{Completion, Engine, Job, JobSettings, Outcome, Topic, only};
+use crate::engine::{Engine, Job, JobSettings, Outcome, Settlement, Topic, only};
 use crate::error::Result;
 use crate::options::{EnqueueOpts, QueueOpts};
 use crate::queue::handle::JobHandle;
@@ -57,9 +57,9 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         opts.check()?;
         let payload = payload::encode(payload, self.store.payload_limit())?;
         let headers = self.store.job_headers(opts)?;
-        let job = new_job(queue, &payload, opts, settings, headers.as_deref());
+        let job = new_job(queue, &payload, opts, settings, &headers);
         self.wakes.add(Topic::queue(queue));
-        let ids = self.run(async |engine, scope| engine.insert_jobs(scope, &[job]).await);
+        let ids = self.run(async |engine, scope| engine.enqueue_jobs(scope, &[job]).await);
         only(ids.instrument(telemetry::send("enqueue", queue, 1)).await?)
     }
 
@@ -83,23 +83,15 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// # }
     /// ```
     pub async fn ack_tx(&mut self, job: &JobHandle<E>) -> Result<bool> {
-        self.complete_claim(job.completion(Outcome::Done), None)
-            .await
+        self.settle(job.settlement(Outcome::Done)).await
     }
 
-    pub(crate) async fn complete_claim(
-        &mut self,
-        end: Completion<'_>,
-        output: Option<&[u8]>,
-    ) -> Result<bool> {
-        if end.unique {
+    pub(crate) async fn settle(&mut self, end: Settlement<'_>) -> Result<bool> {
+        if end.has_effects {
             // A next run of its key, or a job that has waited for its end, may follow.
             self.wakes.add(Topic::queue(end.claim.queue));
         }
-        let landed = self.run(async |engine, scope| match output {
-            None => engine.complete_claims(scope, &[end]).await,
-            Some(_) => Box::pin(engine.ack_with_outputs(scope, &[end], &[output])).await,
-        });
+        let landed = self.run(async |engine, scope| engine.settle_claims(scope, &[end]).await);
         let span = telemetry::settle(end.claim.queue, 1);
         only(landed.instrument(span).await?)
     }

@@ -4,7 +4,7 @@ use serde::Serialize;
 use tracing::Instrument as _;
 
 use super::{Queue, new_job};
-use crate::engine::{Engine, Enqueued, OnConflict, Scope, Topic, UniqueJob, only};
+use crate::engine::{Engine, Enqueued, KeyedEnqueue, OnConflict, Scope, Topic, only};
 use crate::error::Result;
 use crate::options::EnqueueOpts;
 use crate::payload::{self, Encoded};
@@ -50,14 +50,8 @@ impl<E: Engine> Queue<E> {
         let unique_for_s = check(key, &opts)?;
         let payload = payload::encode(payload, self.store.payload_limit())?;
         let headers = self.store.job_headers(&opts)?;
-        let job = new_job(
-            &self.name,
-            &payload,
-            &opts,
-            self.settings,
-            headers.as_deref(),
-        );
-        let job = UniqueJob {
+        let job = new_job(&self.name, &payload, &opts, self.settings, &headers);
+        let job = KeyedEnqueue {
             job,
             key,
             on_conflict,
@@ -68,7 +62,7 @@ impl<E: Engine> Queue<E> {
         let jobs = &[job];
         only(
             engine
-                .insert_unique(Scope::AutoCommit, jobs)
+                .enqueue_keyed(Scope::AutoCommit, jobs)
                 .instrument(span)
                 .await?,
         )
@@ -110,10 +104,9 @@ impl<E: Engine> Queue<E> {
             self.store.payload_limit(),
         )?;
         let headers = self.store.job_headers(&opts)?;
-        let headers = headers.as_deref();
         let jobs: Vec<_> = std::iter::zip(jobs, payloads.iter())
-            .map(|((key, _), payload)| UniqueJob {
-                job: new_job(&self.name, payload, &opts, self.settings, headers),
+            .map(|((key, _), payload)| KeyedEnqueue {
+                job: new_job(&self.name, payload, &opts, self.settings, &headers),
                 key,
                 on_conflict,
                 unique_for_s,
@@ -124,7 +117,7 @@ impl<E: Engine> Queue<E> {
             return Ok(Vec::new());
         }
         Ok(engine
-            .insert_unique(Scope::AutoCommit, &jobs)
+            .enqueue_keyed(Scope::AutoCommit, &jobs)
             .instrument(telemetry::send("enqueue", &self.name, jobs.len()))
             .await?
             .into_vec())
@@ -165,21 +158,15 @@ impl<E: Engine> Queue<E> {
         let unique_for_s = check(key, &opts)?;
         let payload = payload::encode(payload, self.store.payload_limit())?;
         let headers = self.store.job_headers(&opts)?;
-        let job = UniqueJob {
-            job: new_job(
-                &self.name,
-                &payload,
-                &opts,
-                self.settings,
-                headers.as_deref(),
-            ),
+        let job = KeyedEnqueue {
+            job: new_job(&self.name, &payload, &opts, self.settings, &headers),
             key,
             on_conflict,
             unique_for_s,
         };
         tx.wakes.add(Topic::queue(&self.name));
         let span = telemetry::send("enqueue", &self.name, 1);
-        let enqueued = tx.run(async |engine, scope| engine.insert_unique(scope, &[job]).await);
+        let enqueued = tx.run(async |engine, scope| engine.enqueue_keyed(scope, &[job]).await);
         let enqueued = enqueued.instrument(span);
         only(enqueued.await?)
     }

@@ -81,7 +81,7 @@ impl<E: Engine> Store<E> {
             return tx.rollback().await.map(|()| None);
         };
         let jobs = [fire::job_of(&schedule, RunAt::Now, None)];
-        let id = only(engine.insert_jobs(Scope::InTx(conn), &jobs).await?)?;
+        let id = only(engine.enqueue_jobs(Scope::InTx(conn), &jobs).await?)?;
         wakes.add(Topic::queue(&schedule.queue));
         tx.commit().await.map(|()| Some(id))
     }

@@ -97,7 +97,7 @@ impl<E: Engine> Store<E> {
         let old = engine
             .lock_schedule(Scope::InTx(&mut *conn), &new.name)
             .await?;
-        let now = engine.read_schedules(Scope::InTx(&mut *conn), 0).await?.now;
+        let now = engine.read_clock(Scope::InTx(&mut *conn)).await?;
         plan(new, calendar, now);
         if let Some(old) = &old {
             (new.fired_at, new.is_paused) = (old.fired_at, old.is_paused);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::engine::{
-    Advance, DueSchedule, Engine, NewJob, RunAt, ScheduleInfo, ScheduleOutlook, Scope, Topic,
+    Advance, DueSchedule, Engine, Enqueue, RunAt, ScheduleInfo, ScheduleOutlook, Scope, Topic,
 };
 use crate::error::Result;
 use crate::store::Store;
@@ -68,12 +68,12 @@ async fn intervals<E: Engine>(store: &Store<E>) -> Result<()> {
 pub(super) async fn insert<E: Engine>(
     engine: &E,
     conn: &mut E::Conn,
-    jobs: &[NewJob<'_>],
+    jobs: &[Enqueue<'_>],
 ) -> Result<()> {
     let mut rest = jobs;
     while !rest.is_empty() {
         let (some, others) = rest.split_at(within_limit(rest));
-        engine.insert_jobs(Scope::InTx(&mut *conn), some).await?;
+        engine.enqueue_jobs(Scope::InTx(&mut *conn), some).await?;
         rest = others;
     }
     Ok(())
@@ -84,20 +84,18 @@ pub(super) fn job_of<'s>(
     schedule: &'s ScheduleInfo,
     run_at: RunAt,
     headers: Option<&'s str>,
-) -> NewJob<'s> {
-    NewJob {
-        queue: &schedule.queue,
-        payload: &schedule.payload,
+) -> Enqueue<'s> {
+    Enqueue {
         run_at,
         priority: schedule.priority,
         expires: schedule.expires,
-        settings: schedule.settings,
         headers,
+        ..Enqueue::new(&schedule.queue, &schedule.payload, schedule.settings)
     }
 }
 
 /// Returns the number of jobs, at least one, whose payloads have up to [`MAX_BYTES`].
-fn within_limit(jobs: &[NewJob<'_>]) -> usize {
+fn within_limit(jobs: &[Enqueue<'_>]) -> usize {
     let mut bytes = 0_usize;
     let within = jobs.iter().take_while(|job| {
         bytes = bytes.saturating_add(job.payload.len());
@@ -108,15 +106,12 @@ fn within_limit(jobs: &[NewJob<'_>]) -> usize {
 
 /// Creates the job of a boundary. It is ready from the boundary at which the schedule was due, so
 /// that a job fired by a clock that was ahead does not wait for that time.
-fn job(due: &DueSchedule, now: i64) -> NewJob<'_> {
-    NewJob {
-        queue: &due.queue,
-        payload: &due.payload,
+fn job(due: &DueSchedule, now: i64) -> Enqueue<'_> {
+    Enqueue {
         run_at: RunAt::At(due.next_at.min(now)),
         priority: due.priority,
         expires: due.expires,
-        settings: due.settings,
-        headers: None,
+        ..Enqueue::new(&due.queue, &due.payload, due.settings)
     }
 }
 

@@ -181,7 +181,7 @@ async fn shorten_lease<E: Engine>(engine: &E) -> Result<()> {
     let Some(lock) = locks.first().filter(|lock| lock.name == SCHEDULER_LOCK) else {
         return Ok(());
     };
-    let now = engine.read_schedules(Scope::AutoCommit, 0).await?.now;
+    let now = engine.read_clock(Scope::AutoCommit).await?;
     if lock.expires_at > now.saturating_add(LEASE_S) {
         engine
             .renew_lock(SCHEDULER_LOCK, lock.token, LEASE_S)

@@ -5,9 +5,9 @@ use std::pin::pin;
 use tracing::Instrument as _;
 
 use crate::batch::{batched, write_alone};
-use crate::engine::policy::{NewGroup, lacks_policies};
+use crate::engine::policy::lacks_policies;
 use crate::engine::{
-    ClaimRequest, Completion, Engine, Job, NewEvent, NewJob, Results, Scope, Write, Written,
+    Change, ClaimRequest, Engine, Enqueue, Job, NewEvent, Results, Scope, Settlement, Written,
 };
 use crate::error::Result;
 use crate::options::EnqueueOpts;
@@ -15,44 +15,30 @@ use crate::store::Store;
 use crate::{name, telemetry};
 
 impl<E: Engine> Store<E> {
-    /// Returns the text for [`NewJob::headers`].
+    /// Validates the group of a job, and returns its encoded headers.
     #[inline]
     pub(crate) fn job_headers(&self, opts: &EnqueueOpts) -> Result<Option<String>> {
         let headers = self.headers(&opts.headers)?;
-        let Some(name) = &opts.group else {
-            return Ok(headers);
-        };
-        name::check_local(name)?;
-        if !self.engine.has_policies() {
-            return Err(lacks_policies("enqueueing into a group failed"));
+        if let Some(group) = &opts.group {
+            name::check_local(group)?;
+            if !self.engine.has_policies() {
+                return Err(lacks_policies("enqueueing into a group failed"));
+            }
         }
-        Ok(Some(NewGroup::new(name).before(headers)))
-    }
-
-    /// Acks claims with their outputs, without waiting for a batch.
-    pub(crate) async fn ack_with_outputs(
-        &self,
-        acks: &[Completion<'_>],
-        outputs: &[Option<&[u8]>],
-    ) -> Result<Results<bool>> {
-        let span = telemetry::settle(acks.first().map_or("", |ack| ack.claim.queue), acks.len());
-        let acked = self
-            .live()?
-            .ack_with_outputs(Scope::AutoCommit, acks, outputs);
-        Box::pin(acked.instrument(span)).await
+        Ok(headers)
     }
 
     /// Inserts jobs and commits.
-    pub(crate) async fn insert_jobs(&self, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {
+    pub(crate) async fn enqueue_jobs(&self, jobs: &[Enqueue<'_>]) -> Result<Results<i64>> {
         let engine = self.live()?;
-        let alone = pin!(engine.insert_jobs(Scope::AutoCommit, jobs));
+        let alone = pin!(engine.enqueue_jobs(Scope::AutoCommit, jobs));
         let ids = |written| all(written, number);
         let span = telemetry::send(
             "enqueue",
             jobs.first().map_or("", |job| job.queue),
             jobs.len(),
         );
-        batched(self.lanes(), engine, jobs, Write::Insert, alone, ids)
+        batched(self.lanes(), engine, jobs, Change::Enqueue, alone, ids)
             .instrument(span)
             .await
     }
@@ -64,27 +50,30 @@ impl<E: Engine> Store<E> {
         let offsets = |written| all(written, number);
         let stream = events.first().map_or("", |event| event.stream);
         let span = telemetry::send("publish", stream, events.len());
-        batched(self.lanes(), engine, events, Write::Append, alone, offsets)
+        batched(self.lanes(), engine, events, Change::Append, alone, offsets)
             .instrument(span)
             .await
     }
 
-    /// Ends claims and commits.
-    pub(crate) async fn complete_claims(&self, ends: &[Completion<'_>]) -> Result<Results<bool>> {
+    /// Ends claims and commits. Those with outputs share no batch.
+    pub(crate) async fn settle_claims(&self, ends: &[Settlement<'_>]) -> Result<Results<bool>> {
         let engine = self.live()?;
-        let alone = pin!(engine.complete_claims(Scope::AutoCommit, ends));
+        let alone = pin!(engine.settle_claims(Scope::AutoCommit, ends));
         let landed = |written| all(written, finished);
         let span = telemetry::settle(ends.first().map_or("", |end| end.claim.queue), ends.len());
-        batched(self.lanes(), engine, ends, Write::Complete, alone, landed)
+        if ends.iter().any(|end| end.output.is_some()) {
+            return alone.instrument(span).await;
+        }
+        batched(self.lanes(), engine, ends, Change::Settle, alone, landed)
             .instrument(span)
             .await
     }
 
-    /// Ends claims as [`Store::complete_claims`] does, for a caller that has gathered them itself. It does not
+    /// Ends claims as [`Store::settle_claims`] does, for a caller that has gathered them itself. It does not
     /// wait for a claim from the same queue.
-    pub(crate) async fn complete_at_once(&self, ends: &[Completion<'_>]) -> Result<Results<bool>> {
+    pub(crate) async fn settle_at_once(&self, ends: &[Settlement<'_>]) -> Result<Results<bool>> {
         let span = telemetry::settle(ends.first().map_or("", |end| end.claim.queue), ends.len());
-        let completed = self.live()?.complete_claims(Scope::AutoCommit, ends);
+        let completed = self.live()?.settle_claims(Scope::AutoCommit, ends);
         completed.instrument(span).await
     }
 
@@ -96,23 +85,21 @@ impl<E: Engine> Store<E> {
             pin!(async { Ok(engine.claim_jobs(requests).await?.pop().unwrap_or_default()) });
         let jobs = |written: Results<_>| written.into_iter().flat_map(claimed).collect();
         let span = telemetry::receive(request.queue);
-        batched(self.lanes(), engine, requests, Write::Claim, alone, jobs)
+        batched(self.lanes(), engine, requests, Change::Claim, alone, jobs)
             .instrument(span)
             .await
     }
-}
 
-impl<E: Engine> Store<E> {
     /// Ends claims, then claims jobs, in one commit. Only for an engine whose batches end within a poll and
     /// may have writes of both kinds.
     pub(crate) async fn complete_and_claim(
         &self,
-        ends: &[Completion<'_>],
+        ends: &[Settlement<'_>],
         request: ClaimRequest<'_>,
     ) -> Result<(Results<bool>, Vec<Job>)> {
         let engine = self.live()?;
-        let ends = ends.iter().copied().map(Write::Complete);
-        let writes: Vec<_> = ends.chain([Write::Claim(request)]).collect();
+        let ends = ends.iter().copied().map(Change::Settle);
+        let writes: Vec<_> = ends.chain([Change::Claim(request)]).collect();
         let results = |written: Results<Written>| {
             let (mut landed, mut jobs) = (Results::new(), Vec::new());
             for written in written {

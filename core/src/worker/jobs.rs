@@ -317,11 +317,10 @@ impl<E: Engine> QueuePart<E> {
             return caught(claim).await;
         }
         let request = self.queue.request(&shared.worker, wanted);
-        if !done::has_output(&done.jobs)
-            && let Ok((landed, jobs)) = {
-                let ends = done::completions(&done.jobs);
+        let ends = done::settlements(&done.jobs);
+        if ends.iter().all(|end| end.output.is_none())
+            && let Ok((landed, jobs)) =
                 caught(shared.store.complete_and_claim(&ends, request)).await
-            }
         {
             done::end_all(&done.jobs, landed);
             done.jobs.clear();

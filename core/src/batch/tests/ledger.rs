@@ -10,8 +10,8 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 
 use super::super::{Lanes, batched};
 use crate::engine::{
-    Backend, Batch, BatchError, Batches, Batching, ClaimId, Job, JobSettings, JobState, NewJob,
-    Results, RunAt, TopicSet, Transaction, Write, Written,
+    Backend, Batch, BatchError, Batches, Batching, Change, ClaimId, Enqueue, Job, JobSettings,
+    JobState, NewJob, Results, RunAt, TopicSet, Transaction, Write, Written,
 };
 use crate::error::{Error, Result};
 
@@ -130,7 +130,7 @@ impl Ledger {
         };
         let places = |written: Results<_>| written.into_iter().map(place).collect();
         let jobs: Vec<_> = entries.iter().map(job).collect();
-        batched(&self.0.lanes, self, &jobs, Write::Insert, alone, places).await
+        batched(&self.0.lanes, self, &jobs, Change::Enqueue, alone, places).await
     }
 
     pub(super) async fn write_one(&self, name: u32) -> Result<Vec<i64>> {
@@ -232,8 +232,10 @@ impl Ledger {
     }
 }
 
-fn job(entry: &Entry) -> NewJob<'static> {
-    NewJob {
+fn job(entry: &Entry) -> Enqueue<'static> {
+    Enqueue {
+        group: None,
+        requeued_to: None,
         queue: if entry.bad { "bad" } else { "good" },
         payload: &BYTES[..entry.bytes],
         run_at: RunAt::Now,

@@ -16,7 +16,7 @@ const MAX_LATE_S: i64 = 60;
 pub(in crate::scheduler) async fn fire<E: Engine>(store: &Store<E>) -> Result<()> {
     let mut tx = store.begin_tx().await?;
     let (engine, conn, wakes) = tx.parts();
-    let now = engine.read_schedules(Scope::InTx(&mut *conn), 0).await?.now;
+    let now = engine.read_clock(Scope::InTx(&mut *conn)).await?;
     let mut due = engine
         .lock_cron_schedules(Scope::InTx(&mut *conn), now, latest_plan(now), MAX_DUE)
         .await?;

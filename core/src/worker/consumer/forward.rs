@@ -11,10 +11,9 @@ use std::time::Duration;
 
 use tracing::Instrument as _;
 
-use crate::engine::{Backoff, Engine, LONGEST_WAIT, NewGroup, StreamEvent, Topic};
+use crate::engine::{Backoff, Engine, Enqueue, LONGEST_WAIT, StreamEvent, Topic};
 use crate::error::{Error, Result};
-use crate::options::EnqueueOpts;
-use crate::queue::{Queue, new_job};
+use crate::queue::Queue;
 use crate::stream::Stream;
 use crate::telemetry;
 use crate::worker::{Shared, caught};
@@ -140,18 +139,14 @@ impl<E: Engine> ForwardPart<E> {
         mut events: Vec<StreamEvent>,
     ) -> Result<bool> {
         let (stream, consumer) = (self.stream.name(), self.consumer());
-        let (queue, opts) = (&**self.queue.shared_name(), EnqueueOpts::default());
+        let queue = &**self.queue.shared_name();
         let last = events.last().map_or(after, |last| last.offset);
-        let headers: Vec<_> = events.iter_mut().map(take_headers).collect();
-        let jobs: Vec<_> = std::iter::zip(&events, &headers)
-            .map(|(event, headers)| {
-                new_job(
-                    queue,
-                    &event.payload,
-                    &opts,
-                    self.queue.settings,
-                    Some(headers),
-                )
+        let texts: Vec<_> = events.iter_mut().map(group_and_headers).collect();
+        let jobs: Vec<_> = std::iter::zip(&events, &texts)
+            .map(|(event, (group, headers))| Enqueue {
+                group: Some(group),
+                headers: Some(headers),
+                ..Enqueue::new(queue, &event.payload, self.queue.settings)
             })
             .collect();
         let _turn = shared.store.turns().transaction().await;
@@ -165,7 +160,7 @@ impl<E: Engine> ForwardPart<E> {
             return tx.rollback().await.map(|()| false);
         }
         tx.wakes.add(Topic::queue(queue));
-        let inserted = tx.run(async |engine, scope| engine.insert_jobs(scope, &jobs).await);
+        let inserted = tx.run(async |engine, scope| engine.enqueue_jobs(scope, &jobs).await);
         inserted
             .instrument(telemetry::send("enqueue", queue, jobs.len()))
             .await?;
@@ -173,9 +168,9 @@ impl<E: Engine> ForwardPart<E> {
     }
 }
 
-/// Moves the key and the headers of an event into the text that an engine gets with its job.
-fn take_headers(event: &mut StreamEvent) -> String {
+/// Moves the key and the headers of an event into the group and the headers of its job.
+fn group_and_headers(event: &mut StreamEvent) -> (String, String) {
     let group = group::of_key(event.key.as_deref());
     let headers = take(&mut event.headers).encode_with_origin(event.offset, event.key.take());
-    NewGroup::new(&group).before(Some(headers))
+    (group, headers)
 }

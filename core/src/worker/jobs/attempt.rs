@@ -18,7 +18,7 @@ use super::lapsed::Turn;
 use super::slots::Completing;
 use crate::backoff::Backoff;
 use crate::engine::log::Report;
-use crate::engine::{ClaimId, Completion, Engine, Job, Outcome as Ending, locked, only};
+use crate::engine::{Engine, Job, Outcome as Ending, Settlement, locked, only};
 use crate::error::Result;
 use crate::options::whole_seconds;
 use crate::queue::handle::{after_failure, storable};
@@ -51,6 +51,7 @@ pub(crate) struct Claimed<E: Engine> {
     /// Receives the job when it is done.
     done: Arc<DoneJobs<E>>,
     turn: OnceLock<Turn>,
+    output: OnceLock<Option<Vec<u8>>>,
     /// Allows the claim of another job when it is dropped.
     slot: Mutex<Option<OwnedSemaphorePermit>>,
 }
@@ -80,6 +81,7 @@ impl<E: Engine> Claimed<E> {
             committed: AtomicBool::new(false),
             done: Arc::clone(done),
             turn: OnceLock::new(),
+            output: OnceLock::new(),
             slot: Mutex::default(),
         })
     }
@@ -166,10 +168,7 @@ impl<E: Engine> Claimed<E> {
         // The claim of the next job overlaps with the commit.
         self.free_slot();
         // The handler has run, so each failure from here on counts: the handler may be its cause.
-        if !tx
-            .ack_and_commit(self.completion(Ending::Done), self.output().as_deref())
-            .await?
-        {
+        if !tx.ack_and_commit(self.settlement(Ending::Done)).await? {
             return Err(CLAIM_LOST.into());
         }
         self.committed.store(true, Ordering::Release);
@@ -185,8 +184,9 @@ impl<E: Engine> Claimed<E> {
         )
     }
 
-    pub(crate) fn output(&self) -> Option<Arc<[u8]>> {
-        locked(&self.reports.output).clone()
+    fn output(&self) -> Option<&[u8]> {
+        let reported = || locked(&self.reports.output).take();
+        self.output.get_or_init(reported).as_deref()
     }
 
     /// Runs the work of a handler in a span of its own, with the application's wrapper and within the
@@ -280,18 +280,10 @@ impl<E: Engine> Claimed<E> {
 
     /// Ends the claim, and returns `false` if it is lost. Retries transient errors for as long as it is held.
     async fn land(&self, outcome: Ending<'_>, end: End) -> bool {
-        let completion = [self.completion(outcome)];
+        let settlement = [self.settlement(outcome)];
         let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
-        let (store, output) = (
-            &self.shared.store,
-            self.output().filter(|_| outcome == Ending::Done),
-        );
         let landed = loop {
-            let ended = match output.as_deref() {
-                None => caught(store.complete_claims(&completion)).await,
-                output => caught(store.ack_with_outputs(&completion, &[output])).await,
-            };
-            match ended {
+            match caught(self.shared.store.settle_claims(&settlement)).await {
                 Err(error) if error.is_transient() && self.held.is_held() => {
                     tracing::debug!(error = %format_args!("{error:#}"), job = self.job.id, "completing a job failed");
                     sleep(pauses.pause()).await;
@@ -354,16 +346,11 @@ impl<E: Engine> Claimed<E> {
         );
     }
 
-    pub(crate) fn completion<'c>(&'c self, outcome: Ending<'c>) -> Completion<'c> {
-        let claim = ClaimId {
-            queue: &self.reports.queue,
-            id: self.job.id,
-            claims: self.job.claims,
-        };
-        Completion {
-            claim,
-            outcome,
-            unique: self.job.end_has_effects(),
+    /// Returns the end of the claim. An ack has the output that the handler had set when it ended.
+    pub(crate) fn settlement<'c>(&'c self, outcome: Ending<'c>) -> Settlement<'c> {
+        Settlement {
+            output: self.output().filter(|_| outcome == Ending::Done),
+            ..Settlement::of(&self.reports.queue, &self.job, outcome)
         }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::attempt::Claimed;
-use crate::engine::{Completion, Engine, Outcome as Ending, locked};
+use crate::engine::{Engine, Outcome as Ending, Settlement, locked};
 use crate::worker::handler::Outcome;
 use crate::worker::summary::End;
 use crate::worker::{Shared, caught};
@@ -119,9 +119,9 @@ fn take_some<T>(jobs: &mut Vec<T>) -> Vec<T> {
 }
 
 /// Returns the completions of jobs that are done.
-pub(crate) fn completions<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> Vec<Completion<'_>> {
+pub(crate) fn settlements<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> Vec<Settlement<'_>> {
     jobs.iter()
-        .map(|job| job.completion(Ending::Done))
+        .map(|job| job.settlement(Ending::Done))
         .collect()
 }
 
@@ -132,15 +132,7 @@ pub(crate) fn end_all<E: Engine>(jobs: &[Arc<Claimed<E>>], landed: impl IntoIter
 
 /// Completes jobs in one call, or one by one if that fails.
 pub(crate) async fn complete<E: Engine>(jobs: &[Arc<Claimed<E>>], shared: &Shared<E>) {
-    let ends = completions(jobs);
-    let completed = if has_output(jobs) {
-        let outputs: Vec<_> = jobs.iter().map(|job| job.output()).collect();
-        let outputs: Vec<_> = outputs.iter().map(Option::as_deref).collect();
-        caught(shared.store.ack_with_outputs(&ends, &outputs)).await
-    } else {
-        caught(shared.store.complete_at_once(&ends)).await
-    };
-    match completed {
+    match caught(shared.store.settle_at_once(&settlements(jobs))).await {
         Ok(landed) => end_all(jobs, landed),
         // One of them may be the cause.
         Err(_) => {
@@ -148,8 +140,4 @@ pub(crate) async fn complete<E: Engine>(jobs: &[Arc<Claimed<E>>], shared: &Share
             futures::future::join_all(complete).await;
         }
     }
-}
-
-pub(crate) fn has_output<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> bool {
-    jobs.iter().any(|job| job.output().is_some())
 }

@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::engine::{
-    Backoff, ClaimId, Completion, Engine, Job, LONGEST_WAIT, Outcome, Scope, Spawner, locked,
+    Backoff, ClaimId, Engine, Job, LONGEST_WAIT, Scope, Settlement, Spawner, locked,
 };
 use crate::error::{Error, Result};
 use crate::stop::StopToken;
@@ -274,15 +274,9 @@ impl<E: Engine> Claims<E> {
     }
 
     async fn release(&self, claims: &FxHashMap<u64, Claim>) -> Result<u64> {
-        let release = |claim| Completion {
-            claim,
-            outcome: Outcome::Release { delay: 0 },
-            // A released job is still live, and keeps its key.
-            unique: false,
-        };
-        let ends: Vec<_> = claims.values().map(|claim| release(claim.id())).collect();
+        let ends = Vec::from_iter(claims.values().map(Claim::id).map(Settlement::release));
         let engine = self.store.live()?;
-        let landed = engine.complete_claims(Scope::AutoCommit, &ends).await?;
+        let landed = engine.settle_claims(Scope::AutoCommit, &ends).await?;
         Ok(landed.iter().filter(|landed| **landed).count() as u64)
     }
 

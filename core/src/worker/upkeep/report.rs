@@ -26,7 +26,7 @@ pub(crate) struct Reports {
     pub(crate) reporter: Arc<Reporter>,
     /// Queue in the database.
     pub(crate) queue: Arc<str>,
-    pub(crate) output: Mutex<Option<Arc<[u8]>>>,
+    pub(crate) output: Mutex<Option<Vec<u8>>>,
 }
 
 /// The part that the attempts of a worker share.
@@ -64,7 +64,7 @@ impl<S> Attempt<S> {
     pub fn output<T: Serialize + ?Sized>(&self, value: &T) -> Result<()> {
         let reporter = &self.reports.reporter;
         let value = reporter.encode(value, reporter.output_limit)?;
-        *locked(&self.reports.output) = Some(value.into());
+        *locked(&self.reports.output) = Some(value);
         Ok(())
     }
 

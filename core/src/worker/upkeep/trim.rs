@@ -109,12 +109,7 @@ impl<E: Engine> TrimPart<E> {
         let Some(age) = self.opts.max_age_s else {
             return Ok(after);
         };
-        let now = self
-            .stream
-            .live()?
-            .read_schedules(Scope::AutoCommit, 0)
-            .await?
-            .now;
+        let now = self.stream.live()?.read_clock(Scope::AutoCommit).await?;
         let page = self
             .stream
             .read_page(after, MAX_PER_STEP, PAGE_BYTES)

@@ -1,0 +1,329 @@
+//! The exhaustive values of the engine interface, and their conversions.
+//!
+//! Engines create these types by literal, so none can get a field: a group travels in front of the headers, and one
+//! flag stands for all effects of an end. The library and its engines work with [`Enqueue`], [`KeyedEnqueue`] and
+//! [`Settlement`], and no other file knows how those are packed.
+
+use std::iter::zip;
+
+use super::{
+    Batch, Change, ClaimId, ClaimRequest, Enqueue, Enqueued, JobSettings, KeyedEnqueue, NewEvent,
+    OnConflict, Outcome, Queues, Results, RunAt, Scope, Settlement,
+};
+use crate::error::Result;
+
+/// A job to insert.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NewJob<'a> {
+    /// The queue.
+    pub queue: &'a str,
+    /// The encoded payload, stored as it is.
+    pub payload: &'a [u8],
+    /// Time at which the job is ready.
+    pub run_at: RunAt,
+    /// Priority; higher is claimed first.
+    pub priority: i64,
+    /// Seconds from the enqueue to the job's expiry; `None` is never.
+    pub expires: Option<i64>,
+    /// Settings that the job carries from its queue's options.
+    pub settings: JobSettings,
+    /// The encoded headers, if there are any, stored as they are. With policies, see [`NewJob::group_and_headers`].
+    pub headers: Option<&'a str>,
+}
+
+/// A job to insert unless its key is taken. A key is taken by a live job of the queue, and for a
+/// time after that job has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UniqueJob<'a> {
+    /// The job.
+    pub job: NewJob<'a>,
+    /// The key within the job's queue.
+    pub key: &'a str,
+    /// Policy if the key is taken.
+    pub on_conflict: OnConflict,
+    /// Seconds for which the key stays taken after the job has ended.
+    pub unique_for_s: i64,
+}
+
+/// The end of one claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Completion<'a> {
+    /// The claim to end.
+    pub claim: ClaimId<'a>,
+    /// The attempt's outcome.
+    pub outcome: Outcome<'a>,
+    /// `true` if the job has a unique key, which its end frees. With [`Queues::has_policies`], also if it has a group
+    /// or [`Job::has_policy`](super::Job::has_policy).
+    pub unique: bool,
+}
+
+/// One write of a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Write<'a> {
+    /// Inserts a job.
+    Insert(NewJob<'a>),
+    /// Appends an event.
+    Append(NewEvent<'a>),
+    /// Ends a claim.
+    Complete(Completion<'a>),
+    /// Claims jobs.
+    Claim(ClaimRequest<'a>),
+}
+
+impl Write<'_> {
+    /// Returns the operation's name for error messages.
+    ///
+    /// ```
+    /// # use alkstore::engine::{ClaimRequest, Write};
+    /// let request = ClaimRequest { queue: "mail", worker: "worker-1", limit: 1 };
+    /// assert_eq!(Write::Claim(request).operation(), "claiming");
+    /// ```
+    #[must_use]
+    pub fn operation(&self) -> &'static str {
+        match self {
+            Self::Insert(_) => "enqueueing",
+            Self::Append(_) => "publishing",
+            Self::Complete(_) => "ending a claim",
+            Self::Claim(_) => "claiming",
+        }
+    }
+}
+
+/// Separates the group of a new job from its headers. Neither a name nor JSON contains it.
+const SEPARATOR: char = '\0';
+
+/// The group of a new job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NewGroup<'a> {
+    /// Name of the group.
+    pub name: &'a str,
+    /// The job's [`Job::place`](super::Job::place).
+    pub place: Option<i64>,
+}
+
+impl<'a> NewGroup<'a> {
+    /// Creates the group of a job that is enqueued for the first time.
+    #[must_use]
+    pub fn new(name: &'a str) -> Self {
+        Self { name, place: None }
+    }
+
+    /// Returns the text for [`NewJob::headers`]. Engines create that type by literal, so it cannot get a field.
+    #[must_use]
+    pub fn before(self, headers: Option<String>) -> String {
+        let place = self
+            .place
+            .map(|place| place.to_string())
+            .unwrap_or_default();
+        let (name, headers) = (self.name, headers.unwrap_or_default());
+        format!("{SEPARATOR}{name}{SEPARATOR}{place}{SEPARATOR}{headers}")
+    }
+}
+
+impl<'a> NewJob<'a> {
+    /// Returns the job's group, and the headers to store. An engine with
+    /// [`has_policies`](Queues::has_policies) reads [`NewJob::headers`] only through this; others get no
+    /// groups.
+    #[must_use]
+    pub fn group_and_headers(&self) -> (Option<NewGroup<'a>>, Option<&'a str>) {
+        let Some(text) = self.headers.and_then(|text| text.strip_prefix(SEPARATOR)) else {
+            return (None, self.headers);
+        };
+        let mut parts = text.splitn(3, SEPARATOR);
+        let name = parts.next().unwrap_or_default();
+        let place = parts.next().and_then(|place| place.parse().ok());
+        (
+            Some(NewGroup { name, place }),
+            parts.next().filter(|headers| !headers.is_empty()),
+        )
+    }
+}
+
+/// The methods of [`Queues`] with exhaustive arguments, for an engine that overrides their counterparts. Each has the
+/// errors and the cancel safety of the method that it calls.
+///
+/// ```
+/// # use alkstore::engine::{Adapter, NewJob, Queues, Results, Scope};
+/// # async fn insert_jobs<E: Queues>(engine: &E, scope: Scope<'_, E::Conn>, jobs: &[NewJob<'_>]) -> alkstore::Result<Results<i64>> {
+/// Adapter(engine).insert_jobs(scope, jobs).await
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Adapter<'e, E>(pub &'e E);
+
+impl<E: Queues> Adapter<'_, E> {
+    /// Implements [`Queues::insert_jobs`] by [`Queues::enqueue_jobs`].
+    pub async fn insert_jobs(
+        self,
+        scope: Scope<'_, E::Conn>,
+        jobs: &[NewJob<'_>],
+    ) -> Result<Results<i64>> {
+        let jobs: Results<_> = jobs.iter().map(unpack).collect();
+        self.0.enqueue_jobs(scope, &jobs).await
+    }
+
+    /// Implements [`Queues::insert_unique`] by [`Queues::enqueue_keyed`].
+    pub async fn insert_unique(
+        self,
+        scope: Scope<'_, E::Conn>,
+        jobs: &[UniqueJob<'_>],
+    ) -> Result<Results<Enqueued>> {
+        let jobs = Vec::from_iter(jobs.iter().map(|unique| KeyedEnqueue {
+            job: unpack(&unique.job),
+            key: unique.key,
+            on_conflict: unique.on_conflict,
+            unique_for_s: unique.unique_for_s,
+        }));
+        self.0.enqueue_keyed(scope, &jobs).await
+    }
+
+    /// Implements [`Queues::ack_with_outputs`], or without outputs [`Queues::complete_claims`], by
+    /// [`Queues::settle_claims`].
+    pub async fn complete_claims(
+        self,
+        scope: Scope<'_, E::Conn>,
+        ends: &[Completion<'_>],
+        outputs: &[Option<&[u8]>],
+    ) -> Result<Results<bool>> {
+        let settlements = Results::from_iter(ends.iter().enumerate().map(|(n, end)| Settlement {
+            claim: end.claim,
+            outcome: end.outcome,
+            output: outputs.get(n).copied().flatten(),
+            has_effects: end.unique,
+        }));
+        self.0.settle_claims(scope, &settlements).await
+    }
+}
+
+fn unpack<'a>(job: &NewJob<'a>) -> Enqueue<'a> {
+    let (group, headers) = job.group_and_headers();
+    Enqueue {
+        run_at: job.run_at,
+        priority: job.priority,
+        expires: job.expires,
+        headers,
+        group: group.map(|group| group.name),
+        requeued_to: group.and_then(|group| group.place),
+        ..Enqueue::new(job.queue, job.payload, job.settings)
+    }
+}
+
+pub(super) async fn enqueue_jobs<E: Queues>(
+    engine: &E,
+    scope: Scope<'_, E::Conn>,
+    jobs: &[Enqueue<'_>],
+) -> Result<Results<i64>> {
+    let packed: Results<_> = jobs.iter().map(pack).collect();
+    let jobs = Results::from_iter(zip(jobs, &packed).map(|(job, packed)| new_job(job, packed)));
+    engine.insert_jobs(scope, &jobs).await
+}
+
+pub(super) async fn enqueue_keyed<E: Queues>(
+    engine: &E,
+    scope: Scope<'_, E::Conn>,
+    jobs: &[KeyedEnqueue<'_>],
+) -> Result<Results<Enqueued>> {
+    let packed: Results<_> = jobs.iter().map(|keyed| pack(&keyed.job)).collect();
+    let jobs = Results::from_iter(zip(jobs, &packed).map(|(keyed, packed)| UniqueJob {
+        job: new_job(&keyed.job, packed),
+        key: keyed.key,
+        on_conflict: keyed.on_conflict,
+        unique_for_s: keyed.unique_for_s,
+    }));
+    engine.insert_unique(scope, &jobs).await
+}
+
+pub(super) async fn settle_claims<E: Queues>(
+    engine: &E,
+    scope: Scope<'_, E::Conn>,
+    settlements: &[Settlement<'_>],
+) -> Result<Results<bool>> {
+    let ends: Results<_> = settlements.iter().map(completion).collect();
+    if settlements.iter().all(|end| end.output.is_none()) {
+        return engine.complete_claims(scope, &ends).await;
+    }
+    let outputs: Vec<_> = settlements.iter().map(|end| end.output).collect();
+    Box::pin(engine.ack_with_outputs(scope, &ends, &outputs)).await
+}
+
+impl Batch<'_> {
+    /// Selects the calls of the batch and returns their writes: the call that has waited longest, and
+    /// those of its lane whose writes `can_share` a batch with its first one.
+    ///
+    /// Calls that were dropped before are not part of the batch. If none is left, there are no writes
+    /// and nothing to do.
+    ///
+    /// ```
+    /// # use alkstore::engine::{Batch, BatchError, Written};
+    /// # async fn example(batch: &mut Batch<'_>) -> Result<Vec<Written>, BatchError> {
+    /// let writes = batch.begin(|_first, _write| true);
+    /// println!("{} writes share a commit", writes.len());
+    /// # Ok(Vec::new()) }
+    /// ```
+    pub fn begin(&mut self, can_share: impl Fn(&Write<'_>, &Write<'_>) -> bool) -> Vec<Write<'_>> {
+        self.calls.begin(&|first, other| {
+            first.with_write(|first| other.with_write(|other| can_share(first, other)))
+        });
+        let changes = self.calls.writes();
+        self.packed = changes.iter().map(Change::pack).collect();
+        zip(&changes, &self.packed)
+            .map(|(change, packed)| change.as_write(packed))
+            .collect()
+    }
+}
+
+impl<'a> Change<'a> {
+    /// Calls a function with this as a [`Write`].
+    #[inline]
+    pub(crate) fn with_write<T>(&self, call: impl FnOnce(&Write<'_>) -> T) -> T {
+        call(&self.as_write(&self.pack()))
+    }
+
+    #[inline]
+    fn pack(&self) -> Option<String> {
+        match self {
+            Self::Enqueue(job) => pack(job),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    fn as_write(&self, packed: &'a Option<String>) -> Write<'a> {
+        match self {
+            Self::Enqueue(job) => Write::Insert(new_job(job, packed)),
+            Self::Append(event) => Write::Append(*event),
+            Self::Settle(settlement) => Write::Complete(completion(settlement)),
+            Self::Claim(request) => Write::Claim(*request),
+        }
+    }
+}
+
+/// Returns the text for [`NewJob::headers`] if the job has a group.
+#[inline]
+fn pack(job: &Enqueue<'_>) -> Option<String> {
+    let (name, place) = (job.group?, job.requeued_to);
+    Some(NewGroup { name, place }.before(job.headers.map(str::to_owned)))
+}
+
+#[inline]
+fn new_job<'a>(job: &Enqueue<'a>, packed: &'a Option<String>) -> NewJob<'a> {
+    NewJob {
+        queue: job.queue,
+        payload: job.payload,
+        run_at: job.run_at,
+        priority: job.priority,
+        expires: job.expires,
+        settings: job.settings,
+        headers: packed.as_deref().or(job.headers),
+    }
+}
+
+#[inline]
+fn completion<'a>(settlement: &Settlement<'a>) -> Completion<'a> {
+    Completion {
+        claim: settlement.claim,
+        outcome: settlement.outcome,
+        unique: settlement.has_effects,
+    }
+}
