@@ -1,16 +1,17 @@
 //! The schema's name, and the statements on its tables.
 
+mod functions;
 mod inspect;
 mod migrate;
+mod migrations;
 mod reserve;
-mod revision;
 
 use alkstore::{Error, Result};
 
 use crate::statement::Statement;
 use crate::{lock, notify, old_snapshot, operate, queue, scheduler, sql, stream, transfer};
 
-pub(crate) use revision::{NEWEST, STAGED_EVENTS};
+pub(crate) use migrations::{NEWEST, STAGED_EVENTS};
 
 /// Length in bytes to which the server truncates names.
 pub(crate) const MAX_NAME: usize = 63;

@@ -11,40 +11,29 @@ use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior};
 pub(crate) use self::restore::restore_rows;
 use crate::error::SqlResult;
 
-/// Migrations, each with the version that it leads to.
+/// The migrations, numbered from 1. A released one never changes; `schema/current.sql` shows their result.
 ///
-/// The version is stored in a table of this crate: SQLite's `user_version` and `application_id`
+/// Each stores its number in a table of this crate: SQLite's `user_version` and `application_id`
 /// belong to the application.
-const MIGRATIONS: [(i64, &str); 4] = [
-    (1, include_str!("schema/v1.sql")),
-    // Databases of version 1 have these indexes or earlier ones.
-    (2, include_str!("schema/pending.sql")),
-    (2, include_str!("schema/v2.sql")),
-    (3, include_str!("schema/v3.sql")),
+const MIGRATIONS: &[&str] = &[
+    include_str!("schema/migrations/01_tables.sql"),
+    include_str!("schema/migrations/02_unique_jobs.sql"),
+    include_str!("schema/migrations/03_paused_queues.sql"),
+    include_str!("schema/migrations/04_consumers.sql"),
+    include_str!("schema/migrations/05_schedule_backoff.sql"),
+    include_str!("schema/migrations/06_lock_leases.sql"),
+    include_str!("schema/migrations/07_policies.sql"),
+    include_str!("schema/migrations/08_cron.sql"),
+    include_str!("schema/migrations/09_sql_producers.sql"),
+    include_str!("schema/migrations/10_activity.sql"),
 ];
 
-/// Additive migrations, numbered on from [`MIGRATIONS`]. In the body of a trigger, `{raise_version}`
-/// raises the schema's version to that number.
-const REVISIONS: &[&str] = &[
-    include_str!("schema/r4_consumers.sql"),
-    include_str!("schema/r5_schedule_backoff.sql"),
-    include_str!("schema/r6_lock_leases.sql"),
-    include_str!("schema/r7_policies.sql"),
-    include_str!("schema/r8_cron.sql"),
-    concat!(
-        include_str!("schema/r9_sql_producers.sql"),
-        include_str!("schema/r9_sql_checks.sql"),
-        include_str!("schema/r9_sql_unique.sql")
-    ),
-    include_str!("schema/r10_activity.sql"),
-];
-
-/// Version of a new database.
-const BASE: i64 = MIGRATIONS[MIGRATIONS.len() - 1].0;
+/// Version of a new database. The migrations after it are additive.
+const BASE: i64 = 3;
 
 /// Revision that this crate needs, and the greatest version that it opens.
 #[allow(clippy::cast_possible_wrap, reason = "the list is short")]
-pub(crate) const NEWEST: i64 = BASE + REVISIONS.len() as i64;
+pub(crate) const NEWEST: i64 = MIGRATIONS.len() as i64;
 
 /// State of a database's schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,41 +60,13 @@ pub(crate) fn read(connection: &Connection) -> SqlResult<Schema> {
     })
 }
 
-/// Returns the migrations, each with the statement that stores its version or revision.
 pub(crate) fn migrations() -> impl Iterator<Item = Migration> {
-    let revisions = (BASE + 1..).zip(REVISIONS);
-    versions().chain(revisions.map(|(number, sql)| revision(number, sql)))
-}
-
-fn revision(number: i64, sql: &str) -> Migration {
-    let raise = format!(
-        "UPDATE __alkstore_meta SET value = {number} WHERE key = 'schema_version' AND value < {number}"
-    );
-    let sql = sql.replace("{raise_version}", &raise);
-    let store = "INSERT OR REPLACE INTO __alkstore_meta (key, value)";
-    Migration::additive(
-        number,
-        format!("{sql}\n{store} VALUES ('schema_revision', {number});\n"),
-    )
-}
-
-fn versions() -> impl Iterator<Item = Migration> {
-    (1..=BASE).map(|version| {
-        let steps = MIGRATIONS.iter().filter(|(of, _)| *of == version);
-        let sql: String = steps.map(|(_, step)| *step).collect();
-        Migration::new(
-            version,
-            format!(
-                "{sql}
-CREATE TABLE IF NOT EXISTS __alkstore_meta (
-    key TEXT PRIMARY KEY, value INTEGER NOT NULL
-) WITHOUT ROWID;
-INSERT INTO __alkstore_meta (key, value) VALUES ('schema_version', {version})
-    ON CONFLICT (key) DO UPDATE SET value = excluded.value;
-"
-            ),
-        )
-    })
+    (1..)
+        .zip(MIGRATIONS)
+        .map(|(number, &sql)| match number > BASE {
+            true => Migration::additive(number, sql.into()),
+            false => Migration::new(number, sql.into()),
+        })
 }
 
 /// Migrates the schema in one transaction. Several processes can do this at once.

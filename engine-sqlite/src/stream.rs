@@ -16,7 +16,7 @@ use crate::step::let_others_write;
 #[cfg(test)]
 mod tests;
 
-// The place below the first event of the stream `?1`; `schema/v1.sql` describes places.
+// The place below the first event of the stream `?1`; `schema/migrations/01_tables.sql` describes places.
 macro_rules! base {
     () => {
         "(SELECT id << 40 FROM __alkstore_streams WHERE name = ?1)"

@@ -1,7 +1,7 @@
 //! The jobs that can be claimed, in the order of claims.
 //!
 //! Pending jobs are in separate indexes: those that were ready at their enqueue and delayed ones,
-//! each without and with an expiry (`schema/pending_indexes.sql`). The order of claims begins with
+//! each without and with an expiry. The order of claims begins with
 //! the priority. A scan in that order may pass many priorities without a ready job. After
 //! [`MAX_SCANNED`] of them, an index by time finds the ready jobs, which are then sorted.
 

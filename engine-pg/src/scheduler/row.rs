@@ -1,4 +1,4 @@
-//! Whole rows of schedules. Those of cron and paused schedules are masked, see `schema/r11_cron.sql`.
+//! Whole rows of schedules. Those of cron and paused schedules are masked, see `schema/migrations/11_cron.sql`.
 
 use alkstore::Result;
 use alkstore::engine::{CatchUp, JobSettings, ScheduleInfo};

@@ -5,8 +5,9 @@ use sqlx::postgres::PgRow;
 use sqlx::{AssertSqlSafe, PgConnection, Row as _};
 
 use super::Schema;
-use super::migrate::{MIGRATING, repair};
-use super::revision::{NEWEST, POLICIES, RESERVATIONS, SQL_PRODUCERS, STAGED_EVENTS};
+use super::functions::Functions;
+use super::migrate::MIGRATING;
+use super::migrations::NEWEST;
 use crate::error::failed;
 
 /// Oldest supported server.
@@ -41,7 +42,7 @@ const TOKEN_SEQUENCE: &str = "locks_token_seq";
 const SEQUENCES: [&str; 3] = ["jobs_id_seq", "streams_id_seq", TOKEN_SEQUENCE];
 
 /// State of a schema.
-#[derive(Debug, Clone)]
+#[derive(Debug, Default)]
 pub(super) struct Found {
     /// Last migration that was applied; 0 if there is no schema.
     pub(super) revision: i64,
@@ -49,8 +50,10 @@ pub(super) struct Found {
     pub(super) lacks_key: bool,
     /// The function that reserves ids exists, and is that of this schema.
     pub(super) can_reserve: bool,
-    /// SQL of the repairs that the schema needs.
-    pub(super) repairs: Vec<&'static str>,
+    /// The indexes or the lock tokens are those of the earliest releases.
+    pub(super) is_early: bool,
+    /// The functions that it is up to this role and this release to repair.
+    pub(super) functions: Functions,
 }
 
 /// A relation that has the name of one of the library's.
@@ -69,16 +72,7 @@ impl Schema {
         let fail = |error| failed(MIGRATING, error);
         let relations = self.relations(connection).await.map_err(fail)?;
         let Some(first) = relations.first() else {
-            return Ok(Found {
-                revision: 0,
-                lacks_key: false,
-                can_reserve: false,
-                repairs: vec![
-                    repair::PENDING_INDEXES,
-                    repair::LOCK_TOKENS,
-                    repair::UNIQUE_FUNCTIONS,
-                ],
-            });
+            return Ok(Found::default());
         };
         let exists = |name: &str| relations.iter().any(|relation| relation.name == name);
         let version_table = relations.iter().find(|table| table.name == VERSION_TABLE);
@@ -108,46 +102,24 @@ impl Schema {
         if let Some((_, name)) = LATER_RELATIONS.iter().find(is_foreign) {
             return Err(self.occupied(name));
         }
-        let has_tokens = exists(TOKEN_SEQUENCE);
-        let functions = self.functions(connection).await.map_err(fail)?;
-        let has = |name: &str| functions.iter().any(|function| function == name);
-        let lacks = |since: i64, names: &[&str]| {
-            version_table.owned && revision >= since && !names.iter().all(|name| has(name))
-        };
-        // Version 4 has changed the functions of version 2.
-        let lacks_functions = version < 4 || lacks(4, &["end_unique", "insert_unique"]);
-        let lacks_moves = lacks(STAGED_EVENTS, &["lock_stream", "move_staged"]);
-        let can_reserve = has("reserve_ids");
-        let [has_pending, has_lifetime] = OLD_PENDING_INDEXES.map(exists);
-        let repairs = [
-            (has_pending, repair::DROP_PENDING),
-            (has_lifetime, repair::DROP_LIFETIME),
-            (has_pending || has_lifetime, repair::PENDING_INDEXES),
-            (!has_tokens, repair::LOCK_TOKENS),
-            (lacks_functions, repair::UNIQUE_FUNCTIONS),
-            (lacks_moves, repair::STAGED_FUNCTIONS),
-            (
-                lacks(
-                    POLICIES,
-                    &["claim_gated", "open_groups", "insert_keyed", "end_key"],
+        let functions = self.compare_functions(connection).await.map_err(fail)?;
+        if version_table.owned && revision > NEWEST && !functions.missing.is_empty() {
+            return Err(Error::database(
+                "the schema lacks functions of a later release",
+                format!(
+                    "it has revision {revision}: open it once with the release that migrated it"
                 ),
-                repair::POLICY_FUNCTIONS,
-            ),
-            (
-                lacks(RESERVATIONS, &["reserve_ids"]),
-                repair::RESERVE_FUNCTION,
-            ),
-            (
-                lacks(SQL_PRODUCERS, &["enqueue", "append"]),
-                repair::PRODUCER_FUNCTIONS,
-            ),
-        ];
-        let needed = repairs.into_iter().filter(|(needed, _)| *needed);
+            ));
+        }
         Ok(Found {
             revision,
             lacks_key: version_table.owned && !version_table.has_key,
-            can_reserve,
-            repairs: needed.map(|(_, repair)| repair).collect(),
+            can_reserve: !functions.missing.contains(&"reserve_ids"),
+            is_early: OLD_PENDING_INDEXES.into_iter().any(exists) || !exists(TOKEN_SEQUENCE),
+            functions: match version_table.owned && revision == NEWEST {
+                true => functions,
+                false => Functions::default(),
+            },
         })
     }
 
@@ -174,16 +146,6 @@ impl Schema {
         let table = format!("{}.{VERSION_TABLE}", self.quoted());
         let revision = sqlx::query_scalar(text).persistent(false).bind(table);
         revision.fetch_optional(connection).await
-    }
-
-    /// Reads the names of the schema's functions, without those from when it had another name.
-    async fn functions(&self, connection: &mut PgConnection) -> sqlx::Result<Vec<String>> {
-        let text = "SELECT proname::text FROM pg_proc
-             WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1)
-                 AND strpos(prosrc, $2) > 0";
-        let names = sqlx::query_scalar(text).persistent(false).bind(&self.name);
-        let prefix = format!(" {}.", self.quoted());
-        names.bind(prefix).fetch_all(connection).await
     }
 
     /// Reads the relations of the schema that have names of the library's.

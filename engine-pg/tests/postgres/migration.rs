@@ -14,15 +14,7 @@ use crate::support::{assert_works, database, eventually, open, open_with, queue}
 
 /// Creates the schema `alkstore` in version 1.
 fn create_version_1(database: &Database<'_>) {
-    database.sql("CREATE SCHEMA alkstore");
-    for step in [
-        include_str!("../../src/schema/v1.sql"),
-        include_str!("../../src/schema/pending_indexes.sql"),
-        include_str!("../../src/schema/lock_tokens.sql"),
-    ] {
-        let step = step.replace("{schema}", "alkstore");
-        database.sql(&step.replace("{name}", "'alkstore'"));
-    }
+    database.sql(&PostgresOptions::new().migrations().unwrap()[0].sql);
 }
 
 /// Rows of every kind, as version 1 wrote them.
@@ -396,4 +388,59 @@ async fn a_migration_does_not_deadlock_with_a_business_transaction() {
         committed.unwrap();
         assert_works(&store).await;
     }
+}
+
+/// Another body of a function, as an earlier or a later release would leave it.
+const OTHER_BODY: &str = "CREATE OR REPLACE FUNCTION alkstore.require_policies() RETURNS boolean
+    LANGUAGE sql AS 'SELECT false FROM \"alkstore\".schema_version'";
+const IS_OWN_BODY: &str = "SELECT alkstore.require_policies()::int";
+
+#[tokio::test]
+async fn an_open_replaces_other_bodies_and_keeps_the_grants() {
+    let database = database();
+    let store = open(&database).await;
+    database.sql(OTHER_BODY);
+    database.sql("REVOKE ALL ON FUNCTION alkstore.require_policies FROM PUBLIC");
+    open_with(&database, PostgresOptions::new().migrate(Migrate::Check)).await;
+    assert_eq!(database.sql(IS_OWN_BODY), "0");
+
+    let mut tx = store.begin_tx().await.unwrap();
+    tx.enqueue_tx("work", EnqueueOpts::default().group("ada"), &1)
+        .await
+        .unwrap();
+    open(&database).await;
+    assert_eq!(database.sql(IS_OWN_BODY), "1");
+    let is_public =
+        "SELECT has_function_privilege('public', 'alkstore.require_policies()', 'EXECUTE')::int";
+    assert_eq!(database.sql(is_public), "0");
+    tx.commit().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_functions_of_a_later_revision_are_never_replaced() {
+    let database = database();
+    open(&database).await.close().await;
+    database.sql(OTHER_BODY);
+    database.sql("UPDATE alkstore.schema_version SET revision = 99");
+    assert_works(&open(&database).await).await;
+    assert_eq!(database.sql(IS_OWN_BODY), "0");
+
+    database.sql("DROP FUNCTION alkstore.end_key");
+    let error = PostgresOptions::new()
+        .open(&database.url())
+        .await
+        .unwrap_err();
+    assert!(format!("{error:#}").contains("revision 99"), "{error:#}");
+    assert_eq!(database.sql(IS_OWN_BODY), "0");
+}
+
+#[tokio::test]
+async fn users_of_the_jobs_may_use_the_tables_of_every_migration() {
+    let database = database();
+    create_version_1(&database);
+    database.sql("GRANT SELECT, INSERT ON ALL TABLES IN SCHEMA alkstore TO PUBLIC");
+    open(&database).await.close().await;
+    let others = "SELECT relname FROM pg_class WHERE relnamespace = 'alkstore'::regnamespace AND relkind = 'r'
+        AND (NOT has_table_privilege('public', oid, 'INSERT') OR has_table_privilege('public', oid, 'DELETE'))";
+    assert_eq!(database.sql(others), "");
 }

@@ -1,6 +1,6 @@
 //! Pending jobs that can be claimed, in the order of claims.
 //!
-//! `schema/pending.sql` has an index for each kind of pending job. Claims go by priority first, so
+//! The schema has an index for each kind of pending job. Claims go by priority first, so
 //! each priority has to be read to learn that none of its jobs is ready, and there may be as many
 //! priorities as jobs. If the first priorities have too few jobs, another index tells which jobs
 //! are ready at all, and these are sorted. Both ways are tried in turns with a growing bound, so

@@ -1,4 +1,4 @@
-//! Whole rows of schedules. Those of cron and paused schedules are masked, see `schema/r8_cron.sql`.
+//! Whole rows of schedules. Those of cron and paused schedules are masked, see `schema/migrations/08_cron.sql`.
 
 use alkstore::engine::{CatchUp, JobSettings, ScheduleInfo};
 

@@ -32,9 +32,7 @@ const ROWS: &str = "
     INSERT INTO __alkstore_locks VALUES (7, 'l', 'o', {now} + 1000);
     INSERT INTO __alkstore_schedules VALUES
         ('daily', '@every 1d', 86400, 5, 'q', 0, NULL, 3, 30, 5, NULL, x'31');
-    INSERT INTO __alkstore_topics VALUES (2, 'q', 5);
-    CREATE TABLE __alkstore_meta (key TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID;
-    INSERT INTO __alkstore_meta VALUES ('schema_version', 1);";
+    INSERT INTO __alkstore_topics VALUES (2, 'q', 5);";
 
 /// Creates a database of version 1 with these indexes of pending jobs.
 async fn create_version_1(files: &Files, indexes: &'static str) {
@@ -42,7 +40,7 @@ async fn create_version_1(files: &Files, indexes: &'static str) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.expect("a clock").as_secs().to_string();
     let rows = sqlx::AssertSqlSafe(ROWS.replace("{now}", &now));
-    let schema = include_str!("../../src/schema/v1.sql");
+    let schema = include_str!("../../src/schema/migrations/01_tables.sql");
     pool.execute(schema).await.expect("the schema");
     pool.execute(indexes).await.expect("the indexes");
     pool.execute(sqlx::raw_sql(rows)).await.expect("the rows");
@@ -53,7 +51,11 @@ async fn create_version_1(files: &Files, indexes: &'static str) {
 async fn a_database_of_version_1_is_migrated_with_all_of_its_data() {
     let earlier = "CREATE INDEX __alkstore_jobs_pending
          ON __alkstore_jobs (queue, priority DESC, run_at, id) WHERE claim_expires_at IS NULL";
-    for indexes in [earlier, include_str!("../../src/schema/pending.sql")] {
+    let second = include_str!("../../src/schema/migrations/02_unique_jobs.sql");
+    let (later, _) = second
+        .split_once("ALTER TABLE")
+        .expect("the indexes come first");
+    for indexes in [earlier, later] {
         let files = Files::new();
         create_version_1(&files, indexes).await;
         files.open().await.close().await;

@@ -1,0 +1,74 @@
+//! The functions of `functions.sql`, and their repair.
+//!
+//! Functions contain the name of their schema, which may change, and a copy of the tables may lack them. An earlier
+//! release that mends either puts its own back. So an open compares the bodies.
+
+use std::sync::LazyLock;
+
+use alkstore::engine::Topic;
+use sqlx::PgConnection;
+
+use super::Schema;
+use super::migrations::early_functions;
+use super::reserve::RESERVED_IDS;
+use crate::notify::{HAS_ROOM, NO_SENDER, encode};
+use crate::queue::complete_functions;
+use crate::queue::watermark::TOOK_LONG;
+use crate::sql::literal;
+
+const CREATE: &str = "CREATE OR REPLACE FUNCTION {schema}.";
+
+/// All functions with their triggers and grants, in the form of a migration.
+pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
+    let wake = |topic| literal(&encode(NO_SENDER, topic));
+    let functions = complete_functions(include_str!("functions.sql"))
+        .replace("{reserved_ids}", &RESERVED_IDS.to_string())
+        .replace("{took_long}", TOOK_LONG)
+        .replace("{has_room}", HAS_ROOM)
+        .replace("{queue_wake}", &wake(Topic::queue("")))
+        .replace("{stream_wake}", &wake(Topic::stream("")));
+    functions + early_functions()
+});
+
+/// The functions of a database that are not those of this release.
+#[derive(Debug, Default)]
+pub(super) struct Functions {
+    /// Names of those that are missing, or are from when the schema had another name.
+    pub(super) missing: Vec<&'static str>,
+    /// Statements that replace those with other bodies. They leave tables and grants alone.
+    pub(super) replacements: String,
+}
+
+impl Schema {
+    pub(super) async fn compare_functions(
+        &self,
+        connection: &mut PgConnection,
+    ) -> sqlx::Result<Functions> {
+        let (mut names, mut bodies, mut statements) = (Vec::new(), Vec::new(), Vec::new());
+        for function in FUNCTIONS.split(CREATE).skip(1) {
+            let mut parts = function.split("{quote}");
+            let [head, body] = [(); 2].map(|()| parts.next().unwrap_or_default());
+            names.extend(head.split('(').next());
+            bodies.push(self.text(body));
+            statements.push([CREATE, head, "{quote}", body, "{quote};"].concat());
+        }
+        // The application may have functions of the same names.
+        let text = "SELECT (
+                SELECT bool_or(prosrc = body) FROM pg_proc
+                WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = $3) AND proname = name::name
+                    AND (strpos(prosrc, $4) > 0 OR strpos(body, $4) = 0)
+            ) FROM unnest($1, $2) WITH ORDINALITY AS given (name, body, ordinal) ORDER BY ordinal";
+        let query = sqlx::query_scalar(text).bind(&names).bind(bodies);
+        let query = query.bind(&self.name).bind(format!(" {}.", self.quoted()));
+        let are_same: Vec<Option<bool>> = query.persistent(false).fetch_all(connection).await?;
+        let mut functions = Functions::default();
+        for ((name, statement), is_same) in names.into_iter().zip(statements).zip(are_same) {
+            match is_same {
+                None => functions.missing.push(name),
+                Some(false) => functions.replacements += &statement,
+                Some(true) => {}
+            }
+        }
+        Ok(functions)
+    }
+}

@@ -1,0 +1,877 @@
+-- The functions of the newest revision. The migrations create the same ones, which a test checks: to change a
+-- function, or a part that it shares with the engine's statements, add a migration with its new text.
+
+-- The functions of unique jobs. In READ COMMITTED each of their statements sees the latest commits. They
+-- run with the rights of the caller. Releases before groups call those of migration 4 instead.
+
+-- Ends the key of a job that the caller has deleted from the live jobs. Returns whether the key's next
+-- run has become a live job.
+CREATE OR REPLACE FUNCTION {schema}.end_key(now bigint, queue text, key text, job bigint)
+RETURNS boolean LANGUAGE plpgsql AS {quote}
+#variable_conflict use_column
+DECLARE
+    next_job bigint;
+    next_run_at bigint;
+    next_group text;
+    next_place bigint;
+BEGIN
+    DELETE FROM {schema}.unique_keys
+    WHERE queue = end_key.queue AND key = end_key.key AND job = end_key.job
+        AND free_at IS NULL AND unique_for_s = 0 AND NOT runs_again;
+    IF FOUND THEN
+        RETURN false;
+    END IF;
+    UPDATE {schema}.unique_keys
+    SET free_at = now + least(unique_for_s, 9223372036854775807 - greatest(now, 0))
+    WHERE queue = end_key.queue AND key = end_key.key AND job = end_key.job
+        AND free_at IS NULL AND NOT runs_again;
+    IF FOUND THEN
+        RETURN false;
+    END IF;
+    UPDATE {schema}.unique_keys SET job = DEFAULT, runs_again = false
+    WHERE queue = end_key.queue AND key = end_key.key AND job = end_key.job AND runs_again
+    RETURNING job INTO next_job;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    WITH run AS (
+        DELETE FROM {schema}.next_runs
+        WHERE queue = end_key.queue AND key = end_key.key
+        RETURNING *
+    )
+    INSERT INTO {schema}.jobs (id, unique_key, queue, payload, priority, run_at, created_at,
+        expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
+        dead_letter_retention_s, headers)
+    OVERRIDING SYSTEM VALUE
+    SELECT next_job, key, queue, payload, priority, run_at, created_at,
+        expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
+        dead_letter_retention_s, headers
+    FROM run
+    RETURNING run_at, (SELECT group_key FROM run), (SELECT place FROM run) INTO next_run_at, next_group, next_place;
+    IF next_group IS NOT NULL THEN
+        PERFORM {schema}.join_group(next_job, next_group, next_place);
+    END IF;
+    IF next_run_at < now THEN
+        PERFORM nextval({late_jobs});
+    END IF;
+    RETURN true;
+END
+{quote};
+
+-- Inserts a job unless its key is taken. Returns the job of the key, what happened, and whether the
+-- queue has a job that its receivers must be woken for.
+--
+-- The policy `hold` keeps a job, and also locks it while it is pending. So it is claimed after the commit
+-- of the caller's transaction, and its handler sees the changes.
+CREATE OR REPLACE FUNCTION {schema}.insert_keyed(
+    now bigint, policy text, queue text, key text, unique_for_s bigint, payload bytea, run_at bigint,
+    priority bigint, expires_at bigint, visibility_timeout_s bigint, max_attempts bigint,
+    backoff_base_s bigint, dead_letter_retention_s bigint, backoff_max_s bigint, headers text,
+    new_group text, new_place bigint,
+    OUT id bigint, OUT outcome text, OUT wakes boolean
+) LANGUAGE plpgsql AS {quote}
+#variable_conflict use_column
+DECLARE
+    taken {schema}.unique_keys;
+    live record;
+BEGIN
+    wakes := false;
+    -- Before an id is drawn: a claim counts on it that writers of jobs hold this lock.
+    LOCK TABLE {schema}.jobs IN ROW EXCLUSIVE MODE;
+    -- Each further round follows a change by another transaction.
+    LOOP
+        SELECT * INTO taken FROM {schema}.unique_keys
+        WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
+        IF taken.job IS NULL OR taken.free_at <= now THEN
+            IF taken.free_at <= now THEN
+                DELETE FROM {schema}.unique_keys
+                WHERE queue = insert_keyed.queue AND key = insert_keyed.key AND free_at <= now;
+            END IF;
+            -- Waits for a transaction that has inserted the key.
+            INSERT INTO {schema}.unique_keys (queue, key, unique_for_s)
+            VALUES (queue, key, unique_for_s)
+            ON CONFLICT DO NOTHING RETURNING job INTO id;
+            CONTINUE WHEN NOT FOUND;
+            INSERT INTO {schema}.jobs (id, unique_key, queue, payload, priority, run_at, created_at,
+                expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
+                dead_letter_retention_s, headers)
+            OVERRIDING SYSTEM VALUE
+            VALUES (id, key, queue, payload, priority, run_at, now,
+                expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
+                dead_letter_retention_s, headers);
+            IF run_at < now OR expires_at <= now OR {took_long} THEN
+                PERFORM nextval({late_jobs});
+            END IF;
+            IF new_group IS NOT NULL THEN
+                PERFORM {schema}.join_group(id, new_group, new_place);
+            END IF;
+            outcome := 'new';
+            wakes := true;
+            RETURN;
+        END IF;
+
+        id := taken.job;
+        outcome := 'kept';
+        IF taken.free_at > now THEN
+            RETURN;
+        END IF;
+        SELECT group_key, {is_unclaimed} AS is_pending, expires_at <= now AS has_expired INTO live
+        FROM {schema}.jobs WHERE id = taken.job;
+        IF NOT FOUND THEN
+            -- It has just ended, or was ended by a release that knows no keys.
+            wakes := {schema}.end_key(now, queue, key, taken.job) OR wakes;
+            CONTINUE;
+        END IF;
+        IF live.has_expired THEN
+            WITH expired AS (
+                DELETE FROM {schema}.jobs WHERE id = taken.job AND expires_at <= now
+                RETURNING *, {schema}.end_gated(now, jobs, false)
+            )
+            INSERT INTO {schema}.dead_jobs (id, unique_key, queue, payload, priority, run_at,
+                created_at, expires_at, attempts, released, max_attempts, worker_id, claimed_at,
+                visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers,
+                last_error, group_key, place, died_at, purge_at)
+            SELECT id, unique_key, queue, payload, priority, run_at,
+                created_at, expires_at, attempts, released, max_attempts, worker_id, claimed_at,
+                visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers,
+                'expired', group_key, place, now, CASE WHEN dead_letter_retention_s IS NOT NULL THEN
+                    now + least(dead_letter_retention_s, 9223372036854775807 - greatest(now, 0)) END
+            FROM expired;
+            IF FOUND THEN
+                wakes := {schema}.end_key(now, queue, key, taken.job) OR wakes;
+            END IF;
+            CONTINUE;
+        END IF;
+
+        IF live.is_pending AND policy IN ('replace', 'run_again') THEN
+            UPDATE {schema}.jobs
+            SET payload = insert_keyed.payload, priority = insert_keyed.priority,
+                run_at = insert_keyed.run_at, created_at = now,
+                expires_at = insert_keyed.expires_at, max_attempts = insert_keyed.max_attempts,
+                visibility_timeout_s = insert_keyed.visibility_timeout_s,
+                backoff_base_s = insert_keyed.backoff_base_s,
+                backoff_max_s = insert_keyed.backoff_max_s,
+                dead_letter_retention_s = insert_keyed.dead_letter_retention_s,
+                headers = insert_keyed.headers,
+                attempts = 0, released = released + attempts, last_error = NULL,
+                claimed_at = NULL,
+                claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL, progress = NULL,
+                place = CASE group_key WHEN new_group THEN coalesce(place, id) END
+            WHERE id = taken.job AND {is_unclaimed} AND group_key IS NOT DISTINCT FROM live.group_key;
+            CONTINUE WHEN NOT FOUND;
+            IF live.group_key IS NOT NULL THEN
+                INSERT INTO {schema}.group_checks VALUES (queue, live.group_key, {at_once}, now);
+            END IF;
+            IF new_group IS NOT NULL THEN
+                PERFORM {schema}.join_group(id, new_group, NULL);
+            END IF;
+            UPDATE {schema}.unique_keys
+            SET unique_for_s = insert_keyed.unique_for_s, runs_again = false
+            WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
+            DELETE FROM {schema}.next_runs
+            WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
+            outcome := 'replaced';
+            wakes := true;
+        ELSIF live.is_pending AND policy = 'hold' THEN
+            PERFORM FROM {schema}.jobs WHERE id = taken.job AND {is_unclaimed} FOR SHARE;
+            CONTINUE WHEN NOT FOUND;
+            wakes := true;
+        ELSIF policy = 'run_again' THEN
+            -- The job cannot end before the commit, but its claim can be extended.
+            PERFORM FROM {schema}.jobs WHERE id = taken.job AND NOT {is_unclaimed} FOR KEY SHARE;
+            CONTINUE WHEN NOT FOUND;
+            UPDATE {schema}.unique_keys
+            SET unique_for_s = insert_keyed.unique_for_s, runs_again = true
+            WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
+            DELETE FROM {schema}.next_runs
+            WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
+            INSERT INTO {schema}.next_runs (group_key, place, queue, key, payload, priority, run_at, created_at,
+                expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
+                dead_letter_retention_s, headers)
+            VALUES (new_group, CASE WHEN new_group IS NOT NULL THEN nextval({job_ids}) END,
+                queue, key, payload, priority, run_at, now,
+                expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
+                dead_letter_retention_s, headers);
+            outcome := 'will_run_again';
+        END IF;
+        RETURN;
+    END LOOP;
+END
+{quote};
+
+-- The default rights of the database may exclude other roles.
+GRANT EXECUTE ON FUNCTION {schema}.end_key, {schema}.insert_keyed TO PUBLIC;
+
+-- The functions of groups. Each change to a group inserts a check in its own transaction. A claim deletes the
+-- checks that it sees, and reads their groups in a later statement, so it misses no change.
+
+-- Raises the version for the first grouped or done job. A check without a queue has a deferred trigger do it, so
+-- that the row of the version is locked only during the commit.
+CREATE OR REPLACE FUNCTION {schema}.require_policies() RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    IF EXISTS (SELECT FROM {schema}.schema_version WHERE version < 10) THEN
+        INSERT INTO {schema}.group_checks VALUES ('', gen_random_uuid(), 0, 0);
+    END IF;
+    RETURN true;
+END
+{quote};
+CREATE OR REPLACE FUNCTION {schema}.raise_for_groups() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
+BEGIN
+    UPDATE {schema}.schema_version SET version = 10 WHERE version < 10;
+    DELETE FROM {schema}.group_checks WHERE queue = '' AND group_key = new.group_key;
+    RETURN NULL;
+END
+{quote};
+REVOKE ALL ON FUNCTION {schema}.raise_for_groups() FROM PUBLIC;
+DO {quote}
+BEGIN
+    CREATE CONSTRAINT TRIGGER first_group AFTER INSERT ON {schema}.group_checks INITIALLY DEFERRED
+        FOR EACH ROW WHEN (new.queue = '') EXECUTE FUNCTION {schema}.raise_for_groups();
+EXCEPTION WHEN duplicate_object THEN
+    NULL;
+END
+{quote};
+
+-- Makes a stored job wait in a group.
+CREATE OR REPLACE FUNCTION {schema}.join_group(job bigint, name text, first_id bigint)
+RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS {quote}
+BEGIN
+    WITH parked AS (
+        UPDATE {schema}.jobs SET group_key = name, place = coalesce(first_id, place),
+            claim_expires_at = {waiting}, turn = NULL, joins_at = {joins_at}
+        WHERE id = job RETURNING queue, group_key, joins_at, greatest(run_at, created_at)
+    )
+    INSERT INTO {schema}.group_checks SELECT * FROM parked WHERE {schema}.require_policies();
+END
+{quote};
+
+-- Opens jobs in the groups whose checks are due, oldest first. The caller holds the lock of the queue. A round
+-- has up to 128 groups, and opens up to 128 jobs of each.
+CREATE OR REPLACE FUNCTION {schema}.open_groups(
+    now bigint, of_queue text, most bigint, holds boolean, wanted bigint
+) RETURNS void LANGUAGE plpgsql AS {quote}
+DECLARE
+    due text[];
+    blocked text[] := '{}';
+    opened bigint;
+BEGIN
+    FOR round IN 1..40 LOOP
+        due := ARRAY(
+            SELECT group_key FROM {schema}.group_checks
+            WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0) AND due_at <= now
+            ORDER BY due_at, since LIMIT 128
+        );
+        EXIT WHEN due = '{}';
+        DELETE FROM {schema}.group_checks WHERE ctid = ANY (ARRAY(
+            SELECT found.ctid FROM (SELECT DISTINCT unnest(due) AS name) AS names CROSS JOIN LATERAL (
+                SELECT ctid FROM {schema}.group_checks
+                WHERE queue = of_queue AND group_key = name AND due_at <= now ORDER BY due_at, id OFFSET 0
+            ) AS found
+        ));
+        WITH rooms AS MATERIALIZED (
+            SELECT name, CASE
+                WHEN holds AND (
+                    SELECT true FROM {schema}.dead_jobs
+                    WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0)
+                        AND group_key = name AND queue IS NOT DISTINCT FROM of_queue LIMIT 1
+                ) THEN 0
+                WHEN most IS NULL THEN 128
+                ELSE least(128, greatest(0, most - (
+                    SELECT count(*) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
+                )))
+            END AS room
+            FROM (SELECT DISTINCT unnest(due) AS name) AS names
+        ), next AS MATERIALIZED (
+            SELECT name, first.* FROM rooms CROSS JOIN LATERAL (
+                SELECT id, place, joins_at, row_number() OVER (ORDER BY joins_at > now, joined_at, place) AS nth
+                FROM (
+                    -- Jobs that were not delayed keep their order even if the clock was set back. A requeued job
+                    -- has joined before all delayed ones.
+                    (SELECT id, coalesce(place, id) AS place, joins_at,
+                        max(CASE WHEN place IS NULL THEN created_at ELSE joins_at END)
+                            OVER (ORDER BY coalesce(place, id) ROWS UNBOUNDED PRECEDING) AS joined_at
+                    FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {at_once}
+                    ORDER BY 2 LIMIT room)
+                    UNION ALL
+                    (SELECT id, coalesce(place, id), joins_at, joins_at
+                    FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at > {at_once}
+                    ORDER BY 3, 2 LIMIT room)
+                ) AS lines
+            ) AS first
+            WHERE nth <= room
+        ), locked AS MATERIALIZED (
+            -- A job that a transaction is changing is neither waited for nor overtaken.
+            SELECT *, bool_and((
+                SELECT (jobs.group_key, jobs.joins_at) = (name, next.joins_at) FROM {schema}.jobs
+                WHERE jobs.id = next.id FOR NO KEY UPDATE SKIP LOCKED
+            ) IS TRUE) OVER (PARTITION BY name ORDER BY nth) AS is_free
+            FROM next WHERE joins_at <= now
+        ), turns AS MATERIALIZED (
+            -- The first jobs of all groups come before the second ones.
+            SELECT id AS job, nextval({job_ids}) AS number FROM locked WHERE is_free ORDER BY nth, place
+        ), updated AS (
+            UPDATE {schema}.jobs SET claim_expires_at = {opened}, joins_at = NULL, opened_at = now,
+                turn = ((SELECT jsonb_object_agg(job, number) FROM turns) -> id::text)::bigint
+            WHERE id = ANY (ARRAY(SELECT job FROM turns))
+        ), later AS (
+            -- A clock that was ahead may have used up the check of a delayed job.
+            INSERT INTO {schema}.group_checks
+            SELECT of_queue, name, joins_at, greatest(joins_at, now) FROM next
+            WHERE (joins_at > now OR nth = 128 AND id IN (SELECT job FROM turns)) AND (
+                SELECT true FROM {schema}.group_checks
+                WHERE queue = of_queue AND group_key = name AND due_at = joins_at ORDER BY id LIMIT 1
+            ) IS NULL
+        )
+        SELECT count(*) FILTER (WHERE is_free), blocked || array_agg(DISTINCT name) FILTER (WHERE NOT is_free)
+        INTO opened, blocked FROM locked;
+        wanted := wanted - opened;
+        EXIT WHEN wanted <= -128 OR greatest(cardinality(due), opened) < 128;
+    END LOOP;
+    IF blocked <> '{}' THEN
+        INSERT INTO {schema}.group_checks SELECT of_queue, unnest(blocked), {at_once}, now;
+    END IF;
+END
+{quote};
+
+-- Has a group checked that a dead job may have held up.
+CREATE OR REPLACE FUNCTION {schema}.free_group() RETURNS trigger LANGUAGE plpgsql AS {quote}
+BEGIN
+    INSERT INTO {schema}.group_checks
+    VALUES (old.queue, old.group_key, {at_once}, floor(date_part('epoch', clock_timestamp())));
+    RETURN NULL;
+END
+{quote};
+CREATE OR REPLACE TRIGGER grouped_dead_job_gone AFTER DELETE ON {schema}.dead_jobs
+    FOR EACH ROW WHEN (old.group_key IS NOT NULL) EXECUTE FUNCTION {schema}.free_group();
+
+GRANT EXECUTE ON FUNCTION {schema}.require_policies(), {schema}.join_group(bigint, text, bigint),
+    {schema}.open_groups(bigint, text, bigint, boolean, bigint) TO PUBLIC;
+
+-- The functions of policies. The claims of a gated queue take turns under an advisory lock, and in READ
+-- COMMITTED each statement after it sees all earlier claims.
+
+-- Stores a policy, or deletes it if it has no rule.
+CREATE OR REPLACE FUNCTION {schema}.set_queue_policy(now bigint, given {schema}.policies)
+RETURNS boolean LANGUAGE plpgsql AS {quote}
+DECLARE
+    stored {schema}.policies;
+BEGIN
+    PERFORM pg_advisory_xact_lock(hashtextextended({name} || ' queue ' || given.queue, 0));
+    DELETE FROM {schema}.policies WHERE queue = given.queue RETURNING * INTO stored;
+    given.next_claim_us := coalesce(stored.next_claim_us, 0);
+    INSERT INTO {schema}.policies SELECT given.*
+    WHERE num_nonnulls(given.keep_done_s, given.claim_limit, given.rate, given.group_limit) > 0;
+    IF (given.group_limit, given.hold_on_dead) IS DISTINCT FROM (stored.group_limit, stored.hold_on_dead IS TRUE) THEN
+        -- The next claims decide again about all jobs that no claim has taken.
+        UPDATE {schema}.jobs SET claim_expires_at = {waiting}, turn = NULL, joins_at = {joins_at}
+        WHERE queue = given.queue AND turn IS NOT NULL;
+        INSERT INTO {schema}.group_checks SELECT DISTINCT queue, group_key, {at_once}, now FROM {schema}.jobs
+        WHERE queue = given.queue AND group_key IS NOT NULL;
+    END IF;
+    RETURN true;
+END
+{quote};
+
+-- Follows the deletion of a live job that has a group or a policy. Returns whether its queue must be woken.
+CREATE OR REPLACE FUNCTION {schema}.end_gated(now bigint, job {schema}.jobs, is_done boolean)
+RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    IF job.group_key IS NOT NULL THEN
+        INSERT INTO {schema}.group_checks VALUES (job.queue, job.group_key, {at_once}, now);
+    END IF;
+    IF is_done THEN
+        INSERT INTO {schema}.done_jobs ({kept}, last_error, done_at, kept_until)
+        SELECT {kept}, last_error, now, now + least(keep_done_s, 9223372036854775807 - greatest(now, 0))
+        FROM (SELECT job.*) AS done JOIN {schema}.policies USING (queue) WHERE keep_done_s IS NOT NULL;
+    END IF;
+    RETURN true;
+END
+{quote};
+
+-- Claims jobs within the queue's policy, grouped ones included, and returns them in the order of claims. The
+-- workers share them by the running totals of their limits.
+--
+-- It claims nothing, and returns the next step in a row without a job, if the queue is not gated (1), or if
+-- lapsed claims or expired jobs must be ended first (2). Steps up to `done` are not returned.
+CREATE OR REPLACE FUNCTION {schema}.claim_gated(
+    clock_offset bigint, of_queue text, workers text[], totals bigint[], done int
+) RETURNS TABLE (job {schema}.jobs, step int, has_policy boolean, is_limited boolean) LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET lock_timeout = '100ms' AS {quote}
+DECLARE
+    policy {schema}.policies;
+    state record;
+    now bigint;
+    now_us numeric;
+    first_us numeric;
+    allowed bigint := least(totals[cardinality(totals)], 1000000);
+    reach bigint;
+    others bigint[];
+    picked bigint[] := '{}';
+BEGIN
+    PERFORM pg_advisory_xact_lock(hashtextextended({name} || ' queue ' || of_queue, 0));
+    now_us := (extract(epoch FROM clock_timestamp()) + clock_offset) * 1000000;
+    now := div(now_us, 1000000);
+    SELECT * INTO policy FROM {schema}.policies WHERE queue = of_queue;
+    has_policy := FOUND;
+    is_limited := coalesce(policy.claim_limit, policy.rate) IS NOT NULL;
+    IF NOT is_limited AND policy.group_limit IS NULL AND done < 1 THEN
+        IF NOT ({has_groups}) THEN
+            step := 1;
+            RETURN NEXT;
+            RETURN;
+        END IF;
+    END IF;
+    SELECT EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = of_queue) AS is_paused,
+        EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND claim_expires_at < now)
+            OR EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND expires_at <= now) AS is_overdue,
+        {has_others} AS has_others
+    INTO state;
+    IF state.is_paused THEN
+        RETURN;
+    ELSIF state.is_overdue AND done < 2 THEN
+        step := 2;
+        RETURN NEXT;
+        RETURN;
+    END IF;
+
+    IF policy.claim_limit IS NOT NULL THEN
+        allowed := least(allowed, greatest(0, policy.claim_limit - {claims}));
+    END IF;
+    IF policy.rate IS NOT NULL THEN
+        -- The steps of `Pace` in the library.
+        first_us := now_us - policy.credit_us;
+        IF first_us - policy.next_claim_us <= 5 * policy.tolerance_us THEN
+            first_us := first_us - policy.tolerance_us;
+        END IF;
+        first_us := least(greatest(first_us, policy.next_claim_us), now_us + policy.interval_us);
+        allowed := least(allowed, div(now_us - first_us + policy.interval_us, policy.interval_us));
+    END IF;
+    PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
+
+    -- Each further round looks past jobs that transactions have locked.
+    reach := allowed + 2;
+    WHILE cardinality(picked) < allowed AND reach < 8 * allowed + 100000 LOOP
+        IF state.has_others THEN
+            others := ARRAY(WITH RECURSIVE {candidates} SELECT id FROM candidates LIMIT reach);
+        ELSE
+            others := ARRAY(SELECT id FROM {ready} ORDER BY priority DESC, run_at, id LIMIT reach);
+        END IF;
+        picked := ARRAY(
+            SELECT merged.id FROM (
+                SELECT id, priority, run_at, 0 AS turn FROM {schema}.jobs WHERE id = ANY (others)
+                UNION ALL
+                (SELECT id, priority, opened_at, turn FROM {schema}.jobs
+                WHERE queue = of_queue AND turn IS NOT NULL ORDER BY priority DESC, turn LIMIT reach)
+                ORDER BY priority DESC, run_at, turn, id
+            ) AS merged CROSS JOIN LATERAL (
+                SELECT FROM {schema}.jobs
+                WHERE jobs.id = merged.id AND queue = of_queue AND (expires_at IS NULL OR expires_at > now)
+                    AND coalesce(claim_expires_at = {opened}, {is_ready})
+                FOR NO KEY UPDATE SKIP LOCKED
+            ) AS locked
+            LIMIT allowed
+        );
+        IF cardinality(picked) < allowed AND cardinality(others) < reach THEN
+            EXIT WHEN NOT EXISTS (SELECT FROM {schema}.jobs WHERE queue = of_queue AND turn IS NOT NULL OFFSET reach);
+        END IF;
+        reach := 8 * reach;
+    END LOOP;
+    IF picked <> '{}' THEN
+        RETURN QUERY WITH positions AS MATERIALIZED (
+            SELECT jsonb_object_agg(id, nth - 1) AS of_id FROM unnest(picked) WITH ORDINALITY AS pick (id, nth)
+        ), claimed AS (
+            UPDATE {schema}.jobs SET attempts = attempts + 1, turn = NULL, claimed_at = now,
+                claim_expires_at = now + least(visibility_timeout_s, 9223372036854775807 - greatest(now, 0)),
+                worker_id = workers[1 + width_bucket(((SELECT of_id FROM positions) -> id::text)::bigint, totals)]
+            WHERE id = ANY (picked) RETURNING jobs, id
+        )
+        SELECT jobs, 0, has_policy, is_limited FROM claimed
+        ORDER BY ((SELECT of_id FROM positions) -> id::text)::bigint;
+    END IF;
+    IF first_us IS NOT NULL AND (picked <> '{}' OR first_us < policy.next_claim_us) THEN
+        UPDATE {schema}.policies SET next_claim_us = first_us + cardinality(picked)::numeric * interval_us
+        WHERE queue = of_queue;
+    END IF;
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.set_queue_policy, {schema}.end_gated, {schema}.claim_gated TO PUBLIC;
+
+-- The library's rules for arguments, for callers of `enqueue` and `append`.
+
+CREATE OR REPLACE FUNCTION {schema}.refuse_argument(argument text, reason text) RETURNS void
+LANGUAGE plpgsql AS {quote}
+BEGIN
+    RAISE invalid_parameter_value USING MESSAGE = format('alkstore: %s must %s', argument, reason);
+END
+{quote};
+
+CREATE OR REPLACE FUNCTION {schema}.check_name_argument(argument text, given text) RETURNS void
+LANGUAGE plpgsql AS {quote}
+BEGIN
+    IF octet_length(given) > 255 THEN
+        PERFORM {schema}.refuse_argument(argument, 'have at most 255 bytes');
+    -- The white space of Unicode as bytes, which depend on neither locale nor encoding.
+    ELSIF given IS NULL OR encode(convert_to(given, 'UTF8'), 'hex')
+        ~ '^(0[9abcd]|20|c285|c2a0|e19a80|e2808[0-9a]|e280a[89f]|e2819f|e38080)*$'
+    THEN
+        PERFORM {schema}.refuse_argument(argument, 'not be null, empty or blank');
+    ELSIF argument IN ('queue', 'stream') AND starts_with(given, '__alkstore_') THEN
+        PERFORM {schema}.refuse_argument(argument, 'not begin with __alkstore_');
+    END IF;
+END
+{quote};
+
+-- Returns headers as the library stores them: sorted, without spaces, and null if there are none.
+CREATE OR REPLACE FUNCTION {schema}.headers_argument(headers jsonb) RETURNS text
+LANGUAGE plpgsql STRICT AS {quote}
+DECLARE
+    encoded text;
+BEGIN
+    IF jsonb_typeof(headers) <> 'object' OR headers @? 'strict $.* ? (@.type() != "string")' THEN
+        PERFORM {schema}.refuse_argument('headers', 'be a JSON object of strings');
+    END IF;
+    SELECT '{' || string_agg(to_json(key)::text || ':' || value::text, ',' ORDER BY key COLLATE "C") || '}'
+    INTO encoded FROM jsonb_each(headers);
+    IF octet_length(convert_to(encoded, 'UTF8')) > 16384 THEN
+        PERFORM {schema}.refuse_argument('headers', 'have at most 16384 bytes as JSON');
+    END IF;
+    RETURN encoded;
+END
+{quote};
+
+-- Enqueue and append for any client. Both have the rights of their owner, so a producer needs none on tables.
+--
+-- A payload can be text, json or jsonb. `concat` makes it text: a cast could run a function of the caller's
+-- own type with the owner's rights. Arguments bring their collation along, hence each COLLATE.
+--
+-- The server sets up each expression that it reaches once in a transaction, so cheap conditions guard the
+-- checks that most calls do not need.
+
+-- Returns the id of the new job, or of the job that has the key. A null option has its default.
+CREATE OR REPLACE FUNCTION {schema}.enqueue(
+    queue text, payload anycompatible, delay_s bigint = NULL, run_at bigint = NULL,
+    priority bigint = NULL, expires_s bigint = NULL, max_attempts bigint = NULL,
+    visibility_timeout_s bigint = NULL, backoff_base_s bigint = NULL, backoff_max_s bigint = NULL,
+    dead_letter_retention_s bigint = NULL, headers jsonb = NULL, unique_key text = NULL,
+    on_conflict text = NULL, unique_for_s bigint = NULL, wake boolean = NULL, group_key text = NULL
+) RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
+DECLARE
+    now bigint := floor(date_part('epoch', clock_timestamp()));
+    body bytea := convert_to(concat(payload)::json::text, 'UTF8');
+    expires_at bigint;
+    encoded_headers text;
+    job bigint;
+    is_sent boolean;
+BEGIN
+    IF (queue COLLATE "C" ~ '^[0-9A-Za-z]' AND octet_length(queue) <= 255) IS NOT TRUE THEN
+        PERFORM {schema}.check_name_argument('queue', queue COLLATE "C");
+    END IF;
+    IF octet_length(body) > 268435456 THEN
+        PERFORM {schema}.refuse_argument('payload', 'have at most 256 MiB');
+    END IF;
+    IF num_nonnulls(delay_s, expires_s, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
+        dead_letter_retention_s, headers, on_conflict, unique_for_s, group_key) > 0
+    THEN
+        IF group_key IS NOT NULL THEN
+            PERFORM {schema}.check_name_argument('group_key', group_key COLLATE "C");
+        END IF;
+        IF least(max_attempts, visibility_timeout_s) < 1 THEN
+            PERFORM {schema}.refuse_argument(
+                CASE WHEN max_attempts < 1 THEN 'max_attempts' ELSE 'visibility_timeout_s' END,
+                'be at least 1');
+        ELSIF least(backoff_base_s, backoff_max_s, dead_letter_retention_s, unique_for_s) < 0 THEN
+            PERFORM {schema}.refuse_argument(
+                CASE WHEN backoff_base_s < 0 THEN 'backoff_base_s' WHEN backoff_max_s < 0 THEN 'backoff_max_s'
+                    WHEN unique_for_s < 0 THEN 'unique_for_s' ELSE 'dead_letter_retention_s' END,
+                'not be negative');
+        ELSIF unique_key IS NULL AND (on_conflict IS NOT NULL OR unique_for_s IS NOT NULL) THEN
+            PERFORM {schema}.refuse_argument('on_conflict and unique_for_s', 'come with a unique_key');
+        ELSIF on_conflict COLLATE "C" NOT IN ('keep', 'replace', 'run_again') THEN
+            PERFORM {schema}.refuse_argument('on_conflict', 'be keep, replace or run_again');
+        END IF;
+        IF delay_s IS NOT NULL THEN
+            run_at := now + least(delay_s, 9223372036854775807 - now);
+        END IF;
+        IF expires_s IS NOT NULL THEN
+            expires_at := now + least(expires_s, 9223372036854775807 - now);
+        END IF;
+        encoded_headers := {schema}.headers_argument(headers);
+    END IF;
+    run_at := coalesce(run_at, now);
+    priority := coalesce(priority, 0);
+    max_attempts := coalesce(max_attempts, 3);
+    visibility_timeout_s := coalesce(visibility_timeout_s, 300);
+    backoff_base_s := coalesce(backoff_base_s, 5);
+
+    IF unique_key IS NULL THEN
+        INSERT INTO {schema}.jobs (queue, payload, run_at, priority, created_at, expires_at,
+            visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s,
+            headers)
+        VALUES (queue, body, run_at, priority, now, expires_at,
+            visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s,
+            encoded_headers)
+        RETURNING id INTO job;
+        IF group_key IS NOT NULL THEN
+            PERFORM {schema}.join_group(job, group_key COLLATE "C", NULL);
+        END IF;
+        -- The job may be before the position from which claims scan.
+        IF run_at < now OR expires_at <= now OR {took_long} THEN
+            PERFORM nextval({late_jobs});
+        END IF;
+    ELSE
+        PERFORM {schema}.check_name_argument('unique_key', unique_key COLLATE "C");
+        SELECT id, wakes AND wake INTO job, wake FROM {schema}.insert_keyed(
+            now, coalesce(nullif(on_conflict, 'keep'), 'hold'), queue COLLATE "C", unique_key,
+            coalesce(unique_for_s, 0), body, run_at, priority, expires_at,
+            visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s,
+            encoded_headers, group_key, NULL);
+    END IF;
+    -- An assignment is faster than PERFORM.
+    is_sent := CASE WHEN wake IS NOT FALSE AND {has_room}
+        THEN pg_notify({channel}, {queue_wake} || queue) IS NOT NULL END;
+    RETURN job;
+END
+{quote};
+
+CREATE OR REPLACE FUNCTION {schema}.append(
+    stream text, payload anycompatible, key text = NULL, headers jsonb = NULL, wake boolean = NULL
+) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
+DECLARE
+    body bytea := convert_to(concat(payload)::json::text, 'UTF8');
+    wanted text COLLATE "C" := stream;
+    is_behind boolean;
+BEGIN
+    IF (wanted ~ '^[0-9A-Za-z]' AND octet_length(wanted) <= 255) IS NOT TRUE THEN
+        PERFORM {schema}.check_name_argument('stream', wanted);
+    END IF;
+    IF octet_length(body) > 268435456 THEN
+        PERFORM {schema}.refuse_argument('payload', 'have at most 256 MiB');
+    ELSIF octet_length(convert_to(key, 'UTF8')) NOT BETWEEN 1 AND 1048576 THEN
+        PERFORM {schema}.refuse_argument('key', 'have between 1 byte and 1 MiB');
+    END IF;
+    INSERT INTO {schema}.staged_events (created_at, stream, key, headers, payload, raises_version)
+    VALUES (floor(date_part('epoch', clock_timestamp())), wanted, key, {schema}.headers_argument(headers),
+        body, EXISTS (SELECT FROM {schema}.schema_version WHERE version < 8))
+    RETURNING id <= (
+        SELECT staged_mark FROM {schema}.streams
+        WHERE hashtextextended(name, 0) = hashtextextended(wanted, 0) AND name IS NOT DISTINCT FROM wanted
+        ORDER BY generation DESC LIMIT 1
+    ) INTO is_behind;
+    -- No reader would find the event.
+    IF is_behind THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE =
+            'alkstore: the tables were copied without their sequences: open a store on this database first';
+    END IF;
+    IF wake IS NOT FALSE AND {has_room} THEN
+        PERFORM pg_notify({channel}, {stream_wake} || wanted);
+    END IF;
+END
+{quote};
+
+-- Earlier releases do not know staged events. The trigger is deferred, so that the row of the version is
+-- locked only during the commit.
+CREATE OR REPLACE FUNCTION {schema}.require_staged_events() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
+BEGIN
+    UPDATE {schema}.schema_version SET version = 8 WHERE version < 8;
+    RETURN NULL;
+END
+{quote};
+DO {quote}
+BEGIN
+    CREATE CONSTRAINT TRIGGER first_append AFTER INSERT ON {schema}.staged_events INITIALLY DEFERRED
+        FOR EACH ROW WHEN (new.raises_version) EXECUTE FUNCTION {schema}.require_staged_events();
+EXCEPTION WHEN duplicate_object THEN
+    NULL;
+END
+{quote};
+
+-- With their types, because the application may have functions of these names in the same schema.
+REVOKE ALL ON FUNCTION
+    {schema}.enqueue(text, anycompatible, bigint, bigint, bigint, bigint, bigint, bigint, bigint, bigint,
+        bigint, jsonb, text, text, bigint, boolean, text),
+    {schema}.append(text, anycompatible, text, jsonb, boolean),
+    {schema}.require_staged_events()
+FROM PUBLIC;
+
+-- Locks the row of a stream, which it creates if necessary, and returns its address. Returns null if
+-- another transaction holds the row, unless it waits.
+CREATE OR REPLACE FUNCTION {schema}.lock_stream(wanted text, waits boolean) RETURNS tid
+LANGUAGE plpgsql AS {quote}
+DECLARE
+    hash bigint := hashtextextended(wanted COLLATE "C", 0);
+    usual_timeout text := current_setting('lock_timeout');
+    newest bigint;
+    address tid;
+BEGIN
+    LOOP
+        SELECT generation INTO newest FROM {schema}.streams
+        WHERE hashtextextended(name, 0) = hash AND name IS NOT DISTINCT FROM wanted
+        ORDER BY generation DESC LIMIT 1;
+        IF FOUND AND waits THEN
+            SELECT ctid INTO address FROM {schema}.streams
+            WHERE hashtextextended(name, 0) = hash AND name IS NOT DISTINCT FROM wanted
+                AND generation = newest
+            FOR NO KEY UPDATE;
+            EXIT WHEN FOUND;
+        ELSIF FOUND THEN
+            SELECT ctid INTO address FROM {schema}.streams
+            WHERE hashtextextended(name, 0) = hash AND name IS NOT DISTINCT FROM wanted
+                AND generation = newest
+            FOR NO KEY UPDATE SKIP LOCKED;
+            EXIT;
+        ELSIF waits THEN
+            INSERT INTO {schema}.streams (name, head) VALUES (wanted, 0) ON CONFLICT DO NOTHING;
+        ELSE
+            -- An insert cannot skip the row of an open transaction.
+            BEGIN
+                PERFORM set_config('lock_timeout', '1ms', true);
+                INSERT INTO {schema}.streams (name, head) VALUES (wanted, 0) ON CONFLICT DO NOTHING;
+                PERFORM set_config('lock_timeout', usual_timeout, true);
+            EXCEPTION WHEN lock_not_available THEN
+                EXIT;
+            END;
+        END IF;
+    END LOOP;
+    RETURN address;
+END
+{quote};
+
+-- Moves the first staged events of a stream to its end. Returns whether it has reached a limit, or null
+-- if another transaction holds the stream.
+CREATE OR REPLACE FUNCTION {schema}.move_staged(wanted text, waits boolean, max_rows bigint, max_bytes bigint)
+RETURNS boolean LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS {quote}
+DECLARE
+    staging regclass := format('%I.staged_events', {name});
+    address tid;
+    known record;
+    step record;
+    writers text[];
+    has_prepared boolean;
+    settled bigint;
+BEGIN
+    IF NOT waits THEN
+        -- Readers do wait for each other, so that each sees the events that were committed before it.
+        PERFORM pg_advisory_xact_lock(hashtextextended(wanted COLLATE "C", staging::oid::bigint));
+    END IF;
+    address := {schema}.lock_stream(wanted, waits);
+    IF address IS NULL THEN
+        RETURN NULL;
+    END IF;
+    SELECT id, head, staged_after, staged_mark, staged_writers INTO STRICT known
+    FROM {schema}.streams WHERE ctid = address;
+
+    WITH sized AS MATERIALIZED (
+        SELECT ctid AS place, id, octet_length(payload)::bigint + coalesce(octet_length(key), 0)
+            + coalesce(octet_length(headers), 0) AS size
+        FROM {schema}.staged_events WHERE stream = wanted AND id > known.staged_after
+        ORDER BY id LIMIT max_rows
+    ),
+    chosen AS MATERIALIZED (
+        SELECT * FROM (SELECT *, sum(size) OVER (ORDER BY id) AS total FROM sized) AS summed
+        WHERE total - size < max_bytes
+    ),
+    taken AS (
+        DELETE FROM {schema}.staged_events WHERE ctid = ANY (ARRAY(SELECT place FROM chosen))
+        RETURNING id, created_at, key, headers, payload
+    ),
+    moved AS (
+        INSERT INTO {schema}.events (stream, "offset", created_at, key, headers, payload)
+        SELECT known.id, known.head + row_number() OVER (ORDER BY id), created_at, key, headers, payload
+        FROM taken
+    )
+    SELECT known.head + count(*) AS head, max(id) AS last,
+        count(*) = max_rows OR max(total) >= max_bytes AS more
+    INTO step FROM chosen;
+    IF step.last IS NULL THEN
+        RETURN false;
+    END IF;
+
+    -- Advances the start of scans once in 64 events. An insert locks the table before it draws its id, and
+    -- the statement after the list of locks sees the commits of all transactions that are not in it.
+    IF step.head >> 6 > known.head >> 6
+        AND current_setting('transaction_isolation') = 'read committed'
+    THEN
+        SELECT array_agg(virtualtransaction), bool_or(pid IS NULL) INTO writers, has_prepared
+        FROM pg_locks
+        WHERE relation = staging AND mode = 'RowExclusiveLock' AND pid IS DISTINCT FROM pg_backend_pid()
+            AND database = (SELECT oid FROM pg_database WHERE datname = current_database());
+        IF (has_prepared OR writers && known.staged_writers) IS NOT TRUE THEN
+            settled := greatest(known.staged_mark, CASE WHEN writers IS NULL THEN step.last END);
+            known.staged_after := least(settled, (
+                SELECT id - 1 FROM {schema}.staged_events
+                WHERE stream = wanted AND id > known.staged_after ORDER BY id LIMIT 1
+            ));
+            known.staged_mark := greatest(known.staged_mark, step.last);
+            known.staged_writers := writers;
+        END IF;
+    END IF;
+    UPDATE {schema}.streams
+    SET head = step.head, generation = step.head >> 8, staged_after = known.staged_after,
+        staged_mark = known.staged_mark, staged_writers = known.staged_writers
+    WHERE ctid = address;
+    RETURN step.more;
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.lock_stream, {schema}.move_staged TO PUBLIC;
+
+-- Advances each sequence past the numbers that other databases have reserved, and renews the
+-- reservations of this one. It has the rights of its owner, because other roles may not set a sequence.
+CREATE OR REPLACE FUNCTION {schema}.reserve_ids() RETURNS void LANGUAGE plpgsql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS {quote}
+DECLARE
+    server text := '';
+    used record;
+    counter regclass;
+    here text;
+    drawn bigint;
+    taken bigint;
+BEGIN
+    IF current_setting('transaction_read_only')::boolean THEN
+        RETURN;
+    END IF;
+    BEGIN
+        server := (pg_control_system()).system_identifier;
+    EXCEPTION WHEN insufficient_privilege OR feature_not_supported OR undefined_function THEN
+        -- A host may hide the identifier.
+        SELECT oid INTO server FROM pg_database WHERE datname = current_database();
+    END;
+    PERFORM pg_advisory_xact_lock(hashtextextended({name} COLLATE "C", 9));
+    FOR used IN
+        SELECT * FROM (VALUES
+            ('jobs_id_seq', greatest((SELECT max(id) FROM {schema}.jobs),
+                (SELECT max(id) FROM {schema}.dead_jobs))),
+            ('locks_token_seq', (SELECT max(token) FROM {schema}.locks)),
+            ('streams_id_seq', (SELECT max(id) FROM {schema}.streams)),
+            -- No index has this maximum, so it is read for an unused sequence only.
+            ('staged_events_seq', (SELECT (SELECT max(id) FROM {schema}.staged_events)
+                FROM {schema}.staged_events_seq WHERE NOT is_called))
+        ) AS stored (sequence, id)
+    LOOP
+        counter := format('%I.%I', {name}, used.sequence);
+        here := format('%s/%s', server, counter::oid);
+        SELECT least(coalesce(pg_sequence_last_value(counter)::numeric + seqincrement - 1, 0), seqmax)
+        INTO drawn FROM pg_sequence WHERE seqrelid = counter;
+        SELECT greatest(max(reserved), used.id) INTO taken FROM {schema}.reserved_ids
+        WHERE sequence = used.sequence AND (origin <> here OR reached > drawn);
+        IF taken > drawn THEN
+            drawn := setval(counter, taken);
+        END IF;
+        INSERT INTO {schema}.reserved_ids
+        SELECT drawn, drawn + least({reserved_ids}, (9223372036854775807 - drawn) / 2), used.sequence, here
+        WHERE NOT EXISTS (
+            SELECT FROM {schema}.reserved_ids
+            WHERE sequence = used.sequence AND origin = here AND drawn - reached < {reserved_ids} / 10
+        )
+        ON CONFLICT (sequence, origin) DO UPDATE SET reached = excluded.reached, reserved = excluded.reserved;
+    END LOOP;
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.reserve_ids TO PUBLIC;

@@ -1,0 +1,71 @@
+//! The migrations. A released one never changes; `current.sql` shows their result.
+//!
+//! The *revision* of a schema is its last migration. Its *version* is the last migration that a
+//! release must know to open it.
+
+use alkstore::Migration;
+
+use super::Schema;
+use crate::notify::internal_channel;
+use crate::sql::literal;
+
+/// The migrations, numbered from 1. They are literal but for the placeholders of [`Schema::text`].
+pub(super) const MIGRATIONS: &[&str] = &[
+    include_str!("migrations/01_tables.sql"),
+    include_str!("migrations/02_unique_jobs.sql"),
+    include_str!("migrations/03_paused_queues.sql"),
+    include_str!("migrations/04_late_jobs.sql"),
+    include_str!("migrations/05_consumers.sql"),
+    include_str!("migrations/06_schedule_backoff.sql"),
+    include_str!("migrations/07_lock_leases.sql"),
+    include_str!("migrations/08_staged_events.sql"),
+    include_str!("migrations/09_reserved_ids.sql"),
+    include_str!("migrations/10_policies.sql"),
+    include_str!("migrations/11_cron.sql"),
+    include_str!("migrations/12_sql_producers.sql"),
+    include_str!("migrations/13_activity.sql"),
+];
+
+/// Version of a new schema. The migrations after it are additive.
+const BASE: i64 = 4;
+
+/// Revision that has added staged events.
+pub(crate) const STAGED_EVENTS: i64 = 8;
+
+/// Revision that this crate needs, and the greatest version that it opens.
+#[allow(clippy::cast_possible_wrap, reason = "the list is short")]
+pub(crate) const NEWEST: i64 = MIGRATIONS.len() as i64;
+
+impl Schema {
+    pub(crate) fn migrations(&self) -> Vec<Migration> {
+        let migration = |(number, sql): (_, &&str)| match number > BASE {
+            true => Migration::additive(number, self.text(sql)),
+            false => Migration::new(number, self.text(sql)),
+        };
+        (1..).zip(MIGRATIONS).map(migration).collect()
+    }
+
+    /// Fills in the placeholders that follow from the name of the schema.
+    pub(super) fn text(&self, sql: &str) -> String {
+        let schema = self.quoted();
+        sql.replace("{schema}", &schema)
+            .replace("{name}", &literal(&self.name))
+            .replace("{late_jobs}", &literal(&format!("{schema}.late_jobs_seq")))
+            .replace("{job_ids}", &literal(&format!("{schema}.jobs_id_seq")))
+            .replace("{channel}", &literal(&internal_channel(self)))
+            .replace("{quote}", &format!("$alkstore_{:x}$", self.hash()))
+            .replace("{inner_quote}", &format!("$repair_{:x}$", self.hash()))
+    }
+}
+
+/// Returns the part of migration 5 that completes the indexes and the lock tokens of the earliest releases.
+pub(super) fn early_repairs() -> &'static str {
+    let mut blocks = MIGRATIONS[4].split_inclusive("{quote};");
+    blocks.nth(1).unwrap_or_default()
+}
+
+/// Returns the part of migration 4 with the functions that only releases of that version call.
+pub(super) fn early_functions() -> &'static str {
+    let parts = MIGRATIONS[3].split_once("SET version = 4;");
+    parts.unwrap_or_default().1
+}

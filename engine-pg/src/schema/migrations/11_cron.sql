@@ -1,0 +1,59 @@
+-- Locks all tables that the migration alters, before it alters any.
+DO {quote}
+DECLARE
+    deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
+    tables regclass[] := ARRAY(
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('schedules schema_version', ' '))
+            AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
+    );
+    altered regclass;
+BEGIN
+    -- Autovacuum gives way to a lock after deadlock_timeout. This lock delays no reader or writer.
+    PERFORM set_config('lock_timeout', least(deadlock_ms + 2000, 2147483647)::text, true);
+    FOREACH altered IN ARRAY tables LOOP
+        EXECUTE format('LOCK TABLE %s IN SHARE UPDATE EXCLUSIVE MODE', altered);
+    END LOOP;
+    -- They do wait behind the next locks, so those have short timeouts. While the migration holds one, it gives
+    -- all of them up before the server would end a business transaction as a deadlock.
+    PERFORM set_config('lock_timeout', '1s', true);
+    FOR attempt IN 1..20 LOOP
+        BEGIN
+            FOREACH altered IN ARRAY tables LOOP
+                EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', altered);
+                PERFORM set_config('lock_timeout', least(deadlock_ms / 10 + 1, 100)::text, true);
+            END LOOP;
+            EXIT;
+        EXCEPTION WHEN lock_not_available THEN
+            IF altered = tables[1] OR attempt = 20 THEN
+                RAISE;
+            END IF;
+            tables := altered || array_remove(tables, altered);
+        END;
+    END LOOP;
+    PERFORM set_config('lock_timeout', '1s', true);
+END
+{quote};
+
+-- Cron schedules, and paused schedules. Their rows are masked: `next_at` and `interval_s` are the greatest
+-- integer, which no runner of an earlier release fires or resets. The real values are in `masked_…`.
+-- The constraint stops such a release from replacing a masked row.
+ALTER TABLE {schema}.schedules
+    ADD zone text,
+    ADD catch_up text,
+    ADD planned_at bigint,
+    ADD is_paused boolean NOT NULL DEFAULT false,
+    ADD masked_interval_s bigint,
+    ADD masked_next_at bigint,
+    ADD CONSTRAINT schedule_needs_a_later_release
+        CHECK (masked_next_at IS NULL OR (next_at = 9223372036854775807 AND interval_s = 9223372036854775807));
+
+CREATE INDEX schedules_cron_next ON {schema}.schedules (masked_next_at, name)
+    WHERE zone IS NOT NULL AND NOT is_paused;
+CREATE INDEX schedules_cron_planned ON {schema}.schedules (planned_at)
+    WHERE zone IS NOT NULL AND NOT is_paused;
+
+CREATE TRIGGER schedule_masked AFTER INSERT OR UPDATE OF masked_next_at ON {schema}.schedules
+    FOR EACH ROW WHEN (new.masked_next_at IS NOT NULL) EXECUTE FUNCTION {schema}.raise_version(11);
+
+ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 11;
+UPDATE {schema}.schema_version SET revision = DEFAULT;
