@@ -5,10 +5,12 @@
 //! lane: workers that complete together then claim together, which keeps the batches large.
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
-use std::mem::discriminant;
 use std::time::Duration;
 
-use alkstore::engine::{Batch, BatchError, Batches, Batching, ClaimId, Scope, Write, Written};
+use alkstore::engine::{
+    Batch, BatchError, Batches, Batching, ClaimId, Queues as _, Scope, Settlement, Sharing, Write,
+    Writes, Written,
+};
 use alkstore::{Error, Result};
 
 use crate::Postgres;
@@ -49,44 +51,38 @@ impl Batches for Postgres {
             let room = inner.pool.wait_for_room().await;
             room.map_err(BatchError::Failed)?;
         }
-        let writes = batch.begin(|first, write| discriminant(first) == discriminant(write));
-        single_attempt(LOCK_TIMEOUT, self.write(&writes)).await
+        let writes = batch.take(Sharing::OneKind);
+        Ok(writes.results(single_attempt(LOCK_TIMEOUT, self.write(&writes)).await?))
     }
 
     async fn release_claims(&self, claims: &[ClaimId<'_>]) -> Result<()> {
-        self.release(claims).await
+        let ends: Vec<_> = claims.iter().copied().map(Settlement::release).collect();
+        self.settle_claims(Scope::AutoCommit, &ends).await.map(drop)
     }
 }
 
 impl Postgres {
     /// Runs writes of one kind.
-    async fn write(&self, writes: &[Write<'_>]) -> Result<Vec<Written>, BatchError> {
-        let (mut jobs, mut events) = (Vec::new(), Vec::new());
-        let (mut completions, mut requests) = (Vec::new(), Vec::new());
-        for write in writes {
-            match write {
-                Write::Insert(job) => jobs.push(*job),
-                Write::Append(event) => events.push(*event),
-                Write::Complete(completion) => completions.push(*completion),
-                Write::Claim(request) => requests.push(*request),
-            }
-        }
+    async fn write(&self, writes: &Writes<'_>) -> Result<Vec<Written>, BatchError> {
         let scope = Scope::AutoCommit;
-        if !jobs.is_empty() {
-            return written(self.insert(scope, &jobs).await, Written::Inserted);
+        if !writes.jobs.is_empty() {
+            return written(
+                self.enqueue_jobs(scope, &writes.jobs).await,
+                Written::Inserted,
+            );
         }
-        if !events.is_empty() {
-            return written(self.append(scope, &events).await, Written::Appended);
+        if !writes.events.is_empty() {
+            return written(self.append(scope, &writes.events).await, Written::Appended);
         }
-        if !completions.is_empty() {
-            let completed = self.complete(scope, &completions).await;
+        if !writes.settlements.is_empty() {
+            let completed = self.settle_claims(scope, &writes.settlements).await;
             return written(completed, Written::Completed).map_err(|error| match error {
                 // One locked job does not hold up the other calls of the lane.
                 BatchError::Blocked(error) => BatchError::Contended(error),
                 error => error,
             });
         }
-        written(self.claim(&requests).await, Written::Claimed)
+        written(self.claim(&writes.requests).await, Written::Claimed)
     }
 }
 

@@ -63,6 +63,18 @@ impl Inner {
         }
     }
 
+    /// Runs a statement and converts each of its rows.
+    pub(crate) async fn read<T>(
+        self: &Arc<Self>,
+        scope: Scope<'_>,
+        statement: &Statement,
+        arguments: impl Fn() -> Arguments + Send,
+        read: impl Fn(&PgRow) -> Result<T> + Send,
+    ) -> Result<Vec<T>> {
+        let rows = self.run(scope, statement, arguments).await?;
+        rows.iter().map(read).collect()
+    }
+
     /// Runs a statement and returns `true` if it returned a row.
     pub(crate) async fn run_any(
         self: &Arc<Self>,

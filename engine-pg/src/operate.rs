@@ -15,10 +15,9 @@ use sqlx::postgres::PgRow;
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
 use crate::old_snapshot::{AGE, HOLDERS};
-use crate::queue::WAITING;
 use crate::scheduler::row;
 use crate::schema::NEWEST;
-use crate::sql::{CLOCK, get, literal};
+use crate::sql::{get, literal};
 use crate::statement::{Arguments, Scope, Statement};
 
 /// The statements of this mechanism.
@@ -29,7 +28,6 @@ pub(crate) struct Statements {
     facts: Statement,
     pause: Statement,
     resume: Statement,
-    shorten: Statement,
     streams: Statement,
     consumers: Statement,
     delete_consumer: Statement,
@@ -61,7 +59,6 @@ impl Statements {
             facts: facts(schema, name),
             pause: Statement::new("pausing a queue", pause),
             resume: Statement::new("resuming a queue", resume),
-            shorten: shorten(schema, channel),
             streams: list(streams(schema)),
             consumers: list(format!(
                 "SELECT stream, consumer, \"offset\",
@@ -110,28 +107,6 @@ fn streams(schema: &str) -> String {
              SELECT count(*) AS staged FROM {schema}.staged_events WHERE stream = name AND id > start
          ) AS counted ORDER BY name"
     )
-}
-
-/// Shortens the claims of the queue `$2` that a clock ahead has made, and then sends the wakes `$3`.
-fn shorten(schema: &str, channel: &str) -> Statement {
-    let (now, notify) = ("(SELECT now FROM clock)", notify_all(channel, "$3::text[]"));
-    let text = format!(
-        "WITH clock AS MATERIALIZED (SELECT {CLOCK} AS now),
-         shortened AS (
-             UPDATE {schema}.jobs SET claim_expires_at = {now} + visibility_timeout_s
-             WHERE id = ANY (ARRAY(
-                 SELECT id FROM {schema}.jobs
-                 WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE \"C\", 0)
-                     AND queue = $2 AND claim_expires_at > {now} AND claimed_at > {now}
-                    AND claim_expires_at < {WAITING} - 1
-                     AND claim_expires_at::numeric - visibility_timeout_s = claimed_at
-                 FOR NO KEY UPDATE SKIP LOCKED
-             ))
-             RETURNING id
-         )
-         SELECT true AS changed, {notify} FROM shortened LIMIT 1"
-    );
-    Statement::new("sweeping", text)
 }
 
 /// Reads facts about the server and the tables of the schema `name`.
@@ -217,7 +192,7 @@ impl Operate for Postgres {
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<Job>> {
-        self.read_list(queue, list, after, limit, bytes).await
+        self.read_list(list, (queue, after, limit, bytes)).await
     }
 
     async fn count_policy_jobs(&self, queues: &[&str], limit: i64) -> Result<Vec<PolicyCounts>> {
@@ -232,7 +207,7 @@ impl Operate for Postgres {
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<Job>> {
-        self.read_policy_list(queue, list, after, limit, bytes)
+        self.read_policy_list(list, (queue, after, limit, bytes))
             .await
     }
 
@@ -259,14 +234,7 @@ impl Operate for Postgres {
     }
 
     async fn shorten_claims(&self, queue: &str) -> Result<()> {
-        let (inner, shorten) = (self.inner(), [&self.inner().statements.operate.shorten]);
-        let wakes = OperationWakes::new(inner, &Scope::AutoCommit, [Topic::queue(queue)]);
-        let arguments = |wakes: &[String]| inner.arguments().add(queue).add(wakes);
-        wakes
-            .if_any("changed")
-            .run(Scope::AutoCommit, &shorten, arguments)
-            .await
-            .map(drop)
+        self.shorten(queue).await
     }
 
     async fn list_streams(&self, after: &str, limit: i64) -> Result<Vec<StreamInfo>> {

@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use alkstore::Result;
 use alkstore::engine::{
-    Advance, DueSchedule, JobSettings, NewSchedule, Results, ScheduleInfo, ScheduleOutlook,
-    ScheduleSnapshot, Schedules, Topic,
+    Advance, NewSchedule, Results, ScheduleInfo, ScheduleOutlook, ScheduleSnapshot, Schedules,
+    Topic,
 };
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
-use crate::sql::{NOW, add_duration, changed, get, saturating_add, set_lock_timeout};
-use crate::statement::{Arguments, Scope, Statement};
+use crate::queue::row::add_settings;
+use crate::sql::{
+    NOW, add_duration, changed, get, names, parameters, replacing, saturating_add, set_lock_timeout,
+};
+use crate::statement::{Arguments, Scope, Statement, arguments};
+use row::{COLUMNS, FIRED};
 
 /// Microseconds since the server's second began.
 const SUBSEC_US: &str = "date_part('microseconds', statement_timestamp())::bigint % 1000000";
-
-/// The columns of a due interval schedule.
-const COLUMNS: &str = "name, interval_s, next_at, queue, payload, priority, expires, \
-     visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s";
 
 /// The statements of this mechanism.
 #[derive(Debug)]
@@ -59,33 +59,26 @@ impl Statements {
     }
 }
 
-/// Inserts or replaces the schedule `$2` with the other [`COLUMNS`] and the spec `$13`. The next
+/// Inserts or replaces the schedule `$2` with the interval `$3` and the spec `$4`. The next
 /// boundary is kept if the spec is the same and the boundary is at most one interval away.
 fn upsert(schema: &str, channel: &str) -> Statement {
     let next_at = saturating_add("(SELECT now FROM clock)", "$3");
-    let notify = notify_all(channel, "$12::text[]");
-    let wait = set_lock_timeout(15);
+    let notify = notify_all(channel, "$5::text[]");
+    let wait = set_lock_timeout(6 + names(FIRED).count());
+    let (values, replace) = (parameters(6, FIRED), replacing(FIRED));
     let kept = "CASE WHEN known.spec = excluded.spec
          THEN least(known.next_at, known.masked_next_at, excluded.next_at) ELSE excluded.next_at END";
     let text = format!(
         "WITH clock AS MATERIALIZED (SELECT {NOW} AS now),
          stored AS (
-             INSERT INTO {schema}.schedules AS known ({COLUMNS}, spec)
-             SELECT $2, $3, {next_at}, $4, $5, $6, $7, $8, $9, $10, $11, $14, $13 WHERE {wait}
+             INSERT INTO {schema}.schedules AS known (name, interval_s, spec, next_at, {FIRED})
+             SELECT $2, $3, $4, {next_at}, {values} WHERE {wait}
              ON CONFLICT (name) DO UPDATE SET
                  spec = excluded.spec,
                  interval_s = CASE WHEN known.is_paused THEN known.interval_s ELSE excluded.interval_s END,
                  masked_interval_s = CASE WHEN known.is_paused THEN excluded.interval_s END,
                  zone = NULL, catch_up = NULL, planned_at = NULL,
-                 queue = excluded.queue,
-                 payload = excluded.payload,
-                 priority = excluded.priority,
-                 expires = excluded.expires,
-                 visibility_timeout_s = excluded.visibility_timeout_s,
-                 max_attempts = excluded.max_attempts,
-                 backoff_base_s = excluded.backoff_base_s,
-                 backoff_max_s = excluded.backoff_max_s,
-                 dead_letter_retention_s = excluded.dead_letter_retention_s,
+                 {replace},
                  next_at = CASE WHEN known.is_paused THEN known.next_at ELSE {kept} END,
                  masked_next_at = CASE WHEN known.is_paused THEN {kept} END
              RETURNING coalesce(masked_next_at, next_at) AS next_at
@@ -173,23 +166,10 @@ impl Schedules for Postgres {
     async fn upsert_schedule(&self, schedule: &NewSchedule<'_>) -> Result<i64> {
         let (inner, upsert) = (self.inner(), &self.inner().statements.schedule.upsert);
         let wakes = OperationWakes::new(inner, &Scope::AutoCommit, [Topic::SCHEDULES]);
-        let settings = schedule.settings;
         let arguments = |wakes: &[String]| {
-            inner
-                .arguments()
-                .add(schedule.name)
-                .add(schedule.interval_s)
-                .add(schedule.queue)
-                .add(schedule.payload)
-                .add(schedule.priority)
-                .add(schedule.expires)
-                .add(settings.visibility_timeout_s)
-                .add(settings.max_attempts)
-                .add(settings.backoff_base_s)
-                .add(settings.dead_letter_retention_s)
-                .add(wakes)
-                .add(schedule.spec)
-                .add(settings.backoff_max_s)
+            let arguments = arguments![inner.arguments(); schedule.name, schedule.interval_s, schedule.spec, wakes,
+                schedule.queue, schedule.payload, schedule.priority, schedule.expires];
+            add_settings(arguments, schedule.settings)
         };
         let rows = wakes.run(Scope::AutoCommit, &[upsert], arguments).await?;
         rows.first().map_or(Ok(0), |row| get(row, "next_at"))
@@ -217,7 +197,7 @@ impl Schedules for Postgres {
         for row in &rows {
             read_times(row, &mut snapshot)?;
             if get::<Option<String>>(row, "name")?.is_some() {
-                snapshot.due.push(due(row)?);
+                snapshot.due.push(row::read(row)?.into());
             }
         }
         Ok(snapshot)
@@ -306,23 +286,4 @@ fn read_times(row: &PgRow, snapshot: &mut ScheduleSnapshot) -> Result<()> {
     let micros: i64 = get(row, "subsec_us")?;
     snapshot.subsec = Duration::from_micros(u64::try_from(micros).unwrap_or(0));
     Ok(())
-}
-
-fn due(row: &PgRow) -> Result<DueSchedule> {
-    Ok(DueSchedule {
-        name: get(row, "name")?,
-        interval_s: get(row, "interval_s")?,
-        next_at: get(row, "next_at")?,
-        queue: get(row, "queue")?,
-        payload: get(row, "payload")?,
-        priority: get(row, "priority")?,
-        expires: get(row, "expires")?,
-        settings: JobSettings {
-            visibility_timeout_s: get(row, "visibility_timeout_s")?,
-            max_attempts: get(row, "max_attempts")?,
-            backoff_base_s: get(row, "backoff_base_s")?,
-            backoff_max_s: get(row, "backoff_max_s")?,
-            dead_letter_retention_s: get(row, "dead_letter_retention_s")?,
-        },
-    })
 }

@@ -2,6 +2,7 @@
 
 use alkstore::Result;
 use alkstore::engine::Results;
+use const_format::formatcp;
 use sqlx::postgres::PgRow;
 use sqlx::{Column as _, Decode, Row as _, Type};
 
@@ -21,6 +22,10 @@ pub(crate) const NOW: &str = "(floor(date_part('epoch', statement_timestamp())):
 /// The server's time at evaluation, plus the clock offset `$1`. For use after a wait for a lock.
 pub(crate) const CLOCK: &str = "(floor(date_part('epoch', clock_timestamp()))::bigint \
      + $1::bigint)";
+
+/// A subquery that computes [`NOW`] once, and its value.
+pub(crate) const READ_NOW: &str = formatcp!("clock AS MATERIALIZED (SELECT {NOW} AS now)");
+pub(crate) const SAME_NOW: &str = "(SELECT now FROM clock)";
 
 /// The sum of two numbers. It saturates.
 pub(crate) fn saturating_add(a: &str, b: &str) -> String {
@@ -59,6 +64,23 @@ pub(crate) fn set_lock_timeout(argument: usize) -> String {
         "(SELECT CASE WHEN ${argument}::bigint > 0 \
          THEN set_config('lock_timeout', ${argument}::bigint::text, true) ELSE '' END) IS NOT NULL"
     )
+}
+
+/// Returns the names in a list of columns.
+pub(crate) fn names(columns: &str) -> impl Iterator<Item = &str> {
+    columns.split(',').map(str::trim)
+}
+
+/// Returns one parameter for each of the columns, from the number `first` on.
+pub(crate) fn parameters(first: usize, columns: &str) -> String {
+    let parameters = (first..).zip(names(columns)).map(|(n, _)| format!("${n}"));
+    Vec::from_iter(parameters).join(", ")
+}
+
+/// Returns the assignments of an upsert that replace the columns.
+pub(crate) fn replacing(columns: &str) -> String {
+    let assignments = names(columns).map(|name| format!("{name} = excluded.{name}"));
+    Vec::from_iter(assignments).join(", ")
 }
 
 /// Quotes a name.

@@ -75,6 +75,13 @@ impl fmt::Debug for Statement {
     }
 }
 
+/// Builds [`Arguments`]. Others may stand before a semicolon, such as those with the clock offset.
+macro_rules! arguments {
+    ($before:expr; $($value:expr),* $(,)?) => { $before$(.add($value))* };
+    ($($value:expr),* $(,)?) => { $crate::statement::Arguments::default()$(.add($value))* };
+}
+pub(crate) use arguments;
+
 /// The arguments of a statement, in order.
 pub(crate) struct Arguments(pub(crate) Result<PgArguments, BoxDynError>);
 

@@ -4,11 +4,12 @@ mod entry;
 mod statements;
 
 use alkstore::engine::{KeyInfo, LastIds, Record, Transfer};
-use alkstore::{Error, Headers, Job, JobState, Result, ScheduleInfo};
+use alkstore::{Error, Job, JobState, Result, ScheduleInfo};
 use serde::Serialize;
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
+use crate::queue::row::job;
 use crate::scheduler::row;
 use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement, reborrow};
@@ -252,20 +253,7 @@ fn key_info(row: &PgRow) -> Result<KeyInfo> {
     info.unique_for_s = get(row, "unique_for_s")?;
     info.free_at = get(row, "free_at")?;
     if get(row, "runs_again")? {
-        let mut next = Job::new(0, &*info.queue, get(row, "payload")?);
-        next.priority = get(row, "priority")?;
-        next.run_at = get(row, "run_at")?;
-        next.max_attempts = get(row, "max_attempts")?;
-        next.created_at = get(row, "created_at")?;
-        next.expires_at = get(row, "expires_at")?;
-        next.visibility_timeout_s = get(row, "visibility_timeout_s")?;
-        next.backoff_base_s = get(row, "backoff_base_s")?;
-        next.backoff_max_s = get(row, "backoff_max_s")?;
-        next.dead_letter_retention_s = get(row, "dead_letter_retention_s")?;
-        next.headers = Headers::decode(get::<Option<String>>(row, "headers")?.as_deref());
-        next.group = get(row, "group_key")?;
-        next.place = get(row, "place")?;
-        info.next_run = Some(next);
+        info.next_run = Some(job(row)?);
     }
     Ok(info)
 }

@@ -1,25 +1,29 @@
-//! Claims.
+//! Claims, plain and gated.
+//!
+//! A claim starts with the short statement [`claim_top`], which serves most queues and names the next [`Step`]: ending
+//! what is overdue, [`claim`] for any jobs, or the function `claim_gated`. That one serves a queue with a limit, a rate
+//! or groups, one claim at a time. A process that has found a queue gated starts there.
+
+pub(super) mod candidates;
+mod next_ready;
 
 use std::cmp::Reverse;
 use std::time::Instant;
 
 use alkstore::engine::{
-    ClaimRequest, EXPIRED, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, Scope, Topic,
-    log_deaths,
+    ClaimRequest, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, Scope, Topic,
 };
 use alkstore::{Job, Result};
-use sqlx::Row as _;
 use sqlx::postgres::PgRow;
 
-use super::dead::move_to_dead;
-use super::job::{KEPT, LIVE, job};
-use super::policy::has_groups;
+use super::end::{WAKES, expire, expired};
+use super::policy::{has_groups, is_paused};
+use super::row::{EXPIRED_AT, LAPSED_AT, LIVE, NEAR_QUEUE, PENDING, job};
 use super::watermark::Scans;
-use super::{IN_QUEUE, NEAR_QUEUE, candidates, is_paused};
 use crate::Postgres;
 use crate::notify::wake_deferred;
-use crate::sql::{NOW, add_duration, get};
-use crate::statement::Statement;
+use crate::sql::{NOW, READ_NOW, add_duration, get};
+use crate::statement::{Statement, arguments};
 
 const CLAIMING: &str = "claiming";
 
@@ -27,21 +31,49 @@ const CLAIMING: &str = "claiming";
 /// each of them.
 const MAX_SEARCHED: i64 = 128;
 
-/// Added to the next step of a queue with a policy. A column of its own would be sent with each job.
-const HAS_POLICY: i32 = 4;
+/// The next step after a statement of a claim. The numbers are those of the function `claim_gated`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// Nothing is left to do, or the queue is paused.
+    Finished = 0,
+    /// A statement for plain queues may find more.
+    Plain = 1,
+    /// Lapsed claims or expired jobs must be ended first. Nothing was claimed.
+    Overdue = 2,
+    /// The queue is gated. Nothing was claimed.
+    Gated = 3,
+}
 
-/// The statements that claim jobs.
+impl Step {
+    const ALL: [Self; 4] = [Self::Finished, Self::Plain, Self::Overdue, Self::Gated];
+
+    fn read(rows: &[PgRow]) -> Result<Self> {
+        let number = rows.first().map_or(Ok(0), |row| get(row, "step"))?;
+        let step = Self::ALL.into_iter().find(|step| *step as i32 == number);
+        Ok(step.unwrap_or(Self::Finished))
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Claims {
-    top: Statement,
-    any: Statement,
+    /// [`claim_top`] and [`claim`]: from the beginning of the indexes, and from watermarks.
+    plain: [(Statement, Statement); 2],
+    gated: Statement,
+    /// For a plain queue, and for a gated one.
+    next_ready: [Statement; 2],
 }
 
 impl Claims {
-    pub(super) fn new(scans: Scans<'_>) -> Self {
+    pub(super) fn new(schema: &str) -> Self {
+        let scans = [None, Some(5)].map(|starts| Scans { schema, starts });
+        let gated = format!(
+            "SELECT {LIVE}, step, has_policy, is_limited
+            FROM (SELECT (job).*, step, has_policy, is_limited FROM {schema}.claim_gated($1, $2, $3, $4, $5)) AS claimed"
+        );
         Self {
-            top: claim_top(scans),
-            any: claim(scans),
+            plain: scans.map(|scans| (claim_top(scans), claim(scans))),
+            gated: Statement::new(CLAIMING, gated).upkeep(),
+            next_ready: [false, true].map(|gated| next_ready::next_ready(schema, gated).upkeep()),
         }
     }
 }
@@ -62,15 +94,8 @@ fn update(schema: &str, worker: &str) -> String {
 /// Claims jobs of the queue `$2` that were ready at their enqueue, from the highest priority only.
 /// The workers `$3` share them: `$4` has the running total of their limits.
 ///
-/// The column `remains` is the next step:
-/// - 3: the queue is gated; nothing was claimed.
-/// - 2: lapsed claims or a few expired jobs must be ended first; nothing was claimed.
-/// - 1: [`claim`] may find more; nothing was claimed if a delayed or expiring job is ready.
-/// - 0: nothing. A paused queue is at this step.
-///
-/// [`HAS_POLICY`] is added to it.
-///
-/// A row without a job carries `remains` where no job was claimed.
+/// It claims nothing if a delayed or an expiring job is ready. Each row has the next [`Step`] and `has_policy`; where no
+/// job was claimed, a row without a job carries them.
 ///
 /// The ids are picked into an array once. The planner could run a subquery once for each row, and
 /// lock more each time. The scan starts at the first job of the priority, past index entries of
@@ -88,7 +113,7 @@ fn claim_top(scans: Scans<'_>) -> Statement {
     );
     let expired = format!(
         "SELECT FROM {schema}.jobs
-         WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL AND expires_at <= {NOW}
+         WHERE {NEAR_QUEUE} AND {EXPIRED_AT} {NOW}
              {}",
         scans.start_bound("expires_at", "expiry")
     );
@@ -98,6 +123,7 @@ fn claim_top(scans: Scans<'_>) -> Statement {
     );
     let lower = scans.first_ready("priority", "priority < (SELECT priority FROM top)");
     let has_groups = has_groups(schema);
+    let [finished, plain, overdue, gated] = Step::ALL.map(|step| step as i32);
     let from_deadline = scans.start_bound("claim_expires_at", "deadline");
     let text = format!(
         "WITH {starts}
@@ -105,12 +131,12 @@ fn claim_top(scans: Scans<'_>) -> Statement {
             SELECT coalesce(claim_limit, rate, group_limit) IS NOT NULL AS gates
             FROM {schema}.policies WHERE queue = $2
         ), stopped AS MATERIALIZED (
-            SELECT CASE WHEN {is_paused} THEN 0 WHEN (SELECT gates FROM policy) OR {has_groups} THEN 3 END AS step
+            SELECT CASE WHEN {is_paused} THEN {finished} WHEN (SELECT gates FROM policy) OR {has_groups} THEN {gated} END AS step
         ),
          overdue AS MATERIALIZED (
              SELECT WHERE EXISTS (
                  SELECT FROM {schema}.jobs
-                 WHERE {NEAR_QUEUE} AND claim_expires_at IS NOT NULL AND claim_expires_at < {NOW}
+                 WHERE {NEAR_QUEUE} AND {LAPSED_AT} {NOW}
                      {from_deadline}
              ) OR EXISTS ({expired}) AND NOT EXISTS (
                  {expired} OFFSET {MAX_EXPIRED_PER_FULL_CLAIM} LIMIT 1
@@ -132,54 +158,45 @@ fn claim_top(scans: Scans<'_>) -> Statement {
          ),
          remaining AS MATERIALIZED (
              SELECT CASE WHEN step IS NOT NULL THEN step
-                 WHEN EXISTS (SELECT FROM overdue) THEN 2
-                 WHEN EXISTS (SELECT FROM others) THEN 1
+                 WHEN EXISTS (SELECT FROM overdue) THEN {overdue}
+                 WHEN EXISTS (SELECT FROM others) THEN {plain}
                  WHEN (SELECT count(*) FROM claimed) < {WANTED} AND (
                      EXISTS ({lower}) OR EXISTS ({expired})
-                 ) THEN 1
-                 ELSE 0 END + coalesce((SELECT {HAS_POLICY} FROM policy), 0) AS remains
+                 ) THEN {plain}
+                 ELSE {finished} END AS step, EXISTS (SELECT FROM policy) AS has_policy
             FROM stopped
          )
-         SELECT claimed.*, remains FROM remaining LEFT JOIN claimed ON true
-         WHERE claimed.id IS NOT NULL OR remains > 0"
+         SELECT claimed.*, step, has_policy FROM remaining LEFT JOIN claimed ON true
+         WHERE claimed.id IS NOT NULL OR step <> {finished} OR has_policy"
     );
     Statement::new(CLAIMING, text).upkeep()
 }
 
 /// Claims any jobs, with the arguments of [`claim_top`]. If fewer are found than wanted, it moves
-/// expired jobs to dead storage. It also returns each of those whose end must wake the queue.
+/// expired jobs to dead storage. A row without a job says that their end must wake the queue.
 fn claim(scans: Scans<'_>) -> Statement {
     let schema = scans.schema;
     let (is_ready, is_paused) = (candidates::is_ready(), is_paused(schema));
     let (starts, candidates) = (scans.subqueries(), candidates::candidates(scans, WANTED));
     let update = update(schema, "($3::text[])[1 + width_bucket(ordinal - 1, $4)]");
-    let move_to_dead = move_to_dead(schema, "true");
     let from_expiry = scans.start_bound("expires_at", "expiry");
+    let if_too_few = format!("{from_expiry} AND (SELECT count(*) FROM picked) < {WANTED}");
+    let expired = expired(schema, "id", &if_too_few, MAX_EXPIRED_PER_CLAIM);
+    let end = expire(schema, &expired, "true");
     let text = format!(
-        "WITH RECURSIVE clock AS MATERIALIZED (SELECT {NOW} AS now),
+        "WITH RECURSIVE {READ_NOW},
          {starts}
          {candidates},
          -- Locked one by one, up to the wanted number.
          picked AS MATERIALIZED (
              SELECT locked.* FROM candidates CROSS JOIN LATERAL (
                  SELECT id, priority, run_at FROM {schema}.jobs
-                 WHERE id = candidates.id AND queue = $2 AND claim_expires_at IS NULL
+                 WHERE id = candidates.id AND queue = $2 AND {PENDING}
                      AND {is_ready} AND (expires_at IS NULL OR expires_at > {NOW})
                  FOR NO KEY UPDATE SKIP LOCKED
              ) AS locked WHERE NOT {is_paused} LIMIT {WANTED}
          ),
-         dying (id, last_error) AS MATERIALIZED (
-             SELECT id, '{EXPIRED}' FROM (
-                 SELECT id FROM {schema}.jobs
-                 WHERE {IN_QUEUE} AND expires_at IS NOT NULL AND expires_at <= {NOW}
-                     {from_expiry}
-                     AND (SELECT count(*) FROM picked) < {WANTED}
-                 ORDER BY expires_at, id
-                 LIMIT {MAX_EXPIRED_PER_CLAIM}
-                 FOR UPDATE SKIP LOCKED
-             ) AS expired
-         ),
-         {move_to_dead},
+         {end},
          claimed AS (
              {update}
              FROM unnest(ARRAY(SELECT id FROM picked ORDER BY priority DESC, run_at, id))
@@ -189,9 +206,8 @@ fn claim(scans: Scans<'_>) -> Statement {
              WHERE id = picked_id AND id = ANY (ARRAY(SELECT id FROM picked))
              RETURNING {LIVE}
          )
-         SELECT *, false AS next_run FROM claimed
-         UNION ALL
-         SELECT {KEPT}, NULL, NULL, NULL, NULL, true FROM deleted WHERE next_run"
+         SELECT * FROM claimed
+         UNION ALL SELECT claimed.* FROM (SELECT WHERE {WAKES}) AS wake LEFT JOIN claimed ON false"
     );
     Statement::new(CLAIMING, text).upkeep()
 }
@@ -243,16 +259,15 @@ impl Postgres {
         };
         let totals: Vec<_> = limits.iter().scan(0, add).collect();
         let known = &self.inner().known_queues;
+        let gated = |done| Box::pin(self.claim_gated(queue, workers, &totals, done));
         if known.is_gated(queue)
-            && let Some(jobs) = Box::pin(self.claim_gated(queue, workers, &totals, false)).await?
+            && let Some(jobs) = gated(Step::Finished).await?
         {
             return Ok(jobs);
         }
         let Some(mut jobs) = self.claim_ungated(queue, workers, &totals).await? else {
             known.note(queue, true);
-            return Ok(Box::pin(self.claim_gated(queue, workers, &totals, true))
-                .await?
-                .unwrap_or_default());
+            return Ok(gated(Step::Plain).await?.unwrap_or_default());
         };
         // A job that was enqueued between two statements can come before the earlier ones of its worker.
         let mut rest = &mut jobs[..];
@@ -268,21 +283,35 @@ impl Postgres {
         Ok(jobs)
     }
 
-    /// Runs a statement of [`end_lapsed`](super::sweep::end_lapsed), and logs the jobs that have died.
-    pub(super) async fn end_overdue(&self, statement: &Statement, queue: &str) -> Result<()> {
-        let arguments = || self.inner().arguments().add(queue);
-        let died = self
-            .end_jobs(Scope::AutoCommit, statement, queue, arguments)
-            .await?;
-        let death = |row| {
-            Ok((
-                get(row, "id")?,
-                get(row, "attempts")?,
-                get(row, "last_error")?,
-            ))
+    /// Claims jobs of a gated queue. Returns `None` if it is not gated, unless [`Step::Plain`] is already `done`.
+    async fn claim_gated(
+        &self,
+        queue: &str,
+        workers: &[&str],
+        totals: &[i64],
+        mut done: Step,
+    ) -> Result<Option<Vec<Job>>> {
+        let (inner, claim) = (self.inner(), &self.sql().claims.gated);
+        let read = |row: &PgRow| {
+            let mut job = job(row)?;
+            (job.has_policy, job.is_limited) = (get(row, "has_policy")?, get(row, "is_limited")?);
+            Ok(job)
         };
-        log_deaths(queue, &died.iter().map(death).collect::<Result<Vec<_>>>()?);
-        Ok(())
+        loop {
+            let arguments = || arguments![inner.arguments(); queue, workers, totals, done as i32];
+            let rows = inner.run(Scope::AutoCommit, claim, arguments).await?;
+            done = Step::read(&rows)?;
+            match done {
+                Step::Plain => {
+                    inner.known_queues.note(queue, false);
+                    return Ok(None);
+                }
+                Step::Overdue => self.end_overdue(queue, true).await?,
+                Step::Finished | Step::Gated => {
+                    return rows.iter().map(read).collect::<Result<_>>().map(Some);
+                }
+            }
+        }
     }
 
     /// Returns `None` if the queue is gated.
@@ -295,8 +324,7 @@ impl Postgres {
         let first = totals
             .partition_point(|total| *total <= MAX_SEARCHED)
             .max(1);
-        let (inner, statements) = (self.inner(), &self.inner().statements.queue);
-        let starts = self.scan_starts(queue).await;
+        let (inner, starts) = (self.inner(), self.scan_starts(queue).await);
         let add_claims = |workers: &[&str], totals: &[i64]| {
             let arguments = inner.arguments().add(queue);
             let arguments = arguments.add(workers).add(totals);
@@ -305,39 +333,32 @@ impl Postgres {
                 None => arguments,
             }
         };
-        let claims = match &starts {
-            Some(_) => &statements.claims_from_starts,
-            None => &statements.claims,
-        };
+        let (top, any) = &self.sql().claims.plain[usize::from(starts.is_some())];
         let begun = Instant::now();
         let arguments = || add_claims(&workers[..first], &totals[..first]);
-        let rows = inner.run(Scope::AutoCommit, &claims.top, arguments);
-        let rows = rows.await?;
-        let remains = rows
+        let rows = inner.run(Scope::AutoCommit, top, arguments).await?;
+        let (mut jobs, step) = (jobs_of(&rows)?, Step::read(&rows)?);
+        let has_policy = rows
             .first()
-            .map_or(Ok(0), |row| get::<i32>(row, "remains"))?;
-        let mut jobs = jobs_of(&rows)?;
-        let (has_policy, remains) = (remains >= HAS_POLICY, remains % HAS_POLICY);
-        match remains {
-            3 => return Ok(None),
-            2 => self.end_overdue(&statements.end_lapsed, queue).await?,
-            _ => {}
+            .map_or(Ok(false), |row| get(row, "has_policy"))?;
+        match step {
+            Step::Gated => return Ok(None),
+            Step::Overdue => self.end_overdue(queue, false).await?,
+            Step::Finished | Step::Plain => {}
         }
         let claimed = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
-        if remains > 0 || first < totals.len() && claimed >= totals[first - 1] {
+        if step != Step::Finished || first < totals.len() && claimed >= totals[first - 1] {
             // The workers already have the first jobs, in this order.
             let missing = |total: &i64| (total - claimed).max(0);
             let totals: Vec<_> = totals.iter().map(missing).collect();
             let arguments = || add_claims(workers, &totals);
-            let rows = inner.run(Scope::AutoCommit, &claims.any, arguments);
-            match rows.await {
-                Ok(mut rows) => {
-                    let all = rows.len();
-                    rows.retain(|row| !matches!(row.try_get("next_run"), Ok(true)));
-                    if rows.len() < all {
+            match inner.run(Scope::AutoCommit, any, arguments).await {
+                Ok(rows) => {
+                    let more = jobs_of(&rows)?;
+                    if more.len() < rows.len() {
                         wake_deferred(inner, Topic::queue(queue));
                     }
-                    jobs.extend(jobs_of(&rows)?);
+                    jobs.extend(more);
                 }
                 Err(error) if jobs.is_empty() => return Err(error),
                 // An error would hide the claimed jobs until their claims lapse.

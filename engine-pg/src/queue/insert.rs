@@ -1,166 +1,254 @@
-//! Enqueues.
+//! All that adds jobs.
+//!
+//! An enqueue is one statement, the shortest that fits its jobs: [`one`], [`alike`] or [`any`], each in the least
+//! [`Width`] that has their values. A grouped job is parked, and leaves a check for the next claim. Jobs with keys go
+//! through the function `insert_keyed`, since the right answer needs the latest commits after each wait.
+//!
+//! All statements take the clock offset `$1`, the wakes `$2`, the payloads `$3`, and the values of [`Width::add`].
 
-mod statements;
+use alkstore::engine::{Enqueue, KeyedEnqueue, OnConflict, Results, RunAt, Topic};
+use alkstore::{EnqueueOutcome, Enqueued, Result};
+use sqlx::postgres::PgRow;
 
-use alkstore::Result;
-use alkstore::engine::{NewJob, Results, RunAt, Topic};
-
+use super::row::{JOINS_AT, SETTINGS, WAITING, Width};
+use super::watermark::count_late;
 use crate::Postgres;
-use crate::notify::OperationWakes;
-use crate::sql::get;
-use crate::statement::{Arguments, Scope};
+use crate::notify::{OperationWakes, notify_all, notify_if, notify_one};
+use crate::sql::{NOW, get, literal, names, parameters, saturating_add, set_lock_timeout};
+use crate::statement::{Scope, Statement, arguments};
 
-pub(super) use statements::{ENQUEUEING, Extra, IDS_PER_DRAW, Inserts, insert_grouped};
+const ENQUEUEING: &str = "enqueueing";
+
+/// Number of ids that one draw reserves: the increment of the identity column.
+pub(crate) const IDS_PER_DRAW: usize = 1000;
 
 /// Limit for durations whose sums cannot overflow: 34 thousand years.
 const MAX_PLAIN_S: i64 = 1 << 40;
 
+/// The columns that an insert computes.
+const TIMES: &str = "run_at, created_at, expires_at";
+
+/// A condition on new jobs that claims may have passed.
+const IS_LATE: &str = "run_at < created_at OR expires_at <= created_at";
+
+/// The statements, by their [`Width`].
+#[derive(Debug)]
+pub(super) struct Inserts {
+    one: [Statement; 2],
+    alike: [Statement; 2],
+    any: [Statement; 3],
+    keyed: Statement,
+}
+
+impl Inserts {
+    pub(super) fn new(schema: &str, channel: &str) -> Self {
+        use Width::{Common, Grouped, Rare};
+        Self {
+            one: [Common, Rare].map(|width| one(schema, channel, width.copied())),
+            alike: [Common, Rare].map(|width| alike(schema, channel, width.copied())),
+            any: [Common, Rare, Grouped].map(|width| any(schema, channel, width)),
+            keyed: keyed(schema, channel),
+        }
+    }
+}
+
 impl Postgres {
-    pub(crate) async fn insert(
+    pub(super) async fn insert(
         &self,
         scope: Scope<'_>,
-        jobs: &[NewJob<'_>],
+        jobs: &[Enqueue<'_>],
     ) -> Result<Results<i64>> {
-        let Some(first) = jobs.first() else {
+        let Some(width) = jobs.iter().map(Width::of).max() else {
             return Ok(Results::new());
         };
-        if jobs.iter().any(|job| job.group_and_headers().0.is_some()) {
-            return Box::pin(self.insert_grouped(scope, jobs)).await;
-        }
-        let (inner, statements) = (self.inner(), &self.inner().statements.queue);
-        let offset = inner.clock_offset();
-        let uniform = is_plain(first, offset) && jobs.iter().all(|job| is_alike(job, first));
-        let has_extra = match uniform {
-            true => has_extra(first),
-            false => jobs.iter().any(has_extra),
-        };
-        let topics = if uniform { &jobs[..1] } else { jobs };
-        let topics = topics.iter().map(|job| Topic::queue(job.queue));
-        let wakes = OperationWakes::new(inner, &scope, topics);
-        let arguments = |wakes: &[String]| {
-            let arguments = Arguments::default().add(offset);
-            let arguments = if uniform {
-                let wake = wakes.first().map_or("", String::as_str);
-                add_uniform(arguments, first, jobs).add(wake)
-            } else {
-                add_columns(arguments, jobs).add(wakes)
-            };
-            match (has_extra, uniform) {
-                (false, _) => arguments,
-                (true, true) => arguments
-                    .add(first.settings.backoff_max_s)
-                    .add(first.headers),
-                (true, false) => arguments
-                    .add_column(jobs, |job| job.settings.backoff_max_s)
-                    .add_column(jobs, |job| job.headers),
-            }
-        };
-        let inserts = match has_extra {
-            false => &statements.plain_inserts,
-            true => &statements.full_inserts,
-        };
+        let (inserts, offset) = (&self.sql().inserts, self.inner().clock_offset());
+        let once =
+            width < Width::Grouped && cannot_overflow(&jobs[0], offset) && Enqueue::are_alike(jobs);
         let statement = match jobs {
-            [_] if uniform => &inserts.one,
-            _ if uniform => &inserts.uniform,
-            _ => &inserts.any,
+            [_] if once => &inserts.one[width as usize],
+            _ if once => &inserts.alike[width as usize],
+            _ => &inserts.any[width as usize],
         };
-        let rows = wakes.run(scope, &[statement], arguments).await?;
-        let ids = rows.iter().map(|row| get(row, "id"));
-        if !uniform {
-            return ids.collect();
-        }
-        let heads = ids.collect::<Result<Results<i64>>>()?;
-        let blocks = std::iter::zip(heads, jobs.chunks(IDS_PER_DRAW));
-        Ok(blocks
-            .flat_map(|(head, block)| std::iter::zip(head.., block))
-            .map(|(id, _)| id)
-            .collect())
-    }
-
-    async fn insert_grouped(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {
-        let (inner, insert) = (self.inner(), &self.inner().statements.queue.insert_grouped);
-        let wakes = OperationWakes::new(
-            inner,
-            &scope,
-            jobs.iter().map(|job| Topic::queue(job.queue)),
-        );
         let arguments = |wakes: &[String]| {
-            add_columns(inner.arguments(), jobs)
-                .add(wakes)
-                .add_column(jobs, |job| job.settings.backoff_max_s)
-                .add_column(jobs, |job| job.group_and_headers().1)
-                .add_column(jobs, |job| Some(job.group_and_headers().0?.name))
-                .add_column(jobs, |job| job.group_and_headers().0?.place)
+            let wake = wakes.first().map_or("", String::as_str);
+            let first = match jobs {
+                [job] if once => arguments![offset, wake, job.payload],
+                _ if once => arguments![offset, wake].add_column(jobs, |job| job.payload),
+                _ => arguments![offset, wakes].add_column(jobs, |job| job.payload),
+            };
+            width.add(first, jobs, once)
         };
-        wakes
-            .run(scope, &[insert], arguments)
-            .await?
-            .iter()
-            .map(|row| get(row, "id"))
-            .collect()
+        let topics = if once { &jobs[..1] } else { jobs };
+        let topics = topics.iter().map(|job| Topic::queue(job.queue));
+        let wakes = OperationWakes::new(self.inner(), &scope, topics);
+        let rows = wakes.run(scope, &[statement], arguments).await?;
+        let mut ids = Results::with_capacity(jobs.len());
+        let blocks = jobs.chunks(if once { IDS_PER_DRAW } else { 1 });
+        for (row, block) in rows.iter().zip(blocks) {
+            ids.extend((get::<i64>(row, "id")?..=i64::MAX).take(block.len()));
+        }
+        Ok(ids)
+    }
+
+    pub(super) async fn insert_keyed(
+        &self,
+        scope: Scope<'_>,
+        keyed: &[KeyedEnqueue<'_>],
+    ) -> Result<Results<Enqueued>> {
+        if keyed.is_empty() {
+            return Ok(Results::new());
+        }
+        let (inner, in_tx) = (self.inner(), matches!(scope, Scope::InTx(_)));
+        let jobs: Results<_> = keyed.iter().map(|keyed| keyed.job).collect();
+        let arguments = |wakes: &[String]| {
+            let first = inner.arguments().add(wakes);
+            Width::Grouped
+                .add(first.add_column(&jobs, |job| job.payload), &jobs, false)
+                .add_column(keyed, |job| job.key)
+                .add_column(keyed, |job| job.unique_for_s)
+                .add_column(keyed, |job| match job.on_conflict {
+                    OnConflict::Keep if in_tx => "hold",
+                    OnConflict::Keep => "keep",
+                    OnConflict::Replace => "replace",
+                    OnConflict::RunAgain => "run_again",
+                })
+        };
+        let topics = jobs.iter().map(|job| Topic::queue(job.queue));
+        let wakes = OperationWakes::new(inner, &scope, topics).if_any("wakes");
+        let insert = [&self.sql().inserts.keyed];
+        let rows = wakes.run(scope, &insert, arguments).await?;
+        rows.iter().map(enqueued).collect()
     }
 }
 
-/// Returns whether two jobs differ at most in their payloads.
-fn is_alike(a: &NewJob<'_>, b: &NewJob<'_>) -> bool {
-    fn without_payload<'a>(job: &NewJob<'a>) -> NewJob<'a> {
-        let payload = &[];
-        NewJob { payload, ..*job }
-    }
-    without_payload(a) == without_payload(b)
-}
-
-/// Returns whether the job has a value of [`Extra`].
-fn has_extra(job: &NewJob<'_>) -> bool {
-    job.headers.is_some() || job.settings.backoff_max_s.is_some()
-}
-
-/// Returns whether no sum of the job's times can overflow.
-fn is_plain(job: &NewJob<'_>, offset: i64) -> bool {
+/// Returns `true` if the sums of [`shared_values`] are safe for a job.
+fn cannot_overflow(job: &Enqueue<'_>, offset: i64) -> bool {
     let plain = |seconds: i64| (-MAX_PLAIN_S..=MAX_PLAIN_S).contains(&seconds);
-    let (is_relative, time) = run_at(job);
-    plain(offset) && (!is_relative || plain(time)) && job.expires.is_none_or(plain)
+    let is_far = matches!(job.run_at, RunAt::After(delay) if !plain(delay));
+    plain(offset) && !is_far && job.expires.is_none_or(plain)
 }
 
-/// Adds the arguments of jobs that differ at most in their payloads.
-fn add_uniform(arguments: Arguments, first: &NewJob<'_>, jobs: &[NewJob<'_>]) -> Arguments {
-    let (is_relative, time) = run_at(first);
-    let arguments = arguments.add(first.queue);
-    let arguments = match jobs {
-        [job] => arguments.add(job.payload),
-        _ => arguments.add_column(jobs, |job| job.payload),
+fn enqueued(row: &PgRow) -> Result<Enqueued> {
+    let outcome = match get::<String>(row, "outcome")?.as_str() {
+        "new" => EnqueueOutcome::New,
+        "replaced" => EnqueueOutcome::Replaced,
+        "will_run_again" => EnqueueOutcome::WillRunAgain,
+        _ => EnqueueOutcome::Kept,
     };
-    arguments
-        .add(is_relative)
-        .add(time)
-        .add(first.priority)
-        .add(first.expires)
-        .add(first.settings.visibility_timeout_s)
-        .add(first.settings.max_attempts)
-        .add(first.settings.backoff_base_s)
-        .add(first.settings.dead_letter_retention_s)
+    Ok(Enqueued::new(get(row, "id")?, outcome))
 }
 
-/// Adds the arguments of any jobs.
-fn add_columns(arguments: Arguments, jobs: &[NewJob<'_>]) -> Arguments {
-    arguments
-        .add_column(jobs, |job| job.queue)
-        .add_column(jobs, |job| job.payload)
-        .add_column(jobs, |job| run_at(job).0)
-        .add_column(jobs, |job| run_at(job).1)
-        .add_column(jobs, |job| job.priority)
-        .add_column(jobs, |job| job.expires)
-        .add_column(jobs, |job| job.settings.visibility_timeout_s)
-        .add_column(jobs, |job| job.settings.max_attempts)
-        .add_column(jobs, |job| job.settings.backoff_base_s)
-        .add_column(jobs, |job| job.settings.dead_letter_retention_s)
+/// The values of [`TIMES`] and of the copied columns, for jobs that are alike.
+fn shared_values(now: &str, copied: &str) -> String {
+    let copied = parameters(7, copied);
+    format!("CASE WHEN $4 THEN {now} + $5 ELSE $5 END, {now}, {now} + $6, {copied}")
 }
 
-/// Returns the time at which the job is ready, and before it whether that counts from now.
-pub(super) fn run_at(job: &NewJob<'_>) -> (bool, i64) {
-    match job.run_at {
-        RunAt::Now => (true, 0),
-        RunAt::After(delay) => (true, delay),
-        RunAt::At(run_at) => (false, run_at),
-    }
+/// Inserts one job, which is the most frequent enqueue.
+fn one(schema: &str, channel: &str, copied: &str) -> Statement {
+    let (values, notify) = (shared_values(NOW, copied), notify_one(channel, "$2"));
+    let late = count_late(schema, IS_LATE);
+    let text = format!(
+        "INSERT INTO {schema}.jobs (payload, {TIMES}, {copied}) VALUES ($3, {values}) RETURNING id, {notify}, {late}"
+    );
+    Statement::new(ENQUEUEING, text)
+}
+
+/// Inserts jobs that differ only in their payloads `$3`. Returns the first id of each block of
+/// [`IDS_PER_DRAW`] jobs.
+///
+/// One id is drawn for each block, and all other values are sent once. `unnest` in the select list
+/// streams the payloads in their order.
+fn alike(schema: &str, channel: &str, copied: &str) -> Statement {
+    // A subquery is evaluated once.
+    let values = shared_values(&format!("(SELECT {NOW})"), copied);
+    let notify = notify_one(channel, "$2");
+    let sequence = literal(&format!("{schema}.jobs_id_seq"));
+    let late = format!("$5 < CASE WHEN $4 THEN 0 ELSE {NOW} END OR $6 <= 0");
+    let late = count_late(schema, &late);
+    let text = format!(
+        "WITH heads AS MATERIALIZED (
+             SELECT nextval({sequence}) AS id
+             FROM generate_series(0, (cardinality($3) - 1) / {IDS_PER_DRAW})
+         ),
+         inserted AS (
+             INSERT INTO {schema}.jobs (id, payload, {TIMES}, {copied}) OVERRIDING SYSTEM VALUE
+             SELECT (ARRAY(SELECT id FROM heads))[1 + nth / {IDS_PER_DRAW}] + nth % {IDS_PER_DRAW},
+                 payload, {values}
+             FROM (
+                 SELECT unnest($3::bytea[]) AS payload,
+                     generate_series(0, cardinality($3) - 1) AS nth
+             ) AS given
+         )
+         SELECT id, {notify}, {late} FROM heads"
+    );
+    Statement::new(ENQUEUEING, text)
+}
+
+/// The rows of the arrays from `$3` on, with their [`TIMES`] and their `ordinal`.
+fn given(columns: &str) -> String {
+    let (run_at, arrays) = (saturating_add("now", "run_at"), parameters(7, columns));
+    let expires_at = saturating_add("now", "expires");
+    format!(
+        "(SELECT payload, CASE WHEN is_relative THEN {run_at} ELSE run_at END AS run_at, now AS created_at,
+            {expires_at} AS expires_at, {columns}, ordinal
+        FROM (SELECT {NOW} AS now OFFSET 0) AS clock, unnest($3, $4, $5, $6, {arrays})
+            WITH ORDINALITY AS sent (payload, is_relative, run_at, expires, {columns}, ordinal)) AS given"
+    )
+}
+
+/// Inserts any jobs. Those with a group wait there, as after the function `join_group`.
+fn any(schema: &str, channel: &str, width: Width) -> Statement {
+    let (copied, given) = (width.copied(), given(width.copied()));
+    let (notify, late) = (notify_all(channel, "$2"), count_late(schema, IS_LATE));
+    let (parking, parked, checks) = match width {
+        Width::Common | Width::Rare => Default::default(),
+        Width::Grouped => (
+            ", claim_expires_at, joins_at",
+            format!(", CASE WHEN group_key IS NOT NULL THEN {WAITING} END, CASE WHEN group_key IS NOT NULL THEN {JOINS_AT} END"),
+            format!(
+                ", checks AS (
+                    INSERT INTO {schema}.group_checks
+                    SELECT DISTINCT queue, group_key, joins_at, greatest(run_at, created_at) FROM inserted
+                    WHERE group_key IS NOT NULL AND (SELECT {schema}.require_policies())
+                )"
+            ),
+        ),
+    };
+    // The sort makes the ids follow the order of the jobs.
+    let text = format!(
+        "WITH inserted AS (
+            INSERT INTO {schema}.jobs (payload, {TIMES}, {copied}{parking})
+            SELECT payload, {TIMES}, {copied}{parked} FROM {given} ORDER BY ordinal
+            RETURNING id, queue, group_key, joins_at, {TIMES}
+        ){checks}
+        SELECT id, {notify}, {late} FROM inserted ORDER BY id"
+    );
+    Statement::new(ENQUEUEING, text)
+}
+
+/// Inserts jobs with keys.
+fn keyed(schema: &str, channel: &str) -> Statement {
+    let columns = format!("{}, key, unique_for_s, policy", Width::Grouped.copied());
+    let (given, wait) = (
+        given(&columns),
+        set_lock_timeout(7 + names(&columns).count()),
+    );
+    let changed = "EXISTS (SELECT FROM inserted WHERE (result).wakes)";
+    let notify = notify_if(channel, changed, "$2");
+    // All batches lock their keys in one order, so that they do not deadlock. Grouped jobs must get their ids in
+    // the given order instead: a deadlock of two such batches ends with a lock timeout, and is retried.
+    let text = format!(
+        "WITH sorted AS MATERIALIZED (
+            SELECT * FROM {given} WHERE {wait}
+            ORDER BY CASE WHEN group_key IS NOT NULL THEN ordinal END, queue COLLATE \"C\", key COLLATE \"C\", ordinal
+        ), inserted AS MATERIALIZED (
+            SELECT ordinal, {schema}.insert_keyed(
+                created_at, policy, queue, key, unique_for_s, payload, run_at, priority, expires_at, {SETTINGS},
+                headers, group_key, place
+            ) AS result FROM sorted
+        )
+        SELECT (result).id, (result).outcome, (result).wakes, {notify} FROM inserted ORDER BY ordinal"
+    );
+    Statement::waiting(ENQUEUEING, text)
 }

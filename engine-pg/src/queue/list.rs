@@ -1,241 +1,145 @@
-//! Lists and numbers of jobs, and dead jobs that are taken out.
+//! Reading jobs: one by one, in lists, and their numbers.
+//!
+//! A list is one range of an index. Its statement takes the clock offset `$1`, the queue `$2`, the position `$3`, `$4`,
+//! `$5` after which the page starts, and the limits of `$6` jobs and `$7` bytes.
 
-use alkstore::engine::{JobCounts, JobList, JobPosition, Topic};
-use alkstore::{Job, Result};
+mod count;
+
+use alkstore::engine::Scope::AutoCommit;
+use alkstore::engine::{JobList, JobPosition, PolicyList};
+use alkstore::{Error, Job, Result};
 use sqlx::postgres::PgRow;
 
-use super::job::{DEAD, LIVE, OPENED, WAITING, job};
-use super::{IN_QUEUE, candidates};
+use super::row::{
+    CLAIMED, CLAIMED_FOR_EVER, DEAD, DELAYED, DONE, IN_QUEUE, LIVE, OPENED, PENDING, READY,
+    WAITING, any_job, job,
+};
 use crate::Postgres;
-use crate::notify::wake_deferred;
-use crate::sql::{NOW, get, within_bytes};
-use crate::statement::{Arguments, Scope, Statement};
+use crate::sql::{NOW, within_bytes};
+use crate::statement::{Statement, arguments};
 
-const LISTING: &str = "listing jobs";
-/// Maximum number of priorities whose first job is considered for the oldest one.
-const MAX_PRIORITIES: i64 = 100;
+/// The [`Job::page_bytes`] of a live or a dead job.
+const SIZE: &str = "octet_length(payload) + coalesce(octet_length(last_error), 0)";
 
-/// The statements of lists.
 #[derive(Debug)]
-pub(crate) struct Lists {
+pub(super) struct Lists {
+    pub(super) find: Statement,
+    pub(super) find_unique: Statement,
+    pub(super) live: Statement,
+    pub(super) ended: Statement,
     ready: Statement,
     delayed: Statement,
     expiring: Statement,
     processing: Statement,
+    parked: Statement,
     dead: Statement,
-    take_dead: Statement,
-    count: Statement,
-    queues: Statement,
-    export: Statement,
-    export_dead: Statement,
+    done: Statement,
+    /// The jobs of all queues: live ones, and dead ones.
+    all: [Statement; 2],
+    counts: count::Counts,
 }
 
 impl Lists {
-    pub(crate) fn new(schema: &str) -> Self {
-        let (ready, delayed) = (candidates::ready(schema), candidates::delayed(schema));
-        // The jobs `$2` of one queue, after the position `$3`, `$4`, `$5`.
-        let after = |jobs: &str, position: &str, arguments: &str| {
-            format!(
-                "SELECT {LIVE} FROM {jobs} AND queue = $2 AND ({position}) > ({arguments})
-                 ORDER BY {position} LIMIT $1"
-            )
-        };
-        let live = |condition| format!("{schema}.jobs WHERE {IN_QUEUE} AND {condition}");
-        let ready = format!(
-            "SELECT * FROM (
-                 (SELECT {LIVE} FROM {ready} AND queue = $2 AND priority = $3
-                      AND (run_at, id) > ($4, $5)
-                  ORDER BY run_at, id LIMIT $1)
-                 UNION ALL
-                 (SELECT {LIVE} FROM {ready} AND queue = $2 AND priority < $3
-                  ORDER BY priority DESC, run_at, id LIMIT $1)
-             ) AS pending ORDER BY priority DESC, run_at, id LIMIT $1"
+    pub(super) fn new(schema: &str) -> Self {
+        let find = format!(
+            "SELECT {DONE} FROM (SELECT * FROM {schema}.done_jobs WHERE id = $2 OFFSET 0) AS by_id
+            WHERE queue = $3 AND kept_until > {NOW}
+            UNION ALL SELECT {LIVE}, NULL, NULL, NULL FROM {schema}.jobs WHERE id = $2 AND queue = $3
+            UNION ALL SELECT {DEAD}, NULL, NULL, NULL FROM {schema}.dead_jobs WHERE id = $2 AND queue = $3"
         );
-        let expiring = live("expires_at IS NOT NULL AND claim_expires_at IS NULL");
-        // Parked jobs lie between the two ranges.
-        let [processing, endless] = [format!("< {OPENED}"), format!("> {WAITING}")].map(|range| {
-            let jobs = format!("{schema}.jobs WHERE {IN_QUEUE} AND claim_expires_at {range}");
-            after(&jobs, "claim_expires_at, id", "$3, $4")
-        });
-        let dead = format!(
-            "SELECT {DEAD} FROM {schema}.dead_jobs WHERE queue = $2 AND id > $3
-             ORDER BY id LIMIT $1"
+        let ended = format!(
+            "SELECT job FROM unnest($2::bigint[]) AS job
+            WHERE (SELECT queue FROM {schema}.jobs WHERE id = job) IS DISTINCT FROM $1"
         );
+        let key = format!(
+            "SELECT job FROM {schema}.unique_keys WHERE queue = $1 AND key = $2 AND free_at IS NULL"
+        );
+        let live = format!("SELECT {LIVE} FROM {schema}.jobs WHERE {IN_QUEUE}");
+        let ready = [
+            format!("{live} AND {READY} AND priority = ~$3 AND (run_at, id) > ($4, $5)"),
+            format!("{live} AND {READY} AND priority < ~$3"),
+        ];
+        let delayed = format!("{live} AND {DELAYED} AND (run_at, priority, id) > ($3, $4, $5)");
+        let expiring = format!(
+            "{live} AND {PENDING} AND expires_at IS NOT NULL AND (expires_at, id) > ($4, $5)"
+        );
+        let by_deadline = |jobs| format!("{live} AND {jobs} AND (claim_expires_at, id) > ($4, $5)");
+        let processing = [CLAIMED, CLAIMED_FOR_EVER].map(by_deadline);
+        // With a range instead of an equality, the primary key does not fit the order.
+        let parked = by_deadline("claim_expires_at <= $4");
+        let dead = format!("SELECT {DEAD} FROM {schema}.dead_jobs WHERE id > $5");
+        let done = format!(
+            "SELECT {DONE} FROM {schema}.done_jobs
+            WHERE queue = $2 AND (kept_until, id) < (~$4, ~$5) AND kept_until > {NOW}"
+        );
+        let done_size = format!("{SIZE} + coalesce(octet_length(output), 0)");
+        let all = format!("SELECT {LIVE} FROM {schema}.jobs WHERE id > $5");
         Self {
-            ready: page(&ready, "priority DESC, run_at, id", "$6"),
-            delayed: page(
-                &after(&delayed, "run_at, priority, id", "$3, $4, $5"),
-                "run_at, priority, id",
-                "$6",
+            find: Statement::reading("reading a job", find),
+            find_unique: Statement::reading("reading a unique key", key),
+            live: Statement::reading(
+                "reading jobs",
+                format!("{live} AND id > $1 ORDER BY id LIMIT $3"),
             ),
-            expiring: page(
-                &after(&expiring, "expires_at, id", "$3, $4"),
-                "expires_at, id",
-                "$5",
-            ),
-            processing: page(
-                &format!(
-                    "({processing}) UNION ALL ({endless}) ORDER BY claim_expires_at, id LIMIT $1"
-                ),
-                "claim_expires_at, id",
-                "$5",
-            ),
-            dead: page(&dead, "id", "$4"),
-            take_dead: take_dead(schema),
-            count: count(schema),
-            queues: queues(schema),
-            export: export(&format!("{schema}.jobs"), LIVE),
-            export_dead: export(&format!("{schema}.dead_jobs"), DEAD),
+            ended: Statement::reading("reading jobs", ended),
+            ready: page(&ready, "priority DESC, run_at, id", SIZE),
+            delayed: page(&[delayed], "run_at, priority, id", SIZE),
+            expiring: page(&[expiring], "expires_at, id", SIZE),
+            processing: page(&processing, "claim_expires_at, id", SIZE),
+            parked: page(&[parked], "claim_expires_at, id", SIZE),
+            dead: page(&[format!("{dead} AND queue = $2")], "id", SIZE),
+            done: page(&[done], "kept_until DESC, id DESC", &done_size),
+            all: [all, dead].map(|jobs| page(&[jobs], "id", SIZE)),
+            counts: count::Counts::new(schema),
         }
     }
 }
 
-/// Deletes the dead jobs `$2` of the queue `$1` and returns them. Frees the keys that they
-/// still take after their end.
-fn take_dead(schema: &str) -> Statement {
-    let text = format!(
-        "WITH taken AS (
-             DELETE FROM {schema}.dead_jobs WHERE id = ANY ($2) AND queue = $1 RETURNING *
-         ),
-         freed AS (
-             DELETE FROM {schema}.unique_keys WHERE queue = $1 AND free_at IS NOT NULL
-                 AND key = ANY (ARRAY(SELECT unique_key FROM taken WHERE unique_key IS NOT NULL))
-                 AND job = ANY (ARRAY(SELECT id FROM taken))
-         )
-         SELECT {DEAD} FROM taken ORDER BY id"
-    );
-    Statement::new("deleting dead jobs", text)
-}
-
-/// Counts the jobs of the queues `$2`, each kind up to `$3`.
-///
-/// Two queues can share a hash, and then their numbers. To compare the names too, the server would choose a
-/// plan that reads all jobs.
-fn count(schema: &str) -> Statement {
-    let pending = "claim_expires_at IS NULL AND expires_at IS NULL AND run_at";
-    let near = "hashtextextended(queue, 0) = hash";
-    let up_to =
-        |from: String| format!("(SELECT count(*) FROM (SELECT FROM {from} LIMIT $3) AS kind)");
-    let jobs = |condition: String| up_to(format!("{schema}.jobs WHERE {near} AND {condition}"));
-    let ready = jobs(format!("{pending} <= created_at"));
-    let due = jobs(format!("{pending} > created_at AND run_at <= now"));
-    let delayed = jobs(format!("{pending} > created_at AND run_at > now"));
-    let lapsed = jobs("claim_expires_at < now".to_owned());
-    let (processing, endless) = (
-        jobs(format!(
-            "claim_expires_at >= now AND claim_expires_at < {OPENED}"
-        )),
-        jobs(format!("claim_expires_at > {WAITING}")),
-    );
-    let dead = up_to(format!("{schema}.dead_jobs WHERE queue = given.queue"));
-    let first = |condition: &str| {
-        format!(
-            "SELECT priority, run_at FROM {schema}.jobs WHERE {near} AND {pending} <= created_at
-             {condition} ORDER BY priority DESC, run_at, id LIMIT 1"
-        )
+/// Selects a page of the jobs in some ranges of an index.
+fn page(ranges: &[String], order: &str, size: &str) -> Statement {
+    let first = |jobs: &String| format!("({jobs} ORDER BY {order} LIMIT $6)");
+    let jobs = match ranges {
+        [jobs] => first(jobs),
+        _ => first(&Vec::from_iter(ranges.iter().map(first)).join(" UNION ALL ")),
     };
-    let (top, below) = (first(""), first("AND priority < tops.priority"));
-    let text = format!(
-        "SELECT {ready} + {due} + expiring.ready AS ready, {delayed} + expiring.delayed AS delayed,
-             least({processing} + {endless}, $3) AS processing, {lapsed} AS lapsed, {dead} AS dead,
-             now, least(now, expiring.oldest, (
-                 SELECT run_at FROM {schema}.jobs
-                 WHERE {near} AND {pending} > created_at AND run_at <= now
-                 ORDER BY run_at, priority, id LIMIT 1
-             ), (
-                 WITH RECURSIVE tops AS (
-                     ({top})
-                     UNION ALL
-                     SELECT next.* FROM tops CROSS JOIN LATERAL ({below}) AS next
-                 )
-                 SELECT min(run_at) FROM (SELECT run_at FROM tops LIMIT {MAX_PRIORITIES}) AS first
-             )) AS oldest,
-             EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = given.queue) AS is_paused
-         FROM unnest($2::text[]) WITH ORDINALITY AS given (queue, ordinal)
-         CROSS JOIN LATERAL (
-             SELECT hashtextextended(given.queue COLLATE \"C\", 0) AS hash, {NOW} AS now
-         ) AS clock
-         CROSS JOIN LATERAL (
-             SELECT count(*) FILTER (WHERE run_at <= now OR run_at <= created_at) AS ready,
-                 count(*) FILTER (WHERE run_at > now AND run_at > created_at) AS delayed,
-                 min(run_at) FILTER (WHERE run_at <= now) AS oldest
-             FROM (
-                 SELECT run_at, created_at, claim_expires_at FROM {schema}.jobs
-                 WHERE {near} AND expires_at IS NOT NULL AND expires_at > now LIMIT $3
-             ) AS first WHERE claim_expires_at IS NULL
-         ) AS expiring
-         ORDER BY ordinal"
-    );
-    Statement::reading("counting jobs", text)
+    Statement::reading("listing jobs", within_bytes(&jobs, order, size, "$7"))
 }
 
-/// Returns the names of up to `$1` queues that have jobs, a policy or a pause. The indexes of live jobs begin with the
-/// hash of the queue, so each step finds the next hash.
-fn queues(schema: &str) -> Statement {
-    let hash = "hashtextextended(queue, 0)";
-    let walk = |name: &str, condition: &str| {
-        let next = |after: &str| {
-            format!(
-                "SELECT {hash} AS hash, queue FROM {schema}.jobs WHERE {condition} {after}
-                 ORDER BY {hash} LIMIT 1"
-            )
-        };
-        let (first, later) = (next(""), next(&format!("AND {hash} > {name}.hash")));
-        format!(
-            "{name} AS (
-                 ({first})
-                 UNION ALL
-                 SELECT next.* FROM {name} CROSS JOIN LATERAL ({later}) AS next
-             )"
-        )
-    };
-    let pending = "claim_expires_at IS NULL AND expires_at IS NULL AND run_at";
-    let ready = walk("ready", &format!("{pending} <= created_at"));
-    let delayed = walk("delayed", &format!("{pending} > created_at"));
-    let expiring = walk("expiring", "expires_at IS NOT NULL");
-    let claimed = walk("claimed", "claim_expires_at IS NOT NULL");
-    let next_dead = |after: &str| {
-        format!("SELECT queue FROM {schema}.dead_jobs {after} ORDER BY queue, id LIMIT 1")
-    };
-    let (first_dead, later_dead) = (next_dead(""), next_dead("WHERE queue > dead.queue"));
-    let text = format!(
-        "WITH RECURSIVE {ready}, {delayed}, {expiring}, {claimed},
-         dead AS (
-             ({first_dead})
-             UNION ALL
-             SELECT next.* FROM dead CROSS JOIN LATERAL ({later_dead}) AS next
-        ), done AS (
-            SELECT min(queue) AS queue FROM {schema}.done_jobs
-            UNION ALL
-            SELECT (SELECT min(queue) FROM {schema}.done_jobs WHERE queue > done.queue) FROM done WHERE queue IS NOT NULL
-        )
-         SELECT queue FROM (
-             (SELECT queue FROM ready LIMIT $1)
-             UNION (SELECT queue FROM delayed LIMIT $1)
-             UNION (SELECT queue FROM expiring LIMIT $1)
-             UNION (SELECT queue FROM claimed LIMIT $1)
-             UNION (SELECT queue FROM done WHERE queue IS NOT NULL LIMIT $1)
-            UNION (SELECT queue FROM {schema}.policies LIMIT $1)
-            UNION (SELECT queue FROM dead LIMIT $1)
-             UNION (SELECT queue FROM {schema}.paused_queues LIMIT $1)
-         ) AS names LIMIT $1"
-    );
-    Statement::reading("listing queues", text)
-}
-
-/// Returns up to `$2` jobs of all queues with ids greater than `$1`, up to the job that reaches `$3` bytes.
-fn export(table: &str, columns: &str) -> Statement {
-    let jobs = format!("SELECT {columns} FROM {table} WHERE id > $1 ORDER BY id LIMIT $2");
-    page(&jobs, "id", "$3")
-}
-
-/// Returns `jobs` up to the one at which [`Job::page_bytes`] reaches `bytes`.
-pub(super) fn page(jobs: &str, order: &str, bytes: &str) -> Statement {
-    let size = "octet_length(payload) + coalesce(octet_length(last_error), 0)";
-    Statement::reading(LISTING, within_bytes(jobs, order, size, bytes))
-}
+/// A request for a page: the queue, the position, and the limits of jobs and bytes.
+type Page<'q> = (&'q str, JobPosition, i64, i64);
 
 impl Postgres {
+    pub(crate) async fn read_list(&self, list: JobList, page: Page<'_>) -> Result<Vec<Job>> {
+        let lists = &self.sql().lists;
+        let list = match list {
+            JobList::Ready => &lists.ready,
+            JobList::Delayed => &lists.delayed,
+            JobList::Expiring => &lists.expiring,
+            JobList::Processing => &lists.processing,
+            JobList::Dead => &lists.dead,
+        };
+        self.read_job_page(list, page, job).await
+    }
+
+    pub(crate) async fn read_policy_list(
+        &self,
+        list: PolicyList,
+        page: Page<'_>,
+    ) -> Result<Vec<Job>> {
+        let (lists, (queue, [_, _, id], limit, bytes)) = (&self.sql().lists, page);
+        let parked =
+            |state| self.read_job_page(&lists.parked, (queue, [0, state, id], limit, bytes), job);
+        match list {
+            PolicyList::Opened => parked(OPENED).await,
+            PolicyList::Waiting => parked(WAITING).await,
+            PolicyList::Done => self.read_job_page(&lists.done, page, any_job).await,
+            other => Err(Error::database(
+                "this release lacks the list",
+                format!("{other:?}"),
+            )),
+        }
+    }
+
     pub(crate) async fn all_jobs(
         &self,
         dead: bool,
@@ -243,104 +147,19 @@ impl Postgres {
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<Job>> {
-        let (inner, lists) = (self.inner(), &self.inner().statements.queue.lists);
-        let export = if dead {
-            &lists.export_dead
-        } else {
-            &lists.export
-        };
-        let arguments = || Arguments::default().add(after).add(limit).add(bytes);
-        let rows = inner.run(Scope::AutoCommit, export, arguments).await?;
-        rows.iter().map(job).collect()
+        let all = &self.sql().lists.all[usize::from(dead)];
+        self.read_job_page(all, ("", [0, 0, after], limit, bytes), job)
+            .await
     }
 
-    pub(crate) async fn read_list(
+    async fn read_job_page(
         &self,
-        queue: &str,
-        list: JobList,
-        [first, second, id]: JobPosition,
-        limit: i64,
-        bytes: i64,
+        list: &Statement,
+        (queue, [first, second, id], limit, bytes): Page<'_>,
+        read: fn(&PgRow) -> Result<Job>,
     ) -> Result<Vec<Job>> {
-        let (inner, lists) = (self.inner(), &self.inner().statements.queue.lists);
-        let arguments = || Arguments::default().add(limit).add(queue);
-        let rows = match list {
-            JobList::Ready => {
-                let arguments = || arguments().add(!first).add(second).add(id).add(bytes);
-                inner
-                    .run(Scope::AutoCommit, &lists.ready, arguments)
-                    .await?
-            }
-            JobList::Delayed => {
-                let arguments = || arguments().add(first).add(second).add(id).add(bytes);
-                inner
-                    .run(Scope::AutoCommit, &lists.delayed, arguments)
-                    .await?
-            }
-            JobList::Expiring => {
-                let arguments = || arguments().add(second).add(id).add(bytes);
-                inner
-                    .run(Scope::AutoCommit, &lists.expiring, arguments)
-                    .await?
-            }
-            JobList::Processing => {
-                let arguments = || arguments().add(second).add(id).add(bytes);
-                inner
-                    .run(Scope::AutoCommit, &lists.processing, arguments)
-                    .await?
-            }
-            JobList::Dead => {
-                let arguments = || arguments().add(id).add(bytes);
-                inner.run(Scope::AutoCommit, &lists.dead, arguments).await?
-            }
-        };
-        rows.iter().map(job).collect()
+        let arguments =
+            || arguments![self.inner().arguments(); queue, first, second, id, limit, bytes];
+        self.inner().read(AutoCommit, list, arguments, read).await
     }
-
-    pub(crate) async fn delete_dead(
-        &self,
-        scope: Scope<'_>,
-        queue: &str,
-        ids: &[i64],
-    ) -> Result<Vec<Job>> {
-        let (inner, take_dead) = (self.inner(), &self.inner().statements.queue.lists.take_dead);
-        let arguments = || Arguments::default().add(queue).add(ids);
-        // A transaction requeues them, which wakes the queue.
-        let is_purge = matches!(scope, Scope::AutoCommit);
-        let rows = inner.run(scope, take_dead, arguments).await?;
-        let jobs = rows.iter().map(job).collect::<Result<Vec<_>>>()?;
-        if is_purge && jobs.iter().any(|job| job.group.is_some()) {
-            wake_deferred(inner, Topic::queue(queue));
-        }
-        Ok(jobs)
-    }
-
-    pub(crate) async fn count(&self, queues: &[&str], limit: i64) -> Result<Vec<JobCounts>> {
-        let (inner, count) = (self.inner(), &self.inner().statements.queue.lists.count);
-        let arguments = || inner.arguments().add(queues).add(limit);
-        let rows = inner.run(Scope::AutoCommit, count, arguments).await?;
-        rows.iter().map(|row| counts(row, limit)).collect()
-    }
-
-    pub(crate) async fn queue_names(&self, limit: i64) -> Result<Vec<String>> {
-        let (inner, queues) = (self.inner(), &self.inner().statements.queue.lists.queues);
-        let arguments = || Arguments::default().add(limit);
-        let rows = inner.run(Scope::AutoCommit, queues, arguments).await?;
-        rows.iter().map(|row| get(row, "queue")).collect()
-    }
-}
-
-fn counts(row: &PgRow, limit: i64) -> Result<JobCounts> {
-    let ready = get::<i64>(row, "ready")?.min(limit);
-    let now: i64 = get(row, "now")?;
-    let oldest_s = now.saturating_sub(get(row, "oldest")?);
-    Ok(JobCounts {
-        ready,
-        delayed: get::<i64>(row, "delayed")?.min(limit),
-        processing: get(row, "processing")?,
-        lapsed: get(row, "lapsed")?,
-        dead: get(row, "dead")?,
-        oldest_ready_s: (ready > 0).then_some(oldest_s),
-        is_paused: get(row, "is_paused")?,
-    })
 }

@@ -1,17 +1,23 @@
 //! Whole rows of schedules. Those of cron and paused schedules are masked, see `schema/migrations/11_cron.sql`.
 
 use alkstore::Result;
-use alkstore::engine::{CatchUp, JobSettings, ScheduleInfo};
+use alkstore::engine::{CatchUp, ScheduleInfo};
+use const_format::formatcp;
 use sqlx::postgres::PgRow;
 
 use crate::notify::notify_all;
-use crate::sql::{get, set_lock_timeout};
-use crate::statement::{Arguments, Statement};
+use crate::queue::row::{SETTINGS, add_settings, settings};
+use crate::sql::{get, names, parameters, replacing, set_lock_timeout};
+use crate::statement::{Arguments, Statement, arguments};
 
-/// All columns, in the order of [`arguments`].
-pub(crate) const COLUMNS: &str = "name, spec, interval_s, next_at, masked_interval_s, masked_next_at, fired_at,
-     queue, payload, priority, expires, visibility_timeout_s, max_attempts, backoff_base_s, backoff_max_s,
-     dead_letter_retention_s, zone, catch_up, planned_at, is_paused";
+/// The columns of the jobs that a schedule fires.
+pub(super) const FIRED: &str = formatcp!("queue, payload, priority, expires, {SETTINGS}");
+
+/// All columns, in the order of [`arguments()`].
+pub(crate) const COLUMNS: &str = formatcp!(
+    "name, spec, interval_s, next_at, masked_interval_s, masked_next_at, fired_at,
+    zone, catch_up, planned_at, is_paused, {FIRED}"
+);
 
 /// Condition of the indexes of cron schedules.
 pub(super) const IS_ACTIVE_CRON: &str = "zone IS NOT NULL AND NOT is_paused";
@@ -35,20 +41,15 @@ pub(super) fn lock_cron(schema: &str) -> Statement {
     Statement::waiting("locking cron schedules", text)
 }
 
-/// Stores a schedule from [`arguments`]. Returns no row if it keeps an existing one.
+/// Stores a schedule from [`arguments()`]. Returns no row if it keeps an existing one.
 pub(crate) fn put(schema: &str, channel: &str) -> Statement {
-    let (notify, wait) = (notify_all(channel, "$22::text[]"), set_lock_timeout(23));
-    let others = COLUMNS.split(',').skip(1).map(str::trim);
-    let replace: Vec<_> = others
-        .map(|column| format!("{column} = excluded.{column}"))
-        .collect();
-    let replace = replace.join(", ");
+    let (values, replace) = (parameters(3, COLUMNS), replacing(COLUMNS));
+    let wait = set_lock_timeout(3 + names(COLUMNS).count());
+    let notify = notify_all(channel, "$2::text[]");
     let text = format!(
         "WITH stored AS (
-             INSERT INTO {schema}.schedules ({COLUMNS})
-             SELECT $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19, $20
-             WHERE {wait}
-             ON CONFLICT (name) DO UPDATE SET {replace} WHERE $21
+             INSERT INTO {schema}.schedules ({COLUMNS}) SELECT {values} WHERE {wait}
+             ON CONFLICT (name) DO UPDATE SET {replace} WHERE $1
              RETURNING name
          )
          SELECT name, {notify} FROM stored"
@@ -59,7 +60,7 @@ pub(crate) fn put(schema: &str, channel: &str) -> Statement {
 pub(crate) fn arguments(schedule: &ScheduleInfo, replace: bool, wakes: &[String]) -> Arguments {
     let (settings, is_masked) = (schedule.settings, schedule.is_extended());
     let visible = |value| if is_masked { i64::MAX } else { value };
-    Arguments::default()
+    let arguments = arguments![replace, wakes]
         .add(&*schedule.name)
         .add(&*schedule.spec)
         .add(visible(schedule.interval_s))
@@ -67,33 +68,20 @@ pub(crate) fn arguments(schedule: &ScheduleInfo, replace: bool, wakes: &[String]
         .add(is_masked.then_some(schedule.interval_s))
         .add(is_masked.then_some(schedule.next_at))
         .add(schedule.fired_at)
-        .add(&*schedule.queue)
-        .add(&*schedule.payload)
-        .add(schedule.priority)
-        .add(schedule.expires)
-        .add(settings.visibility_timeout_s)
-        .add(settings.max_attempts)
-        .add(settings.backoff_base_s)
-        .add(settings.backoff_max_s)
-        .add(settings.dead_letter_retention_s)
         .add(schedule.zone.as_deref())
         .add(schedule.catch_up.map(CatchUp::name))
         .add(schedule.planned_at)
         .add(schedule.is_paused)
-        .add(replace)
-        .add(wakes)
+        .add(&*schedule.queue)
+        .add(&*schedule.payload)
+        .add(schedule.priority)
+        .add(schedule.expires);
+    add_settings(arguments, settings)
 }
 
 /// Reads a schedule with its real boundary and interval.
 pub(crate) fn read(row: &PgRow) -> Result<ScheduleInfo> {
-    let settings = JobSettings {
-        visibility_timeout_s: get(row, "visibility_timeout_s")?,
-        max_attempts: get(row, "max_attempts")?,
-        backoff_base_s: get(row, "backoff_base_s")?,
-        backoff_max_s: get(row, "backoff_max_s")?,
-        dead_letter_retention_s: get(row, "dead_letter_retention_s")?,
-    };
-    let mut schedule = ScheduleInfo::new(get::<String>(row, "name")?, settings);
+    let mut schedule = ScheduleInfo::new(get::<String>(row, "name")?, settings(row)?);
     schedule.spec = get(row, "spec")?;
     schedule.fired_at = get(row, "fired_at")?;
     schedule.queue = get(row, "queue")?;

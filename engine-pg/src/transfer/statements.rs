@@ -2,19 +2,16 @@
 
 use alkstore::engine::EXPORT_PAGE_BYTES;
 
+use crate::queue::IDS_PER_DRAW;
+use crate::queue::row::{JOINS_AT, KEPT, LIVE, NEXT_RUN, NOT_IN_NEXT_RUN, SETTINGS, WAITING};
 use crate::queue::watermark::late_jobs;
-use crate::queue::{JOINS_AT, WAITING};
-use crate::sql::{literal, saturating_add, within_bytes};
+use crate::sql::{literal, names, replacing, saturating_add, within_bytes};
 use crate::statement::Statement;
 
-/// Number of ids that one draw from the sequence of jobs stands for.
-const IDS_PER_DRAW: i64 = 1000;
-
-/// The fields of a job, and of a run that follows the end of one.
+/// The fields of a job, and of a run that follows the end of one, without its settings.
 const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims bigint, attempts bigint,
-     max_attempts bigint, worker_id text, claimed_at bigint, claim_expires_at bigint, created_at bigint,
-     expires_at bigint, visibility_timeout_s bigint, backoff_base_s bigint, backoff_max_s bigint,
-     dead_letter_retention_s bigint, stored_headers text, unique_key text, last_error text, died_at bigint,
+    worker_id text, claimed_at bigint, claim_expires_at bigint, created_at bigint, expires_at bigint,
+    stored_headers text, unique_key text, last_error text, died_at bigint,
     \"group\" text, place bigint, state text, done_at bigint, kept_until bigint, value bytea";
 
 /// The statements of this mechanism.
@@ -64,24 +61,10 @@ impl Table<'_> {
             ..
         } = self;
         let entries = entries(self.fields, self.payloads);
-        let names = |columns: &str| -> Vec<_> {
-            columns
-                .split(',')
-                .map(|column| column.trim().to_owned())
-                .collect()
-        };
-        let keys = names(key);
-        let others: Vec<_> = names(columns)
-            .into_iter()
-            .filter(|column| !keys.contains(column))
-            .collect();
-        let new: Vec<_> = others
-            .iter()
-            .map(|column| format!("{column} = excluded.{column}"))
-            .collect();
-        let replace = match new.is_empty() {
-            true => "NOTHING".to_owned(),
-            false => format!("UPDATE SET {}", new.join(", ")),
+        let others = names(columns).filter(|column| names(key).all(|key| key != *column));
+        let replace = match &*Vec::from_iter(others).join(", ") {
+            "" => "NOTHING".to_owned(),
+            others => format!("UPDATE SET {}", replacing(others)),
         };
         let text = format!(
             "INSERT INTO {schema}.{name} ({columns}) OVERRIDING SYSTEM VALUE
@@ -113,13 +96,14 @@ fn importing(text: String) -> Statement {
 impl Statements {
     pub(crate) fn new(schema: &str) -> Self {
         let purge_at = saturating_add("died_at", "dead_letter_retention_s");
-        let kept = "id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id,
-             claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
-             dead_letter_retention_s, headers, unique_key, last_error, group_key, place";
-        let values = kept
-            .replace("group_key", "\"group\"")
-            .replace("released", "claims - attempts")
-            .replace("headers", "stored_headers");
+        let of_fields = |columns: &str| {
+            columns
+                .replace("group_key", "\"group\"")
+                .replace("released", "claims - attempts")
+                .replace("headers", "stored_headers")
+        };
+        let kept = format!("{KEPT}, last_error");
+        let values = of_fields(&kept);
         let jobs = Table {
             name: "jobs",
             key: "id",
@@ -128,7 +112,7 @@ impl Statements {
                 "{values}, CASE state WHEN 'waiting' THEN {WAITING} ELSE claim_expires_at END,
                 CASE state WHEN 'waiting' THEN {JOINS_AT} END, value"
             ),
-            fields: JOB,
+            fields: &format!("{JOB}, {} bigint", SETTINGS.replace(',', " bigint,")),
             payloads: true,
         };
         let dead_jobs = Table {
@@ -143,14 +127,11 @@ impl Statements {
             values: &format!("{values}, done_at, kept_until, value"),
             ..jobs
         };
-        let next = "queue, payload, priority, run_at, created_at, expires_at, max_attempts,
-             visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers";
         let next_runs = Table {
             name: "next_runs",
             key: "queue, key",
-            columns: &format!("{next}, key, group_key, place"),
-            values: &format!("{next}, unique_key, \"group\", place")
-                .replace("headers", "stored_headers"),
+            columns: &format!("{NEXT_RUN}, key"),
+            values: &(of_fields(NEXT_RUN) + ", unique_key"),
             ..jobs
         };
         let plain = |name, key, columns, fields| Table {
@@ -244,9 +225,8 @@ fn set_last_ids(schema: &str) -> Statement {
 
 fn keys(schema: &str) -> Statement {
     let text = format!(
-        "SELECT keys.*, payload, priority, run_at, max_attempts, created_at, expires_at,
-             visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, group_key, place
-        FROM {schema}.unique_keys AS keys LEFT JOIN {schema}.next_runs USING (queue, key)
+        "SELECT key, job, unique_for_s, free_at, runs_again, {LIVE}
+         FROM {schema}.unique_keys LEFT JOIN {schema}.next_runs USING (queue, key), (SELECT {NOT_IN_NEXT_RUN}) AS others
          WHERE (queue, key) > ($1, $2) ORDER BY queue, key LIMIT $3"
     );
     let bytes = EXPORT_PAGE_BYTES.to_string();

@@ -1,8 +1,9 @@
 //! The SQL of watermarks.
 
 use crate::old_snapshot::{AGE, HOLDERS};
+use crate::queue::claim::candidates;
 use crate::queue::insert::IDS_PER_DRAW;
-use crate::queue::{NEAR_QUEUE, candidates};
+use crate::queue::row::{EXPIRED_AT, LAPSED_AT, NEAR_QUEUE};
 use crate::sql::{NOW, literal};
 use crate::statement::Statement;
 
@@ -153,11 +154,11 @@ pub(in crate::queue) fn survey(schema: &str) -> Statement {
                   AND run_at >= (SELECT due FROM starts)
               ORDER BY run_at, priority, id LIMIT 1) AS due,
              (SELECT claim_expires_at FROM {schema}.jobs
-              WHERE {NEAR_QUEUE} AND claim_expires_at IS NOT NULL AND claim_expires_at < {NOW}
+              WHERE {NEAR_QUEUE} AND {LAPSED_AT} {NOW}
                   AND claim_expires_at >= (SELECT deadline FROM starts)
               ORDER BY claim_expires_at, id LIMIT 1) AS deadline,
              (SELECT expires_at FROM {schema}.jobs
-              WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL AND expires_at <= {NOW}
+              WHERE {NEAR_QUEUE} AND {EXPIRED_AT} {NOW}
                   AND expires_at >= (SELECT expiry FROM starts)
               ORDER BY expires_at, id LIMIT 1) AS expiry,
              ARRAY(SELECT priority FROM first_heads ORDER BY priority DESC) AS priorities,

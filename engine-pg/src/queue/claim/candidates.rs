@@ -5,8 +5,8 @@
 //! the priority. A scan in that order may pass many priorities without a ready job. After
 //! [`MAX_SCANNED`] of them, an index by time finds the ready jobs, which are then sorted.
 
-use super::NEAR_QUEUE;
-use super::watermark::Scans;
+use crate::queue::row::{DELAYED, DELAYED_EXPIRING, NEAR_QUEUE, READY, READY_EXPIRING};
+use crate::queue::watermark::Scans;
 use crate::sql::NOW;
 
 /// Maximum number of priorities, or jobs, that are scanned in the order of claims.
@@ -19,16 +19,9 @@ const EARLIEST: &str = "(-2305843009213693952)";
 const LIFETIME: &str = "(least(greatest(expires_at, -2305843009213693952), 2305843009213693952) \
      - least(greatest(run_at, -2305843009213693952), 2305843009213693952))";
 
-const READY: &str = "claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at";
-const DELAYED: &str = "claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at";
-const READY_EXPIRING: &str =
-    "claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at <= created_at";
-const DELAYED_EXPIRING: &str =
-    "claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at > created_at";
-
 /// A condition on ready jobs. The clock may have been ahead at the enqueue, so a job that was ready
 /// then stays ready until a retry sets its `run_at`.
-pub(super) fn is_ready() -> String {
+pub(in crate::queue) fn is_ready() -> String {
     format!("(run_at <= {NOW} OR run_at <= created_at AND last_error IS NULL)")
 }
 
@@ -38,18 +31,18 @@ fn pending(schema: &str, condition: &str) -> String {
 
 /// The jobs that were ready at their enqueue and do not expire, for a `FROM`. They are of the queue
 /// `$2` and of queues with the same hash.
-pub(super) fn ready(schema: &str) -> String {
+pub(in crate::queue) fn ready(schema: &str) -> String {
     pending(schema, READY)
 }
 
 /// The delayed jobs that do not expire, as [`ready`] has the ready ones.
-pub(super) fn delayed(schema: &str) -> String {
+pub(in crate::queue) fn delayed(schema: &str) -> String {
     pending(schema, DELAYED)
 }
 
 /// Selects columns of the jobs that expire, ready at their enqueue or delayed, in the order of their
 /// index.
-pub(super) fn in_order_of_lifetimes(schema: &str, columns: &str) -> [String; 2] {
+pub(in crate::queue) fn in_order_of_lifetimes(schema: &str, columns: &str) -> [String; 2] {
     [READY_EXPIRING, DELAYED_EXPIRING].map(|jobs| {
         let jobs = pending(schema, jobs);
         format!("SELECT {columns} FROM {jobs} ORDER BY priority DESC, {LIFETIME} DESC, run_at, id")
@@ -57,7 +50,7 @@ pub(super) fn in_order_of_lifetimes(schema: &str, columns: &str) -> [String; 2] 
 }
 
 /// A condition that is true if a delayed or an expiring job may be ready.
-pub(super) fn has_others(scans: Scans<'_>) -> String {
+pub(in crate::queue) fn has_others(scans: Scans<'_>) -> String {
     let (schema, from_start) = (scans.schema, scans.start_bound("run_at", "due"));
     let delayed = pending(schema, DELAYED);
     format!(
@@ -72,7 +65,7 @@ pub(super) fn has_others(scans: Scans<'_>) -> String {
 
 /// The subqueries of a recursive `WITH` that end in `candidates (priority, run_at, id)`: the
 /// claimable jobs in the order of claims, with [`SPARE`] more than `wanted`.
-pub(super) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
+pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
     let (schema, from_start) = (scans.schema, scans.start_bound("run_at", "due"));
     let (ready, delayed) = (pending(schema, READY), pending(schema, DELAYED));
     let (is_ready, is_due) = (is_ready(), format!("run_at <= {NOW}"));

@@ -5,9 +5,10 @@ use std::time::Duration;
 use alkstore::Result;
 use alkstore::engine::POLICY_REREAD;
 
-use super::policy::{claims, has_groups};
-use super::{NEAR_QUEUE, candidates, is_paused};
+use super::candidates;
 use crate::Postgres;
+use crate::queue::policy::{claims, has_groups, is_paused};
+use crate::queue::row::{HAS_TURN, NEAR_QUEUE, NOT_PENDING};
 use crate::sql::get;
 use crate::statement::{Scope, Statement};
 
@@ -56,7 +57,7 @@ pub(super) fn next_ready(schema: &str, is_gated: bool) -> Statement {
              UNION ALL
              -- A claim holds up to and including the second of its deadline.
              (SELECT claim_expires_at::numeric + 1, xmax <> 0 FROM {schema}.jobs
-              WHERE {NEAR_QUEUE} AND claim_expires_at IS NOT NULL
+              WHERE {NEAR_QUEUE} AND {NOT_PENDING}
               ORDER BY claim_expires_at, id LIMIT 1)
              UNION ALL
              SELECT run_at, locked FROM expiring WHERE expires_at > (SELECT now FROM clock)
@@ -75,7 +76,7 @@ pub(super) fn next_ready(schema: &str, is_gated: bool) -> Statement {
 /// Returns further times of a gated queue, and the shortest wait in seconds. An expiry may free a group.
 fn gated(schema: &str) -> (String, String) {
     let times = format!(
-        "SELECT 0, true WHERE EXISTS (SELECT FROM {schema}.jobs WHERE queue = $2 AND turn IS NOT NULL)
+        "SELECT 0, true WHERE EXISTS (SELECT FROM {schema}.jobs WHERE queue = $2 AND {HAS_TURN})
         UNION ALL (SELECT due_at, true FROM {schema}.group_checks WHERE {NEAR_QUEUE} ORDER BY due_at, since LIMIT 1)
         UNION ALL (SELECT expires_at, true FROM {schema}.jobs WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL
             ORDER BY expires_at, id LIMIT 1)"
@@ -95,13 +96,9 @@ fn gated(schema: &str) -> (String, String) {
 }
 
 impl Postgres {
-    pub(super) async fn find_next_ready(&self, queue: &str) -> Result<Option<Duration>> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.queue);
-        let next_ready = if inner.known_queues.is_gated(queue) {
-            &statements.next_gated
-        } else {
-            &statements.next_ready
-        };
+    pub(crate) async fn find_next_ready(&self, queue: &str) -> Result<Option<Duration>> {
+        let (inner, is_gated) = (self.inner(), self.inner().known_queues.is_gated(queue));
+        let next_ready = &self.sql().claims.next_ready[usize::from(is_gated)];
         let arguments = || inner.arguments().add(queue);
         let rows = inner.run(Scope::AutoCommit, next_ready, arguments).await?;
         let seconds = rows.first().map_or(Ok(None), |row| get(row, "seconds"))?;

@@ -1,0 +1,299 @@
+//! All that removes live jobs.
+//!
+//! A statement selects the jobs that end, and [`end`] does the rest, for all of them at once:
+//!
+//! 1. It deletes them from the live jobs, and ends their keys. The next run of a key becomes a live job.
+//! 2. It leaves a check for each of their groups.
+//! 3. It stores the dead ones, and the done ones that their policy keeps.
+//! 4. It tells whether their queue must be woken.
+//!
+//! `schema/functions.sql` has the same steps for one job, in `end_key`, `end_gated` and `insert_keyed`. They serve an
+//! enqueue that finds the job of its key expired, processes of earlier releases, and [`short_ack`].
+
+mod purge;
+
+use std::collections::HashSet;
+
+use alkstore::Result;
+use alkstore::engine::{ClaimId, EXPIRED, Results, Settlement, Topic};
+use sqlx::postgres::PgRow;
+
+use super::lease::{SETTLING, add_claims, held};
+use super::row::{AT_ONCE, EXPIRED_AT, IN_QUEUE, KEPT, claim_holds};
+use crate::Postgres;
+use crate::notify::{OperationWakes, notify_if};
+use crate::sql::{
+    NOW, READ_NOW, SAME_NOW, add_duration, changed, get, literal, saturating_add, set_lock_timeout,
+};
+use crate::statement::{Arguments, Scope, Statement, arguments};
+
+/// The way in which jobs end. The fields are expressions on a job and its selection.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum End<'s> {
+    /// Done. The selection has the columns `output` and `ordinal`, which `ended` gets too.
+    Done,
+    /// Dead, and stored if the condition is true.
+    Dead {
+        error: &'s str,
+        is_stored: &'s str,
+    },
+    /// Dead with an error, and done without one.
+    DoneOrDead {
+        error: &'s str,
+    },
+    Cancelled,
+}
+
+/// A condition after [`end`]: another job may be able to run, or a caller may wait for an end.
+pub(super) const WAKES: &str = "EXISTS (SELECT FROM ended WHERE wakes)";
+
+/// The subqueries that end jobs, for a statement that has [`READ_NOW`]. `which` is the rest of a `DELETE`. The subquery
+/// `ended` has the columns [`KEPT`], `error` and `wakes` of each job.
+pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
+    let (error, is_stored) = match how {
+        End::Dead { error, is_stored } => (error, is_stored),
+        End::DoneOrDead { error } => (error, "error IS NOT NULL"),
+        End::Done | End::Cancelled => ("NULL", "false"),
+    };
+    let output = match how {
+        End::Done => "output, ordinal",
+        _ => "NULL::bytea AS output",
+    };
+    // The server evaluates `wakes` for every row, even if nothing reads it. `OR` could skip the function.
+    let mut text = format!(
+        "ended AS (
+            DELETE FROM {schema}.jobs {which}
+            RETURNING {KEPT}, last_error, {output}, {error}::text AS error, greatest(
+                CASE WHEN unique_key IS NOT NULL THEN {schema}.end_key({SAME_NOW}, queue, unique_key, id) END,
+                group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = jobs.queue)
+            ) AS wakes
+        ), checks AS (
+            INSERT INTO {schema}.group_checks
+            SELECT queue, group_key, {AT_ONCE}, {SAME_NOW} FROM ended WHERE group_key IS NOT NULL
+        )"
+    );
+    if matches!(how, End::Done | End::DoneOrDead { .. }) {
+        let kept_until = add_duration(SAME_NOW, "keep_done_s");
+        text += &format!(
+            ", stored_done AS (
+                INSERT INTO {schema}.done_jobs ({KEPT}, last_error, output, done_at, kept_until)
+                SELECT {KEPT}, last_error, output, {SAME_NOW}, {kept_until} FROM ended JOIN {schema}.policies USING (queue)
+                WHERE wakes AND error IS NULL AND keep_done_s IS NOT NULL
+            )"
+        );
+    }
+    if matches!(how, End::Dead { .. } | End::DoneOrDead { .. }) {
+        let purge_at = saturating_add(SAME_NOW, "dead_letter_retention_s");
+        text += &format!(
+            ", stored_dead AS (
+                INSERT INTO {schema}.dead_jobs ({KEPT}, last_error, died_at, purge_at)
+                SELECT {KEPT}, error, {SAME_NOW}, {purge_at} FROM ended WHERE {is_stored}
+            )"
+        );
+    }
+    text
+}
+
+/// Selects and locks up to `limit` expired jobs of the queue `$2`, most overdue first. `more` continues the condition.
+pub(super) fn expired(schema: &str, columns: &str, more: &str, limit: i64) -> String {
+    format!(
+        "SELECT {columns} FROM {schema}.jobs WHERE {IN_QUEUE} AND {EXPIRED_AT} {SAME_NOW} {more}
+        ORDER BY expires_at, id LIMIT {limit} FOR UPDATE SKIP LOCKED"
+    )
+}
+
+/// Does [`end`] for the expired jobs whose ids a query selects.
+pub(super) fn expire(schema: &str, ids: &str, is_stored: &str) -> String {
+    let (which, error) = (format!("WHERE id = ANY (ARRAY({ids}))"), &literal(EXPIRED));
+    end(schema, &which, End::Dead { error, is_stored })
+}
+
+/// The column `wakes` for [`Postgres::run_waking`], and the `NOTIFY` of the argument with this number.
+pub(super) fn waking(channel: &str, condition: &str, wakes: usize) -> String {
+    let notify = notify_if(channel, condition, &format!("${wakes}::text[]"));
+    format!("{condition} AS wakes, {notify}")
+}
+
+#[derive(Debug)]
+pub(super) struct Ends {
+    short_ack: Statement,
+    short_acks: Statement,
+    ack: Statement,
+    ack_and_purge: Statement,
+    cancel: Statement,
+    sweep: Statement,
+    take_dead: Statement,
+}
+
+impl Ends {
+    pub(super) fn new(schema: &str, channel: &str) -> Self {
+        let short = |ids: &str| {
+            let jobs = format!("{ids} AND {}", set_lock_timeout(5));
+            Statement::waiting(
+                SETTLING,
+                short_ack(schema, &jobs, &format!("(SELECT {NOW})")),
+            )
+            .upkeep()
+        };
+        Self {
+            short_ack: short("id = $2"),
+            short_acks: short("id = ANY ($2::bigint[])"),
+            ack: ack(schema, channel, ""),
+            ack_and_purge: ack(schema, channel, &purge::with_ack(schema)),
+            cancel: cancel(schema, channel),
+            sweep: purge::sweep(schema, channel),
+            take_dead: purge::take_dead(schema),
+        }
+    }
+}
+
+/// Acks jobs of the queue `$3` with the number of claims `$4`, whose end had no effects at their claim. The queue may
+/// have got a policy since.
+///
+/// No ack locks its rows in order first. A deadlock with another end of the same claims fails one of the two, which is
+/// retried.
+fn short_ack(schema: &str, jobs: &str, now: &str) -> String {
+    let holds = claim_holds(now);
+    format!(
+        "DELETE FROM {schema}.jobs WHERE {jobs} AND queue = $3 AND attempts + released = $4 AND {holds}
+        RETURNING id, CASE WHEN group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = $3)
+            THEN {schema}.end_gated({NOW}, jobs, true) END"
+    )
+}
+
+/// Acks any claims, with the outputs `$5`.
+fn ack(schema: &str, channel: &str, purge: &str) -> Statement {
+    let which = format!("USING {} AND {}", held(&["output"]), set_lock_timeout(8));
+    let end = end(schema, &which, End::Done);
+    let waking = waking(channel, WAKES, 7);
+    let text = format!("WITH {READ_NOW}, {end}{purge} SELECT ordinal, {waking} FROM ended");
+    Statement::waiting(SETTLING, text).upkeep()
+}
+
+/// Cancels the job `$2` of the queue `$3`.
+fn cancel(schema: &str, channel: &str) -> Statement {
+    let which = format!("WHERE id = $2 AND queue = $3 AND {}", set_lock_timeout(5));
+    let (end, waking) = (
+        end(schema, &which, End::Cancelled),
+        waking(channel, WAKES, 4),
+    );
+    let text = format!("WITH {READ_NOW}, {end} SELECT {waking} FROM ended");
+    Statement::waiting("cancelling a job", text)
+}
+
+impl Postgres {
+    /// Acks claims. Of a claim that is given twice, the first ack counts.
+    pub(super) async fn ack(
+        &self,
+        scope: Scope<'_>,
+        acks: &[Settlement<'_>],
+    ) -> Result<Results<bool>> {
+        let Some(ClaimId { queue, claims, id }) = acks.first().map(|ack| ack.claim) else {
+            return Ok(Results::new());
+        };
+        let is_short = |ack: &Settlement<'_>| {
+            !ack.has_effects
+                && ack.output.is_none()
+                && (ack.claim.queue, ack.claim.claims) == (queue, claims)
+        };
+        if !acks.iter().all(is_short) {
+            return Box::pin(self.ack_any(scope, acks)).await;
+        }
+        let (inner, ends) = (self.inner(), &self.sql().ends);
+        if let [_] = acks {
+            let arguments = || arguments![inner.arguments(); id, queue, claims];
+            return Ok([inner.run_any(scope, &ends.short_ack, arguments).await?].into());
+        }
+        let arguments =
+            || arguments![inner.arguments().add_column(acks, |ack| ack.claim.id); queue, claims];
+        let acked = inner.read(scope, &ends.short_acks, arguments, |row| get(row, "id"));
+        let mut acked = HashSet::<i64>::from_iter(acked.await?);
+        Ok(acks.iter().map(|ack| acked.remove(&ack.claim.id)).collect())
+    }
+
+    async fn ack_any(&self, scope: Scope<'_>, acks: &[Settlement<'_>]) -> Result<Results<bool>> {
+        let (inner, ends) = (self.inner(), &self.sql().ends);
+        let quota = inner
+            .known_queues
+            .purge_quota(acks[0].claim.queue, acks.len());
+        let statement = if quota > 0 {
+            &ends.ack_and_purge
+        } else {
+            &ends.ack
+        };
+        let arguments = || {
+            let claims = add_claims(inner.arguments(), acks, |ack| &ack.claim);
+            claims.add_column(acks, |ack| ack.output).add(quota)
+        };
+        let woken = acks
+            .iter()
+            .filter(|ack| ack.has_effects || ack.output.is_some());
+        let queues: Results<_> = woken.map(|ack| ack.claim.queue).collect();
+        let rows = self
+            .run_waking(scope, statement, &queues, arguments)
+            .await?;
+        if rows.len() == acks.len() {
+            return Ok(Results::from_elem(true, acks.len()));
+        }
+        // The server names any position of a claim that is given twice.
+        let landed = std::iter::zip(acks, changed(&rows, acks.len())?).filter(|(_, is)| *is);
+        let mut acked: HashSet<_> = landed.map(|(ack, _)| ack.claim).collect();
+        Ok(acks.iter().map(|ack| acked.remove(&ack.claim)).collect())
+    }
+
+    pub(super) async fn cancel(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<bool> {
+        let (cancel, arguments) = (
+            &self.sql().ends.cancel,
+            || arguments![self.inner().arguments(); id, queue],
+        );
+        let rows = self.run_waking(scope, cancel, &[queue], arguments).await?;
+        Ok(!rows.is_empty())
+    }
+
+    /// Runs a statement with the columns of [`waking`], and adds its last argument: the wakes of these queues.
+    pub(super) async fn run_waking(
+        &self,
+        scope: Scope<'_>,
+        statement: &Statement,
+        queues: &[&str],
+        arguments: impl Fn() -> Arguments + Send + Sync,
+    ) -> Result<Vec<PgRow>> {
+        let topics = queues.iter().map(|queue| Topic::queue(queue));
+        let wakes = OperationWakes::new(self.inner(), &scope, topics).if_any("wakes");
+        let arguments = |wakes: &[String]| arguments().add(wakes);
+        wakes.run(scope, &[statement], arguments).await
+    }
+}
+
+/// An ack in the message of a commit. Such a message has no parameters, so the statement is prepared in SQL.
+#[derive(Debug)]
+pub(crate) struct CommitAck {
+    /// Prepares the statement in a session.
+    pub(crate) prepare: String,
+    /// Restores the planner's setting for deferred triggers.
+    restore: String,
+}
+
+impl CommitAck {
+    pub(crate) fn new(schema: &str, enable_seqscan: &str) -> Self {
+        let ack = short_ack(schema, "id = $2", NOW);
+        // Only an error keeps the rest of the message from committing, and plain SQL cannot raise one.
+        let prepare = format!(
+            "PREPARE alkstore_ack (bigint, bigint, text, bigint) AS WITH acked AS ({ack})
+            SELECT ('lost the claim of job ' || $2 + count(*))::int FROM acked HAVING count(*) = 0; "
+        );
+        Self {
+            prepare,
+            restore: format!("SET LOCAL enable_seqscan = {}", literal(enable_seqscan)),
+        }
+    }
+
+    /// Returns SQL that acks a claim or fails. A plan from when the table was empty must not read all of it.
+    pub(crate) fn execute(&self, clock_offset: i64, claim: &ClaimId<'_>) -> String {
+        let (id, queue, claims) = (claim.id, literal(claim.queue), claim.claims);
+        format!(
+            "SET LOCAL enable_seqscan = off; EXECUTE alkstore_ack ({clock_offset}, {id}, {queue}, {claims}); {}; ",
+            self.restore
+        )
+    }
+}

@@ -1,0 +1,147 @@
+//! Sweeps, and all that removes dead and done jobs.
+
+use alkstore::engine::{MAX_PER_STEP, SweepStep, Topic};
+use alkstore::{Job, Result, Swept};
+
+use super::{WAKES, expire, expired, waking};
+use crate::Postgres;
+use crate::notify::wake_deferred;
+use crate::queue::MAX_BYTES_PER_STEP;
+use crate::queue::row::{DEAD, job};
+use crate::sql::{READ_NOW, SAME_NOW, count, get};
+use crate::statement::{Scope, Statement, arguments};
+
+/// Runs one step of a sweep of the queue `$2`: moves expired jobs to dead storage, and deletes dead
+/// and done ones past their retention. Returns both numbers, and whether more may be left. It also deletes keys
+/// that have become free some time after the end of their jobs.
+///
+/// A job without retention is deleted at once. The statement could not delete it from dead storage,
+/// since it does not see the rows that it inserts.
+pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
+    let size = "pg_column_size(payload)::bigint AS size";
+    let expired = expired(
+        schema,
+        &format!("id, expires_at AS at, {size}"),
+        "",
+        MAX_PER_STEP,
+    );
+    let [first, first_past, first_done] = ["expired", "past", "done"].map(within_step);
+    let end = expire(schema, &first, "dead_letter_retention_s IS DISTINCT FROM 0");
+    let wakes = format!("{WAKES} OR EXISTS (SELECT FROM purged WHERE group_key IS NOT NULL)");
+    let waking = waking(channel, &wakes, 3);
+    let text = format!(
+        "WITH {READ_NOW}, expired AS MATERIALIZED ({expired}), {end},
+         past AS MATERIALIZED (
+             SELECT id, purge_at AS at, {size} FROM {schema}.dead_jobs
+             WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {SAME_NOW}
+             ORDER BY purge_at, id LIMIT {MAX_PER_STEP} - (SELECT count(*) FROM expired)
+             FOR UPDATE SKIP LOCKED
+         ),
+         first_past AS MATERIALIZED ({first_past}),
+         purged AS (
+             DELETE FROM {schema}.dead_jobs WHERE id = ANY (ARRAY(SELECT id FROM first_past)) RETURNING group_key
+        ), done AS MATERIALIZED (
+            SELECT id, kept_until AS at, coalesce(pg_column_size(output), 0) + {size} FROM {schema}.done_jobs
+            WHERE queue = $2 AND kept_until <= {SAME_NOW} ORDER BY kept_until, id
+            LIMIT {MAX_PER_STEP} - (SELECT count(*) FROM expired) - (SELECT count(*) FROM past) FOR UPDATE SKIP LOCKED
+        ), purged_done AS (
+            DELETE FROM {schema}.done_jobs WHERE id = ANY (ARRAY({first_done})) RETURNING id
+        ),
+         free_keys AS MATERIALIZED (
+             SELECT key FROM {schema}.unique_keys
+             WHERE queue = $2 AND free_at IS NOT NULL AND free_at <= {SAME_NOW}
+             ORDER BY free_at, key LIMIT {MAX_PER_STEP}
+             FOR UPDATE SKIP LOCKED
+         ),
+         freed AS (
+             DELETE FROM {schema}.unique_keys
+             WHERE queue = $2 AND key = ANY (ARRAY(SELECT key FROM free_keys))
+         )
+         SELECT {waking}, (SELECT count(*) FROM ended) AS expired,
+             (SELECT count(*) FROM first_past)
+                 + (SELECT count(*) FROM ended WHERE dead_letter_retention_s = 0)
+                + (SELECT count(*) FROM purged_done) AS purged,
+             (SELECT count(*) FROM expired) + (SELECT count(*) FROM past) >= {MAX_PER_STEP}
+                 OR (SELECT count(*) FROM ended) < (SELECT count(*) FROM expired)
+                 OR (SELECT count(*) FROM first_past) < (SELECT count(*) FROM past)
+                 OR (SELECT count(*) FROM free_keys) = {MAX_PER_STEP} OR EXISTS (SELECT FROM done) AS more"
+    );
+    Statement::new("sweeping", text)
+}
+
+/// The first of `rows (id, at, size)`, up to [`MAX_BYTES_PER_STEP`].
+fn within_step(rows: &str) -> String {
+    format!(
+        "SELECT id FROM (
+             SELECT id, sum(size) OVER (ORDER BY at, id ROWS UNBOUNDED PRECEDING) - size AS before
+             FROM {rows}
+         ) AS summed WHERE before < {MAX_BYTES_PER_STEP}"
+    )
+}
+
+/// A subquery of an ack, which deletes up to `$6` done jobs past their retention. At a higher isolation, two
+/// transactions that chose the same ones would fail.
+pub(super) fn with_ack(schema: &str) -> String {
+    format!(
+        ", purged AS (
+            DELETE FROM {schema}.done_jobs WHERE ctid = ANY (ARRAY(
+                SELECT ctid FROM {schema}.done_jobs WHERE queue = $3[1] AND kept_until <= {SAME_NOW}
+                    AND current_setting('transaction_isolation') = 'read committed'
+                ORDER BY kept_until, id LIMIT $6 FOR UPDATE SKIP LOCKED
+            ))
+        )"
+    )
+}
+
+/// Deletes the dead jobs `$2` of the queue `$1` and returns them. Frees the keys that they
+/// still take after their end.
+pub(super) fn take_dead(schema: &str) -> Statement {
+    let text = format!(
+        "WITH taken AS (
+             DELETE FROM {schema}.dead_jobs WHERE id = ANY ($2) AND queue = $1 RETURNING *
+         ),
+         freed AS (
+             DELETE FROM {schema}.unique_keys WHERE queue = $1 AND free_at IS NOT NULL
+                 AND key = ANY (ARRAY(SELECT unique_key FROM taken WHERE unique_key IS NOT NULL))
+                 AND job = ANY (ARRAY(SELECT id FROM taken))
+         )
+         SELECT {DEAD} FROM taken ORDER BY id"
+    );
+    Statement::new("deleting dead jobs", text)
+}
+
+impl Postgres {
+    pub(crate) async fn sweep(&self, queue: &str) -> Result<SweepStep> {
+        let (sweep, arguments) = (&self.sql().ends.sweep, || {
+            self.inner().arguments().add(queue)
+        });
+        let rows = self
+            .run_waking(Scope::AutoCommit, sweep, &[queue], arguments)
+            .await?;
+        let Some(row) = rows.first() else {
+            return Ok(SweepStep::default());
+        };
+        Ok(SweepStep {
+            swept: Swept::new(count(row, "expired")?, count(row, "purged")?),
+            more: get(row, "more")?,
+        })
+    }
+
+    pub(crate) async fn delete_dead(
+        &self,
+        scope: Scope<'_>,
+        queue: &str,
+        ids: &[i64],
+    ) -> Result<Vec<Job>> {
+        let (inner, take) = (self.inner(), &self.sql().ends.take_dead);
+        // A transaction requeues them, which wakes the queue.
+        let is_purge = matches!(scope, Scope::AutoCommit);
+        let jobs = inner
+            .read(scope, take, || arguments![queue, ids], job)
+            .await?;
+        if is_purge && jobs.iter().any(|job| job.group.is_some()) {
+            wake_deferred(inner, Topic::queue(queue));
+        }
+        Ok(jobs)
+    }
+}

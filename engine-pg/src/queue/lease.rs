@@ -1,0 +1,287 @@
+//! The life of a claim: heartbeats, progress, and the way back to pending.
+//!
+//! A claim is its job's id and number of claims, and holds up to its deadline. Its worker settles it with an outcome.
+//! If it lapses instead, the next claim of the queue finds it. Either way the job is pending again, or goes to [`end`].
+
+use alkstore::Result;
+use alkstore::engine::Scope::AutoCommit;
+use alkstore::engine::{
+    ClaimId, EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM,
+    MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, Outcome, Progress, Results, Settlement,
+    log_deaths,
+};
+
+use super::end::{End, WAKES, end, expired, waking};
+use super::row::{CLAIMED, EXPIRED_AT, IN_QUEUE, LAPSED_AT, TO_PENDING, claim_holds};
+use crate::Postgres;
+use crate::sql::{
+    CLOCK, READ_NOW, SAME_NOW, changed, get, parameters, saturating_add, set_lock_timeout,
+};
+use crate::statement::{Arguments, Scope, Statement, arguments};
+
+pub(super) const SETTLING: &str = "ending a claim";
+const EXTENDING: &str = "extending a claim";
+
+#[derive(Debug)]
+pub(super) struct Leases {
+    extend: Statement,
+    extend_all: Statement,
+    shorten: Statement,
+    progress: Statement,
+    settle: Statement,
+    /// For a plain queue, and for a gated one.
+    overdue: [Statement; 2],
+}
+
+impl Leases {
+    pub(super) fn new(schema: &str, channel: &str) -> Self {
+        Self {
+            extend: extend(schema).upkeep(),
+            extend_all: extend_all(schema).upkeep(),
+            shorten: shorten(schema, channel),
+            progress: progress(schema),
+            settle: settle(schema, channel).upkeep(),
+            overdue: [false, true].map(|is_gated| overdue(schema, channel, is_gated).upkeep()),
+        }
+    }
+}
+
+impl Postgres {
+    pub(super) async fn extend(
+        &self,
+        claims: &[ClaimId<'_>],
+        extend: i64,
+    ) -> Result<Results<bool>> {
+        let (inner, leases) = (self.inner(), &self.sql().leases);
+        match claims {
+            [] => Ok(Results::new()),
+            [one] => {
+                let arguments =
+                    || arguments![inner.arguments(); one.id, one.queue, one.claims, extend];
+                Ok([inner.run_any(AutoCommit, &leases.extend, arguments).await?].into())
+            }
+            _ => {
+                let arguments = || add_claims(inner.arguments(), claims, |claim| claim).add(extend);
+                let rows = inner.run(AutoCommit, &leases.extend_all, arguments);
+                changed(&rows.await?, claims.len())
+            }
+        }
+    }
+
+    pub(crate) async fn shorten(&self, queue: &str) -> Result<()> {
+        let shorten = &self.sql().leases.shorten;
+        let arguments = || self.inner().arguments().add(queue);
+        self.run_waking(AutoCommit, shorten, &[queue], arguments)
+            .await
+            .map(drop)
+    }
+
+    pub(super) async fn store_progress(&self, reports: &[Progress<'_>]) -> Result<Results<bool>> {
+        let (inner, progress) = (self.inner(), &self.sql().leases.progress);
+        let arguments = || {
+            add_claims(inner.arguments(), reports, |report| &report.claim)
+                .add_column(reports, |report| report.value)
+        };
+        let rows = inner.run(AutoCommit, progress, arguments).await?;
+        changed(&rows, reports.len())
+    }
+
+    pub(super) async fn settle(
+        &self,
+        scope: Scope<'_>,
+        ends: &[Settlement<'_>],
+    ) -> Result<Results<bool>> {
+        if ends.iter().all(|end| end.outcome == Outcome::Done) {
+            return self.ack(scope, ends).await;
+        }
+        let arguments = || {
+            add_claims(self.inner().arguments(), ends, |end| &end.claim)
+                .add_column(ends, |end| match end.outcome {
+                    Outcome::Retry { delay, .. } | Outcome::Release { delay } => Some(delay),
+                    Outcome::Done | Outcome::Dead { .. } => None,
+                })
+                .add_column(ends, |end| match end.outcome {
+                    Outcome::Retry { error, .. } | Outcome::Dead { error } => Some(error),
+                    Outcome::Done | Outcome::Release { .. } => None,
+                })
+        };
+        let woken = ends
+            .iter()
+            .filter(|end| end.stays_live() || end.has_effects);
+        let queues: Results<_> = woken.map(|end| end.claim.queue).collect();
+        let rows = self.run_waking(scope, &self.sql().leases.settle, &queues, arguments);
+        changed(&rows.await?, ends.len())
+    }
+
+    /// Runs [`overdue`], and logs the jobs that have died.
+    pub(super) async fn end_overdue(&self, queue: &str, is_gated: bool) -> Result<()> {
+        let overdue = &self.sql().leases.overdue[usize::from(is_gated)];
+        let arguments = || self.inner().arguments().add(queue);
+        let died = self
+            .run_waking(AutoCommit, overdue, &[queue], arguments)
+            .await?;
+        let death = |row| Ok((get(row, "id")?, get(row, "attempts")?, get(row, "error")?));
+        log_deaths(queue, &died.iter().map(death).collect::<Result<Vec<_>>>()?);
+        Ok(())
+    }
+}
+
+/// Adds the identities of claims.
+pub(super) fn add_claims<'t, I>(
+    arguments: Arguments,
+    items: &'t [I],
+    claim: impl Fn(&'t I) -> &'t ClaimId<'t>,
+) -> Arguments {
+    arguments
+        .add_column(items, |item| claim(item).id)
+        .add_column(items, |item| claim(item).queue)
+        .add_column(items, |item| claim(item).claims)
+}
+
+/// The claims of [`add_claims`] with further values from `$5` on, and a condition on the jobs that they hold.
+///
+/// The ids are also a condition of their own: for the join alone, a plan from when the table was empty reads all of it.
+pub(super) fn held(values: &[&str]) -> String {
+    let columns = [&["job, of_queue, claims"], values].concat().join(", ");
+    let (arrays, holds) = (parameters(2, &columns), claim_holds(SAME_NOW));
+    format!(
+        "unnest({arrays}) WITH ORDINALITY AS given ({columns}, ordinal)
+        WHERE id = ANY ($2) AND id = job AND queue = of_queue AND attempts + released = claims AND {holds}"
+    )
+}
+
+/// Sets the deadline of a claim to `$5` seconds after the wait for its row.
+fn extend(schema: &str) -> Statement {
+    let holds = claim_holds("clock.now");
+    let deadline = saturating_add("clock.now", "$5");
+    let wait = set_lock_timeout(6);
+    let claim = "id = $2 AND queue = $3 AND attempts + released = $4";
+    // The lock allows that of a transaction which lets the job run again.
+    let text = format!(
+        "WITH held AS MATERIALIZED (
+             SELECT id FROM {schema}.jobs WHERE {claim} AND {wait} FOR NO KEY UPDATE
+         ),
+         clock AS MATERIALIZED (SELECT {CLOCK} AS now FROM held)
+         UPDATE {schema}.jobs SET claim_expires_at = {deadline}
+         FROM clock WHERE {claim} AND {holds}
+         RETURNING id"
+    );
+    Statement::waiting(EXTENDING, text)
+}
+
+/// Sets the deadlines of the claims by id `$2`, queue `$3` and number `$4` to `$5` seconds from now.
+/// Returns the position of each claim that holds.
+///
+/// It does not wait for a locked job, which would hold up the heartbeats of the others until their
+/// claims lapse. No one else can claim the job meanwhile, and the next heartbeat extends its claim.
+fn extend_all(schema: &str) -> Statement {
+    let (held, deadline) = (held(&[]), saturating_add(SAME_NOW, "$5"));
+    let text = format!(
+        "WITH {READ_NOW}, free AS MATERIALIZED (
+            SELECT id FROM {schema}.jobs, {held} FOR NO KEY UPDATE OF jobs SKIP LOCKED
+        ), extended AS (
+            UPDATE {schema}.jobs SET claim_expires_at = {deadline} WHERE id = ANY (ARRAY(SELECT id FROM free))
+        )
+        SELECT ordinal FROM {schema}.jobs, {held}"
+    );
+    Statement::new(EXTENDING, text)
+}
+
+/// Shortens the claims of the queue `$2` that a clock ahead has made, and then sends the wakes `$3`.
+fn shorten(schema: &str, channel: &str) -> Statement {
+    let waking = waking(channel, "true", 3);
+    let text = format!(
+        "WITH clock AS MATERIALIZED (SELECT {CLOCK} AS now), shortened AS (
+            UPDATE {schema}.jobs SET claim_expires_at = {SAME_NOW} + visibility_timeout_s WHERE id = ANY (ARRAY(
+                SELECT id FROM {schema}.jobs WHERE {IN_QUEUE} AND {CLAIMED} AND claim_expires_at > {SAME_NOW}
+                    AND claimed_at > {SAME_NOW} AND claim_expires_at::numeric - visibility_timeout_s = claimed_at
+                FOR NO KEY UPDATE SKIP LOCKED
+            )) RETURNING id
+        )
+        SELECT {waking} FROM shortened LIMIT 1"
+    );
+    Statement::new("sweeping", text)
+}
+
+/// Stores progress, and returns the positions of the claims whose rows were locked.
+fn progress(schema: &str) -> Statement {
+    let held = held(&["value"]);
+    let text = format!(
+        "WITH {READ_NOW}, free AS MATERIALIZED (
+            SELECT job, value FROM {schema}.jobs, {held} FOR NO KEY UPDATE OF jobs SKIP LOCKED
+        ), saved AS (
+            UPDATE {schema}.jobs SET progress = value FROM free WHERE id = job AND id = ANY ($2)
+        )
+        SELECT ordinal FROM {schema}.jobs, {held} AND id NOT IN (SELECT job FROM free)"
+    );
+    Statement::new("saving progress", text)
+}
+
+/// Ends claims with the delays `$5` and the errors `$6`. A job with a delay is pending again, and its attempt counts if
+/// it has an error. Returns the position of each claim that has ended; of one that is given twice, the first.
+fn settle(schema: &str, channel: &str) -> Statement {
+    let (held, wait) = (held(&["delay", "error"]), set_lock_timeout(8));
+    let which = "USING settled WHERE id = job AND id = ANY (ARRAY(SELECT job FROM settled WHERE delay IS NULL))";
+    let end = end(schema, which, End::DoneOrDead { error: "error" });
+    let run_at = saturating_add(SAME_NOW, "delay");
+    let waking = waking(
+        channel,
+        &format!("EXISTS (SELECT FROM pending) OR {WAKES}"),
+        7,
+    );
+    // Rows are locked in the order of their ids, so that two batches do not deadlock. A release without a delay keeps
+    // the job's place. With one, the job must not count as ready at its enqueue, by a clock that was ahead.
+    let text = format!(
+        "WITH {READ_NOW}, locked AS MATERIALIZED (
+            SELECT job, delay, error, ordinal FROM {schema}.jobs, {held} AND {wait} ORDER BY id FOR UPDATE OF jobs
+        ), settled AS MATERIALIZED (
+            SELECT DISTINCT ON (job) * FROM locked ORDER BY job, ordinal
+        ), {end}, pending AS MATERIALIZED (
+            SELECT *, error IS NULL AS is_release FROM settled WHERE delay IS NOT NULL
+        ), freed AS (
+            UPDATE {schema}.jobs SET {TO_PENDING}, last_error = coalesce(error, last_error),
+                attempts = attempts - is_release::int, released = released + is_release::int,
+                run_at = CASE WHEN is_release AND delay = 0 THEN run_at ELSE {run_at} END,
+                created_at = CASE WHEN is_release AND delay > 0 THEN least(created_at, {SAME_NOW}) ELSE created_at END
+            FROM pending WHERE id = job AND id = ANY (ARRAY(SELECT job FROM pending))
+        )
+        SELECT ordinal, {waking} FROM settled"
+    );
+    Statement::waiting(SETTLING, text)
+}
+
+/// Ends lapsed claims of the queue `$2`, most overdue first, and moves expired jobs to dead storage
+/// if they are few, or if the queue is gated: there they may hold up others.
+/// It skips locked jobs: another operation is changing them. Returns the jobs that died.
+fn overdue(schema: &str, channel: &str, is_gated: bool) -> Statement {
+    let most = match is_gated {
+        true => MAX_EXPIRED_PER_CLAIM,
+        false => MAX_EXPIRED_PER_FULL_CLAIM + 1,
+    };
+    let others = "AND id <> ALL (ARRAY(SELECT id FROM lapsed))";
+    let expired = expired(schema, "id", others, most);
+    let error = &format!(
+        "CASE WHEN {EXPIRED_AT} {SAME_NOW} THEN '{EXPIRED}' ELSE '{MAX_ATTEMPTS_EXCEEDED}' END"
+    );
+    let (which, is_stored) = ("WHERE id = ANY (ARRAY(SELECT id FROM dying))", "true");
+    let end = end(schema, which, End::Dead { error, is_stored });
+    let waking = waking(channel, WAKES, 3);
+    let text = format!(
+        "WITH {READ_NOW}, lapsed AS MATERIALIZED (
+            SELECT id, {EXPIRED_AT} {SAME_NOW} OR attempts >= max_attempts AS dies
+            FROM {schema}.jobs WHERE {IN_QUEUE} AND {LAPSED_AT} {SAME_NOW}
+            ORDER BY claim_expires_at, id LIMIT {MAX_LAPSED_PER_CLAIM} FOR UPDATE SKIP LOCKED
+        ), expired AS MATERIALIZED ({expired}), dying AS (
+            SELECT id FROM expired WHERE {is_gated} OR (SELECT count(*) FROM expired) < {most}
+            UNION ALL SELECT id FROM lapsed WHERE dies
+        ), {end}, freed AS (
+            -- Naming run_at fires the trigger that counts late jobs.
+            UPDATE {schema}.jobs SET {TO_PENDING}, run_at = run_at,
+                last_error = CASE WHEN starts_with(last_error, '{LAPSED_AFTER}') THEN last_error
+                    ELSE '{LAPSED_AFTER}' || last_error END
+            WHERE id = ANY (ARRAY(SELECT id FROM lapsed WHERE NOT dies))
+        )
+        SELECT {waking}, id, attempts, error FROM ended"
+    );
+    Statement::new("sweeping", text)
+}

@@ -1,0 +1,241 @@
+//! Numbers of jobs, and names of queues and groups. Each count stops at a limit.
+
+use alkstore::engine::Scope::AutoCommit;
+use alkstore::engine::{JobCounts, PolicyCounts};
+use alkstore::{HeldGroup, Result};
+use sqlx::postgres::PgRow;
+
+use crate::Postgres;
+use crate::queue::policy::policy;
+use crate::queue::row::{
+    CLAIMED, CLAIMED_FOR_EVER, DELAYED, HAS_TURN, LAPSED_AT, NEAR_QUEUE, NOT_PENDING, OPENED,
+    PENDING, READY, WAITING,
+};
+use crate::sql::{NOW, get};
+use crate::statement::{Statement, arguments};
+
+/// Maximum number of priorities whose first job is considered for the oldest one.
+const MAX_PRIORITIES: i64 = 100;
+
+#[derive(Debug)]
+pub(super) struct Counts {
+    jobs: Statement,
+    policy_jobs: Statement,
+    queues: Statement,
+    held: Statement,
+}
+
+impl Counts {
+    pub(super) fn new(schema: &str) -> Self {
+        let held = format!(
+            "SELECT *, (
+                SELECT count(*) FROM {schema}.jobs WHERE queue = $2 AND group_key = held.group_key AND joins_at IS NOT NULL
+            ) AS waiting FROM (
+                SELECT group_key, min(id) AS id FROM {schema}.dead_jobs
+                WHERE {NEAR_QUEUE} AND queue IS NOT DISTINCT FROM $2 AND group_key IS NOT NULL
+                    AND (SELECT hold_on_dead FROM {schema}.policies WHERE queue = $2)
+                GROUP BY group_key ORDER BY group_key LIMIT $1
+            ) AS held ORDER BY group_key"
+        );
+        Self {
+            jobs: count(schema),
+            policy_jobs: count_policy_jobs(schema),
+            queues: queues(schema),
+            held: Statement::reading("listing groups", held),
+        }
+    }
+}
+
+/// Counts the jobs of the queues `$2`, each kind up to `$3`.
+///
+/// Two queues can share a hash, and then their numbers. To compare the names too, the server would choose a
+/// plan that reads all jobs.
+fn count(schema: &str) -> Statement {
+    let near = "hashtextextended(queue, 0) = hash";
+    let up_to =
+        |from: String| format!("(SELECT count(*) FROM (SELECT FROM {from} LIMIT $3) AS kind)");
+    let jobs = |condition: String| up_to(format!("{schema}.jobs WHERE {near} AND {condition}"));
+    let ready = jobs(READY.into());
+    let due = jobs(format!("{DELAYED} AND run_at <= now"));
+    let delayed = jobs(format!("{DELAYED} AND run_at > now"));
+    let lapsed = jobs(format!("{LAPSED_AT} now"));
+    let processing = jobs(format!("claim_expires_at >= now AND {CLAIMED}"));
+    let endless = jobs(CLAIMED_FOR_EVER.into());
+    let dead = up_to(format!("{schema}.dead_jobs WHERE queue = given.queue"));
+    let first = |condition: &str| {
+        format!(
+            "SELECT priority, run_at FROM {schema}.jobs WHERE {near} AND {READY}
+             {condition} ORDER BY priority DESC, run_at, id LIMIT 1"
+        )
+    };
+    let (top, below) = (first(""), first("AND priority < tops.priority"));
+    let text = format!(
+        "SELECT {ready} + {due} + expiring.ready AS ready, {delayed} + expiring.delayed AS delayed,
+             least({processing} + {endless}, $3) AS processing, {lapsed} AS lapsed, {dead} AS dead,
+             now, least(now, expiring.oldest, (
+                 SELECT run_at FROM {schema}.jobs
+                 WHERE {near} AND {DELAYED} AND run_at <= now
+                 ORDER BY run_at, priority, id LIMIT 1
+             ), (
+                 WITH RECURSIVE tops AS (
+                     ({top})
+                     UNION ALL
+                     SELECT next.* FROM tops CROSS JOIN LATERAL ({below}) AS next
+                 )
+                 SELECT min(run_at) FROM (SELECT run_at FROM tops LIMIT {MAX_PRIORITIES}) AS first
+             )) AS oldest,
+             EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = given.queue) AS is_paused
+         FROM unnest($2::text[]) WITH ORDINALITY AS given (queue, ordinal)
+         CROSS JOIN LATERAL (
+             SELECT hashtextextended(given.queue COLLATE \"C\", 0) AS hash, {NOW} AS now
+         ) AS clock
+         CROSS JOIN LATERAL (
+             SELECT count(*) FILTER (WHERE run_at <= now OR run_at <= created_at) AS ready,
+                 count(*) FILTER (WHERE run_at > now AND run_at > created_at) AS delayed,
+                 min(run_at) FILTER (WHERE run_at <= now) AS oldest
+             FROM (
+                 SELECT run_at, created_at, claim_expires_at FROM {schema}.jobs
+                 WHERE {near} AND expires_at IS NOT NULL AND expires_at > now LIMIT $3
+             ) AS first WHERE {PENDING}
+         ) AS expiring
+         ORDER BY ordinal"
+    );
+    Statement::reading("counting jobs", text)
+}
+
+/// Selects the policies of the queues `$2`, and counts each kind of job up to `$3`.
+fn count_policy_jobs(schema: &str) -> Statement {
+    let near = "hashtextextended(queue, 0) = hashtextextended(name COLLATE \"C\", 0)";
+    let up_to = |from: String| {
+        format!("(SELECT count(*) FROM (SELECT FROM {schema}.{from} LIMIT $3) AS kind)")
+    };
+    let [opened, waiting] = [OPENED, WAITING]
+        .map(|state| up_to(format!("jobs WHERE {near} AND claim_expires_at = {state}")));
+    let done = up_to(format!(
+        "done_jobs WHERE queue = name AND kept_until > {NOW}"
+    ));
+    let text = format!(
+        "SELECT policies.*, {opened} AS opened, {waiting} AS waiting, {done} AS done, {NOW} AS now,
+            (SELECT opened_at FROM {schema}.jobs WHERE queue = name AND {HAS_TURN}
+            ORDER BY priority DESC, turn LIMIT 1),
+            (SELECT since FROM {schema}.group_checks WHERE {near} AND due_at <= {NOW} ORDER BY due_at, since LIMIT 1)
+        FROM unnest($2::text[]) WITH ORDINALITY AS given (name, ordinal) LEFT JOIN {schema}.policies ON queue = name
+        ORDER BY ordinal"
+    );
+    Statement::reading("counting jobs", text)
+}
+
+/// Returns the names of up to `$1` queues that have jobs, a policy or a pause. The indexes of live jobs begin with the
+/// hash of the queue, so each step finds the next hash.
+fn queues(schema: &str) -> Statement {
+    let hash = "hashtextextended(queue, 0)";
+    let walk = |name: &str, condition: &str| {
+        let next = |after: &str| {
+            format!(
+                "SELECT {hash} AS hash, queue FROM {schema}.jobs WHERE {condition} {after}
+                 ORDER BY {hash} LIMIT 1"
+            )
+        };
+        let (first, later) = (next(""), next(&format!("AND {hash} > {name}.hash")));
+        format!(
+            "{name} AS (
+                 ({first})
+                 UNION ALL
+                 SELECT next.* FROM {name} CROSS JOIN LATERAL ({later}) AS next
+             )"
+        )
+    };
+    let ready = walk("ready", READY);
+    let delayed = walk("delayed", DELAYED);
+    let expiring = walk("expiring", "expires_at IS NOT NULL");
+    let claimed = walk("claimed", NOT_PENDING);
+    let next_dead = |after: &str| {
+        format!("SELECT queue FROM {schema}.dead_jobs {after} ORDER BY queue, id LIMIT 1")
+    };
+    let (first_dead, later_dead) = (next_dead(""), next_dead("WHERE queue > dead.queue"));
+    let text = format!(
+        "WITH RECURSIVE {ready}, {delayed}, {expiring}, {claimed},
+         dead AS (
+             ({first_dead})
+             UNION ALL
+             SELECT next.* FROM dead CROSS JOIN LATERAL ({later_dead}) AS next
+        ), done AS (
+            SELECT min(queue) AS queue FROM {schema}.done_jobs
+            UNION ALL
+            SELECT (SELECT min(queue) FROM {schema}.done_jobs WHERE queue > done.queue) FROM done WHERE queue IS NOT NULL
+        )
+         SELECT queue FROM (
+             (SELECT queue FROM ready LIMIT $1)
+             UNION (SELECT queue FROM delayed LIMIT $1)
+             UNION (SELECT queue FROM expiring LIMIT $1)
+             UNION (SELECT queue FROM claimed LIMIT $1)
+             UNION (SELECT queue FROM done WHERE queue IS NOT NULL LIMIT $1)
+            UNION (SELECT queue FROM {schema}.policies LIMIT $1)
+            UNION (SELECT queue FROM dead LIMIT $1)
+             UNION (SELECT queue FROM {schema}.paused_queues LIMIT $1)
+         ) AS names LIMIT $1"
+    );
+    Statement::reading("listing queues", text)
+}
+
+impl Postgres {
+    pub(crate) async fn count(&self, queues: &[&str], limit: i64) -> Result<Vec<JobCounts>> {
+        let (inner, count) = (self.inner(), &self.sql().lists.counts.jobs);
+        let arguments = || arguments![inner.arguments(); queues, limit];
+        let read = |row: &PgRow| counts(row, limit);
+        inner.read(AutoCommit, count, arguments, read).await
+    }
+
+    pub(crate) async fn count_under_policies(
+        &self,
+        queues: &[&str],
+        limit: i64,
+    ) -> Result<Vec<PolicyCounts>> {
+        let (inner, count) = (self.inner(), &self.sql().lists.counts.policy_jobs);
+        let arguments = || arguments![inner.arguments(); queues, limit];
+        let read = |row: &PgRow| {
+            let (mut counts, now) = (PolicyCounts::default(), get::<i64>(row, "now")?);
+            counts.policy = policy(row)?;
+            (counts.opened, counts.waiting, counts.done) =
+                (get(row, "opened")?, get(row, "waiting")?, get(row, "done")?);
+            let unchecked = get::<Option<i64>>(row, "since")?.filter(|_| counts.waiting > 0);
+            let since = [get(row, "opened_at")?, unchecked]
+                .into_iter()
+                .flatten()
+                .min();
+            counts.unclaimed_s = since.map(|since| now.saturating_sub(since).max(0));
+            Ok(counts)
+        };
+        inner.read(AutoCommit, count, arguments, read).await
+    }
+
+    pub(crate) async fn queue_names(&self, limit: i64) -> Result<Vec<String>> {
+        let (inner, queues) = (self.inner(), &self.sql().lists.counts.queues);
+        let (arguments, read) = (|| arguments![limit], |row: &PgRow| get(row, "queue"));
+        inner.read(AutoCommit, queues, arguments, read).await
+    }
+
+    pub(crate) async fn read_held_groups(&self, queue: &str, limit: i64) -> Result<Vec<HeldGroup>> {
+        let (held, arguments) = (&self.sql().lists.counts.held, || arguments![limit, queue]);
+        let read = |row: &PgRow| {
+            let (group, dead_job) = (get(row, "group_key")?, get(row, "id")?);
+            Ok(HeldGroup::new(group, dead_job, get(row, "waiting")?))
+        };
+        self.inner().read(AutoCommit, held, arguments, read).await
+    }
+}
+
+fn counts(row: &PgRow, limit: i64) -> Result<JobCounts> {
+    let ready = get::<i64>(row, "ready")?.min(limit);
+    let now: i64 = get(row, "now")?;
+    let oldest_s = now.saturating_sub(get(row, "oldest")?);
+    Ok(JobCounts {
+        ready,
+        delayed: get::<i64>(row, "delayed")?.min(limit),
+        processing: get(row, "processing")?,
+        lapsed: get(row, "lapsed")?,
+        dead: get(row, "dead")?,
+        oldest_ready_s: (ready > 0).then_some(oldest_s),
+        is_paused: get(row, "is_paused")?,
+    })
+}

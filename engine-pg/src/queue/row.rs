@@ -1,0 +1,229 @@
+//! The columns of jobs, and their states in SQL.
+//!
+//! A job is a row of `jobs`, `dead_jobs` or `done_jobs`. The column `claim_expires_at` has the state of a live one:
+//! null while it is pending, [`WAITING`] or [`OPENED`] while it is parked in its group, and otherwise the deadline of
+//! its claim.
+
+use alkstore::engine::{Enqueue, JobSettings, RunAt};
+use alkstore::{Headers, Job, JobState, Result};
+use const_format::formatcp;
+use sqlx::postgres::PgRow;
+
+use crate::sql::{Columns, get};
+use crate::statement::{Arguments, arguments};
+
+/// The columns that a job has in all three tables, but for `last_error`.
+pub(crate) const KEPT: &str = "id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, \
+    claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, \
+    dead_letter_retention_s, headers, unique_key, group_key, place";
+
+/// The columns of a live job, and of a dead one, for [`job`].
+pub(crate) const LIVE: &str =
+    formatcp!("{KEPT}, last_error, claim_expires_at, NULL::bigint AS died_at, progress");
+pub(super) const DEAD: &str = formatcp!(
+    "{KEPT}, last_error, NULL::bigint AS claim_expires_at, died_at, NULL::bytea AS progress"
+);
+
+/// The columns of a done job for [`any_job`].
+pub(super) const DONE: &str = formatcp!("{KEPT}, last_error, NULL::bigint AS claim_expires_at, NULL::bigint AS died_at, NULL::bytea AS progress,
+    output, done_at, kept_until");
+
+/// The columns of [`JobSettings`], which schedules have too. Those that most jobs lack come last.
+const COMMON_SETTINGS: &str =
+    "visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s";
+pub(crate) const SETTINGS: &str = formatcp!("{COMMON_SETTINGS}, backoff_max_s");
+
+/// The columns that the next run of a key shares with its job, and values for the others of [`LIVE`].
+pub(crate) const NEXT_RUN: &str = formatcp!(
+    "queue, payload, priority, run_at, created_at, expires_at, {SETTINGS}, headers, group_key, place"
+);
+pub(crate) const NOT_IN_NEXT_RUN: &str = "0::bigint AS id, 0::bigint AS attempts, 0::bigint AS released,
+    NULL::text AS worker_id, NULL::bigint AS claimed_at, NULL::text AS unique_key, NULL::text AS last_error,
+    NULL::bigint AS claim_expires_at, NULL::bytea AS progress";
+
+/// The `claim_expires_at` of a parked job. A lease that saturates ends after both.
+pub(crate) const WAITING: i64 = i64::MAX - 1;
+pub(super) const OPENED: i64 = i64::MAX - 2;
+
+/// The `joins_at` of a job that is not delayed, and the `due_at` of its check. No clock can be set back before it.
+pub(super) const AT_ONCE: &str = "(-9223372036854775808)::bigint";
+pub(crate) const JOINS_AT: &str =
+    "CASE WHEN run_at > created_at THEN run_at ELSE (-9223372036854775808)::bigint END";
+
+/// Conditions on pending jobs, as their indexes have them: ready at their enqueue or delayed, each without and with
+/// an expiry.
+pub(super) const PENDING: &str = "claim_expires_at IS NULL";
+pub(super) const READY: &str =
+    formatcp!("{PENDING} AND expires_at IS NULL AND run_at <= created_at");
+pub(super) const DELAYED: &str =
+    formatcp!("{PENDING} AND expires_at IS NULL AND run_at > created_at");
+pub(super) const READY_EXPIRING: &str =
+    formatcp!("{PENDING} AND expires_at IS NOT NULL AND run_at <= created_at");
+pub(super) const DELAYED_EXPIRING: &str =
+    formatcp!("{PENDING} AND expires_at IS NOT NULL AND run_at > created_at");
+
+/// A condition on claimed and parked jobs, which share an index.
+pub(super) const NOT_PENDING: &str = "claim_expires_at IS NOT NULL";
+
+/// Conditions on claimed jobs, one for each of their ranges in that index. Parked jobs lie between the two.
+pub(super) const CLAIMED: &str = formatcp!("claim_expires_at < {OPENED}");
+pub(super) const CLAIMED_FOR_EVER: &str = formatcp!("claim_expires_at > {WAITING}");
+
+/// A condition on pending and parked jobs.
+pub(super) const UNCLAIMED: &str =
+    formatcp!("coalesce(claim_expires_at IN ({OPENED}, {WAITING}), true)");
+
+/// A condition on opened jobs, as the index of turns has it.
+pub(super) const HAS_TURN: &str = "turn IS NOT NULL";
+
+/// Conditions on jobs whose claim has lapsed, and on those that have expired. The time follows.
+pub(super) const LAPSED_AT: &str = formatcp!("{NOT_PENDING} AND claim_expires_at <");
+pub(super) const EXPIRED_AT: &str = "expires_at IS NOT NULL AND expires_at <=";
+
+/// The assignments that make a claimed job pending.
+pub(super) const TO_PENDING: &str = "worker_id = NULL, claim_expires_at = NULL";
+
+/// A condition on jobs whose queue has the same hash as the queue `$2`. Most indexes begin with this
+/// hash, which is compared and moved faster than a name.
+///
+/// Two queues can share a hash. [`IN_QUEUE`] compares the name too. It does not fit where only the
+/// first row is read: the planner takes the two conditions for independent, expects hardly any row,
+/// and may sort the whole queue.
+pub(super) const NEAR_QUEUE: &str =
+    "hashtextextended(queue, 0) = hashtextextended($2::text COLLATE \"C\", 0)";
+
+/// A condition on jobs of the queue `$2`.
+pub(super) const IN_QUEUE: &str = "hashtextextended(queue, 0) = \
+     hashtextextended($2::text COLLATE \"C\", 0) AND queue = $2";
+
+/// A condition on jobs whose claim holds at `now`.
+///
+/// No index fits it, so that the planner finds the job by its primary key. The plain comparison
+/// fits the index of claim deadlines, and a plan from when that was empty would read every claim.
+pub(super) fn claim_holds(now: &str) -> String {
+    format!(
+        "coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= {now} AND worker_id IS NOT NULL"
+    )
+}
+
+/// The values that an insert sends. With fewer it is faster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Width {
+    /// Those that every job has.
+    Common,
+    /// Also the options that most jobs lack.
+    Rare,
+    /// Also the group.
+    Grouped,
+}
+
+impl Width {
+    pub(super) fn of(job: &Enqueue<'_>) -> Self {
+        match (job.group, job.headers, job.settings.backoff_max_s) {
+            (None, None, None) => Self::Common,
+            (None, ..) => Self::Rare,
+            (Some(_), ..) => Self::Grouped,
+        }
+    }
+
+    /// Returns the columns whose values are stored as they are sent.
+    pub(super) fn copied(self) -> &'static str {
+        match self {
+            Self::Common => formatcp!("queue, priority, {COMMON_SETTINGS}"),
+            Self::Rare => formatcp!("queue, priority, {SETTINGS}, headers"),
+            Self::Grouped => formatcp!("queue, priority, {SETTINGS}, headers, group_key, place"),
+        }
+    }
+
+    /// Adds `is_relative`, `run_at`, `expires` and the [copied](Self::copied) values: as arrays, or once for jobs
+    /// that are alike.
+    pub(super) fn add(self, mut all: Arguments, jobs: &[Enqueue<'_>], once: bool) -> Arguments {
+        macro_rules! add {
+            ($job:ident => $($value:expr),*) => {$(
+                all = match jobs {
+                    [$job, ..] if once => all.add($value),
+                    _ => all.add_column(jobs, |$job| $value),
+                };
+            )*};
+        }
+        add!(job => !matches!(job.run_at, RunAt::At(_)), job.run_at.resolve(0), job.expires);
+        add!(job => job.queue, job.priority, job.settings.visibility_timeout_s, job.settings.max_attempts);
+        add!(job => job.settings.backoff_base_s, job.settings.dead_letter_retention_s);
+        if self >= Self::Rare {
+            add!(job => job.settings.backoff_max_s, job.headers);
+        }
+        if self >= Self::Grouped {
+            add!(job => job.group, job.requeued_to);
+        }
+        all
+    }
+}
+
+/// Adds the values of [`SETTINGS`].
+pub(crate) fn add_settings(before: Arguments, settings: JobSettings) -> Arguments {
+    arguments![before; settings.visibility_timeout_s, settings.max_attempts, settings.backoff_base_s,
+        settings.dead_letter_retention_s, settings.backoff_max_s]
+}
+
+/// Reads the columns [`SETTINGS`].
+pub(crate) fn settings(row: &PgRow) -> Result<JobSettings> {
+    Ok(JobSettings {
+        visibility_timeout_s: get(row, "visibility_timeout_s")?,
+        max_attempts: get(row, "max_attempts")?,
+        backoff_base_s: get(row, "backoff_base_s")?,
+        backoff_max_s: get(row, "backoff_max_s")?,
+        dead_letter_retention_s: get(row, "dead_letter_retention_s")?,
+    })
+}
+
+/// Reads a job from the columns [`LIVE`] or [`DEAD`], in their order.
+pub(crate) fn job(row: &PgRow) -> Result<Job> {
+    let mut columns = Columns::new(row);
+    let (id, queue) = (columns.get("id")?, columns.get::<String>("queue")?);
+    let mut job = Job::new(id, queue, columns.get("payload")?);
+    job.priority = columns.get("priority")?;
+    job.run_at = columns.get("run_at")?;
+    job.attempts = columns.get("attempts")?;
+    job.claims = job.attempts + columns.get::<i64>("released")?;
+    job.max_attempts = columns.get("max_attempts")?;
+    job.worker_id = columns.get("worker_id")?;
+    job.claimed_at = columns.get("claimed_at")?;
+    job.created_at = columns.get("created_at")?;
+    job.expires_at = columns.get("expires_at")?;
+    job.visibility_timeout_s = columns.get("visibility_timeout_s")?;
+    job.backoff_base_s = columns.get("backoff_base_s")?;
+    job.backoff_max_s = columns.get("backoff_max_s")?;
+    job.dead_letter_retention_s = columns.get("dead_letter_retention_s")?;
+    job.headers = Headers::decode(columns.get("headers")?);
+    job.unique_key = columns.get("unique_key")?;
+    job.group = columns.get("group_key")?;
+    job.place = columns.get("place")?;
+    job.last_error = columns.get("last_error")?;
+    job.claim_expires_at = columns.get("claim_expires_at")?;
+    job.died_at = columns.get("died_at")?;
+    job.progress = columns.get("progress")?;
+    let parked = job
+        .claim_expires_at
+        .take_if(|at| matches!(*at, WAITING | OPENED) && job.group.is_some());
+    job.state = match (job.died_at, job.claim_expires_at) {
+        _ if parked == Some(WAITING) => JobState::Waiting,
+        (Some(_), _) => JobState::Dead,
+        (None, Some(_)) => JobState::Processing,
+        (None, None) => JobState::Pending,
+    };
+    Ok(job)
+}
+
+/// Reads a job in any state from the columns [`DONE`].
+pub(super) fn any_job(row: &PgRow) -> Result<Job> {
+    let mut job = job(row)?;
+    (job.output, job.done_at, job.kept_until) = (
+        get(row, "output")?,
+        get(row, "done_at")?,
+        get(row, "kept_until")?,
+    );
+    if job.done_at.is_some() {
+        job.state = JobState::Done;
+    }
+    Ok(job)
+}
