@@ -68,6 +68,12 @@ macro_rules! values {
 }
 pub(crate) use values;
 
+/// Builds a reader of the columns at these positions, as a tuple.
+macro_rules! tuple {
+    ($($column:literal),*) => { |row: &$crate::executor::Row<'_>| Ok(($(row.get($column)?),*)) };
+}
+pub(crate) use tuple;
+
 /// The effect of a statement that returns no rows.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Done {
@@ -131,7 +137,7 @@ impl Executor<'_> {
                 })
             }
             Self::Async(connection) => {
-                let query = sqlx::query_with(sql, arguments(values)?);
+                let query = sqlx::query_with(sql, arguments(sql, values)?);
                 let result = (&mut **connection).execute(query).await?;
                 Ok(Done {
                     changes: result.rows_affected(),
@@ -159,6 +165,16 @@ impl Executor<'_> {
     ) -> SqlResult<Vec<T>> {
         self.rows_while(sql, values, |row| read(row).map(Some))
             .await
+    }
+
+    /// Runs a statement that has at most one row.
+    pub(crate) async fn row<T>(
+        &mut self,
+        sql: &'static str,
+        values: &[Value<'_>],
+        read: impl Fn(&Row<'_>) -> SqlResult<T>,
+    ) -> SqlResult<Option<T>> {
+        Ok(self.rows(sql, values, read).await?.pop())
     }
 
     /// Runs a statement to its end and reads the first column of the first row.
@@ -202,7 +218,7 @@ impl Executor<'_> {
             Self::Async(connection) => {
                 // Never `fetch_one` or `fetch_optional`: they stop before the end of the statement
                 // and report success where its commit then fails.
-                let query = sqlx::query_with(sql, arguments(values)?);
+                let query = sqlx::query_with(sql, arguments(sql, values)?);
                 let rows = (&mut **connection).fetch_all(query).await?;
                 let read = rows.iter().map(|row| read(&Row::Async(row)).transpose());
                 read.map_while(|row| row).collect()
@@ -211,7 +227,10 @@ impl Executor<'_> {
     }
 }
 
-fn arguments(values: &[Value<'_>]) -> SqlResult<SqliteArguments> {
+fn arguments(sql: &str, values: &[Value<'_>]) -> SqlResult<SqliteArguments> {
+    // sqlx counts `?` apart from `?1`, unlike SQLite, so a statement must not have both kinds.
+    let is_numbered = |rest: &str| rest.starts_with(|next: char| next.is_ascii_digit());
+    debug_assert!(!sql.contains("?1") || sql.split('?').skip(1).all(is_numbered));
     let mut arguments = SqliteArguments::default();
     for value in values {
         match value {

@@ -1,13 +1,13 @@
 //! Named locks.
 
 use alkstore::Result;
-use alkstore::engine::{Locks, Scope};
-use sqlx::SqliteConnection;
+use alkstore::engine::Locks;
 
 use crate::Sqlite;
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
+use crate::scope::Scope;
 use crate::stale_rows::{KEPT_S, Statements};
 
 /// Selects the token of a held lock, or null if its owner is not `?3`, and whether [`SHORTEN`] applies.
@@ -92,12 +92,7 @@ impl Locks for Sqlite {
         self.database().write("releasing a lock", release).await
     }
 
-    async fn check_lock(
-        &self,
-        scope: Scope<'_, SqliteConnection>,
-        name: &str,
-        token: i64,
-    ) -> Result<bool> {
+    async fn check_lock(&self, scope: Scope<'_>, name: &str, token: i64) -> Result<bool> {
         // In a transaction that writes, no other one can acquire the lock.
         let check = async |x: &mut Executor<'_>, now: i64| {
             let now = self.database().leases.time(now);

@@ -2,14 +2,13 @@
 
 use std::time::SystemTime;
 
-use alkstore::engine::{Notify, Scope, Topic, TopicKind};
+use alkstore::engine::{Notify, Topic, TopicKind, TopicSet};
 use alkstore::{Result, WakeReceiver};
-use sqlx::SqliteConnection;
 
 use crate::Sqlite;
 use crate::error::{Failure, SqlResult};
 use crate::executor::{Executor, values};
-use crate::scope::Statements;
+use crate::scope::{Scope, Statements};
 use crate::stale_rows::{self, KEPT_S};
 
 const MARK_CHANGED: &str = "INSERT INTO __alkstore_topics (kind, name, version) VALUES (?1, ?2, ?3)
@@ -24,12 +23,7 @@ pub(crate) const OLD_CHANNELS: stale_rows::Statements = stale_rows::Statements {
 };
 
 impl Notify for Sqlite {
-    async fn send_notify(
-        &self,
-        scope: Scope<'_, SqliteConnection>,
-        channel: &str,
-        _payload: &[u8],
-    ) -> Result<()> {
+    async fn send_notify(&self, scope: Scope<'_>, channel: &str, _payload: &[u8]) -> Result<()> {
         let topic = Topic::channel(channel);
         let database = self.database();
         let send = async |x: &mut Executor<'_>, _| {
@@ -66,6 +60,16 @@ impl Notify for Sqlite {
 pub(crate) async fn mark_changed(x: &mut Executor<'_>, topic: Topic<'_>) -> SqlResult<()> {
     let values = values![kind_id(topic.kind), topic.name, micros()];
     x.execute(MARK_CHANGED, &values).await.map(|_| ())
+}
+
+/// Marks a queue as changed for other processes, and adds it to the wakes of this one.
+pub(crate) async fn wake_queue(
+    x: &mut Executor<'_>,
+    queue: &str,
+    wakes: &mut TopicSet,
+) -> SqlResult<()> {
+    wakes.add(Topic::queue(queue));
+    mark_changed(x, Topic::queue(queue)).await
 }
 
 /// Returns the version below which a topic is no longer in use. A topic that changes again later

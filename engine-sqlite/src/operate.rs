@@ -1,31 +1,30 @@
 //! Lists, dead jobs, paused queues and facts.
 
 mod activity;
-mod counts;
 mod facts;
 
 use std::collections::BTreeMap;
 
 use alkstore::engine::{
     ActivityRow, AttemptCounts, ConsumerInfo, HeldGroup, JobCounts, JobList, JobPosition, LockInfo,
-    Operate, PolicyCounts, PolicyList, ScheduleInfo, Scope, StreamInfo, Topic,
+    Operate, PolicyCounts, PolicyList, ScheduleInfo, StreamInfo,
 };
 use alkstore::{Job, Result};
-use sqlx::SqliteConnection;
 
 use crate::Sqlite;
+use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
-use crate::notify::mark_changed;
-use crate::queue::{count_policy_jobs, held_groups, list_jobs, list_policy_jobs, take_dead};
+use crate::notify::wake_queue;
+use crate::queue::lease::SHORTEN;
+use crate::queue::list::count::{count_jobs, count_policy_jobs, held_groups, list_queues};
+use crate::queue::list::{of_list, of_policy_list, page};
+use crate::queue::take_dead;
 use crate::scheduler::row;
-use crate::scope::Statements;
+use crate::scope::{Scope, Statements};
 
 const PAUSE: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)";
 const RESUME: &str = "DELETE FROM __alkstore_paused_queues WHERE queue = ?1";
-const SHORTEN: &str = "UPDATE __alkstore_jobs SET claim_expires_at = ?2 + visibility_timeout_s
-     WHERE queue = ?1 AND claim_expires_at > ?2 AND claim_expires_at <= 9223372036854775807 AND claimed_at > ?2
-         AND claim_expires_at - visibility_timeout_s = claimed_at";
 const STREAMS: &str = "SELECT name, (SELECT min(e.place) & 1099511627775 FROM __alkstore_events e
          WHERE e.place > (s.id << 40) AND e.place < ((s.id + 1) << 40)),
          max(head, coalesce((SELECT max(e.place) FROM __alkstore_events e
@@ -54,14 +53,14 @@ impl Operate for Sqlite {
     }
 
     async fn list_queues(&self, limit: i64) -> Result<Vec<String>> {
-        let list = async |x: &mut Executor<'_>, _| counts::list_queues(x, limit).await;
+        let list = async |x: &mut Executor<'_>, _| list_queues(x, limit).await;
         self.database().read(LISTING, list).await
     }
 
     async fn count_jobs(&self, queues: &[&str], limit: i64) -> Result<Vec<JobCounts>> {
         let mut counts = Vec::with_capacity(queues.len());
         for queue in queues {
-            let count = async |x: &mut Executor<'_>, now| counts::count(x, now, queue, limit).await;
+            let count = async |x: &mut Executor<'_>, now| count_jobs(x, now, queue, limit).await;
             counts.push(self.database().read("counting jobs", count).await?);
         }
         Ok(counts)
@@ -86,8 +85,9 @@ impl Operate for Sqlite {
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<Job>> {
-        let list =
-            async |x: &mut Executor<'_>, _| list_jobs(x, queue, list, after, limit, bytes).await;
+        let list = async |x: &mut Executor<'_>, now| {
+            page(x, now, of_list(list), queue, after, limit, bytes).await
+        };
         self.database().read(LISTING, list).await
     }
 
@@ -110,7 +110,7 @@ impl Operate for Sqlite {
         bytes: i64,
     ) -> Result<Vec<Job>> {
         let list = async |x: &mut Executor<'_>, now| {
-            list_policy_jobs(x, now, queue, list, after, limit, bytes).await
+            page(x, now, of_policy_list(list)?, queue, after, limit, bytes).await
         };
         self.database().read(LISTING, list).await
     }
@@ -120,25 +120,11 @@ impl Operate for Sqlite {
         self.database().read(LISTING, list).await
     }
 
-    async fn take_dead(
-        &self,
-        scope: Scope<'_, SqliteConnection>,
-        queue: &str,
-        ids: &[i64],
-    ) -> Result<Vec<Job>> {
-        let take = async |x: &mut Executor<'_>, _| take_dead(x, queue, ids).await;
+    async fn take_dead(&self, scope: Scope<'_>, queue: &str, ids: &[i64]) -> Result<Vec<Job>> {
+        let run =
+            async |x: &mut Executor<'_>, _, wakes: &mut _| take_dead(x, queue, ids, wakes).await;
         self.database()
-            .write_in(
-                scope,
-                Statements::Several,
-                "deleting dead jobs",
-                take,
-                |jobs, wake| {
-                    if jobs.iter().any(|job| job.group.is_some()) {
-                        wake(Topic::queue(queue))
-                    }
-                },
-            )
+            .change(scope, Statements::Several, "deleting dead jobs", run)
             .await
     }
 
@@ -147,40 +133,28 @@ impl Operate for Sqlite {
             true => (PAUSE, "pausing a queue"),
             false => (RESUME, "resuming a queue"),
         };
-        let topic = Topic::queue(queue);
-        let pause = async |x: &mut Executor<'_>, _| {
+        let pause = async |x: &mut Executor<'_>, _, wakes: &mut _| {
             let changed = x.update(sql, &values![queue]).await?;
             if changed && !paused {
-                mark_changed(x, topic).await?;
+                wake_queue(x, queue, wakes).await?;
             }
             Ok(changed)
         };
         self.database()
-            .write_and_wake(operation, pause, |changed, wake| {
-                if *changed && !paused {
-                    wake(topic);
-                }
-            })
+            .change(Scope::AutoCommit, Statements::Several, operation, pause)
             .await
     }
 
     async fn shorten_claims(&self, queue: &str) -> Result<()> {
-        let topic = Topic::queue(queue);
-        let shorten = async |x: &mut Executor<'_>, now: i64| {
-            let changed = x.update(SHORTEN, &values![queue, now]).await?;
-            if changed {
-                mark_changed(x, topic).await?;
+        let shorten = async |x: &mut Executor<'_>, time: Time, wakes: &mut _| {
+            if x.update(SHORTEN, &values![queue, time.now]).await? {
+                wake_queue(x, queue, wakes).await?;
             }
-            Ok(changed)
+            Ok(())
         };
         self.database()
-            .write_and_wake("sweeping", shorten, |changed, wake| {
-                if *changed {
-                    wake(topic);
-                }
-            })
+            .change(Scope::AutoCommit, Statements::Several, "sweeping", shorten)
             .await
-            .map(drop)
     }
 
     async fn list_streams(&self, after: &str, limit: i64) -> Result<Vec<StreamInfo>> {

@@ -1,81 +1,44 @@
-//! Queues of jobs.
+//! Queues of jobs, with a file for each stage of a job.
+
+mod claim;
+mod end;
+mod insert;
+pub(crate) mod lease;
+pub(crate) mod list;
+pub(crate) mod policy;
+pub(crate) mod row;
+#[cfg(test)]
+mod tests;
+pub(crate) mod transfer;
 
 use std::time::{Duration, Instant};
 
 use alkstore::engine::{
-    ClaimId, ClaimRequest, Completion, NewJob, Progress, Queues, Results, Scope, SweepStep, Topic,
-    TopicSet, UniqueJob,
+    Adapter, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue, NewJob, Progress, Queues,
+    Results, Settlement, SweepStep, Topic, UniqueJob,
 };
 use alkstore::{Enqueued, Job, Policy, Result};
-use sqlx::SqliteConnection;
 
 use crate::Sqlite;
 use crate::executor::{Executor, values};
-use crate::scope::Statements;
+use crate::scope::Statements::Several;
+use crate::scope::{Scope, Statements};
 use crate::step::let_others_write;
-
-#[cfg(test)]
-mod tests;
-
-// The macros of these are for the modules after them.
-#[macro_use]
-mod columns;
-#[macro_use]
-mod insert;
-#[macro_use]
-mod pending;
-mod claim;
-mod complete;
-mod groups;
-mod keys;
-mod list;
-mod next_ready;
-mod policy;
-mod policy_lists;
-mod sweep;
-mod transfer;
-mod unique;
+use claim::next_ready::next_ready;
+use end::purge::sweep;
+use end::{Which, end};
+use insert::keyed::insert_keyed;
+use lease::settle;
+use list::{FIND, FIND_UNIQUE, IS_LIVE, READ};
+use policy::set_policy;
+use row::job;
 
 pub(crate) use claim::claim;
-pub(crate) use complete::complete;
-pub(crate) use groups::held_groups;
+pub(crate) use end::purge::take_dead;
 pub(crate) use insert::insert;
-pub(crate) use list::{COUNT_DEAD, COUNT_LIVE, NEXT_QUEUE, OLDEST_READY, list_jobs, take_dead};
-pub(crate) use pending::READY_BY_PRIORITY;
-pub(crate) use policy::set_policy;
-pub(crate) use policy_lists::{count_policy_jobs, list_policy_jobs};
-
-pub(crate) use transfer::{
-    LAST_JOB, SET_LAST_JOB, export_jobs, export_keys, import_job, import_key,
-};
-
-use columns::job;
-use keys::settle;
-use next_ready::next_ready;
-use unique::insert_unique;
-
-const CANCEL: &str = "DELETE FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2";
-const FIND_UNIQUE: &str =
-    "SELECT job FROM __alkstore_unique_keys WHERE queue = ?1 AND key = ?2 AND free_at IS NULL";
-const FIND: &str = concat! {
-    "SELECT ", live_columns!(), " FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2 UNION ALL
-     SELECT ", dead_columns!(), " FROM __alkstore_dead_jobs WHERE id = ?1 AND queue = ?2
-    UNION ALL
-    SELECT ", done_columns!(), " FROM __alkstore_done_jobs WHERE id = ?1 AND queue = ?2 AND kept_until > ?3"
-};
-const IS_LIVE: &str = "SELECT 1 FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2";
-
-const READ: &str = concat! {
-    "SELECT ", live_columns!(), " FROM __alkstore_jobs WHERE queue = ?1 AND id > ?2
-     ORDER BY id LIMIT ?3"
-};
 
 impl Queues for Sqlite {
-    async fn insert_jobs(
-        &self,
-        scope: Scope<'_, SqliteConnection>,
-        jobs: &[NewJob<'_>],
-    ) -> Result<Results<i64>> {
+    async fn enqueue_jobs(&self, scope: Scope<'_>, jobs: &[Enqueue<'_>]) -> Result<Results<i64>> {
         if jobs.is_empty() {
             return Ok(Results::new());
         }
@@ -85,55 +48,52 @@ impl Queues for Sqlite {
             runs.for_each(|run| wake(Topic::queue(run[0].queue)));
         };
         // A grouped job also writes a check.
-        let statements = Statements::for_items(
-            jobs.len() + usize::from(jobs[0].group_and_headers().0.is_some()),
-        );
+        let statements = Statements::for_items(jobs.len() + usize::from(jobs[0].group.is_some()));
         self.database()
             .write_in(scope, statements, "enqueueing", insert, changed)
             .await
     }
 
-    async fn insert_unique(
+    async fn enqueue_keyed(
         &self,
-        scope: Scope<'_, SqliteConnection>,
-        jobs: &[UniqueJob<'_>],
+        scope: Scope<'_>,
+        jobs: &[KeyedEnqueue<'_>],
     ) -> Result<Results<Enqueued>> {
         if jobs.is_empty() {
             return Ok(Results::new());
         }
-        let insert = async |x: &mut Executor<'_>, now| insert_unique(x, now, jobs).await;
-        let enqueued =
-            self.database()
-                .write_in(scope, Statements::Several, "enqueueing", insert, wake);
-        Ok(enqueued.await?.0)
+        let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
+            insert_keyed(x, time, jobs, wakes).await
+        };
+        self.database()
+            .change(scope, Several, "enqueueing", run)
+            .await
     }
 
     async fn claim_jobs(&self, requests: &[ClaimRequest<'_>]) -> Result<Vec<Vec<Job>>> {
         if requests.is_empty() {
             return Ok(Vec::new());
         }
-        let claim =
-            async |x: &mut Executor<'_>, now| claim(x, self.database().time(now), requests).await;
-        let claimed = self.database().write_and_wake("claiming", claim, wake);
-        Ok(claimed.await?.0)
+        let run =
+            async |x: &mut Executor<'_>, time, wakes: &mut _| claim(x, time, requests, wakes).await;
+        self.database()
+            .change(Scope::AutoCommit, Several, "claiming", run)
+            .await
     }
 
-    async fn complete_claims(
+    async fn settle_claims(
         &self,
-        scope: Scope<'_, SqliteConnection>,
-        completions: &[Completion<'_>],
+        scope: Scope<'_>,
+        ends: &[Settlement<'_>],
     ) -> Result<Results<bool>> {
-        if completions.is_empty() {
+        if ends.is_empty() {
             return Ok(Results::new());
         }
-        let statements = complete::statements(completions);
-        let complete = async |x: &mut Executor<'_>, now| {
-            complete(x, self.database().time(now), completions).await
-        };
-        let landed = self
-            .database()
-            .write_in(scope, statements, "ending a claim", complete, wake);
-        Ok(landed.await?.0)
+        let run =
+            async |x: &mut Executor<'_>, time, wakes: &mut _| settle(x, time, ends, wakes).await;
+        self.database()
+            .change(scope, lease::statements(ends), "ending a claim", run)
+            .await
     }
 
     async fn extend_claims(&self, claims: &[ClaimId<'_>], extend: i64) -> Result<Results<bool>> {
@@ -141,11 +101,7 @@ impl Queues for Sqlite {
             return Ok(Results::new());
         }
         let extend = async |x: &mut Executor<'_>, now| {
-            let mut all = Results::with_capacity(claims.len());
-            for claim in claims {
-                all.push(complete::extend(x, self.database().time(now), claim, extend).await?);
-            }
-            Ok(all)
+            lease::extend(x, self.database().time(now), claims, extend).await
         };
         self.database().upkeep("extending claims", extend).await
     }
@@ -161,58 +117,33 @@ impl Queues for Sqlite {
         self.cancel_job_in(Scope::AutoCommit, queue, id).await
     }
 
-    async fn cancel_job_in(
-        &self,
-        scope: Scope<'_, SqliteConnection>,
-        queue: &str,
-        id: i64,
-    ) -> Result<bool> {
-        let cancel = async |x: &mut Executor<'_>, now| {
-            let mut wakes = TopicSet::default();
-            let cancelled = x.update(CANCEL, &values![id, queue]).await?;
-            if cancelled {
-                settle(x, now, queue, &mut wakes).await?;
-            }
-            Ok((cancelled, wakes))
+    async fn cancel_job_in(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<bool> {
+        let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
+            end(x, time, queue, Which::Cancelled(id), wakes).await
         };
-        let cancelled =
-            self.database()
-                .write_in(scope, Statements::Several, "cancelling", cancel, wake);
-        Ok(cancelled.await?.0)
+        let cancelled = self.database().change(scope, Several, "cancelling", run);
+        Ok(cancelled.await? > 0)
     }
 
-    async fn find_unique(
-        &self,
-        scope: Scope<'_, SqliteConnection>,
-        queue: &str,
-        key: &str,
-    ) -> Result<Option<i64>> {
+    async fn find_unique(&self, scope: Scope<'_>, queue: &str, key: &str) -> Result<Option<i64>> {
         self.database()
             .read_in(scope, "reading a unique key", async |x, _| {
-                let ids = x
-                    .rows(FIND_UNIQUE, &values![queue, key], |row| row.get(0))
-                    .await;
-                Ok(ids?.pop())
+                x.first(FIND_UNIQUE, &values![queue, key]).await
             })
             .await
     }
 
-    async fn find_job(
-        &self,
-        scope: Scope<'_, SqliteConnection>,
-        queue: &str,
-        id: i64,
-    ) -> Result<Option<Job>> {
+    async fn find_job(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<Option<Job>> {
         self.database()
             .read_in(scope, "reading a job", async |x, now| {
-                Ok(x.rows(FIND, &values![id, queue, now], job).await?.pop())
+                x.row(FIND, &values![id, queue, now], job).await
             })
             .await
     }
 
     async fn read_jobs(
         &self,
-        scope: Scope<'_, SqliteConnection>,
+        scope: Scope<'_>,
         queue: &str,
         after: i64,
         limit: i64,
@@ -226,10 +157,11 @@ impl Queues for Sqlite {
 
     async fn sweep_jobs(&self, queue: &str) -> Result<SweepStep> {
         let begun = Instant::now();
-        let sweep = async |x: &mut Executor<'_>, now| sweep::sweep(x, queue, now).await;
-        let (step, _) = self
+        let run =
+            async |x: &mut Executor<'_>, time, wakes: &mut _| sweep(x, time, queue, wakes).await;
+        let step = self
             .database()
-            .write_and_wake("sweeping", sweep, wake)
+            .change(Scope::AutoCommit, Several, "sweeping", run)
             .await?;
         if step.more {
             let_others_write(begun).await;
@@ -255,28 +187,9 @@ impl Queues for Sqlite {
         Ok(self.database().read("reading a policy", read).await?.policy)
     }
 
-    async fn ack_with_outputs(
-        &self,
-        scope: Scope<'_, SqliteConnection>,
-        acks: &[Completion<'_>],
-        outputs: &[Option<&[u8]>],
-    ) -> Result<Results<bool>> {
-        let database = self.database();
-        let ack = async |x: &mut Executor<'_>, now| {
-            complete::complete_with(x, database.time(now), acks, outputs).await
-        };
-        Ok(database
-            .write_in(scope, Statements::Several, "ending a claim", ack, wake)
-            .await?
-            .0)
-    }
-
     async fn save_progress(&self, reports: &[Progress<'_>]) -> Result<Results<bool>> {
         let save = async |x: &mut Executor<'_>, now| {
-            for report in reports {
-                complete::save_progress(x, self.database().time(now), report).await?;
-            }
-            Ok(Results::from_elem(false, reports.len()))
+            lease::save_progress(x, self.database().time(now), reports).await
         };
         self.database().write("saving progress", save).await
     }
@@ -296,9 +209,33 @@ impl Queues for Sqlite {
         };
         self.database().read("reading jobs", read).await
     }
-}
 
-/// Wakes the queues in the result of an operation.
-fn wake<T>((_, wakes): &(T, TopicSet), wake: &mut dyn FnMut(Topic<'_>)) {
-    wakes.iter().for_each(wake);
+    async fn insert_jobs(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {
+        Adapter(self).insert_jobs(scope, jobs).await
+    }
+
+    async fn insert_unique(
+        &self,
+        scope: Scope<'_>,
+        jobs: &[UniqueJob<'_>],
+    ) -> Result<Results<Enqueued>> {
+        Adapter(self).insert_unique(scope, jobs).await
+    }
+
+    async fn complete_claims(
+        &self,
+        scope: Scope<'_>,
+        ends: &[Completion<'_>],
+    ) -> Result<Results<bool>> {
+        Adapter(self).complete_claims(scope, ends, &[]).await
+    }
+
+    async fn ack_with_outputs(
+        &self,
+        scope: Scope<'_>,
+        acks: &[Completion<'_>],
+        outputs: &[Option<&[u8]>],
+    ) -> Result<Results<bool>> {
+        Adapter(self).complete_claims(scope, acks, outputs).await
+    }
 }

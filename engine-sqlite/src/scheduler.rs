@@ -6,46 +6,22 @@ use std::time::Duration;
 
 use alkstore::Result;
 use alkstore::engine::{
-    Advance, DueSchedule, JobSettings, NewSchedule, Results, ScheduleInfo, ScheduleOutlook,
-    ScheduleSnapshot, Schedules, Scope, Topic,
+    Advance, DueSchedule, NewSchedule, Results, ScheduleInfo, ScheduleOutlook, ScheduleSnapshot,
+    Schedules, Topic,
 };
-use sqlx::SqliteConnection;
 
 use crate::Sqlite;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::notify::mark_changed;
-use crate::scope::Statements;
+use crate::scope::{Scope, Statements};
 
-const UPSERT: &str = "INSERT INTO __alkstore_schedules (name, spec, interval_s, next_at, queue,
-         priority, expires, max_attempts, visibility_timeout_s, backoff_base_s,
-         dead_letter_retention_s, payload, backoff_max_s)
-     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)
-     ON CONFLICT (name) DO UPDATE SET
-         next_at = CASE WHEN is_paused THEN next_at
-             WHEN spec = excluded.spec THEN min(next_at, excluded.next_at) ELSE excluded.next_at END,
-         masked_next_at = CASE WHEN NOT is_paused THEN NULL
-             WHEN spec = excluded.spec THEN min(masked_next_at, excluded.next_at) ELSE excluded.next_at END,
-         interval_s = CASE WHEN is_paused THEN interval_s ELSE excluded.interval_s END,
-         masked_interval_s = CASE WHEN is_paused THEN excluded.interval_s END,
-         zone = NULL, catch_up = NULL, planned_at = NULL,
-         spec = excluded.spec, queue = excluded.queue,
-         priority = excluded.priority, expires = excluded.expires,
-         max_attempts = excluded.max_attempts,
-         visibility_timeout_s = excluded.visibility_timeout_s,
-         backoff_base_s = excluded.backoff_base_s, backoff_max_s = excluded.backoff_max_s,
-         dead_letter_retention_s = excluded.dead_letter_retention_s,
-         payload = excluded.payload
-     RETURNING coalesce(masked_next_at, next_at)";
 const DELETE: &str = "DELETE FROM __alkstore_schedules WHERE name = ?1";
 const NEXT: &str = "SELECT min(next_at) FROM __alkstore_schedules WHERE masked_next_at IS NULL";
 const OUTLOOK: &str = "SELECT
      (SELECT min(next_at) FROM __alkstore_schedules WHERE masked_next_at IS NULL),
      (SELECT min(masked_next_at) FROM __alkstore_schedules WHERE zone IS NOT NULL AND NOT is_paused),
      (SELECT max(planned_at) FROM __alkstore_schedules WHERE zone IS NOT NULL AND NOT is_paused)";
-const DUE: &str = "SELECT name, interval_s, next_at, queue, priority, expires, max_attempts,
-         visibility_timeout_s, backoff_base_s, dead_letter_retention_s, payload, backoff_max_s
-     FROM __alkstore_schedules WHERE next_at <= ?1 ORDER BY next_at, name LIMIT ?2";
 // A sum beyond the largest integer would be a float.
 const RESET: &str = "UPDATE __alkstore_schedules SET next_at = ?1 + interval_s
      WHERE next_at > ?1 AND interval_s <= 9223372036854775807 - max(?1, 0)
@@ -72,11 +48,7 @@ impl Schedules for Sqlite {
         self.database().write("unscheduling", delete).await
     }
 
-    async fn read_schedules(
-        &self,
-        scope: Scope<'_, SqliteConnection>,
-        limit: i64,
-    ) -> Result<ScheduleSnapshot> {
+    async fn read_schedules(&self, scope: Scope<'_>, limit: i64) -> Result<ScheduleSnapshot> {
         let instant = || self.database().settings.instant();
         let read = async |x: &mut Executor<'_>, _| read(x, instant(), limit).await;
         self.database().read_in(scope, READING, read).await
@@ -94,11 +66,7 @@ impl Schedules for Sqlite {
         Ok(outlook)
     }
 
-    async fn lock_schedule(
-        &self,
-        scope: Scope<'_, SqliteConnection>,
-        name: &str,
-    ) -> Result<Option<ScheduleInfo>> {
+    async fn lock_schedule(&self, scope: Scope<'_>, name: &str) -> Result<Option<ScheduleInfo>> {
         let read =
             async |x: &mut Executor<'_>, _| x.rows(row::ONE, &values![name], row::read).await;
         Ok(self.database().read_in(scope, READING, read).await?.pop())
@@ -106,7 +74,7 @@ impl Schedules for Sqlite {
 
     async fn lock_cron_schedules(
         &self,
-        scope: Scope<'_, SqliteConnection>,
+        scope: Scope<'_>,
         due_by: i64,
         planned_after: i64,
         limit: i64,
@@ -124,7 +92,7 @@ impl Schedules for Sqlite {
 
     async fn put_schedule(
         &self,
-        scope: Scope<'_, SqliteConnection>,
+        scope: Scope<'_>,
         schedule: &ScheduleInfo,
         replace: bool,
     ) -> Result<bool> {
@@ -151,7 +119,7 @@ impl Schedules for Sqlite {
 
     async fn advance_schedules(
         &self,
-        scope: Scope<'_, SqliteConnection>,
+        scope: Scope<'_>,
         steps: &[Advance<'_>],
     ) -> Result<Results<bool>> {
         if steps.is_empty() {
@@ -166,26 +134,21 @@ impl Schedules for Sqlite {
     }
 }
 
-async fn upsert(x: &mut Executor<'_>, now: i64, schedule: &NewSchedule<'_>) -> SqlResult<i64> {
-    let first = now.saturating_add(schedule.interval_s);
-    let values = values![
-        schedule.name,
-        schedule.spec,
-        schedule.interval_s,
-        first,
-        schedule.queue,
-        schedule.priority,
-        schedule.expires,
-        schedule.settings.max_attempts,
-        schedule.settings.visibility_timeout_s,
-        schedule.settings.backoff_base_s,
-        schedule.settings.dead_letter_retention_s,
-        schedule.payload,
-        schedule.settings.backoff_max_s,
-    ];
-    let next = x.first(UPSERT, &values).await?;
+async fn upsert(x: &mut Executor<'_>, now: i64, new: &NewSchedule<'_>) -> SqlResult<i64> {
+    let mut schedule = ScheduleInfo::new(new.name, new.settings);
+    (schedule.spec, schedule.interval_s) = (new.spec.into(), new.interval_s);
+    (schedule.queue, schedule.payload) = (new.queue.into(), new.payload.into());
+    (schedule.priority, schedule.expires) = (new.priority, new.expires);
+    schedule.next_at = now.saturating_add(new.interval_s);
+    if let Some(known) = x.row(row::ONE, &values![new.name], row::read).await? {
+        (schedule.fired_at, schedule.is_paused) = (known.fired_at, known.is_paused);
+        if known.spec == new.spec {
+            schedule.next_at = schedule.next_at.min(known.next_at);
+        }
+    }
+    row::put(x, &schedule, true).await?;
     mark_changed(x, Topic::SCHEDULES).await?;
-    Ok(next.unwrap_or(first))
+    Ok(schedule.next_at)
 }
 
 async fn read(
@@ -193,7 +156,8 @@ async fn read(
     (now, subsec): (i64, Duration),
     limit: i64,
 ) -> SqlResult<ScheduleSnapshot> {
-    let due = x.rows(DUE, &values![now, limit], due).await?;
+    let due = x.rows(row::DUE, &values![now, limit], row::read).await?;
+    let due = Vec::from_iter(due.into_iter().map(DueSchedule::from));
     // The first due schedule has the earliest boundary of all.
     let next_at = match due.first() {
         Some(earliest) => Some(earliest.next_at),
@@ -213,25 +177,6 @@ fn outlook(row: &Row<'_>) -> SqlResult<ScheduleOutlook> {
     outlook.cron_next_at = row.get(1)?;
     outlook.cron_planned_at = row.get(2)?;
     Ok(outlook)
-}
-
-fn due(row: &Row<'_>) -> SqlResult<DueSchedule> {
-    Ok(DueSchedule {
-        name: row.get("name")?,
-        interval_s: row.get("interval_s")?,
-        next_at: row.get("next_at")?,
-        queue: row.get("queue")?,
-        priority: row.get("priority")?,
-        expires: row.get("expires")?,
-        settings: JobSettings {
-            max_attempts: row.get("max_attempts")?,
-            visibility_timeout_s: row.get("visibility_timeout_s")?,
-            backoff_base_s: row.get("backoff_base_s")?,
-            backoff_max_s: row.get("backoff_max_s")?,
-            dead_letter_retention_s: row.get("dead_letter_retention_s")?,
-        },
-        payload: row.get("payload")?,
-    })
 }
 
 async fn advance(x: &mut Executor<'_>, steps: &[Advance<'_>]) -> SqlResult<Results<bool>> {

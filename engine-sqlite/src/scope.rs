@@ -1,12 +1,15 @@
 //! Operations that run in a transaction of their own or in the caller's.
 
 use alkstore::Result;
-use alkstore::engine::{Scope, Topic};
+use alkstore::engine::{Topic, TopicSet};
 use sqlx::SqliteConnection;
 
-use crate::database::Database;
+use crate::database::{Database, Time};
 use crate::error::SqlResult;
 use crate::executor::{Executor, in_savepoint};
+
+/// The transaction that an operation runs in.
+pub(crate) type Scope<'c> = alkstore::engine::Scope<'c, SqliteConnection>;
 
 /// Number of statements with which an operation writes. So that all of them take effect or none, several
 /// need a transaction, or a savepoint in the caller's one.
@@ -28,7 +31,7 @@ impl Database {
     /// `changed` names; there, the caller's commit does.
     pub(crate) async fn write_in<T>(
         &self,
-        scope: Scope<'_, SqliteConnection>,
+        scope: Scope<'_>,
         statements: Statements,
         operation: &'static str,
         run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T> + Copy + Send,
@@ -53,10 +56,29 @@ impl Database {
         }
     }
 
+    /// Runs a write as [`Database::write_in`] does, which collects the topics to wake itself.
+    pub(crate) async fn change<T>(
+        &self,
+        scope: Scope<'_>,
+        statements: Statements,
+        operation: &'static str,
+        run: impl AsyncFnOnce(&mut Executor<'_>, Time, &mut TopicSet) -> SqlResult<T> + Copy + Send,
+    ) -> Result<T> {
+        let run = async move |x: &mut Executor<'_>, now| {
+            let mut wakes = TopicSet::default();
+            Ok((run(x, self.time(now), &mut wakes).await?, wakes))
+        };
+        let changed = |(_, wakes): &(T, TopicSet), wake: &mut dyn FnMut(Topic<'_>)| {
+            wakes.iter().for_each(wake)
+        };
+        let written = self.write_in(scope, statements, operation, run, changed);
+        Ok(written.await?.0)
+    }
+
     /// Runs a read in `scope`.
     pub(crate) async fn read_in<T>(
         &self,
-        scope: Scope<'_, SqliteConnection>,
+        scope: Scope<'_>,
         operation: &'static str,
         run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T> + Copy + Send,
     ) -> Result<T> {

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use alkstore::engine::{After, NewEvent, Results, Scope, Streams, Topic, TrimStep};
+use alkstore::engine::{After, NewEvent, Results, Streams, Topic, TrimStep};
 use alkstore::{Headers, Result, StreamEvent};
-use sqlx::SqliteConnection;
 
 use crate::Sqlite;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, Value, values};
-use crate::scope::Statements;
+use crate::scope::{Scope, Statements};
 use crate::step::let_others_write;
 
 #[cfg(test)]
@@ -80,7 +79,7 @@ const SAVE_ATTEMPTS: &str =
 impl Streams for Sqlite {
     async fn append_events(
         &self,
-        scope: Scope<'_, SqliteConnection>,
+        scope: Scope<'_>,
         events: &[NewEvent<'_>],
     ) -> Result<Results<i64>> {
         if events.is_empty() {
@@ -98,7 +97,7 @@ impl Streams for Sqlite {
 
     async fn read_events(
         &self,
-        scope: Scope<'_, SqliteConnection>,
+        scope: Scope<'_>,
         stream: &str,
         after: After<'_>,
         limit: i64,
@@ -133,7 +132,7 @@ impl Streams for Sqlite {
 
     async fn save_offset(
         &self,
-        scope: Scope<'_, SqliteConnection>,
+        scope: Scope<'_>,
         stream: &str,
         consumer: &str,
         offset: i64,
@@ -150,12 +149,7 @@ impl Streams for Sqlite {
             .await
     }
 
-    async fn find_offset(
-        &self,
-        scope: Scope<'_, SqliteConnection>,
-        stream: &str,
-        consumer: &str,
-    ) -> Result<i64> {
+    async fn find_offset(&self, scope: Scope<'_>, stream: &str, consumer: &str) -> Result<i64> {
         let find = async |x: &mut Executor<'_>, _| x.first(SAVED, &values![stream, consumer]).await;
         let saved = self.database().read_in(scope, "reading an offset", find);
         Ok(saved.await?.unwrap_or(0))
@@ -163,7 +157,7 @@ impl Streams for Sqlite {
 
     async fn advance_offset(
         &self,
-        scope: Scope<'_, SqliteConnection>,
+        scope: Scope<'_>,
         stream: &str,
         consumer: &str,
         from: i64,
@@ -180,7 +174,7 @@ impl Streams for Sqlite {
 
     async fn rewind_offset(
         &self,
-        scope: Scope<'_, SqliteConnection>,
+        scope: Scope<'_>,
         stream: &str,
         consumer: &str,
         offset: i64,
@@ -208,7 +202,7 @@ impl Streams for Sqlite {
 
     async fn find_attempts(
         &self,
-        scope: Scope<'_, SqliteConnection>,
+        scope: Scope<'_>,
         stream: &str,
         consumer: &str,
     ) -> Result<Option<i64>> {
@@ -220,7 +214,7 @@ impl Streams for Sqlite {
 
     async fn save_attempts(
         &self,
-        scope: Scope<'_, SqliteConnection>,
+        scope: Scope<'_>,
         stream: &str,
         consumer: &str,
         attempts: i64,

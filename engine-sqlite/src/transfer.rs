@@ -1,13 +1,12 @@
 //! Reading and writing everything that is stored.
 
-use alkstore::engine::{KeyInfo, LastIds, Record, Scope, Transfer};
+use alkstore::engine::{KeyInfo, LastIds, Record, Transfer};
 use alkstore::{Job, Result, StreamEvent, StreamInfo};
-use sqlx::SqliteConnection;
 
 use crate::Sqlite;
 use crate::error::{Failure, SqlResult};
 use crate::executor::{Executor, values};
-use crate::scope::Statements;
+use crate::scope::{Scope, Statements};
 use crate::{queue, scheduler};
 
 const EXPORTING: &str = "exporting entries";
@@ -55,7 +54,7 @@ impl Transfer for Sqlite {
     async fn last_ids(&self) -> Result<LastIds> {
         let read = async |x: &mut Executor<'_>, _| {
             Ok(LastIds {
-                job: x.first(queue::LAST_JOB, &[]).await?.unwrap_or(0),
+                job: x.first(queue::transfer::LAST_JOB, &[]).await?.unwrap_or(0),
                 lock_token: x.first(LAST_TOKEN, &[]).await?.unwrap_or(0),
             })
         };
@@ -69,13 +68,16 @@ impl Transfer for Sqlite {
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<Job>> {
-        let export =
-            async |x: &mut Executor<'_>, _| queue::export_jobs(x, dead, after, limit, bytes).await;
+        let export = async |x: &mut Executor<'_>, _| {
+            queue::transfer::export_jobs(x, dead, after, limit, bytes).await
+        };
         self.database().read(EXPORTING, export).await
     }
 
     async fn export_keys(&self, queue: &str, key: &str, limit: i64) -> Result<Vec<KeyInfo>> {
-        let export = async |x: &mut Executor<'_>, _| queue::export_keys(x, queue, key, limit).await;
+        let export = async |x: &mut Executor<'_>, _| {
+            queue::transfer::export_keys(x, queue, key, limit).await
+        };
         self.database().read(EXPORTING, export).await
     }
 
@@ -94,7 +96,7 @@ impl Transfer for Sqlite {
         true
     }
 
-    async fn import(&self, scope: Scope<'_, SqliteConnection>, records: &[Record]) -> Result<()> {
+    async fn import(&self, scope: Scope<'_>, records: &[Record]) -> Result<()> {
         let import = async |x: &mut Executor<'_>, _| {
             for record in records {
                 import(x, record).await?;
@@ -116,7 +118,8 @@ impl Transfer for Sqlite {
 async fn import(x: &mut Executor<'_>, record: &Record) -> SqlResult<()> {
     match record {
         Record::LastIds(ids) => {
-            x.execute(queue::SET_LAST_JOB, &values![ids.job]).await?;
+            x.execute(queue::transfer::SET_LAST_JOB, &values![ids.job])
+                .await?;
             if !x.update(SET_LAST_TOKEN, &values![ids.lock_token]).await? {
                 x.execute(ADD_LAST_TOKEN, &values![ids.lock_token]).await?;
             }
@@ -139,9 +142,9 @@ async fn import(x: &mut Executor<'_>, record: &Record) -> SqlResult<()> {
         Record::Schedule(schedule) | Record::ExtendedSchedule(schedule) => {
             scheduler::row::put(x, schedule, true).await?;
         }
-        Record::Policy { queue, policy } => queue::set_policy(x, queue, *policy).await?,
-        Record::Job(job) | Record::ExtendedJob(job) => queue::import_job(x, job).await?,
-        Record::Key(key) => queue::import_key(x, key).await?,
+        Record::Policy { queue, policy } => queue::policy::set_policy(x, queue, *policy).await?,
+        Record::Job(job) | Record::ExtendedJob(job) => queue::transfer::import_job(x, job).await?,
+        Record::Key(key) => queue::transfer::import_key(x, key).await?,
         Record::Paused { queue } => drop(x.execute(PAUSED, &values![&**queue]).await?),
         other => {
             return Err(Failure::new(format!(

@@ -1,52 +1,41 @@
-//! Claims, and the expired jobs and lapsed claims that they end.
+//! Claims, plain and gated.
+//!
+//! A claim reads an [`OVERVIEW`] of its queue, ends lapsed claims, picks jobs, saves their claims, and ends some expired
+//! jobs. Most queues have only jobs that were ready at their enqueue, which one statement picks; the others need a search
+//! for [`candidates`]. A queue with a policy or [`groups`] is gated: it also opens jobs, and takes only as many as its
+//! limit and its rate allow.
+
+pub(super) mod candidates;
+pub(super) mod groups;
+pub(super) mod next_ready;
 
 use std::sync::LazyLock;
 
-use alkstore::engine::{
-    ClaimRequest, EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM,
-    MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, TopicSet, log_deaths,
-};
+use alkstore::engine::{ClaimRequest, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, TopicSet};
 use alkstore::{Job, JobState};
+use const_format::formatcp;
 
-use super::columns::job;
-use super::groups;
-use super::keys::settle;
-use super::pending::{READY, Search, is_ready};
-use super::policy::Gate;
-use super::sweep::{EXPIRE, end_overdue};
+use super::end::{Which, end};
+use super::lease::end_lapsed;
+use super::policy::{Gate, IS_GATED, IS_PAUSED};
+use super::row::{DUE_JOBS, LAPSED_AT, LIVE, job};
 use crate::database::Time;
 use crate::error::SqlResult;
-use crate::executor::{CHUNKS, Executor, Row, Value, chunk, chunked, values};
+use crate::executor::{CHUNKS, Executor, Value, chunk, chunked, tuple, values};
 use crate::step::Step;
+use candidates::{READY, Search, is_ready};
 
 /// Selects the last expiry of the queue's jobs, and tells whether claims have lapsed, whether delayed
 /// jobs are due, whether the queue is paused, and whether it is gated.
-pub(super) const OVERVIEW: &str = concat! {
+pub(super) const OVERVIEW: &str = formatcp!(
     "SELECT (SELECT expires_at FROM __alkstore_jobs
              WHERE queue = ?1 AND expires_at IS NOT NULL ORDER BY expires_at DESC LIMIT 1),
-         EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND claim_expires_at < ?3), ",
-    any_due!(), ", ", is_paused!(), ", ", is_gated!()
-};
+         EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {LAPSED_AT} ?3),
+     EXISTS (SELECT 1 FROM {DUE_JOBS} AND run_at <= ?2), {IS_PAUSED}, {IS_GATED}"
+);
 pub(super) const MANY_EXPIRED: &str = "SELECT 1 FROM __alkstore_jobs
      WHERE queue = ?1 AND expires_at <= ?2 LIMIT 1 OFFSET ?3";
-/// Of the most overdue claims, moves the jobs to dead that have expired or have no attempts left.
-pub(super) const END_LAPSED: &str = concat!(
-    move_to_dead!(
-        "CASE WHEN expires_at <= ?2 THEN ?5 ELSE ?3 END",
-        "id IN (SELECT id FROM (
-                SELECT id, attempts, max_attempts, expires_at FROM __alkstore_jobs
-                WHERE queue = ?1 AND claim_expires_at < ?6 ORDER BY claim_expires_at LIMIT ?4)
-            WHERE attempts >= max_attempts OR expires_at <= ?2)"
-    ),
-    " RETURNING id, attempts, last_error"
-);
-pub(super) const RECLAIM: &str =
-    "UPDATE __alkstore_jobs SET worker_id = NULL, claim_expires_at = NULL,
-    last_error = CASE WHEN instr(last_error, ?4) = 1 THEN last_error ELSE ?4 || last_error END
-     WHERE id IN (SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND claim_expires_at < ?2
-                  ORDER BY claim_expires_at LIMIT ?3)";
-pub(super) const JOB: &str =
-    concat! { "SELECT ", live_columns!(), " FROM __alkstore_jobs WHERE id = ?1" };
+pub(super) const JOB: &str = formatcp!("SELECT {LIVE} FROM __alkstore_jobs WHERE id = ?1");
 /// Claims jobs until the same deadline.
 pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
     let head = "UPDATE __alkstore_jobs SET attempts = attempts + 1, worker_id = ?1, claimed_at = ?2, \
@@ -54,14 +43,13 @@ pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
     chunked(head, |row| format!("?{}", row + 4), ")")
 });
 
-/// Serves claim requests in their order, and returns the queues to wake. Requests for one queue are
-/// served together.
+/// Serves claim requests in their order. Those for one queue are served together.
 pub(crate) async fn claim(
     x: &mut Executor<'_>,
     time: Time,
     requests: &[ClaimRequest<'_>],
-) -> SqlResult<(Vec<Vec<Job>>, TopicSet)> {
-    let mut wakes = TopicSet::default();
+    wakes: &mut TopicSet,
+) -> SqlResult<Vec<Vec<Job>>> {
     let mut claimed: Vec<_> = requests.iter().map(|_| Vec::new()).collect();
     for (first, request) in requests.iter().enumerate() {
         let queue = request.queue;
@@ -72,9 +60,9 @@ pub(crate) async fn claim(
         let mut requests: Vec<_> = requests
             .filter(|(request, _)| request.queue == queue)
             .collect();
-        claim_from(x, time, queue, &mut requests, &mut wakes).await?;
+        claim_from(x, time, queue, &mut requests, wakes).await?;
     }
-    Ok((claimed, wakes))
+    Ok(claimed)
 }
 
 /// Claims jobs of one queue, and ends its lapsed claims and expired jobs.
@@ -85,45 +73,22 @@ async fn claim_from(
     requests: &mut [(&ClaimRequest<'_>, &mut Vec<Job>)],
     wakes: &mut TopicSet,
 ) -> SqlResult<()> {
-    let read = |row: &Row<'_>| {
-        Ok((
-            row.get(0)?,
-            row.get(1)?,
-            row.get(2)?,
-            row.get(3)?,
-            row.get(4)?,
-        ))
-    };
-    let overview = x
-        .rows(OVERVIEW, &values![queue, now, leases], read)
-        .await?
-        .pop();
-    let (last_expiry, any_lapsed, any_due, is_paused, is_gated): (
-        Option<i64>,
-        bool,
-        bool,
-        bool,
-        bool,
-    ) = overview.unwrap_or_default();
+    let overview = values![queue, now, leases];
+    let overview = x.row(OVERVIEW, &overview, tuple!(0, 1, 2, 3, 4)).await?;
+    let (last_expiry, any_lapsed, any_due, is_paused, is_gated): (Option<i64>, _, bool, _, _) =
+        overview.unwrap_or_default();
     if is_paused {
         return Ok(());
     }
-    let ended = any_lapsed && end_lapsed(x, queue, time).await? > 0;
-    let any_next_run = ended && settle(x, now, queue, wakes).await?;
+    let any_died = any_lapsed && Box::pin(end_lapsed(x, time, queue, wakes)).await?;
     let only_ready = !any_lapsed && !any_due && last_expiry.is_none_or(|last| last <= now);
     let limits = requests.iter().map(|(request, _)| request.limit);
     let wanted = limits.fold(0_i64, i64::saturating_add);
     let mut jobs = if is_gated {
         // First, because an expired job may hold up its group, or count against the limit.
-        let any_expired = last_expiry.is_some() && end_expired(x, queue, now, wakes).await?;
-        Box::pin(pick_gated(
-            x,
-            queue,
-            time,
-            wanted,
-            only_ready && !any_expired,
-        ))
-        .await?
+        let any_expired = last_expiry.is_some() && end_expired(x, time, queue, wakes).await?;
+        let only_ready = only_ready && !any_expired;
+        Box::pin(pick_gated(x, queue, time, wanted, only_ready)).await?
     } else {
         pick(x, queue, now, wanted, only_ready).await?
     };
@@ -140,9 +105,10 @@ async fn claim_from(
     for (request, claimed) in requests {
         **claimed = jobs.by_ref().take(count(request.limit)).collect();
     }
-    let any_expiry = last_expiry.is_some() || any_next_run;
+    // The next run of a job that has died may have expired.
+    let any_expiry = last_expiry.is_some() || any_died;
     if any_expiry && !is_gated && (too_few || !has_many_expired(x, queue, now).await?) {
-        end_expired(x, queue, now, wakes).await?;
+        end_expired(x, time, queue, wakes).await?;
     }
     Ok(())
 }
@@ -150,23 +116,12 @@ async fn claim_from(
 /// Moves a bounded number of expired jobs to dead storage. Returns `true` if there were any.
 async fn end_expired(
     x: &mut Executor<'_>,
+    time: Time,
     queue: &str,
-    now: i64,
     wakes: &mut TopicSet,
 ) -> SqlResult<bool> {
-    let any = end_overdue(
-        x,
-        &EXPIRE,
-        queue,
-        now,
-        &mut Step::new(MAX_EXPIRED_PER_CLAIM),
-    )
-    .await?
-        > 0;
-    if any {
-        settle(x, now, queue, wakes).await?;
-    }
-    Ok(any)
+    let step = &mut Step::new(MAX_EXPIRED_PER_CLAIM);
+    Ok(Box::pin(end(x, time, queue, Which::Overdue(step), wakes)).await? > 0)
 }
 
 /// Does the same as [`pick`] within the queue's policy, and with grouped jobs.
@@ -258,26 +213,4 @@ fn count(limit: i64) -> usize {
 async fn has_many_expired(x: &mut Executor<'_>, queue: &str, now: i64) -> SqlResult<bool> {
     let many = values![queue, now, MAX_EXPIRED_PER_FULL_CLAIM];
     Ok(x.first::<i64>(MANY_EXPIRED, &many).await?.is_some())
-}
-
-/// Ends a bounded number of lapsed claims, most overdue first. Returns the number of jobs that died.
-async fn end_lapsed(
-    x: &mut Executor<'_>,
-    queue: &str,
-    Time { now, leases, .. }: Time,
-) -> SqlResult<u64> {
-    let limit = MAX_LAPSED_PER_CLAIM;
-    let end = values![queue, now, MAX_ATTEMPTS_EXCEEDED, limit, EXPIRED, leases];
-    let died = x
-        .rows(END_LAPSED, &end, |row| {
-            Ok((row.get(0)?, row.get(1)?, row.get(2)?))
-        })
-        .await?;
-    log_deaths(queue, &died);
-    let dead = died.len() as u64;
-    // The other jobs of the same claims have attempts left.
-    let rest = limit.saturating_sub_unsigned(dead);
-    x.execute(RECLAIM, &values![queue, leases, rest, LAPSED_AFTER])
-        .await?;
-    Ok(dead)
 }

@@ -4,11 +4,24 @@ use std::time::Duration;
 
 use alkstore::engine::{POLICY_REREAD, Pace, Topic};
 use alkstore::{Policy, Rate};
+use const_format::formatcp;
 
-use super::groups;
+use super::claim::groups;
+use super::row::{CLAIMED, HAS_TURN};
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::notify::mark_changed;
+
+/// Tells whether the queue `?1` has a policy or grouped jobs for a claim to look at.
+pub(super) const IS_GATED: &str = formatcp!(
+    "EXISTS (SELECT 1 FROM __alkstore_policies WHERE queue = ?1)
+        OR EXISTS (SELECT 1 FROM __alkstore_group_checks WHERE queue = ?1)
+        OR EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {HAS_TURN})"
+);
+
+/// Tells whether the queue `?1` is paused.
+pub(super) const IS_PAUSED: &str =
+    "EXISTS (SELECT 1 FROM __alkstore_paused_queues WHERE queue = ?1)";
 
 const READ: &str = "SELECT keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us
     FROM __alkstore_policies WHERE queue = ?1";
@@ -19,8 +32,10 @@ const DELETE: &str = "DELETE FROM __alkstore_policies WHERE queue = ?1";
 const SET_NEXT_CLAIM: &str = "UPDATE __alkstore_policies SET next_claim_us = ?2 WHERE queue = ?1";
 
 /// Counts claims, with the lapsed ones that were not ended yet.
-const CLAIMS: &str = "SELECT count(*) FROM __alkstore_jobs
-    WHERE queue = ?1 AND claim_expires_at <= 9223372036854775807";
+const CLAIMS: &str = formatcp!(
+    "SELECT count(*) FROM __alkstore_jobs
+    WHERE queue = ?1 AND {CLAIMED}"
+);
 
 /// A queue's policy, with the state of its rate.
 #[derive(Debug, Default)]
@@ -45,10 +60,8 @@ impl Gate {
                 next_claim_us: row.get(7)?,
             })
         };
-        Ok(x.rows(READ, &values![queue], read)
-            .await?
-            .pop()
-            .unwrap_or_default())
+        let gate = x.row(READ, &values![queue], read).await?;
+        Ok(gate.unwrap_or_default())
     }
 
     /// Returns the number of claims that the limit and the rate allow now.

@@ -3,16 +3,18 @@
 use rusqlite::Connection;
 use rusqlite::StatementStatus;
 
-use super::claim::{CLAIM, END_LAPSED, JOB, MANY_EXPIRED, OVERVIEW, RECLAIM};
-use super::complete::{ACK, ACK_MANY, EXTEND, FAIL, RELEASE, RETRY, SNOOZE};
-use super::keys::{DROP_NEXT_RUN, ENDED, FREE_KEY, KEEP_KEY, SETTLED, START_NEXT_RUN};
-use super::next_ready::NEXT;
-use super::pending::{
+use super::claim::candidates::{
     DELAYED_BY_LIFETIME, DELAYED_BY_PRIORITY, DUE, READY, READY_BY_LIFETIME, READY_BY_PRIORITY,
     UNEXPIRED,
 };
-use super::sweep::{EXPIRE, FREE_KEYS, PURGE, sweep};
-use super::unique::{EXPIRE_HOLDER, HOLDER, REPLACE};
+use super::claim::next_ready::NEXT;
+use super::claim::{CLAIM, JOB, MANY_EXPIRED, OVERVIEW};
+use super::end::purge::{FREE_KEYS, PURGE};
+use super::end::{
+    ACK, ACK_MANY, END_LAPSED, ENDED, EXPIRE, EXPIRE_ONE, FAIL, FOLLOWED, FREE_KEY, KEEP_KEY,
+};
+use super::insert::keyed::{DROP_NEXT_RUN, HOLDER, REPLACE, START_NEXT_RUN};
+use super::lease::{EXTEND, RECLAIM, RETURN};
 use super::*;
 use crate::executor::{CHUNKS, complete};
 use crate::location::{Location, Role};
@@ -83,23 +85,21 @@ fn no_statement_of_a_claim_scans_or_sorts() {
         ("claims", &CLAIM[0], "INTEGER PRIMARY KEY"),
         ("ack", ACK, "INTEGER PRIMARY KEY"),
         ("acks", &ACK_MANY[0], "INTEGER PRIMARY KEY"),
-        ("retry", RETRY, "INTEGER PRIMARY KEY"),
-        ("release", RELEASE, "INTEGER PRIMARY KEY"),
-        ("snooze", SNOOZE, "INTEGER PRIMARY KEY"),
+        ("return", RETURN, "INTEGER PRIMARY KEY"),
         ("fail", FAIL, "INTEGER PRIMARY KEY"),
         ("extend", EXTEND, "INTEGER PRIMARY KEY"),
         ("next lapse", NEXT, "__alkstore_jobs_claimed"),
         ("next due", NEXT, "__alkstore_jobs_due"),
         ("next expiring", NEXT, "__alkstore_jobs_delayed_expiring"),
         ("holder", HOLDER, KEY),
-        ("expired holder", EXPIRE_HOLDER, "INTEGER PRIMARY KEY"),
+        ("expired holder", EXPIRE_ONE, "INTEGER PRIMARY KEY"),
         ("replace", REPLACE, "INTEGER PRIMARY KEY"),
         ("next run", START_NEXT_RUN, KEY),
         ("dropped run", DROP_NEXT_RUN, KEY),
         ("ended", ENDED, KEY),
         ("free", FREE_KEY, KEY),
         ("keep", KEEP_KEY, KEY),
-        ("settled", SETTLED, KEY),
+        ("followed", FOLLOWED, KEY),
         ("free keys", FREE_KEYS.end, "__alkstore_unique_keys_kept"),
         ("purge", PURGE.end, "__alkstore_dead_jobs_purging"),
     ] {
@@ -168,8 +168,13 @@ fn steps(connection: &mut Connection, now: i64, found: Option<i64>) -> i32 {
     };
     let before = count(connection, StatementStatus::VmStep);
     for _ in 0..CLAIMS {
-        let (claimed, _) =
-            complete(claim(&mut Executor::Sync(connection), at(now), &[request])).expect("claimed");
+        let claimed = complete(claim(
+            &mut Executor::Sync(connection),
+            at(now),
+            &[request],
+            &mut Default::default(),
+        ))
+        .expect("claimed");
         let claimed = claimed.concat();
         assert_eq!(claimed.first().map(|job| job.priority), found);
     }
@@ -232,10 +237,11 @@ fn a_claim_of_a_delayed_job_does_not_read_each_priority() {
         worker: "w",
         limit: 3,
     };
-    let (claimed, _) = complete(claim(
+    let claimed = complete(claim(
         &mut Executor::Sync(connection),
         at(1_000_000),
         &[request],
+        &mut Default::default(),
     ))
     .expect("claimed");
     let priorities: Vec<_> = claimed.concat().iter().map(|job| job.priority).collect();
@@ -269,8 +275,13 @@ fn a_step_of_a_sweep_is_bounded() {
     fill(connection, 5, large);
     let (mut jobs, mut steps) = (0, 0);
     loop {
-        let swept = complete(sweep(&mut Executor::Sync(connection), "q", 5000));
-        let (step, _) = swept.expect("swept");
+        let swept = complete(sweep(
+            &mut Executor::Sync(connection),
+            at(5000),
+            "q",
+            &mut Default::default(),
+        ));
+        let step = swept.expect("swept");
         // On a slow machine a step has fewer jobs.
         let most = if jobs < 1000 { 200 } else { 2 };
         assert!(

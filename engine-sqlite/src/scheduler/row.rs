@@ -1,38 +1,29 @@
 //! Whole rows of schedules. Those of cron and paused schedules are masked, see `schema/migrations/08_cron.sql`.
 
-use alkstore::engine::{CatchUp, JobSettings, ScheduleInfo};
+use alkstore::engine::{CatchUp, ScheduleInfo};
+use const_format::formatcp;
 
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
+use crate::queue::row::{SETTINGS, of_settings, parameters, settings};
 
-macro_rules! columns {
-    () => {
-        "name, spec, interval_s, next_at, masked_interval_s, masked_next_at, fired_at,
-         queue, payload, priority, expires, visibility_timeout_s, max_attempts, backoff_base_s, backoff_max_s,
-         dead_letter_retention_s, zone, catch_up, planned_at, is_paused"
-    };
-}
+const COLUMNS: &str = formatcp!(
+    "name, spec, interval_s, next_at, masked_interval_s, masked_next_at, fired_at,
+     queue, payload, priority, expires, zone, catch_up, planned_at, is_paused, {SETTINGS}"
+);
+const SELECT: &str = formatcp!("SELECT {COLUMNS} FROM __alkstore_schedules");
 
-pub(crate) const LIST: &str = concat!(
-    "SELECT ",
-    columns!(),
-    " FROM __alkstore_schedules WHERE name > ?1 ORDER BY name LIMIT ?2"
+pub(crate) const LIST: &str = formatcp!("{SELECT} WHERE name > ?1 ORDER BY name LIMIT ?2");
+pub(super) const ONE: &str = formatcp!("{SELECT} WHERE name = ?1");
+pub(super) const DUE: &str =
+    formatcp!("{SELECT} WHERE next_at <= ?1 ORDER BY next_at, name LIMIT ?2");
+pub(super) const DUE_CRON: &str = formatcp!("{SELECT} WHERE zone IS NOT NULL AND NOT is_paused AND (masked_next_at <= ?1 OR planned_at > ?2)
+     ORDER BY masked_next_at, name LIMIT ?3");
+const PUT: &str = formatcp!(
+    "INSERT OR REPLACE INTO __alkstore_schedules ({COLUMNS}) SELECT {}
+     WHERE ? OR NOT EXISTS (SELECT 1 FROM __alkstore_schedules WHERE name = ?)",
+    parameters!(COLUMNS)
 );
-pub(super) const ONE: &str = concat!(
-    "SELECT ",
-    columns!(),
-    " FROM __alkstore_schedules WHERE name = ?1"
-);
-pub(super) const DUE_CRON: &str = concat!(
-    "SELECT ",
-    columns!(),
-    " FROM __alkstore_schedules
-     WHERE zone IS NOT NULL AND NOT is_paused AND (masked_next_at <= ?1 OR planned_at > ?2)
-     ORDER BY masked_next_at, name LIMIT ?3"
-);
-const PUT: &str = concat!("INSERT OR REPLACE INTO __alkstore_schedules (", columns!(), ")
-     SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17, ?18, ?19, ?20
-     WHERE ?21 OR NOT EXISTS (SELECT 1 FROM __alkstore_schedules WHERE name = ?1)");
 
 /// Stores a schedule. Returns `false` if it exists and `replace` is not set.
 pub(crate) async fn put(
@@ -40,7 +31,7 @@ pub(crate) async fn put(
     schedule: &ScheduleInfo,
     replace: bool,
 ) -> SqlResult<bool> {
-    let (settings, is_masked) = (schedule.settings, schedule.is_extended());
+    let (settings, is_masked) = (of_settings(schedule.settings), schedule.is_extended());
     let visible = |value| if is_masked { i64::MAX } else { value };
     let values = values![
         &*schedule.name,
@@ -54,30 +45,19 @@ pub(crate) async fn put(
         &*schedule.payload,
         schedule.priority,
         schedule.expires,
-        settings.visibility_timeout_s,
-        settings.max_attempts,
-        settings.backoff_base_s,
-        settings.backoff_max_s,
-        settings.dead_letter_retention_s,
         schedule.zone.as_deref(),
         schedule.catch_up.map(CatchUp::name),
         schedule.planned_at,
         i64::from(schedule.is_paused),
-        i64::from(replace)
     ];
+    let unless = values![i64::from(replace), &*schedule.name];
+    let values = [&values[..], &settings, &unless].concat();
     x.update(PUT, &values).await
 }
 
 /// Reads a schedule with its real boundary and interval.
 pub(crate) fn read(row: &Row<'_>) -> SqlResult<ScheduleInfo> {
-    let settings = JobSettings {
-        visibility_timeout_s: row.get("visibility_timeout_s")?,
-        max_attempts: row.get("max_attempts")?,
-        backoff_base_s: row.get("backoff_base_s")?,
-        backoff_max_s: row.get("backoff_max_s")?,
-        dead_letter_retention_s: row.get("dead_letter_retention_s")?,
-    };
-    let mut schedule = ScheduleInfo::new(row.get::<String>("name")?, settings);
+    let mut schedule = ScheduleInfo::new(row.get::<String>("name")?, settings(row)?);
     schedule.spec = row.get("spec")?;
     schedule.fired_at = row.get("fired_at")?;
     schedule.queue = row.get("queue")?;

@@ -4,34 +4,29 @@
 
 use std::cmp::Reverse;
 
-use alkstore::engine::NewGroup;
-use alkstore::{HeldGroup, Job, Policy};
+use alkstore::{Job, Policy};
+use const_format::formatcp;
 
-use super::columns::{LIVE_COLUMNS, job};
 use crate::error::SqlResult;
-use crate::executor::{Executor, Row, values};
+use crate::executor::{Executor, Row, tuple, values};
+use crate::queue::row;
+use crate::queue::row::{AT_ONCE, HAS_TURN, LIVE, OPENED, job};
 
 /// Number of groups in one round of a claim, of jobs that it opens in each, and of jobs that are opened beyond
 /// the wanted ones.
 const ROUND: i64 = 128;
 const MAX_ROUNDS: usize = 40;
 
-/// The `joins_at` of a job that is not delayed, and the `due_at` of its check. No clock can be set back before it.
-pub(super) const AT_ONCE: i64 = i64::MIN;
+const OF_GROUP: &str =
+    "FROM __alkstore_jobs INDEXED BY __alkstore_jobs_groups WHERE queue = ?1 AND group_key = ?2";
 
-macro_rules! of_group {
-    () => {
-        " FROM __alkstore_jobs INDEXED BY __alkstore_jobs_groups WHERE queue = ?1 AND group_key = ?2 AND "
-    };
-}
-
-pub(super) const CHECK: &str =
+pub(crate) const CHECK: &str =
     "INSERT OR IGNORE INTO __alkstore_group_checks VALUES (?1, ?2, ?3, ?4)";
 /// Raises the version to the revision of groups. A trigger would cost each check, or each insert of a job.
-pub(super) const RAISE_VERSION: &str =
+pub(crate) const RAISE_VERSION: &str =
     "UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7";
-const JOIN: &str =
-    "UPDATE __alkstore_jobs SET group_key = ?2, place = coalesce(?3, place) WHERE id = ?1";
+/// Makes a stored job wait in a group, by a trigger.
+pub(crate) const JOIN: &str = "UPDATE __alkstore_jobs SET group_key = ?2 WHERE id = ?1";
 const DUE: &str =
     "SELECT group_key FROM __alkstore_group_checks INDEXED BY __alkstore_group_checks_due
     WHERE queue = ?1 AND due_at <= ?2 ORDER BY due_at, since LIMIT +?3";
@@ -39,42 +34,38 @@ const CHECKED: &str =
     "DELETE FROM __alkstore_group_checks WHERE queue = ?1 AND group_key = ?2 AND due_at <= ?3";
 
 /// Selects the room under the limit `?3`, whether a dead job holds the group, and when the next delayed job joins.
-const STATE: &str = concat! {
-    "SELECT CASE WHEN ?3 THEN ?3 - (SELECT count(*)", of_group!(), "joins_at IS NULL) END,
+const STATE: &str = formatcp!(
+    "SELECT CASE WHEN ?3 THEN ?3 - (SELECT count(*) {OF_GROUP} AND joins_at IS NULL) END,
         ?4 AND EXISTS (SELECT 1 FROM __alkstore_dead_jobs INDEXED BY __alkstore_dead_jobs_groups
             WHERE queue = ?1 AND group_key = ?2),
-        (SELECT min(joins_at)", of_group!(), "joins_at > -9223372036854775808)"
-};
+        (SELECT min(joins_at) {OF_GROUP} AND joins_at > {AT_ONCE})"
+);
 
 /// Selects the first jobs that were not delayed. A requeued job has joined before all delayed ones.
-const UNDELAYED: &str = concat! {
-    "SELECT CASE WHEN place IS NULL THEN created_at ELSE joins_at END, coalesce(place, id), id", of_group!(),
-    "joins_at = -9223372036854775808 ORDER BY coalesce(place, id) LIMIT +?3"
-};
-const DELAYED: &str = concat! {
-    "SELECT joins_at, coalesce(place, id), id", of_group!(),
-    "joins_at > -9223372036854775808 ORDER BY joins_at, coalesce(place, id) LIMIT +?3"
-};
+const UNDELAYED: &str = formatcp!(
+    "SELECT CASE WHEN place IS NULL THEN created_at ELSE joins_at END, coalesce(place, id), id {OF_GROUP} AND joins_at = {AT_ONCE} ORDER BY coalesce(place, id) LIMIT +?3"
+);
+const DELAYED: &str = formatcp!(
+    "SELECT joins_at, coalesce(place, id), id {OF_GROUP} AND joins_at > {AT_ONCE}
+     ORDER BY joins_at, coalesce(place, id) LIMIT +?3"
+);
 /// With `OR FAIL` SQLite does not copy the pages that a statement changes. The claim rolls back as a whole.
-const OPEN: &str = "UPDATE OR FAIL __alkstore_jobs AS job SET claim_expires_at = 'opened', joins_at = NULL, opened_at = ?2,
+const OPEN: &str = formatcp!("UPDATE OR FAIL __alkstore_jobs AS job SET claim_expires_at = '{OPENED}', joins_at = NULL, opened_at = ?2,
     turn = 1 + coalesce((SELECT max(turn) FROM __alkstore_jobs
-        WHERE queue = job.queue AND priority = job.priority AND turn IS NOT NULL), 0)
-    WHERE id = ?1";
-const OPENED: &str = concat! {
-    "SELECT ", live_columns!(), ", opened_at FROM __alkstore_jobs INDEXED BY __alkstore_jobs_turns
-    WHERE queue = ?1 AND turn IS NOT NULL AND (expires_at IS NULL OR expires_at > ?2)
+        WHERE queue = job.queue AND priority = job.priority AND {HAS_TURN}), 0)
+    WHERE id = ?1");
+const NEXT_OPENED: &str = formatcp!(
+    "SELECT {LIVE}, opened_at FROM __alkstore_jobs INDEXED BY __alkstore_jobs_turns
+    WHERE queue = ?1 AND {HAS_TURN} AND (expires_at IS NULL OR expires_at > ?2)
     ORDER BY priority DESC, turn LIMIT +?3"
-};
+);
 const WAIT_AGAIN: &str =
-    "UPDATE __alkstore_jobs SET group_key = group_key WHERE queue = ?1 AND turn IS NOT NULL";
-const CHECK_ALL: &str = "INSERT OR IGNORE INTO __alkstore_group_checks
-    SELECT queue, group_key, -9223372036854775808, strftime('%s', 'now') FROM __alkstore_jobs
-    WHERE queue = ?1 AND group_key IS NOT NULL GROUP BY group_key";
-const HELD: &str = "SELECT group_key, min(id), (SELECT count(*) FROM __alkstore_jobs
-        WHERE queue = ?1 AND group_key = dead.group_key AND joins_at IS NOT NULL)
-    FROM __alkstore_dead_jobs AS dead
-    WHERE queue = ?1 AND group_key IS NOT NULL AND (SELECT hold_on_dead FROM __alkstore_policies WHERE queue = ?1)
-    GROUP BY group_key ORDER BY group_key LIMIT ?2";
+    formatcp!("UPDATE __alkstore_jobs SET group_key = group_key WHERE queue = ?1 AND {HAS_TURN}");
+const CHECK_ALL: &str = formatcp!(
+    "INSERT OR IGNORE INTO __alkstore_group_checks
+    SELECT queue, group_key, {AT_ONCE}, strftime('%s', 'now') FROM __alkstore_jobs
+    WHERE queue = ?1 AND group_key IS NOT NULL GROUP BY group_key"
+);
 
 /// A waiting job. Its fields are in the order in which the jobs of a group open.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,29 +75,14 @@ struct Waiting {
     id: i64,
 }
 
-/// Makes a stored job wait in a group.
-pub(super) async fn join(
-    x: &mut Executor<'_>,
-    id: i64,
-    group: &str,
-    place: Option<i64>,
-) -> SqlResult<()> {
-    x.execute(JOIN, &values![id, group, place]).await.map(drop)
-}
-
-/// Returns the name and the place of a group, as columns.
-pub(super) fn columns(group: Option<NewGroup<'_>>) -> (Option<&str>, Option<i64>) {
-    group.map_or((None, None), |group| (Some(group.name), group.place))
-}
-
 /// Has the next claims decide again about all jobs that no claim has taken.
-pub(super) async fn check_all(x: &mut Executor<'_>, queue: &str) -> SqlResult<()> {
+pub(crate) async fn check_all(x: &mut Executor<'_>, queue: &str) -> SqlResult<()> {
     x.execute(WAIT_AGAIN, &values![queue]).await?;
     x.execute(CHECK_ALL, &values![queue]).await.map(drop)
 }
 
 /// Opens jobs in the groups whose checks are due, oldest first.
-pub(super) async fn open(
+pub(crate) async fn open(
     x: &mut Executor<'_>,
     queue: &str,
     policy: &Policy,
@@ -149,19 +125,10 @@ async fn next_jobs(
     policy: &Policy,
     now: i64,
 ) -> SqlResult<Vec<Waiting>> {
-    let state = values![
-        queue,
-        group,
-        policy.group_limit,
-        i64::from(policy.hold_on_dead)
-    ];
-    let mut state = x
-        .rows(STATE, &state, |row| {
-            Ok((row.get(0)?, row.get(1)?, row.get(2)?))
-        })
-        .await?;
-    let (room, is_held, delayed): (Option<i64>, bool, Option<i64>) =
-        state.pop().unwrap_or_default();
+    let holds = i64::from(policy.hold_on_dead);
+    let state = values![queue, group, policy.group_limit, holds];
+    let state = x.row(STATE, &state, tuple!(0, 1, 2)).await?;
+    let (room, is_held, delayed): (Option<i64>, bool, Option<i64>) = state.unwrap_or_default();
     let room = room.unwrap_or(ROUND).min(ROUND);
     let (Ok(most @ 1..), false) = (usize::try_from(room), is_held) else {
         return Ok(Vec::new());
@@ -202,15 +169,17 @@ async fn next_jobs(
 }
 
 /// Merges the first opened jobs with `others`, in the order of claims. An opened job is ready since its opening.
-pub(super) async fn with_opened(
+pub(crate) async fn with_opened(
     x: &mut Executor<'_>,
     queue: &str,
     now: i64,
     wanted: i64,
     others: Vec<Job>,
 ) -> SqlResult<Vec<Job>> {
-    let read = |row: &Row<'_>| Ok((row.get(LIVE_COLUMNS)?, job(row)?));
-    let opened: Vec<(i64, Job)> = x.rows(OPENED, &values![queue, now, wanted], read).await?;
+    let read = |row: &Row<'_>| Ok((row.get(const { row::count(LIVE) })?, job(row)?));
+    let opened: Vec<(i64, Job)> = x
+        .rows(NEXT_OPENED, &values![queue, now, wanted], read)
+        .await?;
     if opened.is_empty() {
         return Ok(others);
     }
@@ -222,15 +191,4 @@ pub(super) async fn with_opened(
     );
     jobs.sort_by_key(|(ready_at, job)| (Reverse(job.priority), *ready_at));
     Ok((0..wanted).zip(jobs).map(|(_, (_, job))| job).collect())
-}
-
-pub(crate) async fn held_groups(
-    x: &mut Executor<'_>,
-    queue: &str,
-    limit: i64,
-) -> SqlResult<Vec<HeldGroup>> {
-    x.rows(HELD, &values![queue, limit], |row| {
-        Ok(HeldGroup::new(row.get(0)?, row.get(1)?, row.get(2)?))
-    })
-    .await
 }

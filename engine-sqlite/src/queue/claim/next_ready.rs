@@ -2,9 +2,14 @@
 
 use std::time::Duration;
 
-use super::policy::Gate;
+use const_format::formatcp;
+
 use crate::error::SqlResult;
-use crate::executor::{Executor, Row, values};
+use crate::executor::{Executor, tuple, values};
+use crate::queue::policy::{Gate, IS_GATED, IS_PAUSED};
+use crate::queue::row::{
+    CLAIMED, DELAYED_EXPIRING_JOBS, DUE_JOBS, HAS_TURN, READY_EXPIRING_JOBS, READY_JOBS,
+};
 
 /// Maximum number of delayed jobs with an expiry that are read. They have no index by `run_at`.
 const MAX_READ: i64 = 1000;
@@ -14,47 +19,35 @@ const UNKNOWN: Duration = Duration::from_secs(1);
 /// Selects the deadline of the next claim that lapses, and the times at which the next delayed jobs
 /// are ready: without an expiry, and with one. Of the latter it reads up to `?3`, and counts them. Tells
 /// whether the queue is paused, and whether it is gated.
-pub(super) const NEXT: &str = concat! {
+pub(crate) const NEXT: &str = formatcp!(
     "SELECT (SELECT claim_expires_at FROM __alkstore_jobs
-             WHERE queue = ?1 AND claim_expires_at <= 9223372036854775807 ORDER BY claim_expires_at LIMIT 1),
-         (SELECT run_at FROM ", pending!(due), " ORDER BY run_at LIMIT 1),
-         min(CASE WHEN expires_at > ?2 THEN run_at END), count(*), ", is_paused!(), ", ", is_gated!(), "
-     FROM (SELECT run_at, expires_at FROM ", pending!(delayed_expiring), " LIMIT ?3)"
-};
+             WHERE queue = ?1 AND {CLAIMED} ORDER BY claim_expires_at LIMIT 1),
+         (SELECT run_at FROM {DUE_JOBS} ORDER BY run_at LIMIT 1),
+         min(CASE WHEN expires_at > ?2 THEN run_at END), count(*), {IS_PAUSED}, {IS_GATED}
+     FROM (SELECT run_at, expires_at FROM {DELAYED_EXPIRING_JOBS} LIMIT ?3)"
+);
 
 /// Selects further times for a gated queue: now if a job is ready, the next check of a group, and the next expiry,
 /// which may free a group.
-const NEXT_GATED: &str = concat! {
-    "SELECT min(at) FROM (
-        SELECT ?2 AS at WHERE EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND turn IS NOT NULL)
-        UNION ALL SELECT (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END FROM ", pending!(ready), ")
+const NEXT_GATED: &str = formatcp!("SELECT min(at) FROM (
+        SELECT ?2 AS at WHERE EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {HAS_TURN})
+        UNION ALL SELECT (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END FROM {READY_JOBS})
         UNION ALL SELECT (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END
-            FROM ", pending!(ready_expiring), ")
+            FROM {READY_EXPIRING_JOBS})
         UNION ALL SELECT min(due_at) FROM __alkstore_group_checks WHERE queue = ?1
-        UNION ALL SELECT min(expires_at) FROM __alkstore_jobs WHERE queue = ?1 AND expires_at IS NOT NULL)"
-};
+        UNION ALL SELECT min(expires_at) FROM __alkstore_jobs WHERE queue = ?1 AND expires_at IS NOT NULL)");
 
 /// Returns the time until the next delayed job of the queue is ready or the next claim lapses, unless the
 /// queue is paused.
-pub(super) async fn next_ready(
+pub(crate) async fn next_ready(
     x: &mut Executor<'_>,
     (now, subsec): (i64, Duration),
     queue: &str,
 ) -> SqlResult<Option<Duration>> {
     type Times = (Option<i64>, Option<i64>, Option<i64>, i64, bool, bool);
-    let read = |row: &Row<'_>| -> SqlResult<Times> {
-        Ok((
-            row.get(0)?,
-            row.get(1)?,
-            row.get(2)?,
-            row.get(3)?,
-            row.get(4)?,
-            row.get(5)?,
-        ))
-    };
     let next = values![queue, now, MAX_READ + 1];
-    let (deadline, due, expiring, read, is_paused, is_gated) =
-        x.rows(NEXT, &next, read).await?.pop().unwrap_or_default();
+    let next = x.row(NEXT, &next, tuple!(0, 1, 2, 3, 4, 5)).await?;
+    let (deadline, due, expiring, read, is_paused, is_gated): Times = next.unwrap_or_default();
     if is_paused {
         return Ok(None);
     }

@@ -9,9 +9,13 @@
 use std::cmp::Reverse;
 
 use alkstore::Job;
+use const_format::{concatcp, formatcp};
 
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
+use crate::queue::row::{
+    DELAYED_EXPIRING_JOBS, DELAYED_JOBS, DUE_JOBS, LIVE, PENDING, READY_EXPIRING_JOBS, READY_JOBS,
+};
 
 /// Number of priorities, or jobs, that the first attempt reads.
 const FIRST_BOUND: i64 = 128;
@@ -20,88 +24,48 @@ const GROWTH: i64 = 8;
 /// Earliest time that the lifetimes in the index can tell apart.
 const EARLIEST: i64 = -(1 << 61);
 
-// The pending jobs of one index.
-macro_rules! pending {
-    ($index:literal, $condition:literal) => {
-        concat! {
-            "__alkstore_jobs INDEXED BY __alkstore_jobs_", $index,
-            " WHERE queue = ?1 AND claim_expires_at IS NULL AND ", $condition
-        }
-    };
-    (ready) => {
-        pending!("ready", "expires_at IS NULL AND run_at <= created_at")
-    };
-    (delayed) => {
-        pending!("delayed", "expires_at IS NULL AND run_at > created_at")
-    };
-    (due) => {
-        pending!("due", "expires_at IS NULL AND run_at > created_at")
-    };
-    (ready_expiring) => {
-        pending!(
-            "ready_expiring",
-            "expires_at IS NOT NULL AND run_at <= created_at"
-        )
-    };
-    (delayed_expiring) => {
-        pending!(
-            "delayed_expiring",
-            "expires_at IS NOT NULL AND run_at > created_at"
-        )
-    };
-}
-macro_rules! lifetime {
-    () => {
-        "(min(max(expires_at, -2305843009213693952), 2305843009213693952) \
-          - min(max(run_at, -2305843009213693952), 2305843009213693952))"
-    };
-}
-// Tells whether a delayed job is due.
-macro_rules! any_due {
-    () => {
-        concat! { "EXISTS (SELECT 1 FROM ", pending!(due), " AND run_at <= ?2)" }
-    };
-}
+/// Time from `run_at` to the expiry, as the indexes of expiring jobs have it.
+const LIFETIME: &str = "(min(max(expires_at, -2305843009213693952), 2305843009213693952) \
+    - min(max(run_at, -2305843009213693952), 2305843009213693952))";
 
 /// Tells whether a job that was ready at its enqueue is ready now. The clock may have been ahead
 /// then, so `run_at` counts only after a retry has set it.
-pub(super) fn is_ready(job: &Job, now: i64) -> bool {
+pub(crate) fn is_ready(job: &Job, now: i64) -> bool {
     job.run_at <= now || job.last_error.is_none()
 }
 
 /// Selects the jobs that were ready at their enqueue, in the order of claims.
-pub(super) const READY: &str = concat! {
-    "SELECT ", live_columns!(), " FROM ", pending!(ready),
-    " ORDER BY priority DESC, run_at, id LIMIT ?2"
-};
+pub(crate) const READY: &str =
+    formatcp!("SELECT {LIVE} FROM {READY_JOBS} ORDER BY priority DESC, run_at, id LIMIT ?2");
 /// Selects delayed jobs that are due.
-pub(super) const DUE: &str = concat! {
-    "SELECT priority, run_at, id FROM ", pending!(due),
-    " AND run_at <= ?2 ORDER BY run_at LIMIT ?3"
-};
+pub(crate) const DUE: &str = formatcp!(
+    "SELECT priority, run_at, id FROM {DUE_JOBS} AND run_at <= ?2 ORDER BY run_at LIMIT ?3"
+);
 /// Selects jobs that have not expired, and tells whether each can be claimed.
-pub(super) const UNEXPIRED: &str = "SELECT priority, run_at, id, claim_expires_at IS NULL
+pub(crate) const UNEXPIRED: &str = formatcp!(
+    "SELECT priority, run_at, id, {PENDING}
          AND (run_at <= ?2 OR run_at <= created_at AND last_error IS NULL)
      FROM __alkstore_jobs INDEXED BY __alkstore_jobs_expiring WHERE queue = ?1 AND expires_at > ?2
-     ORDER BY expires_at LIMIT ?3";
+     ORDER BY expires_at LIMIT ?3"
+);
 
 /// Statements that read jobs without an expiry, one priority after the other.
 pub(crate) struct ByPriority {
     /// Selects the highest priority up to `?2`.
     pub(crate) next: &'static str,
     /// Selects up to `?4` jobs of the priority `?2` that are ready at `?3`.
-    pub(super) jobs: &'static str,
+    pub(crate) jobs: &'static str,
 }
 
 macro_rules! by_priority {
     ($index:ident, $ready:literal) => {
         ByPriority {
-            next: concat! {
-                "SELECT priority FROM ", pending!($index),
+            next: concatcp! {
+                "SELECT priority FROM ", $index,
                 " AND priority <= ?2 ORDER BY priority DESC LIMIT 1"
             },
-            jobs: concat! {
-                "SELECT priority, run_at, id FROM ", pending!($index),
+            jobs: concatcp! {
+                "SELECT priority, run_at, id FROM ", $index,
                 " AND priority = ?2 AND ", $ready, " ORDER BY run_at, id LIMIT ?4"
             },
         }
@@ -109,45 +73,46 @@ macro_rules! by_priority {
 }
 // The first condition is that of `is_ready`.
 pub(crate) const READY_BY_PRIORITY: ByPriority =
-    by_priority!(ready, "(run_at <= ?3 OR last_error IS NULL)");
-pub(super) const DELAYED_BY_PRIORITY: ByPriority = by_priority!(delayed, "run_at <= ?3");
+    by_priority!(READY_JOBS, "(run_at <= ?3 OR last_error IS NULL)");
+pub(crate) const DELAYED_BY_PRIORITY: ByPriority = by_priority!(DELAYED_JOBS, "run_at <= ?3");
 
 /// Statements that read jobs with an expiry, by priority and by lifetime: the time from `run_at` to
 /// the expiry. Of the jobs with one lifetime, the expired ones come first in the index.
-pub(super) struct ByLifetime {
+pub(crate) struct ByLifetime {
     /// Selects the highest priority up to `?2`, and its longest lifetime.
-    pub(super) first: &'static str,
+    pub(crate) first: &'static str,
     /// Selects the next shorter lifetime than `?3` of the priority `?2`.
-    pub(super) next: &'static str,
+    pub(crate) next: &'static str,
     /// Selects up to `?6` jobs that are ready at `?5` and whose `run_at` is `?4` or later.
-    pub(super) jobs: &'static str,
+    pub(crate) jobs: &'static str,
 }
 
 macro_rules! by_lifetime {
     ($index:ident, $ready:literal) => {
         ByLifetime {
-            first: concat! {
-                "SELECT priority, ", lifetime!(), " FROM ", pending!($index),
-                " AND priority <= ?2 ORDER BY priority DESC, ", lifetime!(), " DESC LIMIT 1"
+            first: concatcp! {
+                "SELECT priority, ", LIFETIME, " FROM ", $index,
+                " AND priority <= ?2 ORDER BY priority DESC, ", LIFETIME, " DESC LIMIT 1"
             },
-            next: concat! {
-                "SELECT priority, ", lifetime!(), " FROM ", pending!($index),
-                " AND priority = ?2 AND ", lifetime!(), " < ?3 ORDER BY ", lifetime!(), " DESC LIMIT 1"
+            next: concatcp! {
+                "SELECT priority, ", LIFETIME, " FROM ", $index,
+                " AND priority = ?2 AND ", LIFETIME, " < ?3 ORDER BY ", LIFETIME, " DESC LIMIT 1"
             },
-            jobs: concat! {
-                "SELECT priority, run_at, id FROM ", pending!($index),
-                " AND priority = ?2 AND ", lifetime!(), " = ?3 AND run_at >= ?4 AND ", $ready,
+            jobs: concatcp! {
+                "SELECT priority, run_at, id FROM ", $index,
+                " AND priority = ?2 AND ", LIFETIME, " = ?3 AND run_at >= ?4 AND ", $ready,
                 " AND expires_at > ?5 ORDER BY run_at, id LIMIT ?6"
             },
         }
     };
 }
-pub(super) const READY_BY_LIFETIME: ByLifetime =
-    by_lifetime!(ready_expiring, "(run_at <= ?5 OR last_error IS NULL)");
-pub(super) const DELAYED_BY_LIFETIME: ByLifetime = by_lifetime!(delayed_expiring, "run_at <= ?5");
+pub(crate) const READY_BY_LIFETIME: ByLifetime =
+    by_lifetime!(READY_EXPIRING_JOBS, "(run_at <= ?5 OR last_error IS NULL)");
+pub(crate) const DELAYED_BY_LIFETIME: ByLifetime =
+    by_lifetime!(DELAYED_EXPIRING_JOBS, "run_at <= ?5");
 
 /// Position of a job in the order of claims; the last part is its id.
-pub(super) type Key = (Reverse<i64>, i64, i64);
+pub(crate) type Key = (Reverse<i64>, i64, i64);
 
 fn key(row: &Row<'_>) -> SqlResult<Key> {
     Ok((Reverse(row.get(0)?), row.get(1)?, row.get(2)?))
@@ -158,16 +123,16 @@ fn exceeds(count: usize, bound: i64) -> bool {
 }
 
 /// A search for jobs that can be claimed.
-pub(super) struct Search<'q> {
-    pub(super) queue: &'q str,
-    pub(super) now: i64,
-    pub(super) wanted: i64,
+pub(crate) struct Search<'q> {
+    pub(crate) queue: &'q str,
+    pub(crate) now: i64,
+    pub(crate) wanted: i64,
 }
 
 impl Search<'_> {
     /// Returns the jobs that can be claimed, in the order of claims: at least as many as are wanted,
     /// or all.
-    pub(super) async fn run(&self, x: &mut Executor<'_>) -> SqlResult<Vec<Key>> {
+    pub(crate) async fn run(&self, x: &mut Executor<'_>) -> SqlResult<Vec<Key>> {
         let ready = self.by_priority(x, &READY_BY_PRIORITY, i64::MAX).await?;
         let mut keys = ready.unwrap_or_default();
         keys.extend(self.delayed(x).await?);
@@ -251,7 +216,7 @@ impl Search<'_> {
         let group = |row: &Row<'_>| Ok((row.get::<i64>(0)?, row.get::<i64>(1)?));
         let mut keys = Vec::new();
         let first = values![self.queue, i64::MAX];
-        let mut next = x.rows(statements.first, &first, group).await?.pop();
+        let mut next = x.row(statements.first, &first, group).await?;
         for _ in 0..bound {
             let Some((priority, lifetime)) = next else {
                 return Ok(Some(keys));
@@ -263,13 +228,13 @@ impl Search<'_> {
             let jobs = values![self.queue, priority, lifetime, earliest, self.now, wanted];
             keys.extend(x.rows(statements.jobs, &jobs, key).await?);
             let shorter = values![self.queue, priority, lifetime];
-            next = x.rows(statements.next, &shorter, group).await?.pop();
+            next = x.row(statements.next, &shorter, group).await?;
             if next.is_none()
                 && !self.is_enough(&keys)
                 && let Some(lower) = priority.checked_sub(1)
             {
                 let lower = values![self.queue, lower];
-                next = x.rows(statements.first, &lower, group).await?.pop();
+                next = x.row(statements.first, &lower, group).await?;
             }
         }
         Ok(next.is_none().then_some(keys))

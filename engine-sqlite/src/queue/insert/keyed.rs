@@ -1,0 +1,118 @@
+//! Enqueues of unique jobs, and of the runs that have waited for their ends.
+
+use alkstore::engine::{KeyedEnqueue, Results, Topic, TopicSet};
+use alkstore::{EnqueueOutcome, Enqueued, OnConflict};
+use const_format::formatcp;
+
+use crate::database::Time;
+use crate::error::SqlResult;
+use crate::executor::{Executor, tuple, values};
+use crate::notify::wake_queue;
+use crate::queue::claim::groups;
+use crate::queue::end::{Which, end, follow_ends};
+use crate::queue::row::{CLAIMED, INSERTED, NEW_ID, inserted, parameters};
+
+/// Selects the job that has the key `?2`, or that had it until lately: whether it is live, claimed, and expired at `?3`.
+pub(crate) const HOLDER: &str = formatcp!(
+    "SELECT job, id IS NOT NULL, coalesce({CLAIMED}, 0), coalesce(expires_at <= ?3, 0)
+     FROM __alkstore_unique_keys k LEFT JOIN __alkstore_jobs ON id = job
+     WHERE k.queue = ?1 AND key = ?2 AND (free_at IS NULL OR free_at > ?3)"
+);
+
+/// Replaces a pending job. The values are its new group, twice, those of an insert, and its id.
+pub(crate) const REPLACE: &str = formatcp!("UPDATE __alkstore_jobs SET group_key = ?, place = CASE group_key WHEN ? THEN coalesce(place, id) END,
+         ({INSERTED}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL,
+         claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL
+     WHERE id = ?", parameters!(INSERTED));
+const SET_NEXT_RUN: &str = formatcp!(
+    "INSERT OR REPLACE INTO __alkstore_next_runs (group_key, unique_for_s, {INSERTED}) VALUES (?, ?, {})",
+    parameters!(INSERTED)
+);
+const TAKE_KEY: &str = "INSERT INTO __alkstore_unique_keys (queue, key, job, unique_for_s)
+     VALUES (?1, ?2, ?3, ?4) ON CONFLICT (queue, key) DO UPDATE
+     SET job = excluded.job, unique_for_s = excluded.unique_for_s, free_at = NULL";
+pub(crate) const DROP_NEXT_RUN: &str =
+    "DELETE FROM __alkstore_next_runs WHERE queue = ?1 AND unique_key = ?2";
+pub(crate) const START_NEXT_RUN: &str = formatcp!(
+    "INSERT INTO __alkstore_jobs ({INSERTED}, place, id)
+    SELECT {INSERTED}, place, {NEW_ID} FROM __alkstore_next_runs
+     WHERE queue = ?1 AND unique_key = ?2"
+);
+
+/// Inserts the jobs whose keys are free, and applies the policies of the others.
+pub(crate) async fn insert_keyed(
+    x: &mut Executor<'_>,
+    time: Time,
+    jobs: &[KeyedEnqueue<'_>],
+    wakes: &mut TopicSet,
+) -> SqlResult<Results<Enqueued>> {
+    let mut all = Results::with_capacity(jobs.len());
+    for run in jobs.chunk_by(|one, next| one.job.queue == next.job.queue) {
+        // A process of an earlier release does not end the keys of its jobs.
+        follow_ends(x, time.now, run[0].job.queue, wakes).await?;
+        for new in run {
+            all.push(insert_one(x, time, new, wakes).await?);
+        }
+    }
+    Ok(all)
+}
+
+async fn insert_one(
+    x: &mut Executor<'_>,
+    time: Time,
+    new: &KeyedEnqueue<'_>,
+    wakes: &mut TopicSet,
+) -> SqlResult<Enqueued> {
+    let (job, queue, key, now) = (new.job, new.job.queue, new.key, time.now);
+    let take = |id| values![queue, key, id, new.unique_for_s];
+    let (id, is_live, is_claimed): (i64, bool, bool) = loop {
+        let holder = values![queue, key, now];
+        match x.row(HOLDER, &holder, tuple!(0, 1, 2, 3)).await? {
+            Some((id, is_live, is_claimed, false)) => break (id, is_live, is_claimed),
+            // The run that follows may have expired, too.
+            Some((id, .., true)) => end(x, time, queue, Which::Expired(id), wakes).await?,
+            None => {
+                let id = super::insert_each(x, now, &[job], Some(key)).await?[0];
+                x.execute(TAKE_KEY, &take(id)).await?;
+                wakes.add(Topic::queue(queue));
+                return Ok(Enqueued::new(id, EnqueueOutcome::New));
+            }
+        };
+    };
+    let row = inserted(now, &job, Some(key));
+    let outcome = match new.on_conflict {
+        OnConflict::Replace | OnConflict::RunAgain if is_live && !is_claimed => {
+            let replace = [&values![job.group, job.group][..], &row, &values![id]].concat();
+            x.execute(REPLACE, &replace).await?;
+            x.execute(DROP_NEXT_RUN, &values![queue, key]).await?;
+            x.execute(TAKE_KEY, &take(id)).await?;
+            wake_queue(x, queue, wakes).await?;
+            EnqueueOutcome::Replaced
+        }
+        OnConflict::RunAgain if is_claimed => {
+            let next = [&values![job.group, new.unique_for_s][..], &row].concat();
+            x.execute(SET_NEXT_RUN, &next).await?;
+            EnqueueOutcome::WillRunAgain
+        }
+        OnConflict::Keep | OnConflict::Replace | OnConflict::RunAgain => EnqueueOutcome::Kept,
+    };
+    Ok(Enqueued::new(id, outcome))
+}
+
+/// Makes the next run of a key its live job.
+pub(crate) async fn start_next_run(
+    x: &mut Executor<'_>,
+    queue: &str,
+    key: &str,
+    unique_for_s: i64,
+    group: Option<&str>,
+) -> SqlResult<()> {
+    let name = values![queue, key];
+    let id = x.execute(START_NEXT_RUN, &name).await?.last_id;
+    if group.is_some() {
+        x.execute(groups::JOIN, &values![id, group]).await?;
+    }
+    x.execute(DROP_NEXT_RUN, &name).await?;
+    let take = values![queue, key, id, unique_for_s];
+    x.execute(TAKE_KEY, &take).await.map(drop)
+}

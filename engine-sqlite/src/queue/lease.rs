@@ -1,0 +1,136 @@
+//! The life of a claim: heartbeats, progress, and the way back to pending.
+//!
+//! A claim is its job's id and number of claims, and holds up to its deadline. Its worker settles it with an outcome.
+//! If it lapses instead, the next claim of the queue finds it. Either way the job is pending again, or goes to [`end`].
+
+use alkstore::engine::{
+    ClaimId, LAPSED_AFTER, MAX_LAPSED_PER_CLAIM, Outcome, Progress, Results, Settlement, TopicSet,
+};
+use const_format::formatcp;
+
+use super::end::{Which, ack, end};
+use super::row::{CLAIMED, HELD, LAPSED_AT, TO_PENDING};
+use crate::database::Time;
+use crate::error::SqlResult;
+use crate::executor::{Executor, Value, values};
+use crate::notify::wake_queue;
+use crate::scope::Statements;
+
+pub(super) const EXTEND: &str =
+    formatcp!("UPDATE __alkstore_jobs SET claim_expires_at = ?5 WHERE {HELD} AND id = ?4");
+const PROGRESS: &str =
+    formatcp!("UPDATE __alkstore_jobs SET progress = ?5 WHERE {HELD} AND id = ?4");
+
+/// Moves deadlines that were set by a clock that was ahead to one lease after `?2`.
+pub(crate) const SHORTEN: &str = formatcp!(
+    "UPDATE __alkstore_jobs SET claim_expires_at = ?2 + visibility_timeout_s
+     WHERE queue = ?1 AND claim_expires_at > ?2 AND {CLAIMED} AND claimed_at > ?2
+         AND claim_expires_at - visibility_timeout_s = claimed_at"
+);
+
+/// Makes a job pending again. Its attempt counts if it has the error `?5`. It keeps its place unless it is ready at
+/// `?6`. Then it must not count as ready since its enqueue, by a clock that was ahead of `?7`.
+pub(super) const RETURN: &str = formatcp!("UPDATE __alkstore_jobs SET {TO_PENDING}, last_error = coalesce(?5, last_error),
+         attempts = attempts - (?5 IS NULL), released = released + (?5 IS NULL), run_at = coalesce(?6, run_at),
+         created_at = CASE WHEN ?6 IS NULL THEN created_at ELSE min(created_at, ?7) END
+     WHERE {HELD} AND id = ?4");
+
+/// Makes up to `?3` jobs pending whose claims have lapsed at `?2`.
+pub(super) const RECLAIM: &str = formatcp!("UPDATE __alkstore_jobs SET {TO_PENDING},
+         last_error = CASE WHEN instr(last_error, ?4) = 1 THEN last_error ELSE ?4 || last_error END
+     WHERE id IN (SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND {LAPSED_AT} ?2 ORDER BY claim_expires_at LIMIT ?3)");
+
+/// Returns the values of [`HELD`], and the job's id.
+pub(super) fn held<'a>(claim: &ClaimId<'a>, time: Time) -> [Value<'a>; 4] {
+    values![claim.queue, claim.claims, time.leases, claim.id]
+}
+
+/// Sets the deadlines of claims, and tells whether each still held.
+pub(super) async fn extend(
+    x: &mut Executor<'_>,
+    time: Time,
+    claims: &[ClaimId<'_>],
+    extend: i64,
+) -> SqlResult<Results<bool>> {
+    let (mut all, deadline) = (Results::new(), time.now.saturating_add(extend).into());
+    for claim in claims {
+        let [queue, claims, at, id] = held(claim, time);
+        all.push(x.update(EXTEND, &[queue, claims, at, id, deadline]).await?);
+    }
+    Ok(all)
+}
+
+pub(super) async fn save_progress(
+    x: &mut Executor<'_>,
+    time: Time,
+    reports: &[Progress<'_>],
+) -> SqlResult<Results<bool>> {
+    for report in reports {
+        let ([queue, claims, at, id], value) = (held(&report.claim, time), report.value.into());
+        x.execute(PROGRESS, &[queue, claims, at, id, value]).await?;
+    }
+    Ok(Results::from_elem(false, reports.len()))
+}
+
+/// Ends claims, and tells whether each end has landed.
+pub(crate) async fn settle(
+    x: &mut Executor<'_>,
+    time: Time,
+    settlements: &[Settlement<'_>],
+    wakes: &mut TopicSet,
+) -> SqlResult<Results<bool>> {
+    let mut all = Results::with_capacity(settlements.len());
+    for run in settlements.chunk_by(are_similar_acks) {
+        let ClaimId { queue, id, claims } = run[0].claim;
+        let (delay, error) = match run[0].outcome {
+            Outcome::Retry { delay, error } => (Some(delay), Some(error)),
+            Outcome::Release { delay } => ((delay > 0).then_some(delay), None),
+            Outcome::Done => {
+                ack(x, time, run, &mut all, wakes).await?;
+                continue;
+            }
+            Outcome::Dead { error } => {
+                let failed = end(x, time, queue, Which::Failed(&run[0], error), wakes);
+                all.push(Box::pin(failed).await? > 0);
+                continue;
+            }
+        };
+        let run_at = delay.map(|delay| time.now.saturating_add(delay));
+        let pending = values![queue, claims, time.leases, id, error, run_at, time.now];
+        let landed = x.update(RETURN, &pending).await?;
+        if landed {
+            wake_queue(x, queue, wakes).await?;
+        }
+        all.push(landed);
+    }
+    Ok(all)
+}
+
+/// Tells whether one statement can ack both jobs.
+fn are_similar_acks(one: &Settlement<'_>, other: &Settlement<'_>) -> bool {
+    let is_ack = |end: &Settlement<'_>| matches!(end.outcome, Outcome::Done);
+    let (claim, next) = (&one.claim, &other.claim);
+    is_ack(one) && is_ack(other) && claim.queue == next.queue && claim.claims == next.claims
+}
+
+/// Returns the number of statements with which these claims end.
+pub(super) fn statements(settlements: &[Settlement<'_>]) -> Statements {
+    match settlements {
+        [only] if !only.stays_live() && !only.has_effects => Statements::One,
+        _ => Statements::Several,
+    }
+}
+
+/// Ends a bounded number of lapsed claims, most overdue first. Tells whether a job has died.
+pub(super) async fn end_lapsed(
+    x: &mut Executor<'_>,
+    time: Time,
+    queue: &str,
+    wakes: &mut TopicSet,
+) -> SqlResult<bool> {
+    let dead = end(x, time, queue, Which::Lapsed, wakes).await?;
+    // The other jobs of the same claims have attempts left.
+    let rest = MAX_LAPSED_PER_CLAIM.saturating_sub_unsigned(dead);
+    let reclaim = values![queue, time.leases, rest, LAPSED_AFTER];
+    x.execute(RECLAIM, &reclaim).await.map(|_| dead > 0)
+}

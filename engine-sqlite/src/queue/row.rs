@@ -1,0 +1,230 @@
+//! The columns of jobs, and their states in SQL.
+//!
+//! A job is a row of `__alkstore_jobs`, `__alkstore_dead_jobs` or `__alkstore_done_jobs`. The column `claim_expires_at`
+//! has the state of a live one: null while it is pending, [`WAITING`] or [`OPENED`] while it is parked in its group, and
+//! otherwise the deadline of its claim. A text sorts after all numbers.
+
+use alkstore::engine::{Enqueue, JobSettings};
+use alkstore::{Headers, Job, JobState};
+use const_format::{concatcp, formatcp};
+
+use crate::error::SqlResult;
+use crate::executor::{Row, Value, values};
+
+/// Passes the columns of [`JobSettings`] to another macro, after the given ones. Those that most jobs lack come last.
+macro_rules! with_settings {
+    ($then:ident $(, $before:ident)*) => {
+        $then!($($before,)* max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, backoff_max_s)
+    };
+}
+
+/// Does the same for all numbers that a [`Job`] has under the names of their columns.
+macro_rules! with_numbers {
+    ($then:ident) => {
+        with_settings! { $then, id, priority, run_at, attempts, claimed_at, created_at, expires_at }
+    };
+}
+
+macro_rules! names {
+    ($first:ident $(, $column:ident)*) => { concat!(stringify!($first) $(, ", ", stringify!($column))*) };
+}
+
+/// The columns of [`JobSettings`], which schedules have too.
+pub(crate) const SETTINGS: &str = with_settings!(names);
+
+/// The columns that a job has in all three tables, but for `last_error`.
+pub(super) const KEPT: &str = formatcp!(
+    "{}, released, queue, payload, worker_id, unique_key, headers, group_key, place",
+    with_numbers!(names)
+);
+
+/// The columns of a live, a dead and a done job for [`job`].
+pub(super) const LIVE: &str =
+    formatcp!("{KEPT}, last_error, claim_expires_at, NULL, progress, NULL, NULL");
+pub(super) const DEAD: &str = formatcp!("{KEPT}, last_error, NULL, died_at, NULL, NULL, NULL");
+pub(super) const DONE: &str =
+    formatcp!("{KEPT}, last_error, 'done', NULL, output, done_at, kept_until");
+
+/// The columns of an enqueue, in the order of [`inserted`]. The next run of a key has them too.
+pub(super) const INSERTED: &str = formatcp!(
+    "payload, queue, priority, run_at, created_at, expires_at, {SETTINGS}, headers, unique_key"
+);
+
+/// Number of these columns, and of the first ones: those of a job that [`is_common`].
+pub(super) const WIDTH: usize = count(INSERTED);
+pub(super) const COMMON_WIDTH: usize = 10;
+
+/// The next runs of keys, with the columns of live jobs.
+pub(super) const NEXT_RUNS: &str = "(SELECT *, 0 AS id, 0 AS attempts, 0 AS released, NULL AS claimed_at,
+    NULL AS worker_id, NULL AS last_error, NULL AS claim_expires_at, NULL AS progress FROM __alkstore_next_runs)";
+
+/// An id greater than all that ever were.
+pub(super) const NEW_ID: &str = "(SELECT max(coalesce((SELECT max(id) FROM __alkstore_jobs), 0), id) + 1 FROM __alkstore_last_job)";
+
+/// The `claim_expires_at` of a parked job.
+pub(super) const WAITING: &str = "waiting";
+pub(super) const OPENED: &str = "opened";
+
+/// The `joins_at` of a job that is not delayed, and the `due_at` of its check. No clock can be set back before it.
+pub(super) const AT_ONCE: i64 = i64::MIN;
+
+/// Conditions on live jobs, as their indexes have them.
+pub(super) const PENDING: &str = "claim_expires_at IS NULL";
+pub(super) const CLAIMED: &str = "claim_expires_at <= 9223372036854775807";
+pub(super) const HAS_TURN: &str = "turn IS NOT NULL";
+
+/// A condition on jobs whose claim has lapsed. The time follows.
+pub(super) const LAPSED_AT: &str = "claim_expires_at <";
+
+/// A condition on jobs of the queue `?1` whose claim has the number `?2` and holds at `?3`. Without the `+` SQLite could
+/// search all claims of the queue.
+pub(super) const HELD: &str =
+    formatcp!("+queue = ?1 AND attempts + released = ?2 AND claim_expires_at >= ?3 AND {CLAIMED}");
+
+/// The assignments that make a claimed job pending.
+pub(super) const TO_PENDING: &str = "worker_id = NULL, claim_expires_at = NULL";
+
+macro_rules! index {
+    ($name:literal, $condition:literal) => {
+        concatcp!(
+            "__alkstore_jobs INDEXED BY __alkstore_jobs_",
+            $name,
+            " WHERE queue = ?1 AND ",
+            formatcp!($condition)
+        )
+    };
+}
+
+/// The jobs of the queue `?1` in each index, for a `FROM`. Pending ones were ready at their enqueue or are delayed.
+pub(super) const READY_JOBS: &str = index!(
+    "ready",
+    "{PENDING} AND expires_at IS NULL AND run_at <= created_at"
+);
+pub(super) const DELAYED_JOBS: &str = index!(
+    "delayed",
+    "{PENDING} AND expires_at IS NULL AND run_at > created_at"
+);
+pub(super) const DUE_JOBS: &str = index!(
+    "due",
+    "{PENDING} AND expires_at IS NULL AND run_at > created_at"
+);
+pub(super) const READY_EXPIRING_JOBS: &str = index!(
+    "ready_expiring",
+    "{PENDING} AND expires_at IS NOT NULL AND run_at <= created_at"
+);
+pub(super) const DELAYED_EXPIRING_JOBS: &str = index!(
+    "delayed_expiring",
+    "{PENDING} AND expires_at IS NOT NULL AND run_at > created_at"
+);
+pub(super) const EXPIRING_JOBS: &str = index!("expiring", "expires_at IS NOT NULL");
+pub(super) const NOT_PENDING_JOBS: &str = index!("claimed", "claim_expires_at IS NOT NULL");
+
+/// Returns the number of columns in a list.
+pub(crate) const fn count(columns: &str) -> usize {
+    let (mut rest, mut count) = (columns.as_bytes(), 1);
+    while let [first, others @ ..] = rest {
+        (rest, count) = (others, count + (*first == b',') as usize);
+    }
+    count
+}
+
+/// Builds one parameter for each column of a list.
+macro_rules! parameters {
+    ($columns:expr) => {
+        const_format::concatcp!(
+            "?",
+            const_format::str_repeat!(", ?", $crate::queue::row::count($columns) - 1)
+        )
+    };
+}
+pub(crate) use parameters;
+
+/// Tells whether a job lacks the options that most jobs lack.
+pub(super) fn is_common(job: &Enqueue<'_>) -> bool {
+    job.headers.is_none() && job.settings.backoff_max_s.is_none()
+}
+
+/// Returns the values of [`INSERTED`].
+pub(super) fn inserted<'a>(
+    now: i64,
+    job: &Enqueue<'a>,
+    key: Option<&'a str>,
+) -> [Value<'a>; WIDTH] {
+    let run_at = job.run_at.resolve(now);
+    let expires_at = job.expires.map(|expires| now.saturating_add(expires));
+    macro_rules! bind {
+        ($($setting:ident),*) => {
+            values![job.payload, job.queue, job.priority, run_at, now, expires_at, $(job.settings.$setting,)* job.headers, key]
+        };
+    }
+    with_settings!(bind)
+}
+
+/// Returns the values of [`KEPT`].
+pub(super) fn kept<'a>(job: &'a Job, headers: Option<&'a str>) -> [Value<'a>; count(KEPT)] {
+    macro_rules! bind {
+        ($($number:ident),*) => {
+            values![$(job.$number,)* job.claims.saturating_sub(job.attempts), &*job.queue, &*job.payload,
+                job.worker_id.as_deref(), job.unique_key.as_deref(), headers, job.group.as_deref(), job.place]
+        };
+    }
+    with_numbers!(bind)
+}
+
+/// Returns the values of [`SETTINGS`].
+pub(crate) fn of_settings(settings: JobSettings) -> [Value<'static>; count(SETTINGS)] {
+    macro_rules! bind {
+        ($($setting:ident),*) => { values![$(settings.$setting),*] };
+    }
+    with_settings!(bind)
+}
+
+/// Reads the columns [`SETTINGS`].
+pub(crate) fn settings(row: &Row<'_>) -> SqlResult<JobSettings> {
+    macro_rules! read {
+        ($($setting:ident),*) => { JobSettings { $($setting: row.get(stringify!($setting))?),* } };
+    }
+    Ok(with_settings!(read))
+}
+
+/// Reads a job.
+pub(super) fn job(row: &Row<'_>) -> SqlResult<Job> {
+    let (mut job, mut next) = (Job::new(0, "", Vec::new()), 0);
+    macro_rules! read {
+        ($($field:ident),*) => {{ $(job.$field = row.get(next)?; next += 1;)* }};
+    }
+    with_numbers!(read);
+    read!(claims, queue, payload, worker_id, unique_key);
+    job.claims = job.claims.saturating_add(job.attempts);
+    job.headers = Headers::decode(row.get::<Option<String>>(next)?.as_deref());
+    job.group = row.get(next + 1)?;
+    if job.group.is_some() {
+        job.place = row.get(next + 2)?;
+    }
+    job.last_error = row.get(next + 3)?;
+    read_state(&mut job, row, next + 4)?;
+    Ok(job)
+}
+
+/// Reads the columns from the deadline on, which may be a text that names the state.
+fn read_state(job: &mut Job, row: &Row<'_>, deadline: usize) -> SqlResult<()> {
+    job.progress = row.get(deadline + 2)?;
+    job.state = match row.text(deadline) {
+        Some(WAITING) => JobState::Waiting,
+        Some("done") => {
+            job.output = job.progress.take();
+            (job.done_at, job.kept_until) = (row.get(deadline + 3)?, row.get(deadline + 4)?);
+            JobState::Done
+        }
+        Some(_) => JobState::Pending,
+        None => {
+            (job.claim_expires_at, job.died_at) = (row.get(deadline)?, row.get(deadline + 1)?);
+            match (job.died_at, job.claim_expires_at) {
+                (Some(_), _) => JobState::Dead,
+                (None, Some(_)) => JobState::Processing,
+                (None, None) => JobState::Pending,
+            }
+        }
+    };
+    Ok(())
+}
