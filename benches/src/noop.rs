@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use alkstore::engine::{
     Advance, After, Backend, Batch, BatchError, Batches, Batching, ClaimId, ClaimRequest,
-    Completion, Locks, NewEvent, NewJob, NewSchedule, Notify, Queues, Results, ScheduleSnapshot,
-    Schedules, Scope, Streams, SweepStep, Topic, TopicSet, Transaction, TrimStep, UniqueJob,
-    WakeHub, Write, Written,
+    Completion, Enqueue, Locks, NewEvent, NewJob, NewSchedule, Notify, Queues, Results,
+    ScheduleSnapshot, Schedules, Scope, Streams, SweepStep, Topic, TopicSet, Transaction, TrimStep,
+    UniqueJob, WakeHub, Write, Written,
 };
 use alkstore::{EnqueueOutcome, Enqueued, Error, Job, Result, StreamEvent, WakeReceiver};
 
@@ -65,6 +65,14 @@ impl Backend for NoopEngine {
 }
 
 impl Queues for NoopEngine {
+    async fn enqueue_jobs(
+        &self,
+        _scope: Scope<'_, NoopConnection>,
+        jobs: &[Enqueue<'_>],
+    ) -> Result<Results<i64>> {
+        Ok(Results::from_elem(1, jobs.len()))
+    }
+
     async fn insert_jobs(
         &self,
         _scope: Scope<'_, NoopConnection>,

@@ -4,7 +4,7 @@ mod entry;
 mod statements;
 
 use alkstore::engine::{KeyInfo, LastIds, Record, Transfer};
-use alkstore::{Error, Job, JobState, Result, ScheduleInfo};
+use alkstore::{Error, Job, JobState, Result};
 use serde::Serialize;
 use sqlx::postgres::PgRow;
 
@@ -59,9 +59,9 @@ impl Transfer for Postgres {
     }
 
     async fn import(&self, mut scope: Scope<'_>, records: &[Record]) -> Result<()> {
-        let same_kind = |a: &Record, b: &Record| match (table_of(a), table_of(b)) {
-            (Some(a), Some(b)) => a == b,
-            _ if matches!(a, Record::Policy { .. }) => false,
+        let same_kind = |a: &Record, b: &Record| match a {
+            Record::Job(_) | Record::ExtendedJob(_) => table_of(a) == table_of(b),
+            Record::Policy { .. } | Record::Schedule(_) | Record::ExtendedSchedule(_) => false,
             _ => std::mem::discriminant(a) == std::mem::discriminant(b),
         };
         for records in records.chunk_by(same_kind) {
@@ -96,16 +96,8 @@ impl Postgres {
                 self.store_policy(reborrow(scope), queue, *policy).await
             }
             [Record::Job(first) | Record::ExtendedJob(first), ..] => {
-                if records
-                    .iter()
-                    .any(|record| matches!(record, Record::ExtendedJob(_)))
-                {
-                    self.inner()
-                        .run(
-                            reborrow(scope),
-                            &statements.require_policies,
-                            Arguments::default,
-                        )
+                if !entries!(records, ExtendedJob).is_empty() {
+                    self.import_entries(scope, &statements.require_policies, &[(); 0], &[])
                         .await?;
                 }
                 let jobs: Vec<_> = records.iter().filter_map(job_of).collect();
@@ -176,13 +168,10 @@ impl Postgres {
                 self.import_entries(scope, &statements.locks, &locks, &[])
                     .await
             }
-            [Record::Schedule(_), ..] => {
-                self.import_schedules(scope, entries!(records, Schedule))
-                    .await
-            }
-            [Record::ExtendedSchedule(_), ..] => {
-                self.import_schedules(scope, entries!(records, ExtendedSchedule))
-                    .await
+            [Record::Schedule(schedule) | Record::ExtendedSchedule(schedule)] => {
+                let (inner, put) = (self.inner(), &self.inner().statements.schedule.put);
+                let arguments = || row::arguments(schedule, true, &[]);
+                inner.run(reborrow(scope), put, arguments).await.map(drop)
             }
             [Record::Paused { .. }, ..] => {
                 self.import_entries(scope, &statements.paused, records, &[])
@@ -195,19 +184,6 @@ impl Postgres {
         }
     }
 
-    async fn import_schedules(
-        &self,
-        scope: &mut Scope<'_>,
-        schedules: Vec<&ScheduleInfo>,
-    ) -> Result<()> {
-        let (inner, put) = (self.inner(), &self.inner().statements.schedule.put);
-        for schedule in schedules {
-            let arguments = || row::arguments(schedule, true, &[]);
-            inner.run(reborrow(scope), put, arguments).await?;
-        }
-        Ok(())
-    }
-
     /// Runs a statement on entries, which the server reads as JSON, and their payloads.
     async fn import_entries(
         &self,
@@ -218,13 +194,7 @@ impl Postgres {
     ) -> Result<()> {
         let entries = serde_json::to_string(entries)
             .map_err(|error| Error::database("a record cannot be written as JSON", error))?;
-        let arguments = || {
-            let arguments = Arguments::default().add(&*entries);
-            match statement.text.contains("$2") {
-                true => arguments.add(payloads),
-                false => arguments,
-            }
-        };
+        let arguments = || Arguments::default().add(&*entries).add(payloads);
         let written = self.inner().run(reborrow(scope), statement, arguments);
         written.await.map(drop)
     }

@@ -157,7 +157,8 @@ impl<E: Engine> JobHandle<E> {
     /// # Ok(()) }
     /// ```
     pub async fn fail(self, error: Option<&str>) -> Result<bool> {
-        self.end_fail(error.unwrap_or(FAILED)).await
+        let error = &storable(error.unwrap_or(FAILED));
+        self.end(Outcome::Dead { error }).await
     }
 
     /// Releases the job: it is ready again at once, and the attempt does not count.
@@ -177,7 +178,7 @@ impl<E: Engine> JobHandle<E> {
     /// # Ok(()) }
     /// ```
     pub async fn release(self) -> Result<bool> {
-        self.end_release(0).await
+        self.snooze(0).await
     }
 
     /// Releases the job for later: it is ready again after `delay` seconds, and the attempt does not
@@ -198,7 +199,8 @@ impl<E: Engine> JobHandle<E> {
     /// # Ok(()) }
     /// ```
     pub async fn snooze(self, delay: i64) -> Result<bool> {
-        self.end_release(delay).await
+        let delay = delay.max(0);
+        self.end(Outcome::Release { delay }).await
     }
 
     /// Sets the claim's deadline to now plus `extend` seconds, which may also shorten it.
@@ -231,16 +233,6 @@ impl<E: Engine> JobHandle<E> {
     pub(crate) async fn end_retry(&self, error: &str, delay: Option<i64>) -> Result<bool> {
         let error = &storable(error);
         self.end(after_failure(&self.job, error, delay)).await
-    }
-
-    pub(crate) async fn end_fail(&self, error: &str) -> Result<bool> {
-        let error = &storable(error);
-        self.end(Outcome::Dead { error }).await
-    }
-
-    async fn end_release(&self, delay: i64) -> Result<bool> {
-        let delay = delay.max(0);
-        self.end(Outcome::Release { delay }).await
     }
 
     async fn end(&self, outcome: Outcome<'_>) -> Result<bool> {

@@ -4,10 +4,10 @@ use serde::Serialize;
 use tracing::Instrument as _;
 
 use super::{Queue, new_job};
-use crate::engine::{Engine, Enqueued, KeyedEnqueue, OnConflict, Scope, Topic, only};
+use crate::engine::{Engine, Enqueued, KeyedEnqueue, OnConflict, Results, Scope, Topic, only};
 use crate::error::Result;
 use crate::options::EnqueueOpts;
-use crate::payload::{self, Encoded};
+use crate::payload::Encoded;
 use crate::tx::{HasConnection, Tx};
 use crate::{name, telemetry};
 
@@ -36,6 +36,7 @@ impl<E: Engine> Queue<E> {
     ///     println!("the report {} is being written, and will be written again", report.id);
     /// }
     /// # Ok(()) }
+
     /// ```
     pub async fn enqueue_unique<P>(
         &self,
@@ -47,23 +48,9 @@ impl<E: Engine> Queue<E> {
     where
         P: Serialize + Sync + ?Sized,
     {
-        let unique_for_s = check(key, &opts)?;
-        let payload = payload::encode(payload, self.store.payload_limit())?;
-        let headers = self.store.job_headers(&opts)?;
-        let job = new_job(&self.name, &payload, &opts, self.settings, &headers);
-        let job = KeyedEnqueue {
-            job,
-            key,
-            on_conflict,
-            unique_for_s,
-        };
-        let engine = self.store.live()?;
-        let span = telemetry::send("enqueue", &self.name, 1);
-        let jobs = &[job];
+        let jobs = &[(key, payload)];
         only(
-            engine
-                .enqueue_keyed(Scope::AutoCommit, jobs)
-                .instrument(span)
+            self.keyed::<_, E::Tx>(None, jobs, opts, on_conflict)
                 .await?,
         )
     }
@@ -96,31 +83,8 @@ impl<E: Engine> Queue<E> {
     where
         P: Serialize + Sync,
     {
-        let unique_for_s = opts.check_unique()?;
-        jobs.iter()
-            .try_for_each(|(key, _)| name::check_local(key))?;
-        let payloads = Encoded::new(
-            jobs.iter().map(|(_, payload)| payload),
-            self.store.payload_limit(),
-        )?;
-        let headers = self.store.job_headers(&opts)?;
-        let jobs: Vec<_> = std::iter::zip(jobs, payloads.iter())
-            .map(|((key, _), payload)| KeyedEnqueue {
-                job: new_job(&self.name, payload, &opts, self.settings, &headers),
-                key,
-                on_conflict,
-                unique_for_s,
-            })
-            .collect();
-        let engine = self.store.live()?;
-        if jobs.is_empty() {
-            return Ok(Vec::new());
-        }
-        Ok(engine
-            .enqueue_keyed(Scope::AutoCommit, &jobs)
-            .instrument(telemetry::send("enqueue", &self.name, jobs.len()))
-            .await?
-            .into_vec())
+        let enqueued = self.keyed::<_, E::Tx>(None, jobs, opts, on_conflict);
+        Ok(enqueued.await?.into_vec())
     }
 
     /// Enqueues a job with a key in a transaction, as [`Queue::enqueue_unique`] does. Two transactions
@@ -155,25 +119,42 @@ impl<E: Engine> Queue<E> {
         P: Serialize + Sync + ?Sized,
         T: HasConnection<E::Conn>,
     {
-        let unique_for_s = check(key, &opts)?;
-        let payload = payload::encode(payload, self.store.payload_limit())?;
+        let jobs = &[(key, payload)];
+        only(self.keyed(Some(tx), jobs, opts, on_conflict).await?)
+    }
+
+    async fn keyed<P: Serialize, T: HasConnection<E::Conn>>(
+        &self,
+        tx: Option<&mut Tx<E, T>>,
+        jobs: &[(&str, P)],
+        opts: EnqueueOpts,
+        on_conflict: OnConflict,
+    ) -> Result<Results<Enqueued>> {
+        for (key, _) in jobs {
+            name::check_local(key)?;
+        }
+        let unique_for_s = opts.check_unique()?;
+        let payloads = jobs.iter().map(|(_, payload)| payload);
+        let payloads = Encoded::new(payloads, self.store.payload_limit())?;
         let headers = self.store.job_headers(&opts)?;
-        let job = KeyedEnqueue {
-            job: new_job(&self.name, &payload, &opts, self.settings, &headers),
-            key,
-            on_conflict,
-            unique_for_s,
+        let jobs: Results<_> = std::iter::zip(jobs, payloads.iter())
+            .map(|((key, _), payload)| KeyedEnqueue {
+                job: new_job(&self.name, payload, &opts, self.settings, &headers),
+                key,
+                on_conflict,
+                unique_for_s,
+            })
+            .collect();
+        if jobs.is_empty() {
+            return self.live().map(|_| Results::new());
+        }
+        let span = telemetry::send("enqueue", &self.name, jobs.len());
+        let Some(tx) = tx else {
+            let enqueued = self.live()?.enqueue_keyed(Scope::AutoCommit, &jobs);
+            return enqueued.instrument(span).await;
         };
         tx.wakes.add(Topic::queue(&self.name));
-        let span = telemetry::send("enqueue", &self.name, 1);
-        let enqueued = tx.run(async |engine, scope| engine.enqueue_keyed(scope, &[job]).await);
-        let enqueued = enqueued.instrument(span);
-        only(enqueued.await?)
+        let enqueued = tx.run(async |engine, scope| engine.enqueue_keyed(scope, &jobs).await);
+        enqueued.instrument(span).await
     }
-}
-
-/// Validates a key and the options, and returns the time for which the key stays taken.
-fn check(key: &str, opts: &EnqueueOpts) -> Result<i64> {
-    name::check_local(key)?;
-    opts.check_unique()
 }

@@ -100,16 +100,9 @@ impl<E: Engine> Store<E> {
         let engine = self.live()?;
         let ends = ends.iter().copied().map(Change::Settle);
         let writes: Vec<_> = ends.chain([Change::Claim(request)]).collect();
-        let results = |written: Results<Written>| {
-            let (mut landed, mut jobs) = (Results::new(), Vec::new());
-            for written in written {
-                match written {
-                    Written::Completed(one) => landed.push(one),
-                    Written::Claimed(claimed) => jobs = claimed,
-                    Written::Inserted(_) | Written::Appended(_) => {}
-                }
-            }
-            (landed, jobs)
+        let results = |mut written: Results<Written>| {
+            let jobs = written.pop().map(claimed).unwrap_or_default();
+            (all(written, finished), jobs)
         };
         let alone = pin!(async {
             write_alone(engine, &writes)

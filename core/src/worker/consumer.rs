@@ -222,13 +222,7 @@ impl<'w, E: Engine> Instance<'w, E> {
         let missed = event.offset - after - 1;
         // Another instance may have processed them.
         if missed > 0 && self.part.stream.get_offset(consumer).await? == after {
-            tracing::warn!(
-                stream,
-                consumer,
-                after,
-                missed,
-                "events were trimmed before the consumer read them"
-            );
+            warn_trimmed(stream, consumer, after, missed);
         }
         Ok(Step {
             after,
@@ -236,4 +230,14 @@ impl<'w, E: Engine> Instance<'w, E> {
             rest: Vec::new(),
         })
     }
+}
+
+fn warn_trimmed(stream: &str, consumer: &str, after: i64, missed: i64) {
+    tracing::warn!(
+        stream,
+        consumer,
+        after,
+        missed,
+        "events were trimmed before the consumer read them"
+    );
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 
-use super::consumer::ConsumerPart;
 use super::jobs::{Attempts, QueuePart};
 use super::run::{Part, Shared};
 use super::{Summary, Worker};
@@ -88,9 +87,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         while std::mem::take(&mut has_worked) {
             let mut going = Vec::new();
             for part in parts {
-                let drained = part.drain(shared).await?;
-                has_worked |= drained.has_worked;
-                if !drained.has_stopped {
+                let (had_work, has_stopped) = part.drain(shared).await?;
+                has_worked |= had_work;
+                if !has_stopped {
                     going.push(part);
                 }
             }
@@ -100,41 +99,25 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 }
 
-/// Result of the drain of a part.
-#[derive(Debug, Default)]
-struct Drained {
-    has_worked: bool,
-    /// An event failed, which ends the work of its consumer.
-    has_stopped: bool,
-}
-
-impl From<bool> for Drained {
-    fn from(has_worked: bool) -> Self {
-        Self {
-            has_worked,
-            has_stopped: false,
-        }
-    }
-}
-
 impl<E: Engine> Part<E> {
-    /// Does what is ready.
-    async fn drain(&self, shared: &Arc<Shared<E>>) -> Result<Drained> {
-        match self {
-            Self::Queue(queue) => queue.drain(shared).await.map(Drained::from),
-            Self::Consumer(consumer) => consumer.drain(shared).await,
-            Self::Forward(forward) => forward.drain(shared).await.map(Drained::from),
-            Self::Trim(trim) => trim.trim(shared).await.map(|()| Drained::default()),
-            Self::Schedules => scheduler::fire_due(&shared.store).await.map(Drained::from),
+    /// Does what is ready. Returns whether there was any work, and whether an event failed, which stops its consumer.
+    async fn drain(&self, shared: &Arc<Shared<E>>) -> Result<(bool, bool)> {
+        let has_worked = match self {
+            Self::Queue(queue) => queue.drain(shared).await?,
+            Self::Consumer(consumer) => return consumer.try_page(shared).await,
+            Self::Forward(forward) => forward.drain(shared).await?,
+            Self::Trim(trim) => trim.trim(shared).await.map(|()| false)?,
+            Self::Schedules => scheduler::fire_due(&shared.store).await?,
             Self::Sweep(_) => {
                 let mut swept = 0;
                 for queue in &shared.queues {
                     let counts = queue.sweep_expired().await?;
                     swept += counts.expired + counts.purged;
                 }
-                Ok((swept > 0).into())
+                swept > 0
             }
-        }
+        };
+        Ok((has_worked, false))
     }
 
     /// Returns the time until there is something to do.
@@ -161,15 +144,5 @@ impl<E: Engine> QueuePart<E> {
         attempts.done.close();
         attempts.done.complete_all(shared).await;
         Ok(started > 0)
-    }
-}
-
-impl<E: Engine> ConsumerPart<E> {
-    async fn drain(&self, shared: &Arc<Shared<E>>) -> Result<Drained> {
-        let (has_worked, has_stopped) = self.try_page(shared).await?;
-        Ok(Drained {
-            has_worked,
-            has_stopped,
-        })
     }
 }

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use tracing::Instrument as _;
 
+use super::step::advance;
+use super::warn_trimmed;
 use crate::engine::{Backoff, Engine, Enqueue, LONGEST_WAIT, StreamEvent, Topic};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
@@ -120,13 +122,7 @@ impl<E: Engine> ForwardPart<E> {
             return Ok(Forwarded::All);
         };
         if self.commit(shared, after, events).await? && missed > 0 {
-            tracing::warn!(
-                stream,
-                consumer,
-                after,
-                missed,
-                "events were trimmed before the consumer read them"
-            );
+            warn_trimmed(stream, consumer, after, missed);
         }
         Ok(Forwarded::Batch)
     }
@@ -150,15 +146,9 @@ impl<E: Engine> ForwardPart<E> {
             })
             .collect();
         let _turn = shared.store.turns().transaction().await;
-        let mut tx = shared.store.begin_tx().await?;
-        let advanced = tx.run(async |engine, scope| {
-            engine
-                .advance_offset(scope, stream, consumer, after, last)
-                .await
-        });
-        if !advanced.await? {
-            return tx.rollback().await.map(|()| false);
-        }
+        let Some(mut tx) = advance(shared, (stream, consumer), after, last).await? else {
+            return Ok(false);
+        };
         tx.wakes.add(Topic::queue(queue));
         let inserted = tx.run(async |engine, scope| engine.enqueue_jobs(scope, &jobs).await);
         inserted

@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;
 
 use super::count::Counted;
-use super::step::{Processed, Step};
+use super::step::{Processed, Step, advance};
 use super::{Instance, SkippedEvent};
 use crate::engine::Engine;
 use crate::error::Result;
@@ -175,7 +175,8 @@ impl<E: Engine> Instance<'_, E> {
             error: error.to_owned(),
         };
         let (settings, opts) = (self.part.opts.skip_opts.settings()?, EnqueueOpts::default());
-        let Some(mut tx) = step.begin(self.shared, consumer, step.last()).await? else {
+        let Some(mut tx) = advance(self.shared, self.names(), step.after, step.last()).await?
+        else {
             return Ok(false);
         };
         // The limit is for the payloads of the application: a consumer must be able to skip.

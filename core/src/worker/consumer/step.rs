@@ -38,28 +38,26 @@ impl Step {
     pub(super) fn is_batch(&self) -> bool {
         !self.rest.is_empty()
     }
+}
 
-    /// Begins a transaction that saves the offset `to`. Returns `None` if the saved offset is no
-    /// longer the one that the step follows.
-    pub(super) async fn begin<E: Engine>(
-        &self,
-        shared: &Shared<E>,
-        consumer: &str,
-        to: i64,
-    ) -> Result<Option<Tx<E>>> {
-        let (stream, from) = (&*self.event.stream, self.after);
-        let mut tx = shared.store.begin_tx().await?;
-        let advanced = tx.run(async |engine, scope| {
-            engine
-                .advance_offset(scope, stream, consumer, from, to)
-                .await
-        });
-        if advanced.await? {
-            return Ok(Some(tx));
-        }
-        tx.rollback().await.ok();
-        Ok(None)
+/// Begins a transaction that moves a consumer's offset. Returns `None` if that is no longer `from`.
+pub(super) async fn advance<E: Engine>(
+    shared: &Shared<E>,
+    (stream, consumer): (&str, &str),
+    from: i64,
+    to: i64,
+) -> Result<Option<Tx<E>>> {
+    let mut tx = shared.store.begin_tx().await?;
+    let advanced = tx.run(async |engine, scope| {
+        engine
+            .advance_offset(scope, stream, consumer, from, to)
+            .await
+    });
+    if advanced.await? {
+        return Ok(Some(tx));
     }
+    tx.rollback().await.ok();
+    Ok(None)
 }
 
 /// End of a step that is not a failed attempt.
@@ -101,7 +99,7 @@ where
     let _turn = shared.store.turns().transaction().await;
     // A save never moves back, and the time may end after the first event.
     let (stream, first) = (Arc::clone(&step.event.stream), step.event.offset);
-    let mut tx = match step.begin(&shared, &consumer, first).await {
+    let mut tx = match advance(&shared, (&stream, &consumer), step.after, first).await {
         Ok(Some(tx)) => tx,
         Ok(None) => return Ok(Processed::Moved),
         Err(error) => return Ok(Processed::NotBegun(error)),
@@ -144,9 +142,10 @@ where
     H: for<'t> TxHandler<'t, E, S, Vec<(StreamEvent, T)>>,
 {
     let events = once(&step.event).chain(&step.rest);
+    let stream = Arc::clone(&step.event.stream);
     let payloads: Result<Vec<T>> = events.map(StreamEvent::payload_as).collect();
     let _turn = shared.store.turns().transaction().await;
-    let mut tx = match step.begin(&shared, &consumer, step.last()).await {
+    let mut tx = match advance(&shared, (&stream, &consumer), step.after, step.last()).await {
         Ok(Some(tx)) => tx,
         Ok(None) => return Ok(Processed::Moved),
         Err(error) => return Ok(Processed::NotBegun(error)),
