@@ -4,7 +4,7 @@
 //! mechanism: [`Queues`], [`Streams`], [`Locks`], [`Notify`], [`Schedules`], and [`Batches`] for
 //! writes that share a commit. [`Operate`] is for those who run the service, and [`Transfer`] moves a
 //! database to another engine. Together they are an [`Engine`], the only bound that users name.
-//! Engines hold SQL and connections. Names are validated, payloads encoded and options resolved
+//! Names are validated, payloads encoded and options resolved
 //! before they reach an engine.
 //!
 //! Rules for all methods:

@@ -90,3 +90,43 @@ fn no_import_of_core_runs_upward() {
     }
     assert!(checked > 0 && upward.is_empty(), "{upward:#?}");
 }
+
+const ENGINES: [&str; 2] = ["../../engine-sqlite/src", "../../engine-pg/src"];
+
+#[test]
+fn each_arrow_names_a_file_of_both_engines() {
+    let arrows = Vec::from_iter(
+        block("## The states of a job")
+            .lines()
+            .filter(|line| line.contains("-->")),
+    );
+    assert!(!arrows.is_empty());
+    for arrow in arrows {
+        let file = arrow.split(['(', ')']).nth(1).expect("a file");
+        for engine in ENGINES {
+            assert!(
+                Path::new(engine).join("queue").join(file).is_file(),
+                "{engine}: {arrow}"
+            );
+        }
+    }
+}
+
+#[test]
+fn one_file_of_an_engine_ends_jobs() {
+    let ends = [
+        "DELETE FROM jobs ",
+        "INSERT INTO dead_jobs",
+        "INSERT INTO done_jobs",
+    ];
+    for engine in ENGINES.map(Path::new) {
+        let mut files = sources(engine);
+        files.retain(|file| {
+            let code = code(file)
+                .replace("{schema}.", "")
+                .replace("__alkstore_", "");
+            ends.iter().any(|end| code.contains(end))
+        });
+        assert_eq!(files, [engine.join("queue/end.rs")]);
+    }
+}
