@@ -30,4 +30,5 @@ mod at_2176618 {
 }
 mod contract;
 mod renamed;
+mod schema;
 mod stored;
