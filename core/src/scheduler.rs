@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use tracing::Instrument as _;
 
 use crate::engine::{Engine, JobSettings, NewSchedule};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::options::ScheduleOpts;
 use crate::stop::StopToken;
 use crate::store::Store;
@@ -38,10 +38,10 @@ impl<E: Engine> Store<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName) for the name or the queue;
-    /// [`Error::InvalidSpec`](crate::Error::InvalidSpec); [`Error::InvalidArgument`](crate::Error::InvalidArgument) for an option
+    /// [`Error::InvalidName`], [`Error::ReservedName`] for the name or the queue;
+    /// [`Error::InvalidSpec`]; [`Error::InvalidArgument`] for an option
     /// that is out of range, or that the engine cannot store;
-    /// [`Error::Codec`](crate::Error::Codec); [`Error::Database`](crate::Error::Database).
+    /// [`Error::Codec`]; [`Error::Database`].
     ///
     /// # Cancel safety
     ///
@@ -96,7 +96,7 @@ impl<E: Engine> Store<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Database`](crate::Error::Database).
+    /// [`Error::InvalidName`], [`Error::ReservedName`]; [`Error::Database`].
     ///
     /// # Cancel safety
     ///
@@ -132,9 +132,9 @@ impl<E: Engine> Store<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::LeadershipLost`](crate::Error::LeadershipLost) if another runner has taken over from
-    /// this one; [`Error::Closed`](crate::Error::Closed) if the database is gone;
-    /// [`Error::Database`](crate::Error::Database) if the store is closed, or if every attempt of a
+    /// [`Error::LeadershipLost`] if another runner has taken over from
+    /// this one; [`Error::Closed`] if the database is gone;
+    /// [`Error::Database`] if the store is closed, or if every attempt of a
     /// leader has failed for as long as its lease, with the last failure as the source. A standby
     /// retries transient failures without a limit.
     ///
@@ -174,7 +174,7 @@ impl<E: Engine> Store<E> {
 /// Refuses settings that the engine would drop from a schedule.
 pub(crate) fn check_settings<E: Engine>(engine: &E, settings: JobSettings) -> Result<()> {
     match settings.backoff_max_s {
-        Some(max) if !engine.schedules_keep_backoff_max() => Err(crate::Error::InvalidArgument {
+        Some(max) if !engine.schedules_keep_backoff_max() => Err(Error::InvalidArgument {
             argument: "backoff_max_s",
             value: max.to_string(),
             reason: "the engine lacks `Schedules::schedules_keep_backoff_max`".into(),

@@ -134,12 +134,15 @@ impl<'w, E: Engine> Instance<'w, E> {
         let (shared, (stream, consumer), mut rewinds) = (self.shared, self.names(), None);
         while !shared.stop.is_cancelled() {
             let result = caught(self.follow(&mut rewinds)).await;
-            self.failures += u64::from(result.is_err());
-            let failures = self.failures;
-            let warn = |error: &str| {
-                tracing::warn!(error, stream, consumer, failures, "reading events failed")
-            };
-            if shared.or_pause(result, &mut self.pauses, warn).await? == Some(false) {
+            // These count together with the failures of the handler, which decides about the warning.
+            if let Err(error) = &result
+                && !shared.is_final(error)
+                && self.note_failure()
+            {
+                let (error, failures) = (format!("{error:#}"), self.failures);
+                tracing::warn!(error, stream, consumer, failures, "reading events failed");
+            }
+            if shared.or_pause(result, &mut self.pauses, |_| {}).await? == Some(false) {
                 break;
             }
         }
@@ -229,6 +232,12 @@ impl<'w, E: Engine> Instance<'w, E> {
             event,
             rest: Vec::new(),
         })
+    }
+
+    /// Counts a failure, and returns `true` if it is to be logged: the first, second, fourth, eighth …
+    fn note_failure(&mut self) -> bool {
+        self.failures += 1;
+        self.failures.is_power_of_two()
     }
 }
 

@@ -14,6 +14,11 @@ use crate::error::{Error, Result};
 use crate::user_code;
 
 impl<E: Engine> Shared<E> {
+    /// Returns `true` for an error after which the worker cannot go on.
+    pub(crate) fn is_final(&self, error: &Error) -> bool {
+        matches!(error, Error::Closed) || self.store.is_closed()
+    }
+
     /// Returns the value of a call, or its error if the worker cannot go on. After any other error it returns `None`,
     /// when the pause is over or the worker stops.
     pub(crate) async fn or_pause<T>(
@@ -22,10 +27,7 @@ impl<E: Engine> Shared<E> {
         pauses: &mut Backoff,
         warn: impl FnOnce(&str),
     ) -> Result<Option<T>> {
-        if result
-            .as_ref()
-            .is_err_and(|error| matches!(error, Error::Closed) || self.store.is_closed())
-        {
+        if result.as_ref().is_err_and(|error| self.is_final(error)) {
             return result.map(Some);
         }
         pauses.note(&result, warn);

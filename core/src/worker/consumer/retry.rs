@@ -110,8 +110,7 @@ impl<E: Engine> Instance<'_, E> {
     }
 
     fn warn(&mut self, error: &str, offset: i64, attempt: i64) {
-        self.failures += 1;
-        if self.failures.is_power_of_two() {
+        if self.note_failure() {
             let ((stream, consumer), error) = (self.names(), payload::redacted(error));
             tracing::warn!(
                 error,

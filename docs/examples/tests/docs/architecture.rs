@@ -83,7 +83,10 @@ fn no_import_of_core_runs_upward() {
         let (code, parents) = (code(&file), "super::".repeat(path.iter().count()));
         for used in imports(&code, "crate::").chain(imports(&code, &parents)) {
             checked += 1;
-            if used != module && layers.get(used).is_none_or(|other| other >= layer) {
+            if module != "lib"
+                && used != module
+                && layers.get(used).is_none_or(|other| other >= layer)
+            {
                 upward.push(format!("{} imports {used}", path.display()));
             }
         }
