@@ -36,7 +36,6 @@ impl<E: Engine> Queue<E> {
     ///     println!("the report {} is being written, and will be written again", report.id);
     /// }
     /// # Ok(()) }
-
     /// ```
     pub async fn enqueue_unique<P>(
         &self,
