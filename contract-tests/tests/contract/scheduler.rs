@@ -52,7 +52,7 @@ async fn claim(store: &Store<Reference>) -> Option<alkstore::Job> {
 
 /// Counts the warnings of this thread.
 #[derive(Clone, Default)]
-struct Warnings(Arc<AtomicUsize>);
+pub(crate) struct Warnings(pub(crate) Arc<AtomicUsize>);
 
 impl Subscriber for Warnings {
     fn enabled(&self, _: &Metadata<'_>) -> bool {

@@ -344,6 +344,57 @@ async fn a_stop_ends_the_pause_of_a_consumer() {
     assert!(stopped.elapsed() < Duration::from_secs(1));
 }
 
+/// A store may be closed right after the stop, while a call of the worker is on its way.
+#[tokio::test(start_paused = true)]
+async fn a_call_that_fails_after_the_stop_is_no_error() {
+    for _ in 0..20 {
+        let database = Database::on_tokio_time();
+        let store = process(&database);
+        let worker = store.worker("w", ()).sweep(Duration::from_secs(1));
+        let (stop, run) = start(worker.queue(&queue(&store, "work"), 1, async |_, _| Ok(Done)));
+        sleep(Duration::from_millis(100)).await;
+        database.set_connectivity(Connectivity::Silent);
+        sleep(Duration::from_secs(2)).await;
+        stop.cancel();
+        database.set_connectivity(Connectivity::Failing { transient: true });
+        store.close().await;
+        run.await.unwrap().unwrap();
+    }
+}
+
+/// The sweeps of all queues warn as rarely as those of one.
+#[tokio::test(start_paused = true)]
+async fn warnings_of_sweeps_do_not_grow_with_the_number_of_queues() {
+    let warnings = crate::scheduler::Warnings::default();
+    let _guard = crate::log_to(warnings.clone());
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let mut worker = store.worker("w", ()).sweep(Duration::from_secs(1));
+    for n in 0..10 {
+        worker = worker.queue(&queue(&store, &n.to_string()), 1, async |_, _| Ok(Done));
+    }
+    let (stop, run) = start(worker);
+    sleep(Duration::from_millis(100)).await;
+    database.set_connectivity(Connectivity::Failing { transient: true });
+    sleep(Duration::from_secs(6)).await;
+    assert_eq!(warnings.0.load(Ordering::SeqCst), 2);
+    stop.cancel();
+    run.await.unwrap().unwrap();
+}
+
+/// Trims consider a consumer however early its worker was stopped.
+#[tokio::test(start_paused = true)]
+async fn a_worker_that_is_stopped_at_once_lists_its_consumers() {
+    let store = process(&Database::on_tokio_time());
+    let stream = store.stream("events").unwrap();
+    let worker = store.worker("w", ()).stream(&stream, "c", project);
+    let (stop, run) =
+        start(worker.stream_by_key(&stream, &queue(&store, "work"), 1, async |_, _| Ok(Done)));
+    stop.cancel();
+    run.await.unwrap().unwrap();
+    assert_eq!(stream.consumers("", 9).await.unwrap().len(), 2);
+}
+
 async fn project(
     _tx: &mut alkstore::Tx<Reference>,
     _event: Received<()>,

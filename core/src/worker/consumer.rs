@@ -132,7 +132,7 @@ impl<'w, E: Engine> Instance<'w, E> {
 
     async fn work(&mut self) -> Result<()> {
         let (shared, (stream, consumer), mut rewinds) = (self.shared, self.names(), None);
-        while !shared.stop.is_cancelled() {
+        loop {
             let result = caught(self.follow(&mut rewinds)).await;
             // These count together with the failures of the handler, which decides about the warning.
             if let Err(error) = &result
@@ -142,11 +142,11 @@ impl<'w, E: Engine> Instance<'w, E> {
                 let (error, failures) = (format!("{error:#}"), self.failures);
                 tracing::warn!(error, stream, consumer, failures, "reading events failed");
             }
-            if shared.or_pause(result, &mut self.pauses, |_| {}).await? == Some(false) {
-                break;
+            let goes_on = shared.or_pause(result, &mut self.pauses, |_| {}).await?;
+            if goes_on == Some(false) || shared.stop.is_cancelled() {
+                return Ok(());
             }
         }
-        Ok(())
     }
 
     /// Follows the stream from the saved offset, until that is changed elsewhere. Returns `false` if

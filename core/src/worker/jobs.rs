@@ -203,9 +203,7 @@ impl<E: Engine> QueuePart<E> {
             }
             let claim = self.claim(&slots, slot, &mut wakes, &mut lapsed, attempts, shared);
             let claimed = claim.await.inspect_err(|_| attempts.done.release_hold());
-            if !shared.stop.is_cancelled() {
-                shared.or_pause(claimed, &mut pauses, warn).await?;
-            }
+            shared.or_pause(claimed, &mut pauses, warn).await?;
         }
         Ok(())
     }

@@ -1,7 +1,8 @@
 //! The rule of a worker's loops for calls that fail.
 //!
-//! A panic of the engine is a failure like any other. A loop ends only if the store is closed or its database is
-//! gone. Otherwise it warns, ever more rarely, and tries again after a pause. A success resets the pauses.
+//! A panic of the engine is a failure like any other. A loop fails only if the store is closed or its database is
+//! gone, and never after the stop of its worker. Otherwise it warns, ever more rarely, and tries again after a pause. A
+//! success resets the pauses.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -27,6 +28,9 @@ impl<E: Engine> Shared<E> {
         pauses: &mut Backoff,
         warn: impl FnOnce(&str),
     ) -> Result<Option<T>> {
+        if self.stop.is_cancelled() {
+            return Ok(result.ok());
+        }
         if result.as_ref().is_err_and(|error| self.is_final(error)) {
             return result.map(Some);
         }
@@ -46,19 +50,22 @@ impl<E: Engine> Shared<E> {
         warn: impl Fn(&I, &str),
     ) -> Result<()> {
         // The interval is pause enough.
-        let mut pauses = Vec::from_iter(
-            items
-                .iter()
-                .map(|_| Backoff::new(Duration::ZERO, Duration::ZERO)),
-        );
+        let mut pauses = Backoff::new(Duration::ZERO, Duration::ZERO);
         while !self.stops_within(about(interval)).await {
-            for (item, pauses) in std::iter::zip(items, &mut pauses) {
+            let mut have_worked = true;
+            for item in items {
                 let result = tokio::select! {
                     result = caught(call(item)) => result,
                     () = self.stop.cancelled() => return Ok(()),
                 };
-                self.or_pause(result, pauses, |error| warn(item, error))
-                    .await?;
+                if result.is_err() {
+                    have_worked = false;
+                    self.or_pause(result, &mut pauses, |error| warn(item, error))
+                        .await?;
+                }
+            }
+            if have_worked {
+                pauses.reset();
             }
         }
         Ok(())

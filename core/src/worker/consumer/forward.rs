@@ -56,14 +56,16 @@ impl<E: Engine> ForwardPart<E> {
         let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
         let (stream, queue) = (self.stream.name(), self.queue.name());
         let warn = |error: &str| tracing::warn!(error, stream, queue, "forwarding events failed");
-        while !shared.stop.is_cancelled() {
+        loop {
             let result = tokio::select! {
                 result = caught(self.follow(shared, &mut pauses)) => result,
                 () = shared.grace_is_over() => Ok(()),
             };
             shared.or_pause(result, &mut pauses, warn).await?;
+            if shared.stop.is_cancelled() {
+                return Ok(());
+            }
         }
-        Ok(())
     }
 
     /// Forwards a batch. Returns `false` without events or room.

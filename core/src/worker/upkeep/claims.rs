@@ -210,7 +210,7 @@ impl<E: Engine> Claims<E> {
         if extended.is_ok() || !is_paused {
             locked(&self.failures).note(&extended, |error| {
                 tracing::warn!(%error, claims = claims.len(), "a heartbeat failed and is sent again");
-});
+            });
         }
         let mut held = self.held();
         for (n, (number, _)) in claims.iter().enumerate() {
