@@ -97,7 +97,9 @@ impl Postgres {
             }
             [Record::Job(first) | Record::ExtendedJob(first), ..] => {
                 if !entries!(records, ExtendedJob).is_empty() {
-                    self.import_entries(scope, &statements.require_policies, &[(); 0], &[])
+                    let raise = &statements.require_policies;
+                    self.inner()
+                        .run(reborrow(scope), raise, Arguments::default)
                         .await?;
                 }
                 let jobs: Vec<_> = records.iter().filter_map(job_of).collect();

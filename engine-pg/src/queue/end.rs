@@ -18,7 +18,7 @@ use alkstore::Result;
 use alkstore::engine::{ClaimId, EXPIRED, Results, Settlement, Topic};
 use sqlx::postgres::PgRow;
 
-use super::lease::{SETTLING, add_claims, held};
+use super::lease::{GIVEN, ORDINAL, SETTLING, add_claims, held};
 use super::row::{AT_ONCE, EXPIRED_AT, IN_QUEUE, KEPT, claim_holds};
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_if};
@@ -27,10 +27,10 @@ use crate::sql::{
 };
 use crate::statement::{Arguments, Scope, Statement, arguments};
 
-/// The way in which jobs end. The fields are expressions on a job and its selection.
+/// The way in which jobs end. The fields are expressions on a job.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum End<'s> {
-    /// Done. The selection has the columns `output` and `ordinal`, which `ended` gets too.
+    /// Done, with the outputs `$5` of the [`GIVEN`] claims. `ended` has the `ordinal` of each.
     Done,
     /// Dead, and stored if the condition is true.
     Dead {
@@ -56,7 +56,7 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
         End::Done | End::Cancelled => ("NULL", "false"),
     };
     let output = match how {
-        End::Done => "output, ordinal",
+        End::Done => &format!("$5[{ORDINAL}] AS output, {ORDINAL} AS ordinal"),
         _ => "NULL::bytea AS output",
     };
     // The server evaluates `wakes` for every row, even if nothing reads it. `OR` could skip the function.
@@ -77,8 +77,10 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
         text += &format!(
             ", stored_done AS (
                 INSERT INTO {schema}.done_jobs ({KEPT}, last_error, output, done_at, kept_until)
-                SELECT {KEPT}, last_error, output, {SAME_NOW}, {kept_until} FROM ended JOIN {schema}.policies USING (queue)
-                WHERE wakes AND error IS NULL AND keep_done_s IS NOT NULL
+                SELECT {KEPT}, last_error, output, {SAME_NOW}, {kept_until} FROM (
+                    SELECT *, (SELECT keep_done_s FROM {schema}.policies WHERE policies.queue = ended.queue)
+                    FROM ended WHERE wakes AND error IS NULL OFFSET 0
+                ) AS done WHERE keep_done_s IS NOT NULL
             )"
         );
     }
@@ -163,10 +165,10 @@ fn short_ack(schema: &str, jobs: &str, now: &str) -> String {
 
 /// Acks any claims, with the outputs `$5`.
 fn ack(schema: &str, channel: &str, purge: &str) -> Statement {
-    let which = format!("USING {} AND {}", held(&["output"]), set_lock_timeout(8));
+    let which = format!("WHERE {} AND {}", held(), set_lock_timeout(8));
     let end = end(schema, &which, End::Done);
     let waking = waking(channel, WAKES, 7);
-    let text = format!("WITH {READ_NOW}, {end}{purge} SELECT ordinal, {waking} FROM ended");
+    let text = format!("WITH {GIVEN}, {end}{purge} SELECT ordinal, {waking} FROM ended");
     Statement::waiting(SETTLING, text).upkeep()
 }
 
@@ -221,9 +223,16 @@ impl Postgres {
         } else {
             &ends.ack
         };
+        // The server finds an element by passing those before it.
+        let outputs = acks
+            .iter()
+            .rposition(|ack| ack.output.is_some())
+            .map_or(0, |last| last + 1);
         let arguments = || {
             let claims = add_claims(inner.arguments(), acks, |ack| &ack.claim);
-            claims.add_column(acks, |ack| ack.output).add(quota)
+            claims
+                .add_column(&acks[..outputs], |ack| ack.output)
+                .add(quota)
         };
         let woken = acks
             .iter()
@@ -232,13 +241,7 @@ impl Postgres {
         let rows = self
             .run_waking(scope, statement, &queues, arguments)
             .await?;
-        if rows.len() == acks.len() {
-            return Ok(Results::from_elem(true, acks.len()));
-        }
-        // The server names any position of a claim that is given twice.
-        let landed = std::iter::zip(acks, changed(&rows, acks.len())?).filter(|(_, is)| *is);
-        let mut acked: HashSet<_> = landed.map(|(ack, _)| ack.claim).collect();
-        Ok(acks.iter().map(|ack| acked.remove(&ack.claim)).collect())
+        changed(&rows, acks.len())
     }
 
     pub(super) async fn cancel(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<bool> {

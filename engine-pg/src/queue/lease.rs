@@ -11,12 +11,12 @@ use alkstore::engine::{
     log_deaths,
 };
 
+use const_format::formatcp;
+
 use super::end::{End, WAKES, end, expired, waking};
 use super::row::{CLAIMED, EXPIRED_AT, IN_QUEUE, LAPSED_AT, TO_PENDING, claim_holds};
 use crate::Postgres;
-use crate::sql::{
-    CLOCK, READ_NOW, SAME_NOW, changed, get, parameters, saturating_add, set_lock_timeout,
-};
+use crate::sql::{CLOCK, READ_NOW, SAME_NOW, changed, get, saturating_add, set_lock_timeout};
 use crate::statement::{Arguments, Scope, Statement, arguments};
 
 pub(super) const SETTLING: &str = "ending a claim";
@@ -138,15 +138,27 @@ pub(super) fn add_claims<'t, I>(
         .add_column(items, |item| claim(item).claims)
 }
 
-/// The claims of [`add_claims`] with further values from `$5` on, and a condition on the jobs that they hold.
-///
-/// The ids are also a condition of their own: for the join alone, a plan from when the table was empty reads all of it.
-pub(super) fn held(values: &[&str]) -> String {
-    let columns = [&["job, of_queue, claims"], values].concat().join(", ");
-    let (arrays, holds) = (parameters(2, &columns), claim_holds(SAME_NOW));
+/// The rows of the claims of [`add_claims`].
+const CLAIMS: &str = "unnest($2, $3, $4) WITH ORDINALITY AS given (job, of_queue, claims, ordinal)";
+
+/// The subqueries for [`held`] and [`ORDINAL`]. A map takes the place of a join, for which the planner may compare each
+/// job with each claim.
+pub(super) const GIVEN: &str = formatcp!(
+    "{READ_NOW}, given AS MATERIALIZED (
+        SELECT jsonb_object_agg(concat_ws(' ', job, claims, of_queue), ordinal ORDER BY ordinal DESC) AS ordinals
+        FROM {CLAIMS}
+    )"
+);
+
+/// The first position of a job's claim among the given ones.
+pub(super) const ORDINAL: &str =
+    "((SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue))::bigint";
+
+/// A condition on the jobs that the given claims hold.
+pub(super) fn held() -> String {
     format!(
-        "unnest({arrays}) WITH ORDINALITY AS given ({columns}, ordinal)
-        WHERE id = ANY ($2) AND id = job AND queue = of_queue AND attempts + released = claims AND {holds}"
+        "id = ANY ($2) AND {ORDINAL} IS NOT NULL AND {}",
+        claim_holds(SAME_NOW)
     )
 }
 
@@ -175,14 +187,18 @@ fn extend(schema: &str) -> Statement {
 /// It does not wait for a locked job, which would hold up the heartbeats of the others until their
 /// claims lapse. No one else can claim the job meanwhile, and the next heartbeat extends its claim.
 fn extend_all(schema: &str) -> Statement {
-    let (held, deadline) = (held(&[]), saturating_add(SAME_NOW, "$5"));
+    let (held, holds, deadline) = (
+        held(),
+        claim_holds(SAME_NOW),
+        saturating_add(SAME_NOW, "$5"),
+    );
     let text = format!(
-        "WITH {READ_NOW}, free AS MATERIALIZED (
-            SELECT id FROM {schema}.jobs, {held} FOR NO KEY UPDATE OF jobs SKIP LOCKED
-        ), extended AS (
-            UPDATE {schema}.jobs SET claim_expires_at = {deadline} WHERE id = ANY (ARRAY(SELECT id FROM free))
+        "WITH {GIVEN}, extended AS (
+            UPDATE {schema}.jobs SET claim_expires_at = {deadline}
+            WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE {held} FOR NO KEY UPDATE SKIP LOCKED))
         )
-        SELECT ordinal FROM {schema}.jobs, {held}"
+        SELECT ordinal FROM {CLAIMS}
+        WHERE (SELECT queue = of_queue AND attempts + released = claims AND {holds} FROM {schema}.jobs WHERE id = job)"
     );
     Statement::new(EXTENDING, text)
 }
@@ -205,14 +221,13 @@ fn shorten(schema: &str, channel: &str) -> Statement {
 
 /// Stores progress, and returns the positions of the claims whose rows were locked.
 fn progress(schema: &str) -> Statement {
-    let held = held(&["value"]);
+    let held = held();
     let text = format!(
-        "WITH {READ_NOW}, free AS MATERIALIZED (
-            SELECT job, value FROM {schema}.jobs, {held} FOR NO KEY UPDATE OF jobs SKIP LOCKED
-        ), saved AS (
-            UPDATE {schema}.jobs SET progress = value FROM free WHERE id = job AND id = ANY ($2)
+        "WITH {GIVEN}, saved AS (
+            UPDATE {schema}.jobs SET progress = $5[{ORDINAL}]
+            WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE {held} FOR NO KEY UPDATE SKIP LOCKED)) RETURNING id
         )
-        SELECT ordinal FROM {schema}.jobs, {held} AND id NOT IN (SELECT job FROM free)"
+        SELECT {ORDINAL} AS ordinal FROM {schema}.jobs WHERE {held} AND id NOT IN (SELECT id FROM saved)"
     );
     Statement::new("saving progress", text)
 }
@@ -220,30 +235,30 @@ fn progress(schema: &str) -> Statement {
 /// Ends claims with the delays `$5` and the errors `$6`. A job with a delay is pending again, and its attempt counts if
 /// it has an error. Returns the position of each claim that has ended; of one that is given twice, the first.
 fn settle(schema: &str, channel: &str) -> Statement {
-    let (held, wait) = (held(&["delay", "error"]), set_lock_timeout(8));
-    let which = "USING settled WHERE id = job AND id = ANY (ARRAY(SELECT job FROM settled WHERE delay IS NULL))";
-    let end = end(schema, which, End::DoneOrDead { error: "error" });
+    let (held, wait) = (held(), set_lock_timeout(8));
+    let (delay, error) = (&format!("$5[{ORDINAL}]"), &format!("$6[{ORDINAL}]"));
+    let which = "WHERE id = ANY (ARRAY(SELECT id FROM settled WHERE NOT stays_live))";
+    let end = end(schema, which, End::DoneOrDead { error });
     let run_at = saturating_add(SAME_NOW, "delay");
     let waking = waking(
         channel,
-        &format!("EXISTS (SELECT FROM pending) OR {WAKES}"),
+        &format!("EXISTS (SELECT FROM settled WHERE stays_live) OR {WAKES}"),
         7,
     );
     // Rows are locked in the order of their ids, so that two batches do not deadlock. A release without a delay keeps
     // the job's place. With one, the job must not count as ready at its enqueue, by a clock that was ahead.
     let text = format!(
-        "WITH {READ_NOW}, locked AS MATERIALIZED (
-            SELECT job, delay, error, ordinal FROM {schema}.jobs, {held} AND {wait} ORDER BY id FOR UPDATE OF jobs
-        ), settled AS MATERIALIZED (
-            SELECT DISTINCT ON (job) * FROM locked ORDER BY job, ordinal
-        ), {end}, pending AS MATERIALIZED (
-            SELECT *, error IS NULL AS is_release FROM settled WHERE delay IS NOT NULL
-        ), freed AS (
-            UPDATE {schema}.jobs SET {TO_PENDING}, last_error = coalesce(error, last_error),
-                attempts = attempts - is_release::int, released = released + is_release::int,
-                run_at = CASE WHEN is_release AND delay = 0 THEN run_at ELSE {run_at} END,
-                created_at = CASE WHEN is_release AND delay > 0 THEN least(created_at, {SAME_NOW}) ELSE created_at END
-            FROM pending WHERE id = job AND id = ANY (ARRAY(SELECT job FROM pending))
+        "WITH {GIVEN}, settled AS MATERIALIZED (
+            SELECT id, {ORDINAL} AS ordinal, {delay} IS NOT NULL AS stays_live FROM {schema}.jobs WHERE {held} AND {wait}
+            ORDER BY id FOR UPDATE
+        ), {end}, freed AS (
+            UPDATE {schema}.jobs SET {TO_PENDING}, (last_error, attempts, released, run_at, created_at) = (
+                SELECT coalesce(error, last_error), attempts - (error IS NULL)::int, released + (error IS NULL)::int,
+                    CASE WHEN error IS NULL AND delay = 0 THEN run_at ELSE {run_at} END,
+                    CASE WHEN error IS NULL AND delay > 0 THEN least(created_at, {SAME_NOW}) ELSE created_at END
+                FROM (SELECT {delay} AS delay, {error} AS error OFFSET 0) AS outcome
+            )
+            WHERE id = ANY (ARRAY(SELECT id FROM settled WHERE stays_live))
         )
         SELECT ordinal, {waking} FROM settled"
     );

@@ -387,3 +387,24 @@ async fn work_on_some(store: &Store<Postgres>, random: &mut fastrand::Rng) {
         }
     }
 }
+
+/// With statistics, the planner would join the claims and the jobs by comparing all pairs. That exceeds the timeout.
+#[tokio::test]
+async fn one_call_acks_many_jobs_with_keys() {
+    const KEYS: usize = 20_000;
+    let database = database();
+    let store = open(&database).await;
+    let (other, work) = (queue(&store, "other"), queue(&store, "work"));
+    other
+        .enqueue_batch(&vec![1; 50_000], EnqueueOpts::default())
+        .await
+        .unwrap();
+    database.sql("ANALYZE");
+    let keys = Vec::from_iter((0..KEYS).map(|n| n.to_string()));
+    let jobs = Vec::from_iter(keys.iter().map(|key| (key.as_str(), 1)));
+    work.enqueue_unique_batch(&jobs, EnqueueOpts::default(), Keep)
+        .await
+        .unwrap();
+    let claims = work.claim_batch("w", i64::MAX).await.unwrap();
+    assert_eq!(work.ack_batch(&claims).await.unwrap(), KEYS);
+}
