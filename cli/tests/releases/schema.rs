@@ -155,6 +155,9 @@ async fn the_migrations_create_the_functions_that_a_repair_does() -> Result<()> 
         database.sql(&migration.sql);
     }
     let migrated = schema(&target).await;
+    let public = "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc
+        WHERE pronamespace = 'alkstore'::regnamespace AND has_function_privilege('public', oid, 'EXECUTE')";
+    let granted = database.sql(public);
     // These two do not contain the name of the schema, and are never repaired.
     let functions = database.sql(
         "SELECT string_agg(oid::regprocedure::text, ', ') FROM pg_proc
@@ -162,5 +165,6 @@ async fn the_migrations_create_the_functions_that_a_repair_does() -> Result<()> 
     );
     database.sql(&format!("DROP FUNCTION {functions} CASCADE"));
     assert_same(&target, &opened(&target).await?, &migrated, "functions.sql");
+    assert_eq!(database.sql(public), granted);
     Ok(())
 }

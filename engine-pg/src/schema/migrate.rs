@@ -7,7 +7,7 @@ use alkstore::{Migrate, Result};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 
 use super::functions::FUNCTIONS;
-use super::inspect::{MARK, VERSION_TABLE, check_encoding, check_server};
+use super::inspect::{Found, MARK, VERSION_TABLE, check_encoding, check_server};
 use super::migrations::{MIGRATIONS, NEWEST, early_repairs};
 use super::{Schema, reserve};
 use crate::error::failed;
@@ -46,19 +46,25 @@ impl Schema {
         if found.lacks_key && migrate != Migrate::Check {
             self.add_key(connection).await?;
         }
-        let is_changed = !found.functions.replacements.is_empty();
-        if is_changed {
+        let mut replacements = found.functions.replacements;
+        if !is_current {
+            begin(connection).await?;
+            let migrated = self.migrate_alone(connection, limit).await;
+            replacements = end(connection, migrated).await?;
+        }
+        if !replacements.is_empty() {
             tracing::warn!(
                 schema = self.name,
                 "functions of the schema differ from those of this release"
             );
         }
-        if !is_current || is_changed && migrate == Migrate::Apply {
+        if !replacements.is_empty() && migrate == Migrate::Apply {
             begin(connection).await?;
-            let migrated = self.migrate_alone(connection, limit).await;
-            let ended = end(connection, migrated).await;
+            let replaced = self.replace_functions(connection, limit).await;
             // The schema has worked with its functions, and this role may not own them.
-            ended.or_else(|error| if is_current { Ok(()) } else { Err(error) })?;
+            if let Err(error) = end(connection, replaced).await {
+                tracing::warn!(schema = self.name, error = %format_args!("{error:#}"), "the functions were not replaced");
+            }
         }
         if found.can_reserve || !is_current {
             reserve::at_open(connection, &self.quoted()).await?;
@@ -66,8 +72,8 @@ impl Schema {
         Ok(())
     }
 
-    /// Migrates in the open transaction, while other processes wait.
-    async fn migrate_alone(&self, connection: &mut PgConnection, limit: Duration) -> Result<()> {
+    /// Inspects the schema, and makes other processes wait for the end of the open transaction.
+    async fn lock(&self, connection: &mut PgConnection, limit: Duration) -> Result<Found> {
         let fail = |error| failed(MIGRATING, error);
         // Released with the transaction, which a pooler supports.
         let lock = sqlx::query("SELECT pg_advisory_xact_lock($1)")
@@ -79,7 +85,16 @@ impl Schema {
         let limits = format!("SET LOCAL statement_timeout = {limit}");
         let limited = connection.execute(AssertSqlSafe(limits)).await;
         limited.map_err(fail)?;
-        let found = self.inspect(connection).await?;
+        self.inspect(connection).await
+    }
+
+    /// Migrates, and creates missing functions. Returns the replacements of those that still differ.
+    async fn migrate_alone(
+        &self,
+        connection: &mut PgConnection,
+        limit: Duration,
+    ) -> Result<String> {
+        let found = self.lock(connection, limit).await?;
         let mut sql = String::from_iter(found.is_early.then(early_repairs));
         sql.extend(
             MIGRATIONS
@@ -90,9 +105,21 @@ impl Schema {
         self.apply(connection, &sql).await?;
         let functions = self.inspect(connection).await?.functions;
         match functions.missing.is_empty() {
-            true => self.apply(connection, &functions.replacements).await,
-            false => self.apply(connection, &FUNCTIONS).await,
+            true => Ok(functions.replacements),
+            false => self
+                .apply(connection, &FUNCTIONS)
+                .await
+                .map(|()| String::new()),
         }
+    }
+
+    async fn replace_functions(
+        &self,
+        connection: &mut PgConnection,
+        limit: Duration,
+    ) -> Result<()> {
+        let found = self.lock(connection, limit).await?;
+        self.apply(connection, &found.functions.replacements).await
     }
 
     async fn apply(&self, connection: &mut PgConnection, sql: &str) -> Result<()> {

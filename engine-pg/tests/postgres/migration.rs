@@ -444,3 +444,27 @@ async fn users_of_the_jobs_may_use_the_tables_of_every_migration() {
         AND (NOT has_table_privilege('public', oid, 'INSERT') OR has_table_privilege('public', oid, 'DELETE'))";
     assert_eq!(database.sql(others), "");
 }
+
+#[tokio::test]
+async fn a_function_that_cannot_be_replaced_does_not_stop_a_migration() {
+    let database = database();
+    let role = format!("{}_owner", database.name());
+    database.sql(&format!(
+        "CREATE ROLE {role} LOGIN PASSWORD 'secret'; CREATE SCHEMA alkstore AUTHORIZATION {role}"
+    ));
+    for migration in &PostgresOptions::new().migrations().unwrap()[..4] {
+        database.sql(&format!("SET ROLE {role}; {}", migration.sql));
+    }
+    database.sql(
+        "UPDATE pg_proc SET prosrc = prosrc || ' ', proowner = current_user::regrole WHERE proname = 'end_unique'",
+    );
+    let warnings = crate::support::Warnings::capture();
+    let url = database
+        .server()
+        .url_of_role(&role, "secret", database.name());
+    let store = Store::new(PostgresOptions::new().open(&url).await.unwrap());
+    assert_eq!(warnings.count("must be owner of function"), 1);
+    assert_works(&store).await;
+    store.close().await;
+    database.sql(&format!("DROP OWNED BY {role} CASCADE; DROP ROLE {role}"));
+}
