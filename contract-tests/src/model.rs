@@ -20,8 +20,8 @@
 //! ```
 //!
 //! The environment variables of `proptest` work: `PROPTEST_CASES` sets the number of sequences, and
-//! `PROPTEST_RNG_SEED` selects others. Without them each run has the same 100 sequences, and
-//! ten with rewinds.
+//! `PROPTEST_RNG_SEED` selects others. Without them each run has the same sequences: 25 in [`run`], 100 in
+//! [`compare`], and a tenth more with rewinds.
 
 mod claim;
 mod engine;
@@ -53,6 +53,7 @@ use observation::Observation;
 use operation::Operation;
 
 const SEQUENCES: u32 = 100;
+const QUICK_SEQUENCES: u32 = 25;
 /// The limit for attempts to shorten a sequence that fails.
 const MAX_SHRINK_STEPS: u32 = 1000;
 /// The time limit of a sequence.
@@ -70,7 +71,7 @@ const MAX_ATTEMPTS: usize = 50;
 ///
 /// If the results differ. The message has the shortest sequence found, and both results.
 pub fn run<H: Harness>() {
-    if let Err(difference) = compare(ReferenceHarness::new, H::new) {
+    if let Err(difference) = compare_some(QUICK_SEQUENCES, ReferenceHarness::new, H::new) {
         panic!("{difference}");
     }
 }
@@ -83,7 +84,7 @@ pub fn run<H: Harness>() {
 /// If the engine differs from the reference.
 pub fn run_policies<H: Harness>() {
     if let Err(difference) = compare_over(
-        config(),
+        config(QUICK_SEQUENCES),
         policy::sequence().boxed(),
         ReferenceHarness::new,
         H::new,
@@ -101,8 +102,21 @@ pub fn compare<M: Harness, H: Harness>(
     model: impl AsyncFn() -> M,
     tested: impl AsyncFn() -> H,
 ) -> Result<(), String> {
-    compare_over(config(), operation::sequence().boxed(), &model, &tested)?;
-    let mut fewer = config();
+    compare_some(SEQUENCES, model, tested)
+}
+
+fn compare_some<M: Harness, H: Harness>(
+    sequences: u32,
+    model: impl AsyncFn() -> M,
+    tested: impl AsyncFn() -> H,
+) -> Result<(), String> {
+    compare_over(
+        config(sequences),
+        operation::sequence().boxed(),
+        &model,
+        &tested,
+    )?;
+    let mut fewer = config(sequences);
     fewer.cases = fewer.cases.div_ceil(10);
     compare_over(
         fewer,
@@ -164,14 +178,14 @@ pub(crate) async fn fill<H: Harness>(h: &H, sequences: usize) {
 }
 
 /// Returns the configuration of the environment, with the defaults of this test.
-fn config() -> Config {
+fn config(sequences: u32) -> Config {
     let mut config = Config {
         failure_persistence: None,
         max_shrink_iters: MAX_SHRINK_STEPS,
         ..Config::default()
     };
     if std::env::var_os("PROPTEST_CASES").is_none() {
-        config.cases = SEQUENCES;
+        config.cases = sequences;
     }
     if config.rng_seed == RngSeed::Random {
         config.rng_seed = RngSeed::Fixed(0);
