@@ -163,7 +163,7 @@ fn compare_over<M: Harness, H: Harness>(
 
 /// Runs random sequences of operations on one database, whatever their results are.
 pub(crate) async fn fill<H: Harness>(h: &H, sequences: usize) {
-    let mut runner = TestRunner::new(config());
+    let mut runner = TestRunner::new(config(SEQUENCES));
     for _ in 0..sequences {
         let operations = operation::sequence().new_tree(&mut runner);
         let operations = operations.expect("a sequence").current();
