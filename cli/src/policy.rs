@@ -52,9 +52,11 @@ enum Rule {
 pub(crate) async fn policy(store: &BoxedStore, rules: &Rules, output: &Output) -> Result<u8> {
     let queue = label::queue(store, &rules.queue)?;
     let stored = queue.policy().await?;
-    let policy = rules.apply(stored);
+    let mut policy = rules.apply(stored);
     if policy != stored {
         queue.set_policy(policy).await?;
+        // A consumer by key keeps its order.
+        policy = queue.policy().await?;
     }
     output.print(&policy, || match policy.is_empty() {
         true => "no policy".to_owned(),

@@ -42,6 +42,8 @@ pub enum Extension {
     Rewind,
     /// The numbers of attempts are stored by minute and by worker.
     Activity,
+    /// The order of a consumer by key is stored with the consumer, and no policy removes it.
+    ConsumerOrder,
 }
 
 impl Extension {

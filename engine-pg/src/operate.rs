@@ -61,7 +61,7 @@ impl Statements {
             resume: Statement::new("resuming a queue", resume),
             streams: list(streams(schema)),
             consumers: list(format!(
-                "SELECT stream, consumer, \"offset\",
+                "SELECT stream, consumer, \"offset\", by_key,
                      CASE attempts_after WHEN \"offset\" THEN attempts ELSE 0 END AS attempts
                  FROM {schema}.offsets
                  WHERE (stream, consumer) > ($1, $2) AND (\"offset\" > 0 OR registered)
@@ -264,6 +264,7 @@ impl Operate for Postgres {
             saved.consumer = get(row, "consumer")?;
             saved.offset = get(row, "offset")?;
             saved.attempts = get(row, "attempts")?;
+            saved.by_key = get(row, "by_key")?;
             Ok(saved)
         };
         rows.iter().map(read).collect()

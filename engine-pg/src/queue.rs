@@ -21,7 +21,7 @@ use crate::Postgres;
 use crate::sql::get;
 use crate::statement::{Scope, Statement, arguments};
 use claim::candidates;
-pub(crate) use end::CommitAck;
+pub(crate) use end::{CommitAck, waking};
 pub(crate) use insert::IDS_PER_DRAW;
 pub(crate) use policy::KnownQueues;
 use watermark::Scans;

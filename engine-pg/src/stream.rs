@@ -46,7 +46,7 @@ impl Statements {
             find: Statement::reading(finding, saved),
             find_in_tx: Statement::new(finding, find_held),
             trim: trim(schema),
-            consumer: consumer::Statements::new(schema),
+            consumer: consumer::Statements::new(schema, channel),
         }
     }
 }
@@ -255,6 +255,15 @@ impl Streams for Postgres {
         let arguments = || Arguments::default().add(stream).add(consumer);
         let registered = inner.run(Scope::AutoCommit, &statements.register, arguments);
         registered.await.map(drop)
+    }
+
+    async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<bool> {
+        let (inner, statements) = (self.inner(), &self.inner().statements.stream.consumer);
+        let arguments = || inner.arguments().add(stream).add(consumer);
+        let register = &statements.register_by_key;
+        self.run_waking(Scope::AutoCommit, register, &[consumer], arguments)
+            .await?;
+        Ok(true)
     }
 
     async fn find_attempts(

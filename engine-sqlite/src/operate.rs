@@ -31,7 +31,7 @@ const STREAMS: &str = "SELECT name, (SELECT min(e.place) & 1099511627775 FROM __
              WHERE e.place > (s.id << 40) AND e.place < ((s.id + 1) << 40)) & 1099511627775, 0))
      FROM __alkstore_streams s WHERE name > ?1 ORDER BY name LIMIT ?2";
 const CONSUMERS: &str = "SELECT stream, consumer, \"offset\",
-         CASE attempts_after WHEN \"offset\" THEN attempts ELSE 0 END FROM __alkstore_offsets
+         CASE attempts_after WHEN \"offset\" THEN attempts ELSE 0 END, by_key FROM __alkstore_offsets
      WHERE (stream, consumer) > (?1, ?2) ORDER BY stream, consumer LIMIT ?3";
 const DELETE_CONSUMER: &str = "DELETE FROM __alkstore_offsets WHERE stream = ?1 AND consumer = ?2";
 const LOCKS: &str = "SELECT name, owner, token, expires_at FROM __alkstore_locks
@@ -180,6 +180,7 @@ impl Operate for Sqlite {
             saved.consumer = row.get(1)?;
             saved.offset = row.get(2)?;
             saved.attempts = row.get(3)?;
+            saved.by_key = row.get(4)?;
             Ok(saved)
         };
         let list = async |x: &mut Executor<'_>, _| {

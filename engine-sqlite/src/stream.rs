@@ -9,6 +9,7 @@ use alkstore::{Headers, Result, StreamEvent};
 use crate::Sqlite;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, Value, values};
+use crate::queue::policy::{Gate, set_policy};
 use crate::scope::{Scope, Statements};
 use crate::step::let_others_write;
 
@@ -69,6 +70,8 @@ const REWIND: &str = "UPDATE __alkstore_offsets SET \"offset\" = ?3, attempts = 
      WHERE stream = ?1 AND consumer = ?2 AND \"offset\" > ?3";
 const REGISTER: &str =
     "INSERT OR IGNORE INTO __alkstore_offsets (stream, consumer, \"offset\") VALUES (?1, ?2, 0)";
+const REGISTER_BY_KEY: &str = "INSERT INTO __alkstore_offsets (stream, consumer, \"offset\", by_key)
+     VALUES (?1, ?2, 0, 1) ON CONFLICT (stream, consumer) DO UPDATE SET by_key = 1 WHERE NOT by_key";
 const ATTEMPTS: &str = "SELECT attempts FROM __alkstore_offsets
      WHERE stream = ?1 AND consumer = ?2 AND attempts_after = \"offset\"";
 const SAVE_ATTEMPTS: &str =
@@ -198,6 +201,29 @@ impl Streams for Sqlite {
             async |x: &mut Executor<'_>, _| x.update(REGISTER, &values![stream, consumer]).await;
         let registered = self.database().write("registering a consumer", register);
         registered.await.map(drop)
+    }
+
+    async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<bool> {
+        let register = async |x: &mut Executor<'_>, _| {
+            x.execute(REGISTER_BY_KEY, &values![stream, consumer])
+                .await?;
+            let stored = Gate::read(x, consumer).await?.policy;
+            let ordered = stored.group_limit(1).hold_on_dead();
+            if ordered != stored {
+                set_policy(x, consumer, ordered).await?;
+            }
+            Ok(ordered != stored)
+        };
+        let registered = self.database().write_and_wake(
+            "registering a consumer",
+            register,
+            |has_changed, wake| {
+                if *has_changed {
+                    wake(Topic::queue(consumer));
+                }
+            },
+        );
+        registered.await.map(|_| true)
     }
 
     async fn find_attempts(

@@ -26,25 +26,26 @@ const DELETE_BEFORE: &str = "DELETE FROM __alkstore_events
      WHERE place > (SELECT id << 40 FROM __alkstore_streams WHERE name = ?1)
          AND place < (SELECT id << 40 FROM __alkstore_streams WHERE name = ?1) + ?2";
 const CONSUMER: &str = "INSERT OR REPLACE INTO __alkstore_offsets (stream, consumer, \"offset\",
-         attempts_after, attempts)
-     VALUES (?1, ?2, ?3, ?3, ?4)";
+         attempts_after, attempts, by_key)
+     VALUES (?1, ?2, ?3, ?3, ?4, ?5)";
 const LOCK: &str = "INSERT OR REPLACE INTO __alkstore_locks (name, owner, token, expires_at)
      VALUES (?1, ?2, ?3, ?4)";
 const PAUSED: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)";
 /// Greatest offset plus one.
 const END: i64 = 1 << 40;
 
-/// The deletes of [`Transfer::clear`]. That of jobs notes the keys that have ended, so these come later.
+/// The deletes of [`Transfer::clear`]. That of jobs notes the keys that have ended, so these come later. Consumers
+/// keep policies, so they come earlier.
 const CLEAR: [&str; 11] = [
     "DELETE FROM __alkstore_jobs",
     "DELETE FROM __alkstore_dead_jobs",
     "DELETE FROM __alkstore_done_jobs",
     "DELETE FROM __alkstore_group_checks",
+    "DELETE FROM __alkstore_offsets",
     "DELETE FROM __alkstore_policies",
     "DELETE FROM __alkstore_unique_keys",
     "DELETE FROM __alkstore_next_runs",
     "DELETE FROM __alkstore_ended_keys",
-    "DELETE FROM __alkstore_offsets",
     "DELETE FROM __alkstore_locks",
     "DELETE FROM __alkstore_schedules",
 ];
@@ -131,7 +132,8 @@ async fn import(x: &mut Executor<'_>, record: &Record) -> SqlResult<()> {
                 &*saved.stream,
                 &*saved.consumer,
                 saved.offset,
-                saved.attempts
+                saved.attempts,
+                i64::from(saved.by_key)
             ];
             x.execute(CONSUMER, &saved).await?;
         }

@@ -71,6 +71,8 @@ pub(super) struct State {
     pub(super) offsets: BTreeMap<(String, String), i64>,
     /// Attempts at the next event, by stream and consumer.
     pub(super) attempts: BTreeMap<(String, String), i64>,
+    /// Stream and name of each consumer by key.
+    pub(super) by_key: BTreeSet<(String, String)>,
     pub(super) locks: BTreeMap<String, lock::Record>,
     /// The greatest token so far.
     pub(super) last_token: i64,

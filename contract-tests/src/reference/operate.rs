@@ -180,6 +180,7 @@ impl Operate for Reference {
                 info.stream.clone_from(stream);
                 info.consumer.clone_from(consumer);
                 info.offset = *offset;
+                info.by_key = work.state.by_key.contains(key);
                 info.attempts = work.state.attempts.get(key).copied().unwrap_or(0);
                 info
             });
@@ -192,6 +193,7 @@ impl Operate for Reference {
         let key = (stream.to_owned(), consumer.to_owned());
         self.write(Scope::AutoCommit, |work| {
             work.state.attempts.remove(&key);
+            work.state.by_key.remove(&key);
             work.state.offsets.remove(&key).is_some()
         })
         .await

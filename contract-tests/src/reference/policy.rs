@@ -22,7 +22,10 @@ impl Work<'_> {
             .unwrap_or_default()
     }
 
-    pub(super) fn set_policy(&mut self, queue: &str, policy: Policy) {
+    pub(super) fn set_policy(&mut self, queue: &str, mut policy: Policy) {
+        if self.state.by_key.iter().any(|(_, name)| name == queue) {
+            policy = policy.group_limit(1).hold_on_dead();
+        }
         let (old, next) = self.state.policies.remove(queue).unwrap_or_default();
         if !policy.is_empty() {
             self.state.policies.insert(queue.into(), (policy, next));

@@ -110,6 +110,18 @@ impl Streams for Reference {
         .await
     }
 
+    async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<bool> {
+        self.write(Scope::AutoCommit, |work| {
+            let key = consumer_key(stream, consumer, work.rules.fault);
+            work.state.offsets.entry(key.clone()).or_default();
+            if work.state.by_key.insert(key) {
+                work.set_policy(consumer, work.policy(consumer));
+            }
+            true
+        })
+        .await
+    }
+
     async fn find_attempts(
         &self,
         scope: Scope<'_, ReferenceConn>,

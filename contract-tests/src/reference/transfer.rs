@@ -95,6 +95,10 @@ impl Work<'_> {
             Record::Consumer(saved) => {
                 let key = (saved.stream.clone(), saved.consumer.clone());
                 state.attempts.insert(key.clone(), saved.attempts);
+                match saved.by_key {
+                    true => state.by_key.insert(key.clone()),
+                    false => state.by_key.remove(&key),
+                };
                 state.offsets.insert(key, saved.offset);
             }
             Record::Lock(lock) => {

@@ -95,6 +95,40 @@ pub(super) async fn an_event_can_be_skipped<H: Harness>(h: &H) {
     assert_eq!(skipped.error, "not yet");
 }
 
+/// The job has the payload, the key and the headers, whatever the store's limit for new payloads.
+pub(super) async fn a_skipped_event_outlasts_a_trim<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let (stream, headers) = (store.stream("stream").unwrap(), [("tenant", "acme")]);
+    let (headers, mut tx) = (
+        headers.into_iter().collect(),
+        store.begin_tx().await.unwrap(),
+    );
+    let published = tx.publish_with_headers_tx("stream", Some("ada"), &headers, "no number");
+    published.await.unwrap();
+    tx.commit().await.unwrap();
+    let opts = ConsumerOpts::default().max_attempts(1).skip_to("skipped");
+    let worker = store
+        .clone()
+        .with_payload_limit(20)
+        .worker("w", Seen::default());
+    let worker = worker.stream_with(&stream, "billing", opts, note);
+    assert_eq!(worker.drain().await.unwrap().dead, 1);
+    assert_eq!(stream.trim_to(1).await.unwrap(), 1);
+    let queue = store.queue("skipped", QueueOpts::default()).unwrap();
+    let job = queue.claim_one("w").await.unwrap().unwrap();
+    let event = job.payload_as::<SkippedEvent>().unwrap().event.unwrap();
+    assert_eq!(event.payload_as::<String>().unwrap(), "no number");
+    assert_eq!(
+        (event.key.as_deref(), event.headers),
+        (Some("ada"), headers)
+    );
+    let earlier = r#"{"stream":"s","consumer":"c","offset":1,"error":"bad"}"#;
+    assert_eq!(
+        serde_json::from_str::<SkippedEvent>(earlier).unwrap().event,
+        None
+    );
+}
+
 pub(super) type Seen = Arc<std::sync::Mutex<Vec<i64>>>;
 
 pub(super) async fn note<E: Engine>(

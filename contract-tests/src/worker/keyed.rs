@@ -1,9 +1,10 @@
+use std::mem::take;
 use std::sync::Mutex;
 
 use alkstore::engine::{NewEvent, Queues as _, Scope, Streams as _};
 use alkstore::worker::{Attempt, Failure};
 use alkstore::{Headers, Policy, Stream, Tx};
-use tokio::sync::Barrier;
+use tokio::sync::{Barrier, Semaphore};
 
 use super::consumer::{Seen, note};
 use super::*;
@@ -171,6 +172,183 @@ pub(super) async fn keyed_consumers_hold_up_only_the_bad_key<H: Harness>(h: &H) 
         numbers(&read_all(&store, "effects").await),
         [1, 9, 10, 2, 3, 4, 5, 6, 7, 8]
     );
+}
+
+/// Returns a worker that notes each number after `wait`, but retries 0 in an hour.
+fn noting<E: Engine>(
+    store: &Store<E>,
+    slots: usize,
+    seen: &Seen,
+    wait: &Arc<Semaphore>,
+) -> Worker<E, (Seen, Arc<Semaphore>)> {
+    let worker = store.worker("w", (Arc::clone(seen), Arc::clone(wait)));
+    let stream = store.stream("stream").unwrap();
+    worker
+        .max_backlog(4)
+        .stream_by_key(&stream, &jobs(store), slots, async |attempt, n| {
+            if n == 0 {
+                return Ok(Outcome::Snooze(Duration::from_secs(3600)));
+            }
+            if n < 0 {
+                attempt.state.1.acquire().await.unwrap().forget();
+            }
+            attempt.state.0.lock().unwrap().push(n);
+            Ok(Outcome::Done)
+        })
+}
+
+async fn publish<E: Engine>(store: &Store<E>, key: &str, numbers: &[i64]) {
+    let events = Vec::from_iter(numbers.iter().map(|n| (Some(key), n)));
+    store
+        .stream("stream")
+        .unwrap()
+        .publish_batch(&events)
+        .await
+        .unwrap();
+}
+
+/// Keys whose first event is postponed or still running hold up no other, in a drain and in a run.
+pub(super) async fn keyed_consumers_pass_keys_that_wait<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) {
+        return;
+    }
+    let (store, seen, wait) = (h.open().await, Seen::default(), Arc::new(Semaphore::new(0)));
+    for (key, n) in [("a", 0), ("b", 1), ("c", 0), ("d", 0), ("e", 0), ("f", 0)] {
+        publish(&store, key, &[n; 5]).await;
+    }
+    publish(&store, "b", &[2]).await;
+    noting(&store, 2, &seen, &wait).drain().await.unwrap();
+    assert_eq!(take(&mut *seen.lock().unwrap()), [1, 1, 1, 1, 1, 2]);
+    publish(&store, "slow", &[-1; 20]).await;
+    publish(&store, "b", &[3]).await;
+    let running = Running::start(noting(&store, 2, &seen, &wait));
+    eventually(h, async || (*seen.lock().unwrap() == [3]).then_some(())).await;
+    wait.add_permits(20);
+    running.stop(h).await;
+}
+
+/// Keys that work off more than the backlog, as after a requeue, hold up no other even if they fill all slots.
+pub(super) async fn keyed_consumers_pass_keys_that_catch_up<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) {
+        return;
+    }
+    let (store, seen, wait) = (h.open().await, Seen::default(), Arc::new(Semaphore::new(0)));
+    let (queue, stream) = (jobs(&store), store.stream("stream").unwrap());
+    for key in ["a", "b", "c"] {
+        let opts = EnqueueOpts::default().group(key);
+        store
+            .queue("work", QueueOpts::default())
+            .unwrap()
+            .enqueue_batch(&[-1; 100], opts)
+            .await
+            .unwrap();
+    }
+    queue
+        .set_policy(Policy::default().group_limit(1))
+        .await
+        .unwrap();
+    publish(&store, "d", &[1]).await;
+    let running = Running::start(noting(&store, 1, &seen, &wait));
+    for ended in 1.. {
+        assert!(ended < 290, "the stream stands still");
+        wait.add_permits(1);
+        eventually(h, async || {
+            (seen.lock().unwrap().len() >= ended).then_some(())
+        })
+        .await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        if stream.get_offset("work").await.unwrap() == 1 {
+            break;
+        }
+    }
+    wait.add_permits(300);
+    running.stop(h).await;
+}
+
+/// Events stay in the stream while jobs wait for a slot.
+pub(super) async fn keyed_consumers_pause_while_their_slots_are_busy<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) {
+        return;
+    }
+    let (store, seen, wait) = (h.open().await, Seen::default(), Arc::new(Semaphore::new(0)));
+    for key in 0..9 {
+        publish(&store, &key.to_string(), &[-1]).await;
+    }
+    let (stream, running) = (
+        store.stream("stream").unwrap(),
+        Running::start(noting(&store, 1, &seen, &wait)),
+    );
+    forwarded(h, &stream, 4).await;
+    never(h, forwarded(h, &stream, 9)).await;
+    wait.add_permits(9);
+    forwarded(h, &stream, 9).await;
+    running.stop(h).await;
+}
+
+/// No policy removes the order, in a copy either, until the consumer is deleted.
+pub(super) async fn keyed_order_outlasts_every_policy<H: Harness>(h: &H) {
+    if Extension::ConsumerOrder.skips(h) {
+        return;
+    }
+    let target = H::new().await;
+    let (store, copied) = (h.open().await, target.open().await);
+    let (seen, wait, none) = (
+        Seen::default(),
+        Arc::new(Semaphore::new(0)),
+        Policy::default(),
+    );
+    publish(&store, "a", &[0, 1]).await;
+    noting(&store, 2, &seen, &wait).drain().await.unwrap();
+    crate::transfer::copy(&store, &copied).await;
+    for store in [store, copied] {
+        let (queue, stream) = (jobs(&store), store.stream("stream").unwrap());
+        for policy in [
+            none.keep_done(Duration::from_secs(9)),
+            none.group_limit(5),
+            none,
+        ] {
+            queue.set_policy(policy).await.unwrap();
+            assert!(queue.claim_one("w").await.unwrap().is_none(), "{policy:?}");
+            assert_eq!(
+                queue.policy().await.unwrap(),
+                policy.group_limit(1).hold_on_dead()
+            );
+        }
+        // Another kind of consumer orders no queue.
+        store
+            .stream("other")
+            .unwrap()
+            .save_offset("work", 1)
+            .await
+            .unwrap();
+        assert!(stream.delete_consumer("work").await.unwrap());
+        queue.set_policy(none).await.unwrap();
+        assert_eq!(queue.policy().await.unwrap(), none);
+    }
+}
+
+/// A worker that finds jobs without their order claims none of them before it has stored the order.
+pub(super) async fn keyed_order_is_stored_before_the_first_claim<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) {
+        return;
+    }
+    let (store, seen, wait) = (h.open().await, Seen::default(), Arc::new(Semaphore::new(0)));
+    let queue = store.queue("work", QueueOpts::default()).unwrap();
+    for (key, numbers) in [("a", &[0, 1][..]), ("b", &[2])] {
+        queue
+            .enqueue_batch(numbers, EnqueueOpts::default().group(key))
+            .await
+            .unwrap();
+    }
+    // While this transaction holds the consumer, the worker cannot register it.
+    let mut tx = store.begin_tx().await.unwrap();
+    tx.get_offset_tx("stream", "work").await.unwrap();
+    let running = Running::start(noting(&store, 4, &seen, &wait));
+    tokio::time::sleep(h.quiet_period()).await;
+    tx.rollback().await.unwrap();
+    eventually(h, async || seen.lock().unwrap().contains(&2).then_some(())).await;
+    running.stop(h).await;
+    assert_eq!(*seen.lock().unwrap(), [2]);
 }
 
 /// All instances together forward no more than the backlog, and continue when it has room.

@@ -109,6 +109,9 @@ pub struct ConsumerInfo {
     /// [`ConsumerOpts::max_attempts`](crate::worker::ConsumerOpts::max_attempts()).
     #[serde(default, skip_serializing_if = "is_zero")]
     pub attempts: i64,
+    /// The consumer is one [by key](crate::worker::Worker::stream_by_key), and keeps the queue of its name in order.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub by_key: bool,
 }
 
 fn is_zero(number: &i64) -> bool {

@@ -239,6 +239,19 @@ pub trait Streams: Backend {
         async { Ok(()) }
     }
 
+    /// Registers a consumer as one by key, and returns `true`. From this commit until the consumer is deleted, the
+    /// policy of the queue with its name has a group limit of 1 and `hold_on_dead`, whichever policy is set.
+    ///
+    /// The default does nothing and returns `false`. A worker then adds both rules to the policy at its start.
+    fn register_consumer_by_key(
+        &self,
+        stream: &str,
+        consumer: &str,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = (stream, consumer);
+        async { Ok(false) }
+    }
+
     /// Returns the number of [`Streams::save_attempts`], or 0 if the consumer's offset has changed
     /// since. The default returns `None`: the engine stores none, and a worker counts in memory.
     fn find_attempts(

@@ -111,7 +111,7 @@ impl<E: Engine> Stream<E> {
 
     /// Deletes the saved offset of a consumer that no longer exists. Returns `false` if it has none. A
     /// consumer of this name starts at the first event again; a running worker does so when it gets
-    /// its next event.
+    /// its next event. After the deletion of a consumer by key, `set_policy` can remove the order of its queue.
     ///
     /// # Errors
     ///

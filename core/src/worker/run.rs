@@ -125,7 +125,24 @@ impl<E: Engine> Part<E> {
         Some((stream.name().to_owned(), consumer.to_owned()))
     }
 
-    async fn run(self, shared: Arc<Shared<E>>) -> Result<()> {
+    /// Returns the part among `parts` that must store its order before this one claims.
+    fn ordered_by(&self, parts: &[Self]) -> Option<ForwardPart<E>> {
+        parts.iter().find_map(|part| match (self, part) {
+            (Self::Queue(jobs), Self::Forward(forward))
+                if jobs.queue.name() == forward.consumer() =>
+            {
+                Some(forward.clone())
+            }
+            _ => None,
+        })
+    }
+
+    async fn run(self, shared: Arc<Shared<E>>, ordered_by: Option<ForwardPart<E>>) -> Result<()> {
+        if let Some(forward) = ordered_by
+            && !forward.is_prepared(&shared).await?
+        {
+            return Ok(());
+        }
         match self {
             Self::Queue(queue) => queue.run(&shared).await,
             Self::Consumer(consumer) => consumer.run(&shared).await,
@@ -153,8 +170,9 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     let recorder = Recorder::start(&shared);
     let heartbeats = shared.claims.send_heartbeats();
     let mut tasks = JoinSet::new();
-    for part in parts {
-        tasks.spawn(part.run(Arc::clone(&shared)));
+    let orders = Vec::from_iter(parts.iter().map(|part| part.ordered_by(&parts)));
+    for (part, ordered_by) in std::iter::zip(parts, orders) {
+        tasks.spawn(part.run(Arc::clone(&shared), ordered_by));
     }
     let work = async {
         let mut result = Ok(());

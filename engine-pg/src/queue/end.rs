@@ -111,7 +111,7 @@ pub(super) fn expire(schema: &str, ids: &str, is_stored: &str) -> String {
 }
 
 /// The column `wakes` for [`Postgres::run_waking`], and the `NOTIFY` of the argument with this number.
-pub(super) fn waking(channel: &str, condition: &str, wakes: usize) -> String {
+pub(crate) fn waking(channel: &str, condition: &str, wakes: usize) -> String {
     let notify = notify_if(channel, condition, &format!("${wakes}::text[]"));
     format!("{condition} AS wakes, {notify}")
 }
@@ -254,7 +254,7 @@ impl Postgres {
     }
 
     /// Runs a statement with the columns of [`waking`], and adds its last argument: the wakes of these queues.
-    pub(super) async fn run_waking(
+    pub(crate) async fn run_waking(
         &self,
         scope: Scope<'_>,
         statement: &Statement,

@@ -351,13 +351,17 @@ GRANT EXECUTE ON FUNCTION {schema}.require_policies(), {schema}.join_group(bigin
 -- The functions of policies. The claims of a gated queue take turns under an advisory lock, and in READ
 -- COMMITTED each statement after it sees all earlier claims.
 
--- Stores a policy, or deletes it if it has no rule.
+-- Stores a policy, or deletes it if it has no rule. A consumer by key adds its order.
 CREATE OR REPLACE FUNCTION {schema}.set_queue_policy(now bigint, given {schema}.policies)
 RETURNS boolean LANGUAGE plpgsql AS {quote}
 DECLARE
     stored {schema}.policies;
 BEGIN
     PERFORM pg_advisory_xact_lock(hashtextextended({name} || ' queue ' || given.queue, 0));
+    IF EXISTS (SELECT FROM {schema}.offsets WHERE consumer = given.queue AND by_key) THEN
+        given.group_limit := 1;
+        given.hold_on_dead := true;
+    END IF;
     DELETE FROM {schema}.policies WHERE queue = given.queue RETURNING * INTO stored;
     given.next_claim_us := coalesce(stored.next_claim_us, 0);
     INSERT INTO {schema}.policies SELECT given.*
@@ -372,6 +376,29 @@ BEGIN
     RETURN true;
 END
 {quote};
+
+-- Registers a consumer by key, and orders the queue of its name. Returns whether that has changed the policy.
+CREATE OR REPLACE FUNCTION {schema}.register_by_key(now bigint, of_stream text, name text)
+RETURNS boolean LANGUAGE plpgsql AS {quote}
+DECLARE
+    policy {schema}.policies;
+BEGIN
+    -- It does not wait for the transaction of a consumer that is registered.
+    INSERT INTO {schema}.offsets (stream, consumer, "offset", registered, by_key)
+    SELECT of_stream, name, 0, true, true
+    WHERE NOT EXISTS (SELECT FROM {schema}.offsets WHERE stream = of_stream AND consumer = name AND by_key)
+    ON CONFLICT (stream, consumer) DO UPDATE SET registered = true, by_key = true;
+    PERFORM pg_advisory_xact_lock(hashtextextended({name} || ' queue ' || name COLLATE "C", 0));
+    SELECT * INTO policy FROM {schema}.policies WHERE queue = name;
+    IF policy.group_limit = 1 AND policy.hold_on_dead THEN
+        RETURN false;
+    END IF;
+    policy.queue := name;
+    RETURN {schema}.set_queue_policy(now, policy);
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.register_by_key(bigint, text, text) TO PUBLIC;
 
 -- Follows the deletion of a live job that has a group or a policy. Returns whether its queue must be woken.
 CREATE OR REPLACE FUNCTION {schema}.end_gated(now bigint, job {schema}.jobs, is_done boolean)

@@ -24,6 +24,7 @@ pub(super) const MIGRATIONS: &[&str] = &[
     include_str!("migrations/11_cron.sql"),
     include_str!("migrations/12_sql_producers.sql"),
     include_str!("migrations/13_activity.sql"),
+    include_str!("migrations/14_consumer_order.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive.

@@ -1,6 +1,7 @@
 //! Statements for the consumers of workers. `$1` is the stream and `$2` the consumer.
 
-use crate::sql::set_lock_timeout;
+use crate::queue::waking;
+use crate::sql::{NOW, set_lock_timeout};
 use crate::statement::Statement;
 
 const SAVING: &str = "saving an offset";
@@ -11,12 +12,13 @@ pub(super) struct Statements {
     pub(super) advance_first: Statement,
     pub(super) rewind: Statement,
     pub(super) register: Statement,
+    pub(super) register_by_key: Statement,
     pub(super) find_attempts: Statement,
     pub(super) save_attempts: Statement,
 }
 
 impl Statements {
-    pub(super) fn new(schema: &str) -> Self {
+    pub(super) fn new(schema: &str, channel: &str) -> Self {
         let attempts = format!(
             "SELECT attempts FROM {schema}.offsets
              WHERE stream = $1 AND consumer = $2 AND attempts_after = \"offset\""
@@ -26,6 +28,7 @@ impl Statements {
             advance_first: advance_first(schema),
             rewind: rewind(schema),
             register: register(schema),
+            register_by_key: register_by_key(schema, channel),
             find_attempts: Statement::reading("reading attempts", attempts),
             save_attempts: save_attempts(schema),
         }
@@ -75,6 +78,16 @@ fn register(schema: &str) -> Statement {
              SELECT FROM {schema}.offsets WHERE stream = $1 AND consumer = $2 AND registered
          )
          ON CONFLICT (stream, consumer) DO UPDATE SET registered = true"
+    );
+    Statement::waiting("registering a consumer", text)
+}
+
+/// Registers the consumer `$3` of the stream `$2` as one by key, and wakes its queue after a change.
+fn register_by_key(schema: &str, channel: &str) -> Statement {
+    let (waking, wait) = (waking(channel, "has_changed", 4), set_lock_timeout(5));
+    let text = format!(
+        "WITH registered AS MATERIALIZED (SELECT {schema}.register_by_key({NOW}, $2, $3) AS has_changed WHERE {wait})
+         SELECT {waking} FROM registered"
     );
     Statement::waiting("registering a consumer", text)
 }

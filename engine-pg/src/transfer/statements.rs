@@ -156,9 +156,9 @@ impl Statements {
         let offsets = Table {
             name: "offsets",
             key: "stream, consumer",
-            columns: "stream, consumer, \"offset\", registered, attempts, attempts_after",
-            values: "stream, consumer, \"offset\", true, coalesce(attempts, 0), \"offset\"",
-            fields: "stream text, consumer text, \"offset\" bigint, attempts bigint",
+            columns: "stream, consumer, \"offset\", registered, attempts, attempts_after, by_key",
+            values: "stream, consumer, \"offset\", true, coalesce(attempts, 0), \"offset\", by_key IS TRUE",
+            fields: "stream text, consumer text, \"offset\" bigint, attempts bigint, by_key boolean",
             payloads: false,
         };
         let lock = "name text, owner text, token bigint, expires_at bigint";

@@ -145,6 +145,8 @@ pub(crate) async fn set_policy(x: &mut Executor<'_>, queue: &str, policy: Policy
         ];
         x.execute(WRITE, &row).await?;
     }
+    // Triggers add the order of a consumer by key.
+    let policy = Gate::read(x, queue).await?.policy;
     if (policy.group_limit, policy.hold_on_dead)
         != (old.policy.group_limit, old.policy.hold_on_dead)
     {

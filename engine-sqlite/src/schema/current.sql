@@ -390,7 +390,7 @@ END;
 CREATE TABLE __alkstore_offsets (
     stream TEXT NOT NULL,
     consumer TEXT NOT NULL,
-    "offset" INTEGER NOT NULL, attempts INTEGER, attempts_after INTEGER,
+    "offset" INTEGER NOT NULL, attempts INTEGER, attempts_after INTEGER, by_key INTEGER NOT NULL DEFAULT 0,
     PRIMARY KEY (stream, consumer)
 ) WITHOUT ROWID;
 
@@ -411,7 +411,19 @@ CREATE TABLE __alkstore_policies (
     next_claim_us INTEGER NOT NULL DEFAULT 0
 ) WITHOUT ROWID;
 
+CREATE TRIGGER __alkstore_order_outlasts_policy AFTER DELETE ON __alkstore_policies
+    WHEN EXISTS (SELECT 1 FROM __alkstore_offsets WHERE consumer = old.queue AND by_key)
+BEGIN
+    INSERT INTO __alkstore_policies (queue, group_limit, hold_on_dead) VALUES (old.queue, 1, 1);
+END;
+
 CREATE TRIGGER __alkstore_policy_added AFTER INSERT ON __alkstore_policies BEGIN UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7; END;
+
+CREATE TRIGGER __alkstore_policy_keeps_order AFTER INSERT ON __alkstore_policies
+    WHEN EXISTS (SELECT 1 FROM __alkstore_offsets WHERE consumer = new.queue AND by_key)
+BEGIN
+    UPDATE __alkstore_policies SET group_limit = 1, hold_on_dead = 1 WHERE queue = new.queue;
+END;
 
 CREATE TABLE __alkstore_queue_activity (
     minute_at INTEGER NOT NULL,

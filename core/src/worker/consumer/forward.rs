@@ -35,6 +35,13 @@ pub(crate) struct ForwardPart<E: Engine> {
     pub(crate) queue: Queue<E>,
 }
 
+impl<E: Engine> Clone for ForwardPart<E> {
+    fn clone(&self) -> Self {
+        let (stream, queue) = (self.stream.clone(), self.queue.clone());
+        Self { stream, queue }
+    }
+}
+
 /// Result of a step.
 #[derive(PartialEq)]
 enum Forwarded {
@@ -68,10 +75,30 @@ impl<E: Engine> ForwardPart<E> {
         }
     }
 
+    /// Waits until the order is stored. Returns `false` if the worker stops first.
+    pub(crate) async fn is_prepared(&self, shared: &Shared<E>) -> Result<bool> {
+        let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
+        loop {
+            let result = tokio::select! {
+                biased;
+                () = shared.stop.cancelled() => return Ok(false),
+                result = caught(self.prepare()) => result,
+            };
+            // The loop of `run` has the same failures, and logs them.
+            if shared
+                .or_pause(result, &mut pauses, |_| {})
+                .await?
+                .is_some()
+            {
+                return Ok(true);
+            }
+        }
+    }
+
     /// Forwards a batch. Returns `false` without events or room.
     pub(crate) async fn drain(&self, shared: &Shared<E>) -> Result<bool> {
         self.prepare().await?;
-        let mut backlog = Backlog::new(shared.max_backlog);
+        let mut backlog = Backlog::of_drain(shared.max_backlog);
         Ok(self.step(shared, &mut backlog).await? == Forwarded::Batch)
     }
 
@@ -98,15 +125,19 @@ impl<E: Engine> ForwardPart<E> {
 
     /// Stores the rules that keep the order, and lists the consumer, so that trims consider it.
     async fn prepare(&self) -> Result<()> {
+        let (engine, stream) = (self.stream.live()?, self.stream.name());
+        if engine
+            .register_consumer_by_key(stream, self.consumer())
+            .await?
+        {
+            return Ok(());
+        }
         let stored = self.queue.policy().await?;
         let ordered = stored.group_limit(1).hold_on_dead();
         if ordered != stored {
             self.queue.set_policy(ordered).await?;
         }
-        let engine = self.stream.live()?;
-        engine
-            .register_consumer(self.stream.name(), self.consumer())
-            .await
+        engine.register_consumer(stream, self.consumer()).await
     }
 
     async fn step(&self, shared: &Shared<E>, backlog: &mut Backlog) -> Result<Forwarded> {
@@ -123,6 +154,10 @@ impl<E: Engine> ForwardPart<E> {
         let Some(missed) = events.first().map(|first| first.offset - after - 1) else {
             return Ok(Forwarded::All);
         };
+        if after == 0 {
+            // The consumer may have been deleted, and its order with it.
+            self.prepare().await?;
+        }
         if self.commit(shared, after, events).await? && missed > 0 {
             warn_trimmed(stream, consumer, after, missed);
         }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::engine::StreamEvent;
 use crate::error::{Error, Result};
 use crate::options::QueueOpts;
 
@@ -104,8 +105,11 @@ pub struct SkippedEvent {
     pub stream: String,
     /// The consumer.
     pub consumer: String,
-    /// Offset of the event. [`Stream::read_since`](crate::Stream::read_since) returns it after `offset - 1`.
+    /// Offset of the event.
     pub offset: i64,
     /// Error of the last attempt.
     pub error: String,
+    /// A copy of the event, which a trim may have deleted from the stream. `None` in the jobs of earlier releases.
+    #[serde(default)]
+    pub event: Option<StreamEvent>,
 }

@@ -172,6 +172,7 @@ impl<E: Engine> Instance<'_, E> {
             consumer: consumer.to_owned(),
             offset: step.event.offset,
             error: error.to_owned(),
+            event: Some(step.event.clone()),
         };
         let (settings, opts) = (self.part.opts.skip_opts.settings()?, EnqueueOpts::default());
         let Some(mut tx) = advance(self.shared, self.names(), step.after, step.last()).await?
@@ -179,10 +180,7 @@ impl<E: Engine> Instance<'_, E> {
             return Ok(false);
         };
         // The limit is for the payloads of the application: a consumer must be able to skip.
-        tx.store = tx
-            .store
-            .clone()
-            .with_payload_limit(crate::payload::DEFAULT_LIMIT);
+        tx.store = tx.store.clone().with_payload_limit(usize::MAX);
         tx.insert(queue, settings, &opts, &skipped).await?;
         tx.commit().await.map(|()| true)
     }

@@ -16,9 +16,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Events without a key are treated as if they shared one.
     ///
     /// Each event becomes one job of `queue`, with the handle's options, and runs as in [`Worker::queue`].
-    /// The consumer has the name of the queue. At its start the worker adds a
+    /// The consumer has the name of the queue. Until it is [deleted](Stream::delete_consumer), it adds a
     /// [group limit](crate::Policy::group_limit()) of 1 and [`hold_on_dead`](crate::Policy::hold_on_dead())
-    /// to the queue's policy, so a dead job holds up its key until it is requeued or purged.
+    /// to every policy of the queue, so a dead job holds up its key until it is requeued or purged.
     ///
     /// [`Worker::run`] fails if the engine lacks policies, or if the worker has another consumer of the
     /// stream with the queue's name.
@@ -80,7 +80,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Sets the number of live jobs in a queue of [`Worker::stream_by_key`] at which further events stay in
-    /// their stream. Jobs behind a dead one do not count. Default 10,000; a worker refuses 0.
+    /// their stream, as long as a job waits for a slot. So no key holds up the others. Default 10,000; a worker refuses 0.
     pub fn max_backlog(mut self, jobs: u32) -> Self {
         self.max_backlog = jobs;
         self
