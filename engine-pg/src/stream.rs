@@ -14,7 +14,7 @@ use crate::sql::{count, get, set_lock_timeout};
 use crate::statement::{Arguments, Scope, Statement};
 use append::Appends;
 use read::{Range, Reads};
-use staged::{Staging, has_staged};
+use staged::{Moved, Staging, may_have_staged};
 
 /// The statements of this mechanism.
 #[derive(Debug)]
@@ -34,14 +34,13 @@ impl Statements {
     pub(crate) fn new(schema: &str, channel: &str) -> Self {
         let saved =
             format!("SELECT \"offset\" FROM {schema}.offsets WHERE stream = $1 AND consumer = $2");
-        let held = held_offset(schema, &saved);
         let finding = "reading an offset";
-        let find_held = format!("{held} SELECT \"offset\" FROM held");
+        let find_held = format!("SELECT {schema}.hold_offset($1, $2) AS \"offset\"");
         Self {
             appends: Appends::unless_staged(schema, channel),
             appends_after_move: Appends::after_move(schema, channel),
             staging: Staging::new(schema, channel),
-            reads: Reads::new(schema, &saved, &held),
+            reads: Reads::new(schema, &saved),
             save: save(schema),
             find: Statement::reading(finding, saved),
             find_in_tx: Statement::new(finding, find_held),
@@ -51,43 +50,14 @@ impl Statements {
     }
 }
 
-/// A condition that finds the row of a stream by the index `streams_newest` only.
-fn is_named(name: &str) -> String {
-    format!(
-        "hashtextextended(name, 0) = hashtextextended({name}::text COLLATE \"C\", 0)
-             AND name IS NOT DISTINCT FROM {name}"
-    )
-}
-
-/// A condition on the row of a stream for an update. It finds the current version of the row first. It finds
-/// none if the row has a new generation since the statement began.
-fn is_newest(schema: &str, name: &str) -> String {
-    let (is_named, generation) = (is_named(name), newest(schema, "generation", name));
-    format!("{is_named} AND generation = ({generation})")
-}
-
 /// Selects a column of a stream. It finds the current version of the row first, before those that are kept
 /// for old snapshots.
 fn newest(schema: &str, column: &str, name: &str) -> String {
-    let is_named = is_named(name);
     format!(
-        "SELECT {column} FROM {schema}.streams WHERE {is_named} ORDER BY generation DESC LIMIT 1"
-    )
-}
-
-/// The subquery `held` with the offset of a consumer, whose row it locks until the end of the
-/// transaction and creates if it is missing. After a wait for the lock it has the offset that the
-/// other transaction saved.
-fn held_offset(schema: &str, saved: &str) -> String {
-    format!(
-        "WITH known AS MATERIALIZED ({saved} FOR NO KEY UPDATE),
-         created AS (
-             INSERT INTO {schema}.offsets AS other (stream, consumer, \"offset\")
-             SELECT $1, $2, 0 WHERE NOT EXISTS (SELECT FROM known)
-             ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = other.\"offset\"
-             RETURNING \"offset\"
-         ),
-         held AS MATERIALIZED (SELECT * FROM known UNION ALL SELECT * FROM created)"
+        "SELECT {column} FROM {schema}.streams
+         WHERE hashtextextended(name, 0) = hashtextextended({name}::text COLLATE \"C\", 0)
+             AND name IS NOT DISTINCT FROM {name}
+         ORDER BY generation DESC LIMIT 1"
     )
 }
 
@@ -108,7 +78,7 @@ fn save(schema: &str) -> Statement {
 /// does nothing and returns no row if the trim reaches staged events.
 fn trim(schema: &str) -> Statement {
     let id = newest(schema, "id", "$1");
-    let (head, staged) = (newest(schema, "head", "$1"), has_staged(schema, "$1"));
+    let (head, staged) = (newest(schema, "head", "$1"), may_have_staged(schema, "$1"));
     let events = format!(
         "{schema}.events WHERE stream = ({id})
              AND \"offset\" > $2"
@@ -231,11 +201,7 @@ impl Streams for Postgres {
                 .add(from)
                 .add(to)
         };
-        let advance = match from {
-            0 => &statements.advance_first,
-            _ => &statements.advance,
-        };
-        inner.run_any(scope, advance, arguments).await
+        inner.run_any(scope, &statements.advance, arguments).await
     }
 
     async fn rewind_offset(
@@ -300,7 +266,7 @@ impl Streams for Postgres {
             |guarded: bool| inner.run(Scope::AutoCommit, trim, move || arguments().add(guarded));
         let mut rows = step(after == 0).await?;
         if rows.is_empty() {
-            while self.move_some(Scope::AutoCommit, stream).await? {}
+            while self.move_some(Scope::AutoCommit, stream).await? == Moved::Some {}
             rows = step(false).await?;
         }
         let Some(row) = rows.first() else {

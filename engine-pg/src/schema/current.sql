@@ -187,6 +187,7 @@ CREATE TABLE alkstore.offsets (
     attempts bigint,
     attempts_after bigint,
     registered boolean NOT NULL DEFAULT false,
+    by_key boolean NOT NULL DEFAULT false,
     CONSTRAINT offsets_pkey PRIMARY KEY (stream, consumer)
 ) WITH (fillfactor=50);
 
@@ -267,7 +268,7 @@ CREATE TRIGGER schedule_masked AFTER INSERT OR UPDATE OF masked_next_at ON alkst
 
 CREATE TABLE alkstore.schema_version (
     version bigint NOT NULL,
-    revision bigint DEFAULT 13,
+    revision bigint DEFAULT 15,
     CONSTRAINT schema_version_pkey PRIMARY KEY (version)
 );
 
@@ -328,6 +329,8 @@ CREATE OR REPLACE FUNCTION alkstore.append(stream text, payload anycompatible, k
  LANGUAGE plpgsql
  SECURITY DEFINER
  SET search_path TO 'pg_catalog', 'pg_temp'
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
 AS $function$
 DECLARE
     body bytea := convert_to(concat(payload)::json::text, 'UTF8');
@@ -804,6 +807,21 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.find_attempts(of_stream text, name text)
+ RETURNS bigint
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+ SET plan_cache_mode TO 'force_generic_plan'
+AS $function$
+BEGIN
+    RETURN coalesce((
+        SELECT attempts FROM "alkstore".offsets WHERE stream = of_stream AND consumer = name AND attempts_after = "offset"
+    ), 0);
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.free_group()
  RETURNS trigger
  LANGUAGE plpgsql
@@ -832,6 +850,26 @@ BEGIN
         PERFORM "alkstore".refuse_argument('headers', 'have at most 16384 bytes as JSON');
     END IF;
     RETURN encoded;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.hold_offset(of_stream text, name text)
+ RETURNS bigint
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+ SET plan_cache_mode TO 'force_generic_plan'
+AS $function$
+DECLARE
+    held bigint;
+BEGIN
+    SELECT "offset" INTO held FROM "alkstore".offsets WHERE stream = of_stream AND consumer = name FOR NO KEY UPDATE;
+    IF NOT FOUND THEN
+        INSERT INTO "alkstore".offsets AS other (stream, consumer, "offset") VALUES (of_stream, name, 0)
+        ON CONFLICT (stream, consumer) DO UPDATE SET "offset" = other."offset" RETURNING "offset" INTO held;
+    END IF;
+    RETURN held;
 END
 $function$;
 
@@ -1148,6 +1186,26 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.may_have_staged(wanted text)
+ RETURNS boolean
+ LANGUAGE plpgsql
+AS $function$
+DECLARE
+    staging regclass;
+    entries bigint;
+BEGIN
+    IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
+        staging := format('%I.staged_events_pkey', 'alkstore');
+        entries := pg_stat_get_xact_tuples_returned(staging);
+    END IF;
+    PERFORM FROM "alkstore".staged_writers(wanted, NULL, 1);
+    IF FOUND OR entries IS NULL THEN
+        RETURN FOUND;
+    END IF;
+    RETURN pg_stat_get_xact_tuples_returned(staging) > entries OR NOT current_setting('track_counts')::boolean;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.move_staged(wanted text, waits boolean, max_rows bigint, max_bytes bigint)
  RETURNS boolean
  LANGUAGE plpgsql
@@ -1323,7 +1381,12 @@ CREATE OR REPLACE FUNCTION alkstore.raise_for_groups()
  SET search_path TO 'pg_catalog', 'pg_temp'
 AS $function$
 BEGIN
-    UPDATE "alkstore".schema_version SET version = 10 WHERE version < 10;
+    BEGIN
+        UPDATE "alkstore".schema_version SET version = 10 WHERE version < 10;
+    EXCEPTION WHEN serialization_failure THEN
+        -- Another first use has raised it since the snapshot. If that is too low, the next use raises it.
+        NULL;
+    END;
     DELETE FROM "alkstore".group_checks WHERE queue = '' AND group_key = new.group_key;
     RETURN NULL;
 END
@@ -1340,12 +1403,57 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.read_events(wanted text, after bigint, max_rows bigint)
+ RETURNS TABLE("offset" bigint, key text, payload bytea, created_at bigint, headers text)
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+ SET plan_cache_mode TO 'force_generic_plan'
+AS $function$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY WITH known AS MATERIALIZED (
+        SELECT id, staged_after FROM "alkstore".streams
+        WHERE hashtextextended(name, 0) = hashtextextended(wanted COLLATE "C", 0) AND name IS NOT DISTINCT FROM wanted
+        ORDER BY generation DESC LIMIT 1
+    )
+    (SELECT "offset", key, payload, created_at, headers FROM "alkstore".events
+    WHERE stream = (SELECT id FROM known) AND "offset" > after ORDER BY "offset" LIMIT max_rows)
+    UNION ALL
+    (SELECT 0::bigint, NULL, '', 0::bigint, NULL FROM "alkstore".staged_events
+    WHERE stream = wanted AND id > coalesce((SELECT staged_after FROM known), 0) ORDER BY id LIMIT 1);
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.refuse_argument(argument text, reason text)
  RETURNS void
  LANGUAGE plpgsql
 AS $function$
 BEGIN
     RAISE invalid_parameter_value USING MESSAGE = format('alkstore: %s must %s', argument, reason);
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.register_by_key(now bigint, of_stream text, name text)
+ RETURNS boolean
+ LANGUAGE plpgsql
+AS $function$
+DECLARE
+    policy "alkstore".policies;
+BEGIN
+    -- It does not wait for the transaction of a consumer that is registered.
+    INSERT INTO "alkstore".offsets (stream, consumer, "offset", registered, by_key)
+    SELECT of_stream, name, 0, true, true
+    WHERE NOT EXISTS (SELECT FROM "alkstore".offsets WHERE stream = of_stream AND consumer = name AND by_key)
+    ON CONFLICT (stream, consumer) DO UPDATE SET registered = true, by_key = true;
+    PERFORM pg_advisory_xact_lock(hashtextextended('alkstore' || ' queue ' || name COLLATE "C", 0));
+    SELECT * INTO policy FROM "alkstore".policies WHERE queue = name;
+    IF policy.group_limit = 1 AND policy.hold_on_dead THEN
+        RETURN false;
+    END IF;
+    policy.queue := name;
+    RETURN "alkstore".set_queue_policy(now, policy);
 END
 $function$;
 
@@ -1368,7 +1476,12 @@ CREATE OR REPLACE FUNCTION alkstore.require_staged_events()
  SET search_path TO 'pg_catalog', 'pg_temp'
 AS $function$
 BEGIN
-    UPDATE "alkstore".schema_version SET version = 8 WHERE version < 8;
+    BEGIN
+        UPDATE "alkstore".schema_version SET version = 8 WHERE version < 8;
+    EXCEPTION WHEN serialization_failure THEN
+        -- Another first use has raised it since the snapshot. If that is too low, the next use raises it.
+        NULL;
+    END;
     RETURN NULL;
 END
 $function$;
@@ -1405,8 +1518,8 @@ BEGIN
             ('locks_token_seq', (SELECT max(token) FROM "alkstore".locks)),
             ('streams_id_seq', (SELECT max(id) FROM "alkstore".streams)),
             -- No index has this maximum, so it is read for an unused sequence only.
-            ('staged_events_seq', (SELECT (SELECT max(id) FROM "alkstore".staged_events)
-                FROM "alkstore".staged_events_seq WHERE NOT is_called))
+            ('staged_events_seq', greatest((SELECT (SELECT max(id) FROM "alkstore".staged_events)
+                FROM "alkstore".staged_events_seq WHERE NOT is_called), (SELECT max(staged_mark) FROM "alkstore".streams)))
         ) AS stored (sequence, id)
     LOOP
         counter := format('%I.%I', 'alkstore', used.sequence);
@@ -1437,6 +1550,10 @@ DECLARE
     stored "alkstore".policies;
 BEGIN
     PERFORM pg_advisory_xact_lock(hashtextextended('alkstore' || ' queue ' || given.queue, 0));
+    IF EXISTS (SELECT FROM "alkstore".offsets WHERE consumer = given.queue AND by_key) THEN
+        given.group_limit := 1;
+        given.hold_on_dead := true;
+    END IF;
     DELETE FROM "alkstore".policies WHERE queue = given.queue RETURNING * INTO stored;
     given.next_claim_us := coalesce(stored.next_claim_us, 0);
     INSERT INTO "alkstore".policies SELECT given.*
@@ -1449,5 +1566,81 @@ BEGIN
         WHERE queue = given.queue AND group_key IS NOT NULL;
     END IF;
     RETURN true;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.staged_writers(wanted text, of_writer xid8, max_rows bigint)
+ RETURNS SETOF xid8
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+ SET plan_cache_mode TO 'force_generic_plan'
+AS $function$
+BEGIN
+    RETURN QUERY SELECT writer FROM "alkstore".staged_events
+    WHERE stream = wanted AND writer = coalesce(of_writer, writer) AND id > coalesce((
+        SELECT staged_after FROM "alkstore".streams
+        WHERE hashtextextended(name, 0) = hashtextextended(wanted COLLATE "C", 0) AND name IS NOT DISTINCT FROM wanted
+        ORDER BY generation DESC LIMIT 1
+    ), 0) ORDER BY id LIMIT max_rows;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.take_offsets(wanted text, events bigint, guarded boolean, by_newest boolean)
+ RETURNS TABLE(id bigint, head bigint)
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+ SET plan_cache_mode TO 'force_generic_plan'
+AS $function$
+#variable_conflict use_column
+BEGIN
+    IF guarded AND current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
+        IF "alkstore".may_have_staged(wanted) THEN
+            RETURN;
+        END IF;
+    END IF;
+    IF by_newest THEN
+        RETURN QUERY UPDATE "alkstore".streams SET head = head + events, generation = (head + events) >> 8
+        WHERE hashtextextended(name, 0) = hashtextextended(wanted COLLATE "C", 0) AND name IS NOT DISTINCT FROM wanted
+            AND generation = (
+                SELECT generation FROM "alkstore".streams
+                WHERE hashtextextended(name, 0) = hashtextextended(wanted COLLATE "C", 0)
+                    AND name IS NOT DISTINCT FROM wanted
+                ORDER BY generation DESC LIMIT 1
+            ) AND (NOT guarded OR (
+                SELECT id FROM "alkstore".staged_events WHERE stream = wanted AND id > staged_after ORDER BY id LIMIT 1
+            ) IS NULL)
+        RETURNING id, head;
+    ELSE
+        RETURN QUERY UPDATE "alkstore".streams SET head = head + events, generation = (head + events) >> 8
+        WHERE name = wanted AND (NOT guarded OR (
+            SELECT id FROM "alkstore".staged_events WHERE stream = wanted AND id > staged_after ORDER BY id LIMIT 1
+        ) IS NULL)
+        RETURNING id, head;
+    END IF;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.try_lock_stream(wanted text)
+ RETURNS boolean
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+ SET plan_cache_mode TO 'force_generic_plan'
+AS $function$
+DECLARE
+    staging regclass := format('%I.staged_events', 'alkstore');
+BEGIN
+    BEGIN
+        PERFORM pg_advisory_xact_lock(hashtextextended(wanted COLLATE "C", staging::oid::bigint));
+        RAISE raise_exception;
+    EXCEPTION WHEN raise_exception THEN
+        NULL;
+    END;
+    RETURN "alkstore".lock_stream(wanted, false) IS NOT NULL;
 END
 $function$;

@@ -25,6 +25,7 @@ pub(super) const MIGRATIONS: &[&str] = &[
     include_str!("migrations/12_sql_producers.sql"),
     include_str!("migrations/13_activity.sql"),
     include_str!("migrations/14_consumer_order.sql"),
+    include_str!("migrations/15_streams_in_transactions.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive.

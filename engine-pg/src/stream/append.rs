@@ -12,8 +12,7 @@ use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all, notify_one};
 use crate::sql::{CLOCK, get, set_lock_timeout};
 use crate::statement::{Scope, Statement, reborrow};
-use crate::stream::is_newest;
-use crate::stream::staged::{has_staged, has_staged_after};
+use crate::stream::staged::may_have_staged;
 
 const PUBLISHING: &str = "publishing";
 
@@ -59,15 +58,18 @@ impl Forms {
             true => format!("NOT {staged}"),
             false => "true".to_owned(),
         };
-        let guard = unless(has_staged_after(schema, "$2", "staged_after"));
-        let known =
-            |row: &str| append_to_known(schema, channel, headers, &format!("{row} AND {guard}"));
-        let staged = has_staged(schema, "wanted");
+        let known = |by_newest| append_to_known(schema, channel, headers, guarded, by_newest);
+        let staged = may_have_staged(schema, "wanted");
         let any = format!("EXISTS (SELECT FROM unnest($2::text[]) AS wanted WHERE {staged})");
         Self {
-            known: known("name = $2"),
-            known_by_newest: known(&is_newest(schema, "$2")),
-            new: append_to_new(schema, channel, headers, &unless(has_staged(schema, "$2"))),
+            known: known(false),
+            known_by_newest: known(true),
+            new: append_to_new(
+                schema,
+                channel,
+                headers,
+                &unless(may_have_staged(schema, "$2")),
+            ),
             any: append(schema, channel, headers, &unless(any)),
         }
     }
@@ -83,16 +85,20 @@ fn generation(head: &str) -> String {
     format!("({head}) >> 8")
 }
 
-/// Appends events with the keys `$3` and payloads `$4` to the stream `$2`, whose row satisfies a condition,
-/// and returns the offset of the last. Returns no row if the stream does not exist; then [`append_to_new`]
-/// follows.
-fn append_to_known(schema: &str, channel: &str, headers: bool, condition: &str) -> Statement {
-    let (wait, generation) = (wait(headers), generation("head + cardinality($4)"));
-    let head = format!(
-        "UPDATE {schema}.streams SET head = head + cardinality($4), generation = {generation}
-         WHERE {condition} AND {wait}
-         RETURNING id, head"
+/// Appends events with the keys `$3` and payloads `$4` to the stream `$2`, and returns the offset of the last.
+/// Returns no row if the stream does not exist; then [`append_to_new`] follows.
+fn append_to_known(
+    schema: &str,
+    channel: &str,
+    headers: bool,
+    guarded: bool,
+    by_newest: bool,
+) -> Statement {
+    let events = format!(
+        "CASE WHEN {} THEN cardinality($4::bytea[]) END",
+        wait(headers)
     );
+    let head = format!("SELECT * FROM {schema}.take_offsets($2, {events}, {guarded}, {by_newest})");
     append_after(schema, channel, &head, headers)
 }
 
@@ -117,7 +123,7 @@ fn append_after(schema: &str, channel: &str, head: &str, headers: bool) -> State
         true => (", headers", ", unnest($6::text[]) AS headers"),
     };
     let text = format!(
-        "WITH locked AS ({head}),
+        "WITH locked AS MATERIALIZED ({head}),
          -- Read after the lock, so that times follow the order of offsets.
          clock AS MATERIALIZED (SELECT {CLOCK} AS now FROM locked),
          appended AS (
@@ -193,7 +199,8 @@ impl Postgres {
             return Ok(offsets);
         }
         for stream in BTreeSet::from_iter(events.iter().map(|event| event.stream)) {
-            self.move_all(reborrow(&mut scope), stream).await?;
+            self.move_before_publish(reborrow(&mut scope), stream)
+                .await?;
         }
         self.append_by(&statements.appends_after_move, scope, events)
             .await

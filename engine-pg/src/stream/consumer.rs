@@ -9,7 +9,6 @@ const SAVING: &str = "saving an offset";
 #[derive(Debug)]
 pub(super) struct Statements {
     pub(super) advance: Statement,
-    pub(super) advance_first: Statement,
     pub(super) rewind: Statement,
     pub(super) register: Statement,
     pub(super) register_by_key: Statement,
@@ -19,13 +18,9 @@ pub(super) struct Statements {
 
 impl Statements {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let attempts = format!(
-            "SELECT attempts FROM {schema}.offsets
-             WHERE stream = $1 AND consumer = $2 AND attempts_after = \"offset\""
-        );
+        let attempts = format!("SELECT {schema}.find_attempts($1, $2) AS attempts");
         Self {
             advance: advance(schema),
-            advance_first: advance_first(schema),
             rewind: rewind(schema),
             register: register(schema),
             register_by_key: register_by_key(schema, channel),
@@ -37,36 +32,31 @@ impl Statements {
 
 /// Moves the offset from `$3` to `$4`.
 fn advance(schema: &str) -> Statement {
-    let wait = set_lock_timeout(5);
-    let text = format!(
-        "UPDATE {schema}.offsets SET \"offset\" = $4
-         WHERE stream = $1 AND consumer = $2 AND \"offset\" = $3 AND {wait}
-         RETURNING true"
-    );
-    Statement::waiting(SAVING, text)
-}
-
-/// Advances from offset 0, at which the consumer may have no row.
-fn advance_first(schema: &str) -> Statement {
-    let wait = set_lock_timeout(5);
-    let text = format!(
-        "INSERT INTO {schema}.offsets AS saved (stream, consumer, \"offset\")
-         SELECT $1::text, $2::text, $4::bigint WHERE {wait}
-         ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = $4 WHERE saved.\"offset\" = $3
-         RETURNING true"
-    );
+    let text = update(schema, "= $3", "\"offset\" = $4", 5);
     Statement::waiting(SAVING, text)
 }
 
 /// Moves the offset back to `$3`. Only a registered consumer is listed at 0.
 fn rewind(schema: &str) -> Statement {
-    let wait = set_lock_timeout(4);
-    let text = format!(
-        "UPDATE {schema}.offsets SET \"offset\" = $3, registered = true, attempts = 0
-         WHERE stream = $1 AND consumer = $2 AND \"offset\" > $3 AND {wait}
-         RETURNING true"
+    let text = update(
+        schema,
+        "> $3",
+        "\"offset\" = $3, registered = true, attempts = 0",
+        4,
     );
     Statement::waiting("rewinding a consumer", text)
+}
+
+/// Locks a consumer, and updates it if its offset satisfies a comparison. Unlike an `UPDATE`, the conflict finds the
+/// row by its index in every plan.
+fn update(schema: &str, comparison: &str, changes: &str, lock_timeout: usize) -> String {
+    let wait = set_lock_timeout(lock_timeout);
+    format!(
+        "INSERT INTO {schema}.offsets (stream, consumer, \"offset\")
+         SELECT $1::text, $2::text, 0 WHERE CASE WHEN {wait} THEN {schema}.hold_offset($1, $2) {comparison} END
+         ON CONFLICT (stream, consumer) DO UPDATE SET {changes}
+         RETURNING true"
+    )
 }
 
 /// Registers a consumer. It does not wait for the transaction of one that is registered.

@@ -6,8 +6,7 @@ use alkstore::engine::After;
 use alkstore::{Headers, Result, StreamEvent};
 use sqlx::postgres::PgRow;
 
-use super::newest;
-use super::staged::has_staged_after;
+use super::staged::{Moved, stale_snapshot};
 use crate::Postgres;
 use crate::sql::Columns;
 use crate::statement::{Arguments, Scope, Statement, reborrow};
@@ -27,33 +26,14 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    /// Creates the statements. `saved` selects the offset of a consumer, and `held` locks it.
-    pub(super) fn new(schema: &str, saved: &str, held: &str) -> Self {
-        let found = newest(schema, "id, staged_after", "$1");
-        let staged = has_staged_after(
-            schema,
-            "$1",
-            "coalesce((SELECT staged_after FROM found), 0)",
-        );
-        let after = |offset: &str| {
-            format!(
-                "SELECT \"offset\", key, payload, created_at, headers FROM {schema}.events
-                 WHERE stream = (SELECT id FROM found) AND \"offset\" > {offset}
-                 ORDER BY \"offset\" LIMIT $3"
-            )
-        };
-        let read = |with: &str, events: String| {
-            format!(
-                "{with} found AS MATERIALIZED ({found})
-                 ({events}) UNION ALL SELECT {STAGED}::bigint, NULL, '', 0::bigint, NULL WHERE {staged}"
-            )
-        };
-        let reading = |events| Statement::reading(READING, read("WITH", events));
-        let after_held = read(&format!("{held},"), after("(SELECT \"offset\" FROM held)"));
+    /// Creates the statements. `saved` selects the offset of a consumer.
+    pub(super) fn new(schema: &str, saved: &str) -> Self {
+        let after = |offset: &str| format!("SELECT * FROM {schema}.read_events($1, {offset}, $3)");
+        let reading = |events| Statement::reading(READING, events);
         Self {
             after_offset: reading(after("$2")),
             after_saved: reading(after(&format!("coalesce(({saved}), 0)"))),
-            after_held: Statement::new(READING, after_held),
+            after_held: Statement::new(READING, after(&format!("{schema}.hold_offset($1, $2)"))),
             page: reading(page(&after("$2"))),
         }
     }
@@ -139,7 +119,12 @@ impl Postgres {
             if !has_staged || !may_move || range.is_empty() {
                 return Ok(events);
             }
-            may_move = self.move_some(reborrow(&mut scope), stream).await?;
+            may_move = match self.move_some(reborrow(&mut scope), stream).await? {
+                Moved::Some => true,
+                Moved::Last => false,
+                Moved::Unseen if events.is_empty() => return Err(stale_snapshot(READING)),
+                Moved::Unseen => return Ok(events),
+            };
         }
     }
 }

@@ -1,17 +1,18 @@
 //! Staged events, which get their offsets after their commit.
 //!
 //! Each read, publish and trim looks for them in its own statement. If there are any, it calls the
-//! function `move_staged` of the schema.
+//! function `move_staged` of the schema. [`in_tx`] chooses the connection for that in a transaction.
 
-use std::collections::HashSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+mod in_tx;
+
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use alkstore::Result;
 use alkstore::engine::{MAX_PER_STEP, NewEvent, Topic, locked};
+use sqlx::postgres::PgRow;
 
-use super::newest;
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_one};
 use crate::queue::MAX_BYTES_PER_STEP;
@@ -19,88 +20,130 @@ use crate::schema::STAGED_EVENTS;
 use crate::sql::{NOW, get, literal, set_lock_timeout};
 use crate::statement::{Arguments, Scope, Statement, reborrow};
 
+pub(super) use in_tx::stale_snapshot;
+
 const APPENDING: &str = "appending an event";
 const MOVING: &str = "giving offsets to appended events";
 
 /// Pause until readers try again to move events. The transaction that holds their stream may roll back,
 /// which wakes nobody.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The same for readers that cannot write. The move by another process wakes nobody either.
+const READ_ONLY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Number of staged events that are worth a commit of their own.
+const MANY: i64 = 1000;
+/// Pauses before the moves that follow many appends, whose transaction may still be open.
+const BACKGROUND_PAUSES_MS: [u64; 3] = [100, 1000, 10_000];
+/// Maximum number of streams whose appends are counted.
+const MAX_COUNTED: usize = 10_000;
+
+/// Result of a move for a reader.
+#[derive(Debug, PartialEq)]
+pub(super) enum Moved {
+    /// Another call may move more.
+    Some,
+    /// No event is left that could be moved now.
+    Last,
+    /// The events have their offsets, which the reader's snapshot lacks.
+    Unseen,
+}
 
 /// The statements for staged events, and the state of their use by this store.
 #[derive(Debug)]
 pub(super) struct Staging {
-    prepare: Statement,
     insert: Statement,
     move_waiting: Statement,
-    move_own: Statement,
+    /// It returns no row in a session that cannot write.
     try_move: Statement,
-    try_move_beside_tx: Statement,
-    is_prepared: AtomicBool,
-    /// Streams whose readers are woken after [`RETRY_PAUSE`].
+    /// The same as a short step that may use the reserved connection.
+    try_move_beside: Statement,
+    /// It returns no row without staged events.
+    try_move_unread: Statement,
+    in_tx: in_tx::Statements,
+    /// Streams whose readers are woken after a pause.
     retries: Mutex<HashSet<String>>,
+    /// Number of appends to each stream.
+    appends: Mutex<HashMap<String, i64>>,
+    /// Held during a move in the background.
+    background: tokio::sync::Mutex<()>,
 }
 
 impl Staging {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let (notify, wait) = (notify_one(channel, "$6"), set_lock_timeout(2));
+        let notify = notify_one(channel, "$6");
+        // A deferred trigger raises the version, so that its row is locked only during the commit.
         let insert = format!(
-            "INSERT INTO {schema}.staged_events (created_at, stream, key, headers, payload)
-             VALUES ({NOW}, $2, $3, $4, $5) RETURNING {notify}"
+            "INSERT INTO {schema}.staged_events (created_at, stream, key, headers, payload, raises_version)
+             VALUES ({NOW}, $2, $3, $4, $5,
+                 EXISTS (SELECT FROM {schema}.schema_version WHERE version < {STAGED_EVENTS}))
+             RETURNING {notify}"
         );
-        let step = |waits: bool| {
-            format!(
-                "SELECT {schema}.move_staged($1, {waits}, {MAX_PER_STEP}, {MAX_BYTES_PER_STEP}) AS more"
-            )
-        };
-        let rows = rows(schema, "$1", &start(schema, "$1"));
-        let own =
-            format!("EXISTS (SELECT FROM {rows} AND writer = pg_current_xact_id_if_assigned())");
+        let may_write = may_write(schema);
+        let has_staged = may_have_staged(schema, "$1");
         Self {
-            prepare: prepare(schema).upkeep(),
             insert: Statement::new(APPENDING, insert),
-            move_waiting: Statement::waiting(MOVING, format!("{} WHERE {wait}", step(true))),
-            move_own: Statement::new(MOVING, format!("{} WHERE {own}", step(true))),
-            try_move: Statement::new(MOVING, step(false)),
-            try_move_beside_tx: Statement::new(MOVING, step(false)).upkeep(),
-            is_prepared: AtomicBool::new(false),
+            move_waiting: Statement::waiting(
+                MOVING,
+                step(schema, true, MAX_PER_STEP, &set_lock_timeout(2)),
+            ),
+            try_move: Statement::new(MOVING, step(schema, false, MAX_PER_STEP, &may_write)),
+            try_move_beside: Statement::new(MOVING, step(schema, false, MANY, &may_write)).upkeep(),
+            try_move_unread: Statement::new(MOVING, step(schema, false, MANY, &has_staged)),
+            in_tx: in_tx::Statements::new(schema),
             retries: Mutex::default(),
+            appends: Mutex::default(),
+            background: tokio::sync::Mutex::default(),
         }
+    }
+
+    /// Counts an append, and returns `true` once in [`MANY`].
+    fn count_append(&self, stream: &str) -> bool {
+        let mut appends = locked(&self.appends);
+        if let Some(count) = appends.get_mut(stream) {
+            *count += 1;
+            return *count % MANY == 0;
+        }
+        if appends.len() >= MAX_COUNTED {
+            appends.clear();
+        }
+        appends.insert(stream.to_owned(), 1);
+        false
     }
 }
 
-/// Raises the schema's version. It also resets starts of scans that are ahead of the sequence, which
-/// logical replication does not copy.
-fn prepare(schema: &str) -> Statement {
-    let sequence = literal(&format!("{schema}.staged_events_seq"));
-    let text = format!(
-        "WITH restarted AS (
-             UPDATE {schema}.streams SET staged_after = 0, staged_mark = 0
-             WHERE staged_mark >= (SELECT nextval({sequence}))
-         )
-         UPDATE {schema}.schema_version SET version = {STAGED_EVENTS} WHERE version < {STAGED_EVENTS}"
-    );
-    Statement::new(APPENDING, text)
+/// Moves some staged events of the stream `$1` under a condition.
+fn step(schema: &str, waits: bool, rows: i64, condition: &str) -> String {
+    format!(
+        "SELECT {schema}.move_staged($1, {waits}, {rows}, {MAX_BYTES_PER_STEP}) AS more WHERE {condition}"
+    )
 }
 
-/// The id after which a stream may have staged events.
-fn start(schema: &str, name: &str) -> String {
-    format!("coalesce(({}), 0)", newest(schema, "staged_after", name))
+/// Returns whether a step has reached a limit, or `None` if it has not locked the stream.
+fn has_more(rows: &[PgRow]) -> Result<Option<bool>> {
+    rows.first().map_or(Ok(None), |row| get(row, "more"))
 }
 
-fn rows(schema: &str, name: &str, start: &str) -> String {
-    format!("{schema}.staged_events WHERE stream = {name} AND id > {start}")
+/// A condition that the session may move events.
+fn may_write(schema: &str) -> String {
+    let rights = [
+        ("staged_events", "DELETE"),
+        ("events", "INSERT"),
+        ("streams", "UPDATE"),
+    ];
+    let rights = rights.map(|(table, right)| {
+        let table = literal(&format!("{schema}.{table}"));
+        format!("has_table_privilege({table}::regclass, '{right}')")
+    });
+    format!(
+        "NOT current_setting('transaction_read_only')::bool AND {}",
+        rights.join(" AND ")
+    )
 }
 
-/// A condition that a stream has staged events.
-pub(super) fn has_staged(schema: &str, name: &str) -> String {
-    has_staged_after(schema, name, &start(schema, name))
-}
-
-/// The condition of [`has_staged`] for a statement that has the stream's `staged_after`. With `EXISTS`
-/// the planner could prefer a scan of the table.
-pub(super) fn has_staged_after(schema: &str, name: &str, start: &str) -> String {
-    let rows = rows(schema, name, start);
-    format!("((SELECT id FROM {rows} ORDER BY id LIMIT 1) IS NOT NULL)")
+/// A condition that is false if a stream has no staged events.
+pub(super) fn may_have_staged(schema: &str, name: &str) -> String {
+    format!("{schema}.may_have_staged({name})")
 }
 
 impl Postgres {
@@ -110,21 +153,38 @@ impl Postgres {
 
     pub(super) async fn stage(&self, scope: Scope<'_>, event: &NewEvent<'_>) -> Result<()> {
         let (inner, staging) = (self.inner(), self.staging());
-        if !staging.is_prepared.load(Ordering::Acquire) {
-            // In the caller's transaction, other first appends would wait for the row of the version.
-            Box::pin(inner.run(Scope::AutoCommit, &staging.prepare, Arguments::default)).await?;
-            staging.is_prepared.store(true, Ordering::Release);
-        }
         let wakes = OperationWakes::new(inner, &scope, [Topic::stream(event.stream)]);
         let arguments = |wakes: &[String]| {
             let arguments = inner.arguments().add(event.stream).add(event.key);
             let arguments = arguments.add(event.headers).add(event.payload);
             arguments.add(wakes.first().map_or("", String::as_str))
         };
-        wakes
-            .run(scope, &[&staging.insert], arguments)
-            .await
-            .map(drop)
+        wakes.run(scope, &[&staging.insert], arguments).await?;
+        if staging.count_append(event.stream) {
+            self.move_in_background(event.stream);
+        }
+        Ok(())
+    }
+
+    /// Keeps the staged events of a stream that nobody reads from piling up before its next publish.
+    fn move_in_background(&self, stream: &str) {
+        let (inner, stream) = (Arc::downgrade(self.inner()), stream.to_owned());
+        self.inner().pool.background.spawn(async move {
+            for pause in BACKGROUND_PAUSES_MS {
+                tokio::time::sleep(Duration::from_millis(pause)).await;
+                let Some(engine) = inner.upgrade().map(Self) else {
+                    return;
+                };
+                let staging = engine.staging();
+                // One step at a time is ahead of the heartbeats on their connection.
+                let _turn = staging.background.lock().await;
+                // After an error the next read or publish moves them.
+                while let Ok(Some(true)) = engine
+                    .move_step(Scope::AutoCommit, &staging.try_move_unread, &stream)
+                    .await
+                {}
+            }
+        });
     }
 
     /// Moves all staged events of a stream in steps. It waits for the stream's row.
@@ -134,44 +194,70 @@ impl Postgres {
         Ok(())
     }
 
-    /// Moves some staged events for a reader, and returns `true` if another call may move more. A
-    /// reader's transaction locks the stream only if it has staged events itself.
-    pub(super) async fn move_some(&self, scope: Scope<'_>, stream: &str) -> Result<bool> {
-        let staging = self.staging();
-        let step = match scope {
-            Scope::AutoCommit => &staging.try_move,
-            Scope::InTx(_) => match self.move_step(scope, &staging.move_own, stream).await? {
-                Some(more) => return Ok(more),
-                None => &staging.try_move_beside_tx,
-            },
-        };
-        let more = self.move_step(Scope::AutoCommit, step, stream).await?;
-        if more.is_none() {
-            self.wake_for_retry(stream);
+    /// Moves all staged events of a stream that must precede a publish.
+    pub(super) async fn move_before_publish(
+        &self,
+        mut scope: Scope<'_>,
+        stream: &str,
+    ) -> Result<()> {
+        if matches!(scope, Scope::InTx(_)) {
+            // Boxed, so that the futures of plain reads and publishes stay small.
+            Box::pin(self.prepare_publish_in_tx(reborrow(&mut scope), stream)).await?;
         }
-        Ok(more == Some(true))
+        self.move_all(scope, stream).await
     }
 
-    /// Runs a move. Returns whether it has reached a limit, or `None` if it has not locked the stream.
+    /// Moves some staged events for a reader.
+    pub(super) async fn move_some(&self, scope: Scope<'_>, stream: &str) -> Result<Moved> {
+        if matches!(scope, Scope::InTx(_)) {
+            return Box::pin(self.move_some_in_tx(scope, stream)).await;
+        }
+        let rows = self
+            .run_on_stream(scope, &self.staging().try_move, stream)
+            .await?;
+        if rows.is_empty() {
+            self.wake_after(READ_ONLY_PAUSE, stream);
+            return Ok(Moved::Last);
+        }
+        Ok(self.moved(has_more(&rows)?, stream))
+    }
+
+    /// Converts the result of a reader's step, and has the readers try again if it has not locked the stream.
+    fn moved(&self, more: Option<bool>, stream: &str) -> Moved {
+        match more {
+            Some(true) => return Moved::Some,
+            Some(false) => {}
+            None => self.wake_after(RETRY_PAUSE, stream),
+        }
+        Moved::Last
+    }
+
     async fn move_step(
         &self,
         scope: Scope<'_>,
         step: &Statement,
         stream: &str,
     ) -> Result<Option<bool>> {
-        let arguments = || Arguments::default().add(stream);
-        // Boxed, so that the futures of plain reads and publishes stay small.
-        let rows = Box::pin(self.inner().run(scope, step, arguments)).await?;
-        rows.first().map_or(Ok(None), |row| get(row, "more"))
+        has_more(&self.run_on_stream(scope, step, stream).await?)
     }
 
-    fn wake_for_retry(&self, stream: &str) {
+    async fn run_on_stream(
+        &self,
+        scope: Scope<'_>,
+        statement: &Statement,
+        stream: &str,
+    ) -> Result<Vec<PgRow>> {
+        let arguments = || Arguments::default().add(stream);
+        Box::pin(self.inner().run(scope, statement, arguments)).await
+    }
+
+    fn wake_after(&self, pause: Duration, stream: &str) {
         if !locked(&self.staging().retries).insert(stream.to_owned()) {
             return;
         }
         let (inner, stream) = (Arc::downgrade(self.inner()), stream.to_owned());
         self.inner().pool.background.spawn(async move {
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(pause).await;
             if let Some(inner) = inner.upgrade() {
                 locked(&inner.statements.stream.staging.retries).remove(&stream);
                 inner.hub().wake(Topic::stream(&stream));

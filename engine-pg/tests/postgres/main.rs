@@ -38,6 +38,7 @@ mod sessions;
 mod sql_producers;
 mod staged;
 mod staged_crash;
+mod staged_sessions;
 mod stream;
 mod stress;
 mod support;

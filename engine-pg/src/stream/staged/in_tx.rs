@@ -1,0 +1,162 @@
+//! Moves for a call in a transaction.
+//!
+//! A move on another connection leaves the stream unlocked and outlasts a rollback. But a snapshot does not see it, and
+//! the callers may hold all connections. Then the transaction moves the events itself.
+
+use std::time::Duration;
+
+use alkstore::engine::MAX_PER_STEP;
+use alkstore::{Error, Result};
+use sqlx::postgres::PgRow;
+use tokio::time::timeout;
+
+use super::{MANY, MOVING, Moved, has_more, may_write, step};
+use crate::Postgres;
+use crate::sql::get;
+use crate::statement::{Arguments, Scope, Statement, reborrow};
+
+/// Time limit of a statement on another connection.
+const BESIDE_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Statements {
+    view: Statement,
+    /// Returns a row if the snapshot `$2` lacks a staged event.
+    find_unseen: Statement,
+    try_move: Statement,
+}
+
+impl Statements {
+    pub(super) fn new(schema: &str) -> Self {
+        let (may_write, own) = (may_write(schema), "pg_current_xact_id_if_assigned()");
+        let view = format!(
+            "SELECT {may_write} AS may_write,
+                 {own} IS NOT NULL AND EXISTS (SELECT FROM {schema}.staged_writers($1, {own}, 1)) AS has_own,
+                 (SELECT count(*) = {MANY} FROM {schema}.staged_writers($1, NULL, {MANY})) AS has_many,
+                 CASE WHEN current_setting('transaction_isolation') IN ('repeatable read', 'serializable')
+                     THEN pg_current_snapshot()::text END AS snapshot"
+        );
+        let find_unseen = format!(
+            "SELECT FROM {schema}.staged_writers($1, NULL, NULL) AS writer
+             WHERE NOT pg_visible_in_snapshot(writer, $2::text::pg_snapshot) LIMIT 1"
+        );
+        let locks = format!("{schema}.try_lock_stream($1)");
+        Self {
+            view: Statement::reading(MOVING, view),
+            find_unseen: Statement::reading(MOVING, find_unseen).upkeep(),
+            try_move: Statement::new(MOVING, step(schema, true, MAX_PER_STEP, &locks)),
+        }
+    }
+}
+
+/// The staged events of a stream, as a transaction sees them.
+#[derive(Default)]
+struct View {
+    may_write: bool,
+    /// The transaction has appended one of them.
+    has_own: bool,
+    has_many: bool,
+    /// `None` in READ COMMITTED.
+    snapshot: Option<String>,
+}
+
+/// Creates the error of a call whose snapshot is older than the offsets that it needs.
+pub(crate) fn stale_snapshot(operation: &str) -> Error {
+    Error::transient(
+        format!("{operation} failed, it conflicted with another transaction"),
+        "the transaction's snapshot lacks the offsets of appended events: retry the transaction",
+    )
+}
+
+impl Postgres {
+    pub(super) async fn prepare_publish_in_tx(&self, scope: Scope<'_>, stream: &str) -> Result<()> {
+        let view = self.view(scope, stream).await?;
+        self.prepare_own_offsets(&view, stream).await
+    }
+
+    pub(super) async fn move_some_in_tx(
+        &self,
+        mut scope: Scope<'_>,
+        stream: &str,
+    ) -> Result<Moved> {
+        let (view, staging) = (
+            self.view(reborrow(&mut scope), stream).await?,
+            self.staging(),
+        );
+        if view.has_own {
+            self.prepare_own_offsets(&view, stream).await?;
+            let more = self.move_step(scope, &staging.move_waiting, stream).await?;
+            return Ok(self.moved(more, stream));
+        }
+        if view.snapshot.is_none() || !view.may_write {
+            let arguments = || Arguments::default().add(stream);
+            let step = &staging.try_move_beside;
+            match self
+                .beside(step, arguments)
+                .await
+                .as_deref()
+                .map(has_more)
+                .transpose()?
+            {
+                Some(Some(_)) if view.snapshot.is_some() => return Ok(Moved::Unseen),
+                None if view.may_write => {}
+                more => return Ok(self.moved(more.flatten(), stream)),
+            }
+        }
+        let more = self
+            .move_step(scope, &staging.in_tx.try_move, stream)
+            .await?;
+        Ok(self.moved(more, stream))
+    }
+
+    /// Prepares a transaction to give offsets to its own events. Fails if they could pass an event that its snapshot
+    /// lacks. Many events are moved on another connection, so that a rollback does not undo the work.
+    async fn prepare_own_offsets(&self, view: &View, stream: &str) -> Result<()> {
+        let (staging, arguments) = (self.staging(), || Arguments::default().add(stream));
+        let mut is_stale = false;
+        if let Some(snapshot) = &view.snapshot {
+            let unseen = self.beside(&staging.in_tx.find_unseen, || arguments().add(snapshot));
+            let Some(unseen) = unseen.await else {
+                return Err(Error::transient(
+                    format!("{MOVING} timed out"),
+                    "no connection was free to look for events that the transaction's snapshot lacks: retry \
+                     it, or use `append_tx` or READ COMMITTED",
+                ));
+            };
+            is_stale = !unseen.is_empty();
+        }
+        if view.has_many || is_stale {
+            while let Some(rows) = self.beside(&staging.try_move_beside, arguments).await
+                && has_more(&rows)? == Some(true)
+            {}
+        }
+        match is_stale {
+            true => Err(stale_snapshot(MOVING)),
+            false => Ok(()),
+        }
+    }
+
+    async fn view(&self, scope: Scope<'_>, stream: &str) -> Result<View> {
+        let rows = self
+            .run_on_stream(scope, &self.staging().in_tx.view, stream)
+            .await?;
+        rows.first().map_or(Ok(View::default()), |row| {
+            Ok(View {
+                may_write: get(row, "may_write")?,
+                has_own: get(row, "has_own")?,
+                has_many: get(row, "has_many")?,
+                snapshot: get(row, "snapshot")?,
+            })
+        })
+    }
+
+    /// Runs a statement on another connection. Returns `None` if that fails or takes long.
+    async fn beside(
+        &self,
+        statement: &Statement,
+        arguments: impl Fn() -> Arguments + Send,
+    ) -> Option<Vec<PgRow>> {
+        let rows = Box::pin(self.inner().run(Scope::AutoCommit, statement, arguments));
+        timeout(BESIDE_TIMEOUT, rows).await.ok()?.ok()
+    }
+}

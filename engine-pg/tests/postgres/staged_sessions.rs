@@ -1,0 +1,253 @@
+//! Streams in the caller's session: at each isolation level, read-only, without a spare connection, and with old plans.
+
+use alkstore::engine::{NewEvent, Scope::InTx, Streams as _};
+use alkstore::{Result, Store, StreamEvent};
+use alkstore_contract_tests::postgres_server::Database;
+use alkstore_postgres::{Postgres, PostgresOptions};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
+
+use crate::bouncer::Bouncer;
+use crate::support::{database, eventually, open, soon};
+
+const STAGED: &str = "SELECT count(*) FROM alkstore.staged_events";
+const SNAPSHOTS: [&str; 2] = [
+    "ISOLATION LEVEL REPEATABLE READ",
+    "ISOLATION LEVEL SERIALIZABLE",
+];
+
+/// Begins a transaction of the application, which has its snapshot.
+async fn begin(url: &str, mode: &str) -> PgConnection {
+    let mut connection = PgConnection::connect(url).await.unwrap();
+    run(&mut connection, &format!("BEGIN {mode}; SELECT 1")).await;
+    connection
+}
+
+async fn run(connection: &mut PgConnection, sql: &str) {
+    connection
+        .execute(AssertSqlSafe(sql.to_owned()))
+        .await
+        .unwrap();
+}
+
+fn append(database: &Database<'_>, stream: &str, events: i64) {
+    database.sql(&format!(
+        "SELECT count(alkstore.append('{stream}', n)) FROM generate_series(1, {events}) AS n"
+    ));
+}
+
+async fn read(
+    store: &Store<Postgres>,
+    url: &str,
+    mode: &str,
+    stream: &str,
+) -> Result<Vec<StreamEvent>> {
+    let mut connection = begin(url, mode).await;
+    let events = store
+        .join_tx(&mut connection)
+        .read_since_tx(stream, 0, 9)
+        .await;
+    run(&mut connection, "ROLLBACK").await;
+    events
+}
+
+#[tokio::test]
+async fn a_snapshot_reads_the_events_that_were_appended_before_it() {
+    let database = database();
+    let (store, url) = (open(&database).await, database.url());
+    for level in SNAPSHOTS {
+        append(&database, level, 1);
+        assert_eq!(read(&store, &url, level, level).await.unwrap().len(), 1);
+        let read_only = format!("{level} READ ONLY");
+        assert!(
+            read(&store, &url, &read_only, level)
+                .await
+                .unwrap_err()
+                .is_transient()
+        );
+        assert_eq!(
+            read(&store, &url, &read_only, level).await.unwrap().len(),
+            1
+        );
+    }
+}
+
+/// In the second round the stream has a row.
+#[tokio::test]
+async fn a_publish_does_not_pass_an_append_that_its_snapshot_lacks() {
+    let database = database();
+    let (store, url) = (open(&database).await, database.url());
+    for (level, offset) in std::iter::zip(SNAPSHOTS, [2, 4]) {
+        let mut old = begin(&url, level).await;
+        append(&database, "s", 1);
+        assert_eq!(
+            store
+                .join_tx(&mut old)
+                .publish_tx("other", &0)
+                .await
+                .unwrap(),
+            1
+        );
+        assert!(
+            store
+                .join_tx(&mut old)
+                .publish_tx("s", &0)
+                .await
+                .unwrap_err()
+                .is_transient()
+        );
+        run(&mut old, "ROLLBACK").await;
+        let mut new = begin(&url, level).await;
+        let mut tx = store.join_tx(&mut new);
+        assert_eq!(tx.publish_tx("s", &0).await.unwrap(), offset);
+        run(&mut new, "COMMIT").await;
+    }
+}
+
+#[tokio::test]
+async fn a_session_that_cannot_write_reads_the_events_that_have_offsets() {
+    let database = database();
+    let writer = open(&database).await;
+    writer.stream("s").unwrap().publish(&1).await.unwrap();
+    append(&database, "s", 1);
+    let role = format!("{}_reader", database.name());
+    database.sql(&format!(
+        "CREATE ROLE {role} LOGIN PASSWORD 'secret'; GRANT USAGE ON SCHEMA alkstore TO {role};
+         GRANT SELECT ON ALL TABLES IN SCHEMA alkstore TO {role};
+         ALTER DATABASE {} SET default_transaction_read_only = on",
+        database.name()
+    ));
+    database.sql(&format!("BEGIN READ WRITE; ALTER ROLE {role} IN DATABASE {} SET default_transaction_read_only = off; COMMIT", database.name()));
+    for url in [
+        database.url(),
+        database
+            .server()
+            .url_of_role(&role, "secret", database.name()),
+    ] {
+        let store = Store::new(PostgresOptions::new().open(&url).await.unwrap());
+        let stream = store.stream("s").unwrap();
+        assert_eq!(stream.read_since(0, 9).await.unwrap().len(), 1);
+        assert_eq!(stream.read_from_consumer("c", 9).await.unwrap().len(), 1);
+        for mode in ["", SNAPSHOTS[0]] {
+            assert_eq!(read(&store, &url, mode, "s").await.unwrap().len(), 1);
+        }
+        store.close().await;
+    }
+    database.sql(&format!(
+        "BEGIN READ WRITE; DROP OWNED BY {role}; DROP ROLE {role}; COMMIT"
+    ));
+}
+
+#[tokio::test]
+async fn a_rollback_does_not_undo_the_move_of_many_events() {
+    let database = database();
+    let (store, url) = (open(&database).await, database.url());
+    for mode in ["ISOLATION LEVEL READ COMMITTED", SNAPSHOTS[0]] {
+        append(&database, mode, 3000);
+        let mut connection = begin(&url, mode).await;
+        match store.join_tx(&mut connection).publish_tx(mode, &0).await {
+            Ok(offset) => assert_eq!(offset, 3001),
+            Err(error) => assert!(mode == SNAPSHOTS[0] && error.is_transient(), "{error}"),
+        }
+        run(&mut connection, "ROLLBACK").await;
+        assert_eq!(database.sql(STAGED), "0");
+    }
+}
+
+#[tokio::test]
+async fn appends_that_nobody_reads_get_their_offsets_in_the_background() {
+    let database = database();
+    let store = open(&database).await;
+    let mut tx = store.begin_tx().await.unwrap();
+    for n in 0..1000 {
+        tx.append_tx("s", None, &n).await.unwrap();
+    }
+    tx.commit().await.unwrap();
+    eventually(async || database.sql(STAGED) == "0").await;
+}
+
+/// The pooler has two sessions, and the transactions hold both.
+#[tokio::test]
+async fn calls_in_a_transaction_need_no_second_connection() {
+    let database = database();
+    open(&database).await.close().await;
+    let bouncer = Bouncer::before(&database, "transaction");
+    let store = Store::new(PostgresOptions::new().open(&bouncer.url).await.unwrap());
+    append(&database, "read", 1);
+    append(&database, "published", 3000);
+    let (mut tx, _other) = (
+        store.begin_tx().await.unwrap(),
+        store.begin_tx().await.unwrap(),
+    );
+    soon(tx.append_tx("s", None, &1)).await.unwrap();
+    assert_eq!(soon(tx.read_since_tx("read", 0, 9)).await.unwrap().len(), 1);
+    assert_eq!(soon(tx.publish_tx("published", &1)).await.unwrap(), 3001);
+    tx.commit().await.unwrap();
+}
+
+#[tokio::test]
+async fn first_uses_in_several_snapshots_all_commit() {
+    let (append, grouped) = ("append('s', 1)", "enqueue('q', 1, group_key => 'g')");
+    for (level, first_use, version) in [(0, append, "8"), (1, append, "8"), (0, grouped, "10")] {
+        let database = database();
+        let (store, url, level) = (open(&database).await, database.url(), SNAPSHOTS[level]);
+        let mut connections = [begin(&url, level).await, begin(&url, level).await];
+        for connection in &mut connections {
+            store
+                .join_tx(connection)
+                .append_tx("s", None, &1)
+                .await
+                .unwrap();
+            run(connection, &format!("SELECT alkstore.{first_use}; COMMIT")).await;
+        }
+        assert_eq!(
+            database.sql("SELECT version FROM alkstore.schema_version"),
+            version
+        );
+    }
+}
+
+/// The plans are made while the server takes all tables for empty.
+#[tokio::test]
+async fn no_plan_in_a_transaction_scans_a_table() {
+    const SCANS: &str = "SELECT coalesce(string_agg(relname, ' '), '') FROM pg_stat_xact_all_tables
+        WHERE schemaname = 'alkstore' AND relname <> 'schema_version' AND seq_scan > 0";
+    let database = database();
+    let store = open(&database).await;
+    database.sql("VACUUM ANALYZE");
+    let mut connection = begin(&database.url(), "").await;
+    run(&mut connection, "SET plan_cache_mode = force_generic_plan").await;
+    let mut tx = store.join_tx(&mut connection);
+    for _ in 0..2 {
+        tx.read_since_tx("s", 0, 9).await.unwrap();
+        tx.publish_tx("s", &1).await.unwrap();
+        tx.append_tx("s", None, &1).await.unwrap();
+        tx.read_from_consumer_tx("s", "c", 9).await.unwrap();
+        tx.append_tx("s", None, &1).await.unwrap();
+        tx.publish_tx("s", &1).await.unwrap();
+        tx.get_offset_tx("s", "c").await.unwrap();
+        tx.save_offset_tx("s", "c", 1).await.unwrap();
+    }
+    let (engine, c) = (store.engine(), &mut connection);
+    let events = ["s", "t"].map(|stream| NewEvent {
+        stream,
+        key: None,
+        payload: b"1",
+        headers: None,
+    });
+    engine.append_events(InTx(c), &events).await.unwrap();
+    assert!(
+        engine
+            .advance_offset(InTx(c), "s", "c", 1, 2)
+            .await
+            .unwrap()
+    );
+    assert!(engine.rewind_offset(InTx(c), "s", "c", 1).await.unwrap());
+    engine.save_attempts(InTx(c), "s", "c", 3).await.unwrap();
+    assert_eq!(
+        engine.find_attempts(InTx(c), "s", "c").await.unwrap(),
+        Some(3)
+    );
+    run(c, "SELECT alkstore.append('s', 1)").await;
+    let scanned: String = sqlx::query_scalar(SCANS).fetch_one(c).await.unwrap();
+    assert_eq!(scanned, "");
+}
