@@ -5,6 +5,7 @@ mod inspect;
 mod migrate;
 mod migrations;
 mod reserve;
+mod rights;
 
 use alkstore::{Error, Result};
 

@@ -30,6 +30,12 @@ pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
     functions + early_functions()
 });
 
+/// Returns the names of all functions.
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    let functions = FUNCTIONS.split(CREATE).skip(1);
+    functions.filter_map(|function| function.split('(').next())
+}
+
 /// The functions of a database that are not those of this release.
 #[derive(Debug, Default)]
 pub(super) struct Functions {
@@ -44,11 +50,10 @@ impl Schema {
         &self,
         connection: &mut PgConnection,
     ) -> sqlx::Result<Functions> {
-        let (mut names, mut bodies, mut statements) = (Vec::new(), Vec::new(), Vec::new());
+        let (names, mut bodies, mut statements) = (Vec::from_iter(names()), Vec::new(), Vec::new());
         for function in FUNCTIONS.split(CREATE).skip(1) {
             let mut parts = function.split("{quote}");
             let [head, body] = [(); 2].map(|()| parts.next().unwrap_or_default());
-            names.extend(head.split('(').next());
             bodies.push(self.text(body));
             statements.push([CREATE, head, "{quote}", body, "{quote};"].concat());
         }

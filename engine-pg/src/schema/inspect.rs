@@ -54,6 +54,8 @@ pub(super) struct Found {
     pub(super) is_early: bool,
     /// The functions that it is up to this role and this release to repair.
     pub(super) functions: Functions,
+    /// The statements that this role must run so that not every role can call them.
+    pub(super) revocations: String,
 }
 
 /// A relation that has the name of one of the library's.
@@ -119,6 +121,10 @@ impl Schema {
             functions: match version_table.owned && revision == NEWEST {
                 true => functions,
                 false => Functions::default(),
+            },
+            revocations: match version_table.owned {
+                true => self.revocations(connection).await.map_err(fail)?,
+                false => String::new(),
             },
         })
     }

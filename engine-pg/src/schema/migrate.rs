@@ -37,6 +37,12 @@ impl Schema {
             Err(error) => Err(error),
         };
         let found = end(connection, found).await?;
+        // First, so that a schema that is refused or cannot be migrated is safe too.
+        if !found.revocations.is_empty() {
+            begin(connection).await?;
+            let revoked = self.revoke_defaults(connection, limit).await;
+            end(connection, revoked).await?;
+        }
         let is_current =
             found.revision >= NEWEST && !found.is_early && found.functions.missing.is_empty();
         if migrate == Migrate::Check && !is_current {
@@ -120,6 +126,20 @@ impl Schema {
     ) -> Result<()> {
         let found = self.lock(connection, limit).await?;
         self.apply(connection, &found.functions.replacements).await
+    }
+
+    async fn revoke_defaults(&self, connection: &mut PgConnection, limit: Duration) -> Result<()> {
+        let revocations = self.lock(connection, limit).await?.revocations;
+        if !revocations.is_empty() {
+            tracing::warn!(
+                schema = self.name,
+                "every role could enqueue and append, as after a restore without grants: revoking that; \
+                 grant EXECUTE to the producers again"
+            );
+            let revoked = connection.execute(AssertSqlSafe(revocations)).await;
+            revoked.map_err(|error| failed(MIGRATING, error))?;
+        }
+        Ok(())
     }
 
     async fn apply(&self, connection: &mut PgConnection, sql: &str) -> Result<()> {

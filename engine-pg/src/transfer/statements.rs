@@ -14,6 +14,9 @@ const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims
     stored_headers text, unique_key text, last_error text, died_at bigint,
     \"group\" text, place bigint, state text, done_at bigint, kept_until bigint, value bytea";
 
+/// The sequences of job ids and of fencing tokens.
+const SEQUENCES: [&str; 2] = ["jobs_id_seq", "locks_token_seq"];
+
 /// The statements of this mechanism.
 #[derive(Debug)]
 pub(crate) struct Statements {
@@ -195,32 +198,36 @@ fn count_late(schema: &str, import: &Statement) -> Statement {
     ))
 }
 
+/// The last number of a sequence, or null. Unlike a read of the sequence, it needs only `USAGE`.
+fn last_value(schema: &str, sequence: &str) -> String {
+    let name = literal(&format!("{schema}.{sequence}"));
+    format!("pg_sequence_last_value({name}::regclass)")
+}
+
 fn last_ids(schema: &str) -> Statement {
+    let [job, token] = SEQUENCES.map(|sequence| last_value(schema, sequence));
     let text = format!(
-        "SELECT (SELECT CASE WHEN is_called THEN last_value + {IDS_PER_DRAW} - 1 ELSE 0 END
-                 FROM {schema}.jobs_id_seq) AS job,
-             (SELECT CASE WHEN is_called THEN last_value ELSE 0 END
-                 FROM {schema}.locks_token_seq) AS lock_token"
+        "SELECT coalesce({job} + {IDS_PER_DRAW} - 1, 0) AS job, coalesce({token}, 0) AS lock_token"
     );
     Statement::reading("reading the last ids", text)
 }
 
 /// Advances the sequences of jobs and of locks, so that they give out greater numbers than the given ones.
+///
+/// Only the owner may set a sequence. So the numbers are stored as those of another database, which
+/// `reserve_ids` passes.
 fn set_last_ids(schema: &str) -> Statement {
     let entries = entries("job bigint, lock_token bigint", false);
-    let set = |sequence: &str, id: &str| {
-        let name = format!("{schema}.{sequence}");
-        let regclass = literal(&name);
-        format!(
-            "(SELECT setval({regclass}::regclass, {id}) FROM {name} WHERE {id} > last_value
-                  OR {id} = last_value AND NOT is_called)"
-        )
-    };
-    let (job, token) = (
-        set("jobs_id_seq", "job"),
-        set("locks_token_seq", "lock_token"),
-    );
-    importing(format!("SELECT {job}, {token} FROM {entries}"))
+    let [jobs, tokens] = SEQUENCES;
+    let [job, token] = SEQUENCES.map(|sequence| last_value(schema, sequence));
+    importing(format!(
+        "INSERT INTO {schema}.reserved_ids AS known (reached, reserved, sequence, origin)
+         SELECT max(id), max(id), sequence, 'import' FROM {entries},
+             LATERAL (VALUES ('{jobs}', job, {job}), ('{tokens}', lock_token, {token})) AS ids (sequence, id, drawn)
+         WHERE id > coalesce(drawn, 0) GROUP BY sequence
+         ON CONFLICT (sequence, origin) DO UPDATE SET reserved = greatest(known.reserved, excluded.reserved)
+         RETURNING {schema}.reserve_ids() IS NULL"
+    ))
 }
 
 fn keys(schema: &str) -> Statement {

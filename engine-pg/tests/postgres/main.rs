@@ -30,6 +30,7 @@ mod policy;
 mod pooler;
 mod process;
 mod replication;
+mod rights;
 mod round_trips;
 mod runtimes;
 mod schema;

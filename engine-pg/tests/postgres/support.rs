@@ -32,6 +32,55 @@ pub(crate) async fn open_migrated(
     open_with(database, options).await
 }
 
+/// A role that can log in. Dropping it removes it from the server.
+pub(crate) struct Role {
+    name: String,
+    database: String,
+    pub(crate) url: String,
+}
+
+impl Role {
+    pub(crate) fn new(database: &Database<'static>) -> Self {
+        let name = format!("{}_{}", database.name(), fastrand::u32(..));
+        database.sql(&format!("CREATE ROLE {name} LOGIN PASSWORD 'secret'"));
+        Self {
+            url: (database.server()).url_of_role(&name, "secret", database.name()),
+            database: database.name().to_owned(),
+            name,
+        }
+    }
+
+    /// Creates a role with the grants that the guide lists for services and for producers in SQL.
+    pub(crate) fn with_documented_grants(database: &Database<'static>) -> Self {
+        let role = Self::new(database);
+        let guides = [
+            include_str!("../../../docs/guide/postgres.md"),
+            include_str!("../../../docs/guide/sql.md"),
+        ];
+        for line in guides.into_iter().flat_map(str::lines) {
+            if let Some((grant, _)) = line.split_once(" TO ")
+                && grant.starts_with("GRANT ")
+            {
+                database.sql(&format!("{grant} TO {role}"));
+            }
+        }
+        role
+    }
+}
+
+impl std::fmt::Display for Role {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
+impl Drop for Role {
+    fn drop(&mut self) {
+        let text = format!("DROP OWNED BY {self}; DROP ROLE {self}");
+        PostgresServer::shared().try_sql(&self.database, &text).ok();
+    }
+}
+
 pub(crate) fn queue(store: &Store<Postgres>, name: &str) -> Queue<Postgres> {
     store.queue(name, QueueOpts::default()).unwrap()
 }

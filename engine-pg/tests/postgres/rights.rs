@@ -1,0 +1,94 @@
+//! Roles other than the owner: what the documented grants allow, and what a restore must not allow.
+
+use alkstore::engine::Transfer as _;
+use alkstore::{Migrate, Store};
+use alkstore_contract_tests::postgres_server::Database;
+use alkstore_postgres::PostgresOptions;
+
+use crate::support::{Role, database, enqueue, open, open_with, queue};
+
+/// The functions with the owner's rights that every role may call.
+const PUBLIC_DEFINERS: &str = "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc
+    WHERE pronamespace = 'alkstore'::regnamespace AND prosecdef
+        AND has_function_privilege('public', oid, 'EXECUTE')";
+
+/// Leaves the functions as `pg_dump --no-acl` and a restore do.
+fn lose_grants(database: &Database<'_>) {
+    database.sql("UPDATE pg_proc SET proacl = NULL WHERE pronamespace = 'alkstore'::regnamespace");
+}
+
+#[tokio::test]
+async fn an_open_by_the_owner_revokes_what_a_restore_has_made_public() {
+    let database = database();
+    open(&database).await.close().await;
+    let (reader, producer) = (Role::new(&database), Role::new(&database));
+    database.sql(&format!(
+        "GRANT USAGE ON SCHEMA alkstore TO {reader}, {producer};
+         CREATE FUNCTION alkstore.append(int) RETURNS int SECURITY DEFINER RETURN 1"
+    ));
+    let public = database.sql(PUBLIC_DEFINERS);
+    let enqueue = |role: &Role| {
+        database.try_sql(&format!(
+            "SET ROLE {role}; SELECT alkstore.enqueue('q', '1')"
+        ))
+    };
+    for migrate in [Migrate::Apply, Migrate::Check] {
+        lose_grants(&database);
+        database.sql(&format!(
+            "GRANT EXECUTE ON FUNCTION alkstore.enqueue TO {producer}"
+        ));
+        let options = || PostgresOptions::new().migrate(migrate);
+        futures::future::join_all([(); 3].map(|()| open_with(&database, options()))).await;
+        assert_eq!(database.sql(PUBLIC_DEFINERS), public);
+        let error = enqueue(&reader).unwrap_err().to_string();
+        assert!(error.contains("permission denied"), "{error}");
+        enqueue(&producer).unwrap();
+    }
+    // An administrator's own decision stays.
+    database.sql("GRANT EXECUTE ON FUNCTION alkstore.enqueue TO PUBLIC");
+    open(&database).await.close().await;
+    enqueue(&reader).unwrap();
+}
+
+#[tokio::test]
+async fn a_migration_revokes_what_a_restore_has_made_public() {
+    let (restored, new) = (database(), database());
+    for migration in &PostgresOptions::new().migrations().unwrap()[..12] {
+        restored.sql(&migration.sql);
+    }
+    lose_grants(&restored);
+    for database in [&restored, &new] {
+        open(database).await.close().await;
+    }
+    assert_eq!(restored.sql(PUBLIC_DEFINERS), new.sql(PUBLIC_DEFINERS));
+}
+
+#[tokio::test]
+async fn the_documented_grants_allow_exports_and_imports() {
+    let databases = [database(), database()];
+    let (mut roles, mut stores) = (Vec::new(), Vec::new());
+    for database in &databases {
+        open(database).await.close().await;
+        let role = Role::with_documented_grants(database);
+        stores.push(Store::new(
+            PostgresOptions::new().open(&role.url).await.unwrap(),
+        ));
+        roles.push(role);
+    }
+    let (source, target) = (&stores[0], &stores[1]);
+    let (mut id, mut token) = (0, 0);
+    for _ in 0..3 {
+        id = enqueue(&queue(source, "q"), 1).await;
+        let lock = source.try_lock("lock", "me", 60).await.unwrap().unwrap();
+        token = lock.token();
+        lock.release().await.unwrap();
+    }
+    let last = source.engine().last_ids().await.unwrap();
+    assert!(last.job >= id && last.lock_token == token, "{last:?}");
+    let copy = source.copy_to(target, "source").await.unwrap();
+    copy.finish(|_| ()).await.unwrap();
+    assert!(queue(target, "q").get_job(id).await.unwrap().is_some());
+    assert!(enqueue(&queue(target, "q"), 2).await > last.job);
+    let lock = target.try_lock("lock", "me", 60).await.unwrap().unwrap();
+    assert!(lock.token() > token);
+}
