@@ -103,6 +103,12 @@ pub trait Harness: Sized + Send + Sync + 'static {
         }
     }
 
+    /// Returns the name and the number of rows of each table that must be empty while there are no
+    /// unique, grouped or dead jobs and no unread events. By default there are none.
+    fn bookkeeping(&self) -> impl Future<Output = Vec<(String, i64)>> + Send {
+        async { Vec::new() }
+    }
+
     /// Returns `true` if receivers notice new rows themselves, so that a producer has no wake to leave out.
     fn watches_commits(&self) -> bool {
         false
@@ -235,6 +241,10 @@ impl<H: Harness> Harness for Boxed<H> {
 
     async fn call_sql(connection: &mut (dyn Any + Send), call: &SqlCall) -> Result<()> {
         H::call_sql(Self::downcast(connection), call).await
+    }
+
+    async fn bookkeeping(&self) -> Vec<(String, i64)> {
+        self.0.bookkeeping().await
     }
 
     fn watches_commits(&self) -> bool {

@@ -22,9 +22,12 @@
 //!
 //! `ALKSTORE_STRESS_ROUNDS` sets the number of rounds. `ALKSTORE_STRESS_SEED` repeats the random
 //! choices of an earlier run, but not the order in which its threads ran.
+//!
+//! [`crossings()`] is the second part: workers and overlapping transactions, with any mix of features.
 
 mod audit;
 mod call;
+mod crossings;
 mod ledger;
 mod task;
 
@@ -44,6 +47,7 @@ use tokio::time::sleep;
 use crate::Harness;
 use crate::run::{current_thread, multi_thread};
 use audit::Audit;
+pub use crossings::crossings;
 use ledger::Ledger;
 use task::{Lifetime, Task};
 

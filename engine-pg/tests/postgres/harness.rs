@@ -12,18 +12,28 @@ use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
 use alkstore_contract_tests::sql::{SqlCall, SqlValue};
 use alkstore_contract_tests::{Body, Extension, Harness};
 use alkstore_postgres::{Postgres, PostgresOptions};
+use sqlx::postgres::PgPoolOptions;
 use sqlx::{Connection as _, PgConnection, PgPool, Row as _};
 
 use crate::bouncer::{Bouncer, Neighbours};
+use crate::support::Role;
 
 /// Variable that selects the connections of the suite: unset, the engine's own; `pool`, an
 /// application's pool; `uncached`, sessions without state, as behind a pooler; `pooler`, a PgBouncer in
-/// transaction mode that other clients keep busy.
+/// transaction mode that other clients keep busy; `repeatable-read` and `serializable`, that default
+/// isolation level; `grants`, a role with the documented grants only; `one-connection`, a pool of one that
+/// the stores share with the application's transactions.
 const MODE: &str = "ALKSTORE_TEST_POSTGRES_MODE";
+
+/// The tables whose rows outlive jobs. Any other counts as bookkeeping.
+const LASTING: &str = "{done_jobs, events, jobs, offsets, policies, queue_activity, reserved_ids, \
+    schema_version, streams, worker_activity}";
 
 /// A database on the server that all tests share.
 pub(crate) struct PostgresHarness {
     pooler: Option<(Neighbours, Bouncer)>,
+    role: Option<Role>,
+    only_connection: Option<PgPool>,
     database: Database<'static>,
     clock_offset: Arc<AtomicI64>,
 }
@@ -31,24 +41,33 @@ pub(crate) struct PostgresHarness {
 impl PostgresHarness {
     /// Returns the URL of the database.
     pub(crate) fn url(&self) -> String {
-        self.database.url()
+        let of_role = self.role.as_ref().map(|role| role.url.clone());
+        of_role.unwrap_or_else(|| self.database.url())
+    }
+
+    /// Returns the application's pool.
+    async fn pool(&self) -> Result<PgPool> {
+        match &self.only_connection {
+            Some(pool) => Ok(pool.clone()),
+            None => PgPool::connect(&self.url()).await.map_err(Self::database),
+        }
     }
 
     async fn open_with(&self, options: PostgresOptions) -> Store<Postgres> {
         let options = options.clock_offset(Arc::clone(&self.clock_offset));
-        let url = self.database.url();
+        let url = self.url();
         let engine = match std::env::var(MODE).as_deref() {
-            Err(_) => options.open(&url).await,
+            Err(_) | Ok("repeatable-read" | "serializable" | "grants") => options.open(&url).await,
             Ok("uncached") => options.statement_cache(false).open(&url).await,
             Ok("pooler") => {
                 let (_, bouncer) = self.pooler.as_ref().expect("it has started");
                 options.listener_url(&url).open(&bouncer.url).await
             }
-            Ok("pool") => {
-                let pool = PgPool::connect(&url).await.expect("the database is there");
+            Ok("pool" | "one-connection") => {
+                let pool = self.pool().await.expect("the database is there");
                 options.over_pool(pool).await
             }
-            Ok(other) => panic!("{MODE} is `pool`, `pooler` or `uncached`, not `{other}`"),
+            Ok(other) => panic!("{MODE} has no mode `{other}`"),
         };
         Store::new(engine.expect("the database opens"))
     }
@@ -59,7 +78,7 @@ impl PostgresHarness {
 }
 
 /// Returns a database with the business table. It is a copy of one that was migrated once, which takes longer than
-/// most cases. Other modes test their migration too, and an external server would keep the original for good.
+/// most cases. Other kinds of connections test their migration too, and an external server would keep the original for good.
 fn migrated_database() -> Database<'static> {
     fn create() -> Database<'static> {
         let database = PostgresServer::shared().create_database();
@@ -76,9 +95,10 @@ fn migrated_database() -> Database<'static> {
         }
         database
     });
-    match PostgresServer::shared().is_own() && std::env::var_os(MODE).is_none() {
-        true => ORIGINAL.duplicate(),
-        false => create(),
+    match std::env::var(MODE).as_deref() {
+        Ok("pool" | "pooler" | "uncached") => create(),
+        _ if PostgresServer::shared().is_own() => ORIGINAL.duplicate(),
+        _ => create(),
     }
 }
 
@@ -87,7 +107,25 @@ impl Harness for PostgresHarness {
 
     async fn new() -> Self {
         let database = migrated_database();
-        let pooler = (std::env::var(MODE).as_deref() == Ok("pooler")).then(|| {
+        let mode = std::env::var(MODE).unwrap_or_default();
+        if mode == "repeatable-read" || mode == "serializable" {
+            let (name, level) = (database.name(), mode.replace('-', " "));
+            database.sql(&format!(
+                "ALTER DATABASE {name} SET default_transaction_isolation = '{level}'"
+            ));
+        }
+        let mut role = None;
+        if mode == "grants" {
+            crate::support::open(&database).await.close().await;
+            let role = role.insert(Role::with_documented_grants(&database));
+            database.sql(&format!("GRANT SELECT, INSERT ON business TO {role}"));
+        }
+        let only_connection = (mode == "one-connection").then(|| {
+            let pool = PgPoolOptions::new().max_connections(1);
+            pool.connect_lazy(&database.url())
+                .expect("the URL is valid")
+        });
+        let pooler = (mode == "pooler").then(|| {
             let bouncer = Bouncer::before(
                 &database,
                 "transaction\ndefault_pool_size = 30\nmax_client_conn = 400",
@@ -99,6 +137,8 @@ impl Harness for PostgresHarness {
         });
         Self {
             pooler,
+            role,
+            only_connection,
             database,
             clock_offset: Arc::default(),
         }
@@ -162,6 +202,15 @@ impl Harness for PostgresHarness {
             .map_err(Self::database)
     }
 
+    async fn bookkeeping(&self) -> Vec<(String, i64)> {
+        let counts = "SELECT tablename::text, (xpath('//count/text()', query_to_xml(
+                format('SELECT count(*) FROM alkstore.%I', tablename), false, false, '')))[1]::text::bigint
+            FROM pg_tables WHERE schemaname = 'alkstore' AND tablename <> ALL ($1::text::name[])";
+        let mut connection = PgConnection::connect(&self.url()).await.unwrap();
+        let counts = sqlx::query_as(counts).bind(LASTING);
+        counts.fetch_all(&mut connection).await.unwrap()
+    }
+
     async fn count_rows(connection: &mut PgConnection) -> Result<i64> {
         let count = sqlx::query("SELECT count(*) FROM business")
             .fetch_one(connection)
@@ -170,9 +219,7 @@ impl Harness for PostgresHarness {
     }
 
     async fn with_application_tx(&self, commit: bool, body: Body<'_, PgConnection>) -> Result<()> {
-        let connection = PgConnection::connect(&self.database.url()).await;
-        let mut connection = connection.map_err(Self::database)?;
-        let mut tx = connection.begin().await.map_err(Self::database)?;
+        let mut tx = self.pool().await?.begin().await.map_err(Self::database)?;
         body(&mut tx).await?;
         let ended = if commit {
             tx.commit().await
@@ -183,14 +230,9 @@ impl Harness for PostgresHarness {
     }
 
     async fn with_driver_tx(&self, body: Body<'_, dyn Any + Send>) -> Result<()> {
-        let pool = PgPool::connect(&self.database.url())
-            .await
-            .map_err(Self::database)?;
-        let mut tx = pool.begin().await.map_err(Self::database)?;
+        let mut tx = self.pool().await?.begin().await.map_err(Self::database)?;
         body(&mut tx).await?;
-        tx.commit().await.map_err(Self::database)?;
-        pool.close().await;
-        Ok(())
+        tx.commit().await.map_err(Self::database)
     }
 
     async fn remove_database(&self) -> bool {

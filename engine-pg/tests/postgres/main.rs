@@ -10,6 +10,7 @@
 mod batch;
 mod bouncer;
 mod busy_commits;
+mod callers_session;
 mod cancel;
 mod claim;
 mod clients;

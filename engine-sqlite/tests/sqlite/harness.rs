@@ -13,6 +13,10 @@ use sqlx::{Connection as _, SqliteConnection, SqlitePool};
 
 use crate::support::{Files, short_timeout};
 
+/// The tables whose rows outlive jobs. Any other counts as bookkeeping.
+const LASTING: &str = "done_jobs events jobs last_job meta offsets policies queue_activity streams topics \
+    worker_activity";
+
 /// A database file and the application's own pool on it.
 pub(crate) struct SqliteHarness {
     files: Files,
@@ -97,6 +101,20 @@ impl Harness for SqliteHarness {
             };
         }
         query.execute(connection).await.map(drop).map_err(failed)
+    }
+
+    async fn bookkeeping(&self) -> Vec<(String, i64)> {
+        let tables = "SELECT substr(name, 12) FROM sqlite_schema WHERE type = 'table' AND name GLOB '__alkstore_*'";
+        let tables = sqlx::query_scalar::<_, String>(tables).fetch_all(&self.pool);
+        let mut counts = Vec::new();
+        for table in tables.await.expect("the schema is read") {
+            if !LASTING.split(' ').any(|lasting| lasting == table) {
+                let count = sqlx::AssertSqlSafe(format!("SELECT count(*) FROM __alkstore_{table}"));
+                let count = sqlx::query_scalar(count).fetch_one(&self.pool).await;
+                counts.push((table, count.expect("the table is read")));
+            }
+        }
+        counts
     }
 
     fn watches_commits(&self) -> bool {

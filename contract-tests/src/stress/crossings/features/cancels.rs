@@ -1,0 +1,26 @@
+//! Cancels by id and by key, from requests and from the job's own handler.
+
+use super::prelude::*;
+
+#[derive(Debug)]
+pub(super) struct Cancels;
+
+impl Feature for Cancels {
+    fn request(&self, round: &Round, rng: &mut Rng, request: &mut Request) {
+        if request.key.is_some() && one_in(rng, 8) {
+            let position = rng.usize(..=request.steps.len());
+            request.steps.insert(position, Step::CancelKey);
+        } else if one_in(rng, 6)
+            && let Some(call) = rng.choice(round.work.latest(6))
+            && let Some(enqueued) = call.enqueued
+        {
+            (request.key, request.steps) = (call.key, vec![Step::Cancel(enqueued.id)]);
+        }
+    }
+
+    fn attempt(&self, rng: &mut Rng, job: &Job, plan: &mut Plan) {
+        if job.unique_key.is_some() && one_in(rng, 8) {
+            plan.steps.push(Step::CancelKey);
+        }
+    }
+}

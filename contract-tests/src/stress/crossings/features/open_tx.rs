@@ -1,0 +1,82 @@
+//! A transaction that touches a running job and stays open: the other jobs of its queue start and end.
+
+use super::prelude::*;
+
+const HELD: &str = "held";
+
+#[derive(Debug)]
+pub(super) struct OpenTx(Step);
+
+impl OpenTx {
+    pub(super) fn draw(rng: &mut Rng) -> Self {
+        let enqueue = Step::Enqueue(NewJob {
+            on_conflict: pick(rng, &RULES),
+            ..NewJob::default()
+        });
+        Self(
+            rng.choice([Step::Cancel(0), Step::CancelKey, enqueue])
+                .unwrap(),
+        )
+    }
+
+    async fn hold(&self, round: &Round, touched: &StopToken, commits: bool) -> Result<()> {
+        let (queue, job) = (round.queue(HELD), NewJob::default());
+        let id = job.enqueue(&queue, None, Some(HELD), 0).await?.id;
+        let has_started = async || Ok(round.attempts.count(HELD, 0) > 0);
+        round.expect("a job does not start", has_started).await?;
+        let mut tx = round.store().begin_tx().await?;
+        match &self.0 {
+            Step::Enqueue(job) => drop(job.enqueue(&queue, Some(&mut tx), Some(HELD), 0).await?),
+            Step::CancelKey => drop(tx.cancel_unique_tx(HELD, HELD).await?),
+            _ => drop(tx.cancel_tx(HELD, id).await?),
+        }
+        touched.cancel();
+        for _ in 0..3 {
+            let other = job.enqueue(&queue, None, None, 1).await?.id;
+            let has_ended = async || Ok(queue.get_job(other).await?.is_none());
+            if !(round.expect("an open transaction holds up another job", has_ended)).await? {
+                break;
+            }
+        }
+        match commits {
+            true => tx.commit().await?,
+            false => tx.rollback().await?,
+        }
+        let has_ended = async || Ok(queue.get_job(id).await?.is_none());
+        round
+            .expect("a touched job does not end", has_ended)
+            .await?;
+        // It may have a further run.
+        let mut tx = round.store().begin_tx().await?;
+        tx.cancel_unique_tx(HELD, HELD).await?;
+        tx.commit().await
+    }
+}
+
+impl Feature for OpenTx {
+    fn run<'a>(&'a self, round: &'a Arc<Round>, mut rng: Rng) -> Task<'a> {
+        Box::pin(async move {
+            if !round.database.concurrent_writers() {
+                return Ok(());
+            }
+            // The queue has one worker, because a second would hide that the first stands still.
+            let (store, touched, stop) = (round.store(), StopToken::new(), StopToken::new());
+            let queue = store.queue(HELD, QueueOpts::default())?.typed::<usize>();
+            let worker = store.worker("holder", (Arc::clone(round), touched.clone()));
+            let worker = worker.queue(&queue, 2, async |attempt, number| {
+                let (round, touched) = &attempt.state;
+                round.attempts.begin(HELD, number, attempt.id, None);
+                touched.cancelled().await;
+                Ok(Done)
+            });
+            let hold = async {
+                let held = self.hold(round, &touched, rng.bool()).await;
+                touched.cancel();
+                stop.cancel();
+                held
+            };
+            let (held, summary) = tokio::join!(hold, worker.run(stop.clone()));
+            summary.and(held)
+        })
+    }
+}
