@@ -44,6 +44,8 @@ pub enum Extension {
     Activity,
     /// The order of a consumer by key is stored with the consumer, and no policy removes it.
     ConsumerOrder,
+    /// A grouped job that is replaced, or is the next run of a key, keeps the time at which it joined its group.
+    JoinTimes,
 }
 
 impl Extension {

@@ -73,6 +73,7 @@ alkstore_macros::cases! {
     a_failed_transaction_leaves_nothing,
     a_handler_that_ends_after_its_lease_commits_nothing,
     the_effects_of_a_lost_claim_are_rolled_back,
+    a_handler_that_cancels_its_own_job_commits_once,
 
     a_job_shows_that_its_lease_has_lapsed,
     leases_are_kept_while_transactions_hold_all_connections,

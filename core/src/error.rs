@@ -106,6 +106,7 @@ impl Error {
         Self::Database(DatabaseError {
             context: context.into(),
             transient: false,
+            is_locked: false,
             source: Some(Source::from(source.into())),
         })
     }
@@ -123,8 +124,31 @@ impl Error {
         Self::Database(DatabaseError {
             context: context.into(),
             transient: true,
+            is_locked: false,
             source: Some(Source::from(source.into())),
         })
+    }
+
+    /// Creates a transient error of an operation that changed nothing because another transaction held a lock, for
+    /// engines. A worker's handler whose ack or commit fails with it loses no attempt.
+    ///
+    /// ```
+    /// assert!(alkstore::Error::locked("ending a claim failed", "lock timeout").is_transient());
+    /// ```
+    pub fn locked(
+        context: impl Into<Cow<'static, str>>,
+        source: impl Into<Box<dyn StdError + Send + Sync>>,
+    ) -> Self {
+        Self::Database(DatabaseError {
+            context: context.into(),
+            transient: true,
+            is_locked: true,
+            source: Some(Source::from(source.into())),
+        })
+    }
+
+    pub(crate) fn is_locked(&self) -> bool {
+        matches!(self, Self::Database(error) if error.is_locked)
     }
 
     /// Creates the error of an operation that starts after the store was closed.
@@ -159,6 +183,7 @@ impl Error {
             Self::Database(error) => Self::Database(DatabaseError {
                 context: error.context.clone(),
                 transient: error.transient,
+                is_locked: error.is_locked,
                 source: error.source.clone(),
             }),
             other => Self::database(other.to_string(), "it was done together with others"),
@@ -184,6 +209,7 @@ pub struct StoreClosed;
 pub struct DatabaseError {
     context: Cow<'static, str>,
     transient: bool,
+    is_locked: bool,
     source: Option<Source>,
 }
 

@@ -115,6 +115,8 @@ pub struct Tx<E: Engine, T = <E as Backend>::Tx> {
     inner: T,
     /// The topics to wake after the commit.
     pub(crate) wakes: TopicSet,
+    /// The jobs that it has cancelled.
+    pub(crate) cancelled: Vec<i64>,
     /// An operation has begun and its future has not finished.
     in_doubt: bool,
 }
@@ -159,6 +161,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             store,
             inner,
             wakes: TopicSet::default(),
+            cancelled: Vec::new(),
             in_doubt: false,
         }
     }
@@ -239,7 +242,9 @@ impl<E: Engine> Tx<E> {
 
     /// Acks a claim and commits. If the claim does not hold, it rolls back, and returns `false` or an error.
     pub(crate) async fn ack_and_commit(mut self, ack: Settlement<'_>) -> Result<bool> {
-        if !ack.has_effects && ack.output.is_none() && self.inner.ack_with_commit(&ack.claim) {
+        let is_plain =
+            !ack.has_effects && ack.output.is_none() && !self.cancelled.contains(&ack.claim.id);
+        if is_plain && self.inner.ack_with_commit(&ack.claim) {
             let span = telemetry::settle(ack.claim.queue, 1);
             return self.commit().instrument(span).await.map(|()| true);
         }

@@ -34,7 +34,9 @@ pub(crate) fn failed(operation: &str, error: sqlx::Error) -> Error {
         Some(hint) => format!("{operation} failed, {hint}"),
         None => format!("{operation} failed"),
     };
-    if is_transient(&error) {
+    if is_lock_timeout(&error) || code(&error) == Some(CONFLICTS[1]) {
+        Error::locked(context, error)
+    } else if is_transient(&error) {
         Error::transient(context, error)
     } else {
         Error::database(context, error)

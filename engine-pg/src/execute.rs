@@ -293,9 +293,14 @@ impl Inner {
             let millis = |limit: Duration| i64::try_from(limit.as_millis()).unwrap_or(i64::MAX);
             arguments = arguments.add(lock_timeout.map_or(0, |limit| millis(limit).max(1)));
         }
-        let text = AssertSqlSafe(Arc::clone(&statement.text));
+        // Only a transaction has no lock timeout of ours. The driver finds a prepared statement by its text.
+        let is_replanned = statement.is_replanned && lock_timeout.is_none();
+        let text = AssertSqlSafe(match is_replanned {
+            true => format!(" {}", statement.text).into(),
+            false => Arc::clone(&statement.text),
+        });
         let rows = sqlx::query_with(text, arguments.0.map_err(sqlx::Error::Encode)?)
-            .persistent(self.settings.sessions.keep_statements())
+            .persistent(self.settings.sessions.keep_statements() && !is_replanned)
             .fetch_all(&mut *connection)
             .await;
         if rows.as_ref().is_err_and(error::is_stale) {

@@ -55,7 +55,7 @@ fn check(schema: &str, seed: i64) -> Statement {
              SELECT FROM {schema}.locks WHERE name = $2 AND token = $3 AND expires_at >= {CLOCK}
          ) AS held"
     );
-    Statement::waiting("checking a lock", text)
+    Statement::waiting("checking a lock", text).replanned()
 }
 
 /// Acquires the lock `$2` for the owner `$3` and `$4` seconds, and deletes some long lapsed rows.

@@ -18,8 +18,8 @@ use alkstore::engine::{
 use alkstore::{Enqueued, Job, Policy, Result};
 
 use crate::Postgres;
-use crate::sql::get;
-use crate::statement::{Scope, Statement, arguments};
+use crate::sql::{get, replacing};
+use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 use claim::candidates;
 pub(crate) use end::{CommitAck, waking};
 pub(crate) use insert::IDS_PER_DRAW;
@@ -86,6 +86,18 @@ impl Queues for Postgres {
         self.settle(scope, ends).await
     }
 
+    async fn try_settle_claims(&self, ends: &[Settlement<'_>]) -> Result<Results<Option<bool>>> {
+        self.try_settle(ends).await
+    }
+
+    async fn try_extend_claims(
+        &self,
+        claims: &[ClaimId<'_>],
+        extend: i64,
+    ) -> Result<Results<Option<bool>>> {
+        self.try_extend(claims, extend).await
+    }
+
     async fn extend_claims(&self, claims: &[ClaimId<'_>], extend: i64) -> Result<Results<bool>> {
         self.extend(claims, extend).await
     }
@@ -105,11 +117,15 @@ impl Queues for Postgres {
     async fn find_unique(&self, scope: Scope<'_>, queue: &str, key: &str) -> Result<Option<i64>> {
         let (find, arguments) = (&self.sql().lists.find_unique, || arguments![queue, key]);
         let rows = self.inner().run(scope, find, arguments).await?;
-        rows.first().map(|row| get(row, "job")).transpose()
+        rows.first().map_or(Ok(None), |row| get(row, "job"))
     }
 
     async fn find_job(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<Option<Job>> {
-        let (inner, find) = (self.inner(), &self.sql().lists.find);
+        let (inner, lists) = (self.inner(), &self.sql().lists);
+        let find = match scope {
+            Scope::AutoCommit => &lists.find,
+            Scope::InTx(_) => &lists.find_in_tx,
+        };
         let arguments = || inner.arguments().add(id).add(queue);
         let rows = inner.run(scope, find, arguments).await?;
         rows.first().map(row::any_job).transpose()
@@ -117,11 +133,17 @@ impl Queues for Postgres {
 
     async fn read_jobs(
         &self,
-        scope: Scope<'_>,
+        mut scope: Scope<'_>,
         queue: &str,
         after: i64,
         limit: i64,
     ) -> Result<Vec<Job>> {
+        if matches!(scope, Scope::InTx(_)) {
+            let apply = &self.sql().lists.apply_replacements;
+            self.inner()
+                .run(reborrow(&mut scope), apply, Arguments::default)
+                .await?;
+        }
         let (live, arguments) = (&self.sql().lists.live, || arguments![after, queue, limit]);
         self.inner().read(scope, live, arguments, row::job).await
     }
@@ -183,6 +205,10 @@ impl Queues for Postgres {
     }
 }
 
+/// A condition that a commit can apply notes: it sees the latest rows, and its triggers fire.
+const TAKES_NOTES: &str = "current_setting('transaction_isolation') = 'read committed' \
+    AND current_setting('session_replication_role') <> 'replica'";
+
 /// Fills in the parts that `schema/functions.sql` shares with the engine's statements.
 pub(crate) fn complete_functions(sql: &str) -> String {
     let schema = "{schema}";
@@ -197,6 +223,20 @@ pub(crate) fn complete_functions(sql: &str) -> String {
         ("{at_once}", row::AT_ONCE.into()),
         ("{joins_at}", row::JOINS_AT.into()),
         ("{kept}", row::KEPT.into()),
+        ("{next_run}", row::NEXT_RUN.into()),
+        ("{replacing_next_run}", replacing(row::NEXT_RUN)),
+        ("{replaced}", row::REPLACED.into()),
+        ("{claim_holds}", row::claim_holds("now")),
+        (
+            "{purge_done}",
+            end::purge_done(schema, "of_queue", "now", "purges"),
+        ),
+        ("{planner}", "SET enable_seqscan = off SET jit = off".into()),
+        ("{takes_notes}", TAKES_NOTES.into()),
+        (
+            "{is_own_note}",
+            "writer = pg_current_xact_id_if_assigned()".into(),
+        ),
         ("{near_queue}", row::NEAR_QUEUE.into()),
         ("{claims}", policy::claims(schema)),
         ("{has_groups}", policy::has_groups(schema)),

@@ -48,12 +48,12 @@ impl Statements {
             upsert: upsert(schema, channel),
             delete: Statement::waiting("deleting a schedule", delete),
             read: Statement::reading(reading, snapshot(schema, "")),
-            read_in_tx: Statement::new(reading, snapshot(schema, "FOR UPDATE")),
+            read_in_tx: Statement::new(reading, snapshot(schema, "FOR UPDATE")).replanned(),
             reset: reset(schema),
-            advance: advance(schema),
+            advance: advance(schema).replanned(),
             outlook: Statement::reading(reading, outlook(schema)),
-            lock: row::lock(schema),
-            lock_cron: row::lock_cron(schema),
+            lock: row::lock(schema).replanned(),
+            lock_cron: row::lock_cron(schema).replanned(),
             put: row::put(schema, channel),
         }
     }

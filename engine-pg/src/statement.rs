@@ -29,6 +29,7 @@ pub(crate) struct Statement {
     /// The last argument is that of [`set_lock_timeout`](crate::sql::set_lock_timeout).
     pub(crate) waits: bool,
     pub(crate) is_upkeep: bool,
+    pub(crate) is_replanned: bool,
 }
 
 impl Statement {
@@ -40,6 +41,7 @@ impl Statement {
             reads_only: false,
             waits: false,
             is_upkeep: false,
+            is_replanned: false,
         }
     }
 
@@ -47,6 +49,15 @@ impl Statement {
     pub(crate) fn upkeep(self) -> Self {
         Self {
             is_upkeep: true,
+            ..self
+        }
+    }
+
+    /// Has a transaction plan the statement at each call, which costs a round trip. It has the application's planner
+    /// settings, so a plan from when a table was empty would read all of it. Frequent statements are functions instead.
+    pub(crate) fn replanned(self) -> Self {
+        Self {
+            is_replanned: true,
             ..self
         }
     }

@@ -129,8 +129,9 @@ impl Transaction for PostgresTx {
 
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool {
         let ack = self.inner.settings.commit_ack.as_ref();
-        self.acks
-            .extend(ack.map(|ack| ack.execute(self.inner.clock_offset(), claim)));
+        self.acks.extend(
+            ack.map(|_| crate::queue::CommitAck::execute(self.inner.clock_offset(), claim)),
+        );
         ack.is_some()
     }
 

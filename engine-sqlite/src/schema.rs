@@ -27,6 +27,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("schema/migrations/09_sql_producers.sql"),
     include_str!("schema/migrations/10_activity.sql"),
     include_str!("schema/migrations/11_consumer_order.sql"),
+    include_str!("schema/migrations/12_join_times.sql"),
 ];
 
 /// Version of a new database. The migrations after it are additive.

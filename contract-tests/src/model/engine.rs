@@ -86,6 +86,7 @@ impl<E: Engine> Known<E> {
         job_of! {
             id: position.map_or(-1, to_i64),
             place: job.place.map(|_| 0),
+            joined_at: None,
             // An engine need not note lapses.
             last_error: job.last_error.as_ref().map(|error| error.replace(LAPSED_AFTER, "")),
             ..job.clone()

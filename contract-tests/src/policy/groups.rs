@@ -303,6 +303,36 @@ pub(super) async fn unique_jobs_keep_the_order_of_their_enqueues<H: Harness>(h: 
     assert_eq!(run_all(&queue).await, [2, 3, 4, 5, 6]);
 }
 
+/// A replaced job and a next run stay behind a delayed job that was ready before them, also in a copy.
+pub(super) async fn no_use_of_a_key_passes_a_delayed_job_that_is_ready<H: Harness>(h: &H) {
+    if Extension::JoinTimes.skips(h) {
+        return;
+    }
+    let Some((store, queue)) = open(h, serial()).await else {
+        return;
+    };
+    let unique = async |key, number: i64| {
+        let job = queue.enqueue_unique(key, &number, of("a"), OnConflict::RunAgain);
+        job.await.unwrap()
+    };
+    unique("running", 0).await;
+    let [running] = claim(&queue, [0]).await;
+    queue.enqueue(&2, of("a").delay(MINUTE)).await.unwrap();
+    unique("before", 0).await;
+    h.advance(120);
+    for (key, number) in [("running", 3), ("after", 0), ("after", 4), ("before", 1)] {
+        unique(key, number).await;
+    }
+    running.ack().await.unwrap();
+    let other = H::new().await;
+    other.advance(120);
+    let copy = other.open().await;
+    crate::transfer::copy(&store, &copy).await;
+    for queue in [queue.clone(), work(&copy)] {
+        assert_eq!(run_all(&queue).await, [1, 2, 3, 4]);
+    }
+}
+
 /// A dead job runs again without its key if a later job of its held group has taken that.
 pub(super) async fn a_held_job_is_requeued_although_its_key_is_taken<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, serial().hold_on_dead()).await else {

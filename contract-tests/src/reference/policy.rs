@@ -186,8 +186,9 @@ impl Work<'_> {
         for job in waiting {
             let is_delayed =
                 job.run_at > job.created_at && !rules.breaks(Fault::DelayedJobsKeepTheirPlace);
-            if !is_delayed && first_id(job).is_none() {
-                latest = latest.max(job.created_at);
+            if !is_delayed {
+                let joined = first_id(job).map_or(Some(job.created_at), |_| job.joined_at);
+                latest = latest.max(joined.unwrap_or(i64::MIN));
             }
             let joined = match rules.fault {
                 Some(Fault::GroupsOpenByPriority) => !job.priority,
@@ -236,6 +237,7 @@ impl Work<'_> {
             self.purge_done(&job.queue, 2);
         }
         (job.state, job.claim_expires_at, job.progress) = (JobState::Done, None, None);
+        job.joined_at = None;
         (job.done_at, job.kept_until) = (Some(self.rules.now), Some(self.rules.after(kept_s)));
         if !self.rules.breaks(Fault::DoneJobsAreDeleted) {
             self.state.done.insert(id, job);

@@ -320,7 +320,7 @@ impl Rules {
     fn move_to_dead(self, job: &mut Job, error: &str) {
         job.state = JobState::Dead;
         job.progress = None;
-        job.claim_expires_at = None;
+        (job.claim_expires_at, job.joined_at) = (None, None);
         job.last_error = Some(error.into());
         if self.breaks(Fault::DeadForgetsWorker) {
             job.worker_id = None;

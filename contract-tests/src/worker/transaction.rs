@@ -103,3 +103,39 @@ pub(super) async fn a_handler_that_ends_after_its_lease_commits_nothing<H: Harne
     assert_eq!((summary.lost, summary.done), (2, 1));
     assert_eq!(count_rows::<H>(&store).await, 1);
 }
+
+async fn cancel_itself<H: Harness>(
+    tx: &mut Tx<H::Engine>,
+    attempt: Attempt<()>,
+    n: i64,
+) -> Result<Done, Failure> {
+    H::insert_row(tx.connection(), &n.to_string()).await?;
+    assert!(match &attempt.unique_key {
+        Some(key) => tx.cancel_unique_tx("work", key).await?,
+        None => tx.cancel_tx("work", attempt.id).await?,
+    });
+    Ok(Done)
+}
+
+/// The cancel, by id or by key, takes the place of the ack.
+pub(super) async fn a_handler_that_cancels_its_own_job_commits_once<H: Harness>(h: &H) {
+    if crate::Extension::CancelInTx.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let queue = jobs(&store);
+    put(&queue, [1]).await;
+    let keyed = queue.enqueue_unique(
+        "key",
+        &2,
+        EnqueueOpts::default(),
+        alkstore::OnConflict::Keep,
+    );
+    keyed.await.unwrap();
+    let worker = store
+        .worker("w", ())
+        .queue_tx(&queue, 1, cancel_itself::<H>);
+    let summary = worker.drain().await.unwrap();
+    assert_eq!((summary.done, summary.retried), (2, 0));
+    assert_eq!(count_rows::<H>(&store).await, 2);
+}

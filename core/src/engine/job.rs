@@ -99,6 +99,10 @@ pub struct Job {
     /// has one if it was requeued or replaced, or is the next run of a key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<i64>,
+    /// Time at which a live job with a place joined its group, which orders it among delayed jobs. A requeued job has
+    /// none, and comes before them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joined_at: Option<i64>,
     /// Latest encoded progress of a live job, from this attempt or an earlier one.
     #[serde(
         default,
@@ -164,6 +168,7 @@ impl Job {
             died_at: None,
             group: None,
             place: None,
+            joined_at: None,
             progress: None,
             output: None,
             done_at: None,

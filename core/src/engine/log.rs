@@ -25,8 +25,8 @@ pub(crate) enum Report {
     Retried,
     Dead,
     Lost,
-    /// The handler did not run.
-    NotStarted,
+    /// The transaction of the handler could not begin, or has given way to another.
+    Interrupted,
     /// The attempt before this one ended without a result.
     Lapsed,
     OutputDropped,
@@ -110,8 +110,15 @@ fn write(report: Report, queue: &str, id: i64, attempt: i64, cause: &str, left_o
         Report::Lost => {
             tracing::warn!(queue, id, attempt, cause, left_out, "a claim was lost");
         }
-        Report::NotStarted => {
-            tracing::warn!(queue, id, attempt, cause, left_out, "a job could not start");
+        Report::Interrupted => {
+            tracing::warn!(
+                queue,
+                id,
+                attempt,
+                cause,
+                left_out,
+                "a job could not start or commit, and keeps its attempt"
+            );
         }
         Report::OutputDropped => {
             tracing::warn!(queue, id, attempt, cause, left_out, "an output may be lost");

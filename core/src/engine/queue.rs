@@ -152,6 +152,9 @@ pub struct Settlement<'a> {
     pub output: Option<&'a [u8]>,
     /// The end of the job concerns more than its row: at the claim it had a unique key, a group or a policy.
     pub has_effects: bool,
+    /// This is the ack in the transaction of a worker's handler. It fails with [`Error::locked`] rather than wait for
+    /// another transaction, which may be waiting for the handler's rows.
+    pub gives_way: bool,
 }
 
 impl<'a> Settlement<'a> {
@@ -164,6 +167,7 @@ impl<'a> Settlement<'a> {
             outcome,
             output: None,
             has_effects: job.unique_key.is_some() || job.group.is_some() || job.has_policy,
+            gives_way: false,
         }
     }
 
@@ -175,6 +179,7 @@ impl<'a> Settlement<'a> {
             outcome: Outcome::Release { delay: 0 },
             output: None,
             has_effects: false,
+            gives_way: false,
         }
     }
 
@@ -274,6 +279,26 @@ pub trait Queues: Backend {
         settlements: &[Settlement<'_>],
     ) -> impl Future<Output = Result<Results<bool>>> + Send {
         adapter::settle_claims(self, scope, settlements)
+    }
+
+    /// Ends claims and commits, without waiting for a transaction. Returns `None` for each claim that it has left as it
+    /// was, because of a lock. The default calls [`Queues::settle_claims`], which suits an engine with one writer.
+    fn try_settle_claims(
+        &self,
+        settlements: &[Settlement<'_>],
+    ) -> impl Future<Output = Result<Results<Option<bool>>>> + Send {
+        let landed = self.settle_claims(Scope::AutoCommit, settlements);
+        async { Ok(landed.await?.into_iter().map(Some).collect()) }
+    }
+
+    /// Does the same for [`Queues::extend_claims`].
+    fn try_extend_claims(
+        &self,
+        claims: &[ClaimId<'_>],
+        extend: i64,
+    ) -> impl Future<Output = Result<Results<Option<bool>>>> + Send {
+        let landed = self.extend_claims(claims, extend);
+        async { Ok(landed.await?.into_iter().map(Some).collect()) }
     }
 
     /// Inserts jobs and returns their ids, ascending. Wakes their queues.

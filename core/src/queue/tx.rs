@@ -4,7 +4,7 @@ use serde::Serialize;
 use tracing::Instrument as _;
 
 use super::new_job;
-use crate::engine::{Engine, Job, JobSettings, Outcome, Settlement, Topic, only};
+use crate::engine::{ClaimId, Engine, Job, JobSettings, Outcome, Settlement, Topic, only};
 use crate::error::Result;
 use crate::options::{EnqueueOpts, QueueOpts};
 use crate::queue::handle::JobHandle;
@@ -64,7 +64,8 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     }
 
     /// Acks a claim in this transaction, so that the job's effects and its ack commit together.
-    /// Returns `false` if the claim has lapsed; another worker may run the job, so roll back.
+    /// Returns `false` if the claim has lapsed; another worker may run the job, so roll back. A job that this
+    /// transaction has cancelled counts as acked.
     ///
     /// # Errors
     ///
@@ -93,7 +94,17 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         }
         let landed = self.run(async |engine, scope| engine.settle_claims(scope, &[end]).await);
         let span = telemetry::settle(end.claim.queue, 1);
-        only(landed.instrument(span).await?)
+        if only(landed.instrument(span).await?)? {
+            return Ok(true);
+        }
+        // A cancel takes the place of the ack, unless a rollback to a savepoint has undone it.
+        let ClaimId { queue, id, .. } = end.claim;
+        let Some(own) = self.cancelled.iter().position(|job| *job == id) else {
+            return Ok(false);
+        };
+        self.cancelled.swap_remove(own);
+        let job = self.run(async |engine, scope| engine.find_job(scope, queue, id).await);
+        Ok(job.await?.is_none())
     }
 
     /// Deletes a live job with the commit, as [`Queue::cancel`](crate::Queue::cancel) does. Returns
@@ -121,6 +132,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             self.run(async |engine, scope| engine.cancel_job_in(scope, queue, id).await);
         let cancelled = cancelled.await?;
         if cancelled {
+            self.cancelled.push(id);
             // A next run of its key, or a job that has waited for its end, may follow.
             self.wakes.add(Topic::queue(queue));
         }

@@ -7,7 +7,7 @@ use tracing::Instrument as _;
 use crate::batch::{batched, write_alone};
 use crate::engine::policy::lacks_policies;
 use crate::engine::{
-    Change, ClaimRequest, Engine, Enqueue, Job, NewEvent, Results, Scope, Settlement, Written,
+    Change, ClaimRequest, Engine, Enqueue, Job, NewEvent, Results, Scope, Settlement, Written, only,
 };
 use crate::error::Result;
 use crate::options::EnqueueOpts;
@@ -58,7 +58,12 @@ impl<E: Engine> Store<E> {
     /// Ends claims and commits. Those with outputs share no batch.
     pub(crate) async fn settle_claims(&self, ends: &[Settlement<'_>]) -> Result<Results<bool>> {
         let engine = self.live()?;
-        let alone = pin!(engine.settle_claims(Scope::AutoCommit, ends));
+        let alone = pin!(async {
+            match ends {
+                [] | [_] => engine.settle_claims(Scope::AutoCommit, ends).await,
+                _ => Box::pin(settle_free_first(engine, ends)).await,
+            }
+        });
         let landed = |written| all(written, finished);
         let span = telemetry::settle(ends.first().map_or("", |end| end.claim.queue), ends.len());
         if ends.iter().any(|end| end.output.is_some()) {
@@ -69,12 +74,14 @@ impl<E: Engine> Store<E> {
             .await
     }
 
-    /// Ends claims as [`Store::settle_claims`] does, for a caller that has gathered them itself. It does not
-    /// wait for a claim from the same queue.
-    pub(crate) async fn settle_at_once(&self, ends: &[Settlement<'_>]) -> Result<Results<bool>> {
+    /// Ends the claims whose jobs are not locked, for a caller that has gathered them itself. It does not wait for a
+    /// claim from the same queue.
+    pub(crate) async fn try_settle_claims(
+        &self,
+        ends: &[Settlement<'_>],
+    ) -> Result<Results<Option<bool>>> {
         let span = telemetry::settle(ends.first().map_or("", |end| end.claim.queue), ends.len());
-        let completed = self.live()?.settle_claims(Scope::AutoCommit, ends);
-        completed.instrument(span).await
+        self.live()?.try_settle_claims(ends).instrument(span).await
     }
 
     /// Claims jobs and commits.
@@ -114,6 +121,22 @@ impl<E: Engine> Store<E> {
             .instrument(span)
             .await
     }
+}
+
+/// Ends claims. Those whose jobs are locked wait after the commit of the others.
+async fn settle_free_first<E: Engine>(
+    engine: &E,
+    ends: &[Settlement<'_>],
+) -> Result<Results<bool>> {
+    let tried = engine.try_settle_claims(ends).await?;
+    let mut landed = Results::with_capacity(ends.len());
+    for (end, tried) in std::iter::zip(ends, tried) {
+        landed.push(match tried {
+            Some(landed) => landed,
+            None => only(engine.settle_claims(Scope::AutoCommit, &[*end]).await?)?,
+        });
+    }
+    Ok(landed)
 }
 
 /// Converts the results of a call whose writes are of one kind.

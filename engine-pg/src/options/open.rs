@@ -204,10 +204,7 @@ impl PostgresOptions {
                 is_own && isolation == "read committed",
             )
         } else if is_own {
-            let ack = CommitAck::new(
-                &schema.quoted(),
-                &setting(connection, "enable_seqscan").await?,
-            );
+            let ack = CommitAck::new(&schema.quoted());
             (begin_dedicated(connection, limit).await?, Some(ack), true)
         } else {
             (

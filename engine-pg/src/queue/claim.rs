@@ -24,6 +24,7 @@ use crate::Postgres;
 use crate::notify::wake_deferred;
 use crate::sql::{NOW, READ_NOW, add_duration, get};
 use crate::statement::{Statement, arguments};
+use candidates::SPARE;
 
 const CLAIMING: &str = "claiming";
 
@@ -91,6 +92,15 @@ fn update(schema: &str, worker: &str) -> String {
     )
 }
 
+/// A condition that is never true. If the first candidate is not among the `picked` ids, it marks the key of a job that
+/// was skipped, so that a series of transactions cannot keep that job from starting.
+fn mark_skipped(schema: &str, first: &str, candidates: &str, picked: &str) -> String {
+    format!(
+        "CASE WHEN ({first}) <> coalesce({picked}[1], 0)
+            THEN {schema}.mark_skipped({NOW}, ARRAY({candidates}), {picked}, {WANTED}) ELSE false END"
+    )
+}
+
 /// Claims jobs of the queue `$2` that were ready at their enqueue, from the highest priority only.
 /// The workers `$3` share them: `$4` has the running total of their limits.
 ///
@@ -125,6 +135,24 @@ fn claim_top(scans: Scans<'_>) -> Statement {
     let has_groups = has_groups(schema);
     let [finished, plain, overdue, gated] = Step::ALL.map(|step| step as i32);
     let from_deadline = scans.start_bound("claim_expires_at", "deadline");
+    let first = format!(
+        "SELECT id FROM {ready} AND queue = $2 AND priority = (SELECT priority FROM top)
+            AND (run_at, id) >= ((SELECT run_at FROM top), (SELECT id FROM top)) AND {is_ready}
+            AND NOT EXISTS (SELECT FROM overdue) AND NOT EXISTS (SELECT FROM others)
+            AND (SELECT step FROM stopped) IS NULL
+        ORDER BY run_at, id"
+    );
+    let near_top = format!(
+        "SELECT id FROM {ready} AND priority = (SELECT priority FROM top)
+            AND (run_at, id) >= ((SELECT run_at FROM top), (SELECT id FROM top))
+        ORDER BY run_at, id LIMIT least({WANTED}, 1000000) + {SPARE}"
+    );
+    let mark = mark_skipped(
+        schema,
+        "SELECT id FROM top",
+        &near_top,
+        "(SELECT ids FROM picked)",
+    );
     let text = format!(
         "WITH {starts}
          policy AS MATERIALIZED (
@@ -144,15 +172,7 @@ fn claim_top(scans: Scans<'_>) -> Statement {
          ),
          others AS MATERIALIZED (SELECT WHERE {others}),
          top AS MATERIALIZED ({top}),
-         picked AS MATERIALIZED (SELECT ARRAY(
-             SELECT id FROM {ready} AND queue = $2 AND priority = (SELECT priority FROM top)
-                 AND (run_at, id) >= ((SELECT run_at FROM top), (SELECT id FROM top))
-                 AND {is_ready}
-                 AND NOT EXISTS (SELECT FROM overdue) AND NOT EXISTS (SELECT FROM others)
-                 AND (SELECT step FROM stopped) IS NULL
-             ORDER BY run_at, id LIMIT {WANTED}
-             FOR NO KEY UPDATE SKIP LOCKED
-         ) AS ids),
+         picked AS MATERIALIZED (SELECT ARRAY({first} LIMIT {WANTED} FOR NO KEY UPDATE SKIP LOCKED) AS ids),
          claimed AS (
              {update} WHERE id = ANY ((SELECT ids FROM picked)::bigint[]) RETURNING {LIVE}
          ),
@@ -160,7 +180,7 @@ fn claim_top(scans: Scans<'_>) -> Statement {
              SELECT CASE WHEN step IS NOT NULL THEN step
                  WHEN EXISTS (SELECT FROM overdue) THEN {overdue}
                  WHEN EXISTS (SELECT FROM others) THEN {plain}
-                 WHEN (SELECT count(*) FROM claimed) < {WANTED} AND (
+                 WHEN {mark} OR (SELECT count(*) FROM claimed) < {WANTED} AND (
                      EXISTS ({lower}) OR EXISTS ({expired})
                  ) THEN {plain}
                  ELSE {finished} END AS step, EXISTS (SELECT FROM policy) AS has_policy
@@ -183,6 +203,13 @@ fn claim(scans: Scans<'_>) -> Statement {
     let if_too_few = format!("{from_expiry} AND (SELECT count(*) FROM picked) < {WANTED}");
     let expired = expired(schema, "id", &if_too_few, MAX_EXPIRED_PER_CLAIM);
     let end = expire(schema, &expired, "true");
+    let ids = format!("SELECT id FROM candidates WHERE NOT {is_paused}");
+    let mark = mark_skipped(
+        schema,
+        &format!("{ids} LIMIT 1"),
+        &ids,
+        "(ARRAY(SELECT id FROM picked))",
+    );
     let text = format!(
         "WITH RECURSIVE {READ_NOW},
          {starts}
@@ -207,7 +234,7 @@ fn claim(scans: Scans<'_>) -> Statement {
              RETURNING {LIVE}
          )
          SELECT * FROM claimed
-         UNION ALL SELECT claimed.* FROM (SELECT WHERE {WAKES}) AS wake LEFT JOIN claimed ON false"
+         UNION ALL SELECT claimed.* FROM (SELECT WHERE {mark} OR {WAKES}) AS wake LEFT JOIN claimed ON false"
     );
     Statement::new(CLAIMING, text).upkeep()
 }

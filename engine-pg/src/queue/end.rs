@@ -7,8 +7,8 @@
 //! 3. It stores the dead ones, and the done ones that their policy keeps.
 //! 4. It tells whether their queue must be woken.
 //!
-//! `schema/functions.sql` has the same steps for one job, in `end_key`, `end_gated` and `insert_keyed`. They serve an
-//! enqueue that finds the job of its key expired, processes of earlier releases, and [`short_ack`].
+//! The function `end_job` of `schema/functions.sql` has the same steps for one job, by `end_key` and `end_gated`. It serves
+//! cancels, acks in a transaction, and an enqueue that finds the job of its key expired.
 
 mod purge;
 
@@ -23,9 +23,10 @@ use super::row::{AT_ONCE, EXPIRED_AT, IN_QUEUE, KEPT, claim_holds};
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_if};
 use crate::sql::{
-    NOW, READ_NOW, SAME_NOW, add_duration, changed, get, literal, saturating_add, set_lock_timeout,
+    NOW, SAME_NOW, add_duration, changed, get, literal, saturating_add, set_lock_timeout,
 };
 use crate::statement::{Arguments, Scope, Statement, arguments};
+pub(super) use purge::purge_done;
 
 /// The way in which jobs end. The fields are expressions on a job.
 #[derive(Debug, Clone, Copy)]
@@ -33,27 +34,21 @@ pub(super) enum End<'s> {
     /// Done, with the outputs `$5` of the [`GIVEN`] claims. `ended` has the `ordinal` of each.
     Done,
     /// Dead, and stored if the condition is true.
-    Dead {
-        error: &'s str,
-        is_stored: &'s str,
-    },
+    Dead { error: &'s str, is_stored: &'s str },
     /// Dead with an error, and done without one.
-    DoneOrDead {
-        error: &'s str,
-    },
-    Cancelled,
+    DoneOrDead { error: &'s str },
 }
 
 /// A condition after [`end`]: another job may be able to run, or a caller may wait for an end.
 pub(super) const WAKES: &str = "EXISTS (SELECT FROM ended WHERE wakes)";
 
-/// The subqueries that end jobs, for a statement that has [`READ_NOW`]. `which` is the rest of a `DELETE`. The subquery
+/// The subqueries that end jobs, for a statement that has [`READ_NOW`](crate::sql::READ_NOW). `which` is the rest of a `DELETE`. The subquery
 /// `ended` has the columns [`KEPT`], `error` and `wakes` of each job.
 pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
     let (error, is_stored) = match how {
         End::Dead { error, is_stored } => (error, is_stored),
         End::DoneOrDead { error } => (error, "error IS NOT NULL"),
-        End::Done | End::Cancelled => ("NULL", "false"),
+        End::Done => ("NULL", "false"),
     };
     let output = match how {
         End::Done => &format!("$5[{ORDINAL}] AS output, {ORDINAL} AS ordinal"),
@@ -122,6 +117,7 @@ pub(super) struct Ends {
     short_acks: Statement,
     ack: Statement,
     ack_and_purge: Statement,
+    ack_in_tx: Statement,
     cancel: Statement,
     sweep: Statement,
     take_dead: Statement,
@@ -129,20 +125,14 @@ pub(super) struct Ends {
 
 impl Ends {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let short = |ids: &str| {
-            let jobs = format!("{ids} AND {}", set_lock_timeout(5));
-            Statement::waiting(
-                SETTLING,
-                short_ack(schema, &jobs, &format!("(SELECT {NOW})")),
-            )
-            .upkeep()
-        };
+        let purge = purge_done(schema, "$3[1]", SAME_NOW, "$6");
         Self {
-            short_ack: short("id = $2"),
-            short_acks: short("id = ANY ($2::bigint[])"),
+            short_ack: short_ack(schema, "id = $2"),
+            short_acks: short_ack(schema, "id = ANY ($2::bigint[])"),
             ack: ack(schema, channel, ""),
-            ack_and_purge: ack(schema, channel, &purge::with_ack(schema)),
-            cancel: cancel(schema, channel),
+            ack_and_purge: ack(schema, channel, &format!(", purged AS ({purge})")),
+            ack_in_tx: end_one(SETTLING, schema, channel, "'done', $4, $5, $6, $7", 8),
+            cancel: end_one("cancelling a job", schema, channel, "'cancelled'", 4),
             sweep: purge::sweep(schema, channel),
             take_dead: purge::take_dead(schema),
         }
@@ -154,13 +144,14 @@ impl Ends {
 ///
 /// No ack locks its rows in order first. A deadlock with another end of the same claims fails one of the two, which is
 /// retried.
-fn short_ack(schema: &str, jobs: &str, now: &str) -> String {
-    let holds = claim_holds(now);
-    format!(
-        "DELETE FROM {schema}.jobs WHERE {jobs} AND queue = $3 AND attempts + released = $4 AND {holds}
+fn short_ack(schema: &str, jobs: &str) -> Statement {
+    let (holds, wait) = (claim_holds(&format!("(SELECT {NOW})")), set_lock_timeout(5));
+    let text = format!(
+        "DELETE FROM {schema}.jobs WHERE {jobs} AND {wait} AND queue = $3 AND attempts + released = $4 AND {holds}
         RETURNING id, CASE WHEN group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = $3)
             THEN {schema}.end_gated({NOW}, jobs, true) END"
-    )
+    );
+    Statement::waiting(SETTLING, text).upkeep().replanned()
 }
 
 /// Acks any claims, with the outputs `$5`.
@@ -169,18 +160,23 @@ fn ack(schema: &str, channel: &str, purge: &str) -> Statement {
     let end = end(schema, &which, End::Done);
     let waking = waking(channel, WAKES, 7);
     let text = format!("WITH {GIVEN}, {end}{purge} SELECT ordinal, {waking} FROM ended");
-    Statement::waiting(SETTLING, text).upkeep()
+    Statement::waiting(SETTLING, text).upkeep().replanned()
 }
 
-/// Cancels the job `$2` of the queue `$3`.
-fn cancel(schema: &str, channel: &str) -> Statement {
-    let which = format!("WHERE id = $2 AND queue = $3 AND {}", set_lock_timeout(5));
-    let (end, waking) = (
-        end(schema, &which, End::Cancelled),
-        waking(channel, WAKES, 4),
+/// Ends the job `$2` of the queue `$3` by the function `end_job`. `how` has its further arguments, which those with the
+/// wakes and the lock timeout follow.
+fn end_one(
+    operation: &'static str,
+    schema: &str,
+    channel: &str,
+    how: &str,
+    wakes: usize,
+) -> Statement {
+    let (waking, wait) = (waking(channel, "wakes", wakes), set_lock_timeout(wakes + 1));
+    let text = format!(
+        "SELECT {waking} FROM {schema}.end_job(CASE WHEN {wait} THEN {NOW} END, $3, $2, {how}) WHERE has_ended"
     );
-    let text = format!("WITH {READ_NOW}, {end} SELECT {waking} FROM ended");
-    Statement::waiting("cancelling a job", text)
+    Statement::waiting(operation, text)
 }
 
 impl Postgres {
@@ -193,6 +189,9 @@ impl Postgres {
         let Some(ClaimId { queue, claims, id }) = acks.first().map(|ack| ack.claim) else {
             return Ok(Results::new());
         };
+        if let (Scope::InTx(_), [ack]) = (&scope, acks) {
+            return Ok([Box::pin(self.ack_in_tx(scope, ack)).await?].into());
+        }
         let is_short = |ack: &Settlement<'_>| {
             !ack.has_effects
                 && ack.output.is_none()
@@ -211,6 +210,16 @@ impl Postgres {
         let acked = inner.read(scope, &ends.short_acks, arguments, |row| get(row, "id"));
         let mut acked = HashSet::<i64>::from_iter(acked.await?);
         Ok(acks.iter().map(|ack| acked.remove(&ack.claim.id)).collect())
+    }
+
+    async fn ack_in_tx(&self, scope: Scope<'_>, ack: &Settlement<'_>) -> Result<bool> {
+        let (inner, ClaimId { queue, id, claims }) = (self.inner(), ack.claim);
+        let quota = inner.known_queues.purge_quota(queue, 1);
+        let arguments =
+            || arguments![inner.arguments(); id, queue, claims, ack.output, quota, ack.gives_way];
+        let queues = &[queue][..usize::from(ack.has_effects || ack.output.is_some())];
+        let rows = self.run_waking(scope, &self.sql().ends.ack_in_tx, queues, arguments);
+        Ok(!rows.await?.is_empty())
     }
 
     async fn ack_any(&self, scope: Scope<'_>, acks: &[Settlement<'_>]) -> Result<Results<bool>> {
@@ -273,30 +282,22 @@ impl Postgres {
 pub(crate) struct CommitAck {
     /// Prepares the statement in a session.
     pub(crate) prepare: String,
-    /// Restores the planner's setting for deferred triggers.
-    restore: String,
 }
 
 impl CommitAck {
-    pub(crate) fn new(schema: &str, enable_seqscan: &str) -> Self {
-        let ack = short_ack(schema, "id = $2", NOW);
+    pub(crate) fn new(schema: &str) -> Self {
         // Only an error keeps the rest of the message from committing, and plain SQL cannot raise one.
         let prepare = format!(
-            "PREPARE alkstore_ack (bigint, bigint, text, bigint) AS WITH acked AS ({ack})
-            SELECT ('lost the claim of job ' || $2 + count(*))::int FROM acked HAVING count(*) = 0; "
+            "PREPARE alkstore_ack (bigint, bigint, text, bigint) AS
+            SELECT ('lost the claim of job ' || $2 + has_ended::int)::int
+            FROM {schema}.end_job({NOW}, $3, $2, 'done', $4, gives_way => true) WHERE NOT has_ended; "
         );
-        Self {
-            prepare,
-            restore: format!("SET LOCAL enable_seqscan = {}", literal(enable_seqscan)),
-        }
+        Self { prepare }
     }
 
-    /// Returns SQL that acks a claim or fails. A plan from when the table was empty must not read all of it.
-    pub(crate) fn execute(&self, clock_offset: i64, claim: &ClaimId<'_>) -> String {
+    /// Returns SQL that acks a claim or fails.
+    pub(crate) fn execute(clock_offset: i64, claim: &ClaimId<'_>) -> String {
         let (id, queue, claims) = (claim.id, literal(claim.queue), claim.claims);
-        format!(
-            "SET LOCAL enable_seqscan = off; EXECUTE alkstore_ack ({clock_offset}, {id}, {queue}, {claims}); {}; ",
-            self.restore
-        )
+        format!("EXECUTE alkstore_ack ({clock_offset}, {id}, {queue}, {claims}); ")
     }
 }

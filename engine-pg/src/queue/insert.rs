@@ -197,7 +197,7 @@ fn given(columns: &str) -> String {
     )
 }
 
-/// Inserts any jobs. Those with a group wait there, as after the function `join_group`.
+/// Inserts any jobs. Those with a group wait there, as after the function `insert_run`.
 fn any(schema: &str, channel: &str, width: Width) -> Statement {
     let (copied, given) = (width.copied(), given(width.copied()));
     let (notify, late) = (notify_all(channel, "$2"), count_late(schema, IS_LATE));

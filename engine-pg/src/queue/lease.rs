@@ -3,6 +3,9 @@
 //! A claim is its job's id and number of claims, and holds up to its deadline. Its worker settles it with an outcome.
 //! If it lapses instead, the next claim of the queue finds it. Either way the job is pending again, or goes to [`end`].
 
+use std::iter::zip;
+use std::time::Duration;
+
 use alkstore::Result;
 use alkstore::engine::Scope::AutoCommit;
 use alkstore::engine::{
@@ -16,11 +19,16 @@ use const_format::formatcp;
 use super::end::{End, WAKES, end, expired, waking};
 use super::row::{CLAIMED, EXPIRED_AT, IN_QUEUE, LAPSED_AT, TO_PENDING, claim_holds};
 use crate::Postgres;
+use crate::error::was_blocked;
+use crate::execute::single_attempt;
 use crate::sql::{CLOCK, READ_NOW, SAME_NOW, changed, get, saturating_add, set_lock_timeout};
 use crate::statement::{Arguments, Scope, Statement, arguments};
 
 pub(super) const SETTLING: &str = "ending a claim";
 const EXTENDING: &str = "extending a claim";
+
+/// Longest wait for a row in a statement that has the claims of many jobs.
+const SHARED_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(super) struct Leases {
@@ -29,6 +37,7 @@ pub(super) struct Leases {
     shorten: Statement,
     progress: Statement,
     settle: Statement,
+    locked: Statement,
     /// For a plain queue, and for a gated one.
     overdue: [Statement; 2],
 }
@@ -40,7 +49,8 @@ impl Leases {
             extend_all: extend_all(schema).upkeep(),
             shorten: shorten(schema, channel),
             progress: progress(schema),
-            settle: settle(schema, channel).upkeep(),
+            settle: settle(schema, channel).upkeep().replanned(),
+            locked: locked(schema).upkeep(),
             overdue: [false, true].map(|is_gated| overdue(schema, channel, is_gated).upkeep()),
         }
     }
@@ -61,11 +71,58 @@ impl Postgres {
                 Ok([inner.run_any(AutoCommit, &leases.extend, arguments).await?].into())
             }
             _ => {
-                let arguments = || add_claims(inner.arguments(), claims, |claim| claim).add(extend);
-                let rows = inner.run(AutoCommit, &leases.extend_all, arguments);
-                changed(&rows.await?, claims.len())
+                let extended = self.try_extend(claims, extend).await?;
+                Ok(extended.iter().map(|holds| holds.unwrap_or(true)).collect())
             }
         }
+    }
+
+    pub(super) async fn try_extend(
+        &self,
+        claims: &[ClaimId<'_>],
+        extend: i64,
+    ) -> Result<Results<Option<bool>>> {
+        let (inner, extend_all) = (self.inner(), &self.sql().leases.extend_all);
+        let arguments = || add_claims(inner.arguments(), claims, |claim| claim).add(extend);
+        let extended = inner.read(AutoCommit, extend_all, arguments, |row| {
+            get(row, "extended")
+        });
+        extended.await.map(Results::from_vec)
+    }
+
+    /// Ends claims as usual, which mostly meets no lock. If it does, it leaves out the jobs that are locked.
+    pub(super) async fn try_settle(
+        &self,
+        ends: &[Settlement<'_>],
+    ) -> Result<Results<Option<bool>>> {
+        let attempt = async |ends: &[Settlement<'_>]| match single_attempt(
+            SHARED_LOCK_TIMEOUT,
+            self.settle(AutoCommit, ends),
+        )
+        .await
+        {
+            Err(error) if was_blocked(&error) => Ok(None),
+            landed => landed.map(Some),
+        };
+        if let Some(landed) = attempt(ends).await? {
+            return Ok(landed.into_iter().map(Some).collect());
+        }
+        let (inner, locked) = (self.inner(), &self.sql().leases.locked);
+        let arguments = || Arguments::default().add_column(ends, |end| end.claim.id);
+        let is_locked = changed(&inner.run(AutoCommit, locked, arguments).await?, ends.len())?;
+        let free = Vec::from_iter(
+            zip(ends, &is_locked)
+                .filter(|(_, is)| !**is)
+                .map(|(end, _)| *end),
+        );
+        let mut landed = Box::pin(attempt(&free))
+            .await?
+            .unwrap_or_default()
+            .into_iter();
+        Ok(is_locked
+            .iter()
+            .map(|is| if *is { None } else { landed.next() })
+            .collect())
     }
 
     pub(crate) async fn shorten(&self, queue: &str) -> Result<()> {
@@ -168,7 +225,6 @@ fn extend(schema: &str) -> Statement {
     let deadline = saturating_add("clock.now", "$5");
     let wait = set_lock_timeout(6);
     let claim = "id = $2 AND queue = $3 AND attempts + released = $4";
-    // The lock allows that of a transaction which lets the job run again.
     let text = format!(
         "WITH held AS MATERIALIZED (
              SELECT id FROM {schema}.jobs WHERE {claim} AND {wait} FOR NO KEY UPDATE
@@ -182,7 +238,7 @@ fn extend(schema: &str) -> Statement {
 }
 
 /// Sets the deadlines of the claims by id `$2`, queue `$3` and number `$4` to `$5` seconds from now.
-/// Returns the position of each claim that holds.
+/// Returns for each claim whether it has, or null if the claim holds and its job is locked.
 ///
 /// It does not wait for a locked job, which would hold up the heartbeats of the others until their
 /// claims lapse. No one else can claim the job meanwhile, and the next heartbeat extends its claim.
@@ -196,11 +252,23 @@ fn extend_all(schema: &str) -> Statement {
         "WITH {GIVEN}, extended AS (
             UPDATE {schema}.jobs SET claim_expires_at = {deadline}
             WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE {held} FOR NO KEY UPDATE SKIP LOCKED))
+            RETURNING id
         )
-        SELECT ordinal FROM {CLAIMS}
-        WHERE (SELECT queue = of_queue AND attempts + released = claims AND {holds} FROM {schema}.jobs WHERE id = job)"
+        SELECT (SELECT queue = of_queue AND attempts + released = claims AND {holds} FROM {schema}.jobs WHERE id = job) IS TRUE
+            AND nullif((SELECT jsonb_object_agg(id, 0) FROM extended) ? job::text IS TRUE, false) AS extended
+        FROM {CLAIMS} ORDER BY ordinal"
     );
     Statement::new(EXTENDING, text)
+}
+
+/// Returns the positions of those of the jobs `$1` that another transaction has locked.
+fn locked(schema: &str) -> Statement {
+    let job = format!("SELECT true FROM {schema}.jobs WHERE id = job");
+    let text = format!(
+        "SELECT ordinal FROM unnest($1::bigint[]) WITH ORDINALITY AS given (job, ordinal)
+        WHERE ({job} FOR UPDATE SKIP LOCKED) IS NULL AND ({job})"
+    );
+    Statement::new(SETTLING, text)
 }
 
 /// Shortens the claims of the queue `$2` that a clock ahead has made, and then sends the wakes `$3`.

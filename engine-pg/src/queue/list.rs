@@ -24,6 +24,8 @@ const SIZE: &str = "octet_length(payload) + coalesce(octet_length(last_error), 0
 #[derive(Debug)]
 pub(super) struct Lists {
     pub(super) find: Statement,
+    pub(super) find_in_tx: Statement,
+    pub(super) apply_replacements: Statement,
     pub(super) find_unique: Statement,
     pub(super) live: Statement,
     pub(super) ended: Statement,
@@ -41,19 +43,26 @@ pub(super) struct Lists {
 
 impl Lists {
     pub(super) fn new(schema: &str) -> Self {
-        let find = format!(
-            "SELECT {DONE} FROM (SELECT * FROM {schema}.done_jobs WHERE id = $2 OFFSET 0) AS by_id
-            WHERE queue = $3 AND kept_until > {NOW}
-            UNION ALL SELECT {LIVE}, NULL, NULL, NULL FROM {schema}.jobs WHERE id = $2 AND queue = $3
-            UNION ALL SELECT {DEAD}, NULL, NULL, NULL FROM {schema}.dead_jobs WHERE id = $2 AND queue = $3"
+        let find = |[live, dead, done]: [String; 3]| {
+            format!(
+                "SELECT {DONE} FROM (SELECT * FROM {done} WHERE id = $2 OFFSET 0) AS by_id
+                WHERE queue = $3 AND kept_until > {NOW}
+                UNION ALL SELECT {LIVE}, NULL, NULL, NULL FROM {live} WHERE id = $2 AND queue = $3
+                UNION ALL SELECT {DEAD}, NULL, NULL, NULL FROM {dead} WHERE id = $2 AND queue = $3"
+            )
+        };
+        let found = find(
+            ["live", "dead", "done"].map(|job| format!("(SELECT ({job}).* FROM found) AS job")),
         );
+        let find_in_tx =
+            format!("WITH found AS MATERIALIZED (SELECT * FROM {schema}.find_job($2)) {found}");
+        let find =
+            find(["jobs", "dead_jobs", "done_jobs"].map(|table| format!("{schema}.{table}")));
         let ended = format!(
             "SELECT job FROM unnest($2::bigint[]) AS job
             WHERE (SELECT queue FROM {schema}.jobs WHERE id = job) IS DISTINCT FROM $1"
         );
-        let key = format!(
-            "SELECT job FROM {schema}.unique_keys WHERE queue = $1 AND key = $2 AND free_at IS NULL"
-        );
+        let key = format!("SELECT {schema}.find_key($1, $2) AS job");
         let live = format!("SELECT {LIVE} FROM {schema}.jobs WHERE {IN_QUEUE}");
         let ready = [
             format!("{live} AND {READY} AND priority = ~$3 AND (run_at, id) > ($4, $5)"),
@@ -76,11 +85,17 @@ impl Lists {
         let all = format!("SELECT {LIVE} FROM {schema}.jobs WHERE id > $5");
         Self {
             find: Statement::reading("reading a job", find),
+            find_in_tx: Statement::new("reading a job", find_in_tx),
+            apply_replacements: Statement::new(
+                "reading jobs",
+                format!("SELECT FROM {schema}.apply_notes(true)"),
+            ),
             find_unique: Statement::reading("reading a unique key", key),
             live: Statement::reading(
                 "reading jobs",
                 format!("{live} AND id > $1 ORDER BY id LIMIT $3"),
-            ),
+            )
+            .replanned(),
             ended: Statement::reading("reading jobs", ended),
             ready: page(&ready, "priority DESC, run_at, id", SIZE),
             delayed: page(&[delayed], "run_at, priority, id", SIZE),

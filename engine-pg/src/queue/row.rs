@@ -19,27 +19,29 @@ pub(crate) const KEPT: &str = "id, queue, payload, priority, run_at, attempts, r
 
 /// The columns of a live job, and of a dead one, for [`job`].
 pub(crate) const LIVE: &str =
-    formatcp!("{KEPT}, last_error, claim_expires_at, NULL::bigint AS died_at, progress");
+    formatcp!("{KEPT}, last_error, claim_expires_at, NULL::bigint AS died_at, progress, joined_at");
 pub(super) const DEAD: &str = formatcp!(
-    "{KEPT}, last_error, NULL::bigint AS claim_expires_at, died_at, NULL::bytea AS progress"
+    "{KEPT}, last_error, NULL::bigint AS claim_expires_at, died_at, NULL::bytea AS progress, NULL::bigint AS joined_at"
 );
 
 /// The columns of a done job for [`any_job`].
 pub(super) const DONE: &str = formatcp!("{KEPT}, last_error, NULL::bigint AS claim_expires_at, NULL::bigint AS died_at, NULL::bytea AS progress,
-    output, done_at, kept_until");
+    NULL::bigint AS joined_at, output, done_at, kept_until");
 
 /// The columns of [`JobSettings`], which schedules have too. Those that most jobs lack come last.
 const COMMON_SETTINGS: &str =
     "visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s";
 pub(crate) const SETTINGS: &str = formatcp!("{COMMON_SETTINGS}, backoff_max_s");
 
+/// The columns that a replacement by key sets as they are given.
+pub(super) const REPLACED: &str =
+    formatcp!("payload, priority, run_at, created_at, expires_at, {SETTINGS}, headers");
+
 /// The columns that the next run of a key shares with its job, and values for the others of [`LIVE`].
-pub(crate) const NEXT_RUN: &str = formatcp!(
-    "queue, payload, priority, run_at, created_at, expires_at, {SETTINGS}, headers, group_key, place"
-);
+pub(crate) const NEXT_RUN: &str = formatcp!("queue, {REPLACED}, group_key, place");
 pub(crate) const NOT_IN_NEXT_RUN: &str = "0::bigint AS id, 0::bigint AS attempts, 0::bigint AS released,
     NULL::text AS worker_id, NULL::bigint AS claimed_at, NULL::text AS unique_key, NULL::text AS last_error,
-    NULL::bigint AS claim_expires_at, NULL::bytea AS progress";
+    NULL::bigint AS claim_expires_at, NULL::bytea AS progress, NULL::bigint AS joined_at";
 
 /// The `claim_expires_at` of a parked job. A lease that saturates ends after both.
 pub(crate) const WAITING: i64 = i64::MAX - 1;
@@ -202,6 +204,7 @@ pub(crate) fn job(row: &PgRow) -> Result<Job> {
     job.claim_expires_at = columns.get("claim_expires_at")?;
     job.died_at = columns.get("died_at")?;
     job.progress = columns.get("progress")?;
+    job.joined_at = columns.get("joined_at")?;
     let parked = job
         .claim_expires_at
         .take_if(|at| matches!(*at, WAITING | OPENED) && job.group.is_some());

@@ -1,20 +1,128 @@
 -- The functions of the newest revision. The migrations create the same ones, which a test checks: to change a
 -- function, or a part that it shares with the engine's statements, add a migration with its new text.
 
--- The functions of unique jobs. In READ COMMITTED each of their statements sees the latest commits. They
--- run with the rights of the caller. Releases before groups call those of migration 4 instead.
+-- The functions of unique jobs. In READ COMMITTED each of their statements sees the latest commits. They run with the
+-- rights of the caller, but not with its planner settings: a plan from when a table was empty would read all of it.
+-- Releases before groups call those of migration 4 instead.
+--
+-- A job that is not stored yet is a row of `next_runs`, and the time of its call is its `created_at`.
+
+-- Stores a job.
+CREATE OR REPLACE FUNCTION {schema}.insert_run(now bigint, job bigint, run {schema}.next_runs, joined bigint)
+RETURNS void LANGUAGE plpgsql AS {quote}
+BEGIN
+    INSERT INTO {schema}.jobs (id, unique_key, {next_run}, claim_expires_at, joins_at, joined_at)
+    OVERRIDING SYSTEM VALUE
+    SELECT job, key, {next_run}, CASE WHEN group_key IS NOT NULL THEN {waiting} END,
+        CASE WHEN group_key IS NOT NULL THEN {joins_at} END, CASE WHEN group_key IS NOT NULL THEN joined END
+    FROM (SELECT run.*) AS given;
+    IF run.group_key IS NOT NULL THEN
+        INSERT INTO {schema}.group_checks SELECT queue, group_key, {joins_at}, greatest(run_at, created_at)
+        FROM (SELECT run.*) AS given WHERE {schema}.require_policies();
+    -- The job may be before the position from which claims scan.
+    ELSIF run.run_at < now OR run.expires_at <= now OR {took_long} THEN
+        PERFORM nextval({late_jobs});
+    END IF;
+END
+{quote};
+
+-- Lets a run follow the end of a job. Returns false if that job no longer has the key. It locks only the key.
+CREATE OR REPLACE FUNCTION {schema}.set_next_run(of_job bigint, run {schema}.next_runs, taken_s bigint)
+RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    UPDATE {schema}.unique_keys SET unique_for_s = taken_s, runs_again = true
+    WHERE queue = run.queue AND key = run.key AND job = of_job AND free_at IS NULL;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    run.place := CASE WHEN run.group_key IS NOT NULL THEN coalesce(run.place, nextval({job_ids})) END;
+    INSERT INTO {schema}.next_runs SELECT run.* ON CONFLICT (queue, key) DO UPDATE SET {replacing_next_run};
+    RETURN true;
+END
+{quote};
+
+-- Deletes this transaction's notes on a key, and returns the last one.
+CREATE OR REPLACE FUNCTION {schema}.take_note(of_queue text, of_key text)
+RETURNS {schema}.key_notes LANGUAGE plpgsql AS {quote}
+DECLARE
+    note {schema}.key_notes;
+BEGIN
+    IF {takes_notes} THEN
+        SELECT * INTO note FROM {schema}.key_notes WHERE {is_own_note} AND queue = of_queue AND key = of_key
+        ORDER BY number DESC LIMIT 1;
+        IF FOUND THEN
+            DELETE FROM {schema}.key_notes WHERE {is_own_note} AND queue = of_queue AND key = of_key;
+        END IF;
+    END IF;
+    RETURN note;
+END
+{quote};
+
+-- Does what this transaction has noted for a key.
+CREATE OR REPLACE FUNCTION {schema}.apply_note(of_queue text, of_key text) RETURNS void LANGUAGE plpgsql AS {quote}
+DECLARE
+    note {schema}.key_notes := {schema}.take_note(of_queue, of_key);
+    has_changed boolean;
+BEGIN
+    IF note.job IS NULL THEN
+        RETURN;
+    END IF;
+    SELECT wakes INTO has_changed FROM {schema}.put_keyed(
+        note.run, CASE WHEN note.replaces THEN 'noted replace' ELSE 'noted run' END, note.unique_for_s, false);
+    -- The call of a replacement has sent its wake.
+    IF has_changed AND note.may_wake AND NOT note.replaces AND {has_room} THEN
+        PERFORM pg_notify({channel}, {queue_wake} || of_queue);
+    END IF;
+END
+{quote};
+
+-- Does the same for all keys, in one order. Replacements need no further lock.
+CREATE OR REPLACE FUNCTION {schema}.apply_notes(only_replacements boolean) RETURNS void LANGUAGE plpgsql
+{planner} AS {quote}
+DECLARE
+    noted record;
+BEGIN
+    FOR noted IN
+        SELECT DISTINCT queue, key FROM {schema}.key_notes
+        WHERE {is_own_note} AND (replaces OR NOT only_replacements) ORDER BY queue, key
+    LOOP
+        PERFORM {schema}.apply_note(noted.queue, noted.key);
+    END LOOP;
+END
+{quote};
+
+-- The first note of a commit applies all. A producer has no rights on tables.
+CREATE OR REPLACE FUNCTION {schema}.commit_notes() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp {planner} AS {quote}
+BEGIN
+    PERFORM {schema}.apply_notes(false) FROM {schema}.key_notes
+    WHERE writer = new.writer AND queue = new.queue AND key = new.key AND number = new.number;
+    RETURN NULL;
+END
+{quote};
+REVOKE ALL ON FUNCTION {schema}.commit_notes() FROM PUBLIC;
+DO {quote}
+BEGIN
+    CREATE CONSTRAINT TRIGGER note_commits AFTER INSERT ON {schema}.key_notes INITIALLY DEFERRED
+        FOR EACH ROW EXECUTE FUNCTION {schema}.commit_notes();
+EXCEPTION WHEN duplicate_object THEN
+    NULL;
+END
+{quote};
 
 -- Ends the key of a job that the caller has deleted from the live jobs. Returns whether the key's next
 -- run has become a live job.
 CREATE OR REPLACE FUNCTION {schema}.end_key(now bigint, queue text, key text, job bigint)
-RETURNS boolean LANGUAGE plpgsql AS {quote}
+RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
 #variable_conflict use_column
 DECLARE
+    note {schema}.key_notes := {schema}.take_note(queue, key);
     next_job bigint;
-    next_run_at bigint;
-    next_group text;
-    next_place bigint;
+    run {schema}.next_runs;
 BEGIN
+    IF NOT note.replaces THEN
+        PERFORM {schema}.set_next_run(job, note.run, note.unique_for_s);
+    END IF;
     DELETE FROM {schema}.unique_keys
     WHERE queue = end_key.queue AND key = end_key.key AND job = end_key.job
         AND free_at IS NULL AND unique_for_s = 0 AND NOT runs_again;
@@ -28,83 +136,156 @@ BEGIN
     IF FOUND THEN
         RETURN false;
     END IF;
-    UPDATE {schema}.unique_keys SET job = DEFAULT, runs_again = false
+    UPDATE {schema}.unique_keys SET job = DEFAULT, runs_again = false, skipped_claims = NULL
     WHERE queue = end_key.queue AND key = end_key.key AND job = end_key.job AND runs_again
     RETURNING job INTO next_job;
     IF NOT FOUND THEN
         RETURN false;
     END IF;
-    WITH run AS (
-        DELETE FROM {schema}.next_runs
-        WHERE queue = end_key.queue AND key = end_key.key
-        RETURNING *
-    )
-    INSERT INTO {schema}.jobs (id, unique_key, queue, payload, priority, run_at, created_at,
-        expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers)
-    OVERRIDING SYSTEM VALUE
-    SELECT next_job, key, queue, payload, priority, run_at, created_at,
-        expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers
-    FROM run
-    RETURNING run_at, (SELECT group_key FROM run), (SELECT place FROM run) INTO next_run_at, next_group, next_place;
-    IF next_group IS NOT NULL THEN
-        PERFORM {schema}.join_group(next_job, next_group, next_place);
-    END IF;
-    IF next_run_at < now THEN
-        PERFORM nextval({late_jobs});
+    DELETE FROM {schema}.next_runs WHERE queue = end_key.queue AND key = end_key.key RETURNING * INTO run;
+    IF FOUND THEN
+        PERFORM {schema}.insert_run(now, next_job, run, run.created_at);
     END IF;
     RETURN true;
 END
 {quote};
 
--- Inserts a job unless its key is taken. Returns the job of the key, what happened, and whether the
--- queue has a job that its receivers must be woken for.
+-- Gives an unclaimed job the values of a run, and drops the run that waits for its end. Returns false if the job has
+-- been claimed, or has ended or left `its_group`.
+CREATE OR REPLACE FUNCTION {schema}.replace_job(of_job bigint, its_group text, run {schema}.next_runs, taken_s bigint)
+RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    UPDATE {schema}.jobs SET ({replaced}) = (SELECT {replaced} FROM (SELECT run.*) AS given),
+        attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
+        claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL,
+        place = CASE group_key WHEN run.group_key THEN coalesce(place, id) END,
+        joined_at = CASE group_key WHEN run.group_key THEN CASE WHEN place IS NULL THEN created_at ELSE joined_at END END,
+        replaced_by = pg_current_xact_id()
+    WHERE id = of_job AND {is_unclaimed} AND group_key IS NOT DISTINCT FROM its_group;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    IF its_group IS NOT NULL THEN
+        INSERT INTO {schema}.group_checks VALUES (run.queue, its_group, {at_once}, run.created_at);
+    END IF;
+    IF run.group_key IS NOT NULL THEN
+        PERFORM {schema}.join_group(of_job, run.group_key, NULL);
+    END IF;
+    -- Unless it changes, the key stays free for the mark of a claim.
+    UPDATE {schema}.unique_keys SET unique_for_s = taken_s, runs_again = false
+    WHERE queue = run.queue AND key = run.key AND (runs_again OR unique_for_s <> taken_s);
+    IF FOUND THEN
+        DELETE FROM {schema}.next_runs WHERE queue = run.queue AND key = run.key;
+    END IF;
+    RETURN true;
+END
+{quote};
+
+-- Holds an unclaimed job back until the end of the transaction, so that its handler sees the changes. It leaves that
+-- to another transaction that has locked the job, since both could go on to replace it. Returns false if the job has
+-- been claimed or has ended.
+CREATE OR REPLACE FUNCTION {schema}.hold_job(job bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
+DECLARE
+    is_there boolean;
+BEGIN
+    PERFORM FROM {schema}.jobs WHERE id = job AND {is_unclaimed} FOR NO KEY UPDATE SKIP LOCKED;
+    IF FOUND THEN
+        RETURN true;
+    END IF;
+    -- Waits for a cancel, and gives the lock up again.
+    BEGIN
+        PERFORM FROM {schema}.jobs WHERE id = job AND {is_unclaimed} FOR KEY SHARE;
+        is_there := FOUND;
+        RAISE SQLSTATE 'AK001';
+    EXCEPTION WHEN SQLSTATE 'AK001' THEN
+        RETURN is_there;
+    END;
+END
+{quote};
+
+-- Marks the key of the first job that a claim has skipped, and whose mark is not fresh. Later calls on the key treat
+-- the job as processing and leave its row alone, so that a claim gets it. `picked` has the order of `candidates`.
+-- Returns false.
+CREATE OR REPLACE FUNCTION {schema}.mark_skipped(now bigint, candidates bigint[], picked bigint[], wanted bigint)
+RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
+DECLARE
+    candidate bigint;
+    taken int := 0;
+    skipped record;
+BEGIN
+    FOREACH candidate IN ARRAY candidates LOOP
+        EXIT WHEN taken >= wanted;
+        IF candidate = picked[taken + 1] THEN
+            taken := taken + 1;
+            CONTINUE;
+        END IF;
+        SELECT queue, unique_key, attempts + released AS claims INTO skipped FROM {schema}.jobs
+        WHERE id = candidate AND unique_key IS NOT NULL AND {is_unclaimed};
+        CONTINUE WHEN NOT FOUND;
+        UPDATE {schema}.unique_keys SET skipped_claims = skipped.claims, skipped_at = now WHERE ctid = (
+            SELECT ctid FROM {schema}.unique_keys WHERE queue = skipped.queue AND key = skipped.unique_key
+                AND job = candidate AND (skipped_claims, skipped_at) IS DISTINCT FROM (skipped.claims, now)
+            FOR NO KEY UPDATE SKIP LOCKED
+        );
+        EXIT WHEN FOUND;
+    END LOOP;
+    RETURN false;
+END
+{quote};
+
+-- Inserts a job unless its key is taken. Returns the job of the key, what happened, and whether the queue has a job that
+-- its receivers must be woken for. The policy `hold` is `keep` with `hold_job`.
 --
--- The policy `hold` keeps a job, and also locks it while it is pending. So it is claimed after the commit
--- of the caller's transaction, and its handler sees the changes.
-CREATE OR REPLACE FUNCTION {schema}.insert_keyed(
-    now bigint, policy text, queue text, key text, unique_for_s bigint, payload bytea, run_at bigint,
-    priority bigint, expires_at bigint, visibility_timeout_s bigint, max_attempts bigint,
-    backoff_base_s bigint, dead_letter_retention_s bigint, backoff_max_s bigint, headers text,
-    new_group text, new_place bigint,
+-- Two kinds of calls only leave a note, which the commit applies. A further run must not hold up the end of the
+-- running job. A repeated replacement would leave versions of the row that each later one has to pass.
+CREATE OR REPLACE FUNCTION {schema}.put_keyed(
+    run {schema}.next_runs, policy text, taken_s bigint, may_wake boolean,
     OUT id bigint, OUT outcome text, OUT wakes boolean
-) LANGUAGE plpgsql AS {quote}
+) LANGUAGE plpgsql {planner} AS {quote}
 #variable_conflict use_column
 DECLARE
+    now bigint := run.created_at;
+    is_noted boolean := starts_with(policy, 'noted');
+    takes_notes boolean := NOT is_noted AND {takes_notes};
+    -- A read would make a serializable transaction conflict with the inserts of other keys.
+    reads_first boolean := current_setting('transaction_isolation') <> 'serializable';
+    note {schema}.key_notes;
     taken {schema}.unique_keys;
     live record;
+    is_pending boolean;
 BEGIN
     wakes := false;
     -- Before an id is drawn: a claim counts on it that writers of jobs hold this lock.
     LOCK TABLE {schema}.jobs IN ROW EXCLUSIVE MODE;
+    IF takes_notes THEN
+        SELECT * INTO note FROM {schema}.key_notes WHERE {is_own_note} AND queue = run.queue AND key = run.key
+        ORDER BY number DESC LIMIT 1;
+    END IF;
+    IF note.replaces THEN
+        IF least((note.run).expires_at, run.expires_at) <= now
+            OR ((note.run).group_key, note.unique_for_s) IS DISTINCT FROM (run.group_key, taken_s)
+        THEN
+            PERFORM {schema}.apply_note(run.queue, run.key);
+            note := NULL;
+        END IF;
+    END IF;
+
     -- Each further round follows a change by another transaction.
-    LOOP
-        SELECT * INTO taken FROM {schema}.unique_keys
-        WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
-        IF taken.job IS NULL OR taken.free_at <= now THEN
-            IF taken.free_at <= now THEN
-                DELETE FROM {schema}.unique_keys
-                WHERE queue = insert_keyed.queue AND key = insert_keyed.key AND free_at <= now;
+    WHILE note.job IS NULL LOOP
+        IF reads_first THEN
+            SELECT * INTO taken FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key;
+        END IF;
+        reads_first := true;
+        -- A noted run was asked for before the end, so the time after that does not count.
+        IF taken.job IS NULL OR taken.free_at <= now OR is_noted AND taken.free_at IS NOT NULL THEN
+            IF taken.job IS NOT NULL THEN
+                DELETE FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key AND job = taken.job;
             END IF;
             -- Waits for a transaction that has inserted the key.
-            INSERT INTO {schema}.unique_keys (queue, key, unique_for_s)
-            VALUES (queue, key, unique_for_s)
+            INSERT INTO {schema}.unique_keys (queue, key, unique_for_s) VALUES (run.queue, run.key, taken_s)
             ON CONFLICT DO NOTHING RETURNING job INTO id;
             CONTINUE WHEN NOT FOUND;
-            INSERT INTO {schema}.jobs (id, unique_key, queue, payload, priority, run_at, created_at,
-                expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-                dead_letter_retention_s, headers)
-            OVERRIDING SYSTEM VALUE
-            VALUES (id, key, queue, payload, priority, run_at, now,
-                expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-                dead_letter_retention_s, headers);
-            IF run_at < now OR expires_at <= now OR {took_long} THEN
-                PERFORM nextval({late_jobs});
-            END IF;
-            IF new_group IS NOT NULL THEN
-                PERFORM {schema}.join_group(id, new_group, new_place);
-            END IF;
+            PERFORM {schema}.insert_run(now, id, run, CASE WHEN is_noted THEN now END);
             outcome := 'new';
             wakes := true;
             RETURN;
@@ -115,92 +296,172 @@ BEGIN
         IF taken.free_at > now THEN
             RETURN;
         END IF;
-        SELECT group_key, {is_unclaimed} AS is_pending, expires_at <= now AS has_expired INTO live
-        FROM {schema}.jobs WHERE id = taken.job;
+        SELECT group_key, {is_unclaimed} AS is_unclaimed, expires_at <= now AS has_expired,
+            attempts + released = taken.skipped_claims AND run_at <= now AS was_skipped,
+            replaced_by = pg_current_xact_id_if_assigned() AS is_own
+        INTO live FROM {schema}.jobs WHERE id = taken.job;
         IF NOT FOUND THEN
             -- It has just ended, or was ended by a release that knows no keys.
-            wakes := {schema}.end_key(now, queue, key, taken.job) OR wakes;
+            wakes := {schema}.end_key(now, run.queue, run.key, taken.job) OR wakes;
+            CONTINUE;
+        ELSIF live.has_expired AND policy <> 'noted replace' THEN
+            wakes := ({schema}.end_job(now, run.queue, taken.job, 'expired')).wakes OR wakes;
             CONTINUE;
         END IF;
-        IF live.has_expired THEN
-            WITH expired AS (
-                DELETE FROM {schema}.jobs WHERE id = taken.job AND expires_at <= now
-                RETURNING *, {schema}.end_gated(now, jobs, false)
-            )
-            INSERT INTO {schema}.dead_jobs (id, unique_key, queue, payload, priority, run_at,
-                created_at, expires_at, attempts, released, max_attempts, worker_id, claimed_at,
-                visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers,
-                last_error, group_key, place, died_at, purge_at)
-            SELECT id, unique_key, queue, payload, priority, run_at,
-                created_at, expires_at, attempts, released, max_attempts, worker_id, claimed_at,
-                visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers,
-                'expired', group_key, place, now, CASE WHEN dead_letter_retention_s IS NOT NULL THEN
-                    now + least(dead_letter_retention_s, 9223372036854775807 - greatest(now, 0)) END
-            FROM expired;
-            IF FOUND THEN
-                wakes := {schema}.end_key(now, queue, key, taken.job) OR wakes;
-            END IF;
-            CONTINUE;
-        END IF;
+        -- A skipped job counts as processing, unless the call puts it off. `replace` would then lose its payload, so
+        -- for that the skip must be recent.
+        is_pending := live.is_unclaimed AND (live.is_own OR live.was_skipped IS NOT TRUE
+            OR policy <> 'hold' AND run.run_at > now OR policy = 'replace' AND taken.skipped_at < now - 1) IS TRUE;
 
-        IF live.is_pending AND policy IN ('replace', 'run_again') THEN
-            UPDATE {schema}.jobs
-            SET payload = insert_keyed.payload, priority = insert_keyed.priority,
-                run_at = insert_keyed.run_at, created_at = now,
-                expires_at = insert_keyed.expires_at, max_attempts = insert_keyed.max_attempts,
-                visibility_timeout_s = insert_keyed.visibility_timeout_s,
-                backoff_base_s = insert_keyed.backoff_base_s,
-                backoff_max_s = insert_keyed.backoff_max_s,
-                dead_letter_retention_s = insert_keyed.dead_letter_retention_s,
-                headers = insert_keyed.headers,
-                attempts = 0, released = released + attempts, last_error = NULL,
-                claimed_at = NULL,
-                claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL, progress = NULL,
-                place = CASE group_key WHEN new_group THEN coalesce(place, id) END
-            WHERE id = taken.job AND {is_unclaimed} AND group_key IS NOT DISTINCT FROM live.group_key;
-            CONTINUE WHEN NOT FOUND;
-            IF live.group_key IS NOT NULL THEN
-                INSERT INTO {schema}.group_checks VALUES (queue, live.group_key, {at_once}, now);
-            END IF;
-            IF new_group IS NOT NULL THEN
-                PERFORM {schema}.join_group(id, new_group, NULL);
-            END IF;
-            UPDATE {schema}.unique_keys
-            SET unique_for_s = insert_keyed.unique_for_s, runs_again = false
-            WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
-            DELETE FROM {schema}.next_runs
-            WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
+        IF is_pending AND policy = 'hold' THEN
+            CONTINUE WHEN NOT {schema}.hold_job(taken.job);
+            wakes := true;
+            RETURN;
+        ELSIF policy IN ('keep', 'hold') OR policy = 'replace' AND NOT is_pending THEN
+            RETURN;
+        ELSIF takes_notes AND (NOT is_pending OR live.is_own AND NOT taken.runs_again
+            AND (live.group_key, taken.unique_for_s) IS NOT DISTINCT FROM (run.group_key, taken_s)
+            AND (run.expires_at <= now) IS NOT TRUE)
+        THEN
+            note.job := taken.job;
+            note.replaces := is_pending;
+        ELSIF is_pending THEN
+            CONTINUE WHEN NOT {schema}.replace_job(taken.job, live.group_key, run, taken_s);
             outcome := 'replaced';
             wakes := true;
-        ELSIF live.is_pending AND policy = 'hold' THEN
-            PERFORM FROM {schema}.jobs WHERE id = taken.job AND {is_unclaimed} FOR SHARE;
-            CONTINUE WHEN NOT FOUND;
-            wakes := true;
-        ELSIF policy = 'run_again' THEN
-            -- The job cannot end before the commit, but its claim can be extended.
-            PERFORM FROM {schema}.jobs WHERE id = taken.job AND NOT {is_unclaimed} FOR KEY SHARE;
-            CONTINUE WHEN NOT FOUND;
-            UPDATE {schema}.unique_keys
-            SET unique_for_s = insert_keyed.unique_for_s, runs_again = true
-            WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
-            DELETE FROM {schema}.next_runs
-            WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
-            INSERT INTO {schema}.next_runs (group_key, place, queue, key, payload, priority, run_at, created_at,
-                expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-                dead_letter_retention_s, headers)
-            VALUES (new_group, CASE WHEN new_group IS NOT NULL THEN nextval({job_ids}) END,
-                queue, key, payload, priority, run_at, now,
-                expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-                dead_letter_retention_s, headers);
+            RETURN;
+        ELSE
+            CONTINUE WHEN NOT {schema}.set_next_run(taken.job, run, taken_s);
             outcome := 'will_run_again';
+            RETURN;
         END IF;
+    END LOOP;
+
+    id := note.job;
+    outcome := CASE WHEN policy IN ('keep', 'hold') THEN 'kept' WHEN note.replaces THEN 'replaced'
+        WHEN policy = 'replace' THEN 'kept' ELSE 'will_run_again' END;
+    IF outcome <> 'kept' THEN
+        -- Its place in the group is that of the call.
+        run.place := CASE WHEN run.group_key IS NOT NULL THEN nextval({job_ids}) END;
+        INSERT INTO {schema}.key_notes (writer, queue, key, number, job, unique_for_s, replaces, may_wake, run)
+        VALUES (pg_current_xact_id(), run.queue, run.key, coalesce(note.number, 0) + 1, note.job, taken_s, note.replaces,
+            put_keyed.may_wake, put_keyed.run);
+        wakes := wakes OR note.replaces;
+    END IF;
+END
+{quote};
+
+-- Does `put_keyed` for the library's statements.
+CREATE OR REPLACE FUNCTION {schema}.insert_keyed(
+    now bigint, policy text, queue text, key text, unique_for_s bigint, payload bytea, run_at bigint,
+    priority bigint, expires_at bigint, visibility_timeout_s bigint, max_attempts bigint,
+    backoff_base_s bigint, dead_letter_retention_s bigint, backoff_max_s bigint, headers text,
+    new_group text, new_place bigint,
+    OUT id bigint, OUT outcome text, OUT wakes boolean
+) LANGUAGE plpgsql AS {quote}
+BEGIN
+    SELECT * INTO id, outcome, wakes FROM {schema}.put_keyed(ROW(
+        priority, run_at, max_attempts, now, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
+        dead_letter_retention_s, queue, key, headers, payload, new_group, new_place
+    ), policy, unique_for_s, true);
+END
+{quote};
+
+-- Ends one job as `done`, `cancelled` or `expired`. Returns whether it has, and whether its queue must be woken. An ack
+-- has the number of its claim, and deletes up to `purges` done jobs past their retention.
+--
+-- One that gives way fails if the job stays locked. It waits in no lock's queue, so that the server finds no deadlock
+-- with the transaction that has the job, which it might end.
+CREATE OR REPLACE FUNCTION {schema}.end_job(
+    now bigint, of_queue text, job bigint, how text, claims bigint = NULL, result bytea = NULL, purges bigint = 0,
+    gives_way boolean = false, OUT has_ended boolean, OUT wakes boolean
+) LANGUAGE plpgsql {planner} AS {quote}
+DECLARE
+    ended {schema}.jobs;
+BEGIN
+    WHILE gives_way LOOP
+        PERFORM FROM {schema}.jobs WHERE id = job FOR UPDATE SKIP LOCKED;
+        EXIT WHEN FOUND;
+        EXIT WHEN NOT EXISTS (SELECT FROM {schema}.jobs WHERE id = job AND attempts + released = claims);
+        IF clock_timestamp() > statement_timestamp() + interval '500 ms' THEN
+            RAISE lock_not_available USING MESSAGE = format('another transaction has locked job %s', job);
+        END IF;
+        PERFORM pg_sleep(0.002);
+    END LOOP;
+    DELETE FROM {schema}.jobs WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND CASE how
+        WHEN 'done' THEN attempts + released = claims AND {claim_holds} WHEN 'expired' THEN expires_at <= now ELSE true END
+    RETURNING * INTO ended;
+    has_ended := FOUND;
+    wakes := false;
+    IF NOT has_ended THEN
         RETURN;
+    END IF;
+    IF ended.unique_key IS NOT NULL THEN
+        IF gives_way THEN
+            -- Mostly commits hold a key, and so briefly that only a wait gets it.
+            PERFORM set_config('lock_timeout', '500ms', true);
+        END IF;
+        wakes := {schema}.end_key(now, of_queue, ended.unique_key, job);
+    END IF;
+    IF how = 'expired' THEN
+        INSERT INTO {schema}.dead_jobs ({kept}, last_error, died_at, purge_at)
+        SELECT {kept}, 'expired', now,
+            now + CASE WHEN dead_letter_retention_s IS NOT NULL THEN least(dead_letter_retention_s, 9223372036854775807 - greatest(now, 0)) END
+        FROM (SELECT ended.*) AS dead;
+    END IF;
+    IF ended.group_key IS NOT NULL OR EXISTS (SELECT FROM {schema}.policies WHERE queue = of_queue) THEN
+        wakes := {schema}.end_gated(now, ended, how = 'done');
+        IF result IS NOT NULL THEN
+            UPDATE {schema}.done_jobs SET output = result WHERE id = job;
+        END IF;
+        IF purges > 0 THEN
+            {purge_done};
+        END IF;
+    END IF;
+END
+{quote};
+
+-- Reads a job in a transaction, with the replacements that it has noted.
+CREATE OR REPLACE FUNCTION {schema}.find_job(
+    job bigint, OUT live {schema}.jobs, OUT dead {schema}.dead_jobs, OUT done {schema}.done_jobs
+) LANGUAGE plpgsql {planner} AS {quote}
+BEGIN
+    -- In the order in which a job moves.
+    SELECT * INTO live FROM {schema}.jobs WHERE id = job;
+    IF live.replaced_by = pg_current_xact_id_if_assigned() THEN
+        PERFORM {schema}.apply_note(live.queue, live.unique_key);
+        SELECT * INTO live FROM {schema}.jobs WHERE id = job;
+    ELSIF live.id IS NULL THEN
+        SELECT * INTO dead FROM {schema}.dead_jobs WHERE id = job;
+        SELECT * INTO done FROM {schema}.done_jobs WHERE id = job;
+    END IF;
+END
+{quote};
+
+-- Returns the live job of a key in a transaction. A run that it has noted may have outlasted that job.
+CREATE OR REPLACE FUNCTION {schema}.find_key(of_queue text, of_key text) RETURNS bigint LANGUAGE plpgsql
+{planner} AS {quote}
+DECLARE
+    live bigint;
+BEGIN
+    LOOP
+        live := (SELECT job FROM {schema}.unique_keys WHERE queue = of_queue AND key = of_key AND free_at IS NULL);
+        IF NOT ({takes_notes}) THEN
+            RETURN live;
+        END IF;
+        PERFORM FROM {schema}.key_notes WHERE {is_own_note} AND queue = of_queue AND key = of_key LIMIT 1;
+        IF NOT FOUND OR EXISTS (SELECT FROM {schema}.jobs WHERE id = live) THEN
+            RETURN live;
+        END IF;
+        PERFORM {schema}.apply_note(of_queue, of_key);
     END LOOP;
 END
 {quote};
 
 -- The default rights of the database may exclude other roles.
-GRANT EXECUTE ON FUNCTION {schema}.end_key, {schema}.insert_keyed TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.insert_run, {schema}.set_next_run, {schema}.take_note, {schema}.apply_note,
+    {schema}.apply_notes, {schema}.end_key, {schema}.replace_job, {schema}.hold_job, {schema}.mark_skipped,
+    {schema}.put_keyed, {schema}.insert_keyed, {schema}.end_job, {schema}.find_job, {schema}.find_key TO PUBLIC;
 
 -- The functions of groups. Each change to a group inserts a check in its own transaction. A claim deletes the
 -- checks that it sees, and reads their groups in a later statement, so it misses no change.
@@ -240,7 +501,7 @@ END
 
 -- Makes a stored job wait in a group.
 CREATE OR REPLACE FUNCTION {schema}.join_group(job bigint, name text, first_id bigint)
-RETURNS void LANGUAGE plpgsql SET enable_seqscan = off AS {quote}
+RETURNS void LANGUAGE plpgsql {planner} AS {quote}
 BEGIN
     WITH parked AS (
         UPDATE {schema}.jobs SET group_key = name, place = coalesce(first_id, place),
@@ -259,6 +520,7 @@ CREATE OR REPLACE FUNCTION {schema}.open_groups(
 DECLARE
     due text[];
     blocked text[] := '{}';
+    skipped bigint[] := '{}';
     opened bigint;
 BEGIN
     FOR round IN 1..40 LOOP
@@ -268,10 +530,11 @@ BEGIN
             ORDER BY due_at, since LIMIT 128
         );
         EXIT WHEN due = '{}';
+        -- Also the checks for later times, whose jobs may have gone. The one that is needed is inserted again.
         DELETE FROM {schema}.group_checks WHERE ctid = ANY (ARRAY(
             SELECT found.ctid FROM (SELECT DISTINCT unnest(due) AS name) AS names CROSS JOIN LATERAL (
                 SELECT ctid FROM {schema}.group_checks
-                WHERE queue = of_queue AND group_key = name AND due_at <= now ORDER BY due_at, id OFFSET 0
+                WHERE queue = of_queue AND group_key = name ORDER BY due_at, id OFFSET 0
             ) AS found
         ));
         WITH rooms AS MATERIALIZED (
@@ -294,7 +557,7 @@ BEGIN
                     -- Jobs that were not delayed keep their order even if the clock was set back. A requeued job
                     -- has joined before all delayed ones.
                     (SELECT id, coalesce(place, id) AS place, joins_at,
-                        max(CASE WHEN place IS NULL THEN created_at ELSE joins_at END)
+                        max(CASE WHEN place IS NULL THEN created_at ELSE coalesce(joined_at, joins_at) END)
                             OVER (ORDER BY coalesce(place, id) ROWS UNBOUNDED PRECEDING) AS joined_at
                     FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {at_once}
                     ORDER BY 2 LIMIT room)
@@ -307,11 +570,13 @@ BEGIN
             WHERE nth <= room
         ), locked AS MATERIALIZED (
             -- A job that a transaction is changing is neither waited for nor overtaken.
-            SELECT *, bool_and((
-                SELECT (jobs.group_key, jobs.joins_at) = (name, next.joins_at) FROM {schema}.jobs
-                WHERE jobs.id = next.id FOR NO KEY UPDATE SKIP LOCKED
-            ) IS TRUE) OVER (PARTITION BY name ORDER BY nth) AS is_free
-            FROM next WHERE joins_at <= now
+            SELECT *, bool_and(is_locked) OVER (PARTITION BY name ORDER BY nth) AS is_free FROM (
+                SELECT *, (
+                    SELECT (jobs.group_key, jobs.joins_at) = (name, next.joins_at) FROM {schema}.jobs
+                    WHERE jobs.id = next.id FOR NO KEY UPDATE SKIP LOCKED
+                ) IS TRUE AS is_locked
+                FROM next WHERE joins_at <= now OFFSET 0
+            ) AS tried
         ), turns AS MATERIALIZED (
             -- The first jobs of all groups come before the second ones.
             SELECT id AS job, nextval({job_ids}) AS number FROM locked WHERE is_free ORDER BY nth, place
@@ -320,21 +585,19 @@ BEGIN
                 turn = ((SELECT jsonb_object_agg(job, number) FROM turns) -> id::text)::bigint
             WHERE id = ANY (ARRAY(SELECT job FROM turns))
         ), later AS (
-            -- A clock that was ahead may have used up the check of a delayed job.
             INSERT INTO {schema}.group_checks
-            SELECT of_queue, name, joins_at, greatest(joins_at, now) FROM next
-            WHERE (joins_at > now OR nth = 128 AND id IN (SELECT job FROM turns)) AND (
-                SELECT true FROM {schema}.group_checks
-                WHERE queue = of_queue AND group_key = name AND due_at = joins_at ORDER BY id LIMIT 1
-            ) IS NULL
+            SELECT of_queue, name, min(joins_at), greatest(min(joins_at), now) FROM next
+            WHERE joins_at > now OR nth = 128 AND id IN (SELECT job FROM turns) GROUP BY name
         )
-        SELECT count(*) FILTER (WHERE is_free), blocked || array_agg(DISTINCT name) FILTER (WHERE NOT is_free)
-        INTO opened, blocked FROM locked;
+        SELECT count(*) FILTER (WHERE is_free), blocked || array_agg(DISTINCT name) FILTER (WHERE NOT is_free),
+            skipped || array_agg(id) FILTER (WHERE NOT is_locked)
+        INTO opened, blocked, skipped FROM locked;
         wanted := wanted - opened;
         EXIT WHEN wanted <= -128 OR greatest(cardinality(due), opened) < 128;
     END LOOP;
     IF blocked <> '{}' THEN
         INSERT INTO {schema}.group_checks SELECT of_queue, unnest(blocked), {at_once}, now;
+        PERFORM {schema}.mark_skipped(now, skipped, '{}', 1);
     END IF;
 END
 {quote};
@@ -358,7 +621,7 @@ GRANT EXECUTE ON FUNCTION {schema}.require_policies(), {schema}.join_group(bigin
 
 -- Stores a policy, or deletes it if it has no rule. A consumer by key adds its order.
 CREATE OR REPLACE FUNCTION {schema}.set_queue_policy(now bigint, given {schema}.policies)
-RETURNS boolean LANGUAGE plpgsql AS {quote}
+RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
 DECLARE
     stored {schema}.policies;
 BEGIN
@@ -407,7 +670,7 @@ GRANT EXECUTE ON FUNCTION {schema}.register_by_key(bigint, text, text) TO PUBLIC
 
 -- Follows the deletion of a live job that has a group or a policy. Returns whether its queue must be woken.
 CREATE OR REPLACE FUNCTION {schema}.end_gated(now bigint, job {schema}.jobs, is_done boolean)
-RETURNS boolean LANGUAGE plpgsql AS {quote}
+RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
 BEGIN
     IF job.group_key IS NOT NULL THEN
         INSERT INTO {schema}.group_checks VALUES (job.queue, job.group_key, {at_once}, now);
@@ -440,6 +703,7 @@ DECLARE
     allowed bigint := least(totals[cardinality(totals)], 1000000);
     reach bigint;
     others bigint[];
+    merged bigint[];
     picked bigint[] := '{}';
 BEGIN
     PERFORM pg_advisory_xact_lock(hashtextextended({name} || ' queue ' || of_queue, 0));
@@ -490,16 +754,18 @@ BEGIN
         ELSE
             others := ARRAY(SELECT id FROM {ready} ORDER BY priority DESC, run_at, id LIMIT reach);
         END IF;
-        picked := ARRAY(
-            SELECT merged.id FROM (
+        merged := ARRAY(
+            SELECT id FROM (
                 SELECT id, priority, run_at, 0 AS turn FROM {schema}.jobs WHERE id = ANY (others)
                 UNION ALL
                 (SELECT id, priority, opened_at, turn FROM {schema}.jobs
                 WHERE queue = of_queue AND turn IS NOT NULL ORDER BY priority DESC, turn LIMIT reach)
-                ORDER BY priority DESC, run_at, turn, id
-            ) AS merged CROSS JOIN LATERAL (
+            ) AS both_kinds ORDER BY priority DESC, run_at, turn, id
+        );
+        picked := ARRAY(
+            SELECT candidate FROM unnest(merged) AS candidate CROSS JOIN LATERAL (
                 SELECT FROM {schema}.jobs
-                WHERE jobs.id = merged.id AND queue = of_queue AND (expires_at IS NULL OR expires_at > now)
+                WHERE jobs.id = candidate AND queue = of_queue AND (expires_at IS NULL OR expires_at > now)
                     AND coalesce(claim_expires_at = {opened}, {is_ready})
                 FOR NO KEY UPDATE SKIP LOCKED
             ) AS locked
@@ -510,6 +776,9 @@ BEGIN
         END IF;
         reach := 8 * reach;
     END LOOP;
+    IF merged[1] IS DISTINCT FROM picked[1] THEN
+        PERFORM {schema}.mark_skipped(now, merged, picked, allowed);
+    END IF;
     IF picked <> '{}' THEN
         RETURN QUERY WITH positions AS MATERIALIZED (
             SELECT jsonb_object_agg(id, nth - 1) AS of_id FROM unnest(picked) WITH ORDINALITY AS pick (id, nth)
@@ -588,13 +857,15 @@ CREATE OR REPLACE FUNCTION {schema}.enqueue(
     priority bigint = NULL, expires_s bigint = NULL, max_attempts bigint = NULL,
     visibility_timeout_s bigint = NULL, backoff_base_s bigint = NULL, backoff_max_s bigint = NULL,
     dead_letter_retention_s bigint = NULL, headers jsonb = NULL, unique_key text = NULL,
-    on_conflict text = NULL, unique_for_s bigint = NULL, wake boolean = NULL, group_key text = NULL
+    on_conflict text = NULL, unique_for_s bigint = NULL, wake boolean = NULL, group_key text = NULL,
+    ready_at timestamptz = NULL, delay interval = NULL, expires interval = NULL
 ) RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
 DECLARE
     now bigint := floor(date_part('epoch', clock_timestamp()));
     body bytea := convert_to(concat(payload)::json::text, 'UTF8');
     expires_at bigint;
     encoded_headers text;
+    run {schema}.next_runs;
     job bigint;
     is_sent boolean;
 BEGIN
@@ -605,8 +876,17 @@ BEGIN
         PERFORM {schema}.refuse_argument('payload', 'have at most 256 MiB');
     END IF;
     IF num_nonnulls(delay_s, expires_s, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, on_conflict, unique_for_s, group_key) > 0
+        dead_letter_retention_s, headers, on_conflict, unique_for_s, group_key, ready_at, delay, expires) > 0
     THEN
+        IF num_nonnulls(run_at, ready_at) = 2 OR num_nonnulls(delay_s, delay) = 2 OR num_nonnulls(expires_s, expires) = 2 THEN
+            PERFORM {schema}.refuse_argument('ready_at, delay and expires', 'not come with run_at, delay_s and expires_s');
+        END IF;
+        IF ready_at IS NOT NULL THEN
+            run_at := greatest(-9223372036854775808, least(9223372036854775807,
+                ceil(extract(epoch FROM ready_at)), CASE WHEN ready_at <= clock_timestamp() THEN now END));
+        END IF;
+        delay_s := coalesce(delay_s, ceil(extract(epoch FROM delay)));
+        expires_s := coalesce(expires_s, ceil(extract(epoch FROM expires)));
         IF group_key IS NOT NULL THEN
             PERFORM {schema}.check_name_argument('group_key', group_key COLLATE "C");
         END IF;
@@ -638,7 +918,7 @@ BEGIN
     visibility_timeout_s := coalesce(visibility_timeout_s, 300);
     backoff_base_s := coalesce(backoff_base_s, 5);
 
-    IF unique_key IS NULL THEN
+    IF unique_key IS NULL AND group_key IS NULL THEN
         INSERT INTO {schema}.jobs (queue, payload, run_at, priority, created_at, expires_at,
             visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s,
             headers)
@@ -646,20 +926,22 @@ BEGIN
             visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s,
             encoded_headers)
         RETURNING id INTO job;
-        IF group_key IS NOT NULL THEN
-            PERFORM {schema}.join_group(job, group_key COLLATE "C", NULL);
-        END IF;
         -- The job may be before the position from which claims scan.
         IF run_at < now OR expires_at <= now OR {took_long} THEN
             PERFORM nextval({late_jobs});
         END IF;
     ELSE
-        PERFORM {schema}.check_name_argument('unique_key', unique_key COLLATE "C");
-        SELECT id, wakes AND wake INTO job, wake FROM {schema}.insert_keyed(
-            now, coalesce(nullif(on_conflict, 'keep'), 'hold'), queue COLLATE "C", unique_key,
-            coalesce(unique_for_s, 0), body, run_at, priority, expires_at,
-            visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s,
-            encoded_headers, group_key, NULL);
+        run := ROW(priority, run_at, max_attempts, now, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
+            dead_letter_retention_s, queue, unique_key, encoded_headers, body, group_key, NULL);
+        IF unique_key IS NULL THEN
+            LOCK TABLE {schema}.jobs IN ROW EXCLUSIVE MODE;
+            job := nextval({job_ids});
+            PERFORM {schema}.insert_run(now, job, run, NULL);
+        ELSE
+            PERFORM {schema}.check_name_argument('unique_key', unique_key COLLATE "C");
+            SELECT id, wakes AND wake INTO job, wake FROM {schema}.put_keyed(
+                run, coalesce(nullif(on_conflict COLLATE "C", 'keep'), 'hold'), coalesce(unique_for_s, 0), wake IS NOT FALSE);
+        END IF;
     END IF;
     -- An assignment is faster than PERFORM.
     is_sent := CASE WHEN wake IS NOT FALSE AND {has_room}
@@ -730,7 +1012,7 @@ END
 -- With their types, because the application may have functions of these names in the same schema.
 REVOKE ALL ON FUNCTION
     {schema}.enqueue(text, anycompatible, bigint, bigint, bigint, bigint, bigint, bigint, bigint, bigint,
-        bigint, jsonb, text, text, bigint, boolean, text),
+        bigint, jsonb, text, text, bigint, boolean, text, timestamptz, interval, interval),
     {schema}.append(text, anycompatible, text, jsonb, boolean),
     {schema}.require_staged_events()
 FROM PUBLIC;

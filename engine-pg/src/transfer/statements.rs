@@ -12,7 +12,7 @@ use crate::statement::Statement;
 const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims bigint, attempts bigint,
     worker_id text, claimed_at bigint, claim_expires_at bigint, created_at bigint, expires_at bigint,
     stored_headers text, unique_key text, last_error text, died_at bigint,
-    \"group\" text, place bigint, state text, done_at bigint, kept_until bigint, value bytea";
+    \"group\" text, place bigint, joined_at bigint, state text, done_at bigint, kept_until bigint, value bytea";
 
 /// The sequences of job ids and of fencing tokens.
 const SEQUENCES: [&str; 2] = ["jobs_id_seq", "locks_token_seq"];
@@ -110,10 +110,10 @@ impl Statements {
         let jobs = Table {
             name: "jobs",
             key: "id",
-            columns: &format!("{kept}, claim_expires_at, joins_at, progress"),
+            columns: &format!("{kept}, claim_expires_at, joins_at, joined_at, progress"),
             values: &format!(
                 "{values}, CASE state WHEN 'waiting' THEN {WAITING} ELSE claim_expires_at END,
-                CASE state WHEN 'waiting' THEN {JOINS_AT} END, value"
+                CASE state WHEN 'waiting' THEN {JOINS_AT} END, joined_at, value"
             ),
             fields: &format!("{JOB}, {} bigint", SETTINGS.replace(',', " bigint,")),
             payloads: true,

@@ -265,3 +265,30 @@ async fn the_time_of_the_next_claim_is_exact_and_cheap() {
     assert!(Duration::ZERO < at_most && at_most <= Duration::from_secs(1));
     assert_eq!(engine.next_ready("other").await.unwrap(), None);
 }
+
+#[tokio::test]
+async fn checks_of_a_job_that_is_put_off_go_with_it() {
+    let database = database();
+    let store = open(&database).await;
+    let (work, checks) = (
+        queue(&store, "work"),
+        "SELECT count(*) FROM alkstore.group_checks",
+    );
+    let id = database.sql(
+        "SELECT min(alkstore.enqueue('work', n, delay_s => 9999 + n, group_key => n % 2 || '', unique_key => n % 2 || '',
+            on_conflict => 'replace')) FROM generate_series(1, 2) AS n",
+    );
+    for n in 0..20 {
+        let opts = EnqueueOpts::default()
+            .group("1")
+            .delay(Duration::from_secs(1000 + n));
+        work.enqueue_unique("1", &n, opts, alkstore::OnConflict::Replace)
+            .await
+            .unwrap();
+    }
+    assert!(work.claim_one("w").await.unwrap().is_none());
+    assert_eq!(database.sql(checks), "2");
+    assert!(work.cancel(id.parse().unwrap()).await.unwrap());
+    assert!(work.claim_one("w").await.unwrap().is_none());
+    assert_eq!(database.sql(checks), "1");
+}

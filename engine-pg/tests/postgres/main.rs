@@ -18,6 +18,7 @@ mod cost;
 #[cfg(unix)]
 mod crash;
 mod harness;
+mod job_sessions;
 mod listener;
 mod lock;
 mod lock_waits;
@@ -30,6 +31,7 @@ mod open;
 mod policy;
 mod pooler;
 mod process;
+mod progress;
 mod replication;
 mod rights;
 mod round_trips;

@@ -40,7 +40,7 @@ const INCONSISTENT: &str = "SELECT count(*) FROM alkstore.unique_keys AS keys
      WHERE (jobs.id IS NULL) <> (free_at IS NOT NULL) OR keys.key IS NULL
          OR runs_again <> (runs.key IS NOT NULL)";
 
-/// A job that is kept in a transaction sees the changes of the transaction.
+/// A job sees the changes of the first transaction that keeps it.
 #[tokio::test]
 async fn a_kept_job_is_claimed_after_the_commit() {
     let database = database();
@@ -57,37 +57,14 @@ async fn a_kept_job_is_claimed_after_the_commit() {
     }
     assert_eq!(unique(&work, 3, Keep).await.outcome, Kept);
     let mut wakes = work.listen().await.unwrap();
-    first.commit().await.unwrap();
+    second.commit().await.unwrap();
     assert!(work.claim_one("w").await.unwrap().is_none());
     // A rollback would wake no one, so a worker claims again soon.
     let next = store.engine().next_ready("work").await.unwrap().unwrap();
     assert!(Duration::ZERO < next && next < Duration::from_secs(1));
-    second.commit().await.unwrap();
+    first.commit().await.unwrap();
     soon(wakes.recv()).await.unwrap();
     assert_eq!(claim(&work).await.id, id);
-}
-
-/// Only the end of the job waits. Claims of other jobs do not.
-#[tokio::test]
-async fn a_transaction_that_lets_a_job_run_again_holds_up_only_its_end() {
-    let database = database();
-    let store = open(&database).await;
-    let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(1));
-    let work = store.queue("work", opts).unwrap();
-    unique(&work, 1, Keep).await;
-    let job = claim(&work).await;
-    let mut tx = store.begin_tx().await.unwrap();
-    let again = work.enqueue_unique_tx(&mut tx, "k", &2, EnqueueOpts::default(), RunAgain);
-    assert_eq!(again.await.unwrap().outcome, WillRunAgain);
-    assert!(soon(job.heartbeat(2)).await.unwrap());
-    tokio::time::sleep(Duration::from_millis(3100)).await;
-    // Its claim has lapsed, and it has no attempts left.
-    database.sql("UPDATE alkstore.jobs SET max_attempts = 1");
-    let claimed = within(Duration::from_secs(1), work.claim_one("w")).await;
-    assert!(claimed.unwrap().is_none());
-    tx.commit().await.unwrap();
-    assert_eq!(claim(&work).await.payload_as::<i64>().unwrap(), 2);
-    assert_eq!(database.sql(INCONSISTENT), "0");
 }
 
 /// Otherwise one transaction could cost a worker all of its claims.

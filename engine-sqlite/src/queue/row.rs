@@ -40,7 +40,7 @@ pub(super) const KEPT: &str = formatcp!(
 
 /// The columns of a live, a dead and a done job for [`job`].
 pub(super) const LIVE: &str =
-    formatcp!("{KEPT}, last_error, claim_expires_at, NULL, progress, NULL, NULL");
+    formatcp!("{KEPT}, last_error, claim_expires_at, NULL, progress, joined_at, NULL");
 pub(super) const DEAD: &str = formatcp!("{KEPT}, last_error, NULL, died_at, NULL, NULL, NULL");
 pub(super) const DONE: &str =
     formatcp!("{KEPT}, last_error, 'done', NULL, output, done_at, kept_until");
@@ -56,7 +56,8 @@ pub(super) const COMMON_WIDTH: usize = 10;
 
 /// The next runs of keys, with the columns of live jobs.
 pub(super) const NEXT_RUNS: &str = "(SELECT *, 0 AS id, 0 AS attempts, 0 AS released, NULL AS claimed_at,
-    NULL AS worker_id, NULL AS last_error, NULL AS claim_expires_at, NULL AS progress FROM __alkstore_next_runs)";
+    NULL AS worker_id, NULL AS last_error, NULL AS claim_expires_at, NULL AS progress, NULL AS joined_at
+    FROM __alkstore_next_runs)";
 
 /// An id greater than all that ever were.
 pub(super) const NEW_ID: &str = "(SELECT max(coalesce((SELECT max(id) FROM __alkstore_jobs), 0), id) + 1 FROM __alkstore_last_job)";
@@ -200,6 +201,7 @@ pub(super) fn job(row: &Row<'_>) -> SqlResult<Job> {
     job.group = row.get(next + 1)?;
     if job.group.is_some() {
         job.place = row.get(next + 2)?;
+        job.joined_at = row.get(next + 7)?;
     }
     job.last_error = row.get(next + 3)?;
     read_state(&mut job, row, next + 4)?;
@@ -212,7 +214,7 @@ fn read_state(job: &mut Job, row: &Row<'_>, deadline: usize) -> SqlResult<()> {
     job.state = match row.text(deadline) {
         Some(WAITING) => JobState::Waiting,
         Some("done") => {
-            job.output = job.progress.take();
+            (job.output, job.joined_at) = (job.progress.take(), None);
             (job.done_at, job.kept_until) = (row.get(deadline + 3)?, row.get(deadline + 4)?);
             JobState::Done
         }

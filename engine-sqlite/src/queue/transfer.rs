@@ -18,8 +18,8 @@ const EXPORT_DEAD: &str = formatcp!(
 );
 const OF_KEPT: &str = parameters!(KEPT);
 const IMPORT_LIVE: &str = formatcp!(
-    "INSERT OR REPLACE INTO __alkstore_jobs ({KEPT}, last_error, claim_expires_at, progress)
-    VALUES ({OF_KEPT}, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_jobs ({KEPT}, last_error, claim_expires_at, progress, joined_at)
+    VALUES ({OF_KEPT}, ?, ?, ?, ?)"
 );
 const IMPORT_DEAD: &str = formatcp!(
     "INSERT OR REPLACE INTO __alkstore_dead_jobs ({KEPT}, last_error, died_at, purge_at)
@@ -81,7 +81,11 @@ pub(crate) async fn import_job(x: &mut Executor<'_>, job: &Job) -> SqlResult<()>
         x.execute(IMPORT_DONE, &values).await?;
         x.execute(SET_LAST_JOB, &values![job.id]).await?;
     } else {
-        values.extend(values![job.claim_expires_at, job.progress.as_deref()]);
+        values.extend(values![
+            job.claim_expires_at,
+            job.progress.as_deref(),
+            job.joined_at
+        ]);
         x.execute(IMPORT_LIVE, &values).await?;
     }
     if job.group.is_some() || job.state == JobState::Done {

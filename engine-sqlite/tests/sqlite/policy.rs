@@ -43,3 +43,29 @@ async fn the_first_policy_or_group_raises_the_version() -> alkstore::Result<()> 
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn checks_of_a_job_that_is_put_off_go_with_it() -> alkstore::Result<()> {
+    let files = crate::support::Files::new();
+    let (work, pool) = (
+        files.open().await.queue("work", QueueOpts::default())?,
+        files.pool().await,
+    );
+    let mut id = 0;
+    for n in 0..20 {
+        let opts = EnqueueOpts::default()
+            .group("a")
+            .delay(std::time::Duration::from_secs(1000 + n));
+        id = work
+            .enqueue_unique("k", &n, opts, alkstore::OnConflict::Replace)
+            .await?
+            .id;
+    }
+    for expected in [1, 0] {
+        assert!(work.claim_one("w").await?.is_none());
+        let checks = sqlx::query_scalar("SELECT count(*) FROM __alkstore_group_checks");
+        assert_eq!(checks.fetch_one(&pool).await.ok(), Some(expected));
+        work.cancel(id).await?;
+    }
+    Ok(())
+}

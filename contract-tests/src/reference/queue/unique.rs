@@ -129,6 +129,8 @@ impl Work<'_> {
                 .place
                 .or(Some(id))
                 .filter(|_| job.group.is_some() && job.group == old.group);
+            let joined_at = old.place.map_or(Some(old.created_at), |_| old.joined_at);
+            job.joined_at = job.place.and(joined_at);
             self.state.opened.remove(&id);
             if rules.breaks(Fault::ReplaceKeepsPayload) {
                 job.payload.clone_from(&old.payload);
@@ -175,6 +177,7 @@ impl Work<'_> {
             if let Some((mut job, unique_for_s)) = key.next_run {
                 self.state.last_job += 1;
                 job.id = self.state.last_job;
+                job.joined_at = job.place.and(Some(job.created_at));
                 let id = job.id;
                 self.state.jobs.insert(id, job);
                 self.wakes.add(Topic::queue(&name.0));

@@ -32,7 +32,7 @@ use crate::{payload, telemetry, user_code};
 
 /// First and longest pause between attempts to complete a job while the database is unreachable.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
-/// Seconds until a job runs again whose transaction could not begin.
+/// Seconds until a job runs again whose transaction could not begin, or has given way to another.
 const AFTER_INTERRUPTION_S: i64 = 1;
 
 const CLAIM_LOST: &str = "its lease lapsed, or the job was cancelled";
@@ -167,9 +167,16 @@ impl<E: Engine> Claimed<E> {
         }
         // The claim of the next job overlaps with the commit.
         self.free_slot();
-        // The handler has run, so each failure from here on counts: the handler may be its cause.
-        if !tx.ack_and_commit(self.settlement(Ending::Done)).await? {
-            return Err(CLAIM_LOST.into());
+        let ack = Settlement {
+            gives_way: true,
+            ..self.settlement(Ending::Done)
+        };
+        match tx.ack_and_commit(ack).await {
+            Ok(true) => {}
+            Ok(false) => return Err(CLAIM_LOST.into()),
+            Err(error) if error.is_locked() => return Err(Failure::interrupted(&error)),
+            // The handler has run, so any other failure counts: the handler may be its cause.
+            Err(error) => return Err(error.into()),
         }
         self.committed.store(true, Ordering::Release);
         Ok(outcome)
@@ -264,7 +271,7 @@ impl<E: Engine> Claimed<E> {
             End::Dead => Some(Report::Dead),
             _ => result
                 .is_err_and(|failure| failure.is_interrupted())
-                .then_some(Report::NotStarted),
+                .then_some(Report::Interrupted),
         };
         if self.land(outcome, end).await
             && let Some(report) = report

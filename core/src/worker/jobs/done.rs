@@ -5,6 +5,9 @@
 use std::iter::zip;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use futures::StreamExt as _;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
 
 use super::attempt::Claimed;
@@ -81,18 +84,36 @@ impl<E: Engine> DoneJobs<E> {
 
     /// Completes all jobs, also those that are added later.
     pub(crate) async fn complete_all(&self, shared: &Shared<E>) {
+        // Jobs that a transaction has locked wait beside the others.
+        let mut locked = FuturesUnordered::new();
         loop {
-            let (jobs, closed) = {
-                let mut state = self.state();
-                match state.claim_follows && !state.closed {
-                    true => (Vec::new(), false),
-                    false => (take_some(&mut state.jobs), state.closed),
+            let next = async {
+                let (jobs, closed) = {
+                    let mut state = self.state();
+                    match state.claim_follows && !state.closed {
+                        true => (Vec::new(), false),
+                        false => (take_some(&mut state.jobs), state.closed),
+                    }
+                };
+                match (jobs.is_empty(), closed) {
+                    (false, _) => return Some(complete_free(&jobs, shared).await),
+                    (true, true) => return None,
+                    (true, false) => self.changed.notified().await,
                 }
+                Some(Vec::new())
             };
-            match (jobs.is_empty(), closed) {
-                (false, _) => complete(&jobs, shared).await,
-                (true, true) => return,
-                (true, false) => self.changed.notified().await,
+            let waiting = async {
+                while locked.next().await.is_some() {}
+                std::future::pending().await
+            };
+            let more = tokio::select! {
+                biased;
+                more = next => more,
+                never = waiting => never,
+            };
+            match more {
+                Some(more) => locked.extend(more.into_iter().map(complete_alone)),
+                None => return locked.collect().await,
             }
         }
     }
@@ -130,14 +151,34 @@ pub(crate) fn end_all<E: Engine>(jobs: &[Arc<Claimed<E>>], landed: impl IntoIter
     zip(jobs, landed).for_each(|(job, landed)| job.end(if landed { End::Done } else { End::Lost }));
 }
 
-/// Completes jobs in one call, or one by one if that fails.
+/// Completes jobs.
 pub(crate) async fn complete<E: Engine>(jobs: &[Arc<Claimed<E>>], shared: &Shared<E>) {
-    match caught(shared.store.settle_at_once(&settlements(jobs))).await {
-        Ok(landed) => end_all(jobs, landed),
+    join_all(
+        complete_free(jobs, shared)
+            .await
+            .into_iter()
+            .map(complete_alone),
+    )
+    .await;
+}
+
+/// Completes jobs in one call, or one by one if that fails. Returns those that are left because they are locked.
+async fn complete_free<E: Engine>(
+    jobs: &[Arc<Claimed<E>>],
+    shared: &Shared<E>,
+) -> Vec<Arc<Claimed<E>>> {
+    let mut locked = Vec::new();
+    match caught(shared.store.try_settle_claims(&settlements(jobs))).await {
+        Ok(landed) => zip(jobs, landed).for_each(|(job, landed)| match landed {
+            Some(landed) => job.end(if landed { End::Done } else { End::Lost }),
+            None => locked.push(Arc::clone(job)),
+        }),
         // One of them may be the cause.
-        Err(_) => {
-            let complete = jobs.iter().map(|job| job.complete(Ok(Outcome::Done)));
-            futures::future::join_all(complete).await;
-        }
+        Err(_) => _ = join_all(jobs.iter().cloned().map(complete_alone)).await,
     }
+    locked
+}
+
+async fn complete_alone<E: Engine>(job: Arc<Claimed<E>>) {
+    job.complete(Ok(Outcome::Done)).await;
 }

@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::engine::{
-    Backoff, ClaimId, Engine, Job, LONGEST_WAIT, Scope, Settlement, Spawner, locked,
+    Backoff, ClaimId, Engine, Job, LONGEST_WAIT, Scope, Settlement, Spawner, locked, only,
 };
 use crate::error::{Error, Result};
 use crate::stop::StopToken;
@@ -218,7 +218,12 @@ impl<E: Engine> Claims<E> {
                 continue;
             };
             match &extended {
-                Ok(landed) if landed.get(n) == Some(&true) => claim.renew(requested),
+                Ok(landed) if landed.get(n) == Some(&Some(true)) => claim.renew(requested),
+                // A transaction has locked the job. If that commits a cancel, or outlasts the lease, the claim is lost.
+                Ok(landed) if landed.get(n) == Some(&None) => {
+                    let halfway = (claim.ends_at - requested).max(MIN_TIMEOUT) / 4;
+                    claim.heartbeat_at = requested + RETRY.min(halfway);
+                }
                 // No other worker can take the job either.
                 Err(error) if is_paused && error.is_transient() => {
                     claim.heartbeat_at = requested + MIN_TIMEOUT / 10
@@ -237,7 +242,7 @@ impl<E: Engine> Claims<E> {
     }
 
     /// Extends claims. Fails when a lease of any claim ends meanwhile, whose attempt must be cancelled then.
-    async fn extend_in_time(&self, claims: &[(u64, Claim)]) -> Result<Vec<bool>> {
+    async fn extend_in_time(&self, claims: &[(u64, Claim)]) -> Result<Vec<Option<bool>>> {
         let limit = {
             let held = self.held();
             let alive = held.claims.values().filter(|claim| !claim.abandoned);
@@ -250,10 +255,10 @@ impl<E: Engine> Claims<E> {
         extended.unwrap_or_else(|elapsed| Err(Error::transient("extending claims", elapsed)))
     }
 
-    async fn extend(&self, claims: &[(u64, Claim)]) -> Result<Vec<bool>> {
+    async fn extend(&self, claims: &[(u64, Claim)]) -> Result<Vec<Option<bool>>> {
         let ids: Vec<_> = claims.iter().map(|(_, claim)| claim.id()).collect();
         let lease_s = claims.first().map_or(1, |(_, claim)| claim.lease_s);
-        let landed = self.store.live()?.extend_claims(&ids, lease_s).await?;
+        let landed = self.store.live()?.try_extend_claims(&ids, lease_s).await?;
         Ok(landed.into_vec())
     }
 
@@ -263,21 +268,30 @@ impl<E: Engine> Claims<E> {
         if claims.is_empty() {
             return;
         }
-        match caught(self.release(&claims)).await {
-            Ok(released) => self.counters.add(End::Released, released),
-            Err(error) => tracing::warn!(
+        if let Err(error) = caught(self.release(&claims)).await {
+            tracing::warn!(
                 error = %format_args!("{error:#}"),
                 claims = claims.len(),
                 "failed to release the claims of a worker that stops: they lapse"
-            ),
+            );
         }
     }
 
-    async fn release(&self, claims: &FxHashMap<u64, Claim>) -> Result<u64> {
+    /// Releases and counts claims, first those whose jobs are not locked.
+    async fn release(&self, claims: &FxHashMap<u64, Claim>) -> Result<()> {
         let ends = Vec::from_iter(claims.values().map(Claim::id).map(Settlement::release));
-        let engine = self.store.live()?;
-        let landed = engine.settle_claims(Scope::AutoCommit, &ends).await?;
-        Ok(landed.iter().filter(|landed| **landed).count() as u64)
+        let (engine, mut locked) = (self.store.live()?, Vec::new());
+        for (end, landed) in std::iter::zip(&ends, engine.try_settle_claims(&ends).await?) {
+            match landed {
+                Some(landed) => self.counters.add(End::Released, landed.into()),
+                None => locked.push(*end),
+            }
+        }
+        for end in locked {
+            let landed = only(engine.settle_claims(Scope::AutoCommit, &[end]).await?)?;
+            self.counters.add(End::Released, landed.into());
+        }
+        Ok(())
     }
 
     fn held(&self) -> MutexGuard<'_, Held> {

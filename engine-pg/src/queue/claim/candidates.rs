@@ -12,7 +12,7 @@ use crate::sql::NOW;
 /// Maximum number of priorities, or jobs, that are scanned in the order of claims.
 const MAX_SCANNED: i64 = 256;
 /// Number of candidates beyond the wanted ones, in case other claims lock some of them.
-const SPARE: i64 = 64;
+pub(super) const SPARE: i64 = 64;
 /// Smallest start of a lifetime, as the indexes of expiring jobs have it.
 const EARLIEST: &str = "(-2305843009213693952)";
 /// Time from `run_at` to the expiry, as the indexes of expiring jobs have it.

@@ -82,12 +82,12 @@ fn gated(schema: &str) -> (String, String) {
             ORDER BY expires_at, id LIMIT 1)"
     );
     let (claims, full) = (claims(schema), POLICY_REREAD.as_secs_f64());
-    // Under a rate, jobs are left over without being locked.
+    // Under a rate, jobs are left over without being locked, unless it has allowed a claim for a while.
     let pause = format!(
         "coalesce((
             SELECT greatest(
                 CASE WHEN claim_limit IS NOT NULL AND claim_limit <= {claims} THEN {full} END,
-                CASE WHEN rate IS NOT NULL
+                CASE WHEN rate IS NOT NULL AND next_claim_us / 1e6 > (SELECT now FROM clock) - 0.1
                     THEN greatest(0, least(next_claim_us / 1e6 - (SELECT now FROM clock), interval_us / 1e6)) END
             ) FROM {schema}.policies WHERE queue = $2
         ), CASE WHEN locked THEN {LOCKED_PAUSE_S} ELSE 0 END)"

@@ -79,17 +79,15 @@ fn within_step(rows: &str) -> String {
     )
 }
 
-/// A subquery of an ack, which deletes up to `$6` done jobs past their retention. At a higher isolation, two
-/// transactions that chose the same ones would fail.
-pub(super) fn with_ack(schema: &str) -> String {
+/// Deletes up to `limit` done jobs past their retention, for an ack. At a higher isolation, two transactions that chose
+/// the same ones would fail.
+pub(in crate::queue) fn purge_done(schema: &str, queue: &str, now: &str, limit: &str) -> String {
     format!(
-        ", purged AS (
-            DELETE FROM {schema}.done_jobs WHERE ctid = ANY (ARRAY(
-                SELECT ctid FROM {schema}.done_jobs WHERE queue = $3[1] AND kept_until <= {SAME_NOW}
+        "DELETE FROM {schema}.done_jobs WHERE ctid = ANY (ARRAY(
+                SELECT ctid FROM {schema}.done_jobs WHERE queue = {queue} AND kept_until <= {now}
                     AND current_setting('transaction_isolation') = 'read committed'
-                ORDER BY kept_until, id LIMIT $6 FOR UPDATE SKIP LOCKED
-            ))
-        )"
+                ORDER BY kept_until, id LIMIT {limit} FOR UPDATE SKIP LOCKED
+            ))"
     )
 }
 
@@ -107,7 +105,7 @@ pub(super) fn take_dead(schema: &str) -> Statement {
          )
          SELECT {DEAD} FROM taken ORDER BY id"
     );
-    Statement::new("deleting dead jobs", text)
+    Statement::new("deleting dead jobs", text).replanned()
 }
 
 impl Postgres {

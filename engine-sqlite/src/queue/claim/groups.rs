@@ -30,8 +30,8 @@ pub(crate) const JOIN: &str = "UPDATE __alkstore_jobs SET group_key = ?2 WHERE i
 const DUE: &str =
     "SELECT group_key FROM __alkstore_group_checks INDEXED BY __alkstore_group_checks_due
     WHERE queue = ?1 AND due_at <= ?2 ORDER BY due_at, since LIMIT +?3";
-const CHECKED: &str =
-    "DELETE FROM __alkstore_group_checks WHERE queue = ?1 AND group_key = ?2 AND due_at <= ?3";
+/// Also deletes the checks for later times, whose jobs may have gone. The one that is needed is inserted again.
+const CHECKED: &str = "DELETE FROM __alkstore_group_checks WHERE queue = ?1 AND group_key = ?2";
 
 /// Selects the room under the limit `?3`, whether a dead job holds the group, and when the next delayed job joins.
 const STATE: &str = formatcp!(
@@ -43,7 +43,7 @@ const STATE: &str = formatcp!(
 
 /// Selects the first jobs that were not delayed. A requeued job has joined before all delayed ones.
 const UNDELAYED: &str = formatcp!(
-    "SELECT CASE WHEN place IS NULL THEN created_at ELSE joins_at END, coalesce(place, id), id {OF_GROUP} AND joins_at = {AT_ONCE} ORDER BY coalesce(place, id) LIMIT +?3"
+    "SELECT CASE WHEN place IS NULL THEN created_at ELSE coalesce(joined_at, joins_at) END, coalesce(place, id), id {OF_GROUP} AND joins_at = {AT_ONCE} ORDER BY coalesce(place, id) LIMIT +?3"
 );
 const DELAYED: &str = formatcp!(
     "SELECT joins_at, coalesce(place, id), id {OF_GROUP} AND joins_at > {AT_ONCE}
@@ -96,7 +96,7 @@ pub(crate) async fn open(
             .await?;
         let mut turns = Vec::new();
         for group in &groups {
-            if x.update(CHECKED, &values![queue, &**group, now]).await? {
+            if x.update(CHECKED, &values![queue, &**group]).await? {
                 let jobs = next_jobs(x, queue, group, policy, now).await?;
                 turns.extend((0..).zip(jobs).map(|(nth, job)| (nth, job.place, job.id)));
             }
@@ -151,7 +151,6 @@ async fn next_jobs(
         }
         for job in x.rows(DELAYED, &first, read).await? {
             if job.joined_at > now {
-                // A clock that was ahead may have used up its check.
                 x.execute(CHECK, &values![queue, group, job.joined_at, job.joined_at])
                     .await?;
                 break;

@@ -34,8 +34,8 @@ const TAKE_KEY: &str = "INSERT INTO __alkstore_unique_keys (queue, key, job, uni
 pub(crate) const DROP_NEXT_RUN: &str =
     "DELETE FROM __alkstore_next_runs WHERE queue = ?1 AND unique_key = ?2";
 pub(crate) const START_NEXT_RUN: &str = formatcp!(
-    "INSERT INTO __alkstore_jobs ({INSERTED}, place, id)
-    SELECT {INSERTED}, place, {NEW_ID} FROM __alkstore_next_runs
+    "INSERT INTO __alkstore_jobs ({INSERTED}, place, joined_at, id)
+    SELECT {INSERTED}, place, CASE WHEN place IS NOT NULL THEN created_at END, {NEW_ID} FROM __alkstore_next_runs
      WHERE queue = ?1 AND unique_key = ?2"
 );
 
