@@ -29,8 +29,9 @@ const DEFAULT_SECONDS: u64 = 5;
 /// The number of failed rounds that ends a run early.
 const MAX_FAILED: usize = 20;
 
-const EXTENSIONS: [Extension; 5] = [
+const EXTENSIONS: [Extension; 6] = [
     Extension::CancelInTx,
+    Extension::ConsumerOrder,
     Extension::ConsumerState,
     Extension::Policies,
     Extension::SqlProducers,

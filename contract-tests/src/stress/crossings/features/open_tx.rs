@@ -21,7 +21,9 @@ impl OpenTx {
 
     async fn hold(&self, round: &Round, touched: &StopToken, commits: bool) -> Result<()> {
         let (queue, job) = (round.queue(HELD), NewJob::default());
-        let id = job.enqueue(&queue, None, Some(HELD), 0).await?.id;
+        // Jobs without a key share their acks.
+        let key = (self.0 != Step::Cancel(0)).then_some(HELD);
+        let id = job.enqueue(&queue, None, key, 0).await?.id;
         let has_started = async || Ok(round.attempts.count(HELD, 0) > 0);
         round.expect("a job does not start", has_started).await?;
         let mut tx = round.store().begin_tx().await?;
@@ -63,7 +65,7 @@ impl Feature for OpenTx {
             let (store, touched, stop) = (round.store(), StopToken::new(), StopToken::new());
             let queue = store.queue(HELD, QueueOpts::default())?.typed::<usize>();
             let worker = store.worker("holder", (Arc::clone(round), touched.clone()));
-            let worker = worker.queue(&queue, 2, async |attempt, number| {
+            let worker = worker.queue(&queue, 8, async |attempt, number| {
                 let (round, touched) = &attempt.state;
                 round.attempts.begin(HELD, number, attempt.id, None);
                 touched.cancelled().await;
