@@ -809,6 +809,24 @@ BEGIN
 END
 {quote};
 
+-- Refuses a caller whom only the server's default allows to call a function. That default is back after a
+-- restore without grants, until the owner opens the store. The functions tell so by a private one.
+CREATE OR REPLACE FUNCTION {schema}.check_producer(called name) RETURNS void LANGUAGE plpgsql AS {quote}
+DECLARE
+    caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
+    jobs regclass := format('%I.jobs', {name});
+BEGIN
+    IF NOT has_table_privilege(caller, jobs, 'INSERT') AND NOT EXISTS (
+        SELECT FROM pg_proc, aclexplode(proacl) WITH ORDINALITY AS granted
+        WHERE pronamespace = (SELECT relnamespace FROM pg_class WHERE oid = jobs) AND proname = called
+            AND CASE grantee WHEN 0 THEN ordinality > 1 ELSE pg_has_role(caller, grantee, 'USAGE') END
+    ) THEN
+        RAISE insufficient_privilege USING MESSAGE = format('permission denied for function %s', called),
+            HINT = 'The schema was restored without its grants: open the store as its owner, and grant EXECUTE again.';
+    END IF;
+END
+{quote};
+
 CREATE OR REPLACE FUNCTION {schema}.check_name_argument(argument text, given text) RETURNS void
 LANGUAGE plpgsql AS {quote}
 BEGIN
@@ -869,6 +887,9 @@ DECLARE
     job bigint;
     is_sent boolean;
 BEGIN
+    IF has_function_privilege('public', {private_function}::regprocedure, 'EXECUTE') THEN
+        PERFORM {schema}.check_producer('enqueue');
+    END IF;
     IF (queue COLLATE "C" ~ '^[0-9A-Za-z]' AND octet_length(queue) <= 255) IS NOT TRUE THEN
         PERFORM {schema}.check_name_argument('queue', queue COLLATE "C");
     END IF;
@@ -959,6 +980,9 @@ DECLARE
     wanted text COLLATE "C" := stream;
     is_behind boolean;
 BEGIN
+    IF has_function_privilege('public', {private_function}::regprocedure, 'EXECUTE') THEN
+        PERFORM {schema}.check_producer('append');
+    END IF;
     IF (wanted ~ '^[0-9A-Za-z]' AND octet_length(wanted) <= 255) IS NOT TRUE THEN
         PERFORM {schema}.check_name_argument('stream', wanted);
     END IF;

@@ -55,6 +55,10 @@ impl Schema {
             .replace("{name}", &literal(&self.name))
             .replace("{late_jobs}", &literal(&format!("{schema}.late_jobs_seq")))
             .replace("{job_ids}", &literal(&format!("{schema}.jobs_id_seq")))
+            .replace(
+                "{private_function}",
+                &literal(&format!("{schema}.require_staged_events()")),
+            )
             .replace("{channel}", &literal(&internal_channel(self)))
             .replace("{quote}", &format!("$alkstore_{:x}$", self.hash()))
             .replace("{inner_quote}", &format!("$repair_{:x}$", self.hash()))

@@ -4,6 +4,7 @@ use alkstore::engine::Transfer as _;
 use alkstore::{Migrate, Store};
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::PostgresOptions;
+use sqlx::{Connection as _, Executor as _, PgConnection};
 
 use crate::support::{Role, database, enqueue, open, open_with, queue};
 
@@ -48,6 +49,34 @@ async fn an_open_by_the_owner_revokes_what_a_restore_has_made_public() {
     database.sql("GRANT EXECUTE ON FUNCTION alkstore.enqueue TO PUBLIC");
     open(&database).await.close().await;
     enqueue(&reader).unwrap();
+}
+
+#[tokio::test]
+async fn a_restore_without_grants_lets_no_reader_write_before_an_open() {
+    let database = database();
+    open(&database).await.close().await;
+    let [reader, producer, writer] = [(); 3].map(|()| Role::new(&database));
+    lose_grants(&database);
+    database.sql(&format!(
+        "GRANT USAGE ON SCHEMA alkstore TO {reader}, {producer}, {writer};
+         GRANT SELECT ON ALL TABLES IN SCHEMA alkstore TO {reader};
+         GRANT INSERT ON ALL TABLES IN SCHEMA alkstore TO {writer};
+         GRANT EXECUTE ON FUNCTION alkstore.enqueue, alkstore.append TO {producer}"
+    ));
+    for call in [
+        "SELECT alkstore.enqueue('q', '1')",
+        "SELECT alkstore.append('s', '1')",
+    ] {
+        let call_as = |role: &Role| database.try_sql(&format!("SET ROLE {role}; {call}"));
+        let error = call_as(&reader).unwrap_err().to_string();
+        assert!(error.contains("permission denied"), "{error}");
+        let mut session = PgConnection::connect(&reader.url).await.unwrap();
+        let error = session.execute(call).await.unwrap_err().to_string();
+        assert!(error.contains("permission denied"), "{error}");
+        call_as(&producer).unwrap();
+        call_as(&writer).unwrap();
+        database.sql(call);
+    }
 }
 
 #[tokio::test]

@@ -172,7 +172,63 @@ GRANT EXECUTE ON FUNCTION {schema}.read_events(text, bigint, bigint), {schema}.s
     {schema}.may_have_staged(text), {schema}.take_offsets(text, bigint, boolean, boolean),
     {schema}.try_lock_stream(text), {schema}.hold_offset(text, text), {schema}.find_attempts(text, text) TO PUBLIC;
 
-ALTER FUNCTION {schema}.append(text, anycompatible, text, jsonb, boolean) SET enable_seqscan = off SET jit = off;
+
+-- Refuses a caller whom only the server's default allows to call a function. That default is back after a
+-- restore without grants, until the owner opens the store. The functions tell so by a private one.
+CREATE OR REPLACE FUNCTION {schema}.check_producer(called name) RETURNS void LANGUAGE plpgsql AS {quote}
+DECLARE
+    caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
+    jobs regclass := format('%I.jobs', {name});
+BEGIN
+    IF NOT has_table_privilege(caller, jobs, 'INSERT') AND NOT EXISTS (
+        SELECT FROM pg_proc, aclexplode(proacl) WITH ORDINALITY AS granted
+        WHERE pronamespace = (SELECT relnamespace FROM pg_class WHERE oid = jobs) AND proname = called
+            AND CASE grantee WHEN 0 THEN ordinality > 1 ELSE pg_has_role(caller, grantee, 'USAGE') END
+    ) THEN
+        RAISE insufficient_privilege USING MESSAGE = format('permission denied for function %s', called),
+            HINT = 'The schema was restored without its grants: open the store as its owner, and grant EXECUTE again.';
+    END IF;
+END
+{quote};
+
+CREATE OR REPLACE FUNCTION {schema}.append(
+    stream text, payload anycompatible, key text = NULL, headers jsonb = NULL, wake boolean = NULL
+) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off SET jit = off AS {quote}
+DECLARE
+    body bytea := convert_to(concat(payload)::json::text, 'UTF8');
+    wanted text COLLATE "C" := stream;
+    is_behind boolean;
+BEGIN
+    IF has_function_privilege('public', {private_function}::regprocedure, 'EXECUTE') THEN
+        PERFORM {schema}.check_producer('append');
+    END IF;
+    IF (wanted ~ '^[0-9A-Za-z]' AND octet_length(wanted) <= 255) IS NOT TRUE THEN
+        PERFORM {schema}.check_name_argument('stream', wanted);
+    END IF;
+    IF octet_length(body) > 268435456 THEN
+        PERFORM {schema}.refuse_argument('payload', 'have at most 256 MiB');
+    ELSIF octet_length(convert_to(key, 'UTF8')) NOT BETWEEN 1 AND 1048576 THEN
+        PERFORM {schema}.refuse_argument('key', 'have between 1 byte and 1 MiB');
+    END IF;
+    INSERT INTO {schema}.staged_events (created_at, stream, key, headers, payload, raises_version)
+    VALUES (floor(date_part('epoch', clock_timestamp())), wanted, key, {schema}.headers_argument(headers),
+        body, EXISTS (SELECT FROM {schema}.schema_version WHERE version < 8))
+    RETURNING id <= (
+        SELECT staged_mark FROM {schema}.streams
+        WHERE hashtextextended(name, 0) = hashtextextended(wanted, 0) AND name IS NOT DISTINCT FROM wanted
+        ORDER BY generation DESC LIMIT 1
+    ) INTO is_behind;
+    -- No reader would find the event.
+    IF is_behind THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE =
+            'alkstore: the tables were copied without their sequences: open a store on this database first';
+    END IF;
+    IF wake IS NOT FALSE AND pg_notification_queue_usage() < 0.9 THEN
+        PERFORM pg_notify({channel}, '00000000s' || wanted);
+    END IF;
+END
+{quote};
 
 -- First uses do not conflict with each other.
 CREATE OR REPLACE FUNCTION {schema}.raise_for_groups() RETURNS trigger

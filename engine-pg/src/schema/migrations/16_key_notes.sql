@@ -907,6 +907,9 @@ DECLARE
     job bigint;
     is_sent boolean;
 BEGIN
+    IF has_function_privilege('public', {private_function}::regprocedure, 'EXECUTE') THEN
+        PERFORM {schema}.check_producer('enqueue');
+    END IF;
     IF (queue COLLATE "C" ~ '^[0-9A-Za-z]' AND octet_length(queue) <= 255) IS NOT TRUE THEN
         PERFORM {schema}.check_name_argument('queue', queue COLLATE "C");
     END IF;
