@@ -172,7 +172,6 @@ GRANT EXECUTE ON FUNCTION {schema}.read_events(text, bigint, bigint), {schema}.s
     {schema}.may_have_staged(text), {schema}.take_offsets(text, bigint, boolean, boolean),
     {schema}.try_lock_stream(text), {schema}.hold_offset(text, text), {schema}.find_attempts(text, text) TO PUBLIC;
 
-
 -- Refuses a caller whom only the server's default allows to call a function. That default is back after a
 -- restore without grants, until the owner opens the store. The functions tell so by a private one.
 CREATE OR REPLACE FUNCTION {schema}.check_producer(called name) RETURNS void LANGUAGE plpgsql AS {quote}

@@ -12,6 +12,8 @@ impl Feature for Cancels {
             request.steps.insert(position, Step::CancelKey);
         } else if one_in(rng, 6)
             && let Some(call) = rng.choice(round.work.latest(6))
+            // A later job may get the id of one that was rolled back.
+            && call.commit == Commit::Yes
             && let Some(enqueued) = call.enqueued
         {
             (request.key, request.steps) = (call.key, vec![Step::Cancel(enqueued.id)]);
