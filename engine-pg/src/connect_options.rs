@@ -31,7 +31,7 @@ impl fmt::Debug for Refresh {
 }
 
 /// Source of the options for each new connection. They are read anew each time, since a password
-/// can change.
+/// or a certificate can change.
 #[derive(Clone)]
 pub(crate) enum ConnectTarget {
     /// The options of a URL, and the function that refreshes them.
@@ -60,12 +60,19 @@ impl ConnectTarget {
     pub(crate) async fn options(&self, limit: Duration) -> Result<PgConnectOptions> {
         let (options, refresh) = match self {
             Self::Url(options, Some(refresh)) => (options, refresh),
-            Self::Url(options, None) => return Ok(PgConnectOptions::clone(options)),
-            Self::Pool(pool) => return Ok(PgConnectOptions::clone(&pool.connect_options())),
+            Self::Url(options, None) => return Ok(uncached(options)),
+            Self::Pool(pool) => return Ok(uncached(&pool.connect_options())),
         };
         match timeout(limit, (refresh.0)(PgConnectOptions::clone(options))).await {
-            Ok(fresh) => fresh.map_err(|error| Error::transient(REFRESHING, error)),
+            Ok(Ok(fresh)) => Ok(uncached(&fresh)),
+            Ok(Err(error)) => Err(Error::transient(REFRESHING, error)),
             Err(_) => Err(error::timed_out(REFRESHING, limit)),
         }
     }
+}
+
+/// Returns a copy that reads the files of certificates and keys again. The driver's clones share what the first
+/// connection has read, until a TLS option is set.
+pub(crate) fn uncached(options: &PgConnectOptions) -> PgConnectOptions {
+    options.clone().ssl_mode(options.get_ssl_mode())
 }

@@ -18,6 +18,7 @@ use tokio::runtime::RuntimeFlavor;
 use tokio::time::sleep;
 
 use super::{Checkout, Pool, Source};
+use crate::connect_options::uncached;
 
 /// Time without the reserved connection after which an idle one of the pool is taken.
 const BORROW_AFTER: Duration = Duration::from_millis(200);
@@ -95,8 +96,8 @@ impl Pool {
         reads_only: bool,
     ) -> Result<Checkout> {
         if let (Source::Shared(pool), Source::Shared(copy)) = (&self.source, &reserve.source) {
-            // The password may have changed.
-            copy.set_connect_options(pool.connect_options().as_ref().clone());
+            // The password or a certificate may have changed.
+            copy.set_connect_options(uncached(&pool.connect_options()));
         }
         // The server may have no room for the reserved connection, or it may hang.
         let borrowed = async {

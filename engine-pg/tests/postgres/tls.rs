@@ -32,11 +32,9 @@ fn certify(folder: &str, name: &str, issuer: Option<&str>) {
     }
 }
 
-#[tokio::test]
-async fn certificates_are_checked_as_the_url_asks() {
-    let Some(server) = PostgresServer::start_or_skip(&ServerOptions::new()) else {
-        return;
-    };
+/// Starts a server that wants a certificate of the role `app`. Returns it and the folder of the certificates.
+fn start() -> Option<(PostgresServer, String)> {
+    let server = PostgresServer::start_or_skip(&ServerOptions::new())?;
     let sql = |text| server.sql("postgres", text);
     let folder = sql("SHOW data_directory");
     for (name, issuer) in [
@@ -54,6 +52,14 @@ async fn certificates_are_checked_as_the_url_asks() {
     sql("ALTER SYSTEM SET ssl_ca_file = 'ca.crt'");
     server.stop(Stop::Fast);
     server.restart();
+    Some((server, folder))
+}
+
+#[tokio::test]
+async fn certificates_are_checked_as_the_url_asks() {
+    let Some((server, folder)) = start() else {
+        return;
+    };
     let open = async |query: &str| {
         let url = format!("{}?{}", server.url("postgres"), query.replace('~', &folder));
         PostgresOptions::new().open(&url).await
@@ -86,5 +92,30 @@ async fn certificates_are_checked_as_the_url_asks() {
         let text = format!("{error:#}");
         assert!(text.contains(reason), "{query}: {text}");
         assert!(!error.is_transient(), "{query}: {text}");
+    }
+}
+
+#[tokio::test]
+async fn new_connections_read_renewed_certificates() {
+    let Some((server, folder)) = start() else {
+        return;
+    };
+    let query =
+        "sslmode=verify-ca&sslrootcert=~/ca.crt&user=app&sslcert=~/app.crt&sslkey=~/app.key";
+    let url = format!("{}?{}", server.url("postgres"), query.replace('~', &folder));
+    let refreshing = PostgresOptions::new().connect_options(async |same| Ok(same));
+    let mut stores = Vec::new();
+    for options in [PostgresOptions::new(), refreshing] {
+        stores.push(Store::new(options.open(&url).await.unwrap()));
+    }
+    for (name, issuer) in [("ca", None), ("server", Some("ca")), ("app", Some("ca"))] {
+        certify(&folder, name, issuer);
+    }
+    server.stop(Stop::Fast);
+    server.restart();
+    for store in stores {
+        let queue = crate::support::queue(&store, "work");
+        crate::support::eventually(async || queue.claim_one("w").await.is_ok()).await;
+        queue.listen().await.expect("the listener connects");
     }
 }
