@@ -1,9 +1,11 @@
 //! The arguments of the command.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use alkstore::JobState;
 use clap::{Args, Parser, Subcommand};
+use jiff::{Span, SpanRelativeTo};
 
 use crate::Result;
 
@@ -58,9 +60,9 @@ pub(crate) enum Command {
         /// Id of the job
         id: i64,
     },
-    /// Enqueues a job, or one for each line of the standard input: all or none
+    /// Enqueues a job, or one for each JSON value of the standard input: all or none
     Enqueue(Enqueue),
-    /// Publishes an event, or one for each line of the standard input: all or none
+    /// Publishes an event, or one for each JSON value of the standard input: all or none
     Publish(Publish),
     /// Runs dead jobs again
     Requeue(Selection),
@@ -129,12 +131,12 @@ pub(crate) enum Command {
 pub(crate) struct Enqueue {
     /// Name of the queue, or `outbox:NAME`
     pub(crate) queue: String,
-    /// Payload; without it, or with `-`, JSON lines are read from the standard input
+    /// Payload; without it, or with `-`, JSON values are read from the standard input, each on lines of its own
     #[arg(value_name = "JSON")]
     pub(crate) payload: Option<String>,
-    /// Time until the jobs are ready
-    #[arg(long, value_name = "SECONDS")]
-    pub(crate) delay: Option<u32>,
+    /// Time until the jobs are ready, such as `90s` or `5m`; a number is seconds
+    #[arg(long, value_name = "TIME", value_parser = parse_delay)]
+    pub(crate) delay: Option<Duration>,
     /// Priority; higher is claimed first
     #[arg(long, default_value_t = 0)]
     pub(crate) priority: i64,
@@ -152,7 +154,7 @@ pub(crate) struct Enqueue {
 pub(crate) struct Publish {
     /// Name of the stream
     pub(crate) stream: String,
-    /// Payload; without it, or with `-`, JSON lines are read from the standard input
+    /// Payload; without it, or with `-`, JSON values are read from the standard input, each on lines of its own
     #[arg(value_name = "JSON")]
     pub(crate) payload: Option<String>,
     /// Key of the events
@@ -304,4 +306,18 @@ pub(crate) struct Copy {
     /// Copies events until the service is ready to move: then press Enter. The queues are paused for the rest
     #[arg(long)]
     pub(crate) follow: bool,
+}
+
+pub(crate) fn parse_time(text: &str) -> Result<Duration, &'static str> {
+    text.parse::<Span>()
+        .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
+        .and_then(Duration::try_from)
+        .map_err(|_| "expected a time in ms, s, m, h, d or w, such as 90s")
+}
+
+fn parse_delay(text: &str) -> Result<Duration, &'static str> {
+    match text.parse::<u32>() {
+        Ok(seconds) => Ok(Duration::from_secs(seconds.into())),
+        Err(_) => parse_time(text),
+    }
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use alkstore::{BoxedStore, Policy, QueueStats};
 use clap::{Args, ValueEnum};
-use jiff::{Span, SpanRelativeTo};
 
+use crate::arguments::parse_time;
 use crate::output::Output;
 use crate::{Result, label};
 
@@ -126,13 +126,6 @@ fn show_time(ms: i128) -> String {
         .find(|(size, _)| ms % size == 0)
         .unwrap_or((1, "ms"));
     format!("{}{unit}", ms / size)
-}
-
-fn parse_time(text: &str) -> Result<Duration, &'static str> {
-    text.parse::<Span>()
-        .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
-        .and_then(Duration::try_from)
-        .map_err(|_| "expected a time in ms, s, m, h, d or w, such as 90s")
 }
 
 fn parse_rate(text: &str) -> Result<(i64, Duration), &'static str> {

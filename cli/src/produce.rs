@@ -1,7 +1,8 @@
 //! New jobs and events.
 
-use std::io::{BufRead as _, BufReader, Read as _};
+use std::io::Read as _;
 
+use alkstore::engine::check_payload;
 use alkstore::{BoxedStore, EnqueueOpts};
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -17,7 +18,9 @@ const MAX_PAYLOADS: usize = 1_000_000;
 pub(crate) async fn enqueue(store: &BoxedStore, new: &Enqueue, output: &Output) -> Result<u8> {
     let queue = label::queue(store, &new.queue)?;
     let mut opts = EnqueueOpts::default().priority(new.priority);
-    opts.delay = new.delay.map(i64::from);
+    if let Some(delay) = new.delay {
+        opts = opts.delay(delay);
+    }
     opts.max_attempts = new.max_attempts;
     opts.group.clone_from(&new.group);
     let ids = queue
@@ -45,35 +48,59 @@ pub(crate) async fn publish(store: &BoxedStore, new: &Publish, output: &Output) 
     Ok(0)
 }
 
-/// Returns the payload of the argument, or those of the lines of the standard input.
+/// Returns the payload of the argument, or those of the standard input.
 fn payloads(argument: Option<&str>) -> Result<Vec<Box<RawValue>>> {
     if let Some(text) = argument.filter(|text| *text != "-") {
         let refused = |error| {
             format!("the payload is not JSON: {error}; a text needs quotes, as in '\"ada\"'")
         };
-        return Ok(vec![parse(text.as_bytes()).map_err(refused)?]);
+        let payload = serde_json::from_str(text).map_err(|error| error.to_string());
+        return Ok(vec![payload.and_then(checked).map_err(refused)?]);
     }
-    let mut input = BufReader::new(file::text_input()).take(MAX_BYTES + 1);
-    let (mut payloads, mut line, mut number) = (Vec::new(), Vec::new(), 0);
-    while input.read_until(b'\n', &mut line)? > 0 {
-        number += 1;
-        let refused = |error| format!("line {number}: {error}; nothing was stored");
-        let is_blank = line.trim_ascii().is_empty();
-        if input.limit() == 0 || payloads.len() == MAX_PAYLOADS && !is_blank {
-            let limits = format!("{} MiB or {MAX_PAYLOADS} payloads", MAX_BYTES >> 20);
-            return Err(refused(format!("the input has more than {limits}")).into());
+    let mut input = Vec::new();
+    file::text_input()
+        .take(MAX_BYTES + 1)
+        .read_to_end(&mut input)?;
+    let refused = |position: usize, error: String| {
+        let line = input[..position].split(|byte| *byte == b'\n').count();
+        // The parser counts from the start of the payload.
+        let error = error.replace(" at line 1 column", " at column");
+        let error = error.replace(" at line ", " at its line ");
+        format!("line {line}: {error}; nothing was stored")
+    };
+    let too_large = |position| {
+        let limits = format!("{} MiB or {MAX_PAYLOADS} payloads", MAX_BYTES >> 20);
+        refused(position, format!("the input has more than {limits}"))
+    };
+    if input.len() as u64 > MAX_BYTES {
+        return Err(too_large(input.len() - 1).into());
+    }
+    let (mut payloads, mut rest) = (Vec::new(), input.trim_ascii_start());
+    while !rest.is_empty() {
+        let position = input.len() - rest.len();
+        if payloads.len() == MAX_PAYLOADS {
+            return Err(too_large(position).into());
         }
-        if !is_blank {
-            payloads.push(parse(line.trim_ascii_end()).map_err(refused)?);
-        }
-        line.clear();
+        payloads.push(take_payload(&mut rest).map_err(|error| refused(position, error))?);
     }
     Ok(payloads)
 }
 
+/// Takes a payload, which may span lines, and the white space after it. The next one must begin on another line.
+fn take_payload(input: &mut &[u8]) -> Result<Box<RawValue>, String> {
+    let mut values = serde_json::Deserializer::from_slice(input).into_iter();
+    let payload = values.next().ok_or("there is no payload")?;
+    let payload = payload.map_err(|error| error.to_string())?;
+    let after = &input[values.byte_offset()..];
+    *input = after.trim_ascii_start();
+    if !input.is_empty() && !after[..after.len() - input.len()].contains(&b'\n') {
+        return Err("more text follows the payload on its last line".to_owned());
+    }
+    checked(payload)
+}
+
 /// Checks that a handler can decode the text, and keeps it as it is: decoding would round long numbers.
-fn parse(text: &[u8]) -> Result<Box<RawValue>, String> {
-    serde_json::from_slice::<serde_json::Value>(text)
-        .and_then(|_| serde_json::from_slice(text))
-        .map_err(|error| error.to_string().replace(" at line 1 column", " at column"))
+fn checked(payload: Box<RawValue>) -> Result<Box<RawValue>, String> {
+    check_payload(payload.get()).map_err(|error| format!("{error:#}"))?;
+    Ok(payload)
 }

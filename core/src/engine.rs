@@ -40,6 +40,7 @@ pub use crate::background::{Background, Spawner};
 pub use crate::backoff::Backoff;
 pub use crate::lease_clock::LeaseClock;
 pub use crate::options::JobSettings;
+pub use crate::payload::check_payload;
 pub use crate::permits::{NoPermit, Permit, Permits};
 pub use crate::runtime::{LONGEST_WAIT, check_runtime, current_runtime, locked};
 pub use crate::wake::{Topic, TopicKind, TopicSet, WakeHub};

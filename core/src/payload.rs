@@ -106,6 +106,25 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     serde_json::from_slice(bytes).map_err(|error| codec(WRONG_TYPE, error))
 }
 
+/// Checks that a text is JSON that a handler can decode. It keeps no value, so it needs little memory.
+///
+/// # Errors
+///
+/// [`Error::Codec`], also for a number that is out of range, and for more than 127 levels.
+///
+/// ```
+/// assert!(alkstore::engine::check_payload("[1e999]").is_err());
+/// ```
+pub fn check_payload(text: &str) -> Result<()> {
+    check(text, 0).map_err(|error| codec("the payload cannot be decoded", error))
+}
+
+fn check(text: &str, depth: usize) -> serde_json::Result<()> {
+    let mut values = serde_json::Deserializer::from_str(text);
+    Readable { depth }.deserialize(&mut values)?;
+    values.end()
+}
+
 fn codec(context: &'static str, source: serde_json::Error) -> Error {
     Error::Codec(CodecError { context, source })
 }
@@ -211,11 +230,7 @@ impl Formatter for Shallow {
         writer: &mut W,
         fragment: &str,
     ) -> io::Result<()> {
-        let mut fragments = serde_json::Deserializer::from_str(fragment);
-        Readable { depth: self.depth }
-            .deserialize(&mut fragments)
-            .and_then(|()| fragments.end())
-            .map_err(|error| io::Error::other(error.to_string()))?;
+        check(fragment, self.depth).map_err(|error| io::Error::other(error.to_string()))?;
         CompactFormatter.write_raw_fragment(writer, fragment)
     }
 }

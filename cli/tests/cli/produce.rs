@@ -1,5 +1,7 @@
 //! Jobs and events from the command line.
 
+use std::process::Command;
+
 use serde_json::Value;
 
 use crate::support::{Target, run};
@@ -33,7 +35,13 @@ fn a_bad_line_is_named_and_nothing_is_stored() {
     let deep = "[".repeat(128) + &"]".repeat(128);
     for target in Target::both().map(Target::seed) {
         for command in ["enqueue", "publish"] {
-            for bad in [b"{\"a\":", &b"\"\xff\""[..], deep.as_bytes()] {
+            for bad in [
+                b"{\"a\":",
+                &b"\"\xff\""[..],
+                deep.as_bytes(),
+                b"1 2",
+                b"[\n1e999]",
+            ] {
                 let refused = run(
                     &target.url(),
                     &[command, "new"],
@@ -48,5 +56,59 @@ fn a_bad_line_is_named_and_nothing_is_stored() {
         }
         assert!(payloads(&target).is_empty());
         assert_eq!(target.run(&["tail", "new"]), "");
+    }
+}
+
+#[test]
+fn a_payload_may_span_lines() {
+    let (target, indented) = (Target::sqlite().seed(), "{\n  \"a\": [\n\n    1\n  ]\n}");
+    let input = format!("{indented}\n2\n {indented} \n");
+    let done = run(&target.url(), &["enqueue", "new"], &input);
+    assert_eq!(done.stdout, b"enqueued 3 jobs\n", "{done:?}");
+    assert_eq!(payloads(&target), [indented, "2", indented]);
+    let done = run(&target.url(), &["publish", "new"], indented);
+    assert_eq!(done.stdout, b"published at offset 1\n", "{done:?}");
+    let refused = run(&target.url(), &["enqueue", "new"], input + "{\n");
+    let is_named = refused.stderr.starts_with(b"alkstore: line 14: ");
+    assert!(is_named, "{refused:?}");
+}
+
+#[test]
+fn a_delay_has_a_unit_or_is_in_seconds() {
+    let target = Target::sqlite().seed();
+    for (delay, seconds) in [("90", 90), ("5m", 300), ("1d2h", 93_600), ("1500ms", 2)] {
+        target.run(&["enqueue", delay, "1", "--delay", delay]);
+        let page: Value = serde_json::from_str(&target.run(&["jobs", delay, "--json"])).unwrap();
+        let time = |name: &str| page["jobs"][0][name].as_i64().unwrap();
+        assert_eq!(time("run_at") - time("created_at"), seconds, "{delay}");
+    }
+    for delay in ["-5", "-5m", "soon", "1mo"] {
+        let arguments = ["enqueue", "new", "1", &format!("--delay={delay}")];
+        let refused = run(&target.url(), &arguments, "");
+        assert_eq!(refused.status.code(), Some(2), "{delay}");
+    }
+}
+
+/// A tree of these 4 million numbers would take 128 MB.
+#[cfg(target_os = "linux")]
+#[test]
+fn large_arrays_are_read_without_a_tree() {
+    let array = format!("[{}1]", "1,".repeat((1 << 22) - 2));
+    let event = r#""record":"event","stream":"s","offset":1,"headers":{},"created_at":1"#;
+    for (command, input, status) in [
+        ("enqueue q", array.clone(), 0),
+        ("import", format!(r#"{{{event},"payload":{array}}}"#), 0),
+        ("import", format!(r#"{{"rows":{array}}}"#), 1),
+    ] {
+        let folder = tempfile::tempdir().expect("a folder");
+        std::fs::write(folder.path().join("input"), input).expect("a file");
+        let script = format!(r#""$0" migrate; ulimit -d 120000; exec "$0" {command} < input"#);
+        let ended = Command::new("sh")
+            .args(["-c", &script, env!("CARGO_BIN_EXE_alkstore")])
+            .envs([("ALKSTORE_URL", "app.db"), ("TOKIO_WORKER_THREADS", "2")])
+            .current_dir(&folder)
+            .output()
+            .expect("the command runs");
+        assert_eq!(ended.status.code(), Some(status), "{command}: {ended:?}");
     }
 }

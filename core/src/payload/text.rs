@@ -1,27 +1,43 @@
 //! Payloads within serialized values: as text, or as an array of bytes if they are not UTF-8.
 
+use std::fmt;
+
+use serde::de::value::SeqAccessDeserializer;
+use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-enum Text<T, B> {
-    Text(T),
-    Bytes(B),
-}
-
 pub(crate) fn serialize<S: Serializer>(payload: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-    let text: Text<&str, &[u8]> = match std::str::from_utf8(payload) {
-        Ok(text) => Text::Text(text),
-        Err(_) => Text::Bytes(payload),
-    };
-    text.serialize(serializer)
+    match std::str::from_utf8(payload) {
+        Ok(text) => text.serialize(serializer),
+        Err(_) => payload.serialize(serializer),
+    }
 }
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-    Ok(match Text::<String, Vec<u8>>::deserialize(deserializer)? {
-        Text::Text(text) => text.into_bytes(),
-        Text::Bytes(bytes) => bytes,
-    })
+    deserializer.deserialize_any(TextOrBytes)
+}
+
+/// Reads either form. An untagged enum would first build a tree, with 32 bytes for each byte.
+struct TextOrBytes;
+
+impl<'de> Visitor<'de> for TextOrBytes {
+    type Value = Vec<u8>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a text or an array of bytes")
+    }
+
+    fn visit_str<X>(self, text: &str) -> Result<Vec<u8>, X> {
+        Ok(text.into())
+    }
+
+    fn visit_bytes<X>(self, bytes: &[u8]) -> Result<Vec<u8>, X> {
+        Ok(bytes.into())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, bytes: A) -> Result<Vec<u8>, A::Error> {
+        Vec::deserialize(SeqAccessDeserializer::new(bytes))
+    }
 }
 
 /// The same for a value that may be missing.

@@ -2,6 +2,9 @@
 
 use std::io::{self, BufRead, Read as _};
 
+use serde::Deserialize;
+use serde_json::from_slice;
+
 use super::Marks;
 use crate::engine::Record;
 
@@ -170,11 +173,11 @@ impl<R: io::Read> ExportReader<R> {
         if self.is_verified {
             return Err(self.invalid("it follows the end mark; import one export at a time"));
         }
-        let record = serde_json::from_slice(line).map_err(|error| self.malformed(&error))?;
+        let record = record(line).map_err(|error| self.malformed(&error))?;
         if self.records > 0 && !matches!(record, Record::LastIds(_)) {
             return Ok(Some(record));
         }
-        let marks: Marks = serde_json::from_slice(line).map_err(|error| self.malformed(&error))?;
+        let marks: Marks = from_slice(line).map_err(|error| self.malformed(&error))?;
         self.needs_end_mark |= marks.has_end_mark;
         let records = self.records;
         match marks.end_after {
@@ -212,5 +215,24 @@ impl<R: io::Read> ExportReader<R> {
         ExportFileError::CutOff {
             records: self.records,
         }
+    }
+}
+
+/// Parses a record. Those with a payload are read by their kind: the tagged enum would first build a tree of the line.
+fn record(line: &[u8]) -> serde_json::Result<Record> {
+    #[derive(Deserialize)]
+    #[serde(expecting = "a record")]
+    struct Kind {
+        record: String,
+    }
+
+    match &*from_slice::<Kind>(line)?.record {
+        "event" => from_slice(line).map(Record::Event),
+        "job" => from_slice(line).map(Record::Job),
+        "extended_job" => from_slice(line).map(Record::ExtendedJob),
+        "key" => from_slice(line).map(Record::Key),
+        "schedule" => from_slice(line).map(Record::Schedule),
+        "extended_schedule" => from_slice(line).map(Record::ExtendedSchedule),
+        _ => from_slice(line),
     }
 }
