@@ -12,14 +12,21 @@ use std::panic::resume_unwind;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Waker};
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Id, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinError, JoinHandle};
+use tokio::time::timeout;
 use tracing::instrument::WithSubscriber as _;
 
+use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::runtime::locked;
+use crate::stop::StopToken;
+
+/// First and longest pause after the thread has failed to start.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// A runtime for work that must go on whatever the application's runtimes do. Clones share it.
 ///
@@ -31,7 +38,11 @@ use crate::runtime::locked;
 /// # Ok(()) }
 /// ```
 #[derive(Debug, Clone, Default)]
-pub struct Background(Arc<Mutex<State>>);
+pub struct Background {
+    state: Arc<Mutex<State>>,
+    /// Its work uses no sockets.
+    is_io_optional: bool,
+}
 
 #[derive(Debug, Default)]
 enum State {
@@ -49,10 +60,23 @@ impl Background {
         Self::default()
     }
 
+    /// Creates a background runtime for an engine that uses no sockets. If the process is out of file handles, it
+    /// starts with timers only.
+    #[must_use]
+    pub fn with_optional_io() -> Self {
+        Self {
+            is_io_optional: true,
+            ..Self::default()
+        }
+    }
+
     /// Uses an existing runtime in place of a thread, for an engine that runs on paused time in tests.
     #[must_use]
     pub fn on(runtime: Handle) -> Self {
-        Self(Arc::new(Mutex::new(State::Running(runtime.into()))))
+        Self {
+            state: Arc::new(Mutex::new(State::Running(runtime.into()))),
+            is_io_optional: false,
+        }
     }
 
     /// Returns the spawner of the runtime, and starts its thread unless it runs.
@@ -61,18 +85,34 @@ impl Background {
     ///
     /// A transient [`Error::Database`] if the process is out of threads or file handles.
     pub fn spawner(&self) -> Result<Spawner> {
-        let mut state = locked(&self.0);
+        let start = || Thread::start(self.is_io_optional);
+        let mut state = locked(&self.state);
         match &mut *state {
             State::Running(spawner) => Ok(spawner.clone()),
             State::NotStarted => {
-                let spawner = Thread::start()?.spawner();
+                let spawner = start()?.spawner();
                 *state = State::Running(spawner.clone());
                 Ok(spawner)
             }
             State::Closed(last) => {
-                let thread = last.upgrade().map_or_else(Thread::start, Ok)?;
+                let thread = last.upgrade().map_or_else(start, Ok)?;
                 *last = Arc::downgrade(&thread);
                 Ok(thread.spawner())
+            }
+        }
+    }
+
+    /// Returns the spawner as soon as the process has a thread and file handles for it; `None` if `stop` is
+    /// cancelled before.
+    pub(crate) async fn wait_for_spawner(&self, stop: &StopToken) -> Option<Spawner> {
+        let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
+        loop {
+            let started = self.spawner();
+            pauses.note(&started, |error| {
+                tracing::warn!(error, "a run waits for the background thread");
+            });
+            if started.is_ok() || timeout(pauses.pause(), stop.cancelled()).await.is_ok() {
+                return started.ok();
             }
         }
     }
@@ -91,7 +131,7 @@ impl Background {
     /// Returns `true` if the caller runs on this runtime.
     #[must_use]
     pub fn is_current(&self) -> bool {
-        matches!(&*locked(&self.0), State::Running(spawner) if spawner.is_current())
+        matches!(&*locked(&self.state), State::Running(spawner) if spawner.is_current())
     }
 
     /// Ends the thread after its last task. Waits for that only if it has no work.
@@ -101,7 +141,7 @@ impl Background {
     /// After a dropped call the thread ends all the same.
     pub async fn close(&self) {
         let thread = {
-            let mut state = locked(&self.0);
+            let mut state = locked(&self.state);
             let thread = match &*state {
                 State::NotStarted => None,
                 State::Running(spawner) if spawner.thread.is_some() => spawner.thread.clone(),
@@ -281,7 +321,7 @@ struct Thread {
 }
 
 impl Thread {
-    fn start() -> Result<Arc<Self>> {
+    fn start(is_io_optional: bool) -> Result<Arc<Self>> {
         let fail = |error| Error::transient("the background thread did not start", error);
         let (stop, stopping) = oneshot::channel();
         let (has_stopped, stopped) = oneshot::channel();
@@ -296,10 +336,11 @@ impl Thread {
         };
         let thread = std::thread::Builder::new().name("alkstore".to_owned());
         thread.spawn(run).map_err(fail)?;
-        let built = Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(fail)?;
+        let built = match Builder::new_current_thread().enable_all().build() {
+            Err(_) if is_io_optional => Builder::new_current_thread().enable_time().build(),
+            built => built,
+        };
+        let built = built.map_err(fail)?;
         let runtime = built.handle().clone();
         hand_over.send(built).ok();
         Ok(Arc::new(Self {

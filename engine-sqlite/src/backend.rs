@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use alkstore::engine::{Backend, check_runtime};
+use alkstore::engine::{Backend, Background, check_runtime};
 use alkstore::{Error, Result};
 use sqlx::pool::PoolConnection;
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Sqlite as Driver, SqliteConnection};
@@ -97,6 +97,10 @@ impl Backend for Sqlite {
 
     fn upcast(connection: &mut SqliteConnection) -> &mut (dyn Any + Send) {
         connection
+    }
+
+    fn background(&self) -> Option<Background> {
+        Some(Background::with_optional_io())
     }
 
     fn max_transactions(&self) -> Option<usize> {

@@ -520,7 +520,12 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// A dropped call stops without a grace: attempts have the time of [`Worker::abort_after`], and
     /// their jobs are released.
     pub async fn run(self, stop: impl Into<StopToken>) -> Result<Summary> {
-        let shared = self.shared(&stop.into())?;
+        let stop = stop.into();
+        let background = self.store.background();
+        if background.wait_for_spawner(&stop).await.is_none() {
+            return Ok(Summary::default());
+        }
+        let shared = self.shared(&stop)?;
         run(Arc::new(shared), self.parts).await
     }
 

@@ -1,9 +1,11 @@
-//! Listening without file handles.
+//! Listening and working without file handles.
 
 use std::fs::File;
 use std::time::Duration;
 
-use alkstore::Store;
+use alkstore::worker::Done;
+use alkstore::{Engine, EnqueueOpts, QueueOpts, StopToken, Store};
+use alkstore_contract_tests::reference::{Database, Reference};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 
 use crate::process::succeeds_with_handles;
@@ -15,6 +17,10 @@ fn has_file_watcher() -> bool {
     links
         .into_iter()
         .any(|link| link.to_string_lossy().contains("inotify"))
+}
+
+fn take_all_handles() -> Vec<File> {
+    std::iter::from_fn(|| File::open("/dev/null").ok()).collect()
 }
 
 /// Runs in a process of its own with few file handles.
@@ -29,10 +35,7 @@ pub(crate) async fn exhaust(database: &str) {
         .await
         .expect("read");
     there.notify("c", "x").await.expect("notified");
-    let mut handles: Vec<File> = Vec::new();
-    while let Ok(file) = File::open("/dev/null") {
-        handles.push(file);
-    }
+    let mut handles = take_all_handles();
     let mut wakes = loop {
         match here.listen("c").await {
             Ok(wakes) => break wakes,
@@ -61,4 +64,43 @@ pub(crate) async fn exhaust(database: &str) {
 async fn listening_without_file_handles_fails_or_polls() {
     let files = Files::new();
     assert!(succeeds_with_handles("exhaust", &files.database(), 100));
+}
+
+/// Runs in a process of its own with few file handles.
+pub(crate) async fn start_workers(database: &str) {
+    let store = Store::<Sqlite>::open(database).await.expect("it opens");
+    let handles = take_all_handles();
+    run_one_job(store).await;
+
+    // The background runtime of another engine may need handles, so its runs wait for them.
+    let store = Store::new(Reference::new(Database::new()));
+    let free = async {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        drop(handles);
+    };
+    tokio::join!(run_one_job(store), free);
+}
+
+async fn run_one_job<E: Engine>(store: Store<E>) {
+    let queue = store.queue("q", QueueOpts::default()).expect("a queue");
+    let enqueued = queue.enqueue(&(), EnqueueOpts::default()).await;
+    enqueued.expect("enqueued");
+    let stop = StopToken::new();
+    let worker = store.worker("w", stop.clone()).schedules();
+    let worker = worker.queue(&queue.typed::<()>(), 1, async |attempt, ()| {
+        attempt.state.cancel();
+        Ok(Done)
+    });
+    let runs = async { tokio::try_join!(worker.run(stop.clone()), store.run_schedules(stop)) };
+    let ended = tokio::time::timeout(PATIENCE, runs).await;
+    let (summary, ()) = ended.expect("the job runs").expect("no run fails");
+    assert_eq!(summary.done, 1);
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_worker_that_starts_without_file_handles_goes_on() {
+    let files = Files::new();
+    let database = files.database();
+    assert!(succeeds_with_handles("start-workers", &database, 100));
 }

@@ -63,6 +63,7 @@ async fn child() {
     match role.as_str() {
         "read-only" => return Sqlite::open_as_nobody(&database).await,
         "move" => return crate::identity::change_folders(&database).await,
+        "start-workers" => return crate::file_handles::start_workers(&database).await,
         "exhaust" => return crate::file_handles::exhaust(&database).await,
         _ => {}
     }
