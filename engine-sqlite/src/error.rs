@@ -165,9 +165,12 @@ impl From<rusqlite::Error> for Failure {
     fn from(error: rusqlite::Error) -> Self {
         let code = match &error {
             rusqlite::Error::SqliteFailure(failure, _) => Some(failure.extended_code),
-            // Older libraries of a system do not say where in the SQL an error is.
+            // Older libraries of a system do not say where in the SQL an error is. The message would quote the
+            // SQL, which may be a whole migration.
             #[cfg(feature = "bundled")]
-            rusqlite::Error::SqlInputError { error, .. } => Some(error.extended_code),
+            rusqlite::Error::SqlInputError { error, msg, .. } => {
+                return rusqlite::Error::SqliteFailure(*error, Some(msg.clone())).into();
+            }
             _ => None,
         };
         Self {

@@ -79,6 +79,9 @@ pub(crate) fn migrate(connection: &mut Connection) -> SqlResult<Schema> {
         Schema::Older(from) => from,
         other => return Ok(other),
     };
+    if from == 0 {
+        restore::drop_views(&transaction)?;
+    }
     for migration in migrations().filter(|migration| migration.version > from) {
         transaction.execute_batch(&migration.sql)?;
     }

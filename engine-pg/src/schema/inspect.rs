@@ -32,8 +32,10 @@ const LATER_RELATIONS: [(i64, &str); 4] = [
     (2, "unique_keys"),
     (2, "next_runs"),
     (3, "paused_queues"),
-    (4, "late_jobs_seq"),
+    (4, LATE_JOBS),
 ];
+/// A sequence that no table owns.
+const LATE_JOBS: &str = "late_jobs_seq";
 
 /// Indexes of pending jobs that older releases made.
 const OLD_PENDING_INDEXES: [&str; 2] = ["jobs_pending", "jobs_lifetime"];
@@ -52,6 +54,8 @@ pub(super) struct Found {
     pub(super) can_reserve: bool,
     /// The indexes or the lock tokens are those of the earliest releases.
     pub(super) is_early: bool,
+    /// All tables were dropped, and have left sequences and functions.
+    pub(super) has_remains: bool,
     /// The functions that it is up to this role and this release to repair.
     pub(super) functions: Functions,
     /// The statements that this role must run so that not every role can call them.
@@ -76,6 +80,15 @@ impl Schema {
         let Some(first) = relations.first() else {
             return Ok(Found::default());
         };
+        if relations.len() == 1
+            && first.name == LATE_JOBS
+            && self.counts_late_jobs(connection).await.map_err(fail)?
+        {
+            return Ok(Found {
+                has_remains: true,
+                ..Found::default()
+            });
+        }
         let exists = |name: &str| relations.iter().any(|relation| relation.name == name);
         let version_table = relations.iter().find(|table| table.name == VERSION_TABLE);
         let complete = TABLES.iter().all(|name| exists(name));
@@ -115,6 +128,7 @@ impl Schema {
         }
         Ok(Found {
             revision,
+            has_remains: false,
             lacks_key: version_table.owned && !version_table.has_key,
             can_reserve: !functions.missing.contains(&"reserve_ids"),
             is_early: OLD_PENDING_INDEXES.into_iter().any(exists) || !exists(TOKEN_SEQUENCE),
@@ -127,6 +141,14 @@ impl Schema {
                 false => String::new(),
             },
         })
+    }
+
+    /// Tells whether the function of [`LATE_JOBS`] exists, which shows that the library made the sequence.
+    async fn counts_late_jobs(&self, connection: &mut PgConnection) -> sqlx::Result<bool> {
+        let text = "SELECT EXISTS (SELECT FROM pg_proc JOIN pg_namespace ON pg_namespace.oid = pronamespace
+             WHERE nspname = $1 AND proname = 'count_late_job')";
+        let exists = sqlx::query_scalar(text).persistent(false).bind(&self.name);
+        exists.fetch_one(connection).await
     }
 
     /// Reads the version and the revision from their row.

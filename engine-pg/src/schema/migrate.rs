@@ -108,6 +108,11 @@ impl Schema {
                 .copied()
                 .skip(usize::try_from(found.revision).unwrap_or(0)),
         );
+        if found.has_remains {
+            sql = sql
+                .replace("CREATE FUNCTION {", "CREATE OR REPLACE FUNCTION {")
+                .replace("CREATE SEQUENCE {", "CREATE SEQUENCE IF NOT EXISTS {");
+        }
         self.apply(connection, &sql).await?;
         let functions = self.inspect(connection).await?.functions;
         match functions.missing.is_empty() {

@@ -26,6 +26,7 @@ async fn relations_of_the_application_are_left_unchanged() {
         ("jobs", "TABLE jobs (id int)"),
         ("locks", "VIEW locks AS SELECT 1 AS name"),
         ("jobs_id_seq", "SEQUENCE jobs_id_seq"),
+        ("late_jobs_seq", "SEQUENCE late_jobs_seq"),
     ] {
         let database = database();
         database.sql(&format!("CREATE {made}"));
@@ -196,4 +197,15 @@ async fn a_publish_to_a_known_stream_draws_no_id() {
     offsets.sort_unstable();
     let expected: Vec<i64> = (1..=6).flat_map(|offset| [offset; 4]).collect();
     assert_eq!(offsets, expected);
+}
+
+#[tokio::test]
+async fn a_schema_whose_tables_were_dropped_opens_as_a_new_one() {
+    let database = database();
+    assert_works(&open(&database).await).await;
+    let drop = "SELECT format('DROP TABLE %s CASCADE', string_agg('alkstore.' || tablename, ','))
+         FROM pg_tables WHERE schemaname = 'alkstore'";
+    database.sql(&database.sql(drop));
+    assert_works(&open(&database).await).await;
+    database.sql("SELECT alkstore.enqueue('q', '1'), alkstore.append('s', '1')");
 }

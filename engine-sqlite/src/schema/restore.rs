@@ -1,4 +1,4 @@
-//! Restoring the rows that migrations insert, after a test suite has emptied all tables.
+//! Restoring the schema after a test suite has emptied or dropped all tables.
 
 use std::collections::BTreeSet;
 
@@ -6,6 +6,27 @@ use rusqlite::{Connection, TransactionBehavior};
 
 use super::{BASE, NEWEST, meta, migrations};
 use crate::error::{Failure, SqlResult};
+
+/// Drops the views that have outlasted the tables, with their triggers. Fails if only some tables are gone.
+pub(super) fn drop_views(connection: &Connection) -> SqlResult<()> {
+    // Each view has a trigger, whose name tells it from the application's.
+    let mut statement = connection.prepare(
+        "SELECT type, name FROM sqlite_schema WHERE type IN ('table', 'view')
+             AND name IN (SELECT tbl_name FROM sqlite_schema WHERE name GLOB '__alkstore_*')
+             AND name GLOB '*alkstore_*'",
+    )?;
+    let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
+    for (kind, name) in rows.collect::<Result<Vec<(String, String)>, _>>()? {
+        if kind == "table" {
+            return Err(Failure::new(format!(
+                "it has the table {name}, but not __alkstore_meta: restore a backup, or drop all \
+                 tables whose names begin with __alkstore_"
+            )));
+        }
+        connection.execute_batch(&format!("DROP VIEW \"{}\"", name.replace('"', "\"\"")))?;
+    }
+    Ok(())
+}
 
 /// Returns the last migration whose tables, columns, indexes and triggers all exist.
 pub(super) fn infer_revision(connection: &Connection) -> SqlResult<i64> {
