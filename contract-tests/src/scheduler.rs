@@ -89,6 +89,7 @@ alkstore_macros::cases! {
     missed_cron_boundaries_fire_by_the_rule_of_their_schedule,
     a_stored_cron_boundary_fires_as_stored,
     a_cron_schedule_outlasts_a_clock_that_goes_back,
+    a_standby_fires_cron_schedules_that_the_leader_leaves,
 
     a_paused_schedule_fires_nothing_until_it_is_resumed,
     a_replaced_schedule_stays_paused,

@@ -7,7 +7,9 @@ pub(crate) mod cron;
 mod fire;
 mod outlook;
 mod runner;
+mod shift;
 mod spec;
+mod syntax;
 
 use std::time::Duration;
 
@@ -120,7 +122,7 @@ impl<E: Engine> Store<E> {
     /// the transaction that advances the boundary, so it fires once even if two runners believe that
     /// they lead. After a time without a runner, the latest 64 boundaries of a schedule fire; older
     /// ones are skipped, and the next boundary keeps its phase. A cron schedule follows its
-    /// [`CatchUp`](crate::CatchUp) instead.
+    /// [`CatchUp`](crate::CatchUp) instead, and a standby fires it if the leader leaves it overdue.
     ///
     /// The leader sleeps until the next boundary by the engine's clock, and renews its lease every 5
     /// seconds. A new or changed schedule wakes it. A fired job is ready from the boundary at which
@@ -161,7 +163,10 @@ impl<E: Engine> Store<E> {
         };
         let (store, token) = (self.clone(), stop.clone());
         let runner = async move { runner::run(&store, &token).await };
-        let runner = self.background().spawner()?.run(runner.in_current_span());
+        let runner = match self.background().wait_for_spawner(&stop).await {
+            Some(spawner) => spawner.run(runner.in_current_span()),
+            None => return Ok(()),
+        };
         tokio::select! {
             biased;
             ended = runner => ended?,

@@ -17,7 +17,7 @@ use crate::queue::row::add_settings;
 use crate::sql::{
     NOW, add_duration, changed, get, names, parameters, replacing, saturating_add, set_lock_timeout,
 };
-use crate::statement::{Arguments, Scope, Statement, arguments};
+use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 use row::{COLUMNS, FIRED};
 
 /// Microseconds since the server's second began.
@@ -34,7 +34,7 @@ pub(crate) struct Statements {
     advance: Statement,
     outlook: Statement,
     lock: Statement,
-    lock_cron: Statement,
+    lock_cron: [(Statement, i64); 2],
     pub(crate) put: Statement,
 }
 
@@ -53,7 +53,7 @@ impl Statements {
             advance: advance(schema).replanned(),
             outlook: Statement::reading(reading, outlook(schema)),
             lock: row::lock(schema).replanned(),
-            lock_cron: row::lock_cron(schema).replanned(),
+            lock_cron: row::lock_cron(schema),
             put: row::put(schema, channel),
         }
     }
@@ -109,12 +109,11 @@ fn snapshot(schema: &str, lock: &str) -> String {
 
 /// Reads the server's time and the earliest boundary of each kind.
 fn outlook(schema: &str) -> String {
-    let cron = format!("{schema}.schedules WHERE {}", row::IS_ACTIVE_CRON);
+    let cron = row::cron_outlook(schema);
     format!(
         "SELECT {NOW} AS now, {SUBSEC_US} AS subsec_us,
              (SELECT min(next_at) FROM {schema}.schedules WHERE masked_next_at IS NULL) AS first_at,
-             (SELECT min(masked_next_at) FROM {cron}) AS cron_next_at,
-             (SELECT max(planned_at) FROM {cron}) AS cron_planned_at"
+             {cron}"
     )
 }
 
@@ -226,20 +225,24 @@ impl Schedules for Postgres {
 
     async fn lock_cron_schedules(
         &self,
-        scope: Scope<'_>,
+        mut scope: Scope<'_>,
         due_by: i64,
         planned_after: i64,
         limit: i64,
     ) -> Result<Vec<ScheduleInfo>> {
-        let (inner, lock) = (self.inner(), &self.inner().statements.schedule.lock_cron);
-        let arguments = || {
-            Arguments::default()
-                .add(due_by)
-                .add(planned_after)
-                .add(limit)
-        };
-        let rows = inner.run(scope, lock, arguments).await?;
-        rows.iter().map(row::read).collect()
+        let (inner, mut due, mut left) = (self.inner(), Vec::new(), limit);
+        for (lock, shift) in &inner.statements.schedule.lock_cron {
+            let arguments = || {
+                Arguments::default()
+                    .add(due_by.saturating_add(*shift))
+                    .add(planned_after.saturating_sub(*shift))
+                    .add(left)
+            };
+            let rows = inner.run(reborrow(&mut scope), lock, arguments).await?;
+            left -= i64::try_from(rows.len()).unwrap_or(left);
+            due.extend(rows);
+        }
+        due.iter().map(row::read).collect()
     }
 
     async fn put_schedule(

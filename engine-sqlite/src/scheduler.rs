@@ -9,6 +9,7 @@ use alkstore::engine::{
     Advance, DueSchedule, NewSchedule, Results, ScheduleInfo, ScheduleOutlook, ScheduleSnapshot,
     Schedules, Topic,
 };
+use const_format::formatcp;
 
 use crate::Sqlite;
 use crate::error::SqlResult;
@@ -18,10 +19,7 @@ use crate::scope::{Scope, Statements};
 
 const DELETE: &str = "DELETE FROM __alkstore_schedules WHERE name = ?1";
 const NEXT: &str = "SELECT min(next_at) FROM __alkstore_schedules WHERE masked_next_at IS NULL";
-const OUTLOOK: &str = "SELECT
-     (SELECT min(next_at) FROM __alkstore_schedules WHERE masked_next_at IS NULL),
-     (SELECT min(masked_next_at) FROM __alkstore_schedules WHERE zone IS NOT NULL AND NOT is_paused),
-     (SELECT max(planned_at) FROM __alkstore_schedules WHERE zone IS NOT NULL AND NOT is_paused)";
+const OUTLOOK: &str = formatcp!("SELECT ({NEXT}), {}", row::CRON_OUTLOOK);
 // A sum beyond the largest integer would be a float.
 const RESET: &str = "UPDATE __alkstore_schedules SET next_at = ?1 + interval_s
      WHERE next_at > ?1 AND interval_s <= 9223372036854775807 - max(?1, 0)
@@ -80,12 +78,15 @@ impl Schedules for Sqlite {
         limit: i64,
     ) -> Result<Vec<ScheduleInfo>> {
         let read = async |x: &mut Executor<'_>, _| {
-            x.rows(
-                row::DUE_CRON,
-                &values![due_by, planned_after, limit],
-                row::read,
-            )
-            .await
+            let (mut due, mut left) = (Vec::new(), limit);
+            for (sql, shift) in row::DUE_CRON {
+                let due_by = due_by.saturating_add(shift);
+                let values = values![due_by, planned_after.saturating_sub(shift), left];
+                let rows = x.rows(sql, &values, row::read).await?;
+                left -= i64::try_from(rows.len()).unwrap_or(left);
+                due.extend(rows);
+            }
+            Ok(due)
         };
         self.database().read_in(scope, READING, read).await
     }

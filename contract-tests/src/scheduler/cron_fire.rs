@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex};
 
 use alkstore::CatchUp::{All, Latest, Skip};
-use alkstore::engine::{Schedules as _, Scope};
+use alkstore::engine::{Locks as _, Schedules as _, Scope};
 use alkstore::worker::Done;
-use alkstore::{CronOpts, Error};
+use alkstore::{CronOpts, Error, SCHEDULER_LOCK};
 
 use super::wall_clock::*;
 use super::*;
@@ -221,14 +221,39 @@ pub(super) async fn a_cron_schedule_outlasts_a_clock_that_goes_back<H: Harness>(
         return;
     }
     let store = open_at(h, MONDAY + 10).await;
-    let first = cron(&store, "s", "@hourly", All).await;
-    for (hours, jobs) in [(2, 2), (-2, 0), (2, 0), (1, 1), (9000, 64), (-9000, 0)] {
-        h.advance(hours * HOUR);
-        assert_eq!(fire_now(h, &store, "s").await.len(), jobs, "{hours}");
+    for spec in ["@hourly", "0 0/1 * * ?"] {
+        let first = cron(&store, "s", spec, All).await;
+        for (hours, jobs) in [(2, 2), (-2, 0), (2, 0), (1, 1), (9000, 64), (-9000, 0)] {
+            h.advance(hours * HOUR);
+            assert_eq!(fire_now(h, &store, "s").await.len(), jobs, "{hours}");
+        }
+        h.advance(HOUR);
+        assert_eq!(
+            boundaries(&fire_now(h, &store, "s").await),
+            [first + 3 * HOUR]
+        );
+    }
+}
+
+/// A leader of an earlier release, or one without the feature `cron`, keeps the lead and leaves schedules overdue.
+pub(super) async fn a_standby_fires_cron_schedules_that_the_leader_leaves<H: Harness>(h: &H) {
+    if Extension::Cron.skips(h) {
+        return;
+    }
+    let store = open_at(h, MONDAY + 10).await;
+    let specs = [("plain", "@hourly"), ("extended", "0 0/1 * * ?")];
+    for (name, spec) in specs {
+        cron(&store, name, spec, Skip).await;
     }
     h.advance(HOUR);
-    assert_eq!(
-        boundaries(&fire_now(h, &store, "s").await),
-        [first + 3 * HOUR]
-    );
+    let engine = store.engine();
+    let lead = engine.acquire_lock(SCHEDULER_LOCK, "other", 15).await;
+    let lead = lead.unwrap().unwrap();
+    let runner = Runner::start(&store);
+    for (name, _) in specs {
+        let jobs = fired(h, &queue(&store, name), 1).await;
+        assert_eq!(boundaries(&jobs), [MONDAY + HOUR]);
+    }
+    runner.stop(h).await;
+    assert!(engine.resume_lock(SCHEDULER_LOCK, lead, 15).await.unwrap());
 }

@@ -230,8 +230,8 @@ pub trait Schedules: Backend {
     }
 
     /// Returns up to `limit` cron schedules that are not paused and have `next_at <= due_by` or
-    /// `planned_at > planned_after`, earliest boundary first, locked until the transaction ends. The
-    /// default fails.
+    /// `planned_at > planned_after`, earliest boundary first, locked until the transaction ends. Those
+    /// that are [stored shifted](ScheduleInfo::stored_times) may come after the others. The default fails.
     fn lock_cron_schedules(
         &self,
         scope: Scope<'_, Self::Conn>,

@@ -25,11 +25,12 @@ impl<E: Engine> Store<E> {
     /// job with `payload` into `queue`, with the options of that handle. Needs the default feature `cron`.
     ///
     /// `spec` is `@hourly`, `@daily`, `@weekly`, `@monthly`, `@yearly`, or five fields: minute, hour, day of
-    /// month, month and day of week, with names, lists, ranges and steps. If neither field of days is `*`, a day
-    /// must match one of them. `zone` is an IANA name; the zone data is compiled in.
+    /// month, month and day of week, with names, lists, ranges, steps, and days such as `L`, `15W`, `mon#1` and
+    /// `friL`. If neither field of days is `*`, `*/1` or `?`, a day must match one of them. `zone` is an IANA name;
+    /// the zone data is compiled in.
     ///
     /// A time that a clock change skips fires at the end of the gap, and one that occurs twice fires the first
-    /// time. With `*` or a step in the hour, the schedule fires at each instant that matches instead.
+    /// time. If the minute or the hour begins with `*`, the schedule fires at each instant that matches instead.
     ///
     /// The same spec and zone again keep the next boundary, and a paused schedule stays paused. Schedules
     /// fire only while [`Store::run_schedules`] runs. Handlers read [`Job::boundary`](crate::Job::boundary).
@@ -69,6 +70,14 @@ impl<E: Engine> Store<E> {
         name::check_shared(name)?;
         let calendar = Calendar::new(spec, zone)?;
         check_settings(self.engine(), queue.settings)?;
+        if calendar.expression.has_ambiguous_days() {
+            tracing::warn!(
+                schedule = name,
+                spec,
+                "a cron schedule fires if either field of days matches, where Debian's cron needs both: \
+                 to confirm this, write the step with a range, as in 1-31/2"
+            );
+        }
         let mut new = ScheduleInfo {
             spec: spec.to_owned(),
             zone: Some(calendar.zone_name().unwrap_or(zone).to_owned()),

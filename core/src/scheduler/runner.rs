@@ -102,15 +102,27 @@ impl<E: Engine> Runner<'_, E> {
         Ok(None)
     }
 
-    /// Tries to acquire the leadership. If another runner has it, checks its lease from `check_at` on.
+    /// Tries to acquire the leadership. If another runner has it, checks its work from `check_at` on.
     async fn try_to_lead(&mut self, check_at: &mut Instant) -> Result<Option<Lock<E>>> {
         let lock = self.store.lock_any(SCHEDULER_LOCK, &self.owner, LEASE_S);
         let lock = lock.await?;
         if lock.is_none() && Instant::now() >= *check_at {
-            shorten_lease(self.store.live()?).await?;
+            self.check_leader().await?;
             *check_at = Instant::now() + RENEW;
         }
         Ok(lock)
+    }
+
+    /// Corrects the leader's lease, and fires the cron schedules that it leaves: it may be of an earlier release,
+    /// or lack the feature `cron`. Their rows are locked, so no boundary fires twice.
+    async fn check_leader(&self) -> Result<()> {
+        let engine = self.store.live()?;
+        shorten_lease(engine).await?;
+        #[cfg(feature = "cron")]
+        while !self.stop.is_cancelled() && engine.schedule_outlook().await?.is_cron_left() {
+            super::cron::fire(self.store).await?;
+        }
+        Ok(())
     }
 
     async fn lead(&mut self, mut leadership: Leadership<E>) -> Result<()> {

@@ -1,4 +1,5 @@
 //! Whole rows of schedules. Those of cron and paused schedules are masked, see `schema/migrations/11_cron.sql`.
+//! Some are also shifted, see [`ScheduleInfo::stored_times`].
 
 use alkstore::Result;
 use alkstore::engine::{CatchUp, ScheduleInfo};
@@ -20,7 +21,23 @@ pub(crate) const COLUMNS: &str = formatcp!(
 );
 
 /// Condition of the indexes of cron schedules.
-pub(super) const IS_ACTIVE_CRON: &str = "zone IS NOT NULL AND NOT is_paused";
+const IS_ACTIVE_CRON: &str = "zone IS NOT NULL AND NOT is_paused";
+const SHIFT: i64 = ScheduleInfo::SHIFT;
+const IS_SHIFTED: &str = formatcp!("masked_next_at >= {}", SHIFT / 2);
+
+/// Returns the columns `cron_next_at` and `cron_planned_at` of the outlook.
+pub(super) fn cron_outlook(schema: &str) -> String {
+    let (from, half) = (
+        format!("FROM {schema}.schedules WHERE {IS_ACTIVE_CRON}"),
+        SHIFT / 2,
+    );
+    format!(
+        "least((SELECT min(masked_next_at) {from}),
+             (SELECT min(masked_next_at) {from} AND {IS_SHIFTED}) - {SHIFT}) AS cron_next_at,
+         greatest((SELECT max(planned_at) {from}),
+             (SELECT max(planned_at) {from} AND planned_at <= -{half}) + {SHIFT}) AS cron_planned_at"
+    )
+}
 
 /// Locks the schedule `$1`.
 pub(super) fn lock(schema: &str) -> Statement {
@@ -30,15 +47,19 @@ pub(super) fn lock(schema: &str) -> Statement {
     Statement::waiting("locking a schedule", text)
 }
 
-/// Locks up to `$3` cron schedules that are due by `$1` or were planned after `$2`.
-pub(super) fn lock_cron(schema: &str) -> Statement {
+/// Locks up to `$3` cron schedules that are due by `$1` or were planned after `$2`. Each statement comes with the
+/// shift of its rows.
+pub(super) fn lock_cron(schema: &str) -> [(Statement, i64); 2] {
     let wait = set_lock_timeout(4);
-    let text = format!(
-        "SELECT {COLUMNS} FROM {schema}.schedules
-         WHERE {IS_ACTIVE_CRON} AND (masked_next_at <= $1 OR planned_at > $2) AND {wait}
-         ORDER BY masked_next_at, name LIMIT $3 FOR UPDATE"
-    );
-    Statement::waiting("locking cron schedules", text)
+    [("true", 0), (IS_SHIFTED, SHIFT)].map(|(rows, shift)| {
+        let text = format!(
+            "SELECT {COLUMNS} FROM {schema}.schedules
+             WHERE {IS_ACTIVE_CRON} AND {rows} AND (masked_next_at <= $1 OR planned_at > $2) AND {wait}
+             ORDER BY masked_next_at, name LIMIT $3 FOR UPDATE"
+        );
+        let lock = Statement::waiting("locking cron schedules", text);
+        (lock.replanned(), shift)
+    })
 }
 
 /// Stores a schedule from [`arguments()`]. Returns no row if it keeps an existing one.
@@ -60,17 +81,18 @@ pub(crate) fn put(schema: &str, channel: &str) -> Statement {
 pub(crate) fn arguments(schedule: &ScheduleInfo, replace: bool, wakes: &[String]) -> Arguments {
     let (settings, is_masked) = (schedule.settings, schedule.is_extended());
     let visible = |value| if is_masked { i64::MAX } else { value };
+    let (next_at, planned_at) = schedule.stored_times();
     let arguments = arguments![replace, wakes]
         .add(&*schedule.name)
         .add(&*schedule.spec)
         .add(visible(schedule.interval_s))
-        .add(visible(schedule.next_at))
+        .add(visible(next_at))
         .add(is_masked.then_some(schedule.interval_s))
-        .add(is_masked.then_some(schedule.next_at))
+        .add(is_masked.then_some(next_at))
         .add(schedule.fired_at)
         .add(schedule.zone.as_deref())
         .add(schedule.catch_up.map(CatchUp::name))
-        .add(schedule.planned_at)
+        .add(planned_at)
         .add(schedule.is_paused)
         .add(&*schedule.queue)
         .add(&*schedule.payload)
@@ -97,5 +119,5 @@ pub(crate) fn read(row: &PgRow) -> Result<ScheduleInfo> {
         Some(next_at) => (next_at, get(row, "masked_interval_s")?),
         None => (get(row, "next_at")?, get(row, "interval_s")?),
     };
-    Ok(schedule)
+    Ok(schedule.unshifted())
 }

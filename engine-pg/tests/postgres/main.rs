@@ -17,6 +17,7 @@ mod clients;
 mod cost;
 #[cfg(unix)]
 mod crash;
+mod cron;
 mod harness;
 mod job_sessions;
 mod listener;

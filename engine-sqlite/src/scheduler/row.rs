@@ -1,4 +1,5 @@
 //! Whole rows of schedules. Those of cron and paused schedules are masked, see `schema/migrations/08_cron.sql`.
+//! Some are also shifted, see [`ScheduleInfo::stored_times`].
 
 use alkstore::engine::{CatchUp, ScheduleInfo};
 use const_format::formatcp;
@@ -17,8 +18,30 @@ pub(crate) const LIST: &str = formatcp!("{SELECT} WHERE name > ?1 ORDER BY name 
 pub(super) const ONE: &str = formatcp!("{SELECT} WHERE name = ?1");
 pub(super) const DUE: &str =
     formatcp!("{SELECT} WHERE next_at <= ?1 ORDER BY next_at, name LIMIT ?2");
-pub(super) const DUE_CRON: &str = formatcp!("{SELECT} WHERE zone IS NOT NULL AND NOT is_paused AND (masked_next_at <= ?1 OR planned_at > ?2)
-     ORDER BY masked_next_at, name LIMIT ?3");
+
+const SHIFT: i64 = ScheduleInfo::SHIFT;
+const ACTIVE_CRON: &str = "zone IS NOT NULL AND NOT is_paused";
+const IS_DUE: &str =
+    "(masked_next_at <= ?1 OR planned_at > ?2) ORDER BY masked_next_at, name LIMIT ?3";
+const IS_SHIFTED: &str = formatcp!("masked_next_at >= {}", SHIFT / 2);
+
+/// The statements that read due cron schedules, each with the shift of its rows.
+pub(super) const DUE_CRON: [(&str, i64); 2] = [
+    (formatcp!("{SELECT} WHERE {ACTIVE_CRON} AND {IS_DUE}"), 0),
+    (
+        formatcp!("{SELECT} WHERE {ACTIVE_CRON} AND {IS_SHIFTED} AND {IS_DUE}"),
+        SHIFT,
+    ),
+];
+/// The earliest boundary and the latest `planned_at` of the cron schedules.
+pub(super) const CRON_OUTLOOK: &str = formatcp!(
+    "(SELECT min(at) FROM (SELECT min(masked_next_at) AS at {FROM}
+         UNION ALL SELECT min(masked_next_at) - {SHIFT} {FROM} AND {IS_SHIFTED})),
+     (SELECT max(at) FROM (SELECT max(planned_at) AS at {FROM}
+         UNION ALL SELECT max(planned_at) + {SHIFT} {FROM} AND planned_at <= -{HALF}))",
+    FROM = formatcp!("FROM __alkstore_schedules WHERE {ACTIVE_CRON}"),
+    HALF = SHIFT / 2,
+);
 const PUT: &str = formatcp!(
     "INSERT OR REPLACE INTO __alkstore_schedules ({COLUMNS}) SELECT {}
      WHERE ? OR NOT EXISTS (SELECT 1 FROM __alkstore_schedules WHERE name = ?)",
@@ -33,13 +56,14 @@ pub(crate) async fn put(
 ) -> SqlResult<bool> {
     let (settings, is_masked) = (of_settings(schedule.settings), schedule.is_extended());
     let visible = |value| if is_masked { i64::MAX } else { value };
+    let (next_at, planned_at) = schedule.stored_times();
     let values = values![
         &*schedule.name,
         &*schedule.spec,
         visible(schedule.interval_s),
-        visible(schedule.next_at),
+        visible(next_at),
         is_masked.then_some(schedule.interval_s),
-        is_masked.then_some(schedule.next_at),
+        is_masked.then_some(next_at),
         schedule.fired_at,
         &*schedule.queue,
         &*schedule.payload,
@@ -47,7 +71,7 @@ pub(crate) async fn put(
         schedule.expires,
         schedule.zone.as_deref(),
         schedule.catch_up.map(CatchUp::name),
-        schedule.planned_at,
+        planned_at,
         i64::from(schedule.is_paused),
     ];
     let unless = values![i64::from(replace), &*schedule.name];
@@ -73,5 +97,5 @@ pub(crate) fn read(row: &Row<'_>) -> SqlResult<ScheduleInfo> {
         Some(next_at) => (next_at, row.get("masked_interval_s")?),
         None => (row.get("next_at")?, row.get("interval_s")?),
     };
-    Ok(schedule)
+    Ok(schedule.unshifted())
 }

@@ -255,3 +255,52 @@ async fn the_first_cron_schedule_or_pause_raises_the_version() {
         assert!(error.contains("schedule_needs_a_later_release"), "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_database_whose_tables_were_dropped_opens_as_a_new_one() {
+    let files = Files::new();
+    files.open().await.close().await;
+    let suite = rusqlite::Connection::open(files.database()).expect("a connection");
+    let run = |sql: &str| suite.execute_batch(sql).expect("the statements run");
+    let text = |sql| -> String { suite.query_row(sql, [], |row| row.get(0)).expect("a text") };
+    run("CREATE TABLE users (name); CREATE VIEW alkstore_users AS SELECT name FROM users");
+    run("INSERT INTO alkstore_enqueue (queue, payload) VALUES ('q', '1')");
+    run(&text(
+        "SELECT group_concat('DROP TABLE ' || name, ';') FROM sqlite_schema
+         WHERE type = 'table' AND name NOT LIKE 'sqlite%'",
+    ));
+    let store = files.open().await;
+    // This connection reads the new schema.
+    text("SELECT min(name) FROM sqlite_schema");
+    run("INSERT INTO alkstore_enqueue (queue, payload) VALUES ('q', '2')");
+    let queue = store.queue("q", QueueOpts::default()).expect("a queue");
+    let jobs = queue.claim_batch("w", 9).await.expect("claimed");
+    assert_eq!((jobs.len(), &*jobs[0].job().payload), (1, &b"2"[..]));
+    store.close().await;
+
+    // Tables that are left may hold jobs, and the application's views are its own.
+    run("DROP TABLE __alkstore_meta");
+    let error = SqliteOptions::new().open(&files.database()).await;
+    let error = format!("{:#}", error.expect_err("the schema is incomplete"));
+    assert!(error.len() < 400 && error.contains("drop all"), "{error}");
+    run("DROP VIEW alkstore_users; DROP VIEW alkstore_enqueue");
+}
+
+#[tokio::test]
+async fn a_runner_of_2176618_finds_only_the_specs_that_it_reads() {
+    let files = Files::new();
+    let store = files.open().await;
+    let queue = store.queue("q", QueueOpts::default()).unwrap();
+    for spec in ["0 17 */1 * sat-sun", "0 22 L * *", "0/5 22-2 * * ?"] {
+        let added = store.schedule_cron(spec, spec, "UTC", &queue, &1, CronOpts::default());
+        added.await.unwrap();
+        store.pause_schedule(spec).await.unwrap();
+        store.resume_schedule(spec).await.unwrap();
+    }
+    // Its condition, with a clock in the year 9999, and with one that was set back to 1970.
+    let due = "SELECT group_concat(spec) FROM __alkstore_schedules
+         WHERE zone IS NOT NULL AND NOT is_paused AND (masked_next_at <= 253402300799 OR planned_at > 0)";
+    let mut tx = store.begin_tx().await.unwrap();
+    let due = sqlx::query_scalar::<_, String>(due).fetch_one(tx.connection());
+    assert_eq!(due.await.unwrap(), "0 17 */1 * sat-sun");
+}

@@ -2,20 +2,22 @@
 
 use std::iter::successors;
 
+use jiff::civil::date;
 use jiff::tz::{AmbiguousOffset, TimeZone, TimeZoneDatabase};
 use jiff::{SignedDuration, Timestamp};
 
-use super::expression::Expression;
 use crate::engine::ScheduleInfo;
 use crate::error::{Error, Result, excerpt};
 use crate::name::MAX_NAME_BYTES;
+use crate::scheduler::syntax::Expression;
 
 const SECOND: SignedDuration = SignedDuration::from_secs(1);
+const NEVER: &str = "it never fires: none of its months has such a day";
 const UNKNOWN_ZONE: &str = "unknown time zone; use an IANA name, such as `Europe/Berlin` or `UTC`";
 
 /// A cron expression in a time zone. Times are unix seconds.
 pub(in crate::scheduler) struct Calendar {
-    expression: Expression,
+    pub(super) expression: Expression,
     zone: TimeZone,
 }
 
@@ -25,8 +27,12 @@ impl Calendar {
             spec: excerpt(text),
             reason,
         };
+        let expression = Expression::parse(spec).map_err(|reason| invalid(spec, reason))?;
+        if expression.after(date(2000, 1, 1).into()).is_none() {
+            return Err(invalid(spec, NEVER));
+        }
         Ok(Self {
-            expression: Expression::parse(spec).map_err(|reason| invalid(spec, reason))?,
+            expression,
             zone: find_zone(zone).ok_or_else(|| invalid(zone, UNKNOWN_ZONE))?,
         })
     }
@@ -40,12 +46,12 @@ impl Calendar {
         self.zone.iana_name()
     }
 
-    /// Returns the first boundary after `time`; `None` outside of the years that the parser knows.
+    /// Returns the first boundary after `time`; `None` outside of the years -9999 to 9999.
     pub(in crate::scheduler) fn after(&self, time: i64) -> Option<i64> {
         let time = Timestamp::from_second(time).ok()?;
-        let next = match self.expression.has_fixed_hours {
-            true => self.fixed_after(time),
-            false => self.matching_after(time),
+        let next = match self.expression.follows_elapsed_time() {
+            true => self.matching_after(time),
+            false => self.fixed_after(time),
         };
         next.map(Timestamp::as_second)
     }

@@ -1,85 +1,131 @@
-//! Cron expressions: their syntax, and the wall-clock times that match them.
+//! The wall-clock times that match a cron expression.
 
-use croner::Cron;
-use jiff::civil::{DateTime, date};
+use jiff::civil::{Date, DateTime, Weekday};
 
-use crate::name::MAX_NAME_BYTES;
+use crate::scheduler::syntax::{DayOfMonth, Expression, Field, SpecialDay};
 
-const NICKNAMES: [(&str, &str); 7] = [
-    ("@hourly", "0 * * * *"),
-    ("@daily", "0 0 * * *"),
-    ("@midnight", "0 0 * * *"),
-    ("@weekly", "0 0 * * 0"),
-    ("@monthly", "0 0 1 * *"),
-    ("@yearly", "0 0 1 1 *"),
-    ("@annually", "0 0 1 1 *"),
-];
-
-const SHAPE: &str = "it must have five fields (minute, hour, day of month, month, day of week; no seconds), \
-     or be @hourly, @daily, @weekly, @monthly or @yearly";
-
-/// Reason for the refusal of each field.
-const FIELDS: [&str; 5] = [
-    "its minute must be `*` or 0 to 59, as in `5`, `0,30`, `10-20` or `5-59/15`",
-    "its hour must be `*` or 0 to 23, as in `8`, `8,20`, `9-17` or `*/6`",
-    "its day of month must be `*` or 1 to 31, as in `1`, `1,15`, `1-7` or `*/2`",
-    "its month must be `*`, 1 to 12 or jan to dec, as in `1`, `jan,jul`, `4-9` or `*/3`",
-    "its day of week must be `*`, 0 to 7 or sun to sat, as in `0`, `sat,sun` or `mon-fri`",
-];
-
-/// A valid cron expression.
-pub(super) struct Expression {
-    cron: Cron,
-    /// The hour has neither `*` nor a step.
-    pub(super) has_fixed_hours: bool,
-}
+/// Number of days that a search visits. The rarest date, such as a fifth Monday of February, recurs within 40 years.
+const MAX_DAYS: usize = 41 * 366;
 
 impl Expression {
-    /// Parses a spec, or returns the rule that it breaks.
-    pub(super) fn parse(spec: &str) -> Result<Self, &'static str> {
-        if spec.len() > MAX_NAME_BYTES {
-            return Err("it is longer than 255 bytes");
-        }
-        if spec.starts_with("@every") {
-            return Err("for an interval, use `schedule`");
-        }
-        let nickname = NICKNAMES
-            .iter()
-            .find(|(name, _)| name.eq_ignore_ascii_case(spec.trim_ascii()));
-        let spec = nickname.map_or(spec, |(_, fields)| fields);
-        let fields: Vec<_> = spec.split_ascii_whitespace().collect();
-        let [_, hour, _, _, _] = fields[..] else {
-            return Err(SHAPE);
-        };
-        if let Some(index) = (0..FIELDS.len()).find(|&index| !is_valid(index, fields[index])) {
-            return Err(FIELDS[index]);
-        }
-        let expression = Self {
-            cron: spec.parse().map_err(|_| SHAPE)?,
-            has_fixed_hours: !hour.contains(['*', '/']),
-        };
-        match expression.after(date(2000, 1, 1).into()) {
-            Some(_) => Ok(expression),
-            None => Err("it never fires: none of its months has such a day"),
-        }
-    }
-
     /// Returns the first matching time after `time`.
     pub(super) fn after(&self, time: DateTime) -> Option<DateTime> {
-        self.cron.find_next_occurrence(&time, false).ok()
+        let dates = std::iter::successors(Some(time.date()), |date| date.tomorrow().ok());
+        let mut dates = dates.take(MAX_DAYS).filter(|date| self.has_date(*date));
+        dates.find_map(|date| {
+            let after = (date == time.date()).then(|| (time.hour(), time.minute()));
+            let (hour, minute) = (after.map_or(0, |(hour, _)| hour)..24)
+                .filter(|hour| self.hours.has(*hour))
+                .flat_map(|hour| (0..60).map(move |minute| (hour, minute)))
+                .find(|at| self.minutes.has(at.1) && Some(*at) > after)?;
+            Some(date.at(hour, minute, 0, 0))
+        })
+    }
+
+    /// Returns `true` if the schedule fires at each instant that matches, whatever the clock skips or repeats.
+    pub(super) fn follows_elapsed_time(&self) -> bool {
+        self.minutes.star_step.is_some() || self.hours.star_step.is_some()
+    }
+
+    /// Returns `true` for a spec such as `0 0 */2 * mon`. Debian's cron needs both fields of days to match then.
+    pub(super) fn has_ambiguous_days(&self) -> bool {
+        self.has_either_day() && self.days.star_step.or(self.weekdays.star_step).is_some()
+    }
+
+    /// Returns `true` if one of the two fields of days is enough.
+    fn has_either_day(&self) -> bool {
+        self.days.star_step != Some(1) && self.weekdays.star_step != Some(1)
+    }
+
+    fn has_date(&self, date: Date) -> bool {
+        let has = |field: &Field, value| {
+            field.has(value) || field.special_days.iter().any(|day| day.is(date))
+        };
+        let day = || has(&self.days, date.day());
+        let weekday = || has(&self.weekdays, date.weekday().to_sunday_zero_offset());
+        self.months.has(date.month())
+            && match self.has_either_day() {
+                true => day() || weekday(),
+                false => day() && weekday(),
+            }
     }
 }
 
-/// Checks one field. The parser's extensions, such as `L` and `#`, are refused: every later release would
-/// have to read them in the same way.
-fn is_valid(index: usize, field: &str) -> bool {
-    let is_standard = field.split([',', '-', '/']).all(|value| {
-        let is_name = value.len() == 3 && value.bytes().all(|byte| byte.is_ascii_alphabetic());
-        let is_number =
-            matches!(value.len(), 1 | 2) && value.bytes().all(|byte| byte.is_ascii_digit());
-        value == "*" || is_number || (is_name && index >= 3)
-    });
-    let mut alone = ["*"; 5];
-    alone[index] = field;
-    is_standard && alone.join(" ").parse::<Cron>().is_ok()
+impl SpecialDay {
+    fn is(self, date: Date) -> bool {
+        let (day, last) = (date.day(), date.days_in_month());
+        let is_on = |weekday| date.weekday().to_sunday_zero_offset() == weekday;
+        let number = |of| match of {
+            DayOfMonth::Number(day) => day,
+            DayOfMonth::BeforeLast(days) => last - days,
+        };
+        match self {
+            Self::Date(of) => number(of) == day,
+            Self::NearestWorkday(of) => nearest_workday(date, number(of)) == Some(day),
+            Self::Nth { weekday, nth } => is_on(weekday) && (day + 6) / 7 == nth,
+            Self::Last { weekday } => is_on(weekday) && day + 7 > last,
+        }
+    }
+}
+
+/// Returns the day from Monday to Friday that is nearest to `day` within the month; `None` if that has no such day.
+fn nearest_workday(month: Date, day: i8) -> Option<i8> {
+    let date = Date::new(month.year(), month.month(), day).ok()?;
+    Some(match date.weekday() {
+        Weekday::Saturday if day == 1 => 3,
+        Weekday::Saturday => day - 1,
+        Weekday::Sunday if day == date.days_in_month() => day - 2,
+        Weekday::Sunday => day + 1,
+        _ => day,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::successors;
+
+    use croner::Cron;
+    use jiff::civil::date;
+
+    use super::*;
+
+    /// Parses as release 2176618 does: with `croner`, and without its extensions.
+    fn of_2176618(fields: [&str; 5]) -> Option<Cron> {
+        let is_standard = |value: &str| {
+            let is_name = value.len() == 3 && value.bytes().all(|byte| byte.is_ascii_alphabetic());
+            let is_number = value.len() <= 2 && value.parse::<u8>().is_ok();
+            value == "*" || is_number || is_name
+        };
+        let mut values = fields.iter().flat_map(|one| one.split([',', '-', '/']));
+        let cron = fields.join(" ").parse().ok();
+        cron.filter(|_| values.all(is_standard))
+    }
+
+    #[test]
+    fn a_spec_of_2176618_keeps_its_times_and_any_other_is_extended() {
+        let values = "* * ? 0 1 2 06 7 12 23 31 59 sun SUN fri jul L 5L 1W 1#2";
+        let values = Vec::from_iter(values.split(' '));
+        let (mut rng, mut counts) = (fastrand::Rng::with_seed(1), [0, 0]);
+        for _ in 0..20_000 {
+            let mut text = values[rng.usize(..values.len())].to_owned();
+            for _ in 0..rng.usize(..4) {
+                text += ["-", "/", ","][rng.usize(..3)];
+                text += values[rng.usize(..values.len())];
+            }
+            let mut fields = ["0,30", "5", ["*", "9"][rng.usize(..2)], "*", "*"];
+            fields[rng.usize(..5)] = &text;
+            let (old, new) = (of_2176618(fields), Expression::parse(&fields.join(" ")));
+            let is_plain = new.as_ref().is_ok_and(|new| !new.is_extended());
+            assert_eq!(old.is_some(), is_plain, "{fields:?}");
+            counts[usize::from(is_plain)] += usize::from(new.is_ok());
+            // `*/1` is corrected.
+            if let (Some(old), Ok(new), false) = (old, new, text.starts_with("*/1")) {
+                let start = Some(date(2024, 1, 25).at(0, 0, 0, 0));
+                let old = successors(start, |at| old.find_next_occurrence(at, false).ok());
+                let new = successors(start, |at| new.after(*at));
+                assert!(old.take(30).eq(new.take(30)), "{fields:?}");
+            }
+        }
+        assert!(counts.iter().all(|count| *count > 1000), "{counts:?}");
+    }
 }
