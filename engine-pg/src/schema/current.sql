@@ -126,6 +126,8 @@ CREATE TABLE alkstore.jobs (
     opened_at bigint,
     turn bigint,
     progress bytea,
+    joined_at bigint,
+    replaced_by xid8,
     CONSTRAINT jobs_pkey PRIMARY KEY (id)
 );
 
@@ -148,6 +150,21 @@ CREATE INDEX jobs_ready_expiring ON alkstore.jobs USING btree (hashtextextended(
 CREATE INDEX jobs_turns ON alkstore.jobs USING btree (queue, priority DESC, turn) WHERE (turn IS NOT NULL);
 
 CREATE TRIGGER late_job AFTER UPDATE OF run_at, released ON alkstore.jobs FOR EACH ROW WHEN (((new.claim_expires_at IS NULL) AND (new.run_at <= (floor(date_part('epoch'::text, clock_timestamp())))::bigint))) EXECUTE FUNCTION alkstore.count_late_job();
+
+CREATE TABLE alkstore.key_notes (
+    writer xid8 NOT NULL,
+    number bigint NOT NULL,
+    job bigint NOT NULL,
+    unique_for_s bigint NOT NULL,
+    replaces boolean NOT NULL,
+    may_wake boolean NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    key text COLLATE "C" NOT NULL,
+    run alkstore.next_runs NOT NULL,
+    CONSTRAINT key_notes_pkey PRIMARY KEY (writer, queue, key, number)
+) WITH (vacuum_truncate=false);
+
+CREATE CONSTRAINT TRIGGER note_commits AFTER INSERT ON alkstore.key_notes DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION alkstore.commit_notes();
 
 CREATE TABLE alkstore.locks (
     name text COLLATE "C" NOT NULL,
@@ -268,7 +285,7 @@ CREATE TRIGGER schedule_masked AFTER INSERT OR UPDATE OF masked_next_at ON alkst
 
 CREATE TABLE alkstore.schema_version (
     version bigint NOT NULL,
-    revision bigint DEFAULT 15,
+    revision bigint DEFAULT 16,
     CONSTRAINT schema_version_pkey PRIMARY KEY (version)
 );
 
@@ -307,6 +324,8 @@ CREATE TABLE alkstore.unique_keys (
     runs_again boolean NOT NULL DEFAULT false,
     queue text COLLATE "C" NOT NULL,
     key text COLLATE "C" NOT NULL,
+    skipped_claims bigint,
+    skipped_at bigint,
     CONSTRAINT unique_keys_pkey PRIMARY KEY (queue, key)
 ) WITH (fillfactor=50);
 
@@ -337,6 +356,9 @@ DECLARE
     wanted text COLLATE "C" := stream;
     is_behind boolean;
 BEGIN
+    IF has_function_privilege('public', '"alkstore".require_staged_events()'::regprocedure, 'EXECUTE') THEN
+        PERFORM "alkstore".check_producer('append');
+    END IF;
     IF (wanted ~ '^[0-9A-Za-z]' AND octet_length(wanted) <= 255) IS NOT TRUE THEN
         PERFORM "alkstore".check_name_argument('stream', wanted);
     END IF;
@@ -364,6 +386,44 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.apply_note(of_queue text, of_key text)
+ RETURNS void
+ LANGUAGE plpgsql
+AS $function$
+DECLARE
+    note "alkstore".key_notes := "alkstore".take_note(of_queue, of_key);
+    has_changed boolean;
+BEGIN
+    IF note.job IS NULL THEN
+        RETURN;
+    END IF;
+    SELECT wakes INTO has_changed FROM "alkstore".put_keyed(
+        note.run, CASE WHEN note.replaces THEN 'noted replace' ELSE 'noted run' END, note.unique_for_s, false);
+    -- The call of a replacement has sent its wake.
+    IF has_changed AND note.may_wake AND NOT note.replaces AND pg_notification_queue_usage() < 0.9 THEN
+        PERFORM pg_notify('__alkstore_91f7c61493b8c34a', '00000000q' || of_queue);
+    END IF;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.apply_notes(only_replacements boolean)
+ RETURNS void
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+DECLARE
+    noted record;
+BEGIN
+    FOR noted IN
+        SELECT DISTINCT queue, key FROM "alkstore".key_notes
+        WHERE writer = pg_current_xact_id_if_assigned() AND (replaces OR NOT only_replacements) ORDER BY queue, key
+    LOOP
+        PERFORM "alkstore".apply_note(noted.queue, noted.key);
+    END LOOP;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.check_name_argument(argument text, given text)
  RETURNS void
  LANGUAGE plpgsql
@@ -378,6 +438,25 @@ BEGIN
         PERFORM "alkstore".refuse_argument(argument, 'not be null, empty or blank');
     ELSIF argument IN ('queue', 'stream') AND starts_with(given, '__alkstore_') THEN
         PERFORM "alkstore".refuse_argument(argument, 'not begin with __alkstore_');
+    END IF;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.check_producer(called name)
+ RETURNS void
+ LANGUAGE plpgsql
+AS $function$
+DECLARE
+    caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
+    jobs regclass := format('%I.jobs', 'alkstore');
+BEGIN
+    IF NOT has_table_privilege(caller, jobs, 'INSERT') AND NOT EXISTS (
+        SELECT FROM pg_proc, aclexplode(proacl) WITH ORDINALITY AS granted
+        WHERE pronamespace = (SELECT relnamespace FROM pg_class WHERE oid = jobs) AND proname = called
+            AND CASE grantee WHEN 0 THEN ordinality > 1 ELSE pg_has_role(caller, grantee, 'USAGE') END
+    ) THEN
+        RAISE insufficient_privilege USING MESSAGE = format('permission denied for function %s', called),
+            HINT = 'The schema was restored without its grants: open the store as its owner, and grant EXECUTE again.';
     END IF;
 END
 $function$;
@@ -400,6 +479,7 @@ DECLARE
     allowed bigint := least(totals[cardinality(totals)], 1000000);
     reach bigint;
     others bigint[];
+    merged bigint[];
     picked bigint[] := '{}';
 BEGIN
     PERFORM pg_advisory_xact_lock(hashtextextended('alkstore' || ' queue ' || of_queue, 0));
@@ -554,16 +634,18 @@ BEGIN
         ELSE
             others := ARRAY(SELECT id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at ORDER BY priority DESC, run_at, id LIMIT reach);
         END IF;
-        picked := ARRAY(
-            SELECT merged.id FROM (
+        merged := ARRAY(
+            SELECT id FROM (
                 SELECT id, priority, run_at, 0 AS turn FROM "alkstore".jobs WHERE id = ANY (others)
                 UNION ALL
                 (SELECT id, priority, opened_at, turn FROM "alkstore".jobs
                 WHERE queue = of_queue AND turn IS NOT NULL ORDER BY priority DESC, turn LIMIT reach)
-                ORDER BY priority DESC, run_at, turn, id
-            ) AS merged CROSS JOIN LATERAL (
+            ) AS both_kinds ORDER BY priority DESC, run_at, turn, id
+        );
+        picked := ARRAY(
+            SELECT candidate FROM unnest(merged) AS candidate CROSS JOIN LATERAL (
                 SELECT FROM "alkstore".jobs
-                WHERE jobs.id = merged.id AND queue = of_queue AND (expires_at IS NULL OR expires_at > now)
+                WHERE jobs.id = candidate AND queue = of_queue AND (expires_at IS NULL OR expires_at > now)
                     AND coalesce(claim_expires_at = 9223372036854775805, (run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) OR run_at <= created_at AND last_error IS NULL))
                 FOR NO KEY UPDATE SKIP LOCKED
             ) AS locked
@@ -574,6 +656,9 @@ BEGIN
         END IF;
         reach := 8 * reach;
     END LOOP;
+    IF merged[1] IS DISTINCT FROM picked[1] THEN
+        PERFORM "alkstore".mark_skipped(now, merged, picked, allowed);
+    END IF;
     IF picked <> '{}' THEN
         RETURN QUERY WITH positions AS MATERIALIZED (
             SELECT jsonb_object_agg(id, nth - 1) AS of_id FROM unnest(picked) WITH ORDINALITY AS pick (id, nth)
@@ -593,6 +678,21 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.commit_notes()
+ RETURNS trigger
+ LANGUAGE plpgsql
+ SECURITY DEFINER
+ SET search_path TO 'pg_catalog', 'pg_temp'
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+BEGIN
+    PERFORM "alkstore".apply_notes(false) FROM "alkstore".key_notes
+    WHERE writer = new.writer AND queue = new.queue AND key = new.key AND number = new.number;
+    RETURN NULL;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.count_late_job()
  RETURNS trigger
  LANGUAGE plpgsql
@@ -606,6 +706,8 @@ $function$;
 CREATE OR REPLACE FUNCTION alkstore.end_gated(now bigint, job alkstore.jobs, is_done boolean)
  RETURNS boolean
  LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
 AS $function$
 BEGIN
     IF job.group_key IS NOT NULL THEN
@@ -620,17 +722,76 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.end_job(now bigint, of_queue text, job bigint, how text, claims bigint DEFAULT NULL::bigint, result bytea DEFAULT NULL::bytea, purges bigint DEFAULT 0, gives_way boolean DEFAULT false, OUT has_ended boolean, OUT wakes boolean)
+ RETURNS record
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+DECLARE
+    ended "alkstore".jobs;
+BEGIN
+    WHILE gives_way LOOP
+        PERFORM FROM "alkstore".jobs WHERE id = job FOR UPDATE SKIP LOCKED;
+        EXIT WHEN FOUND;
+        EXIT WHEN NOT EXISTS (SELECT FROM "alkstore".jobs WHERE id = job AND attempts + released = claims);
+        IF clock_timestamp() > statement_timestamp() + interval '500 ms' THEN
+            RAISE lock_not_available USING MESSAGE = format('another transaction has locked job %s', job);
+        END IF;
+        PERFORM pg_sleep(0.002);
+    END LOOP;
+    DELETE FROM "alkstore".jobs WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND CASE how
+        WHEN 'done' THEN attempts + released = claims AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= now AND worker_id IS NOT NULL WHEN 'expired' THEN expires_at <= now ELSE true END
+    RETURNING * INTO ended;
+    has_ended := FOUND;
+    wakes := false;
+    IF NOT has_ended THEN
+        RETURN;
+    END IF;
+    IF ended.unique_key IS NOT NULL THEN
+        IF gives_way THEN
+            -- Mostly commits hold a key, and so briefly that only a wait gets it.
+            PERFORM set_config('lock_timeout', '500ms', true);
+        END IF;
+        wakes := "alkstore".end_key(now, of_queue, ended.unique_key, job);
+    END IF;
+    IF how = 'expired' THEN
+        INSERT INTO "alkstore".dead_jobs (id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, last_error, died_at, purge_at)
+        SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, 'expired', now,
+            now + CASE WHEN dead_letter_retention_s IS NOT NULL THEN least(dead_letter_retention_s, 9223372036854775807 - greatest(now, 0)) END
+        FROM (SELECT ended.*) AS dead;
+    END IF;
+    IF ended.group_key IS NOT NULL OR EXISTS (SELECT FROM "alkstore".policies WHERE queue = of_queue) THEN
+        wakes := "alkstore".end_gated(now, ended, how = 'done');
+        IF result IS NOT NULL THEN
+            UPDATE "alkstore".done_jobs SET output = result WHERE id = job;
+        END IF;
+        IF purges > 0 THEN
+            DELETE FROM "alkstore".done_jobs WHERE ctid = ANY (ARRAY(
+                SELECT ctid FROM "alkstore".done_jobs WHERE queue = of_queue AND kept_until <= now
+                    AND current_setting('transaction_isolation') = 'read committed'
+                ORDER BY kept_until, id LIMIT purges FOR UPDATE SKIP LOCKED
+            ));
+        END IF;
+    END IF;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.end_key(now bigint, queue text, key text, job bigint)
  RETURNS boolean
  LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
 AS $function$
 #variable_conflict use_column
 DECLARE
+    note "alkstore".key_notes := "alkstore".take_note(queue, key);
     next_job bigint;
-    next_run_at bigint;
-    next_group text;
-    next_place bigint;
+    run "alkstore".next_runs;
 BEGIN
+    IF NOT note.replaces THEN
+        PERFORM "alkstore".set_next_run(job, note.run, note.unique_for_s);
+    END IF;
     DELETE FROM "alkstore".unique_keys
     WHERE queue = end_key.queue AND key = end_key.key AND job = end_key.job
         AND free_at IS NULL AND unique_for_s = 0 AND NOT runs_again;
@@ -644,31 +805,15 @@ BEGIN
     IF FOUND THEN
         RETURN false;
     END IF;
-    UPDATE "alkstore".unique_keys SET job = DEFAULT, runs_again = false
+    UPDATE "alkstore".unique_keys SET job = DEFAULT, runs_again = false, skipped_claims = NULL
     WHERE queue = end_key.queue AND key = end_key.key AND job = end_key.job AND runs_again
     RETURNING job INTO next_job;
     IF NOT FOUND THEN
         RETURN false;
     END IF;
-    WITH run AS (
-        DELETE FROM "alkstore".next_runs
-        WHERE queue = end_key.queue AND key = end_key.key
-        RETURNING *
-    )
-    INSERT INTO "alkstore".jobs (id, unique_key, queue, payload, priority, run_at, created_at,
-        expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers)
-    OVERRIDING SYSTEM VALUE
-    SELECT next_job, key, queue, payload, priority, run_at, created_at,
-        expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers
-    FROM run
-    RETURNING run_at, (SELECT group_key FROM run), (SELECT place FROM run) INTO next_run_at, next_group, next_place;
-    IF next_group IS NOT NULL THEN
-        PERFORM "alkstore".join_group(next_job, next_group, next_place);
-    END IF;
-    IF next_run_at < now THEN
-        PERFORM nextval('"alkstore".late_jobs_seq');
+    DELETE FROM "alkstore".next_runs WHERE queue = end_key.queue AND key = end_key.key RETURNING * INTO run;
+    IF FOUND THEN
+        PERFORM "alkstore".insert_run(now, next_job, run, run.created_at);
     END IF;
     RETURN true;
 END
@@ -723,7 +868,7 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.enqueue(queue text, payload anycompatible, delay_s bigint DEFAULT NULL::bigint, run_at bigint DEFAULT NULL::bigint, priority bigint DEFAULT NULL::bigint, expires_s bigint DEFAULT NULL::bigint, max_attempts bigint DEFAULT NULL::bigint, visibility_timeout_s bigint DEFAULT NULL::bigint, backoff_base_s bigint DEFAULT NULL::bigint, backoff_max_s bigint DEFAULT NULL::bigint, dead_letter_retention_s bigint DEFAULT NULL::bigint, headers jsonb DEFAULT NULL::jsonb, unique_key text DEFAULT NULL::text, on_conflict text DEFAULT NULL::text, unique_for_s bigint DEFAULT NULL::bigint, wake boolean DEFAULT NULL::boolean, group_key text DEFAULT NULL::text)
+CREATE OR REPLACE FUNCTION alkstore.enqueue(queue text, payload anycompatible, delay_s bigint DEFAULT NULL::bigint, run_at bigint DEFAULT NULL::bigint, priority bigint DEFAULT NULL::bigint, expires_s bigint DEFAULT NULL::bigint, max_attempts bigint DEFAULT NULL::bigint, visibility_timeout_s bigint DEFAULT NULL::bigint, backoff_base_s bigint DEFAULT NULL::bigint, backoff_max_s bigint DEFAULT NULL::bigint, dead_letter_retention_s bigint DEFAULT NULL::bigint, headers jsonb DEFAULT NULL::jsonb, unique_key text DEFAULT NULL::text, on_conflict text DEFAULT NULL::text, unique_for_s bigint DEFAULT NULL::bigint, wake boolean DEFAULT NULL::boolean, group_key text DEFAULT NULL::text, ready_at timestamp with time zone DEFAULT NULL::timestamp with time zone, delay interval DEFAULT NULL::interval, expires interval DEFAULT NULL::interval)
  RETURNS bigint
  LANGUAGE plpgsql
  SECURITY DEFINER
@@ -734,9 +879,13 @@ DECLARE
     body bytea := convert_to(concat(payload)::json::text, 'UTF8');
     expires_at bigint;
     encoded_headers text;
+    run "alkstore".next_runs;
     job bigint;
     is_sent boolean;
 BEGIN
+    IF has_function_privilege('public', '"alkstore".require_staged_events()'::regprocedure, 'EXECUTE') THEN
+        PERFORM "alkstore".check_producer('enqueue');
+    END IF;
     IF (queue COLLATE "C" ~ '^[0-9A-Za-z]' AND octet_length(queue) <= 255) IS NOT TRUE THEN
         PERFORM "alkstore".check_name_argument('queue', queue COLLATE "C");
     END IF;
@@ -744,8 +893,17 @@ BEGIN
         PERFORM "alkstore".refuse_argument('payload', 'have at most 256 MiB');
     END IF;
     IF num_nonnulls(delay_s, expires_s, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-        dead_letter_retention_s, headers, on_conflict, unique_for_s, group_key) > 0
+        dead_letter_retention_s, headers, on_conflict, unique_for_s, group_key, ready_at, delay, expires) > 0
     THEN
+        IF num_nonnulls(run_at, ready_at) = 2 OR num_nonnulls(delay_s, delay) = 2 OR num_nonnulls(expires_s, expires) = 2 THEN
+            PERFORM "alkstore".refuse_argument('ready_at, delay and expires', 'not come with run_at, delay_s and expires_s');
+        END IF;
+        IF ready_at IS NOT NULL THEN
+            run_at := greatest(-9223372036854775808, least(9223372036854775807,
+                ceil(extract(epoch FROM ready_at)), CASE WHEN ready_at <= clock_timestamp() THEN now END));
+        END IF;
+        delay_s := coalesce(delay_s, ceil(extract(epoch FROM delay)));
+        expires_s := coalesce(expires_s, ceil(extract(epoch FROM expires)));
         IF group_key IS NOT NULL THEN
             PERFORM "alkstore".check_name_argument('group_key', group_key COLLATE "C");
         END IF;
@@ -777,7 +935,7 @@ BEGIN
     visibility_timeout_s := coalesce(visibility_timeout_s, 300);
     backoff_base_s := coalesce(backoff_base_s, 5);
 
-    IF unique_key IS NULL THEN
+    IF unique_key IS NULL AND group_key IS NULL THEN
         INSERT INTO "alkstore".jobs (queue, payload, run_at, priority, created_at, expires_at,
             visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s,
             headers)
@@ -785,20 +943,22 @@ BEGIN
             visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s,
             encoded_headers)
         RETURNING id INTO job;
-        IF group_key IS NOT NULL THEN
-            PERFORM "alkstore".join_group(job, group_key COLLATE "C", NULL);
-        END IF;
         -- The job may be before the position from which claims scan.
         IF run_at < now OR expires_at <= now OR floor(date_part('epoch', clock_timestamp() - interval '20 ms')) > floor(date_part('epoch', statement_timestamp())) THEN
             PERFORM nextval('"alkstore".late_jobs_seq');
         END IF;
     ELSE
-        PERFORM "alkstore".check_name_argument('unique_key', unique_key COLLATE "C");
-        SELECT id, wakes AND wake INTO job, wake FROM "alkstore".insert_keyed(
-            now, coalesce(nullif(on_conflict, 'keep'), 'hold'), queue COLLATE "C", unique_key,
-            coalesce(unique_for_s, 0), body, run_at, priority, expires_at,
-            visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s,
-            encoded_headers, group_key, NULL);
+        run := ROW(priority, run_at, max_attempts, now, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
+            dead_letter_retention_s, queue, unique_key, encoded_headers, body, group_key, NULL);
+        IF unique_key IS NULL THEN
+            LOCK TABLE "alkstore".jobs IN ROW EXCLUSIVE MODE;
+            job := nextval('"alkstore".jobs_id_seq');
+            PERFORM "alkstore".insert_run(now, job, run, NULL);
+        ELSE
+            PERFORM "alkstore".check_name_argument('unique_key', unique_key COLLATE "C");
+            SELECT id, wakes AND wake INTO job, wake FROM "alkstore".put_keyed(
+                run, coalesce(nullif(on_conflict COLLATE "C", 'keep'), 'hold'), coalesce(unique_for_s, 0), wake IS NOT FALSE);
+        END IF;
     END IF;
     -- An assignment is faster than PERFORM.
     is_sent := CASE WHEN wake IS NOT FALSE AND pg_notification_queue_usage() < 0.9
@@ -819,6 +979,48 @@ BEGIN
     RETURN coalesce((
         SELECT attempts FROM "alkstore".offsets WHERE stream = of_stream AND consumer = name AND attempts_after = "offset"
     ), 0);
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.find_job(job bigint, OUT live alkstore.jobs, OUT dead alkstore.dead_jobs, OUT done alkstore.done_jobs)
+ RETURNS record
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+BEGIN
+    -- In the order in which a job moves.
+    SELECT * INTO live FROM "alkstore".jobs WHERE id = job;
+    IF live.replaced_by = pg_current_xact_id_if_assigned() THEN
+        PERFORM "alkstore".apply_note(live.queue, live.unique_key);
+        SELECT * INTO live FROM "alkstore".jobs WHERE id = job;
+    ELSIF live.id IS NULL THEN
+        SELECT * INTO dead FROM "alkstore".dead_jobs WHERE id = job;
+        SELECT * INTO done FROM "alkstore".done_jobs WHERE id = job;
+    END IF;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.find_key(of_queue text, of_key text)
+ RETURNS bigint
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+DECLARE
+    live bigint;
+BEGIN
+    LOOP
+        live := (SELECT job FROM "alkstore".unique_keys WHERE queue = of_queue AND key = of_key AND free_at IS NULL);
+        IF NOT (current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica') THEN
+            RETURN live;
+        END IF;
+        PERFORM FROM "alkstore".key_notes WHERE writer = pg_current_xact_id_if_assigned() AND queue = of_queue AND key = of_key LIMIT 1;
+        IF NOT FOUND OR EXISTS (SELECT FROM "alkstore".jobs WHERE id = live) THEN
+            RETURN live;
+        END IF;
+        PERFORM "alkstore".apply_note(of_queue, of_key);
+    END LOOP;
 END
 $function$;
 
@@ -853,6 +1055,28 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.hold_job(job bigint)
+ RETURNS boolean
+ LANGUAGE plpgsql
+AS $function$
+DECLARE
+    is_there boolean;
+BEGIN
+    PERFORM FROM "alkstore".jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR NO KEY UPDATE SKIP LOCKED;
+    IF FOUND THEN
+        RETURN true;
+    END IF;
+    -- Waits for a cancel, and gives the lock up again.
+    BEGIN
+        PERFORM FROM "alkstore".jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR KEY SHARE;
+        is_there := FOUND;
+        RAISE SQLSTATE 'AK001';
+    EXCEPTION WHEN SQLSTATE 'AK001' THEN
+        RETURN is_there;
+    END;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.hold_offset(of_stream text, name text)
  RETURNS bigint
  LANGUAGE plpgsql
@@ -877,132 +1101,31 @@ CREATE OR REPLACE FUNCTION alkstore.insert_keyed(now bigint, policy text, queue 
  RETURNS record
  LANGUAGE plpgsql
 AS $function$
-#variable_conflict use_column
-DECLARE
-    taken "alkstore".unique_keys;
-    live record;
 BEGIN
-    wakes := false;
-    -- Before an id is drawn: a claim counts on it that writers of jobs hold this lock.
-    LOCK TABLE "alkstore".jobs IN ROW EXCLUSIVE MODE;
-    -- Each further round follows a change by another transaction.
-    LOOP
-        SELECT * INTO taken FROM "alkstore".unique_keys
-        WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
-        IF taken.job IS NULL OR taken.free_at <= now THEN
-            IF taken.free_at <= now THEN
-                DELETE FROM "alkstore".unique_keys
-                WHERE queue = insert_keyed.queue AND key = insert_keyed.key AND free_at <= now;
-            END IF;
-            -- Waits for a transaction that has inserted the key.
-            INSERT INTO "alkstore".unique_keys (queue, key, unique_for_s)
-            VALUES (queue, key, unique_for_s)
-            ON CONFLICT DO NOTHING RETURNING job INTO id;
-            CONTINUE WHEN NOT FOUND;
-            INSERT INTO "alkstore".jobs (id, unique_key, queue, payload, priority, run_at, created_at,
-                expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-                dead_letter_retention_s, headers)
-            OVERRIDING SYSTEM VALUE
-            VALUES (id, key, queue, payload, priority, run_at, now,
-                expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-                dead_letter_retention_s, headers);
-            IF run_at < now OR expires_at <= now OR floor(date_part('epoch', clock_timestamp() - interval '20 ms')) > floor(date_part('epoch', statement_timestamp())) THEN
-                PERFORM nextval('"alkstore".late_jobs_seq');
-            END IF;
-            IF new_group IS NOT NULL THEN
-                PERFORM "alkstore".join_group(id, new_group, new_place);
-            END IF;
-            outcome := 'new';
-            wakes := true;
-            RETURN;
-        END IF;
+    SELECT * INTO id, outcome, wakes FROM "alkstore".put_keyed(ROW(
+        priority, run_at, max_attempts, now, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
+        dead_letter_retention_s, queue, key, headers, payload, new_group, new_place
+    ), policy, unique_for_s, true);
+END
+$function$;
 
-        id := taken.job;
-        outcome := 'kept';
-        IF taken.free_at > now THEN
-            RETURN;
-        END IF;
-        SELECT group_key, coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AS is_pending, expires_at <= now AS has_expired INTO live
-        FROM "alkstore".jobs WHERE id = taken.job;
-        IF NOT FOUND THEN
-            -- It has just ended, or was ended by a release that knows no keys.
-            wakes := "alkstore".end_key(now, queue, key, taken.job) OR wakes;
-            CONTINUE;
-        END IF;
-        IF live.has_expired THEN
-            WITH expired AS (
-                DELETE FROM "alkstore".jobs WHERE id = taken.job AND expires_at <= now
-                RETURNING *, "alkstore".end_gated(now, jobs, false)
-            )
-            INSERT INTO "alkstore".dead_jobs (id, unique_key, queue, payload, priority, run_at,
-                created_at, expires_at, attempts, released, max_attempts, worker_id, claimed_at,
-                visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers,
-                last_error, group_key, place, died_at, purge_at)
-            SELECT id, unique_key, queue, payload, priority, run_at,
-                created_at, expires_at, attempts, released, max_attempts, worker_id, claimed_at,
-                visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers,
-                'expired', group_key, place, now, CASE WHEN dead_letter_retention_s IS NOT NULL THEN
-                    now + least(dead_letter_retention_s, 9223372036854775807 - greatest(now, 0)) END
-            FROM expired;
-            IF FOUND THEN
-                wakes := "alkstore".end_key(now, queue, key, taken.job) OR wakes;
-            END IF;
-            CONTINUE;
-        END IF;
-
-        IF live.is_pending AND policy IN ('replace', 'run_again') THEN
-            UPDATE "alkstore".jobs
-            SET payload = insert_keyed.payload, priority = insert_keyed.priority,
-                run_at = insert_keyed.run_at, created_at = now,
-                expires_at = insert_keyed.expires_at, max_attempts = insert_keyed.max_attempts,
-                visibility_timeout_s = insert_keyed.visibility_timeout_s,
-                backoff_base_s = insert_keyed.backoff_base_s,
-                backoff_max_s = insert_keyed.backoff_max_s,
-                dead_letter_retention_s = insert_keyed.dead_letter_retention_s,
-                headers = insert_keyed.headers,
-                attempts = 0, released = released + attempts, last_error = NULL,
-                claimed_at = NULL,
-                claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL, progress = NULL,
-                place = CASE group_key WHEN new_group THEN coalesce(place, id) END
-            WHERE id = taken.job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AND group_key IS NOT DISTINCT FROM live.group_key;
-            CONTINUE WHEN NOT FOUND;
-            IF live.group_key IS NOT NULL THEN
-                INSERT INTO "alkstore".group_checks VALUES (queue, live.group_key, (-9223372036854775808)::bigint, now);
-            END IF;
-            IF new_group IS NOT NULL THEN
-                PERFORM "alkstore".join_group(id, new_group, NULL);
-            END IF;
-            UPDATE "alkstore".unique_keys
-            SET unique_for_s = insert_keyed.unique_for_s, runs_again = false
-            WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
-            DELETE FROM "alkstore".next_runs
-            WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
-            outcome := 'replaced';
-            wakes := true;
-        ELSIF live.is_pending AND policy = 'hold' THEN
-            PERFORM FROM "alkstore".jobs WHERE id = taken.job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR SHARE;
-            CONTINUE WHEN NOT FOUND;
-            wakes := true;
-        ELSIF policy = 'run_again' THEN
-            -- The job cannot end before the commit, but its claim can be extended.
-            PERFORM FROM "alkstore".jobs WHERE id = taken.job AND NOT coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR KEY SHARE;
-            CONTINUE WHEN NOT FOUND;
-            UPDATE "alkstore".unique_keys
-            SET unique_for_s = insert_keyed.unique_for_s, runs_again = true
-            WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
-            DELETE FROM "alkstore".next_runs
-            WHERE queue = insert_keyed.queue AND key = insert_keyed.key;
-            INSERT INTO "alkstore".next_runs (group_key, place, queue, key, payload, priority, run_at, created_at,
-                expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-                dead_letter_retention_s, headers)
-            VALUES (new_group, CASE WHEN new_group IS NOT NULL THEN nextval('"alkstore".jobs_id_seq') END,
-                queue, key, payload, priority, run_at, now,
-                expires_at, max_attempts, visibility_timeout_s, backoff_base_s, backoff_max_s,
-                dead_letter_retention_s, headers);
-            outcome := 'will_run_again';
-        END IF;
-        RETURN;
-    END LOOP;
+CREATE OR REPLACE FUNCTION alkstore.insert_run(now bigint, job bigint, run alkstore.next_runs, joined bigint)
+ RETURNS void
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    INSERT INTO "alkstore".jobs (id, unique_key, queue, payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers, group_key, place, claim_expires_at, joins_at, joined_at)
+    OVERRIDING SYSTEM VALUE
+    SELECT job, key, queue, payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers, group_key, place, CASE WHEN group_key IS NOT NULL THEN 9223372036854775806 END,
+        CASE WHEN group_key IS NOT NULL THEN CASE WHEN run_at > created_at THEN run_at ELSE (-9223372036854775808)::bigint END END, CASE WHEN group_key IS NOT NULL THEN joined END
+    FROM (SELECT run.*) AS given;
+    IF run.group_key IS NOT NULL THEN
+        INSERT INTO "alkstore".group_checks SELECT queue, group_key, CASE WHEN run_at > created_at THEN run_at ELSE (-9223372036854775808)::bigint END, greatest(run_at, created_at)
+        FROM (SELECT run.*) AS given WHERE "alkstore".require_policies();
+    -- The job may be before the position from which claims scan.
+    ELSIF run.run_at < now OR run.expires_at <= now OR floor(date_part('epoch', clock_timestamp() - interval '20 ms')) > floor(date_part('epoch', statement_timestamp())) THEN
+        PERFORM nextval('"alkstore".late_jobs_seq');
+    END IF;
 END
 $function$;
 
@@ -1132,6 +1255,7 @@ CREATE OR REPLACE FUNCTION alkstore.join_group(job bigint, name text, first_id b
  RETURNS void
  LANGUAGE plpgsql
  SET enable_seqscan TO 'off'
+ SET jit TO 'off'
 AS $function$
 BEGIN
     WITH parked AS (
@@ -1183,6 +1307,37 @@ BEGIN
         END IF;
     END LOOP;
     RETURN address;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.mark_skipped(now bigint, candidates bigint[], picked bigint[], wanted bigint)
+ RETURNS boolean
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+DECLARE
+    candidate bigint;
+    taken int := 0;
+    skipped record;
+BEGIN
+    FOREACH candidate IN ARRAY candidates LOOP
+        EXIT WHEN taken >= wanted;
+        IF candidate = picked[taken + 1] THEN
+            taken := taken + 1;
+            CONTINUE;
+        END IF;
+        SELECT queue, unique_key, attempts + released AS claims INTO skipped FROM "alkstore".jobs
+        WHERE id = candidate AND unique_key IS NOT NULL AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true);
+        CONTINUE WHEN NOT FOUND;
+        UPDATE "alkstore".unique_keys SET skipped_claims = skipped.claims, skipped_at = now WHERE ctid = (
+            SELECT ctid FROM "alkstore".unique_keys WHERE queue = skipped.queue AND key = skipped.unique_key
+                AND job = candidate AND (skipped_claims, skipped_at) IS DISTINCT FROM (skipped.claims, now)
+            FOR NO KEY UPDATE SKIP LOCKED
+        );
+        EXIT WHEN FOUND;
+    END LOOP;
+    RETURN false;
 END
 $function$;
 
@@ -1294,6 +1449,7 @@ AS $function$
 DECLARE
     due text[];
     blocked text[] := '{}';
+    skipped bigint[] := '{}';
     opened bigint;
 BEGIN
     FOR round IN 1..40 LOOP
@@ -1303,10 +1459,11 @@ BEGIN
             ORDER BY due_at, since LIMIT 128
         );
         EXIT WHEN due = '{}';
+        -- Also the checks for later times, whose jobs may have gone. The one that is needed is inserted again.
         DELETE FROM "alkstore".group_checks WHERE ctid = ANY (ARRAY(
             SELECT found.ctid FROM (SELECT DISTINCT unnest(due) AS name) AS names CROSS JOIN LATERAL (
                 SELECT ctid FROM "alkstore".group_checks
-                WHERE queue = of_queue AND group_key = name AND due_at <= now ORDER BY due_at, id OFFSET 0
+                WHERE queue = of_queue AND group_key = name ORDER BY due_at, id OFFSET 0
             ) AS found
         ));
         WITH rooms AS MATERIALIZED (
@@ -1329,7 +1486,7 @@ BEGIN
                     -- Jobs that were not delayed keep their order even if the clock was set back. A requeued job
                     -- has joined before all delayed ones.
                     (SELECT id, coalesce(place, id) AS place, joins_at,
-                        max(CASE WHEN place IS NULL THEN created_at ELSE joins_at END)
+                        max(CASE WHEN place IS NULL THEN created_at ELSE coalesce(joined_at, joins_at) END)
                             OVER (ORDER BY coalesce(place, id) ROWS UNBOUNDED PRECEDING) AS joined_at
                     FROM "alkstore".jobs WHERE queue = of_queue AND group_key = name AND joins_at = (-9223372036854775808)::bigint
                     ORDER BY 2 LIMIT room)
@@ -1342,11 +1499,13 @@ BEGIN
             WHERE nth <= room
         ), locked AS MATERIALIZED (
             -- A job that a transaction is changing is neither waited for nor overtaken.
-            SELECT *, bool_and((
-                SELECT (jobs.group_key, jobs.joins_at) = (name, next.joins_at) FROM "alkstore".jobs
-                WHERE jobs.id = next.id FOR NO KEY UPDATE SKIP LOCKED
-            ) IS TRUE) OVER (PARTITION BY name ORDER BY nth) AS is_free
-            FROM next WHERE joins_at <= now
+            SELECT *, bool_and(is_locked) OVER (PARTITION BY name ORDER BY nth) AS is_free FROM (
+                SELECT *, (
+                    SELECT (jobs.group_key, jobs.joins_at) = (name, next.joins_at) FROM "alkstore".jobs
+                    WHERE jobs.id = next.id FOR NO KEY UPDATE SKIP LOCKED
+                ) IS TRUE AS is_locked
+                FROM next WHERE joins_at <= now OFFSET 0
+            ) AS tried
         ), turns AS MATERIALIZED (
             -- The first jobs of all groups come before the second ones.
             SELECT id AS job, nextval('"alkstore".jobs_id_seq') AS number FROM locked WHERE is_free ORDER BY nth, place
@@ -1355,21 +1514,134 @@ BEGIN
                 turn = ((SELECT jsonb_object_agg(job, number) FROM turns) -> id::text)::bigint
             WHERE id = ANY (ARRAY(SELECT job FROM turns))
         ), later AS (
-            -- A clock that was ahead may have used up the check of a delayed job.
             INSERT INTO "alkstore".group_checks
-            SELECT of_queue, name, joins_at, greatest(joins_at, now) FROM next
-            WHERE (joins_at > now OR nth = 128 AND id IN (SELECT job FROM turns)) AND (
-                SELECT true FROM "alkstore".group_checks
-                WHERE queue = of_queue AND group_key = name AND due_at = joins_at ORDER BY id LIMIT 1
-            ) IS NULL
+            SELECT of_queue, name, min(joins_at), greatest(min(joins_at), now) FROM next
+            WHERE joins_at > now OR nth = 128 AND id IN (SELECT job FROM turns) GROUP BY name
         )
-        SELECT count(*) FILTER (WHERE is_free), blocked || array_agg(DISTINCT name) FILTER (WHERE NOT is_free)
-        INTO opened, blocked FROM locked;
+        SELECT count(*) FILTER (WHERE is_free), blocked || array_agg(DISTINCT name) FILTER (WHERE NOT is_free),
+            skipped || array_agg(id) FILTER (WHERE NOT is_locked)
+        INTO opened, blocked, skipped FROM locked;
         wanted := wanted - opened;
         EXIT WHEN wanted <= -128 OR greatest(cardinality(due), opened) < 128;
     END LOOP;
     IF blocked <> '{}' THEN
         INSERT INTO "alkstore".group_checks SELECT of_queue, unnest(blocked), (-9223372036854775808)::bigint, now;
+        PERFORM "alkstore".mark_skipped(now, skipped, '{}', 1);
+    END IF;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.put_keyed(run alkstore.next_runs, policy text, taken_s bigint, may_wake boolean, OUT id bigint, OUT outcome text, OUT wakes boolean)
+ RETURNS record
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+#variable_conflict use_column
+DECLARE
+    now bigint := run.created_at;
+    is_noted boolean := starts_with(policy, 'noted');
+    takes_notes boolean := NOT is_noted AND current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica';
+    -- A read would make a serializable transaction conflict with the inserts of other keys.
+    reads_first boolean := current_setting('transaction_isolation') <> 'serializable';
+    note "alkstore".key_notes;
+    taken "alkstore".unique_keys;
+    live record;
+    is_pending boolean;
+BEGIN
+    wakes := false;
+    -- Before an id is drawn: a claim counts on it that writers of jobs hold this lock.
+    LOCK TABLE "alkstore".jobs IN ROW EXCLUSIVE MODE;
+    IF takes_notes THEN
+        SELECT * INTO note FROM "alkstore".key_notes WHERE writer = pg_current_xact_id_if_assigned() AND queue = run.queue AND key = run.key
+        ORDER BY number DESC LIMIT 1;
+    END IF;
+    IF note.replaces THEN
+        IF least((note.run).expires_at, run.expires_at) <= now
+            OR ((note.run).group_key, note.unique_for_s) IS DISTINCT FROM (run.group_key, taken_s)
+        THEN
+            PERFORM "alkstore".apply_note(run.queue, run.key);
+            note := NULL;
+        END IF;
+    END IF;
+
+    -- Each further round follows a change by another transaction.
+    WHILE note.job IS NULL LOOP
+        IF reads_first THEN
+            SELECT * INTO taken FROM "alkstore".unique_keys WHERE queue = run.queue AND key = run.key;
+        END IF;
+        reads_first := true;
+        -- A noted run was asked for before the end, so the time after that does not count.
+        IF taken.job IS NULL OR taken.free_at <= now OR is_noted AND taken.free_at IS NOT NULL THEN
+            IF taken.job IS NOT NULL THEN
+                DELETE FROM "alkstore".unique_keys WHERE queue = run.queue AND key = run.key AND job = taken.job;
+            END IF;
+            -- Waits for a transaction that has inserted the key.
+            INSERT INTO "alkstore".unique_keys (queue, key, unique_for_s) VALUES (run.queue, run.key, taken_s)
+            ON CONFLICT DO NOTHING RETURNING job INTO id;
+            CONTINUE WHEN NOT FOUND;
+            PERFORM "alkstore".insert_run(now, id, run, CASE WHEN is_noted THEN now END);
+            outcome := 'new';
+            wakes := true;
+            RETURN;
+        END IF;
+
+        id := taken.job;
+        outcome := 'kept';
+        IF taken.free_at > now THEN
+            RETURN;
+        END IF;
+        SELECT group_key, coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AS is_unclaimed, expires_at <= now AS has_expired,
+            attempts + released = taken.skipped_claims AND run_at <= now AS was_skipped,
+            replaced_by = pg_current_xact_id_if_assigned() AS is_own
+        INTO live FROM "alkstore".jobs WHERE id = taken.job;
+        IF NOT FOUND THEN
+            -- It has just ended, or was ended by a release that knows no keys.
+            wakes := "alkstore".end_key(now, run.queue, run.key, taken.job) OR wakes;
+            CONTINUE;
+        ELSIF live.has_expired AND policy <> 'noted replace' THEN
+            wakes := ("alkstore".end_job(now, run.queue, taken.job, 'expired')).wakes OR wakes;
+            CONTINUE;
+        END IF;
+        -- A skipped job counts as processing, unless the call puts it off. `replace` would then lose its payload, so
+        -- for that the skip must be recent.
+        is_pending := live.is_unclaimed AND (live.is_own OR live.was_skipped IS NOT TRUE
+            OR policy <> 'hold' AND run.run_at > now OR policy = 'replace' AND taken.skipped_at < now - 1) IS TRUE;
+
+        IF is_pending AND policy = 'hold' THEN
+            CONTINUE WHEN NOT "alkstore".hold_job(taken.job);
+            wakes := true;
+            RETURN;
+        ELSIF policy IN ('keep', 'hold') OR policy = 'replace' AND NOT is_pending THEN
+            RETURN;
+        ELSIF takes_notes AND (NOT is_pending OR live.is_own AND NOT taken.runs_again
+            AND (live.group_key, taken.unique_for_s) IS NOT DISTINCT FROM (run.group_key, taken_s)
+            AND (run.expires_at <= now) IS NOT TRUE)
+        THEN
+            note.job := taken.job;
+            note.replaces := is_pending;
+        ELSIF is_pending THEN
+            CONTINUE WHEN NOT "alkstore".replace_job(taken.job, live.group_key, run, taken_s);
+            outcome := 'replaced';
+            wakes := true;
+            RETURN;
+        ELSE
+            CONTINUE WHEN NOT "alkstore".set_next_run(taken.job, run, taken_s);
+            outcome := 'will_run_again';
+            RETURN;
+        END IF;
+    END LOOP;
+
+    id := note.job;
+    outcome := CASE WHEN policy IN ('keep', 'hold') THEN 'kept' WHEN note.replaces THEN 'replaced'
+        WHEN policy = 'replace' THEN 'kept' ELSE 'will_run_again' END;
+    IF outcome <> 'kept' THEN
+        -- Its place in the group is that of the call.
+        run.place := CASE WHEN run.group_key IS NOT NULL THEN nextval('"alkstore".jobs_id_seq') END;
+        INSERT INTO "alkstore".key_notes (writer, queue, key, number, job, unique_for_s, replaces, may_wake, run)
+        VALUES (pg_current_xact_id(), run.queue, run.key, coalesce(note.number, 0) + 1, note.job, taken_s, note.replaces,
+            put_keyed.may_wake, put_keyed.run);
+        wakes := wakes OR note.replaces;
     END IF;
 END
 $function$;
@@ -1454,6 +1726,37 @@ BEGIN
     END IF;
     policy.queue := name;
     RETURN "alkstore".set_queue_policy(now, policy);
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.replace_job(of_job bigint, its_group text, run alkstore.next_runs, taken_s bigint)
+ RETURNS boolean
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    UPDATE "alkstore".jobs SET (payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers) = (SELECT payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers FROM (SELECT run.*) AS given),
+        attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
+        claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL,
+        place = CASE group_key WHEN run.group_key THEN coalesce(place, id) END,
+        joined_at = CASE group_key WHEN run.group_key THEN CASE WHEN place IS NULL THEN created_at ELSE joined_at END END,
+        replaced_by = pg_current_xact_id()
+    WHERE id = of_job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AND group_key IS NOT DISTINCT FROM its_group;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    IF its_group IS NOT NULL THEN
+        INSERT INTO "alkstore".group_checks VALUES (run.queue, its_group, (-9223372036854775808)::bigint, run.created_at);
+    END IF;
+    IF run.group_key IS NOT NULL THEN
+        PERFORM "alkstore".join_group(of_job, run.group_key, NULL);
+    END IF;
+    -- Unless it changes, the key stays free for the mark of a claim.
+    UPDATE "alkstore".unique_keys SET unique_for_s = taken_s, runs_again = false
+    WHERE queue = run.queue AND key = run.key AND (runs_again OR unique_for_s <> taken_s);
+    IF FOUND THEN
+        DELETE FROM "alkstore".next_runs WHERE queue = run.queue AND key = run.key;
+    END IF;
+    RETURN true;
 END
 $function$;
 
@@ -1542,9 +1845,27 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.set_next_run(of_job bigint, run alkstore.next_runs, taken_s bigint)
+ RETURNS boolean
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    UPDATE "alkstore".unique_keys SET unique_for_s = taken_s, runs_again = true
+    WHERE queue = run.queue AND key = run.key AND job = of_job AND free_at IS NULL;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    run.place := CASE WHEN run.group_key IS NOT NULL THEN coalesce(run.place, nextval('"alkstore".jobs_id_seq')) END;
+    INSERT INTO "alkstore".next_runs SELECT run.* ON CONFLICT (queue, key) DO UPDATE SET queue = excluded.queue, payload = excluded.payload, priority = excluded.priority, run_at = excluded.run_at, created_at = excluded.created_at, expires_at = excluded.expires_at, visibility_timeout_s = excluded.visibility_timeout_s, max_attempts = excluded.max_attempts, backoff_base_s = excluded.backoff_base_s, dead_letter_retention_s = excluded.dead_letter_retention_s, backoff_max_s = excluded.backoff_max_s, headers = excluded.headers, group_key = excluded.group_key, place = excluded.place;
+    RETURN true;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.set_queue_policy(now bigint, given alkstore.policies)
  RETURNS boolean
  LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
 AS $function$
 DECLARE
     stored "alkstore".policies;
@@ -1584,6 +1905,24 @@ BEGIN
         WHERE hashtextextended(name, 0) = hashtextextended(wanted COLLATE "C", 0) AND name IS NOT DISTINCT FROM wanted
         ORDER BY generation DESC LIMIT 1
     ), 0) ORDER BY id LIMIT max_rows;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.take_note(of_queue text, of_key text)
+ RETURNS alkstore.key_notes
+ LANGUAGE plpgsql
+AS $function$
+DECLARE
+    note "alkstore".key_notes;
+BEGIN
+    IF current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica' THEN
+        SELECT * INTO note FROM "alkstore".key_notes WHERE writer = pg_current_xact_id_if_assigned() AND queue = of_queue AND key = of_key
+        ORDER BY number DESC LIMIT 1;
+        IF FOUND THEN
+            DELETE FROM "alkstore".key_notes WHERE writer = pg_current_xact_id_if_assigned() AND queue = of_queue AND key = of_key;
+        END IF;
+    END IF;
+    RETURN note;
 END
 $function$;
 

@@ -204,7 +204,7 @@ CREATE TABLE __alkstore_jobs (
     dead_letter_retention_s INTEGER,
     last_error TEXT,
     payload BLOB NOT NULL
-, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, joins_at INTEGER, opened_at INTEGER, turn INTEGER, progress BLOB);
+, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, joins_at INTEGER, opened_at INTEGER, turn INTEGER, progress BLOB, joined_at INTEGER);
 
 CREATE INDEX __alkstore_jobs_claimed
     ON __alkstore_jobs (queue, claim_expires_at)
@@ -258,6 +258,12 @@ BEGIN
     FROM __alkstore_jobs WHERE id = new.id AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
         WHERE queue = new.queue AND group_key = new.group_key AND due_at = joins_at);
     UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7;
+END;
+
+CREATE TRIGGER __alkstore_job_keeps_place AFTER UPDATE OF place ON __alkstore_jobs
+    WHEN (old.place IS NULL) <> (new.place IS NULL)
+BEGIN
+    UPDATE __alkstore_jobs SET joined_at = CASE WHEN new.place IS NOT NULL THEN old.created_at END WHERE id = new.id;
 END;
 
 CREATE TRIGGER __alkstore_job_leaves_group AFTER UPDATE OF group_key ON __alkstore_jobs
