@@ -38,6 +38,12 @@ pub enum Extension {
     Cron,
     /// Queues have policies, and jobs have groups, outputs and progress.
     Policies,
+    /// A dead job keeps its progress.
+    DeadProgress,
+    /// A wait for a job ends at its expiry.
+    ExpiryEndsWaits,
+    /// A drain can move a rate by parts of a second.
+    RateShift,
     /// The offset of a consumer can be moved back.
     Rewind,
     /// The numbers of attempts are stored by minute and by worker.

@@ -1,5 +1,6 @@
 //! Workers.
 
+mod cleanup;
 mod consumer;
 mod drain;
 mod event_batch;
@@ -7,6 +8,7 @@ mod keyed;
 mod panics;
 mod prefetch;
 mod restart;
+mod rules;
 mod stop;
 mod transaction;
 mod trim;
@@ -25,6 +27,7 @@ use tokio::task::JoinHandle;
 use crate::Harness;
 use crate::support::{assert_invalid_argument, error_of, eventually, never, within};
 
+use cleanup::*;
 use consumer::*;
 use drain::*;
 use event_batch::*;
@@ -32,6 +35,7 @@ use keyed::*;
 use panics::*;
 use prefetch::*;
 use restart::*;
+use rules::*;
 use stop::*;
 use transaction::*;
 use trim::*;
@@ -56,6 +60,18 @@ alkstore_macros::cases! {
     an_attempt_over_its_limit_fails,
     a_cancelled_job_cancels_its_attempt,
     invalid_workers_are_refused,
+
+    an_expiry_cancels_its_attempt,
+    a_rated_job_is_claimed_when_it_can_start,
+    a_prefetch_wastes_no_burst,
+    prefetched_jobs_follow_a_pause_and_a_new_rate,
+    the_last_progress_outlasts_its_attempt,
+    wait_answers_with_an_expiry,
+    a_drain_follows_a_rate,
+    a_drain_passes_expired_jobs,
+    close_waits_for_a_dropped_lock,
+    close_waits_for_a_dropped_claim,
+    close_waits_for_a_dropped_worker,
 
     a_stop_releases_running_jobs,
     a_stop_lets_running_jobs_end,

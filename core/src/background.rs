@@ -7,6 +7,8 @@
 //! it alive, and so does the [`Background`] until it is closed or dropped. So no task is cut off, and each
 //! must end by itself.
 
+pub(crate) mod cleanup;
+
 use std::future::poll_fn;
 use std::panic::resume_unwind;
 use std::pin::Pin;
@@ -24,6 +26,7 @@ use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::runtime::locked;
 use crate::stop::StopToken;
+use cleanup::{CLEANUP_TIMEOUT, Cleanups};
 
 /// First and longest pause after the thread has failed to start.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -42,6 +45,7 @@ pub struct Background {
     state: Arc<Mutex<State>>,
     /// Its work uses no sockets.
     is_io_optional: bool,
+    pub(crate) cleanups: Cleanups,
 }
 
 #[derive(Debug, Default)]
@@ -76,6 +80,7 @@ impl Background {
         Self {
             state: Arc::new(Mutex::new(State::Running(runtime.into()))),
             is_io_optional: false,
+            cleanups: Cleanups::default(),
         }
     }
 
@@ -126,6 +131,17 @@ impl Background {
                 tracing::warn!(error = %format_args!("{error:#}"), "background work was dropped")
             }
         }
+    }
+
+    /// Runs the cleanup after a dropped call, as [`Background::spawn`] does. The close of the store waits for it, for
+    /// up to five seconds.
+    pub fn clean_up(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let cleanup = self.cleanups.prepare();
+        cleanup.begin(CLEANUP_TIMEOUT);
+        self.spawn(async move {
+            work.await;
+            drop(cleanup);
+        });
     }
 
     /// Returns `true` if the caller runs on this runtime.

@@ -31,6 +31,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
+use crate::background::cleanup::CLEANUP_TIMEOUT;
 use crate::engine::{Batches, Change, Results, Written};
 use crate::error::{Error, Result};
 use crate::runtime::LONGEST_WAIT;
@@ -89,11 +90,20 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
     let deadline = deadline_after(batching.timeout);
     let (sender, outcome) = oneshot::channel();
     let writes = items.iter().map(|item| write(*item).into()).collect();
+    let is_claim = |item: &I| matches!(write(*item), Change::Claim(_));
+    let cleanup = items
+        .iter()
+        .any(is_claim)
+        .then(|| lanes.background.cleanups.prepare());
+    let _dropped = cleanup
+        .as_ref()
+        .map(|cleanup| cleanup.begin_on_drop(CLEANUP_TIMEOUT));
     let call = Call {
         writes,
         bytes,
         deadline,
         outcome: sender,
+        cleanup,
     };
     let waiting = Waiting {
         lanes,

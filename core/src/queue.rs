@@ -2,6 +2,7 @@
 
 pub(crate) mod backoff;
 pub(crate) mod handle;
+pub(crate) mod sweep;
 mod tx;
 pub(crate) mod typed;
 mod unique;
@@ -17,6 +18,7 @@ use crate::error::Result;
 use crate::options::{EnqueueOpts, QueueOpts};
 use crate::payload::Encoded;
 use crate::queue::handle::JobHandle;
+use crate::queue::sweep::Sweep;
 use crate::store::Store;
 use crate::tx::{HasConnection, Tx};
 use crate::wake::WakeReceiver;
@@ -386,23 +388,11 @@ impl<E: Engine> Queue<E> {
     /// ```
     pub async fn sweep_expired(&self) -> Result<Swept> {
         self.store.live()?.shorten_claims(&self.name).await?;
-        let mut swept = Swept::default();
-        loop {
-            let step = self.store.live()?.sweep_jobs(&self.name).await?;
-            swept.expired += step.swept.expired;
-            swept.purged += step.swept.purged;
-            if !step.more {
-                if swept.expired > 0 {
-                    tracing::error!(
-                        queue = self.name(),
-                        jobs = swept.expired,
-                        "expired jobs are dead"
-                    );
-                }
-                return Ok(swept);
-            }
+        let mut sweep = Sweep::new(self);
+        while sweep.step().await? {
             tokio::task::yield_now().await;
         }
+        Ok(sweep.swept)
     }
 
     /// Returns a receiver of this queue's wakes. Each enqueue and retry wakes it, and under a policy each end

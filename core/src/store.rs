@@ -225,7 +225,10 @@ impl<E: Engine> Store<E> {
 
     /// Closes the store and all its clones. Idempotent.
     ///
-    /// Receivers end, and waiting operations finish or fail. Later operations return
+    /// It first waits for the cleanup after dropped calls, which release their locks and jobs: for up to five seconds,
+    /// and for a dropped worker also for its [`abort_after`](crate::worker::Worker::abort_after).
+    ///
+    /// Then receivers end, and waiting operations finish or fail. Later operations return
     /// [`Error::Database`] with [`StoreClosed`](crate::StoreClosed) as its source.
     ///
     /// # Cancel safety
@@ -240,10 +243,20 @@ impl<E: Engine> Store<E> {
     /// # }
     /// ```
     pub async fn close(&self) {
-        self.shared.closed.store(true, Ordering::Release);
-        self.shared.lanes.close();
+        let cleanups = &self.shared.background.cleanups;
+        if !self.is_closed() && !cleanups.is_empty() {
+            let mut dropped = CloseOnDrop(Some(self));
+            cleanups.ended().await;
+            dropped.0 = None;
+        }
+        self.refuse_calls();
         self.engine.close().await;
         self.shared.background.close().await;
+    }
+
+    fn refuse_calls(&self) {
+        self.shared.closed.store(true, Ordering::Release);
+        self.shared.lanes.close();
     }
 
     /// Returns `true` after a call of [`Store::close`].
@@ -279,6 +292,21 @@ impl<E: Engine> Store<E> {
             Err(Error::store_closed())
         } else {
             Ok(&self.engine)
+        }
+    }
+}
+
+/// Closes a store whose close is dropped while it waits for cleanups.
+struct CloseOnDrop<'s, E: Engine>(Option<&'s Store<E>>);
+
+impl<E: Engine> Drop for CloseOnDrop<'_, E> {
+    fn drop(&mut self) {
+        if let Some(store) = self.0 {
+            store.refuse_calls();
+            let closing = store.clone();
+            store
+                .background()
+                .spawn(async move { closing.close().await });
         }
     }
 }

@@ -164,12 +164,23 @@ impl Queues for Postgres {
         self.stored_policy(queue).await
     }
 
+    async fn shift_rate(&self, queue: &str, by_us: i64) -> Result<()> {
+        let (shift, arguments) = (&self.sql().policies.shift_rate, || arguments![queue, by_us]);
+        self.inner()
+            .run(Scope::AutoCommit, shift, arguments)
+            .await
+            .map(drop)
+    }
+
     async fn save_progress(&self, reports: &[Progress<'_>]) -> Result<Results<bool>> {
         self.store_progress(reports).await
     }
 
     async fn ended_jobs(&self, queue: &str, ids: &[i64]) -> Result<Vec<i64>> {
-        let (ended, arguments) = (&self.sql().lists.ended, || arguments![queue, ids]);
+        let (ended, arguments) = (
+            &self.sql().lists.ended,
+            || arguments![self.inner().arguments(); queue, ids],
+        );
         self.inner()
             .read(Scope::AutoCommit, ended, arguments, |row| get(row, "job"))
             .await

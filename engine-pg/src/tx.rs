@@ -188,7 +188,7 @@ impl Drop for PostgresTx {
             return;
         };
         let runtime = self.runtime.clone();
-        self.inner.pool.background.spawn(async move {
+        self.inner.pool.background.clean_up(async move {
             if roll_back(&mut checkout, DROP_TIMEOUT).await.is_ok() && checkout.is_shared() {
                 // The application's pool gets the connection back only if its runtime is still driven.
                 runtime.spawn(async { drop(checkout) });

@@ -187,6 +187,16 @@ impl Queues for Sqlite {
         Ok(self.database().read("reading a policy", read).await?.policy)
     }
 
+    async fn shift_rate(&self, queue: &str, by_us: i64) -> Result<()> {
+        let shift = async |x: &mut Executor<'_>, _| {
+            x.update(policy::SHIFT_RATE, &values![queue, by_us]).await
+        };
+        self.database()
+            .write("moving a rate", shift)
+            .await
+            .map(drop)
+    }
+
     async fn save_progress(&self, reports: &[Progress<'_>]) -> Result<Results<bool>> {
         let save = async |x: &mut Executor<'_>, now| {
             lease::save_progress(x, self.database().time(now), reports).await
@@ -195,10 +205,10 @@ impl Queues for Sqlite {
     }
 
     async fn ended_jobs(&self, queue: &str, ids: &[i64]) -> Result<Vec<i64>> {
-        let read = async |x: &mut Executor<'_>, _| {
+        let read = async |x: &mut Executor<'_>, now: i64| {
             let mut ended = Vec::new();
             for id in ids {
-                if x.first::<i64>(IS_LIVE, &values![*id, queue])
+                if x.first::<i64>(IS_LIVE, &values![*id, queue, now])
                     .await?
                     .is_none()
                 {

@@ -28,6 +28,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("schema/migrations/10_activity.sql"),
     include_str!("schema/migrations/11_consumer_order.sql"),
     include_str!("schema/migrations/12_join_times.sql"),
+    include_str!("schema/migrations/13_dead_progress.sql"),
 ];
 
 /// Version of a new database. The migrations after it are additive.

@@ -152,6 +152,15 @@ impl Queues for Reference {
             .await
     }
 
+    async fn shift_rate(&self, queue: &str, by_us: i64) -> Result<()> {
+        self.write(Scope::AutoCommit, |work| {
+            if let Some((_, next)) = work.state.policies.get_mut(queue) {
+                *next -= by_us;
+            }
+        })
+        .await
+    }
+
     async fn ack_with_outputs(
         &self,
         scope: Scope<'_, ReferenceConn>,
@@ -191,10 +200,9 @@ impl Queues for Reference {
     async fn ended_jobs(&self, queue: &str, ids: &[i64]) -> Result<Vec<i64>> {
         self.read(Scope::AutoCommit, |work| {
             let has_ended = |id: &i64| {
-                work.state
-                    .jobs
-                    .get(id)
-                    .is_none_or(|job| job.queue != queue || job.state == JobState::Dead)
+                work.state.jobs.get(id).is_none_or(|job| {
+                    job.queue != queue || job.state == JobState::Dead || work.rules.has_expired(job)
+                })
             };
             ids.iter().copied().filter(has_ended).collect()
         })
@@ -319,7 +327,6 @@ impl Rules {
     /// Moves a live job to dead.
     fn move_to_dead(self, job: &mut Job, error: &str) {
         job.state = JobState::Dead;
-        job.progress = None;
         (job.claim_expires_at, job.joined_at) = (None, None);
         job.last_error = Some(error.into());
         if self.breaks(Fault::DeadForgetsWorker) {

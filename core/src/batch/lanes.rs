@@ -14,6 +14,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::host::{Id, Instant, Mutex, locked};
 use super::owned::OwnedWrite;
+use crate::background::cleanup::Cleanup;
 use crate::engine::{Background, Backoff, Change, Results, Written};
 use crate::error::{Error, Result};
 
@@ -46,6 +47,8 @@ pub(super) struct Call {
     pub(super) bytes: usize,
     pub(super) deadline: Instant,
     pub(super) outcome: oneshot::Sender<Outcome>,
+    /// Of a claim: begins when its caller is dropped.
+    pub(super) cleanup: Option<Cleanup>,
 }
 
 /// Outcome of a call for its caller.

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use super::deadline_after;
 use super::host::{Instant, background_runtime, sleep};
 use super::lanes::{Call, LaneGuard, Lanes, Outcome, fail};
+use crate::background::cleanup::{CLEANUP_TIMEOUT, Cleanup};
 use crate::engine::{Backoff, Batch, BatchError, Batches, Calls, Change, ClaimId, Job, Written};
 use crate::error::{Error, Result};
 
@@ -64,6 +65,8 @@ pub(super) async fn run_batch<E: Batches>(engine: E, guard: LaneGuard, only: Opt
     match result {
         Ok(written) => {
             guard.unblock();
+            // They last until the release has begun its own.
+            let _cleanups = Vec::from_iter(calls.iter().filter_map(|call| call.cleanup.clone()));
             release_untaken(&guard.lanes, &engine, deliver(calls, written));
         }
         Err(BatchError::Blocked(reason)) => sleep(guard.block(calls, reason)).await,
@@ -88,6 +91,7 @@ pub(crate) async fn write_alone<E: Batches>(
         bytes: 0,
         deadline: deadline_after(engine.batching().timeout),
         outcome: oneshot::channel().0,
+        cleanup: None,
     };
     let mut members = Members {
         lane: writes
@@ -149,11 +153,13 @@ pub(super) fn release_untaken<E: Batches>(
     if !jobs.is_empty()
         && let Ok(background) = background_runtime(&lanes.background)
     {
-        background.start_here(release(engine.clone(), jobs));
+        let cleanup = lanes.background.cleanups.prepare();
+        cleanup.begin(CLEANUP_TIMEOUT);
+        background.start_here(release(engine.clone(), jobs, cleanup));
     }
 }
 
-async fn release<E: Batches>(engine: E, jobs: Vec<Job>) {
+async fn release<E: Batches>(engine: E, jobs: Vec<Job>, _cleanup: Cleanup) {
     let claims = jobs.iter().map(|job| ClaimId {
         queue: &job.queue,
         id: job.id,

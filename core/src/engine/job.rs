@@ -103,7 +103,7 @@ pub struct Job {
     /// none, and comes before them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joined_at: Option<i64>,
-    /// Latest encoded progress of a live job, from this attempt or an earlier one.
+    /// Latest encoded progress of a live or dead job, from this attempt or an earlier one.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -222,7 +222,7 @@ impl Job {
         self.output.as_deref().map(payload::decode).transpose()
     }
 
-    /// Decodes the progress of a live job, if its handler has reported any.
+    /// Decodes the progress of a live or dead job, if its handler has reported any.
     ///
     /// # Errors
     ///

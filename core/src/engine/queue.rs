@@ -429,6 +429,14 @@ pub trait Queues: Backend {
         async { Ok(Policy::default()) }
     }
 
+    /// Makes the next claim of a queue's rate due `by_us` microseconds earlier, or later for a negative number. A test's
+    /// [`Clock`](crate::testing::Clock) moves by whole seconds, so a drain lets parts of a second pass this way. The
+    /// default does nothing.
+    fn shift_rate(&self, queue: &str, by_us: i64) -> impl Future<Output = Result<()>> + Send {
+        let _ = (queue, by_us);
+        async { Ok(()) }
+    }
+
     /// Acks claims as [`Queues::complete_claims`] does, with one output for each. A job that is kept has its
     /// output. The default fails.
     fn ack_with_outputs(
@@ -451,7 +459,7 @@ pub trait Queues: Backend {
         async { Err(lacks_policies("saving progress failed")) }
     }
 
-    /// Returns those of `ids` that are not live jobs of the queue. The default fails.
+    /// Returns those of `ids` that are not live jobs of the queue, or have expired. The default fails.
     fn ended_jobs(
         &self,
         queue: &str,

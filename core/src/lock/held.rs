@@ -4,11 +4,13 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Lock;
-use crate::engine::{Engine, LONGEST_WAIT};
+use crate::background::cleanup::{CLEANUP_TIMEOUT, Cleanup};
+use crate::engine::{Engine, LONGEST_WAIT, Spawner};
 use crate::error::{Error, Result};
 use crate::stop::StopToken;
 use crate::store::Store;
@@ -49,8 +51,8 @@ impl<E: Engine> Store<E> {
     ///
     /// # Cancel safety
     ///
-    /// The lock is released in the background if the body is dropped or panics. A call that is dropped before its
-    /// body starts may leave a lock that lapses.
+    /// The lock is released in the background if the call is dropped or the body panics. [`Store::close`] waits for
+    /// that.
     ///
     /// ```
     /// # use alkstore::{Engine, Error, Result, Store};
@@ -67,17 +69,26 @@ impl<E: Engine> Store<E> {
         X: From<Error>,
     {
         let background = self.background().spawner()?;
-        let owner = format!("{}-{:032x}", std::process::id(), fastrand::u128(..));
-        let asked = std::time::Instant::now().into();
-        let Some(lock) = self.try_lock(name, &owner, ttl).await? else {
+        let cleanup = self.background().cleanups.prepare();
+        let _dropped = cleanup.begin_on_drop(CLEANUP_TIMEOUT);
+        let (running, ended) = oneshot::channel();
+        let (store, name) = (self.clone(), name.to_owned());
+        let here = Handle::try_current().map_or_else(|_| background.clone(), Spawner::from);
+        // It goes on after a drop: the statement may have acquired the lock, and only its answer has the token.
+        let acquiring = here.run_to_end(async move {
+            let owner = format!("{}-{:032x}", std::process::id(), fastrand::u128(..));
+            let asked = std::time::Instant::now().into();
+            let lock = store.try_lock(&name, &owner, ttl).await?;
+            Ok::<_, Error>(lock.map(|lock| {
+                let lost = StopToken::new();
+                let held = Arc::new(HeldLock { lost, lock });
+                let keep = Arc::clone(&held).keep(ttl, asked, ended, cleanup);
+                (held, background.spawn(keep))
+            }))
+        });
+        let Some((held, keeper)) = acquiring.await?? else {
             return Ok(None);
         };
-        let held = Arc::new(HeldLock {
-            lost: StopToken::new(),
-            lock,
-        });
-        let (running, ended) = oneshot::channel();
-        let keeper = background.spawn(Arc::clone(&held).keep(ttl, asked, ended));
         let result = body(&held).await;
         drop(running);
         keeper.await.ok();
@@ -86,7 +97,13 @@ impl<E: Engine> Store<E> {
 }
 
 impl<E: Engine> HeldLock<E> {
-    async fn keep(self: Arc<Self>, ttl: i64, asked: Instant, mut ended: oneshot::Receiver<()>) {
+    async fn keep(
+        self: Arc<Self>,
+        ttl: i64,
+        asked: Instant,
+        mut ended: oneshot::Receiver<()>,
+        _cleanup: Cleanup,
+    ) {
         tokio::select! {
             biased;
             _ = &mut ended => {}

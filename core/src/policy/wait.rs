@@ -9,13 +9,17 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::engine::{Engine, Job, JobState, LONGEST_WAIT, POLICY_REREAD, Topic, locked};
+use crate::engine::{Engine, Job, JobState, LONGEST_WAIT, POLICY_REREAD, Scope, Topic, locked};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
+use crate::queue::sweep::Sweep;
 use crate::store::waiters::Waiter;
 
 /// Shortest time between two reads of a busy queue.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
+
+/// Pause after a sweep that has left an expired job live, because a transaction has locked it.
+const LOCKED_PAUSE: Duration = Duration::from_millis(250);
 
 /// The answer of [`Queue::wait`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +36,8 @@ pub enum Waited {
 }
 
 impl<E: Engine> Queue<E> {
-    /// Waits up to `timeout` for the end of a job, in any process. It holds no connection meanwhile.
+    /// Waits up to `timeout` for the end of a job, in any process. It holds no connection meanwhile. If the job
+    /// expires, the call sweeps the expired jobs of the queue, so it needs no worker to learn of that end.
     ///
     /// After [`EnqueueOutcome::WillRunAgain`](crate::EnqueueOutcome::WillRunAgain) the id is that of the running job,
     /// so the answer is for the earlier payload. The next run has an id of its own.
@@ -44,7 +49,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call changes nothing.
+    /// A dropped call has at most swept the queue.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -65,6 +70,7 @@ impl<E: Engine> Queue<E> {
                     .into(),
             });
         }
+        let mut has_swept = false;
         loop {
             // Before the read, so that no end is missed between them.
             let ended = (Instant::now() < deadline)
@@ -76,6 +82,14 @@ impl<E: Engine> Queue<E> {
             match (job.state, ended) {
                 (JobState::Done, _) => return Ok(Waited::Done(job)),
                 (JobState::Dead, _) => return Ok(Waited::Dead(job)),
+                (_, ended) if (ended.is_some() || !has_swept) && self.has_expired(&job).await? => {
+                    if std::mem::replace(&mut has_swept, true) {
+                        timeout_at(deadline, sleep(LOCKED_PAUSE)).await.ok();
+                    }
+                    // A job that cannot be ended now is live.
+                    let limit = deadline.max(Instant::now() + POLICY_REREAD);
+                    timeout_at(limit, self.end_expired()).await.ok();
+                }
                 (_, None) => return Ok(Waited::Live(job)),
                 (_, Some(ended)) => {
                     drop(job);
@@ -83,6 +97,22 @@ impl<E: Engine> Queue<E> {
                 }
             }
         }
+    }
+
+    async fn has_expired(&self, job: &Job) -> Result<bool> {
+        Ok(match job.expires_at {
+            Some(at) => at <= self.live()?.read_clock(Scope::AutoCommit).await?,
+            None => false,
+        })
+    }
+
+    /// Sweeps for as long as each step finds expired jobs.
+    async fn end_expired(&self) -> Result<()> {
+        let (mut sweep, mut before) = (Sweep::new(self), 0);
+        while sweep.step().await? && sweep.swept.expired > before {
+            before = sweep.swept.expired;
+        }
+        Ok(())
     }
 
     fn add_waiter(&self, job: i64) -> Result<oneshot::Receiver<()>> {
@@ -99,7 +129,7 @@ impl<E: Engine> Queue<E> {
         Ok(woken)
     }
 
-    /// Wakes the calls whose jobs have ended, until none waits. After an error it reads again.
+    /// Wakes the calls whose jobs have ended or expired, until none waits. After an error it reads again.
     async fn watch_ends(self) {
         let (engine, name) = (self.store().engine(), self.shared_name());
         let mut wakes = None;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 
 use super::backoff;
+use crate::engine::log::Report;
 use crate::engine::{ClaimId, Engine, Job, Outcome, Settlement, only};
 use crate::error::Result;
 use crate::options::at_least;
@@ -137,7 +138,9 @@ impl<E: Engine> JobHandle<E> {
     /// # Ok(()) }
     /// ```
     pub async fn retry(self, error: &str, delay: Option<i64>) -> Result<bool> {
-        self.end_retry(error, delay).await
+        let error = &storable(error);
+        self.end_and_log(after_failure(&self.job, error, delay))
+            .await
     }
 
     /// Fails the job for good: it becomes a dead letter, with `error` or "failed" as its last error.
@@ -158,7 +161,7 @@ impl<E: Engine> JobHandle<E> {
     /// ```
     pub async fn fail(self, error: Option<&str>) -> Result<bool> {
         let error = &storable(error.unwrap_or(FAILED));
-        self.end(Outcome::Dead { error }).await
+        self.end_and_log(Outcome::Dead { error }).await
     }
 
     /// Releases the job: it is ready again at once, and the attempt does not count.
@@ -233,6 +236,15 @@ impl<E: Engine> JobHandle<E> {
     pub(crate) async fn end_retry(&self, error: &str, delay: Option<i64>) -> Result<bool> {
         let error = &storable(error);
         self.end(after_failure(&self.job, error, delay)).await
+    }
+
+    /// Ends the claim, and logs the job if it has died.
+    async fn end_and_log(&self, outcome: Outcome<'_>) -> Result<bool> {
+        let landed = self.end(outcome).await?;
+        if let (true, Outcome::Dead { error }) = (landed, outcome) {
+            self.store.ends().log(Report::Dead, &self.job, error);
+        }
+        Ok(landed)
     }
 
     async fn end(&self, outcome: Outcome<'_>) -> Result<bool> {

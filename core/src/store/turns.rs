@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{RwLock, Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, RwLock, Semaphore};
 
 /// Limits on the handlers that run at the same time.
 #[derive(Debug)]
 pub(crate) struct Turns {
     max_transactions: usize,
-    transactions: Semaphore,
+    transactions: Arc<Semaphore>,
     /// Held by the attempts at jobs whose lease has lapsed before.
     pub(crate) lapsed: Arc<RwLock<()>>,
 }
@@ -22,7 +22,7 @@ impl Turns {
             (connections - connections.div_ceil(5)).clamp(1, Semaphore::MAX_PERMITS);
         Self {
             max_transactions,
-            transactions: Semaphore::new(max_transactions),
+            transactions: Arc::new(Semaphore::new(max_transactions)),
             lapsed: Arc::default(),
         }
     }
@@ -33,8 +33,16 @@ impl Turns {
     }
 
     /// Waits until a handler may begin a transaction. Its turn lasts until the result is dropped.
-    pub(crate) async fn transaction(&self) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn transaction(&self) -> Option<OwnedSemaphorePermit> {
         // The semaphore is never closed.
-        self.transactions.acquire().await.ok()
+        Arc::clone(&self.transactions).acquire_owned().await.ok()
+    }
+
+    /// Waits for one turn, and adds those that are free, up to `most` in all.
+    pub(crate) async fn transactions(&self, most: usize) -> Option<OwnedSemaphorePermit> {
+        let mut turns = self.transaction().await?;
+        let free = (1..most).map_while(|_| Arc::clone(&self.transactions).try_acquire_owned().ok());
+        free.for_each(|turn| turns.merge(turn));
+        Some(turns)
     }
 }

@@ -1,5 +1,7 @@
 //! Running a worker until nothing is left, for tests.
 
+mod time;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +15,13 @@ use crate::error::Result;
 use crate::scheduler;
 use crate::stop::StopToken;
 use crate::testing::Clock;
+use time::Time;
+
+/// Longest time until the next job after which an empty claim is repeated. Without a rate, that is an
+/// engine's pause for a job that may be locked.
+const AT_ONCE: Duration = Duration::from_millis(50);
+/// Number of empty claims after which a drain checks that they have ended any job.
+const EMPTY_CLAIMS: usize = 50;
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs everything that is ready, with the worker's own handlers, and returns when nothing is left.
@@ -40,8 +49,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         Ok(shared.claims.counters.summary())
     }
 
-    /// Runs everything that becomes ready within `time`: delayed jobs, retries, lapsed claims and
-    /// schedules. The clock of the store moves from one to the next, and by `time` in total.
+    /// Runs everything that becomes ready within `time`: delayed jobs, retries, lapsed claims, the claims of
+    /// rates, and schedules. The clock of the store moves from one to the next, and by `time` in total.
     ///
     /// # Errors
     ///
@@ -62,26 +71,32 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// ```
     pub async fn drain_through(&self, clock: &Clock, time: Duration) -> Result<Summary> {
         let shared = Arc::new(self.shared(&StopToken::new())?);
-        let mut left = time;
+        let mut time = Time::new(clock, time);
         loop {
             self.drain_all(&shared).await?;
-            if left.is_zero() {
+            if time.left().is_zero() {
                 return Ok(shared.claims.counters.summary());
             }
-            let mut next = left;
+            let (mut step, mut rated) = (time.left(), Vec::new());
             for part in &self.parts {
-                let part_next = part.next(&shared).await?;
-                // The clock moves by whole seconds.
-                let whole = part_next.map(|next| Duration::from_secs(next.as_secs() + 1));
-                next = next.min(whole.unwrap_or(left));
+                let next = part.next(&shared).await?;
+                let next = match part {
+                    Part::Queue(part) if part.queue.policy().await?.rate.is_some() => {
+                        rated.push(&part.queue);
+                        next
+                    }
+                    // All else happens at whole seconds.
+                    _ => next.map(|next| Duration::from_secs(next.as_secs().saturating_add(1))),
+                };
+                step = step.min(next.unwrap_or(step));
             }
-            clock.advance(next);
-            left -= next;
+            time.pass(step, &rated).await?;
         }
     }
 
     async fn drain_all(&self, shared: &Arc<Shared<E>>) -> Result<()> {
         let _progress = shared.reporter.start(&shared.store)?;
+        let _expiries = shared.expiries.start(&shared.store)?;
         let mut has_worked = true;
         let mut parts: Vec<_> = self.parts.iter().collect();
         while std::mem::take(&mut has_worked) {
@@ -132,14 +147,45 @@ impl<E: Engine> Part<E> {
 }
 
 impl<E: Engine> QueuePart<E> {
+    /// Runs some jobs, and returns `false` if none can run.
+    ///
+    /// A claim ends a bounded number of overdue jobs, so it may be empty although a later one is not. But a job that a
+    /// transaction has locked stays ready, and no claim gets it.
     async fn drain(&self, shared: &Arc<Shared<E>>) -> Result<bool> {
+        let (engine, name) = (shared.store.live()?, &**self.queue.shared_name());
+        let mut dead = None;
+        loop {
+            for _ in 0..EMPTY_CLAIMS {
+                if self.run_one_claim(shared).await? {
+                    return Ok(true);
+                }
+                let is_ready = match engine.next_ready(name).await? {
+                    Some(Duration::ZERO) => true,
+                    Some(next) if next <= AT_ONCE => self.queue.policy().await?.rate.is_none(),
+                    _ => false,
+                };
+                if !is_ready {
+                    return Ok(false);
+                }
+            }
+            let counts = engine.count_jobs(&[name], i64::MAX).await?;
+            let counted = counts.first().map(|counts| counts.dead);
+            if std::mem::replace(&mut dead, counted) == counted {
+                return Ok(false);
+            }
+        }
+    }
+
+    async fn run_one_claim(&self, shared: &Arc<Shared<E>>) -> Result<bool> {
         let attempts = Attempts::new(self, shared);
         let slots = u32::try_from(self.slots).unwrap_or(u32::MAX);
         let free = Arc::new(Semaphore::new(self.slots))
             .acquire_many_owned(slots)
             .await;
         let Ok(free) = free else { return Ok(false) };
-        let started = self.start_attempts(free, None, &attempts, shared).await?;
+        let started = self
+            .start_attempts(free, None, None, &attempts, shared)
+            .await?;
         attempts.slots.ended().await;
         attempts.done.close();
         attempts.done.complete_all(shared).await;

@@ -19,7 +19,7 @@ pub struct Attempt<S> {
     /// The application's state, see [`Store::worker`](crate::Store::worker).
     pub state: S,
     /// Cancelled when the attempt should end: the worker stops, the claim is lost, the job was
-    /// cancelled, or the attempt has reached its time limit.
+    /// cancelled or has expired, or the attempt has reached its time limit.
     pub cancel: StopToken,
     job: Arc<Job>,
     pub(crate) reports: Arc<Reports>,

@@ -5,6 +5,7 @@ pub(crate) mod batch;
 mod done;
 mod lapsed;
 pub(crate) mod prefetch;
+mod recheck;
 pub(crate) mod slots;
 
 use std::pin::pin;
@@ -27,6 +28,7 @@ use attempt::Claimed;
 use done::DoneJobs;
 use lapsed::LapsedJobs;
 use prefetch::{Ahead, Prefetch};
+use recheck::Recheck;
 use slots::{Group, Slots, Start};
 
 /// First and longest pause after a failed claim.
@@ -57,6 +59,8 @@ pub(crate) struct QueuePart<E: Engine> {
     pub(crate) at_once: usize,
     /// Maximum number of jobs of one attempt.
     pub(crate) jobs_per_slot: usize,
+    /// Each attempt needs a turn and a connection for its transaction.
+    pub(crate) in_tx: bool,
     pub(crate) start: Start<E>,
 }
 
@@ -65,6 +69,7 @@ pub(crate) struct Attempts<E: Engine> {
     pub(crate) slots: Slots<E>,
     pub(crate) done: Arc<DoneJobs<E>>,
     ahead: Ahead,
+    rules: Arc<Recheck<E>>,
     claim: Arc<ClaimWatch>,
 }
 
@@ -74,6 +79,7 @@ impl<E: Engine> Attempts<E> {
             slots: Slots::new(part.at_once, &part.start, &shared.stop),
             done: DoneJobs::new(),
             claim: Arc::default(),
+            rules: Arc::new(Recheck::new(&part.queue)),
             ahead: Ahead::new(shared.prefetch, part.at_once, part.jobs_per_slot),
         }
     }
@@ -163,6 +169,11 @@ impl<E: Engine> QueuePart<E> {
         if let Ok(listening) = timeout(LISTEN_TIMEOUT, wakes.recv()).await {
             listening?;
         }
+        if self.in_tx || attempts.ahead.attempts() > 0 {
+            // Otherwise the first claim could take jobs of a limited queue that cannot start.
+            let policy = attempts.rules.policy(shared).await;
+            attempts.ahead.set_limited(policy.is_limited());
+        }
         let warn =
             |error: &str| tracing::warn!(%error, queue = self.queue.name(), "claiming jobs failed");
         while !shared.stop.is_cancelled() {
@@ -223,10 +234,19 @@ impl<E: Engine> QueuePart<E> {
         if let Ok(others) = Arc::clone(slots).try_acquire_many_owned(others) {
             free.merge(others);
         }
+        let mut turns = None;
+        if self.in_tx && attempts.ahead.is_limited() {
+            // Jobs that waited for turns or connections would count against the limit, and then start all at once.
+            attempts.done.release_hold();
+            turns = shared.store.turns().transactions(free.num_permits()).await;
+            let taken = turns.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+            drop(free.split(free.num_permits() - taken));
+            caught(shared.store.ping()).await?;
+        }
         let wanted = free.num_permits().saturating_mul(self.jobs_per_slot);
         let begun = Instant::now();
         let started = self
-            .start_attempts(free, Some(lapsed), attempts, shared)
+            .start_attempts(free, turns, Some(lapsed), attempts, shared)
             .await?;
         let since_wake = wakes.woken.take().map(|woken| woken.elapsed());
         telemetry::claimed(self.queue.name(), begun.elapsed(), since_wake);
@@ -240,10 +260,12 @@ impl<E: Engine> QueuePart<E> {
         Ok(())
     }
 
-    /// Claims jobs for free slots, starts their attempts, and returns the number of jobs.
+    /// Claims jobs for free slots, starts their attempts, and returns the number of jobs. Each job gets one of
+    /// the `turns`.
     pub(crate) async fn start_attempts(
         &self,
         mut free: OwnedSemaphorePermit,
+        mut turns: Option<OwnedSemaphorePermit>,
         lapsed: Option<&mut LapsedJobs>,
         attempts: &Attempts<E>,
         shared: &Arc<Shared<E>>,
@@ -254,6 +276,10 @@ impl<E: Engine> QueuePart<E> {
         let claim = pin!(self.complete_and_claim(wanted, attempts, shared));
         let jobs = attempts.claim.run(shared, claim).await?;
         let count = jobs.len();
+        if let Some(now) = jobs.first().and_then(|job| job.claimed_at) {
+            // Before the start of jobs that may have taken their places.
+            shared.expiries.cancel_at(now);
+        }
         let ahead = attempts.ahead.attempts();
         let is_limited = attempts.ahead.follow_policy(&jobs);
         attempts
@@ -263,17 +289,22 @@ impl<E: Engine> QueuePart<E> {
             if let Some(outbox) = &self.outbox {
                 outbox.as_ref().clone_into(&mut job.queue);
             }
-            Claimed::new(shared, queue, job, claimed, &attempts.done)
+            let turn = turns.as_mut().and_then(|turns| turns.split(1));
+            Claimed::new(shared, queue, job, claimed, turn, attempts)
         });
         let mut jobs: Vec<_> = jobs.collect();
+        drop(turns);
         if is_limited && lapsed.is_some() {
             // Only this claim has told of the limit. The jobs ahead would count against it without running.
             let running = free
                 .num_permits()
                 .saturating_sub(ahead)
                 .saturating_mul(self.jobs_per_slot);
-            let surplus = jobs.split_off(running.min(count));
-            futures::future::join_all(surplus.iter().map(|job| job.release(0))).await;
+            // A rate has been charged for them, and a release would not take that back.
+            if running < count && attempts.rules.policy(shared).await.rate.is_none() {
+                let surplus = jobs.split_off(running);
+                futures::future::join_all(surplus.iter().map(|job| job.release(0))).await;
+            }
         }
         if let Some(lapsed) = lapsed {
             lapsed.admit(&mut jobs, shared).await;

@@ -223,7 +223,11 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         // Further jobs would wait for their turn here, while another worker could run them.
         let turns = self.store.turns().max_transactions();
         let slots = (slots.min(turns.max(MIN_TX_SLOTS)), slots.min(turns));
-        self.add((**queue).clone(), None, slots, 1, start)
+        let mut worker = self.add((**queue).clone(), None, slots, 1, start);
+        if let Some(Part::Queue(part)) = worker.parts.last_mut() {
+            part.in_tx = true;
+        }
+        worker
     }
 
     /// Runs up to `n` jobs of a queue in one call of the handler. It returns a result for each job, in
@@ -374,6 +378,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             slots: slots.min(MAX_SLOTS),
             at_once: at_once.min(MAX_SLOTS),
             jobs_per_slot,
+            in_tx: false,
             start,
         }));
         self
@@ -418,7 +423,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     ///
     /// With short handlers, a worker otherwise waits for the commit of a claim most of the time. The claims
     /// of waiting jobs are kept alive, and a stop releases them at once. Other workers cannot run these
-    /// jobs meanwhile, so it is not for handlers that take long.
+    /// jobs meanwhile, so it is not for handlers that take long. They go back after a pause of the queue, and
+    /// when it gets a limit or a rate.
     ///
     /// ```
     /// # use alkstore::worker::Done;
@@ -518,7 +524,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # Cancel safety
     ///
     /// A dropped call stops without a grace: attempts have the time of [`Worker::abort_after`], and
-    /// their jobs are released.
+    /// their jobs are released. [`Store::close`] waits for that.
     pub async fn run(self, stop: impl Into<StopToken>) -> Result<Summary> {
         let stop = stop.into();
         let background = self.store.background();
@@ -538,6 +544,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         Ok(Shared {
             activity: self.records_activity.then(Unrecorded::default),
             reporter: super::upkeep::report::Reporter::new(&self.store),
+            expiries: Arc::default(),
             claims: Arc::new(Claims::new(self.store.clone())?),
             store: self.store.clone(),
             worker,

@@ -16,6 +16,7 @@ use super::jobs::attempt::Around;
 use super::jobs::prefetch::Prefetch;
 use super::upkeep::activity::{Recorder, Unrecorded};
 use super::upkeep::claims::Claims;
+use super::upkeep::expiry::Expiries;
 use super::upkeep::report::Reporter;
 use super::upkeep::trim::TrimPart;
 use super::upkeep::{run_schedules, sweep};
@@ -48,6 +49,7 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) worker: String,
     pub(crate) claims: Arc<Claims<E>>,
     pub(crate) reporter: Arc<Reporter>,
+    pub(crate) expiries: Arc<Expiries>,
     /// `None` if the worker records no activity.
     pub(crate) activity: Option<Unrecorded>,
     /// Cancelled when no more jobs are to be claimed.
@@ -160,13 +162,19 @@ pub(crate) async fn run<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) 
     let runtime = Handle::try_current()
         .map_err(|error| Error::database("a worker needs a Tokio runtime", error))?;
     let _dropped = CancelOnDrop(shared.dropped.clone());
-    let run = runtime.spawn(supervise(shared, parts));
+    let cleanup = shared.store.background().cleanups.prepare();
+    let _waited_for = cleanup.begin_on_drop(shared.limits.abort.saturating_add(RELEASE_TIMEOUT));
+    let run = runtime.spawn(async move {
+        let _cleanup = cleanup;
+        supervise(shared, parts).await
+    });
     run.await
         .unwrap_or_else(|error| Err(Error::transient("the worker was interrupted", error)))
 }
 
 async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Result<Summary> {
     let _progress = shared.reporter.start(&shared.store)?;
+    let _expiries = shared.expiries.start(&shared.store)?;
     let recorder = Recorder::start(&shared);
     let heartbeats = shared.claims.send_heartbeats();
     let mut tasks = JoinSet::new();
@@ -202,7 +210,10 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
         () = dropped => Ok(()),
     };
     // A database that does not answer must not hold up the end: the claims lapse.
-    let release = timeout(RELEASE_TIMEOUT, shared.claims.release_all());
+    let release = timeout(RELEASE_TIMEOUT, async {
+        shared.reporter.save_rest(&shared.store).await;
+        shared.claims.release_all().await;
+    });
     release.await.ok();
     recorder.finish().await;
     result.map(|()| shared.claims.counters.summary())

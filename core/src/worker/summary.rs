@@ -12,7 +12,8 @@ pub struct Summary {
     pub snoozed: u64,
     /// Attempts that failed, and whose job or event is tried again.
     pub retried: u64,
-    /// Jobs that became dead letters, and events that were skipped.
+    /// Attempts whose failure made their job a dead letter, and events that were skipped. A job that dies without an
+    /// attempt of this worker, by its expiry or a lapse, is logged and not counted.
     pub dead: u64,
     /// Jobs that were released because the worker stopped, or because the database failed before the
     /// handler ran.

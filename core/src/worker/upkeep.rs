@@ -1,7 +1,8 @@
-//! The work beside the handlers: heartbeats, progress, records of activity, trims, schedules and sweeps.
+//! The work beside the handlers: heartbeats, expiries, progress, records of activity, trims, schedules and sweeps.
 
 pub(crate) mod activity;
 pub(crate) mod claims;
+pub(crate) mod expiry;
 pub(crate) mod report;
 pub(crate) mod stalled;
 pub(crate) mod trim;

@@ -99,11 +99,11 @@ impl Pool {
         permit: Option<Permit>,
     ) {
         // Heartbeats must not wait for the reserved connection. The server notices the closed socket.
-        let (Some(_), Ok(background)) = (&self.reserve, self.background.spawner()) else {
+        let (Some(_), Ok(_)) = (&self.reserve, self.background.spawner()) else {
             return drop(connection.detach());
         };
         let pool = Arc::clone(self);
-        background.spawn(async move {
+        self.background.clean_up(async move {
             if timeout(CANCEL_AFTER, drained(connection.get()))
                 .await
                 .is_err()

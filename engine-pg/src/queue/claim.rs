@@ -11,7 +11,8 @@ use std::cmp::Reverse;
 use std::time::Instant;
 
 use alkstore::engine::{
-    ClaimRequest, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, Scope, Topic,
+    ClaimRequest, EXPIRED, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, Scope, Topic,
+    log_deaths,
 };
 use alkstore::{Job, Result};
 use sqlx::postgres::PgRow;
@@ -193,7 +194,8 @@ fn claim_top(scans: Scans<'_>) -> Statement {
 }
 
 /// Claims any jobs, with the arguments of [`claim_top`]. If fewer are found than wanted, it moves
-/// expired jobs to dead storage. A row without a job says that their end must wake the queue.
+/// expired jobs to dead storage. A row without a job has the `dead` ones, their attempts, and whether their end `wakes`
+/// the queue.
 fn claim(scans: Scans<'_>) -> Statement {
     let schema = scans.schema;
     let (is_ready, is_paused) = (candidates::is_ready(), is_paused(schema));
@@ -233,8 +235,11 @@ fn claim(scans: Scans<'_>) -> Statement {
              WHERE id = picked_id AND id = ANY (ARRAY(SELECT id FROM picked))
              RETURNING {LIVE}
          )
-         SELECT * FROM claimed
-         UNION ALL SELECT claimed.* FROM (SELECT WHERE {mark} OR {WAKES}) AS wake LEFT JOIN claimed ON false"
+         SELECT *, NULL::bigint[] AS dead, NULL::bigint[] AS dead_attempts, false AS wakes FROM claimed
+         UNION ALL SELECT claimed.*, died.* FROM (
+             SELECT ARRAY(SELECT id FROM ended ORDER BY id) AS ids, ARRAY(SELECT attempts FROM ended ORDER BY id) AS attempts,
+                 {mark} OR {WAKES} AS wakes OFFSET 0
+         ) AS died LEFT JOIN claimed ON false WHERE died.wakes OR died.ids <> '{{}}'"
     );
     Statement::new(CLAIMING, text).upkeep()
 }
@@ -254,6 +259,21 @@ fn jobs_of(rows: &[PgRow]) -> Result<Vec<Job>> {
     }
     jobs.sort_unstable_by_key(claim_order);
     Ok(jobs)
+}
+
+/// Logs the jobs that [`claim`] has found expired. Returns `true` if their end must wake the queue.
+fn log_expired(queue: &str, rows: &[PgRow]) -> Result<bool> {
+    for row in rows {
+        if let Some(ids) = get::<Option<Vec<i64>>>(row, "dead")? {
+            let died = std::iter::zip(ids, get::<Vec<i64>>(row, "dead_attempts")?);
+            log_deaths(
+                queue,
+                &Vec::from_iter(died.map(|(id, attempts)| (id, attempts, EXPIRED.to_owned()))),
+            );
+            return Ok(get::<Option<bool>>(row, "wakes")? == Some(true));
+        }
+    }
+    Ok(false)
 }
 
 impl Postgres {
@@ -381,11 +401,10 @@ impl Postgres {
             let arguments = || add_claims(workers, &totals);
             match inner.run(Scope::AutoCommit, any, arguments).await {
                 Ok(rows) => {
-                    let more = jobs_of(&rows)?;
-                    if more.len() < rows.len() {
+                    jobs.extend(jobs_of(&rows)?);
+                    if log_expired(queue, &rows)? {
                         wake_deferred(inner, Topic::queue(queue));
                     }
-                    jobs.extend(more);
                 }
                 Err(error) if jobs.is_empty() => return Err(error),
                 // An error would hide the claimed jobs until their claims lapse.

@@ -58,7 +58,7 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
     let mut text = format!(
         "ended AS (
             DELETE FROM {schema}.jobs {which}
-            RETURNING {KEPT}, last_error, {output}, {error}::text AS error, greatest(
+            RETURNING {KEPT}, last_error, progress, {output}, {error}::text AS error, greatest(
                 CASE WHEN unique_key IS NOT NULL THEN {schema}.end_key({SAME_NOW}, queue, unique_key, id) END,
                 group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = jobs.queue)
             ) AS wakes
@@ -83,8 +83,8 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
         let purge_at = saturating_add(SAME_NOW, "dead_letter_retention_s");
         text += &format!(
             ", stored_dead AS (
-                INSERT INTO {schema}.dead_jobs ({KEPT}, last_error, died_at, purge_at)
-                SELECT {KEPT}, error, {SAME_NOW}, {purge_at} FROM ended WHERE {is_stored}
+                INSERT INTO {schema}.dead_jobs ({KEPT}, last_error, progress, died_at, purge_at)
+                SELECT {KEPT}, error, progress, {SAME_NOW}, {purge_at} FROM ended WHERE {is_stored}
             )"
         );
     }

@@ -59,8 +59,8 @@ impl Lists {
         let find =
             find(["jobs", "dead_jobs", "done_jobs"].map(|table| format!("{schema}.{table}")));
         let ended = format!(
-            "SELECT job FROM unnest($2::bigint[]) AS job
-            WHERE (SELECT queue FROM {schema}.jobs WHERE id = job) IS DISTINCT FROM $1"
+            "SELECT job FROM unnest($3::bigint[]) AS job
+            WHERE (SELECT queue = $2 AND coalesce(expires_at > {NOW}, true) FROM {schema}.jobs WHERE id = job) IS NOT TRUE"
         );
         let key = format!("SELECT {schema}.find_key($1, $2) AS job");
         let live = format!("SELECT {LIVE} FROM {schema}.jobs WHERE {IN_QUEUE}");

@@ -24,6 +24,7 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct Policies {
     set: Statement,
     read: Statement,
+    pub(super) shift_rate: Statement,
 }
 
 impl Policies {
@@ -35,6 +36,12 @@ impl Policies {
         );
         Self {
             set: Statement::waiting("setting a policy", set),
+            shift_rate: Statement::new(
+                "moving a rate",
+                format!(
+                    "UPDATE {schema}.policies SET next_claim_us = next_claim_us - $2 WHERE queue = $1"
+                ),
+            ),
             read: Statement::reading(
                 "reading a policy",
                 format!("SELECT * FROM {schema}.policies WHERE queue = $1"),

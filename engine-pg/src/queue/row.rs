@@ -21,7 +21,7 @@ pub(crate) const KEPT: &str = "id, queue, payload, priority, run_at, attempts, r
 pub(crate) const LIVE: &str =
     formatcp!("{KEPT}, last_error, claim_expires_at, NULL::bigint AS died_at, progress, joined_at");
 pub(super) const DEAD: &str = formatcp!(
-    "{KEPT}, last_error, NULL::bigint AS claim_expires_at, died_at, NULL::bytea AS progress, NULL::bigint AS joined_at"
+    "{KEPT}, last_error, NULL::bigint AS claim_expires_at, died_at, progress, NULL::bigint AS joined_at"
 );
 
 /// The columns of a done job for [`any_job`].

@@ -35,6 +35,7 @@ CREATE TABLE alkstore.dead_jobs (
     headers text COLLATE "C",
     group_key text COLLATE "C",
     place bigint,
+    progress bytea,
     CONSTRAINT dead_jobs_pkey PRIMARY KEY (id)
 );
 
@@ -285,7 +286,7 @@ CREATE TRIGGER schedule_masked AFTER INSERT OR UPDATE OF masked_next_at ON alkst
 
 CREATE TABLE alkstore.schema_version (
     version bigint NOT NULL,
-    revision bigint DEFAULT 16,
+    revision bigint DEFAULT 17,
     CONSTRAINT schema_version_pkey PRIMARY KEY (version)
 );
 

@@ -27,6 +27,7 @@ pub(super) const MIGRATIONS: &[&str] = &[
     include_str!("migrations/14_consumer_order.sql"),
     include_str!("migrations/15_streams_in_transactions.sql"),
     include_str!("migrations/16_key_notes.sql"),
+    include_str!("migrations/17_dead_progress.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive.

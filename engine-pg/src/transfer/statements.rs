@@ -120,8 +120,8 @@ impl Statements {
         };
         let dead_jobs = Table {
             name: "dead_jobs",
-            columns: &format!("{kept}, died_at, purge_at"),
-            values: &format!("{values}, died_at, {purge_at}"),
+            columns: &format!("{kept}, died_at, purge_at, progress"),
+            values: &format!("{values}, died_at, {purge_at}, value"),
             ..jobs
         };
         let done_jobs = Table {

@@ -194,3 +194,18 @@ async fn a_failed_delivery_and_a_sweep_are_logged() {
     work.sweep_expired().await.unwrap();
     assert_eq!(log.count(r#"expired jobs are dead "work" 1"#), 1);
 }
+
+#[tokio::test]
+async fn a_claim_logs_the_jobs_that_have_expired() {
+    let (database, log) = (database(), Warnings::capture());
+    let work = queue(&open(&database).await, "work");
+    let expired = EnqueueOpts::default().expires(Duration::ZERO);
+    // Few and many expired jobs are ended by different statements.
+    for (jobs, lines) in [(1, 1), (18, 19)] {
+        work.enqueue_batch(&vec![1; jobs], expired.clone())
+            .await
+            .unwrap();
+        assert!(work.claim_one("w").await.unwrap().is_none());
+        assert_eq!(log.count(r#"a job is dead "work""#), lines);
+    }
+}

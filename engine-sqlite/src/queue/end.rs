@@ -1,7 +1,7 @@
 //! All that removes live jobs.
 //!
 //! 1. One statement of [`end`] or [`ack`] deletes the jobs, or copies them to the dead or the done jobs, whose trigger
-//!    deletes them.
+//!    deletes them. That of the dead jobs also copies their progress.
 //! 2. Triggers on the live jobs note the key of each, and leave a check for its group. So no end is missed, whether of
 //!    an enqueue from SQL or of an earlier release.
 //! 3. [`follow_ends`] does what needs the engine's clock or a wake: it starts the next run of each noted key, or frees
@@ -61,7 +61,11 @@ macro_rules! to_dead {
     };
 }
 pub(super) const FAIL: &str = to_dead!("?5", "?6", "{HELD} AND id = ?4");
-pub(super) const EXPIRE_ONE: &str = to_dead!("?2", "'{EXPIRED}'", "id = ?1");
+pub(super) const EXPIRE_ONE: &str = to_dead!(
+    "?2",
+    "'{EXPIRED}'",
+    "id = ?1 RETURNING id, attempts, last_error"
+);
 pub(super) const EXPIRE: Overdue = Overdue {
     sizes: "SELECT length(payload) FROM __alkstore_jobs WHERE queue = ?1 AND expires_at <= ?2 ORDER BY expires_at LIMIT ?3",
     end: to_dead!(
@@ -70,6 +74,7 @@ pub(super) const EXPIRE: Overdue = Overdue {
         "id IN (SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND expires_at <= ?2 ORDER BY expires_at LIMIT ?3)"
     ),
 };
+const EXPIRE_AND_RETURN: &str = formatcp!("{} RETURNING id, attempts, last_error", EXPIRE.end);
 pub(super) const END_LAPSED: &str = to_dead!(
     "?2",
     "CASE WHEN expires_at <= ?2 THEN '{EXPIRED}' ELSE '{MAX_ATTEMPTS_EXCEEDED}' END",
@@ -103,6 +108,8 @@ pub(super) enum Which<'w> {
     Expired(i64),
     /// The expired jobs that fit a step, most overdue first.
     Overdue(&'w mut Step),
+    /// The same for a sweep, whose caller logs their number.
+    Swept(&'w mut Step),
     /// Of the most overdue claims, the jobs that have expired or have no attempts left.
     Lapsed,
 }
@@ -122,19 +129,44 @@ pub(super) async fn end(
             let fail = values![queue, claim.claims, time.leases, claim.id, now, error];
             x.execute(FAIL, &fail).await?.changes
         }
-        Which::Expired(id) => x.execute(EXPIRE_ONE, &values![id, now]).await?.changes,
-        Which::Overdue(step) => EXPIRE.run(x, queue, now, step).await?,
+        Which::Expired(id) => logged(
+            queue,
+            &x.rows(EXPIRE_ONE, &values![id, now], tuple!(0, 1, 2))
+                .await?,
+        ),
+        Which::Overdue(step) => {
+            let mut died = Vec::new();
+            while let Some((rows, is_last)) = EXPIRE.next(x, queue, now, step).await? {
+                died.extend(
+                    x.rows(
+                        EXPIRE_AND_RETURN,
+                        &values![queue, now, rows],
+                        tuple!(0, 1, 2),
+                    )
+                    .await?,
+                );
+                if is_last {
+                    break;
+                }
+            }
+            logged(queue, &died)
+        }
+        Which::Swept(step) => EXPIRE.run(x, queue, now, step).await?,
         Which::Lapsed => {
             let lapsed = values![queue, now, time.leases];
-            let died = x.rows(END_LAPSED, &lapsed, tuple!(0, 1, 2)).await?;
-            log_deaths(queue, &died);
-            died.len() as u64
+            logged(queue, &x.rows(END_LAPSED, &lapsed, tuple!(0, 1, 2)).await?)
         }
     };
     if ended > 0 && has_effects {
         follow_ends(x, now, queue, wakes).await?;
     }
     Ok(ended)
+}
+
+/// Logs jobs that have died, and returns their number.
+fn logged(queue: &str, died: &[(i64, i64, String)]) -> u64 {
+    log_deaths(queue, died);
+    died.len() as u64
 }
 
 /// Acks claims of one queue and number, and adds to `all` whether each has landed.

@@ -24,7 +24,8 @@ pub(super) const FIND: &str = formatcp!(
     UNION ALL
     SELECT {DONE} FROM __alkstore_done_jobs WHERE id = ?1 AND queue = ?2 AND kept_until > ?3"
 );
-pub(super) const IS_LIVE: &str = "SELECT 1 FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2";
+pub(super) const IS_LIVE: &str =
+    "SELECT 1 FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2 AND coalesce(expires_at > ?3, 1)";
 pub(super) const READ: &str = formatcp!(
     "SELECT {LIVE} FROM __alkstore_jobs WHERE queue = ?1 AND id > ?2
      ORDER BY id LIMIT ?3"

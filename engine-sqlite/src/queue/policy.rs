@@ -30,6 +30,8 @@ const WRITE: &str = "INSERT OR REPLACE INTO __alkstore_policies
     VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)";
 const DELETE: &str = "DELETE FROM __alkstore_policies WHERE queue = ?1";
 const SET_NEXT_CLAIM: &str = "UPDATE __alkstore_policies SET next_claim_us = ?2 WHERE queue = ?1";
+pub(super) const SHIFT_RATE: &str =
+    "UPDATE __alkstore_policies SET next_claim_us = next_claim_us - ?2 WHERE queue = ?1";
 
 /// Counts claims, with the lapsed ones that were not ended yet.
 const CLAIMS: &str = formatcp!(

@@ -41,7 +41,7 @@ pub(super) const KEPT: &str = formatcp!(
 /// The columns of a live, a dead and a done job for [`job`].
 pub(super) const LIVE: &str =
     formatcp!("{KEPT}, last_error, claim_expires_at, NULL, progress, joined_at, NULL");
-pub(super) const DEAD: &str = formatcp!("{KEPT}, last_error, NULL, died_at, NULL, NULL, NULL");
+pub(super) const DEAD: &str = formatcp!("{KEPT}, last_error, NULL, died_at, progress, NULL, NULL");
 pub(super) const DONE: &str =
     formatcp!("{KEPT}, last_error, 'done', NULL, output, done_at, kept_until");
 

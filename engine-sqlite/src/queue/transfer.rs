@@ -22,8 +22,8 @@ const IMPORT_LIVE: &str = formatcp!(
     VALUES ({OF_KEPT}, ?, ?, ?, ?)"
 );
 const IMPORT_DEAD: &str = formatcp!(
-    "INSERT OR REPLACE INTO __alkstore_dead_jobs ({KEPT}, last_error, died_at, purge_at)
-    VALUES ({OF_KEPT}, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_dead_jobs ({KEPT}, last_error, died_at, purge_at, progress)
+    VALUES ({OF_KEPT}, ?, ?, ?, ?)"
 );
 
 const IMPORT_DONE: &str = formatcp!(
@@ -72,7 +72,7 @@ pub(crate) async fn import_job(x: &mut Executor<'_>, job: &Job) -> SqlResult<()>
         let purge_at = job
             .dead_letter_retention_s
             .map(|kept_s| died_at.saturating_add(kept_s));
-        values.extend(values![died_at, purge_at]);
+        values.extend(values![died_at, purge_at, job.progress.as_deref()]);
         x.execute(IMPORT_DEAD, &values).await?;
         // No live job has shown this id here.
         x.execute(SET_LAST_JOB, &values![job.id]).await?;

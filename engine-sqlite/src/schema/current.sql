@@ -91,7 +91,7 @@ CREATE TABLE __alkstore_dead_jobs (
     payload BLOB NOT NULL,
     died_at INTEGER NOT NULL,
     purge_at INTEGER
-, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER);
+, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, progress BLOB);
 
 CREATE INDEX __alkstore_dead_jobs_groups ON __alkstore_dead_jobs (queue, group_key) WHERE group_key IS NOT NULL;
 
@@ -109,6 +109,8 @@ BEGIN
 END;
 
 CREATE TRIGGER __alkstore_job_died AFTER INSERT ON __alkstore_dead_jobs BEGIN
+    UPDATE __alkstore_dead_jobs SET progress = (SELECT progress FROM __alkstore_jobs WHERE id = new.id)
+    WHERE id = (SELECT id FROM __alkstore_jobs WHERE id = new.id AND progress IS NOT NULL);
     DELETE FROM __alkstore_jobs WHERE id = new.id;
 END;
 

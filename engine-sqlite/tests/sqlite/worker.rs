@@ -1,5 +1,7 @@
 //! Workers whose transactions hold the only writer.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use alkstore::worker::{Attempt, Done, Failure};
@@ -8,6 +10,7 @@ use alkstore_contract_tests::healthy;
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 use rstest::rstest;
 use tokio::time::{sleep, timeout};
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
 use crate::support::{Files, PATIENCE, short_timeout};
 
@@ -116,4 +119,51 @@ async fn a_claim_outlasts_a_transaction_of_another_process() {
     assert!(taken.expect("it claims").is_none());
     stop.cancel();
     assert_eq!(run.await.expect("no panic").expect("it stops").done, 1);
+}
+
+#[tokio::test]
+async fn deaths_outside_of_workers_are_logged() {
+    let files = Files::new();
+    let errors = Arc::new(AtomicUsize::new(0));
+    // With only one dispatcher, a call site that another test reaches first stays disabled.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let log = tracing_subscriber::registry().with(Errors(Arc::clone(&errors)));
+    let _log = tracing::subscriber::set_default(log);
+    let deaths = || errors.load(Ordering::SeqCst);
+    let work = files
+        .open()
+        .await
+        .queue("work", QueueOpts::default())
+        .expect("it is valid");
+    let expired = EnqueueOpts::default().expires(Duration::ZERO);
+    work.enqueue_batch(&[1; 18], expired.clone())
+        .await
+        .expect("enqueued");
+    assert!(work.claim_one("w").await.expect("it works").is_none());
+    assert_eq!(deaths(), 18);
+    for _ in 0..2 {
+        let unique = work.enqueue_unique("key", &1, expired.clone(), alkstore::OnConflict::Keep);
+        unique.await.expect("enqueued");
+    }
+    assert_eq!(deaths(), 19);
+    work.enqueue(&1, EnqueueOpts::default())
+        .await
+        .expect("enqueued");
+    let job = work
+        .claim_one("w")
+        .await
+        .expect("it works")
+        .expect("it is ready");
+    assert!(job.fail(None).await.expect("it works"));
+    assert_eq!(deaths(), 21, "the second job of the key has expired too");
+}
+
+/// Counts the lines of the level `error`.
+struct Errors(Arc<AtomicUsize>);
+
+impl<S: tracing::Subscriber> Layer<S> for Errors {
+    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        let is_error = *event.metadata().level() == tracing::Level::ERROR;
+        self.0.fetch_add(is_error.into(), Ordering::SeqCst);
+    }
 }

@@ -13,12 +13,14 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::Instrument as _;
 
+use super::Attempts;
 use super::done::DoneJobs;
 use super::lapsed::Turn;
+use super::recheck::Recheck;
 use super::slots::Completing;
 use crate::backoff::Backoff;
 use crate::engine::log::Report;
-use crate::engine::{Engine, Job, Outcome as Ending, Settlement, locked, only};
+use crate::engine::{EXPIRED, Engine, Job, Outcome as Ending, Settlement, locked, only};
 use crate::error::Result;
 use crate::options::whole_seconds;
 use crate::queue::handle::{after_failure, storable};
@@ -26,6 +28,7 @@ use crate::stop::StopToken;
 use crate::worker::handler::{Attempt, AttemptResult, Failure, Outcome, TxHandler};
 use crate::worker::summary::End;
 use crate::worker::upkeep::claims::HeldClaim;
+use crate::worker::upkeep::expiry::Expiry;
 use crate::worker::upkeep::report::Reports;
 use crate::worker::{Shared, caught};
 use crate::{payload, telemetry, user_code};
@@ -44,6 +47,10 @@ pub(crate) struct Claimed<E: Engine> {
     reports: Arc<Reports>,
     cancel: StopToken,
     held: HeldClaim<E>,
+    expiry: Option<Expiry>,
+    rules: Arc<Recheck<E>>,
+    /// The turn of its transaction, if it was taken before the claim.
+    transaction: Mutex<Option<OwnedSemaphorePermit>>,
     shared: Arc<Shared<E>>,
     claimed: Instant,
     /// The transaction of the attempt has acked the job.
@@ -62,24 +69,31 @@ impl<E: Engine> Claimed<E> {
         queue: &Arc<str>,
         job: Job,
         claimed: Instant,
-        done: &Arc<DoneJobs<E>>,
+        transaction: Option<OwnedSemaphorePermit>,
+        attempts: &Attempts<E>,
     ) -> Arc<Self> {
         let cancel = shared.cancel.child();
         let held = shared.claims.hold(queue, &job, claimed, cancel.clone());
         telemetry::started(&job.queue, job.run_time());
         Arc::new(Self {
+            expiry: shared
+                .expiries
+                .watch(&job, (claimed, || shared.claims.now()), &cancel),
+            rules: Arc::clone(&attempts.rules),
+            transaction: Mutex::new(transaction),
             job: Arc::new(job),
             reports: Arc::new(Reports {
                 reporter: Arc::clone(&shared.reporter),
                 queue: Arc::clone(queue),
                 output: Mutex::default(),
+                has_progress: AtomicBool::new(false),
             }),
             cancel,
             held,
             shared: Arc::clone(shared),
             claimed,
             committed: AtomicBool::new(false),
-            done: Arc::clone(done),
+            done: Arc::clone(&attempts.done),
             turn: OnceLock::new(),
             output: OnceLock::new(),
             slot: Mutex::default(),
@@ -130,13 +144,16 @@ impl<E: Engine> Claimed<E> {
         T: DeserializeOwned + Send + 'static,
         H: for<'t> TxHandler<'t, E, Attempt<S>, T> + 'static,
     {
+        let taken = locked(&self.transaction).take();
         let turn = tokio::select! {
             biased;
+            Some(turn) = async { taken } => Some(turn),
             turn = self.shared.store.turns().transaction() => turn,
             () = self.shared.stop.cancelled() => None,
             () = self.cancel.cancelled() => None,
         };
-        if turn.is_none() {
+        if turn.is_none() || !self.is_still_allowed().await {
+            drop(turn);
             self.release(0).await;
             return None;
         }
@@ -246,12 +263,15 @@ impl<E: Engine> Claimed<E> {
     /// Completes the job by the result of its attempt.
     pub(crate) async fn complete(&self, result: AttemptResult) {
         let job = &*self.job;
+        let has_expired = self.has_expired();
         let text = storable(match &result {
+            Ok(Outcome::Retry { .. }) | Err(_) if has_expired => EXPIRED,
             Ok(Outcome::Retry { error, .. } | Outcome::Fail { error }) => error,
             Ok(_) => "",
             Err(failure) => failure.message(),
         });
         let failed = |delay| match after_failure(job, &text, delay) {
+            _ if has_expired => (Ending::Dead { error: &text }, End::Dead),
             dead @ Ending::Dead { .. } => (dead, End::Dead),
             retry => (retry, End::Retried),
         };
@@ -273,6 +293,9 @@ impl<E: Engine> Claimed<E> {
                 .is_err_and(|failure| failure.is_interrupted())
                 .then_some(Report::Interrupted),
         };
+        if end != End::Done {
+            self.reports.save_last(job, &self.shared.store).await;
+        }
         if self.land(outcome, end).await
             && let Some(report) = report
         {
@@ -308,6 +331,17 @@ impl<E: Engine> Claimed<E> {
 
     pub(crate) fn is_lost(&self) -> bool {
         !self.held.is_held()
+    }
+
+    pub(crate) fn has_expired(&self) -> bool {
+        self.expiry.as_ref().is_some_and(Expiry::has_passed)
+    }
+
+    /// Returns `false` if the rules of the queue have changed since the claim, so that the job must not start.
+    pub(crate) async fn is_still_allowed(&self) -> bool {
+        self.rules
+            .allows(&self.job, self.claimed, &self.shared)
+            .await
     }
 
     pub(crate) fn job(&self) -> &Job {

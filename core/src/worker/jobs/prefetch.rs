@@ -83,10 +83,14 @@ impl Ahead {
         self.is_limited.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn set_limited(&self, is_limited: bool) {
+        self.is_limited.store(is_limited, Ordering::Relaxed);
+    }
+
     /// Learns from claimed jobs whether the queue is limited, and returns that.
     pub(crate) fn follow_policy(&self, jobs: &[Job]) -> bool {
         if let Some(job) = jobs.first() {
-            self.is_limited.store(job.is_limited, Ordering::Relaxed);
+            self.set_limited(job.is_limited);
         }
         self.is_limited()
     }
@@ -130,7 +134,8 @@ impl Ahead {
     pub(crate) async fn release_overdue<E: Engine>(&self, slots: &Slots<E>) {
         loop {
             self.claimed.notified().await;
-            while let Some(since) = slots.waiting_since() {
+            // The release of a job would waste its share of a rate.
+            while let Some(since) = slots.waiting_since().filter(|_| !self.is_limited()) {
                 let until = since + MIN_PATIENCE.max((CLAIMS_AHEAD + 2) * locked(&self.state).1);
                 if Instant::now() < until {
                     sleep_until(until).await;

@@ -152,12 +152,10 @@ impl<E: Engine> Inner<E> {
     /// Runs jobs until none waits.
     async fn run(self: Arc<Self>) {
         let (mut begun, mut ran) = (Instant::now(), None);
-        while let Some(Group { jobs, permit, .. }) = self.next(ran.take()) {
-            if jobs.iter().all(|job| job.is_lost()) {
-                // They run elsewhere.
-                jobs.iter().for_each(|job| job.end(End::Lost));
+        while let Some(group) = self.next(ran.take()) {
+            let Some(Group { jobs, permit, .. }) = self.admit(group).await else {
                 continue;
-            }
+            };
             // A handler in a transaction frees its slot before the commit.
             jobs[0].take_slot(permit);
             let started = Instant::now();
@@ -188,6 +186,29 @@ impl<E: Engine> Inner<E> {
                 begun = Instant::now();
             }
         }
+    }
+
+    /// Returns the jobs that may still start, and ends the claims of the others.
+    async fn admit(&self, mut group: Group<E>) -> Option<Group<E>> {
+        let is_allowed = group.jobs.first()?.is_still_allowed().await;
+        // They run elsewhere.
+        let lost = group.jobs.extract_if(.., |job| job.is_lost());
+        lost.for_each(|job| job.end(End::Lost));
+        let refused = group
+            .jobs
+            .extract_if(.., |job| !is_allowed || job.has_expired());
+        let refused: Vec<_> = refused.collect();
+        let (admitted, permit) = match group.jobs.is_empty() {
+            true => (None, Some(group.permit)),
+            false => (Some(group), None),
+        };
+        if !refused.is_empty() {
+            locked(&self.tasks).spawn(async move {
+                join_all(refused.iter().map(|job| job.release(0))).await;
+                drop(permit);
+            });
+        }
+        admitted
     }
 
     /// Returns the next jobs, or frees the slot of the calling task.

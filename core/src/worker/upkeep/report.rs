@@ -1,21 +1,27 @@
 //! The output and the progress that a handler reports.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock};
+use tokio::time::{sleep, timeout};
 
 use crate::engine::policy::lacks_policies;
-use crate::engine::{Backoff, ClaimId, Engine, Progress, locked};
-use crate::error::Result;
+use crate::engine::{Backoff, ClaimId, Engine, Job, Progress, locked};
+use crate::error::{Error, Result};
 use crate::payload;
 use crate::store::Store;
 use crate::worker::{Attempt, caught};
 
 /// Time in which the progress of a worker's attempts gathers for one commit.
 const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Time limits for saving the last progress before the end of a claim, and before the release of all.
+const LAST_TIMEOUT: Duration = Duration::from_secs(10);
+const REST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Size from which an encoded progress is refused.
 const PROGRESS_LIMIT: usize = 16 << 10;
@@ -27,6 +33,7 @@ pub(crate) struct Reports {
     /// Queue in the database.
     pub(crate) queue: Arc<str>,
     pub(crate) output: Mutex<Option<Vec<u8>>>,
+    pub(crate) has_progress: AtomicBool,
 }
 
 /// The part that the attempts of a worker share.
@@ -36,6 +43,8 @@ pub(crate) struct Reporter {
     output_limit: usize,
     unsaved: Mutex<HashMap<Claim, Vec<u8>>>,
     changed: Notify,
+    /// Locked for writing while the values of all attempts are on their way.
+    saving: RwLock<()>,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -69,7 +78,8 @@ impl<S> Attempt<S> {
     }
 
     /// Reports progress, without waiting. Others see the latest value in [`Job::progress`](crate::Job::progress)
-    /// within a second, while the claim holds. On SQLite they do not while a transaction is open.
+    /// within a second, while the claim holds. On SQLite they do not while a transaction is open. The last value
+    /// stays with a job that runs again or is dead.
     ///
     /// # Errors
     ///
@@ -95,8 +105,40 @@ impl<S> Attempt<S> {
             claims: self.claims,
         };
         locked(&reporter.unsaved).insert(claim, value);
+        self.reports.has_progress.store(true, Ordering::Release);
         reporter.changed.notify_one();
         Ok(())
+    }
+}
+
+impl Reports {
+    /// Saves the last progress of an attempt that has ended. After the end of its claim it would be refused.
+    pub(crate) async fn save_last<E: Engine>(&self, job: &Job, store: &Store<E>) {
+        if !self.has_progress.load(Ordering::Acquire) {
+            return;
+        }
+        let (reporter, queue) = (&self.reporter, Arc::clone(&self.queue));
+        let claim = Claim {
+            queue,
+            id: job.id,
+            claims: job.claims,
+        };
+        let save = async {
+            loop {
+                let saving = reporter.saving.read().await;
+                let last = locked(&reporter.unsaved).remove_entry(&claim);
+                if reporter
+                    .save(Vec::from_iter(last), store)
+                    .await
+                    .unwrap_or_else(|error| !error.is_transient())
+                {
+                    return;
+                }
+                drop(saving);
+                sleep(INTERVAL).await;
+            }
+        };
+        timeout(LAST_TIMEOUT, Box::pin(save)).await.ok();
     }
 }
 
@@ -107,6 +149,7 @@ impl Reporter {
             output_limit: store.payload_limit(),
             unsaved: Mutex::default(),
             changed: Notify::new(),
+            saving: RwLock::default(),
         })
     }
 
@@ -132,36 +175,55 @@ impl Reporter {
         let mut failures = Backoff::new(INTERVAL, INTERVAL);
         loop {
             self.changed.notified().await;
-            tokio::time::sleep(INTERVAL).await;
-            let unsaved = Vec::from_iter(std::mem::take(&mut *locked(&self.unsaved)));
-            if unsaved.is_empty() {
-                continue;
-            }
-            let reports = Vec::from_iter(unsaved.iter().map(|(claim, value)| Progress {
-                claim: ClaimId {
-                    queue: &claim.queue,
-                    id: claim.id,
-                    claims: claim.claims,
-                },
-                value,
-            }));
-            let put_off = caught(async { store.live()?.save_progress(&reports).await }).await;
-            if put_off.is_ok() || !store.engine().leases_are_paused() {
+            sleep(INTERVAL).await;
+            let saved = self.save_unsaved(&store).await;
+            if saved.is_ok() || !store.engine().leases_are_paused() {
                 failures.note(
-                    &put_off,
+                    &saved,
                     |error| tracing::warn!(%error, "saving progress failed"),
                 );
             }
-            let put_off = put_off
-                .unwrap_or_else(|error| smallvec::smallvec![error.is_transient(); unsaved.len()]);
-            for ((claim, value), _) in unsaved
-                .into_iter()
-                .zip(put_off)
-                .filter(|(_, put_off)| *put_off)
+        }
+    }
+
+    /// Saves the progress of the attempts that a stop has dropped.
+    pub(crate) async fn save_rest<E: Engine>(&self, store: &Store<E>) {
+        timeout(REST_TIMEOUT, self.save_unsaved(store)).await.ok();
+    }
+
+    async fn save_unsaved<E: Engine>(&self, store: &Store<E>) -> Result<bool> {
+        let _saving = self.saving.write().await;
+        let unsaved = Vec::from_iter(std::mem::take(&mut *locked(&self.unsaved)));
+        self.save(unsaved, store).await
+    }
+
+    /// Saves values, and returns `false` if one was put off. Those that can be saved later are unsaved again.
+    async fn save<E: Engine>(
+        &self,
+        values: Vec<(Claim, Vec<u8>)>,
+        store: &Store<E>,
+    ) -> Result<bool> {
+        if values.is_empty() {
+            return Ok(true);
+        }
+        let reports = Vec::from_iter(values.iter().map(|(claim, value)| Progress {
+            claim: ClaimId {
+                queue: &claim.queue,
+                id: claim.id,
+                claims: claim.claims,
+            },
+            value,
+        }));
+        let put_off = caught(async { store.live()?.save_progress(&reports).await }).await;
+        for (n, (claim, value)) in values.into_iter().enumerate() {
+            if put_off
+                .as_ref()
+                .map_or_else(Error::is_transient, |put_off| put_off.get(n) == Some(&true))
             {
                 locked(&self.unsaved).entry(claim).or_insert(value);
                 self.changed.notify_one();
             }
         }
+        put_off.map(|put_off| !put_off.contains(&true))
     }
 }

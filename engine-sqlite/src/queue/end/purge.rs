@@ -62,19 +62,32 @@ impl Overdue {
         step: &mut Step,
     ) -> SqlResult<u64> {
         let mut ended = 0;
-        while let Some(limit) = step.next() {
-            let sizes = values![queue, now, limit];
-            let sizes = x.rows(self.sizes, &sizes, |row| row.get(0)).await?;
-            let rows = step.take(&sizes);
-            if rows > 0 {
-                let end = values![queue, now, rows];
-                ended += x.execute(self.end, &end).await?.changes;
-            }
-            if rows < limit {
+        while let Some((rows, is_last)) = self.next(x, queue, now, step).await? {
+            ended += x
+                .execute(self.end, &values![queue, now, rows])
+                .await?
+                .changes;
+            if is_last {
                 break;
             }
         }
         Ok(ended)
+    }
+
+    /// Returns the number of rows for the next statement that ends any, and whether it is the last of the step.
+    pub(super) async fn next(
+        &self,
+        x: &mut Executor<'_>,
+        queue: &str,
+        now: i64,
+        step: &mut Step,
+    ) -> SqlResult<Option<(i64, bool)>> {
+        let Some(limit) = step.next() else {
+            return Ok(None);
+        };
+        let sizes = values![queue, now, limit];
+        let rows = step.take(&x.rows(self.sizes, &sizes, |row| row.get(0)).await?);
+        Ok((rows > 0).then_some((rows, rows < limit)))
     }
 }
 
@@ -86,7 +99,7 @@ pub(crate) async fn sweep(
     wakes: &mut TopicSet,
 ) -> SqlResult<SweepStep> {
     let step = &mut Step::new(MAX_JOBS);
-    let expired = end(x, time, queue, Which::Overdue(step), wakes).await?;
+    let expired = end(x, time, queue, Which::Swept(step), wakes).await?;
     // For the ends by an earlier release, and for the wake of a group that the purge frees.
     follow_ends(x, now, queue, wakes).await?;
     let dead = PURGE.run(x, queue, now, step).await?;

@@ -1,0 +1,78 @@
+//! The close of a store right after a call was dropped.
+
+use super::*;
+use crate::support::DropPoint;
+
+/// The lock of a dropped `with_lock` is free after the close, wherever the call was.
+pub(super) async fn close_waits_for_a_dropped_lock<H: Harness>(h: &H) {
+    let other = h.open().await;
+    for point in [
+        None,
+        Some(DropPoint::AfterPolls(1)),
+        Some(DropPoint::AfterWake(1)),
+    ] {
+        let (store, started) = (h.open().await, StopToken::new());
+        store.ping().await.unwrap();
+        let endless = store.with_lock("door", 600, async |_| {
+            started.cancel();
+            std::future::pending::<Result<()>>().await
+        });
+        tokio::select! {
+            _ = point.unwrap_or(DropPoint::AfterPolls(usize::MAX)).run(endless) => {}
+            () = started.cancelled() => {}
+        }
+        store.close().await;
+        let lock = other.try_lock("door", "other", 600).await.unwrap();
+        lock.expect("it is free").release().await.unwrap();
+    }
+}
+
+/// The job of a dropped claim is pending after the close.
+pub(super) async fn close_waits_for_a_dropped_claim<H: Harness>(h: &H) {
+    let other = jobs(&h.open().await);
+    for polls in 1..=3 {
+        for point in [DropPoint::AfterPolls(polls), DropPoint::AfterWake(polls)] {
+            let (store, id) = (h.open().await, put(&other, [1]).await[0]);
+            assert!(
+                store
+                    .queue("empty", QueueOpts::default())
+                    .unwrap()
+                    .claim_one("w")
+                    .await
+                    .unwrap()
+                    .is_none()
+            );
+            let is_dropped = point.run(jobs(&store).claim_one("w")).await.is_none();
+            store.close().await;
+            assert!(
+                !is_dropped || job(&other, id).await.state == JobState::Pending,
+                "{point:?}"
+            );
+            other.cancel(id).await.unwrap();
+        }
+    }
+}
+
+/// The jobs of a dropped worker are pending after the close, whether their handlers watch the token or not.
+pub(super) async fn close_waits_for_a_dropped_worker<H: Harness>(h: &H) {
+    let (store, other) = (h.open().await, jobs(&h.open().await));
+    let (ids, started) = (put(&other, 0..3).await, StopToken::new());
+    let worker = store.worker("w", started.clone()).prefetch(1);
+    let worker = worker.queue(&jobs(&store), 2, async |attempt, n| {
+        attempt.state.cancel();
+        attempt.cancel.cancelled().await;
+        if n == 1 {
+            std::future::pending::<()>().await;
+        }
+        Err::<Done, _>("interrupted".into())
+    });
+    tokio::select! {
+        ended = worker.abort_after(Duration::from_millis(50)).run(StopToken::new()) => panic!("{ended:?}"),
+        () = started.cancelled() => {}
+    }
+    within(h, store.close()).await;
+    for id in ids {
+        let job = job(&other, id).await;
+        assert_eq!((job.state, job.attempts), (JobState::Pending, 0));
+    }
+}

@@ -1,0 +1,272 @@
+//! Workers with expiries, pauses, rates and progress.
+
+use alkstore::engine::{Backend as _, EXPIRED};
+use alkstore::{Policy, Waited};
+use tokio::time::sleep;
+
+use super::*;
+use crate::Extension;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// The token is cancelled at the expiry, and the failure that follows is the job's death. A job that expires while it
+/// waits for a slot does not start.
+pub(super) async fn an_expiry_cancels_its_attempt<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = jobs(&store);
+    let opts = EnqueueOpts::default().expires(Duration::from_secs(3));
+    let ids = queue.enqueue_batch(&[0, 1], opts).await.unwrap();
+    let started = Arc::new(AtomicUsize::new(0));
+    let worker = store.worker("w", Arc::clone(&started)).prefetch(1);
+    let running = Running::start(worker.queue(&queue, 1, async |attempt, _| {
+        attempt.state.fetch_add(1, Ordering::SeqCst);
+        attempt.cancel.cancelled().await;
+        Err::<Done, _>("interrupted".into())
+    }));
+    all_ended(h, &queue, &ids).await;
+    assert_eq!(running.stop(h).await.retried, 0);
+    assert_eq!(started.load(Ordering::SeqCst), 1);
+    for id in ids {
+        let dead = job(&queue, id).await;
+        assert_eq!(dead.last_error.as_deref(), Some(EXPIRED));
+        assert!(dead.died_at >= dead.expires_at, "{dead:?}");
+    }
+}
+
+/// No job of a rate is claimed while other handlers have all turns, or requests all connections.
+pub(super) async fn a_rated_job_is_claimed_when_it_can_start<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) {
+        return;
+    }
+    let (store, queue) = (h.open().await, jobs(&h.open().await));
+    let connections = store.engine().max_transactions().unwrap_or(0);
+    let rate = Policy::default().rate(100, Duration::from_secs(1));
+    queue.set_policy(rate).await.unwrap();
+    for by_handlers in [true, false].into_iter().filter(|_| connections > 0) {
+        let ids = put(&queue, 0..3).await;
+        let (release, busy) = (StopToken::new(), Arc::new(AtomicUsize::new(0)));
+        let others = store.queue("other", QueueOpts::default()).unwrap().typed();
+        let turns = (connections - connections.div_ceil(5)).max(1);
+        let (turns, requests) = if by_handlers {
+            (turns, 0)
+        } else {
+            (0, connections)
+        };
+        put(&others, vec![0; turns]).await;
+        let other = store.worker("other", (release.clone(), Arc::clone(&busy)));
+        let other =
+            Running::start(
+                other.queue_tx_fn(&others, connections, async |_, attempt, _| {
+                    attempt.state.1.fetch_add(1, Ordering::SeqCst);
+                    attempt.state.0.cancelled().await;
+                    Ok(Done)
+                }),
+            );
+        eventually(h, async || {
+            (busy.load(Ordering::SeqCst) == turns).then_some(())
+        })
+        .await;
+        let mut held = Vec::new();
+        for _ in 0..requests {
+            held.push(store.begin_tx().await.unwrap());
+        }
+        let worker = store.worker("w", ());
+        let running =
+            Running::start(worker.queue_tx_fn(&jobs(&store), 8, async |_, _, _| Ok(Done)));
+        sleep(Duration::from_millis(500)).await;
+        assert_eq!(job(&queue, ids[0]).await.claims, 0, "{by_handlers}");
+        release.cancel();
+        drop(held);
+        all_ended(h, &queue, &ids).await;
+        assert_eq!(running.stop(h).await.done, 3);
+        other.stop(h).await;
+    }
+}
+
+/// A worker that claims ahead runs a whole burst, whether the rate is set before its start or after it.
+pub(super) async fn a_prefetch_wastes_no_burst<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    for name in ["before", "after"] {
+        let queue = store.queue(name, QueueOpts::default()).unwrap().typed();
+        let worker = store.worker("w", ()).prefetch(50);
+        let mut worker = Some(worker.queue(&queue, 2, async |_, _| Ok(Done)));
+        let early = worker.take_if(|_| name == "after").map(Running::start);
+        if early.is_some() {
+            all_ended(h, &queue, &put(&queue, [0]).await).await;
+        }
+        let rate = Policy::default().rate(20, HOUR).burst(20);
+        queue.set_policy(rate).await.unwrap();
+        let ids = put(&queue, 0..21).await;
+        let running = early.or(worker.map(Running::start)).unwrap();
+        all_ended(h, &queue, &ids[..20]).await;
+        assert_eq!(running.stop(h).await.released, 0);
+        assert_eq!(job(&queue, ids[20]).await.claims, 0);
+    }
+}
+
+/// Jobs that were claimed ahead go back without an attempt after a pause, and after a new rate.
+pub(super) async fn prefetched_jobs_follow_a_pause_and_a_new_rate<H: Harness>(h: &H) {
+    let store = h.open().await;
+    for name in ["pause", "rate"] {
+        if name == "rate" && Extension::Policies.skips(h) {
+            return;
+        }
+        let queue = store.queue(name, QueueOpts::default()).unwrap().typed();
+        let ids = put(&queue, 0..5).await;
+        let (started, release) = (StopToken::new(), StopToken::new());
+        let worker = store.worker("w", (started.clone(), release.clone()));
+        let running = Running::start(worker.prefetch(100).queue(&queue, 1, async |attempt, _| {
+            attempt.state.0.cancel();
+            attempt.state.1.cancelled().await;
+            Ok(Done)
+        }));
+        within(h, started.cancelled()).await;
+        match name {
+            "pause" => assert!(queue.pause().await.unwrap()),
+            _ => queue
+                .set_policy(Policy::default().rate(1, HOUR))
+                .await
+                .unwrap(),
+        }
+        sleep(Duration::from_secs(1)).await;
+        release.cancel();
+        let back = async || {
+            let last = queue
+                .get_job(ids[4])
+                .await
+                .unwrap()
+                .expect("it has not run");
+            (last.state == JobState::Pending).then_some(last.attempts)
+        };
+        let attempts = eventually(h, back).await;
+        let done = running.stop(h).await.done;
+        assert!(
+            done <= 1 + u64::from(name == "rate") && attempts == 0,
+            "{name}: {done}"
+        );
+    }
+}
+
+/// The last progress stays with a job that is retried, snoozed, dead, or released by a stop.
+pub(super) async fn the_last_progress_outlasts_its_attempt<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let queue = jobs(&store);
+    let ids = put(&queue, 0..4).await;
+    let stop = StopToken::new();
+    let worker = store.worker("w", stop.clone()).grace(Duration::ZERO);
+    let worker = worker
+        .abort_after(Duration::ZERO)
+        .queue(&queue, 1, async |attempt, n| {
+            attempt.progress(&10)?;
+            attempt.progress(&70)?;
+            match n {
+                0 => Err("failed".into()),
+                1 => Ok(Outcome::Snooze(HOUR)),
+                2 => Ok(Outcome::Fail {
+                    error: "wrong".to_owned(),
+                }),
+                _ => {
+                    sleep(Duration::from_millis(100)).await;
+                    attempt.state.cancel();
+                    std::future::pending().await
+                }
+            }
+        });
+    within(h, worker.run(stop)).await.unwrap();
+    for id in ids {
+        let job = job(&queue, id).await;
+        if job.state != JobState::Dead || !Extension::DeadProgress.skips(h) {
+            assert_eq!(job.progress_as().unwrap(), Some(70), "{job:?}");
+        }
+    }
+}
+
+/// Without any worker, `wait` answers with the death of a job that expires before the call or during it.
+pub(super) async fn wait_answers_with_an_expiry<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) || Extension::ExpiryEndsWaits.skips(h) {
+        return;
+    }
+    let queue = jobs(&h.open().await);
+    queue
+        .set_policy(Policy::default().keep_done(HOUR))
+        .await
+        .unwrap();
+    for timeout in [Duration::ZERO, Duration::MAX] {
+        let id = queue
+            .enqueue(&1, EnqueueOpts::default().expires(HOUR))
+            .await
+            .unwrap();
+        let mut waiting = Box::pin(queue.wait(id, timeout));
+        if !timeout.is_zero() {
+            never(h, &mut waiting).await;
+        }
+        h.advance(3600);
+        let answer = within(h, waiting).await.unwrap();
+        assert!(
+            matches!(&answer, Waited::Dead(job) if job.last_error.as_deref() == Some(EXPIRED)),
+            "{answer:?}"
+        );
+    }
+}
+
+/// A drain through time uses all claims of a rate, although its clock moves by whole seconds.
+pub(super) async fn a_drain_follows_a_rate<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) || Extension::RateShift.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let mut total = 0;
+    for (claims, period, seconds) in [(5, 1, 10), (40, 60, 75)] {
+        let queue = store
+            .queue(&format!("{claims}"), QueueOpts::default())
+            .unwrap()
+            .typed();
+        let rate = Policy::default().rate(claims, Duration::from_secs(period));
+        queue.set_policy(rate).await.unwrap();
+        put(&queue, 0..200).await;
+        let worker = store
+            .worker("w", ())
+            .queue(&queue, 4, async |_, _| Ok(Done));
+        let (clock, begun) = (h.clock(), std::time::Instant::now());
+        let drained = worker.drain_through(&clock, Duration::from_secs(seconds));
+        let done = drained.await.unwrap().done;
+        // The clock also runs.
+        let most = 51 + 5 * (begun.elapsed().as_secs() + 1);
+        assert!(
+            (48..=most).contains(&done),
+            "{claims} in {period} s: {done}"
+        );
+        total += seconds;
+        assert_eq!(clock.offset().load(Ordering::SeqCst).unsigned_abs(), total);
+    }
+}
+
+/// A drain goes on while its claims do nothing but end the expired jobs before one that can run.
+pub(super) async fn a_drain_passes_expired_jobs<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let queue = jobs(&store);
+    queue
+        .set_policy(Policy::default().group_limit(1))
+        .await
+        .unwrap();
+    let opts = EnqueueOpts::default().group("a");
+    queue
+        .enqueue_batch(&[0; 700], opts.clone().expires(HOUR))
+        .await
+        .unwrap();
+    queue.enqueue(&1, opts).await.unwrap();
+    h.advance(3600);
+    let worker = store
+        .worker("w", ())
+        .queue(&queue, 1, async |_, _| Ok(Done));
+    assert_eq!(within(h, worker.drain()).await.unwrap().done, 1);
+}

@@ -1,0 +1,38 @@
+//! The steps of a sweep, and their line in the log.
+
+use crate::engine::{Engine, Swept};
+use crate::error::Result;
+use crate::queue::Queue;
+
+/// A sweep of a queue. It logs the jobs that have died when it is dropped, so also after a failed step.
+pub(crate) struct Sweep<'q, E: Engine> {
+    queue: &'q Queue<E>,
+    pub(crate) swept: Swept,
+}
+
+impl<'q, E: Engine> Sweep<'q, E> {
+    pub(crate) fn new(queue: &'q Queue<E>) -> Self {
+        let swept = Swept::default();
+        Self { queue, swept }
+    }
+
+    /// Commits one step, and returns `true` if there may be more to sweep.
+    pub(crate) async fn step(&mut self) -> Result<bool> {
+        let step = self
+            .queue
+            .live()?
+            .sweep_jobs(self.queue.shared_name())
+            .await?;
+        self.swept.expired += step.swept.expired;
+        self.swept.purged += step.swept.purged;
+        Ok(step.more)
+    }
+}
+
+impl<E: Engine> Drop for Sweep<'_, E> {
+    fn drop(&mut self) {
+        if let jobs @ 1.. = self.swept.expired {
+            tracing::error!(queue = self.queue.name(), jobs, "expired jobs are dead");
+        }
+    }
+}
