@@ -115,10 +115,19 @@ pub struct Tx<E: Engine, T = <E as Backend>::Tx> {
     inner: T,
     /// The topics to wake after the commit.
     pub(crate) wakes: TopicSet,
-    /// The jobs that it has cancelled.
-    pub(crate) cancelled: Vec<i64>,
+    /// The claim of the handler that runs in it.
+    pub(crate) own: Option<OwnClaim>,
     /// An operation has begun and its future has not finished.
     in_doubt: bool,
+}
+
+/// The claim of a handler, for a cancel of its own job.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OwnClaim {
+    pub(crate) id: i64,
+    pub(crate) claims: i64,
+    /// The transaction has cancelled the job while this claim had it.
+    pub(crate) is_cancelled: bool,
 }
 
 /// A transaction that the application began, see [`Store::join_tx`].
@@ -161,7 +170,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             store,
             inner,
             wakes: TopicSet::default(),
-            cancelled: Vec::new(),
+            own: None,
             in_doubt: false,
         }
     }
@@ -242,13 +251,19 @@ impl<E: Engine> Tx<E> {
 
     /// Acks a claim and commits. If the claim does not hold, it rolls back, and returns `false` or an error.
     pub(crate) async fn ack_and_commit(mut self, ack: Settlement<'_>) -> Result<bool> {
-        let is_plain =
-            !ack.has_effects && ack.output.is_none() && !self.cancelled.contains(&ack.claim.id);
+        let is_cancelled = self.own.is_some_and(|own| own.is_cancelled);
+        let is_plain = !ack.has_effects && ack.output.is_none() && !is_cancelled;
         if is_plain && self.inner.ack_with_commit(&ack.claim) {
             let span = telemetry::settle(ack.claim.queue, 1);
             return self.commit().instrument(span).await.map(|()| true);
         }
-        if !self.settle(ack).await? {
+        let mut has_ended = self.settle(ack).await?;
+        if is_cancelled && !has_ended {
+            // The cancel takes the place of the ack, unless a rollback to a savepoint has undone it.
+            let job = self.get_job_tx(ack.claim.queue, ack.claim.id);
+            has_ended = Box::pin(job).await?.is_none();
+        }
+        if !has_ended {
             self.rollback().await.ok();
             return Ok(false);
         }

@@ -4,7 +4,7 @@ use serde::Serialize;
 use tracing::Instrument as _;
 
 use super::new_job;
-use crate::engine::{ClaimId, Engine, Job, JobSettings, Outcome, Settlement, Topic, only};
+use crate::engine::{Engine, Job, JobSettings, JobState, Outcome, Settlement, Topic, only};
 use crate::error::Result;
 use crate::options::{EnqueueOpts, QueueOpts};
 use crate::queue::handle::JobHandle;
@@ -64,8 +64,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     }
 
     /// Acks a claim in this transaction, so that the job's effects and its ack commit together.
-    /// Returns `false` if the claim has lapsed; another worker may run the job, so roll back. A job that this
-    /// transaction has cancelled counts as acked.
+    /// Returns `false` if the claim has lapsed; another worker may run the job, so roll back.
     ///
     /// # Errors
     ///
@@ -94,22 +93,12 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         }
         let landed = self.run(async |engine, scope| engine.settle_claims(scope, &[end]).await);
         let span = telemetry::settle(end.claim.queue, 1);
-        if only(landed.instrument(span).await?)? {
-            return Ok(true);
-        }
-        // A cancel takes the place of the ack, unless a rollback to a savepoint has undone it.
-        let ClaimId { queue, id, .. } = end.claim;
-        let Some(own) = self.cancelled.iter().position(|job| *job == id) else {
-            return Ok(false);
-        };
-        self.cancelled.swap_remove(own);
-        let job = self.run(async |engine, scope| engine.find_job(scope, queue, id).await);
-        Ok(job.await?.is_none())
+        only(landed.instrument(span).await?)
     }
 
     /// Deletes a live job with the commit, as [`Queue::cancel`](crate::Queue::cancel) does. Returns
     /// `false` if the queue has none with this id. A handler that is running is not interrupted at
-    /// once, but its ack fails.
+    /// once, but its ack fails. The handler of a worker may cancel its own job, and then commits.
     ///
     /// # Errors
     ///
@@ -128,11 +117,20 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// ```
     pub async fn cancel_tx(&mut self, queue: &str, id: i64) -> Result<bool> {
         name::check_shared(queue)?;
+        let mut holds = false;
+        if let Some(own) = self.own.filter(|own| own.id == id) {
+            let job = self.run(async |engine, scope| engine.find_job(scope, queue, id).await);
+            holds = job
+                .await?
+                .is_some_and(|job| (job.state, job.claims) == (JobState::Processing, own.claims));
+        }
         let cancelled =
             self.run(async |engine, scope| engine.cancel_job_in(scope, queue, id).await);
         let cancelled = cancelled.await?;
         if cancelled {
-            self.cancelled.push(id);
+            self.own
+                .iter_mut()
+                .for_each(|own| own.is_cancelled |= holds);
             // A next run of its key, or a job that has waited for its end, may follow.
             self.wakes.add(Topic::queue(queue));
         }

@@ -131,8 +131,20 @@ impl Ends {
             short_acks: short_ack(schema, "id = ANY ($2::bigint[])"),
             ack: ack(schema, channel, ""),
             ack_and_purge: ack(schema, channel, &format!(", purged AS ({purge})")),
-            ack_in_tx: end_one(SETTLING, schema, channel, "'done', $4, $5, $6, $7", 8),
-            cancel: end_one("cancelling a job", schema, channel, "'cancelled'", 4),
+            ack_in_tx: end_one(
+                SETTLING,
+                schema,
+                channel,
+                "'done', $4, $5, $6, $7, NOT $7",
+                8,
+            ),
+            cancel: end_one(
+                "cancelling a job",
+                schema,
+                channel,
+                "'cancelled', takes_turn => $4",
+                5,
+            ),
             sweep: purge::sweep(schema, channel),
             take_dead: purge::take_dead(schema),
         }
@@ -254,10 +266,8 @@ impl Postgres {
     }
 
     pub(super) async fn cancel(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<bool> {
-        let (cancel, arguments) = (
-            &self.sql().ends.cancel,
-            || arguments![self.inner().arguments(); id, queue],
-        );
+        let (cancel, in_tx) = (&self.sql().ends.cancel, matches!(scope, Scope::InTx(_)));
+        let arguments = || arguments![self.inner().arguments(); id, queue, in_tx];
         let rows = self.run_waking(scope, cancel, &[queue], arguments).await?;
         Ok(!rows.is_empty())
     }

@@ -107,9 +107,11 @@ impl Postgres {
                 .add_column(keyed, |job| job.key)
                 .add_column(keyed, |job| job.unique_for_s)
                 .add_column(keyed, |job| match job.on_conflict {
-                    OnConflict::Keep if in_tx => "hold",
+                    OnConflict::Keep if in_tx => "hold in tx",
                     OnConflict::Keep => "keep",
+                    OnConflict::Replace if in_tx => "replace in tx",
                     OnConflict::Replace => "replace",
+                    OnConflict::RunAgain if in_tx => "run_again in tx",
                     OnConflict::RunAgain => "run_again",
                 })
         };

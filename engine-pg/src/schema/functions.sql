@@ -7,6 +7,34 @@
 --
 -- A job that is not stored yet is a row of `next_runs`, and the time of its call is its `created_at`.
 
+-- Takes the turn of a key until the end of the transaction, and returns whether it has it. Calls take it before the rows of
+-- the job and the key, so a commit that applies a note waits for no other request. Workers do not take it.
+--
+-- The server has room for few such locks. After its first calls a transaction only waits for the turn.
+CREATE OR REPLACE FUNCTION {schema}.lock_key(of_queue text, of_key text, waits boolean) RETURNS boolean
+LANGUAGE plpgsql AS {quote}
+DECLARE
+    turn bigint := hashtextextended(of_key COLLATE "C", hashtextextended({name} || ' key ' || of_queue COLLATE "C", 0));
+    calls int := coalesce(nullif(current_setting('alkstore.key_turns', true), ''), '0');
+BEGIN
+    IF calls < 32 THEN
+        PERFORM set_config('alkstore.key_turns', (calls + 1)::text, true);
+        IF NOT waits THEN
+            RETURN pg_try_advisory_xact_lock(turn);
+        END IF;
+        RETURN pg_advisory_xact_lock(turn) IS NOT NULL;
+    ELSIF waits THEN
+        BEGIN
+            PERFORM pg_advisory_xact_lock(turn);
+            RAISE SQLSTATE 'AK001';
+        EXCEPTION WHEN SQLSTATE 'AK001' THEN
+            NULL;
+        END;
+    END IF;
+    RETURN false;
+END
+{quote};
+
 -- Stores a job.
 CREATE OR REPLACE FUNCTION {schema}.insert_run(now bigint, job bigint, run {schema}.next_runs, joined bigint)
 RETURNS void LANGUAGE plpgsql AS {quote}
@@ -26,7 +54,7 @@ BEGIN
 END
 {quote};
 
--- Lets a run follow the end of a job. Returns false if that job no longer has the key. It locks only the key.
+-- Lets a run follow the end of a job. Returns false if that job no longer has the key.
 CREATE OR REPLACE FUNCTION {schema}.set_next_run(of_job bigint, run {schema}.next_runs, taken_s bigint)
 RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
@@ -68,7 +96,7 @@ BEGIN
         RETURN;
     END IF;
     SELECT wakes INTO has_changed FROM {schema}.put_keyed(
-        note.run, CASE WHEN note.replaces THEN 'noted replace' ELSE 'noted run' END, note.unique_for_s, false);
+        note.run, CASE WHEN note.replaces THEN 'noted replace' ELSE 'noted run' END, note.unique_for_s, false, false);
     -- The call of a replacement has sent its wake.
     IF has_changed AND note.may_wake AND NOT note.replaces AND {has_room} THEN
         PERFORM pg_notify({channel}, {queue_wake} || of_queue);
@@ -171,9 +199,10 @@ BEGIN
     IF run.group_key IS NOT NULL THEN
         PERFORM {schema}.join_group(of_job, run.group_key, NULL);
     END IF;
-    -- Unless it changes, the key stays free for the mark of a claim.
-    UPDATE {schema}.unique_keys SET unique_for_s = taken_s, runs_again = false
-    WHERE queue = run.queue AND key = run.key AND (runs_again OR unique_for_s <> taken_s);
+    -- Unless it changes, the key stays free for the mark of a claim. That would fail a transaction with a snapshot.
+    UPDATE {schema}.unique_keys SET unique_for_s = taken_s, runs_again = false, skipped_claims = NULL
+    WHERE queue = run.queue AND key = run.key
+        AND (runs_again OR unique_for_s <> taken_s OR skipped_claims IS NOT NULL OR NOT ({takes_notes}));
     IF FOUND THEN
         DELETE FROM {schema}.next_runs WHERE queue = run.queue AND key = run.key;
     END IF;
@@ -182,15 +211,15 @@ END
 {quote};
 
 -- Holds an unclaimed job back until the end of the transaction, so that its handler sees the changes. It leaves that
--- to another transaction that has locked the job, since both could go on to replace it. Returns false if the job has
--- been claimed or has ended.
-CREATE OR REPLACE FUNCTION {schema}.hold_job(job bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
+-- to another transaction that has the key's turn. Returns false if the job has been claimed or has ended.
+CREATE OR REPLACE FUNCTION {schema}.hold_job(job bigint, of_queue text, of_key text) RETURNS boolean
+LANGUAGE plpgsql AS {quote}
 DECLARE
     is_there boolean;
 BEGIN
-    PERFORM FROM {schema}.jobs WHERE id = job AND {is_unclaimed} FOR NO KEY UPDATE SKIP LOCKED;
-    IF FOUND THEN
-        RETURN true;
+    IF {takes_notes} AND {schema}.lock_key(of_queue, of_key, false) THEN
+        PERFORM FROM {schema}.jobs WHERE id = job AND {is_unclaimed} FOR NO KEY UPDATE;
+        RETURN FOUND;
     END IF;
     -- Waits for a cancel, and gives the lock up again.
     BEGIN
@@ -239,14 +268,15 @@ END
 -- Two kinds of calls only leave a note, which the commit applies. A further run must not hold up the end of the
 -- running job. A repeated replacement would leave versions of the row that each later one has to pass.
 CREATE OR REPLACE FUNCTION {schema}.put_keyed(
-    run {schema}.next_runs, policy text, taken_s bigint, may_wake boolean,
+    run {schema}.next_runs, policy text, taken_s bigint, may_note boolean, may_wake boolean,
     OUT id bigint, OUT outcome text, OUT wakes boolean
 ) LANGUAGE plpgsql {planner} AS {quote}
 #variable_conflict use_column
 DECLARE
     now bigint := run.created_at;
     is_noted boolean := starts_with(policy, 'noted');
-    takes_notes boolean := NOT is_noted AND {takes_notes};
+    takes_notes boolean := may_note AND {takes_notes};
+    has_turn boolean;
     -- A read would make a serializable transaction conflict with the inserts of other keys.
     reads_first boolean := current_setting('transaction_isolation') <> 'serializable';
     note {schema}.key_notes;
@@ -270,6 +300,9 @@ BEGIN
         END IF;
     END IF;
 
+    IF note.job IS NULL AND policy IN ('replace', 'run_again') THEN
+        has_turn := {schema}.lock_key(run.queue, run.key, true);
+    END IF;
     -- Each further round follows a change by another transaction.
     WHILE note.job IS NULL LOOP
         IF reads_first THEN
@@ -278,6 +311,7 @@ BEGIN
         reads_first := true;
         -- A noted run was asked for before the end, so the time after that does not count.
         IF taken.job IS NULL OR taken.free_at <= now OR is_noted AND taken.free_at IS NOT NULL THEN
+            has_turn := coalesce(has_turn, is_noted OR {schema}.lock_key(run.queue, run.key, true));
             IF taken.job IS NOT NULL THEN
                 DELETE FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key AND job = taken.job;
             END IF;
@@ -305,6 +339,7 @@ BEGIN
             wakes := {schema}.end_key(now, run.queue, run.key, taken.job) OR wakes;
             CONTINUE;
         ELSIF live.has_expired AND policy <> 'noted replace' THEN
+            has_turn := coalesce(has_turn, is_noted OR {schema}.lock_key(run.queue, run.key, true));
             wakes := ({schema}.end_job(now, run.queue, taken.job, 'expired')).wakes OR wakes;
             CONTINUE;
         END IF;
@@ -314,12 +349,12 @@ BEGIN
             OR policy <> 'hold' AND run.run_at > now OR policy = 'replace' AND taken.skipped_at < now - 1) IS TRUE;
 
         IF is_pending AND policy = 'hold' THEN
-            CONTINUE WHEN NOT {schema}.hold_job(taken.job);
+            CONTINUE WHEN NOT {schema}.hold_job(taken.job, run.queue, run.key);
             wakes := true;
             RETURN;
         ELSIF policy IN ('keep', 'hold') OR policy = 'replace' AND NOT is_pending THEN
             RETURN;
-        ELSIF takes_notes AND (NOT is_pending OR live.is_own AND NOT taken.runs_again
+        ELSIF takes_notes AND (has_turn AND NOT is_pending OR live.is_own AND NOT taken.runs_again
             AND (live.group_key, taken.unique_for_s) IS NOT DISTINCT FROM (run.group_key, taken_s)
             AND (run.expires_at <= now) IS NOT TRUE)
         THEN
@@ -331,6 +366,9 @@ BEGIN
             wakes := true;
             RETURN;
         ELSE
+            -- The job cannot end before the commit, but it can be claimed, and its claim extended.
+            PERFORM FROM {schema}.jobs WHERE id = taken.job FOR KEY SHARE;
+            CONTINUE WHEN NOT FOUND;
             CONTINUE WHEN NOT {schema}.set_next_run(taken.job, run, taken_s);
             outcome := 'will_run_again';
             RETURN;
@@ -351,7 +389,8 @@ BEGIN
 END
 {quote};
 
--- Does `put_keyed` for the library's statements.
+-- Does `put_keyed` for the library's statements. A policy that ends in a space and `in tx` allows notes. Other callers
+-- commit at once, or are of a release whose reads would not apply them.
 CREATE OR REPLACE FUNCTION {schema}.insert_keyed(
     now bigint, policy text, queue text, key text, unique_for_s bigint, payload bytea, run_at bigint,
     priority bigint, expires_at bigint, visibility_timeout_s bigint, max_attempts bigint,
@@ -363,7 +402,7 @@ BEGIN
     SELECT * INTO id, outcome, wakes FROM {schema}.put_keyed(ROW(
         priority, run_at, max_attempts, now, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
         dead_letter_retention_s, queue, key, headers, payload, new_group, new_place
-    ), policy, unique_for_s, true);
+    ), split_part(policy, ' ', 1), unique_for_s, policy LIKE '% in tx', true);
 END
 {quote};
 
@@ -371,14 +410,18 @@ END
 -- has the number of its claim, and deletes up to `purges` done jobs past their retention.
 --
 -- One that gives way fails if the job stays locked. It waits in no lock's queue, so that the server finds no deadlock
--- with the transaction that has the job, which it might end.
+-- with the transaction that has the job, which it might end. Any other end in an open transaction takes the key's turn.
 CREATE OR REPLACE FUNCTION {schema}.end_job(
     now bigint, of_queue text, job bigint, how text, claims bigint = NULL, result bytea = NULL, purges bigint = 0,
-    gives_way boolean = false, OUT has_ended boolean, OUT wakes boolean
+    gives_way boolean = false, takes_turn boolean = false, OUT has_ended boolean, OUT wakes boolean
 ) LANGUAGE plpgsql {planner} AS {quote}
 DECLARE
     ended {schema}.jobs;
 BEGIN
+    IF takes_turn THEN
+        PERFORM {schema}.lock_key(of_queue, unique_key, true) FROM {schema}.jobs
+        WHERE id = job AND unique_key IS NOT NULL AND queue IS NOT DISTINCT FROM of_queue;
+    END IF;
     WHILE gives_way LOOP
         PERFORM FROM {schema}.jobs WHERE id = job FOR UPDATE SKIP LOCKED;
         EXIT WHEN FOUND;
@@ -397,10 +440,6 @@ BEGIN
         RETURN;
     END IF;
     IF ended.unique_key IS NOT NULL THEN
-        IF gives_way THEN
-            -- Mostly commits hold a key, and so briefly that only a wait gets it.
-            PERFORM set_config('lock_timeout', '500ms', true);
-        END IF;
         wakes := {schema}.end_key(now, of_queue, ended.unique_key, job);
     END IF;
     IF how = 'expired' THEN
@@ -459,7 +498,7 @@ END
 {quote};
 
 -- The default rights of the database may exclude other roles.
-GRANT EXECUTE ON FUNCTION {schema}.insert_run, {schema}.set_next_run, {schema}.take_note, {schema}.apply_note,
+GRANT EXECUTE ON FUNCTION {schema}.lock_key, {schema}.insert_run, {schema}.set_next_run, {schema}.take_note, {schema}.apply_note,
     {schema}.apply_notes, {schema}.end_key, {schema}.replace_job, {schema}.hold_job, {schema}.mark_skipped,
     {schema}.put_keyed, {schema}.insert_keyed, {schema}.end_job, {schema}.find_job, {schema}.find_key TO PUBLIC;
 
@@ -961,7 +1000,8 @@ BEGIN
         ELSE
             PERFORM {schema}.check_name_argument('unique_key', unique_key COLLATE "C");
             SELECT id, wakes AND wake INTO job, wake FROM {schema}.put_keyed(
-                run, coalesce(nullif(on_conflict COLLATE "C", 'keep'), 'hold'), coalesce(unique_for_s, 0), wake IS NOT FALSE);
+                run, coalesce(nullif(on_conflict COLLATE "C", 'keep'), 'hold'), coalesce(unique_for_s, 0), true,
+                wake IS NOT FALSE);
         END IF;
     END IF;
     -- An assignment is faster than PERFORM.

@@ -21,7 +21,12 @@ const REVOCATIONS: &str = "SELECT coalesce(string_agg(format('REVOKE ALL ON FUNC
 impl Schema {
     /// Returns the statements that take from `PUBLIC` what only the server's default has granted.
     pub(super) async fn revocations(&self, connection: &mut PgConnection) -> sqlx::Result<String> {
-        let private = Vec::from_iter(names().filter(|name| !is_public(name)));
+        // A migration leaves the last one if the application depends on it.
+        let private = Vec::from_iter(
+            names()
+                .filter(|name| !is_public(name))
+                .chain(["former_enqueue"]),
+        );
         let query = sqlx::query_scalar(REVOCATIONS).bind(&self.name);
         let query = query.bind(private).bind(format!("{}.", self.quoted()));
         query.persistent(false).fetch_one(connection).await

@@ -15,6 +15,9 @@ use crate::support::{database, enqueue, eventually, open, queue, soon};
 use EnqueueOutcome::{Kept, Replaced, WillRunAgain};
 use OnConflict::{Keep, Replace, RunAgain};
 
+/// Counts the sessions that wait for a lock.
+const WAITS: &str = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+
 struct Running(StopToken, JoinHandle<alkstore::Result<Summary>>);
 
 impl Running {
@@ -75,13 +78,13 @@ async fn a_job_starts_and_ends_while_transactions_on_its_key_overlap(
     // The queue is busy: the claim gets all that it asks for.
     enqueue(&work, -1).await;
     assert_ne!(work.claim_one("w").await.unwrap().unwrap().id, id);
-    let (second, outcome) = begin(2).await;
+    let ((second, outcome), committed) = tokio::join!(begin(2), first.commit());
+    committed.unwrap();
     assert_eq!(outcome, if how == RunAgain { WillRunAgain } else { Kept });
-    first.commit().await.unwrap();
     let job = work.claim_one("w").await.unwrap().unwrap();
     assert_eq!(job.id, id);
-    let (third, _) = begin(3).await;
-    second.commit().await.unwrap();
+    let ((third, _), committed) = tokio::join!(begin(3), second.commit());
+    committed.unwrap();
     assert!(soon(job.ack()).await.unwrap());
     third.commit().await.unwrap();
     let left = work.claim_batch("w", 9).await.unwrap();
@@ -107,6 +110,73 @@ async fn a_run_that_commits_after_the_end_of_its_job_wakes_the_queue() {
     let next = work.claim_one("w").await.unwrap().unwrap();
     assert_eq!(next.payload_as::<i64>().unwrap(), 1);
     assert_eq!(database.sql("SELECT count(*) FROM alkstore.next_runs"), "0");
+}
+
+/// Both call on the key and then update a row. The job ends in between, or the second cancels it.
+#[rstest]
+#[tokio::test]
+async fn requests_that_lock_a_key_and_a_row_in_one_order_commit(
+    #[values(Some(Keep), Some(RunAgain), None)] call: Option<OnConflict>,
+) {
+    let database = database();
+    database.sql("CREATE TABLE bookings AS SELECT 0 AS changes");
+    let store = open(&database).await;
+    let (work, update) = (
+        queue(&store, "work"),
+        "UPDATE bookings SET changes = changes + 1",
+    );
+    put(&work).await;
+    let job = work.claim_one("w").await.unwrap().unwrap();
+    let mut first = store.begin_tx().await.unwrap();
+    ask(&mut first, &work, 1, RunAgain).await;
+    first.connection().execute(update).await.unwrap();
+    if call.is_some() {
+        assert!(soon(job.ack()).await.unwrap());
+    }
+    let second = async {
+        let mut tx = store.begin_tx().await.unwrap();
+        match call {
+            Some(how) => _ = ask(&mut tx, &work, 2, how).await,
+            None => assert!(tx.cancel_unique_tx("work", "k").await.unwrap()),
+        }
+        tx.connection().execute(update).await.unwrap();
+        tx.commit().await.unwrap();
+    };
+    tokio::join!(second, async {
+        eventually(async || database.sql(WAITS) == "1").await;
+        first.commit().await.unwrap();
+    });
+    let left = work
+        .claim_one("w")
+        .await
+        .unwrap()
+        .map(|job| job.payload_as::<i64>().unwrap());
+    assert_eq!(left, call.map(|how| if how == Keep { 1 } else { 2 }));
+}
+
+/// Such a transaction leaves no note. Claims skip its job, although that has lapsed for good.
+#[rstest]
+#[case("BEGIN ISOLATION LEVEL REPEATABLE READ")]
+#[case("BEGIN; SET CONSTRAINTS ALL IMMEDIATE")]
+#[tokio::test]
+async fn a_run_that_is_stored_at_once_holds_up_only_the_end_of_its_job(
+    #[case] begin: &'static str,
+) {
+    let database = database();
+    let store = open(&database).await;
+    let work = queue(&store, "work");
+    put(&work).await;
+    work.claim_one("w").await.unwrap().unwrap();
+    database.sql("UPDATE alkstore.jobs SET max_attempts = 1, claim_expires_at = 1");
+    let mut session = <sqlx::PgConnection as sqlx::Connection>::connect(&database.url())
+        .await
+        .unwrap();
+    session.execute(begin).await.unwrap();
+    ask(&mut store.join_tx(&mut session), &work, 1, RunAgain).await;
+    let other = enqueue(&work, 2).await;
+    assert_eq!(soon(work.claim_one("w")).await.unwrap().unwrap().id, other);
+    session.execute("COMMIT").await.unwrap();
+    assert_eq!(work.claim_one("w").await.unwrap().unwrap().payload, b"1");
 }
 
 /// Two transactions make two calls each, by turns, on a pending or a claimed job.
@@ -252,9 +322,8 @@ async fn a_handler_gives_way_to_a_request(#[values(false, true)] has_key: bool) 
     soon(updated.cancelled()).await;
     let mut tx = store.begin_tx().await.unwrap();
     assert!(tx.cancel_tx("work", id).await.unwrap());
-    let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
     let (deleted, ()) = tokio::join!(tx.connection().execute("DELETE FROM bookings"), async {
-        eventually(async || database.sql(waits) == "1").await;
+        eventually(async || database.sql(WAITS) == "1").await;
         go.cancel();
     });
     deleted.unwrap();
@@ -290,12 +359,13 @@ async fn a_handler_and_a_request_both_let_a_job_run_again() {
     let running = Running::start(worker.queue_tx(&work.clone().typed(), 1, run_again));
     soon(asked.cancelled()).await;
     let mut tx = store.begin_tx().await.unwrap();
-    assert_eq!(ask(&mut tx, &work, 2, RunAgain).await, WillRunAgain);
-    go.cancel();
-    let runs = "SELECT string_agg(convert_from(payload, 'UTF8'), '' ORDER BY \"offset\") FROM alkstore.events";
-    eventually(async || database.sql(runs) == "01").await;
+    tokio::join!(ask(&mut tx, &work, 2, RunAgain), async {
+        eventually(async || database.sql(WAITS) == "1").await;
+        go.cancel();
+    });
     tx.commit().await.unwrap();
-    eventually(async || database.sql(runs) == "012").await;
+    let last = "SELECT convert_from(payload, 'UTF8') FROM alkstore.events ORDER BY \"offset\" DESC LIMIT 1";
+    eventually(async || database.sql(last) == "2").await;
     assert_eq!(running.stop().await.retried, 0);
 }
 

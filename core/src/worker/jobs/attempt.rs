@@ -176,6 +176,11 @@ impl<E: Engine> Claimed<E> {
         let payload = payload::decode(&self.job.payload)?;
         let tx = self.shared.store.begin_tx().await;
         let mut tx = tx.map_err(|error| Failure::interrupted(&error))?;
+        tx.own = Some(crate::tx::OwnClaim {
+            id: self.job.id,
+            claims: self.job.claims,
+            is_cancelled: false,
+        });
         let outcome = handler.call(&mut tx, self.attempt(state), payload);
         let outcome = outcome.await?.into();
         if outcome != Outcome::Done {
