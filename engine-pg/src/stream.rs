@@ -201,7 +201,11 @@ impl Streams for Postgres {
                 .add(from)
                 .add(to)
         };
-        inner.run_any(scope, &statements.advance, arguments).await
+        let advance = match from {
+            0 => &statements.advance_first,
+            _ => &statements.advance,
+        };
+        inner.run_any(scope, advance, arguments).await
     }
 
     async fn rewind_offset(

@@ -1296,23 +1296,6 @@ BEGIN
 END
 {quote};
 
--- Locks a stream unless another transaction holds it. It waits for the move of a reader, and gives the lock of the
--- readers back at once: they must not wait for the caller's transaction.
-CREATE OR REPLACE FUNCTION {schema}.try_lock_stream(wanted text) RETURNS boolean LANGUAGE plpgsql
-SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS {quote}
-DECLARE
-    staging regclass := format('%I.staged_events', {name});
-BEGIN
-    BEGIN
-        PERFORM pg_advisory_xact_lock(hashtextextended(wanted COLLATE "C", staging::oid::bigint));
-        RAISE raise_exception;
-    EXCEPTION WHEN raise_exception THEN
-        NULL;
-    END;
-    RETURN {schema}.lock_stream(wanted, false) IS NOT NULL;
-END
-{quote};
-
 -- Returns the offset of a consumer, whose row it locks and creates if it is missing. After a wait for the lock it has the
 -- offset that the other transaction saved.
 CREATE OR REPLACE FUNCTION {schema}.hold_offset(of_stream text, name text) RETURNS bigint LANGUAGE plpgsql
@@ -1341,7 +1324,7 @@ END
 
 GRANT EXECUTE ON FUNCTION {schema}.read_events(text, bigint, bigint), {schema}.staged_writers(text, xid8, bigint),
     {schema}.may_have_staged(text), {schema}.take_offsets(text, bigint, boolean, boolean),
-    {schema}.try_lock_stream(text), {schema}.hold_offset(text, text), {schema}.find_attempts(text, text) TO PUBLIC;
+    {schema}.hold_offset(text, text), {schema}.find_attempts(text, text) TO PUBLIC;
 
 -- Advances each sequence past the numbers that other databases have reserved, and renews the
 -- reservations of this one. It has the rights of its owner, because other roles may not set a sequence.

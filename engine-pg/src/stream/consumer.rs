@@ -9,6 +9,7 @@ const SAVING: &str = "saving an offset";
 #[derive(Debug)]
 pub(super) struct Statements {
     pub(super) advance: Statement,
+    pub(super) advance_first: Statement,
     pub(super) rewind: Statement,
     pub(super) register: Statement,
     pub(super) register_by_key: Statement,
@@ -21,6 +22,7 @@ impl Statements {
         let attempts = format!("SELECT {schema}.find_attempts($1, $2) AS attempts");
         Self {
             advance: advance(schema),
+            advance_first: advance_first(schema),
             rewind: rewind(schema),
             register: register(schema),
             register_by_key: register_by_key(schema, channel),
@@ -33,6 +35,18 @@ impl Statements {
 /// Moves the offset from `$3` to `$4`.
 fn advance(schema: &str) -> Statement {
     let text = update(schema, "= $3", "\"offset\" = $4", 5);
+    Statement::waiting(SAVING, text)
+}
+
+/// Advances from offset 0, at which the consumer may have no row.
+fn advance_first(schema: &str) -> Statement {
+    let wait = set_lock_timeout(5);
+    let text = format!(
+        "INSERT INTO {schema}.offsets AS saved (stream, consumer, \"offset\")
+         SELECT $1::text, $2::text, $4::bigint WHERE {wait}
+         ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = $4 WHERE saved.\"offset\" = $3
+         RETURNING true"
+    );
     Statement::waiting(SAVING, text)
 }
 

@@ -45,7 +45,7 @@ pub(super) enum Moved {
     Some,
     /// No event is left that could be moved now.
     Last,
-    /// The events have their offsets, which the reader's snapshot lacks.
+    /// The reader's snapshot lacks the offsets of the events, or no connection was free to give them.
     Unseen,
 }
 

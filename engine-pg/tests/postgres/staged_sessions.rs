@@ -51,23 +51,77 @@ async fn read(
 }
 
 #[tokio::test]
-async fn a_snapshot_reads_the_events_that_were_appended_before_it() {
+async fn a_snapshot_reads_appended_events_after_a_retry() {
     let database = database();
     let (store, url) = (open(&database).await, database.url());
-    for level in SNAPSHOTS {
-        append(&database, level, 1);
-        assert_eq!(read(&store, &url, level, level).await.unwrap().len(), 1);
-        let read_only = format!("{level} READ ONLY");
+    for mode in SNAPSHOTS
+        .map(|level| [level.to_owned(), format!("{level} READ ONLY")])
+        .concat()
+    {
+        append(&database, &mode, 1);
         assert!(
-            read(&store, &url, &read_only, level)
+            read(&store, &url, &mode, &mode)
                 .await
                 .unwrap_err()
                 .is_transient()
         );
-        assert_eq!(
-            read(&store, &url, &read_only, level).await.unwrap().len(),
-            1
-        );
+        assert_eq!(read(&store, &url, &mode, &mode).await.unwrap().len(), 1);
+    }
+}
+
+/// It holds no stream either.
+#[tokio::test]
+async fn the_offsets_that_a_snapshot_reads_outlast_its_rollback() {
+    let database = database();
+    let (store, url) = (open(&database).await, database.url());
+    let stream = store.stream("s").unwrap();
+    stream.publish(&0).await.unwrap();
+    let mut late = begin(&url, "").await;
+    run(&mut late, "SELECT alkstore.append('s', 9)").await;
+    append(&database, "s", 1);
+    let mut reader = begin(&url, SNAPSHOTS[0]).await;
+    let seen = store
+        .join_tx(&mut reader)
+        .read_since_tx("s", 0, 9)
+        .await
+        .unwrap();
+    assert_eq!(soon(stream.publish(&2)).await.unwrap(), 3);
+    run(&mut late, "COMMIT").await;
+    run(&mut reader, "ROLLBACK").await;
+    assert!(stream.read_since(0, 9).await.unwrap().starts_with(&seen));
+}
+
+#[tokio::test]
+async fn a_snapshot_publishes_after_many_appends_of_its_own() {
+    let database = database();
+    let store = open(&database).await;
+    let mut connection = begin(&database.url(), SNAPSHOTS[0]).await;
+    run(
+        &mut connection,
+        "SELECT count(alkstore.append('s', n)) FROM generate_series(1, 1000) AS n",
+    )
+    .await;
+    assert_eq!(
+        store
+            .join_tx(&mut connection)
+            .publish_tx("s", &0)
+            .await
+            .unwrap(),
+        1001
+    );
+}
+
+/// Its row is gone after `delete_consumer`.
+#[tokio::test]
+async fn a_consumer_without_a_row_advances_from_zero() {
+    let database = database();
+    let store = open(&database).await;
+    let mut connection = begin(&database.url(), "").await;
+    for has_moved in [true, false] {
+        let moved = store
+            .engine()
+            .advance_offset(InTx(&mut connection), "s", "c", 0, 1);
+        assert_eq!(moved.await.unwrap(), has_moved);
     }
 }
 
@@ -167,7 +221,7 @@ async fn appends_that_nobody_reads_get_their_offsets_in_the_background() {
 
 /// The pooler has two sessions, and the transactions hold both.
 #[tokio::test]
-async fn calls_in_a_transaction_need_no_second_connection() {
+async fn writes_in_a_transaction_need_no_second_connection() {
     let database = database();
     open(&database).await.close().await;
     let bouncer = Bouncer::before(&database, "transaction");
@@ -179,7 +233,13 @@ async fn calls_in_a_transaction_need_no_second_connection() {
         store.begin_tx().await.unwrap(),
     );
     soon(tx.append_tx("s", None, &1)).await.unwrap();
-    assert_eq!(soon(tx.read_since_tx("read", 0, 9)).await.unwrap().len(), 1);
+    // Only another connection can give offsets that outlast a rollback.
+    assert!(
+        soon(tx.read_since_tx("read", 0, 9))
+            .await
+            .unwrap_err()
+            .is_transient()
+    );
     assert_eq!(soon(tx.publish_tx("published", &1)).await.unwrap(), 3001);
     tx.commit().await.unwrap();
 }

@@ -1,16 +1,16 @@
 //! Moves for a call in a transaction.
 //!
-//! A move on another connection leaves the stream unlocked and outlasts a rollback. But a snapshot does not see it, and
-//! the callers may hold all connections. Then the transaction moves the events itself.
+//! A move on another connection leaves the stream unlocked and outlasts a rollback, but a snapshot does not see it. Only
+//! a transaction that writes to the stream moves events itself: its rollback takes their offsets back, which a reader
+//! must never see.
 
 use std::time::Duration;
 
-use alkstore::engine::MAX_PER_STEP;
 use alkstore::{Error, Result};
 use sqlx::postgres::PgRow;
 use tokio::time::timeout;
 
-use super::{MANY, MOVING, Moved, has_more, may_write, step};
+use super::{MANY, MOVING, Moved, has_more};
 use crate::Postgres;
 use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement, reborrow};
@@ -23,16 +23,15 @@ pub(super) struct Statements {
     view: Statement,
     /// Returns a row if the snapshot `$2` lacks a staged event.
     find_unseen: Statement,
-    try_move: Statement,
 }
 
 impl Statements {
     pub(super) fn new(schema: &str) -> Self {
-        let (may_write, own) = (may_write(schema), "pg_current_xact_id_if_assigned()");
+        let own = "pg_current_xact_id_if_assigned()";
         let view = format!(
-            "SELECT {may_write} AS may_write,
-                 {own} IS NOT NULL AND EXISTS (SELECT FROM {schema}.staged_writers($1, {own}, 1)) AS has_own,
-                 (SELECT count(*) = {MANY} FROM {schema}.staged_writers($1, NULL, {MANY})) AS has_many,
+            "SELECT {own} IS NOT NULL AND EXISTS (SELECT FROM {schema}.staged_writers($1, {own}, 1)) AS has_own,
+                 (SELECT count(*) = {MANY} FROM {schema}.staged_writers($1, NULL, {MANY}) AS writer
+                     WHERE writer IS DISTINCT FROM {own}) AS has_many,
                  CASE WHEN current_setting('transaction_isolation') IN ('repeatable read', 'serializable')
                      THEN pg_current_snapshot()::text END AS snapshot"
         );
@@ -40,11 +39,9 @@ impl Statements {
             "SELECT FROM {schema}.staged_writers($1, NULL, NULL) AS writer
              WHERE NOT pg_visible_in_snapshot(writer, $2::text::pg_snapshot) LIMIT 1"
         );
-        let locks = format!("{schema}.try_lock_stream($1)");
         Self {
             view: Statement::reading(MOVING, view),
             find_unseen: Statement::reading(MOVING, find_unseen).upkeep(),
-            try_move: Statement::new(MOVING, step(schema, true, MAX_PER_STEP, &locks)),
         }
     }
 }
@@ -52,7 +49,6 @@ impl Statements {
 /// The staged events of a stream, as a transaction sees them.
 #[derive(Default)]
 struct View {
-    may_write: bool,
     /// The transaction has appended one of them.
     has_own: bool,
     has_many: bool,
@@ -60,11 +56,12 @@ struct View {
     snapshot: Option<String>,
 }
 
-/// Creates the error of a call whose snapshot is older than the offsets that it needs.
+/// Creates the error of a call that does not see the offsets that it needs.
 pub(crate) fn stale_snapshot(operation: &str) -> Error {
     Error::transient(
         format!("{operation} failed, it conflicted with another transaction"),
-        "the transaction's snapshot lacks the offsets of appended events: retry the transaction",
+        "appended events have no offsets that the transaction can see: retry it; beside steady appends, use \
+         `append_tx` or READ COMMITTED",
     )
 }
 
@@ -88,25 +85,14 @@ impl Postgres {
             let more = self.move_step(scope, &staging.move_waiting, stream).await?;
             return Ok(self.moved(more, stream));
         }
-        if view.snapshot.is_none() || !view.may_write {
-            let arguments = || Arguments::default().add(stream);
-            let step = &staging.try_move_beside;
-            match self
-                .beside(step, arguments)
-                .await
-                .as_deref()
-                .map(has_more)
-                .transpose()?
-            {
-                Some(Some(_)) if view.snapshot.is_some() => return Ok(Moved::Unseen),
-                None if view.may_write => {}
-                more => return Ok(self.moved(more.flatten(), stream)),
-            }
-        }
-        let more = self
-            .move_step(scope, &staging.in_tx.try_move, stream)
-            .await?;
-        Ok(self.moved(more, stream))
+        let arguments = || Arguments::default().add(stream);
+        let Some(rows) = self.beside(&staging.try_move_beside, arguments).await else {
+            return Ok(Moved::Unseen);
+        };
+        Ok(match has_more(&rows)? {
+            Some(_) if view.snapshot.is_some() => Moved::Unseen,
+            more => self.moved(more, stream),
+        })
     }
 
     /// Prepares a transaction to give offsets to its own events. Fails if they could pass an event that its snapshot
@@ -142,7 +128,6 @@ impl Postgres {
             .await?;
         rows.first().map_or(Ok(View::default()), |row| {
             Ok(View {
-                may_write: get(row, "may_write")?,
                 has_own: get(row, "has_own")?,
                 has_many: get(row, "has_many")?,
                 snapshot: get(row, "snapshot")?,
