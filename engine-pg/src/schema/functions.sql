@@ -443,8 +443,8 @@ BEGIN
         wakes := {schema}.end_key(now, of_queue, ended.unique_key, job);
     END IF;
     IF how = 'expired' THEN
-        INSERT INTO {schema}.dead_jobs ({kept}, last_error, died_at, purge_at)
-        SELECT {kept}, 'expired', now,
+        INSERT INTO {schema}.dead_jobs ({kept}, progress, last_error, died_at, purge_at)
+        SELECT {kept}, progress, 'expired', now,
             now + CASE WHEN dead_letter_retention_s IS NOT NULL THEN least(dead_letter_retention_s, 9223372036854775807 - greatest(now, 0)) END
         FROM (SELECT ended.*) AS dead;
     END IF;

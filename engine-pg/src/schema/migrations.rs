@@ -26,8 +26,8 @@ pub(super) const MIGRATIONS: &[&str] = &[
     include_str!("migrations/13_activity.sql"),
     include_str!("migrations/14_consumer_order.sql"),
     include_str!("migrations/15_streams_in_transactions.sql"),
-    include_str!("migrations/16_key_notes.sql"),
-    include_str!("migrations/17_dead_progress.sql"),
+    include_str!("migrations/16_dead_progress.sql"),
+    include_str!("migrations/17_key_notes.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive.

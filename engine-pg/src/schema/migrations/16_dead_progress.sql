@@ -37,5 +37,5 @@ END
 -- A dead job keeps its progress. It only informs, so no row raises the version.
 ALTER TABLE {schema}.dead_jobs ADD COLUMN progress bytea;
 
-ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 17;
+ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 16;
 UPDATE {schema}.schema_version SET revision = DEFAULT;
