@@ -399,7 +399,7 @@ BEGIN
         RETURN;
     END IF;
     SELECT wakes INTO has_changed FROM "alkstore".put_keyed(
-        note.run, CASE WHEN note.replaces THEN 'noted replace' ELSE 'noted run' END, note.unique_for_s, false);
+        note.run, CASE WHEN note.replaces THEN 'noted replace' ELSE 'noted run' END, note.unique_for_s, false, false);
     -- The call of a replacement has sent its wake.
     IF has_changed AND note.may_wake AND NOT note.replaces AND pg_notification_queue_usage() < 0.9 THEN
         PERFORM pg_notify('__alkstore_91f7c61493b8c34a', '00000000q' || of_queue);
@@ -723,7 +723,7 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.end_job(now bigint, of_queue text, job bigint, how text, claims bigint DEFAULT NULL::bigint, result bytea DEFAULT NULL::bytea, purges bigint DEFAULT 0, gives_way boolean DEFAULT false, OUT has_ended boolean, OUT wakes boolean)
+CREATE OR REPLACE FUNCTION alkstore.end_job(now bigint, of_queue text, job bigint, how text, claims bigint DEFAULT NULL::bigint, result bytea DEFAULT NULL::bytea, purges bigint DEFAULT 0, gives_way boolean DEFAULT false, takes_turn boolean DEFAULT false, OUT has_ended boolean, OUT wakes boolean)
  RETURNS record
  LANGUAGE plpgsql
  SET enable_seqscan TO 'off'
@@ -732,6 +732,10 @@ AS $function$
 DECLARE
     ended "alkstore".jobs;
 BEGIN
+    IF takes_turn THEN
+        PERFORM "alkstore".lock_key(of_queue, unique_key, true) FROM "alkstore".jobs
+        WHERE id = job AND unique_key IS NOT NULL AND queue IS NOT DISTINCT FROM of_queue;
+    END IF;
     WHILE gives_way LOOP
         PERFORM FROM "alkstore".jobs WHERE id = job FOR UPDATE SKIP LOCKED;
         EXIT WHEN FOUND;
@@ -750,15 +754,11 @@ BEGIN
         RETURN;
     END IF;
     IF ended.unique_key IS NOT NULL THEN
-        IF gives_way THEN
-            -- Mostly commits hold a key, and so briefly that only a wait gets it.
-            PERFORM set_config('lock_timeout', '500ms', true);
-        END IF;
         wakes := "alkstore".end_key(now, of_queue, ended.unique_key, job);
     END IF;
     IF how = 'expired' THEN
-        INSERT INTO "alkstore".dead_jobs (id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, last_error, died_at, purge_at)
-        SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, 'expired', now,
+        INSERT INTO "alkstore".dead_jobs (id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, progress, last_error, died_at, purge_at)
+        SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, progress, 'expired', now,
             now + CASE WHEN dead_letter_retention_s IS NOT NULL THEN least(dead_letter_retention_s, 9223372036854775807 - greatest(now, 0)) END
         FROM (SELECT ended.*) AS dead;
     END IF;
@@ -958,7 +958,8 @@ BEGIN
         ELSE
             PERFORM "alkstore".check_name_argument('unique_key', unique_key COLLATE "C");
             SELECT id, wakes AND wake INTO job, wake FROM "alkstore".put_keyed(
-                run, coalesce(nullif(on_conflict COLLATE "C", 'keep'), 'hold'), coalesce(unique_for_s, 0), wake IS NOT FALSE);
+                run, coalesce(nullif(on_conflict COLLATE "C", 'keep'), 'hold'), coalesce(unique_for_s, 0), true,
+                wake IS NOT FALSE);
         END IF;
     END IF;
     -- An assignment is faster than PERFORM.
@@ -1056,16 +1057,16 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.hold_job(job bigint)
+CREATE OR REPLACE FUNCTION alkstore.hold_job(job bigint, of_queue text, of_key text)
  RETURNS boolean
  LANGUAGE plpgsql
 AS $function$
 DECLARE
     is_there boolean;
 BEGIN
-    PERFORM FROM "alkstore".jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR NO KEY UPDATE SKIP LOCKED;
-    IF FOUND THEN
-        RETURN true;
+    IF current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica' AND "alkstore".lock_key(of_queue, of_key, false) THEN
+        PERFORM FROM "alkstore".jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR NO KEY UPDATE;
+        RETURN FOUND;
     END IF;
     -- Waits for a cancel, and gives the lock up again.
     BEGIN
@@ -1106,7 +1107,7 @@ BEGIN
     SELECT * INTO id, outcome, wakes FROM "alkstore".put_keyed(ROW(
         priority, run_at, max_attempts, now, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
         dead_letter_retention_s, queue, key, headers, payload, new_group, new_place
-    ), policy, unique_for_s, true);
+    ), split_part(policy, ' ', 1), unique_for_s, policy LIKE '% in tx', true);
 END
 $function$;
 
@@ -1265,6 +1266,32 @@ BEGIN
         WHERE id = job RETURNING queue, group_key, joins_at, greatest(run_at, created_at)
     )
     INSERT INTO "alkstore".group_checks SELECT * FROM parked WHERE "alkstore".require_policies();
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.lock_key(of_queue text, of_key text, waits boolean)
+ RETURNS boolean
+ LANGUAGE plpgsql
+AS $function$
+DECLARE
+    turn bigint := hashtextextended(of_key COLLATE "C", hashtextextended('alkstore' || ' key ' || of_queue COLLATE "C", 0));
+    calls int := coalesce(nullif(current_setting('alkstore.key_turns', true), ''), '0');
+BEGIN
+    IF calls < 32 THEN
+        PERFORM set_config('alkstore.key_turns', (calls + 1)::text, true);
+        IF NOT waits THEN
+            RETURN pg_try_advisory_xact_lock(turn);
+        END IF;
+        RETURN pg_advisory_xact_lock(turn) IS NOT NULL;
+    ELSIF waits THEN
+        BEGIN
+            PERFORM pg_advisory_xact_lock(turn);
+            RAISE SQLSTATE 'AK001';
+        EXCEPTION WHEN SQLSTATE 'AK001' THEN
+            NULL;
+        END;
+    END IF;
+    RETURN false;
 END
 $function$;
 
@@ -1532,7 +1559,7 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.put_keyed(run alkstore.next_runs, policy text, taken_s bigint, may_wake boolean, OUT id bigint, OUT outcome text, OUT wakes boolean)
+CREATE OR REPLACE FUNCTION alkstore.put_keyed(run alkstore.next_runs, policy text, taken_s bigint, may_note boolean, may_wake boolean, OUT id bigint, OUT outcome text, OUT wakes boolean)
  RETURNS record
  LANGUAGE plpgsql
  SET enable_seqscan TO 'off'
@@ -1542,7 +1569,8 @@ AS $function$
 DECLARE
     now bigint := run.created_at;
     is_noted boolean := starts_with(policy, 'noted');
-    takes_notes boolean := NOT is_noted AND current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica';
+    takes_notes boolean := may_note AND current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica';
+    has_turn boolean;
     -- A read would make a serializable transaction conflict with the inserts of other keys.
     reads_first boolean := current_setting('transaction_isolation') <> 'serializable';
     note "alkstore".key_notes;
@@ -1566,6 +1594,9 @@ BEGIN
         END IF;
     END IF;
 
+    IF note.job IS NULL AND policy IN ('replace', 'run_again') THEN
+        has_turn := "alkstore".lock_key(run.queue, run.key, true);
+    END IF;
     -- Each further round follows a change by another transaction.
     WHILE note.job IS NULL LOOP
         IF reads_first THEN
@@ -1574,6 +1605,7 @@ BEGIN
         reads_first := true;
         -- A noted run was asked for before the end, so the time after that does not count.
         IF taken.job IS NULL OR taken.free_at <= now OR is_noted AND taken.free_at IS NOT NULL THEN
+            has_turn := coalesce(has_turn, is_noted OR "alkstore".lock_key(run.queue, run.key, true));
             IF taken.job IS NOT NULL THEN
                 DELETE FROM "alkstore".unique_keys WHERE queue = run.queue AND key = run.key AND job = taken.job;
             END IF;
@@ -1601,6 +1633,7 @@ BEGIN
             wakes := "alkstore".end_key(now, run.queue, run.key, taken.job) OR wakes;
             CONTINUE;
         ELSIF live.has_expired AND policy <> 'noted replace' THEN
+            has_turn := coalesce(has_turn, is_noted OR "alkstore".lock_key(run.queue, run.key, true));
             wakes := ("alkstore".end_job(now, run.queue, taken.job, 'expired')).wakes OR wakes;
             CONTINUE;
         END IF;
@@ -1610,12 +1643,12 @@ BEGIN
             OR policy <> 'hold' AND run.run_at > now OR policy = 'replace' AND taken.skipped_at < now - 1) IS TRUE;
 
         IF is_pending AND policy = 'hold' THEN
-            CONTINUE WHEN NOT "alkstore".hold_job(taken.job);
+            CONTINUE WHEN NOT "alkstore".hold_job(taken.job, run.queue, run.key);
             wakes := true;
             RETURN;
         ELSIF policy IN ('keep', 'hold') OR policy = 'replace' AND NOT is_pending THEN
             RETURN;
-        ELSIF takes_notes AND (NOT is_pending OR live.is_own AND NOT taken.runs_again
+        ELSIF takes_notes AND (has_turn AND NOT is_pending OR live.is_own AND NOT taken.runs_again
             AND (live.group_key, taken.unique_for_s) IS NOT DISTINCT FROM (run.group_key, taken_s)
             AND (run.expires_at <= now) IS NOT TRUE)
         THEN
@@ -1627,6 +1660,9 @@ BEGIN
             wakes := true;
             RETURN;
         ELSE
+            -- The job cannot end before the commit, but it can be claimed, and its claim extended.
+            PERFORM FROM "alkstore".jobs WHERE id = taken.job FOR KEY SHARE;
+            CONTINUE WHEN NOT FOUND;
             CONTINUE WHEN NOT "alkstore".set_next_run(taken.job, run, taken_s);
             outcome := 'will_run_again';
             RETURN;
@@ -1751,9 +1787,10 @@ BEGIN
     IF run.group_key IS NOT NULL THEN
         PERFORM "alkstore".join_group(of_job, run.group_key, NULL);
     END IF;
-    -- Unless it changes, the key stays free for the mark of a claim.
-    UPDATE "alkstore".unique_keys SET unique_for_s = taken_s, runs_again = false
-    WHERE queue = run.queue AND key = run.key AND (runs_again OR unique_for_s <> taken_s);
+    -- Unless it changes, the key stays free for the mark of a claim. That would fail a transaction with a snapshot.
+    UPDATE "alkstore".unique_keys SET unique_for_s = taken_s, runs_again = false, skipped_claims = NULL
+    WHERE queue = run.queue AND key = run.key
+        AND (runs_again OR unique_for_s <> taken_s OR skipped_claims IS NOT NULL OR NOT (current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica'));
     IF FOUND THEN
         DELETE FROM "alkstore".next_runs WHERE queue = run.queue AND key = run.key;
     END IF;
@@ -1961,26 +1998,5 @@ BEGIN
         ) IS NULL)
         RETURNING id, head;
     END IF;
-END
-$function$;
-
-CREATE OR REPLACE FUNCTION alkstore.try_lock_stream(wanted text)
- RETURNS boolean
- LANGUAGE plpgsql
- SET enable_seqscan TO 'off'
- SET enable_bitmapscan TO 'off'
- SET jit TO 'off'
- SET plan_cache_mode TO 'force_generic_plan'
-AS $function$
-DECLARE
-    staging regclass := format('%I.staged_events', 'alkstore');
-BEGIN
-    BEGIN
-        PERFORM pg_advisory_xact_lock(hashtextextended(wanted COLLATE "C", staging::oid::bigint));
-        RAISE raise_exception;
-    EXCEPTION WHEN raise_exception THEN
-        NULL;
-    END;
-    RETURN "alkstore".lock_stream(wanted, false) IS NOT NULL;
 END
 $function$;
