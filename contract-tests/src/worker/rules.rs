@@ -213,6 +213,18 @@ pub(super) async fn wait_answers_with_an_expiry<H: Harness>(h: &H) {
             "{answer:?}"
         );
     }
+    // A wait does not take a job from its handler.
+    let id = queue
+        .enqueue(&1, EnqueueOpts::default().expires(Duration::from_secs(60)))
+        .await
+        .unwrap();
+    let running = queue.claim_one("w").await.unwrap().unwrap();
+    h.advance(60);
+    assert!(matches!(
+        queue.wait(id, Duration::ZERO).await.unwrap(),
+        Waited::Live(_)
+    ));
+    assert!(running.ack().await.unwrap());
 }
 
 /// A drain through time uses all claims of a rate, although its clock moves by whole seconds.

@@ -9,7 +9,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::engine::{Engine, Job, JobState, LONGEST_WAIT, POLICY_REREAD, Scope, Topic, locked};
+use crate::engine::{
+    Engine, Job, JobList, JobState, LONGEST_WAIT, POLICY_REREAD, Scope, Topic, locked,
+};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::queue::sweep::Sweep;
@@ -18,7 +20,7 @@ use crate::store::waiters::Waiter;
 /// Shortest time between two reads of a busy queue.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
 
-/// Pause after a sweep that has left an expired job live, because a transaction has locked it.
+/// Pause after a sweep that has left an expired job live, because a transaction has locked it or a handler runs.
 const LOCKED_PAUSE: Duration = Duration::from_millis(250);
 
 /// The answer of [`Queue::wait`].
@@ -106,8 +108,24 @@ impl<E: Engine> Queue<E> {
         })
     }
 
-    /// Sweeps for as long as each step finds expired jobs.
+    /// Sweeps for as long as each step finds expired jobs. It leaves that to the workers while they run one, which can
+    /// still be acked.
     async fn end_expired(&self) -> Result<()> {
+        let (engine, list) = (self.live()?, JobList::Processing);
+        let (now, mut after) = (engine.read_clock(Scope::AutoCommit).await?, JobList::START);
+        loop {
+            let page = engine
+                .list_jobs_within(self.shared_name(), list, after, 100, 1 << 20)
+                .await?;
+            let runs = |job: &Job| {
+                job.claim_expires_at >= Some(now) && job.expires_at.is_some_and(|at| at <= now)
+            };
+            match page.last() {
+                _ if page.iter().any(runs) => return Ok(()),
+                Some(last) => after = list.position(last),
+                None => break,
+            }
+        }
         let (mut sweep, mut before) = (Sweep::new(self), 0);
         while sweep.step().await? && sweep.swept.expired > before {
             before = sweep.swept.expired;

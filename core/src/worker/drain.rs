@@ -72,10 +72,17 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     pub async fn drain_through(&self, clock: &Clock, time: Duration) -> Result<Summary> {
         let shared = Arc::new(self.shared(&StopToken::new())?);
         let mut time = Time::new(clock, time);
+        let (mut summary, mut idle_steps) = (Summary::default(), 0_u32);
         loop {
             self.drain_all(&shared).await?;
+            let before = std::mem::replace(&mut summary, shared.claims.counters.summary());
+            idle_steps = if summary == before {
+                idle_steps.saturating_add(1)
+            } else {
+                0
+            };
             if time.left().is_zero() {
-                return Ok(shared.claims.counters.summary());
+                return Ok(summary);
             }
             let (mut step, mut rated) = (time.left(), Vec::new());
             for part in &self.parts {
@@ -89,6 +96,10 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
                     _ => next.map(|next| Duration::from_secs(next.as_secs().saturating_add(1))),
                 };
                 step = step.min(next.unwrap_or(step));
+            }
+            if idle_steps > 3 {
+                // These are the pauses for a job that a transaction has locked.
+                step = step.max(time.until_next_second());
             }
             time.pass(step, &rated).await?;
         }

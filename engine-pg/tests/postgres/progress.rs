@@ -434,3 +434,38 @@ async fn a_locked_job_makes_the_worker_of_a_rated_queue_pause() {
     let pause = store.engine().next_ready("work").await.unwrap().unwrap();
     assert!(pause >= Duration::from_millis(40), "{pause:?}");
 }
+
+async fn count_start(
+    _: &mut Tx<Postgres>,
+    attempt: Attempt<Arc<AtomicI64>>,
+    _: i64,
+) -> Result<Done, Failure> {
+    attempt.state.fetch_add(1, SeqCst);
+    Ok(Done)
+}
+
+#[tokio::test]
+async fn a_job_that_has_waited_for_a_connection_follows_a_pause() {
+    let database = database();
+    let store =
+        crate::support::open_with(&database, alkstore_postgres::PostgresOptions::new().pool(1))
+            .await;
+    let (other, started) = (
+        queue(&open(&database).await, "work"),
+        Arc::new(AtomicI64::new(0)),
+    );
+    let tx = store.begin_tx().await.unwrap();
+    let worker = store.worker("w", Arc::clone(&started));
+    let running = Running::start(worker.queue_tx(&queue(&store, "work").typed(), 1, count_start));
+    let id = enqueue(&other, 0).await;
+    let attempts = async || other.get_job(id).await.unwrap().map(|job| job.attempts);
+    eventually(async || attempts().await == Some(1)).await;
+    other.pause().await.unwrap();
+    tokio::time::sleep(Duration::from_millis(600)).await;
+    tx.rollback().await.unwrap();
+    eventually(async || attempts().await != Some(1)).await;
+    assert_eq!(
+        (running.stop().await.released, started.load(SeqCst)),
+        (1, 0)
+    );
+}

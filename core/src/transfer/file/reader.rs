@@ -173,11 +173,11 @@ impl<R: io::Read> ExportReader<R> {
         if self.is_verified {
             return Err(self.invalid("it follows the end mark; import one export at a time"));
         }
-        let record = record(line).map_err(|error| self.malformed(&error))?;
+        let record = record(line).map_err(|error| self.malformed(&error, line))?;
         if self.records > 0 && !matches!(record, Record::LastIds(_)) {
             return Ok(Some(record));
         }
-        let marks: Marks = from_slice(line).map_err(|error| self.malformed(&error))?;
+        let marks: Marks = from_slice(line).map_err(|error| self.malformed(&error, line))?;
         self.needs_end_mark |= marks.has_end_mark;
         let records = self.records;
         match marks.end_after {
@@ -192,8 +192,10 @@ impl<R: io::Read> ExportReader<R> {
         }
     }
 
-    fn malformed(&mut self, error: &serde_json::Error) -> ExportFileError {
-        if !error.is_eof() {
+    fn malformed(&mut self, error: &serde_json::Error, line: &[u8]) -> ExportFileError {
+        // The parser calls a number that it skips invalid if the line ends after its sign.
+        let ends_in_number = error.column() == line.len() && line.ends_with(b"-");
+        if !error.is_eof() && !ends_in_number {
             self.invalid(&error.to_string().replace(" at line 1 column", " at column"))
         } else if self.input.fill_buf().is_ok_and(<[u8]>::is_empty) {
             self.cut_off()

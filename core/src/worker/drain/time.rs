@@ -35,6 +35,10 @@ impl<'c> Time<'c> {
         self.total - self.passed
     }
 
+    pub(super) fn until_next_second(&self) -> Duration {
+        Duration::from_secs(self.passed.as_secs() + 1) - self.passed
+    }
+
     /// Lets time pass for the clock and for these queues, which have a rate.
     pub(super) async fn pass<E: Engine>(
         &mut self,

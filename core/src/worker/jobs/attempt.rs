@@ -176,6 +176,13 @@ impl<E: Engine> Claimed<E> {
         let payload = payload::decode(&self.job.payload)?;
         let tx = self.shared.store.begin_tx().await;
         let mut tx = tx.map_err(|error| Failure::interrupted(&error))?;
+        // The wait for a connection may have been long.
+        if self.has_expired() || !self.is_still_allowed().await {
+            tx.rollback().await.ok();
+            return Err(Failure::interrupted(
+                &"it expired, or its queue changed, before a connection was free",
+            ));
+        }
         tx.own = Some(crate::tx::OwnClaim {
             id: self.job.id,
             claims: self.job.claims,

@@ -190,7 +190,7 @@ impl<E: Engine> Inner<E> {
 
     /// Returns the jobs that may still start, and ends the claims of the others.
     async fn admit(&self, mut group: Group<E>) -> Option<Group<E>> {
-        let is_allowed = group.jobs.first()?.is_still_allowed().await;
+        let is_allowed = group.jobs.first()?.is_still_allowed().await && !self.stop.is_cancelled();
         // They run elsewhere.
         let lost = group.jobs.extract_if(.., |job| job.is_lost());
         lost.for_each(|job| job.end(End::Lost));
