@@ -54,8 +54,13 @@ impl Lists {
         let found = find(
             ["live", "dead", "done"].map(|job| format!("(SELECT ({job}).* FROM found) AS job")),
         );
-        let find_in_tx =
-            format!("WITH found AS MATERIALIZED (SELECT * FROM {schema}.find_job($2)) {found}");
+        // The tables are named so that a change of their columns ends the plan.
+        let find_in_tx = format!(
+            "WITH found AS MATERIALIZED (
+                SELECT * FROM {schema}.find_job($2)
+                WHERE NOT EXISTS (SELECT FROM {schema}.jobs, {schema}.dead_jobs, {schema}.done_jobs WHERE false)
+            ) {found}"
+        );
         let find =
             find(["jobs", "dead_jobs", "done_jobs"].map(|table| format!("{schema}.{table}")));
         let ended = format!(
