@@ -36,7 +36,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use alkstore::{Engine, Store};
 use fastrand::Rng;
@@ -96,6 +96,7 @@ pub fn run<H: Harness>() {
                 });
             }
         });
+        wait_for_tasks(&ledger);
         let compared = long_lived.block_on(audit.compare(&stores[0], &ledger));
         if let Err(difference) = compared {
             panic!("after {last} rounds: {difference}\n{SEED}={seed} makes the same choices");
@@ -152,6 +153,16 @@ fn run_round<E: Engine>(
     ends.store(true, Ordering::SeqCst);
     if rng.bool() {
         own.shutdown_background();
+    }
+}
+
+/// Waits until all tasks are dropped. A runtime that ends in the background may still be polling
+/// one, which would record a claim after the comparison has cancelled its job.
+fn wait_for_tasks<E: Engine>(ledger: &Arc<Ledger<E>>) {
+    let started = Instant::now();
+    while Arc::strong_count(ledger) > 1 {
+        assert!(started.elapsed() < LIMIT, "a task outlives its runtime");
+        thread::sleep(Duration::from_millis(1));
     }
 }
 
