@@ -56,7 +56,7 @@ pub(super) async fn a_snoozed_job_is_ready_after_its_delay<H: Harness>(h: &H) {
         let in_time = clock.shows(now).await;
         let snoozed = job(&queue, id).await;
         none_ready(&queue).await;
-        clock.advance_to(now + 100).await;
+        clock.advance_to(snoozed.run_at).await;
         if in_time {
             assert_eq!((snoozed.attempts, snoozed.run_at), (0, now + 100));
             assert_eq!(take(&queue, "w").await.attempts, 1);
