@@ -1,6 +1,7 @@
 //! The output and the progress that a handler reports.
 
 use std::collections::HashMap;
+use std::panic::RefUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -46,6 +47,9 @@ pub(crate) struct Reporter {
     /// Locked for writing while the values of all attempts are on their way.
     saving: RwLock<()>,
 }
+
+// An `Attempt` is unwind safe. Tokio's lock is not, but this one guards no data.
+impl RefUnwindSafe for Reporter {}
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Claim {
