@@ -248,7 +248,7 @@ pub(super) async fn settle_claims<E: Queues>(
     Box::pin(engine.ack_with_outputs(scope, &ends, &outputs)).await
 }
 
-impl Batch<'_> {
+impl<'b> Batch<'b> {
     /// Selects the calls of the batch and returns their writes: the call that has waited longest, and
     /// those of its lane whose writes `can_share` a batch with its first one.
     ///
