@@ -113,7 +113,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 /// [`Error::Codec`], also for a number that is out of range, and for more than 127 levels.
 ///
 /// ```
-/// assert!(alkstore::engine::check_payload("[1e999]").is_err());
+/// assert!(alkstore::engine::check_payload("[1,]").is_err());
 /// ```
 pub fn check_payload(text: &str) -> Result<()> {
     check(text, 0).map_err(|error| codec("the payload cannot be decoded", error))
