@@ -43,6 +43,8 @@ const LEASE: Duration = Duration::from_secs(2);
 /// Time from the kill of a worker until its jobs run elsewhere: the rest of the lease up to its last
 /// second, one second more, and the work itself on a busy machine.
 const TAKEN_OVER: Duration = Duration::from_secs(5);
+/// The time limit of the first round, in which all processes start and connect.
+const STARTED: Duration = Duration::from_secs(20);
 
 /// Returns the command that runs an ignored test of this program on a database, given by its path or
 /// URL.
@@ -139,7 +141,8 @@ pub async fn run<H: Harness>(h: &H, command: impl Fn() -> Command) {
         } else {
             processes[process] = start();
         }
-        all_done(&jobs, &ids.unwrap(), Instant::now()).await;
+        let limit = if round == 0 { STARTED } else { TAKEN_OVER };
+        all_done(&jobs, &ids.unwrap(), limit).await;
     }
     let expected = 2 * PER_ROUND * i64::from(rounds);
     let begun = Instant::now();
@@ -153,12 +156,13 @@ pub async fn run<H: Harness>(h: &H, command: impl Fn() -> Command) {
 }
 
 /// Waits until jobs are done. None may be dead: a second effect would violate the key of its row.
-async fn all_done<E: Engine>(jobs: &TypedQueue<E, i64>, ids: &[i64], signalled: Instant) {
+async fn all_done<E: Engine>(jobs: &TypedQueue<E, i64>, ids: &[i64], limit: Duration) {
+    let signalled = Instant::now();
     for id in ids {
         while let Some(job) = jobs.get_job(*id).await.unwrap() {
             assert_ne!(job.state, JobState::Dead, "{job:?}");
             assert_eq!(job.last_error, None, "{job:?}");
-            assert!(signalled.elapsed() < TAKEN_OVER, "{job:?} is late");
+            assert!(signalled.elapsed() < limit, "{job:?} is late");
             sleep(Duration::from_millis(10)).await;
         }
     }
