@@ -28,7 +28,7 @@ use alkstore::{
     Engine, EnqueueOpts, JobState, OnConflict, Open, Queue, QueueOpts, Result, StopToken, Store,
     Tx, TypedQueue,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::Harness;
 use crate::support::count_rows;
@@ -43,8 +43,8 @@ const LEASE: Duration = Duration::from_secs(2);
 /// Time from the kill of a worker until its jobs run elsewhere: the rest of the lease up to its last
 /// second, one second more, and the work itself on a busy machine.
 const TAKEN_OVER: Duration = Duration::from_secs(5);
-/// The time limit of the first round, in which all processes start and connect.
-const STARTED: Duration = Duration::from_secs(20);
+/// The stream in which each process reports that it has connected.
+const STARTS: &str = "starts";
 
 /// Returns the command that runs an ignored test of this program on a database, given by its path or
 /// URL.
@@ -105,6 +105,7 @@ async fn project<H: Harness>(
 ///
 /// If the worker ends.
 pub async fn work<H: Harness>(store: Store<H::Engine>) {
+    store.stream(STARTS).unwrap().publish(&()).await.unwrap();
     let worker = store
         .worker("process", ())
         .queue_tx(&queue(&store), 4, run_job::<H>)
@@ -125,6 +126,16 @@ pub async fn run<H: Harness>(h: &H, command: impl Fn() -> Command) {
     let (jobs, events) = (queue(&store), store.stream("events").unwrap());
     let start = || Process(command().spawn().expect("a worker process starts"));
     let mut processes: Vec<_> = (0..PROCESSES).map(|_| start()).collect();
+    let mut starts = store
+        .stream(STARTS)
+        .unwrap()
+        .subscribe("parent")
+        .await
+        .unwrap();
+    for _ in 0..PROCESSES {
+        let started = timeout(Duration::from_secs(60), starts.recv()).await;
+        started.expect("a process starts").unwrap().unwrap();
+    }
     for round in 0..rounds {
         let numbers = i64::from(round) * PER_ROUND..i64::from(round + 1) * PER_ROUND;
         let payloads: Vec<_> = numbers.clone().collect();
@@ -141,8 +152,7 @@ pub async fn run<H: Harness>(h: &H, command: impl Fn() -> Command) {
         } else {
             processes[process] = start();
         }
-        let limit = if round == 0 { STARTED } else { TAKEN_OVER };
-        all_done(&jobs, &ids.unwrap(), limit).await;
+        all_done(&jobs, &ids.unwrap()).await;
     }
     let expected = 2 * PER_ROUND * i64::from(rounds);
     let begun = Instant::now();
@@ -156,13 +166,13 @@ pub async fn run<H: Harness>(h: &H, command: impl Fn() -> Command) {
 }
 
 /// Waits until jobs are done. None may be dead: a second effect would violate the key of its row.
-async fn all_done<E: Engine>(jobs: &TypedQueue<E, i64>, ids: &[i64], limit: Duration) {
+async fn all_done<E: Engine>(jobs: &TypedQueue<E, i64>, ids: &[i64]) {
     let signalled = Instant::now();
     for id in ids {
         while let Some(job) = jobs.get_job(*id).await.unwrap() {
             assert_ne!(job.state, JobState::Dead, "{job:?}");
             assert_eq!(job.last_error, None, "{job:?}");
-            assert!(signalled.elapsed() < limit, "{job:?} is late");
+            assert!(signalled.elapsed() < TAKEN_OVER, "{job:?} is late");
             sleep(Duration::from_millis(10)).await;
         }
     }

@@ -41,11 +41,14 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_
 /// # Ok(()) }
 /// ```
 #[derive(Debug, Clone, Default)]
-pub struct Background {
-    state: Arc<Mutex<State>>,
+pub struct Background(Arc<Parts>);
+
+#[derive(Debug, Default)]
+struct Parts {
+    state: Mutex<State>,
     /// Its work uses no sockets.
     is_io_optional: bool,
-    pub(crate) cleanups: Cleanups,
+    cleanups: Cleanups,
 }
 
 #[derive(Debug, Default)]
@@ -68,20 +71,23 @@ impl Background {
     /// starts with timers only.
     #[must_use]
     pub fn with_optional_io() -> Self {
-        Self {
+        Self(Arc::new(Parts {
             is_io_optional: true,
-            ..Self::default()
-        }
+            ..Parts::default()
+        }))
     }
 
     /// Uses an existing runtime in place of a thread, for an engine that runs on paused time in tests.
     #[must_use]
     pub fn on(runtime: Handle) -> Self {
-        Self {
-            state: Arc::new(Mutex::new(State::Running(runtime.into()))),
-            is_io_optional: false,
-            cleanups: Cleanups::default(),
-        }
+        Self(Arc::new(Parts {
+            state: Mutex::new(State::Running(runtime.into())),
+            ..Parts::default()
+        }))
+    }
+
+    pub(crate) fn cleanups(&self) -> &Cleanups {
+        &self.0.cleanups
     }
 
     /// Returns the spawner of the runtime, and starts its thread unless it runs.
@@ -90,8 +96,8 @@ impl Background {
     ///
     /// A transient [`Error::Database`] if the process is out of threads or file handles.
     pub fn spawner(&self) -> Result<Spawner> {
-        let start = || Thread::start(self.is_io_optional);
-        let mut state = locked(&self.state);
+        let start = || Thread::start(self.0.is_io_optional);
+        let mut state = locked(&self.0.state);
         match &mut *state {
             State::Running(spawner) => Ok(spawner.clone()),
             State::NotStarted => {
@@ -136,7 +142,7 @@ impl Background {
     /// Runs the cleanup after a dropped call, as [`Background::spawn`] does. The close of the store waits for it, for
     /// up to five seconds.
     pub fn clean_up(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let cleanup = self.cleanups.prepare();
+        let cleanup = self.cleanups().prepare();
         cleanup.begin(CLEANUP_TIMEOUT);
         self.spawn(async move {
             work.await;
@@ -147,7 +153,7 @@ impl Background {
     /// Returns `true` if the caller runs on this runtime.
     #[must_use]
     pub fn is_current(&self) -> bool {
-        matches!(&*locked(&self.state), State::Running(spawner) if spawner.is_current())
+        matches!(&*locked(&self.0.state), State::Running(spawner) if spawner.is_current())
     }
 
     /// Ends the thread after its last task. Waits for that only if it has no work.
@@ -157,7 +163,7 @@ impl Background {
     /// After a dropped call the thread ends all the same.
     pub async fn close(&self) {
         let thread = {
-            let mut state = locked(&self.state);
+            let mut state = locked(&self.0.state);
             let thread = match &*state {
                 State::NotStarted => None,
                 State::Running(spawner) if spawner.thread.is_some() => spawner.thread.clone(),

@@ -94,7 +94,7 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
     let cleanup = items
         .iter()
         .any(is_claim)
-        .then(|| lanes.background.cleanups.prepare());
+        .then(|| lanes.background.cleanups().prepare());
     let _dropped = cleanup
         .as_ref()
         .map(|cleanup| cleanup.begin_on_drop(CLEANUP_TIMEOUT));

@@ -243,7 +243,7 @@ impl<E: Engine> Store<E> {
     /// # }
     /// ```
     pub async fn close(&self) {
-        let cleanups = &self.shared.background.cleanups;
+        let cleanups = self.shared.background.cleanups();
         if !self.is_closed() && !cleanups.is_empty() {
             let mut dropped = CloseOnDrop(Some(self));
             cleanups.ended().await;

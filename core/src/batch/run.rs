@@ -153,7 +153,7 @@ pub(super) fn release_untaken<E: Batches>(
     if !jobs.is_empty()
         && let Ok(background) = background_runtime(&lanes.background)
     {
-        let cleanup = lanes.background.cleanups.prepare();
+        let cleanup = lanes.background.cleanups().prepare();
         cleanup.begin(CLEANUP_TIMEOUT);
         background.start_here(release(engine.clone(), jobs, cleanup));
     }

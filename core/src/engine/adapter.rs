@@ -263,12 +263,12 @@ impl<'b> Batch<'b> {
     /// # Ok(Vec::new()) }
     /// ```
     pub fn begin(&mut self, can_share: impl Fn(&Write<'_>, &Write<'_>) -> bool) -> Vec<Write<'_>> {
-        self.calls.begin(&|first, other| {
+        self.0.calls.begin(&|first, other| {
             first.with_write(|first| other.with_write(|other| can_share(first, other)))
         });
-        let changes = self.calls.writes();
-        self.packed = changes.iter().map(Change::pack).collect();
-        zip(&changes, &self.packed)
+        let changes = self.0.calls.writes();
+        self.0.packed = changes.iter().map(Change::pack).collect();
+        zip(&changes, &self.0.packed)
             .map(|(change, packed)| change.as_write(packed))
             .collect()
     }

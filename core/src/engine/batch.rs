@@ -110,7 +110,9 @@ pub struct Batching {
 }
 
 /// The calls of one batch, handed to [`Batches::write_batch`].
-pub struct Batch<'b> {
+pub struct Batch<'b>(pub(super) Selection<'b>);
+
+pub(super) struct Selection<'b> {
     pub(super) calls: &'b mut (dyn Calls + 'static),
     /// Texts that the results of [`Batch::begin`] borrow.
     pub(super) packed: Vec<Option<String>>,
@@ -133,16 +135,14 @@ pub(crate) trait Calls: fmt::Debug + Send + Sync {
 
 impl fmt::Debug for Batch<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Batch").field(&self.calls).finish()
+        f.debug_tuple("Batch").field(&self.0.calls).finish()
     }
 }
 
 impl<'b> Batch<'b> {
     pub(crate) fn new(calls: &'b mut (dyn Calls + 'static)) -> Self {
-        Self {
-            calls,
-            packed: Vec::new(),
-        }
+        let packed = Vec::new();
+        Self(Selection { calls, packed })
     }
 
     /// Selects the calls of the batch as [`Batch::begin`] does, and returns their writes by kind.
@@ -154,10 +154,10 @@ impl<'b> Batch<'b> {
     /// # }
     /// ```
     pub fn take(&mut self, sharing: Sharing) -> Writes<'_> {
-        self.calls.begin(&|first, other| {
+        self.0.calls.begin(&|first, other| {
             sharing == Sharing::AnyKinds || discriminant(first) == discriminant(other)
         });
-        let (changes, mut writes) = (self.calls.writes(), Writes::default());
+        let (changes, mut writes) = (self.0.calls.writes(), Writes::default());
         writes.positions.extend(0..changes.len());
         writes.positions.sort_by_key(|at| match changes[*at] {
             Change::Enqueue(job) => (0, Some(job.queue)),
@@ -188,13 +188,13 @@ impl<'b> Batch<'b> {
     /// ```
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
-        self.calls.deadline()
+        self.0.calls.deadline()
     }
 
     /// Returns the number that [`Batches::lane`] gave to the writes of the batch.
     #[must_use]
     pub fn lane(&self) -> u64 {
-        self.calls.lane()
+        self.0.calls.lane()
     }
 }
 

@@ -69,7 +69,7 @@ impl<E: Engine> Store<E> {
         X: From<Error>,
     {
         let background = self.background().spawner()?;
-        let cleanup = self.background().cleanups.prepare();
+        let cleanup = self.background().cleanups().prepare();
         let _dropped = cleanup.begin_on_drop(CLEANUP_TIMEOUT);
         let (running, ended) = oneshot::channel();
         let (store, name) = (self.clone(), name.to_owned());

@@ -162,7 +162,7 @@ pub(crate) async fn run<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) 
     let runtime = Handle::try_current()
         .map_err(|error| Error::database("a worker needs a Tokio runtime", error))?;
     let _dropped = CancelOnDrop(shared.dropped.clone());
-    let cleanup = shared.store.background().cleanups.prepare();
+    let cleanup = shared.store.background().cleanups().prepare();
     let _waited_for = cleanup.begin_on_drop(shared.limits.abort.saturating_add(RELEASE_TIMEOUT));
     let run = runtime.spawn(async move {
         let _cleanup = cleanup;
