@@ -37,6 +37,7 @@ alkstore_macros::cases! {
     waiting_jobs_are_visible,
     unique_jobs_keep_the_order_of_their_enqueues,
     no_use_of_a_key_passes_a_delayed_job_that_is_ready,
+    a_job_that_loses_its_delay_passes_none_that_has_joined,
     a_held_job_is_requeued_although_its_key_is_taken,
     locked_jobs_hold_up_only_those_behind_them,
     a_limit_holds_over_all_stores,

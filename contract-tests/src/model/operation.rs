@@ -39,7 +39,15 @@ pub(super) enum Operation {
 impl Operation {
     /// Returns `false` if the operation needs an extension that the engine lacks.
     pub(super) fn runs_on(&self, h: &impl Harness) -> bool {
-        !matches!(self, Self::Stream(_, StreamOperation::Rewind(..))) || h.has(Extension::Rewind)
+        match self {
+            Self::Stream(_, StreamOperation::Rewind(..)) => h.has(Extension::Rewind),
+            Self::Queue(_, QueueOperation::EnqueueUnique(_, _, opts, (.., on_conflict)))
+                if opts.group.is_some() && *on_conflict != alkstore::OnConflict::Keep =>
+            {
+                h.has(Extension::JoinTimes)
+            }
+            _ => true,
+        }
     }
 }
 

@@ -333,6 +333,31 @@ pub(super) async fn no_use_of_a_key_passes_a_delayed_job_that_is_ready<H: Harnes
     }
 }
 
+/// A delayed job that is replaced without a delay joins its group then, unless it had joined before.
+pub(super) async fn a_job_that_loses_its_delay_passes_none_that_has_joined<H: Harness>(h: &H) {
+    if Extension::JoinTimes.skips(h) {
+        return;
+    }
+    let Some((_, queue)) = open(h, serial()).await else {
+        return;
+    };
+    let replace = async |key, number: i64, opts| {
+        let job = queue.enqueue_unique(key, &number, opts, OnConflict::Replace);
+        job.await.unwrap()
+    };
+    replace("late", 0, of("a").delay(60 * MINUTE)).await;
+    replace("ready", 0, of("a").delay(2 * MINUTE)).await;
+    queue.enqueue(&2, of("a").delay(MINUTE)).await.unwrap();
+    put(&queue, "a", [1]).await;
+    h.advance(180);
+    put(&queue, "a", [4]).await;
+    h.advance(60);
+    replace("late", 5, of("a")).await;
+    replace("ready", 3, of("a")).await;
+    put(&queue, "a", [6]).await;
+    assert_eq!(run_all(&queue).await, [1, 2, 3, 4, 5, 6]);
+}
+
 /// A dead job runs again without its key if a later job of its held group has taken that.
 pub(super) async fn a_held_job_is_requeued_although_its_key_is_taken<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, serial().hold_on_dead()).await else {

@@ -1770,7 +1770,17 @@ CREATE OR REPLACE FUNCTION alkstore.replace_job(of_job bigint, its_group text, r
  RETURNS boolean
  LANGUAGE plpgsql
 AS $function$
+DECLARE
+    delayed record;
 BEGIN
+    -- A job that was delayed stays behind those that have joined its group before it is ready.
+    IF its_group = run.group_key AND run.run_at <= run.created_at THEN
+        SELECT joins_at, created_at INTO delayed FROM "alkstore".jobs WHERE id = of_job AND joins_at > (-9223372036854775808)::bigint;
+        IF FOUND THEN
+            run.run_at := least(delayed.joins_at, run.created_at);
+            run.created_at := delayed.created_at;
+        END IF;
+    END IF;
     UPDATE "alkstore".jobs SET (payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers) = (SELECT payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers FROM (SELECT run.*) AS given),
         attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
         claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL,

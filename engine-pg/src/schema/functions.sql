@@ -182,7 +182,17 @@ END
 -- been claimed, or has ended or left `its_group`.
 CREATE OR REPLACE FUNCTION {schema}.replace_job(of_job bigint, its_group text, run {schema}.next_runs, taken_s bigint)
 RETURNS boolean LANGUAGE plpgsql AS {quote}
+DECLARE
+    delayed record;
 BEGIN
+    -- A job that was delayed stays behind those that have joined its group before it is ready.
+    IF its_group = run.group_key AND run.run_at <= run.created_at THEN
+        SELECT joins_at, created_at INTO delayed FROM {schema}.jobs WHERE id = of_job AND joins_at > {at_once};
+        IF FOUND THEN
+            run.run_at := least(delayed.joins_at, run.created_at);
+            run.created_at := delayed.created_at;
+        END IF;
+    END IF;
     UPDATE {schema}.jobs SET ({replaced}) = (SELECT {replaced} FROM (SELECT run.*) AS given),
         attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
         claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL,

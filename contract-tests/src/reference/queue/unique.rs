@@ -131,6 +131,10 @@ impl Work<'_> {
                 .filter(|_| job.group.is_some() && job.group == old.group);
             let joined_at = old.place.map_or(Some(old.created_at), |_| old.joined_at);
             job.joined_at = job.place.and(joined_at);
+            let was_delayed = old.state == JobState::Waiting && old.run_at > old.created_at;
+            if was_delayed && job.place.is_some() && job.run_at <= rules.now {
+                (job.run_at, job.created_at) = (old.run_at.min(rules.now), old.created_at);
+            }
             self.state.opened.remove(&id);
             if rules.breaks(Fault::ReplaceKeepsPayload) {
                 job.payload.clone_from(&old.payload);

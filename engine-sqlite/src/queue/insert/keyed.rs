@@ -1,16 +1,16 @@
 //! Enqueues of unique jobs, and of the runs that have waited for their ends.
 
-use alkstore::engine::{KeyedEnqueue, Results, Topic, TopicSet};
+use alkstore::engine::{KeyedEnqueue, Results, RunAt, Topic, TopicSet};
 use alkstore::{EnqueueOutcome, Enqueued, OnConflict};
 use const_format::formatcp;
 
 use crate::database::Time;
 use crate::error::SqlResult;
-use crate::executor::{Executor, tuple, values};
+use crate::executor::{Executor, Value, tuple, values};
 use crate::notify::wake_queue;
 use crate::queue::claim::groups;
 use crate::queue::end::{Which, end, follow_ends};
-use crate::queue::row::{CLAIMED, INSERTED, NEW_ID, inserted, parameters};
+use crate::queue::row::{AT_ONCE, CLAIMED, INSERTED, NEW_ID, WIDTH, inserted, parameters};
 
 /// Selects the job that has the key `?2`, or that had it until lately: whether it is live, claimed, and expired at `?3`.
 pub(crate) const HOLDER: &str = formatcp!(
@@ -24,6 +24,9 @@ pub(crate) const REPLACE: &str = formatcp!("UPDATE __alkstore_jobs SET group_key
          ({INSERTED}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL,
          claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL
      WHERE id = ?", parameters!(INSERTED));
+const DELAYED: &str = formatcp!(
+    "SELECT joins_at, created_at FROM __alkstore_jobs WHERE id = ?1 AND +group_key = ?2 AND joins_at > {AT_ONCE}"
+);
 const SET_NEXT_RUN: &str = formatcp!(
     "INSERT OR REPLACE INTO __alkstore_next_runs (group_key, unique_for_s, {INSERTED}) VALUES (?, ?, {})",
     parameters!(INSERTED)
@@ -79,9 +82,9 @@ async fn insert_one(
             }
         };
     };
-    let row = inserted(now, &job, Some(key));
     let outcome = match new.on_conflict {
         OnConflict::Replace | OnConflict::RunAgain if is_live && !is_claimed => {
+            let row = replacement(x, now, id, new).await?;
             let replace = [&values![job.group, job.group][..], &row, &values![id]].concat();
             x.execute(REPLACE, &replace).await?;
             x.execute(DROP_NEXT_RUN, &values![queue, key]).await?;
@@ -90,6 +93,7 @@ async fn insert_one(
             EnqueueOutcome::Replaced
         }
         OnConflict::RunAgain if is_claimed => {
+            let row = inserted(now, &job, Some(key));
             let next = [&values![job.group, new.unique_for_s][..], &row].concat();
             x.execute(SET_NEXT_RUN, &next).await?;
             EnqueueOutcome::WillRunAgain
@@ -97,6 +101,29 @@ async fn insert_one(
         OnConflict::Keep | OnConflict::Replace | OnConflict::RunAgain => EnqueueOutcome::Kept,
     };
     Ok(Enqueued::new(id, outcome))
+}
+
+/// Returns the values for the unclaimed job `id`. One that was delayed stays behind those that have joined its group
+/// before it is ready.
+async fn replacement<'j>(
+    x: &mut Executor<'_>,
+    now: i64,
+    id: i64,
+    new: &KeyedEnqueue<'j>,
+) -> SqlResult<[Value<'j>; WIDTH]> {
+    let (mut job, mut created_at) = (new.job, now);
+    if job.group.is_some()
+        && job.run_at.resolve(now) <= now
+        && let Some((joins_at, first)) = x
+            .row(DELAYED, &values![id, job.group], tuple!(0, 1))
+            .await?
+    {
+        (job.run_at, created_at) = (RunAt::At(now.min(joins_at)), first);
+        job.expires = job
+            .expires
+            .map(|time| time.saturating_add(now.saturating_sub(first)));
+    }
+    Ok(inserted(created_at, &job, Some(new.key)))
 }
 
 /// Makes the next run of a key its live job.
