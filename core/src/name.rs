@@ -18,6 +18,9 @@ pub const LISTENER_RECONNECTED: &str = "__alkstore_listener_reconnected__";
 /// Name of the lock that the leader of the schedulers holds.
 pub const SCHEDULER_LOCK: &str = "__alkstore_scheduler";
 
+/// The queue of the jobs that prove to a handler's transaction that it has cancelled its own job. None is committed.
+pub(crate) const OWN_CANCELS: &str = "__alkstore_own_cancels";
+
 /// Prefix of the queues behind outboxes.
 const OUTBOX_PREFIX: &str = "__alkstore_outbox:";
 

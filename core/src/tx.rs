@@ -4,6 +4,7 @@ use tracing::Instrument as _;
 
 use crate::engine::{Backend, Engine, Scope, Settlement, TopicSet, Transaction};
 use crate::error::{Error, Result};
+use crate::name::OWN_CANCELS;
 use crate::store::Store;
 use crate::telemetry;
 
@@ -126,8 +127,9 @@ pub struct Tx<E: Engine, T = <E as Backend>::Tx> {
 pub(crate) struct OwnClaim {
     pub(crate) id: i64,
     pub(crate) claims: i64,
-    /// The transaction has cancelled the job while this claim had it.
-    pub(crate) is_cancelled: bool,
+    /// The transaction has cancelled the job while this claim had it, and then enqueued this job into
+    /// [`OWN_CANCELS`]. A rollback to a savepoint undoes both.
+    pub(crate) cancel: Option<i64>,
 }
 
 /// A transaction that the application began, see [`Store::join_tx`].
@@ -251,17 +253,18 @@ impl<E: Engine> Tx<E> {
 
     /// Acks a claim and commits. If the claim does not hold, it rolls back, and returns `false` or an error.
     pub(crate) async fn ack_and_commit(mut self, ack: Settlement<'_>) -> Result<bool> {
-        let is_cancelled = self.own.is_some_and(|own| own.is_cancelled);
-        let is_plain = !ack.has_effects && ack.output.is_none() && !is_cancelled;
+        let cancel = self.own.and_then(|own| own.cancel);
+        let is_plain = !ack.has_effects && ack.output.is_none() && cancel.is_none();
         if is_plain && self.inner.ack_with_commit(&ack.claim) {
             let span = telemetry::settle(ack.claim.queue, 1);
             return self.commit().instrument(span).await.map(|()| true);
         }
         let mut has_ended = self.settle(ack).await?;
-        if is_cancelled && !has_ended {
-            // The cancel takes the place of the ack, unless a rollback to a savepoint has undone it.
-            let job = self.get_job_tx(ack.claim.queue, ack.claim.id);
-            has_ended = Box::pin(job).await?.is_none();
+        if let (Some(id), false) = (cancel, has_ended) {
+            // The cancel takes the place of the ack, if it stands.
+            let stands =
+                self.run(async |engine, scope| engine.cancel_job_in(scope, OWN_CANCELS, id).await);
+            has_ended = Box::pin(stands).await?;
         }
         if !has_ended {
             self.rollback().await.ok();

@@ -26,6 +26,7 @@ pub(crate) struct Statements {
     activity: activity::Statements,
     ping: Statement,
     facts: Statement,
+    is_paused: Statement,
     pause: Statement,
     resume: Statement,
     streams: Statement,
@@ -57,6 +58,11 @@ impl Statements {
             activity: activity::Statements::new(schema),
             ping: Statement::reading("checking the database", "SELECT 1".to_owned()),
             facts: facts(schema, name),
+            is_paused: Statement::reading(
+                "reading a pause",
+                format!("SELECT FROM {schema}.paused_queues WHERE queue = $1"),
+            )
+            .replanned(),
             pause: Statement::new("pausing a queue", pause),
             resume: Statement::new("resuming a queue", resume),
             streams: list(streams(schema)),
@@ -231,6 +237,13 @@ impl Operate for Postgres {
         let resume = [&statements.resume];
         let resumed = wakes.run(Scope::AutoCommit, &resume, arguments);
         Ok(!resumed.await?.is_empty())
+    }
+
+    async fn is_paused_in(&self, scope: Scope<'_>, queue: &str) -> Result<bool> {
+        let (inner, arguments) = (self.inner(), || Arguments::default().add(queue));
+        inner
+            .run_any(scope, &inner.statements.operate.is_paused, arguments)
+            .await
     }
 
     async fn shorten_claims(&self, queue: &str) -> Result<()> {

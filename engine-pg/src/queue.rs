@@ -152,6 +152,10 @@ impl Queues for Postgres {
         self.sweep(queue).await
     }
 
+    async fn expire_job(&self, queue: &str, id: i64) -> Result<()> {
+        self.expire(queue, id).await
+    }
+
     fn has_policies(&self) -> bool {
         true
     }

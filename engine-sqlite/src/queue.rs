@@ -169,6 +169,16 @@ impl Queues for Sqlite {
         Ok(step)
     }
 
+    async fn expire_job(&self, queue: &str, id: i64) -> Result<()> {
+        let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
+            end::end(x, time, queue, end::Which::Expired(id), wakes).await
+        };
+        let ended =
+            self.database()
+                .change(Scope::AutoCommit, Several, "ending an expired job", run);
+        ended.await.map(drop)
+    }
+
     fn has_policies(&self) -> bool {
         true
     }

@@ -138,6 +138,11 @@ impl Queues for Reference {
             .await
     }
 
+    async fn expire_job(&self, queue: &str, id: i64) -> Result<()> {
+        self.write(Scope::AutoCommit, |work| work.expire_job(queue, id))
+            .await
+    }
+
     fn has_policies(&self) -> bool {
         true
     }

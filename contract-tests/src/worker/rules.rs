@@ -219,7 +219,11 @@ pub(super) async fn wait_answers_with_an_expiry<H: Harness>(h: &H) {
         .await
         .unwrap();
     let running = queue.claim_one("w").await.unwrap().unwrap();
+    let opts = EnqueueOpts::default().expires(Duration::from_secs(60));
+    let beside = queue.enqueue(&2, opts).await.unwrap();
     h.advance(60);
+    let answer = queue.wait(beside, Duration::ZERO).await.unwrap();
+    assert!(matches!(answer, Waited::Dead(_)), "{answer:?}");
     assert!(matches!(
         queue.wait(id, Duration::ZERO).await.unwrap(),
         Waited::Live(_)

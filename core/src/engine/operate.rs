@@ -265,6 +265,23 @@ pub trait Operate: Backend {
     /// paused queue gets none. Wakes the queue if it is resumed.
     fn pause_queue(&self, queue: &str, paused: bool) -> impl Future<Output = Result<bool>> + Send;
 
+    /// Returns `true` if a queue is paused, for a handler that has waited for its transaction. The default reads
+    /// outside of the scope.
+    fn is_paused_in(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        queue: &str,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = scope;
+        async move {
+            Ok(self
+                .count_jobs(&[queue], 0)
+                .await?
+                .iter()
+                .any(|counts| counts.is_paused))
+        }
+    }
+
     /// Corrects the claims of a queue that a clock ahead has made: if `claimed_at` is later than now
     /// and the deadline is still one lease after it, moves the deadline to one lease from now. Wakes
     /// the queue if there was such a claim. A sweep calls it; the default does nothing.

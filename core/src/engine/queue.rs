@@ -410,6 +410,13 @@ pub trait Queues: Backend {
     /// any.
     fn sweep_jobs(&self, queue: &str) -> impl Future<Output = Result<SweepStep>> + Send;
 
+    /// Moves a live job to dead storage ([`EXPIRED`]) if it has expired and no transaction holds it. The default leaves
+    /// that to the next claim or sweep.
+    fn expire_job(&self, queue: &str, id: i64) -> impl Future<Output = Result<()>> + Send {
+        let _ = (queue, id);
+        async { Ok(()) }
+    }
+
     /// Returns `true` if the engine has policies, groups, done jobs and progress. It then implements the methods
     /// below and those of [`Operate`](super::Operate) for them, and its claims, completions and sweeps follow the
     /// [`Policy`]. The end of a job with a group or a policy wakes its queue.

@@ -9,18 +9,15 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::engine::{
-    Engine, Job, JobList, JobState, LONGEST_WAIT, POLICY_REREAD, Scope, Topic, locked,
-};
+use crate::engine::{Engine, Job, JobState, LONGEST_WAIT, POLICY_REREAD, Scope, Topic, locked};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
-use crate::queue::sweep::Sweep;
 use crate::store::waiters::Waiter;
 
 /// Shortest time between two reads of a busy queue.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
 
-/// Pause after a sweep that has left an expired job live, because a transaction has locked it or a handler runs.
+/// Pause between the reads of an expired job that is live, because a transaction has locked it or a handler runs.
 const LOCKED_PAUSE: Duration = Duration::from_millis(250);
 
 /// The answer of [`Queue::wait`].
@@ -39,7 +36,7 @@ pub enum Waited {
 
 impl<E: Engine> Queue<E> {
     /// Waits up to `timeout` for the end of a job, in any process. It holds no connection meanwhile. If the job
-    /// expires, the call sweeps the expired jobs of the queue, so it needs no worker to learn of that end.
+    /// expires, the call moves it to dead storage, so it needs no worker to learn of that end.
     ///
     /// After [`EnqueueOutcome::WillRunAgain`](crate::EnqueueOutcome::WillRunAgain) the id is that of the running job,
     /// so the answer is for the earlier payload. The next run has an id of its own.
@@ -51,7 +48,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has at most swept the queue.
+    /// A dropped call has at most ended an expired job.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -72,7 +69,7 @@ impl<E: Engine> Queue<E> {
                     .into(),
             });
         }
-        let mut has_swept = false;
+        let mut has_tried = false;
         loop {
             // Before the read, so that no end is missed between them.
             let ended = (Instant::now() < deadline)
@@ -81,19 +78,28 @@ impl<E: Engine> Queue<E> {
             let Some(job) = self.get_job(id).await? else {
                 return Ok(Waited::Unknown);
             };
-            match (job.state, ended) {
-                (JobState::Done, _) => return Ok(Waited::Done(job)),
-                (JobState::Dead, _) => return Ok(Waited::Dead(job)),
-                (_, ended) if (ended.is_some() || !has_swept) && self.has_expired(&job).await? => {
-                    if std::mem::replace(&mut has_swept, true) {
+            let is_last = ended.is_none() && has_tried;
+            match job.state {
+                JobState::Done => return Ok(Waited::Done(job)),
+                JobState::Dead => return Ok(Waited::Dead(job)),
+                _ if is_last => return Ok(Waited::Live(job)),
+                _ => {}
+            }
+            match (self.runs_past_expiry(&job).await?, ended) {
+                (Some(runs), _) => {
+                    if std::mem::replace(&mut has_tried, true) {
                         timeout_at(deadline, sleep(LOCKED_PAUSE)).await.ok();
                     }
-                    // A job that cannot be ended now is live.
-                    let limit = deadline.max(Instant::now() + POLICY_REREAD);
-                    timeout_at(limit, self.end_expired()).await.ok();
+                    if !runs {
+                        // A job that cannot be ended now is live.
+                        let limit = deadline.max(Instant::now() + POLICY_REREAD);
+                        timeout_at(limit, self.live()?.expire_job(self.shared_name(), id))
+                            .await
+                            .ok();
+                    }
                 }
-                (_, None) => return Ok(Waited::Live(job)),
-                (_, Some(ended)) => {
+                (None, None) => return Ok(Waited::Live(job)),
+                (None, Some(ended)) => {
                     drop(job);
                     timeout_at(deadline, ended).await.ok();
                 }
@@ -101,36 +107,13 @@ impl<E: Engine> Queue<E> {
         }
     }
 
-    async fn has_expired(&self, job: &Job) -> Result<bool> {
-        Ok(match job.expires_at {
-            Some(at) => at <= self.live()?.read_clock(Scope::AutoCommit).await?,
-            None => false,
-        })
-    }
-
-    /// Sweeps for as long as each step finds expired jobs. It leaves that to the workers while they run one, which can
-    /// still be acked.
-    async fn end_expired(&self) -> Result<()> {
-        let (engine, list) = (self.live()?, JobList::Processing);
-        let (now, mut after) = (engine.read_clock(Scope::AutoCommit).await?, JobList::START);
-        loop {
-            let page = engine
-                .list_jobs_within(self.shared_name(), list, after, 100, 1 << 20)
-                .await?;
-            let runs = |job: &Job| {
-                job.claim_expires_at >= Some(now) && job.expires_at.is_some_and(|at| at <= now)
-            };
-            match page.last() {
-                _ if page.iter().any(runs) => return Ok(()),
-                Some(last) => after = list.position(last),
-                None => break,
-            }
-        }
-        let (mut sweep, mut before) = (Sweep::new(self), 0);
-        while sweep.step().await? && sweep.swept.expired > before {
-            before = sweep.swept.expired;
-        }
-        Ok(())
+    /// Returns `None` unless the job has expired, and otherwise whether it still runs. Then it can be acked.
+    async fn runs_past_expiry(&self, job: &Job) -> Result<Option<bool>> {
+        let Some(expires_at) = job.expires_at else {
+            return Ok(None);
+        };
+        let now = self.live()?.read_clock(Scope::AutoCommit).await?;
+        Ok((expires_at <= now).then_some(job.claim_expires_at >= Some(now)))
     }
 
     fn add_waiter(&self, job: i64) -> Result<oneshot::Receiver<()>> {

@@ -4,7 +4,9 @@ use serde::Serialize;
 use tracing::Instrument as _;
 
 use super::new_job;
-use crate::engine::{Engine, Job, JobSettings, JobState, Outcome, Settlement, Topic, only};
+use crate::engine::{
+    Engine, Enqueue, Job, JobSettings, JobState, Outcome, Settlement, Topic, only,
+};
 use crate::error::Result;
 use crate::options::{EnqueueOpts, QueueOpts};
 use crate::queue::handle::JobHandle;
@@ -127,10 +129,17 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         let cancelled =
             self.run(async |engine, scope| engine.cancel_job_in(scope, queue, id).await);
         let cancelled = cancelled.await?;
+        if cancelled && holds {
+            let proof = [Enqueue::new(
+                name::OWN_CANCELS,
+                b"null",
+                QueueOpts::default().settings()?,
+            )];
+            let proof = self.run(async |engine, scope| engine.enqueue_jobs(scope, &proof).await);
+            let proof = only(proof.await?)?;
+            self.own.iter_mut().for_each(|own| own.cancel = Some(proof));
+        }
         if cancelled {
-            self.own
-                .iter_mut()
-                .for_each(|own| own.is_cancelled |= holds);
             // A next run of its key, or a job that has waited for its end, may follow.
             self.wakes.add(Topic::queue(queue));
         }

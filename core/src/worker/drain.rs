@@ -95,11 +95,11 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
                     // All else happens at whole seconds.
                     _ => next.map(|next| Duration::from_secs(next.as_secs().saturating_add(1))),
                 };
-                step = step.min(next.unwrap_or(step));
-            }
-            if idle_steps > 3 {
-                // These are the pauses for a job that a transaction has locked.
-                step = step.max(time.until_next_second());
+                step = step.min(match next {
+                    // These are the pauses for a job that a transaction has locked.
+                    Some(next) if next <= AT_ONCE && idle_steps > 3 => time.until_next_second(),
+                    next => next.unwrap_or(step),
+                });
             }
             time.pass(step, &rated).await?;
         }

@@ -93,8 +93,8 @@ fn update(schema: &str, worker: &str) -> String {
     )
 }
 
-/// A condition that is never true. If the first candidate is not among the `picked` ids, it marks the key of a job that
-/// was skipped, so that a series of transactions cannot keep that job from starting.
+/// A condition that is true if more than [`SPARE`] candidates were all locked. If the first is not among the `picked` ids, it
+/// marks the keys of skipped jobs, so that a series of transactions cannot keep those from starting.
 fn mark_skipped(schema: &str, first: &str, candidates: &str, picked: &str) -> String {
     format!(
         "CASE WHEN ({first}) <> coalesce({picked}[1], 0)
@@ -195,7 +195,7 @@ fn claim_top(scans: Scans<'_>) -> Statement {
 
 /// Claims any jobs, with the arguments of [`claim_top`]. If fewer are found than wanted, it moves
 /// expired jobs to dead storage. A row without a job has the `dead` ones, their attempts, and whether their end `wakes`
-/// the queue.
+/// the queue, and whether locked jobs have `crowded` out all others.
 fn claim(scans: Scans<'_>) -> Statement {
     let schema = scans.schema;
     let (is_ready, is_paused) = (candidates::is_ready(), is_paused(schema));
@@ -235,11 +235,11 @@ fn claim(scans: Scans<'_>) -> Statement {
              WHERE id = picked_id AND id = ANY (ARRAY(SELECT id FROM picked))
              RETURNING {LIVE}
          )
-         SELECT *, NULL::bigint[] AS dead, NULL::bigint[] AS dead_attempts, false AS wakes FROM claimed
+         SELECT *, NULL::bigint[] AS dead, NULL::bigint[] AS dead_attempts, false AS wakes, false AS crowded FROM claimed
          UNION ALL SELECT claimed.*, died.* FROM (
              SELECT ARRAY(SELECT id FROM ended ORDER BY id) AS ids, ARRAY(SELECT attempts FROM ended ORDER BY id) AS attempts,
-                 {mark} OR {WAKES} AS wakes OFFSET 0
-         ) AS died LEFT JOIN claimed ON false WHERE died.wakes OR died.ids <> '{{}}'"
+                 {WAKES} AS wakes, {mark} AS crowded OFFSET 0
+         ) AS died LEFT JOIN claimed ON false WHERE died.wakes OR died.crowded OR died.ids <> '{{}}'"
     );
     Statement::new(CLAIMING, text).upkeep()
 }
@@ -361,7 +361,7 @@ impl Postgres {
         }
     }
 
-    /// Returns `None` if the queue is gated.
+    /// Returns `None` if the queue is gated, or if only the claim for such queues looks past its locked jobs.
     async fn claim_ungated(
         &self,
         queue: &str,
@@ -404,6 +404,11 @@ impl Postgres {
                     jobs.extend(jobs_of(&rows)?);
                     if log_expired(queue, &rows)? {
                         wake_deferred(inner, Topic::queue(queue));
+                    }
+                    if let ([], [row]) = (&jobs[..], &rows[..])
+                        && get(row, "crowded")?
+                    {
+                        return Ok(None);
                     }
                 }
                 Err(error) if jobs.is_empty() => return Err(error),

@@ -119,6 +119,7 @@ pub(super) struct Ends {
     ack_and_purge: Statement,
     ack_in_tx: Statement,
     cancel: Statement,
+    expire_one: Statement,
     sweep: Statement,
     take_dead: Statement,
 }
@@ -145,6 +146,7 @@ impl Ends {
                 "'cancelled', takes_turn => $4",
                 5,
             ),
+            expire_one: purge::expire_one(schema, channel),
             sweep: purge::sweep(schema, channel),
             take_dead: purge::take_dead(schema),
         }

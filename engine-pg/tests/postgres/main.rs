@@ -18,11 +18,13 @@ mod cost;
 #[cfg(unix)]
 mod crash;
 mod cron;
+mod handlers_in_tx;
 mod harness;
 mod job_sessions;
 mod listener;
 mod lock;
 mod lock_waits;
+mod many_keys;
 mod migration;
 mod model;
 mod notify;

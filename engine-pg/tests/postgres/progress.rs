@@ -16,17 +16,17 @@ use EnqueueOutcome::{Kept, Replaced, WillRunAgain};
 use OnConflict::{Keep, Replace, RunAgain};
 
 /// Counts the sessions that wait for a lock.
-const WAITS: &str = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+pub(crate) const WAITS: &str = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
 
-struct Running(StopToken, JoinHandle<alkstore::Result<Summary>>);
+pub(crate) struct Running(StopToken, JoinHandle<alkstore::Result<Summary>>);
 
 impl Running {
-    fn start<S: Clone + Send + Sync + 'static>(worker: Worker<Postgres, S>) -> Self {
+    pub(crate) fn start<S: Clone + Send + Sync + 'static>(worker: Worker<Postgres, S>) -> Self {
         let stop = StopToken::new();
         Self(stop.clone(), tokio::spawn(worker.run(stop)))
     }
 
-    async fn stop(self) -> Summary {
+    pub(crate) async fn stop(self) -> Summary {
         self.0.cancel();
         soon(self.1).await.unwrap().unwrap()
     }
@@ -433,39 +433,4 @@ async fn a_locked_job_makes_the_worker_of_a_rated_queue_pause() {
     assert!(work.claim_one("w").await.unwrap().is_none());
     let pause = store.engine().next_ready("work").await.unwrap().unwrap();
     assert!(pause >= Duration::from_millis(40), "{pause:?}");
-}
-
-async fn count_start(
-    _: &mut Tx<Postgres>,
-    attempt: Attempt<Arc<AtomicI64>>,
-    _: i64,
-) -> Result<Done, Failure> {
-    attempt.state.fetch_add(1, SeqCst);
-    Ok(Done)
-}
-
-#[tokio::test]
-async fn a_job_that_has_waited_for_a_connection_follows_a_pause() {
-    let database = database();
-    let store =
-        crate::support::open_with(&database, alkstore_postgres::PostgresOptions::new().pool(1))
-            .await;
-    let (other, started) = (
-        queue(&open(&database).await, "work"),
-        Arc::new(AtomicI64::new(0)),
-    );
-    let tx = store.begin_tx().await.unwrap();
-    let worker = store.worker("w", Arc::clone(&started));
-    let running = Running::start(worker.queue_tx(&queue(&store, "work").typed(), 1, count_start));
-    let id = enqueue(&other, 0).await;
-    let attempts = async || other.get_job(id).await.unwrap().map(|job| job.attempts);
-    eventually(async || attempts().await == Some(1)).await;
-    other.pause().await.unwrap();
-    tokio::time::sleep(Duration::from_millis(600)).await;
-    tx.rollback().await.unwrap();
-    eventually(async || attempts().await != Some(1)).await;
-    assert_eq!(
-        (running.stop().await.released, started.load(SeqCst)),
-        (1, 0)
-    );
 }

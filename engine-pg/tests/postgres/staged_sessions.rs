@@ -16,13 +16,13 @@ const SNAPSHOTS: [&str; 2] = [
 ];
 
 /// Begins a transaction of the application, which has its snapshot.
-async fn begin(url: &str, mode: &str) -> PgConnection {
+pub(crate) async fn begin(url: &str, mode: &str) -> PgConnection {
     let mut connection = PgConnection::connect(url).await.unwrap();
     run(&mut connection, &format!("BEGIN {mode}; SELECT 1")).await;
     connection
 }
 
-async fn run(connection: &mut PgConnection, sql: &str) {
+pub(crate) async fn run(connection: &mut PgConnection, sql: &str) {
     connection
         .execute(AssertSqlSafe(sql.to_owned()))
         .await
@@ -205,6 +205,34 @@ async fn a_rollback_does_not_undo_the_move_of_many_events() {
         run(&mut connection, "ROLLBACK").await;
         assert_eq!(database.sql(STAGED), "0");
     }
+}
+
+#[tokio::test]
+async fn an_own_append_does_not_hide_many_of_others() {
+    let database = database();
+    let store = open(&database).await;
+    let mut tx = store.begin_tx().await.unwrap();
+    tx.append_tx("s", None, &0).await.unwrap();
+    append(&database, "s", 3000);
+    tx.publish_tx("s", &0).await.unwrap();
+    tx.rollback().await.unwrap();
+    assert_eq!(database.sql(STAGED), "0");
+}
+
+#[tokio::test]
+async fn a_transaction_reads_an_event_whose_move_is_slow_after_a_retry() {
+    let database = database();
+    let store = open(&database).await;
+    database.sql(
+        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(1.5); RETURN new; END $$;
+        CREATE TRIGGER slow BEFORE INSERT ON alkstore.events FOR EACH ROW EXECUTE FUNCTION slow()",
+    );
+    append(&database, "s", 1);
+    eventually(async || {
+        let read = store.with_tx(async |tx| tx.read_since_tx("s", 0, 9).await);
+        read.await.is_ok_and(|events| events.len() == 1)
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -22,6 +22,19 @@ impl Work<'_> {
         cancelled
     }
 
+    pub(super) fn expire_job(&mut self, queue: &str, id: i64) {
+        let rules = self.rules;
+        if let Some(job) = self.state.jobs.get_mut(&id)
+            && job.queue == queue
+            && job.state != JobState::Dead
+            && rules.has_expired(job)
+        {
+            rules.move_to_dead(job, EXPIRED);
+            self.settle_keys();
+            self.wake_after_end(queue);
+        }
+    }
+
     pub(super) fn sweep_jobs(&mut self, queue: &str) -> SweepStep {
         let rules = self.rules;
         let limit = match rules.fault {

@@ -55,6 +55,8 @@ pub(crate) struct Claimed<E: Engine> {
     claimed: Instant,
     /// The transaction of the attempt has acked the job.
     committed: AtomicBool,
+    /// The job has expired, or its queue was paused, before its transaction had begun.
+    is_refused: AtomicBool,
     /// Receives the job when it is done.
     done: Arc<DoneJobs<E>>,
     turn: OnceLock<Turn>,
@@ -93,6 +95,7 @@ impl<E: Engine> Claimed<E> {
             shared: Arc::clone(shared),
             claimed,
             committed: AtomicBool::new(false),
+            is_refused: AtomicBool::new(false),
             done: Arc::clone(&attempts.done),
             turn: OnceLock::new(),
             output: OnceLock::new(),
@@ -165,6 +168,10 @@ impl<E: Engine> Claimed<E> {
             self.end(End::Done);
             return None;
         }
+        if self.is_refused.load(Ordering::Acquire) {
+            self.release(0).await;
+            return None;
+        }
         Some(Box::pin(async move { self.complete(result).await }))
     }
 
@@ -177,16 +184,19 @@ impl<E: Engine> Claimed<E> {
         let tx = self.shared.store.begin_tx().await;
         let mut tx = tx.map_err(|error| Failure::interrupted(&error))?;
         // The wait for a connection may have been long.
-        if self.has_expired() || !self.is_still_allowed().await {
+        let is_paused = self
+            .rules
+            .is_paused(&mut tx, self.claimed, &self.shared)
+            .await;
+        if is_paused.map_err(|error| Failure::interrupted(&error))? || self.has_expired() {
             tx.rollback().await.ok();
-            return Err(Failure::interrupted(
-                &"it expired, or its queue changed, before a connection was free",
-            ));
+            self.is_refused.store(true, Ordering::Release);
+            return Ok(Outcome::Snooze(Duration::ZERO));
         }
         tx.own = Some(crate::tx::OwnClaim {
             id: self.job.id,
             claims: self.job.claims,
-            is_cancelled: false,
+            cancel: None,
         });
         let outcome = handler.call(&mut tx, self.attempt(state), payload);
         let outcome = outcome.await?.into();

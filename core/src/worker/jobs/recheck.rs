@@ -12,6 +12,7 @@ use crate::engine::policy::Policy;
 use crate::engine::{Engine, Job};
 use crate::error::Result;
 use crate::queue::Queue;
+use crate::tx::Tx;
 use crate::worker::{Shared, caught};
 
 /// Time for which a claim or a reading is trusted.
@@ -48,6 +49,22 @@ impl<E: Engine> Recheck<E> {
         last.is_none_or(|(_, (is_paused, is_limited))| {
             !is_paused && (job.is_limited || !is_limited)
         })
+    }
+
+    /// Returns `true` if the queue of a job that has waited for its transaction is paused. It reads in that transaction,
+    /// which may have the last connection.
+    pub(crate) async fn is_paused(
+        &self,
+        tx: &mut Tx<E>,
+        claimed: Instant,
+        shared: &Shared<E>,
+    ) -> Result<bool> {
+        if shared.claims.now() - claimed < FRESH {
+            return Ok(false);
+        }
+        let queue = self.queue.shared_name();
+        tx.run(async |engine, scope| engine.is_paused_in(scope, queue).await)
+            .await
     }
 
     /// Returns the queue's policy, or the empty one if it cannot be read.

@@ -1,6 +1,6 @@
 //! Sweeps, and all that removes dead and done jobs.
 
-use alkstore::engine::{MAX_PER_STEP, SweepStep, Topic};
+use alkstore::engine::{EXPIRED, MAX_PER_STEP, SweepStep, Topic, log_deaths};
 use alkstore::{Job, Result, Swept};
 
 use super::{WAKES, expire, expired, waking};
@@ -92,11 +92,16 @@ pub(in crate::queue) fn purge_done(schema: &str, queue: &str, now: &str, limit: 
 }
 
 /// Deletes the dead jobs `$2` of the queue `$1` and returns them. Frees the keys that they
-/// still take after their end.
+/// still take after their end. With `$3` it first takes the turns of their keys.
 pub(super) fn take_dead(schema: &str) -> Statement {
     let text = format!(
-        "WITH taken AS (
-             DELETE FROM {schema}.dead_jobs WHERE id = ANY ($2) AND queue = $1 RETURNING *
+        "WITH turns AS MATERIALIZED (
+             SELECT count({schema}.lock_key($1, unique_key, true)) FROM (
+                 SELECT unique_key FROM {schema}.dead_jobs
+                 WHERE $3 AND id = ANY ($2) AND queue = $1 AND unique_key IS NOT NULL ORDER BY 1
+             ) AS keys
+         ), taken AS (
+             DELETE FROM {schema}.dead_jobs WHERE id = ANY ($2) AND queue = $1 AND (SELECT count FROM turns) >= 0 RETURNING *
          ),
          freed AS (
              DELETE FROM {schema}.unique_keys WHERE queue = $1 AND free_at IS NOT NULL
@@ -108,7 +113,29 @@ pub(super) fn take_dead(schema: &str) -> Statement {
     Statement::new("deleting dead jobs", text).replanned()
 }
 
+/// Moves the job `$3` of the queue `$2` to dead storage if it has expired and is not locked.
+pub(super) fn expire_one(schema: &str, channel: &str) -> Statement {
+    let end = expire(schema, &expired(schema, "id", "AND id = $3", 1), "true");
+    let waking = waking(channel, WAKES, 4);
+    Statement::new(
+        "ending an expired job",
+        format!("WITH {READ_NOW}, {end} SELECT attempts, {waking} FROM ended"),
+    )
+}
+
 impl Postgres {
+    pub(crate) async fn expire(&self, queue: &str, id: i64) -> Result<()> {
+        let arguments = || self.inner().arguments().add(queue).add(id);
+        let expire = &self.sql().ends.expire_one;
+        for row in self
+            .run_waking(Scope::AutoCommit, expire, &[queue], arguments)
+            .await?
+        {
+            log_deaths(queue, &[(id, get(&row, "attempts")?, EXPIRED.to_owned())]);
+        }
+        Ok(())
+    }
+
     pub(crate) async fn sweep(&self, queue: &str) -> Result<SweepStep> {
         let (sweep, arguments) = (&self.sql().ends.sweep, || {
             self.inner().arguments().add(queue)
@@ -135,7 +162,7 @@ impl Postgres {
         // A transaction requeues them, which wakes the queue.
         let is_purge = matches!(scope, Scope::AutoCommit);
         let jobs = inner
-            .read(scope, take, || arguments![queue, ids], job)
+            .read(scope, take, || arguments![queue, ids, !is_purge], job)
             .await?;
         if is_purge && jobs.iter().any(|job| job.group.is_some()) {
             wake_deferred(inner, Topic::queue(queue));

@@ -80,28 +80,24 @@ END
 -- Takes the turn of a key until the end of the transaction, and returns whether it has it. Calls take it before the rows of
 -- the job and the key, so a commit that applies a note waits for no other request. Workers do not take it.
 --
--- The server has room for few such locks. After its first calls a transaction only waits for the turn.
+-- The server has room for few such locks. A transaction that has 32 gets null for further keys, and does not wait: it may
+-- hold rows for which the owner of the turn waits.
 CREATE OR REPLACE FUNCTION {schema}.lock_key(of_queue text, of_key text, waits boolean) RETURNS boolean
 LANGUAGE plpgsql AS {quote}
 DECLARE
     turn bigint := hashtextextended(of_key COLLATE "C", hashtextextended({name} || ' key ' || of_queue COLLATE "C", 0));
-    calls int := coalesce(nullif(current_setting('alkstore.key_turns', true), ''), '0');
+    held bigint[] := coalesce(nullif(current_setting('alkstore.key_turns', true), ''), '{}');
 BEGIN
-    IF calls < 32 THEN
-        PERFORM set_config('alkstore.key_turns', (calls + 1)::text, true);
-        IF NOT waits THEN
-            RETURN pg_try_advisory_xact_lock(turn);
-        END IF;
-        RETURN pg_advisory_xact_lock(turn) IS NOT NULL;
+    IF turn = ANY (held) THEN
+        RETURN true;
+    ELSIF cardinality(held) >= 32 THEN
+        RETURN NULL;
     ELSIF waits THEN
-        BEGIN
-            PERFORM pg_advisory_xact_lock(turn);
-            RAISE SQLSTATE 'AK001';
-        EXCEPTION WHEN SQLSTATE 'AK001' THEN
-            NULL;
-        END;
+        PERFORM pg_advisory_xact_lock(turn);
+    ELSIF NOT pg_try_advisory_xact_lock(turn) THEN
+        RETURN false;
     END IF;
-    RETURN false;
+    RETURN set_config('alkstore.key_turns', (held || turn)::text, true) IS NOT NULL;
 END
 {quote};
 
@@ -145,7 +141,7 @@ RETURNS {schema}.key_notes LANGUAGE plpgsql AS {quote}
 DECLARE
     note {schema}.key_notes;
 BEGIN
-    IF current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica' THEN
+    IF current_setting('transaction_isolation') = 'read committed' THEN
         SELECT * INTO note FROM {schema}.key_notes WHERE writer = pg_current_xact_id_if_assigned() AND queue = of_queue AND key = of_key
         ORDER BY number DESC LIMIT 1;
         IF FOUND THEN
@@ -295,11 +291,17 @@ END
 CREATE OR REPLACE FUNCTION {schema}.hold_job(job bigint, of_queue text, of_key text) RETURNS boolean
 LANGUAGE plpgsql AS {quote}
 DECLARE
+    has_turn boolean := CASE WHEN current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica' THEN {schema}.lock_key(of_queue, of_key, false) ELSE false END;
     is_there boolean;
 BEGIN
-    IF current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica' AND {schema}.lock_key(of_queue, of_key, false) THEN
+    IF has_turn THEN
         PERFORM FROM {schema}.jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR NO KEY UPDATE;
         RETURN FOUND;
+    ELSIF has_turn IS NULL THEN
+        PERFORM FROM {schema}.jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR NO KEY UPDATE SKIP LOCKED;
+        IF FOUND THEN
+            RETURN true;
+        END IF;
     END IF;
     -- Waits for a cancel, and gives the lock up again.
     BEGIN
@@ -312,33 +314,34 @@ BEGIN
 END
 {quote};
 
--- Marks the key of the first job that a claim has skipped, and whose mark is not fresh. Later calls on the key treat
--- the job as processing and leave its row alone, so that a claim gets it. `picked` has the order of `candidates`.
--- Returns false.
+-- Marks the keys of up to 256 jobs that a claim has skipped: first those without a mark, then the oldest marks. Later calls
+-- on such a key treat the job as processing and leave its row alone, so that a claim gets it. `picked` has the order of
+-- `candidates`. Returns whether the claim has skipped all, and so many that it may have missed other jobs.
 CREATE OR REPLACE FUNCTION {schema}.mark_skipped(now bigint, candidates bigint[], picked bigint[], wanted bigint)
 RETURNS boolean LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS {quote}
 DECLARE
-    candidate bigint;
-    taken int := 0;
+    last int := array_position(candidates, picked[least(wanted, 2147483647)]);
+    marked int := 0;
     skipped record;
 BEGIN
-    FOREACH candidate IN ARRAY candidates LOOP
-        EXIT WHEN taken >= wanted;
-        IF candidate = picked[taken + 1] THEN
-            taken := taken + 1;
-            CONTINUE;
-        END IF;
-        SELECT queue, unique_key, attempts + released AS claims INTO skipped FROM {schema}.jobs
-        WHERE id = candidate AND unique_key IS NOT NULL AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true);
-        CONTINUE WHEN NOT FOUND;
+    FOR skipped IN
+        SELECT live.* FROM unnest(candidates[:coalesce(last, 2147483647)]) AS candidate CROSS JOIN LATERAL (
+            SELECT id, queue, unique_key, attempts + released AS claims FROM {schema}.jobs
+            WHERE id = candidate AND unique_key IS NOT NULL AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) OFFSET 0
+        ) AS live CROSS JOIN LATERAL (
+            SELECT CASE skipped_claims WHEN live.claims THEN skipped_at END AS at FROM {schema}.unique_keys
+            WHERE queue = live.queue AND key = live.unique_key OFFSET 0
+        ) AS mark
+        WHERE candidate <> ALL (picked) AND mark.at IS DISTINCT FROM now ORDER BY mark.at NULLS FIRST
+    LOOP
         UPDATE {schema}.unique_keys SET skipped_claims = skipped.claims, skipped_at = now WHERE ctid = (
-            SELECT ctid FROM {schema}.unique_keys WHERE queue = skipped.queue AND key = skipped.unique_key
-                AND job = candidate AND (skipped_claims, skipped_at) IS DISTINCT FROM (skipped.claims, now)
+            SELECT ctid FROM {schema}.unique_keys WHERE queue = skipped.queue AND key = skipped.unique_key AND job = skipped.id
             FOR NO KEY UPDATE SKIP LOCKED
         );
-        EXIT WHEN FOUND;
+        marked := marked + FOUND::int;
+        EXIT WHEN marked = 256;
     END LOOP;
-    RETURN false;
+    RETURN picked = '{}' AND cardinality(candidates) > 64;
 END
 {quote};
 
@@ -357,8 +360,6 @@ DECLARE
     is_noted boolean := starts_with(policy, 'noted');
     takes_notes boolean := may_note AND current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica';
     has_turn boolean;
-    -- A read would make a serializable transaction conflict with the inserts of other keys.
-    reads_first boolean := current_setting('transaction_isolation') <> 'serializable';
     note {schema}.key_notes;
     taken {schema}.unique_keys;
     live record;
@@ -370,6 +371,8 @@ BEGIN
     IF takes_notes THEN
         SELECT * INTO note FROM {schema}.key_notes WHERE writer = pg_current_xact_id_if_assigned() AND queue = run.queue AND key = run.key
         ORDER BY number DESC LIMIT 1;
+    ELSIF may_note THEN
+        PERFORM {schema}.apply_note(run.queue, run.key);
     END IF;
     IF note.replaces THEN
         IF least((note.run).expires_at, run.expires_at) <= now
@@ -383,12 +386,24 @@ BEGIN
     IF note.job IS NULL AND policy IN ('replace', 'run_again') THEN
         has_turn := {schema}.lock_key(run.queue, run.key, true);
     END IF;
+    -- A read would make a serializable transaction conflict with the inserts of other keys. So it tries the insert first,
+    -- and gives the turn up again if that changes nothing.
+    IF current_setting('transaction_isolation') = 'serializable' THEN
+        BEGIN
+            PERFORM {schema}.lock_key(run.queue, run.key, true);
+            INSERT INTO {schema}.unique_keys (queue, key, unique_for_s) VALUES (run.queue, run.key, taken_s)
+            ON CONFLICT DO NOTHING RETURNING job INTO STRICT id;
+            PERFORM {schema}.insert_run(now, id, run, NULL);
+            outcome := 'new';
+            wakes := true;
+            RETURN;
+        EXCEPTION WHEN no_data_found THEN
+            NULL;
+        END;
+    END IF;
     -- Each further round follows a change by another transaction.
     WHILE note.job IS NULL LOOP
-        IF reads_first THEN
-            SELECT * INTO taken FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key;
-        END IF;
-        reads_first := true;
+        SELECT * INTO taken FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key;
         -- A noted run was asked for before the end, so the time after that does not count.
         IF taken.job IS NULL OR taken.free_at <= now OR is_noted AND taken.free_at IS NOT NULL THEN
             has_turn := coalesce(has_turn, is_noted OR {schema}.lock_key(run.queue, run.key, true));
@@ -459,6 +474,10 @@ BEGIN
     outcome := CASE WHEN policy IN ('keep', 'hold') THEN 'kept' WHEN note.replaces THEN 'replaced'
         WHEN policy = 'replace' THEN 'kept' ELSE 'will_run_again' END;
     IF outcome <> 'kept' THEN
+        IF note.number IS NULL THEN
+            -- The application may have made all constraints immediate.
+            SET CONSTRAINTS {schema}.note_commits DEFERRED;
+        END IF;
         -- Its place in the group is that of the call.
         run.place := CASE WHEN run.group_key IS NOT NULL THEN nextval({job_ids}) END;
         INSERT INTO {schema}.key_notes (writer, queue, key, number, job, unique_for_s, replaces, may_wake, run)
@@ -569,7 +588,7 @@ DECLARE
 BEGIN
     LOOP
         live := (SELECT job FROM {schema}.unique_keys WHERE queue = of_queue AND key = of_key AND free_at IS NULL);
-        IF NOT (current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica') THEN
+        IF current_setting('transaction_isolation') <> 'read committed' THEN
             RETURN live;
         END IF;
         PERFORM FROM {schema}.key_notes WHERE writer = pg_current_xact_id_if_assigned() AND queue = of_queue AND key = of_key LIMIT 1;

@@ -30,8 +30,8 @@ impl Statements {
         let own = "pg_current_xact_id_if_assigned()";
         let view = format!(
             "SELECT {own} IS NOT NULL AND EXISTS (SELECT FROM {schema}.staged_writers($1, {own}, 1)) AS has_own,
-                 (SELECT count(*) = {MANY} FROM {schema}.staged_writers($1, NULL, {MANY}) AS writer
-                     WHERE writer IS DISTINCT FROM {own}) AS has_many,
+                 (SELECT count(*) = {MANY} AND count(*) FILTER (WHERE writer = {own}) < {MANY} / 2
+                     FROM {schema}.staged_writers($1, NULL, {MANY}) AS writer) AS has_many,
                  CASE WHEN current_setting('transaction_isolation') IN ('repeatable read', 'serializable')
                      THEN pg_current_snapshot()::text END AS snapshot"
         );
@@ -86,7 +86,9 @@ impl Postgres {
             return Ok(self.moved(more, stream));
         }
         let arguments = || Arguments::default().add(stream);
-        let Some(rows) = self.beside(&staging.try_move_beside, arguments).await else {
+        let Some(rows) = self.beside(&staging.try_move_beside, arguments).await? else {
+            // The move may take longer than a transaction should wait, in each of its retries.
+            self.move_in_background(stream);
             return Ok(Moved::Unseen);
         };
         Ok(match has_more(&rows)? {
@@ -102,7 +104,7 @@ impl Postgres {
         let mut is_stale = false;
         if let Some(snapshot) = &view.snapshot {
             let unseen = self.beside(&staging.in_tx.find_unseen, || arguments().add(snapshot));
-            let Some(unseen) = unseen.await else {
+            let Some(unseen) = unseen.await? else {
                 return Err(Error::transient(
                     format!("{MOVING} timed out"),
                     "no connection was free to look for events that the transaction's snapshot lacks: retry \
@@ -112,7 +114,7 @@ impl Postgres {
             is_stale = !unseen.is_empty();
         }
         if view.has_many || is_stale {
-            while let Some(rows) = self.beside(&staging.try_move_beside, arguments).await
+            while let Some(rows) = self.beside(&staging.try_move_beside, arguments).await?
                 && has_more(&rows)? == Some(true)
             {}
         }
@@ -135,13 +137,16 @@ impl Postgres {
         })
     }
 
-    /// Runs a statement on another connection. Returns `None` if that fails or takes long.
+    /// Runs a statement on another connection. Returns `None` if that takes long, or fails for the moment.
     async fn beside(
         &self,
         statement: &Statement,
         arguments: impl Fn() -> Arguments + Send,
-    ) -> Option<Vec<PgRow>> {
+    ) -> Result<Option<Vec<PgRow>>> {
         let rows = Box::pin(self.inner().run(Scope::AutoCommit, statement, arguments));
-        timeout(BESIDE_TIMEOUT, rows).await.ok()?.ok()
+        match timeout(BESIDE_TIMEOUT, rows).await {
+            Ok(Err(error)) if !error.is_transient() => Err(error),
+            rows => Ok(rows.ok().and_then(Result::ok)),
+        }
     }
 }

@@ -1,0 +1,147 @@
+//! Handlers in transactions beside pauses, a full pooler, savepoints and locked jobs.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
+use std::time::Duration;
+
+use alkstore::testing::Clock;
+use alkstore::worker::{Attempt, Done, Failure};
+use alkstore::{EnqueueOpts, Policy, Queue, Store, Tx};
+use alkstore_postgres::{Postgres, PostgresOptions};
+use sqlx::Executor as _;
+
+use crate::bouncer::Bouncer;
+use crate::progress::Running;
+use crate::support::{database, enqueue, eventually, open, open_with, queue};
+
+async fn count_start(
+    _: &mut Tx<Postgres>,
+    attempt: Attempt<Arc<AtomicI64>>,
+    _: i64,
+) -> Result<Done, Failure> {
+    attempt.state.fetch_add(1, SeqCst);
+    Ok(Done)
+}
+
+#[tokio::test]
+async fn a_job_that_has_waited_for_a_connection_follows_a_pause() {
+    let database = database();
+    let store = open_with(&database, PostgresOptions::new().pool(1)).await;
+    let (other, started) = (
+        queue(&open(&database).await, "work"),
+        Arc::new(AtomicI64::new(0)),
+    );
+    let tx = store.begin_tx().await.unwrap();
+    let worker = store.worker("w", Arc::clone(&started));
+    let running = Running::start(worker.queue_tx(&queue(&store, "work").typed(), 1, count_start));
+    let id = enqueue(&other, 0).await;
+    let attempts = async || other.get_job(id).await.unwrap().map(|job| job.attempts);
+    eventually(async || attempts().await == Some(1)).await;
+    other.pause().await.unwrap();
+    tokio::time::sleep(Duration::from_millis(600)).await;
+    tx.rollback().await.unwrap();
+    eventually(async || attempts().await != Some(1)).await;
+    assert_eq!(
+        (running.stop().await.released, started.load(SeqCst)),
+        (1, 0)
+    );
+    let job = other.get_job(id).await.unwrap().unwrap();
+    assert_eq!(job.run_at, job.created_at, "it keeps its place");
+}
+
+/// The pooler has two sessions. The handler gets one, and a request keeps the other.
+#[tokio::test]
+async fn a_job_follows_a_pause_without_a_second_connection() {
+    let database = database();
+    let (other, started) = (
+        queue(&open(&database).await, "work"),
+        Arc::new(AtomicI64::new(0)),
+    );
+    let bouncer = Bouncer::before(&database, "transaction");
+    let store = Store::new(
+        PostgresOptions::new()
+            .pool(2)
+            .open(&bouncer.url)
+            .await
+            .unwrap(),
+    );
+    let (first, _second) = (
+        store.begin_tx().await.unwrap(),
+        store.begin_tx().await.unwrap(),
+    );
+    // Only the reserved connection is left, and it gets a session once a transaction has given its own up.
+    let mut first = first;
+    first.connection().execute("COMMIT").await.unwrap();
+    let worker = store.worker("w", Arc::clone(&started));
+    let id = enqueue(&other, 0).await;
+    let running = Running::start(worker.queue_tx(&queue(&store, "work").typed(), 1, count_start));
+    let attempts = async || other.get_job(id).await.unwrap().map(|job| job.attempts);
+    eventually(async || attempts().await == Some(1)).await;
+    other.pause().await.unwrap();
+    tokio::time::sleep(Duration::from_millis(600)).await;
+    first.rollback().await.ok();
+    eventually(async || attempts().await != Some(1)).await;
+    assert_eq!(
+        (running.stop().await.released, started.load(SeqCst)),
+        (1, 0)
+    );
+}
+
+async fn undo_own_cancel(
+    tx: &mut Tx<Postgres>,
+    attempt: Attempt<Queue<Postgres>>,
+    _: i64,
+) -> Result<Done, Failure> {
+    tx.connection()
+        .execute("INSERT INTO effects VALUES (1); SAVEPOINT s")
+        .await?;
+    assert!(tx.cancel_tx("work", attempt.id).await?);
+    tx.connection().execute("ROLLBACK TO s").await?;
+    assert!(attempt.state.cancel(attempt.id).await?);
+    Ok(Done)
+}
+
+#[tokio::test]
+async fn the_cancel_of_a_request_does_not_pass_for_that_of_the_handler() {
+    let database = database();
+    let store = open(&database).await;
+    database.sql("CREATE TABLE effects (n int)");
+    let work = queue(&store, "work").typed();
+    enqueue(&work, 0).await;
+    let worker = store
+        .worker("w", (*work).clone())
+        .queue_tx(&work, 1, undo_own_cancel);
+    assert_eq!(worker.drain().await.unwrap().lost, 1);
+    assert_eq!(database.sql("SELECT count(*) FROM effects"), "0");
+}
+
+#[tokio::test]
+async fn a_drain_uses_the_whole_rate_beside_a_locked_job() {
+    let (database, clock) = (database(), Clock::new());
+    let store = open_with(
+        &database,
+        PostgresOptions::new().clock_offset(clock.offset()),
+    )
+    .await;
+    let mut worker = store.worker("w", ());
+    let mut tx = store.begin_tx().await.unwrap();
+    for (name, jobs) in [("locked", 1), ("work", 99)] {
+        let work = queue(&store, name).typed::<i64>();
+        work.set_policy(Policy::default().rate(2, Duration::from_secs(1)))
+            .await
+            .unwrap();
+        let ids = work
+            .enqueue_batch(&vec![0; jobs], EnqueueOpts::default())
+            .await
+            .unwrap();
+        if let [id] = ids[..] {
+            tx.cancel_tx(name, id).await.unwrap();
+        }
+        worker = worker.queue(&work, 4, async |_, _| Ok(Done));
+    }
+    let summary = worker
+        .drain_through(&clock, Duration::from_secs(10))
+        .await
+        .unwrap();
+    assert!(summary.done >= 20, "{summary:?}");
+}

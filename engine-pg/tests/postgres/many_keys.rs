@@ -1,0 +1,146 @@
+//! Transactions that hold many keys, or change the settings of their session, beside requests and workers.
+
+use std::time::Duration;
+
+use alkstore::{OnConflict, QueueOpts};
+use alkstore_contract_tests::postgres_server::Database;
+use rstest::rstest;
+
+use crate::progress::{WAITS, ask, put};
+use crate::staged_sessions::{begin, run};
+use crate::support::{database, eventually, open, queue, soon};
+
+/// Returns SQL that enqueues the keys from `first` to `last`.
+fn keys((first, last): (i64, i64), how: &str, more: &str) -> String {
+    format!(
+        "SELECT count(alkstore.enqueue('work', n, unique_key => n::text, on_conflict => '{how}'{more}))
+        FROM generate_series({first}, {last}) AS n"
+    )
+}
+
+async fn until_one_waits(database: &Database<'_>) {
+    eventually(async || database.sql(WAITS) == "1").await;
+}
+
+#[rstest]
+#[tokio::test]
+async fn a_transaction_with_many_keys_commits_beside_a_request_for_its_last(
+    #[values("keep", "replace")] how: &str,
+) {
+    let database = database();
+    let (_store, url) = (open(&database).await, database.url());
+    if how == "replace" {
+        database.sql(&keys((1, 40), how, ""));
+    }
+    let (mut bulk, mut request) = (begin(&url, "").await, begin(&url, "").await);
+    run(&mut bulk, &keys((1, 40), how, "")).await;
+    let last = keys((40, 40), "replace", "") + "; COMMIT";
+    tokio::join!(run(&mut request, &last), async {
+        until_one_waits(&database).await;
+        run(&mut bulk, &last).await;
+    });
+}
+
+#[tokio::test]
+async fn keep_holds_any_number_of_jobs() {
+    let database = database();
+    let work = queue(&open(&database).await, "work");
+    let keep = keys((1, 100), "keep", "");
+    database.sql(&keep);
+    let mut bulk = begin(&database.url(), "").await;
+    run(&mut bulk, &keep).await;
+    assert_eq!(work.claim_batch("w", 100).await.unwrap().len(), 0);
+}
+
+#[rstest]
+#[tokio::test]
+async fn claims_pass_any_number_of_held_jobs(
+    #[values(", priority => 1", ", expires_s => 999", ", delay_s => 1")] options: &str,
+) {
+    let database = database();
+    let work = queue(&open(&database).await, "work");
+    database.sql(&keys((1, 400), "keep", options));
+    database.sql(&keys(
+        (401, 401),
+        "keep",
+        &options.replace("priority => 1", "priority => 0"),
+    ));
+    let mut bulk = begin(&database.url(), "").await;
+    run(&mut bulk, &keys((1, 400), "replace", options)).await;
+    tokio::time::sleep(Duration::from_secs(options.contains("delay").into())).await;
+    let job = work.claim_one("w").await.unwrap().unwrap();
+    assert_eq!(job.payload, b"401");
+}
+
+#[rstest]
+#[tokio::test]
+async fn a_claim_marks_a_key_behind_other_held_jobs(#[values(40, 100)] held: i64) {
+    let database = database();
+    let store = open(&database).await;
+    let work = queue(&store, "work");
+    database.sql(&keys((1, held), "keep", ""));
+    let id = put(&work).await;
+    let mut bulk = begin(&database.url(), "").await;
+    run(&mut bulk, &keys((1, held), "replace", "")).await;
+    let mut first = store.begin_tx().await.unwrap();
+    ask(&mut first, &work, 1, OnConflict::RunAgain).await;
+    assert!(work.claim_one("w").await.unwrap().is_none());
+    first.commit().await.unwrap();
+    let mut second = store.begin_tx().await.unwrap();
+    ask(&mut second, &work, 2, OnConflict::RunAgain).await;
+    assert_eq!(work.claim_one("w").await.unwrap().unwrap().id, id);
+}
+
+#[tokio::test]
+async fn a_request_commits_beside_the_requeue_of_its_key() {
+    let database = database();
+    let store = open(&database).await;
+    let work = store.queue("work", QueueOpts::default()).unwrap();
+    let again = keys((1, 1), "run_again", ", unique_for_s => 60");
+    database.sql(&again);
+    let job = work.claim_one("w").await.unwrap().unwrap();
+    let (id, mut request) = (job.id, begin(&database.url(), "").await);
+    run(&mut request, &again).await;
+    assert!(job.fail(None).await.unwrap());
+    let (requeued, ()) = tokio::join!(work.requeue(id), async {
+        until_one_waits(&database).await;
+        run(&mut request, "COMMIT").await;
+    });
+    // The further run has the key.
+    assert_eq!(requeued.unwrap(), None);
+}
+
+#[tokio::test]
+async fn serializable_transactions_keep_keys_in_any_order() {
+    let database = database();
+    let (_store, url) = (open(&database).await, database.url());
+    database.sql(&keys((1, 2), "keep", ""));
+    let mode = "ISOLATION LEVEL SERIALIZABLE";
+    let mut sessions = [begin(&url, mode).await, begin(&url, mode).await];
+    for (session, key) in [(0, 1), (1, 2), (0, 2), (1, 1)] {
+        soon(run(&mut sessions[session], &keys((key, key), "keep", ""))).await;
+    }
+    for session in &mut sessions {
+        run(session, "COMMIT").await;
+    }
+}
+
+#[rstest]
+#[case("SET CONSTRAINTS ALL IMMEDIATE", "SELECT")]
+#[case("SELECT", "SET LOCAL session_replication_role = replica")]
+#[tokio::test]
+async fn a_further_run_is_a_note_whatever_the_session_sets(
+    #[case] before: &str,
+    #[case] after: &str,
+) {
+    let database = database();
+    let work = queue(&open(&database).await, "work");
+    let again = keys((1, 1), "run_again", "");
+    database.sql(&again);
+    let job = work.claim_one("w").await.unwrap().unwrap();
+    let mut request = begin(&database.url(), "").await;
+    run(&mut request, &format!("{before}; {again}; {after}")).await;
+    assert!(soon(job.ack()).await.unwrap());
+    run(&mut request, "COMMIT").await;
+    assert!(work.claim_one("w").await.unwrap().is_some());
+}
