@@ -18,7 +18,7 @@ use crate::old_snapshot::{AGE, HOLDERS};
 use crate::scheduler::row;
 use crate::schema::NEWEST;
 use crate::sql::{get, literal};
-use crate::statement::{Arguments, Scope, Statement};
+use crate::statement::{Arguments, Scope, Statement, reborrow};
 
 /// The statements of this mechanism.
 #[derive(Debug)]
@@ -239,11 +239,20 @@ impl Operate for Postgres {
         Ok(!resumed.await?.is_empty())
     }
 
-    async fn is_paused_in(&self, scope: Scope<'_>, queue: &str) -> Result<bool> {
+    async fn is_paused_in(&self, mut scope: Scope<'_>, queue: &str) -> Result<bool> {
         let (inner, arguments) = (self.inner(), || Arguments::default().add(queue));
-        inner
-            .run_any(scope, &inner.statements.operate.is_paused, arguments)
-            .await
+        let is_paused = inner
+            .run_any(
+                reborrow(&mut scope),
+                &inner.statements.operate.is_paused,
+                arguments,
+            )
+            .await?;
+        if let Scope::InTx(connection) = scope {
+            // The handler may set its isolation level, which only a first statement can.
+            crate::tx::restart(connection, &inner.settings).await?;
+        }
+        Ok(is_paused)
     }
 
     async fn shorten_claims(&self, queue: &str) -> Result<()> {

@@ -43,6 +43,24 @@ pub(crate) async fn ended(connection: &mut PgConnection) -> Option<sqlx::Error> 
     checked.err().filter(error::is_no_transaction)
 }
 
+/// Makes a transaction of [`PostgresTx::begin`] as new.
+pub(crate) async fn restart(connection: &mut PgConnection, settings: &Settings) -> Result<()> {
+    let set = settings
+        .begin
+        .find("; SET LOCAL")
+        .map_or("", |at| &settings.begin[at..]);
+    // Then it has had a query anyway, and a cancel knows it by its start.
+    if set.ends_with(Process::SELECT) {
+        return Ok(());
+    }
+    let restarted = connection
+        .execute(AssertSqlSafe(format!("ROLLBACK AND CHAIN{set}")))
+        .await;
+    restarted
+        .map(drop)
+        .map_err(|error| failed(BEGINNING, error))
+}
+
 /// An open transaction, see [`Tx`](alkstore::Tx). Dropping it rolls it back and returns its
 /// connection to the pool.
 pub struct PostgresTx {

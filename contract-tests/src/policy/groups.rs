@@ -333,7 +333,7 @@ pub(super) async fn no_use_of_a_key_passes_a_delayed_job_that_is_ready<H: Harnes
     }
 }
 
-/// A delayed job that is replaced without a delay joins its group then, unless it had joined before.
+/// A job that is replaced without a delay, or into another group, joins its group then, unless it had joined before.
 pub(super) async fn a_job_that_loses_its_delay_passes_none_that_has_joined<H: Harness>(h: &H) {
     if Extension::JoinTimes.skips(h) {
         return;
@@ -345,17 +345,18 @@ pub(super) async fn a_job_that_loses_its_delay_passes_none_that_has_joined<H: Ha
         let job = queue.enqueue_unique(key, &number, opts, OnConflict::Replace);
         job.await.unwrap()
     };
+    replace("moved", 0, of("b")).await;
     replace("late", 0, of("a").delay(60 * MINUTE)).await;
     replace("ready", 0, of("a").delay(2 * MINUTE)).await;
     queue.enqueue(&2, of("a").delay(MINUTE)).await.unwrap();
     put(&queue, "a", [1]).await;
     h.advance(180);
     put(&queue, "a", [4]).await;
-    h.advance(60);
     replace("late", 5, of("a")).await;
     replace("ready", 3, of("a")).await;
-    put(&queue, "a", [6]).await;
-    assert_eq!(run_all(&queue).await, [1, 2, 3, 4, 5, 6]);
+    replace("moved", 6, of("a")).await;
+    put(&queue, "a", [7]).await;
+    assert_eq!(run_all(&queue).await, [1, 2, 3, 4, 5, 6, 7]);
 }
 
 /// A dead job runs again without its key if a later job of its held group has taken that.

@@ -265,8 +265,8 @@ pub trait Operate: Backend {
     /// paused queue gets none. Wakes the queue if it is resumed.
     fn pause_queue(&self, queue: &str, paused: bool) -> impl Future<Output = Result<bool>> + Send;
 
-    /// Returns `true` if a queue is paused, for a handler that has waited for its transaction. The default reads
-    /// outside of the scope.
+    /// Returns `true` if a queue is paused, for a handler that has waited for its transaction. That has just begun, and
+    /// must stay as new. The default reads outside of it.
     fn is_paused_in(
         &self,
         scope: Scope<'_, Self::Conn>,

@@ -1065,10 +1065,7 @@ DECLARE
     has_turn boolean := CASE WHEN current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica' THEN "alkstore".lock_key(of_queue, of_key, false) ELSE false END;
     is_there boolean;
 BEGIN
-    IF has_turn THEN
-        PERFORM FROM "alkstore".jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR NO KEY UPDATE;
-        RETURN FOUND;
-    ELSIF has_turn IS NULL THEN
+    IF has_turn IS NOT FALSE THEN
         PERFORM FROM "alkstore".jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR NO KEY UPDATE SKIP LOCKED;
         IF FOUND THEN
             RETURN true;
@@ -1281,18 +1278,31 @@ CREATE OR REPLACE FUNCTION alkstore.lock_key(of_queue text, of_key text, waits b
 AS $function$
 DECLARE
     turn bigint := hashtextextended(of_key COLLATE "C", hashtextextended('alkstore' || ' key ' || of_queue COLLATE "C", 0));
-    held bigint[] := coalesce(nullif(current_setting('alkstore.key_turns', true), ''), '{}');
+    held text := coalesce(current_setting('alkstore.key_turns', true), '');
+    list text := 'alkstore.key_turns_' || (turn & 63);
+    passed text := coalesce(current_setting(list, true), '');
+    entry text := lpad(to_hex(turn), 16, '0') || ' ';
 BEGIN
-    IF turn = ANY (held) THEN
+    IF strpos(held, entry) > 0 THEN
         RETURN true;
-    ELSIF cardinality(held) >= 32 THEN
+    ELSIF strpos(passed, entry) > 0 THEN
         RETURN NULL;
+    ELSIF length(held) < 32 * 17 THEN
+        IF (CASE WHEN waits THEN pg_advisory_xact_lock(turn) IS NOT NULL ELSE pg_try_advisory_xact_lock(turn) END) THEN
+            RETURN set_config('alkstore.key_turns', held || entry, true) IS NOT NULL;
+        ELSIF NOT waits THEN
+            RETURN false;
+        END IF;
     ELSIF waits THEN
-        PERFORM pg_advisory_xact_lock(turn);
-    ELSIF NOT pg_try_advisory_xact_lock(turn) THEN
-        RETURN false;
+        BEGIN
+            PERFORM pg_advisory_xact_lock(turn);
+            RAISE SQLSTATE 'AK001';
+        EXCEPTION WHEN SQLSTATE 'AK001' THEN
+            NULL;
+        END;
     END IF;
-    RETURN set_config('alkstore.key_turns', (held || turn)::text, true) IS NOT NULL;
+    PERFORM set_config(list, passed || entry, true);
+    RETURN NULL;
 END
 $function$;
 
@@ -1351,14 +1361,17 @@ DECLARE
     skipped record;
 BEGIN
     FOR skipped IN
-        SELECT live.* FROM unnest(candidates[:coalesce(last, 2147483647)]) AS candidate CROSS JOIN LATERAL (
+        SELECT live.* FROM (
+            SELECT candidate FROM unnest(candidates[:coalesce(last, 2147483647)]) AS candidate WHERE candidate <> ALL (picked)
+            ORDER BY random() LIMIT CASE WHEN last IS NOT NULL THEN 1 END
+        ) AS tried CROSS JOIN LATERAL (
             SELECT id, queue, unique_key, attempts + released AS claims FROM "alkstore".jobs
             WHERE id = candidate AND unique_key IS NOT NULL AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) OFFSET 0
         ) AS live CROSS JOIN LATERAL (
             SELECT CASE skipped_claims WHEN live.claims THEN skipped_at END AS at FROM "alkstore".unique_keys
             WHERE queue = live.queue AND key = live.unique_key OFFSET 0
         ) AS mark
-        WHERE candidate <> ALL (picked) AND mark.at IS DISTINCT FROM now ORDER BY mark.at NULLS FIRST
+        WHERE mark.at IS DISTINCT FROM now ORDER BY mark.at NULLS FIRST
     LOOP
         UPDATE "alkstore".unique_keys SET skipped_claims = skipped.claims, skipped_at = now WHERE ctid = (
             SELECT ctid FROM "alkstore".unique_keys WHERE queue = skipped.queue AND key = skipped.unique_key AND job = skipped.id
@@ -1600,19 +1613,22 @@ BEGIN
         has_turn := "alkstore".lock_key(run.queue, run.key, true);
     END IF;
     -- A read would make a serializable transaction conflict with the inserts of other keys. So it tries the insert first,
-    -- and gives the turn up again if that changes nothing.
+    -- and keeps the turn only if that changes something.
     IF current_setting('transaction_isolation') = 'serializable' THEN
         BEGIN
             PERFORM "alkstore".lock_key(run.queue, run.key, true);
-            INSERT INTO "alkstore".unique_keys (queue, key, unique_for_s) VALUES (run.queue, run.key, taken_s)
-            ON CONFLICT DO NOTHING RETURNING job INTO STRICT id;
-            PERFORM "alkstore".insert_run(now, id, run, NULL);
+            RAISE SQLSTATE 'AK001';
+        EXCEPTION WHEN SQLSTATE 'AK001' THEN
+            NULL;
+        END;
+        INSERT INTO "alkstore".unique_keys (queue, key, unique_for_s) VALUES (run.queue, run.key, taken_s)
+        ON CONFLICT DO NOTHING RETURNING job INTO id;
+        IF FOUND THEN
+            PERFORM "alkstore".lock_key(run.queue, run.key, NULL), "alkstore".insert_run(now, id, run, NULL);
             outcome := 'new';
             wakes := true;
             RETURN;
-        EXCEPTION WHEN no_data_found THEN
-            NULL;
-        END;
+        END IF;
     END IF;
     -- Each further round follows a change by another transaction.
     WHILE note.job IS NULL LOOP
@@ -1790,20 +1806,24 @@ CREATE OR REPLACE FUNCTION alkstore.replace_job(of_job bigint, its_group text, r
 AS $function$
 DECLARE
     delayed record;
+    new_place bigint;
 BEGIN
-    -- A job that was delayed stays behind those that have joined its group before it is ready.
-    IF its_group = run.group_key AND run.run_at <= run.created_at THEN
+    -- A job without a delay joins its group now, unless it has joined before.
+    IF run.group_key IS NOT NULL AND run.run_at <= run.created_at THEN
         SELECT joins_at, created_at INTO delayed FROM "alkstore".jobs WHERE id = of_job AND joins_at > (-9223372036854775808)::bigint;
-        IF FOUND THEN
-            run.run_at := least(delayed.joins_at, run.created_at);
+        IF its_group IS DISTINCT FROM run.group_key OR delayed.joins_at > run.created_at THEN
+            new_place := nextval('"alkstore".jobs_id_seq');
+        ELSIF FOUND THEN
+            run.run_at := delayed.joins_at;
             run.created_at := delayed.created_at;
         END IF;
     END IF;
     UPDATE "alkstore".jobs SET (payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers) = (SELECT payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers FROM (SELECT run.*) AS given),
         attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
         claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL,
-        place = CASE group_key WHEN run.group_key THEN coalesce(place, id) END,
-        joined_at = CASE group_key WHEN run.group_key THEN CASE WHEN place IS NULL THEN created_at ELSE joined_at END END,
+        place = coalesce(new_place, CASE group_key WHEN run.group_key THEN coalesce(place, id) END),
+        joined_at = CASE WHEN new_place IS NOT NULL THEN run.created_at
+            WHEN group_key = run.group_key THEN CASE WHEN place IS NULL THEN created_at ELSE joined_at END END,
         replaced_by = pg_current_xact_id()
     WHERE id = of_job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AND group_key IS NOT DISTINCT FROM its_group;
     IF NOT FOUND THEN

@@ -145,3 +145,42 @@ async fn a_drain_uses_the_whole_rate_beside_a_locked_job() {
         .unwrap();
     assert!(summary.done >= 20, "{summary:?}");
 }
+
+#[tokio::test]
+async fn a_handler_that_has_waited_can_set_its_isolation_level() {
+    let database = database();
+    let store = open_with(&database, PostgresOptions::new().pool(1)).await;
+    let other = queue(&open(&database).await, "work");
+    let tx = store.begin_tx().await.unwrap();
+    let work = queue(&store, "work").typed::<i64>();
+    let running = Running::start(
+        store
+            .worker("w", ())
+            .queue_tx_fn(&work, 1, async |tx, _, _| {
+                tx.connection()
+                    .execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+                    .await?;
+                let timeout: String = sqlx::query_scalar("SHOW lock_timeout")
+                    .fetch_one(tx.connection())
+                    .await?;
+                assert!(
+                    !["0", "20ms"].contains(&&*timeout),
+                    "a transaction has its own limit"
+                );
+                Ok(Done)
+            }),
+    );
+    let id = enqueue(&other, 0).await;
+    let state = async || {
+        other
+            .get_job(id)
+            .await
+            .unwrap()
+            .map(|job| (job.attempts, job.last_error))
+    };
+    eventually(async || state().await == Some((1, None))).await;
+    tokio::time::sleep(Duration::from_millis(600)).await;
+    tx.rollback().await.unwrap();
+    eventually(async || state().await != Some((1, None))).await;
+    assert_eq!(running.stop().await.retried, 0);
+}

@@ -42,6 +42,33 @@ async fn a_transaction_with_many_keys_commits_beside_a_request_for_its_last(
 }
 
 #[tokio::test]
+async fn a_transaction_with_many_keys_waits_for_the_turn_of_a_further_one() {
+    let database = database();
+    let (work, url) = (queue(&open(&database).await, "work"), database.url());
+    database.sql("CREATE TABLE rows (n int); INSERT INTO rows VALUES (0)");
+    database.sql(&keys((0, 0), "keep", ""));
+    work.claim_one("w").await.unwrap().unwrap();
+    let (mut bulk, mut request) = (begin(&url, "").await, begin(&url, "").await);
+    let both = keys((0, 0), "run_again", "") + "; UPDATE rows SET n = n + 1";
+    run(&mut request, &both).await;
+    let all = format!("{}; {both}; COMMIT", keys((1, 40), "keep", ""));
+    tokio::join!(run(&mut bulk, &all), async {
+        until_one_waits(&database).await;
+        run(&mut request, "COMMIT").await;
+    });
+}
+
+#[tokio::test]
+async fn a_serializable_transaction_takes_one_id_for_many_keys() {
+    let database = database();
+    let (_store, url) = (open(&database).await, database.url());
+    let mut bulk = begin(&url, "ISOLATION LEVEL SERIALIZABLE").await;
+    run(&mut bulk, &(keys((1, 100), "keep", "") + "; COMMIT")).await;
+    let writers = "SELECT count(DISTINCT xmin::text) FROM alkstore.unique_keys";
+    assert_eq!(database.sql(writers), "1");
+}
+
+#[tokio::test]
 async fn keep_holds_any_number_of_jobs() {
     let database = database();
     let work = queue(&open(&database).await, "work");
@@ -49,6 +76,8 @@ async fn keep_holds_any_number_of_jobs() {
     database.sql(&keep);
     let mut bulk = begin(&database.url(), "").await;
     run(&mut bulk, &keep).await;
+    let mut request = begin(&database.url(), "").await;
+    soon(run(&mut request, &keys((100, 100), "keep", ""))).await;
     assert_eq!(work.claim_batch("w", 100).await.unwrap().len(), 0);
 }
 

@@ -132,8 +132,13 @@ impl Work<'_> {
             let joined_at = old.place.map_or(Some(old.created_at), |_| old.joined_at);
             job.joined_at = job.place.and(joined_at);
             let was_delayed = old.state == JobState::Waiting && old.run_at > old.created_at;
-            if was_delayed && job.place.is_some() && job.run_at <= rules.now {
-                (job.run_at, job.created_at) = (old.run_at.min(rules.now), old.created_at);
+            if job.group.is_some() && job.run_at <= rules.now {
+                if job.group != old.group || was_delayed && old.run_at > rules.now {
+                    self.state.last_job += 1;
+                    (job.place, job.joined_at) = (Some(self.state.last_job), Some(rules.now));
+                } else if was_delayed {
+                    (job.run_at, job.created_at) = (old.run_at, old.created_at);
+                }
             }
             self.state.opened.remove(&id);
             if rules.breaks(Fault::ReplaceKeepsPayload) {

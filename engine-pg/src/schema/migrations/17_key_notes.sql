@@ -80,24 +80,38 @@ END
 -- Takes the turn of a key until the end of the transaction, and returns whether it has it. Calls take it before the rows of
 -- the job and the key, so a commit that applies a note waits for no other request. Workers do not take it.
 --
--- The server has room for few such locks. A transaction that has 32 gets null for further keys, and does not wait: it may
--- hold rows for which the owner of the turn waits.
+-- The server has room for few such locks. A transaction that has 32 gets null for further keys. It only waits for their
+-- turn, and only once: afterwards it may hold rows for which the owner of the turn waits. The same goes for a turn that it
+-- has missed although it holds the rows, which a null `waits` says. 64 settings list those keys.
 CREATE OR REPLACE FUNCTION {schema}.lock_key(of_queue text, of_key text, waits boolean) RETURNS boolean
 LANGUAGE plpgsql AS {quote}
 DECLARE
     turn bigint := hashtextextended(of_key COLLATE "C", hashtextextended({name} || ' key ' || of_queue COLLATE "C", 0));
-    held bigint[] := coalesce(nullif(current_setting('alkstore.key_turns', true), ''), '{}');
+    held text := coalesce(current_setting('alkstore.key_turns', true), '');
+    list text := 'alkstore.key_turns_' || (turn & 63);
+    passed text := coalesce(current_setting(list, true), '');
+    entry text := lpad(to_hex(turn), 16, '0') || ' ';
 BEGIN
-    IF turn = ANY (held) THEN
+    IF strpos(held, entry) > 0 THEN
         RETURN true;
-    ELSIF cardinality(held) >= 32 THEN
+    ELSIF strpos(passed, entry) > 0 THEN
         RETURN NULL;
+    ELSIF length(held) < 32 * 17 THEN
+        IF (CASE WHEN waits THEN pg_advisory_xact_lock(turn) IS NOT NULL ELSE pg_try_advisory_xact_lock(turn) END) THEN
+            RETURN set_config('alkstore.key_turns', held || entry, true) IS NOT NULL;
+        ELSIF NOT waits THEN
+            RETURN false;
+        END IF;
     ELSIF waits THEN
-        PERFORM pg_advisory_xact_lock(turn);
-    ELSIF NOT pg_try_advisory_xact_lock(turn) THEN
-        RETURN false;
+        BEGIN
+            PERFORM pg_advisory_xact_lock(turn);
+            RAISE SQLSTATE 'AK001';
+        EXCEPTION WHEN SQLSTATE 'AK001' THEN
+            NULL;
+        END;
     END IF;
-    RETURN set_config('alkstore.key_turns', (held || turn)::text, true) IS NOT NULL;
+    PERFORM set_config(list, passed || entry, true);
+    RETURN NULL;
 END
 {quote};
 
@@ -250,20 +264,24 @@ CREATE OR REPLACE FUNCTION {schema}.replace_job(of_job bigint, its_group text, r
 RETURNS boolean LANGUAGE plpgsql AS {quote}
 DECLARE
     delayed record;
+    new_place bigint;
 BEGIN
-    -- A job that was delayed stays behind those that have joined its group before it is ready.
-    IF its_group = run.group_key AND run.run_at <= run.created_at THEN
+    -- A job without a delay joins its group now, unless it has joined before.
+    IF run.group_key IS NOT NULL AND run.run_at <= run.created_at THEN
         SELECT joins_at, created_at INTO delayed FROM {schema}.jobs WHERE id = of_job AND joins_at > (-9223372036854775808)::bigint;
-        IF FOUND THEN
-            run.run_at := least(delayed.joins_at, run.created_at);
+        IF its_group IS DISTINCT FROM run.group_key OR delayed.joins_at > run.created_at THEN
+            new_place := nextval({job_ids});
+        ELSIF FOUND THEN
+            run.run_at := delayed.joins_at;
             run.created_at := delayed.created_at;
         END IF;
     END IF;
     UPDATE {schema}.jobs SET (payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers) = (SELECT payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers FROM (SELECT run.*) AS given),
         attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
         claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL,
-        place = CASE group_key WHEN run.group_key THEN coalesce(place, id) END,
-        joined_at = CASE group_key WHEN run.group_key THEN CASE WHEN place IS NULL THEN created_at ELSE joined_at END END,
+        place = coalesce(new_place, CASE group_key WHEN run.group_key THEN coalesce(place, id) END),
+        joined_at = CASE WHEN new_place IS NOT NULL THEN run.created_at
+            WHEN group_key = run.group_key THEN CASE WHEN place IS NULL THEN created_at ELSE joined_at END END,
         replaced_by = pg_current_xact_id()
     WHERE id = of_job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AND group_key IS NOT DISTINCT FROM its_group;
     IF NOT FOUND THEN
@@ -294,10 +312,7 @@ DECLARE
     has_turn boolean := CASE WHEN current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica' THEN {schema}.lock_key(of_queue, of_key, false) ELSE false END;
     is_there boolean;
 BEGIN
-    IF has_turn THEN
-        PERFORM FROM {schema}.jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR NO KEY UPDATE;
-        RETURN FOUND;
-    ELSIF has_turn IS NULL THEN
+    IF has_turn IS NOT FALSE THEN
         PERFORM FROM {schema}.jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR NO KEY UPDATE SKIP LOCKED;
         IF FOUND THEN
             RETURN true;
@@ -317,6 +332,8 @@ END
 -- Marks the keys of up to 256 jobs that a claim has skipped: first those without a mark, then the oldest marks. Later calls
 -- on such a key treat the job as processing and leave its row alone, so that a claim gets it. `picked` has the order of
 -- `candidates`. Returns whether the claim has skipped all, and so many that it may have missed other jobs.
+--
+-- A claim that has got all it wanted tries one job. It has mostly skipped those of other claims, and more claims follow.
 CREATE OR REPLACE FUNCTION {schema}.mark_skipped(now bigint, candidates bigint[], picked bigint[], wanted bigint)
 RETURNS boolean LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS {quote}
 DECLARE
@@ -325,14 +342,17 @@ DECLARE
     skipped record;
 BEGIN
     FOR skipped IN
-        SELECT live.* FROM unnest(candidates[:coalesce(last, 2147483647)]) AS candidate CROSS JOIN LATERAL (
+        SELECT live.* FROM (
+            SELECT candidate FROM unnest(candidates[:coalesce(last, 2147483647)]) AS candidate WHERE candidate <> ALL (picked)
+            ORDER BY random() LIMIT CASE WHEN last IS NOT NULL THEN 1 END
+        ) AS tried CROSS JOIN LATERAL (
             SELECT id, queue, unique_key, attempts + released AS claims FROM {schema}.jobs
             WHERE id = candidate AND unique_key IS NOT NULL AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) OFFSET 0
         ) AS live CROSS JOIN LATERAL (
             SELECT CASE skipped_claims WHEN live.claims THEN skipped_at END AS at FROM {schema}.unique_keys
             WHERE queue = live.queue AND key = live.unique_key OFFSET 0
         ) AS mark
-        WHERE candidate <> ALL (picked) AND mark.at IS DISTINCT FROM now ORDER BY mark.at NULLS FIRST
+        WHERE mark.at IS DISTINCT FROM now ORDER BY mark.at NULLS FIRST
     LOOP
         UPDATE {schema}.unique_keys SET skipped_claims = skipped.claims, skipped_at = now WHERE ctid = (
             SELECT ctid FROM {schema}.unique_keys WHERE queue = skipped.queue AND key = skipped.unique_key AND job = skipped.id
@@ -387,19 +407,22 @@ BEGIN
         has_turn := {schema}.lock_key(run.queue, run.key, true);
     END IF;
     -- A read would make a serializable transaction conflict with the inserts of other keys. So it tries the insert first,
-    -- and gives the turn up again if that changes nothing.
+    -- and keeps the turn only if that changes something.
     IF current_setting('transaction_isolation') = 'serializable' THEN
         BEGIN
             PERFORM {schema}.lock_key(run.queue, run.key, true);
-            INSERT INTO {schema}.unique_keys (queue, key, unique_for_s) VALUES (run.queue, run.key, taken_s)
-            ON CONFLICT DO NOTHING RETURNING job INTO STRICT id;
-            PERFORM {schema}.insert_run(now, id, run, NULL);
+            RAISE SQLSTATE 'AK001';
+        EXCEPTION WHEN SQLSTATE 'AK001' THEN
+            NULL;
+        END;
+        INSERT INTO {schema}.unique_keys (queue, key, unique_for_s) VALUES (run.queue, run.key, taken_s)
+        ON CONFLICT DO NOTHING RETURNING job INTO id;
+        IF FOUND THEN
+            PERFORM {schema}.lock_key(run.queue, run.key, NULL), {schema}.insert_run(now, id, run, NULL);
             outcome := 'new';
             wakes := true;
             RETURN;
-        EXCEPTION WHEN no_data_found THEN
-            NULL;
-        END;
+        END IF;
     END IF;
     -- Each further round follows a change by another transaction.
     WHILE note.job IS NULL LOOP

@@ -6,11 +6,11 @@ use const_format::formatcp;
 
 use crate::database::Time;
 use crate::error::SqlResult;
-use crate::executor::{Executor, Value, tuple, values};
+use crate::executor::{Executor, tuple, values};
 use crate::notify::wake_queue;
 use crate::queue::claim::groups;
 use crate::queue::end::{Which, end, follow_ends};
-use crate::queue::row::{AT_ONCE, CLAIMED, INSERTED, NEW_ID, WIDTH, inserted, parameters};
+use crate::queue::row::{AT_ONCE, CLAIMED, INSERTED, NEW_ID, inserted, parameters};
 
 /// Selects the job that has the key `?2`, or that had it until lately: whether it is live, claimed, and expired at `?3`.
 pub(crate) const HOLDER: &str = formatcp!(
@@ -24,9 +24,11 @@ pub(crate) const REPLACE: &str = formatcp!("UPDATE __alkstore_jobs SET group_key
          ({INSERTED}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL,
          claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL
      WHERE id = ?", parameters!(INSERTED));
-const DELAYED: &str = formatcp!(
-    "SELECT joins_at, created_at FROM __alkstore_jobs WHERE id = ?1 AND +group_key = ?2 AND joins_at > {AT_ONCE}"
-);
+const JOINED: &str =
+    "SELECT joins_at, created_at FROM __alkstore_jobs WHERE id = ?1 AND +group_key = ?2";
+/// Takes a number between the ids of earlier and of later jobs, and makes it the place of the job `?1` at the time `?2`.
+const DRAW_ID: &str = formatcp!("UPDATE __alkstore_last_job SET id = {NEW_ID}");
+const JOIN_LAST: &str = "UPDATE __alkstore_jobs SET place = (SELECT id FROM __alkstore_last_job), joined_at = ?2 WHERE id = ?1";
 const SET_NEXT_RUN: &str = formatcp!(
     "INSERT OR REPLACE INTO __alkstore_next_runs (group_key, unique_for_s, {INSERTED}) VALUES (?, ?, {})",
     parameters!(INSERTED)
@@ -84,9 +86,7 @@ async fn insert_one(
     };
     let outcome = match new.on_conflict {
         OnConflict::Replace | OnConflict::RunAgain if is_live && !is_claimed => {
-            let row = replacement(x, now, id, new).await?;
-            let replace = [&values![job.group, job.group][..], &row, &values![id]].concat();
-            x.execute(REPLACE, &replace).await?;
+            replace(x, now, id, new).await?;
             x.execute(DROP_NEXT_RUN, &values![queue, key]).await?;
             x.execute(TAKE_KEY, &take(id)).await?;
             wake_queue(x, queue, wakes).await?;
@@ -103,27 +103,32 @@ async fn insert_one(
     Ok(Enqueued::new(id, outcome))
 }
 
-/// Returns the values for the unclaimed job `id`. One that was delayed stays behind those that have joined its group
-/// before it is ready.
-async fn replacement<'j>(
-    x: &mut Executor<'_>,
-    now: i64,
-    id: i64,
-    new: &KeyedEnqueue<'j>,
-) -> SqlResult<[Value<'j>; WIDTH]> {
-    let (mut job, mut created_at) = (new.job, now);
-    if job.group.is_some()
-        && job.run_at.resolve(now) <= now
-        && let Some((joins_at, first)) = x
-            .row(DELAYED, &values![id, job.group], tuple!(0, 1))
-            .await?
-    {
-        (job.run_at, created_at) = (RunAt::At(now.min(joins_at)), first);
-        job.expires = job
-            .expires
-            .map(|time| time.saturating_add(now.saturating_sub(first)));
+/// Gives the unclaimed job `id` new values. Without a delay it joins its group now, unless it has joined before.
+async fn replace(x: &mut Executor<'_>, now: i64, id: i64, new: &KeyedEnqueue<'_>) -> SqlResult<()> {
+    let (mut job, mut created_at, mut joins) = (new.job, now, false);
+    if job.group.is_some() && job.run_at.resolve(now) <= now {
+        match x.row(JOINED, &values![id, job.group], tuple!(0, 1)).await? {
+            Some((None | Some(AT_ONCE), _)) => {}
+            Some((Some(at), first)) if at <= now => {
+                (job.run_at, created_at) = (RunAt::At(at), first)
+            }
+            _ => joins = true,
+        }
     }
-    Ok(inserted(created_at, &job, Some(new.key)))
+    job.expires = job
+        .expires
+        .map(|time| time.saturating_add(now.saturating_sub(created_at)));
+    let row = inserted(created_at, &job, Some(new.key));
+    x.execute(
+        REPLACE,
+        &[&values![job.group, job.group][..], &row, &values![id]].concat(),
+    )
+    .await?;
+    if joins {
+        x.execute(DRAW_ID, &[]).await?;
+        x.execute(JOIN_LAST, &values![id, now]).await?;
+    }
+    Ok(())
 }
 
 /// Makes the next run of a key its live job.
