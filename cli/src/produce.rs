@@ -2,8 +2,8 @@
 
 use std::io::Read as _;
 
+use alkstore::BoxedStore;
 use alkstore::engine::check_payload;
-use alkstore::{BoxedStore, EnqueueOpts};
 use serde_json::json;
 use serde_json::value::RawValue;
 
@@ -16,16 +16,21 @@ const MAX_BYTES: u64 = 64 << 20;
 const MAX_PAYLOADS: usize = 1_000_000;
 
 pub(crate) async fn enqueue(store: &BoxedStore, new: &Enqueue, output: &Output) -> Result<u8> {
-    let queue = label::queue(store, &new.queue)?;
-    let mut opts = EnqueueOpts::default().priority(new.priority);
-    if let Some(delay) = new.delay {
-        opts = opts.delay(delay);
+    let (queue, payloads) = (
+        label::queue(store, &new.queue)?.typed(),
+        payloads(new.payload.as_deref())?,
+    );
+    let mut jobs = queue
+        .each(&payloads)
+        .priority(new.priority)
+        .delay(new.delay.unwrap_or_default());
+    if let Some(attempts) = new.max_attempts {
+        jobs = jobs.max_attempts(attempts);
     }
-    opts.max_attempts = new.max_attempts;
-    opts.group.clone_from(&new.group);
-    let ids = queue
-        .enqueue_batch(&payloads(new.payload.as_deref())?, opts)
-        .await?;
+    if let Some(group) = &new.group {
+        jobs = jobs.group(group);
+    }
+    let ids = jobs.send().await?;
     output.print(&json!({ "ids": ids }), || match ids[..] {
         [id] => format!("enqueued job {id}"),
         _ => format!("enqueued {}", output::jobs(ids.len() as u64)),
@@ -34,13 +39,15 @@ pub(crate) async fn enqueue(store: &BoxedStore, new: &Enqueue, output: &Output) 
 }
 
 pub(crate) async fn publish(store: &BoxedStore, new: &Publish, output: &Output) -> Result<u8> {
-    let stream = store.stream(&new.stream)?;
-    let payloads = payloads(new.payload.as_deref())?;
-    let events: Vec<_> = payloads
-        .iter()
-        .map(|payload| (new.key.as_deref(), payload))
-        .collect();
-    let offsets = stream.publish_batch(&events).await?;
+    let (stream, payloads) = (
+        store.stream(&new.stream)?.typed(),
+        payloads(new.payload.as_deref())?,
+    );
+    let mut events = stream.each(&payloads);
+    if let Some(key) = &new.key {
+        events = events.key(key);
+    }
+    let offsets = events.send().await?;
     output.print(&json!({ "offsets": offsets }), || match offsets[..] {
         [offset] => format!("published at offset {offset}"),
         _ => format!("published {} events", offsets.len()),

@@ -52,6 +52,8 @@ pub enum Extension {
     ConsumerOrder,
     /// A grouped job that is replaced, or is the next run of a key, keeps the time at which it joined its group.
     JoinTimes,
+    /// A unique job can be debounced.
+    Debounce,
 }
 
 impl Extension {

@@ -1,8 +1,18 @@
-//! Former names of public items.
+//! Former names of public items. Those of queues, streams and workers are in the `deprecated.rs` of their modules.
 
 #![allow(deprecated, reason = "this module defines the deprecated names")]
 
-use crate::tx::HasConnection;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::engine::Engine;
+use crate::error::{Error, Result};
+use crate::lock::held::HeldLock;
+use crate::options::{EnqueueOpts, QueueOpts, whole_seconds};
+use crate::outbox::Outbox;
+use crate::store::Store;
+use crate::tx::{HasConnection, Tx};
 
 /// Former name of [`HasConnection`], for bounds and calls.
 #[deprecated(note = "use `HasConnection`")]
@@ -14,3 +24,51 @@ pub trait OnConnection<C: ?Sized>: HasConnection<C> {
 }
 
 impl<C: ?Sized, T: HasConnection<C> + ?Sized> OnConnection<C> for T {}
+
+impl<E: Engine> Outbox<E> {
+    /// Enqueues a message in a transaction, with this outbox's options.
+    #[deprecated(note = "use `typed().job(…).send_tx(tx)`")]
+    pub async fn enqueue_tx<P, T>(
+        &self,
+        tx: &mut Tx<E, T>,
+        payload: &P,
+        opts: EnqueueOpts,
+    ) -> Result<i64>
+    where
+        P: Serialize + Sync + ?Sized,
+        T: HasConnection<E::Conn>,
+    {
+        self.queue().enqueue_tx(tx, payload, opts).await
+    }
+}
+
+impl<E: Engine> Store<E> {
+    /// Runs `body` under a lock with a lease of `ttl` seconds.
+    #[deprecated(note = "use `run_locked`, which takes a `Duration`")]
+    pub async fn with_lock<T, X, F>(&self, name: &str, ttl: i64, body: F) -> Result<Option<T>, X>
+    where
+        F: AsyncFnOnce(&HeldLock<E>) -> Result<T, X>,
+        X: From<Error>,
+    {
+        self.run_with_ttl(name, ttl, body).await
+    }
+}
+
+impl QueueOpts {
+    /// Sets the lease of a claim.
+    #[deprecated(note = "use `lease`")]
+    #[must_use]
+    pub fn visibility_timeout(self, timeout: Duration) -> Self {
+        self.lease(timeout)
+    }
+}
+
+impl EnqueueOpts {
+    /// Keeps the key of a unique job taken for this time after its end, rounded up to whole seconds.
+    #[deprecated(note = "use `JobBuilder::unique_for`")]
+    #[must_use]
+    pub fn unique_for(mut self, time: Duration) -> Self {
+        self.unique_for = Some(whole_seconds(time));
+        self
+    }
+}

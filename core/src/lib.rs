@@ -128,7 +128,9 @@ pub use options::{EnqueueOpts, QueueOpts, ScheduleOpts};
 pub use outbox::{Delivery, Outbox};
 pub use policy::wait::Waited;
 pub use queue::Queue;
+pub use queue::builder::JobBuilder;
 pub use queue::handle::JobHandle;
+pub use queue::request::Sent;
 pub use queue::typed::TypedQueue;
 pub use scheduler::Schedule;
 #[cfg(feature = "cron")]
@@ -139,6 +141,8 @@ pub use stop::StopToken;
 pub use store::{BoxedStore, Store};
 pub use stream::Stream;
 pub use stream::subscription::EventReceiver;
+pub use stream::typed::{EventBuilder, TypedStream};
+pub use times::{DAY, HOUR, MINUTE, SECOND};
 pub use transfer::{
     Copied, DatabaseCopy, Export, ExportFileError, ExportReader, ExportWriter, Import,
 };

@@ -1,5 +1,7 @@
 //! Validation of names, the same for every engine.
 
+use std::borrow::Cow;
+
 use crate::error::{Error, Result, excerpt};
 
 /// Maximum length of a name in bytes.
@@ -67,6 +69,52 @@ pub(crate) fn check_key(key: &str) -> Result<()> {
         name: excerpt(key),
         reason,
     })
+}
+
+/// Returns the lock of the instance that runs a consumer without a transaction.
+pub(crate) fn consumer_lock(stream: &str, consumer: &str) -> String {
+    format!(
+        "{RESERVED_PREFIX}consumer:{}:{stream}:{consumer}",
+        stream.len()
+    )
+}
+
+/// The keys or groups of the items of one call.
+#[derive(Debug, Clone)]
+pub(crate) enum Names<'a> {
+    /// All have this one, or none.
+    Same(Option<&'a str>),
+    Each(Vec<Option<Cow<'a, str>>>),
+}
+
+impl<'a> Names<'a> {
+    pub(crate) fn of<T: 'a + ?Sized, K: Into<Cow<'a, str>>>(
+        items: &[&'a T],
+        mut name: impl FnMut(&'a T) -> K,
+    ) -> Self {
+        Self::Each(items.iter().map(|item| Some(name(item).into())).collect())
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, item: usize) -> Option<&str> {
+        match self {
+            Self::Same(name) => *name,
+            Self::Each(names) => names.get(item)?.as_deref(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_none(&self) -> bool {
+        matches!(self, Self::Same(None))
+    }
+
+    #[inline]
+    pub(crate) fn check(&self, check: fn(&str) -> Result<()>) -> Result<()> {
+        match self {
+            Self::Same(name) => name.map_or(Ok(()), check),
+            Self::Each(names) => names.iter().flatten().try_for_each(|name| check(name)),
+        }
+    }
 }
 
 const CONTAINS_NUL: &str = "it contains a NUL character";

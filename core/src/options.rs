@@ -32,7 +32,7 @@ pub struct JobSettings {
 /// use std::time::Duration;
 /// use alkstore::QueueOpts;
 ///
-/// let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(30)).max_attempts(10);
+/// let opts = QueueOpts::default().lease(Duration::from_secs(30)).max_attempts(10);
 /// assert_eq!(opts.visibility_timeout_s, 30);
 /// assert_eq!(opts.backoff_base_s, 5);
 /// ```
@@ -76,10 +76,11 @@ impl QueueOpts {
         }
     }
 
-    /// Sets the lease of a claim, rounded up to whole seconds.
+    /// Sets the lease of a claim, rounded up to whole seconds: the time after which the job of a worker that has died runs
+    /// elsewhere. A worker that is alive renews it.
     #[must_use]
-    pub fn visibility_timeout(mut self, timeout: Duration) -> Self {
-        self.visibility_timeout_s = whole_seconds(timeout);
+    pub fn lease(mut self, lease: Duration) -> Self {
+        self.visibility_timeout_s = whole_seconds(lease);
         self
     }
 
@@ -156,7 +157,10 @@ impl QueueOpts {
     }
 }
 
-/// Per-job options.
+/// Options of a job in the contract's calls. Services use a [`JobBuilder`](crate::JobBuilder).
+///
+/// Seconds are added to the engine's current second, of which a part has passed. So a delay or an expiry ends up to a
+/// second before that many have elapsed.
 ///
 /// ```
 /// use std::time::Duration;
@@ -181,8 +185,8 @@ pub struct EnqueueOpts {
     pub expires: Option<i64>,
     /// Headers of the job.
     pub headers: Headers,
-    /// Seconds for which the key of a unique job stays taken after the job has ended. Only for
-    /// [`Queue::enqueue_unique`](crate::Queue::enqueue_unique).
+    /// Seconds for which the key of a unique job stays taken after the job has ended. Only for the deprecated
+    /// calls that take a key.
     pub unique_for: Option<i64>,
     /// Group of the job within its queue.
     pub group: Option<String>,
@@ -235,14 +239,6 @@ impl EnqueueOpts {
     #[must_use]
     pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.headers.insert(name, value);
-        self
-    }
-
-    /// Keeps the key of a unique job taken for this time after the job has ended, rounded up to whole
-    /// seconds. A delivery that arrives twice is then processed once.
-    #[must_use]
-    pub fn unique_for(mut self, time: Duration) -> Self {
-        self.unique_for = Some(whole_seconds(time));
         self
     }
 

@@ -17,8 +17,8 @@ use crate::error::Result;
 use crate::options::{EnqueueOpts, QueueOpts};
 use crate::queue::Queue;
 use crate::queue::handle::JobHandle;
+use crate::queue::typed::TypedQueue;
 use crate::store::Store;
-use crate::tx::{HasConnection, Tx};
 use crate::wake::WakeReceiver;
 use crate::{name, user_code};
 
@@ -105,9 +105,18 @@ impl<E: Engine> Clone for Outbox<E> {
 }
 
 impl<E: Engine> Outbox<E> {
-    /// Returns the queue behind the outbox, and the outbox's name.
-    pub(crate) fn parts(&self) -> (&Queue<E>, &Arc<str>) {
-        (&self.queue, &self.name)
+    /// Sets the payload type of the messages. They are then sent and handled like the jobs of any queue.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, Store, Tx};
+    /// # async fn example<E: Engine>(store: Store<E>, tx: &mut Tx<E>) -> Result<()> {
+    /// let invoices = store.outbox("invoices")?.typed::<u64>();
+    /// invoices.job(&7).send_tx(tx).await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn typed<T>(self) -> TypedQueue<E, T> {
+        self.queue.typed()
     }
 
     /// Returns the outbox's name.
@@ -152,37 +161,6 @@ impl<E: Engine> Outbox<E> {
         P: Serialize + Sync + ?Sized,
     {
         self.queue.enqueue(payload, opts).await
-    }
-
-    /// Enqueues a message in a transaction, with this outbox's options, and returns the id of its job.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Queue::enqueue`].
-    ///
-    /// # Cancel safety
-    ///
-    /// After a dropped call the transaction can only be rolled back.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, EnqueueOpts, Outbox, Result, Store};
-    /// # async fn example<E: Engine>(store: Store<E>, outbox: Outbox<E>) -> Result<()> {
-    /// let mut tx = store.begin_tx().await?;
-    /// outbox.enqueue_tx(&mut tx, &"invoice 7", EnqueueOpts::default()).await?;
-    /// tx.commit().await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn enqueue_tx<P, T>(
-        &self,
-        tx: &mut Tx<E, T>,
-        payload: &P,
-        opts: EnqueueOpts,
-    ) -> Result<i64>
-    where
-        P: Serialize + Sync + ?Sized,
-        T: HasConnection<E::Conn>,
-    {
-        self.queue.enqueue_tx(tx, payload, opts).await
     }
 
     /// Claims one message and delivers it. Returns `false` if no message is ready.

@@ -10,6 +10,7 @@ use serde::de::{
     DeserializeOwned, DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor,
 };
 use serde_json::ser::{CompactFormatter, Formatter};
+use smallvec::SmallVec;
 
 use crate::error::CodecError;
 use crate::error::{Error, Result};
@@ -57,7 +58,7 @@ fn batch_too_large(max: usize) -> Error {
 /// Several payloads, encoded as by [`encode`] into one buffer.
 pub(crate) struct Encoded {
     bytes: Vec<u8>,
-    ends: Vec<usize>,
+    ends: SmallVec<[usize; 1]>,
 }
 
 impl Encoded {
@@ -68,7 +69,7 @@ impl Encoded {
         let max = limit.max(MAX_BATCH_BYTES);
         let expected = payloads.len().min(1 << 16);
         let mut buffer = Buffer::with_capacity(128 * expected);
-        let mut ends = Vec::with_capacity(expected);
+        let mut ends = SmallVec::with_capacity(expected);
         for payload in payloads {
             write(&mut buffer, payload, limit)?;
             if buffer.bytes.len() > max {

@@ -1,28 +1,29 @@
 //! Queues: durable jobs, each claimed by one worker at a time.
 
 pub(crate) mod backoff;
+pub(crate) mod builder;
+mod cancel;
+mod deprecated;
 pub(crate) mod handle;
+pub(crate) mod request;
 pub(crate) mod sweep;
 mod tx;
 pub(crate) mod typed;
-mod unique;
 
+use std::iter::once;
 use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::engine::{
-    ClaimRequest, Engine, Enqueue, Job, JobSettings, Outcome, RunAt, Scope, Swept, Topic, only,
-};
+use crate::engine::{ClaimRequest, Engine, Job, JobSettings, Outcome, Scope, Swept, Topic};
 use crate::error::Result;
+use crate::name;
 use crate::options::{EnqueueOpts, QueueOpts};
-use crate::payload::Encoded;
 use crate::queue::handle::JobHandle;
+use crate::queue::request::{Request, Sent};
 use crate::queue::sweep::Sweep;
 use crate::store::Store;
-use crate::tx::{HasConnection, Tx};
 use crate::wake::WakeReceiver;
-use crate::{name, payload};
 
 impl<E: Engine> Store<E> {
     /// Returns a handle on a queue. It creates nothing: a queue is a name.
@@ -35,14 +36,10 @@ impl<E: Engine> Store<E> {
     /// maximum number of attempts below 1, and for a negative backoff base or retention.
     ///
     /// ```
-    /// # use alkstore::{Engine, EnqueueOpts, QueueOpts, Result, Store};
+    /// # use alkstore::{Engine, QueueOpts, Result, Store};
     /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
-    /// let mail = store.queue("mail", QueueOpts::default())?;
-    /// mail.enqueue(&"hello", EnqueueOpts::default()).await?;
-    /// if let Some(job) = mail.claim_one("worker-1").await? {
-    ///     println!("sending {}", job.payload_as::<String>()?);
-    ///     job.ack().await?;
-    /// }
+    /// let receipts = store.queue("receipts", QueueOpts::default())?.typed::<u64>();
+    /// receipts.job(&7).send().await?;
     /// # Ok(()) }
     /// ```
     pub fn queue(&self, name: &str, opts: QueueOpts) -> Result<Queue<E>> {
@@ -84,7 +81,8 @@ impl<E: Engine> Queue<E> {
         name::outbox_of(&self.name).unwrap_or(&self.name)
     }
 
-    /// Enqueues a job in a commit of its own and returns its id.
+    /// Enqueues a job in a commit of its own and returns its id. This is the contract's call, in seconds: services use
+    /// [`TypedQueue::job`](crate::TypedQueue::job).
     ///
     /// # Errors
     ///
@@ -107,77 +105,9 @@ impl<E: Engine> Queue<E> {
         P: Serialize + Sync + ?Sized,
     {
         opts.check()?;
-        let payload = payload::encode(payload, self.store.payload_limit())?;
-        let headers = self.store.job_headers(&opts)?;
-        let job = new_job(&self.name, &payload, &opts, self.settings, &headers);
-        only(self.store.enqueue_jobs(&[job]).await?)
-    }
-
-    /// Enqueues a job in a transaction, with this queue's options, and returns its id. The commit
-    /// wakes the queue's receivers. [`Tx::enqueue_tx`] does the same without a handle, with the
-    /// default options.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Queue::enqueue`].
-    ///
-    /// # Cancel safety
-    ///
-    /// After a dropped call the transaction can only be rolled back.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, EnqueueOpts, Queue, Result, Store};
-    /// # async fn example<E: Engine>(store: Store<E>, queue: Queue<E>) -> Result<()> {
-    /// let mut tx = store.begin_tx().await?;
-    /// queue.enqueue_tx(&mut tx, &"welcome", EnqueueOpts::default()).await?;
-    /// tx.commit().await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn enqueue_tx<P, T>(
-        &self,
-        tx: &mut Tx<E, T>,
-        payload: &P,
-        opts: EnqueueOpts,
-    ) -> Result<i64>
-    where
-        P: Serialize + Sync + ?Sized,
-        T: HasConnection<E::Conn>,
-    {
-        tx.insert(&self.name, self.settings, &opts, payload).await
-    }
-
-    /// Enqueues jobs with the same options in one commit and returns their ids in the order of the
-    /// payloads. Either all jobs are enqueued or none.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Queue::enqueue`].
-    ///
-    /// # Cancel safety
-    ///
-    /// A dropped call has enqueued all jobs or none.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, EnqueueOpts, Queue, Result};
-    /// # async fn example<E: Engine>(queue: Queue<E>) -> Result<()> {
-    /// let ids = queue.enqueue_batch(&["a", "b"], EnqueueOpts::default()).await?;
-    /// assert_eq!(ids.len(), 2);
-    /// # Ok(()) }
-    /// ```
-    pub async fn enqueue_batch<P>(&self, payloads: &[P], opts: EnqueueOpts) -> Result<Vec<i64>>
-    where
-        P: Serialize + Sync,
-    {
-        opts.check()?;
-        let encoded = Encoded::new(payloads.iter(), self.store.payload_limit())?;
-        let headers = self.store.job_headers(&opts)?;
-        let job = |payload| new_job(&self.name, payload, &opts, self.settings, &headers);
-        let jobs: Vec<_> = encoded.iter().map(job).collect();
-        self.store.live()?;
-        if jobs.is_empty() {
-            return Ok(Vec::new());
-        }
-        Ok(self.store.enqueue_jobs(&jobs).await?.into_vec())
+        let request = Request::of(&self.name, self.settings, &opts);
+        let jobs = request.prepare(&self.store, once(payload))?;
+        Sent::of(jobs.send(&self.store).await?)
     }
 
     /// Claims the next job, if one is ready, as [`Queue::claim_batch`] does.
@@ -283,61 +213,6 @@ impl<E: Engine> Queue<E> {
         }
         let landed = self.store.settle_claims(&ends).await?;
         Ok(landed.into_iter().filter(|landed| *landed).count())
-    }
-
-    /// Deletes a live job, claimed or not. Returns `false` if there is none with this id. A worker
-    /// that holds the job is not interrupted; the operations of its handle return `false`.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Database`](crate::Error::Database).
-    ///
-    /// # Cancel safety
-    ///
-    /// A dropped call has cancelled the job or has not.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, Queue, Result};
-    /// # async fn example<E: Engine>(queue: Queue<E>, id: i64) -> Result<()> {
-    /// let was_live = queue.cancel(id).await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn cancel(&self, id: i64) -> Result<bool> {
-        self.store.live()?.cancel_job(&self.name, id).await
-    }
-
-    /// Cancels a job as [`Queue::cancel`] does, and cancels the token of its attempt if a
-    /// [`Worker`](crate::worker::Worker) runs it: at once where wakes arrive, otherwise at the next
-    /// heartbeat.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Database`](crate::Error::Database).
-    ///
-    /// # Cancel safety
-    ///
-    /// A dropped call has cancelled the job or has not.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, Queue, Result};
-    /// # async fn example<E: Engine>(videos: Queue<E>, id: i64) -> Result<()> {
-    /// let was_live = videos.cancel_running(id).await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn cancel_running(&self, id: i64) -> Result<bool> {
-        let was_live = self.cancel(id).await?;
-        if was_live {
-            let channel = name::cancellations(&self.name);
-            let engine = self.store.live()?;
-            // The job is cancelled all the same: its worker learns it from the next heartbeat.
-            if let Err(error) = engine
-                .send_notify(Scope::AutoCommit, &channel, b"null")
-                .await
-            {
-                tracing::warn!(error = %format_args!("{error:#}"), id, "a worker was not told that its job is cancelled");
-            }
-        }
-        Ok(was_live)
     }
 
     /// Returns the current state of a job, live, dead or kept as done.
@@ -459,32 +334,5 @@ impl<E: Engine> Queue<E> {
 
     pub(crate) fn live(&self) -> Result<&E> {
         self.store.live()
-    }
-}
-
-/// Creates the job that an engine inserts, with its options resolved.
-#[inline]
-pub(crate) fn new_job<'a>(
-    queue: &'a str,
-    payload: &'a [u8],
-    opts: &'a EnqueueOpts,
-    settings: JobSettings,
-    headers: &'a Option<String>,
-) -> Enqueue<'a> {
-    let run_at = match (opts.delay, opts.run_at) {
-        (Some(delay), _) => RunAt::After(delay),
-        (None, Some(run_at)) => RunAt::At(run_at),
-        (None, None) => RunAt::Now,
-    };
-    Enqueue {
-        queue,
-        payload,
-        run_at,
-        priority: opts.priority,
-        expires: opts.expires,
-        settings: opts.over(settings),
-        headers: headers.as_deref(),
-        group: opts.group.as_deref(),
-        requeued_to: None,
     }
 }

@@ -1,5 +1,6 @@
 //! The store: an open database.
 
+mod clock;
 pub(crate) mod turns;
 pub(crate) mod waiters;
 mod writes;

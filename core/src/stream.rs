@@ -1,20 +1,24 @@
 //! Streams: durable events that any number of consumers read in order.
 
+mod deprecated;
+mod events;
 mod rewind;
 pub(crate) mod subscription;
 mod tx;
+pub(crate) mod typed;
 
+use std::iter::once;
 use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::engine::{After, Engine, NewEvent, Scope, StreamEvent, Topic, only};
+use crate::engine::{After, Engine, Scope, StreamEvent, Topic, only};
 use crate::error::Result;
 use crate::headers::Headers;
-use crate::payload::Encoded;
+use crate::name::{self, Names};
 use crate::store::Store;
 use crate::wake::WakeReceiver;
-use crate::{name, payload};
+use events::Events;
 
 impl<E: Engine> Store<E> {
     /// Returns a handle on a stream. It creates nothing: a stream is a name.
@@ -97,7 +101,7 @@ impl<E: Engine> Stream<E> {
     }
 
     /// Publishes an event with a key. The key is stored with the event and does not affect its offset.
-    /// [`Worker::stream_by_key`](crate::worker::Worker::stream_by_key) runs different keys side by side.
+    /// [`TypedStream::by_key`](crate::TypedStream::by_key) runs different keys side by side.
     ///
     /// # Errors
     ///
@@ -118,93 +122,14 @@ impl<E: Engine> Stream<E> {
     where
         P: Serialize + Sync + ?Sized,
     {
-        self.publish_with_headers(key, &Headers::new(), payload)
-            .await
-    }
-
-    /// Publishes an event with headers and an optional key.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Stream::publish_with_key`]; [`Error::InvalidArgument`](crate::Error::InvalidArgument)
-    /// for headers of more than 16 KiB.
-    ///
-    /// # Cancel safety
-    ///
-    /// A dropped call has published the event or has not.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, Headers, Result, Stream};
-    /// # async fn example<E: Engine>(orders: Stream<E>) -> Result<()> {
-    /// let headers = Headers::from_iter([("tenant", "acme")]);
-    /// orders.publish_with_headers(None, &headers, &"created").await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn publish_with_headers<P>(
-        &self,
-        key: Option<&str>,
-        headers: &Headers,
-        payload: &P,
-    ) -> Result<i64>
-    where
-        P: Serialize + Sync + ?Sized,
-    {
-        key.map_or(Ok(()), name::check_key)?;
-        let payload = payload::encode(payload, self.store.payload_limit())?;
-        let headers = self.store.headers(headers)?;
-        let event = NewEvent {
-            stream: &self.name,
-            key,
-            payload: &payload,
-            headers: headers.as_deref(),
-        };
-        only(self.store.append_events(&[event]).await?)
-    }
-
-    /// Publishes events, each with an optional key, in one commit and returns their offsets in the
-    /// same order. Either all events are published or none.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Stream::publish_with_key`].
-    ///
-    /// # Cancel safety
-    ///
-    /// A dropped call has published all events or none.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, Result, Stream};
-    /// # async fn example<E: Engine>(orders: Stream<E>) -> Result<()> {
-    /// let offsets = orders.publish_batch(&[(Some("customer-7"), 1), (None, 2)]).await?;
-    /// assert_eq!(offsets.len(), 2);
-    /// # Ok(()) }
-    /// ```
-    pub async fn publish_batch<P>(&self, events: &[(Option<&str>, P)]) -> Result<Vec<i64>>
-    where
-        P: Serialize + Sync,
-    {
-        events
-            .iter()
-            .filter_map(|(key, _)| *key)
-            .try_for_each(name::check_key)?;
-        let payloads = Encoded::new(
-            events.iter().map(|(_, payload)| payload),
-            self.store.payload_limit(),
+        let events = Events::new(
+            &self.store,
+            &self.name,
+            Names::Same(key),
+            &Headers::new(),
+            once(payload),
         )?;
-        let headers = self.store.headers(&Headers::new())?;
-        let events: Vec<_> = std::iter::zip(events, payloads.iter())
-            .map(|((key, _), payload)| NewEvent {
-                stream: &self.name,
-                key: *key,
-                payload,
-                headers: headers.as_deref(),
-            })
-            .collect();
-        self.live()?;
-        if events.is_empty() {
-            return Ok(Vec::new());
-        }
-        Ok(self.store.append_events(&events).await?.into_vec())
+        only(events.publish(&self.store).await?)
     }
 
     /// Returns up to `limit` events with an offset greater than `offset`, ascending. Zero or a

@@ -1,11 +1,32 @@
-//! Unix seconds as times of the standard library.
+//! Durations, and unix seconds as times of the standard library.
 
 use std::time::{Duration, SystemTime};
 
 use crate::engine::{Job, StreamEvent};
 
+/// One second.
+///
+/// ```
+/// assert_eq!(90 * alkstore::SECOND, std::time::Duration::from_secs(90));
+/// ```
+pub const SECOND: Duration = Duration::from_secs(1);
+/// Sixty seconds.
+pub const MINUTE: Duration = Duration::from_secs(60);
+/// Sixty minutes.
+pub const HOUR: Duration = Duration::from_secs(3600);
+/// Twenty-four hours, also across a change of the clocks.
+pub const DAY: Duration = Duration::from_secs(86_400);
+
+/// Returns the first unix second that is not before a time.
+pub(crate) fn second_from(time: SystemTime) -> i64 {
+    match time.duration_since(SystemTime::UNIX_EPOCH) {
+        Ok(since) => crate::options::whole_seconds(since),
+        Err(before) => 0_i64.saturating_sub_unsigned(before.duration().as_secs()),
+    }
+}
+
 /// Converts a unix second. One that the platform cannot represent becomes the epoch.
-fn system_time(second: i64) -> SystemTime {
+pub(crate) fn system_time(second: i64) -> SystemTime {
     let distance = Duration::from_secs(second.unsigned_abs());
     let time = match second {
         0.. => SystemTime::UNIX_EPOCH.checked_add(distance),

@@ -2,7 +2,7 @@
 
 use tracing::Instrument as _;
 
-use crate::engine::{Backend, Engine, Scope, Settlement, TopicSet, Transaction};
+use crate::engine::{Backend, Engine, Results, Scope, Settlement, TopicSet, Transaction};
 use crate::error::{Error, Result};
 use crate::name::OWN_CANCELS;
 use crate::store::Store;
@@ -116,8 +116,8 @@ pub struct Tx<E: Engine, T = <E as Backend>::Tx> {
     inner: T,
     /// The topics to wake after the commit.
     pub(crate) wakes: TopicSet,
-    /// The claim of the handler that runs in it.
-    pub(crate) own: Option<OwnClaim>,
+    /// The claims of the handler that runs in it.
+    pub(crate) own: Results<OwnClaim>,
     /// An operation has begun and its future has not finished.
     in_doubt: bool,
 }
@@ -172,7 +172,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             store,
             inner,
             wakes: TopicSet::default(),
-            own: None,
+            own: Results::new(),
             in_doubt: false,
         }
     }
@@ -251,26 +251,32 @@ impl<E: Engine> Tx<E> {
         self.inner.commit(self.wakes).await
     }
 
-    /// Acks a claim and commits. If the claim does not hold, it rolls back, and returns `false` or an error.
-    pub(crate) async fn ack_and_commit(mut self, ack: Settlement<'_>) -> Result<bool> {
-        let cancel = self.own.and_then(|own| own.cancel);
-        let is_plain = !ack.has_effects && ack.output.is_none() && cancel.is_none();
-        if is_plain && self.inner.ack_with_commit(&ack.claim) {
+    /// Acks the claims of [`Tx::own`], in their order, and commits. Returns whether each holds. Unless all do, it rolls back.
+    /// A single one that does not may also be an error.
+    pub(crate) async fn ack_and_commit(mut self, acks: &[Settlement<'_>]) -> Result<Results<bool>> {
+        let own = std::mem::take(&mut self.own);
+        if let ([ack], [OwnClaim { cancel: None, .. }]) = (acks, &own[..])
+            && !ack.has_effects
+            && ack.output.is_none()
+            && self.inner.ack_with_commit(&ack.claim)
+        {
             let span = telemetry::settle(ack.claim.queue, 1);
-            return self.commit().instrument(span).await.map(|()| true);
+            return self.commit().instrument(span).await.map(|()| [true].into());
         }
-        let mut has_ended = self.settle(ack).await?;
-        if let (Some(id), false) = (cancel, has_ended) {
-            // The cancel takes the place of the ack, if it stands.
-            let stands =
-                self.run(async |engine, scope| engine.cancel_job_in(scope, OWN_CANCELS, id).await);
-            has_ended = Box::pin(stands).await?;
+        let mut have_ended = self.settle(acks).await?;
+        for (own, has_ended) in std::iter::zip(own, &mut have_ended) {
+            if let (Some(id), false) = (own.cancel, *has_ended) {
+                // The cancel takes the place of the ack, if it stands.
+                let stands = self
+                    .run(async |engine, scope| engine.cancel_job_in(scope, OWN_CANCELS, id).await);
+                *has_ended = Box::pin(stands).await?;
+            }
         }
-        if !has_ended {
+        if have_ended.contains(&false) {
             self.rollback().await.ok();
-            return Ok(false);
+            return Ok(have_ended);
         }
-        self.commit().await.map(|()| true)
+        self.commit().await.map(|()| have_ended)
     }
 
     /// Rolls back.

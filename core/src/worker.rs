@@ -7,7 +7,6 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use alkstore::worker::Done;
 //! use alkstore::{Engine, QueueOpts, Result, StopToken, Store};
 //! use serde::{Deserialize, Serialize};
 //!
@@ -20,9 +19,9 @@
 //!     let mail = store.queue("mail", QueueOpts::default())?.typed::<Welcome>();
 //!     let summary = store
 //!         .worker("mailer", ())
-//!         .queue(&mail, 8, async |_attempt, welcome| {
+//!         .handle(mail.slots(8), async |_attempt, welcome| {
 //!             println!("welcome, {}", welcome.name);
-//!             Ok(Done)
+//!             Ok(())
 //!         })
 //!         .schedules()
 //!         .grace(Duration::from_secs(20))
@@ -40,27 +39,38 @@
 //! | a handler returns an error or panics | the job is retried after its back-off, then a dead letter |
 //! | a payload does not decode | the same, for that job only |
 //! | a handler ignores its token | its future is dropped after [`Worker::abort_after`] |
-//! | a handler blocks its thread | its claim and all others are kept; its own up to [`Worker::run_limit`] |
+//! | a handler blocks its thread | its claim and all others are kept; its own up to [`Slots::run_limit`] |
 //! | the database is away | calls are repeated; claims that lapse meanwhile run again elsewhere |
 //! | the worker stops | no new claims; jobs that do not end in time are ready again at once |
 //! | the process dies | its jobs are ready again after their lease |
 //! | a job kills the process each time | it becomes a dead letter; the jobs beside it run apart and survive |
 
 mod consumer;
+mod deprecated;
 mod drain;
+mod failure;
 mod handler;
 mod jobs;
 mod registration;
 mod retry;
 mod run;
+mod source;
 mod summary;
 mod upkeep;
 
-pub use consumer::{ConsumerOpts, SkippedEvent};
-pub use handler::{Attempt, AttemptResult, Done, Failure, Outcome, Received, TxHandler};
+pub use consumer::SkippedEvent;
+#[allow(deprecated, reason = "former names")]
+pub use deprecated::{ConsumerOpts, TxHandler};
+pub use failure::Failure;
+pub use handler::{
+    Attempt, AttemptBatch, AttemptResult, Done, Outcome, Outcomes, Received, ReceivedBatch, TxFn,
+};
 pub use registration::Worker;
 #[cfg(feature = "tower")]
 pub use registration::tower::service;
+pub use source::Source;
+pub use source::events::{ByKey, Consumer, InBatches, OneByOne};
+pub use source::jobs::{Batches, Slots};
 pub use summary::Summary;
 pub use upkeep::trim::TrimOpts;
 

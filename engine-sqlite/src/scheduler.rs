@@ -52,6 +52,10 @@ impl Schedules for Sqlite {
         self.database().read_in(scope, READING, read).await
     }
 
+    fn clock_subsec(&self) -> Option<Duration> {
+        Some(self.database().settings.instant().1)
+    }
+
     async fn schedule_outlook(&self) -> Result<ScheduleOutlook> {
         let read = async |x: &mut Executor<'_>, _| x.rows(OUTLOOK, &[], outlook).await;
         let mut outlook = self

@@ -1,5 +1,9 @@
 //! Tests of the command and its page, on both engines.
 
+#![allow(
+    deprecated,
+    reason = "the deprecated calls must keep working, and take the same path as their successors"
+)]
 #![forbid(unsafe_code)]
 #![allow(
     clippy::expect_used,

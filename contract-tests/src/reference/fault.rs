@@ -327,6 +327,8 @@ faults! {
     ReplaceKeepsAttempts,
     /// The run that waits for the end of a job is not stored.
     NextRunLost,
+    /// Each call puts a debounced job off, however long it has waited.
+    DebounceNeverEnds,
     /// A job that has expired and was not swept keeps its key.
     ExpiredJobsBlockKeys,
     /// A dead job keeps its key.

@@ -8,8 +8,8 @@ mod unique;
 use std::time::Duration;
 
 use alkstore::engine::{
-    ClaimId, ClaimRequest, Completion, JobSettings, NewJob, Progress, Queues, Results, RunAt,
-    Scope, SweepStep, Topic, UniqueJob,
+    ClaimId, ClaimRequest, Completion, JobSettings, KeyedEnqueue, NewJob, Progress, Queues,
+    Results, RunAt, Scope, SweepStep, Topic, UniqueJob,
 };
 use alkstore::{Enqueued, Headers, Job, JobState, Policy, Result};
 
@@ -63,7 +63,27 @@ impl Queues for Reference {
         jobs: &[UniqueJob<'_>],
     ) -> Result<Results<Enqueued>> {
         let inserted = self.write(scope, |work| {
-            jobs.iter().map(|job| work.insert_unique(job)).collect()
+            jobs.iter()
+                .map(|job| work.insert_unique(job, None))
+                .collect()
+        });
+        inserted.await
+    }
+
+    async fn enqueue_keyed(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        jobs: &[KeyedEnqueue<'_>],
+    ) -> Result<Results<Enqueued>> {
+        let inserted = self.write(scope, |work| {
+            let longest = |job: &KeyedEnqueue<'_>| {
+                job.longest_s
+                    .filter(|_| !work.rules.breaks(Fault::DebounceNeverEnds))
+            };
+            let longest = Vec::from_iter(jobs.iter().map(longest));
+            std::iter::zip(jobs, longest)
+                .map(|(job, longest)| job.as_unique(|job| work.insert_unique(job, longest)))
+                .collect()
         });
         inserted.await
     }

@@ -122,7 +122,7 @@ mutants! {
     [queue] ReleaseUsesAttempt ReleaseForgetsError ReleaseWakesNobody SnoozeIgnoresDelay
         NextReadyForgetsDelayed NextReadyForgetsLapses HeadersLost BackoffMaxForgotten
         UniqueKeysIgnored ReplaceKeepsPayload ReplaceKeepsAttempts NextRunLost ExpiredJobsBlockKeys
-        DeadJobsBlockKeys UniqueForIgnored;
+        DeadJobsBlockKeys UniqueForIgnored DebounceNeverEnds;
 
     [keyed] PageLosesKeys PageLosesHeaders PageIgnoresLimit;
     [trims] PageLosesTimes TrimTakesOneMore;

@@ -10,7 +10,7 @@ use super::{
     Batch, Change, ClaimId, ClaimRequest, Enqueue, Enqueued, JobSettings, KeyedEnqueue, NewEvent,
     OnConflict, Outcome, Queues, Results, RunAt, Scope, Settlement,
 };
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 /// A job to insert.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -174,6 +174,7 @@ impl<E: Queues> Adapter<'_, E> {
             key: unique.key,
             on_conflict: unique.on_conflict,
             unique_for_s: unique.unique_for_s,
+            longest_s: None,
         }));
         self.0.enqueue_keyed(scope, &jobs).await
     }
@@ -194,6 +195,23 @@ impl<E: Queues> Adapter<'_, E> {
             gives_way: false,
         }));
         self.0.settle_claims(scope, &settlements).await
+    }
+}
+
+impl KeyedEnqueue<'_> {
+    /// Calls a function with this as a [`UniqueJob`], which lacks [`KeyedEnqueue::longest_s`]. It is for an engine that adds
+    /// debouncing to its code for that type.
+    pub fn as_unique<T>(&self, call: impl FnOnce(&UniqueJob<'_>) -> T) -> T {
+        call(&unique_job(self, &pack(&self.job)))
+    }
+}
+
+fn unique_job<'a>(keyed: &KeyedEnqueue<'a>, packed: &'a Option<String>) -> UniqueJob<'a> {
+    UniqueJob {
+        job: new_job(&keyed.job, packed),
+        key: keyed.key,
+        on_conflict: keyed.on_conflict,
+        unique_for_s: keyed.unique_for_s,
     }
 }
 
@@ -225,13 +243,15 @@ pub(super) async fn enqueue_keyed<E: Queues>(
     scope: Scope<'_, E::Conn>,
     jobs: &[KeyedEnqueue<'_>],
 ) -> Result<Results<Enqueued>> {
+    if jobs.iter().any(|keyed| keyed.longest_s.is_some()) {
+        return Err(Error::database(
+            "debouncing a job failed",
+            "the engine lacks `Queues::enqueue_keyed`",
+        ));
+    }
     let packed: Results<_> = jobs.iter().map(|keyed| pack(&keyed.job)).collect();
-    let jobs = Results::from_iter(zip(jobs, &packed).map(|(keyed, packed)| UniqueJob {
-        job: new_job(&keyed.job, packed),
-        key: keyed.key,
-        on_conflict: keyed.on_conflict,
-        unique_for_s: keyed.unique_for_s,
-    }));
+    let jobs =
+        Results::from_iter(zip(jobs, &packed).map(|(keyed, packed)| unique_job(keyed, packed)));
     engine.insert_unique(scope, &jobs).await
 }
 

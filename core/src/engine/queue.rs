@@ -263,7 +263,8 @@ pub trait Queues: Backend {
         adapter::enqueue_jobs(self, scope, jobs)
     }
 
-    /// Enqueues jobs by the rules of [`Queues::insert_unique`], which the default calls.
+    /// Enqueues jobs by the rules of [`Queues::insert_unique`], which the default calls. It refuses
+    /// [`KeyedEnqueue::longest_s`].
     fn enqueue_keyed(
         &self,
         scope: Scope<'_, Self::Conn>,

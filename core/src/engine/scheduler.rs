@@ -196,6 +196,12 @@ pub trait Schedules: Backend {
         async move { Ok(self.read_schedules(scope, 0).await?.now) }
     }
 
+    /// Returns the time since the clock's second began, if the engine knows it without asking the database. With the
+    /// default, `None`, a delay that has a fraction of a second may end up to a second later.
+    fn clock_subsec(&self) -> Option<Duration> {
+        None
+    }
+
     /// Moves each boundary that is later than now plus the schedule's interval to that time. The
     /// clock had been ahead when such a boundary was set.
     fn reset_boundaries(&self) -> impl Future<Output = Result<()>> + Send;

@@ -29,6 +29,9 @@ pub struct KeyedEnqueue<'a> {
     pub on_conflict: OnConflict,
     /// Seconds for which the key stays taken after the job has ended.
     pub unique_for_s: i64,
+    /// Debounces the job: one that replaces an unclaimed job or a next run keeps the `created_at` of that, and is ready at
+    /// the latest this many seconds after it.
+    pub longest_s: Option<i64>,
 }
 
 /// Result of an enqueue with a key.

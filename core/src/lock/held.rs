@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Lock;
-use crate::background::cleanup::{CLEANUP_TIMEOUT, Cleanup};
+use crate::background::cleanup::{BeginOnDrop, CLEANUP_TIMEOUT, Cleanup};
 use crate::engine::{Engine, LONGEST_WAIT, Spawner};
 use crate::error::{Error, Result};
+use crate::name;
+use crate::options::whole_seconds;
 use crate::stop::StopToken;
 use crate::store::Store;
 
@@ -21,7 +24,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// Shortest time for the answer to a renewal.
 const MIN_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A lock during the body of [`Store::with_lock`]. Dereferences to the [`Lock`].
+/// A lock during the body of [`Store::run_locked`]. Dereferences to the [`Lock`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct HeldLock<E> {
@@ -41,7 +44,7 @@ impl<E> Deref for HeldLock<E> {
 impl<E: Engine> Store<E> {
     /// Runs `body` under a lock, and releases the lock at its end. Returns `None` at once if the lock is taken.
     ///
-    /// Each call is an owner of its own. The lease of `ttl` seconds is renewed in the background, also while the body
+    /// Each call is an owner of its own. The lease, rounded up to whole seconds, is renewed in the background, also while the body
     /// blocks its thread. A body whose lock is lost is not dropped: it should watch [`HeldLock::lost`], and guard
     /// its writes with [`Tx::assert_lock`](crate::Tx::assert_lock).
     ///
@@ -55,22 +58,51 @@ impl<E: Engine> Store<E> {
     /// that.
     ///
     /// ```
-    /// # use alkstore::{Engine, Error, Result, Store};
+    /// # use alkstore::{Engine, Error, Result, SECOND, Store};
     /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
-    /// let token = store.with_lock("books", 30, async |lock| Ok::<_, Error>(lock.token())).await?;
+    /// let token = store.run_locked("books", 30 * SECOND, async |lock| Ok::<_, Error>(lock.token())).await?;
     /// if token.is_none() {
     ///     println!("another instance closes the books");
     /// }
     /// # Ok(()) }
     /// ```
-    pub async fn with_lock<T, X, F>(&self, name: &str, ttl: i64, body: F) -> Result<Option<T>, X>
+    pub async fn run_locked<T, X, F>(
+        &self,
+        name: &str,
+        lease: Duration,
+        body: F,
+    ) -> Result<Option<T>, X>
     where
         F: AsyncFnOnce(&HeldLock<E>) -> Result<T, X>,
         X: From<Error>,
     {
+        self.run_with_ttl(name, whole_seconds(lease), body).await
+    }
+
+    pub(crate) async fn run_with_ttl<T, X, F>(
+        &self,
+        name: &str,
+        ttl: i64,
+        body: F,
+    ) -> Result<Option<T>, X>
+    where
+        F: AsyncFnOnce(&HeldLock<E>) -> Result<T, X>,
+        X: From<Error>,
+    {
+        name::check_shared(name)?;
+        let Some(holding) = self.hold_lock(name, ttl).await? else {
+            return Ok(None);
+        };
+        let result = body(&holding.lock).await;
+        holding.release().await;
+        result.map(Some)
+    }
+
+    /// Acquires a lock of any name, and renews it until the result is released or dropped.
+    pub(crate) async fn hold_lock(&self, name: &str, ttl: i64) -> Result<Option<Holding<E>>> {
         let background = self.background().spawner()?;
         let cleanup = self.background().cleanups().prepare();
-        let _dropped = cleanup.begin_on_drop(CLEANUP_TIMEOUT);
+        let dropped = cleanup.begin_on_drop(CLEANUP_TIMEOUT);
         let (running, ended) = oneshot::channel();
         let (store, name) = (self.clone(), name.to_owned());
         let here = Handle::try_current().map_or_else(|_| background.clone(), Spawner::from);
@@ -78,7 +110,7 @@ impl<E: Engine> Store<E> {
         let acquiring = here.run_to_end(async move {
             let owner = format!("{}-{:032x}", std::process::id(), fastrand::u128(..));
             let asked = std::time::Instant::now().into();
-            let lock = store.try_lock(&name, &owner, ttl).await?;
+            let lock = store.lock_any(&name, &owner, ttl).await?;
             Ok::<_, Error>(lock.map(|lock| {
                 let lost = StopToken::new();
                 let held = Arc::new(HeldLock { lost, lock });
@@ -86,13 +118,28 @@ impl<E: Engine> Store<E> {
                 (held, background.spawn(keep))
             }))
         });
-        let Some((held, keeper)) = acquiring.await?? else {
-            return Ok(None);
+        let holding = |(lock, keeper)| Holding {
+            lock,
+            _dropped: dropped,
+            running,
+            keeper,
         };
-        let result = body(&held).await;
-        drop(running);
-        keeper.await.ok();
-        result.map(Some)
+        Ok(acquiring.await??.map(holding))
+    }
+}
+
+/// A lock that is renewed. After a drop it is released in the background.
+pub(crate) struct Holding<E> {
+    pub(crate) lock: Arc<HeldLock<E>>,
+    _dropped: BeginOnDrop,
+    running: oneshot::Sender<()>,
+    keeper: JoinHandle<()>,
+}
+
+impl<E> Holding<E> {
+    pub(crate) async fn release(self) {
+        drop(self.running);
+        self.keeper.await.ok();
     }
 }
 

@@ -178,6 +178,7 @@ impl<E: Engine> Queue<E> {
                     key,
                     on_conflict: OnConflict::Keep,
                     unique_for_s: 0,
+                    longest_s: None,
                 }),
             }
         }

@@ -5,29 +5,14 @@ use std::pin::pin;
 use tracing::Instrument as _;
 
 use crate::batch::{batched, write_alone};
-use crate::engine::policy::lacks_policies;
 use crate::engine::{
     Change, ClaimRequest, Engine, Enqueue, Job, NewEvent, Results, Scope, Settlement, Written, only,
 };
 use crate::error::Result;
-use crate::options::EnqueueOpts;
 use crate::store::Store;
-use crate::{name, telemetry};
+use crate::telemetry;
 
 impl<E: Engine> Store<E> {
-    /// Validates the group of a job, and returns its encoded headers.
-    #[inline]
-    pub(crate) fn job_headers(&self, opts: &EnqueueOpts) -> Result<Option<String>> {
-        let headers = self.headers(&opts.headers)?;
-        if let Some(group) = &opts.group {
-            name::check_local(group)?;
-            if !self.engine.has_policies() {
-                return Err(lacks_policies("enqueueing into a group failed"));
-            }
-        }
-        Ok(headers)
-    }
-
     /// Inserts jobs and commits.
     pub(crate) async fn enqueue_jobs(&self, jobs: &[Enqueue<'_>]) -> Result<Results<i64>> {
         let engine = self.live()?;

@@ -1,14 +1,16 @@
 //! Streams in a transaction.
 
-use serde::Serialize;
-use tracing::Instrument as _;
+use std::iter::once;
 
+use serde::Serialize;
+
+use super::events::Events;
 use super::read;
-use crate::engine::{After, Engine, NewEvent, StreamEvent, Topic, only};
+use crate::engine::{After, Engine, StreamEvent, only};
 use crate::error::Result;
 use crate::headers::Headers;
+use crate::name::{self, Names};
 use crate::tx::{HasConnection, Tx};
-use crate::{name, payload, telemetry};
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// Publishes an event and returns its offset. Other publishers of the stream wait until this
@@ -61,139 +63,14 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     where
         P: Serialize + Sync + ?Sized,
     {
-        self.publish_with_headers_tx(stream, key, &Headers::new(), payload)
-            .await
-    }
-
-    /// Publishes an event with headers and an optional key, and returns its offset.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Tx::publish_with_key_tx`]; [`Error::InvalidArgument`](crate::Error::InvalidArgument)
-    /// for headers of more than 16 KiB.
-    ///
-    /// # Cancel safety
-    ///
-    /// After a dropped call the transaction can only be rolled back.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, Headers, Result, Tx};
-    /// # async fn example<E: Engine>(tx: &mut Tx<E>) -> Result<()> {
-    /// let headers = Headers::from_iter([("tenant", "acme")]);
-    /// tx.publish_with_headers_tx("orders", None, &headers, &"created").await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn publish_with_headers_tx<P>(
-        &mut self,
-        stream: &str,
-        key: Option<&str>,
-        headers: &Headers,
-        payload: &P,
-    ) -> Result<i64>
-    where
-        P: Serialize + Sync + ?Sized,
-    {
-        let (payload, headers) = self.prepare_event(stream, key, headers, payload)?;
-        let event = NewEvent {
+        let events = Events::new(
+            &self.store,
             stream,
-            key,
-            payload: &payload,
-            headers: headers.as_deref(),
-        };
-        let offsets = self.run(async |engine, scope| engine.append_events(scope, &[event]).await);
-        only(
-            offsets
-                .instrument(telemetry::send("publish", stream, 1))
-                .await?,
-        )
-    }
-
-    /// Publishes an event with an optional key, without returning its offset. On Postgres it takes no
-    /// lock that other transactions wait for, because the event gets its offset after the commit.
-    ///
-    /// The event follows all events that were committed before this call, and precedes all that are
-    /// appended or published after its commit. The events of one transaction keep their order, but
-    /// those of concurrent ones may lie between them. A transaction that reads its own appended events
-    /// locks the stream as [`Tx::publish_tx`] does.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Tx::publish_with_key_tx`].
-    ///
-    /// # Cancel safety
-    ///
-    /// After a dropped call the transaction can only be rolled back.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, Result, Tx};
-    /// # async fn example<E: Engine>(tx: &mut Tx<E>) -> Result<()> {
-    /// tx.append_tx("orders", Some("customer-7"), &"created").await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn append_tx<P>(&mut self, stream: &str, key: Option<&str>, payload: &P) -> Result<()>
-    where
-        P: Serialize + Sync + ?Sized,
-    {
-        self.append_with_headers_tx(stream, key, &Headers::new(), payload)
-            .await
-    }
-
-    /// Appends an event with headers, as [`Tx::append_tx`] does.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Tx::publish_with_headers_tx`].
-    ///
-    /// # Cancel safety
-    ///
-    /// After a dropped call the transaction can only be rolled back.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, Result, Tx};
-    /// # async fn example<E: Engine>(tx: &mut Tx<E>) -> Result<()> {
-    /// let headers = alkstore::Headers::from_iter([("tenant", "acme")]);
-    /// tx.append_with_headers_tx("orders", None, &headers, &"created").await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn append_with_headers_tx<P>(
-        &mut self,
-        stream: &str,
-        key: Option<&str>,
-        headers: &Headers,
-        payload: &P,
-    ) -> Result<()>
-    where
-        P: Serialize + Sync + ?Sized,
-    {
-        let (payload, headers) = self.prepare_event(stream, key, headers, payload)?;
-        let event = NewEvent {
-            stream,
-            key,
-            payload: &payload,
-            headers: headers.as_deref(),
-        };
-        let staged = self.run(async |engine, scope| engine.stage_event(scope, &event).await);
-        staged
-            .instrument(telemetry::send("publish", stream, 1))
-            .await
-    }
-
-    /// Validates an event and notes its wake. Returns the encoded payload and headers.
-    fn prepare_event<P: Serialize + ?Sized>(
-        &mut self,
-        stream: &str,
-        key: Option<&str>,
-        headers: &Headers,
-        payload: &P,
-    ) -> Result<(Vec<u8>, Option<String>)> {
-        name::check_shared(stream)?;
-        key.map_or(Ok(()), name::check_key)?;
-        let encoded = (
-            payload::encode(payload, self.store.payload_limit())?,
-            self.store.headers(headers)?,
-        );
-        self.wakes.add(Topic::stream(stream));
-        Ok(encoded)
+            Names::Same(key),
+            &Headers::new(),
+            once(payload),
+        )?;
+        only(events.publish_tx(self).await?)
     }
 
     /// Saves the offset of a consumer, and locks it until the transaction ends.

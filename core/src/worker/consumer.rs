@@ -19,20 +19,26 @@ use super::{Shared, caught};
 use crate::backoff::Backoff;
 use crate::engine::{Engine, StreamEvent};
 use crate::error::{Error, Result};
+use crate::name;
+use crate::stop::StopToken;
 use crate::stream::Stream;
 use crate::wake::WakeReceiver;
 use batch::Pending;
 use count::Count;
 use retry::Handled;
-use step::{Process, Step};
+use step::Step;
 
-pub use options::{ConsumerOpts, SkippedEvent};
-pub(crate) use step::{process, process_set};
+pub(crate) use options::Rules;
+pub use options::SkippedEvent;
+pub(crate) use step::{Process, process, process_set};
 
 /// First and longest pause after a failure.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 /// Time limit for taking back an attempt when the worker stops.
 const TAKE_BACK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Lease of the instance that works without a transaction, and the pause between the tries of the others.
+const LEASE_S: i64 = 15;
+const STAND_BY: Duration = Duration::from_millis(900);
 /// Number of events that a drain reads at a time.
 const PAGE: i64 = 100;
 
@@ -40,7 +46,9 @@ const PAGE: i64 = 100;
 pub(crate) struct ConsumerPart<E: Engine> {
     pub(crate) stream: Stream<E>,
     pub(crate) consumer: String,
-    pub(crate) opts: ConsumerOpts,
+    pub(crate) rules: Rules,
+    /// The handler runs in the transaction that moves the offset.
+    pub(crate) in_tx: bool,
     pub(crate) process: Process<E>,
 }
 
@@ -48,10 +56,41 @@ impl<E: Engine> ConsumerPart<E> {
     /// Processes events until the worker stops. The transaction of an event that does not end in time
     /// is rolled back, and its attempt does not count.
     pub(crate) async fn run(&self, shared: &Arc<Shared<E>>) -> Result<()> {
+        if self.in_tx {
+            return self.run_until(&StopToken::new(), shared).await;
+        }
+        // No row of the offset is locked while the handler runs, so every instance would handle every event.
+        let (stream, consumer) = (self.stream.name(), &*self.consumer);
+        let (name, mut pauses) = (
+            name::consumer_lock(stream, consumer),
+            Backoff::new(PAUSES.0, PAUSES.1),
+        );
+        let warn =
+            |error: &str| tracing::warn!(error, stream, consumer, "locking a consumer failed");
+        loop {
+            let holding = tokio::select! {
+                biased;
+                () = shared.stop.cancelled() => return Ok(()),
+                holding = caught(shared.store.hold_lock(&name, LEASE_S)) => holding,
+            };
+            let Some(holding) = shared.or_pause(holding, &mut pauses, warn).await?.flatten() else {
+                shared.stops_within(STAND_BY).await;
+                continue;
+            };
+            let ended = self.run_until(&holding.lock.lost, shared).await;
+            if !holding.lock.lost.is_cancelled() || ended.is_err() {
+                timeout(TAKE_BACK_TIMEOUT, holding.release()).await.ok();
+                return ended;
+            }
+        }
+    }
+
+    async fn run_until(&self, lost: &StopToken, shared: &Arc<Shared<E>>) -> Result<()> {
         let mut instance = Instance::new(self, shared);
         let result = tokio::select! {
             result = instance.work() => result,
             () = shared.grace_is_over() => Ok(()),
+            () = lost.cancelled() => Ok(()),
         };
         // If this fails, the attempt counts like one of a process that was killed.
         timeout(TAKE_BACK_TIMEOUT, caught(instance.take_back()))
@@ -66,7 +105,7 @@ impl<E: Engine> ConsumerPart<E> {
         let mut instance = Instance::new(self, shared);
         let start = self.stream.get_offset(&self.consumer).await?;
         instance.start_after(start).await?;
-        let batch = i64::try_from(self.opts.batch.unwrap_or(1)).unwrap_or(i64::MAX);
+        let batch = i64::try_from(self.rules.batch.unwrap_or(1)).unwrap_or(i64::MAX);
         let page = batch * (PAGE / batch).max(1);
         let mut pending = Pending::from(self.stream.read_since(start, page).await?);
         while let Some(event) = pending.pop_front() {
@@ -108,6 +147,8 @@ struct Instance<'w, E: Engine> {
     /// Failures at this offset, of the handler or of the database.
     failures: u64,
     pauses: Backoff,
+    /// Time that the handler has asked to pass before its next call.
+    put_off: Duration,
 }
 
 impl<'w, E: Engine> Instance<'w, E> {
@@ -122,6 +163,7 @@ impl<'w, E: Engine> Instance<'w, E> {
             final_error: None,
             failures: 0,
             pauses: Backoff::new(PAUSES.0, PAUSES.1),
+            put_off: Duration::ZERO,
         }
     }
 
@@ -180,7 +222,8 @@ impl<'w, E: Engine> Instance<'w, E> {
                 if self.handle_batch(step, &mut pending).await? {
                     continue;
                 }
-                return Ok(true);
+                let put_off = std::mem::take(&mut self.put_off);
+                return Ok(put_off.is_zero() || !self.shared.stops_within(put_off).await);
             }
             let handled = self.handle(&step).await?;
             self.stores_attempt = false;

@@ -194,7 +194,7 @@ impl<E: Engine> QueuePart<E> {
             .acquire_many_owned(slots)
             .await;
         let Ok(free) = free else { return Ok(false) };
-        let started = self
+        let (started, _) = self
             .start_attempts(free, None, None, &attempts, shared)
             .await?;
         attempts.slots.ended().await;

@@ -1,16 +1,16 @@
 //! Handlers: their arguments and results.
 
-use std::fmt::Display;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+
+use super::failure::Failure;
 use super::upkeep::report::Reports;
 use crate::engine::{Engine, Job, StreamEvent};
-
 use crate::stop::StopToken;
 use crate::tx::Tx;
-use crate::user_code;
 
 /// One attempt at a job, as a handler gets it. Dereferences to the [`Job`].
 #[derive(Debug, Clone)]
@@ -50,7 +50,41 @@ impl<S> Deref for Attempt<S> {
     }
 }
 
-/// An event in its transaction, as a consumer's handler gets it. Dereferences to the [`StreamEvent`].
+/// The attempts of a batch, in the order of their payloads. Dereferences to them.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct AttemptBatch<S> {
+    /// The application's state, see [`Store::worker`](crate::Store::worker).
+    pub state: S,
+    pub(crate) attempts: Vec<Attempt<S>>,
+}
+
+impl<S> Deref for AttemptBatch<S> {
+    type Target = [Attempt<S>];
+
+    fn deref(&self) -> &[Attempt<S>] {
+        &self.attempts
+    }
+}
+
+/// The events of a batch, in the order of their payloads. Dereferences to them.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ReceivedBatch<S> {
+    /// The application's state, see [`Store::worker`](crate::Store::worker).
+    pub state: S,
+    pub(crate) events: Vec<StreamEvent>,
+}
+
+impl<S> Deref for ReceivedBatch<S> {
+    type Target = [StreamEvent];
+
+    fn deref(&self) -> &[StreamEvent] {
+        &self.events
+    }
+}
+
+/// An event, as a consumer's handler gets it. Dereferences to the [`StreamEvent`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Received<S> {
@@ -73,15 +107,18 @@ impl<S> Deref for Received<S> {
     }
 }
 
-/// Outcome of an attempt that did not fail unexpectedly.
+/// Outcome of an attempt that did not fail unexpectedly. In a transaction, all but `Done` roll it back.
+///
+/// Times are minimums: the job may run up to a second later, or two for a fraction of a second on Postgres. The consumer of
+/// an event waits as long within its instance, and takes `Fail` for a failure like any other.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcome {
     /// The job is done.
     Done,
-    /// The job runs again after this time, rounded up to whole seconds. The attempt does not count.
+    /// The job runs again after this time. The attempt does not count.
     Snooze(Duration),
-    /// The attempt has failed. The job runs again after this time, rounded up to whole seconds.
+    /// The attempt has failed. The job runs again after this time.
     Retry {
         /// Time until the next attempt.
         after: Duration,
@@ -112,110 +149,115 @@ impl From<Done> for Outcome {
     }
 }
 
-/// Failure of an attempt. Every error converts to it, so that `?` works in a handler. The job is
-/// retried after its back-off, with the text of `{:#}` as its last error. That has the causes of this
-/// library's errors and of those of anyhow and eyre. [`Failure::with_causes`] adds those of any other.
-///
-/// It does not implement `Error` itself, because that would forbid the conversion.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
-    error: String,
-    /// The attempt was interrupted by the worker or the database, not by the handler.
-    interrupted: bool,
-}
-
-impl Failure {
-    /// Creates a failure from an error and its chain of sources.
-    ///
-    /// ```
-    /// # use alkstore::worker::{Done, Failure};
-    /// #[derive(Debug, thiserror::Error)]
-    /// #[error("sending failed")]
-    /// struct NotSent(#[source] std::io::Error);
-    ///
-    /// let sent: Result<(), _> = Err(NotSent(std::io::Error::other("no route")));
-    /// let failure = sent.map_err(Failure::with_causes).unwrap_err();
-    /// assert_eq!(failure.message(), "sending failed: no route");
-    /// ```
-    pub fn with_causes<'e>(
-        error: impl Into<Box<dyn std::error::Error + Send + Sync + 'e>>,
-    ) -> Self {
-        let error = error.into();
-        let mut text = user_code::error_text(&error);
-        // The limit ends a chain that leads back to itself.
-        for cause in std::iter::successors(error.source(), |cause| cause.source()).take(32) {
-            let cause = user_code::error_text(cause);
-            // Many errors repeat the text of their source.
-            if !text.ends_with(&cause) {
-                text = format!("{text}: {cause}");
-            }
-        }
-        text.into()
-    }
-
-    /// Creates the failure of an attempt that does not count.
-    pub(crate) fn interrupted(error: &impl Display) -> Self {
-        Self {
-            error: format!("{error:#}"),
-            interrupted: true,
-        }
-    }
-
-    pub(crate) fn is_interrupted(&self) -> bool {
-        self.interrupted
-    }
-
-    /// Returns the text of the error.
-    #[must_use]
-    pub fn message(&self) -> &str {
-        &self.error
-    }
-}
-
-impl<X: Display> From<X> for Failure {
-    fn from(error: X) -> Self {
-        Self {
-            error: user_code::error_text(error),
-            interrupted: false,
-        }
-    }
-}
-
 /// Result of an attempt, see [`Worker::around`](super::Worker::around).
 pub type AttemptResult = Result<Outcome, Failure>;
 
-/// A handler that runs in a transaction. Implemented for functions and async closures with these
-/// arguments: the transaction, the [`Attempt`] or [`Received`] event, and the payload.
-///
-/// A closure must name the types of its arguments, as in `async |tx: &mut Tx<_>, _: Attempt<_>, name: String|`.
-/// Otherwise the compiler asks for type annotations, or finds this implementation "not general enough".
-/// [`Worker::queue_tx_fn`](super::Worker::queue_tx_fn) and [`Worker::stream_fn`](super::Worker::stream_fn) infer them.
-#[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a handler for a transaction",
-    label = "write `async |tx: &mut Tx<_>, attempt: {A}, payload: {T}| {{ …; Ok(()) }}`",
-    note = "a function returns `Result<(), alkstore::worker::Failure>`, to which `?` converts every error"
-)]
-pub trait TxHandler<'t, E: Engine, A, T>: Send + Sync {
-    /// Result of an attempt.
-    type Output: Into<Outcome>;
-    /// Future of an attempt, which may borrow the transaction.
-    type Future: Future<Output = Result<Self::Output, Failure>> + Send + 't;
-
-    /// Runs an attempt.
-    fn call(&self, tx: &'t mut Tx<E>, attempt: A, payload: T) -> Self::Future;
+/// The answer of a handler for a batch of jobs. It converts from `()`, [`Done`] and an [`Outcome`] for all jobs, and from a
+/// `Vec` with an outcome or a result for each.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Outcomes {
+    /// The outcome of all jobs.
+    All(Outcome),
+    /// The result of each job, in their order. A job without one has failed.
+    Each(Vec<AttemptResult>),
 }
 
-impl<'t, E, A, T, F, Fut, O> TxHandler<'t, E, A, T> for F
+impl From<()> for Outcomes {
+    fn from((): ()) -> Self {
+        Self::All(Outcome::Done)
+    }
+}
+
+impl From<Done> for Outcomes {
+    fn from(_: Done) -> Self {
+        Self::All(Outcome::Done)
+    }
+}
+
+impl From<Outcome> for Outcomes {
+    fn from(outcome: Outcome) -> Self {
+        Self::All(outcome)
+    }
+}
+
+impl From<Vec<Outcome>> for Outcomes {
+    fn from(outcomes: Vec<Outcome>) -> Self {
+        Self::Each(outcomes.into_iter().map(Ok).collect())
+    }
+}
+
+impl<O: Into<Outcome>> From<Vec<Result<O, Failure>>> for Outcomes {
+    fn from(results: Vec<Result<O, Failure>>) -> Self {
+        Self::Each(
+            results
+                .into_iter()
+                .map(|result| result.map(Into::into))
+                .collect(),
+        )
+    }
+}
+
+/// A handler with a context `C`, an input `I` and an answer `A`, type-erased. Only this crate can name it.
+#[allow(missing_debug_implementations, reason = "it is no part of the API")]
+pub enum Handler<E: Engine, C, I, A> {
+    /// It runs at least once.
+    Plain(Box<dyn Fn(C, I) -> Answering<'static, A> + Send + Sync>),
+    /// It runs in a transaction.
+    InTx(Box<TxCall<E, C, I, A>>),
+}
+
+type TxCall<E, C, I, A> = dyn for<'t> Fn(&'t mut Tx<E>, C, I) -> Answering<'t, A> + Send + Sync;
+type Answering<'t, A> = BoxFuture<'t, Result<A, Failure>>;
+
+impl<E: Engine, C, I, A> Handler<E, C, I, A> {
+    pub(crate) fn is_in_tx(&self) -> bool {
+        matches!(self, Self::InTx(_))
+    }
+
+    /// Calls the handler. The caller has a transaction if it runs in one.
+    pub(crate) fn call<'t>(
+        &self,
+        tx: Option<&'t mut Tx<E>>,
+        context: C,
+        input: I,
+    ) -> Answering<'t, A>
+    where
+        A: 't,
+    {
+        match (self, tx) {
+            (Self::Plain(call), _) => call(context, input),
+            (Self::InTx(call), Some(tx)) => call(tx, context, input),
+            (Self::InTx(_), None) => {
+                Box::pin(async { Err("the handler has no transaction".into()) })
+            }
+        }
+    }
+}
+
+/// A function or an async closure that takes a transaction, a context and an input. It names the future, which must be `Send`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a handler for a transaction",
+    label = "write `async move |tx, context, input| {{ …; Ok(()) }}`",
+    note = "a function takes `&mut Tx<_>`, `{C}` and `{I}`, and returns `Result<(), alkstore::worker::Failure>`"
+)]
+pub trait TxFn<'t, E: Engine, C, I, O> {
+    /// Future of a call, which may borrow the transaction.
+    type Future: Future<Output = Result<O, Failure>> + Send + 't;
+
+    /// Calls the handler.
+    fn call_in(self, tx: &'t mut Tx<E>, context: C, input: I) -> Self::Future;
+}
+
+impl<'t, E, C, I, O, F, Fut> TxFn<'t, E, C, I, O> for F
 where
     E: Engine,
-    F: Fn(&'t mut Tx<E>, A, T) -> Fut + Send + Sync,
+    F: FnOnce(&'t mut Tx<E>, C, I) -> Fut,
     Fut: Future<Output = Result<O, Failure>> + Send + 't,
-    O: Into<Outcome>,
 {
-    type Output = O;
     type Future = Fut;
 
-    fn call(&self, tx: &'t mut Tx<E>, attempt: A, payload: T) -> Fut {
-        self(tx, attempt, payload)
+    fn call_in(self, tx: &'t mut Tx<E>, context: C, input: I) -> Fut {
+        self(tx, context, input)
     }
 }

@@ -7,6 +7,7 @@ mod lapsed;
 pub(crate) mod prefetch;
 mod recheck;
 pub(crate) mod slots;
+mod transaction;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use crate::backoff::Backoff;
 use crate::engine::{Engine, Job, Topic};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
+use crate::store::turns::Turns;
 use crate::wake::WakeReceiver;
 use crate::{name, telemetry};
 use attempt::Claimed;
@@ -29,7 +31,7 @@ use done::DoneJobs;
 use lapsed::LapsedJobs;
 use prefetch::{Ahead, Prefetch};
 use recheck::Recheck;
-use slots::{Group, Slots, Start};
+use slots::{Slots, Start};
 
 /// First and longest pause after a failed claim.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
@@ -48,20 +50,67 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time in which a busy queue is woken again. Until then, the time of the next job is not read.
 const BUSY_TIME: Duration = Duration::from_millis(5);
 
+/// Maximum number of slots of a queue. More have no effect.
+const MAX_SLOTS: usize = 1 << 28;
+/// Number of jobs for transactions that are claimed together even if they run one by one.
+const MIN_TX_SLOTS: usize = 8;
+
+/// The settings of a source of jobs. Where one is `None`, that of the worker holds.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Claiming {
+    pub(crate) slots: usize,
+    /// Maximum number of jobs of one attempt.
+    pub(crate) jobs_per_slot: usize,
+    /// Time for which fewer jobs wait for more.
+    pub(crate) wait: Duration,
+    pub(crate) prefetch: Option<Prefetch>,
+    pub(crate) run_limit: Option<Duration>,
+}
+
 /// A queue with its handler.
 pub(crate) struct QueuePart<E: Engine> {
     pub(crate) queue: Queue<E>,
-    /// Name of the outbox, if the queue belongs to one.
-    pub(crate) outbox: Option<Arc<str>>,
+    pub(crate) claiming: Claiming,
     /// Maximum number of attempts that are claimed for.
     pub(crate) slots: usize,
     /// Maximum number of them that run at the same time.
-    pub(crate) at_once: usize,
-    /// Maximum number of jobs of one attempt.
-    pub(crate) jobs_per_slot: usize,
+    at_once: usize,
     /// Each attempt needs a turn and a connection for its transaction.
-    pub(crate) in_tx: bool,
-    pub(crate) start: Start<E>,
+    in_tx: bool,
+    start: Start<E>,
+}
+
+impl<E: Engine> QueuePart<E> {
+    /// Creates the part. It has the `turns` of the store if the handler runs in transactions.
+    pub(crate) fn new(
+        queue: Queue<E>,
+        claiming: Claiming,
+        turns: Option<&Turns>,
+        start: Start<E>,
+    ) -> Self {
+        // Further jobs would wait for their turn here, while another worker could run them.
+        let (slots, most) = (
+            claiming.slots.min(MAX_SLOTS),
+            turns.map_or(usize::MAX, Turns::max_transactions),
+        );
+        let together = if claiming.prefetch == Some(Prefetch::Jobs(0)) {
+            1
+        } else {
+            MIN_TX_SLOTS
+        };
+        Self {
+            queue,
+            claiming,
+            slots: slots.min(most.max(together)),
+            at_once: slots.min(most),
+            in_tx: turns.is_some(),
+            start,
+        }
+    }
+
+    fn prefetch(&self, shared: &Shared<E>) -> Prefetch {
+        self.claiming.prefetch.unwrap_or(shared.prefetch)
+    }
 }
 
 /// The attempts of a queue.
@@ -71,16 +120,27 @@ pub(crate) struct Attempts<E: Engine> {
     ahead: Ahead,
     rules: Arc<Recheck<E>>,
     claim: Arc<ClaimWatch>,
+    run_limit: Option<Duration>,
 }
 
 impl<E: Engine> Attempts<E> {
     pub(crate) fn new(part: &QueuePart<E>, shared: &Shared<E>) -> Self {
         Self {
-            slots: Slots::new(part.at_once, &part.start, &shared.stop),
+            slots: Slots::new(
+                part.at_once,
+                part.claiming.jobs_per_slot,
+                &part.start,
+                &shared.stop,
+            ),
             done: DoneJobs::new(),
             claim: Arc::default(),
             rules: Arc::new(Recheck::new(&part.queue)),
-            ahead: Ahead::new(shared.prefetch, part.at_once, part.jobs_per_slot),
+            ahead: Ahead::new(
+                part.prefetch(shared),
+                part.at_once,
+                part.claiming.jobs_per_slot,
+            ),
+            run_limit: part.claiming.run_limit.or(shared.limits.attempt),
         }
     }
 }
@@ -133,6 +193,7 @@ impl<E: Engine> QueuePart<E> {
             result = work => result,
             () = &mut completing => Ok(()),
             () = attempts.ahead.release_overdue(&attempts.slots) => Ok(()),
+            () = attempts.slots.start_overdue(self.claiming.wait) => Ok(()),
             result = self.watch_cancellations(shared, &listening) => result,
         };
         if result.is_err() {
@@ -188,7 +249,9 @@ impl<E: Engine> QueuePart<E> {
             slots.add_permits(wanted().saturating_sub(all_slots));
             all_slots = all_slots.max(wanted());
             // While enough jobs wait, a claim waits for more free slots: it costs the same for several jobs.
-            let fewest = if attempts.ahead.is_limited() {
+            let fewest = if attempts.slots.room() > 0 {
+                0
+            } else if attempts.ahead.is_limited() {
                 1
             } else {
                 1 + self.slots - self.at_once + attempts.ahead.spare()
@@ -197,7 +260,7 @@ impl<E: Engine> QueuePart<E> {
             let Ok(mut slot) = Arc::clone(&slots).acquire_many_owned(fewest).await else {
                 return Ok(());
             };
-            if all_slots > wanted() {
+            if all_slots > wanted() && fewest > 0 {
                 let excess = slot.num_permits().min(all_slots - wanted());
                 slot.split(excess)
                     .into_iter()
@@ -231,11 +294,14 @@ impl<E: Engine> QueuePart<E> {
         shared: &Arc<Shared<E>>,
     ) -> Result<()> {
         let others = u32::try_from(slots.available_permits()).unwrap_or(u32::MAX);
-        if let Ok(others) = Arc::clone(slots).try_acquire_many_owned(others) {
+        // Otherwise the claim only fills a batch.
+        if free.num_permits() > 0
+            && let Ok(others) = Arc::clone(slots).try_acquire_many_owned(others)
+        {
             free.merge(others);
         }
         let mut turns = None;
-        if self.in_tx && attempts.ahead.is_limited() {
+        if self.in_tx && attempts.ahead.is_limited() && self.claiming.jobs_per_slot == 1 {
             // Jobs that waited for turns or connections would count against the limit, and then start all at once.
             attempts.done.release_hold();
             turns = shared.store.turns().transactions(free.num_permits()).await;
@@ -243,9 +309,8 @@ impl<E: Engine> QueuePart<E> {
             drop(free.split(free.num_permits() - taken));
             caught(shared.store.ping()).await?;
         }
-        let wanted = free.num_permits().saturating_mul(self.jobs_per_slot);
         let begun = Instant::now();
-        let started = self
+        let (started, wanted) = self
             .start_attempts(free, turns, Some(lapsed), attempts, shared)
             .await?;
         let since_wake = wakes.woken.take().map(|woken| woken.elapsed());
@@ -260,20 +325,33 @@ impl<E: Engine> QueuePart<E> {
         Ok(())
     }
 
-    /// Claims jobs for free slots, starts their attempts, and returns the number of jobs. Each job gets one of
-    /// the `turns`.
+    /// Claims jobs for free slots, starts their attempts, and returns the numbers of claimed and of wanted jobs.
+    /// Each job gets one of the `turns`.
     pub(crate) async fn start_attempts(
         &self,
-        mut free: OwnedSemaphorePermit,
+        free: OwnedSemaphorePermit,
         mut turns: Option<OwnedSemaphorePermit>,
         lapsed: Option<&mut LapsedJobs>,
         attempts: &Attempts<E>,
         shared: &Arc<Shared<E>>,
-    ) -> Result<usize> {
-        let wanted = free.num_permits().saturating_mul(self.jobs_per_slot);
-        let wanted = i64::try_from(wanted).unwrap_or(i64::MAX);
+    ) -> Result<(usize, usize)> {
+        let room = attempts.slots.room();
+        let jobs_for = |slots: usize| {
+            slots
+                .saturating_mul(self.claiming.jobs_per_slot)
+                .saturating_add(room)
+        };
+        let wanted = jobs_for(free.num_permits());
+        if wanted == 0 {
+            attempts.done.release_hold();
+            return Ok((0, 0));
+        }
         let (queue, claimed) = (self.queue.shared_name(), shared.claims.now());
-        let claim = pin!(self.complete_and_claim(wanted, attempts, shared));
+        let claim = pin!(self.complete_and_claim(
+            i64::try_from(wanted).unwrap_or(i64::MAX),
+            attempts,
+            shared
+        ));
         let jobs = attempts.claim.run(shared, claim).await?;
         let count = jobs.len();
         if let Some(now) = jobs.first().and_then(|job| job.claimed_at) {
@@ -285,10 +363,8 @@ impl<E: Engine> QueuePart<E> {
         attempts
             .ahead
             .adapt(&attempts.slots, &jobs, shared.claims.now() - claimed);
-        let jobs = jobs.into_iter().map(|mut job| {
-            if let Some(outbox) = &self.outbox {
-                outbox.as_ref().clone_into(&mut job.queue);
-            }
+        let jobs = jobs.into_iter().map(|job| {
+            let job = self.queue.named(job);
             let turn = turns.as_mut().and_then(|turns| turns.split(1));
             Claimed::new(shared, queue, job, claimed, turn, attempts)
         });
@@ -296,37 +372,29 @@ impl<E: Engine> QueuePart<E> {
         drop(turns);
         if is_limited && lapsed.is_some() {
             // Only this claim has told of the limit. The jobs ahead would count against it without running.
-            let running = free
-                .num_permits()
-                .saturating_sub(ahead)
-                .saturating_mul(self.jobs_per_slot);
+            let running = jobs_for(free.num_permits().saturating_sub(ahead));
             // A rate has been charged for them, and a release would not take that back.
             if running < count && attempts.rules.policy(shared).await.rate.is_none() {
                 let surplus = jobs.split_off(running);
                 futures::future::join_all(surplus.iter().map(|job| job.release(0))).await;
             }
         }
+        // A job that may have ended a process runs soon, since others wait for their turn after it.
+        let may_wait = lapsed.is_some()
+            && !self.claiming.wait.is_zero()
+            && !jobs.iter().any(|job| job.job().has_lapsed());
         if let Some(lapsed) = lapsed {
             lapsed.admit(&mut jobs, shared).await;
         }
-        let (mut jobs, since) = (jobs.into_iter(), Instant::now());
-        attempts.slots.add(std::iter::from_fn(|| {
-            let jobs: Vec<_> = jobs.by_ref().take(self.jobs_per_slot).collect();
-            let permit = (!jobs.is_empty()).then(|| free.split(1)).flatten()?;
-            Some(Group {
-                jobs,
-                permit,
-                since,
-            })
-        }));
+        attempts.slots.add(jobs, free, may_wait);
         attempts.ahead.watch();
-        Ok(count)
+        Ok((count, wanted))
     }
 
     /// Returns `true` if one commit completes jobs and claims others. With many slots this gains little, and
     /// the slots would be idle during the completion.
     fn shares_commits(&self, shared: &Shared<E>) -> Result<bool> {
-        let has_few = matches!(shared.prefetch, Prefetch::Jobs(jobs) if self.slots.saturating_add(jobs) <= MAX_SHARED);
+        let has_few = matches!(self.prefetch(shared), Prefetch::Jobs(jobs) if self.slots.saturating_add(jobs) <= MAX_SHARED);
         Ok(has_few && shared.store.live()?.batching().inline)
     }
 

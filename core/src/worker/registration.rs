@@ -1,8 +1,6 @@
-//! The worker's options, and the registration of its handlers.
+//! The worker and its options.
 
 pub(crate) mod check;
-mod closures;
-mod keyed;
 #[cfg(feature = "tower")]
 pub(crate) mod tower;
 
@@ -11,30 +9,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use serde::de::DeserializeOwned;
 use tracing::Span;
 
-use super::consumer::{ConsumerOpts, ConsumerPart, process, process_set};
-use super::handler::{Attempt, AttemptResult, Failure, Outcome, Received, TxHandler};
-use super::jobs::QueuePart;
+use super::handler::AttemptResult;
 use super::jobs::attempt::Around;
-use super::jobs::batch::run_batch;
 use super::jobs::prefetch::Prefetch;
-use super::jobs::slots::Start;
 use super::run::{Limits, Part, PrepareSpan, Shared, run};
 use super::summary::Summary;
 use super::upkeep::activity::Unrecorded;
 use super::upkeep::claims::Claims;
-use crate::engine::{Engine, Job, StreamEvent};
+use crate::engine::{Engine, Job};
 use crate::error::Result;
 use crate::headers::Headers;
 use crate::name;
-use crate::outbox::Outbox;
 use crate::queue::Queue;
-use crate::queue::typed::TypedQueue;
 use crate::stop::StopToken;
 use crate::store::Store;
-use crate::stream::Stream;
 use check::check;
 
 impl<E: Engine> Store<E> {
@@ -63,6 +53,7 @@ impl<E: Engine> Store<E> {
             },
             prefetch: Prefetch::Jobs(0),
             max_backlog: super::consumer::forward::DEFAULT_BACKLOG,
+            refusal: None,
             records_activity: true,
             around: None,
             prepare_span: None,
@@ -70,22 +61,19 @@ impl<E: Engine> Store<E> {
     }
 }
 
-/// Maximum number of slots of a queue. More have no effect.
-const MAX_SLOTS: usize = 1 << 28;
-
-/// Number of jobs for transactions that are claimed together even if they run one by one.
-const MIN_TX_SLOTS: usize = 8;
-
 /// The background work of a service, see [`Store::worker`].
 #[must_use = "a worker does nothing until it runs"]
 pub struct Worker<E: Engine, S> {
-    store: Store<E>,
+    pub(crate) store: Store<E>,
     label: String,
-    state: S,
+    pub(crate) state: S,
     pub(crate) parts: Vec<Part<E>>,
-    limits: Limits,
-    prefetch: Prefetch,
+    pub(crate) limits: Limits,
+    /// For the sources that have no such setting of their own.
+    pub(crate) prefetch: Prefetch,
     pub(crate) max_backlog: u32,
+    /// Returns the error of an argument that no source could hold.
+    pub(crate) refusal: Option<Box<dyn Fn() -> Result<()> + Send + Sync>>,
     pub(crate) records_activity: bool,
     around: Option<Around>,
     prepare_span: Option<PrepareSpan>,
@@ -102,288 +90,6 @@ impl<E: Engine, S> fmt::Debug for Worker<E, S> {
 }
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
-    /// Runs the jobs of a queue, up to `slots` at the same time.
-    ///
-    /// The handler returns [`Done`](super::Done), another [`Outcome`], or an error. An attempt may run
-    /// again on another worker if its claim is lost, so make handlers idempotent or use
-    /// [`Worker::queue_tx`]. A closure that captures something clones it for each attempt and returns an
-    /// `async move` block.
-    ///
-    /// ```
-    /// # use alkstore::worker::{Done, Outcome};
-    /// # use alkstore::{Engine, Result, StopToken, Store, TypedQueue};
-    /// # use std::time::Duration;
-    /// # async fn example<E: Engine>(store: Store<E>, mail: TypedQueue<E, String>) -> Result<()> {
-    /// let worker = store.worker("mailer", ()).queue(&mail, 8, async |attempt, to| {
-    ///     if to.is_empty() {
-    ///         return Ok(Outcome::Fail { error: "no recipient".to_owned() });
-    ///     }
-    ///     println!("attempt {} for {to}", attempt.attempts);
-    ///     Ok(Outcome::Done)
-    /// });
-    /// worker.run(StopToken::new()).await?;
-    /// # Ok(()) }
-    /// ```
-    pub fn queue<T, F, Fut, O>(self, queue: &TypedQueue<E, T>, slots: usize, handler: F) -> Self
-    where
-        T: DeserializeOwned + Send + 'static,
-        F: Fn(Attempt<S>, T) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<O, Failure>> + Send + 'static,
-        O: Into<Outcome> + 'static,
-    {
-        let start = self.start(handler);
-        self.add((**queue).clone(), None, (slots, slots), 1, start)
-    }
-
-    /// Delivers the messages of an outbox, up to `slots` at the same time, as [`Worker::queue`] runs
-    /// jobs.
-    ///
-    /// ```
-    /// # use alkstore::worker::Done;
-    /// # use alkstore::{Engine, Outbox, Result, StopToken, Store};
-    /// # async fn send(invoice: &str) -> std::io::Result<()> { Ok(()) }
-    /// # async fn example<E: Engine>(store: Store<E>, invoices: Outbox<E>) -> Result<()> {
-    /// let worker = store.worker("sender", ());
-    /// let worker = worker.outbox(&invoices, 2, async |_message, invoice: String| {
-    ///     send(&invoice).await?;
-    ///     Ok(Done)
-    /// });
-    /// worker.run(StopToken::new()).await?;
-    /// # Ok(()) }
-    /// ```
-    pub fn outbox<T, F, Fut, O>(self, outbox: &Outbox<E>, slots: usize, handler: F) -> Self
-    where
-        T: DeserializeOwned + Send + 'static,
-        F: Fn(Attempt<S>, T) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<O, Failure>> + Send + 'static,
-        O: Into<Outcome> + 'static,
-    {
-        let start = self.start(handler);
-        let (queue, name) = outbox.parts();
-        self.add(
-            queue.clone(),
-            Some(Arc::clone(name)),
-            (slots, slots),
-            1,
-            start,
-        )
-    }
-
-    fn start<T, F, Fut, O>(&self, handler: F) -> Start<E>
-    where
-        T: DeserializeOwned + Send + 'static,
-        F: Fn(Attempt<S>, T) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<O, Failure>> + Send + 'static,
-        O: Into<Outcome> + 'static,
-    {
-        let (state, handler) = (self.state.clone(), Arc::new(handler));
-        Arc::new(move |jobs| match jobs.first() {
-            Some(job) => Box::pin(Arc::clone(job).run(state.clone(), Arc::clone(&handler))),
-            None => Box::pin(std::future::ready(None)),
-        })
-    }
-
-    /// Runs the jobs of a queue in transactions, up to `slots` at the same time.
-    ///
-    /// The effects of the handler commit together with the ack, so they happen exactly once, even if
-    /// the worker was suspended and has lost the claim. Every result but [`Done`](super::Done) rolls
-    /// back. No transaction is open while the worker waits for jobs. On SQLite a transaction holds the
-    /// only writer: do slow work, such as requests to other services, in a plain handler.
-    ///
-    /// The handlers of a store's workers use up to four fifths of its connections, and take turns beyond
-    /// that. A job keeps its claim while it waits, and the wait does not count against [`Worker::run_limit`].
-    ///
-    /// ```
-    /// # use alkstore::worker::{Attempt, Done, Failure};
-    /// # use alkstore::{Engine, EnqueueOpts, Result, StopToken, Store, Tx, TypedQueue};
-    /// async fn charge<E: Engine>(
-    ///     tx: &mut Tx<E>,
-    ///     _attempt: Attempt<()>,
-    ///     bill: u64,
-    /// ) -> Result<Done, Failure> {
-    ///     // sqlx::query("UPDATE accounts …").execute(tx.connection()).await?;
-    ///     tx.enqueue_tx("receipts", EnqueueOpts::default(), &bill).await?;
-    ///     Ok(Done)
-    /// }
-    ///
-    /// # async fn example<E: Engine>(store: Store<E>, bills: TypedQueue<E, u64>) -> Result<()> {
-    /// store.worker("biller", ()).queue_tx(&bills, 4, charge).run(StopToken::new()).await?;
-    /// # Ok(()) }
-    /// ```
-    pub fn queue_tx<T, H>(self, queue: &TypedQueue<E, T>, slots: usize, handler: H) -> Self
-    where
-        T: DeserializeOwned + Send + 'static,
-        H: for<'t> TxHandler<'t, E, Attempt<S>, T> + 'static,
-    {
-        let (state, handler) = (self.state.clone(), Arc::new(handler));
-        let start: Start<E> = Arc::new(move |jobs| match jobs.first() {
-            Some(job) => Box::pin(Arc::clone(job).run_tx(state.clone(), Arc::clone(&handler))),
-            None => Box::pin(std::future::ready(None)),
-        });
-        // Further jobs would wait for their turn here, while another worker could run them.
-        let turns = self.store.turns().max_transactions();
-        let slots = (slots.min(turns.max(MIN_TX_SLOTS)), slots.min(turns));
-        let mut worker = self.add((**queue).clone(), None, slots, 1, start);
-        if let Some(Part::Queue(part)) = worker.parts.last_mut() {
-            part.in_tx = true;
-        }
-        worker
-    }
-
-    /// Runs up to `n` jobs of a queue in one call of the handler. It returns a result for each job, in
-    /// order. Each job is an attempt with a span of its own; the handler runs in none of them.
-    ///
-    /// ```
-    /// # use alkstore::worker::Done;
-    /// # use alkstore::{Engine, Result, StopToken, Store, TypedQueue};
-    /// # async fn example<E: Engine>(store: Store<E>, pages: TypedQueue<E, u64>) -> Result<()> {
-    /// let worker = store.worker("indexer", ()).batch(&pages, 100, async |pages| {
-    ///     println!("indexing {} pages", pages.len());
-    ///     pages.iter().map(|_| Ok(Done)).collect()
-    /// });
-    /// worker.run(StopToken::new()).await?;
-    /// # Ok(()) }
-    /// ```
-    pub fn batch<T, F, Fut, O>(self, queue: &TypedQueue<E, T>, n: usize, handler: F) -> Self
-    where
-        T: DeserializeOwned + Send + 'static,
-        F: Fn(Vec<(Attempt<S>, T)>) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Vec<Result<O, Failure>>> + Send + 'static,
-        O: Into<Outcome> + Send + 'static,
-    {
-        let shared = Arc::new((self.state.clone(), handler));
-        let start: Start<E> = Arc::new(move |jobs| {
-            let shared = Arc::clone(&shared);
-            Box::pin(async move { run_batch(jobs, &shared.0, &shared.1).await })
-        });
-        self.add((**queue).clone(), None, (1, 1), n, start)
-    }
-
-    /// Processes the events of a stream in order, from the saved offset of `consumer`, each in a
-    /// transaction.
-    ///
-    /// The effects of the handler commit together with the offset, so they happen exactly once, with
-    /// any number of instances. An event that fails is tried again after a pause, for as long as it
-    /// takes; [`Worker::stream_with`] sets a limit.
-    ///
-    /// ```
-    /// # use alkstore::worker::{Done, Failure, Received};
-    /// # use alkstore::{Engine, Result, StopToken, Store, Stream, Tx};
-    /// async fn project<E: Engine>(
-    ///     tx: &mut Tx<E>,
-    ///     event: Received<()>,
-    ///     order: u64,
-    /// ) -> Result<Done, Failure> {
-    ///     // sqlx::query("INSERT INTO invoices …").execute(tx.connection()).await?;
-    ///     println!("order {order} at {}", event.offset);
-    ///     Ok(Done)
-    /// }
-    ///
-    /// # async fn example<E: Engine>(store: Store<E>, orders: Stream<E>) -> Result<()> {
-    /// store.worker("billing", ()).stream(&orders, "billing", project).run(StopToken::new()).await?;
-    /// # Ok(()) }
-    /// ```
-    pub fn stream<T, H>(self, stream: &Stream<E>, consumer: &str, handler: H) -> Self
-    where
-        T: DeserializeOwned + Send + 'static,
-        H: for<'t> TxHandler<'t, E, Received<S>, T> + 'static,
-    {
-        self.stream_with(stream, consumer, ConsumerOpts::default(), handler)
-    }
-
-    /// Processes the events of a stream as [`Worker::stream`] does, with options for batches and for
-    /// events that fail.
-    pub fn stream_with<T, H>(
-        mut self,
-        stream: &Stream<E>,
-        consumer: &str,
-        opts: ConsumerOpts,
-        handler: H,
-    ) -> Self
-    where
-        T: DeserializeOwned + Send + 'static,
-        H: for<'t> TxHandler<'t, E, Received<S>, T> + 'static,
-    {
-        let (state, handler) = (self.state.clone(), Arc::new(handler));
-        let name: Arc<str> = consumer.into();
-        self.parts.push(Part::Consumer(ConsumerPart {
-            stream: stream.clone(),
-            consumer: consumer.to_owned(),
-            opts,
-            process: Box::new(move |shared, step| {
-                let (state, handler) = (state.clone(), Arc::clone(&handler));
-                Box::pin(process(shared, Arc::clone(&name), step, state, handler))
-            }),
-        }));
-        self
-    }
-
-    /// Processes the events of a stream as [`Worker::stream_with`] does, with one call of the handler for
-    /// each batch, so that it can use set-based SQL.
-    ///
-    /// The handler gets between one and [`ConsumerOpts::batch()`] events in order, and runs in the span of
-    /// the first. A call is never cut short, so choose a number that it handles quickly. After a failure
-    /// it gets the same events one at a time.
-    ///
-    /// ```
-    /// # use alkstore::worker::{ConsumerOpts, Done, Failure};
-    /// # use alkstore::{Engine, Result, StopToken, Store, Stream, StreamEvent, Tx};
-    /// async fn add<E: Engine>(tx: &mut Tx<E>, _: (), events: Vec<(StreamEvent, i64)>) -> Result<Done, Failure> {
-    ///     let cents: i64 = events.iter().map(|(_, cents)| cents).sum();
-    ///     // sqlx::query("UPDATE totals …").bind(cents).execute(tx.connection()).await?;
-    ///     Ok(Done)
-    /// }
-    ///
-    /// # async fn example<E: Engine>(store: Store<E>, orders: Stream<E>) -> Result<()> {
-    /// let opts = ConsumerOpts::default().batch(500);
-    /// store.worker("totals", ()).stream_batch(&orders, "totals", opts, add).run(StopToken::new()).await?;
-    /// # Ok(()) }
-    /// ```
-    pub fn stream_batch<T, H>(
-        mut self,
-        stream: &Stream<E>,
-        consumer: &str,
-        opts: ConsumerOpts,
-        handler: H,
-    ) -> Self
-    where
-        T: DeserializeOwned + Send + 'static,
-        H: for<'t> TxHandler<'t, E, S, Vec<(StreamEvent, T)>> + 'static,
-    {
-        let (state, handler) = (self.state.clone(), Arc::new(handler));
-        let name: Arc<str> = consumer.into();
-        self.parts.push(Part::Consumer(ConsumerPart {
-            stream: stream.clone(),
-            consumer: consumer.to_owned(),
-            opts,
-            process: Box::new(move |shared, step| {
-                let (state, handler) = (state.clone(), Arc::clone(&handler));
-                Box::pin(process_set(shared, Arc::clone(&name), step, state, handler))
-            }),
-        }));
-        self
-    }
-
-    fn add(
-        mut self,
-        queue: Queue<E>,
-        outbox: Option<Arc<str>>,
-        (slots, at_once): (usize, usize),
-        jobs_per_slot: usize,
-        start: Start<E>,
-    ) -> Self {
-        self.parts.push(Part::Queue(QueuePart {
-            queue,
-            outbox,
-            slots: slots.min(MAX_SLOTS),
-            at_once: at_once.min(MAX_SLOTS),
-            jobs_per_slot,
-            in_tx: false,
-            start,
-        }));
-        self
-    }
-
     /// Fires the schedules as well, see [`Store::run_schedules`].
     pub fn schedules(mut self) -> Self {
         self.parts.push(Part::Schedules);
@@ -408,50 +114,6 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// seconds.
     pub fn abort_after(mut self, time: Duration) -> Self {
         self.limits.abort = time;
-        self
-    }
-
-    /// Sets the time limit of an attempt at a job; none by default. Over it the attempt's token is
-    /// cancelled, and the attempt has failed if it does not end then. A handler that blocks its thread cannot be
-    /// dropped: its heartbeats end, and its claim lapses.
-    pub fn run_limit(mut self, limit: Duration) -> Self {
-        self.limits.attempt = Some(limit);
-        self
-    }
-
-    /// Claims up to this number of further jobs of each queue while all slots are busy. Default 0.
-    ///
-    /// With short handlers, a worker otherwise waits for the commit of a claim most of the time. The claims
-    /// of waiting jobs are kept alive, and a stop releases them at once. Other workers cannot run these
-    /// jobs meanwhile, so it is not for handlers that take long. They go back after a pause of the queue, and
-    /// when it gets a limit or a rate.
-    ///
-    /// ```
-    /// # use alkstore::worker::Done;
-    /// # use alkstore::{Engine, Result, StopToken, Store, TypedQueue};
-    /// # async fn example<E: Engine>(store: Store<E>, clicks: TypedQueue<E, u64>) -> Result<()> {
-    /// let worker = store.worker("counter", ()).queue(&clicks, 8, async |_, _click| Ok(Done));
-    /// worker.prefetch(100).run(StopToken::new()).await?;
-    /// # Ok(()) }
-    /// ```
-    pub fn prefetch(mut self, jobs: usize) -> Self {
-        self.prefetch = Prefetch::Jobs(jobs);
-        self
-    }
-
-    /// Claims ahead as [`Worker::prefetch`] does, by the number of jobs that the slots of each queue finish
-    /// during a few claims: up to 200 for quick handlers, and none for slow ones. If the handlers become slow,
-    /// jobs that have waited for 200 to 400 milliseconds are released without an attempt.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, Result, StopToken, Store, TypedQueue, worker::Done};
-    /// # async fn example<E: Engine>(store: Store<E>, clicks: TypedQueue<E, u64>) -> Result<()> {
-    /// let worker = store.worker("counter", ()).queue(&clicks, 8, async |_, _| Ok(Done));
-    /// worker.prefetch_auto().run(StopToken::new()).await?;
-    /// # Ok(()) }
-    /// ```
-    pub fn prefetch_auto(mut self) -> Self {
-        self.prefetch = Prefetch::Auto;
         self
     }
 
@@ -553,7 +215,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             cancel: StopToken::new(),
             limits: self.limits,
             prefetch: self.prefetch,
-            max_backlog: self.max_backlog.into(),
+            max_backlog: self.max_backlog,
             consumers: self.parts.iter().filter_map(Part::consumer).collect(),
             suspect_event: tokio::sync::Mutex::default(),
             around: self.around.clone(),

@@ -61,7 +61,7 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) limits: Limits,
     pub(crate) prefetch: Prefetch,
     /// Number of live jobs at which the forwarding of a stream pauses.
-    pub(crate) max_backlog: i64,
+    pub(crate) max_backlog: u32,
     /// The stream and name of each consumer of the worker, for its trims.
     pub(crate) consumers: Vec<(String, String)>,
     pub(crate) around: Option<Around>,

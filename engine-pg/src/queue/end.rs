@@ -118,6 +118,7 @@ pub(super) struct Ends {
     ack: Statement,
     ack_and_purge: Statement,
     ack_in_tx: Statement,
+    acks_in_tx: Statement,
     cancel: Statement,
     expire_one: Statement,
     sweep: Statement,
@@ -139,6 +140,7 @@ impl Ends {
                 "'done', $4, $5, $6, $7, NOT $7",
                 8,
             ),
+            acks_in_tx: acks_in_tx(schema, channel),
             cancel: end_one(
                 "cancelling a job",
                 schema,
@@ -193,6 +195,19 @@ fn end_one(
     Statement::waiting(operation, text)
 }
 
+/// Acks the claims of a handler's batch by `end_job`, each of which gives way. The arguments are those of [`ack`].
+fn acks_in_tx(schema: &str, channel: &str) -> Statement {
+    let (waking, wait) = (waking(channel, "wakes", 7), set_lock_timeout(8));
+    let text = format!(
+        "SELECT ordinal, {waking}
+        FROM unnest($2::bigint[], $3::text[], $4::bigint[], $5::bytea[]) WITH ORDINALITY AS given (job, queue, claims, output, ordinal)
+        CROSS JOIN LATERAL {schema}.end_job(
+            CASE WHEN {wait} THEN {NOW} END, queue, job, 'done', claims, output, CASE ordinal WHEN 1 THEN $6::bigint ELSE 0 END, true
+        ) WHERE has_ended"
+    );
+    Statement::waiting(SETTLING, text)
+}
+
 impl Postgres {
     /// Acks claims. Of a claim that is given twice, the first ack counts.
     pub(super) async fn ack(
@@ -208,6 +223,7 @@ impl Postgres {
         }
         let is_short = |ack: &Settlement<'_>| {
             !ack.has_effects
+                && !ack.gives_way
                 && ack.output.is_none()
                 && (ack.claim.queue, ack.claim.claims) == (queue, claims)
         };
@@ -241,7 +257,9 @@ impl Postgres {
         let quota = inner
             .known_queues
             .purge_quota(acks[0].claim.queue, acks.len());
-        let statement = if quota > 0 {
+        let statement = if acks[0].gives_way {
+            &ends.acks_in_tx
+        } else if quota > 0 {
             &ends.ack_and_purge
         } else {
             &ends.ack

@@ -2,7 +2,7 @@
 //!
 //! An enqueue is one statement, the shortest that fits its jobs: [`one`], [`alike`] or [`any`], each in the least
 //! [`Width`] that has their values. A grouped job is parked, and leaves a check for the next claim. Jobs with keys go
-//! through the function `insert_keyed`, since the right answer needs the latest commits after each wait.
+//! through the function `put_keyed`, since the right answer needs the latest commits after each wait.
 //!
 //! All statements take the clock offset `$1`, the wakes `$2`, the payloads `$3`, and the values of [`Width::add`].
 
@@ -10,7 +10,7 @@ use alkstore::engine::{Enqueue, KeyedEnqueue, OnConflict, Results, RunAt, Topic}
 use alkstore::{EnqueueOutcome, Enqueued, Result};
 use sqlx::postgres::PgRow;
 
-use super::row::{JOINS_AT, SETTINGS, WAITING, Width};
+use super::row::{JOINS_AT, WAITING, Width};
 use super::watermark::count_late;
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all, notify_if, notify_one};
@@ -107,13 +107,13 @@ impl Postgres {
                 .add_column(keyed, |job| job.key)
                 .add_column(keyed, |job| job.unique_for_s)
                 .add_column(keyed, |job| match job.on_conflict {
-                    OnConflict::Keep if in_tx => "hold in tx",
+                    OnConflict::Keep if in_tx => "hold",
                     OnConflict::Keep => "keep",
-                    OnConflict::Replace if in_tx => "replace in tx",
                     OnConflict::Replace => "replace",
-                    OnConflict::RunAgain if in_tx => "run_again in tx",
                     OnConflict::RunAgain => "run_again",
                 })
+                .add_column(keyed, |job| job.longest_s)
+                .add(in_tx)
         };
         let topics = jobs.iter().map(|job| Topic::queue(job.queue));
         let wakes = OperationWakes::new(inner, &scope, topics).if_any("wakes");
@@ -231,11 +231,12 @@ fn any(schema: &str, channel: &str, width: Width) -> Statement {
 
 /// Inserts jobs with keys.
 fn keyed(schema: &str, channel: &str) -> Statement {
-    let columns = format!("{}, key, unique_for_s, policy", Width::Grouped.copied());
-    let (given, wait) = (
-        given(&columns),
-        set_lock_timeout(7 + names(&columns).count()),
+    let columns = format!(
+        "{}, key, unique_for_s, policy, longest_s",
+        Width::Grouped.copied()
     );
+    let in_tx = 7 + names(&columns).count();
+    let (given, wait) = (given(&columns), set_lock_timeout(in_tx + 1));
     let changed = "EXISTS (SELECT FROM inserted WHERE (result).wakes)";
     let notify = notify_if(channel, changed, "$2");
     // All batches lock their keys in one order, so that they do not deadlock. Grouped jobs must get their ids in
@@ -245,10 +246,10 @@ fn keyed(schema: &str, channel: &str) -> Statement {
             SELECT * FROM {given} WHERE {wait}
             ORDER BY CASE WHEN group_key IS NOT NULL THEN ordinal END, queue COLLATE \"C\", key COLLATE \"C\", ordinal
         ), inserted AS MATERIALIZED (
-            SELECT ordinal, {schema}.insert_keyed(
-                created_at, policy, queue, key, unique_for_s, payload, run_at, priority, expires_at, {SETTINGS},
-                headers, group_key, place
-            ) AS result FROM sorted
+            SELECT ordinal, {schema}.put_keyed(ROW(
+                priority, run_at, max_attempts, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
+                dead_letter_retention_s, queue, key, headers, payload, group_key, place
+            ), policy, unique_for_s, ${in_tx}, true, longest_s) AS result FROM sorted
         )
         SELECT (result).id, (result).outcome, (result).wakes, {notify} FROM inserted ORDER BY ordinal"
     );

@@ -64,14 +64,27 @@ BEGIN
 END
 {quote};
 
+-- Lets a debounced run count from the call for the one that it replaces, if there is one.
+CREATE OR REPLACE FUNCTION {schema}.debounce(run {schema}.next_runs, first_call bigint, longest_s bigint)
+RETURNS {schema}.next_runs LANGUAGE plpgsql AS {quote}
+BEGIN
+    run.created_at := least(run.created_at, first_call);
+    run.run_at := least(run.run_at, run.created_at::numeric + longest_s);
+    RETURN run;
+END
+{quote};
+
 -- Lets a run follow the end of a job. Returns false if that job no longer has the key.
-CREATE OR REPLACE FUNCTION {schema}.set_next_run(of_job bigint, run {schema}.next_runs, taken_s bigint)
+CREATE OR REPLACE FUNCTION {schema}.set_next_run(of_job bigint, run {schema}.next_runs, taken_s bigint, longest_s bigint)
 RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
     UPDATE {schema}.unique_keys SET unique_for_s = taken_s, runs_again = true
     WHERE queue = run.queue AND key = run.key AND job = of_job AND free_at IS NULL;
     IF NOT FOUND THEN
         RETURN false;
+    END IF;
+    IF longest_s IS NOT NULL THEN
+        run := {schema}.debounce(run, (SELECT created_at FROM {schema}.next_runs WHERE queue = run.queue AND key = run.key), longest_s);
     END IF;
     run.place := CASE WHEN run.group_key IS NOT NULL THEN coalesce(run.place, nextval({job_ids})) END;
     INSERT INTO {schema}.next_runs SELECT run.* ON CONFLICT (queue, key) DO UPDATE SET {replacing_next_run};
@@ -106,7 +119,8 @@ BEGIN
         RETURN;
     END IF;
     SELECT wakes INTO has_changed FROM {schema}.put_keyed(
-        note.run, CASE WHEN note.replaces THEN 'noted replace' ELSE 'noted run' END, note.unique_for_s, false, false);
+        note.run, CASE WHEN note.replaces THEN 'noted replace' ELSE 'noted run' END, note.unique_for_s, false, false,
+        note.longest_s);
     -- The call of a replacement has sent its wake.
     IF has_changed AND note.may_wake AND NOT note.replaces AND {has_room} THEN
         PERFORM pg_notify({channel}, {queue_wake} || of_queue);
@@ -159,7 +173,7 @@ DECLARE
     run {schema}.next_runs;
 BEGIN
     IF NOT note.replaces THEN
-        PERFORM {schema}.set_next_run(job, note.run, note.unique_for_s);
+        PERFORM {schema}.set_next_run(job, note.run, note.unique_for_s, note.longest_s);
     END IF;
     DELETE FROM {schema}.unique_keys
     WHERE queue = end_key.queue AND key = end_key.key AND job = end_key.job
@@ -190,8 +204,9 @@ END
 
 -- Gives an unclaimed job the values of a run, and drops the run that waits for its end. Returns false if the job has
 -- been claimed, or has ended or left `its_group`.
-CREATE OR REPLACE FUNCTION {schema}.replace_job(of_job bigint, its_group text, run {schema}.next_runs, taken_s bigint)
-RETURNS boolean LANGUAGE plpgsql AS {quote}
+CREATE OR REPLACE FUNCTION {schema}.replace_job(
+    of_job bigint, its_group text, run {schema}.next_runs, taken_s bigint, longest_s bigint
+) RETURNS boolean LANGUAGE plpgsql AS {quote}
 DECLARE
     delayed record;
     new_place bigint;
@@ -205,6 +220,9 @@ BEGIN
             run.run_at := delayed.joins_at;
             run.created_at := delayed.created_at;
         END IF;
+    END IF;
+    IF longest_s IS NOT NULL THEN
+        run := {schema}.debounce(run, (SELECT created_at FROM {schema}.jobs WHERE id = of_job), longest_s);
     END IF;
     UPDATE {schema}.jobs SET ({replaced}) = (SELECT {replaced} FROM (SELECT run.*) AS given),
         attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
@@ -301,7 +319,7 @@ END
 -- Two kinds of calls only leave a note, which the commit applies. A further run must not hold up the end of the
 -- running job. A repeated replacement would leave versions of the row that each later one has to pass.
 CREATE OR REPLACE FUNCTION {schema}.put_keyed(
-    run {schema}.next_runs, policy text, taken_s bigint, may_note boolean, may_wake boolean,
+    run {schema}.next_runs, policy text, taken_s bigint, may_note boolean, may_wake boolean, longest_s bigint = NULL,
     OUT id bigint, OUT outcome text, OUT wakes boolean
 ) LANGUAGE plpgsql {planner} AS {quote}
 #variable_conflict use_column
@@ -378,7 +396,7 @@ BEGIN
         IF taken.free_at > now THEN
             RETURN;
         END IF;
-        SELECT group_key, {is_unclaimed} AS is_unclaimed, expires_at <= now AS has_expired,
+        SELECT group_key, created_at, {is_unclaimed} AS is_unclaimed, expires_at <= now AS has_expired,
             attempts + released = taken.skipped_claims AND run_at <= now AS was_skipped,
             replaced_by = pg_current_xact_id_if_assigned() AS is_own
         INTO live FROM {schema}.jobs WHERE id = taken.job;
@@ -394,7 +412,8 @@ BEGIN
         -- A skipped job counts as processing, unless the call puts it off. `replace` would then lose its payload, so
         -- for that the skip must be recent.
         is_pending := live.is_unclaimed AND (live.is_own OR live.was_skipped IS NOT TRUE
-            OR policy <> 'hold' AND run.run_at > now OR policy = 'replace' AND taken.skipped_at < now - 1) IS TRUE;
+            OR policy <> 'hold' AND least(run.run_at, live.created_at::numeric + longest_s) > now
+            OR policy = 'replace' AND taken.skipped_at < now - 1) IS TRUE;
 
         IF is_pending AND policy = 'hold' THEN
             CONTINUE WHEN NOT {schema}.hold_job(taken.job, run.queue, run.key);
@@ -409,7 +428,7 @@ BEGIN
             note.job := taken.job;
             note.replaces := is_pending;
         ELSIF is_pending THEN
-            CONTINUE WHEN NOT {schema}.replace_job(taken.job, live.group_key, run, taken_s);
+            CONTINUE WHEN NOT {schema}.replace_job(taken.job, live.group_key, run, taken_s, longest_s);
             outcome := 'replaced';
             wakes := true;
             RETURN;
@@ -417,7 +436,7 @@ BEGIN
             -- The job cannot end before the commit, but it can be claimed, and its claim extended.
             PERFORM FROM {schema}.jobs WHERE id = taken.job FOR KEY SHARE;
             CONTINUE WHEN NOT FOUND;
-            CONTINUE WHEN NOT {schema}.set_next_run(taken.job, run, taken_s);
+            CONTINUE WHEN NOT {schema}.set_next_run(taken.job, run, taken_s, longest_s);
             outcome := 'will_run_again';
             RETURN;
         END IF;
@@ -433,16 +452,15 @@ BEGIN
         END IF;
         -- Its place in the group is that of the call.
         run.place := CASE WHEN run.group_key IS NOT NULL THEN nextval({job_ids}) END;
-        INSERT INTO {schema}.key_notes (writer, queue, key, number, job, unique_for_s, replaces, may_wake, run)
+        INSERT INTO {schema}.key_notes (writer, queue, key, number, job, unique_for_s, replaces, may_wake, run, longest_s)
         VALUES (pg_current_xact_id(), run.queue, run.key, coalesce(note.number, 0) + 1, note.job, taken_s, note.replaces,
-            put_keyed.may_wake, put_keyed.run);
+            put_keyed.may_wake, put_keyed.run, put_keyed.longest_s);
         wakes := wakes OR note.replaces;
     END IF;
 END
 {quote};
 
--- Does `put_keyed` for the library's statements. A policy that ends in a space and `in tx` allows notes. Other callers
--- commit at once, or are of a release whose reads would not apply them.
+-- Does `put_keyed` for release 2176618, whose reads would not apply notes.
 CREATE OR REPLACE FUNCTION {schema}.insert_keyed(
     now bigint, policy text, queue text, key text, unique_for_s bigint, payload bytea, run_at bigint,
     priority bigint, expires_at bigint, visibility_timeout_s bigint, max_attempts bigint,
@@ -454,7 +472,7 @@ BEGIN
     SELECT * INTO id, outcome, wakes FROM {schema}.put_keyed(ROW(
         priority, run_at, max_attempts, now, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
         dead_letter_retention_s, queue, key, headers, payload, new_group, new_place
-    ), split_part(policy, ' ', 1), unique_for_s, policy LIKE '% in tx', true);
+    ), policy, unique_for_s, false, true);
 END
 {quote};
 
@@ -550,7 +568,8 @@ END
 {quote};
 
 -- The default rights of the database may exclude other roles.
-GRANT EXECUTE ON FUNCTION {schema}.lock_key, {schema}.insert_run, {schema}.set_next_run, {schema}.take_note, {schema}.apply_note,
+GRANT EXECUTE ON FUNCTION {schema}.lock_key, {schema}.debounce, {schema}.insert_run,
+    {schema}.set_next_run, {schema}.take_note, {schema}.apply_note,
     {schema}.apply_notes, {schema}.end_key, {schema}.replace_job, {schema}.hold_job, {schema}.mark_skipped,
     {schema}.put_keyed, {schema}.insert_keyed, {schema}.end_job, {schema}.find_job, {schema}.find_key TO PUBLIC;
 

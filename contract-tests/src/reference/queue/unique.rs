@@ -64,7 +64,11 @@ impl Work<'_> {
         }
     }
 
-    pub(in crate::reference) fn insert_unique(&mut self, new: &UniqueJob<'_>) -> Enqueued {
+    pub(in crate::reference) fn insert_unique(
+        &mut self,
+        new: &UniqueJob<'_>,
+        longest_s: Option<i64>,
+    ) -> Enqueued {
         let rules = self.rules;
         let name = (new.job.queue.to_owned(), new.key.to_owned());
         self.end_if_expired(&name);
@@ -81,13 +85,16 @@ impl Work<'_> {
             (OnConflict::Keep, _) => EnqueueOutcome::Kept,
             _ if !is_live => EnqueueOutcome::Kept,
             (_, Some(JobState::Pending | JobState::Waiting)) => {
-                self.replace(id, &name, new);
+                self.replace(id, &name, new, longest_s);
                 EnqueueOutcome::Replaced
             }
             (OnConflict::Replace, _) => EnqueueOutcome::Kept,
             (OnConflict::RunAgain, _) => {
                 let mut job = self.rules.new_job(0, &new.job);
                 job.place = job.group.as_ref().map(|_| self.state.last_job);
+                if let Some((first, _)) = &taken.next_run {
+                    debounce(&mut job, first, longest_s);
+                }
                 let next = (job, new.unique_for_s);
                 if let Some(taken) = self.state.keys.get_mut(&name)
                     && !rules.breaks(Fault::NextRunLost)
@@ -120,7 +127,13 @@ impl Work<'_> {
     }
 
     /// Replaces the pending job of a key, and drops the run that waits for its end.
-    fn replace(&mut self, id: i64, name: &(String, String), new: &UniqueJob<'_>) {
+    fn replace(
+        &mut self,
+        id: i64,
+        name: &(String, String),
+        new: &UniqueJob<'_>,
+        longest_s: Option<i64>,
+    ) {
         let rules = self.rules;
         let mut job = rules.new_job(id, &new.job);
         if let Some(old) = self.state.jobs.get(&id) {
@@ -140,6 +153,7 @@ impl Work<'_> {
                     (job.run_at, job.created_at) = (old.run_at, old.created_at);
                 }
             }
+            debounce(&mut job, old, longest_s);
             self.state.opened.remove(&id);
             if rules.breaks(Fault::ReplaceKeepsPayload) {
                 job.payload.clone_from(&old.payload);
@@ -201,5 +215,13 @@ impl Work<'_> {
                 self.state.keys.remove(&name);
             }
         }
+    }
+}
+
+/// Lets a debounced job count from the call for the one that it replaces.
+fn debounce(job: &mut Job, replaced: &Job, longest_s: Option<i64>) {
+    if let Some(longest_s) = longest_s {
+        job.created_at = job.created_at.min(replaced.created_at);
+        job.run_at = job.run_at.min(job.created_at.saturating_add(longest_s));
     }
 }

@@ -4,7 +4,6 @@
 //! and processes them one by one, so only single events have attempts.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use tokio::time::Instant;
 
@@ -34,7 +33,7 @@ impl<E: Engine> Instance<'_, E> {
         if step.event.offset <= self.single_up_to {
             return Ok(());
         }
-        let (limit, mut bytes) = (self.part.opts.batch.unwrap_or(1), step.event.size());
+        let (limit, mut bytes) = (self.part.rules.batch.unwrap_or(1), step.event.size());
         while step.rest.len() + 1 < limit && bytes < MAX_BYTES {
             let next = match (pending.pop_front(), &mut receiver) {
                 (None, Some(receiver)) => receiver.next_of_backlog().await?,
@@ -55,7 +54,7 @@ impl<E: Engine> Instance<'_, E> {
     /// Splits the first batch of a consumer that limits attempts. If one of its events has ended the
     /// process, that event is then the first after the next start, and its attempts are stored.
     pub(super) fn split_if_suspect(&mut self, step: &mut Step, pending: &mut Pending) {
-        if step.is_batch() && self.stores_attempt && self.part.opts.max_attempts.is_some() {
+        if step.is_batch() && self.stores_attempt && self.part.rules.max_attempts.is_some() {
             self.single_up_to = step.last();
             put_back(std::mem::take(&mut step.rest), pending);
         }
@@ -65,7 +64,7 @@ impl<E: Engine> Instance<'_, E> {
     pub(super) async fn handle_batch(&mut self, step: Step, pending: &mut Pending) -> Result<bool> {
         let (part, shared, begun) = (self.part, self.shared, Instant::now());
         let ((stream, consumer), offset, last) = (self.names(), step.event.offset, step.last());
-        match unwound(async { (part.process)(Arc::clone(shared), step).await }).await {
+        match unwound(async { (part.process)(part, shared, step).await }).await {
             Ok(Processed::Committed { left }) => {
                 let saved = left.first().map_or(last, |next| next.offset - 1);
                 let done = u32::try_from(saved - offset + 1).unwrap_or(u32::MAX);
@@ -78,7 +77,7 @@ impl<E: Engine> Instance<'_, E> {
             }
             Ok(Processed::Moved) => {}
             Ok(Processed::NotBegun(error)) => return Err(error),
-            Ok(Processed::Postponed) => self.single_up_to = last,
+            Ok(Processed::Postponed(time)) => (self.single_up_to, self.put_off) = (last, time),
             Err(failure) => {
                 let error = payload::redacted(failure.message());
                 tracing::warn!(
@@ -89,7 +88,7 @@ impl<E: Engine> Instance<'_, E> {
                     last,
                     "a batch failed, and its events are tried one by one"
                 );
-                self.single_up_to = last;
+                (self.single_up_to, self.put_off) = (last, failure.after);
             }
         }
         Ok(false)

@@ -60,7 +60,7 @@ pub(super) enum Counted {
 impl<E: Engine> Instance<'_, E> {
     /// Stores the next attempt, if the consumer has a limit and the attempt needs it.
     pub(super) async fn store_attempt(&mut self) -> Result<Counted> {
-        let Some(max) = self.part.opts.max_attempts.filter(|_| self.stores_attempt) else {
+        let Some(max) = self.part.rules.max_attempts.filter(|_| self.stores_attempt) else {
             return Ok(Counted::Begin);
         };
         self.take_back().await?;

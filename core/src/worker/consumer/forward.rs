@@ -33,12 +33,17 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from
 pub(crate) struct ForwardPart<E: Engine> {
     pub(crate) stream: Stream<E>,
     pub(crate) queue: Queue<E>,
+    pub(crate) max_backlog: Option<u32>,
 }
 
 impl<E: Engine> Clone for ForwardPart<E> {
     fn clone(&self) -> Self {
         let (stream, queue) = (self.stream.clone(), self.queue.clone());
-        Self { stream, queue }
+        Self {
+            stream,
+            queue,
+            max_backlog: self.max_backlog,
+        }
     }
 }
 
@@ -98,7 +103,7 @@ impl<E: Engine> ForwardPart<E> {
     /// Forwards a batch. Returns `false` without events or room.
     pub(crate) async fn drain(&self, shared: &Shared<E>) -> Result<bool> {
         self.prepare().await?;
-        let mut backlog = Backlog::of_drain(shared.max_backlog);
+        let mut backlog = Backlog::of_drain(self.max_backlog.unwrap_or(shared.max_backlog).into());
         Ok(self.step(shared, &mut backlog).await? == Forwarded::Batch)
     }
 
@@ -107,7 +112,7 @@ impl<E: Engine> ForwardPart<E> {
         let mut publishes = self.stream.listen().await?;
         let mut rewinds = self.stream.listen_to_rewinds().await?;
         let reread = shared.store.engine().reread_interval().min(LONGEST_WAIT);
-        let mut backlog = Backlog::new(shared.max_backlog);
+        let mut backlog = Backlog::new(self.max_backlog.unwrap_or(shared.max_backlog).into());
         while !shared.stop.is_cancelled() {
             match self.step(shared, &mut backlog).await? {
                 Forwarded::Batch => tokio::task::yield_now().await,

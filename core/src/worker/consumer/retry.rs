@@ -1,6 +1,5 @@
 //! The attempts at a step: retries, and the skip or stop after the last one.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
@@ -9,7 +8,7 @@ use tracing::Instrument as _;
 use super::count::Counted;
 use super::step::{Processed, Step, advance};
 use super::{Instance, SkippedEvent};
-use crate::engine::Engine;
+use crate::engine::{Engine, JobSettings};
 use crate::error::Result;
 use crate::options::EnqueueOpts;
 use crate::worker::jobs::attempt::unwound;
@@ -42,7 +41,10 @@ impl<E: Engine> Instance<'_, E> {
             let (pause, is_suspect) = match self.store_attempt().await? {
                 Counted::Begin => match self.attempt(step).await? {
                     Some(handled) => return Ok(handled),
-                    None => (self.pauses.pause(), false),
+                    None => (
+                        self.pauses.pause().max(std::mem::take(&mut self.put_off)),
+                        false,
+                    ),
                 },
                 Counted::Wait(pause) => (pause, true),
                 Counted::Exhausted => {
@@ -68,7 +70,7 @@ impl<E: Engine> Instance<'_, E> {
 
     /// Processes a step without pauses and stored attempts, with one attempt if there is no limit.
     pub(super) async fn handle_at_once(&mut self, step: &Step) -> Result<Handled> {
-        for _ in 0..self.part.opts.max_attempts.unwrap_or(1) {
+        for _ in 0..self.part.rules.max_attempts.unwrap_or(1) {
             if let Some(handled) = self.attempt(step).await? {
                 return Ok(handled);
             }
@@ -83,7 +85,7 @@ impl<E: Engine> Instance<'_, E> {
         let work = async {
             let span =
                 shared.process_span(part.stream.name(), offset, attempt, &step.event.headers);
-            let process = (part.process)(Arc::clone(shared), step.clone());
+            let process = (part.process)(part, shared, step.clone());
             process.instrument(span).await
         };
         match unwound(work).await {
@@ -92,13 +94,14 @@ impl<E: Engine> Instance<'_, E> {
                 return Ok(Some(Handled::Done));
             }
             Ok(Processed::Moved) => return Ok(Some(Handled::Moved)),
-            Ok(Processed::Postponed) => {}
+            Ok(Processed::Postponed(time)) => self.put_off = time,
             Ok(Processed::NotBegun(error)) if shared.store.is_closed() => return Err(error),
             Ok(Processed::NotBegun(error)) => self.warn(&format!("{error:#}"), offset, attempt),
             Err(failure) => {
                 self.count.fail();
+                self.put_off = failure.after;
                 self.stores_attempt = true;
-                let (error, max) = (failure.message(), part.opts.max_attempts);
+                let (error, max) = (failure.message(), part.rules.max_attempts);
                 if max.is_some_and(|max| attempt >= i64::from(max)) {
                     return self.give_up(step, error.to_owned(), begun).await.map(Some);
                 }
@@ -127,9 +130,10 @@ impl<E: Engine> Instance<'_, E> {
     /// [`Instance::handle`] repeats this without a further attempt.
     async fn give_up(&mut self, step: &Step, error: String, begun: Instant) -> Result<Handled> {
         self.final_error = Some(error.clone());
-        let queue = self.part.opts.skip_to.as_deref();
-        let is_next = match queue {
-            Some(queue) => self.skip(step, queue, &error).await?,
+        let skip_to = self.part.rules.skip_to.as_ref();
+        let queue = skip_to.map(|(queue, _)| &**queue);
+        let is_next = match skip_to {
+            Some((queue, settings)) => self.skip(step, queue, *settings, &error).await?,
             // The next start tries again, perhaps with a corrected handler.
             None => self.reset_count().await?,
         };
@@ -165,7 +169,13 @@ impl<E: Engine> Instance<'_, E> {
     }
 
     /// Saves the offset of an event and enqueues its job. Returns `false` if the offset has changed.
-    async fn skip(&self, step: &Step, queue: &str, error: &str) -> Result<bool> {
+    async fn skip(
+        &self,
+        step: &Step,
+        queue: &str,
+        settings: JobSettings,
+        error: &str,
+    ) -> Result<bool> {
         let (stream, consumer) = self.names();
         let skipped = SkippedEvent {
             stream: stream.to_owned(),
@@ -174,14 +184,14 @@ impl<E: Engine> Instance<'_, E> {
             error: error.to_owned(),
             event: Some(step.event.clone()),
         };
-        let (settings, opts) = (self.part.opts.skip_opts.settings()?, EnqueueOpts::default());
         let Some(mut tx) = advance(self.shared, self.names(), step.after, step.last()).await?
         else {
             return Ok(false);
         };
         // The limit is for the payloads of the application: a consumer must be able to skip.
         tx.store = tx.store.clone().with_payload_limit(usize::MAX);
-        tx.insert(queue, settings, &opts, &skipped).await?;
+        tx.insert(queue, settings, &EnqueueOpts::default(), &skipped)
+            .await?;
         tx.commit().await.map(|()| true)
     }
 

@@ -1,4 +1,4 @@
-//! The transaction of a step: the effects of a handler and the consumer's offset commit together.
+//! The commit of a step: the consumer's offset, with the effects of a handler that runs in its transaction.
 
 use std::iter::once;
 use std::sync::Arc;
@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, timeout};
 use tracing::{Instrument as _, Span};
 
+use super::ConsumerPart;
 use crate::engine::{Engine, StreamEvent};
 use crate::error::{Error, Result};
 use crate::payload;
 use crate::tx::Tx;
-use crate::worker::Shared;
-use crate::worker::handler::{Failure, Outcome, Received, TxHandler};
+use crate::worker::handler::Handler;
+use crate::worker::{Failure, Outcome, Received, ReceivedBatch, Shared};
 
 /// Time after which a transaction takes no further event.
 const MAX_TIME: Duration = Duration::from_millis(200);
@@ -68,96 +70,100 @@ pub(crate) enum Processed {
     },
     /// Another instance has moved the saved offset, or the consumer was rewound or deleted.
     Moved,
-    /// The handler has postponed the event.
-    Postponed,
-    /// The database failed before the handler ran.
+    /// The handler has postponed the event by at least this time.
+    Postponed(Duration),
+    /// The database failed, and not because of the handler.
     NotBegun(Error),
 }
 
-/// [`process`] with its handler, type-erased.
+/// [`process`] or [`process_set`] with its handler, type-erased.
 pub(crate) type Process<E> = Box<
-    dyn Fn(Arc<Shared<E>>, Step) -> BoxFuture<'static, Result<Processed, Failure>> + Send + Sync,
+    dyn for<'p> Fn(
+            &'p ConsumerPart<E>,
+            &'p Shared<E>,
+            Step,
+        ) -> BoxFuture<'p, Result<Processed, Failure>>
+        + Send
+        + Sync,
 >;
 
 /// Processes a step with a call of the handler for each event. Every failure of a single event counts as
-/// an attempt, also a transient one of the commit: the handler may cause it each time.
-pub(crate) async fn process<E, S, T, H>(
-    shared: Arc<Shared<E>>,
-    consumer: Arc<str>,
+/// an attempt, also a transient one of its transaction's commit: the handler may cause it each time.
+pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
+    part: &ConsumerPart<E>,
+    shared: &Shared<E>,
     step: Step,
     state: S,
-    handler: Arc<H>,
-) -> Result<Processed, Failure>
-where
-    E: Engine,
-    S: Clone,
-    T: DeserializeOwned,
-    H: for<'t> TxHandler<'t, E, Received<S>, T>,
-{
+    handler: Arc<Handler<E, Received<S>, T, Outcome>>,
+) -> Result<Processed, Failure> {
     // A payload of another type fails only if the event is still the consumer's next one.
     let mut payload = payload::decode(&step.event.payload);
-    let _turn = shared.store.turns().transaction().await;
     // A save never moves back, and the time may end after the first event.
-    let (stream, first) = (Arc::clone(&step.event.stream), step.event.offset);
-    let mut tx = match advance(&shared, (&stream, &consumer), step.after, first).await {
-        Ok(Some(tx)) => tx,
-        Ok(None) => return Ok(Processed::Moved),
-        Err(error) => return Ok(Processed::NotBegun(error)),
+    let mut commit = match Commit::begin(part, shared, step.after, step.event.offset).await {
+        Ok(commit) => commit,
+        Err(processed) => return Ok(processed),
     };
     let (deadline, is_batch) = (Instant::now() + MAX_TIME, step.is_batch());
     let (mut event, mut rest) = (step.event, step.rest.into_iter());
-    let last = loop {
-        let (offset, span) = (event.offset, span_in_batch(&shared, &event, is_batch));
-        let handled = handler.call(&mut tx, Received::new(state.clone(), event), payload?);
-        let outcome = handled.instrument(span).await?.into();
-        if outcome != Outcome::Done {
-            return end(tx, outcome, Vec::new()).await;
-        }
-        if Instant::now() >= deadline || shared.stop.is_cancelled() {
-            break offset;
-        }
-        let Some(next) = rest.next() else {
-            break offset;
+    loop {
+        let (offset, span) = (event.offset, span_in_batch(shared, &event, is_batch));
+        let call = || {
+            Ok::<_, Error>(handler.call(
+                commit.tx.as_mut(),
+                Received::new(state.clone(), event),
+                payload?,
+            ))
+        };
+        let outcome = within_limit(part, span.in_scope(call)?)
+            .instrument(span)
+            .await?;
+        let goes_on =
+            outcome == Outcome::Done && Instant::now() < deadline && !shared.stop.is_cancelled();
+        let Some(next) = goes_on.then(|| rest.next()).flatten() else {
+            return commit.end(outcome, offset, rest.collect()).await;
         };
         payload = payload::decode(&next.payload);
         event = next;
-    };
-    if last > first {
-        tx.save_offset_tx(&stream, &consumer, last).await?;
     }
-    end(tx, Outcome::Done, rest.collect()).await
 }
 
 /// Processes a step as [`process`] does, with one call of the handler for all events.
-pub(crate) async fn process_set<E, S, T, H>(
-    shared: Arc<Shared<E>>,
-    consumer: Arc<str>,
+pub(crate) async fn process_set<E: Engine, S, T: DeserializeOwned>(
+    part: &ConsumerPart<E>,
+    shared: &Shared<E>,
     step: Step,
     state: S,
-    handler: Arc<H>,
-) -> Result<Processed, Failure>
-where
-    E: Engine,
-    T: DeserializeOwned,
-    H: for<'t> TxHandler<'t, E, S, Vec<(StreamEvent, T)>>,
-{
-    let events = once(&step.event).chain(&step.rest);
-    let stream = Arc::clone(&step.event.stream);
-    let payloads: Result<Vec<T>> = events.map(StreamEvent::payload_as).collect();
-    let _turn = shared.store.turns().transaction().await;
-    let mut tx = match advance(&shared, (&stream, &consumer), step.after, step.last()).await {
-        Ok(Some(tx)) => tx,
-        Ok(None) => return Ok(Processed::Moved),
-        Err(error) => return Ok(Processed::NotBegun(error)),
+    handler: Arc<Handler<E, ReceivedBatch<S>, Vec<T>, Outcome>>,
+) -> Result<Processed, Failure> {
+    let (last, span) = (
+        step.last(),
+        span_in_batch(shared, &step.event, step.is_batch()),
+    );
+    let events = Vec::from_iter(once(step.event).chain(step.rest));
+    let payloads: Result<Vec<T>> = events.iter().map(StreamEvent::payload_as).collect();
+    let mut commit = match Commit::begin(part, shared, step.after, last).await {
+        Ok(commit) => commit,
+        Err(processed) => return Ok(processed),
     };
-    let span = span_in_batch(&shared, &step.event, step.is_batch());
-    let events = once(step.event).chain(step.rest).zip(payloads?).collect();
-    let outcome = handler
-        .call(&mut tx, state, events)
-        .instrument(span)
-        .await?
-        .into();
-    end(tx, outcome, Vec::new()).await
+    let call = handler.call(
+        commit.tx.as_mut(),
+        ReceivedBatch { state, events },
+        payloads?,
+    );
+    let outcome = within_limit(part, call).instrument(span).await?;
+    commit.end(outcome, last, Vec::new()).await
+}
+
+async fn within_limit<E: Engine>(
+    part: &ConsumerPart<E>,
+    call: BoxFuture<'_, Result<Outcome, Failure>>,
+) -> Result<Outcome, Failure> {
+    match part.rules.run_limit {
+        Some(limit) => timeout(limit, call)
+            .await
+            .map_err(|_| format!("timed out after {limit:?}"))?,
+        None => call.await,
+    }
 }
 
 /// Returns the span of a call of the handler. A single event already runs in that of its attempt.
@@ -168,20 +174,83 @@ fn span_in_batch<E: Engine>(shared: &Shared<E>, event: &StreamEvent, is_batch: b
     }
 }
 
-/// Commits or rolls back by the outcome of the handler.
-async fn end<E: Engine>(
-    tx: Tx<E>,
-    outcome: Outcome,
-    left: Vec<StreamEvent>,
-) -> Result<Processed, Failure> {
-    let result = match outcome {
-        Outcome::Done => {
-            tx.commit().await?;
-            return Ok(Processed::Committed { left });
+/// The move of a consumer's offset. Its transaction begins before the handler if that runs in it, and otherwise after it.
+struct Commit<'p, E: Engine> {
+    part: &'p ConsumerPart<E>,
+    shared: &'p Shared<E>,
+    /// The saved offset, as the transaction sees it.
+    offset: i64,
+    tx: Option<Tx<E>>,
+    turn: Option<OwnedSemaphorePermit>,
+}
+
+impl<'p, E: Engine> Commit<'p, E> {
+    async fn begin(
+        part: &'p ConsumerPart<E>,
+        shared: &'p Shared<E>,
+        from: i64,
+        to: i64,
+    ) -> Result<Self, Processed> {
+        let mut commit = Self {
+            part,
+            shared,
+            offset: from,
+            tx: None,
+            turn: None,
+        };
+        if part.in_tx {
+            commit.tx = Some(commit.advance(to).await?);
         }
-        Outcome::Retry { error, .. } | Outcome::Fail { error } => Err(error.into()),
-        Outcome::Snooze(_) => Ok(Processed::Postponed),
-    };
-    tx.rollback().await.ok();
-    result
+        Ok(commit)
+    }
+
+    async fn advance(&mut self, to: i64) -> Result<Tx<E>, Processed> {
+        self.turn = self.shared.store.turns().transaction().await;
+        let (names, from) = (
+            (self.part.stream.name(), &*self.part.consumer),
+            std::mem::replace(&mut self.offset, to),
+        );
+        advance(self.shared, names, from, to)
+            .await
+            .map_err(Processed::NotBegun)?
+            .ok_or(Processed::Moved)
+    }
+
+    /// Commits the offset `last`, or rolls back, by the outcome of the handler.
+    async fn end(
+        mut self,
+        outcome: Outcome,
+        last: i64,
+        left: Vec<StreamEvent>,
+    ) -> Result<Processed, Failure> {
+        let result = match outcome {
+            Outcome::Done => return self.commit(last, left).await,
+            Outcome::Retry { error, after } => Err(Failure::from(error).not_before(after)),
+            Outcome::Fail { error } => Err(error.into()),
+            Outcome::Snooze(time) => Ok(Processed::Postponed(time)),
+        };
+        if let Some(tx) = self.tx.take() {
+            tx.rollback().await.ok();
+        }
+        result
+    }
+
+    async fn commit(mut self, last: i64, left: Vec<StreamEvent>) -> Result<Processed, Failure> {
+        let committed = Processed::Committed { left };
+        let Some(mut tx) = self.tx.take() else {
+            return Ok(match self.advance(last).await {
+                Ok(tx) => tx
+                    .commit()
+                    .await
+                    .map_or_else(Processed::NotBegun, |()| committed),
+                Err(processed) => processed,
+            });
+        };
+        if last > self.offset {
+            tx.save_offset_tx(self.part.stream.name(), &self.part.consumer, last)
+                .await?;
+        }
+        tx.commit().await?;
+        Ok(committed)
+    }
 }

@@ -22,15 +22,14 @@ use crate::backoff::Backoff;
 use crate::engine::log::Report;
 use crate::engine::{EXPIRED, Engine, Job, Outcome as Ending, Settlement, locked, only};
 use crate::error::Result;
-use crate::options::whole_seconds;
 use crate::queue::handle::{after_failure, storable};
 use crate::stop::StopToken;
-use crate::worker::handler::{Attempt, AttemptResult, Failure, Outcome, TxHandler};
+use crate::worker::handler::{Attempt, AttemptResult, Handler, Outcome};
 use crate::worker::summary::End;
 use crate::worker::upkeep::claims::HeldClaim;
 use crate::worker::upkeep::expiry::Expiry;
 use crate::worker::upkeep::report::Reports;
-use crate::worker::{Shared, caught};
+use crate::worker::{Failure, Shared, caught};
 use crate::{payload, telemetry, user_code};
 
 /// First and longest pause between attempts to complete a job while the database is unreachable.
@@ -38,25 +37,26 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_
 /// Seconds until a job runs again whose transaction could not begin, or has given way to another.
 const AFTER_INTERRUPTION_S: i64 = 1;
 
-const CLAIM_LOST: &str = "its lease lapsed, or the job was cancelled";
+pub(super) const CLAIM_LOST: &str = "its lease lapsed, or the job was cancelled";
 
 /// A claimed job on its way through a handler.
 pub(crate) struct Claimed<E: Engine> {
-    job: Arc<Job>,
+    pub(super) job: Arc<Job>,
     /// Has the queue in the database; `job.queue` may be the name of an outbox.
     reports: Arc<Reports>,
-    cancel: StopToken,
+    pub(super) cancel: StopToken,
     held: HeldClaim<E>,
     expiry: Option<Expiry>,
-    rules: Arc<Recheck<E>>,
+    run_limit: Option<Duration>,
+    pub(super) rules: Arc<Recheck<E>>,
     /// The turn of its transaction, if it was taken before the claim.
-    transaction: Mutex<Option<OwnedSemaphorePermit>>,
-    shared: Arc<Shared<E>>,
-    claimed: Instant,
+    pub(super) transaction: Mutex<Option<OwnedSemaphorePermit>>,
+    pub(super) shared: Arc<Shared<E>>,
+    pub(super) claimed: Instant,
     /// The transaction of the attempt has acked the job.
-    committed: AtomicBool,
+    pub(super) committed: AtomicBool,
     /// The job has expired, or its queue was paused, before its transaction had begun.
-    is_refused: AtomicBool,
+    pub(super) is_refused: AtomicBool,
     /// Receives the job when it is done.
     done: Arc<DoneJobs<E>>,
     turn: OnceLock<Turn>,
@@ -81,6 +81,7 @@ impl<E: Engine> Claimed<E> {
             expiry: shared
                 .expiries
                 .watch(&job, (claimed, || shared.claims.now()), &cancel),
+            run_limit: attempts.run_limit,
             rules: Arc::clone(&attempts.rules),
             transaction: Mutex::new(transaction),
             job: Arc::new(job),
@@ -104,22 +105,15 @@ impl<E: Engine> Claimed<E> {
     }
 
     /// Runs a handler. Returns the completion of the job by the result.
-    pub(crate) async fn run<S, T, F, Fut, O>(
+    pub(crate) async fn run<S: Send + 'static, T: DeserializeOwned + Send + 'static>(
         self: Arc<Self>,
         state: S,
-        handler: Arc<F>,
-    ) -> Option<Completing>
-    where
-        S: Send + 'static,
-        T: DeserializeOwned + Send,
-        F: Fn(Attempt<S>, T) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<O, Failure>> + Send,
-        O: Into<Outcome>,
-    {
+        handler: Arc<Handler<E, Attempt<S>, T, Outcome>>,
+    ) -> Option<Completing> {
         let attempt = self.attempt(state);
         let result = self.process(async move {
             let payload = payload::decode(&attempt.payload)?;
-            handler(attempt, payload).await.map(Into::into)
+            handler.call(None, attempt, payload).await
         });
         let result = result.await;
         self.complete_later(result)
@@ -128,6 +122,13 @@ impl<E: Engine> Claimed<E> {
     /// Leaves the completion of a job that is done to the task that claims. Others may wait for locks, or
     /// need a statement of their own: their completion is returned.
     pub(crate) fn complete_later(self: Arc<Self>, result: AttemptResult) -> Option<Completing> {
+        if self.committed.load(Ordering::Acquire) {
+            self.end(End::Done);
+            return None;
+        }
+        if self.is_refused.load(Ordering::Acquire) {
+            return Some(Box::pin(async move { self.release(0).await }));
+        }
         if matches!(result, Ok(Outcome::Done)) && self.job.unique_key.is_none() {
             let done = Arc::clone(&self.done);
             done.add(self);
@@ -136,92 +137,9 @@ impl<E: Engine> Claimed<E> {
         Some(Box::pin(async move { self.complete(result).await }))
     }
 
-    /// Runs a handler in a transaction, which commits together with the ack.
-    pub(crate) async fn run_tx<S, T, H>(
-        self: Arc<Self>,
-        state: S,
-        handler: Arc<H>,
-    ) -> Option<Completing>
-    where
-        S: Send + 'static,
-        T: DeserializeOwned + Send + 'static,
-        H: for<'t> TxHandler<'t, E, Attempt<S>, T> + 'static,
-    {
-        let taken = locked(&self.transaction).take();
-        let turn = tokio::select! {
-            biased;
-            Some(turn) = async { taken } => Some(turn),
-            turn = self.shared.store.turns().transaction() => turn,
-            () = self.shared.stop.cancelled() => None,
-            () = self.cancel.cancelled() => None,
-        };
-        if turn.is_none() || !self.is_still_allowed().await {
-            drop(turn);
-            self.release(0).await;
-            return None;
-        }
-        let claimed = Arc::clone(&self);
-        let work = async move { claimed.in_tx(state, &*handler).await };
-        let result = self.process(work).await;
-        drop(turn);
-        if self.committed.load(Ordering::Acquire) {
-            self.end(End::Done);
-            return None;
-        }
-        if self.is_refused.load(Ordering::Acquire) {
-            self.release(0).await;
-            return None;
-        }
-        Some(Box::pin(async move { self.complete(result).await }))
-    }
-
-    async fn in_tx<S, T, H>(&self, state: S, handler: &H) -> AttemptResult
-    where
-        T: DeserializeOwned,
-        H: for<'t> TxHandler<'t, E, Attempt<S>, T>,
-    {
-        let payload = payload::decode(&self.job.payload)?;
-        let tx = self.shared.store.begin_tx().await;
-        let mut tx = tx.map_err(|error| Failure::interrupted(&error))?;
-        // The wait for a connection may have been long.
-        let is_paused = self
-            .rules
-            .is_paused(&mut tx, self.claimed, &self.shared)
-            .await;
-        if is_paused.map_err(|error| Failure::interrupted(&error))? || self.has_expired() {
-            tx.rollback().await.ok();
-            self.is_refused.store(true, Ordering::Release);
-            return Ok(Outcome::Snooze(Duration::ZERO));
-        }
-        tx.own = Some(crate::tx::OwnClaim {
-            id: self.job.id,
-            claims: self.job.claims,
-            cancel: None,
-        });
-        let outcome = handler.call(&mut tx, self.attempt(state), payload);
-        let outcome = outcome.await?.into();
-        if outcome != Outcome::Done {
-            tx.rollback().await.ok();
-            return Ok(outcome);
-        }
-        // The claim of the next job overlaps with the commit.
-        self.free_slot();
-        let ack = Settlement {
-            gives_way: true,
-            ..self.settlement(Ending::Done)
-        };
-        match tx.ack_and_commit(ack).await {
-            Ok(true) => {}
-            Ok(false) => return Err(CLAIM_LOST.into()),
-            Err(error) if error.is_locked() => return Err(Failure::interrupted(&error)),
-            // The handler has run, so any other failure counts: the handler may be its cause.
-            Err(error) => return Err(error.into()),
-        }
-        self.committed.store(true, Ordering::Release);
-        Ok(outcome)
-    }
-
     pub(crate) fn attempt<S>(&self, state: S) -> Attempt<S> {
+        // An earlier call for a batch may have set one.
+        locked(&self.reports.output).take();
         Attempt::new(
             state,
             self.cancel.clone(),
@@ -261,17 +179,17 @@ impl<E: Engine> Claimed<E> {
     async fn within_limit(&self, work: impl Future<Output = AttemptResult>) -> AttemptResult {
         let limits = &self.shared.limits;
         // The heartbeats keep the limit as well, because the handler may block this thread.
-        let _limit = limits
-            .attempt
+        let _limit = self
+            .run_limit
             .map(|limit| self.held.limit(limit, limits.abort));
         let begun = Instant::now();
         let mut work = std::pin::pin!(work);
-        let limit = limits.attempt.unwrap_or(Duration::MAX);
+        let limit = self.run_limit.unwrap_or(Duration::MAX);
         tokio::select! {
             biased;
             result = &mut work => return result,
             () = self.cancel.cancelled() => {}
-            () = async { sleep(limit).await }, if limits.attempt.is_some() => self.cancel.cancel(),
+            () = async { sleep(limit).await }, if self.run_limit.is_some() => self.cancel.cancel(),
         }
         match timeout(limits.abort, work).await {
             Ok(result) => result,
@@ -300,8 +218,11 @@ impl<E: Engine> Claimed<E> {
         let release = |delay| (Ending::Release { delay }, End::Released);
         let (outcome, end) = match &result {
             Ok(Outcome::Done) => (Ending::Done, End::Done),
-            Ok(Outcome::Snooze(after)) => (release(whole_seconds(*after)).0, End::Snoozed),
-            Ok(Outcome::Retry { after, .. }) => failed(Some(whole_seconds(*after))),
+            Ok(Outcome::Snooze(after)) => (
+                release(self.shared.store.seconds_for(*after)).0,
+                End::Snoozed,
+            ),
+            Ok(Outcome::Retry { after, .. }) => failed(Some(self.shared.store.seconds_for(*after))),
             Ok(Outcome::Fail { .. }) => (Ending::Dead { error: &text }, End::Dead),
             Err(failure) if failure.is_interrupted() => release(AFTER_INTERRUPTION_S),
             // The handler ended early because the worker stops.
@@ -370,8 +291,8 @@ impl<E: Engine> Claimed<E> {
         &self.job
     }
 
-    pub(crate) fn take_slot(&self, slot: OwnedSemaphorePermit) {
-        *locked(&self.slot) = Some(slot);
+    pub(crate) fn take_slot(&self, slot: Option<OwnedSemaphorePermit>) {
+        *locked(&self.slot) = slot;
     }
 
     pub(crate) fn free_slot(&self) {

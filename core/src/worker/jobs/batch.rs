@@ -1,107 +1,200 @@
 //! Handlers that get several jobs at once.
+//!
+//! Each job is an attempt of its own, with its span, wrapper and time limit, which waits for its share of the answer. A job
+//! that gets none because of another one is part of a further call.
 
+use std::collections::VecDeque;
 use std::future::{pending, ready};
+use std::iter::{repeat_n, zip};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
-use super::attempt::{Claimed, unwound};
+use super::attempt::{CLAIM_LOST, Claimed, unwound};
 use super::slots::Completing;
+use super::transaction::{NOT_RUN, begin, commit};
 use crate::engine::Engine;
 use crate::payload;
-use crate::worker::handler::{Attempt, AttemptResult, Failure, Outcome};
+use crate::worker::Failure;
+use crate::worker::handler::{AttemptBatch, AttemptResult, Handler, Outcome, Outcomes};
+use crate::worker::summary::End;
 
-/// Runs the jobs of a slot together. Each is an attempt of its own, which waits for its result. Returns the
-/// completion of the jobs by the results.
-pub(crate) async fn run_batch<E, S, T, F, Fut, O>(
+type Jobs<E> = Vec<Arc<Claimed<E>>>;
+type BatchHandler<E, S, T> = Handler<E, AttemptBatch<S>, Vec<T>, Outcomes>;
+
+/// The step of a job after a call of the handler.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Next {
+    /// It ends by its result.
+    End,
+    /// It was rolled back because of other jobs, and runs again without them.
+    Again,
+    /// The call has failed as a whole, and any job may be the cause.
+    Alone,
+}
+
+/// Runs the jobs of a slot. Returns their completion.
+pub(crate) async fn run_batch<E: Engine, S: Clone, T: DeserializeOwned>(
     jobs: &[Arc<Claimed<E>>],
     state: &S,
-    handler: &F,
-) -> Option<Completing>
-where
-    E: Engine,
-    S: Clone,
-    T: DeserializeOwned,
-    F: Fn(Vec<(Attempt<S>, T)>) -> Fut,
-    Fut: Future<Output = Vec<Result<O, Failure>>>,
-    O: Into<Outcome>,
-{
-    let (mut batch, mut senders, mut attempts) = (Vec::new(), Vec::new(), Vec::new());
-    for job in jobs {
-        let attempt = async {
-            let attempt = job.attempt(state.clone());
-            let payload = payload::decode(&attempt.payload)?;
-            Ok((attempt, payload))
-        };
-        match unwound(attempt).await {
-            Ok(attempt) => {
-                let (sender, receiver) = oneshot::channel();
-                batch.push(attempt);
-                senders.push(sender);
-                attempts.push(wait(Arc::clone(job), receiver));
+    handler: &BatchHandler<E, S, T>,
+) -> Option<Completing> {
+    // A job that outlasts the time limit fails all others of its call.
+    let is_last_try = |job: &Arc<Claimed<E>>| job.job.attempts >= job.job.max_attempts.max(2);
+    let (alone, together): (Jobs<E>, Jobs<E>) = jobs.iter().cloned().partition(is_last_try);
+    let mut calls = VecDeque::from_iter(
+        [together]
+            .into_iter()
+            .chain(alone.into_iter().map(|job| vec![job])),
+    );
+    let mut completing = Vec::new();
+    while let Some(jobs) = calls.pop_front() {
+        let mut again = Vec::new();
+        for (job, result, next) in Box::pin(call(admitted(jobs).await, state, handler)).await {
+            let has_ended = job.cancel.is_cancelled() || job.is_refused.load(Ordering::Acquire);
+            match next {
+                Next::Again if !has_ended => again.push(job),
+                Next::Alone if !has_ended => calls.push_back(vec![job]),
+                _ => completing.extend(job.complete_later(result)),
             }
-            Err(failure) => attempts.push(fail(Arc::clone(job), failure)),
+        }
+        if !again.is_empty() {
+            calls.push_front(again);
+        }
+        if !calls.is_empty() {
+            join_all(completing.drain(..)).await;
         }
     }
-    let work = async {
-        if !batch.is_empty() {
-            let results = unwound(async {
-                let results = handler(batch).await.into_iter();
-                Ok(results.map(|result| result.map(Into::into)).collect())
-            });
-            deliver(results.await, senders);
-        }
-        pending().await
-    };
-    let completing = tokio::select! {
-        biased;
-        completing = join_all(attempts) => completing,
-        completing = work => completing,
-    };
-    let completing: Vec<_> = completing.into_iter().flatten().collect();
     match completing.is_empty() {
         true => None,
         false => Some(Box::pin(async { drop(join_all(completing).await) })),
     }
 }
 
-/// Delivers the results of a handler to the attempts.
-fn deliver(
-    results: Result<Vec<AttemptResult>, Failure>,
-    senders: Vec<oneshot::Sender<AttemptResult>>,
-) {
-    let (results, missing) = match results {
-        Ok(results) => (results, Failure::from("the handler returned no result")),
-        Err(failure) => (Vec::new(), failure),
+/// Returns the jobs that may still run, and ends the claims of the others.
+async fn admitted<E: Engine>(mut jobs: Jobs<E>) -> Jobs<E> {
+    jobs.extract_if(.., |job| job.is_lost())
+        .for_each(|job| job.end(End::Lost));
+    let is_allowed = match jobs.first() {
+        Some(first) => !first.shared.stop.is_cancelled() && first.is_still_allowed().await,
+        None => false,
     };
-    let mut results = results.into_iter();
-    for sender in senders {
-        let result = results.next().unwrap_or_else(|| Err(missing.clone()));
-        // An attempt over its limit has ended.
-        sender.send(result).ok();
-    }
+    let refused = Jobs::from_iter(jobs.extract_if(.., |job| !is_allowed || job.has_expired()));
+    join_all(refused.iter().map(|job| job.release(0))).await;
+    jobs
 }
 
-type RunningAttempt = BoxFuture<'static, Option<Completing>>;
+/// Calls the handler once. A job whose payload does not decode fails without it.
+async fn call<E: Engine, S: Clone, T: DeserializeOwned>(
+    jobs: Jobs<E>,
+    state: &S,
+    handler: &BatchHandler<E, S, T>,
+) -> Vec<(Arc<Claimed<E>>, AttemptResult, Next)> {
+    let (mut batch, mut payloads, mut ended) = (Vec::new(), Vec::new(), Vec::new());
+    for job in jobs {
+        match unwound(async { Ok(payload::decode::<T>(&job.job.payload)?) }).await {
+            Ok(payload) => {
+                payloads.push(payload);
+                batch.push(job);
+            }
+            // Its retry does not wait for the others.
+            Err(failure) => job.complete(job.process(ready(Err(failure))).await).await,
+        }
+    }
+    let turn = match batch.first() {
+        None => return ended,
+        Some(first) if handler.is_in_tx() => first.turn_for_tx().await.map(Some),
+        Some(_) => Some(None),
+    };
+    let Some(_turn) = turn else {
+        join_all(batch.iter().map(|job| job.release(0))).await;
+        return ended;
+    };
+    let (senders, attempts): (Vec<_>, Vec<_>) =
+        batch.iter().map(|job| wait(Arc::clone(job))).unzip();
+    let mut steps = vec![Next::End; batch.len()];
+    let work = async {
+        let answers = unwound(answer(&batch, state, payloads, handler)).await;
+        let whole = if batch.len() > 1 {
+            Next::Alone
+        } else {
+            Next::End
+        };
+        let answers = answers.unwrap_or_else(|failure| vec![(Err(failure), whole); batch.len()]);
+        for ((sender, step), (result, next)) in zip(zip(senders, &mut steps), answers) {
+            *step = next;
+            // An attempt over its limit has ended.
+            sender.send(result).ok();
+        }
+        pending().await
+    };
+    let results = tokio::select! {
+        biased;
+        results = join_all(attempts) => results,
+        never = work => never,
+    };
+    ended.extend(zip(zip(batch, results), steps).map(|((job, result), next)| (job, result, next)));
+    ended
+}
 
+/// Returns the result and the next step of each job, or the failure of the whole call.
+async fn answer<E: Engine, S: Clone, T>(
+    jobs: &[Arc<Claimed<E>>],
+    state: &S,
+    payloads: Vec<T>,
+    handler: &BatchHandler<E, S, T>,
+) -> Result<Vec<(AttemptResult, Next)>, Failure> {
+    let mut tx = None;
+    if handler.is_in_tx() {
+        match begin(jobs).await {
+            Ok(Some(begun)) => tx = Some(begun),
+            Ok(None) => return Ok(vec![(NOT_RUN, Next::Again); jobs.len()]),
+            Err(failure) => return Ok(vec![(Err(failure), Next::End); jobs.len()]),
+        }
+    }
+    let attempts = jobs.iter().map(|job| job.attempt(state.clone())).collect();
+    let batch = AttemptBatch {
+        state: state.clone(),
+        attempts,
+    };
+    let mut results = match handler.call(tx.as_mut(), batch, payloads).await? {
+        Outcomes::All(outcome) => repeat_n(Ok(outcome), jobs.len()).collect(),
+        Outcomes::Each(results) => results,
+    };
+    results.resize(jobs.len(), Err("the handler returned no result".into()));
+    let is_done = |result: &AttemptResult| *result == Ok(Outcome::Done);
+    let is_rolled_back = match tx {
+        None => false,
+        Some(tx) if results.iter().all(is_done) => {
+            let hold = commit(jobs, tx).await?;
+            zip(&mut results, &hold)
+                .filter(|(_, holds)| !**holds)
+                .for_each(|(result, _)| *result = Err(CLAIM_LOST.into()));
+            hold.contains(&false)
+        }
+        Some(tx) => {
+            tx.rollback().await.ok();
+            true
+        }
+    };
+    let step = |result| match is_rolled_back && is_done(&result) {
+        true => (NOT_RUN, Next::Again),
+        false => (result, Next::End),
+    };
+    Ok(results.into_iter().map(step).collect())
+}
+
+/// Returns the sender of a job's result, and its attempt.
 fn wait<E: Engine>(
     job: Arc<Claimed<E>>,
-    result: oneshot::Receiver<AttemptResult>,
-) -> RunningAttempt {
-    Box::pin(async move {
-        let result = job.process(async { result.await.unwrap_or_else(|error| Err(error.into())) });
-        let result = result.await;
-        job.complete_later(result)
-    })
-}
-
-/// Completes a job that is not part of the batch. Its retry does not wait for the others.
-fn fail<E: Engine>(job: Arc<Claimed<E>>, failure: Failure) -> RunningAttempt {
-    Box::pin(async move {
-        let result = job.process(ready(Err(failure))).await;
-        job.complete(result).await;
-        None
-    })
+) -> (
+    oneshot::Sender<AttemptResult>,
+    BoxFuture<'static, AttemptResult>,
+) {
+    let (sender, result) = oneshot::channel();
+    let result = async { result.await.unwrap_or_else(|error| Err(error.into())) };
+    (sender, Box::pin(async move { job.process(result).await }))
 }

@@ -4,18 +4,18 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::task::{JoinSet, yield_now};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::attempt::{Claimed, fail_all};
 use super::prefetch::RunTimes;
-use crate::engine::{Engine, locked};
+use crate::engine::{Engine, LONGEST_WAIT, locked};
 use crate::stop::StopToken;
 use crate::worker::Shared;
 use crate::worker::summary::End;
@@ -33,11 +33,11 @@ pub(crate) type Start<E> =
 pub(crate) type Completing = BoxFuture<'static, ()>;
 
 /// The jobs of one slot.
-pub(crate) struct Group<E: Engine> {
-    pub(crate) jobs: Vec<Arc<Claimed<E>>>,
+struct Group<E: Engine> {
+    jobs: Vec<Arc<Claimed<E>>>,
     /// Allows the claim of other jobs when it is dropped.
-    pub(crate) permit: OwnedSemaphorePermit,
-    pub(crate) since: Instant,
+    permit: Option<OwnedSemaphorePermit>,
+    since: Instant,
 }
 
 /// The slots of a queue. When they are dropped, so are the attempts.
@@ -45,6 +45,9 @@ pub(crate) struct Slots<E: Engine>(Arc<Inner<E>>);
 
 struct Inner<E: Engine> {
     start: Start<E>,
+    /// Maximum number of jobs of a group.
+    size: usize,
+    began_to_fill: Notify,
     /// No job starts after it is cancelled.
     stop: StopToken,
     state: Mutex<State<E>>,
@@ -56,34 +59,90 @@ struct State<E: Engine> {
     free: usize,
     /// Jobs that have not started, in the order of their claims.
     waiting: VecDeque<Group<E>>,
+    /// A batch that waits for more jobs.
+    filling: Option<Group<E>>,
     ran: RunTimes,
 }
 
 impl<E: Engine> Slots<E> {
-    pub(crate) fn new(slots: usize, start: &Start<E>, stop: &StopToken) -> Self {
+    pub(crate) fn new(slots: usize, size: usize, start: &Start<E>, stop: &StopToken) -> Self {
         let state = State {
             free: slots,
             waiting: VecDeque::new(),
+            filling: None,
             ran: RunTimes::default(),
         };
         Self(Arc::new(Inner {
             start: Arc::clone(start),
+            size,
+            began_to_fill: Notify::new(),
             stop: stop.clone(),
             state: Mutex::new(state),
             tasks: Mutex::default(),
         }))
     }
 
-    /// Adds claimed jobs, which start in this order as soon as slots are free.
-    pub(crate) fn add(&self, groups: impl IntoIterator<Item = Group<E>>) {
-        let mut groups = groups.into_iter().collect();
-        let started = {
-            let mut state = locked(&self.0.state);
-            state.waiting.append(&mut groups);
-            let started = state.free.min(state.waiting.len());
-            state.free -= started;
-            started
-        };
+    /// Adds claimed jobs, which start in this order as soon as slots are free. Each group gets one of the `permits`. The last
+    /// one fills further if it `may_wait`.
+    pub(crate) fn add(
+        &self,
+        jobs: Vec<Arc<Claimed<E>>>,
+        mut permits: OwnedSemaphorePermit,
+        may_wait: bool,
+    ) {
+        let (since, mut state) = (Instant::now(), locked(&self.0.state));
+        for job in jobs {
+            // The batch that a claim was to fill may have started meanwhile, so the permits can run out.
+            let group = state.filling.get_or_insert_with(|| Group {
+                jobs: Vec::with_capacity(1),
+                permit: permits.split(1),
+                since,
+            });
+            group.jobs.push(job);
+            if group.jobs.len() == self.0.size {
+                state.close(since);
+            }
+        }
+        match state.filling {
+            Some(_) if may_wait => self.0.began_to_fill.notify_one(),
+            _ => state.close(since),
+        }
+        self.start_waiting(state);
+    }
+
+    /// Returns the number of jobs that a batch waits for.
+    pub(crate) fn room(&self) -> usize {
+        match self.0.size {
+            1 => 0,
+            size => locked(&self.0.state)
+                .filling
+                .as_ref()
+                .map_or(0, |batch| size - batch.jobs.len()),
+        }
+    }
+
+    /// Starts each batch that has waited for this time. Never returns.
+    pub(crate) async fn start_overdue(&self, wait: Duration) {
+        let due_at =
+            |state: &State<E>| Some(state.filling.as_ref()?.since + wait.min(LONGEST_WAIT));
+        loop {
+            let next = due_at(&locked(&self.0.state));
+            match next {
+                Some(at) => sleep_until(at).await,
+                None => self.0.began_to_fill.notified().await,
+            }
+            let (now, mut state) = (Instant::now(), locked(&self.0.state));
+            if due_at(&state).is_some_and(|at| at <= now) {
+                state.close(now);
+                self.start_waiting(state);
+            }
+        }
+    }
+
+    fn start_waiting(&self, mut state: MutexGuard<'_, State<E>>) {
+        let started = state.free.min(state.waiting.len());
+        state.free -= started;
+        drop(state);
         let mut tasks = locked(&self.0.tasks);
         while tasks.try_join_next().is_some() {}
         for _ in 0..started {
@@ -106,7 +165,7 @@ impl<E: Engine> Slots<E> {
 
     /// Releases the jobs that have not started.
     pub(crate) fn release_waiting(&self) {
-        let waiting = std::mem::take(&mut locked(&self.0.state).waiting);
+        let waiting = locked(&self.0.state).take_waiting();
         if !waiting.is_empty() {
             locked(&self.0.tasks).spawn(async move {
                 let jobs = waiting.iter().flat_map(|group| &group.jobs);
@@ -138,10 +197,23 @@ impl<E: Engine> Slots<E> {
     }
 }
 
+impl<E: Engine> State<E> {
+    /// Lets the batch that fills wait for a slot.
+    fn close(&mut self, since: Instant) {
+        let batch = self.filling.take().map(|batch| Group { since, ..batch });
+        self.waiting.extend(batch);
+    }
+
+    fn take_waiting(&mut self) -> VecDeque<Group<E>> {
+        self.close(Instant::now());
+        std::mem::take(&mut self.waiting)
+    }
+}
+
 impl<E: Engine> Drop for Slots<E> {
     fn drop(&mut self) {
         // A task that just passes its slot on would start another one after the abort.
-        let waiting = std::mem::take(&mut locked(&self.0.state).waiting);
+        let waiting = locked(&self.0.state).take_waiting();
         // The tasks refer to the set that aborts them.
         locked(&self.0.tasks).abort_all();
         drop(waiting);
@@ -199,7 +271,7 @@ impl<E: Engine> Inner<E> {
             .extract_if(.., |job| !is_allowed || job.has_expired());
         let refused: Vec<_> = refused.collect();
         let (admitted, permit) = match group.jobs.is_empty() {
-            true => (None, Some(group.permit)),
+            true => (None, group.permit),
             false => (Some(group), None),
         };
         if !refused.is_empty() {

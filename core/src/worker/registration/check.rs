@@ -14,9 +14,17 @@ use crate::worker::run::Part;
 
 /// Returns an error if a part has options that cannot work.
 pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
-    if worker.max_backlog == 0 {
+    let backlogs = worker.parts.iter().filter_map(|part| match part {
+        Part::Forward(part) => part.max_backlog,
+        _ => None,
+    });
+    if backlogs.chain([worker.max_backlog]).any(|jobs| jobs == 0) {
         return Err(zero("max_backlog", "a backlog needs room for one job"));
     }
+    worker
+        .refusal
+        .as_ref()
+        .map_or(Ok(()), |refusal| refusal())?;
     let parts = &worker.parts;
     let mut names = HashSet::new();
     parts.iter().try_for_each(|part| match part {
@@ -32,7 +40,7 @@ pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
 }
 
 fn check_queue<'p, E: Engine>(part: &'p QueuePart<E>, names: &mut HashSet<&'p str>) -> Result<()> {
-    if part.slots == 0 || part.jobs_per_slot == 0 {
+    if part.slots == 0 || part.claiming.jobs_per_slot == 0 {
         return Err(zero("slots", "a queue needs at least one"));
     }
     if !names.insert(&**part.queue.shared_name()) {
@@ -47,17 +55,13 @@ fn check_queue<'p, E: Engine>(part: &'p QueuePart<E>, names: &mut HashSet<&'p st
 
 fn check_consumer<E: Engine>(part: &ConsumerPart<E>) -> Result<()> {
     name::check_local(&part.consumer)?;
-    if part.opts.max_attempts == Some(0) {
+    if part.rules.max_attempts == Some(0) {
         return Err(zero("max_attempts", "an event needs at least one attempt"));
     }
-    if part.opts.batch == Some(0) {
+    if part.rules.batch == Some(0) {
         return Err(zero("batch", "a transaction needs at least one event"));
     }
-    part.opts.check_skips()?;
-    match &part.opts.skip_to {
-        Some(queue) => name::check_shared(queue),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 fn check_forward<E: Engine>(part: &ForwardPart<E>, parts: &[Part<E>]) -> Result<()> {

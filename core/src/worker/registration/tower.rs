@@ -37,12 +37,16 @@ use crate::worker::{Attempt, Failure, Outcome};
 /// }
 ///
 /// # async fn example<E: Engine>(store: Store<E>, mail: TypedQueue<E, String>) -> Result<()> {
-/// store.worker("mailer", ()).queue(&mail, 8, service(Mailer)).run(StopToken::new()).await?;
+/// store.worker("mailer", ()).handle(mail.slots(8), service(Mailer)).run(StopToken::new()).await?;
 /// # Ok(()) }
 /// ```
 pub fn service<S, T, V>(
     service: V,
-) -> impl Fn(Attempt<S>, T) -> BoxFuture<'static, Result<V::Response, Failure>> + Send + Sync + 'static
+) -> impl Fn(Attempt<S>, T) -> BoxFuture<'static, Result<V::Response, Failure>>
++ Clone
++ Send
++ Sync
++ 'static
 where
     S: Send + 'static,
     T: Send + 'static,

@@ -1,16 +1,16 @@
 //! Enqueues of unique jobs, and of the runs that have waited for their ends.
 
-use alkstore::engine::{KeyedEnqueue, Results, RunAt, Topic, TopicSet};
+use alkstore::engine::{Enqueue, KeyedEnqueue, Results, RunAt, Topic, TopicSet};
 use alkstore::{EnqueueOutcome, Enqueued, OnConflict};
 use const_format::formatcp;
 
 use crate::database::Time;
 use crate::error::SqlResult;
-use crate::executor::{Executor, tuple, values};
+use crate::executor::{Executor, Value, tuple, values};
 use crate::notify::wake_queue;
 use crate::queue::claim::groups;
 use crate::queue::end::{Which, end, follow_ends};
-use crate::queue::row::{AT_ONCE, CLAIMED, INSERTED, NEW_ID, inserted, parameters};
+use crate::queue::row::{AT_ONCE, CLAIMED, INSERTED, NEW_ID, WIDTH, inserted, parameters};
 
 /// Selects the job that has the key `?2`, or that had it until lately: whether it is live, claimed, and expired at `?3`.
 pub(crate) const HOLDER: &str = formatcp!(
@@ -29,6 +29,9 @@ const JOINED: &str =
 /// Takes a number between the ids of earlier and of later jobs, and makes it the place of the job `?1` at the time `?2`.
 const DRAW_ID: &str = formatcp!("UPDATE __alkstore_last_job SET id = {NEW_ID}");
 const JOIN_LAST: &str = "UPDATE __alkstore_jobs SET place = (SELECT id FROM __alkstore_last_job), joined_at = ?2 WHERE id = ?1";
+const CREATED: &str = "SELECT created_at FROM __alkstore_jobs WHERE id = ?1";
+const NEXT_RUN_CREATED: &str =
+    "SELECT created_at FROM __alkstore_next_runs WHERE queue = ?1 AND unique_key = ?2";
 const SET_NEXT_RUN: &str = formatcp!(
     "INSERT OR REPLACE INTO __alkstore_next_runs (group_key, unique_for_s, {INSERTED}) VALUES (?, ?, {})",
     parameters!(INSERTED)
@@ -93,7 +96,11 @@ async fn insert_one(
             EnqueueOutcome::Replaced
         }
         OnConflict::RunAgain if is_claimed => {
-            let row = inserted(now, &job, Some(key));
+            let first = match new.longest_s {
+                Some(_) => x.first(NEXT_RUN_CREATED, &values![queue, key]).await?,
+                None => None,
+            };
+            let row = values_since(now, first.unwrap_or(now), job, new);
             let next = [&values![job.group, new.unique_for_s][..], &row].concat();
             x.execute(SET_NEXT_RUN, &next).await?;
             EnqueueOutcome::WillRunAgain
@@ -115,10 +122,11 @@ async fn replace(x: &mut Executor<'_>, now: i64, id: i64, new: &KeyedEnqueue<'_>
             _ => joins = true,
         }
     }
-    job.expires = job
-        .expires
-        .map(|time| time.saturating_add(now.saturating_sub(created_at)));
-    let row = inserted(created_at, &job, Some(new.key));
+    let first = match new.longest_s {
+        Some(_) => x.first(CREATED, &values![id]).await?,
+        None => None,
+    };
+    let row = values_since(now, first.unwrap_or(created_at), job, new);
     x.execute(
         REPLACE,
         &[&values![job.group, job.group][..], &row, &values![id]].concat(),
@@ -129,6 +137,24 @@ async fn replace(x: &mut Executor<'_>, now: i64, id: i64, new: &KeyedEnqueue<'_>
         x.execute(JOIN_LAST, &values![id, now]).await?;
     }
     Ok(())
+}
+
+/// Returns the values of a job that takes the place of one from the time `first`.
+fn values_since<'j>(
+    now: i64,
+    first: i64,
+    mut job: Enqueue<'j>,
+    new: &KeyedEnqueue<'j>,
+) -> [Value<'j>; WIDTH] {
+    let first = first.min(now);
+    let latest = new
+        .longest_s
+        .map_or(i64::MAX, |longest| first.saturating_add(longest));
+    job.run_at = RunAt::At(job.run_at.resolve(now).min(latest));
+    job.expires = job
+        .expires
+        .map(|time| time.saturating_add(now.saturating_sub(first)));
+    inserted(first, &job, Some(new.key))
 }
 
 /// Makes the next run of a key its live job.

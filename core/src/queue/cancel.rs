@@ -1,0 +1,184 @@
+//! Cancelling jobs, by id or by key.
+
+use super::Queue;
+use crate::engine::{Engine, Enqueue, JobState, Scope, Topic, only};
+use crate::error::Result;
+use crate::name;
+use crate::options::QueueOpts;
+use crate::tx::{HasConnection, Tx};
+
+impl<E: Engine> Queue<E> {
+    /// Deletes a live job, claimed or not. Returns `false` if there is none with this id. A worker
+    /// that holds the job is not interrupted; the operations of its handle return `false`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`](crate::Error::Database).
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call has cancelled the job or has not.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Queue, Result};
+    /// # async fn example<E: Engine>(queue: Queue<E>, id: i64) -> Result<()> {
+    /// let was_live = queue.cancel(id).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn cancel(&self, id: i64) -> Result<bool> {
+        self.store.live()?.cancel_job(&self.name, id).await
+    }
+
+    /// Cancels a job as [`Queue::cancel`] does, and cancels the token of its attempt if a
+    /// [`Worker`](crate::worker::Worker) runs it: at once where wakes arrive, otherwise at the next
+    /// heartbeat.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`](crate::Error::Database).
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call has cancelled the job or has not.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Queue, Result};
+    /// # async fn example<E: Engine>(videos: Queue<E>, id: i64) -> Result<()> {
+    /// let was_live = videos.cancel_running(id).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn cancel_running(&self, id: i64) -> Result<bool> {
+        let was_live = self.cancel(id).await?;
+        if was_live {
+            let channel = name::cancellations(&self.name);
+            let engine = self.store.live()?;
+            // The job is cancelled all the same: its worker learns it from the next heartbeat.
+            if let Err(error) = engine
+                .send_notify(Scope::AutoCommit, &channel, b"null")
+                .await
+            {
+                tracing::warn!(error = %format_args!("{error:#}"), id, "a worker was not told that its job is cancelled");
+            }
+        }
+        Ok(was_live)
+    }
+
+    /// Deletes a live job with the commit of a transaction. Returns `false` if the queue has none with this id. A handler
+    /// that is running is not interrupted at once, but its ack fails. A handler may cancel its own job, and then commits.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`](crate::Error::Database), also if the engine cannot cancel in a transaction.
+    ///
+    /// # Cancel safety
+    ///
+    /// After a dropped call the transaction can only be rolled back.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Queue, Result, Tx};
+    /// # async fn example<E: Engine>(tx: &mut Tx<E>, reminders: Queue<E>, id: i64) -> Result<()> {
+    /// let was_live = reminders.cancel_tx(tx, id).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn cancel_tx<C: HasConnection<E::Conn>>(
+        &self,
+        tx: &mut Tx<E, C>,
+        id: i64,
+    ) -> Result<bool> {
+        tx.cancel(&self.name, id).await
+    }
+
+    /// Deletes the live job of a unique key, and the run that would follow it. Returns `false` if the key has no live
+    /// job. [`JobBuilder::unique_for`](crate::JobBuilder::unique_for) keeps the key taken, as after every end of a job.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Queue::cancel_tx`]; [`Error::InvalidName`](crate::Error::InvalidName) for the key.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call has cancelled both or neither.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Queue, Result};
+    /// # async fn example<E: Engine>(reminders: Queue<E>) -> Result<()> {
+    /// let was_live = reminders.cancel_unique("booking 7").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn cancel_unique(&self, key: &str) -> Result<bool> {
+        let mut tx = self.store.begin_tx().await?;
+        let was_live = tx.cancel_key(&self.name, key).await?;
+        tx.commit().await.map(|()| was_live)
+    }
+
+    /// Does the same as [`Queue::cancel_unique`] with the commit of a transaction.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Queue::cancel_unique`].
+    ///
+    /// # Cancel safety
+    ///
+    /// After a dropped call the transaction can only be rolled back.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Queue, Result, Tx};
+    /// # async fn example<E: Engine>(tx: &mut Tx<E>, reminders: Queue<E>) -> Result<()> {
+    /// let was_live = reminders.cancel_unique_tx(tx, "booking 7").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn cancel_unique_tx<C: HasConnection<E::Conn>>(
+        &self,
+        tx: &mut Tx<E, C>,
+        key: &str,
+    ) -> Result<bool> {
+        tx.cancel_key(&self.name, key).await
+    }
+}
+
+impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
+    pub(super) async fn cancel(&mut self, queue: &str, id: i64) -> Result<bool> {
+        let mut holds = false;
+        if let Some(own) = self.own.iter().copied().find(|own| own.id == id) {
+            let job = self.run(async |engine, scope| engine.find_job(scope, queue, id).await);
+            holds = job
+                .await?
+                .is_some_and(|job| (job.state, job.claims) == (JobState::Processing, own.claims));
+        }
+        let cancelled =
+            self.run(async |engine, scope| engine.cancel_job_in(scope, queue, id).await);
+        let cancelled = cancelled.await?;
+        if cancelled && holds {
+            let proof = [Enqueue::new(
+                name::OWN_CANCELS,
+                b"null",
+                QueueOpts::default().settings()?,
+            )];
+            let proof = self.run(async |engine, scope| engine.enqueue_jobs(scope, &proof).await);
+            let proof = only(proof.await?)?;
+            self.own
+                .iter_mut()
+                .filter(|own| own.id == id)
+                .for_each(|own| own.cancel = Some(proof));
+        }
+        if cancelled {
+            // A next run of its key, or a job that has waited for its end, may follow.
+            self.wakes.add(Topic::queue(queue));
+        }
+        Ok(cancelled)
+    }
+
+    pub(super) async fn cancel_key(&mut self, queue: &str, key: &str) -> Result<bool> {
+        name::check_local(key)?;
+        let (mut cancelled, mut last) = (false, None);
+        // The end of a job, here or in another transaction, gives the key to its next run.
+        loop {
+            let found = self.run(async |engine, scope| engine.find_unique(scope, queue, key).await);
+            let Some(id) = found.await?.filter(|id| Some(*id) != last) else {
+                return Ok(cancelled);
+            };
+            cancelled |= self.cancel(queue, id).await?;
+            last = Some(id);
+        }
+    }
+}

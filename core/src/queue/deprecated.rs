@@ -1,0 +1,184 @@
+//! Former ways to enqueue and cancel. Each has the errors and the cancel safety of its successor, and counts its times
+//! as [`EnqueueOpts`] does.
+
+#![allow(deprecated, reason = "this module defines the deprecated names")]
+
+use std::iter::once;
+
+use serde::Serialize;
+
+use super::Queue;
+use super::request::{Prepared, Request, Sent, Unique};
+use super::typed::TypedQueue;
+use crate::engine::{Engine, Enqueued, OnConflict};
+use crate::error::Result;
+use crate::name::{self, Names};
+use crate::options::EnqueueOpts;
+use crate::tx::{HasConnection, Tx};
+
+impl<E: Engine> Queue<E> {
+    /// Enqueues a job in a transaction, with this queue's options.
+    #[deprecated(note = "use `job(…).send_tx(tx)` of a typed queue")]
+    pub async fn enqueue_tx<P, T>(
+        &self,
+        tx: &mut Tx<E, T>,
+        payload: &P,
+        opts: EnqueueOpts,
+    ) -> Result<i64>
+    where
+        P: Serialize + Sync + ?Sized,
+        T: HasConnection<E::Conn>,
+    {
+        tx.insert(&self.name, self.settings, &opts, payload).await
+    }
+
+    /// Enqueues jobs with the same options in one commit.
+    #[deprecated(note = "use `each(…).send()` of a typed queue")]
+    pub async fn enqueue_batch<P>(&self, payloads: &[P], opts: EnqueueOpts) -> Result<Vec<i64>>
+    where
+        P: Serialize + Sync,
+    {
+        opts.check()?;
+        let jobs =
+            Request::of(&self.name, self.settings, &opts).prepare(&self.store, payloads.iter())?;
+        Sent::of(jobs.send(&self.store).await?)
+    }
+
+    /// Enqueues a job unless its key is taken.
+    #[deprecated(note = "use `job(…).unique(key, on_conflict).send()` of a typed queue")]
+    pub async fn enqueue_unique<P>(
+        &self,
+        key: &str,
+        payload: &P,
+        opts: EnqueueOpts,
+        on_conflict: OnConflict,
+    ) -> Result<Enqueued>
+    where
+        P: Serialize + Sync + ?Sized,
+    {
+        let jobs = self.keyed(Names::Same(Some(key)), once(payload), &opts, on_conflict)?;
+        Sent::of(jobs.send(&self.store).await?)
+    }
+
+    /// Enqueues jobs with keys in one commit.
+    #[deprecated(note = "use `each(…).unique_by(key, on_conflict).send()` of a typed queue")]
+    pub async fn enqueue_unique_batch<P>(
+        &self,
+        jobs: &[(&str, P)],
+        opts: EnqueueOpts,
+        on_conflict: OnConflict,
+    ) -> Result<Vec<Enqueued>>
+    where
+        P: Serialize + Sync,
+    {
+        let keys = Names::Each(jobs.iter().map(|(key, _)| Some((*key).into())).collect());
+        let jobs = self.keyed(
+            keys,
+            jobs.iter().map(|(_, payload)| payload),
+            &opts,
+            on_conflict,
+        )?;
+        Sent::of(jobs.send(&self.store).await?)
+    }
+
+    /// Enqueues a job with a key in a transaction.
+    #[deprecated(note = "use `job(…).unique(key, on_conflict).send_tx(tx)` of a typed queue")]
+    pub async fn enqueue_unique_tx<P, T>(
+        &self,
+        tx: &mut Tx<E, T>,
+        key: &str,
+        payload: &P,
+        opts: EnqueueOpts,
+        on_conflict: OnConflict,
+    ) -> Result<Enqueued>
+    where
+        P: Serialize + Sync + ?Sized,
+        T: HasConnection<E::Conn>,
+    {
+        let jobs = self.keyed(Names::Same(Some(key)), once(payload), &opts, on_conflict)?;
+        Sent::of(jobs.send_tx(tx).await?)
+    }
+
+    fn keyed<'a, 'p, P: Serialize + ?Sized + 'p>(
+        &'a self,
+        keys: Names<'a>,
+        payloads: impl ExactSizeIterator<Item = &'p P>,
+        opts: &'a EnqueueOpts,
+        on_conflict: OnConflict,
+    ) -> Result<Prepared<'a>> {
+        let mut request = Request::of(&self.name, self.settings, opts);
+        request.unique = Some(Unique {
+            keys,
+            on_conflict,
+            unique_for_s: opts.check_unique()?,
+            longest_s: None,
+        });
+        request.prepare(&self.store, payloads)
+    }
+}
+
+impl<E: Engine, T: Serialize + Sync> TypedQueue<E, T> {
+    /// Enqueues a job.
+    #[deprecated(note = "use `job(…).send()`")]
+    pub async fn enqueue(&self, payload: &T, opts: EnqueueOpts) -> Result<i64> {
+        Queue::enqueue(self, payload, opts).await
+    }
+
+    /// Enqueues jobs in one commit.
+    #[deprecated(note = "use `each(…).send()`")]
+    pub async fn enqueue_batch(&self, payloads: &[T], opts: EnqueueOpts) -> Result<Vec<i64>> {
+        Queue::enqueue_batch(self, payloads, opts).await
+    }
+
+    /// Enqueues a job with a key.
+    #[deprecated(note = "use `job(…).unique(key, on_conflict).send()`")]
+    pub async fn enqueue_unique(
+        &self,
+        key: &str,
+        payload: &T,
+        opts: EnqueueOpts,
+        on_conflict: OnConflict,
+    ) -> Result<Enqueued> {
+        Queue::enqueue_unique(self, key, payload, opts, on_conflict).await
+    }
+
+    /// Enqueues a job in a transaction.
+    #[deprecated(note = "use `job(…).send_tx(tx)`")]
+    pub async fn enqueue_tx<C: HasConnection<E::Conn>>(
+        &self,
+        tx: &mut Tx<E, C>,
+        payload: &T,
+        opts: EnqueueOpts,
+    ) -> Result<i64> {
+        Queue::enqueue_tx(self, tx, payload, opts).await
+    }
+
+    /// Enqueues a job with a key in a transaction.
+    #[deprecated(note = "use `job(…).unique(key, on_conflict).send_tx(tx)`")]
+    pub async fn enqueue_unique_tx<C: HasConnection<E::Conn>>(
+        &self,
+        tx: &mut Tx<E, C>,
+        key: &str,
+        payload: &T,
+        opts: EnqueueOpts,
+        on_conflict: OnConflict,
+    ) -> Result<Enqueued> {
+        Queue::enqueue_unique_tx(self, tx, key, payload, opts, on_conflict).await
+    }
+}
+
+impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
+    /// Deletes a live job with the commit.
+    #[deprecated(note = "use `Queue::cancel_tx`")]
+    pub async fn cancel_tx(&mut self, queue: &str, id: i64) -> Result<bool> {
+        name::check_shared(queue)?;
+        self.cancel(queue, id).await
+    }
+
+    /// Deletes the live job of a unique key with the commit.
+    #[deprecated(note = "use `Queue::cancel_unique_tx`")]
+    pub async fn cancel_unique_tx(&mut self, queue: &str, key: &str) -> Result<bool> {
+        name::check_shared(queue)?;
+        self.cancel_key(queue, key).await
+    }
+}

@@ -1,0 +1,203 @@
+//! The one path of an enqueue: for any number of jobs, with keys or without, in a transaction or not.
+
+use tracing::Instrument as _;
+
+use crate::engine::policy::lacks_policies;
+use crate::engine::{
+    Engine, Enqueue, EnqueueOutcome, Enqueued, JobSettings, KeyedEnqueue, OnConflict, Results,
+    RunAt, Scope, Topic, only,
+};
+use crate::error::Result;
+use crate::headers::Headers;
+use crate::name::{self, Names};
+use crate::options::EnqueueOpts;
+use crate::payload::Encoded;
+use crate::store::Store;
+use crate::telemetry;
+use crate::tx::{HasConnection, Tx};
+
+/// The jobs of one call without their payloads, in the seconds of the engine.
+pub(crate) struct Request<'a> {
+    /// Name in the database.
+    pub(crate) queue: &'a str,
+    pub(crate) settings: JobSettings,
+    pub(crate) run_at: RunAt,
+    pub(crate) priority: i64,
+    pub(crate) expires: Option<i64>,
+    pub(crate) headers: &'a Headers,
+    pub(crate) groups: Names<'a>,
+    pub(crate) unique: Option<Unique<'a>>,
+}
+
+/// The keys of a request, and the fields of [`KeyedEnqueue`] that they share.
+pub(crate) struct Unique<'a> {
+    pub(crate) keys: Names<'a>,
+    pub(crate) on_conflict: OnConflict,
+    pub(crate) unique_for_s: i64,
+    pub(crate) longest_s: Option<i64>,
+}
+
+impl<'a> Request<'a> {
+    /// Creates the request for valid options of the contract.
+    #[inline]
+    pub(crate) fn of(queue: &'a str, settings: JobSettings, opts: &'a EnqueueOpts) -> Self {
+        Self {
+            queue,
+            settings: opts.over(settings),
+            run_at: match (opts.delay, opts.run_at) {
+                (Some(delay), _) => RunAt::After(delay),
+                (None, Some(run_at)) => RunAt::At(run_at),
+                (None, None) => RunAt::Now,
+            },
+            priority: opts.priority,
+            expires: opts.expires,
+            headers: &opts.headers,
+            groups: Names::Same(opts.group.as_deref()),
+            unique: None,
+        }
+    }
+
+    /// Validates the request, and encodes the payloads and the headers by the rules of a store.
+    pub(crate) fn prepare<'p, E: Engine, P: serde::Serialize + ?Sized + 'p>(
+        self,
+        store: &Store<E>,
+        payloads: impl ExactSizeIterator<Item = &'p P>,
+    ) -> Result<Prepared<'a>> {
+        if let Some(unique) = &self.unique {
+            unique.keys.check(name::check_local)?;
+        }
+        let payloads = Encoded::new(payloads, store.payload_limit())?;
+        let headers = store.headers(self.headers)?;
+        self.groups.check(name::check_local)?;
+        if !self.groups.is_none() && !store.engine().has_policies() {
+            return Err(lacks_policies("enqueueing into a group failed"));
+        }
+        Ok(Prepared {
+            request: self,
+            payloads,
+            headers,
+        })
+    }
+}
+
+/// A valid request with its payloads.
+pub(crate) struct Prepared<'a> {
+    request: Request<'a>,
+    payloads: Encoded,
+    headers: Option<String>,
+}
+
+impl Prepared<'_> {
+    /// Enqueues the jobs and commits.
+    pub(crate) async fn send<E: Engine>(&self, store: &Store<E>) -> Result<Enqueues> {
+        let (engine, jobs) = (store.live()?, self.jobs());
+        match &self.request.unique {
+            _ if jobs.is_empty() => Ok(Enqueues(Results::new())),
+            None => store.enqueue_jobs(&jobs).await.map(as_new),
+            Some(unique) => {
+                let (keyed, span) = (unique.of(&jobs), self.span(&jobs));
+                engine
+                    .enqueue_keyed(Scope::AutoCommit, &keyed)
+                    .instrument(span)
+                    .await
+                    .map(Enqueues)
+            }
+        }
+    }
+
+    /// Enqueues the jobs in a transaction.
+    pub(crate) async fn send_tx<E: Engine, C: HasConnection<E::Conn>>(
+        &self,
+        tx: &mut Tx<E, C>,
+    ) -> Result<Enqueues> {
+        let jobs = self.jobs();
+        if jobs.is_empty() {
+            return tx.store.live().map(|_| Enqueues(Results::new()));
+        }
+        tx.wakes.add(Topic::queue(self.request.queue));
+        let span = self.span(&jobs);
+        let Some(unique) = &self.request.unique else {
+            let ids = tx.run(async |engine, scope| engine.enqueue_jobs(scope, &jobs).await);
+            return ids.instrument(span).await.map(as_new);
+        };
+        let keyed = unique.of(&jobs);
+        let enqueued = tx.run(async |engine, scope| engine.enqueue_keyed(scope, &keyed).await);
+        enqueued.instrument(span).await.map(Enqueues)
+    }
+
+    #[inline]
+    fn jobs(&self) -> Results<Enqueue<'_>> {
+        let request = &self.request;
+        let job = |(n, payload)| Enqueue {
+            run_at: request.run_at,
+            priority: request.priority,
+            expires: request.expires,
+            headers: self.headers.as_deref(),
+            group: request.groups.get(n),
+            ..Enqueue::new(request.queue, payload, request.settings)
+        };
+        self.payloads.iter().enumerate().map(job).collect()
+    }
+
+    fn span(&self, jobs: &[Enqueue<'_>]) -> tracing::Span {
+        telemetry::send("enqueue", self.request.queue, jobs.len())
+    }
+}
+
+impl Unique<'_> {
+    fn of<'j>(&'j self, jobs: &[Enqueue<'j>]) -> Results<KeyedEnqueue<'j>> {
+        let keyed = |(n, job): (usize, &Enqueue<'j>)| KeyedEnqueue {
+            job: *job,
+            key: self.keys.get(n).unwrap_or_default(),
+            on_conflict: self.on_conflict,
+            unique_for_s: self.unique_for_s,
+            longest_s: self.longest_s,
+        };
+        jobs.iter().enumerate().map(keyed).collect()
+    }
+}
+
+#[inline]
+fn as_new(ids: Results<i64>) -> Enqueues {
+    Enqueues(
+        ids.into_iter()
+            .map(|id| Enqueued::new(id, EnqueueOutcome::New))
+            .collect(),
+    )
+}
+
+/// The result of [`JobBuilder::send`](crate::JobBuilder::send): the id of a job, or an [`Enqueued`] if it has a key. For
+/// several jobs it is a `Vec` of these, in their order.
+pub trait Sent: Sized {
+    #[doc(hidden)]
+    fn of(enqueued: Enqueues) -> Result<Self>;
+}
+
+/// The results of a request. Only this crate can name it, and so implement [`Sent`].
+#[derive(Debug)]
+pub struct Enqueues(pub(crate) Results<Enqueued>);
+
+impl Sent for i64 {
+    #[inline]
+    fn of(enqueued: Enqueues) -> Result<Self> {
+        only(enqueued.0).map(|job| job.id)
+    }
+}
+
+impl Sent for Enqueued {
+    fn of(enqueued: Enqueues) -> Result<Self> {
+        only(enqueued.0)
+    }
+}
+
+impl Sent for Vec<i64> {
+    fn of(enqueued: Enqueues) -> Result<Self> {
+        Ok(enqueued.0.iter().map(|job| job.id).collect())
+    }
+}
+
+impl Sent for Vec<Enqueued> {
+    fn of(enqueued: Enqueues) -> Result<Self> {
+        Ok(enqueued.0.into_vec())
+    }
+}

@@ -1,0 +1,41 @@
+//! The clock of the database.
+
+use std::time::{Duration, SystemTime};
+
+use crate::engine::{Engine, Scope};
+use crate::error::Result;
+use crate::options::whole_seconds;
+use crate::store::Store;
+use crate::times::{SECOND, system_time};
+
+impl<E: Engine> Store<E> {
+    /// Returns the time of the database, which decides about delays, expiries, leases and schedules.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`](crate::Error::Database).
+    ///
+    /// # Cancel safety
+    ///
+    /// Nothing changes.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, HOUR, Result, Store};
+    /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
+    /// let deadline = store.now().await? + HOUR;
+    /// # Ok(()) }
+    /// ```
+    pub async fn now(&self) -> Result<SystemTime> {
+        let clock = self.live()?.read_schedules(Scope::AutoCommit, 0).await?;
+        let second = system_time(clock.now);
+        Ok(second.checked_add(clock.subsec).unwrap_or(second))
+    }
+
+    /// Returns the seconds to add to the engine's current second, so that at least `time` passes from now.
+    pub(crate) fn seconds_for(&self, time: Duration) -> i64 {
+        if time.is_zero() {
+            return 0;
+        }
+        whole_seconds(time.saturating_add(self.engine.clock_subsec().unwrap_or(SECOND)))
+    }
+}

@@ -1,0 +1,132 @@
+//! The error of a handler.
+
+use std::fmt::{self, Display};
+use std::time::Duration;
+
+use crate::user_code;
+
+/// Failure of an attempt. Every error converts to it, so that `?` works in a handler. The job is
+/// retried after its back-off, with the text of `{:#}` as its last error. That has the causes of this
+/// library's errors and of those of anyhow and eyre. [`Failure::with_causes`] adds those of any other.
+///
+/// That conversion forbids it to implement `Error` or `Display`. But a reference displays its text, and so does `Debug`. It
+/// converts to a `String` and to a boxed error.
+///
+/// ```
+/// # use alkstore::worker::Failure;
+/// let failure = Failure::from("no route");
+/// assert_eq!(format!("{}", &failure), failure.to_string());
+/// let error: Box<dyn std::error::Error> = failure.into();
+/// assert_eq!(error.to_string(), "no route");
+/// ```
+#[derive(Clone, PartialEq, Eq)]
+pub struct Failure {
+    error: String,
+    /// The attempt was interrupted by the worker or the database, not by the handler.
+    interrupted: bool,
+    /// Time that the handler of an event has asked to pass before the next attempt.
+    pub(crate) after: Duration,
+}
+
+impl Failure {
+    /// Creates a failure from an error and its chain of sources.
+    ///
+    /// ```
+    /// # use alkstore::worker::{Done, Failure};
+    /// #[derive(Debug, thiserror::Error)]
+    /// #[error("sending failed")]
+    /// struct NotSent(#[source] std::io::Error);
+    ///
+    /// let sent: Result<(), _> = Err(NotSent(std::io::Error::other("no route")));
+    /// let failure = sent.map_err(Failure::with_causes).unwrap_err();
+    /// assert_eq!(failure.message(), "sending failed: no route");
+    /// ```
+    pub fn with_causes<'e>(
+        error: impl Into<Box<dyn std::error::Error + Send + Sync + 'e>>,
+    ) -> Self {
+        let error = error.into();
+        let mut text = user_code::error_text(&error);
+        // The limit ends a chain that leads back to itself.
+        for cause in std::iter::successors(error.source(), |cause| cause.source()).take(32) {
+            let cause = user_code::error_text(cause);
+            // Many errors repeat the text of their source.
+            if !text.ends_with(&cause) {
+                text = format!("{text}: {cause}");
+            }
+        }
+        text.into()
+    }
+
+    /// Creates the failure of an attempt that does not count.
+    pub(crate) fn interrupted(error: &impl Display) -> Self {
+        Self {
+            error: format!("{error:#}"),
+            interrupted: true,
+            after: Duration::ZERO,
+        }
+    }
+
+    pub(crate) fn not_before(self, after: Duration) -> Self {
+        Self { after, ..self }
+    }
+
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.interrupted
+    }
+
+    /// Returns the text of the error.
+    #[must_use]
+    pub fn message(&self) -> &str {
+        &self.error
+    }
+
+    /// Returns a copy of the text.
+    #[must_use]
+    #[allow(
+        clippy::inherent_to_string,
+        reason = "only a reference can implement `Display`"
+    )]
+    pub fn to_string(&self) -> String {
+        self.error.clone()
+    }
+}
+
+impl<X: Display> From<X> for Failure {
+    fn from(error: X) -> Self {
+        Self {
+            error: user_code::error_text(error),
+            interrupted: false,
+            after: Duration::ZERO,
+        }
+    }
+}
+
+impl Display for &Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.error)
+    }
+}
+
+impl fmt::Debug for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.error)
+    }
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> Self {
+        failure.error
+    }
+}
+
+impl From<Failure> for Box<dyn std::error::Error + Send + Sync> {
+    fn from(failure: Failure) -> Self {
+        failure.error.into()
+    }
+}
+
+impl From<Failure> for Box<dyn std::error::Error> {
+    fn from(failure: Failure) -> Self {
+        failure.error.into()
+    }
+}
