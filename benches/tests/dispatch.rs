@@ -46,6 +46,21 @@ fn a_call_allocates_its_encoded_payload_and_a_boxed_call_also_its_future() {
     assert_eq!(hot_paths(&store.boxed()), [2, 1, 2, 1, 2]);
 }
 
+#[test]
+fn the_builder_allocates_no_more_than_an_enqueue() {
+    let store = Store::new(NoopEngine::default());
+    let queue = store
+        .queue("mail", QueueOpts::default())
+        .expect("a queue")
+        .typed();
+    let stream = store.stream("users").expect("a stream").typed();
+    assert_eq!(
+        allocations!(queue.job(&"x").priority(1).delay(alkstore::HOUR).send()),
+        1
+    );
+    assert_eq!(allocations!(stream.event(&"x").key("k").send()), 1);
+}
+
 #[tokio::test]
 async fn a_waiting_receiver_uses_less_than_four_kilobytes() {
     let folder = tempfile::tempdir().expect("a folder");

@@ -1,5 +1,6 @@
 //! Queues.
 
+mod builder;
 mod cancel;
 mod claim;
 mod clock;
@@ -21,6 +22,7 @@ use std::time::Duration;
 use crate::support::job_of;
 use alkstore::{Engine, EnqueueOpts, Job, JobHandle, JobState, Queue, QueueOpts, Store, Swept};
 
+use builder::*;
 use cancel::*;
 use claim::*;
 use clock::*;
@@ -152,6 +154,14 @@ alkstore_macros::cases! {
     a_receiver_of_a_queue_ignores_other_topics,
     enqueue_tx_wakes_at_the_commit,
     a_retry_wakes_its_queue,
+
+    a_built_job_has_the_options_of_its_handle,
+    built_jobs_have_keys_and_groups_of_their_own,
+    a_built_job_is_never_early,
+    the_builder_refuses_senseless_options,
+    a_debounced_job_waits_for_quiet_but_not_for_ever,
+    a_handle_cancels_by_id_and_by_key,
+    a_typed_stream_sends_events_as_a_queue_does_jobs,
 }
 
 /// Returns the queue with the default options.

@@ -9,6 +9,7 @@ mod panics;
 mod prefetch;
 mod restart;
 mod rules;
+mod sources;
 mod stop;
 mod transaction;
 mod trim;
@@ -36,6 +37,7 @@ use panics::*;
 use prefetch::*;
 use restart::*;
 use rules::*;
+use sources::*;
 use stop::*;
 use transaction::*;
 use trim::*;
@@ -129,6 +131,16 @@ alkstore_macros::cases! {
     a_worker_trims_by_age_or_number,
     a_worker_trims_up_to_its_slowest_consumer,
     a_worker_trims_at_its_interval,
+
+    each_source_has_its_effects_once_in_a_transaction,
+    one_instance_handles_a_consumer_without_a_transaction,
+    a_time_limit_belongs_to_its_source,
+    a_source_claims_ahead_unless_that_could_kill_a_job,
+    an_outcome_is_never_early,
+    a_batch_waits_until_it_is_full_or_its_time_is_up,
+    a_batch_fills_under_a_rate,
+    one_bad_job_kills_no_other_of_its_batch,
+    a_batch_in_a_transaction_commits_only_what_is_done,
 }
 
 /// Returns the queue of the tests.

@@ -113,7 +113,7 @@ impl Headers {
     /// # Errors
     ///
     /// [`Error::InvalidArgument`] if they are larger than 16 KiB, without the offset and key that
-    /// [`Worker::stream_by_key`](crate::worker::Worker::stream_by_key) adds.
+    /// [`TypedStream::by_key`](crate::TypedStream::by_key) adds.
     ///
     /// ```
     /// let headers: alkstore::Headers = [("tenant", "acme")].into_iter().collect();

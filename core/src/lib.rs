@@ -12,37 +12,46 @@
 //! | outbox | [`Store::outbox`] | as a queue: what was committed is delivered |
 //! | stream | [`Store::stream`] | every committed event to every consumer, in order; effects exactly once when the offset commits with them |
 //! | notify | [`Store::listen`] | best effort, nothing stored |
-//! | lock | [`Store::with_lock`] | mutual exclusion within its time, fencing tokens for the rest |
-//! | scheduler | [`Store::schedule`] | every elapsed boundary, up to a cap of 64 |
-//! | cron | `Store::schedule_cron` | one job for each boundary, in a time zone; missed ones by [`CatchUp`] |
-//! | transaction | [`Store::begin_tx`] | all of these and the business writes, or none |
+//! | lock | [`Store::run_locked`] | mutual exclusion within its time, fencing tokens for the rest |
+//! | schedule | [`JobBuilder::every`], `JobBuilder::cron` | one job for each boundary; missed ones by [`CatchUp`] |
+//! | transaction | [`Store::begin_tx`], [`Store::join_tx`] | all of these and the business writes, or none |
 //!
 //! This crate names no database. Add an engine, `alkstore-sqlite` for one host with nothing to install
 //! or `alkstore-postgres` for many hosts. The code below is the same on both:
 //!
 //! ```
-//! use alkstore::{Engine, EnqueueOpts, QueueOpts, Result, StopToken, Store};
+//! use alkstore::{Engine, MINUTE, QueueOpts, Result, StopToken, Store};
+//! use serde::{Deserialize, Serialize};
+//!
+//! #[derive(Serialize, Deserialize)]
+//! struct User {
+//!     name: String,
+//! }
 //!
 //! async fn tour<E: Engine>(store: Store<E>, stop: StopToken) -> Result<()> {
-//!     let mail = store.queue("mail", QueueOpts::default())?.typed::<String>();
+//!     let mail = store.queue("mail", QueueOpts::default())?.typed::<User>();
+//!     let invoices = store.queue("invoices", QueueOpts::default())?.typed::<User>();
+//!     let signups = store.stream("signups")?.typed::<User>();
 //!
-//!     // Business writes and what follows from them commit together.
-//!     let mut tx = store.begin_tx().await?;
+//!     // Business writes and what follows from them commit together. `Store::join_tx` does the same in a
+//!     // transaction that the application has begun with sqlx.
+//!     let (ada, mut tx) = (User { name: "ada".into() }, store.begin_tx().await?);
 //!     // sqlx::query("INSERT INTO users …").execute(tx.connection()).await?;
-//!     mail.enqueue_tx(&mut tx, &"ada".into(), EnqueueOpts::default()).await?;
-//!     tx.append_tx("users", None, "ada").await?;
+//!     mail.job(&ada).delay(MINUTE).send_tx(&mut tx).await?;
+//!     signups.event(&ada).send_tx(&mut tx).await?;
 //!     tx.commit().await?;
 //!
 //!     // Any number of processes may run this worker. If one crashes, another gets its jobs.
 //!     let worker = store
 //!         .worker("app", ())
-//!         .queue(&mail, 8, async |_attempt, name| {
-//!             println!("welcome, {name}");
+//!         // At least once.
+//!         .handle(mail.slots(8), async |_attempt, user| {
+//!             println!("welcome, {}", user.name);
 //!             Ok(())
 //!         })
-//!         // The effects of an event commit with the consumer's offset, so they happen once.
-//!         .stream_fn(&store.stream("users")?, "billing", async |tx, _event, name: String| {
-//!             tx.enqueue_tx("invoices", EnqueueOpts::default(), &name).await?;
+//!         // Exactly once: the effects commit with the consumer's offset.
+//!         .handle_tx(signups.consumer("billing"), async move |tx, _event, user| {
+//!             invoices.job(&user).send_tx(tx).await?;
 //!             Ok(())
 //!         });
 //!     worker.run(stop).await?;
@@ -55,12 +64,13 @@
 //!
 //! # Conventions
 //!
-//! - Times are unix seconds of the engine's clock, and durations are seconds, both `i64`. Sums
-//!   saturate: `i64::MAX` means never. Builder methods of options take a [`Duration`] and round it
-//!   up.
+//! - Services use typed handles: [`TypedQueue`] and [`TypedStream`] send by a builder, and name the sources for
+//!   [`Worker::handle`](worker::Worker::handle) and [`Worker::handle_tx`](worker::Worker::handle_tx). Their times are
+//!   [`Duration`] and `SystemTime`.
+//! - Below them is the contract that each engine fulfils: calls by name, such as [`Queue::enqueue`], [`Queue::claim_one`]
+//!   and [`Tx::enqueue_tx`]. Their times are unix seconds of the engine's clock, and their durations are seconds, both
+//!   `i64`. Sums saturate: `i64::MAX` means never.
 //! - A method of a [`Tx`] or named `…_tx` runs in a transaction. Other methods commit before they return.
-//! - Names come first, then the payload, then the options; only [`Tx::enqueue_tx`] and
-//!   [`Tx::outbox_enqueue_tx`] take the options before the payload.
 //! - Payloads are JSON. A finite float is read back with the same bits. NaN and infinity are stored
 //!   as `null`, which does not decode as a float.
 //! - Lost races are values (`None`, `false`), never errors.
@@ -70,6 +80,7 @@
 //! [`Duration`]: std::time::Duration
 
 #![deny(missing_docs)]
+#![doc(test(attr(deny(deprecated))))]
 #![forbid(unsafe_code)]
 
 mod background;

@@ -13,7 +13,7 @@ use crate::tx::{HasConnection, Tx};
 
 impl<E: Engine> Store<E> {
     /// Acquires the lock for `ttl` seconds if it is free. Returns `None` if another owner holds it.
-    /// [`Store::with_lock`] also renews and releases it.
+    /// [`Store::run_locked`] also renews and releases it.
     ///
     /// A lock is never part of a transaction. An owner that already holds the lock gets a handle on
     /// that acquisition, and its lease stays as it is. The lock lapses silently after `ttl` seconds:

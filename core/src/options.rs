@@ -259,7 +259,7 @@ impl EnqueueOpts {
             return Err(Error::InvalidArgument {
                 argument: "unique_for",
                 value: time.to_string(),
-                reason: "only `enqueue_unique` has a key to keep".into(),
+                reason: "the job has no key to keep".into(),
             });
         }
         check_attempts(self.max_attempts)

@@ -32,21 +32,10 @@ impl<E: Engine> Store<E> {
     /// [`Error::ReservedName`](crate::Error::ReservedName).
     ///
     /// ```
-    /// # use alkstore::{Engine, EnqueueOpts, Result, Store};
-    /// # async fn send(invoice: String) -> Result<(), std::io::Error> { Ok(()) }
-    /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
-    /// let mut tx = store.begin_tx().await?;
-    /// tx.outbox_enqueue_tx("invoices", EnqueueOpts::default(), &"invoice 7").await?;
-    /// tx.commit().await?;
-    ///
-    /// let outbox = store.outbox("invoices")?;
-    /// while outbox
-    ///     .run_once("sender-1", async |message| {
-    ///         let invoice = message.payload_as().map_err(std::io::Error::other)?;
-    ///         send(invoice).await
-    ///     })
-    ///     .await?
-    /// {}
+    /// # use alkstore::{Engine, Result, Store, Tx};
+    /// # async fn example<E: Engine>(store: Store<E>, tx: &mut Tx<E>) -> Result<()> {
+    /// let invoices = store.outbox("invoices")?.typed::<u64>();
+    /// invoices.job(&7).send_tx(tx).await?;
     /// # Ok(()) }
     /// ```
     pub fn outbox(&self, name: &str) -> Result<Outbox<E>> {
@@ -140,7 +129,7 @@ impl<E: Engine> Outbox<E> {
     }
 
     /// Enqueues a message in a commit of its own and returns the id of its job. To commit it with a
-    /// business write, use [`Tx::outbox_enqueue_tx`](crate::Tx::outbox_enqueue_tx).
+    /// business write, use [`Outbox::typed`].
     ///
     /// # Errors
     ///

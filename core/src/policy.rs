@@ -11,7 +11,7 @@ impl<E: Engine> Queue<E> {
     /// Stores the queue's policy in place of the last one, and wakes its workers. [`Policy::default`] removes it.
     ///
     /// No change strands a job. Claims that are over a new limit run to their end, and jobs that have been claimed
-    /// before stay open. The queue of a [consumer by key](crate::worker::Worker::stream_by_key) keeps its group limit
+    /// before stay open. The queue of a [consumer by key](crate::TypedStream::by_key) keeps its group limit
     /// of 1 and `hold_on_dead`.
     ///
     /// # Errors

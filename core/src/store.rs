@@ -30,7 +30,7 @@ use waiters::Waiters;
 /// | queue, outbox | [`queue`](Store::queue), [`outbox`](Store::outbox) |
 /// | stream | [`stream`](Store::stream) |
 /// | notify | [`notify`](Store::notify), [`listen`](Store::listen) |
-/// | lock | [`with_lock`](Store::with_lock), [`try_lock`](Store::try_lock) |
+/// | lock | [`run_locked`](Store::run_locked), [`try_lock`](Store::try_lock) |
 /// | scheduler | [`schedule`](Store::schedule), `schedule_cron`, [`unschedule`](Store::unschedule), [`run_schedules`](Store::run_schedules) |
 /// | one schedule | [`pause_schedule`](Store::pause_schedule), [`resume_schedule`](Store::resume_schedule), [`run_schedule`](Store::run_schedule) |
 /// | worker | [`worker`](Store::worker) |

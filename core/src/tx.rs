@@ -25,12 +25,11 @@ impl<E: Engine> Store<E> {
     /// A dropped call leaves no transaction open.
     ///
     /// ```
-    /// # use alkstore::{Engine, EnqueueOpts, Result, Store};
-    /// # async fn example<E: Engine>(store: Store<E>) -> Result<()> {
+    /// # use alkstore::{Engine, Result, Store, TypedQueue};
+    /// # async fn example<E: Engine>(store: Store<E>, receipts: TypedQueue<E, u64>) -> Result<()> {
     /// let mut tx = store.begin_tx().await?;
     /// // Business writes go through tx.connection().
-    /// tx.enqueue_tx("mail", EnqueueOpts::default(), &"welcome").await?;
-    /// tx.publish_tx("users", &"signed up").await?;
+    /// receipts.job(&7).send_tx(&mut tx).await?;
     /// tx.commit().await?;
     /// # Ok(()) }
     /// ```
@@ -55,12 +54,12 @@ impl<E: Engine> Store<E> {
     /// expression:
     ///
     /// ```
-    /// # use alkstore::{Engine, EnqueueOpts, Store};
-    /// # async fn example<E: Engine>(store: Store<E>) -> Result<(), Box<dyn std::error::Error>> {
+    /// # use alkstore::{Engine, Store, TypedQueue};
+    /// # async fn example<E: Engine>(store: Store<E>, receipts: TypedQueue<E, u64>) -> Result<(), Box<dyn std::error::Error>> {
     /// let id = store
     ///     .with_tx(async |tx| {
     ///         // Business writes go through tx.connection().
-    ///         let id = tx.enqueue_tx("mail", EnqueueOpts::default(), &"welcome").await?;
+    ///         let id = receipts.job(&7).send_tx(tx).await?;
     ///         Ok::<_, Box<dyn std::error::Error>>(id)
     ///     })
     ///     .await?;
@@ -96,9 +95,9 @@ impl<E: Engine> Store<E> {
     /// its wakes arrive a little later than those of a [`Tx`].
     ///
     /// ```
-    /// # use alkstore::{Engine, EnqueueOpts, Result, Store};
-    /// # async fn example<E: Engine>(store: Store<E>, connection: &mut E::Conn) -> Result<()> {
-    /// store.join_tx(connection).enqueue_tx("mail", EnqueueOpts::default(), &"welcome").await?;
+    /// # use alkstore::{Engine, Result, Store, TypedQueue};
+    /// # async fn example<E: Engine>(store: Store<E>, connection: &mut E::Conn, receipts: TypedQueue<E, u64>) -> Result<()> {
+    /// receipts.job(&7).send_tx(&mut store.join_tx(connection)).await?;
     /// # Ok(()) }
     /// ```
     pub fn join_tx<'c>(&self, connection: &'c mut E::Conn) -> JoinedTx<'c, E> {

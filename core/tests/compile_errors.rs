@@ -1,6 +1,8 @@
-//! Compile errors of common mistakes name the solution.
+//! Natural spellings compile, and the compile errors of common mistakes name the solution.
 
 #[test]
 fn common_mistakes_have_helpful_errors() {
-    trybuild::TestCases::new().compile_fail("tests/ui/*.rs");
+    let cases = trybuild::TestCases::new();
+    cases.compile_fail("tests/ui/*.rs");
+    cases.pass("tests/spellings/*.rs");
 }

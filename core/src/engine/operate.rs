@@ -106,10 +106,10 @@ pub struct ConsumerInfo {
     /// Last offset that it has saved; 0 before its first event.
     pub offset: i64,
     /// Attempts at its next event that a worker has stored, see
-    /// [`ConsumerOpts::max_attempts`](crate::worker::ConsumerOpts::max_attempts()).
+    /// [`Consumer::stop_after`](crate::worker::Consumer::stop_after).
     #[serde(default, skip_serializing_if = "is_zero")]
     pub attempts: i64,
-    /// The consumer is one [by key](crate::worker::Worker::stream_by_key), and keeps the queue of its name in order.
+    /// The consumer is one [by key](crate::TypedStream::by_key), and keeps the queue of its name in order.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub by_key: bool,
 }

@@ -89,7 +89,7 @@ pub struct ConsumerStats {
     /// Number of events after that offset.
     pub lag: i64,
     /// Attempts at its next event that a worker has stored, see
-    /// [`ConsumerOpts::max_attempts`](crate::worker::ConsumerOpts::max_attempts()).
+    /// [`Consumer::stop_after`](crate::worker::Consumer::stop_after).
     pub attempts: i64,
 }
 

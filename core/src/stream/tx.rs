@@ -14,7 +14,7 @@ use crate::tx::{HasConnection, Tx};
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// Publishes an event and returns its offset. Other publishers of the stream wait until this
-    /// transaction ends, which [`Tx::append_tx`] avoids. The commit wakes the stream's receivers.
+    /// transaction ends, which [`EventBuilder::send_tx`](crate::EventBuilder::send_tx) avoids. The commit wakes the stream's receivers.
     ///
     /// # Errors
     ///

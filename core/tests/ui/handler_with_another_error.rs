@@ -6,7 +6,7 @@ async fn send(_: Attempt<()>, _: String) -> alkstore::Result<()> {
 }
 
 fn work(store: BoxedStore, mail: TypedQueue<BoxedEngine, String>) {
-    store.worker("w", ()).queue(&mail, 1, send);
+    store.worker("w", ()).handle(mail.slots(1), send);
 }
 
 fn main() {}

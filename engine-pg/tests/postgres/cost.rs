@@ -52,6 +52,26 @@ async fn an_operation_takes_one_round_trip() {
     let plain = EnqueueOpts::default;
     one_round_trip!("enqueue", work.enqueue(&1, plain()));
     one_round_trip!("enqueue_batch", work.enqueue_batch(&[1; 1500], plain()));
+    let (typed, mut tx) = (
+        queue(&store, "typed").typed(),
+        store.begin_tx().await.unwrap(),
+    );
+    one_round_trip!("each", typed.each(&[1; 500]).send_tx(&mut tx));
+    one_round_trip!(
+        "groups",
+        typed
+            .each(&[1; 500])
+            .group_by(i64::to_string)
+            .send_tx(&mut tx)
+    );
+    one_round_trip!(
+        "keys",
+        typed
+            .each(&[1; 500])
+            .unique_by(i64::to_string, alkstore::OnConflict::Keep)
+            .send_tx(&mut tx)
+    );
+    tx.rollback().await.unwrap();
     let jobs = one_round_trip!("claim_batch", work.claim_batch("w", 100));
     one_round_trip!("ack_batch", work.ack_batch(&jobs));
     let job = one_round_trip!("claim_one", work.claim_one("w")).unwrap();

@@ -184,3 +184,36 @@ async fn a_handler_that_has_waited_can_set_its_isolation_level() {
     eventually(async || state().await != Some((1, None))).await;
     assert_eq!(running.stop().await.retried, 0);
 }
+
+#[tokio::test]
+async fn an_open_cancel_holds_up_only_its_job_of_a_batch() {
+    let database = database();
+    let store = open(&database).await;
+    database.sql("CREATE TABLE effects (n bigint PRIMARY KEY)");
+    let work = queue(&store, "work").typed::<i64>();
+    let ids = work.each(&[1, 2, 3]).send().await.unwrap();
+    let (request, own) = (
+        Arc::new(tokio::sync::Mutex::new(store.begin_tx().await.unwrap())),
+        work.clone(),
+    );
+    let (held, second) = (Arc::clone(&request), ids[1]);
+    let worker = store
+        .worker("w", ())
+        .handle_tx(work.batches(9), async move |tx, _, numbers| {
+            own.cancel_tx(&mut *held.lock().await, second).await?;
+            sqlx::query("INSERT INTO effects SELECT unnest($1)")
+                .bind(numbers)
+                .execute(tx.connection())
+                .await?;
+            Ok(())
+        });
+    let running = Running::start(worker);
+    eventually(async || {
+        database.sql("SELECT string_agg(n::text, ' ' ORDER BY n) FROM effects") == "1 3"
+    })
+    .await;
+    let mut request = request.lock().await;
+    request.connection().execute("COMMIT").await.unwrap();
+    drop(request);
+    assert_eq!(running.stop().await.done, 2);
+}

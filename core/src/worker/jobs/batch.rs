@@ -9,7 +9,9 @@ use std::iter::{repeat_n, zip};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
+use futures::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
@@ -50,10 +52,21 @@ pub(crate) async fn run_batch<E: Engine, S: Clone, T: DeserializeOwned>(
             .into_iter()
             .chain(alone.into_iter().map(|job| vec![job])),
     );
-    let mut completing = Vec::new();
+    let mut completing = FuturesUnordered::new();
     while let Some(jobs) = calls.pop_front() {
+        let (jobs, payloads) = admit(jobs, &mut completing).await;
+        // A completion may wait for a transaction that holds its job.
+        let others = async {
+            while completing.next().await.is_some() {}
+            pending().await
+        };
+        let ended = tokio::select! {
+            biased;
+            never = others => never,
+            ended = Box::pin(call(jobs, state, payloads, handler)) => ended,
+        };
         let mut again = Vec::new();
-        for (job, result, next) in Box::pin(call(admitted(jobs).await, state, handler)).await {
+        for (job, result, next) in ended {
             let has_ended = job.cancel.is_cancelled() || job.is_refused.load(Ordering::Acquire);
             match next {
                 Next::Again if !has_ended => again.push(job),
@@ -64,54 +77,59 @@ pub(crate) async fn run_batch<E: Engine, S: Clone, T: DeserializeOwned>(
         if !again.is_empty() {
             calls.push_front(again);
         }
-        if !calls.is_empty() {
-            join_all(completing.drain(..)).await;
-        }
     }
-    match completing.is_empty() {
-        true => None,
-        false => Some(Box::pin(async { drop(join_all(completing).await) })),
-    }
+    (!completing.is_empty()).then(|| -> Completing { Box::pin(completing.collect()) })
 }
 
-/// Returns the jobs that may still run, and ends the claims of the others.
-async fn admitted<E: Engine>(mut jobs: Jobs<E>) -> Jobs<E> {
-    jobs.extract_if(.., |job| job.is_lost())
-        .for_each(|job| job.end(End::Lost));
+/// Returns the jobs that may still run, with their payloads, and begins to complete the others.
+async fn admit<E: Engine, T: DeserializeOwned>(
+    jobs: Jobs<E>,
+    completing: &mut FuturesUnordered<Completing>,
+) -> (Jobs<E>, Vec<T>) {
     let is_allowed = match jobs.first() {
         Some(first) => !first.shared.stop.is_cancelled() && first.is_still_allowed().await,
         None => false,
     };
-    let refused = Jobs::from_iter(jobs.extract_if(.., |job| !is_allowed || job.has_expired()));
-    join_all(refused.iter().map(|job| job.release(0))).await;
-    jobs
-}
-
-/// Calls the handler once. A job whose payload does not decode fails without it.
-async fn call<E: Engine, S: Clone, T: DeserializeOwned>(
-    jobs: Jobs<E>,
-    state: &S,
-    handler: &BatchHandler<E, S, T>,
-) -> Vec<(Arc<Claimed<E>>, AttemptResult, Next)> {
-    let (mut batch, mut payloads, mut ended) = (Vec::new(), Vec::new(), Vec::new());
+    let mut admitted = (Vec::new(), Vec::new());
     for job in jobs {
-        match unwound(async { Ok(payload::decode::<T>(&job.job.payload)?) }).await {
-            Ok(payload) => {
-                payloads.push(payload);
-                batch.push(job);
+        if job.is_lost() {
+            job.end(End::Lost);
+        } else if !is_allowed || job.has_expired() {
+            completing.push(Box::pin(async move { job.release(0).await }));
+        } else {
+            match unwound(async { Ok(payload::decode::<T>(&job.job.payload)?) }).await {
+                Ok(payload) => admitted.extend([(job, payload)]),
+                Err(failure) => completing.push(Box::pin(async move {
+                    job.complete(job.process(ready(Err(failure))).await).await
+                })),
             }
-            // Its retry does not wait for the others.
-            Err(failure) => job.complete(job.process(ready(Err(failure))).await).await,
         }
     }
+    admitted
+}
+
+/// Calls the handler once.
+async fn call<E: Engine, S: Clone, T>(
+    batch: Jobs<E>,
+    state: &S,
+    payloads: Vec<T>,
+    handler: &BatchHandler<E, S, T>,
+) -> Vec<(Arc<Claimed<E>>, AttemptResult, Next)> {
     let turn = match batch.first() {
-        None => return ended,
         Some(first) if handler.is_in_tx() => first.turn_for_tx().await.map(Some),
         Some(_) => Some(None),
+        None => None,
     };
     let Some(_turn) = turn else {
-        join_all(batch.iter().map(|job| job.release(0))).await;
-        return ended;
+        // The reason may be the first job's own, and the others are then admitted again.
+        batch
+            .iter()
+            .take(1)
+            .for_each(|job| job.is_refused.store(true, Ordering::Release));
+        return batch
+            .into_iter()
+            .map(|job| (job, NOT_RUN, Next::Again))
+            .collect();
     };
     let (senders, attempts): (Vec<_>, Vec<_>) =
         batch.iter().map(|job| wait(Arc::clone(job))).unzip();
@@ -136,8 +154,9 @@ async fn call<E: Engine, S: Clone, T: DeserializeOwned>(
         results = join_all(attempts) => results,
         never = work => never,
     };
-    ended.extend(zip(zip(batch, results), steps).map(|((job, result), next)| (job, result, next)));
-    ended
+    zip(zip(batch, results), steps)
+        .map(|((job, result), next)| (job, result, next))
+        .collect()
 }
 
 /// Returns the result and the next step of each job, or the failure of the whole call.

@@ -61,7 +61,7 @@ pub(crate) fn stale_snapshot(operation: &str) -> Error {
     Error::transient(
         format!("{operation} failed, it conflicted with another transaction"),
         "appended events have no offsets that the transaction can see: retry it; beside steady appends, use \
-         `append_tx` or READ COMMITTED",
+         `send_tx` or READ COMMITTED",
     )
 }
 
@@ -108,7 +108,7 @@ impl Postgres {
                 return Err(Error::transient(
                     format!("{MOVING} timed out"),
                     "no connection was free to look for events that the transaction's snapshot lacks: retry \
-                     it, or use `append_tx` or READ COMMITTED",
+                     it, or use `send_tx` or READ COMMITTED",
                 ));
             };
             is_stale = !unseen.is_empty();
