@@ -108,6 +108,7 @@ impl Functions {
 trait Methods: Send + Sync {
     fn open(&self) -> BoxFuture<'_, BoxedStore>;
     fn open_with_short_timeout(&self) -> BoxFuture<'_, BoxedStore>;
+    fn open_with_stopped_clock<'a>(&'a self, clock: &'a Clock) -> BoxFuture<'a, BoxedStore>;
     fn advance(&self, seconds: i64);
     fn clock(&self) -> Clock;
     fn elapse(&self, seconds: u32) -> BoxFuture<'_, ()>;
@@ -133,6 +134,10 @@ impl<H: Harness> Methods for Boxed<H> {
 
     fn open_with_short_timeout(&self) -> BoxFuture<'_, BoxedStore> {
         Box::pin(Harness::open_with_short_timeout(self))
+    }
+
+    fn open_with_stopped_clock<'a>(&'a self, clock: &'a Clock) -> BoxFuture<'a, BoxedStore> {
+        Box::pin(Harness::open_with_stopped_clock(self, clock))
     }
 
     fn advance(&self, seconds: i64) {
@@ -213,6 +218,10 @@ impl Harness for Erased {
 
     async fn open_with_short_timeout(&self) -> BoxedStore {
         self.0.open_with_short_timeout().await
+    }
+
+    async fn open_with_stopped_clock(&self, clock: &Clock) -> BoxedStore {
+        self.0.open_with_stopped_clock(clock).await
     }
 
     fn advance(&self, seconds: i64) {

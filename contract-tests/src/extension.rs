@@ -54,6 +54,8 @@ pub enum Extension {
     JoinTimes,
     /// A unique job can be debounced.
     Debounce,
+    /// A store can have the stopped clock of a test.
+    StoppedClock,
 }
 
 impl Extension {

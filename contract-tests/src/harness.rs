@@ -37,6 +37,16 @@ pub trait Harness: Sized + Send + Sync + 'static {
         self.open_impatient()
     }
 
+    /// Opens a store with a stopped clock, for [`Extension::StoppedClock`]. A case uses one such clock and no other store.
+    /// The default ignores the clock.
+    fn open_with_stopped_clock(
+        &self,
+        clock: &Clock,
+    ) -> impl Future<Output = Store<Self::Engine>> + Send {
+        let _ = clock;
+        self.open()
+    }
+
     /// Moves the clock of all stores on this database by `seconds`, without waiting. A negative
     /// number moves it back.
     fn advance(&self, seconds: i64);
@@ -196,6 +206,10 @@ impl<H: Harness> Harness for Boxed<H> {
 
     async fn open_with_short_timeout(&self) -> Store<BoxedEngine> {
         self.0.open_with_short_timeout().await.boxed()
+    }
+
+    async fn open_with_stopped_clock(&self, clock: &Clock) -> Store<BoxedEngine> {
+        self.0.open_with_stopped_clock(clock).await.boxed()
     }
 
     fn advance(&self, seconds: i64) {

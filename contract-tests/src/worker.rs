@@ -5,6 +5,7 @@ mod consumer;
 mod drain;
 mod event_batch;
 mod keyed;
+mod kit;
 mod panics;
 mod prefetch;
 mod restart;
@@ -33,6 +34,7 @@ use consumer::*;
 use drain::*;
 use event_batch::*;
 use keyed::*;
+use kit::*;
 use panics::*;
 use prefetch::*;
 use restart::*;
@@ -84,6 +86,13 @@ alkstore_macros::cases! {
     a_drained_worker_has_nothing_left,
     a_worker_is_drained_through_time,
     a_drain_tries_a_failing_event_once,
+    a_drain_lists_its_failures,
+    a_drain_refuses_a_clock_of_another_store,
+    a_drain_finds_each_kind_of_job_in_an_empty_queue,
+    a_drain_keeps_its_claims,
+    a_drain_on_a_stopped_clock_is_exact,
+    a_drain_on_a_stopped_clock_follows_a_rate,
+    a_drain_on_a_stopped_clock_loses_no_claim,
     an_assertion_finds_jobs_and_events,
     an_assertion_shows_what_is_there,
 

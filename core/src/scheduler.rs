@@ -188,11 +188,11 @@ pub(crate) fn check_settings<E: Engine>(engine: &E, settings: JobSettings) -> Re
     }
 }
 
-/// Fires the schedules that are due, and returns `true` if there were any.
-pub(crate) async fn fire_due<E: Engine>(store: &Store<E>) -> Result<bool> {
+/// Fires some due schedules, and returns zero if there were any, or else the time until the next boundary.
+pub(crate) async fn fire_due<E: Engine>(store: &Store<E>) -> Result<Option<Duration>> {
     let outlook = store.live()?.schedule_outlook().await?;
     fire::due(store, &outlook).await?;
-    Ok(outlook.until_next() == Some(Duration::ZERO))
+    Ok(outlook.until_next())
 }
 
 /// A stored schedule.

@@ -61,6 +61,7 @@ mod upkeep;
 pub use consumer::SkippedEvent;
 #[allow(deprecated, reason = "former names")]
 pub use deprecated::{ConsumerOpts, TxHandler};
+pub use drain::drained::{Drained, FailedAttempt};
 pub use failure::Failure;
 pub use handler::{
     Attempt, AttemptBatch, AttemptResult, Done, Outcome, Outcomes, Received, ReceivedBatch, TxFn,
@@ -73,6 +74,8 @@ pub use source::events::{ByKey, Consumer, InBatches, OneByOne};
 pub use source::jobs::{Batches, Slots};
 pub use summary::Summary;
 pub use upkeep::trim::TrimOpts;
+
+pub(crate) use upkeep::report::Reports;
 
 use retry::caught;
 use run::Shared;

@@ -1,10 +1,11 @@
 //! State of an open database.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use alkstore::engine::WakeHub;
+use alkstore::testing::Clock;
 use alkstore::{Error, Result};
 
 use crate::listener::Listener;
@@ -15,7 +16,6 @@ use crate::pooler::Sessions;
 use crate::queue::watermark::Watermarks;
 use crate::queue::{CommitAck, KnownQueues};
 use crate::schema::Statements;
-use crate::sql::MAX_CLOCK_OFFSET;
 use crate::statement::Arguments;
 
 /// State that all clones of an engine share.
@@ -45,8 +45,8 @@ pub(crate) struct Settings {
     /// SQL that begins a transaction for a single statement. `None` if a statement by itself runs at the
     /// isolation that the engine needs, and in one session.
     pub(crate) begin_statement: Option<Arc<str>>,
-    /// Seconds that tests add to the server's clock.
-    pub(crate) clock_offset: Arc<AtomicI64>,
+    /// The clock of a test, or else one that shows the server's time.
+    pub(crate) clock: Clock,
 }
 
 impl Inner {
@@ -63,10 +63,9 @@ impl Inner {
         self.listener.hub()
     }
 
-    /// Returns the seconds that are added to the server's clock.
+    /// Returns the seconds that are added to the server's clock, or the time of a [stopped one](crate::clock).
     pub(crate) fn clock_offset(&self) -> i64 {
-        let offset = self.settings.clock_offset.load(Ordering::Relaxed);
-        offset.min(MAX_CLOCK_OFFSET)
+        crate::clock::argument(&self.settings.clock)
     }
 
     /// Creates the arguments of a statement that reads the clock; `$1` is the clock offset.

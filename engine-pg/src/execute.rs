@@ -295,10 +295,11 @@ impl Inner {
         }
         // Only a transaction has no lock timeout of ours. The driver finds a prepared statement by its text.
         let is_replanned = statement.is_replanned && lock_timeout.is_none();
-        let text = AssertSqlSafe(match is_replanned {
+        let text = match is_replanned {
             true => format!(" {}", statement.text).into(),
             false => Arc::clone(&statement.text),
-        });
+        };
+        let text = AssertSqlSafe(crate::clock::text(&self.settings.clock, text));
         let rows = sqlx::query_with(text, arguments.0.map_err(sqlx::Error::Encode)?)
             .persistent(self.settings.sessions.keep_statements() && !is_replanned)
             .fetch_all(&mut *connection)

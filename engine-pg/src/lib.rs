@@ -93,6 +93,7 @@
 mod backend;
 
 mod batch;
+mod clock;
 mod connect_options;
 mod database;
 mod error;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use sqlx::postgres::PgConnectOptions;
 
 use alkstore::engine::{LONGEST_WAIT, without_login};
+use alkstore::testing::Clock;
 use alkstore::{Migrate, Migration, Result};
 
 use crate::connect_options::{Refresh, RefreshError, Refreshed};
@@ -63,7 +64,7 @@ pub struct PostgresOptions {
     listen: bool,
     statement_cache: bool,
     refresh: Option<Refresh>,
-    clock_offset: Arc<AtomicI64>,
+    clock: Clock,
     migrate: Migrate,
 }
 
@@ -81,7 +82,7 @@ impl Default for PostgresOptions {
             listen: true,
             statement_cache: true,
             refresh: None,
-            clock_offset: Arc::default(),
+            clock: Clock::new(),
             migrate: Migrate::default(),
         }
     }
@@ -239,9 +240,15 @@ impl PostgresOptions {
         self
     }
 
-    /// Adds seconds to the server's clock, for tests: see [`alkstore::testing::Clock`].
+    /// Sets the clock of a test, stopped or running, in place of the server's.
+    pub fn clock(mut self, clock: &Clock) -> Self {
+        self.clock = clock.clone();
+        self
+    }
+
+    /// Adds seconds to the server's clock, for tests. It replaces [`PostgresOptions::clock`].
     pub fn clock_offset(mut self, seconds: Arc<AtomicI64>) -> Self {
-        self.clock_offset = seconds;
+        self.clock = Clock::from_offset(seconds);
         self
     }
 }

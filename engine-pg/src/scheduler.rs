@@ -15,13 +15,11 @@ use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
 use crate::queue::row::add_settings;
 use crate::sql::{
-    NOW, add_duration, changed, get, names, parameters, replacing, saturating_add, set_lock_timeout,
+    NOW, SUBSEC_US, add_duration, changed, get, names, parameters, replacing, saturating_add,
+    set_lock_timeout,
 };
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 use row::{COLUMNS, FIRED};
-
-/// Microseconds since the server's second began.
-const SUBSEC_US: &str = "date_part('microseconds', statement_timestamp())::bigint % 1000000";
 
 /// The statements of this mechanism.
 #[derive(Debug)]
@@ -200,6 +198,14 @@ impl Schedules for Postgres {
             }
         }
         Ok(snapshot)
+    }
+
+    fn clock_subsec(&self) -> Option<Duration> {
+        Some(self.inner().settings.clock.stands_at()?.1)
+    }
+
+    fn clock_is_stopped(&self) -> bool {
+        self.inner().settings.clock.stands_at().is_some()
     }
 
     async fn schedule_outlook(&self) -> Result<ScheduleOutlook> {

@@ -23,6 +23,13 @@ pub(crate) const NOW: &str = "(floor(date_part('epoch', statement_timestamp())):
 pub(crate) const CLOCK: &str = "(floor(date_part('epoch', clock_timestamp()))::bigint \
      + $1::bigint)";
 
+/// The same with its fraction.
+pub(crate) const EXACT_CLOCK: &str = "extract(epoch FROM clock_timestamp()) + $1::bigint";
+
+/// Microseconds since the second of [`NOW`] began.
+pub(crate) const SUBSEC_US: &str =
+    "date_part('microseconds', statement_timestamp())::bigint % 1000000";
+
 /// A subquery that computes [`NOW`] once, and its value.
 pub(crate) const READ_NOW: &str = formatcp!("clock AS MATERIALIZED (SELECT {NOW} AS now)");
 pub(crate) const SAME_NOW: &str = "(SELECT now FROM clock)";

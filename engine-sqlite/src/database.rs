@@ -1,11 +1,12 @@
 //! An open database and its connections.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use alkstore::engine::{LeaseClock, current_runtime, locked};
+use alkstore::testing::Clock;
 use alkstore::{Error, Result};
 use rusqlite::Connection;
 use sqlx::SqlitePool;
@@ -65,16 +66,19 @@ pub(crate) struct Settings {
     pub(crate) readers: usize,
     pub(crate) reread_interval: Duration,
     pub(crate) wake_debounce: Duration,
-    pub(crate) clock_offset: Arc<AtomicI64>,
+    pub(crate) clock: Clock,
 }
 
 impl Settings {
     /// Returns the engine's clock in unix seconds, and the time since that second began.
     pub(crate) fn instant(&self) -> (i64, Duration) {
+        if let Some(instant) = self.clock.stands_at() {
+            return instant;
+        }
         let host = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let host = host.unwrap_or_default();
         let seconds = i64::try_from(host.as_secs()).unwrap_or(i64::MAX);
-        let offset = self.clock_offset.load(Ordering::SeqCst);
+        let offset = self.clock.offset_seconds();
         let subsec = Duration::from_nanos(host.subsec_nanos().into());
         (seconds.saturating_add(offset), subsec)
     }
@@ -128,7 +132,11 @@ impl Database {
             now_us: second
                 .saturating_mul(1_000_000)
                 .saturating_add(subsec.subsec_micros().into()),
-            leases: self.leases.time(now),
+            // No time passes on a stopped clock while the writer is held.
+            leases: match self.settings.clock.stands_at() {
+                Some(_) => now,
+                None => self.leases.time(now),
+            },
         }
     }
 

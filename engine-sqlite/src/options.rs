@@ -7,6 +7,7 @@ use std::time::Duration;
 #[cfg(doc)]
 use alkstore::Error;
 use alkstore::engine::{check_runtime, not_migrated};
+use alkstore::testing::Clock;
 use alkstore::{Migrate, Migration, Result};
 use rusqlite::Connection;
 use sqlx::SqlitePool;
@@ -84,7 +85,7 @@ impl Default for SqliteOptions {
                 readers: 4,
                 reread_interval: Duration::from_secs(5),
                 wake_debounce: Duration::from_millis(1),
-                clock_offset: Arc::default(),
+                clock: Clock::new(),
             },
             migrate: Migrate::default(),
         }
@@ -155,9 +156,15 @@ impl SqliteOptions {
         self
     }
 
-    /// Adds seconds to the host's clock, for tests: see [`alkstore::testing::Clock`].
+    /// Sets the clock of a test, stopped or running, in place of the host's.
+    pub fn clock(mut self, clock: &Clock) -> Self {
+        self.settings.clock = clock.clone();
+        self
+    }
+
+    /// Adds seconds to the host's clock, for tests. It replaces [`SqliteOptions::clock`].
     pub fn clock_offset(mut self, offset: Arc<AtomicI64>) -> Self {
-        self.settings.clock_offset = offset;
+        self.settings.clock = Clock::from_offset(offset);
         self
     }
 

@@ -113,6 +113,15 @@ impl Queues for Sqlite {
         self.database().read(operation, next).await
     }
 
+    async fn empty_queues(&self, queues: &[&str]) -> Result<Vec<String>> {
+        let names = serde_json::Value::from(queues).to_string();
+        let read = async |x: &mut Executor<'_>, _| {
+            x.rows(list::EMPTY, &values![names.as_str()], |row| row.get(0))
+                .await
+        };
+        self.database().read("reading queues", read).await
+    }
+
     async fn cancel_job(&self, queue: &str, id: i64) -> Result<bool> {
         self.cancel_job_in(Scope::AutoCommit, queue, id).await
     }

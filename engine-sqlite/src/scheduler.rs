@@ -56,6 +56,10 @@ impl Schedules for Sqlite {
         Some(self.database().settings.instant().1)
     }
 
+    fn clock_is_stopped(&self) -> bool {
+        self.database().settings.clock.stands_at().is_some()
+    }
+
     async fn schedule_outlook(&self) -> Result<ScheduleOutlook> {
         let read = async |x: &mut Executor<'_>, _| x.rows(OUTLOOK, &[], outlook).await;
         let mut outlook = self

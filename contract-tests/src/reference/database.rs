@@ -31,6 +31,8 @@ pub struct Database {
     ahead: Arc<AtomicI64>,
     /// The start of the runtime's clock, if the database uses it.
     started: Option<(Instant, Duration)>,
+    /// The clock that replaces both, once a store was opened with it.
+    pub(super) stopped: OnceLock<Clock>,
     connectivity: watch::Sender<Connectivity>,
     calls: AtomicU64,
     leases: OnceLock<LeaseClock>,
@@ -234,6 +236,7 @@ impl Database {
                 now,
                 leases: match self.fault {
                     Some(Fault::LeasesLapseInTx) => now,
+                    _ if self.stopped.get().is_some() => now,
                     _ => self.leases().time(now),
                 },
                 subsec,
@@ -244,6 +247,9 @@ impl Database {
 
     /// Returns the current unix second, and the time since it began.
     pub(super) fn instant(&self) -> (i64, Duration) {
+        if let Some(instant) = self.stopped.get().and_then(Clock::stands_at) {
+            return instant;
+        }
         let host = match self.started {
             Some((start, since_epoch)) => since_epoch + start.elapsed(),
             None => since_epoch(),

@@ -55,6 +55,11 @@ impl Harness for ReferenceHarness {
         Store::new(process.busy_timeout(self.busy_timeout.min(Duration::from_millis(100))))
     }
 
+    async fn open_with_stopped_clock(&self, clock: &Clock) -> Store<Reference> {
+        self.database.stopped.get_or_init(|| clock.clone());
+        self.open().await
+    }
+
     fn has(&self, _: Extension) -> bool {
         true
     }

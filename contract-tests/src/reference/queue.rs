@@ -101,6 +101,22 @@ impl Queues for Reference {
             .await
     }
 
+    async fn empty_queues(&self, queues: &[&str]) -> Result<Vec<String>> {
+        self.read(Scope::AutoCommit, |work| {
+            let live = || {
+                work.state
+                    .jobs
+                    .values()
+                    .filter(|job| job.state != JobState::Dead)
+            };
+            let empty = queues
+                .iter()
+                .filter(|queue| live().all(|job| job.queue != **queue));
+            empty.map(|queue| (*queue).to_owned()).collect()
+        })
+        .await
+    }
+
     async fn cancel_job(&self, queue: &str, id: i64) -> Result<bool> {
         self.write(Scope::AutoCommit, |work| work.cancel_job(queue, id))
             .await

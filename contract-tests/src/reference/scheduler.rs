@@ -12,6 +12,14 @@ use super::database::Work;
 use super::{Fault, Reference, ReferenceConn};
 
 impl Schedules for Reference {
+    fn clock_subsec(&self) -> Option<Duration> {
+        Some(self.database.stopped.get()?.stands_at()?.1)
+    }
+
+    fn clock_is_stopped(&self) -> bool {
+        self.database.stopped.get().is_some()
+    }
+
     async fn upsert_schedule(&self, schedule: &NewSchedule<'_>) -> Result<i64> {
         self.write(Scope::AutoCommit, |work| work.upsert_schedule(schedule))
             .await

@@ -402,3 +402,51 @@ async fn project(
 ) -> std::result::Result<Done, Failure> {
     Ok(Done)
 }
+
+#[tokio::test]
+async fn the_steps_of_a_drain_do_not_ask_empty_queues() {
+    let mut calls = Vec::new();
+    for (empty, minutes) in [(0, 100), (0, 200), (9, 100), (9, 200)] {
+        let database = Database::new();
+        let store = process(&database);
+        let opts = alkstore::ScheduleOpts::default();
+        store
+            .schedule("tick", "@every 1m", "0", &0, opts)
+            .await
+            .unwrap();
+        let mut worker = store.worker("w", ()).schedules().sweep(alkstore::MINUTE);
+        for name in 0..=empty {
+            worker = worker.handle(queue(&store, &name.to_string()).slots(1), async |_, _| {
+                Ok(())
+            });
+        }
+        let drained = worker
+            .drain_for(&database.clock(), minutes * alkstore::MINUTE)
+            .await;
+        assert_eq!(drained.unwrap().done, u64::from(minutes));
+        calls.push(database.calls());
+    }
+    let (alone, beside) = (calls[1] - calls[0], calls[3] - calls[2]);
+    // The clock also runs, which may add a step.
+    assert!(beside < alone + 100 && beside < 1500, "{calls:?}");
+}
+
+#[tokio::test]
+async fn a_handler_is_called_without_a_drain() {
+    use alkstore::testing::{attempt, output_of, progress_of, received};
+
+    let handler = async |attempt: alkstore::worker::Attempt<i64>| {
+        attempt.progress(&attempt.headers.get("tenant"))?;
+        attempt.output(&(attempt.state + attempt.attempts))
+    };
+    let attempt = attempt(40).with_attempts(2).with_header("tenant", "ada");
+    assert_eq!(output_of::<i64>(&attempt).unwrap(), None);
+    handler(attempt.clone()).await.unwrap();
+    assert_eq!(output_of(&attempt).unwrap(), Some(42));
+    assert_eq!(progress_of(&attempt).unwrap(), Some("ada".to_owned()));
+    let event = received(()).with_offset(7).with_header("tenant", "ada");
+    assert_eq!(
+        (event.offset, event.headers.get("tenant")),
+        (7, Some("ada"))
+    );
+}

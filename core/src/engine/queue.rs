@@ -360,6 +360,13 @@ pub trait Queues: Backend {
     /// if there is a job to claim, `None` without any live job. A limit or a rate prolongs it.
     fn next_ready(&self, queue: &str) -> impl Future<Output = Result<Option<Duration>>> + Send;
 
+    /// Returns those of the queues that have no live job, so that a drain need not ask them one by one. It may leave out
+    /// any; the default returns none.
+    fn empty_queues(&self, queues: &[&str]) -> impl Future<Output = Result<Vec<String>>> + Send {
+        let _ = queues;
+        async { Ok(Vec::new()) }
+    }
+
     /// Deletes a live job, claimed or not. Returns `false` if there is none.
     fn cancel_job(&self, queue: &str, id: i64) -> impl Future<Output = Result<bool>> + Send;
 
@@ -437,7 +444,7 @@ pub trait Queues: Backend {
         async { Ok(Policy::default()) }
     }
 
-    /// Makes the next claim of a queue's rate due `by_us` microseconds earlier, or later for a negative number. A test's
+    /// Makes the next claim of a queue's rate due `by_us` microseconds earlier, or later for a negative number. A running
     /// [`Clock`](crate::testing::Clock) moves by whole seconds, so a drain lets parts of a second pass this way. The
     /// default does nothing.
     fn shift_rate(&self, queue: &str, by_us: i64) -> impl Future<Output = Result<()>> + Send {

@@ -202,6 +202,12 @@ pub trait Schedules: Backend {
         None
     }
 
+    /// Returns `true` if the engine has a [stopped clock](crate::testing::Clock::stopped). It then answers
+    /// [`Schedules::clock_subsec`]. The default is `false`.
+    fn clock_is_stopped(&self) -> bool {
+        false
+    }
+
     /// Moves each boundary that is later than now plus the schedule's interval to that time. The
     /// clock had been ahead when such a boundary was set.
     fn reset_boundaries(&self) -> impl Future<Output = Result<()>> + Send;

@@ -1,4 +1,4 @@
-//! Former ways to register handlers. They claim ahead only as far as the worker is told to.
+//! Former ways to drain a worker and to register handlers. These claim ahead only as far as the worker is told to.
 
 #![allow(deprecated, reason = "this module defines the deprecated names")]
 
@@ -13,7 +13,7 @@ use super::handler::Handler;
 use super::jobs::prefetch::Prefetch;
 use super::{
     Attempt, AttemptBatch, Consumer, Failure, Outcome, Received, ReceivedBatch, Slots, Source,
-    Worker,
+    Summary, Worker,
 };
 use crate::engine::{Engine, StreamEvent};
 use crate::error::{Error, Result};
@@ -22,6 +22,7 @@ use crate::options::QueueOpts;
 use crate::outbox::Outbox;
 use crate::queue::typed::TypedQueue;
 use crate::stream::Stream;
+use crate::testing::Clock;
 use crate::tx::Tx;
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
@@ -367,5 +368,35 @@ where
 
     fn call(&self, tx: &'t mut Tx<E>, attempt: A, payload: T) -> Fut {
         self(tx, attempt, payload)
+    }
+}
+
+impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
+    /// Runs everything that is ready, and returns the counts.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Worker::drain_now`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`Worker::drain_now`].
+    #[deprecated(note = "use `drain_now`")]
+    pub async fn drain(&self) -> Result<Summary> {
+        Ok(self.drain_now().await?.summary)
+    }
+
+    /// Runs everything that becomes ready within `time`, and returns the counts. It moves any clock.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Worker::drain_now`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`Worker::drain_for`].
+    #[deprecated(note = "use `drain_for`")]
+    pub async fn drain_through(&self, clock: &Clock, time: Duration) -> Result<Summary> {
+        Ok(self.drain_with(clock, time).await?.summary)
     }
 }

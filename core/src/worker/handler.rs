@@ -21,7 +21,7 @@ pub struct Attempt<S> {
     /// Cancelled when the attempt should end: the worker stops, the claim is lost, the job was
     /// cancelled or has expired, or the attempt has reached its time limit.
     pub cancel: StopToken,
-    job: Arc<Job>,
+    pub(crate) job: Arc<Job>,
     pub(crate) reports: Arc<Reports>,
 }
 
@@ -90,7 +90,7 @@ impl<S> Deref for ReceivedBatch<S> {
 pub struct Received<S> {
     /// The application's state, see [`Store::worker`](crate::Store::worker).
     pub state: S,
-    event: StreamEvent,
+    pub(crate) event: StreamEvent,
 }
 
 impl<S> Received<S> {

@@ -218,6 +218,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             max_backlog: self.max_backlog,
             consumers: self.parts.iter().filter_map(Part::consumer).collect(),
             suspect_event: tokio::sync::Mutex::default(),
+            failures: None,
             around: self.around.clone(),
             prepare_span: self.prepare_span.clone(),
             queues: queues(&self.parts).cloned().collect(),

@@ -70,6 +70,8 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) queues: Vec<Queue<E>>,
     /// Held during an attempt at an event that may have ended a process.
     pub(crate) suspect_event: tokio::sync::Mutex<()>,
+    /// `None` unless the run is a drain.
+    pub(crate) failures: Option<std::sync::Mutex<Vec<super::FailedAttempt>>>,
 }
 
 /// A function of the application that sees the span of an attempt before it is entered.

@@ -204,7 +204,7 @@ impl PostgresOptions {
                 is_own && isolation == "read committed",
             )
         } else if is_own {
-            let ack = CommitAck::new(&schema.quoted());
+            let ack = CommitAck::new(&schema.quoted(), &self.clock);
             (begin_dedicated(connection, limit).await?, Some(ack), true)
         } else {
             (
@@ -223,7 +223,7 @@ impl PostgresOptions {
             commit_ack,
             begin_statement: (!implicit_commit)
                 .then(|| [BEGIN, &set, Process::SELECT].concat().into()),
-            clock_offset: Arc::clone(&self.clock_offset),
+            clock: self.clock.clone(),
         })
     }
 

@@ -315,13 +315,14 @@ pub(crate) struct CommitAck {
 }
 
 impl CommitAck {
-    pub(crate) fn new(schema: &str) -> Self {
+    pub(crate) fn new(schema: &str, clock: &alkstore::testing::Clock) -> Self {
         // Only an error keeps the rest of the message from committing, and plain SQL cannot raise one.
         let prepare = format!(
             "PREPARE alkstore_ack (bigint, bigint, text, bigint) AS
             SELECT ('lost the claim of job ' || $2 + has_ended::int)::int
             FROM {schema}.end_job({NOW}, $3, $2, 'done', $4, gives_way => true) WHERE NOT has_ended; "
         );
+        let prepare = crate::clock::text(clock, prepare.into()).to_string();
         Self { prepare }
     }
 

@@ -54,7 +54,10 @@ impl PostgresHarness {
     }
 
     async fn open_with(&self, options: PostgresOptions) -> Store<Postgres> {
-        let options = options.clock_offset(Arc::clone(&self.clock_offset));
+        self.open_as_is(options.clock(&self.clock())).await
+    }
+
+    async fn open_as_is(&self, options: PostgresOptions) -> Store<Postgres> {
         let url = self.url();
         let engine = match std::env::var(MODE).as_deref() {
             Err(_) | Ok("repeatable-read" | "serializable" | "grants") => options.open(&url).await,
@@ -153,6 +156,10 @@ impl Harness for PostgresHarness {
         self.open().await.close().await;
         let options = PostgresOptions::new().operation_timeout(Duration::from_millis(800));
         self.open_with(options).await
+    }
+
+    async fn open_with_stopped_clock(&self, clock: &Clock) -> Store<Postgres> {
+        self.open_as_is(PostgresOptions::new().clock(clock)).await
     }
 
     fn has(&self, _: Extension) -> bool {

@@ -62,6 +62,12 @@ impl Harness for SqliteHarness {
         self.open_with(short_timeout()).await
     }
 
+    async fn open_with_stopped_clock(&self, clock: &Clock) -> Store<Sqlite> {
+        self.files
+            .open_with(SqliteOptions::new().clock(clock))
+            .await
+    }
+
     fn has(&self, _: Extension) -> bool {
         true
     }

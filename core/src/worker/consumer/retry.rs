@@ -96,12 +96,17 @@ impl<E: Engine> Instance<'_, E> {
             Ok(Processed::Moved) => return Ok(Some(Handled::Moved)),
             Ok(Processed::Postponed(time)) => self.put_off = time,
             Ok(Processed::NotBegun(error)) if shared.store.is_closed() => return Err(error),
-            Ok(Processed::NotBegun(error)) => self.warn(&format!("{error:#}"), offset, attempt),
+            Ok(Processed::NotBegun(error)) => {
+                let error = format!("{error:#}");
+                shared.list_failure(part.stream.name(), offset, attempt, &error);
+                self.warn(&error, offset, attempt);
+            }
             Err(failure) => {
                 self.count.fail();
                 self.put_off = failure.after;
                 self.stores_attempt = true;
                 let (error, max) = (failure.message(), part.rules.max_attempts);
+                shared.list_failure(part.stream.name(), offset, attempt, error);
                 if max.is_some_and(|max| attempt >= i64::from(max)) {
                     return self.give_up(step, error.to_owned(), begun).await.map(Some);
                 }

@@ -236,6 +236,10 @@ impl<E: Engine> Claimed<E> {
                 .is_err_and(|failure| failure.is_interrupted())
                 .then_some(Report::Interrupted),
         };
+        if report.is_some() {
+            self.shared
+                .list_failure(&job.queue, job.id, job.attempts, &text);
+        }
         if end != End::Done {
             self.reports.save_last(job, &self.shared.store).await;
         }

@@ -102,6 +102,11 @@ impl Expiries {
         }
         let read = caught(async { store.live()?.read_schedules(Scope::AutoCommit, 0).await });
         let pause = match timeout(READ_TIME, read).await {
+            // Only a test moves this clock, and that wakes nobody.
+            Ok(Ok(clock)) if store.engine().clock_is_stopped() => {
+                self.cancel_at(clock.now);
+                self.first().map(|_| READ_TIME)
+            }
             Ok(Ok(clock)) => {
                 let next_second = clock.now.saturating_add(1);
                 let mut rest = SECOND.saturating_sub(clock.subsec);

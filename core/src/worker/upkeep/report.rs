@@ -116,6 +116,25 @@ impl<S> Attempt<S> {
 }
 
 impl Reports {
+    /// Creates reports that are never saved.
+    pub(crate) fn without_store(queue: &str) -> Self {
+        Self {
+            reporter: Reporter::with(true, payload::DEFAULT_LIMIT),
+            queue: queue.into(),
+            output: Mutex::default(),
+            has_progress: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn unsaved_progress(&self, job: &Job) -> Option<Vec<u8>> {
+        let claim = Claim {
+            queue: Arc::clone(&self.queue),
+            id: job.id,
+            claims: job.claims,
+        };
+        locked(&self.reporter.unsaved).get(&claim).cloned()
+    }
+
     /// Saves the last progress of an attempt that has ended. After the end of its claim it would be refused.
     pub(crate) async fn save_last<E: Engine>(&self, job: &Job, store: &Store<E>) {
         if !self.has_progress.load(Ordering::Acquire) {
@@ -148,9 +167,13 @@ impl Reports {
 
 impl Reporter {
     pub(crate) fn new<E: Engine>(store: &Store<E>) -> Arc<Self> {
+        Self::with(store.engine().has_policies(), store.payload_limit())
+    }
+
+    fn with(has_policies: bool, output_limit: usize) -> Arc<Self> {
         Arc::new(Self {
-            has_policies: store.engine().has_policies(),
-            output_limit: store.payload_limit(),
+            has_policies,
+            output_limit,
             unsaved: Mutex::default(),
             changed: Notify::new(),
             saving: RwLock::default(),

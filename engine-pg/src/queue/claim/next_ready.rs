@@ -9,7 +9,7 @@ use super::candidates;
 use crate::Postgres;
 use crate::queue::policy::{claims, has_groups, is_paused};
 use crate::queue::row::{HAS_TURN, NEAR_QUEUE, NOT_PENDING};
-use crate::sql::get;
+use crate::sql::{EXACT_CLOCK, get};
 use crate::statement::{Scope, Statement};
 
 /// Maximum number of delayed jobs with an expiry that are searched for the next one. They have no
@@ -42,7 +42,7 @@ pub(super) fn next_ready(schema: &str, is_gated: bool) -> Statement {
     let [ready_expiring, delayed_expiring] = candidates::in_order_of_lifetimes(schema, columns);
     let text = format!(
         "WITH clock AS MATERIALIZED (
-             SELECT extract(epoch FROM clock_timestamp()) + $1::bigint AS now
+             SELECT {EXACT_CLOCK} AS now
          ),
          expiring AS MATERIALIZED ({delayed_expiring} LIMIT {MAX_SEARCHED} + 1),
          left_over AS (

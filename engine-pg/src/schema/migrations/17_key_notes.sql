@@ -806,7 +806,9 @@ DECLARE
     picked bigint[] := '{}';
 BEGIN
     PERFORM pg_advisory_xact_lock(hashtextextended({name} || ' queue ' || of_queue, 0));
-    now_us := (extract(epoch FROM clock_timestamp()) + clock_offset) * 1000000;
+    -- So low an offset holds the microsecond of a test's stopped clock.
+    now_us := CASE WHEN clock_offset < -4611686018427387904 THEN clock_offset + 9223372036854775807
+        ELSE (extract(epoch FROM clock_timestamp()) + clock_offset) * 1000000 END;
     now := div(now_us, 1000000);
     SELECT * INTO policy FROM {schema}.policies WHERE queue = of_queue;
     has_policy := FOUND;

@@ -1,0 +1,166 @@
+//! The clock of a test.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant, SystemTime};
+
+use crate::engine::{Engine, Scope, locked};
+use crate::error::{Error, Result};
+use crate::options::whole_seconds;
+use crate::times::SECOND;
+
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
+
+/// A clock that tests move by hand, for the `clock` of an engine's options. Its clones show the same time.
+#[derive(Debug, Clone, Default)]
+pub struct Clock {
+    offset: Arc<AtomicI64>,
+    /// The time of a stopped clock without the offset: its first unix second, and less than a further one.
+    stopped: Option<Arc<Mutex<(i64, Duration)>>>,
+}
+
+impl Clock {
+    /// Creates a clock that stands at the begin of the current second until it is moved.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// let clock = alkstore::testing::Clock::stopped();
+    /// clock.advance(Duration::from_millis(1500));
+    /// assert_eq!(clock.stands_at().unwrap().1, Duration::from_millis(500));
+    /// ```
+    #[must_use]
+    pub fn stopped() -> Self {
+        let host = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+        let second = i64::try_from(host.unwrap_or_default().as_secs()).unwrap_or(i64::MAX);
+        Self {
+            offset: Arc::default(),
+            stopped: Some(Arc::new(Mutex::new((second, Duration::ZERO)))),
+        }
+    }
+
+    /// Creates a clock that runs, and shows the real time until it is moved.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Creates a running clock from the offset that an engine uses already.
+    #[must_use]
+    pub fn from_offset(seconds: Arc<AtomicI64>) -> Self {
+        Self {
+            offset: seconds,
+            stopped: None,
+        }
+    }
+
+    /// Moves the clock forward: a stopped one by exactly this time, a running one by whole seconds, rounded up.
+    ///
+    /// ```
+    /// let clock = alkstore::testing::Clock::new();
+    /// clock.advance(alkstore::HOUR);
+    /// ```
+    pub fn advance(&self, time: Duration) {
+        self.shift(match self.stopped {
+            Some(_) => i128::try_from(time.as_nanos()).unwrap_or(i128::MAX),
+            None => i128::from(whole_seconds(time)) * NANOS_PER_SECOND,
+        });
+    }
+
+    /// Returns the whole seconds by which the clock was moved, for the `clock_offset` of an engine's options.
+    #[must_use]
+    pub fn offset(&self) -> Arc<AtomicI64> {
+        Arc::clone(&self.offset)
+    }
+
+    /// Returns the present value of [`Clock::offset`], which an engine adds to its own time unless the clock is stopped.
+    #[must_use]
+    pub fn offset_seconds(&self) -> i64 {
+        self.offset.load(Ordering::SeqCst)
+    }
+
+    /// Returns the unix second of a stopped clock and the time since it began, which an engine uses in place of its own
+    /// time. Returns `None` for a running clock.
+    #[must_use]
+    pub fn stands_at(&self) -> Option<(i64, Duration)> {
+        let time = locked(self.stopped.as_ref()?);
+        Some((time.0.saturating_add(self.offset_seconds()), time.1))
+    }
+
+    fn shift(&self, nanos: i128) {
+        let mut time = self.stopped.as_ref().map(|time| locked(time));
+        let subsec = time.as_ref().map_or(0, |time| time.1.subsec_nanos());
+        let nanos = nanos.saturating_add(subsec.into());
+        if let Some(time) = &mut time {
+            let subsec = u64::try_from(nanos.rem_euclid(NANOS_PER_SECOND));
+            time.1 = Duration::from_nanos(subsec.unwrap_or(0));
+        }
+        let seconds = i64::try_from(nanos.div_euclid(NANOS_PER_SECOND)).unwrap_or(i64::MAX);
+        let moved = |offset: i64| Some(offset.saturating_add(seconds));
+        // `moved` always returns a value.
+        self.offset
+            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, moved)
+            .ok();
+    }
+
+    /// Fails unless the engine has this clock.
+    ///
+    /// Two clocks may show the same time, so this one is moved during a reading. Nothing becomes due by that: a stopped
+    /// clock stays within its second, and a running one goes back.
+    pub(crate) async fn check_is_of<E: Engine>(&self, engine: &E) -> Result<()> {
+        let read = async || {
+            let clock = engine.read_schedules(Scope::AutoCommit, 0).await?;
+            Ok::<_, Error>((clock.now, clock.subsec.as_micros()))
+        };
+        let follows = match self.stands_at() {
+            Some((_, subsec)) => {
+                let _moved = Moved::by(self, if subsec < SECOND / 2 { 1000 } else { -1000 });
+                let shown = self.stands_at();
+                Some(read().await?) == shown.map(|(second, subsec)| (second, subsec.as_micros()))
+            }
+            None => {
+                let mut back_s = 2;
+                loop {
+                    let (begun, before) = (Instant::now(), read().await?);
+                    let _moved = Moved::by(self, -i128::from(back_s) * NANOS_PER_SECOND);
+                    let went_back = read().await? < before;
+                    // Slow readings hide the step.
+                    if went_back || begun.elapsed().as_secs() + 1 < back_s {
+                        break went_back;
+                    }
+                    back_s *= 2;
+                }
+            }
+        };
+        if follows {
+            return Ok(());
+        }
+        Err(Error::InvalidArgument {
+            argument: "clock",
+            value: format!(
+                "a {} clock",
+                if self.stopped.is_some() {
+                    "stopped"
+                } else {
+                    "running"
+                }
+            ),
+            reason: "the store does not have it: pass it to `clock` of the engine's options".into(),
+        })
+    }
+}
+
+/// A step of a clock in nanoseconds, which is taken back when it is dropped.
+struct Moved<'c>(&'c Clock, i128);
+
+impl<'c> Moved<'c> {
+    fn by(clock: &'c Clock, nanos: i128) -> Self {
+        clock.shift(nanos);
+        Self(clock, nanos)
+    }
+}
+
+impl Drop for Moved<'_> {
+    fn drop(&mut self) {
+        self.0.shift(-self.1);
+    }
+}

@@ -1,0 +1,112 @@
+//! Contexts to call one handler, without a store.
+
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+
+use crate::engine::{Job, JobState, StreamEvent, locked};
+use crate::error::Result;
+use crate::options::QueueOpts;
+use crate::payload;
+use crate::stop::StopToken;
+use crate::worker::{Attempt, Received, Reports};
+
+/// Name of the queue or stream of a context.
+const NAME: &str = "test";
+
+/// Returns the first attempt at job 1 of the queue `test`, to call a handler with. Pass the handler a clone to read its
+/// [output](output_of) and [progress](progress_of) afterwards.
+///
+/// ```
+/// use alkstore::testing::{attempt, output_of};
+/// use alkstore::worker::{Attempt, Failure};
+///
+/// async fn add(attempt: Attempt<()>, (a, b): (i64, i64)) -> Result<(), Failure> {
+///     Ok(attempt.output(&(a + b))?)
+/// }
+///
+/// # futures::executor::block_on(async {
+/// let attempt = attempt(()).with_attempts(2).with_header("tenant", "ada");
+/// add(attempt.clone(), (1, 2)).await.unwrap();
+/// assert_eq!(output_of(&attempt).unwrap(), Some(3));
+/// # });
+/// ```
+pub fn attempt<S>(state: S) -> Attempt<S> {
+    let mut job = Job::new(1, NAME, Vec::new());
+    (job.state, job.attempts, job.claims) = (JobState::Processing, 1, 1);
+    let settings = QueueOpts::default().settings();
+    job.max_attempts = settings.map_or(1, |settings| settings.max_attempts);
+    let reports = Reports::without_store(NAME);
+    Attempt::new(state, StopToken::new(), Arc::new(job), Arc::new(reports))
+}
+
+/// Returns event 1 of the stream `test`, to call a consumer's handler with.
+///
+/// ```
+/// let event = alkstore::testing::received(()).with_offset(7).with_key("ada");
+/// assert_eq!((event.offset, event.key.as_deref()), (7, Some("ada")));
+/// ```
+pub fn received<S>(state: S) -> Received<S> {
+    Received::new(state, StreamEvent::new(NAME, 1, Vec::new(), 0))
+}
+
+/// Returns the last output that was set on an [`attempt`] or its clones.
+///
+/// # Errors
+///
+/// [`Error::Codec`](crate::Error::Codec) if it is not a `T`.
+pub fn output_of<T: DeserializeOwned>(attempt: &Attempt<impl Sized>) -> Result<Option<T>> {
+    let output = locked(&attempt.reports.output).clone();
+    output.as_deref().map(payload::decode).transpose()
+}
+
+/// Returns the last progress that was reported on an [`attempt`] or its clones.
+///
+/// # Errors
+///
+/// [`Error::Codec`](crate::Error::Codec) if it is not a `T`.
+pub fn progress_of<T: DeserializeOwned>(attempt: &Attempt<impl Sized>) -> Result<Option<T>> {
+    let progress = attempt.reports.unsaved_progress(attempt);
+    progress.as_deref().map(payload::decode).transpose()
+}
+
+/// Settings of a [test's attempt](attempt). They change nothing in a database.
+impl<S> Attempt<S> {
+    /// Sets the number of attempts so far, this one included.
+    #[must_use]
+    pub fn with_attempts(mut self, attempts: i64) -> Self {
+        Arc::make_mut(&mut self.job).attempts = attempts;
+        self
+    }
+
+    /// Sets a header.
+    #[must_use]
+    pub fn with_header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        Arc::make_mut(&mut self.job).headers.insert(name, value);
+        self
+    }
+}
+
+/// Settings of a [test's event](received). They change nothing in a database.
+impl<S> Received<S> {
+    /// Sets the offset.
+    #[must_use]
+    pub fn with_offset(mut self, offset: i64) -> Self {
+        self.event.offset = offset;
+        self
+    }
+
+    /// Sets the key.
+    #[must_use]
+    pub fn with_key(mut self, key: impl Into<String>) -> Self {
+        self.event.key = Some(key.into());
+        self
+    }
+
+    /// Sets a header.
+    #[must_use]
+    pub fn with_header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.event.headers.insert(name, value);
+        self
+    }
+}

@@ -1,0 +1,69 @@
+//! The result of a drain.
+
+use std::fmt;
+use std::ops::Deref;
+
+use crate::engine::{Engine, locked};
+use crate::worker::{Shared, Summary};
+
+/// The result of a drain. Dereferences to its [`Summary`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Drained {
+    /// Number of attempts by their end.
+    pub summary: Summary,
+    /// The attempts that failed, in the order of their ends. The events of a batch that fails are tried one by one, and
+    /// only those attempts are listed.
+    pub failures: Vec<FailedAttempt>,
+}
+
+impl Deref for Drained {
+    type Target = Summary;
+
+    fn deref(&self) -> &Summary {
+        &self.summary
+    }
+}
+
+/// An attempt at a job or an event that failed in a drain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FailedAttempt {
+    /// Queue or outbox of the job, or stream of the event.
+    pub queue: String,
+    /// Id of the job, or offset of the event.
+    pub id: i64,
+    /// Number of the attempt, from 1.
+    pub attempt: i64,
+    /// Text of the error or panic.
+    pub error: String,
+}
+
+impl fmt::Display for FailedAttempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (queue, id, attempt) = (&self.queue, self.id, self.attempt);
+        write!(f, "{queue} {id}, attempt {attempt}: {}", self.error)
+    }
+}
+
+impl<E: Engine> Shared<E> {
+    /// Lists a failed attempt, if this is a drain.
+    pub(crate) fn list_failure(&self, queue: &str, id: i64, attempt: i64, error: &str) {
+        if let Some(failures) = &self.failures {
+            locked(failures).push(FailedAttempt {
+                queue: queue.to_owned(),
+                id,
+                attempt,
+                error: error.to_owned(),
+            });
+        }
+    }
+
+    pub(super) fn drained(&self) -> Drained {
+        let failures = self.failures.as_ref();
+        Drained {
+            summary: self.claims.counters.summary(),
+            failures: failures.map_or_else(Vec::new, |all| std::mem::take(&mut *locked(all))),
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The work of a drain at one time of its clock.
+//!
+//! A long drain has thousands of steps, in each of which few queues have a job. One call finds the others.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::engine::Engine;
+use crate::error::Result;
+use crate::queue::Queue;
+use crate::scheduler;
+use crate::worker::run::{Part, Shared};
+
+pub(super) struct Step<'s, E: Engine> {
+    shared: &'s Arc<Shared<E>>,
+    sweep: Sweep,
+    /// The queues without live jobs, if they were read after the last work.
+    empty: Option<Vec<String>>,
+}
+
+/// The queues that a step sweeps, if the worker does.
+#[derive(PartialEq, Eq)]
+pub(super) enum Sweep {
+    All,
+    /// In the others a sweep lets nothing run.
+    WithJobs,
+}
+
+/// The result of a part's turn.
+pub(super) enum Turn {
+    Worked,
+    /// There is nothing to do before this time has passed.
+    Idle(Option<Duration>),
+    /// An event has failed, which stops its consumer for this step.
+    Stopped,
+}
+
+impl Turn {
+    fn of(has_worked: bool) -> Self {
+        match has_worked {
+            true => Self::Worked,
+            false => Self::Idle(None),
+        }
+    }
+}
+
+/// The time until a part has work, and its queue if it has one.
+pub(super) type Wait<'p, E> = (Duration, Option<&'p Queue<E>>);
+
+impl<'s, E: Engine> Step<'s, E> {
+    pub(super) fn new(shared: &'s Arc<Shared<E>>, sweep: Sweep) -> Self {
+        Self {
+            shared,
+            sweep,
+            empty: None,
+        }
+    }
+
+    /// Gives the parts turns until all are idle, and returns what they wait for.
+    pub(super) async fn run(mut self, parts: &[Part<E>]) -> Result<Vec<Wait<'_, E>>> {
+        let mut parts = Vec::from_iter(parts);
+        // The jobs of schedules then run in the same round.
+        parts.sort_by_key(|part| !matches!(part, Part::Schedules));
+        loop {
+            let (mut going, mut waits, mut is_idle) = (Vec::new(), Vec::new(), true);
+            for part in parts {
+                let turn = self.turn(part).await?;
+                match (&turn, part) {
+                    (Turn::Idle(None), _) => {}
+                    (Turn::Idle(Some(next)), Part::Queue(part)) => {
+                        waits.push((*next, Some(&part.queue)))
+                    }
+                    (Turn::Idle(Some(next)), _) => waits.push((*next, None)),
+                    (Turn::Worked | Turn::Stopped, _) => (is_idle, self.empty) = (false, None),
+                }
+                if !matches!(turn, Turn::Stopped) {
+                    going.push(part);
+                }
+            }
+            if is_idle {
+                return Ok(waits);
+            }
+            parts = going;
+        }
+    }
+
+    async fn turn(&mut self, part: &Part<E>) -> Result<Turn> {
+        let shared = self.shared;
+        Ok(match part {
+            Part::Queue(part) if self.is_empty(&part.queue).await? => Turn::Idle(None),
+            Part::Queue(part) => Box::pin(part.drain(shared)).await?,
+            Part::Consumer(consumer) => match Box::pin(consumer.try_page(shared)).await? {
+                (_, true) => Turn::Stopped,
+                (has_worked, false) => Turn::of(has_worked),
+            },
+            Part::Forward(forward) => Turn::of(Box::pin(forward.drain(shared)).await?),
+            Part::Trim(trim) => Box::pin(trim.trim(shared))
+                .await
+                .map(|()| Turn::Idle(None))?,
+            Part::Schedules => match Box::pin(scheduler::fire_due(&shared.store)).await? {
+                Some(Duration::ZERO) => Turn::Worked,
+                next => Turn::Idle(next),
+            },
+            Part::Sweep(_) => {
+                let mut swept = 0;
+                for queue in &shared.queues {
+                    if self.sweep == Sweep::All || !self.is_empty(queue).await? {
+                        let counts = Box::pin(queue.sweep_expired()).await?;
+                        swept += counts.expired + counts.purged;
+                    }
+                }
+                Turn::of(swept > 0)
+            }
+        })
+    }
+
+    async fn is_empty(&mut self, queue: &Queue<E>) -> Result<bool> {
+        if self.empty.is_none() {
+            let queues = self.shared.queues.iter();
+            let names = Vec::from_iter(queues.map(|queue| &**queue.shared_name()));
+            self.empty = Some(Box::pin(self.shared.store.live()?.empty_queues(&names)).await?);
+        }
+        let mut empty = self.empty.iter().flatten();
+        Ok(empty.any(|name| **name == **queue.shared_name()))
+    }
+}
