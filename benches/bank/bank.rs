@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alkstore::{
-    BoxedEngine, BoxedStore, CatchUp, CronOpts, JobState, Outbox, Policy, QueueOpts, ScheduleOpts,
-    Store, Stream, TypedQueue,
+    BoxedEngine, BoxedStore, CatchUp, JobState, Outbox, Policy, QueueOpts, ScheduleOpts, Store,
+    Stream, TypedQueue,
 };
 use alkstore_postgres::PostgresOptions;
 use alkstore_sqlite::{SqliteOptions, Synchronous};
@@ -80,20 +80,11 @@ impl Bank {
         let interval = store
             .schedule(&name, "@every 3s", &name, &entry, opts)
             .await?;
-        let (queue, opts) = (
-            bank.queue(Kind::Cron)?,
-            CronOpts::default().catch_up(CatchUp::All),
-        );
-        let cron = store
-            .schedule_cron(
-                queue.name(),
-                "* * * * *",
-                "Europe/Berlin",
-                &queue,
-                &entry,
-                opts,
-            )
-            .await?;
+        let queue = bank.queue(Kind::Cron)?;
+        let cron = queue
+            .job(&entry)
+            .cron(queue.name(), "* * * * *", "Europe/Berlin");
+        let cron = cron.catch_up(CatchUp::All).await?;
         store.close().await;
         Ok([interval.next_at, cron.next_at])
     }

@@ -1,6 +1,6 @@
 //! Schedules: their boundaries, and changes to them.
 
-use alkstore::{BoxedStore, ScheduleInfo};
+use alkstore::{BoxedStore, CatchUp, ScheduleInfo};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -52,7 +52,11 @@ pub(crate) async fn one(
     if let Some(action) = action
         && let Some(Some(id)) = action.apply(store, name).await?
     {
-        output.print(&json!({ "ids": [id] }), || format!("enqueued job {id}"))?;
+        let text = match skips_while_live(store, name).await? {
+            true => format!("job {id} is live"),
+            false => format!("enqueued job {id}"),
+        };
+        output.print(&json!({ "ids": [id] }), || text)?;
         return Ok(0);
     }
     let all = all(store).await?;
@@ -73,6 +77,14 @@ pub(crate) async fn one(
         },
     )?;
     Ok(0)
+}
+
+/// Returns `true` if a run of the schedule may return a job that was live already.
+pub(crate) async fn skips_while_live(store: &BoxedStore, name: &str) -> Result<bool> {
+    let all = all(store).await?;
+    Ok(all
+        .iter()
+        .any(|one| one.name == name && one.skips_while_live))
 }
 
 async fn all(store: &BoxedStore) -> Result<Vec<ScheduleInfo>> {
@@ -105,10 +117,17 @@ pub(crate) fn show(schedules: &[ScheduleInfo]) -> String {
     table(headings, &[], rows.collect(), "no schedules")
 }
 
-/// Returns the spec with its time zone.
+/// Returns the spec with its time zone and its rules.
 pub(crate) fn spec(schedule: &ScheduleInfo) -> String {
-    match &schedule.zone {
+    let mut text = match &schedule.zone {
         Some(zone) => format!("{} in {zone}", schedule.spec),
         None => schedule.spec.clone(),
+    };
+    if let Some(rule) = schedule.catch_up.filter(|rule| *rule != CatchUp::Latest) {
+        text = format!("{text}, catch-up {}", rule.name());
     }
+    if schedule.skips_while_live {
+        text += ", skips while live";
+    }
+    text
 }

@@ -56,6 +56,8 @@ pub enum Extension {
     Debounce,
     /// A store can have the stopped clock of a test.
     StoppedClock,
+    /// An interval schedule has a rule for missed boundaries, and a schedule can skip while its job is live.
+    ScheduleRules,
 }
 
 impl Extension {

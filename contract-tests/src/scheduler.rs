@@ -1,5 +1,6 @@
 //! Schedules and their runners.
 
+mod builder;
 mod clock;
 mod control;
 mod cron;
@@ -19,6 +20,7 @@ use tokio::task::JoinHandle;
 use crate::Harness;
 use crate::support::within;
 
+use builder::*;
 use clock::*;
 use control::*;
 use cron::*;
@@ -90,6 +92,14 @@ alkstore_macros::cases! {
     a_stored_cron_boundary_fires_as_stored,
     a_cron_schedule_outlasts_a_clock_that_goes_back,
     a_standby_fires_cron_schedules_that_the_leader_leaves,
+
+    built_schedules_have_the_options_of_their_job,
+    options_that_a_schedule_cannot_store_are_refused,
+    an_interval_never_starts_early,
+    missed_intervals_fire_by_the_rule_of_their_schedule,
+    a_replaced_schedule_loses_its_rules,
+    a_boundary_is_skipped_while_the_last_job_is_live,
+    only_a_live_job_of_its_own_holds_up_a_schedule,
 
     a_paused_schedule_fires_nothing_until_it_is_resumed,
     a_replaced_schedule_stays_paused,

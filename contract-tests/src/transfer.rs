@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use alkstore::{
-    CatchUp, CronOpts, Engine, EnqueueOpts, Error, OnConflict, QueueOpts, Record, ScheduleOpts,
-    Store, StreamInfo,
+    CatchUp, Engine, EnqueueOpts, Error, OnConflict, QueueOpts, Record, ScheduleOpts, Store,
+    StreamInfo,
 };
 
 use crate::reference::{Database, Reference};
@@ -16,6 +16,7 @@ alkstore_macros::cases! {
     a_copy_to_another_engine_and_back_changes_nothing,
     any_database_can_be_copied,
     cron_and_paused_schedules_are_copied_or_refused,
+    schedules_with_rules_are_copied_or_refused,
     numbers_continue_after_a_copy,
     a_copied_claim_lapses_and_its_job_runs_again,
     only_an_empty_database_is_a_target,
@@ -303,15 +304,18 @@ async fn cron_and_paused_schedules_are_copied_or_refused<H: Harness>(h: &H) {
     let (source, target) = (reference(), h.open().await);
     let queue = source
         .queue("q", QueueOpts::default().max_attempts(7))
-        .unwrap();
+        .unwrap()
+        .typed();
     for (name, rule) in [
         ("a", CatchUp::All),
         ("b", CatchUp::Skip),
         ("c", CatchUp::Latest),
     ] {
-        let opts = CronOpts::default().catch_up(rule).priority(3);
-        source
-            .schedule_cron(name, "@daily", "Asia/Tokyo", &queue, name, opts)
+        queue
+            .job(&name)
+            .priority(3)
+            .cron(name, "@daily", "Asia/Tokyo")
+            .catch_up(rule)
             .await
             .unwrap();
     }
@@ -348,4 +352,32 @@ async fn cron_and_paused_schedules_are_copied_or_refused<H: Harness>(h: &H) {
     source.unschedule("a").await.unwrap();
     copy(&source, &target).await;
     assert_eq!(records(&target).await, before[1..]);
+}
+
+/// A copy keeps the rules of a schedule, and its live job still holds it up. An engine without rules refuses them.
+async fn schedules_with_rules_are_copied_or_refused<H: Harness>(h: &H) {
+    let (source, target) = (reference(), h.open().await);
+    let queue = source.queue("q", QueueOpts::default()).unwrap().typed();
+    queue.job(&1).every("a", alkstore::DAY).await.unwrap();
+    let cron = queue.job(&1).cron(&"b".repeat(255), "@daily", "UTC");
+    let name = cron.skip_while_live().await.unwrap().name;
+    let before = records(&source).await;
+    let text = serde_json::to_string(&before).unwrap();
+    assert_eq!(text.matches("schedule_with_rules").count(), 2);
+    let import = target.import("test").await.unwrap();
+    if let Err(error) = import
+        .write(&serde_json::from_str::<Vec<_>>(&text).unwrap())
+        .await
+    {
+        assert!(!h.has(Extension::ScheduleRules), "{error}");
+        assert_eq!(target.schedules("", 9).await.unwrap(), []);
+        return;
+    }
+    let live = source.run_schedule(&name).await.unwrap();
+    copy(&source, &target).await;
+    assert_eq!(
+        target.schedules("", 9).await.unwrap(),
+        source.schedules("", 9).await.unwrap()
+    );
+    assert_eq!(target.run_schedule(&name).await.unwrap(), live);
 }

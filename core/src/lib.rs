@@ -144,10 +144,12 @@ pub use queue::handle::JobHandle;
 pub use queue::request::Sent;
 pub use queue::typed::TypedQueue;
 pub use scheduler::Schedule;
-#[cfg(feature = "cron")]
-pub use scheduler::cron::CronOpts;
+pub use scheduler::builder::ScheduleBuilder;
 #[cfg(all(fuzzing, feature = "cron"))]
 pub use scheduler::cron::fuzz_spec;
+#[cfg(feature = "cron")]
+#[allow(deprecated, reason = "a former name")]
+pub use scheduler::deprecated::CronOpts;
 pub use stop::StopToken;
 pub use store::{BoxedStore, Store};
 pub use stream::Stream;
@@ -213,9 +215,7 @@ mod spawnable {
         #[cfg(feature = "cron")]
         send(async move {
             let queue = store.queue("q", QueueOpts::default())?;
-            store
-                .schedule_cron("s", "@daily", "UTC", &queue, &1, CronOpts::default())
-                .await
+            queue.typed().job(&1).cron("s", "@daily", "UTC").await
         });
         send(async move {
             let outbox = store.outbox("o")?;

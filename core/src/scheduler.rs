@@ -1,23 +1,27 @@
 //! The scheduler: enqueues jobs at fixed intervals or by cron, each boundary once.
 
 mod boundaries;
+pub(crate) mod builder;
 mod control;
 #[cfg(feature = "cron")]
 pub(crate) mod cron;
+#[cfg(feature = "cron")]
+pub(crate) mod deprecated;
 mod fire;
 mod outlook;
+mod rules;
 mod runner;
 mod shift;
 mod spec;
 mod syntax;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 use tokio::time::sleep;
 use tracing::Instrument as _;
 
-use crate::engine::{Engine, JobSettings, NewSchedule};
+use crate::engine::{Engine, JobSettings, NewSchedule, ScheduleInfo};
 use crate::error::{Error, Result};
 use crate::options::ScheduleOpts;
 use crate::stop::StopToken;
@@ -36,7 +40,7 @@ impl<E: Engine> Store<E> {
     /// A schedule that is replaced with the same spec keeps its next boundary,
     /// unless a clock that jumped has set it further ahead than one interval. A changed spec sets a
     /// new boundary. A paused schedule stays paused. Schedules fire only while [`Store::run_schedules`] runs.
-    /// For times of the day, use `Store::schedule_cron`.
+    /// Services use [`JobBuilder::every`](crate::JobBuilder::every), or `JobBuilder::cron` for times of the day.
     ///
     /// # Errors
     ///
@@ -121,8 +125,8 @@ impl<E: Engine> Store<E> {
     /// when it stops, or after its lease of 15 seconds when it dies. Each boundary enqueues one job in
     /// the transaction that advances the boundary, so it fires once even if two runners believe that
     /// they lead. After a time without a runner, the latest 64 boundaries of a schedule fire; older
-    /// ones are skipped, and the next boundary keeps its phase. A cron schedule follows its
-    /// [`CatchUp`](crate::CatchUp) instead, and a standby fires it if the leader leaves it overdue.
+    /// ones are skipped, and the next boundary keeps its phase. A schedule of the builder follows its
+    /// [`CatchUp`](crate::CatchUp) instead. A standby fires a cron schedule that the leader leaves overdue.
     ///
     /// The leader sleeps until the next boundary by the engine's clock, and renews its lease every 5
     /// seconds. A new or changed schedule wakes it. A fired job is ready from the boundary at which
@@ -176,8 +180,21 @@ impl<E: Engine> Store<E> {
     }
 }
 
+/// Refuses a schedule of which the engine would drop a part.
+pub(crate) fn check_storable<E: Engine>(engine: &E, schedule: &ScheduleInfo) -> Result<()> {
+    if schedule.has_rules() && !engine.schedules_keep_rules() {
+        let reason = "the engine lacks `Schedules::schedules_keep_rules`, which `every` and `skip_while_live` need";
+        return Err(crate::queue::builder::refused(
+            "schedule",
+            &schedule.name,
+            reason,
+        ));
+    }
+    check_settings(engine, schedule.settings)
+}
+
 /// Refuses settings that the engine would drop from a schedule.
-pub(crate) fn check_settings<E: Engine>(engine: &E, settings: JobSettings) -> Result<()> {
+fn check_settings<E: Engine>(engine: &E, settings: JobSettings) -> Result<()> {
     match settings.backoff_max_s {
         Some(max) if !engine.schedules_keep_backoff_max() => Err(Error::InvalidArgument {
             argument: "backoff_max_s",
@@ -209,4 +226,18 @@ pub struct Schedule {
     pub interval_s: i64,
     /// Next boundary, a unix second.
     pub next_at: i64,
+}
+
+impl Schedule {
+    /// Returns the next boundary. One that the platform cannot represent is the epoch.
+    ///
+    /// ```
+    /// # fn example(schedule: alkstore::Schedule) {
+    /// println!("{} fires at {:?}", schedule.name, schedule.next_time());
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn next_time(&self) -> SystemTime {
+        crate::times::system_time(self.next_at)
+    }
 }

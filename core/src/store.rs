@@ -31,7 +31,7 @@ use waiters::Waiters;
 /// | stream | [`stream`](Store::stream) |
 /// | notify | [`notify`](Store::notify), [`listen`](Store::listen) |
 /// | lock | [`run_locked`](Store::run_locked), [`try_lock`](Store::try_lock) |
-/// | scheduler | [`schedule`](Store::schedule), `schedule_cron`, [`unschedule`](Store::unschedule), [`run_schedules`](Store::run_schedules) |
+/// | scheduler | [`schedule`](Store::schedule), [`unschedule`](Store::unschedule), [`run_schedules`](Store::run_schedules) |
 /// | one schedule | [`pause_schedule`](Store::pause_schedule), [`resume_schedule`](Store::resume_schedule), [`run_schedule`](Store::run_schedule) |
 /// | worker | [`worker`](Store::worker) |
 /// | operating | [`stats`](Store::stats), [`ping`](Store::ping), [`copy_to`](Store::copy_to), [`export`](Store::export), [`import`](Store::import) |

@@ -75,7 +75,7 @@ fn upsert(schema: &str, channel: &str) -> Statement {
                  spec = excluded.spec,
                  interval_s = CASE WHEN known.is_paused THEN known.interval_s ELSE excluded.interval_s END,
                  masked_interval_s = CASE WHEN known.is_paused THEN excluded.interval_s END,
-                 zone = NULL, catch_up = NULL, planned_at = NULL,
+                 zone = NULL, catch_up = NULL, planned_at = NULL, skips_while_live = false,
                  {replace},
                  next_at = CASE WHEN known.is_paused THEN known.next_at ELSE {kept} END,
                  masked_next_at = CASE WHEN known.is_paused THEN {kept} END
@@ -125,6 +125,7 @@ fn reset(schema: &str) -> Statement {
              SELECT schedules.name, {one_away} AS next_at
              FROM {schema}.schedules, clock
              WHERE schedules.next_at > {one_away}
+                 AND (schedules.catch_up IS NULL OR schedules.next_at - 1 > {one_away})
              FOR UPDATE OF schedules SKIP LOCKED
          )
          UPDATE {schema}.schedules SET next_at = distant.next_at
@@ -176,6 +177,10 @@ impl Schedules for Postgres {
         true
     }
 
+    fn schedules_keep_rules(&self) -> bool {
+        true
+    }
+
     async fn delete_schedule(&self, name: &str) -> Result<bool> {
         let (inner, delete) = (self.inner(), &self.inner().statements.schedule.delete);
         let arguments = || Arguments::default().add(name);
@@ -183,20 +188,8 @@ impl Schedules for Postgres {
     }
 
     async fn read_schedules(&self, scope: Scope<'_>, limit: i64) -> Result<ScheduleSnapshot> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.schedule);
-        let statement = match scope {
-            Scope::AutoCommit => &statements.read,
-            Scope::InTx(_) => &statements.read_in_tx,
-        };
-        let arguments = || inner.arguments().add(limit);
-        let rows = inner.run(scope, statement, arguments).await?;
-        let mut snapshot = ScheduleSnapshot::default();
-        for row in &rows {
-            read_times(row, &mut snapshot)?;
-            if get::<Option<String>>(row, "name")?.is_some() {
-                snapshot.due.push(row::read(row)?.into());
-            }
-        }
+        let (mut snapshot, due) = self.read_due(scope, limit).await?;
+        snapshot.due.extend(due.into_iter().map(Into::into));
         Ok(snapshot)
     }
 
@@ -206,6 +199,15 @@ impl Schedules for Postgres {
 
     fn clock_is_stopped(&self) -> bool {
         self.inner().settings.clock.stands_at().is_some()
+    }
+
+    async fn lock_due_intervals(
+        &self,
+        scope: Scope<'_>,
+        limit: i64,
+    ) -> Result<(i64, Vec<ScheduleInfo>)> {
+        let (snapshot, due) = self.read_due(scope, limit).await?;
+        Ok((snapshot.now, due))
     }
 
     async fn schedule_outlook(&self) -> Result<ScheduleOutlook> {
@@ -286,6 +288,31 @@ impl Schedules for Postgres {
         };
         let rows = inner.run(scope, advance, arguments).await?;
         changed(&rows, steps.len())
+    }
+}
+
+impl Postgres {
+    /// Returns the times of a snapshot, and its due schedules.
+    async fn read_due(
+        &self,
+        scope: Scope<'_>,
+        limit: i64,
+    ) -> Result<(ScheduleSnapshot, Vec<ScheduleInfo>)> {
+        let (inner, statements) = (self.inner(), &self.inner().statements.schedule);
+        let statement = match scope {
+            Scope::AutoCommit => &statements.read,
+            Scope::InTx(_) => &statements.read_in_tx,
+        };
+        let arguments = || inner.arguments().add(limit);
+        let rows = inner.run(scope, statement, arguments).await?;
+        let (mut snapshot, mut due) = (ScheduleSnapshot::default(), Vec::new());
+        for row in &rows {
+            read_times(row, &mut snapshot)?;
+            if get::<Option<String>>(row, "name")?.is_some() {
+                due.push(row::read(row)?);
+            }
+        }
+        Ok((snapshot, due))
     }
 }
 

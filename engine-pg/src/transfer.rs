@@ -61,7 +61,10 @@ impl Transfer for Postgres {
     async fn import(&self, mut scope: Scope<'_>, records: &[Record]) -> Result<()> {
         let same_kind = |a: &Record, b: &Record| match a {
             Record::Job(_) | Record::ExtendedJob(_) => table_of(a) == table_of(b),
-            Record::Policy { .. } | Record::Schedule(_) | Record::ExtendedSchedule(_) => false,
+            Record::Policy { .. }
+            | Record::Schedule(_)
+            | Record::ExtendedSchedule(_)
+            | Record::ScheduleWithRules(_) => false,
             _ => std::mem::discriminant(a) == std::mem::discriminant(b),
         };
         for records in records.chunk_by(same_kind) {
@@ -170,7 +173,11 @@ impl Postgres {
                 self.import_entries(scope, &statements.locks, &locks, &[])
                     .await
             }
-            [Record::Schedule(schedule) | Record::ExtendedSchedule(schedule)] => {
+            [
+                Record::Schedule(schedule)
+                | Record::ExtendedSchedule(schedule)
+                | Record::ScheduleWithRules(schedule),
+            ] => {
                 let (inner, put) = (self.inner(), &self.inner().statements.schedule.put);
                 let arguments = || row::arguments(schedule, true, &[]);
                 inner.run(reborrow(scope), put, arguments).await.map(drop)

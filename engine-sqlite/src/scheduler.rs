@@ -23,7 +23,7 @@ const OUTLOOK: &str = formatcp!("SELECT ({NEXT}), {}", row::CRON_OUTLOOK);
 // A sum beyond the largest integer would be a float.
 const RESET: &str = "UPDATE __alkstore_schedules SET next_at = ?1 + interval_s
      WHERE next_at > ?1 AND interval_s <= 9223372036854775807 - max(?1, 0)
-         AND next_at > ?1 + interval_s";
+         AND next_at - (catch_up IS NOT NULL) > ?1 + interval_s";
 const ADVANCE: &str = "UPDATE __alkstore_schedules SET next_at = ?3, fired_at = ?3 - interval_s
      WHERE name = ?1 AND next_at = ?2";
 
@@ -41,6 +41,10 @@ impl Schedules for Sqlite {
         true
     }
 
+    fn schedules_keep_rules(&self) -> bool {
+        true
+    }
+
     async fn delete_schedule(&self, name: &str) -> Result<bool> {
         let delete = async |x: &mut Executor<'_>, _| x.update(DELETE, &values![name]).await;
         self.database().write("unscheduling", delete).await
@@ -49,6 +53,20 @@ impl Schedules for Sqlite {
     async fn read_schedules(&self, scope: Scope<'_>, limit: i64) -> Result<ScheduleSnapshot> {
         let instant = || self.database().settings.instant();
         let read = async |x: &mut Executor<'_>, _| read(x, instant(), limit).await;
+        self.database().read_in(scope, READING, read).await
+    }
+
+    async fn lock_due_intervals(
+        &self,
+        scope: Scope<'_>,
+        limit: i64,
+    ) -> Result<(i64, Vec<ScheduleInfo>)> {
+        let read = async |x: &mut Executor<'_>, now: i64| {
+            Ok((
+                now,
+                x.rows(row::DUE, &values![now, limit], row::read).await?,
+            ))
+        };
         self.database().read_in(scope, READING, read).await
     }
 

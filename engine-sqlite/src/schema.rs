@@ -29,6 +29,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("schema/migrations/11_consumer_order.sql"),
     include_str!("schema/migrations/12_join_times.sql"),
     include_str!("schema/migrations/13_dead_progress.sql"),
+    include_str!("schema/migrations/14_schedule_rules.sql"),
 ];
 
 /// Version of a new database. The migrations after it are additive.

@@ -141,7 +141,9 @@ async fn import(x: &mut Executor<'_>, record: &Record) -> SqlResult<()> {
             let lock = values![&*lock.name, &*lock.owner, lock.token, lock.expires_at];
             x.execute(LOCK, &lock).await?;
         }
-        Record::Schedule(schedule) | Record::ExtendedSchedule(schedule) => {
+        Record::Schedule(schedule)
+        | Record::ExtendedSchedule(schedule)
+        | Record::ScheduleWithRules(schedule) => {
             scheduler::row::put(x, schedule, true).await?;
         }
         Record::Policy { queue, policy } => queue::policy::set_policy(x, queue, *policy).await?,

@@ -11,18 +11,21 @@ use serde::Deserialize;
 use super::page::{Page, Visit, link, or_error};
 use crate::label;
 use crate::output::{duration, now, time};
-use crate::schedules::{Action, spec};
+use crate::schedules::{Action, skips_while_live, spec};
 
 #[derive(Deserialize)]
 pub(super) struct Notice {
     /// Id of a job that was just enqueued.
     job: Option<i64>,
+    /// Id of a job that was just enqueued, or was live already.
+    live: Option<i64>,
 }
 
 pub(super) async fn list(Visit { site, base }: Visit, Query(notice): Query<Notice>) -> Page {
     let schedules = or_error!(base, site.store.schedules("", 1000).await);
     let content = html! {
         @if let Some(job) = notice.job { p.notice role="status" { "Enqueued job " (job) "." } }
+        @if let Some(job) = notice.live { p.notice role="status" { "Job " (job) " is live." } }
         div.live {
             @if schedules.is_empty() {
                 p.empty { "There are no schedules." }
@@ -91,7 +94,13 @@ pub(super) async fn change(
 ) -> Response {
     let (status, error) = match form.change.apply(&site.store, &named.name).await {
         Ok(Some(job)) => {
-            let notice = job.map(|job| format!("?job={job}")).unwrap_or_default();
+            let notice = match job {
+                None => String::new(),
+                Some(job) => match skips_while_live(&site.store, &named.name).await {
+                    Ok(false) => format!("?job={job}"),
+                    _ => format!("?live={job}"),
+                },
+            };
             return Redirect::to(&format!("{base}schedules{notice}")).into_response();
         }
         Ok(None) => (

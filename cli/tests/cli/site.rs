@@ -264,10 +264,10 @@ async fn schedules_are_paused_resumed_and_run_by_the_page_and_the_command() -> a
 {
     for target in Target::both() {
         let store = target.open().await;
-        let reports = store.queue("reports", QueueOpts::default())?;
-        let opts = alkstore::CronOpts::default();
-        store
-            .schedule_cron("report", "30 8 * * *", "Asia/Tokyo", &reports, &(), opts)
+        let reports = store.queue("reports", QueueOpts::default())?.typed();
+        reports
+            .job(&())
+            .cron("report", "30 8 * * *", "Asia/Tokyo")
             .await?;
         assert_eq!(
             target
@@ -317,6 +317,28 @@ async fn schedules_are_paused_resumed_and_run_by_the_page_and_the_command() -> a
         );
         let missing = crate::support::run(&target.url(), &["schedule", "x", "run"], "");
         assert_eq!(missing.status.code(), Some(4));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_command_shows_the_rules_of_a_schedule() -> alkstore::Result<()> {
+    for target in Target::both() {
+        let store = target.open().await;
+        let sweeps = store.queue("sweeps", QueueOpts::default())?.typed();
+        let sweep = sweeps.job(&()).every("sweep", alkstore::HOUR);
+        sweep
+            .catch_up(alkstore::CatchUp::All)
+            .skip_while_live()
+            .await?;
+        let shown = target.run(&["schedule", "sweep"]);
+        assert!(
+            shown.contains("@every 1h, catch-up all, skips while live"),
+            "{shown}"
+        );
+        let live = target.run(&["schedule", "sweep", "run"]);
+        assert!(live.contains("is live"), "{live}");
+        assert_eq!(target.run(&["schedule", "sweep", "run"]), live);
     }
     Ok(())
 }

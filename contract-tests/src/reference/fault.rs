@@ -421,6 +421,10 @@ faults! {
     UpsertKeepsQueue,
     /// An upsert wakes no runner.
     UpsertWakesNobody,
+    /// An upsert keeps the rule for missed boundaries.
+    UpsertKeepsCatchUp,
+    /// A schedule does not store that it skips while its job is live.
+    SkipWhileLiveForgotten,
     /// A deleted schedule stays.
     DeleteIgnored,
     /// A delete returns `false`.

@@ -29,6 +29,10 @@ impl Schedules for Reference {
         true
     }
 
+    fn schedules_keep_rules(&self) -> bool {
+        true
+    }
+
     async fn delete_schedule(&self, name: &str) -> Result<bool> {
         self.write(Scope::AutoCommit, |work| work.delete_schedule(name))
             .await
@@ -40,6 +44,19 @@ impl Schedules for Reference {
         limit: i64,
     ) -> Result<ScheduleSnapshot> {
         self.read(scope, |work| work.read_schedules(limit)).await
+    }
+
+    async fn lock_due_intervals(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        limit: i64,
+    ) -> Result<(i64, Vec<ScheduleInfo>)> {
+        self.read(scope, |work| {
+            let ScheduleSnapshot { now, due, .. } = work.read_schedules(limit);
+            let whole = |due: &DueSchedule| work.state.schedules[&due.name].clone();
+            (now, due.iter().map(whole).collect())
+        })
+        .await
     }
 
     async fn schedule_outlook(&self) -> Result<ScheduleOutlook> {
@@ -89,7 +106,9 @@ impl Schedules for Reference {
             let schedules = &mut work.state.schedules;
             let is_stored = replace || !schedules.contains_key(&schedule.name);
             if is_stored {
-                schedules.insert(schedule.name.clone(), schedule.clone());
+                let mut schedule = schedule.clone();
+                schedule.skips_while_live &= !work.rules.breaks(Fault::SkipWhileLiveForgotten);
+                schedules.insert(schedule.name.clone(), schedule);
                 work.wakes.add(Topic::SCHEDULES);
             }
             is_stored
@@ -135,6 +154,7 @@ impl Work<'_> {
         let rules = self.rules;
         let old = self.state.schedules.remove(new.name);
         let fired_at = old.as_ref().and_then(|old| old.fired_at);
+        let catch_up = old.as_ref().and_then(|old| old.catch_up);
         let is_paused = old.as_ref().is_some_and(|old| old.is_paused);
         let first = match rules.fault {
             Some(Fault::FirstFireAtOnce) => rules.now,
@@ -169,6 +189,7 @@ impl Work<'_> {
         (schedule.queue, schedule.payload) = (queue, payload);
         (schedule.priority, schedule.expires) = (priority, expires);
         schedule.is_paused = is_paused;
+        schedule.catch_up = catch_up.filter(|_| rules.breaks(Fault::UpsertKeepsCatchUp));
         self.state.schedules.insert(new.name.into(), schedule);
         if !rules.breaks(Fault::UpsertWakesNobody) {
             self.wakes.add(Topic::SCHEDULES);
@@ -225,6 +246,7 @@ impl Work<'_> {
             match rules.fault {
                 Some(Fault::ResetIgnored) => {}
                 Some(Fault::ResetTakesAll) => due.next_at = one_away,
+                _ if due.catch_up.is_some() && due.next_at == one_away.saturating_add(1) => {}
                 _ => due.next_at = due.next_at.min(one_away),
             }
         }

@@ -105,7 +105,9 @@ impl Work<'_> {
                 state.last_token = state.last_token.max(lock.token);
                 state.locks.insert(lock.name.clone(), lock.into());
             }
-            Record::Schedule(schedule) | Record::ExtendedSchedule(schedule) => {
+            Record::Schedule(schedule)
+            | Record::ExtendedSchedule(schedule)
+            | Record::ScheduleWithRules(schedule) => {
                 state
                     .schedules
                     .insert(schedule.name.clone(), schedule.clone());

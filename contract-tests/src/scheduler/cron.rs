@@ -1,7 +1,7 @@
 //! Registration of cron schedules, and their boundaries.
 
 use alkstore::CatchUp::Latest;
-use alkstore::{CronOpts, Error};
+use alkstore::Error;
 
 use super::wall_clock::*;
 use super::*;
@@ -43,7 +43,7 @@ pub(super) async fn invalid_cron_specs_are_refused_with_their_cause<H: Harness>(
         return;
     }
     let store = open_at(h, MONDAY + 10).await;
-    let queue = queue(&store, "q");
+    let queue = queue(&store, "q").typed();
     for (spec, zone, cause) in [
         ("@daily", "Europe/Atlantis", "time zone"),
         ("@daily", "", "time zone"),
@@ -72,25 +72,16 @@ pub(super) async fn invalid_cron_specs_are_refused_with_their_cause<H: Harness>(
         ("0 0 * * \0", "UTC", "its day of week"),
         (&"0,".repeat(200), "UTC", "longer"),
     ] {
-        let result = store
-            .schedule_cron("s", spec, zone, &queue, &1, CronOpts::default())
-            .await;
+        let result = queue.job(&1).cron("s", spec, zone).await;
         let is_named =
             matches!(&result, Err(Error::InvalidSpec { reason, .. }) if reason.contains(cause));
         assert!(is_named, "{spec} in {zone}: {result:?}");
     }
-    let reserved = store.schedule_cron(
-        "__alkstore_s",
-        "@daily",
-        "UTC",
-        &queue,
-        &1,
-        CronOpts::default(),
-    );
+    let reserved = queue.job(&1).cron("__alkstore_s", "@daily", "UTC");
     assert!(matches!(reserved.await, Err(Error::ReservedName { .. })));
     let interval = store.schedule("s", "0 0 * * *", "q", &1, ScheduleOpts::default());
     let error = interval.await.unwrap_err().to_string();
-    assert!(error.contains("schedule_cron"), "{error}");
+    assert!(error.contains("JobBuilder::cron"), "{error}");
     assert_eq!(store.schedules("", 9).await.unwrap(), []);
 }
 
@@ -126,13 +117,13 @@ pub(super) async fn the_same_cron_spec_and_zone_keep_the_boundary<H: Harness>(h:
     let store = open_at(h, MONDAY + 10).await;
     let first = cron(&store, "s", "@daily", Latest).await;
     h.advance(2 * DAY);
-    let other = queue(&store, "other");
+    let other = queue(&store, "other").typed();
     for (zone, expected) in [
         (BERLIN, first),
         ("europe/berlin", first),
         ("UTC", MONDAY + 3 * DAY),
     ] {
-        let again = store.schedule_cron("s", "@daily", zone, &other, &2, CronOpts::default());
+        let again = other.job(&2).cron("s", "@daily", zone);
         assert_eq!(again.await.unwrap().next_at, expected, "{zone}");
         let info = listed(&store, "s").await;
         assert_eq!((info.next_at, &*info.queue), (expected, "other"));

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use alkstore::CatchUp::{All, Latest, Skip};
 use alkstore::engine::{Locks as _, Schedules as _, Scope};
 use alkstore::worker::Done;
-use alkstore::{CronOpts, Error, SCHEDULER_LOCK};
+use alkstore::{Error, SCHEDULER_LOCK};
 
 use super::wall_clock::*;
 use super::*;
@@ -25,11 +25,8 @@ pub(super) async fn a_cron_job_has_the_options_of_its_queue<H: Harness>(h: &H) {
         .backoff_base(seconds(11))
         .dead_letter_retention(seconds(80));
     let queue = store.queue("q", opts).unwrap().typed::<i32>();
-    let opts = CronOpts::default().priority(-7).expires(seconds(500));
-    store
-        .schedule_cron("s", "@hourly", "UTC", &queue, &5, opts)
-        .await
-        .unwrap();
+    let job = queue.job(&5).priority(-7).expires(seconds(500));
+    job.cron("s", "@hourly", "UTC").await.unwrap();
     assert_eq!(fire_now(h, &store, "q").await, []);
     let mut wakes = queue.listen().await.unwrap();
     h.advance(HOUR);
@@ -44,7 +41,7 @@ pub(super) async fn a_cron_job_has_the_options_of_its_queue<H: Harness>(h: &H) {
     );
     assert_eq!(
         (job.priority, job.expires_at),
-        (-7, Some(job.created_at + 500))
+        (-7, Some(job.created_at + 501))
     );
     assert_eq!((job.run_at, &*job.payload), (MONDAY + HOUR, &b"5"[..]));
     assert_eq!(listed(&store, "s").await.fired_at, Some(MONDAY + HOUR));

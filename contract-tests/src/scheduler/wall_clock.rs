@@ -1,7 +1,7 @@
 //! Support for cases at known dates.
 
 use alkstore::engine::{Schedules as _, Scope};
-use alkstore::{CatchUp, CronOpts, ScheduleInfo};
+use alkstore::{CatchUp, ScheduleInfo};
 
 use super::*;
 
@@ -37,8 +37,8 @@ pub(super) async fn cron<E: Engine>(
     spec: &str,
     rule: CatchUp,
 ) -> i64 {
-    let (queue, opts) = (queue(store, name), CronOpts::default().catch_up(rule));
-    let registered = store.schedule_cron(name, spec, BERLIN, &queue, name, opts);
+    let (queue, payload) = (queue(store, name).typed(), name.to_owned());
+    let registered = queue.job(&payload).cron(name, spec, BERLIN).catch_up(rule);
     registered.await.unwrap().next_at
 }
 

@@ -139,7 +139,8 @@ mutants! {
         UpsertWakesNobody DeleteIgnored DeleteReturnsFalse SnapshotExclusive SnapshotHidesDue
         ScheduleOptionsForgotten AdvanceIgnoresFrom AdvanceIgnored ResumeIgnoresNewHolder
         LapsedLockCannotResume
-        UpsertKeepsFarBoundary ResetIgnored ResetTakesAll SubsecForgotten;
+        UpsertKeepsFarBoundary ResetIgnored ResetTakesAll SubsecForgotten
+        UpsertKeepsCatchUp SkipWhileLiveForgotten;
 
     [operate] PauseIgnored NextReadyIgnoresPause ResumeWakesNobody TakeDeadTakesLive TakeDeadKeepsJob
         TakeDeadKeepsKey TakeDeadFreesLaterKey;

@@ -161,7 +161,7 @@ pub struct ScheduleInfo {
     /// IANA time zone of a cron schedule; `None` for an interval schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Rule for the missed boundaries of a cron schedule.
+    /// Rule for the missed boundaries; `None` for a schedule of [`Store::schedule`](crate::Store::schedule).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catch_up: Option<CatchUp>,
     /// Time at which `next_at` of a cron schedule was computed. It reveals a clock that was ahead.
@@ -170,6 +170,9 @@ pub struct ScheduleInfo {
     /// The schedule is paused. Its `next_at` stays, and may be in the past.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_paused: bool,
+    /// A boundary is skipped while the last job is live.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skips_while_live: bool,
 }
 
 impl ScheduleInfo {
@@ -197,6 +200,7 @@ impl ScheduleInfo {
             zone: None,
             catch_up: None,
             planned_at: None,
+            skips_while_live: false,
             is_paused: false,
         }
     }
@@ -206,6 +210,13 @@ impl ScheduleInfo {
     #[must_use]
     pub fn is_extended(&self) -> bool {
         self.zone.is_some() || self.is_paused
+    }
+
+    /// Returns `true` for an interval schedule with a [`CatchUp`], and for a schedule that skips while its job is live.
+    /// These need [`Schedules::schedules_keep_rules`](super::Schedules::schedules_keep_rules).
+    #[must_use]
+    pub fn has_rules(&self) -> bool {
+        self.skips_while_live || self.zone.is_none() && self.catch_up.is_some()
     }
 }
 

@@ -108,7 +108,7 @@ pub struct Advance<'a> {
     pub to: i64,
 }
 
-/// Rule for the boundaries that a cron schedule has missed while it was paused or had no runner.
+/// Rule for the boundaries that a schedule has missed while it was paused or had no runner.
 ///
 /// ```
 /// use alkstore::CatchUp;
@@ -168,7 +168,8 @@ pub struct ScheduleOutlook {
 pub trait Schedules: Backend {
     /// Inserts or replaces a schedule and returns its next boundary: now plus the interval, or the
     /// present boundary if the schedule has the same spec and that boundary is earlier. Wakes [`Topic::SCHEDULES`](crate::engine::Topic::SCHEDULES).
-    /// A paused schedule stays paused, and a cron schedule becomes an interval schedule.
+    /// A paused schedule stays paused, and a cron schedule becomes an interval schedule. None keeps its
+    /// [rules](ScheduleInfo::has_rules).
     fn upsert_schedule(
         &self,
         schedule: &NewSchedule<'_>,
@@ -177,6 +178,12 @@ pub trait Schedules: Backend {
     /// Returns `true` if schedules keep [`JobSettings::backoff_max_s`]. The default is `false`, and
     /// the store then refuses a schedule that has one.
     fn schedules_keep_backoff_max(&self) -> bool {
+        false
+    }
+
+    /// Returns `true` if the engine stores the [rules](ScheduleInfo::has_rules) of schedules, and implements
+    /// [`Schedules::lock_due_intervals`]. The default is `false`, and the store then refuses a schedule that has any.
+    fn schedules_keep_rules(&self) -> bool {
         false
     }
 
@@ -190,6 +197,28 @@ pub trait Schedules: Backend {
         scope: Scope<'_, Self::Conn>,
         limit: i64,
     ) -> impl Future<Output = Result<ScheduleSnapshot>> + Send;
+
+    /// Returns the clock and the due schedules of [`Schedules::read_schedules`] in a transaction, with all their fields.
+    /// The default has those of a [`DueSchedule`].
+    fn lock_due_intervals(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        limit: i64,
+    ) -> impl Future<Output = Result<(i64, Vec<ScheduleInfo>)>> + Send {
+        let whole = |due: DueSchedule| ScheduleInfo {
+            interval_s: due.interval_s,
+            next_at: due.next_at,
+            queue: due.queue,
+            payload: due.payload,
+            priority: due.priority,
+            expires: due.expires,
+            ..ScheduleInfo::new(due.name, due.settings)
+        };
+        async move {
+            let snapshot = self.read_schedules(scope, limit).await?;
+            Ok((snapshot.now, snapshot.due.into_iter().map(whole).collect()))
+        }
+    }
 
     /// Returns the engine's clock, a unix second. The default takes it from [`Schedules::read_schedules`].
     fn read_clock(&self, scope: Scope<'_, Self::Conn>) -> impl Future<Output = Result<i64>> + Send {
@@ -209,7 +238,8 @@ pub trait Schedules: Backend {
     }
 
     /// Moves each boundary that is later than now plus the schedule's interval to that time. The
-    /// clock had been ahead when such a boundary was set.
+    /// clock had been ahead when such a boundary was set. One with a [`CatchUp`] may be a second later: its first
+    /// boundary is rounded up.
     fn reset_boundaries(&self) -> impl Future<Output = Result<()>> + Send;
 
     /// Moves schedules to later boundaries. Returns `false` for each that is gone or no longer at

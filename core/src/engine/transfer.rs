@@ -85,6 +85,8 @@ pub enum Record {
         /// Its policy.
         policy: super::policy::Policy,
     },
+    /// A schedule of any kind that [has rules](ScheduleInfo::has_rules).
+    ScheduleWithRules(ScheduleInfo),
 }
 
 impl From<Job> for Record {
@@ -101,6 +103,7 @@ impl From<ScheduleInfo> for Record {
     /// Chooses the kind, so that a release that would misread the schedule refuses its record.
     fn from(schedule: ScheduleInfo) -> Self {
         match schedule.is_extended() {
+            _ if schedule.has_rules() => Self::ScheduleWithRules(schedule),
             true => Self::ExtendedSchedule(schedule),
             false => Self::Schedule(schedule),
         }

@@ -1,8 +1,10 @@
 //! Boundaries as operators and handlers read them.
 
 use std::iter::successors;
+use std::time::SystemTime;
 
 use crate::engine::{Job, ScheduleInfo};
+use crate::times::system_time;
 
 /// Header with the boundary of a job, a unix second.
 pub(super) const HEADER: &str = "alkstore-boundary";
@@ -39,8 +41,8 @@ impl ScheduleInfo {
 }
 
 impl Job {
-    /// Returns the boundary for which a cron schedule has fired this job, a unix second. It is the same in
-    /// each attempt. Other jobs have none, including those of interval schedules and of
+    /// Returns the boundary for which a schedule has fired this job, a unix second. It is the same in
+    /// each attempt. Other jobs have none, including those of [`Store::schedule`](crate::Store::schedule) and of
     /// [`Store::run_schedule`](crate::Store::run_schedule).
     ///
     /// ```
@@ -51,5 +53,17 @@ impl Job {
     #[must_use]
     pub fn boundary(&self) -> Option<i64> {
         self.headers.get(HEADER)?.parse().ok()
+    }
+
+    /// Returns the [boundary](Job::boundary) as a time.
+    ///
+    /// ```
+    /// # fn example(job: alkstore::Job) {
+    /// let report_until = job.boundary_time().unwrap_or(job.creation_time());
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn boundary_time(&self) -> Option<SystemTime> {
+        self.boundary().map(system_time)
     }
 }

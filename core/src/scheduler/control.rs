@@ -1,6 +1,6 @@
 //! Pausing, resuming and running schedules of both kinds.
 
-use super::fire;
+use super::{fire, rules};
 use crate::engine::{Engine, RunAt, Scope, Topic, only};
 use crate::error::Result;
 use crate::name;
@@ -33,8 +33,8 @@ impl<E: Engine> Store<E> {
 
     /// Resumes a schedule. Returns `false` if there is none of this name. Idempotent.
     ///
-    /// Missed boundaries fire as after a time without a runner: up to 64 of an interval schedule, and
-    /// those of a cron schedule by its [`CatchUp`](crate::CatchUp).
+    /// Missed boundaries fire as after a time without a runner: by the schedule's [`CatchUp`](crate::CatchUp), or
+    /// up to 64 for one of [`Store::schedule`].
     ///
     /// # Errors
     ///
@@ -56,7 +56,8 @@ impl<E: Engine> Store<E> {
     }
 
     /// Enqueues one job of a schedule now, and returns its id; `None` if there is no schedule of this name.
-    /// It needs no runner, works during a pause, and changes no boundary.
+    /// It needs no runner, works during a pause, and changes no boundary. A schedule that
+    /// [skips while its job is live](crate::ScheduleBuilder::skip_while_live) returns that job instead, if it has one.
     ///
     /// # Errors
     ///
@@ -80,8 +81,13 @@ impl<E: Engine> Store<E> {
         let Some(schedule) = engine.lock_schedule(Scope::InTx(&mut *conn), name).await? else {
             return tx.rollback().await.map(|()| None);
         };
-        let jobs = [fire::job_of(&schedule, RunAt::Now, None)];
-        let id = only(engine.enqueue_jobs(Scope::InTx(conn), &jobs).await?)?;
+        let id = if schedule.skips_while_live {
+            let job = rules::unless_live(engine, conn, &schedule, RunAt::Now, None);
+            job.await?.id
+        } else {
+            let jobs = [fire::job_of(&schedule, RunAt::Now, None)];
+            only(engine.enqueue_jobs(Scope::InTx(conn), &jobs).await?)?
+        };
         wakes.add(Topic::queue(&schedule.queue));
         tx.commit().await.map(|()| Some(id))
     }

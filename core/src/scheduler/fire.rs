@@ -1,10 +1,10 @@
 //! Firing: advances boundaries and enqueues their jobs in one transaction.
 
+use std::iter::successors;
 use std::time::Duration;
 
-use crate::engine::{
-    Advance, DueSchedule, Engine, Enqueue, RunAt, ScheduleInfo, ScheduleOutlook, Scope, Topic,
-};
+use super::rules;
+use crate::engine::{Advance, Engine, Enqueue, RunAt, ScheduleInfo, ScheduleOutlook, Scope, Topic};
 use crate::error::Result;
 use crate::store::Store;
 
@@ -31,11 +31,12 @@ pub(super) async fn due<E: Engine>(store: &Store<E>, outlook: &ScheduleOutlook) 
 async fn intervals<E: Engine>(store: &Store<E>) -> Result<()> {
     let mut tx = store.begin_tx().await?;
     let (engine, conn, wakes) = tx.parts();
-    let snapshot = engine
-        .read_schedules(Scope::InTx(&mut *conn), MAX_DUE)
+    let (now, due) = engine
+        .lock_due_intervals(Scope::InTx(&mut *conn), MAX_DUE)
         .await?;
-    let due = snapshot.due.iter();
-    let catch_ups: Vec<_> = due.map(|due| (due, catch_up(due, snapshot.now))).collect();
+    let (with_rules, plain): (Vec<_>, _) = due.into_iter().partition(ScheduleInfo::has_rules);
+    let catch_ups = plain.iter().map(|due| (due, catch_up(due, now)));
+    let catch_ups: Vec<_> = catch_ups.collect();
     let steps = catch_ups.iter().map(|(due, step)| Advance {
         name: &due.name,
         from: due.next_at,
@@ -58,10 +59,25 @@ async fn intervals<E: Engine>(store: &Store<E>) -> Result<()> {
             );
         }
         wakes.add(Topic::queue(&due.queue));
-        jobs.extend((0..step.fires).map(|_| job(due, snapshot.now)));
+        // Ready from the due boundary, so that a job fired by a clock that was ahead does not wait for that time.
+        let run_at = RunAt::At(due.next_at.min(now));
+        jobs.extend((0..step.fires).map(|_| job_of(due, run_at, None)));
     }
     insert(engine, conn, &jobs).await?;
+    rules::fire(&mut tx, with_rules, now, advance).await?;
     tx.commit().await
+}
+
+/// The [`rules::Step`] of an interval schedule.
+fn advance(schedule: &mut ScheduleInfo, now: i64, most: usize) -> Vec<i64> {
+    let (first, interval_s) = (schedule.next_at, schedule.interval_s.max(1));
+    let last = now - now.saturating_sub(first) % interval_s;
+    let latest = successors(Some(last), |at| at.checked_sub(interval_s));
+    let mut passed: Vec<_> = latest.take(most).take_while(|at| *at > first).collect();
+    passed.push(first);
+    passed.reverse();
+    schedule.next_at = last.saturating_add(interval_s);
+    passed
 }
 
 /// Inserts jobs in statements of a bounded size.
@@ -104,17 +120,6 @@ fn within_limit(jobs: &[Enqueue<'_>]) -> usize {
     within.count().max(1)
 }
 
-/// Creates the job of a boundary. It is ready from the boundary at which the schedule was due, so
-/// that a job fired by a clock that was ahead does not wait for that time.
-fn job(due: &DueSchedule, now: i64) -> Enqueue<'_> {
-    Enqueue {
-        run_at: RunAt::At(due.next_at.min(now)),
-        priority: due.priority,
-        expires: due.expires,
-        ..Enqueue::new(&due.queue, &due.payload, due.settings)
-    }
-}
-
 #[derive(Debug, PartialEq, Eq)]
 struct Elapsed {
     fires: i64,
@@ -123,7 +128,7 @@ struct Elapsed {
 }
 
 /// Returns the elapsed boundaries of a due schedule and the next one.
-fn catch_up(due: &DueSchedule, now: i64) -> Elapsed {
+fn catch_up(due: &ScheduleInfo, now: i64) -> Elapsed {
     let late = now.saturating_sub(due.next_at).max(0);
     let passed = (late / due.interval_s.max(1)).saturating_add(1);
     let fires = passed.min(MAX_CATCH_UP.into());
@@ -143,18 +148,12 @@ mod tests {
     use crate::options::QueueOpts;
     use rstest::rstest;
 
-    fn due(next_at: i64, interval_s: i64) -> DueSchedule {
-        DueSchedule {
-            name: "s".into(),
+    fn due(next_at: i64, interval_s: i64) -> ScheduleInfo {
+        let settings = QueueOpts::default().settings();
+        ScheduleInfo {
             interval_s,
             next_at,
-            queue: "q".into(),
-            payload: Vec::new(),
-            priority: 0,
-            expires: None,
-            settings: QueueOpts::default()
-                .settings()
-                .expect("the defaults are valid"),
+            ..ScheduleInfo::new("s", settings.expect("the defaults are valid"))
         }
     }
 
@@ -167,7 +166,7 @@ mod tests {
     #[case(due(0, i64::MAX), 5, Elapsed { fires: 1, skipped: 0, next_at: i64::MAX })]
     #[case(due(i64::MIN, 1), i64::MAX, Elapsed { fires: 64, skipped: i64::MAX - 64, next_at: -1 })]
     fn boundaries_keep_their_phase(
-        #[case] due: DueSchedule,
+        #[case] due: ScheduleInfo,
         #[case] now: i64,
         #[case] expected: Elapsed,
     ) {

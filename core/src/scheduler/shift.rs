@@ -10,8 +10,8 @@ impl ScheduleInfo {
     /// Seconds by which [`ScheduleInfo::stored_times`] moves times. No real time reaches half of it.
     pub const SHIFT: i64 = 1 << 62;
 
-    /// Returns `next_at` and `planned_at` for an engine whose database release 2176618 may share. For a cron spec
-    /// that it refuses, they are [`ScheduleInfo::SHIFT`] later and earlier, so that its runner never finds them due.
+    /// Returns `next_at` and `planned_at` for an engine whose database release 2176618 may share. For a cron schedule
+    /// with a spec or a rule that it lacks, they are [`ScheduleInfo::SHIFT`] later and earlier, so that its runner never finds them due.
     ///
     /// ```
     /// # fn example(schedule: alkstore::ScheduleInfo) {
@@ -22,7 +22,10 @@ impl ScheduleInfo {
     /// ```
     #[must_use]
     pub fn stored_times(&self) -> (i64, Option<i64>) {
-        let is_extended = || Expression::parse(&self.spec).is_ok_and(|spec| spec.is_extended());
+        let is_extended = || {
+            self.skips_while_live
+                || Expression::parse(&self.spec).is_ok_and(|spec| spec.is_extended())
+        };
         // An export of that release has times that are shifted already.
         if self.zone.is_none() || self.next_at >= Self::SHIFT / 2 || !is_extended() {
             return (self.next_at, self.planned_at);

@@ -12,8 +12,7 @@ pub(super) fn interval(spec: &str) -> Result<i64> {
     if spec.len() > MAX_NAME_BYTES {
         return Err(invalid("it is longer than 255 bytes"));
     }
-    let shape =
-        "it must be `@every <n><unit>`, with s, m, h or d as unit; for cron, use `schedule_cron`";
+    let shape = "it must be `@every <n><unit>`, with s, m, h or d as unit; for cron, use `JobBuilder::cron`";
     let rest = spec.strip_prefix("@every ").ok_or_else(|| invalid(shape))?;
     let unit = match rest.bytes().next_back() {
         Some(b's') => 1,
@@ -36,6 +35,15 @@ pub(super) fn interval(spec: &str) -> Result<i64> {
     }
 }
 
+/// Returns the spec of an interval, in the greatest unit that divides it.
+pub(super) fn of_interval(seconds: i64) -> String {
+    let mut units = [(86_400, 'd'), (3600, 'h'), (60, 'm')].into_iter();
+    let (unit, letter) = units
+        .find(|(unit, _)| seconds % unit == 0)
+        .unwrap_or((1, 's'));
+    format!("@every {}{letter}", seconds / unit)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -50,6 +58,7 @@ mod tests {
     #[case("@every 9223372036854775807s", i64::MAX)]
     fn accepted(#[case] spec: &str, #[case] seconds: i64) {
         assert_eq!(interval(spec).ok(), Some(seconds));
+        assert_eq!(of_interval(seconds), spec);
     }
 
     #[rstest]

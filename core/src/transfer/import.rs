@@ -127,7 +127,9 @@ fn check_names(record: &Record) -> Result<()> {
             name::check_local(&saved.stream).and(name::check_local(&saved.consumer))
         }
         Record::Lock(lock) => name::check_local(&lock.name),
-        Record::Schedule(schedule) | Record::ExtendedSchedule(schedule) => {
+        Record::Schedule(schedule)
+        | Record::ExtendedSchedule(schedule)
+        | Record::ScheduleWithRules(schedule) => {
             name::check_local(&schedule.name).and(check_queue(&schedule.queue))
         }
         Record::Job(job) | Record::ExtendedJob(job) => {
@@ -146,8 +148,10 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
         Record::Schedule(schedule) if schedule.is_extended() => {
             "a cron or paused schedule must have the kind `extended_schedule`"
         }
-        Record::Schedule(schedule) | Record::ExtendedSchedule(schedule) => {
-            return crate::scheduler::check_settings(engine, schedule.settings);
+        Record::Schedule(schedule)
+        | Record::ExtendedSchedule(schedule)
+        | Record::ScheduleWithRules(schedule) => {
+            return crate::scheduler::check_storable(engine, schedule);
         }
         Record::Job(job)
             if job.group.is_some() || matches!(job.state, JobState::Waiting | JobState::Done) =>

@@ -17,7 +17,7 @@ pub(super) const FIRED: &str = formatcp!("queue, payload, priority, expires, {SE
 /// All columns, in the order of [`arguments()`].
 pub(crate) const COLUMNS: &str = formatcp!(
     "name, spec, interval_s, next_at, masked_interval_s, masked_next_at, fired_at,
-    zone, catch_up, planned_at, is_paused, {FIRED}"
+    zone, catch_up, planned_at, is_paused, skips_while_live, {FIRED}"
 );
 
 /// Condition of the indexes of cron schedules.
@@ -94,6 +94,7 @@ pub(crate) fn arguments(schedule: &ScheduleInfo, replace: bool, wakes: &[String]
         .add(schedule.catch_up.map(CatchUp::name))
         .add(planned_at)
         .add(schedule.is_paused)
+        .add(schedule.skips_while_live)
         .add(&*schedule.queue)
         .add(&*schedule.payload)
         .add(schedule.priority)
@@ -113,6 +114,7 @@ pub(crate) fn read(row: &PgRow) -> Result<ScheduleInfo> {
     schedule.zone = get(row, "zone")?;
     schedule.planned_at = get(row, "planned_at")?;
     schedule.is_paused = get(row, "is_paused")?;
+    schedule.skips_while_live = get(row, "skips_while_live")?;
     let catch_up: Option<String> = get(row, "catch_up")?;
     schedule.catch_up = catch_up.as_deref().and_then(CatchUp::from_name);
     (schedule.next_at, schedule.interval_s) = match get(row, "masked_next_at")? {

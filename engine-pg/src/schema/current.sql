@@ -157,6 +157,7 @@ CREATE TABLE alkstore.key_notes (
     number bigint NOT NULL,
     job bigint NOT NULL,
     unique_for_s bigint NOT NULL,
+    longest_s bigint,
     replaces boolean NOT NULL,
     may_wake boolean NOT NULL,
     queue text COLLATE "C" NOT NULL,
@@ -270,6 +271,7 @@ CREATE TABLE alkstore.schedules (
     is_paused boolean NOT NULL DEFAULT false,
     masked_interval_s bigint,
     masked_next_at bigint,
+    skips_while_live boolean NOT NULL DEFAULT false,
     CONSTRAINT schedule_needs_a_later_release CHECK (((masked_next_at IS NULL) OR ((next_at = '9223372036854775807'::bigint) AND (interval_s = '9223372036854775807'::bigint)))),
     CONSTRAINT schedules_pkey PRIMARY KEY (name)
 );
@@ -284,9 +286,11 @@ CREATE TRIGGER schedule_backoff AFTER INSERT OR UPDATE OF backoff_max_s ON alkst
 
 CREATE TRIGGER schedule_masked AFTER INSERT OR UPDATE OF masked_next_at ON alkstore.schedules FOR EACH ROW WHEN ((new.masked_next_at IS NOT NULL)) EXECUTE FUNCTION alkstore.raise_version('11');
 
+CREATE TRIGGER schedule_rules AFTER INSERT OR UPDATE OF catch_up, skips_while_live ON alkstore.schedules FOR EACH ROW WHEN ((new.skips_while_live OR ((new.zone IS NULL) AND (new.catch_up IS NOT NULL)))) EXECUTE FUNCTION alkstore.raise_version('18');
+
 CREATE TABLE alkstore.schema_version (
     version bigint NOT NULL,
-    revision bigint DEFAULT 17,
+    revision bigint DEFAULT 18,
     CONSTRAINT schema_version_pkey PRIMARY KEY (version)
 );
 
@@ -399,7 +403,8 @@ BEGIN
         RETURN;
     END IF;
     SELECT wakes INTO has_changed FROM "alkstore".put_keyed(
-        note.run, CASE WHEN note.replaces THEN 'noted replace' ELSE 'noted run' END, note.unique_for_s, false, false);
+        note.run, CASE WHEN note.replaces THEN 'noted replace' ELSE 'noted run' END, note.unique_for_s, false, false,
+        note.longest_s);
     -- The call of a replacement has sent its wake.
     IF has_changed AND note.may_wake AND NOT note.replaces AND pg_notification_queue_usage() < 0.9 THEN
         PERFORM pg_notify('__alkstore_91f7c61493b8c34a', '00000000q' || of_queue);
@@ -706,6 +711,17 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.debounce(run alkstore.next_runs, first_call bigint, longest_s bigint)
+ RETURNS alkstore.next_runs
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    run.created_at := least(run.created_at, first_call);
+    run.run_at := least(run.run_at, run.created_at::numeric + longest_s);
+    RETURN run;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.end_gated(now bigint, job alkstore.jobs, is_done boolean)
  RETURNS boolean
  LANGUAGE plpgsql
@@ -793,7 +809,7 @@ DECLARE
     run "alkstore".next_runs;
 BEGIN
     IF NOT note.replaces THEN
-        PERFORM "alkstore".set_next_run(job, note.run, note.unique_for_s);
+        PERFORM "alkstore".set_next_run(job, note.run, note.unique_for_s, note.longest_s);
     END IF;
     DELETE FROM "alkstore".unique_keys
     WHERE queue = end_key.queue AND key = end_key.key AND job = end_key.job
@@ -1112,7 +1128,7 @@ BEGIN
     SELECT * INTO id, outcome, wakes FROM "alkstore".put_keyed(ROW(
         priority, run_at, max_attempts, now, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s,
         dead_letter_retention_s, queue, key, headers, payload, new_group, new_place
-    ), split_part(policy, ' ', 1), unique_for_s, policy LIKE '% in tx', true);
+    ), policy, unique_for_s, false, true);
 END
 $function$;
 
@@ -1576,7 +1592,7 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.put_keyed(run alkstore.next_runs, policy text, taken_s bigint, may_note boolean, may_wake boolean, OUT id bigint, OUT outcome text, OUT wakes boolean)
+CREATE OR REPLACE FUNCTION alkstore.put_keyed(run alkstore.next_runs, policy text, taken_s bigint, may_note boolean, may_wake boolean, longest_s bigint DEFAULT NULL::bigint, OUT id bigint, OUT outcome text, OUT wakes boolean)
  RETURNS record
  LANGUAGE plpgsql
  SET enable_seqscan TO 'off'
@@ -1656,7 +1672,7 @@ BEGIN
         IF taken.free_at > now THEN
             RETURN;
         END IF;
-        SELECT group_key, coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AS is_unclaimed, expires_at <= now AS has_expired,
+        SELECT group_key, created_at, coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AS is_unclaimed, expires_at <= now AS has_expired,
             attempts + released = taken.skipped_claims AND run_at <= now AS was_skipped,
             replaced_by = pg_current_xact_id_if_assigned() AS is_own
         INTO live FROM "alkstore".jobs WHERE id = taken.job;
@@ -1672,7 +1688,8 @@ BEGIN
         -- A skipped job counts as processing, unless the call puts it off. `replace` would then lose its payload, so
         -- for that the skip must be recent.
         is_pending := live.is_unclaimed AND (live.is_own OR live.was_skipped IS NOT TRUE
-            OR policy <> 'hold' AND run.run_at > now OR policy = 'replace' AND taken.skipped_at < now - 1) IS TRUE;
+            OR policy <> 'hold' AND least(run.run_at, live.created_at::numeric + longest_s) > now
+            OR policy = 'replace' AND taken.skipped_at < now - 1) IS TRUE;
 
         IF is_pending AND policy = 'hold' THEN
             CONTINUE WHEN NOT "alkstore".hold_job(taken.job, run.queue, run.key);
@@ -1687,7 +1704,7 @@ BEGIN
             note.job := taken.job;
             note.replaces := is_pending;
         ELSIF is_pending THEN
-            CONTINUE WHEN NOT "alkstore".replace_job(taken.job, live.group_key, run, taken_s);
+            CONTINUE WHEN NOT "alkstore".replace_job(taken.job, live.group_key, run, taken_s, longest_s);
             outcome := 'replaced';
             wakes := true;
             RETURN;
@@ -1695,7 +1712,7 @@ BEGIN
             -- The job cannot end before the commit, but it can be claimed, and its claim extended.
             PERFORM FROM "alkstore".jobs WHERE id = taken.job FOR KEY SHARE;
             CONTINUE WHEN NOT FOUND;
-            CONTINUE WHEN NOT "alkstore".set_next_run(taken.job, run, taken_s);
+            CONTINUE WHEN NOT "alkstore".set_next_run(taken.job, run, taken_s, longest_s);
             outcome := 'will_run_again';
             RETURN;
         END IF;
@@ -1711,9 +1728,9 @@ BEGIN
         END IF;
         -- Its place in the group is that of the call.
         run.place := CASE WHEN run.group_key IS NOT NULL THEN nextval('"alkstore".jobs_id_seq') END;
-        INSERT INTO "alkstore".key_notes (writer, queue, key, number, job, unique_for_s, replaces, may_wake, run)
+        INSERT INTO "alkstore".key_notes (writer, queue, key, number, job, unique_for_s, replaces, may_wake, run, longest_s)
         VALUES (pg_current_xact_id(), run.queue, run.key, coalesce(note.number, 0) + 1, note.job, taken_s, note.replaces,
-            put_keyed.may_wake, put_keyed.run);
+            put_keyed.may_wake, put_keyed.run, put_keyed.longest_s);
         wakes := wakes OR note.replaces;
     END IF;
 END
@@ -1802,7 +1819,7 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.replace_job(of_job bigint, its_group text, run alkstore.next_runs, taken_s bigint)
+CREATE OR REPLACE FUNCTION alkstore.replace_job(of_job bigint, its_group text, run alkstore.next_runs, taken_s bigint, longest_s bigint)
  RETURNS boolean
  LANGUAGE plpgsql
 AS $function$
@@ -1819,6 +1836,9 @@ BEGIN
             run.run_at := delayed.joins_at;
             run.created_at := delayed.created_at;
         END IF;
+    END IF;
+    IF longest_s IS NOT NULL THEN
+        run := "alkstore".debounce(run, (SELECT created_at FROM "alkstore".jobs WHERE id = of_job), longest_s);
     END IF;
     UPDATE "alkstore".jobs SET (payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers) = (SELECT payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers FROM (SELECT run.*) AS given),
         attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
@@ -1933,7 +1953,7 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.set_next_run(of_job bigint, run alkstore.next_runs, taken_s bigint)
+CREATE OR REPLACE FUNCTION alkstore.set_next_run(of_job bigint, run alkstore.next_runs, taken_s bigint, longest_s bigint)
  RETURNS boolean
  LANGUAGE plpgsql
 AS $function$
@@ -1942,6 +1962,9 @@ BEGIN
     WHERE queue = run.queue AND key = run.key AND job = of_job AND free_at IS NULL;
     IF NOT FOUND THEN
         RETURN false;
+    END IF;
+    IF longest_s IS NOT NULL THEN
+        run := "alkstore".debounce(run, (SELECT created_at FROM "alkstore".next_runs WHERE queue = run.queue AND key = run.key), longest_s);
     END IF;
     run.place := CASE WHEN run.group_key IS NOT NULL THEN coalesce(run.place, nextval('"alkstore".jobs_id_seq')) END;
     INSERT INTO "alkstore".next_runs SELECT run.* ON CONFLICT (queue, key) DO UPDATE SET queue = excluded.queue, payload = excluded.payload, priority = excluded.priority, run_at = excluded.run_at, created_at = excluded.created_at, expires_at = excluded.expires_at, visibility_timeout_s = excluded.visibility_timeout_s, max_attempts = excluded.max_attempts, backoff_base_s = excluded.backoff_base_s, dead_letter_retention_s = excluded.dead_letter_retention_s, backoff_max_s = excluded.backoff_max_s, headers = excluded.headers, group_key = excluded.group_key, place = excluded.place;

@@ -1,16 +1,14 @@
 //! Cron schedules in the log, and as an earlier release sees them.
 
-use alkstore::CronOpts;
-
 use crate::support::{Warnings, database, open, queue};
 
 #[tokio::test]
 async fn a_runner_of_2176618_finds_only_the_specs_that_it_reads() {
     let database = database();
     let store = open(&database).await;
-    let queue = queue(&store, "q");
+    let queue = queue(&store, "q").typed();
     for spec in ["0 17 */1 * sat-sun", "0 22 L * *", "0/5 22-2 * * ?"] {
-        let added = store.schedule_cron(spec, spec, "UTC", &queue, &1, CronOpts::default());
+        let added = queue.job(&1).cron(spec, spec, "UTC");
         added.await.unwrap();
         store.pause_schedule(spec).await.unwrap();
         store.resume_schedule(spec).await.unwrap();
@@ -25,7 +23,7 @@ async fn a_runner_of_2176618_finds_only_the_specs_that_it_reads() {
 async fn a_starred_step_beside_a_second_field_of_days_is_logged() {
     let (database, log) = (database(), Warnings::capture());
     let store = open(&database).await;
-    let queue = queue(&store, "q");
+    let queue = queue(&store, "q").typed();
     for (spec, warnings) in [
         ("0 0 */2 * *", 0),
         ("0 0 */1 * mon", 0),
@@ -33,7 +31,7 @@ async fn a_starred_step_beside_a_second_field_of_days_is_logged() {
         ("0 0 */2 * mon", 1),
         ("0 0 1-7 * */7", 2),
     ] {
-        let added = store.schedule_cron("s", spec, "UTC", &queue, &1, CronOpts::default());
+        let added = queue.job(&1).cron("s", spec, "UTC");
         added.await.unwrap();
         assert_eq!(log.count("either field of days"), warnings, "{spec}");
     }

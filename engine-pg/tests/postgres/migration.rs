@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use alkstore::engine::{ClaimId, Completion, Outcome, Queues as _, Schedules as _, Scope};
 use alkstore::{
-    CronOpts, EnqueueOpts, EnqueueOutcome, JobState, Migrate, OnConflict, QueueOpts, ScheduleOpts,
-    Store,
+    EnqueueOpts, EnqueueOutcome, JobState, Migrate, OnConflict, QueueOpts, ScheduleOpts, Store,
 };
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer, ServerOptions};
 use alkstore_postgres::PostgresOptions;
@@ -323,6 +322,25 @@ async fn the_owner_of_the_schema_gets_the_same_from_printed_migrations() {
 }
 
 #[tokio::test]
+async fn the_first_schedule_with_rules_raises_the_version() {
+    for is_cron in [true, false] {
+        let database = database();
+        let store = open(&database).await;
+        let version = async || store.stats().await.unwrap().facts["schema_version"];
+        let queue = store.queue("q", QueueOpts::default()).unwrap().typed();
+        let cron = || queue.job(&1).cron("s", "@daily", "UTC");
+        cron().await.unwrap();
+        assert_eq!(version().await, 11);
+        let schedule = match is_cron {
+            true => cron().skip_while_live(),
+            false => queue.job(&1).every("s", alkstore::HOUR),
+        };
+        schedule.await.unwrap();
+        assert_eq!(version().await, 18);
+    }
+}
+
+#[tokio::test]
 async fn the_first_cron_schedule_or_pause_raises_the_version() {
     for is_cron in [true, false] {
         let database = database();
@@ -337,8 +355,10 @@ async fn the_first_cron_schedule_or_pause_raises_the_version() {
         assert_eq!(version().await, 4);
         if is_cron {
             let queue = store.queue("q", QueueOpts::default()).unwrap();
-            store
-                .schedule_cron("c", "@daily", "UTC", &queue, &1, CronOpts::default())
+            queue
+                .typed()
+                .job(&1)
+                .cron("c", "@daily", "UTC")
                 .await
                 .unwrap();
         } else {

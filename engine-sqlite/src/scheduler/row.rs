@@ -10,7 +10,7 @@ use crate::queue::row::{SETTINGS, of_settings, parameters, settings};
 
 const COLUMNS: &str = formatcp!(
     "name, spec, interval_s, next_at, masked_interval_s, masked_next_at, fired_at,
-     queue, payload, priority, expires, zone, catch_up, planned_at, is_paused, {SETTINGS}"
+     queue, payload, priority, expires, zone, catch_up, planned_at, is_paused, skips_while_live, {SETTINGS}"
 );
 const SELECT: &str = formatcp!("SELECT {COLUMNS} FROM __alkstore_schedules");
 
@@ -73,6 +73,7 @@ pub(crate) async fn put(
         schedule.catch_up.map(CatchUp::name),
         planned_at,
         i64::from(schedule.is_paused),
+        i64::from(schedule.skips_while_live),
     ];
     let unless = values![i64::from(replace), &*schedule.name];
     let values = [&values[..], &settings, &unless].concat();
@@ -91,6 +92,7 @@ pub(crate) fn read(row: &Row<'_>) -> SqlResult<ScheduleInfo> {
     schedule.zone = row.get("zone")?;
     schedule.planned_at = row.get("planned_at")?;
     schedule.is_paused = row.get("is_paused")?;
+    schedule.skips_while_live = row.get("skips_while_live")?;
     let catch_up: Option<String> = row.get("catch_up")?;
     schedule.catch_up = catch_up.as_deref().and_then(CatchUp::from_name);
     (schedule.next_at, schedule.interval_s) = match row.get("masked_next_at")? {

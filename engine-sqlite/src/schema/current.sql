@@ -472,7 +472,7 @@ CREATE TABLE __alkstore_schedules (
     payload BLOB NOT NULL
 , fired_at INTEGER, backoff_max_s INTEGER, zone TEXT, catch_up TEXT, planned_at INTEGER, is_paused INTEGER NOT NULL DEFAULT 0, masked_interval_s INTEGER, masked_next_at INTEGER
     CONSTRAINT schedule_needs_a_later_release
-    CHECK (masked_next_at IS NULL OR (next_at = 9223372036854775807 AND interval_s = 9223372036854775807))) WITHOUT ROWID;
+    CHECK (masked_next_at IS NULL OR (next_at = 9223372036854775807 AND interval_s = 9223372036854775807)), skips_while_live INTEGER NOT NULL DEFAULT 0) WITHOUT ROWID;
 
 CREATE INDEX __alkstore_schedules_cron_next ON __alkstore_schedules (masked_next_at, name)
     WHERE zone IS NOT NULL AND NOT is_paused;
@@ -504,6 +504,18 @@ CREATE TRIGGER __alkstore_schedule_backoff_changed AFTER UPDATE OF backoff_max_s
     WHEN new.backoff_max_s IS NOT NULL
 BEGIN
     UPDATE __alkstore_meta SET value = 5 WHERE key = 'schema_version' AND value < 5;
+END;
+
+CREATE TRIGGER __alkstore_schedule_rules_added AFTER INSERT ON __alkstore_schedules
+    WHEN new.skips_while_live OR (new.zone IS NULL AND new.catch_up IS NOT NULL)
+BEGIN
+    UPDATE __alkstore_meta SET value = 14 WHERE key = 'schema_version' AND value < 14;
+END;
+
+CREATE TRIGGER __alkstore_schedule_rules_changed AFTER UPDATE ON __alkstore_schedules
+    WHEN new.skips_while_live OR (new.zone IS NULL AND new.catch_up IS NOT NULL)
+BEGIN
+    UPDATE __alkstore_meta SET value = 14 WHERE key = 'schema_version' AND value < 14;
 END;
 
 CREATE VIEW __alkstore_settle_key (queue, unique_key, now) AS

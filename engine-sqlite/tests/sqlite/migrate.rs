@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use alkstore::engine::{
     ClaimId, Completion, Locks as _, Outcome, Queues as _, Schedules as _, Scope,
 };
-use alkstore::{CronOpts, EnqueueOpts, JobState, Migrate, OnConflict, QueueOpts, ScheduleOpts};
+use alkstore::{EnqueueOpts, JobState, Migrate, OnConflict, QueueOpts, ScheduleOpts};
 use alkstore_sqlite::SqliteOptions;
 use sqlx::Executor as _;
 
@@ -221,6 +221,25 @@ async fn a_database_of_each_revision_opens_after_its_tables_were_emptied() {
 }
 
 #[tokio::test]
+async fn the_first_schedule_with_rules_raises_the_version() {
+    for is_cron in [true, false] {
+        let files = Files::new();
+        let store = files.open().await;
+        let version = async || store.stats().await.unwrap().facts["schema_version"];
+        let queue = store.queue("q", QueueOpts::default()).unwrap().typed();
+        let cron = || queue.job(&1).cron("s", "@daily", "UTC");
+        cron().await.unwrap();
+        assert_eq!(version().await, 8);
+        let schedule = match is_cron {
+            true => cron().skip_while_live(),
+            false => queue.job(&1).every("s", alkstore::HOUR),
+        };
+        schedule.await.unwrap();
+        assert_eq!(version().await, 14);
+    }
+}
+
+#[tokio::test]
 async fn the_first_cron_schedule_or_pause_raises_the_version() {
     for is_cron in [true, false] {
         let files = Files::new();
@@ -235,8 +254,10 @@ async fn the_first_cron_schedule_or_pause_raises_the_version() {
         assert_eq!(version().await, 3);
         if is_cron {
             let queue = store.queue("q", QueueOpts::default()).unwrap();
-            store
-                .schedule_cron("c", "@daily", "UTC", &queue, &1, CronOpts::default())
+            queue
+                .typed()
+                .job(&1)
+                .cron("c", "@daily", "UTC")
                 .await
                 .unwrap();
         } else {
@@ -290,9 +311,9 @@ async fn a_database_whose_tables_were_dropped_opens_as_a_new_one() {
 async fn a_runner_of_2176618_finds_only_the_specs_that_it_reads() {
     let files = Files::new();
     let store = files.open().await;
-    let queue = store.queue("q", QueueOpts::default()).unwrap();
+    let queue = store.queue("q", QueueOpts::default()).unwrap().typed();
     for spec in ["0 17 */1 * sat-sun", "0 22 L * *", "0/5 22-2 * * ?"] {
-        let added = store.schedule_cron(spec, spec, "UTC", &queue, &1, CronOpts::default());
+        let added = queue.job(&1).cron(spec, spec, "UTC");
         added.await.unwrap();
         store.pause_schedule(spec).await.unwrap();
         store.resume_schedule(spec).await.unwrap();

@@ -235,6 +235,7 @@ fn record(line: &[u8]) -> serde_json::Result<Record> {
         "key" => from_slice(line).map(Record::Key),
         "schedule" => from_slice(line).map(Record::Schedule),
         "extended_schedule" => from_slice(line).map(Record::ExtendedSchedule),
+        "schedule_with_rules" => from_slice(line).map(Record::ScheduleWithRules),
         _ => from_slice(line),
     }
 }
