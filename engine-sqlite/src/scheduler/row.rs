@@ -17,7 +17,7 @@ const SELECT: &str = formatcp!("SELECT {COLUMNS} FROM __alkstore_schedules");
 pub(crate) const LIST: &str = formatcp!("{SELECT} WHERE name > ?1 ORDER BY name LIMIT ?2");
 pub(super) const ONE: &str = formatcp!("{SELECT} WHERE name = ?1");
 pub(super) const DUE: &str =
-    formatcp!("{SELECT} WHERE next_at <= ?1 ORDER BY next_at, name LIMIT ?2");
+    formatcp!("{SELECT} WHERE next_at <= ?1 ORDER BY next_at, name LIMIT +?2");
 
 const SHIFT: i64 = ScheduleInfo::SHIFT;
 const ACTIVE_CRON: &str = "zone IS NOT NULL AND NOT is_paused";
