@@ -3,6 +3,7 @@
 //! This process injects the faults and keeps the journal. Its children are the clients.
 //! `docs/reliability.md` describes the faults and the checks.
 
+#![allow(deprecated, reason = "they take the same path as their successors")]
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,

@@ -1,6 +1,7 @@
 //! Policies against plain queues, in turns. Arguments select engines (`sqlite`, `postgres`) and sections (`claims`,
 //! `throughput`, `keyed`, `retention`).
 
+#![allow(deprecated, reason = "they take the same path as their successors")]
 #![allow(
     clippy::expect_used,
     reason = "a bench panics if its database does not open"

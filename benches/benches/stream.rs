@@ -1,5 +1,6 @@
 //! Hot paths of streams: publish and read.
 
+#![allow(deprecated, reason = "they take the same path as their successors")]
 #![allow(
     clippy::expect_used,
     missing_docs,

@@ -1,5 +1,6 @@
 //! Workers: throughput by the number of slots, and the time from an enqueue to the start of its job.
 
+#![allow(deprecated, reason = "they take the same path as their successors")]
 #![allow(
     clippy::expect_used,
     missing_docs,

@@ -148,6 +148,8 @@ alkstore_macros::cases! {
     an_outcome_is_never_early,
     a_batch_waits_until_it_is_full_or_its_time_is_up,
     a_batch_fills_under_a_rate,
+    a_batch_has_only_jobs_that_may_run,
+    a_stuck_consumer_follows_its_saved_offset,
     one_bad_job_kills_no_other_of_its_batch,
     a_batch_in_a_transaction_commits_only_what_is_done,
 }

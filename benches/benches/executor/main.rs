@@ -7,6 +7,7 @@
 //!
 //! Sections are `polls` and `held`.
 
+#![allow(deprecated, reason = "they take the same path as their successors")]
 #![allow(
     clippy::expect_used,
     clippy::print_stderr,

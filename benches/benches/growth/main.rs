@@ -8,6 +8,7 @@
 //! Sections are `queues`, `tasks`, `processes`, `rows`, `payloads`, `snapshot` and `autovacuum`.
 //! `--minutes` sets the duration of a run in the last two.
 
+#![allow(deprecated, reason = "they take the same path as their successors")]
 #![allow(
     clippy::expect_used,
     clippy::print_stderr,

@@ -111,7 +111,13 @@ pub(super) async fn a_built_job_is_never_early<H: Harness>(h: &H) {
             .send()
             .await
             .unwrap();
-        let timed = queue.job(&1).run_at(before + time).send().await.unwrap();
+        let timed = queue
+            .job(&1)
+            .run_at(before + time)
+            .expires(expiry)
+            .send()
+            .await
+            .unwrap();
         let after = store.now().await.unwrap();
         for id in [delayed, timed] {
             let job = stored(&queue, id).await;
@@ -154,11 +160,12 @@ pub(super) async fn the_builder_refuses_senseless_options<H: Harness>(h: &H) {
         argument(job().debounce("k", HOUR, DAY).delay(HOUR).send().await),
         argument(job().debounce("k", HOUR, MINUTE).send().await),
         argument(job().unique_for(HOUR).send().await),
+        argument(job().debounce("k", HOUR, DAY).unique_for(HOUR).send().await),
         argument(job().max_attempts(0).send().await),
     ];
     assert_eq!(
         refused.join(" "),
-        "expires expires expires delay delay longest unique_for max_attempts"
+        "expires expires expires delay delay longest unique_for unique_for max_attempts"
     );
     let blank = queue
         .each(&[1, 2])
@@ -210,7 +217,10 @@ pub(super) async fn a_debounced_job_waits_for_quiet_but_not_for_ever<H: Harness>
     }
     let last = queue.each(&[8]).debounce_by(|_| "k", 10 * MINUTE, HOUR);
     last.send().await.unwrap();
-    assert_eq!(ready(&queue).await, [8]);
+    let failing = queue.claim_one("w").await.unwrap().unwrap();
+    assert_eq!(failing.payload, b"8");
+    assert!(failing.retry("no", Some(0)).await.unwrap());
+    assert_eq!((call(9).await, ready(&queue).await), (Replaced, vec![]));
 }
 
 /// The handle of a queue or an outbox cancels by id and by key, also with the commit of a transaction.

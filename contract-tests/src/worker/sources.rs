@@ -337,3 +337,67 @@ pub(super) async fn a_batch_in_a_transaction_commits_only_what_is_done<H: Harnes
         (3, 2, 3)
     );
 }
+
+/// A batch leaves out a job that was cancelled while it filled or that its wrapper refuses, and does not wait for an expiry.
+pub(super) async fn a_batch_has_only_jobs_that_may_run<H: Harness>(h: &H) {
+    let (store, calls) = (h.open().await, Calls::default());
+    let (queue, seen) = (jobs(&store), calls.clone());
+    let worker = store.worker("w", ()).around(|job, attempt| async move {
+        if job.payload == b"2" {
+            Ok(Outcome::Snooze(HOUR))
+        } else {
+            attempt.await
+        }
+    });
+    let running = Running::start(worker.handle(
+        queue.batches(9).wait(HOUR),
+        async move |_, numbers| {
+            seen.add(&numbers);
+            Ok(())
+        },
+    ));
+    let ids = put(&queue, 1..=3).await;
+    eventually(h, async || {
+        queue
+            .get_job(ids[2])
+            .await
+            .unwrap()
+            .filter(|job| job.attempts == 1)
+    })
+    .await;
+    assert!(queue.cancel(ids[0]).await.unwrap());
+    sleep(SECOND).await;
+    queue.job(&4).expires(HOUR).send().await.unwrap();
+    assert_eq!(calls.first(h, 1).await, [[3, 4]]);
+    running.stop(h).await;
+}
+
+/// A consumer without a transaction leaves an event that fails when its offset is moved past it.
+pub(super) async fn a_stuck_consumer_follows_its_saved_offset<H: Harness>(h: &H) {
+    let (store, calls) = (h.open().await, Calls::default());
+    let (stream, seen) = (store.stream("s").unwrap().typed::<i64>(), calls.clone());
+    stream.each(&[1, 2]).send().await.unwrap();
+    let running = Running::start(store.worker("w", ()).handle(
+        stream.consumer("c"),
+        async move |_, n| {
+            seen.add(&[n]);
+            Ok(if n == 1 {
+                Outcome::Snooze(SECOND / 100)
+            } else {
+                Outcome::Done
+            })
+        },
+    ));
+    // With a growing back-off this would take minutes.
+    calls.first(h, 10).await;
+    assert!(stream.save_offset("c", 1).await.unwrap());
+    eventually(h, async || calls.all().contains(&vec![2]).then_some(())).await;
+    running.stop(h).await;
+    let outbox = stream.by_key(store.outbox("o").unwrap().typed().slots(1));
+    let refused = store
+        .worker("w", ())
+        .handle(outbox, async |_, _| Ok(()))
+        .drain_now()
+        .await;
+    assert!(matches!(refused, Err(alkstore::Error::ReservedName { .. })));
+}

@@ -30,7 +30,7 @@ pub struct KeyedEnqueue<'a> {
     /// Seconds for which the key stays taken after the job has ended.
     pub unique_for_s: i64,
     /// Debounces the job: one that replaces an unclaimed job or a next run keeps the `created_at` of that, and is ready at
-    /// the latest this many seconds after it.
+    /// the latest this many seconds after it. A job that has failed or snoozed since does not count.
     pub longest_s: Option<i64>,
 }
 

@@ -16,7 +16,7 @@ use crate::headers::Headers;
 use crate::name::Names;
 use crate::options::at_least;
 use crate::store::Store;
-use crate::times::second_from;
+use crate::times::{SECOND, second_from, system_time};
 use crate::tx::{HasConnection, Tx};
 
 impl<E: Engine, T> TypedQueue<E, T> {
@@ -184,7 +184,8 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T> {
     }
 
     /// Runs the job of a key after `quiet` without a further call, and at the latest `longest` after the first. It has the
-    /// payload and the options of the last call. A call while it runs leads to another run, after its end.
+    /// payload and the options of the last call. A call while it runs leads to another run, after its end. A call while it
+    /// waits for a retry replaces it, and is a first one again.
     ///
     /// ```
     /// # use alkstore::{Engine, MINUTE, Result, SECOND, TypedQueue};
@@ -247,7 +248,7 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
     /// # Errors
     ///
     /// [`Error::InvalidArgument`] for a job that would expire before it is ready, for more than one of `delay`, `run_at` and
-    /// `debounce`, for `unique_for` without a key, for a `longest` below `quiet` and for `max_attempts` below 1;
+    /// `debounce`, for `unique_for` without a key or with `debounce`, for a `longest` below `quiet` and for `max_attempts` below 1;
     /// [`Error::InvalidName`] for a key or a group; [`Error::Codec`], [`Error::PayloadTooLarge`]; [`Error::Database`], also if
     /// the engine lacks groups or debouncing.
     ///
@@ -296,8 +297,15 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
             None => RunAt::After(delay_s),
         };
         let ready_in_s = now.map_or(delay_s, |now| run_at.resolve(now).saturating_sub(now));
+        let is_too_late = |expires: Duration| {
+            let left = expires.saturating_add(store.engine().clock_subsec().unwrap_or(SECOND));
+            let expiry = now.and_then(|now| system_time(now).checked_add(left));
+            expiry
+                .zip(options.run_at)
+                .is_some_and(|(expiry, ready)| expiry <= ready)
+        };
         let expires = options.expires.map(|time| match store.seconds_for(time) {
-            seconds if time <= delay || now.is_some() && seconds <= ready_in_s => Err(refused(
+            _ if time <= delay || is_too_late(time) => Err(refused(
                 "expires",
                 time,
                 "the job would expire before it is ready",
@@ -342,6 +350,13 @@ impl Options<'_> {
         at_least("max_attempts", self.settings.max_attempts, 1)?;
         if let (Some(time), None) = (self.unique_for, &self.keys) {
             return Err(refused("unique_for", time, "the job has no key to keep"));
+        }
+        if let (Some(time), Some(_)) = (self.unique_for, self.debounce) {
+            return Err(refused(
+                "unique_for",
+                time,
+                "it would drop the last calls of `debounce`",
+            ));
         }
         match (self.delay, self.debounce, self.run_at) {
             (None, None, _) => Ok(Duration::ZERO),

@@ -24,6 +24,7 @@ use crate::engine::{Engine, Job, Topic};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::store::turns::Turns;
+use crate::times::SECOND;
 use crate::wake::WakeReceiver;
 use crate::{name, telemetry};
 use attempt::Claimed;
@@ -379,16 +380,27 @@ impl<E: Engine> QueuePart<E> {
                 futures::future::join_all(surplus.iter().map(|job| job.release(0))).await;
             }
         }
-        // A job that may have ended a process runs soon, since others wait for their turn after it.
+
         let may_wait = lapsed.is_some()
             && !self.claiming.wait.is_zero()
-            && !jobs.iter().any(|job| job.job().has_lapsed());
+            && jobs.iter().all(|job| self.can_wait(job.job()));
         if let Some(lapsed) = lapsed {
             lapsed.admit(&mut jobs, shared).await;
         }
         attempts.slots.add(jobs, free, may_wait);
         attempts.ahead.watch();
         Ok((count, wanted))
+    }
+
+    /// Returns `false` if a job must not wait for its batch to fill: it would use up half of its time, or it may have ended a
+    /// process, and others wait for their turn after it.
+    fn can_wait(&self, job: &Job) -> bool {
+        let left = job
+            .expiry_time()
+            .zip(job.claim_time())
+            .map(|(expiry, now)| expiry.duration_since(now).unwrap_or_default());
+        !job.has_lapsed()
+            && left.is_none_or(|left| left.saturating_sub(SECOND) / 2 > self.claiming.wait)
     }
 
     /// Returns `true` if one commit completes jobs and claims others. With many slots this gains little, and

@@ -118,7 +118,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Wraps each attempt at a job, to carry the context of a tenant, to report errors or to measure.
-    /// A panic of the handler arrives as an error.
+    /// A panic of the handler arrives as an error. A batch does not wait for the wrappers of its jobs, and leaves out only
+    /// those that return at once.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, StopToken, Store};

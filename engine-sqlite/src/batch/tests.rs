@@ -1,4 +1,5 @@
 //! Concurrent calls have the same results as calls one by one, with fewer commits.
+#![allow(deprecated, reason = "these calls take a batch of any payloads")]
 
 use std::cell::Cell;
 use std::sync::Arc;

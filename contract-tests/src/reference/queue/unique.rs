@@ -220,7 +220,10 @@ impl Work<'_> {
 
 /// Lets a debounced job count from the call for the one that it replaces.
 fn debounce(job: &mut Job, replaced: &Job, longest_s: Option<i64>) {
-    if let Some(longest_s) = longest_s {
+    let has_run = replaced
+        .claimed_at
+        .is_some_and(|at| replaced.attempts > 0 || replaced.run_at > at);
+    if let Some(longest_s) = longest_s.filter(|_| !has_run) {
         job.created_at = job.created_at.min(replaced.created_at);
         job.run_at = job.run_at.min(job.created_at.saturating_add(longest_s));
     }

@@ -41,10 +41,7 @@ impl<E: Engine> Instance<'_, E> {
             let (pause, is_suspect) = match self.store_attempt().await? {
                 Counted::Begin => match self.attempt(step).await? {
                     Some(handled) => return Ok(handled),
-                    None => (
-                        self.pauses.pause().max(std::mem::take(&mut self.put_off)),
-                        false,
-                    ),
+                    None => (self.next_pause(), false),
                 },
                 Counted::Wait(pause) => (pause, true),
                 Counted::Exhausted => {
@@ -115,6 +112,14 @@ impl<E: Engine> Instance<'_, E> {
         }
         self.record(End::Retried, begun);
         self.take_back().await.map(|()| None)
+    }
+
+    /// Returns the time that the handler has asked for, or else the back-off.
+    fn next_pause(&mut self) -> Duration {
+        match std::mem::take(&mut self.put_off) {
+            Duration::ZERO => self.pauses.pause(),
+            time => time,
+        }
     }
 
     fn warn(&mut self, error: &str, offset: i64, attempt: i64) {

@@ -200,6 +200,14 @@ impl<'p, E: Engine> Commit<'p, E> {
         };
         if part.in_tx {
             commit.tx = Some(commit.advance(to).await?);
+        } else if part
+            .stream
+            .get_offset(&part.consumer)
+            .await
+            .map_err(Processed::NotBegun)?
+            != from
+        {
+            return Err(Processed::Moved);
         }
         Ok(commit)
     }

@@ -337,7 +337,7 @@ impl<E: Engine> Claimed<E> {
     /// Returns the end of the claim. An ack has the output that the handler had set when it ended.
     pub(crate) fn settlement<'c>(&'c self, outcome: Ending<'c>) -> Settlement<'c> {
         Settlement {
-            output: self.output().filter(|_| outcome == Ending::Done),
+            output: (outcome == Ending::Done).then(|| self.output()).flatten(),
             ..Settlement::of(&self.reports.queue, &self.job, outcome)
         }
     }

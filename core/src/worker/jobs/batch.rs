@@ -16,13 +16,14 @@ use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
 use super::attempt::{CLAIM_LOST, Claimed, unwound};
+use super::recheck::FRESH;
 use super::slots::Completing;
 use super::transaction::{NOT_RUN, begin, commit};
-use crate::engine::Engine;
+use crate::engine::{Engine, Outcome as Ending};
 use crate::payload;
-use crate::worker::Failure;
 use crate::worker::handler::{AttemptBatch, AttemptResult, Handler, Outcome, Outcomes};
 use crate::worker::summary::End;
+use crate::worker::{Failure, caught};
 
 type Jobs<E> = Vec<Arc<Claimed<E>>>;
 type BatchHandler<E, S, T> = Handler<E, AttemptBatch<S>, Vec<T>, Outcomes>;
@@ -91,8 +92,8 @@ async fn admit<E: Engine, T: DeserializeOwned>(
         None => false,
     };
     let mut admitted = (Vec::new(), Vec::new());
-    for job in jobs {
-        if job.is_lost() {
+    for (holds, job) in zip(confirmed(&jobs).await, jobs) {
+        if !holds || job.is_lost() {
             job.end(End::Lost);
         } else if !is_allowed || job.has_expired() {
             completing.push(Box::pin(async move { job.release(0).await }));
@@ -106,6 +107,37 @@ async fn admit<E: Engine, T: DeserializeOwned>(
         }
     }
     admitted
+}
+
+/// Returns for each job whether its claim holds, as far as can be known. A batch that has waited asks the database, since its
+/// heartbeats are rare.
+async fn confirmed<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> Vec<bool> {
+    let mut holds = vec![true; jobs.len()];
+    if let Some(first) = jobs
+        .first()
+        .filter(|first| first.shared.claims.now() - first.claimed > FRESH)
+    {
+        let claims = Vec::from_iter(
+            jobs.iter()
+                .map(|job| job.settlement(Ending::Release { delay: 0 }).claim),
+        );
+        let lease_s = jobs
+            .iter()
+            .map(|job| job.job.visibility_timeout_s)
+            .max()
+            .unwrap_or(1);
+        let extended = caught(
+            first
+                .shared
+                .store
+                .engine()
+                .try_extend_claims(&claims, lease_s),
+        )
+        .await;
+        zip(&mut holds, extended.unwrap_or_default())
+            .for_each(|(holds, extended)| *holds = extended != Some(false));
+    }
+    holds
 }
 
 /// Calls the handler once.
@@ -135,14 +167,20 @@ async fn call<E: Engine, S: Clone, T>(
         batch.iter().map(|job| wait(Arc::clone(job))).unzip();
     let mut steps = vec![Next::End; batch.len()];
     let work = async {
-        let answers = unwound(answer(&batch, state, payloads, handler)).await;
-        let whole = if batch.len() > 1 {
+        // The wrapper of an attempt may have ended it at once.
+        let all = zip(zip(&batch, payloads), zip(senders, &mut steps))
+            .filter(|(_, (sender, _))| !sender.is_closed());
+        let ((jobs, payloads), waiting): ((Jobs<E>, Vec<T>), Vec<_>) = all
+            .map(|((job, payload), rest)| ((Arc::clone(job), payload), rest))
+            .unzip();
+        let answers = unwound(answer(&jobs, state, payloads, handler)).await;
+        let whole = if jobs.len() > 1 {
             Next::Alone
         } else {
             Next::End
         };
-        let answers = answers.unwrap_or_else(|failure| vec![(Err(failure), whole); batch.len()]);
-        for ((sender, step), (result, next)) in zip(zip(senders, &mut steps), answers) {
+        let answers = answers.unwrap_or_else(|failure| vec![(Err(failure), whole); jobs.len()]);
+        for ((sender, step), (result, next)) in zip(waiting, answers) {
             *step = next;
             // An attempt over its limit has ended.
             sender.send(result).ok();

@@ -16,7 +16,7 @@ use crate::tx::Tx;
 use crate::worker::{Shared, caught};
 
 /// Time for which a claim or a reading is trusted.
-const FRESH: Duration = Duration::from_millis(500);
+pub(super) const FRESH: Duration = Duration::from_millis(500);
 /// Time limit for a read. Without an answer, the worker goes by what it knows.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -150,7 +150,11 @@ pub struct Batches<E, T> {
 
 impl<E, T> Batches<E, T> {
     /// Lets a batch fill for up to this time after the claim of its first job, also under a rate. By default the handler gets
-    /// the jobs that are ready. A stop releases a batch that has not begun, and a drain does not wait.
+    /// the jobs that are ready. A stop releases a batch that has not begun, and a drain does not wait. Nor does a job that
+    /// would use up half of the time until its expiry.
+    ///
+    /// The jobs are processing meanwhile, so [`OnConflict::Replace`](crate::OnConflict::Replace) leaves them as they are. One
+    /// that is cancelled does not start.
     pub fn wait(mut self, time: Duration) -> Self {
         self.claiming.wait = time;
         self

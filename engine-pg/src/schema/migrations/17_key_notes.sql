@@ -293,7 +293,9 @@ BEGIN
         END IF;
     END IF;
     IF longest_s IS NOT NULL THEN
-        run := {schema}.debounce(run, (SELECT created_at FROM {schema}.jobs WHERE id = of_job), longest_s);
+        run := {schema}.debounce(run, (
+            SELECT created_at FROM {schema}.jobs WHERE id = of_job AND (claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at)
+        ), longest_s);
     END IF;
     UPDATE {schema}.jobs SET (payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers) = (SELECT payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers FROM (SELECT run.*) AS given),
         attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
@@ -467,7 +469,8 @@ BEGIN
         IF taken.free_at > now THEN
             RETURN;
         END IF;
-        SELECT group_key, created_at, coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AS is_unclaimed, expires_at <= now AS has_expired,
+        SELECT group_key, CASE WHEN claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at THEN created_at END AS created_at,
+            coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AS is_unclaimed, expires_at <= now AS has_expired,
             attempts + released = taken.skipped_claims AND run_at <= now AS was_skipped,
             replaced_by = pg_current_xact_id_if_assigned() AS is_own
         INTO live FROM {schema}.jobs WHERE id = taken.job;

@@ -29,7 +29,8 @@ const JOINED: &str =
 /// Takes a number between the ids of earlier and of later jobs, and makes it the place of the job `?1` at the time `?2`.
 const DRAW_ID: &str = formatcp!("UPDATE __alkstore_last_job SET id = {NEW_ID}");
 const JOIN_LAST: &str = "UPDATE __alkstore_jobs SET place = (SELECT id FROM __alkstore_last_job), joined_at = ?2 WHERE id = ?1";
-const CREATED: &str = "SELECT created_at FROM __alkstore_jobs WHERE id = ?1";
+/// Selects the time of the first call for a job, unless a handler has had it since.
+const CREATED: &str = "SELECT created_at FROM __alkstore_jobs WHERE id = ?1 AND (claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at)";
 const NEXT_RUN_CREATED: &str =
     "SELECT created_at FROM __alkstore_next_runs WHERE queue = ?1 AND unique_key = ?2";
 const SET_NEXT_RUN: &str = formatcp!(
