@@ -10,16 +10,23 @@
 
 use std::any::Any;
 
-use alkstore::{Drivers, EnqueueOpts};
+use alkstore::{Drivers, QueueOpts};
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
+use serde::Serialize;
 use sqlx::{PgConnection, SqliteConnection};
+
+#[derive(Serialize)]
+struct Pack {
+    item: &'static str,
+}
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let url = std::env::args().nth(1).unwrap_or("app.db".to_owned());
     let engines = Drivers::new().with::<Sqlite>().with::<Postgres>();
     let store = engines.open(&url).await?;
+    let packing = store.queue("packing", QueueOpts::default())?.typed();
 
     let mut tx = store.begin_tx().await?;
     execute(
@@ -28,9 +35,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     )
     .await?;
     execute(tx.connection(), "INSERT INTO orders (item) VALUES ('tea')").await?;
-    let id = tx
-        .enqueue_tx("packing", EnqueueOpts::default(), &"tea")
-        .await?;
+    let id = packing.job(&Pack { item: "tea" }).send_tx(&mut tx).await?;
     tx.commit().await?;
     println!("job {id} packs the order");
     store.close().await;

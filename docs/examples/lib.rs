@@ -1,6 +1,7 @@
 //! Example programs of alkstore, and the code examples of its documentation as tests.
 
 #![forbid(unsafe_code)]
+#![doc(test(attr(allow(unused), deny(deprecated, unused_must_use))))]
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -9,6 +10,18 @@
 
 #[cfg(feature = "orders")]
 pub mod orders;
+
+/// A deprecated call is an error in all code examples below.
+///
+/// ```compile_fail
+/// let opts = alkstore::QueueOpts::default().visibility_timeout(alkstore::MINUTE);
+/// ```
+///
+/// ```
+/// let opts = alkstore::QueueOpts::default().lease(alkstore::MINUTE);
+/// ```
+#[cfg(doctest)]
+pub struct NothingDeprecated;
 
 /// The code examples of the README.
 #[cfg(doctest)]
@@ -84,3 +97,8 @@ pub struct GroupsGuide;
 #[cfg(doctest)]
 #[doc = include_str!("../guide/results.md")]
 pub struct ResultsGuide;
+
+/// The code examples of the guide page `contract`.
+#[cfg(doctest)]
+#[doc = include_str!("../guide/contract.md")]
+pub struct ContractGuide;

@@ -11,9 +11,8 @@ mod shop;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use alkstore::{CronOpts, Outbox, Policy, QueueOpts, Store, Stream, TypedQueue};
+use alkstore::{DAY, Policy, QueueOpts, SECOND, Store, TypedQueue, TypedStream};
 use serde::{Deserialize, Serialize};
 
 pub use shop::{Customer, Shop};
@@ -35,6 +34,20 @@ pub struct Order {
     pub cents: i64,
 }
 
+/// A mail that tells a customer about parcels.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Mail {
+    /// Name of the customer.
+    pub to: String,
+}
+
+/// A request for all orders of a customer.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Export {
+    /// Name of the customer.
+    pub customer: String,
+}
+
 /// State that requests and jobs share.
 pub struct App<E: Shop> {
     /// Connection pool of the application.
@@ -43,16 +56,16 @@ pub struct App<E: Shop> {
     pub store: Store<E>,
     /// Orders to pack.
     pub packing: TypedQueue<E, Order>,
-    /// Customers to mail.
-    pub mail: TypedQueue<E, String>,
+    /// Mails to send.
+    pub mail: TypedQueue<E, Mail>,
     /// Days to close.
     pub closing: TypedQueue<E, ()>,
-    /// Customers whose orders to export.
-    pub exports: TypedQueue<E, String>,
+    /// Exports to write.
+    pub exports: TypedQueue<E, Export>,
     /// Every order, for projections.
-    pub orders: Stream<E>,
-    /// Orders to bill.
-    pub bills: Outbox<E>,
+    pub orders: TypedStream<E, Order>,
+    /// Outbox of the orders to bill.
+    pub bills: TypedQueue<E, Order>,
     pub(crate) partner: SocketAddr,
 }
 
@@ -64,39 +77,37 @@ impl<E: Shop> App<E> {
         partner: SocketAddr,
     ) -> Result<Arc<Self>, BoxError> {
         let store = E::open(&pool, options).await?;
-        let closing = store.queue("closing", QueueOpts::default())?.typed();
-        let opts = CronOpts::default();
-        store
-            .schedule_cron(
-                "close the day",
-                "0 22 * * *",
-                "Europe/Berlin",
-                &closing,
-                &(),
-                opts,
-            )
-            .await?;
-        let exports = store.queue("exports", QueueOpts::default())?.typed();
-        exports
-            .set_policy(Policy::default().keep_done(Duration::from_secs(86_400)))
-            .await?;
-        // The partner allows five requests a second, and needs the bills of a customer in order.
-        let bills = store.outbox("bills")?;
-        let paced = Policy::default().rate(5, Duration::from_secs(1));
-        bills
-            .queue()
-            .set_policy(paced.group_limit(1).hold_on_dead())
-            .await?;
-        Ok(Arc::new(Self {
-            pool,
+        // With 30 attempts, a bill outlasts ten hours in which the partner is down.
+        let patient = QueueOpts::outbox().max_attempts(30);
+        let app = Self {
             packing: store.queue("packing", QueueOpts::default())?.typed(),
             mail: store.queue("mail", QueueOpts::default())?.typed(),
-            closing,
-            orders: store.stream("orders")?,
-            bills,
-            exports,
+            closing: store.queue("closing", QueueOpts::default())?.typed(),
+            exports: store.queue("exports", QueueOpts::default())?.typed(),
+            orders: store.stream("orders")?.typed(),
+            bills: store.outbox_with("bills", patient)?.typed(),
+            pool,
             store,
             partner,
-        }))
+        };
+        app.configure().await?;
+        Ok(Arc::new(app))
+    }
+
+    /// Stores the settings that hold for all instances.
+    async fn configure(&self) -> alkstore::Result<()> {
+        // The partner allows five requests a second, and needs the bills of a customer in order.
+        let paced = Policy::default().rate(5, SECOND);
+        let in_order = paced.group_limit(1).hold_on_dead();
+        self.bills.set_policy(in_order).await?;
+
+        let kept = Policy::default().keep_done(DAY);
+        self.exports.set_policy(kept).await?;
+
+        let closing = self.closing.job(&());
+        closing
+            .cron("close the day", "0 22 * * *", "Europe/Berlin")
+            .await?;
+        Ok(())
     }
 }

@@ -6,7 +6,7 @@
 
 #![allow(clippy::print_stdout, reason = "the program shows its result")]
 
-use alkstore::{Error, Store};
+use alkstore::{StopToken, Store};
 use alkstore_sqlite::{Sqlite, sqlx};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -24,31 +24,28 @@ async fn main() -> Result<(), BoxError> {
         .await?;
     tx.commit().await?;
 
-    let orders: Vec<_> = (1..=100).map(|order| (None, order)).collect();
-    store.stream("orders")?.publish_batch(&orders).await?;
-    tokio::try_join!(project(&store), project(&store))?;
+    let orders = store.stream("orders")?.typed::<u32>();
+    let offsets = orders.each(&Vec::from_iter(1..=100)).send().await?;
+    let (last, stop) = (offsets.last().copied(), StopToken::new());
+
+    // The count and the consumer's offset commit together.
+    let instance = || {
+        let worker = store.worker("counter", stop.clone());
+        worker.handle_tx(orders.consumer("totals"), async move |tx, event, _order| {
+            sqlx::query("UPDATE totals SET orders = orders + 1")
+                .execute(tx.connection())
+                .await?;
+            if Some(event.offset) == last {
+                event.state.cancel();
+            }
+            Ok(())
+        })
+    };
+    tokio::try_join!(instance().run(stop.clone()), instance().run(stop.clone()))?;
 
     let query = sqlx::query_scalar("SELECT orders FROM totals");
     let total: i64 = query.fetch_one(store.engine().pool()).await?;
     println!("{total} orders");
     store.close().await;
-    Ok(())
-}
-
-/// Counts events until none is left. The count and the consumer's offset commit together.
-async fn project(store: &Store<Sqlite>) -> Result<(), Error> {
-    let mut events = store.stream("orders")?.subscribe("totals").await?;
-    while let Some(event) = events.try_recv().await? {
-        let mut tx = store.begin_tx().await?;
-        if !tx.save_offset_tx("orders", "totals", event.offset).await? {
-            tx.rollback().await?; // The other instance has counted this event.
-            continue;
-        }
-        sqlx::query("UPDATE totals SET orders = orders + 1")
-            .execute(tx.connection())
-            .await
-            .map_err(|error| Error::database("counting an order", error))?;
-        tx.commit().await?;
-    }
     Ok(())
 }

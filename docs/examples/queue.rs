@@ -6,14 +6,22 @@
 
 #![allow(clippy::print_stdout, reason = "the program shows its result")]
 
-use alkstore::{EnqueueOpts, QueueOpts, Result, Store};
+use alkstore::{QueueOpts, StopToken, Store};
 use alkstore_sqlite::{Sqlite, sqlx};
+use serde::{Deserialize, Serialize};
+
+#[derive(Serialize, Deserialize)]
+struct Welcome {
+    name: String,
+}
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let file = std::env::args().nth(1).unwrap_or("app.db".to_owned());
     let store = Store::<Sqlite>::open(&file).await?;
-    let mail = store.queue("mail", QueueOpts::default())?;
+    let mail = store
+        .queue("mail", QueueOpts::default())?
+        .typed::<Welcome>();
 
     // The user and the job commit together, or neither exists.
     let mut tx = store.begin_tx().await?;
@@ -23,25 +31,23 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     sqlx::query("INSERT INTO users (name) VALUES ('ada') ON CONFLICT DO NOTHING")
         .execute(tx.connection())
         .await?;
-    mail.enqueue_tx(&mut tx, &"ada", EnqueueOpts::default())
-        .await?;
+    let welcome = Welcome { name: "ada".into() };
+    mail.job(&welcome).send_tx(&mut tx).await?;
     tx.commit().await?;
 
-    // A worker claims the job. Its effect and its ack commit together as well.
-    while let Some(job) = mail.claim_one("worker-1").await? {
-        let name: String = job.payload_as()?;
-        println!("welcome, {name}");
-        let mut tx = store.begin_tx().await?;
+    // The handler's write commits with the end of the job, so it happens exactly once.
+    let stop = StopToken::new();
+    let worker = store.worker("greeter", stop.clone());
+    let worker = worker.handle_tx(mail.slots(1), async |tx, attempt, welcome| {
         sqlx::query("UPDATE users SET greeted_at = unixepoch() WHERE name = ?1")
-            .bind(&name)
+            .bind(&welcome.name)
             .execute(tx.connection())
             .await?;
-        match tx.ack_tx(&job).await? {
-            true => tx.commit().await?,
-            // The claim had lapsed, and another worker may run the job.
-            false => tx.rollback().await?,
-        }
-    }
+        println!("welcome, {}", welcome.name);
+        attempt.state.cancel(); // A service stops its worker on a signal instead.
+        Ok(())
+    });
+    worker.run(stop).await?;
     store.close().await;
     Ok(())
 }

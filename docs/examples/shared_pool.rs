@@ -6,15 +6,23 @@
 
 #![allow(clippy::print_stdout, reason = "the program shows its result")]
 
-use alkstore::{EnqueueOpts, QueueOpts, Store};
+use alkstore::{QueueOpts, StopToken, Store};
 use alkstore_postgres::{PostgresOptions, sqlx};
+use serde::{Deserialize, Serialize};
+
+#[derive(Serialize, Deserialize)]
+struct Welcome {
+    name: String,
+}
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let url = std::env::args().nth(1).ok_or("usage: shared-pool URL")?;
     let pool = sqlx::PgPool::connect(&url).await?;
     let store = Store::new(PostgresOptions::new().over_pool(pool.clone()).await?);
-    let mail = store.queue("mail", QueueOpts::default())?;
+    let mail = store
+        .queue("mail", QueueOpts::default())?
+        .typed::<Welcome>();
 
     // The application begins and commits the transaction with its driver.
     let mut tx = pool.begin().await?;
@@ -24,15 +32,19 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     sqlx::query("INSERT INTO users (name) VALUES ('ada') ON CONFLICT DO NOTHING")
         .execute(&mut *tx)
         .await?;
+    let welcome = Welcome { name: "ada".into() };
     let mut joined = store.join_tx(&mut tx);
-    mail.enqueue_tx(&mut joined, &"ada", EnqueueOpts::default())
-        .await?;
+    mail.job(&welcome).send_tx(&mut joined).await?;
     tx.commit().await?;
 
-    while let Some(job) = mail.claim_one("worker-1").await? {
-        println!("welcome, {}", job.payload_as::<String>()?);
-        job.ack().await?;
-    }
+    let stop = StopToken::new();
+    let worker = store.worker("greeter", stop.clone());
+    let worker = worker.handle(mail.slots(1), async |attempt, welcome| {
+        println!("welcome, {}", welcome.name);
+        attempt.state.cancel(); // A service stops its worker on a signal instead.
+        Ok(())
+    });
+    worker.run(stop).await?;
     store.close().await;
     Ok(())
 }

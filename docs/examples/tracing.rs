@@ -4,8 +4,8 @@
 
 #![allow(clippy::print_stderr, reason = "the program says what it waits for")]
 
-use alkstore::worker::{Done, Failure};
-use alkstore::{EnqueueOpts, Headers, QueueOpts, StopToken, Store, TypedQueue};
+use alkstore::worker::{Attempt, Failure};
+use alkstore::{Headers, QueueOpts, StopToken, Store, TypedQueue};
 use alkstore_sqlite::Sqlite;
 use axum::Router;
 use axum::body::Body;
@@ -59,18 +59,18 @@ fn connect(span: &Span, headers: &Headers, attempt: i64) {
 
 async fn order(State(mail): State<TypedQueue<Sqlite, String>>) -> StatusCode {
     let to = "ada".to_owned();
-    match mail.enqueue(&to, EnqueueOpts::default()).await {
+    match mail.job(&to).send().await {
         Ok(_) => StatusCode::ACCEPTED,
         Err(_) => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 
-async fn send(attempt: alkstore::worker::Attempt<StopToken>, _to: String) -> Result<Done, Failure> {
+async fn send(attempt: Attempt<StopToken>, _to: String) -> Result<(), Failure> {
     if attempt.attempts == 1 {
         return Err("the mail server is busy".into());
     }
     attempt.state.cancel();
-    Ok(Done)
+    Ok(())
 }
 
 #[tokio::main]
@@ -96,7 +96,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let stop = StopToken::new();
     let worker = store.worker("mailer", stop.clone()).prepare_span(connect);
-    worker.queue(&mail, 1, send).run(stop).await?;
+    worker.handle(mail.slots(1), send).run(stop).await?;
     provider.shutdown()?;
     Ok(())
 }

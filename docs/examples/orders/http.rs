@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::{EnqueueOpts, Waited};
+use alkstore::Waited;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -13,7 +13,7 @@ use axum::{Json, Router};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{App, Order, Shop};
+use super::{App, Export, Order, Shop};
 
 /// Creates the routes of the service.
 pub fn router<E: Shop>(app: Arc<App<E>>) -> Router {
@@ -43,18 +43,9 @@ async fn create_order<E: Shop>(
     }
     let mut tx = app.store.begin_tx().await?;
     order.id = E::insert_order(tx.connection(), &order).await?;
-    app.packing
-        .enqueue_tx(&mut tx, &order, EnqueueOpts::default())
-        .await?;
-    app.bills
-        .enqueue_tx(
-            &mut tx,
-            &order,
-            EnqueueOpts::default().group(&order.customer),
-        )
-        .await?;
-    tx.append_tx(app.orders.name(), Some(&order.customer), &order)
-        .await?;
+    app.packing.job(&order).send_tx(&mut tx).await?;
+    app.bills.job(&order).group(name).send_tx(&mut tx).await?;
+    app.orders.event(&order).key(name).send_tx(&mut tx).await?;
     tx.commit().await?;
     Ok((StatusCode::CREATED, Json(order)).into_response())
 }
@@ -71,9 +62,9 @@ async fn read_customer<E: Shop>(
 
 async fn start_export<E: Shop>(
     State(app): State<Arc<App<E>>>,
-    Path(name): Path<String>,
+    Path(customer): Path<String>,
 ) -> Result<Response, Failed> {
-    let id = app.exports.enqueue(&name, EnqueueOpts::default()).await?;
+    let id = app.exports.job(&Export { customer }).send().await?;
     let location = [("location", format!("/exports/{id}"))];
     Ok((StatusCode::ACCEPTED, location).into_response())
 }

@@ -1,28 +1,26 @@
 //! The background work of the service.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use alkstore::worker::{Attempt, ConsumerOpts, Done, Failure, Outcome, Received, Worker};
-use alkstore::{EnqueueOpts, OnConflict, Tx};
+use alkstore::worker::{Attempt, Failure, Outcome, Received, Worker};
+use alkstore::{MINUTE, SECOND, Tx};
 
-use super::{App, Order, Shop, partner};
+use super::{App, Export, Mail, Order, Shop, partner};
 
 /// Creates the worker of the service. Any number of instances may run it.
 pub fn worker<E: Shop>(app: &Arc<App<E>>) -> Worker<E, Arc<App<E>>> {
-    let batched = ConsumerOpts::default().batch(50);
+    let totals = app.orders.consumer("totals").per_commit(50);
     app.store
         .worker("orders", Arc::clone(app))
-        .queue_tx(&app.packing, 4, pack)
-        .queue(&app.mail, 8, mail)
-        .queue(&app.exports, 2, export)
-        .queue(&app.closing, 1, close_day)
-        .stream_with(&app.orders, "totals", batched, add_to_totals)
-        .outbox(&app.bills, 4, bill)
+        .handle_tx(app.packing.slots(4).run_limit(10 * SECOND), pack)
+        .handle_tx(totals.run_limit(10 * SECOND), add_to_totals)
+        .handle(app.mail.slots(8).run_limit(MINUTE), send_mail)
+        .handle(app.bills.slots(4).run_limit(MINUTE), bill)
+        .handle(app.exports.slots(2).run_limit(10 * MINUTE), export)
+        .handle(app.closing.slots(1).run_limit(10 * MINUTE), close_day)
         .schedules()
-        .sweep(Duration::from_secs(600))
-        .run_limit(Duration::from_secs(60))
-        .grace(Duration::from_secs(20))
+        .sweep(10 * MINUTE)
+        .grace(20 * SECOND)
 }
 
 /// Packs an order. The parcel and the customer's mail commit with the end of the job: exactly once.
@@ -30,31 +28,32 @@ async fn pack<E: Shop>(
     tx: &mut Tx<E>,
     attempt: Attempt<Arc<App<E>>>,
     order: Order,
-) -> Result<Done, Failure> {
+) -> Result<(), Failure> {
     E::add_parcel(tx.connection(), order.id).await?;
-    // One mail for all parcels of a customer, a minute after the last one.
-    let (mail, to) = (&attempt.state.mail, &order.customer);
-    let opts = EnqueueOpts::default().delay(Duration::from_secs(60));
-    mail.enqueue_unique_tx(tx, to, to, opts, OnConflict::RunAgain)
+    // One mail for all parcels of a customer: a minute after the last, or ten after the first.
+    let mail = Mail { to: order.customer };
+    let job = attempt.state.mail.job(&mail);
+    job.debounce(&mail.to, MINUTE, 10 * MINUTE)
+        .send_tx(tx)
         .await?;
-    Ok(Done)
+    Ok(())
 }
 
 /// Mails a customer. It has no transaction, because a mail server may take its time.
-async fn mail<E: Shop>(_: Attempt<Arc<App<E>>>, customer: String) -> Result<Done, Failure> {
-    println!("mail to {customer}: your parcels are on their way");
-    Ok(Done)
+async fn send_mail<E: Shop>(_: Attempt<Arc<App<E>>>, mail: Mail) -> Result<(), Failure> {
+    println!("mail to {}: your parcels are on their way", mail.to);
+    Ok(())
 }
 
 /// Exports the orders of a customer. Its progress is their number so far.
-async fn export<E: Shop>(attempt: Attempt<Arc<App<E>>>, customer: String) -> Result<Done, Failure> {
+async fn export<E: Shop>(attempt: Attempt<Arc<App<E>>>, export: Export) -> Result<(), Failure> {
     let mut orders = Vec::<Order>::new();
     loop {
         let after = orders.last().map_or(0, |order| order.id);
-        let page = E::orders(&attempt.state.pool, &customer, after).await?;
+        let page = E::orders(&attempt.state.pool, &export.customer, after).await?;
         if page.is_empty() {
             attempt.output(&orders)?;
-            return Ok(Done);
+            return Ok(());
         }
         orders.extend(page);
         attempt.progress(&orders.len())?;
@@ -67,15 +66,15 @@ async fn add_to_totals<E: Shop>(
     tx: &mut Tx<E>,
     _: Received<Arc<App<E>>>,
     order: Order,
-) -> Result<Done, Failure> {
+) -> Result<(), Failure> {
     E::add_to_totals(tx.connection(), &order).await?;
-    Ok(Done)
+    Ok(())
 }
 
 /// Sends an order to the partner, who may get it twice and knows it by its id.
-async fn bill<E: Shop>(message: Attempt<Arc<App<E>>>, order: Order) -> Result<Done, Failure> {
+async fn bill<E: Shop>(message: Attempt<Arc<App<E>>>, order: Order) -> Result<(), Failure> {
     match partner::post(message.state.partner, "/bills", &order).await? {
-        200..300 => Ok(Done),
+        200..300 => Ok(()),
         status => Err(format!("the partner answered {status}").into()),
     }
 }
@@ -83,7 +82,7 @@ async fn bill<E: Shop>(message: Attempt<Arc<App<E>>>, order: Order) -> Result<Do
 /// Closes the day, one instance at a time.
 async fn close_day<E: Shop>(attempt: Attempt<Arc<App<E>>>, (): ()) -> Result<Outcome, Failure> {
     let store = &attempt.state.store;
-    let closed = store.with_lock("books", 30, async |lock| {
+    let closed = store.run_locked("books", 30 * SECOND, async |lock| {
         // Slow work, such as a report, belongs here. If this process is suspended meanwhile and another
         // closes the day, the token of this one is too old, and its write changes nothing.
         let mut tx = store.begin_tx().await?;
@@ -92,7 +91,7 @@ async fn close_day<E: Shop>(attempt: Attempt<Arc<App<E>>>, (): ()) -> Result<Out
         Ok::<_, Failure>(orders)
     });
     let Some(orders) = closed.await? else {
-        return Ok(Outcome::Snooze(Duration::from_secs(10)));
+        return Ok(Outcome::Snooze(10 * SECOND));
     };
     println!("the day is closed, with {orders} orders");
     Ok(Outcome::Done)

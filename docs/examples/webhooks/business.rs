@@ -3,7 +3,7 @@
 
 use std::any::Any;
 
-use alkstore::BoxedStore;
+use alkstore::{BoxedStore, SECOND};
 use sqlx::{PgConnection, Row, SqliteConnection};
 
 use crate::BoxError;
@@ -93,19 +93,20 @@ async fn rows(store: &BoxedStore, sql: &'static str) -> Result<Vec<(i64, String)
 
 /// Creates the tables, under a lock: on Postgres, concurrent `CREATE TABLE IF NOT EXISTS` can fail.
 pub(crate) async fn create_tables(store: &BoxedStore) -> Result<(), BoxError> {
-    let owner = format!("process {}", std::process::id());
-    let lock = loop {
-        match store.try_lock("create tables", &owner, 10).await? {
-            Some(lock) => break lock,
-            None => tokio::time::sleep(std::time::Duration::from_millis(20)).await,
+    let create = async |_: &_| {
+        let mut tx = store.begin_tx().await?;
+        for table in TABLES {
+            execute(tx.connection(), table, &[]).await?;
         }
+        Ok::<_, BoxError>(tx.commit().await?)
     };
-    let mut tx = store.begin_tx().await?;
-    for table in TABLES {
-        execute(tx.connection(), table, &[]).await?;
+    while store
+        .run_locked("create tables", 10 * SECOND, create)
+        .await?
+        .is_none()
+    {
+        tokio::time::sleep(SECOND / 50).await;
     }
-    tx.commit().await?;
-    lock.release().await?;
     Ok(())
 }
 

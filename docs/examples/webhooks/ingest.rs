@@ -1,10 +1,9 @@
 //! Ingests deliveries, each in a transaction.
 
-use alkstore::EnqueueOpts;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::run::{CHANNEL, STREAM, Service};
+use crate::run::{CHANNEL, Service};
 use crate::{BoxError, business};
 
 /// Each delivery with a multiple of this number comes twice, as if its sender had missed the
@@ -69,16 +68,10 @@ async fn ingest_delivery(service: &Service, delivery: &Delivery) -> Result<bool,
     };
     let mut tx = service.store.begin_tx().await?;
     // The business row comes last, to show that its error rolls everything back.
-    let job = service
-        .jobs
-        .enqueue_tx(&mut tx, &work, EnqueueOpts::default())
-        .await?;
-    tx.publish_with_key_tx(STREAM, Some(repository), &work)
-        .await?;
-    service
-        .acks
-        .enqueue_tx(&mut tx, &work, EnqueueOpts::default())
-        .await?;
+    let job = service.jobs.job(&work).send_tx(&mut tx).await?;
+    let event = service.events.event(&work).key(repository);
+    event.send_tx(&mut tx).await?;
+    service.acks.job(&work).send_tx(&mut tx).await?;
     tx.notify_tx(CHANNEL, &delivery.delivery).await?;
     let connection = tx.connection();
     let is_new =

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use alkstore::{BoxedEngine, BoxedStore, Outbox, QueueOpts, StopToken, TypedQueue};
+use alkstore::{BoxedEngine, BoxedStore, QueueOpts, SECOND, StopToken, TypedQueue, TypedStream};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::task::JoinSet;
 
@@ -108,7 +108,8 @@ impl Counters {
 pub(crate) struct Service {
     pub(crate) store: BoxedStore,
     pub(crate) jobs: TypedQueue<BoxedEngine, Work>,
-    pub(crate) acks: Outbox<BoxedEngine>,
+    pub(crate) events: TypedStream<BoxedEngine, Work>,
+    pub(crate) acks: TypedQueue<BoxedEngine, Work>,
     pub(crate) counters: Counters,
     pub(crate) stop: StopToken,
 }
@@ -120,12 +121,13 @@ pub(crate) async fn run(
 ) -> Result<Counters, BoxError> {
     // Short leases, so that the claims of a killed run lapse soon, and retries without a pause.
     let opts = QueueOpts::default()
-        .visibility_timeout(Duration::from_secs(2))
+        .lease(2 * SECOND)
         .backoff_base(Duration::ZERO);
     let service = Service {
         store: store.clone(),
         jobs: store.queue(QUEUE, opts.clone())?.typed(),
-        acks: store.outbox_with(ACKS, opts)?,
+        events: store.stream(STREAM)?.typed(),
+        acks: store.outbox_with(ACKS, opts)?.typed(),
         counters: Counters::default(),
         stop: StopToken::new(),
     };

@@ -2,30 +2,27 @@
 
 use std::time::Duration;
 
-use alkstore::worker::{Attempt, Done, Failure, Received};
-use alkstore::{BoxedEngine, QueueOpts, ScheduleOpts, Tx};
+use alkstore::worker::{Attempt, Failure, Received};
+use alkstore::{BoxedEngine, MINUTE, QueueOpts, SECOND, Tx};
 
 use crate::ingest::Work;
-use crate::run::{STREAM, Service};
+use crate::run::Service;
 use crate::{BoxError, business};
 
 /// Abandons a job, then does everything but the guarded section until the run stops.
 pub(crate) async fn work(service: Service) -> Result<(), BoxError> {
     abandon_job(&service).await?;
     let store = &service.store;
-    let opts = ScheduleOpts::default();
-    store
-        .schedule("tick", "@every 1s", "ticks", &(), opts)
-        .await?;
     let ticks = store.queue("ticks", QueueOpts::default())?.typed();
+    ticks.job(&()).every("tick", SECOND).await?;
     let worker = store
         .worker("webhooks", service.clone())
-        .queue_tx(&service.jobs, 4, handle)
-        .queue_tx(&ticks, 1, tick)
-        .stream(&store.stream(STREAM)?, "audit", audit)
-        .outbox(&service.acks, 4, send)
+        .handle_tx(service.jobs.slots(4), handle)
+        .handle_tx(ticks.slots(1), tick)
+        .handle_tx(service.events.consumer("audit"), audit)
+        .handle(service.acks.slots(4), send)
         .schedules()
-        .sweep(Duration::from_secs(60));
+        .sweep(MINUTE);
     let summary = worker.run(service.stop).await?;
     service.counters.retried(summary.retried);
     Ok(())
@@ -47,7 +44,7 @@ async fn handle(
     tx: &mut Tx<BoxedEngine>,
     attempt: Attempt<Service>,
     work: Work,
-) -> Result<Done, Failure> {
+) -> Result<(), Failure> {
     if attempt.attempts > 1 && attempt.last_error.is_none() {
         // Without an error, the last attempt ended because its claim lapsed.
         attempt.state.counters.reclaimed(1);
@@ -61,7 +58,7 @@ async fn handle(
         return Err("the first attempt fails".into());
     }
     business::insert_handled(tx.connection(), &work.delivery, attempt.attempts).await?;
-    Ok(Done)
+    Ok(())
 }
 
 /// Returns a hash of a delivery, which is the same in all attempts and runs.
@@ -76,27 +73,23 @@ async fn audit(
     tx: &mut Tx<BoxedEngine>,
     event: Received<Service>,
     work: Work,
-) -> Result<Done, Failure> {
+) -> Result<(), Failure> {
     business::insert_seen(tx.connection(), event.offset, &work.delivery).await?;
-    Ok(Done)
+    Ok(())
 }
 
 /// Sends a message to its receiver, which is a table here.
-async fn send(message: Attempt<Service>, work: Work) -> Result<Done, Failure> {
+async fn send(message: Attempt<Service>, work: Work) -> Result<(), Failure> {
     let mut tx = message.state.store.begin_tx().await?;
     business::insert_sent(tx.connection(), &work.delivery).await?;
     tx.commit().await?;
-    Ok(Done)
+    Ok(())
 }
 
 /// Runs a scheduled job.
-async fn tick(
-    tx: &mut Tx<BoxedEngine>,
-    attempt: Attempt<Service>,
-    (): (),
-) -> Result<Done, Failure> {
+async fn tick(tx: &mut Tx<BoxedEngine>, attempt: Attempt<Service>, (): ()) -> Result<(), Failure> {
     business::insert_fired(tx.connection(), attempt.id).await?;
-    Ok(Done)
+    Ok(())
 }
 
 /// Enters the guarded section repeatedly. Only the owner of the lock is in it.
@@ -107,19 +100,17 @@ pub(crate) async fn guard(service: Service, number: u32) -> Result<(), BoxError>
         stop,
         ..
     } = service;
-    // The name contains the process, because equal names share a lock.
-    let owner = format!("owner {number} of process {}", std::process::id());
+    let owner = format!("owner {number}");
     while !stop.is_cancelled() {
-        match store.try_lock("guarded section", &owner, 5).await? {
-            Some(lock) => {
-                counters.enter_section(&owner);
-                let mut tx = store.begin_tx().await?;
-                business::insert_guarded(tx.connection(), lock.token()).await?;
-                tx.commit().await?;
-                counters.leave_section(&owner)?;
-                lock.release().await?;
-            }
-            None => counters.lock_refused(1),
+        let section = store.run_locked("guarded section", 5 * SECOND, async |lock| {
+            counters.enter_section(&owner);
+            let mut tx = store.begin_tx().await?;
+            business::insert_guarded(tx.connection(), lock.token()).await?;
+            tx.commit().await?;
+            counters.leave_section(&owner)
+        });
+        if section.await?.is_none() {
+            counters.lock_refused(1);
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

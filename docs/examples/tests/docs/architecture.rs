@@ -14,7 +14,7 @@ fn block(heading: &str) -> &'static str {
 }
 
 /// Returns the Rust files below a folder, without those of tests.
-fn sources(path: &Path) -> Vec<PathBuf> {
+pub(crate) fn sources(path: &Path) -> Vec<PathBuf> {
     match fs::read_dir(path) {
         _ if path.file_stem().is_some_and(|name| name == "tests") => Vec::new(),
         Ok(entries) => entries

@@ -8,7 +8,9 @@
 )]
 
 mod architecture;
+mod deprecated;
 mod guarantees;
+mod links;
 mod orders;
 mod programs;
 mod telemetry;

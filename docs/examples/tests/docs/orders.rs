@@ -6,10 +6,10 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::JobState;
 use alkstore::testing::{
     Clock, assert_enqueued, assert_enqueued_tx, assert_published, refute_enqueued,
 };
+use alkstore::{HOUR, JobState};
 use alkstore_contract_tests::postgres_server::PostgresServer;
 use alkstore_examples::orders::partner::{self, Partner};
 use alkstore_examples::orders::{App, Customer, Order, Shop, http, jobs};
@@ -21,8 +21,6 @@ use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{PgPool, SqlitePool};
 use tokio::net::TcpListener;
 use tower::ServiceExt as _;
-
-const HOUR: Duration = Duration::from_secs(3600);
 
 fn order(cents: i64) -> Order {
     Order {
@@ -66,15 +64,14 @@ async fn orders_are_processed<E: Shop>(pool: E::Pool, options: E::Options, clock
     assert_published(&app.orders, |order: &Order| order.cents == 150).await;
     refute_enqueued(&app.packing, |order| order.cents < 0).await;
 
-    let bills = app.bills.queue().clone().typed::<Order>();
-    let second = assert_enqueued(&bills, |order| order.cents == 150).await;
+    let second = assert_enqueued(&app.bills, |order| order.cents == 150).await;
     assert_eq!(second.state, JobState::Waiting);
     let mut tx = app.store.begin_tx().await.expect("a transaction");
-    assert_enqueued_tx(&mut tx, &bills, |order| order.cents == 150).await;
+    assert_enqueued_tx(&mut tx, &app.bills, |order| order.cents == 150).await;
     tx.commit().await.expect("a commit");
 
     let worker = jobs::worker(&app);
-    let summary = worker.drain().await.expect("the jobs run");
+    let summary = worker.drain_now().await.expect("the jobs run");
     // Two parcels and two events. The partner has refused the first bill, and the second waits for it.
     assert_eq!((summary.done, summary.retried), (4, 1));
     let totals = E::customer(&app.pool, "ada")
@@ -87,12 +84,9 @@ async fn orders_are_processed<E: Shop>(pool: E::Pool, options: E::Options, clock
             cents: 400
         })
     );
-    assert_enqueued(&app.mail, |customer| customer == "ada").await;
+    assert_enqueued(&app.mail, |mail| mail.to == "ada").await;
 
-    let summary = worker
-        .drain_through(&clock, HOUR)
-        .await
-        .expect("the jobs run");
+    let summary = worker.drain_for(&clock, HOUR).await.expect("the jobs run");
     assert_eq!(
         (summary.done, summary.dead),
         (3, 0),
@@ -100,7 +94,7 @@ async fn orders_are_processed<E: Shop>(pool: E::Pool, options: E::Options, clock
     );
     assert_eq!(partner.billed(), [1, 2]);
     let summary = worker
-        .drain_through(&clock, 24 * HOUR)
+        .drain_for(&clock, 24 * HOUR)
         .await
         .expect("the jobs run");
     assert_eq!(summary.done, 1, "the day is closed");
@@ -126,7 +120,7 @@ async fn orders_are_exported<E: Shop>(app: &Arc<App<E>>, clock: &Clock) {
     assert_eq!(progress, r#"{"exported":0}"#);
 
     let (worker, waiting) = (jobs::worker(app), format!("{path}?wait=5"));
-    let ((head, result), summary) = tokio::join!(send("GET", &waiting), worker.drain());
+    let ((head, result), summary) = tokio::join!(send("GET", &waiting), worker.drain_now());
     assert_eq!(
         (head.status, summary.expect("the job runs").done),
         (StatusCode::OK, 1)
@@ -146,8 +140,8 @@ async fn orders_are_exported<E: Shop>(app: &Arc<App<E>>, clock: &Clock) {
 async fn orders_are_processed_on_sqlite() {
     let memory = SqliteConnectOptions::new().filename("file:/orders?vfs=memdb");
     let pool = SqlitePool::connect_with(memory).await.expect("a pool");
-    let clock = Clock::new();
-    let options = SqliteOptions::new().clock_offset(clock.offset());
+    let clock = Clock::stopped();
+    let options = SqliteOptions::new().clock(&clock);
     orders_are_processed::<Sqlite>(pool, options, clock).await;
 }
 
@@ -155,8 +149,8 @@ async fn orders_are_processed_on_sqlite() {
 async fn orders_are_processed_on_postgres() {
     let database = PostgresServer::shared().create_database();
     let pool = PgPool::connect(&database.url()).await.expect("a pool");
-    let clock = Clock::new();
-    let options = PostgresOptions::new().clock_offset(clock.offset());
+    let clock = Clock::stopped();
+    let options = PostgresOptions::new().clock(&clock);
     orders_are_processed::<Postgres>(pool, options, clock).await;
 }
 
@@ -194,14 +188,14 @@ async fn a_stopped_service_loses_no_order() {
     // Another instance does what the first one has left.
     let pool = SqlitePool::connect_with(SqliteConnectOptions::new().filename(&file)).await;
     let pool = pool.expect("a pool");
-    let clock = Clock::new();
-    let options = SqliteOptions::new().clock_offset(clock.offset());
+    let clock = Clock::stopped();
+    let options = SqliteOptions::new().clock(&clock);
     let address = start(&Partner::default()).await;
     let app = App::<Sqlite>::open(pool.clone(), options, address)
         .await
         .expect("it opens");
     let summary = jobs::worker(&app)
-        .drain_through(&clock, HOUR)
+        .drain_for(&clock, HOUR)
         .await
         .expect("the jobs run");
     assert_eq!(summary.dead, 0);

@@ -5,8 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
-use alkstore::worker::Done;
-use alkstore::{EnqueueOpts, QueueOpts, StopToken, Store};
+use alkstore::{QueueOpts, StopToken, Store};
 use alkstore_sqlite::Sqlite;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
@@ -71,21 +70,21 @@ async fn the_page_lists_the_spans_with_their_fields() {
         .queue("mail", QueueOpts::default())
         .expect("a queue")
         .typed::<String>();
-    mail.enqueue(&"ada".to_owned(), EnqueueOpts::default())
-        .await
-        .expect("enqueued");
+    mail.job(&"ada".to_owned()).send().await.expect("enqueued");
     store
         .stream("orders")
         .expect("a stream")
-        .publish(&1)
+        .typed()
+        .event(&1)
+        .send()
         .await
         .expect("published");
     let stop = StopToken::new();
     let worker = store
         .worker("w", stop.clone())
-        .queue(&mail, 1, async |attempt, _| {
+        .handle(mail.slots(1), async |attempt, _| {
             attempt.state.cancel();
-            Ok(Done)
+            Ok(())
         });
     worker.run(stop).await.expect("it stops");
     let listed = rows("Spans").into_iter().map(|row| {
