@@ -87,6 +87,7 @@ mod background;
 mod backoff;
 mod batch;
 mod boxed;
+mod clock;
 mod deprecated;
 mod drivers;
 pub mod engine;

@@ -24,12 +24,11 @@
 //! ```
 
 mod assertions;
-mod clock;
 mod contexts;
 
+pub use crate::clock::Clock;
 pub use assertions::{
     assert_enqueued, assert_enqueued_tx, assert_published, assert_published_tx, refute_enqueued,
     refute_enqueued_tx,
 };
-pub use clock::Clock;
 pub use contexts::{attempt, output_of, progress_of, received};

@@ -15,6 +15,7 @@ use super::{
     Attempt, AttemptBatch, Consumer, Failure, Outcome, Received, ReceivedBatch, Slots, Source,
     Summary, Worker,
 };
+use crate::clock::Clock;
 use crate::engine::{Engine, StreamEvent};
 use crate::error::{Error, Result};
 use crate::name;
@@ -22,7 +23,6 @@ use crate::options::QueueOpts;
 use crate::outbox::Outbox;
 use crate::queue::typed::TypedQueue;
 use crate::stream::Stream;
-use crate::testing::Clock;
 use crate::tx::Tx;
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {

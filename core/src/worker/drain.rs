@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use super::run::Shared;
 use super::{Summary, Worker};
+use crate::clock::Clock;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::stop::StopToken;
-use crate::testing::Clock;
 use drained::Drained;
 use step::{Step, Sweep};
 use time::Time;

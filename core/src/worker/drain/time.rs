@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
+use crate::clock::Clock;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::options::whole_seconds;
 use crate::queue::Queue;
-use crate::testing::Clock;
 use crate::times::SECOND;
 
 /// Shortest step of a running clock, and the step for a job which no claim gets, so that it does not stop the time.

@@ -149,7 +149,7 @@ async fn orders_are_processed_on_sqlite() {
 async fn orders_are_processed_on_postgres() {
     let database = PostgresServer::shared().create_database();
     let pool = PgPool::connect(&database.url()).await.expect("a pool");
-    let clock = Clock::new();
+    let clock = Clock::stopped();
     let options = PostgresOptions::new().clock(&clock);
     orders_are_processed::<Postgres>(pool, options, clock).await;
 }

@@ -813,6 +813,10 @@ BEGIN
     now_us := CASE WHEN clock_offset < -4611686018427387904 THEN clock_offset + 9223372036854775807
         ELSE (extract(epoch FROM clock_timestamp()) + clock_offset) * 1000000 END;
     now := div(now_us, 1000000);
+    IF clock_offset < -4611686018427387904 THEN
+        -- The parts that it shares with the engine's statements add the offset to the time of the statement.
+        clock_offset := now - floor(date_part('epoch', statement_timestamp()))::bigint;
+    END IF;
     SELECT * INTO policy FROM {schema}.policies WHERE queue = of_queue;
     has_policy := FOUND;
     is_limited := coalesce(policy.claim_limit, policy.rate) IS NOT NULL;
