@@ -493,6 +493,10 @@ BEGIN
     now_us := CASE WHEN clock_offset < -4611686018427387904 THEN clock_offset + 9223372036854775807
         ELSE (extract(epoch FROM clock_timestamp()) + clock_offset) * 1000000 END;
     now := div(now_us, 1000000);
+    IF clock_offset < -4611686018427387904 THEN
+        -- The parts that it shares with the engine's statements add the offset to the time of the statement.
+        clock_offset := now - floor(date_part('epoch', statement_timestamp()))::bigint;
+    END IF;
     SELECT * INTO policy FROM "alkstore".policies WHERE queue = of_queue;
     has_policy := FOUND;
     is_limited := coalesce(policy.claim_limit, policy.rate) IS NOT NULL;
@@ -1672,7 +1676,8 @@ BEGIN
         IF taken.free_at > now THEN
             RETURN;
         END IF;
-        SELECT group_key, created_at, coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AS is_unclaimed, expires_at <= now AS has_expired,
+        SELECT group_key, CASE WHEN claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at THEN created_at END AS created_at,
+            coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AS is_unclaimed, expires_at <= now AS has_expired,
             attempts + released = taken.skipped_claims AND run_at <= now AS was_skipped,
             replaced_by = pg_current_xact_id_if_assigned() AS is_own
         INTO live FROM "alkstore".jobs WHERE id = taken.job;
@@ -1838,7 +1843,9 @@ BEGIN
         END IF;
     END IF;
     IF longest_s IS NOT NULL THEN
-        run := "alkstore".debounce(run, (SELECT created_at FROM "alkstore".jobs WHERE id = of_job), longest_s);
+        run := "alkstore".debounce(run, (
+            SELECT created_at FROM "alkstore".jobs WHERE id = of_job AND (claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at)
+        ), longest_s);
     END IF;
     UPDATE "alkstore".jobs SET (payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers) = (SELECT payload, priority, run_at, created_at, expires_at, visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s, backoff_max_s, headers FROM (SELECT run.*) AS given),
         attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
