@@ -55,6 +55,15 @@ async fn try_locks(connection: &mut SqliteConnection) -> SqlResult<Option<&'stat
                       must be normal";
         return Ok(Some(reason));
     }
+    let tables = "SELECT count(*) FROM sqlite_schema WHERE name = '__alkstore_last_job'";
+    let tables: i64 = sqlx::query_scalar(tables)
+        .fetch_one(&mut *connection)
+        .await?;
+    if tables == 0 {
+        let reason = "its connections open another database than its options name: for one in memory, \
+                      pass `file:/name?vfs=memdb` to `SqliteConnectOptions::filename`, not in a URL";
+        return Ok(Some(reason));
+    }
     let written = connection.execute("DELETE FROM __alkstore_last_job WHERE 0");
     match written.await.map_err(Failure::from) {
         Err(failure) if failure.is_read_only() => {

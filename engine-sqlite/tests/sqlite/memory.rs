@@ -75,3 +75,18 @@ async fn commits_through_an_application_pool_wake_receivers() {
     tx.commit().await.expect("committed");
     assert!(wakes.recv_timeout(PATIENCE).await.expect("open").is_some());
 }
+
+#[tokio::test]
+async fn a_pool_in_memory_from_a_url_is_refused_with_the_cure() {
+    let pool = sqlx::SqlitePool::connect("sqlite:file:/by-url?vfs=memdb")
+        .await
+        .unwrap();
+    let error = alkstore_sqlite::SqliteOptions::new()
+        .over_pool(pool)
+        .await
+        .unwrap_err();
+    assert!(
+        error.to_string().contains("SqliteConnectOptions::filename"),
+        "{error}"
+    );
+}
