@@ -76,11 +76,18 @@ fn a_payload_may_span_lines() {
 #[test]
 fn a_delay_has_a_unit_or_is_in_seconds() {
     let target = Target::sqlite().seed();
-    for (delay, seconds) in [("90", 90), ("5m", 300), ("1d2h", 93_600), ("1500ms", 2)] {
+    for (delay, seconds) in [
+        ("90", 90.0),
+        ("5m", 300.0),
+        ("1d2h", 93_600.0),
+        ("1500ms", 1.5),
+    ] {
+        let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+        let before = now();
         target.run(&["enqueue", delay, "1", "--delay", delay]);
         let page: Value = serde_json::from_str(&target.run(&["jobs", delay, "--json"])).unwrap();
-        let time = |name: &str| page["jobs"][0][name].as_i64().unwrap();
-        assert_eq!(time("run_at") - time("created_at"), seconds, "{delay}");
+        let sent_at = page["jobs"][0]["run_at"].as_f64().unwrap() - seconds;
+        assert!((before..now() + 2.0).contains(&sent_at), "{delay}");
     }
     for delay in ["-5", "-5m", "soon", "1mo"] {
         let arguments = ["enqueue", "new", "1", &format!("--delay={delay}")];

@@ -46,11 +46,17 @@ pub(super) async fn a_leader_resets_a_boundary_too_far_ahead<H: Harness>(h: &H) 
     schedule(&store, "end", "@every 9223372036854775807s").await;
     let tick = queue(&store, "tick");
     let runner = Runner::start(&store);
-    fired(h, &tick, 0).await;
-    wake_runners(&store).await;
-    // Nothing fires. Meanwhile the leader reads the schedules.
-    fired(h, &tick, 0).await;
     // The schedule is due within an hour, and not after eight.
+    let latest = crate::support::Clock::new(h, &store).now().await + 7200;
+    crate::support::eventually(h, async || {
+        let schedules = store.schedules("", 9).await.unwrap();
+        schedules
+            .iter()
+            .any(|schedule| schedule.name == "tick" && schedule.next_at < latest)
+            .then_some(())
+    })
+    .await;
+    fired(h, &tick, 0).await;
     h.advance(3610);
     wake_runners(&store).await;
     fired(h, &tick, 1).await;

@@ -25,11 +25,11 @@ const NAME: &str = "test";
 ///     Ok(attempt.output(&(a + b))?)
 /// }
 ///
-/// # futures::executor::block_on(async {
+/// # futures::FutureExt::now_or_never(async {
 /// let attempt = attempt(()).with_attempts(2).with_header("tenant", "ada");
 /// add(attempt.clone(), (1, 2)).await.unwrap();
 /// assert_eq!(output_of(&attempt).unwrap(), Some(3));
-/// # });
+/// # }).unwrap();
 /// ```
 pub fn attempt<S>(state: S) -> Attempt<S> {
     let mut job = Job::new(1, NAME, Vec::new());

@@ -280,7 +280,7 @@ fn shared<C, I, R>(handler: impl Fn(C, I) -> R) -> impl Fn(C, I) -> R + Clone {
 pub struct ConsumerOpts {
     /// Maximum number of attempts at an event; `None`, the default, is without a limit.
     pub max_attempts: Option<u32>,
-    /// Queue that gets a [`SkippedEvent`] after the last attempt. Without it the consumer stops.
+    /// Queue that gets a [`SkippedEvent`](super::SkippedEvent) after the last attempt. Without it the consumer stops.
     pub skip_to: Option<String>,
     /// Queue options of the jobs in `skip_to`. Default: those of [`QueueOpts::default`].
     pub skip_opts: QueueOpts,
@@ -303,7 +303,7 @@ impl ConsumerOpts {
         self
     }
 
-    /// Skips an event after the last attempt, and enqueues it as a [`SkippedEvent`] in this queue.
+    /// Skips an event after the last attempt, and enqueues it as a [`SkippedEvent`](super::SkippedEvent) in this queue.
     #[must_use]
     pub fn skip_to(mut self, queue: &str) -> Self {
         self.skip_to = Some(queue.to_owned());

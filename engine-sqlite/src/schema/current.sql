@@ -332,9 +332,27 @@ BEGIN
     DELETE FROM __alkstore_unique_keys
     WHERE queue = new.queue AND key = new.unique_key AND free_at <= new.created_at;
 
+    -- A job that is replaced without a delay joins its group now, unless it has joined before.
+    UPDATE __alkstore_last_job SET id = max(coalesce((SELECT max(id) FROM __alkstore_jobs), 0), id) + 1
+    WHERE EXISTS (SELECT 1 FROM __alkstore_jobs WHERE new.on_conflict <> 'keep' AND new.group_key IS NOT NULL AND new.run_at <= new.created_at
+        AND typeof(claim_expires_at) <> 'integer' AND (group_key IS NOT new.group_key OR joins_at > new.created_at)
+        AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key));
+    UPDATE __alkstore_jobs SET joined_at = new.created_at, created_at = new.created_at
+    WHERE new.on_conflict <> 'keep' AND new.group_key IS NOT NULL AND new.run_at <= new.created_at
+        AND typeof(claim_expires_at) <> 'integer' AND (group_key IS NOT new.group_key OR joins_at > new.created_at)
+        AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
+    UPDATE __alkstore_jobs SET place = (SELECT id FROM __alkstore_last_job), group_key = new.group_key
+    WHERE new.on_conflict <> 'keep' AND new.group_key IS NOT NULL AND new.run_at <= new.created_at
+        AND typeof(claim_expires_at) <> 'integer' AND (group_key IS NOT new.group_key OR joins_at > new.created_at)
+        AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
+
     -- A pending job is replaced. `changes()` counts the rows of this trigger's previous statement.
-    UPDATE __alkstore_jobs SET payload = new.payload, priority = new.priority, run_at = new.run_at,
-        created_at = new.created_at, expires_at = new.expires_at, max_attempts = new.max_attempts,
+    UPDATE __alkstore_jobs SET payload = new.payload, priority = new.priority,
+        run_at = CASE WHEN group_key = new.group_key AND new.run_at <= new.created_at
+            AND joins_at BETWEEN -9223372036854775807 AND new.created_at THEN run_at ELSE new.run_at END,
+        created_at = CASE WHEN group_key = new.group_key AND new.run_at <= new.created_at
+            AND joins_at BETWEEN -9223372036854775807 AND new.created_at THEN created_at ELSE new.created_at END,
+        expires_at = new.expires_at, max_attempts = new.max_attempts,
         visibility_timeout_s = new.visibility_timeout_s, backoff_base_s = new.backoff_base_s,
         backoff_max_s = new.backoff_max_s, dead_letter_retention_s = new.dead_letter_retention_s,
         headers = new.headers, released = released + attempts, attempts = 0, claimed_at = NULL,
