@@ -13,7 +13,10 @@ const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
 /// A clock that tests move by hand, for the `clock` of an engine's options. Its clones show the same time.
 #[derive(Debug, Clone, Default)]
-pub struct Clock {
+pub struct Clock(Parts);
+
+#[derive(Debug, Clone, Default)]
+struct Parts {
     offset: Arc<AtomicI64>,
     /// The time of a stopped clock without the offset: its first unix second, and less than a further one.
     stopped: Option<Arc<Mutex<(i64, Duration)>>>,
@@ -32,10 +35,10 @@ impl Clock {
     pub fn stopped() -> Self {
         let host = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let second = i64::try_from(host.unwrap_or_default().as_secs()).unwrap_or(i64::MAX);
-        Self {
+        Self(Parts {
             offset: Arc::default(),
             stopped: Some(Arc::new(Mutex::new((second, Duration::ZERO)))),
-        }
+        })
     }
 
     /// Creates a clock that runs, and shows the real time until it is moved.
@@ -47,10 +50,10 @@ impl Clock {
     /// Creates a running clock from the offset that an engine uses already.
     #[must_use]
     pub fn from_offset(seconds: Arc<AtomicI64>) -> Self {
-        Self {
+        Self(Parts {
             offset: seconds,
             stopped: None,
-        }
+        })
     }
 
     /// Moves the clock forward: a stopped one by exactly this time, a running one by whole seconds, rounded up.
@@ -60,7 +63,7 @@ impl Clock {
     /// clock.advance(alkstore::HOUR);
     /// ```
     pub fn advance(&self, time: Duration) {
-        self.shift(match self.stopped {
+        self.shift(match self.0.stopped {
             Some(_) => i128::try_from(time.as_nanos()).unwrap_or(i128::MAX),
             None => i128::from(whole_seconds(time)) * NANOS_PER_SECOND,
         });
@@ -69,25 +72,25 @@ impl Clock {
     /// Returns the whole seconds by which the clock was moved, for the `clock_offset` of an engine's options.
     #[must_use]
     pub fn offset(&self) -> Arc<AtomicI64> {
-        Arc::clone(&self.offset)
+        Arc::clone(&self.0.offset)
     }
 
     /// Returns the present value of [`Clock::offset`], which an engine adds to its own time unless the clock is stopped.
     #[must_use]
     pub fn offset_seconds(&self) -> i64 {
-        self.offset.load(Ordering::SeqCst)
+        self.0.offset.load(Ordering::SeqCst)
     }
 
     /// Returns the unix second of a stopped clock and the time since it began, which an engine uses in place of its own
     /// time. Returns `None` for a running clock.
     #[must_use]
     pub fn stands_at(&self) -> Option<(i64, Duration)> {
-        let time = locked(self.stopped.as_ref()?);
+        let time = locked(self.0.stopped.as_ref()?);
         Some((time.0.saturating_add(self.offset_seconds()), time.1))
     }
 
     fn shift(&self, nanos: i128) {
-        let mut time = self.stopped.as_ref().map(|time| locked(time));
+        let mut time = self.0.stopped.as_ref().map(|time| locked(time));
         let subsec = time.as_ref().map_or(0, |time| time.1.subsec_nanos());
         let nanos = nanos.saturating_add(subsec.into());
         if let Some(time) = &mut time {
@@ -97,7 +100,8 @@ impl Clock {
         let seconds = i64::try_from(nanos.div_euclid(NANOS_PER_SECOND)).unwrap_or(i64::MAX);
         let moved = |offset: i64| Some(offset.saturating_add(seconds));
         // `moved` always returns a value.
-        self.offset
+        self.0
+            .offset
             .fetch_update(Ordering::SeqCst, Ordering::SeqCst, moved)
             .ok();
     }
@@ -138,7 +142,7 @@ impl Clock {
             argument: "clock",
             value: format!(
                 "a {} clock",
-                if self.stopped.is_some() {
+                if self.0.stopped.is_some() {
                     "stopped"
                 } else {
                     "running"

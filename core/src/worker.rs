@@ -68,7 +68,8 @@ pub use handler::{
 };
 pub use registration::Worker;
 #[cfg(feature = "tower")]
-pub use registration::tower::service;
+#[allow(deprecated, reason = "a former name")]
+pub use registration::tower::{service, service_handler};
 pub use source::Source;
 pub use source::events::{ByKey, Consumer, InBatches, OneByOne};
 pub use source::jobs::{Batches, Slots};

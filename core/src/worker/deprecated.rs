@@ -67,7 +67,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     pub fn queue_tx_fn<T, H, O>(self, queue: &TypedQueue<E, T>, slots: usize, handler: H) -> Self
     where
         T: DeserializeOwned + Send + 'static,
-        H: AsyncFn(&mut Tx<E>, Attempt<S>, T) -> Result<O, Failure>,
+        H: AsyncFn(&mut Tx<E>, Attempt<S>, T) -> std::result::Result<O, Failure>,
         H: for<'t> TxHandler<'t, E, Attempt<S>, T> + 'static,
     {
         self.queue_tx(queue, slots, handler)
@@ -105,7 +105,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     pub fn stream_fn<T, H, O>(self, stream: &Stream<E>, consumer: &str, handler: H) -> Self
     where
         T: DeserializeOwned + Send + 'static,
-        H: AsyncFn(&mut Tx<E>, Received<S>, T) -> Result<O, Failure>,
+        H: AsyncFn(&mut Tx<E>, Received<S>, T) -> std::result::Result<O, Failure>,
         H: for<'t> TxHandler<'t, E, Received<S>, T> + 'static,
     {
         self.stream(stream, consumer, handler)
@@ -168,7 +168,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     where
         T: DeserializeOwned + Send + 'static,
         F: Fn(Attempt<S>, T) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<O, Failure>> + Send + 'static,
+        Fut: Future<Output = std::result::Result<O, Failure>> + Send + 'static,
         O: Into<Outcome> + 'static,
     {
         self.handle(
@@ -350,7 +350,7 @@ pub trait TxHandler<'t, E: Engine, A, T>: Send + Sync {
     /// Result of an attempt.
     type Output: Into<Outcome>;
     /// Future of an attempt, which may borrow the transaction.
-    type Future: Future<Output = Result<Self::Output, Failure>> + Send + 't;
+    type Future: Future<Output = std::result::Result<Self::Output, Failure>> + Send + 't;
 
     /// Runs an attempt.
     fn call(&self, tx: &'t mut Tx<E>, attempt: A, payload: T) -> Self::Future;
@@ -360,7 +360,7 @@ impl<'t, E, A, T, F, Fut, O> TxHandler<'t, E, A, T> for F
 where
     E: Engine,
     F: Fn(&'t mut Tx<E>, A, T) -> Fut + Send + Sync,
-    Fut: Future<Output = Result<O, Failure>> + Send + 't,
+    Fut: Future<Output = std::result::Result<O, Failure>> + Send + 't,
     O: Into<Outcome>,
 {
     type Output = O;

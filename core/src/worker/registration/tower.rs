@@ -15,7 +15,7 @@ use crate::worker::{Attempt, Failure, Outcome};
 /// # use std::convert::Infallible;
 /// # use std::future::{Ready, ready};
 /// # use std::task::{Context, Poll};
-/// use alkstore::worker::{Attempt, Done, service};
+/// use alkstore::worker::{Attempt, Done, service_handler};
 /// use alkstore::{Engine, Result, StopToken, Store, TypedQueue};
 ///
 /// #[derive(Clone)]
@@ -37,10 +37,10 @@ use crate::worker::{Attempt, Failure, Outcome};
 /// }
 ///
 /// # async fn example<E: Engine>(store: Store<E>, mail: TypedQueue<E, String>) -> Result<()> {
-/// store.worker("mailer", ()).handle(mail.slots(8), service(Mailer)).run(StopToken::new()).await?;
+/// store.worker("mailer", ()).handle(mail.slots(8), service_handler(Mailer)).run(StopToken::new()).await?;
 /// # Ok(()) }
 /// ```
-pub fn service<S, T, V>(
+pub fn service_handler<S, T, V>(
     service: V,
 ) -> impl Fn(Attempt<S>, T) -> BoxFuture<'static, Result<V::Response, Failure>>
 + Clone
@@ -62,4 +62,20 @@ where
             Ok(service.call((attempt, payload)).await?)
         })
     }
+}
+
+/// Does the same as [`service_handler`], with a result that cannot be cloned.
+#[deprecated(note = "use `service_handler`, whose result `Worker::handle` takes")]
+pub fn service<S, T, V>(
+    service: V,
+) -> impl Fn(Attempt<S>, T) -> BoxFuture<'static, Result<V::Response, Failure>> + Send + Sync + 'static
+where
+    S: Send + 'static,
+    T: Send + 'static,
+    V: Service<(Attempt<S>, T)> + Clone + Send + Sync + 'static,
+    V::Response: Into<Outcome> + Send,
+    V::Error: Display + Send,
+    V::Future: Send + 'static,
+{
+    service_handler(service)
 }
