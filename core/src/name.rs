@@ -41,15 +41,20 @@ pub(crate) fn cancellations(queue: &str) -> String {
     format!("{RESERVED_PREFIX}cancelled:{queue}")
 }
 
-/// Returns the unique key of a schedule's jobs. Keys are stored, so a long name has a hash that never changes, FNV-1a.
+/// Returns the unique key of a schedule's jobs.
 pub(crate) fn schedule_key(schedule: &str) -> String {
     let key = format!("{RESERVED_PREFIX}schedule:{schedule}");
     if key.len() <= MAX_NAME_BYTES {
         return key;
     }
-    let mix = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    let hash = schedule.bytes().fold(0xcbf2_9ce4_8422_2325, mix);
-    format!("{RESERVED_PREFIX}schedule#{hash:016x}")
+    format!("{RESERVED_PREFIX}schedule#{:016x}", stable_hash(schedule))
+}
+
+/// Hashes a text that is too long for a name, by FNV-1a. The result is stored, so no release may change it.
+pub(crate) fn stable_hash(text: &str) -> u64 {
+    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    })
 }
 
 /// Validates a name that all users of a database share: of a channel, stream, queue, outbox, lock
