@@ -1,10 +1,101 @@
-//! A relay that counts round trips.
+//! The round trips of operations, and a relay that counts them.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
+
+use alkstore::{EnqueueOpts, Store};
+use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
+
+use crate::cost::options;
+use crate::support::queue;
+
+#[tokio::test]
+async fn an_operation_takes_one_round_trip() {
+    let Some(server) = PostgresServer::start_or_skip(&ServerOptions::new()) else {
+        return;
+    };
+    let database = server.create_database();
+    let relay = Relay::to(server.address());
+    let url = format!(
+        "postgres://postgres@127.0.0.1:{}/{}?sslmode=disable",
+        relay.port(),
+        database.name()
+    );
+    let store = Store::new(options().pool(1).open(&url).await.unwrap());
+    let (work, stream) = (queue(&store, "work"), store.stream("stream").unwrap());
+    // The first use prepares the statement, and a check of an idle connection can add a round trip,
+    // so the smallest of several counts is compared.
+    macro_rules! one_round_trip {
+        ($name:literal, $operation:expr) => {{
+            let mut least = u64::MAX;
+            let mut last = None;
+            for _ in 0..5 {
+                let before = relay.round_trips();
+                last = Some($operation.await.unwrap());
+                least = least.min(relay.round_trips() - before);
+            }
+            assert_eq!(least, 1, $name);
+            last.unwrap()
+        }};
+    }
+    let plain = EnqueueOpts::default;
+    one_round_trip!("enqueue", work.enqueue(&1, plain()));
+    one_round_trip!("enqueue_batch", work.enqueue_batch(&[1; 1500], plain()));
+    let (typed, mut tx) = (
+        queue(&store, "typed").typed(),
+        store.begin_tx().await.unwrap(),
+    );
+    one_round_trip!("each", typed.each(&[1; 500]).send_tx(&mut tx));
+    one_round_trip!(
+        "groups",
+        typed
+            .each(&[1; 500])
+            .group_by(i64::to_string)
+            .send_tx(&mut tx)
+    );
+    one_round_trip!(
+        "keys",
+        typed
+            .each(&[1; 500])
+            .unique_by(i64::to_string, alkstore::OnConflict::Keep)
+            .send_tx(&mut tx)
+    );
+    tx.rollback().await.unwrap();
+    let jobs = one_round_trip!("claim_batch", work.claim_batch("w", 100));
+    one_round_trip!("ack_batch", work.ack_batch(&jobs));
+    let job = one_round_trip!("claim_one", work.claim_one("w")).unwrap();
+    one_round_trip!("heartbeat", job.heartbeat(60));
+    let mut jobs = work.claim_batch("w", 15).await.unwrap().into_iter();
+    let mut next = || jobs.next().unwrap();
+    one_round_trip!("ack", next().ack());
+    one_round_trip!("retry", next().retry("later", Some(60)));
+    one_round_trip!("fail", next().fail(Some("never")));
+    one_round_trip!("cancel", work.cancel(0));
+    one_round_trip!("get_job", work.get_job(0));
+    one_round_trip!("publish", stream.publish(&1));
+    one_round_trip!("publish_batch", stream.publish_batch(&[(None, 1); 1500]));
+    one_round_trip!("read_since", stream.read_since(0, 1000));
+    one_round_trip!("save_offset", stream.save_offset("c", 1));
+    one_round_trip!("get_offset", stream.get_offset("c"));
+    one_round_trip!("try_lock", store.try_lock("lock", "me", 60));
+    // The reset of the session shares the round trip of the commit or rollback.
+    for commit in [true, false] {
+        let mut least = u64::MAX;
+        for _ in 0..3 {
+            let before = relay.round_trips();
+            let tx = store.begin_tx().await.unwrap();
+            match commit {
+                true => tx.commit().await.unwrap(),
+                false => tx.rollback().await.unwrap(),
+            }
+            least = least.min(relay.round_trips() - before);
+        }
+        assert_eq!(least, 2, "begin and end, commit: {commit}");
+    }
+}
 
 /// A port that relays to a server. Its sessions must not be encrypted.
 pub(crate) struct Relay {
