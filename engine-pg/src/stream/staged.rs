@@ -166,7 +166,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// Moves the staged events of a stream without a caller who waits, for example before they pile up unread.
+    /// Keeps the staged events of a stream that nobody reads from piling up before its next publish.
     fn move_in_background(&self, stream: &str) {
         let (inner, stream) = (Arc::downgrade(self.inner()), stream.to_owned());
         self.inner().pool.background.spawn(async move {

@@ -6,8 +6,10 @@
 
 use std::time::Duration;
 
+use alkstore::engine::Spawner;
 use alkstore::{Error, Result};
 use sqlx::postgres::PgRow;
+use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::{MANY, MOVING, Moved, has_more};
@@ -15,7 +17,7 @@ use crate::Postgres;
 use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement, reborrow};
 
-/// Time limit of a statement on another connection.
+/// Time for which a transaction waits for a statement on another connection.
 const BESIDE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -85,10 +87,7 @@ impl Postgres {
             let more = self.move_step(scope, &staging.move_waiting, stream).await?;
             return Ok(self.moved(more, stream));
         }
-        let arguments = || Arguments::default().add(stream);
-        let Some(rows) = self.beside(&staging.try_move_beside, arguments).await? else {
-            // The move may take longer than a transaction should wait, in each of its retries.
-            self.move_in_background(stream);
+        let Some(rows) = self.move_beside(stream).await? else {
             return Ok(Moved::Unseen);
         };
         Ok(match has_more(&rows)? {
@@ -100,11 +99,15 @@ impl Postgres {
     /// Prepares a transaction to give offsets to its own events. Fails if they could pass an event that its snapshot
     /// lacks. Many events are moved on another connection, so that a rollback does not undo the work.
     async fn prepare_own_offsets(&self, view: &View, stream: &str) -> Result<()> {
-        let (staging, arguments) = (self.staging(), || Arguments::default().add(stream));
         let mut is_stale = false;
         if let Some(snapshot) = &view.snapshot {
-            let unseen = self.beside(&staging.in_tx.find_unseen, || arguments().add(snapshot));
-            let Some(unseen) = unseen.await? else {
+            let arguments = || Arguments::default().add(stream).add(snapshot);
+            let unseen = self.inner().run(
+                Scope::AutoCommit,
+                &self.staging().in_tx.find_unseen,
+                arguments,
+            );
+            let Some(unseen) = briefly(Box::pin(unseen)).await? else {
                 return Err(Error::transient(
                     format!("{MOVING} timed out"),
                     "no connection was free to look for events that the transaction's snapshot lacks: retry \
@@ -114,7 +117,7 @@ impl Postgres {
             is_stale = !unseen.is_empty();
         }
         if view.has_many || is_stale {
-            while let Some(rows) = self.beside(&staging.try_move_beside, arguments).await?
+            while let Some(rows) = self.move_beside(stream).await?
                 && has_more(&rows)? == Some(true)
             {}
         }
@@ -137,16 +140,26 @@ impl Postgres {
         })
     }
 
-    /// Runs a statement on another connection. Returns `None` if that takes long, or fails for the moment.
-    async fn beside(
-        &self,
-        statement: &Statement,
-        arguments: impl Fn() -> Arguments + Send,
-    ) -> Result<Option<Vec<PgRow>>> {
-        let rows = Box::pin(self.inner().run(Scope::AutoCommit, statement, arguments));
-        match timeout(BESIDE_TIMEOUT, rows).await {
-            Ok(Err(error)) if !error.is_transient() => Err(error),
-            rows => Ok(rows.ok().and_then(Result::ok)),
-        }
+    /// Moves some events on another connection. The move outlasts the wait for it: a slow one would otherwise be cancelled
+    /// in each retry of the transaction.
+    async fn move_beside(&self, stream: &str) -> Result<Option<Vec<PgRow>>> {
+        let (engine, stream) = (self.clone(), stream.to_owned());
+        let here = match Handle::try_current() {
+            Ok(runtime) => Spawner::from(runtime),
+            Err(_) => self.inner().pool.background.spawner()?,
+        };
+        let moved = here.run_to_end(async move {
+            let step = &engine.staging().try_move_beside;
+            engine.run_on_stream(Scope::AutoCommit, step, &stream).await
+        });
+        briefly(async { moved.await? }).await
+    }
+}
+
+/// Waits for a statement on another connection. Returns `None` if that takes long, or fails for the moment.
+async fn briefly(rows: impl Future<Output = Result<Vec<PgRow>>>) -> Result<Option<Vec<PgRow>>> {
+    match timeout(BESIDE_TIMEOUT, rows).await {
+        Ok(Err(error)) if !error.is_transient() => Err(error),
+        rows => Ok(rows.ok().and_then(Result::ok)),
     }
 }
