@@ -90,6 +90,7 @@ fn make_relative(job: &mut Job) {
         }
     }
     job.created_at = days_from_now(job.created_at);
+    job.joined_at = job.joined_at.map(days_from_now);
     for time in [
         &mut job.claimed_at,
         &mut job.claim_expires_at,
