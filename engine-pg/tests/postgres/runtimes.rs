@@ -56,6 +56,9 @@ fn a_stopped_runtime_keeps_no_connection() {
     leave_on_stopped_runtime(&database, async |store| {
         let mut tx = store.begin_tx().await.unwrap();
         tx.publish_tx("stream", &1).await.unwrap();
+        // The commit runs this query. Without it, the server can answer within the first poll.
+        let slow = "DECLARE slow CURSOR WITH HOLD FOR SELECT pg_sleep(0.2)";
+        tx.connection().execute(slow).await.unwrap();
         assert!(poll_immediate(tx.commit()).await.is_none());
     });
     leave_on_stopped_runtime(&database, async |store| {
