@@ -58,6 +58,8 @@ pub enum Extension {
     StoppedClock,
     /// An interval schedule has a rule for missed boundaries, and a schedule can skip while its job is live.
     ScheduleRules,
+    /// A claim can be bounded in bytes.
+    BoundedClaims,
 }
 
 impl Extension {

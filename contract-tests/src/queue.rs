@@ -64,6 +64,7 @@ alkstore_macros::cases! {
     a_claim_returns_jobs_of_its_own_queue_only,
     jobs_claimed_together_end_independently,
     an_engine_handles_many_requests_in_one_call,
+    a_claim_stops_at_its_bytes,
 
     a_job_goes_to_one_worker,
     a_lapsed_claim_goes_to_one_worker,

@@ -147,6 +147,7 @@ alkstore_macros::cases! {
     one_instance_handles_a_consumer_without_a_transaction,
     a_time_limit_belongs_to_its_source,
     a_source_claims_ahead_unless_that_could_kill_a_job,
+    large_jobs_after_small_ones_are_not_claimed_far_ahead,
     an_outcome_is_never_early,
     a_batch_waits_until_it_is_full_or_its_time_is_up,
     a_batch_fills_under_a_rate,

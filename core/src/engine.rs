@@ -64,7 +64,7 @@ pub use operate::{
 };
 pub use policy::{HeldGroup, POLICY_REREAD, Pace, PolicyCounts, PolicyList, Progress};
 pub use queue::{
-    ClaimId, ClaimRequest, EXPIRED, Enqueue, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED,
+    BoundedClaim, ClaimId, ClaimRequest, EXPIRED, Enqueue, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED,
     MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, Outcome, Queues,
     RunAt, Settlement, SweepStep, Swept,
 };

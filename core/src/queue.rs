@@ -15,7 +15,9 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::engine::{ClaimRequest, Engine, Job, JobSettings, Outcome, Scope, Swept, Topic};
+use crate::engine::{
+    BoundedClaim, ClaimRequest, Engine, Job, JobSettings, Outcome, Scope, Swept, Topic,
+};
 use crate::error::Result;
 use crate::name;
 use crate::options::{EnqueueOpts, QueueOpts};
@@ -136,12 +138,12 @@ impl<E: Engine> Queue<E> {
         Ok(job.map(|job| JobHandle::new(self.store.clone(), job)))
     }
 
-    pub(crate) fn request<'r>(&'r self, worker: &'r str, limit: i64) -> ClaimRequest<'r> {
-        ClaimRequest {
+    pub(crate) fn request<'r>(&'r self, worker: &'r str, limit: i64) -> BoundedClaim<'r> {
+        BoundedClaim::from(ClaimRequest {
             queue: &self.name,
             worker,
             limit,
-        }
+        })
     }
 
     /// Claims up to `n` jobs, by priority from high to low, then `run_at`, then id. The queue's
@@ -174,7 +176,7 @@ impl<E: Engine> Queue<E> {
         if n <= 0 {
             return Ok(Vec::new());
         }
-        let claimed = self.claim_jobs(worker, n).await?;
+        let claimed = self.store.claim_jobs(self.request(worker, n)).await?;
         let handle = |job| JobHandle::new(self.store.clone(), job);
         Ok(claimed.into_iter().map(handle).collect())
     }
@@ -303,11 +305,6 @@ impl<E: Engine> Queue<E> {
 }
 
 impl<E: Engine> Queue<E> {
-    /// Claims jobs as [`Queue::claim_batch`] does, without handles.
-    pub(crate) async fn claim_jobs(&self, worker: &str, n: i64) -> Result<Vec<Job>> {
-        self.store.claim_jobs(self.request(worker, n)).await
-    }
-
     /// Returns live jobs with ids greater than `after`, ascending.
     pub(crate) async fn read_live(&self, after: i64, limit: i64) -> Result<Vec<Job>> {
         let engine = self.store.live()?;

@@ -82,7 +82,7 @@ impl Postgres {
                 error => error,
             });
         }
-        written(self.claim(&writes.requests).await, Written::Claimed)
+        written(self.claim(&writes.claims).await, Written::Claimed)
     }
 }
 

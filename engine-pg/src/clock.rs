@@ -19,12 +19,12 @@ const STOPPED: [(&str, &str); 5] = [
     (SUBSEC_US, "$1::bigint % 1000000"),
     // The function takes an offset this low for a stopped clock.
     (
-        ".claim_gated($1,",
-        ".claim_gated($1::bigint - 9223372036854775807,",
+        ".claim_bounded($1,",
+        ".claim_bounded($1::bigint - 9223372036854775807,",
     ),
 ];
 
-/// Greatest microsecond of a stopped clock that `claim_gated` tells from an offset.
+/// Greatest microsecond of a stopped clock that `claim_bounded` tells from an offset.
 const MAX_STOPPED_US: i64 = (1 << 62) - 2;
 
 /// Returns the argument `$1`.

@@ -12,8 +12,8 @@ pub(crate) mod watermark;
 use std::time::Duration;
 
 use alkstore::engine::{
-    Adapter, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue, NewJob, Progress, Queues,
-    Results, Settlement, SweepStep, UniqueJob,
+    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue, NewJob,
+    Progress, Queues, Results, Settlement, SweepStep, UniqueJob,
 };
 use alkstore::{Enqueued, Job, Policy, Result};
 
@@ -75,7 +75,11 @@ impl Queues for Postgres {
     }
 
     async fn claim_jobs(&self, requests: &[ClaimRequest<'_>]) -> Result<Vec<Vec<Job>>> {
-        self.claim(requests).await
+        Adapter(self).claim_jobs(requests).await
+    }
+
+    async fn claim_bounded(&self, claims: &[BoundedClaim<'_>]) -> Result<Vec<Vec<Job>>> {
+        self.claim(claims).await
     }
 
     async fn settle_claims(

@@ -85,7 +85,7 @@ async fn run(
     let ids = insert(x, time.now, &writes.jobs).await?;
     let offsets = append(x, time.now, &writes.events).await?;
     let landed = settle(x, time, &writes.settlements, &mut wakes).await?;
-    let jobs = claim(x, time, &writes.requests, &mut wakes).await?;
+    let jobs = claim(x, time, &writes.claims, &mut wakes).await?;
     let written = (ids.into_iter().map(Written::Inserted))
         .chain(offsets.into_iter().map(Written::Appended))
         .chain(landed.into_iter().map(Written::Completed))

@@ -14,8 +14,8 @@ pub(crate) mod transfer;
 use std::time::{Duration, Instant};
 
 use alkstore::engine::{
-    Adapter, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue, NewJob, Progress, Queues,
-    Results, Settlement, SweepStep, Topic, UniqueJob,
+    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue, NewJob,
+    Progress, Queues, Results, Settlement, SweepStep, Topic, UniqueJob,
 };
 use alkstore::{Enqueued, Job, Policy, Result};
 
@@ -71,11 +71,15 @@ impl Queues for Sqlite {
     }
 
     async fn claim_jobs(&self, requests: &[ClaimRequest<'_>]) -> Result<Vec<Vec<Job>>> {
-        if requests.is_empty() {
+        Adapter(self).claim_jobs(requests).await
+    }
+
+    async fn claim_bounded(&self, claims: &[BoundedClaim<'_>]) -> Result<Vec<Vec<Job>>> {
+        if claims.is_empty() {
             return Ok(Vec::new());
         }
         let run =
-            async |x: &mut Executor<'_>, time, wakes: &mut _| claim(x, time, requests, wakes).await;
+            async |x: &mut Executor<'_>, time, wakes: &mut _| claim(x, time, claims, wakes).await;
         self.database()
             .change(Scope::AutoCommit, Several, "claiming", run)
             .await

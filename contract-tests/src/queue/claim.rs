@@ -1,4 +1,4 @@
-use alkstore::engine::{ClaimId, ClaimRequest, Completion, Outcome, Queues, Scope};
+use alkstore::engine::{BoundedClaim, ClaimId, ClaimRequest, Completion, Outcome, Queues, Scope};
 use alkstore::{EnqueueOpts, Error, JobState, QueueOpts};
 
 use super::*;
@@ -279,4 +279,56 @@ pub(super) async fn an_engine_handles_many_requests_in_one_call<H: Harness>(h: &
     assert!(ended.unwrap().is_empty());
     let ids = store.engine().insert_jobs(Scope::AutoCommit, &[]).await;
     assert!(ids.unwrap().is_empty());
+}
+
+/// A bounded claim ends with the job that reaches its bytes, however it finds its jobs, and bounds no other claim.
+pub(super) async fn a_claim_stops_at_its_bytes<H: Harness>(h: &H) {
+    if crate::Extension::BoundedClaims.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    for kind in ["plain", "priorities", "expiring", "grouped"] {
+        let queue = store.queue(kind, QueueOpts::default()).unwrap();
+        let (queue, mut ids) = (queue.typed::<i64>(), Vec::new());
+        // Each payload has three bytes.
+        for n in 100..110 {
+            let (job, group) = (queue.job(&n), n.to_string());
+            let job = match kind {
+                "priorities" => job.priority(-n / 2),
+                "expiring" => job.expires(alkstore::HOUR),
+                "grouped" => job.group(&group),
+                _ => job,
+            };
+            ids.push(job.send().await.unwrap());
+        }
+        let claims = [
+            (9, Some(7)),
+            (9, Some(1)),
+            (1, Some(99)),
+            (9, Some(6)),
+            (9, None),
+        ];
+        let claims = claims.map(|(limit, max_bytes)| {
+            let (queue, worker) = (kind, "w");
+            let mut claim = BoundedClaim::from(ClaimRequest {
+                queue,
+                worker,
+                limit,
+            });
+            claim.max_bytes = max_bytes;
+            claim
+        });
+        let claimed = store.engine().claim_bounded(&claims).await.unwrap();
+        let got = Vec::from_iter(
+            claimed
+                .iter()
+                .map(|jobs| Vec::from_iter(jobs.iter().map(|job| job.id))),
+        );
+        assert_eq!(
+            got,
+            [&ids[..3], &ids[3..4], &ids[4..5], &ids[5..7], &ids[7..]],
+            "{kind}"
+        );
+        assert!(claimed.concat().iter().all(|job| job.claims == 1), "{kind}");
+    }
 }

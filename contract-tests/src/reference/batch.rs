@@ -1,10 +1,10 @@
 //! Batches: writes of several calls in one commit.
 
-use std::mem::discriminant;
 use std::time::Duration;
 
 use alkstore::engine::{
-    Batch, BatchError, Batches, Batching, ClaimId, Scope, Topic, TopicSet, Write, Written,
+    Batch, BatchError, Batches, Batching, ClaimId, Completion, NewGroup, NewJob, Scope, Sharing,
+    Topic, TopicSet, Write, Writes, Written,
 };
 use alkstore::{Error, Result};
 
@@ -38,14 +38,12 @@ impl Batches for Reference {
             .unless_closed(writer)
             .await
             .map_err(BatchError::Failed)?;
-        let writes = batch.begin(|_, _| true);
+        let writes = batch.take(Sharing::AnyKinds);
         let mut wakes = TopicSet::default();
         let mut written: Vec<_> = {
             let mut state = self.database.committed();
             let mut work = self.database.work(&mut state, &mut wakes);
-            let alike = |one: &Write<'_>, next: &Write<'_>| discriminant(one) == discriminant(next);
-            let runs = writes.chunk_by(alike);
-            runs.flat_map(|run| work.write_alike(run)).collect()
+            writes.results(work.write_all(&writes))
         };
         if self.database.fault == Some(Fault::BatchResultsSwapped) {
             written.reverse();
@@ -63,24 +61,47 @@ impl Batches for Reference {
 }
 
 impl Work<'_> {
-    /// Executes writes of one kind.
-    fn write_alike(&mut self, writes: &[Write<'_>]) -> Vec<Written> {
-        let (mut jobs, mut events, mut ends) = (Vec::new(), Vec::new(), Vec::new());
-        let mut claimed = Vec::new();
-        for write in writes {
-            match write {
-                Write::Insert(job) => jobs.push(*job),
-                Write::Append(event) => events.push(*event),
-                Write::Complete(end) => ends.push(*end),
-                Write::Claim(request) => claimed.push(self.claim(request)),
-            }
-        }
+    /// Executes writes, and returns their results in the order of the kinds.
+    fn write_all(&mut self, writes: &Writes<'_>) -> Vec<Written> {
+        let headers = Vec::from_iter(writes.jobs.iter().map(|job| {
+            let headers = job.headers.map(str::to_owned);
+            let Some(mut group) = job.group.map(NewGroup::new) else {
+                return headers;
+            };
+            group.place = job.requeued_to;
+            Some(group.before(headers))
+        }));
+        let jobs = Vec::from_iter(
+            writes
+                .jobs
+                .iter()
+                .zip(&headers)
+                .map(|(job, headers)| NewJob {
+                    queue: job.queue,
+                    payload: job.payload,
+                    run_at: job.run_at,
+                    priority: job.priority,
+                    expires: job.expires,
+                    settings: job.settings,
+                    headers: headers.as_deref(),
+                }),
+        );
+        let ends = Vec::from_iter(writes.settlements.iter().map(|end| Completion {
+            claim: end.claim,
+            outcome: end.outcome,
+            unique: end.has_effects,
+        }));
         let ids = self.insert_jobs(&jobs).into_iter().map(Written::Inserted);
-        let offsets = self.append_events(&events).into_iter();
+        let offsets = self.append_events(&writes.events).into_iter();
         let ended = self.complete_claims(&ends).into_iter();
         ids.chain(offsets.map(Written::Appended))
             .chain(ended.map(Written::Completed))
-            .chain(claimed.into_iter().map(Written::Claimed))
+            .chain(
+                writes
+                    .claims
+                    .iter()
+                    .map(|claim| Written::Claimed(self.claim(claim))),
+            )
             .collect()
     }
 

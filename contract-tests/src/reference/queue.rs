@@ -8,8 +8,8 @@ mod unique;
 use std::time::Duration;
 
 use alkstore::engine::{
-    ClaimId, ClaimRequest, Completion, JobSettings, KeyedEnqueue, NewJob, Progress, Queues,
-    Results, RunAt, Scope, SweepStep, Topic, UniqueJob,
+    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, JobSettings, KeyedEnqueue, NewJob,
+    Progress, Queues, Results, RunAt, Scope, SweepStep, Topic, UniqueJob,
 };
 use alkstore::{Enqueued, Headers, Job, JobState, Policy, Result};
 
@@ -31,8 +31,12 @@ impl Queues for Reference {
     }
 
     async fn claim_jobs(&self, requests: &[ClaimRequest<'_>]) -> Result<Vec<Vec<Job>>> {
+        Adapter(self).claim_jobs(requests).await
+    }
+
+    async fn claim_bounded(&self, claims: &[BoundedClaim<'_>]) -> Result<Vec<Vec<Job>>> {
         self.write(Scope::AutoCommit, |work| {
-            requests.iter().map(|request| work.claim(request)).collect()
+            claims.iter().map(|claim| work.claim(claim)).collect()
         })
         .await
     }

@@ -190,6 +190,46 @@ pub(super) async fn a_source_claims_ahead_unless_that_could_kill_a_job<H: Harnes
     }
 }
 
+/// The bytes of the jobs that wait in a worker are bounded, for each way in which a claim finds jobs.
+pub(super) async fn large_jobs_after_small_ones_are_not_claimed_far_ahead<H: Harness>(h: &H) {
+    if Extension::BoundedClaims.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let (small, large) = (vec![String::new(); 300], vec!["x".repeat(1 << 20); 24]);
+    for kind in ["plain", "expiring", "grouped"] {
+        let queue = store.queue(kind, QueueOpts::default()).unwrap();
+        let (queue, calls) = (queue.typed::<String>(), Calls::default());
+        let mut ids = queue.each(&small).send().await.unwrap();
+        for (n, text) in large.iter().enumerate() {
+            let (job, group) = (queue.job(text), n.to_string());
+            let job = match kind {
+                "expiring" => job.expires(HOUR),
+                "grouped" => job.group(&group),
+                _ => job,
+            };
+            ids.push(job.send().await.unwrap());
+        }
+        let (seen, claimed) = (calls.clone(), queue.clone());
+        let large_ids = ids[small.len()..].to_vec();
+        let worker = store.worker("w", ());
+        let running = Running::start(worker.handle(queue.slots(1), async move |_, text| {
+            if !text.is_empty() && seen.add(&[]) == 1 {
+                let beyond = claimed.get_job(large_ids[12]).await?;
+                assert_eq!(beyond.map(|job| job.claims), Some(0), "{kind}");
+            }
+            Ok(())
+        }));
+        eventually(h, async || (calls.all().len() >= large.len()).then_some(())).await;
+        let summary = running.stop(h).await;
+        assert_eq!(
+            (summary.done, summary.retried, summary.lost),
+            (324, 0, 0),
+            "{kind}"
+        );
+    }
+}
+
 /// A snooze or a retry of a job or an event is not over before its time.
 pub(super) async fn an_outcome_is_never_early<H: Harness>(h: &H) {
     let (store, calls) = (h.open().await, Calls::default());

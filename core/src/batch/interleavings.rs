@@ -72,7 +72,15 @@ impl Claims {
             Ok([self.make(number)].into_iter().collect())
         };
         let lanes = &self.0.lanes;
-        let written = batched(lanes, self, &[request], Change::Claim, alone, |all| all).await?;
+        let written = batched(
+            lanes,
+            self,
+            &[request.into()],
+            Change::Claim,
+            alone,
+            |all| all,
+        )
+        .await?;
         let [Written::Claimed(jobs)] = &written[..] else {
             panic!("one result for one call: {written:?}")
         };

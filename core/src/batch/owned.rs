@@ -1,6 +1,8 @@
 //! Writes that own their texts and payloads, so that a batch can outlive the calls in it.
 
-use crate::engine::{Change, ClaimId, ClaimRequest, Enqueue, NewEvent, Outcome, Settlement};
+use crate::engine::{
+    BoundedClaim, Change, ClaimId, ClaimRequest, Enqueue, NewEvent, Outcome, Settlement,
+};
 
 /// A write with empty texts, and their copies.
 #[derive(Debug)]
@@ -70,10 +72,13 @@ fn replace<'a>(
             output: None,
             ..end
         }),
-        Change::Claim(request) => Change::Claim(ClaimRequest {
-            queue: text(0, request.queue),
-            worker: text(1, request.worker),
-            ..request
+        Change::Claim(claim) => Change::Claim(BoundedClaim {
+            request: ClaimRequest {
+                queue: text(0, claim.request.queue),
+                worker: text(1, claim.request.worker),
+                ..claim.request
+            },
+            ..claim
         }),
     }
 }

@@ -262,7 +262,7 @@ async fn jobs_claimed_for_a_dropped_call_are_released(#[case] begun: bool) {
             ledger.lanes(),
             &ledger,
             &requests,
-            Change::Claim,
+            |request| Change::Claim(request.into()),
             alone,
             |written| written,
         )
@@ -304,7 +304,7 @@ fn jobs_of_an_outcome_that_is_never_read_are_released() {
             &lanes,
             &ledger,
             &requests,
-            Change::Claim,
+            |request| Change::Claim(request.into()),
             alone,
             drop,
         ));

@@ -7,8 +7,8 @@
 use std::iter::zip;
 
 use super::{
-    Batch, Change, ClaimId, ClaimRequest, Enqueue, Enqueued, JobSettings, KeyedEnqueue, NewEvent,
-    OnConflict, Outcome, Queues, Results, RunAt, Scope, Settlement,
+    Batch, BoundedClaim, Change, ClaimId, ClaimRequest, Enqueue, Enqueued, Job, JobSettings,
+    KeyedEnqueue, NewEvent, OnConflict, Outcome, Queues, Results, RunAt, Scope, Settlement,
 };
 use crate::error::{Error, Result};
 
@@ -179,6 +179,12 @@ impl<E: Queues> Adapter<'_, E> {
         self.0.enqueue_keyed(scope, &jobs).await
     }
 
+    /// Implements [`Queues::claim_jobs`] by [`Queues::claim_bounded`].
+    pub async fn claim_jobs(self, requests: &[ClaimRequest<'_>]) -> Result<Vec<Vec<Job>>> {
+        let claims = Results::from_iter(requests.iter().copied().map(BoundedClaim::from));
+        self.0.claim_bounded(&claims).await
+    }
+
     /// Implements [`Queues::ack_with_outputs`], or without outputs [`Queues::complete_claims`], by
     /// [`Queues::settle_claims`].
     pub async fn complete_claims(
@@ -255,6 +261,14 @@ pub(super) async fn enqueue_keyed<E: Queues>(
     engine.insert_unique(scope, &jobs).await
 }
 
+pub(super) async fn claim_bounded<E: Queues>(
+    engine: &E,
+    claims: &[BoundedClaim<'_>],
+) -> Result<Vec<Vec<Job>>> {
+    let requests = Results::from_iter(claims.iter().map(|claim| claim.request));
+    engine.claim_jobs(&requests).await
+}
+
 pub(super) async fn settle_claims<E: Queues>(
     engine: &E,
     scope: Scope<'_, E::Conn>,
@@ -315,7 +329,7 @@ impl<'a> Change<'a> {
             Self::Enqueue(job) => Write::Insert(new_job(job, packed)),
             Self::Append(event) => Write::Append(*event),
             Self::Settle(settlement) => Write::Complete(completion(settlement)),
-            Self::Claim(request) => Write::Claim(*request),
+            Self::Claim(claim) => Write::Claim(claim.request),
         }
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use alkstore_macros::facade;
 
-use crate::engine::{Backend, ClaimId, ClaimRequest, Enqueue, Job, NewEvent, Settlement, Write};
+use crate::engine::{Backend, BoundedClaim, ClaimId, Enqueue, Job, NewEvent, Settlement, Write};
 use crate::error::{Error, Result};
 
 /// One write of a call.
@@ -20,7 +20,7 @@ pub(crate) enum Change<'a> {
     Append(NewEvent<'a>),
     /// It has no output, for which a [`Write`] has no room.
     Settle(Settlement<'a>),
-    Claim(ClaimRequest<'a>),
+    Claim(BoundedClaim<'a>),
 }
 
 impl Change<'_> {
@@ -55,7 +55,7 @@ pub struct Writes<'a> {
     /// Claims to end.
     pub settlements: Vec<Settlement<'a>>,
     /// Requests to claim jobs.
-    pub requests: Vec<ClaimRequest<'a>>,
+    pub claims: Vec<BoundedClaim<'a>>,
     /// Position in the batch of each of these writes.
     positions: Vec<usize>,
 }
@@ -170,7 +170,7 @@ impl<'b> Batch<'b> {
                 Change::Enqueue(job) => writes.jobs.push(job),
                 Change::Append(event) => writes.events.push(event),
                 Change::Settle(settlement) => writes.settlements.push(settlement),
-                Change::Claim(request) => writes.requests.push(request),
+                Change::Claim(claim) => writes.claims.push(claim),
             }
         }
         writes

@@ -103,6 +103,34 @@ pub struct ClaimRequest<'a> {
     pub limit: i64,
 }
 
+/// A request to claim jobs that may also be bounded in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BoundedClaim<'a> {
+    /// The queue, the worker and the number of jobs.
+    pub request: ClaimRequest<'a>,
+    /// The claim ends with the job with which the payloads reach this size; at least 1.
+    pub max_bytes: Option<usize>,
+}
+
+impl BoundedClaim<'_> {
+    /// Returns `true` if one search for jobs may serve both claims. One with a bound shares none: a claim that gets fewer jobs
+    /// than it asks for, and fewer bytes, takes the queue for empty.
+    #[must_use]
+    pub fn shares_with(&self, other: &BoundedClaim<'_>) -> bool {
+        self.request.queue == other.request.queue && self.max_bytes.or(other.max_bytes).is_none()
+    }
+}
+
+impl<'a> From<ClaimRequest<'a>> for BoundedClaim<'a> {
+    fn from(request: ClaimRequest<'a>) -> Self {
+        Self {
+            request,
+            max_bytes: None,
+        }
+    }
+}
+
 /// Identity of one claim of one job. Each claim adds one to the job's number of claims, which never
 /// decreases, so a pair of id and number is never used twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -338,6 +366,14 @@ pub trait Queues: Backend {
         &self,
         requests: &[ClaimRequest<'_>],
     ) -> impl Future<Output = Result<Vec<Vec<Job>>>> + Send;
+
+    /// Claims jobs as [`Queues::claim_jobs`] does, and stops at a number of bytes. The default ignores that bound.
+    fn claim_bounded(
+        &self,
+        claims: &[BoundedClaim<'_>],
+    ) -> impl Future<Output = Result<Vec<Vec<Job>>>> + Send {
+        adapter::claim_bounded(self, claims)
+    }
 
     /// Ends claims and returns for each whether it took effect. It does not if the job is not
     /// processing, is held by another claim, or the claim has lapsed; then nothing changes. A job

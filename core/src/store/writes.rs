@@ -6,7 +6,7 @@ use tracing::Instrument as _;
 
 use crate::batch::{batched, write_alone};
 use crate::engine::{
-    Change, ClaimRequest, Engine, Enqueue, Job, NewEvent, Results, Scope, Settlement, Written, only,
+    BoundedClaim, Change, Engine, Enqueue, Job, NewEvent, Results, Scope, Settlement, Written, only,
 };
 use crate::error::Result;
 use crate::store::Store;
@@ -70,14 +70,19 @@ impl<E: Engine> Store<E> {
     }
 
     /// Claims jobs and commits.
-    pub(crate) async fn claim_jobs(&self, request: ClaimRequest<'_>) -> Result<Vec<Job>> {
+    pub(crate) async fn claim_jobs(&self, claim: BoundedClaim<'_>) -> Result<Vec<Job>> {
         let engine = self.live()?;
-        let requests = &[request];
-        let alone =
-            pin!(async { Ok(engine.claim_jobs(requests).await?.pop().unwrap_or_default()) });
+        let claims = &[claim];
+        let alone = pin!(async {
+            Ok(engine
+                .claim_bounded(claims)
+                .await?
+                .pop()
+                .unwrap_or_default())
+        });
         let jobs = |written: Results<_>| written.into_iter().flat_map(claimed).collect();
-        let span = telemetry::receive(request.queue);
-        batched(self.lanes(), engine, requests, Change::Claim, alone, jobs)
+        let span = telemetry::receive(claim.request.queue);
+        batched(self.lanes(), engine, claims, Change::Claim, alone, jobs)
             .instrument(span)
             .await
     }
@@ -87,11 +92,11 @@ impl<E: Engine> Store<E> {
     pub(crate) async fn complete_and_claim(
         &self,
         ends: &[Settlement<'_>],
-        request: ClaimRequest<'_>,
+        claim: BoundedClaim<'_>,
     ) -> Result<(Results<bool>, Vec<Job>)> {
         let engine = self.live()?;
         let ends = ends.iter().copied().map(Change::Settle);
-        let writes: Vec<_> = ends.chain([Change::Claim(request)]).collect();
+        let writes: Vec<_> = ends.chain([Change::Claim(claim)]).collect();
         let results = |mut written: Results<Written>| {
             let jobs = written.pop().map(claimed).unwrap_or_default();
             (all(written, finished), jobs)
@@ -101,7 +106,7 @@ impl<E: Engine> Store<E> {
                 .await
                 .map(|written| results(written.into()))
         });
-        let span = telemetry::receive(request.queue);
+        let span = telemetry::receive(claim.request.queue);
         batched(self.lanes(), engine, &writes, |write| write, alone, results)
             .instrument(span)
             .await

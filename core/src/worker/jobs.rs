@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::upkeep::stalled::ClaimWatch;
 use super::{Shared, caught};
 use crate::backoff::Backoff;
-use crate::engine::{Engine, Job, Topic};
+use crate::engine::{BoundedClaim, Engine, Job, Topic};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::store::turns::Turns;
@@ -311,7 +311,7 @@ impl<E: Engine> QueuePart<E> {
             caught(shared.store.ping()).await?;
         }
         let begun = Instant::now();
-        let (started, wanted) = self
+        let (_, got_all) = self
             .start_attempts(free, turns, Some(lapsed), attempts, shared)
             .await?;
         let since_wake = wakes.woken.take().map(|woken| woken.elapsed());
@@ -320,13 +320,14 @@ impl<E: Engine> QueuePart<E> {
             return Ok(());
         }
         lapsed.wait(shared).await;
-        if started < wanted && self.idle(wakes, shared).await? {
+        if !got_all && self.idle(wakes, shared).await? {
             wakes.woken = Some(Instant::now());
         }
         Ok(())
     }
 
-    /// Claims jobs for free slots, starts their attempts, and returns the numbers of claimed and of wanted jobs.
+    /// Claims jobs for free slots, starts their attempts, and returns the number of jobs and whether that is all that the
+    /// claim could take.
     /// Each job gets one of the `turns`.
     pub(crate) async fn start_attempts(
         &self,
@@ -335,7 +336,7 @@ impl<E: Engine> QueuePart<E> {
         lapsed: Option<&mut LapsedJobs>,
         attempts: &Attempts<E>,
         shared: &Arc<Shared<E>>,
-    ) -> Result<(usize, usize)> {
+    ) -> Result<(usize, bool)> {
         let room = attempts.slots.room();
         let jobs_for = |slots: usize| {
             slots
@@ -345,16 +346,16 @@ impl<E: Engine> QueuePart<E> {
         let wanted = jobs_for(free.num_permits());
         if wanted == 0 {
             attempts.done.release_hold();
-            return Ok((0, 0));
+            return Ok((0, true));
         }
         let (queue, claimed) = (self.queue.shared_name(), shared.claims.now());
-        let claim = pin!(self.complete_and_claim(
-            i64::try_from(wanted).unwrap_or(i64::MAX),
-            attempts,
-            shared
-        ));
+        let limit = i64::try_from(wanted).unwrap_or(i64::MAX);
+        let mut request = self.queue.request(&shared.worker, limit);
+        request.max_bytes = attempts.ahead.max_bytes();
+        let claim = pin!(self.complete_and_claim(request, attempts, shared));
         let jobs = attempts.claim.run(shared, claim).await?;
-        let count = jobs.len();
+        let (count, bytes) = (jobs.len(), jobs.iter().map(|job| job.payload.len()).sum());
+        let got_all = count >= wanted || request.max_bytes.is_some_and(|max| max <= bytes);
         if let Some(now) = jobs.first().and_then(|job| job.claimed_at) {
             // Before the start of jobs that may have taken their places.
             shared.expiries.cancel_at(now);
@@ -389,7 +390,7 @@ impl<E: Engine> QueuePart<E> {
         }
         attempts.slots.add(jobs, free, may_wait);
         attempts.ahead.watch();
-        Ok((count, wanted))
+        Ok((count, got_all))
     }
 
     /// Returns `false` if a job must not wait for its batch to fill: it would use up half of its time, or it may have ended a
@@ -413,11 +414,11 @@ impl<E: Engine> QueuePart<E> {
     /// Claims jobs. If the engine can, the same commit completes the jobs that are done.
     async fn complete_and_claim(
         &self,
-        wanted: i64,
+        request: BoundedClaim<'_>,
         attempts: &Attempts<E>,
         shared: &Shared<E>,
     ) -> Result<Vec<Job>> {
-        let claim = self.queue.claim_jobs(&shared.worker, wanted);
+        let claim = shared.store.claim_jobs(request);
         if !self.shares_commits(shared)? {
             return caught(claim).await;
         }
@@ -425,7 +426,6 @@ impl<E: Engine> QueuePart<E> {
         if done.jobs.is_empty() {
             return caught(claim).await;
         }
-        let request = self.queue.request(&shared.worker, wanted);
         let ends = done::settlements(&done.jobs);
         if ends.iter().all(|end| end.output.is_none())
             && let Ok((landed, jobs)) =

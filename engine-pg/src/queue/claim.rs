@@ -1,7 +1,7 @@
 //! Claims, plain and gated.
 //!
 //! A claim starts with the short statement [`claim_top`], which serves most queues and names the next [`Step`]: ending
-//! what is overdue, [`claim`] for any jobs, or the function `claim_gated`. That one serves a queue with a limit, a rate
+//! what is overdue, [`claim`] for any jobs, or the function `claim_bounded`. That one serves a queue with a limit, a rate
 //! or groups, one claim at a time. A process that has found a queue gated starts there.
 
 pub(super) mod candidates;
@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::time::Instant;
 
 use alkstore::engine::{
-    ClaimRequest, EXPIRED, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, Scope, Topic,
+    BoundedClaim, EXPIRED, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, Scope, Topic,
     log_deaths,
 };
 use alkstore::{Job, Result};
@@ -24,7 +24,7 @@ use super::watermark::Scans;
 use crate::Postgres;
 use crate::notify::wake_deferred;
 use crate::sql::{NOW, READ_NOW, add_duration, get};
-use crate::statement::{Statement, arguments};
+use crate::statement::{Arguments, Statement, arguments};
 use candidates::SPARE;
 
 const CLAIMING: &str = "claiming";
@@ -33,7 +33,7 @@ const CLAIMING: &str = "claiming";
 /// each of them.
 const MAX_SEARCHED: i64 = 128;
 
-/// The next step after a statement of a claim. The numbers are those of the function `claim_gated`.
+/// The next step after a statement of a claim. The numbers are those of the function `claim_bounded`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     /// Nothing is left to do, or the queue is paused.
@@ -67,10 +67,10 @@ pub(super) struct Claims {
 
 impl Claims {
     pub(super) fn new(schema: &str) -> Self {
-        let scans = [None, Some(5)].map(|starts| Scans { schema, starts });
+        let scans = [None, Some(6)].map(|starts| Scans { schema, starts });
         let gated = format!(
             "SELECT {LIVE}, step, has_policy, is_limited
-            FROM (SELECT (job).*, step, has_policy, is_limited FROM {schema}.claim_gated($1, $2, $3, $4, $5)) AS claimed"
+            FROM (SELECT (job).*, step, has_policy, is_limited FROM {schema}.claim_bounded($1, $2, $3, $4, $5, $6)) AS claimed"
         );
         Self {
             plain: scans.map(|scans| (claim_top(scans), claim(scans))),
@@ -82,6 +82,11 @@ impl Claims {
 
 /// The last element of `$4`: the number of wanted jobs.
 const WANTED: &str = "($4::bigint[])[cardinality($4)]";
+
+/// The first of an array of ids, up to the number of bytes in `$5`.
+fn fit(schema: &str, ids: &str) -> String {
+    format!("CASE WHEN $5::bigint IS NULL THEN {ids} ELSE {schema}.fit_jobs({ids}, $5) END")
+}
 
 /// The update that claims jobs for a worker.
 fn update(schema: &str, worker: &str) -> String {
@@ -103,15 +108,15 @@ fn mark_skipped(schema: &str, first: &str, candidates: &str, picked: &str) -> St
 }
 
 /// Claims jobs of the queue `$2` that were ready at their enqueue, from the highest priority only.
-/// The workers `$3` share them: `$4` has the running total of their limits.
+/// The workers `$3` share them: `$4` has the running total of their limits, and `$5` may bound their bytes.
 ///
 /// It claims nothing if a delayed or an expiring job is ready. Each row has the next [`Step`] and `has_policy`; where no
 /// job was claimed, a row without a job carries them.
 ///
 /// The ids are picked into an array once. The planner could run a subquery once for each row, and
 /// lock more each time. The scan starts at the first job of the priority, past index entries of
-/// jobs that were claimed or deleted. The scans may have the arguments `$5`
-/// and `$6`.
+/// jobs that were claimed or deleted. The scans may have the arguments `$6`
+/// and `$7`.
 fn claim_top(scans: Scans<'_>) -> Statement {
     let schema = scans.schema;
     let (ready, others) = (candidates::ready(schema), candidates::has_others(scans));
@@ -154,6 +159,7 @@ fn claim_top(scans: Scans<'_>) -> Statement {
         &near_top,
         "(SELECT ids FROM picked)",
     );
+    let fit = fit(schema, "ids");
     let text = format!(
         "WITH {starts}
          policy AS MATERIALIZED (
@@ -175,7 +181,7 @@ fn claim_top(scans: Scans<'_>) -> Statement {
          top AS MATERIALIZED ({top}),
          picked AS MATERIALIZED (SELECT ARRAY({first} LIMIT {WANTED} FOR NO KEY UPDATE SKIP LOCKED) AS ids),
          claimed AS (
-             {update} WHERE id = ANY ((SELECT ids FROM picked)::bigint[]) RETURNING {LIVE}
+             {update} WHERE id = ANY ((SELECT {fit} FROM picked)::bigint[]) RETURNING {LIVE}
          ),
          remaining AS MATERIALIZED (
              SELECT CASE WHEN step IS NOT NULL THEN step
@@ -212,6 +218,7 @@ fn claim(scans: Scans<'_>) -> Statement {
         &ids,
         "(ARRAY(SELECT id FROM picked))",
     );
+    let fit = fit(schema, "ids");
     let text = format!(
         "WITH RECURSIVE {READ_NOW},
          {starts}
@@ -226,9 +233,10 @@ fn claim(scans: Scans<'_>) -> Statement {
              ) AS locked WHERE NOT {is_paused} LIMIT {WANTED}
          ),
          {end},
+         ordered AS MATERIALIZED (SELECT ARRAY(SELECT id FROM picked ORDER BY priority DESC, run_at, id) AS ids),
          claimed AS (
              {update}
-             FROM unnest(ARRAY(SELECT id FROM picked ORDER BY priority DESC, run_at, id))
+             FROM unnest((SELECT {fit} FROM ordered))
                  WITH ORDINALITY AS pick (picked_id, ordinal)
              -- The second condition forces the primary key: for the first alone, a plan from when the
              -- table was empty reads all of it.
@@ -276,76 +284,111 @@ fn log_expired(queue: &str, rows: &[PgRow]) -> Result<bool> {
     Ok(false)
 }
 
+/// The claims that one statement serves.
+struct Wanted<'a> {
+    queue: &'a str,
+    workers: Vec<&'a str>,
+    /// The running total of their limits.
+    totals: Vec<i64>,
+    max_bytes: Option<i64>,
+}
+
+impl<'a> Wanted<'a> {
+    fn new(queue: &'a str, claims: &[BoundedClaim<'a>]) -> Self {
+        let add = |total: &mut i64, claim: &BoundedClaim<'_>| {
+            *total = total.saturating_add(claim.request.limit);
+            Some(*total)
+        };
+        let max_bytes = claims.iter().find_map(|claim| claim.max_bytes);
+        Self {
+            queue,
+            workers: claims.iter().map(|claim| claim.request.worker).collect(),
+            totals: claims.iter().scan(0, add).collect(),
+            max_bytes: max_bytes.map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
+        }
+    }
+
+    /// Returns what is still wanted when the workers have these jobs, in their order.
+    fn without(&self, jobs: &[Job]) -> Self {
+        let missing = |wanted: i64, got| wanted.saturating_sub_unsigned(got as u64).max(0);
+        let bytes = jobs.iter().map(|job| job.payload.len()).sum();
+        Self {
+            queue: self.queue,
+            workers: self.workers.clone(),
+            totals: Vec::from_iter(self.totals.iter().map(|total| missing(*total, jobs.len()))),
+            max_bytes: self.max_bytes.map(|wanted| missing(wanted, bytes)),
+        }
+    }
+
+    /// Adds `$2` to `$5`, for the first workers.
+    fn add_to(&self, arguments: Arguments, workers: usize) -> Arguments {
+        let (totals, workers) = (&self.totals[..workers], &self.workers[..workers]);
+        arguments![arguments; self.queue, workers, totals, self.max_bytes]
+    }
+}
+
 impl Postgres {
-    pub(crate) async fn claim(&self, requests: &[ClaimRequest<'_>]) -> Result<Vec<Vec<Job>>> {
-        let mut claimed: Vec<_> = requests.iter().map(|_| Vec::new()).collect();
-        let mut served = vec![false; requests.len()];
-        for (first, request) in requests.iter().enumerate() {
+    pub(crate) async fn claim(&self, claims: &[BoundedClaim<'_>]) -> Result<Vec<Vec<Job>>> {
+        let mut claimed: Vec<_> = claims.iter().map(|_| Vec::new()).collect();
+        let mut served = vec![false; claims.len()];
+        for (first, claim) in claims.iter().enumerate() {
             if served[first] {
                 continue;
             }
-            // One statement serves all requests for a queue, in their order.
-            let same = (first..requests.len()).filter(|at| requests[*at].queue == request.queue);
+            // One statement serves all claims for a queue, in their order.
+            let same =
+                (first..claims.len()).filter(|at| *at == first || claims[*at].shares_with(claim));
             let same: Vec<_> = same.inspect(|at| served[*at] = true).collect();
-            let workers: Vec<_> = same.iter().map(|at| requests[*at].worker).collect();
-            let limits: Vec<_> = same.iter().map(|at| requests[*at].limit).collect();
-            let jobs = self.claim_from(request.queue, &workers, &limits).await?;
-            let mut jobs = jobs.into_iter();
-            for (at, limit) in std::iter::zip(same, limits) {
-                let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+            let together = Vec::from_iter(same.iter().map(|at| claims[*at]));
+            let wanted = Wanted::new(claim.request.queue, &together);
+            let mut jobs = self.claim_from(&wanted).await?.into_iter();
+            for at in same {
+                let limit = usize::try_from(claims[at].request.limit).unwrap_or(usize::MAX);
                 claimed[at].extend(jobs.by_ref().take(limit));
             }
         }
         Ok(claimed)
     }
 
-    async fn claim_from(&self, queue: &str, workers: &[&str], limits: &[i64]) -> Result<Vec<Job>> {
-        let add = |total: &mut i64, limit: &i64| {
-            *total = total.saturating_add(*limit);
-            Some(*total)
-        };
-        let totals: Vec<_> = limits.iter().scan(0, add).collect();
+    async fn claim_from(&self, wanted: &Wanted<'_>) -> Result<Vec<Job>> {
+        let queue = wanted.queue;
         let known = &self.inner().known_queues;
-        let gated = |done| Box::pin(self.claim_gated(queue, workers, &totals, done));
+        let gated = |done| Box::pin(self.claim_gated(wanted, done));
         if known.is_gated(queue)
             && let Some(jobs) = gated(Step::Finished).await?
         {
             return Ok(jobs);
         }
-        let Some(mut jobs) = self.claim_ungated(queue, workers, &totals).await? else {
+        let Some(mut jobs) = self.claim_ungated(wanted).await? else {
             known.note(queue, true);
             return Ok(gated(Step::Plain).await?.unwrap_or_default());
         };
         // A job that was enqueued between two statements can come before the earlier ones of its worker.
-        let mut rest = &mut jobs[..];
-        for limit in limits {
-            let (own, others) = rest.split_at_mut(
-                usize::try_from(*limit)
-                    .unwrap_or(usize::MAX)
-                    .min(rest.len()),
-            );
-            own.sort_unstable_by_key(claim_order);
-            rest = others;
+        let mut start = 0;
+        for total in &wanted.totals {
+            let end = usize::try_from(*total)
+                .unwrap_or(usize::MAX)
+                .min(jobs.len());
+            jobs[start..end].sort_unstable_by_key(claim_order);
+            start = end;
         }
         Ok(jobs)
     }
 
     /// Claims jobs of a gated queue. Returns `None` if it is not gated, unless [`Step::Plain`] is already `done`.
-    async fn claim_gated(
-        &self,
-        queue: &str,
-        workers: &[&str],
-        totals: &[i64],
-        mut done: Step,
-    ) -> Result<Option<Vec<Job>>> {
-        let (inner, claim) = (self.inner(), &self.sql().claims.gated);
+    async fn claim_gated(&self, wanted: &Wanted<'_>, mut done: Step) -> Result<Option<Vec<Job>>> {
+        let (inner, claim, queue) = (self.inner(), &self.sql().claims.gated, wanted.queue);
         let read = |row: &PgRow| {
             let mut job = job(row)?;
             (job.has_policy, job.is_limited) = (get(row, "has_policy")?, get(row, "is_limited")?);
             Ok(job)
         };
         loop {
-            let arguments = || arguments![inner.arguments(); queue, workers, totals, done as i32];
+            let arguments = || {
+                wanted
+                    .add_to(inner.arguments(), wanted.workers.len())
+                    .add(done as i32)
+            };
             let rows = inner.run(Scope::AutoCommit, claim, arguments).await?;
             done = Step::read(&rows)?;
             match done {
@@ -362,19 +405,14 @@ impl Postgres {
     }
 
     /// Returns `None` if the queue is gated, or if only the claim for such queues looks past its locked jobs.
-    async fn claim_ungated(
-        &self,
-        queue: &str,
-        workers: &[&str],
-        totals: &[i64],
-    ) -> Result<Option<Vec<Job>>> {
+    async fn claim_ungated(&self, wanted: &Wanted<'_>) -> Result<Option<Vec<Job>>> {
+        let (queue, totals) = (wanted.queue, &wanted.totals);
         let first = totals
             .partition_point(|total| *total <= MAX_SEARCHED)
             .max(1);
         let (inner, starts) = (self.inner(), self.scan_starts(queue).await);
-        let add_claims = |workers: &[&str], totals: &[i64]| {
-            let arguments = inner.arguments().add(queue);
-            let arguments = arguments.add(workers).add(totals);
+        let add_claims = |wanted: &Wanted<'_>, workers| {
+            let arguments = wanted.add_to(inner.arguments(), workers);
             match &starts {
                 Some(starts) => starts.add_to(arguments),
                 None => arguments,
@@ -382,7 +420,7 @@ impl Postgres {
         };
         let (top, any) = &self.sql().claims.plain[usize::from(starts.is_some())];
         let begun = Instant::now();
-        let arguments = || add_claims(&workers[..first], &totals[..first]);
+        let arguments = || add_claims(wanted, first);
         let rows = inner.run(Scope::AutoCommit, top, arguments).await?;
         let (mut jobs, step) = (jobs_of(&rows)?, Step::read(&rows)?);
         let has_policy = rows
@@ -394,11 +432,11 @@ impl Postgres {
             Step::Finished | Step::Plain => {}
         }
         let claimed = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
-        if step != Step::Finished || first < totals.len() && claimed >= totals[first - 1] {
-            // The workers already have the first jobs, in this order.
-            let missing = |total: &i64| (total - claimed).max(0);
-            let totals: Vec<_> = totals.iter().map(missing).collect();
-            let arguments = || add_claims(workers, &totals);
+        if (step != Step::Finished || first < totals.len() && claimed >= totals[first - 1])
+            && let rest = wanted.without(&jobs)
+            && rest.max_bytes != Some(0)
+        {
+            let arguments = || add_claims(&rest, totals.len());
             match inner.run(Scope::AutoCommit, any, arguments).await {
                 Ok(rows) => {
                     jobs.extend(jobs_of(&rows)?);

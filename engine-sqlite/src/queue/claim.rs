@@ -11,7 +11,9 @@ pub(super) mod next_ready;
 
 use std::sync::LazyLock;
 
-use alkstore::engine::{ClaimRequest, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, TopicSet};
+use alkstore::engine::{
+    BoundedClaim, ClaimRequest, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, TopicSet,
+};
 use alkstore::{Job, JobState};
 use const_format::formatcp;
 
@@ -21,7 +23,7 @@ use super::policy::{Gate, IS_GATED, IS_PAUSED};
 use super::row::{DUE_JOBS, LAPSED_AT, LIVE, job};
 use crate::database::Time;
 use crate::error::SqlResult;
-use crate::executor::{CHUNKS, Executor, Value, chunk, chunked, tuple, values};
+use crate::executor::{CHUNKS, Executor, Row, Value, chunk, chunked, tuple, values};
 use crate::step::Step;
 use candidates::{READY, Search, is_ready};
 
@@ -43,24 +45,47 @@ pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
     chunked(head, |row| format!("?{}", row + 4), ")")
 });
 
-/// Serves claim requests in their order. Those for one queue are served together.
+/// The most that a claim takes.
+#[derive(Debug, Clone, Copy)]
+struct Wanted {
+    jobs: i64,
+    bytes: usize,
+}
+
+impl Wanted {
+    fn is_met(self) -> bool {
+        self.jobs <= 0 || self.bytes == 0
+    }
+
+    fn count(&mut self, job: &Job) {
+        self.jobs -= 1;
+        self.bytes = self.bytes.saturating_sub(job.payload.len());
+    }
+
+    /// Reads the job in a row, unless enough have been read.
+    fn read(&mut self, row: &Row<'_>) -> SqlResult<Option<Job>> {
+        let job = (!self.is_met()).then(|| job(row)).transpose()?;
+        Ok(job.inspect(|job| self.count(job)))
+    }
+}
+
+/// Serves claims in their order. Those for one queue are served together.
 pub(crate) async fn claim(
     x: &mut Executor<'_>,
     time: Time,
-    requests: &[ClaimRequest<'_>],
+    claims: &[BoundedClaim<'_>],
     wakes: &mut TopicSet,
 ) -> SqlResult<Vec<Vec<Job>>> {
-    let mut claimed: Vec<_> = requests.iter().map(|_| Vec::new()).collect();
-    for (first, request) in requests.iter().enumerate() {
-        let queue = request.queue;
-        if requests[..first].iter().any(|before| before.queue == queue) {
+    let mut claimed: Vec<_> = claims.iter().map(|_| Vec::new()).collect();
+    for (at, first) in claims.iter().enumerate() {
+        if claims[..at].iter().any(|before| before.shares_with(first)) {
             continue;
         }
-        let requests = requests.iter().zip(&mut claimed);
-        let mut requests: Vec<_> = requests
-            .filter(|(request, _)| request.queue == queue)
-            .collect();
-        claim_from(x, time, queue, &mut requests, wakes).await?;
+        let all = claims.iter().zip(&mut claimed).enumerate();
+        let same = all.filter(|(other, (claim, _))| *other == at || claim.shares_with(first));
+        let mut requests = Vec::from_iter(same.map(|(_, (claim, jobs))| (&claim.request, jobs)));
+        let bytes = first.max_bytes.unwrap_or(usize::MAX);
+        claim_from(x, time, first.request.queue, &mut requests, bytes, wakes).await?;
     }
     Ok(claimed)
 }
@@ -71,6 +96,7 @@ async fn claim_from(
     time @ Time { now, leases, .. }: Time,
     queue: &str,
     requests: &mut [(&ClaimRequest<'_>, &mut Vec<Job>)],
+    bytes: usize,
     wakes: &mut TopicSet,
 ) -> SqlResult<()> {
     let overview = values![queue, now, leases];
@@ -83,7 +109,10 @@ async fn claim_from(
     let any_died = any_lapsed && Box::pin(end_lapsed(x, time, queue, wakes)).await?;
     let only_ready = !any_lapsed && !any_due && last_expiry.is_none_or(|last| last <= now);
     let limits = requests.iter().map(|(request, _)| request.limit);
-    let wanted = limits.fold(0_i64, i64::saturating_add);
+    let wanted = Wanted {
+        jobs: limits.fold(0_i64, i64::saturating_add),
+        bytes,
+    };
     let mut jobs = if is_gated {
         // First, because an expired job may hold up its group, or count against the limit.
         let any_expired = last_expiry.is_some() && end_expired(x, time, queue, wakes).await?;
@@ -92,7 +121,7 @@ async fn claim_from(
     } else {
         pick(x, queue, now, wanted, only_ready).await?
     };
-    let too_few = i64::try_from(jobs.len()).is_ok_and(|jobs| jobs < wanted);
+    let too_few = i64::try_from(jobs.len()).is_ok_and(|jobs| jobs < wanted.jobs);
     let mut unassigned = &mut jobs[..];
     for (request, _) in &*requests {
         let limit = count(request.limit).min(unassigned.len());
@@ -129,14 +158,14 @@ async fn pick_gated(
     x: &mut Executor<'_>,
     queue: &str,
     Time { now, now_us, .. }: Time,
-    wanted: i64,
+    mut wanted: Wanted,
     only_ready: bool,
 ) -> SqlResult<Vec<Job>> {
     let gate = Gate::read(x, queue).await?;
-    let wanted = wanted.min(gate.allowed(x, queue, now_us).await?);
-    groups::open(x, queue, &gate.policy, now, wanted).await?;
+    wanted.jobs = wanted.jobs.min(gate.allowed(x, queue, now_us).await?);
+    groups::open(x, queue, &gate.policy, now, wanted.jobs).await?;
     let mut jobs = Vec::new();
-    if wanted > 0 {
+    if !wanted.is_met() {
         let others = pick(x, queue, now, wanted, only_ready).await?;
         jobs = groups::with_opened(x, queue, now, wanted, others).await?;
     }
@@ -153,21 +182,32 @@ async fn pick(
     x: &mut Executor<'_>,
     queue: &str,
     now: i64,
-    wanted: i64,
+    mut wanted: Wanted,
     only_ready: bool,
 ) -> SqlResult<Vec<Job>> {
     if only_ready {
-        let jobs = x.rows(READY, &values![queue, wanted], job).await?;
+        let (values, mut left) = (values![queue, wanted.jobs], wanted);
+        let jobs = x.rows_while(READY, &values, |row| left.read(row)).await?;
         if jobs.iter().all(|job| is_ready(job, now)) {
             return Ok(jobs);
         }
     }
-    let search = Search { queue, now, wanted };
+    let search = Search {
+        queue,
+        now,
+        wanted: wanted.jobs,
+    };
     let mut keys = search.run(x).await?;
-    keys.truncate(count(wanted));
+    keys.truncate(count(wanted.jobs));
     let mut jobs = Vec::with_capacity(keys.len());
     for (_, _, id) in keys {
-        jobs.extend(x.rows(JOB, &values![id], job).await?);
+        if wanted.is_met() {
+            break;
+        }
+        jobs.extend(
+            x.rows_while(JOB, &values![id], |row| wanted.read(row))
+                .await?,
+        );
     }
     Ok(jobs)
 }

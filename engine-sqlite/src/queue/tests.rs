@@ -171,7 +171,7 @@ fn steps(connection: &mut Connection, now: i64, found: Option<i64>) -> i32 {
         let claimed = complete(claim(
             &mut Executor::Sync(connection),
             at(now),
-            &[request],
+            &[request.into()],
             &mut Default::default(),
         ))
         .expect("claimed");
@@ -240,7 +240,7 @@ fn a_claim_of_a_delayed_job_does_not_read_each_priority() {
     let claimed = complete(claim(
         &mut Executor::Sync(connection),
         at(1_000_000),
-        &[request],
+        &[request.into()],
         &mut Default::default(),
     ))
     .expect("claimed");

@@ -3,15 +3,16 @@
 use std::cmp::Reverse;
 
 use alkstore::engine::{
-    ClaimRequest, EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM,
-    MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM,
+    BoundedClaim, ClaimRequest, EXPIRED, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED,
+    MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM,
 };
 use alkstore::{Job, JobState};
 
 use super::{Fault, Rules, Work, to_usize};
 
 impl Work<'_> {
-    pub(in crate::reference) fn claim(&mut self, request: &ClaimRequest<'_>) -> Vec<Job> {
+    pub(in crate::reference) fn claim(&mut self, claim: &BoundedClaim<'_>) -> Vec<Job> {
+        let request = &claim.request;
         let is_paused = self.state.paused.contains(request.queue);
         if is_paused && !self.rules.breaks(Fault::PauseIgnored) {
             return Vec::new();
@@ -26,6 +27,12 @@ impl Work<'_> {
         }
         let limit = request.limit.min(self.allowed_claims(request.queue));
         let mut claimed = self.pick(&ClaimRequest { limit, ..*request });
+        let mut bytes = 0;
+        claimed.retain(|id| {
+            let fits = claim.max_bytes.is_none_or(|max| bytes < max);
+            bytes += self.state.jobs[id].payload.len();
+            fits
+        });
         if !is_gated {
             self.end_expired(request, claimed.len());
         }

@@ -42,14 +42,21 @@ impl RunTimes {
     }
 }
 
-/// The number of attempts that one queue claims ahead.
+/// The number of attempts ahead, and the claim from which it follows.
+#[derive(Debug, Default)]
+struct Window {
+    attempts: usize,
+    claim_time: Duration,
+    largest_payload: usize,
+}
+
+/// The attempts that one queue claims ahead.
 #[derive(Debug)]
 pub(crate) struct Ahead {
     is_auto: bool,
     slots: usize,
     jobs_per_slot: usize,
-    /// The number, and the time of the last claim.
-    state: Mutex<(usize, Duration)>,
+    state: Mutex<Window>,
     claimed: Notify,
     /// The queue has a limit or a rate, so nothing is claimed ahead.
     is_limited: AtomicBool,
@@ -65,7 +72,10 @@ impl Ahead {
             is_auto: prefetch == Prefetch::Auto,
             slots,
             jobs_per_slot,
-            state: Mutex::new((attempts, Duration::ZERO)),
+            state: Mutex::new(Window {
+                attempts,
+                ..Window::default()
+            }),
             claimed: Notify::new(),
             is_limited: AtomicBool::new(false),
         }
@@ -75,8 +85,18 @@ impl Ahead {
         if self.is_limited() {
             0
         } else {
-            locked(&self.state).0
+            locked(&self.state).attempts
         }
+    }
+
+    /// Returns the bound for a claim, whose jobs may be far larger than those of the last one. It leaves room for jobs of
+    /// that size in all slots.
+    pub(crate) fn max_bytes(&self) -> Option<usize> {
+        (self.is_auto && self.attempts() > 0).then(|| {
+            let largest = locked(&self.state).largest_payload;
+            let jobs = self.slots.saturating_mul(self.jobs_per_slot);
+            largest.saturating_mul(jobs).saturating_add(MAX_BYTES)
+        })
     }
 
     pub(crate) fn is_limited(&self) -> bool {
@@ -106,21 +126,23 @@ impl Ahead {
         if !self.is_auto || jobs.is_empty() {
             return;
         }
-
-        let RunTimes(ended @ 1.., ran) = slots.take_run_times() else {
-            return;
-        };
+        let RunTimes(ended, ran) = slots.take_run_times();
         let claim_time = claim_time.min(MAX_CLAIM_TIME);
-        let by_time = (claim_time * CLAIMS_AHEAD).as_nanos() * self.slots as u128
-            / (ran / ended).as_nanos().max(1);
-        let largest = jobs.iter().map(|job| job.payload.len()).fold(1, usize::max);
-        let most = MAX_JOBS.min(MAX_BYTES / largest) / self.jobs_per_slot;
-        let mut state = locked(&self.state);
+        let largest_payload = jobs.iter().map(|job| job.payload.len()).fold(1, usize::max);
+        let most = MAX_JOBS.min(MAX_BYTES / largest_payload) / self.jobs_per_slot;
+        let by_time = ran.checked_div(ended).map_or(u128::MAX, |each| {
+            (claim_time * CLAIMS_AHEAD).as_nanos() * self.slots as u128 / each.as_nanos().max(1)
+        });
+        let mut window = locked(&self.state);
         let attempts = usize::try_from(by_time)
             .unwrap_or(most)
             .min(most)
-            .min(state.0 + ended as usize);
-        *state = (attempts, claim_time);
+            .min(window.attempts + ended as usize);
+        *window = Window {
+            attempts,
+            claim_time,
+            largest_payload,
+        };
     }
 
     /// Notes that claimed jobs wait for slots.
@@ -136,12 +158,13 @@ impl Ahead {
             self.claimed.notified().await;
             // The release of a job would waste its share of a rate.
             while let Some(since) = slots.waiting_since().filter(|_| !self.is_limited()) {
-                let until = since + MIN_PATIENCE.max((CLAIMS_AHEAD + 2) * locked(&self.state).1);
+                let until =
+                    since + MIN_PATIENCE.max((CLAIMS_AHEAD + 2) * locked(&self.state).claim_time);
                 if Instant::now() < until {
                     sleep_until(until).await;
                     continue;
                 }
-                locked(&self.state).0 = 0;
+                locked(&self.state).attempts = 0;
                 slots.take_run_times();
                 slots.release_waiting();
             }

@@ -22,7 +22,7 @@ impl<E: Engine, T> TypedQueue<E, T> {
     /// Returns the jobs as a source, of which a worker runs up to `slots` at the same time. A worker refuses 0.
     ///
     /// For quick handlers it claims ahead: by the number of jobs that the slots finish during a few claims, up to 200, and up
-    /// to 8 MiB by the size of the last ones. If the handlers become slow, jobs that have waited for 200 to 400 milliseconds
+    /// to 8 MiB of payloads. If the handlers become slow, jobs that have waited for 200 to 400 milliseconds
     /// are released without an attempt. It does not in a queue with a limit or a rate, nor if this handle allows one attempt
     /// only, which a crash would take from jobs that never ran.
     ///

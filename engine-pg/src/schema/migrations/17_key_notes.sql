@@ -791,8 +791,24 @@ BEGIN
 END
 {quote};
 
-CREATE OR REPLACE FUNCTION {schema}.claim_gated(
-    clock_offset bigint, of_queue text, workers text[], totals bigint[], done int
+CREATE OR REPLACE FUNCTION {schema}.fit_jobs(ids bigint[], max_bytes bigint) RETURNS bigint[] LANGUAGE plpgsql STABLE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS {quote}
+BEGIN
+    IF (SELECT sum(octet_length(payload)) FROM {schema}.jobs WHERE id = ANY (ids)) > max_bytes THEN
+        RETURN ARRAY(
+            SELECT pick FROM (
+                SELECT pick, nth, sum(bytes) OVER (ORDER BY nth) - bytes AS earlier
+                FROM unnest(ids) WITH ORDINALITY AS picks (pick, nth),
+                    LATERAL (SELECT octet_length(payload) AS bytes FROM {schema}.jobs WHERE id = pick LIMIT 1) AS job
+            ) AS sized WHERE earlier < max_bytes ORDER BY nth
+        );
+    END IF;
+    RETURN ids;
+END
+{quote};
+
+CREATE OR REPLACE FUNCTION {schema}.claim_bounded(
+    clock_offset bigint, of_queue text, workers text[], totals bigint[], max_bytes bigint, done int
 ) RETURNS TABLE (job {schema}.jobs, step int, has_policy boolean, is_limited boolean) LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
 SET lock_timeout = '100ms' AS {quote}
@@ -991,6 +1007,9 @@ BEGIN
     IF merged[1] IS DISTINCT FROM picked[1] THEN
         PERFORM {schema}.mark_skipped(now, merged, picked, allowed);
     END IF;
+    IF max_bytes IS NOT NULL THEN
+        picked := {schema}.fit_jobs(picked, max_bytes);
+    END IF;
     IF picked <> '{}' THEN
         RETURN QUERY WITH positions AS MATERIALIZED (
             SELECT jsonb_object_agg(id, nth - 1) AS of_id FROM unnest(picked) WITH ORDINALITY AS pick (id, nth)
@@ -1009,6 +1028,16 @@ BEGIN
     END IF;
 END
 {quote};
+
+CREATE OR REPLACE FUNCTION {schema}.claim_gated(
+    clock_offset bigint, of_queue text, workers text[], totals bigint[], done int
+) RETURNS TABLE (job {schema}.jobs, step int, has_policy boolean, is_limited boolean) LANGUAGE plpgsql AS {quote}
+BEGIN
+    RETURN QUERY SELECT * FROM {schema}.claim_bounded(clock_offset, of_queue, workers, totals, NULL, done);
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.fit_jobs, {schema}.claim_bounded TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION {schema}.enqueue(
     queue text, payload anycompatible, delay_s bigint = NULL, run_at bigint = NULL,

@@ -7,10 +7,11 @@ use std::cmp::Reverse;
 use alkstore::{Job, Policy};
 use const_format::formatcp;
 
+use super::Wanted;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, tuple, values};
 use crate::queue::row;
-use crate::queue::row::{AT_ONCE, HAS_TURN, LIVE, OPENED, job};
+use crate::queue::row::{AT_ONCE, HAS_TURN, LIVE, OPENED};
 
 /// Number of groups in one round of a claim, of jobs that it opens in each, and of jobs that are opened beyond
 /// the wanted ones.
@@ -168,16 +169,20 @@ async fn next_jobs(
 }
 
 /// Merges the first opened jobs with `others`, in the order of claims. An opened job is ready since its opening.
-pub(crate) async fn with_opened(
+pub(super) async fn with_opened(
     x: &mut Executor<'_>,
     queue: &str,
     now: i64,
-    wanted: i64,
+    mut wanted: Wanted,
     others: Vec<Job>,
 ) -> SqlResult<Vec<Job>> {
-    let read = |row: &Row<'_>| Ok((row.get(const { row::count(LIVE) })?, job(row)?));
+    let mut left = wanted;
+    let read = |row: &Row<'_>| {
+        let opened_at = row.get(const { row::count(LIVE) })?;
+        Ok(left.read(row)?.map(|job| (opened_at, job)))
+    };
     let opened: Vec<(i64, Job)> = x
-        .rows(NEXT_OPENED, &values![queue, now, wanted], read)
+        .rows_while(NEXT_OPENED, &values![queue, now, wanted.jobs], read)
         .await?;
     if opened.is_empty() {
         return Ok(others);
@@ -189,5 +194,10 @@ pub(crate) async fn with_opened(
             .chain(opened),
     );
     jobs.sort_by_key(|(ready_at, job)| (Reverse(job.priority), *ready_at));
-    Ok((0..wanted).zip(jobs).map(|(_, (_, job))| job).collect())
+    let first = jobs.into_iter().map_while(|(_, job)| {
+        let is_wanted = !wanted.is_met();
+        wanted.count(&job);
+        is_wanted.then_some(job)
+    });
+    Ok(first.collect())
 }
