@@ -38,6 +38,7 @@ alkstore_macros::cases! {
     unique_jobs_keep_the_order_of_their_enqueues,
     no_use_of_a_key_passes_a_delayed_job_that_is_ready,
     a_job_that_loses_its_delay_passes_none_that_has_joined,
+    replacements_in_a_transaction_keep_the_order_of_their_calls,
     a_held_job_is_requeued_although_its_key_is_taken,
     locked_jobs_hold_up_only_those_behind_them,
     a_limit_holds_over_all_stores,

@@ -100,6 +100,7 @@ alkstore_macros::cases! {
     a_replaced_schedule_loses_its_rules,
     a_boundary_is_skipped_while_the_last_job_is_live,
     only_a_live_job_of_its_own_holds_up_a_schedule,
+    a_held_job_stops_only_its_own_schedule,
 
     a_paused_schedule_fires_nothing_until_it_is_resumed,
     a_replaced_schedule_stays_paused,

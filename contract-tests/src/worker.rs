@@ -5,6 +5,7 @@ mod cleanup;
 mod consumer;
 mod drain;
 mod event_batch;
+mod job_batch;
 mod keyed;
 mod kit;
 mod panics;
@@ -35,6 +36,7 @@ use cleanup::*;
 use consumer::*;
 use drain::*;
 use event_batch::*;
+use job_batch::*;
 use keyed::*;
 use kit::*;
 use panics::*;
@@ -93,6 +95,7 @@ alkstore_macros::cases! {
     a_drain_finds_each_kind_of_job_in_an_empty_queue,
     a_drain_keeps_its_claims,
     a_drain_on_a_stopped_clock_is_exact,
+    a_drain_waits_for_the_outcome_of_a_consumer,
     a_drain_on_a_stopped_clock_follows_a_rate,
     a_drain_on_a_stopped_clock_loses_no_claim,
     an_assertion_finds_jobs_and_events,
@@ -152,7 +155,10 @@ alkstore_macros::cases! {
     a_batch_waits_until_it_is_full_or_its_time_is_up,
     a_batch_fills_under_a_rate,
     a_batch_has_only_jobs_that_may_run,
+    no_batch_is_empty,
+    a_batch_starts_beside_an_open_transaction,
     a_stuck_consumer_follows_its_saved_offset,
+    a_consumer_by_key_can_use_an_outbox,
     one_bad_job_kills_no_other_of_its_batch,
     a_batch_in_a_transaction_commits_only_what_is_done,
 }

@@ -31,4 +31,4 @@ pub use assertions::{
     assert_enqueued, assert_enqueued_tx, assert_published, assert_published_tx, refute_enqueued,
     refute_enqueued_tx,
 };
-pub use contexts::{attempt, output_of, progress_of, received};
+pub use contexts::{attempt, attempt_batch, output_of, progress_of, received, received_batch};

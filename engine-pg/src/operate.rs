@@ -26,7 +26,8 @@ pub(crate) struct Statements {
     activity: activity::Statements,
     ping: Statement,
     facts: Statement,
-    is_paused: Statement,
+    /// It returns a row if a claimed job must not start.
+    is_stopped: Statement,
     pause: Statement,
     resume: Statement,
     streams: Statement,
@@ -58,9 +59,12 @@ impl Statements {
             activity: activity::Statements::new(schema),
             ping: Statement::reading("checking the database", "SELECT 1".to_owned()),
             facts: facts(schema, name),
-            is_paused: Statement::reading(
-                "reading a pause",
-                format!("SELECT FROM {schema}.paused_queues WHERE queue = $1"),
+            is_stopped: Statement::reading(
+                "reading the rules of a queue",
+                format!(
+                    "SELECT FROM {schema}.paused_queues WHERE queue = $1
+                    UNION ALL SELECT FROM {schema}.policies WHERE queue = $1 AND coalesce(claim_limit, rate) IS NOT NULL AND NOT $2"
+                ),
             )
             .replanned(),
             pause: Statement::new("pausing a queue", pause),
@@ -239,12 +243,19 @@ impl Operate for Postgres {
         Ok(!resumed.await?.is_empty())
     }
 
-    async fn is_paused_in(&self, mut scope: Scope<'_>, queue: &str) -> Result<bool> {
-        let (inner, arguments) = (self.inner(), || Arguments::default().add(queue));
-        let is_paused = inner
+    async fn may_start_in(
+        &self,
+        mut scope: Scope<'_>,
+        queue: &str,
+        has_passed_limit: bool,
+    ) -> Result<bool> {
+        let (inner, arguments) = (self.inner(), || {
+            Arguments::default().add(queue).add(has_passed_limit)
+        });
+        let is_stopped = inner
             .run_any(
                 reborrow(&mut scope),
-                &inner.statements.operate.is_paused,
+                &inner.statements.operate.is_stopped,
                 arguments,
             )
             .await?;
@@ -252,7 +263,7 @@ impl Operate for Postgres {
             // The handler may set its isolation level, which only a first statement can.
             crate::tx::restart(connection, &inner.settings).await?;
         }
-        Ok(is_paused)
+        Ok(!is_stopped)
     }
 
     async fn shorten_claims(&self, queue: &str) -> Result<()> {

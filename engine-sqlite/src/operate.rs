@@ -19,6 +19,7 @@ use crate::notify::wake_queue;
 use crate::queue::lease::SHORTEN;
 use crate::queue::list::count::{count_jobs, count_policy_jobs, held_groups, list_queues};
 use crate::queue::list::{of_list, of_policy_list, page};
+use crate::queue::policy::MAY_START;
 use crate::queue::take_dead;
 use crate::scheduler::row;
 use crate::scope::{Scope, Statements};
@@ -143,6 +144,20 @@ impl Operate for Sqlite {
         self.database()
             .change(Scope::AutoCommit, Statements::Several, operation, pause)
             .await
+    }
+
+    async fn may_start_in(
+        &self,
+        scope: Scope<'_>,
+        queue: &str,
+        has_passed_limit: bool,
+    ) -> Result<bool> {
+        let values = values![queue, i64::from(has_passed_limit)];
+        let read = async |x: &mut Executor<'_>, _| x.first::<bool>(MAY_START, &values).await;
+        let may_start = self
+            .database()
+            .read_in(scope, "reading the rules of a queue", read);
+        Ok(may_start.await? == Some(true))
     }
 
     async fn shorten_claims(&self, queue: &str) -> Result<()> {

@@ -359,6 +359,46 @@ pub(super) async fn a_job_that_loses_its_delay_passes_none_that_has_joined<H: Ha
     assert_eq!(run_all(&queue).await, [1, 2, 3, 4, 5, 6, 7]);
 }
 
+/// A job that a transaction replaces several times has its place from the call that takes its delay.
+pub(super) async fn replacements_in_a_transaction_keep_the_order_of_their_calls<H: Harness>(h: &H) {
+    if Extension::JoinTimes.skips(h) {
+        return;
+    }
+    let Some((store, queue)) = open(h, serial()).await else {
+        return;
+    };
+    let (now, late) = (|| of("a"), || of("a").delay(60 * MINUTE));
+    let calls = [
+        vec![
+            (true, 0, late()),
+            (true, 0, late()),
+            (true, 1, now()),
+            (false, 2, now()),
+        ],
+        vec![
+            (true, 0, now()),
+            (true, 0, now()),
+            (false, 1, now()),
+            (true, 0, late()),
+            (true, 2, now()),
+        ],
+    ];
+    for calls in calls {
+        let mut tx = store.begin_tx().await.unwrap();
+        for (has_key, number, opts) in calls {
+            if has_key {
+                let replace =
+                    queue.enqueue_unique_tx(&mut tx, "key", &number, opts, OnConflict::Replace);
+                replace.await.unwrap();
+            } else {
+                queue.enqueue_tx(&mut tx, &number, opts).await.unwrap();
+            }
+        }
+        tx.commit().await.unwrap();
+        assert_eq!(run_all(&queue).await, [1, 2]);
+    }
+}
+
 /// A dead job runs again without its key if a later job of its held group has taken that.
 pub(super) async fn a_held_job_is_requeued_although_its_key_is_taken<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, serial().hold_on_dead()).await else {

@@ -238,3 +238,29 @@ pub(super) async fn only_a_live_job_of_its_own_holds_up_a_schedule<H: Harness>(h
         [MONDAY + 2 * HOUR; 2]
     );
 }
+
+/// A transaction that is ending the last job of a schedule, expired or not, holds up no other schedule.
+pub(super) async fn a_held_job_stops_only_its_own_schedule<H: Harness>(h: &H) {
+    if Extension::ScheduleRules.skips(h) || !h.concurrent_writers() {
+        return;
+    }
+    let store = open_at(h, MONDAY + 10).await;
+    let [held, free] = ["held", "free"].map(|name| queue(&store, name).typed::<()>());
+    let job = held.job(&()).expires(alkstore::HOUR);
+    job.cron("held", "@hourly", "UTC")
+        .skip_while_live()
+        .await
+        .unwrap();
+    hourly(&free, "free", true).await.unwrap();
+    set_clock(h, &store, MONDAY + HOUR / 2).await;
+    let id = store.run_schedule("held").await.unwrap().unwrap();
+    let mut tx = store.begin_tx().await.unwrap();
+    assert!(held.cancel_tx(&mut tx, id).await.unwrap());
+    for time in [MONDAY + HOUR, MONDAY + 2 * HOUR] {
+        fire_at(h, &store, time).await;
+        assert_eq!(boundaries(&fired(h, &free, 1).await), [time]);
+    }
+    tx.commit().await.unwrap();
+    fire_at(h, &store, MONDAY + 3 * HOUR).await;
+    assert_eq!(boundaries(&fired(h, &held, 1).await), [MONDAY + 3 * HOUR]);
+}

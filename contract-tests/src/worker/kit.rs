@@ -177,6 +177,40 @@ pub(super) async fn a_drain_on_a_stopped_clock_is_exact<H: Harness>(h: &H) {
     assert_eq!(store.now().await.unwrap(), start + 2 * HOUR);
 }
 
+/// A drain calls a consumer again when its snooze or its retry is over, and counts the attempts across them.
+pub(super) async fn a_drain_waits_for_the_outcome_of_a_consumer<H: Harness>(h: &H) {
+    if Extension::StoppedClock.skips(h) {
+        return;
+    }
+    let clock = Clock::stopped();
+    let store = h.open_with_stopped_clock(&clock).await;
+    let (stream, queue) = (filled(&store, 2).await.typed::<i64>(), jobs(&store));
+    // It makes the drain stop in between.
+    queue.job(&1).delay(MINUTE / 2).send().await.unwrap();
+    let (calls, time) = (super::sources::Calls::default(), clock.clone());
+    let (seen, parked) = (
+        calls.clone(),
+        store.queue("parked", QueueOpts::default()).unwrap(),
+    );
+    let worker = store
+        .worker("w", ())
+        .handle(queue.slots(1), async |_, _| Ok(()));
+    let consumer = stream.consumer("c").skip_after(2, &parked.typed());
+    let worker = worker.handle(consumer, async move |_, _| {
+        Ok(match seen.add(&[time.offset_seconds()]) {
+            1 => Outcome::Snooze(MINUTE),
+            2 | 3 => Outcome::Retry {
+                after: 2 * MINUTE,
+                error: "later".into(),
+            },
+            _ => Outcome::Done,
+        })
+    });
+    let drained = worker.drain_for(&clock, HOUR).await.unwrap();
+    assert_eq!(calls.all().concat(), [0, 60, 180, 180]);
+    assert_eq!((drained.done, drained.dead), (2, 1));
+}
+
 /// A rate follows the fractions of a stopped clock.
 pub(super) async fn a_drain_on_a_stopped_clock_follows_a_rate<H: Harness>(h: &H) {
     if Extension::StoppedClock.skips(h) || Extension::Policies.skips(h) {

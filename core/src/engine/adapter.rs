@@ -175,6 +175,7 @@ impl<E: Queues> Adapter<'_, E> {
             on_conflict: unique.on_conflict,
             unique_for_s: unique.unique_for_s,
             longest_s: None,
+            gives_way: false,
         }));
         self.0.enqueue_keyed(scope, &jobs).await
     }

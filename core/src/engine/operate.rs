@@ -276,21 +276,16 @@ pub trait Operate: Backend {
     /// paused queue gets none. Wakes the queue if it is resumed.
     fn pause_queue(&self, queue: &str, paused: bool) -> impl Future<Output = Result<bool>> + Send;
 
-    /// Returns `true` if a queue is paused, for a handler that has waited for its transaction. That has just begun, and
-    /// must stay as new. The default reads outside of it.
-    fn is_paused_in(
+    /// Returns `false` if a queue is paused, or has a limit or a rate that a claim has not passed. It is for a handler that
+    /// has waited for its transaction. That has just begun, and must stay as new. The default returns `true`.
+    fn may_start_in(
         &self,
         scope: Scope<'_, Self::Conn>,
         queue: &str,
+        has_passed_limit: bool,
     ) -> impl Future<Output = Result<bool>> + Send {
-        let _ = scope;
-        async move {
-            Ok(self
-                .count_jobs(&[queue], 0)
-                .await?
-                .iter()
-                .any(|counts| counts.is_paused))
-        }
+        let _ = (scope, queue, has_passed_limit);
+        async { Ok(true) }
     }
 
     /// Corrects the claims of a queue that a clock ahead has made: if `claimed_at` is later than now

@@ -32,6 +32,9 @@ pub struct KeyedEnqueue<'a> {
     /// Debounces the job: one that replaces an unclaimed job or a next run keeps the `created_at` of that, and is ready at
     /// the latest this many seconds after it. A job that has failed or snoozed since does not count.
     pub longest_s: Option<i64>,
+    /// With [`OnConflict::Keep`], the call does not wait for another transaction that is changing the key. It returns
+    /// [`EnqueueOutcome::Kept`], with the id 0 if it sees no job.
+    pub gives_way: bool,
 }
 
 /// Result of an enqueue with a key.

@@ -179,6 +179,7 @@ impl<E: Engine> Queue<E> {
                     on_conflict: OnConflict::Keep,
                     unique_for_s: 0,
                     longest_s: None,
+                    gives_way: false,
                 }),
             }
         }

@@ -185,7 +185,8 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T> {
 
     /// Runs the job of a key after `quiet` without a further call, and at the latest `longest` after the first. It has the
     /// payload and the options of the last call. A call while it runs leads to another run, after its end. A call while it
-    /// waits for a retry replaces it, and is a first one again.
+    /// waits for a retry replaces it, and is a first one again. Jobs become ready at whole seconds, and the first call gets
+    /// all of `quiet`: if `longest` is less than a second more, it counts as a second more.
     ///
     /// ```
     /// # use alkstore::{Engine, MINUTE, Result, SECOND, TypedQueue};

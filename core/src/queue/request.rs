@@ -152,6 +152,7 @@ impl Unique<'_> {
             on_conflict: self.on_conflict,
             unique_for_s: self.unique_for_s,
             longest_s: self.longest_s,
+            gives_way: false,
         };
         jobs.iter().enumerate().map(keyed).collect()
     }

@@ -82,7 +82,7 @@ impl<E: Engine> Store<E> {
             return tx.rollback().await.map(|()| None);
         };
         let id = if schedule.skips_while_live {
-            let job = rules::unless_live(engine, conn, &schedule, RunAt::Now, None);
+            let job = rules::unless_live(engine, conn, &schedule, None, None);
             job.await?.id
         } else {
             let jobs = [fire::job_of(&schedule, RunAt::Now, None)];

@@ -9,7 +9,7 @@ use crate::error::Result;
 use crate::options::QueueOpts;
 use crate::payload;
 use crate::stop::StopToken;
-use crate::worker::{Attempt, Received, Reports};
+use crate::worker::{Attempt, AttemptBatch, Received, ReceivedBatch, Reports};
 
 /// Name of the queue or stream of a context.
 const NAME: &str = "test";
@@ -48,6 +48,34 @@ pub fn attempt<S>(state: S) -> Attempt<S> {
 /// ```
 pub fn received<S>(state: S) -> Received<S> {
     Received::new(state, StreamEvent::new(NAME, 1, Vec::new(), 0))
+}
+
+/// Returns the first attempts at the jobs from 1 to `jobs`, to call the handler of batches with.
+///
+/// ```
+/// let batch = alkstore::testing::attempt_batch((), 3);
+/// assert_eq!((batch.len(), batch[2].id, batch[2].attempts), (3, 3, 1));
+/// ```
+pub fn attempt_batch<S: Clone>(state: S, jobs: u32) -> AttemptBatch<S> {
+    let attempts = (1..=jobs).map(|id| {
+        let mut attempt = attempt(state.clone());
+        Arc::make_mut(&mut attempt.job).id = id.into();
+        attempt
+    });
+    let attempts = attempts.collect();
+    AttemptBatch { state, attempts }
+}
+
+/// Returns the events from 1 to `events`, to call the handler of a consumer's batches with.
+///
+/// ```
+/// let batch = alkstore::testing::received_batch((), 3);
+/// assert_eq!((batch.len(), batch[2].offset), (3, 3));
+/// ```
+pub fn received_batch<S>(state: S, events: u32) -> ReceivedBatch<S> {
+    let events = (1..=events).map(|offset| received(()).with_offset(offset.into()).event);
+    let events = events.collect();
+    ReceivedBatch { state, events }
 }
 
 /// Returns the last output that was set on an [`attempt`] or its clones.

@@ -99,12 +99,19 @@ impl<E: Engine> ConsumerPart<E> {
         result
     }
 
-    /// Processes a page of events without pauses, with one attempt at each if there is no limit.
-    /// Returns whether the offset has moved, and whether an event still fails.
-    pub(crate) async fn try_page(&self, shared: &Arc<Shared<E>>) -> Result<(bool, bool)> {
+    /// Processes a page of events without pauses, with one attempt at each if there is no limit. It continues the attempts at
+    /// an event that was put off.
+    pub(crate) async fn try_page(
+        &self,
+        shared: &Arc<Shared<E>>,
+        put_off: Option<PutOff>,
+    ) -> Result<Tried> {
         let mut instance = Instance::new(self, shared);
         let start = self.stream.get_offset(&self.consumer).await?;
         instance.start_after(start).await?;
+        if let Some(put_off) = put_off.filter(|put_off| put_off.offset == start) {
+            (instance.count, instance.single_up_to) = (put_off.count, put_off.single_up_to);
+        }
         let batch = i64::try_from(self.rules.batch.unwrap_or(1)).unwrap_or(i64::MAX);
         let page = batch * (PAGE / batch).max(1);
         let mut pending = Pending::from(self.stream.read_since(start, page).await?);
@@ -116,18 +123,42 @@ impl<E: Engine> ConsumerPart<E> {
                 if !instance.handle_batch(step, &mut pending).await? {
                     // If the offset has moved, the first single event finds that out.
                     instance.single_up_to = last;
+                    if !instance.put_off.is_zero() {
+                        return Ok(instance.stopped());
+                    }
                     pending = self.stream.read_since(after, batch).await?.into();
                 }
                 continue;
             }
             match instance.handle_at_once(&step).await? {
                 Handled::Done => instance.move_to(step.last()),
-                Handled::Moved => return Ok((true, false)),
-                Handled::Stopped => return Ok((instance.offset > start, true)),
+                Handled::Moved => return Ok(Tried::Moved),
+                Handled::Stopped => return Ok(instance.stopped()),
             }
         }
-        Ok((instance.offset > start, false))
+        Ok(match instance.offset > start {
+            true => Tried::Moved,
+            false => Tried::Idle,
+        })
     }
+}
+
+/// The result of a page in a drain.
+pub(crate) enum Tried {
+    Idle,
+    /// The offset has moved.
+    Moved,
+    /// An event still fails.
+    Stopped,
+    /// The handler has asked for this time to pass.
+    PutOff(Duration, PutOff),
+}
+
+/// The state of a consumer whose handler has put an event off.
+pub(crate) struct PutOff {
+    offset: i64,
+    single_up_to: i64,
+    count: Count,
 }
 
 /// A running instance of a consumer.
@@ -164,6 +195,28 @@ impl<'w, E: Engine> Instance<'w, E> {
             failures: 0,
             pauses: Backoff::new(PAUSES.0, PAUSES.1),
             put_off: Duration::ZERO,
+        }
+    }
+
+    /// Returns the result of a page that ends before an event.
+    fn stopped(self) -> Tried {
+        let Self {
+            offset,
+            single_up_to,
+            count,
+            put_off,
+            ..
+        } = self;
+        match put_off {
+            Duration::ZERO => Tried::Stopped,
+            time => Tried::PutOff(
+                time,
+                PutOff {
+                    offset,
+                    single_up_to,
+                    count,
+                },
+            ),
         }
     }
 

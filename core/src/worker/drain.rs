@@ -1,5 +1,6 @@
 //! Running a worker until nothing is left, for tests.
 
+mod consumers;
 pub(super) mod drained;
 mod jobs;
 mod step;
@@ -14,6 +15,7 @@ use crate::clock::Clock;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::stop::StopToken;
+use consumers::Consumers;
 use drained::Drained;
 use step::{Step, Sweep};
 use time::Time;
@@ -24,7 +26,8 @@ const AT_ONCE: Duration = Duration::from_millis(50);
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs everything that is ready, with the worker's own handlers, and returns the counts and failures when nothing
-    /// is left. An event that fails is tried as often as its [`Consumer`](super::Consumer) allows, or once.
+    /// is left. An event that fails is tried as often as its [`Consumer`](super::Consumer) allows, or once. One that
+    /// its handler puts off waits for the rest of the drain.
     ///
     /// # Errors
     ///
@@ -80,12 +83,15 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         let _heartbeats = shared.claims.send_heartbeats();
         let mut time = Time::new(clock, time);
         let (mut summary, mut idle_steps) = (Summary::default(), 0_u32);
+        let mut consumers = Consumers::default();
         loop {
             let sweep = match time.is_at_an_end() {
                 true => Sweep::All,
                 false => Sweep::WithJobs,
             };
-            let waits = Step::new(&shared, sweep).run(&self.parts).await?;
+            let waits = Step::new(&shared, sweep, &mut consumers, time.passed)
+                .run(&self.parts)
+                .await?;
             let before = std::mem::replace(&mut summary, shared.claims.counters.summary());
             idle_steps = if summary == before {
                 idle_steps.saturating_add(1)

@@ -107,6 +107,7 @@ impl Postgres {
                 .add_column(keyed, |job| job.key)
                 .add_column(keyed, |job| job.unique_for_s)
                 .add_column(keyed, |job| match job.on_conflict {
+                    OnConflict::Keep if job.gives_way => "try",
                     OnConflict::Keep if in_tx => "hold",
                     OnConflict::Keep => "keep",
                     OnConflict::Replace => "replace",

@@ -467,7 +467,7 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.claim_gated(clock_offset bigint, of_queue text, workers text[], totals bigint[], done integer)
+CREATE OR REPLACE FUNCTION alkstore.claim_bounded(clock_offset bigint, of_queue text, workers text[], totals bigint[], max_bytes bigint, done integer)
  RETURNS TABLE(job alkstore.jobs, step integer, has_policy boolean, is_limited boolean)
  LANGUAGE plpgsql
  SET plan_cache_mode TO 'force_generic_plan'
@@ -671,6 +671,9 @@ BEGIN
     IF merged[1] IS DISTINCT FROM picked[1] THEN
         PERFORM "alkstore".mark_skipped(now, merged, picked, allowed);
     END IF;
+    IF max_bytes IS NOT NULL THEN
+        picked := "alkstore".fit_jobs(picked, max_bytes);
+    END IF;
     IF picked <> '{}' THEN
         RETURN QUERY WITH positions AS MATERIALIZED (
             SELECT jsonb_object_agg(id, nth - 1) AS of_id FROM unnest(picked) WITH ORDINALITY AS pick (id, nth)
@@ -687,6 +690,15 @@ BEGIN
         UPDATE "alkstore".policies SET next_claim_us = first_us + cardinality(picked)::numeric * interval_us
         WHERE queue = of_queue;
     END IF;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.claim_gated(clock_offset bigint, of_queue text, workers text[], totals bigint[], done integer)
+ RETURNS TABLE(job alkstore.jobs, step integer, has_policy boolean, is_limited boolean)
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    RETURN QUERY SELECT * FROM "alkstore".claim_bounded(clock_offset, of_queue, workers, totals, NULL, done);
 END
 $function$;
 
@@ -1048,6 +1060,28 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.fit_jobs(ids bigint[], max_bytes bigint)
+ RETURNS bigint[]
+ LANGUAGE plpgsql
+ STABLE
+ SET plan_cache_mode TO 'force_generic_plan'
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+BEGIN
+    IF (SELECT sum(octet_length(payload)) FROM "alkstore".jobs WHERE id = ANY (ids)) > max_bytes THEN
+        RETURN ARRAY(
+            SELECT pick FROM (
+                SELECT pick, nth, sum(bytes) OVER (ORDER BY nth) - bytes AS earlier
+                FROM unnest(ids) WITH ORDINALITY AS picks (pick, nth),
+                    LATERAL (SELECT octet_length(payload) AS bytes FROM "alkstore".jobs WHERE id = pick LIMIT 1) AS job
+            ) AS sized WHERE earlier < max_bytes ORDER BY nth
+        );
+    END IF;
+    RETURN ids;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.free_group()
  RETURNS trigger
  LANGUAGE plpgsql
@@ -1085,14 +1119,21 @@ CREATE OR REPLACE FUNCTION alkstore.hold_job(job bigint, of_queue text, of_key t
 AS $function$
 DECLARE
     has_turn boolean := CASE WHEN current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica' THEN "alkstore".lock_key(of_queue, of_key, false) ELSE false END;
+    until timestamptz := clock_timestamp() + interval '250 ms';
     is_there boolean;
 BEGIN
-    IF has_turn IS NOT FALSE THEN
+    WHILE has_turn IS NOT FALSE LOOP
         PERFORM FROM "alkstore".jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR NO KEY UPDATE SKIP LOCKED;
         IF FOUND THEN
             RETURN true;
         END IF;
-    END IF;
+        EXIT WHEN current_setting('alkstore.met_held_job', true) = 'yes'
+            OR NOT EXISTS (SELECT FROM "alkstore".jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true));
+        IF clock_timestamp() > until THEN
+            PERFORM set_config('alkstore.met_held_job', 'yes', true);
+        END IF;
+        PERFORM pg_sleep(0.002);
+    END LOOP;
     -- Waits for a cancel, and gives the lock up again.
     BEGIN
         PERFORM FROM "alkstore".jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR KEY SHARE;
@@ -1625,13 +1666,21 @@ BEGIN
     IF note.replaces THEN
         IF least((note.run).expires_at, run.expires_at) <= now
             OR ((note.run).group_key, note.unique_for_s) IS DISTINCT FROM (run.group_key, taken_s)
+            OR run.group_key IS NOT NULL AND ((note.run).run_at > (note.run).created_at) <> (run.run_at > now)
         THEN
             PERFORM "alkstore".apply_note(run.queue, run.key);
             note := NULL;
         END IF;
     END IF;
 
-    IF note.job IS NULL AND policy IN ('replace', 'run_again') THEN
+    IF policy = 'try' THEN
+        policy := 'keep';
+        IF NOT "alkstore".lock_key(run.queue, run.key, false) THEN
+            id := coalesce((SELECT job FROM "alkstore".unique_keys WHERE queue = run.queue AND key = run.key), 0);
+            outcome := 'kept';
+            RETURN;
+        END IF;
+    ELSIF note.job IS NULL AND policy IN ('replace', 'run_again') THEN
         has_turn := "alkstore".lock_key(run.queue, run.key, true);
     END IF;
     -- A read would make a serializable transaction conflict with the inserts of other keys. So it tries the insert first,
@@ -1677,7 +1726,7 @@ BEGIN
             RETURN;
         END IF;
         SELECT group_key, CASE WHEN claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at THEN created_at END AS created_at,
-            coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AS is_unclaimed, expires_at <= now AS has_expired,
+            coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AS is_unclaimed, expires_at <= now AS has_expired, run_at > created_at AS is_delayed,
             attempts + released = taken.skipped_claims AND run_at <= now AS was_skipped,
             replaced_by = pg_current_xact_id_if_assigned() AS is_own
         INTO live FROM "alkstore".jobs WHERE id = taken.job;
@@ -1704,6 +1753,8 @@ BEGIN
             RETURN;
         ELSIF takes_notes AND (has_turn AND NOT is_pending OR live.is_own AND NOT taken.runs_again
             AND (live.group_key, taken.unique_for_s) IS NOT DISTINCT FROM (run.group_key, taken_s)
+            -- A job that gains or loses its delay changes its place in the group, at the call.
+            AND (run.group_key IS NULL OR live.is_delayed = (run.run_at > now))
             AND (run.expires_at <= now) IS NOT TRUE)
         THEN
             note.job := taken.job;

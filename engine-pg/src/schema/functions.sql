@@ -256,18 +256,28 @@ END
 
 -- Holds an unclaimed job back until the end of the transaction, so that its handler sees the changes. It leaves that
 -- to another transaction that has the key's turn. Returns false if the job has been claimed or has ended.
+--
+-- A claim may lock the job for a moment and leave it, and a transaction without the turn for long. So it polls, until it has
+-- once done that in vain.
 CREATE OR REPLACE FUNCTION {schema}.hold_job(job bigint, of_queue text, of_key text) RETURNS boolean
 LANGUAGE plpgsql AS {quote}
 DECLARE
     has_turn boolean := CASE WHEN {takes_notes} THEN {schema}.lock_key(of_queue, of_key, false) ELSE false END;
+    until timestamptz := clock_timestamp() + interval '250 ms';
     is_there boolean;
 BEGIN
-    IF has_turn IS NOT FALSE THEN
+    WHILE has_turn IS NOT FALSE LOOP
         PERFORM FROM {schema}.jobs WHERE id = job AND {is_unclaimed} FOR NO KEY UPDATE SKIP LOCKED;
         IF FOUND THEN
             RETURN true;
         END IF;
-    END IF;
+        EXIT WHEN current_setting('alkstore.met_held_job', true) = 'yes'
+            OR NOT EXISTS (SELECT FROM {schema}.jobs WHERE id = job AND {is_unclaimed});
+        IF clock_timestamp() > until THEN
+            PERFORM set_config('alkstore.met_held_job', 'yes', true);
+        END IF;
+        PERFORM pg_sleep(0.002);
+    END LOOP;
     -- Waits for a cancel, and gives the lock up again.
     BEGIN
         PERFORM FROM {schema}.jobs WHERE id = job AND {is_unclaimed} FOR KEY SHARE;
@@ -316,7 +326,7 @@ END
 {quote};
 
 -- Inserts a job unless its key is taken. Returns the job of the key, what happened, and whether the queue has a job that
--- its receivers must be woken for. The policy `hold` is `keep` with `hold_job`.
+-- its receivers must be woken for. The policy `hold` is `keep` with `hold_job`, and `try` is `keep` that waits for no turn.
 --
 -- Two kinds of calls only leave a note, which the commit applies. A further run must not hold up the end of the
 -- running job. A repeated replacement would leave versions of the row that each later one has to pass.
@@ -347,13 +357,21 @@ BEGIN
     IF note.replaces THEN
         IF least((note.run).expires_at, run.expires_at) <= now
             OR ((note.run).group_key, note.unique_for_s) IS DISTINCT FROM (run.group_key, taken_s)
+            OR run.group_key IS NOT NULL AND ((note.run).run_at > (note.run).created_at) <> (run.run_at > now)
         THEN
             PERFORM {schema}.apply_note(run.queue, run.key);
             note := NULL;
         END IF;
     END IF;
 
-    IF note.job IS NULL AND policy IN ('replace', 'run_again') THEN
+    IF policy = 'try' THEN
+        policy := 'keep';
+        IF NOT {schema}.lock_key(run.queue, run.key, false) THEN
+            id := coalesce((SELECT job FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key), 0);
+            outcome := 'kept';
+            RETURN;
+        END IF;
+    ELSIF note.job IS NULL AND policy IN ('replace', 'run_again') THEN
         has_turn := {schema}.lock_key(run.queue, run.key, true);
     END IF;
     -- A read would make a serializable transaction conflict with the inserts of other keys. So it tries the insert first,
@@ -399,7 +417,7 @@ BEGIN
             RETURN;
         END IF;
         SELECT group_key, CASE WHEN claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at THEN created_at END AS created_at,
-            {is_unclaimed} AS is_unclaimed, expires_at <= now AS has_expired,
+            {is_unclaimed} AS is_unclaimed, expires_at <= now AS has_expired, run_at > created_at AS is_delayed,
             attempts + released = taken.skipped_claims AND run_at <= now AS was_skipped,
             replaced_by = pg_current_xact_id_if_assigned() AS is_own
         INTO live FROM {schema}.jobs WHERE id = taken.job;
@@ -426,6 +444,8 @@ BEGIN
             RETURN;
         ELSIF takes_notes AND (has_turn AND NOT is_pending OR live.is_own AND NOT taken.runs_again
             AND (live.group_key, taken.unique_for_s) IS NOT DISTINCT FROM (run.group_key, taken_s)
+            -- A job that gains or loses its delay changes its place in the group, at the call.
+            AND (run.group_key IS NULL OR live.is_delayed = (run.run_at > now))
             AND (run.expires_at <= now) IS NOT TRUE)
         THEN
             note.job := taken.job;

@@ -8,6 +8,7 @@ use alkstore::testing::Clock;
 use alkstore::worker::{Attempt, Done, Failure};
 use alkstore::{EnqueueOpts, Policy, Queue, Store, Tx};
 use alkstore_postgres::{Postgres, PostgresOptions};
+use rstest::rstest;
 use sqlx::Executor as _;
 
 use crate::bouncer::Bouncer;
@@ -23,8 +24,11 @@ async fn count_start(
     Ok(Done)
 }
 
+#[rstest]
 #[tokio::test]
-async fn a_job_that_has_waited_for_a_connection_follows_a_pause() {
+async fn a_job_that_has_waited_for_a_connection_follows_new_rules(
+    #[values("pause", "limit")] rule: &str,
+) {
     let database = database();
     let store = open_with(&database, PostgresOptions::new().pool(1)).await;
     let (other, started) = (
@@ -37,7 +41,18 @@ async fn a_job_that_has_waited_for_a_connection_follows_a_pause() {
     let id = enqueue(&other, 0).await;
     let attempts = async || other.get_job(id).await.unwrap().map(|job| job.attempts);
     eventually(async || attempts().await == Some(1)).await;
-    other.pause().await.unwrap();
+    match rule {
+        "pause" => drop(other.pause().await.unwrap()),
+        _ => {
+            other.set_policy(Policy::default().limit(1)).await.unwrap();
+            // Another worker has the only place.
+            let first = other.clone().typed::<i64>();
+            let first = first.job(&1).priority(1).send().await.unwrap();
+            database.sql(&format!(
+                "UPDATE alkstore.jobs SET claim_expires_at = created_at + 999, worker_id = 'x' WHERE id = {first}"
+            ));
+        }
+    }
     tokio::time::sleep(Duration::from_millis(600)).await;
     tx.rollback().await.unwrap();
     eventually(async || attempts().await != Some(1)).await;

@@ -1,6 +1,6 @@
 //! Transactions that hold many keys, or change the settings of their session, beside requests and workers.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use alkstore::{OnConflict, QueueOpts};
 use alkstore_contract_tests::postgres_server::Database;
@@ -79,6 +79,29 @@ async fn keep_holds_any_number_of_jobs() {
     let mut request = begin(&database.url(), "").await;
     soon(run(&mut request, &keys((100, 100), "keep", ""))).await;
     assert_eq!(work.claim_batch("w", 100).await.unwrap().len(), 0);
+}
+
+/// A claim also locks jobs that it leaves: those of the groups that it opens, and those beyond its bytes.
+#[tokio::test]
+async fn keep_holds_a_job_that_was_locked_for_a_moment() {
+    let database = database();
+    let (work, url) = (queue(&open(&database).await, "work"), database.url());
+    let keep = keys((1, 1), "keep", "");
+    database.sql(&keep);
+    eventually(async || {
+        let (mut claim, mut request) = (begin(&url, "").await, begin(&url, "").await);
+        run(&mut claim, "SELECT FROM alkstore.jobs FOR NO KEY UPDATE").await;
+        let began = Instant::now();
+        let unlock = async {
+            run(&mut claim, "SELECT pg_sleep(0.03); COMMIT").await;
+            began.elapsed()
+        };
+        let ((), locked_for) = tokio::join!(run(&mut request, &keep), unlock);
+        let was_brief = locked_for < Duration::from_millis(200);
+        assert!(!was_brief || work.claim_one("w").await.unwrap().is_none());
+        was_brief
+    })
+    .await;
 }
 
 #[rstest]

@@ -7,7 +7,7 @@ use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 
 use crate::bouncer::Bouncer;
-use crate::support::{database, eventually, open, soon};
+use crate::support::{database, enqueue, eventually, open, open_with, queue, soon};
 
 const STAGED: &str = "SELECT count(*) FROM alkstore.staged_events";
 const SNAPSHOTS: [&str; 2] = [
@@ -233,6 +233,24 @@ async fn a_transaction_reads_an_event_whose_move_is_slow_after_a_retry() {
         read.await.is_ok_and(|events| events.len() == 1)
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_slow_move_does_not_keep_the_connection_of_acks() {
+    let database = database();
+    let store = open_with(&database, PostgresOptions::new().pool(1)).await;
+    let work = queue(&store, "work");
+    enqueue(&work, 1).await;
+    let job = work.claim_one("w").await.unwrap().unwrap();
+    database.sql(
+        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(60); RETURN new; END $$;
+        CREATE TRIGGER slow BEFORE INSERT ON alkstore.events FOR EACH ROW EXECUTE FUNCTION slow()",
+    );
+    append(&database, "s", 1);
+    let mut tx = store.begin_tx().await.unwrap();
+    let read = tx.read_since_tx("s", 0, 9).await;
+    assert!(read.unwrap_err().is_transient());
+    assert!(soon(job.ack()).await.unwrap());
 }
 
 #[tokio::test]

@@ -23,6 +23,12 @@ pub(super) const IS_GATED: &str = formatcp!(
 pub(super) const IS_PAUSED: &str =
     "EXISTS (SELECT 1 FROM __alkstore_paused_queues WHERE queue = ?1)";
 
+/// Tells whether a claimed job may start. `?2` says that its claim has passed a limit or a rate.
+pub(crate) const MAY_START: &str = formatcp!(
+    "SELECT NOT {IS_PAUSED} AND (?2 OR NOT EXISTS (
+        SELECT 1 FROM __alkstore_policies WHERE queue = ?1 AND coalesce(claim_limit, rate) IS NOT NULL))"
+);
+
 const READ: &str = "SELECT keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us
     FROM __alkstore_policies WHERE queue = ?1";
 const WRITE: &str = "INSERT OR REPLACE INTO __alkstore_policies

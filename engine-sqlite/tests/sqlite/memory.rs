@@ -90,3 +90,19 @@ async fn a_pool_in_memory_from_a_url_is_refused_with_the_cure() {
         "{error}"
     );
 }
+
+/// No other connection can read while the handler's transaction is open.
+#[tokio::test]
+async fn a_job_that_has_waited_for_its_transaction_starts() {
+    let store = Store::<Sqlite>::open(":memory:").await.unwrap();
+    let queue = store.queue("q", QueueOpts::default()).unwrap().typed();
+    queue.each(&[600, 0]).send().await.unwrap();
+    let worker = store
+        .worker("w", ())
+        .handle_tx(queue.slots(2), async |_, _, millis| {
+            tokio::time::sleep(std::time::Duration::from_millis(millis)).await;
+            Ok(())
+        });
+    let drained = worker.drain_now().await.unwrap();
+    assert_eq!((drained.done, drained.released), (2, 0));
+}

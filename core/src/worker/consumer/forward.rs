@@ -131,9 +131,11 @@ impl<E: Engine> ForwardPart<E> {
     /// Stores the rules that keep the order, and lists the consumer, so that trims consider it.
     async fn prepare(&self) -> Result<()> {
         let (engine, stream) = (self.stream.live()?, self.stream.name());
-        if engine
-            .register_consumer_by_key(stream, self.consumer())
-            .await?
+        // The engine orders the queue that has the consumer's name, which an outbox shares with another queue.
+        if self.consumer() == &**self.queue.shared_name()
+            && engine
+                .register_consumer_by_key(stream, self.consumer())
+                .await?
         {
             return Ok(());
         }

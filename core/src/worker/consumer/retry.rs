@@ -65,11 +65,15 @@ impl<E: Engine> Instance<'_, E> {
         }
     }
 
-    /// Processes a step without pauses and stored attempts, with one attempt if there is no limit.
+    /// Processes a step without pauses and stored attempts, with one attempt if there is no limit. It stops if the
+    /// handler asks for a pause.
     pub(super) async fn handle_at_once(&mut self, step: &Step) -> Result<Handled> {
         for _ in 0..self.part.rules.max_attempts.unwrap_or(1) {
             if let Some(handled) = self.attempt(step).await? {
+                self.put_off = Duration::ZERO;
                 return Ok(handled);
+            } else if !self.put_off.is_zero() {
+                break;
             }
         }
         Ok(Handled::Stopped)

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::consumers::Consumers;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::queue::Queue;
@@ -14,6 +15,9 @@ use crate::worker::run::{Part, Shared};
 pub(super) struct Step<'s, E: Engine> {
     shared: &'s Arc<Shared<E>>,
     sweep: Sweep,
+    consumers: &'s mut Consumers,
+    /// The time that has passed in the drain.
+    now: Duration,
     /// The queues without live jobs, if they were read after the last work.
     empty: Option<Vec<String>>,
 }
@@ -48,8 +52,15 @@ impl Turn {
 pub(super) type Wait<'p, E> = (Duration, Option<&'p Queue<E>>);
 
 impl<'s, E: Engine> Step<'s, E> {
-    pub(super) fn new(shared: &'s Arc<Shared<E>>, sweep: Sweep) -> Self {
+    pub(super) fn new(
+        shared: &'s Arc<Shared<E>>,
+        sweep: Sweep,
+        consumers: &'s mut Consumers,
+        now: Duration,
+    ) -> Self {
         Self {
+            consumers,
+            now,
             shared,
             sweep,
             empty: None,
@@ -89,10 +100,7 @@ impl<'s, E: Engine> Step<'s, E> {
         Ok(match part {
             Part::Queue(part) if self.is_empty(&part.queue).await? => Turn::Idle(None),
             Part::Queue(part) => Box::pin(part.drain(shared)).await?,
-            Part::Consumer(consumer) => match Box::pin(consumer.try_page(shared)).await? {
-                (_, true) => Turn::Stopped,
-                (has_worked, false) => Turn::of(has_worked),
-            },
+            Part::Consumer(part) => Box::pin(self.consumers.turn(part, self.now, shared)).await?,
             Part::Forward(forward) => Turn::of(Box::pin(forward.drain(shared)).await?),
             Part::Trim(trim) => Box::pin(trim.trim(shared))
                 .await

@@ -18,7 +18,7 @@ const MIN_STEP: Duration = Duration::from_millis(1);
 pub(super) struct Time<'c> {
     clock: &'c Clock,
     is_stopped: bool,
-    passed: Duration,
+    pub(super) passed: Duration,
     total: Duration,
 }
 

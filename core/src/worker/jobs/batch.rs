@@ -19,11 +19,11 @@ use super::attempt::{CLAIM_LOST, Claimed, unwound};
 use super::recheck::FRESH;
 use super::slots::Completing;
 use super::transaction::{NOT_RUN, begin, commit};
-use crate::engine::{Engine, Outcome as Ending};
+use crate::engine::Engine;
 use crate::payload;
+use crate::worker::Failure;
 use crate::worker::handler::{AttemptBatch, AttemptResult, Handler, Outcome, Outcomes};
 use crate::worker::summary::End;
-use crate::worker::{Failure, caught};
 
 type Jobs<E> = Vec<Arc<Claimed<E>>>;
 type BatchHandler<E, S, T> = Handler<E, AttemptBatch<S>, Vec<T>, Outcomes>;
@@ -42,6 +42,7 @@ enum Next {
 /// Runs the jobs of a slot. Returns their completion.
 pub(crate) async fn run_batch<E: Engine, S: Clone, T: DeserializeOwned>(
     jobs: &[Arc<Claimed<E>>],
+    may_have_filled: bool,
     state: &S,
     handler: &BatchHandler<E, S, T>,
 ) -> Option<Completing> {
@@ -55,7 +56,7 @@ pub(crate) async fn run_batch<E: Engine, S: Clone, T: DeserializeOwned>(
     );
     let mut completing = FuturesUnordered::new();
     while let Some(jobs) = calls.pop_front() {
-        let (jobs, payloads) = admit(jobs, &mut completing).await;
+        let (jobs, payloads) = admit(jobs, may_have_filled, &mut completing).await;
         // A completion may wait for a transaction that holds its job.
         let others = async {
             while completing.next().await.is_some() {}
@@ -85,17 +86,19 @@ pub(crate) async fn run_batch<E: Engine, S: Clone, T: DeserializeOwned>(
 /// Returns the jobs that may still run, with their payloads, and begins to complete the others.
 async fn admit<E: Engine, T: DeserializeOwned>(
     jobs: Jobs<E>,
+    may_have_filled: bool,
     completing: &mut FuturesUnordered<Completing>,
 ) -> (Jobs<E>, Vec<T>) {
+    let ended = ended(&jobs, may_have_filled).await;
     let is_allowed = match jobs.first() {
-        Some(first) => !first.shared.stop.is_cancelled() && first.is_still_allowed().await,
+        Some(first) => first.is_still_allowed().await && !first.shared.stop.is_cancelled(),
         None => false,
     };
     let mut admitted = (Vec::new(), Vec::new());
-    for (holds, job) in zip(confirmed(&jobs).await, jobs) {
-        if !holds || job.is_lost() {
+    for job in jobs {
+        if job.is_lost() {
             job.end(End::Lost);
-        } else if !is_allowed || job.has_expired() {
+        } else if !is_allowed || job.has_expired() || ended.contains(&job.job.id) {
             completing.push(Box::pin(async move { job.release(0).await }));
         } else {
             match unwound(async { Ok(payload::decode::<T>(&job.job.payload)?) }).await {
@@ -109,35 +112,16 @@ async fn admit<E: Engine, T: DeserializeOwned>(
     admitted
 }
 
-/// Returns for each job whether its claim holds, as far as can be known. A batch that has waited asks the database, since its
-/// heartbeats are rare.
-async fn confirmed<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> Vec<bool> {
-    let mut holds = vec![true; jobs.len()];
-    if let Some(first) = jobs
-        .first()
-        .filter(|first| first.shared.claims.now() - first.claimed > FRESH)
-    {
-        let claims = Vec::from_iter(
-            jobs.iter()
-                .map(|job| job.settlement(Ending::Release { delay: 0 }).claim),
-        );
-        let lease_s = jobs
-            .iter()
-            .map(|job| job.job.visibility_timeout_s)
-            .max()
-            .unwrap_or(1);
-        let extended = caught(
-            first
-                .shared
-                .store
-                .engine()
-                .try_extend_claims(&claims, lease_s),
-        )
-        .await;
-        zip(&mut holds, extended.unwrap_or_default())
-            .for_each(|(holds, extended)| *holds = extended != Some(false));
+/// Returns the ids of the jobs that were cancelled or have expired while their batch waited, of which the rare heartbeats may
+/// not have told.
+async fn ended<E: Engine>(jobs: &[Arc<Claimed<E>>], may_have_filled: bool) -> Vec<i64> {
+    match jobs.first() {
+        Some(first) if may_have_filled || first.shared.claims.now() - first.claimed > FRESH => {
+            let ids = jobs.iter().map(|job| job.job.id).collect();
+            first.rules.ended(ids, &first.shared).await
+        }
+        _ => Vec::new(),
     }
-    holds
 }
 
 /// Calls the handler once.
@@ -204,6 +188,9 @@ async fn answer<E: Engine, S: Clone, T>(
     payloads: Vec<T>,
     handler: &BatchHandler<E, S, T>,
 ) -> Result<Vec<(AttemptResult, Next)>, Failure> {
+    if jobs.is_empty() {
+        return Ok(Vec::new());
+    }
     let mut tx = None;
     if handler.is_in_tx() {
         match begin(jobs).await {

@@ -51,20 +51,27 @@ impl<E: Engine> Recheck<E> {
         })
     }
 
-    /// Returns `true` if the queue of a job that has waited for its transaction is paused. It reads in that transaction,
-    /// which may have the last connection.
-    pub(crate) async fn is_paused(
+    /// Does the same for a job that has waited for its transaction. It reads in that one, which may have the last connection.
+    pub(crate) async fn allows_in(
         &self,
         tx: &mut Tx<E>,
+        job: &Job,
         claimed: Instant,
         shared: &Shared<E>,
     ) -> Result<bool> {
         if shared.claims.now() - claimed < FRESH {
-            return Ok(false);
+            return Ok(true);
         }
-        let queue = self.queue.shared_name();
-        tx.run(async |engine, scope| engine.is_paused_in(scope, queue).await)
+        let (queue, is_limited) = (self.queue.shared_name(), job.is_limited);
+        tx.run(async |engine, scope| engine.may_start_in(scope, queue, is_limited).await)
             .await
+    }
+
+    /// Returns those of some jobs that are known to have ended or expired.
+    pub(crate) async fn ended(&self, ids: Vec<i64>, shared: &Shared<E>) -> Vec<i64> {
+        let queue = self.queue.clone();
+        let ended = async move { queue.live()?.ended_jobs(queue.shared_name(), &ids).await };
+        read(shared, ended).await
     }
 
     /// Returns the queue's policy, or the empty one if it cannot be read.

@@ -70,19 +70,19 @@ impl<E: Engine> Claimed<E> {
 }
 
 /// Begins the transaction of jobs. Returns `None`, and marks those that must not start, if the wait for a connection has
-/// outlasted an expiry or met a pause.
+/// outlasted an expiry or met a pause or a limit.
 pub(super) async fn begin<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> Result<Option<Tx<E>>, Failure> {
     let Some(first) = jobs.first() else {
         return Ok(None);
     };
     let interrupted = |error| Failure::interrupted(&error);
     let mut tx = first.shared.store.begin_tx().await.map_err(interrupted)?;
-    let is_paused = first
+    let is_allowed = first
         .rules
-        .is_paused(&mut tx, first.claimed, &first.shared)
+        .allows_in(&mut tx, &first.job, first.claimed, &first.shared)
         .await
         .map_err(interrupted)?;
-    let refused = jobs.iter().filter(|job| is_paused || job.has_expired());
+    let refused = jobs.iter().filter(|job| !is_allowed || job.has_expired());
     if refused
         .map(|job| job.is_refused.store(true, Ordering::Release))
         .count()

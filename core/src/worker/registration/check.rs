@@ -65,8 +65,6 @@ fn check_consumer<E: Engine>(part: &ConsumerPart<E>) -> Result<()> {
 }
 
 fn check_forward<E: Engine>(part: &ForwardPart<E>, parts: &[Part<E>]) -> Result<()> {
-    // The consumer has the name of its queue, which an outbox shares with another queue.
-    name::check_shared(part.queue.shared_name())?;
     let consumers = parts.iter().filter_map(Part::consumer);
     let same = consumers
         .filter(|(stream, consumer)| stream == part.stream.name() && consumer == part.consumer());

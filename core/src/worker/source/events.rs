@@ -53,7 +53,7 @@ impl<E: Engine, T> TypedStream<E, T> {
     /// [`hold_on_dead`](crate::Policy::hold_on_dead()) to every policy of the queue, so a dead job holds up its key until it
     /// is requeued or purged.
     ///
-    /// [`Worker::run`] fails for an outbox, if the engine lacks policies, or if the worker has another consumer of the stream with the
+    /// [`Worker::run`] fails if the engine lacks policies, or if the worker has another consumer of the stream with the
     /// queue's name.
     ///
     /// ```

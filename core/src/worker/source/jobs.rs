@@ -200,9 +200,10 @@ where
             handler.is_in_tx(),
             Arc::new((worker.state.clone(), handler)),
         );
+        let fills = !self.claiming.wait.is_zero();
         let start: Start<E> = Arc::new(move |jobs| {
             let shared = Arc::clone(&shared);
-            Box::pin(async move { run_batch(jobs, &shared.0, &shared.1).await })
+            Box::pin(async move { run_batch(jobs, fills, &shared.0, &shared.1).await })
         });
         let part = QueuePart::new(
             self.queue,

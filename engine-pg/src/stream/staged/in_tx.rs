@@ -4,9 +4,9 @@
 //! a transaction that writes to the stream moves events itself: its rollback takes their offsets back, which a reader
 //! must never see.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::engine::Spawner;
 use alkstore::{Error, Result};
 use sqlx::postgres::PgRow;
 use tokio::runtime::Handle;
@@ -25,6 +25,8 @@ pub(super) struct Statements {
     view: Statement,
     /// Returns a row if the snapshot `$2` lacks a staged event.
     find_unseen: Statement,
+    /// Held during [`Postgres::move_slowly`].
+    slow_move: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Statements {
@@ -42,6 +44,7 @@ impl Statements {
              WHERE NOT pg_visible_in_snapshot(writer, $2::text::pg_snapshot) LIMIT 1"
         );
         Self {
+            slow_move: Arc::default(),
             view: Statement::reading(MOVING, view),
             find_unseen: Statement::reading(MOVING, find_unseen).upkeep(),
         }
@@ -140,19 +143,33 @@ impl Postgres {
         })
     }
 
-    /// Moves some events on another connection. The move outlasts the wait for it: a slow one would otherwise be cancelled
-    /// in each retry of the transaction.
+    /// Moves some events on another connection, which may be the reserved one.
     async fn move_beside(&self, stream: &str) -> Result<Option<Vec<PgRow>>> {
-        let (engine, stream) = (self.clone(), stream.to_owned());
-        let here = match Handle::try_current() {
-            Ok(runtime) => Spawner::from(runtime),
-            Err(_) => self.inner().pool.background.spawner()?,
+        let step = self.run_on_stream(Scope::AutoCommit, &self.staging().try_move_beside, stream);
+        let rows = briefly(step).await?;
+        if rows.is_none() {
+            self.move_slowly(stream);
+        }
+        Ok(rows)
+    }
+
+    /// Moves some events without a caller, since a slow move would be cancelled in each retry of a transaction. It waits for a
+    /// connection of the pool, to leave the reserved one to heartbeats, and for the stream, to come before those retries.
+    fn move_slowly(&self, stream: &str) {
+        let turn = Arc::clone(&self.staging().in_tx.slow_move).try_lock_owned();
+        let (Ok(turn), Ok(runtime)) = (turn, Handle::try_current()) else {
+            return;
         };
-        let moved = here.run_to_end(async move {
-            let step = &engine.staging().try_move_beside;
-            engine.run_on_stream(Scope::AutoCommit, step, &stream).await
+        let (engine, stream) = (self.clone(), stream.to_owned());
+        runtime.spawn(async move {
+            let step = &engine.staging().move_waiting;
+            // After an error, the next retry starts another move.
+            engine
+                .move_step(Scope::AutoCommit, step, &stream)
+                .await
+                .ok();
+            drop(turn);
         });
-        briefly(async { moved.await? }).await
     }
 }
 
