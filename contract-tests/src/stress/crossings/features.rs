@@ -30,7 +30,7 @@ pub(super) fn draw(rng: &mut Rng) -> Vec<Box<dyn Feature>> {
         (30, Box::new(options::Expiry)),
         (50, Box::new(options::Sql)),
         (50, Box::new(options::Retries)),
-        (40, Box::new(options::Prefetch::draw(rng))),
+        (40, Box::new(options::Debounces)),
         (25, Box::new(lapses::Lapses)),
         (50, Box::new(cancels::Cancels)),
         (40, Box::new(rows::Rows::draw(rng))),

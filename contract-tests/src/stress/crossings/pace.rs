@@ -41,7 +41,7 @@ impl Pace {
 
 pub(super) fn register(store: &BoxedStore, worker: RoundWorker) -> Result<RoundWorker> {
     let queue = store.queue(QUEUE, QueueOpts::default())?.typed::<u64>();
-    Ok(worker.queue(&queue, 1, async |attempt, number| {
+    Ok(worker.handle(queue.slots(1), async |attempt, number| {
         attempt.state.pace.0.fetch_max(number, Ordering::SeqCst);
         Ok(Done)
     }))

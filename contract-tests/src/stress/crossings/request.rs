@@ -2,7 +2,9 @@
 
 use std::time::Instant;
 
-use alkstore::{BoxedEngine, EnqueueOpts, EnqueueOutcome, Enqueued, OnConflict, Queue, Result, Tx};
+use alkstore::{
+    BoxedEngine, EnqueueOpts, EnqueueOutcome, Enqueued, OnConflict, Queue, Result, SECOND, Tx,
+};
 use fastrand::Rng;
 
 use super::round::Round;
@@ -27,6 +29,7 @@ pub(super) struct NewJob {
     pub(super) delay_s: Option<u32>,
     pub(super) expires_s: Option<u32>,
     pub(super) in_sql: bool,
+    pub(super) is_debounced: bool,
 }
 
 pub(super) struct Request {
@@ -161,6 +164,17 @@ impl NewJob {
         key: Option<&str>,
         number: usize,
     ) -> Result<Enqueued> {
+        if let Some(key) = key.filter(|_| self.is_debounced) {
+            let queue = queue.clone().typed();
+            let mut job = queue.job(&number).debounce(key, SECOND / 2, 2 * SECOND);
+            if let Some(group) = self.group {
+                job = job.group(group);
+            }
+            return match tx {
+                Some(tx) => job.send_tx(tx).await,
+                None => job.send().await,
+            };
+        }
         let mut opts = EnqueueOpts::default().priority(self.priority);
         opts.group = self.group.map(str::to_owned);
         opts.delay = self.delay_s.map(i64::from);

@@ -63,7 +63,7 @@ impl Round {
             processes: Processes::new([database.open().await, database.open().await]),
             attempts: Attempts::default(),
             events: Events::default(),
-            work: Work::new(rng.bool()),
+            work: Work::draw(&mut rng),
             pace: Pace::default(),
             rng: Mutex::new(rng),
             requests_end: OnceLock::new(),
@@ -75,8 +75,8 @@ impl Round {
             Err(_) => round.report("the round hangs", DEADLINE),
         }
         round.processes.close().await;
-        let (features, in_tx) = (&round.features, round.work.in_tx);
-        let mut text = format!("with {features:?}, handlers in transactions: {in_tx}");
+        let (features, Work { in_tx, source, .. }) = (&round.features, &round.work);
+        let mut text = format!("with {features:?}, {source:?}, handlers in transactions: {in_tx}");
         let findings = locked(&round.findings);
         for (kind, (example, count)) in &*findings {
             write!(text, "\n  {kind} ({count} times): {example}").ok();

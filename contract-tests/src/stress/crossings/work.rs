@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use alkstore::engine::locked;
-use alkstore::worker::{Attempt, Failure, Outcome};
+use alkstore::worker::{Attempt, AttemptBatch, Failure, Outcome};
 use alkstore::{BoxedEngine, BoxedStore, EnqueueOutcome, OnConflict, QueueOpts, Result, Tx};
+use fastrand::Rng;
 
 use super::attempts::{Run, check_last_error};
 use super::feature::{Plan, RoundWorker};
@@ -15,16 +16,35 @@ use super::round::Round;
 
 pub(super) const QUEUE: &str = "work";
 
+/// The way in which the handler gets its jobs.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Source {
+    Slots,
+    /// Batches that wait for this time.
+    Batches(Duration),
+    /// The deprecated registration, which claims this number of jobs ahead.
+    Ahead(usize),
+}
+
 pub(super) struct Work {
     /// The handler runs in a transaction.
     pub(super) in_tx: bool,
+    pub(super) source: Source,
     calls: Mutex<Vec<Call>>,
 }
 
 impl Work {
-    pub(super) fn new(in_tx: bool) -> Self {
-        let calls = Mutex::default();
-        Self { in_tx, calls }
+    pub(super) fn draw(rng: &mut Rng) -> Self {
+        let source = match rng.u8(..4) {
+            0 => Source::Ahead([0, 2, 20][rng.usize(..3)]),
+            1 => Source::Batches(Duration::from_millis([0, 100, 700][rng.usize(..3)])),
+            _ => Source::Slots,
+        };
+        Self {
+            in_tx: rng.bool(),
+            source,
+            calls: Mutex::default(),
+        }
     }
 
     /// Records the steps of a request before they are made, and returns their numbers.
@@ -72,10 +92,36 @@ pub(super) fn register(
         handle(Some(tx), attempt, number).await
     }
     let queue = store.queue(QUEUE, QueueOpts::default())?.typed();
-    Ok(match round.work.in_tx {
-        true => worker.queue_tx(&queue, 3, in_tx),
-        false => worker.queue(&queue, 3, |attempt, number| handle(None, attempt, number)),
+    let plain = |attempt, number| handle(None, attempt, number);
+    Ok(match (round.work.source, round.work.in_tx) {
+        (Source::Slots, true) => worker.handle_tx(queue.slots(3), in_tx),
+        (Source::Slots, false) => worker.handle(queue.slots(3), plain),
+        (Source::Batches(wait), true) => worker.handle_tx(
+            queue.batches(4).slots(2).wait(wait),
+            async |tx, batch, numbers| Ok(handle_each(Some(tx), batch, numbers).await),
+        ),
+        (Source::Batches(wait), false) => worker.handle(
+            queue.batches(4).slots(2).wait(wait),
+            async |batch, numbers| Ok(handle_each(None, batch, numbers).await),
+        ),
+        (Source::Ahead(jobs), true) => worker.prefetch(jobs).queue_tx(&queue, 3, in_tx),
+        (Source::Ahead(jobs), false) => worker.prefetch(jobs).queue(&queue, 3, plain),
     })
+}
+
+async fn handle_each(
+    mut tx: Option<&mut Tx<BoxedEngine>>,
+    batch: AttemptBatch<Arc<Round>>,
+    numbers: Vec<usize>,
+) -> Vec<Result<Outcome, Failure>> {
+    if batch.is_empty() || batch.len() > 4 {
+        (batch.state).report("a batch has the wrong size", batch.len());
+    }
+    let mut results = Vec::new();
+    for (attempt, number) in std::iter::zip(&*batch, numbers) {
+        results.push(handle(tx.as_deref_mut(), attempt.clone(), number).await);
+    }
+    results
 }
 
 async fn handle(
@@ -93,7 +139,8 @@ async fn handle(
             feature.attempt(&mut rng, &attempt, &mut plan);
         }
     }
-    if let Some(tx) = &mut tx {
+    // A transaction that takes several keys can deadlock with another.
+    if let (Some(tx), Source::Slots | Source::Ahead(_)) = (&mut tx, round.work.source) {
         let steps = plan.steps;
         for call in round.work.record(Request { key, steps }, Commit::With(run)) {
             perform(round, Some(tx), call).await?;

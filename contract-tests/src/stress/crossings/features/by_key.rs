@@ -45,8 +45,8 @@ impl Feature for ByKey {
 
     fn worker(&self, store: &BoxedStore, worker: RoundWorker) -> Result<RoundWorker> {
         let queue = store.queue(KEYED, QueueOpts::default())?.typed();
-        let worker = worker.stream_by_key_tx(&store.stream(STREAM)?, &queue, 2, handle);
-        Ok(worker.max_backlog(self.backlog))
+        let source = store.stream(STREAM)?.typed().by_key(queue.slots(2));
+        Ok(worker.handle_tx(source.max_backlog(self.backlog), handle))
     }
 
     fn run<'a>(&'a self, round: &'a Arc<Round>, mut rng: Rng) -> Task<'a> {

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use alkstore::StreamEvent;
 use alkstore::engine::locked;
-use alkstore::worker::{ConsumerOpts, Received, TrimOpts};
+use alkstore::worker::TrimOpts;
 
 use super::prelude::*;
 
@@ -15,10 +15,11 @@ const PARKED: &str = "parked";
 async fn consume(
     consumer: &'static str,
     tx: &mut Tx<BoxedEngine>,
-    event: Received<Arc<Round>>,
+    round: &Round,
+    event: &StreamEvent,
     number: usize,
 ) -> Result<Done, Failure> {
-    let attempts = &event.state.attempts;
+    let attempts = &round.attempts;
     let run = attempts.begin(consumer, number, event.offset, event.key.as_deref());
     attempts.done(run, Some(tx)).await?;
     let fails = match consumer {
@@ -51,11 +52,18 @@ impl Feature for Plain {
     }
 
     fn worker(&self, store: &BoxedStore, worker: RoundWorker) -> Result<RoundWorker> {
-        let opts = ConsumerOpts::default().batch(self.batch);
-        let handler = async |tx: &mut Tx<BoxedEngine>, event: Received<Arc<Round>>, n: usize| {
-            consume(PLAIN, tx, event, n).await
-        };
-        Ok(worker.stream_with(&store.stream(STREAM)?, PLAIN, opts, handler))
+        let consumer = store.stream(STREAM)?.typed().consumer(PLAIN);
+        Ok(match self.batch {
+            1 => worker.handle_tx(consumer, async |tx, event, n| {
+                consume(PLAIN, tx, &event.state, &event, n).await
+            }),
+            size => worker.handle_tx(consumer.batches(size), async |tx, events, numbers| {
+                for (event, n) in std::iter::zip(&*events, numbers) {
+                    consume(PLAIN, tx, &events.state, event, n).await?;
+                }
+                Ok(Done)
+            }),
+        })
     }
 
     fn audit(&self, round: &Round) {
@@ -73,11 +81,13 @@ impl Feature for Skipping {
     }
 
     fn worker(&self, store: &BoxedStore, worker: RoundWorker) -> Result<RoundWorker> {
-        let opts = ConsumerOpts::default().max_attempts(1).skip_to(PARKED);
-        let handler = async |tx: &mut Tx<BoxedEngine>, event: Received<Arc<Round>>, n: usize| {
-            consume(SKIPPING, tx, event, n).await
-        };
-        Ok(worker.stream_with(&store.stream(STREAM)?, SKIPPING, opts, handler))
+        let parked = store.queue(PARKED, QueueOpts::default())?.typed();
+        let consumer = store.stream(STREAM)?.typed().consumer(SKIPPING);
+        Ok(
+            worker.handle_tx(consumer.skip_after(1, &parked), async |tx, event, n| {
+                consume(SKIPPING, tx, &event.state, &event, n).await
+            }),
+        )
     }
 
     fn tidy<'a>(&'a self, round: &'a Round) -> Task<'a> {

@@ -1,4 +1,4 @@
-//! Options of jobs, attempts and workers that need no check of their own.
+//! Options of jobs and attempts that need no check of their own.
 
 use super::prelude::*;
 
@@ -67,21 +67,21 @@ impl Feature for Retries {
     }
 }
 
-/// Claims ahead by a number of jobs, or by the worker's own estimate.
+/// Debounces of keyed jobs. For the audits they are further runs with a delay.
 #[derive(Debug)]
-pub(super) struct Prefetch(Option<usize>);
+pub(super) struct Debounces;
 
-impl Prefetch {
-    pub(super) fn draw(rng: &mut Rng) -> Self {
-        Self(pick(rng, &[None, Some(2), Some(20)]))
-    }
-}
-
-impl Feature for Prefetch {
-    fn worker(&self, _: &BoxedStore, worker: RoundWorker) -> Result<RoundWorker> {
-        Ok(match self.0 {
-            Some(jobs) => worker.prefetch(jobs),
-            None => worker.prefetch_auto(),
-        })
+impl Feature for Debounces {
+    fn request(&self, _: &Round, rng: &mut Rng, request: &mut Request) {
+        let has_key = request.key.is_some();
+        for job in request.jobs().filter(|_| has_key && one_in(rng, 3)) {
+            *job = NewJob {
+                on_conflict: OnConflict::RunAgain,
+                group: job.group,
+                delay_s: Some(2),
+                is_debounced: true,
+                ..NewJob::default()
+            };
+        }
     }
 }
