@@ -158,7 +158,7 @@ alkstore_macros::cases! {
     no_batch_is_empty,
     a_batch_starts_beside_an_open_transaction,
     a_stuck_consumer_follows_its_saved_offset,
-    a_consumer_by_key_can_use_an_outbox,
+    only_the_former_consumer_by_key_takes_an_outbox,
     one_bad_job_kills_no_other_of_its_batch,
     a_batch_in_a_transaction_commits_only_what_is_done,
 }

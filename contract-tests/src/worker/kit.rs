@@ -177,7 +177,8 @@ pub(super) async fn a_drain_on_a_stopped_clock_is_exact<H: Harness>(h: &H) {
     assert_eq!(store.now().await.unwrap(), start + 2 * HOUR);
 }
 
-/// A drain calls a consumer again when its snooze or its retry is over, and counts the attempts across them.
+/// A drain calls a consumer again when its snooze or its retry is over, and counts the attempts across them and across
+/// drains. The deprecated drain does not wait.
 pub(super) async fn a_drain_waits_for_the_outcome_of_a_consumer<H: Harness>(h: &H) {
     if Extension::StoppedClock.skips(h) {
         return;
@@ -195,7 +196,7 @@ pub(super) async fn a_drain_waits_for_the_outcome_of_a_consumer<H: Harness>(h: &
     let worker = store
         .worker("w", ())
         .handle(queue.slots(1), async |_, _| Ok(()));
-    let consumer = stream.consumer("c").skip_after(2, &parked.typed());
+    let consumer = stream.consumer("c").skip_after(2, &parked.clone().typed());
     let worker = worker.handle(consumer, async move |_, _| {
         Ok(match seen.add(&[time.offset_seconds()]) {
             1 => Outcome::Snooze(MINUTE),
@@ -206,9 +207,29 @@ pub(super) async fn a_drain_waits_for_the_outcome_of_a_consumer<H: Harness>(h: &
             _ => Outcome::Done,
         })
     });
+    for _ in 0..2 {
+        worker.drain_for(&clock, 50 * SECOND).await.unwrap();
+    }
     let drained = worker.drain_for(&clock, HOUR).await.unwrap();
     assert_eq!(calls.all().concat(), [0, 60, 180, 180]);
-    assert_eq!((drained.done, drained.dead), (2, 1));
+    assert_eq!((drained.done, drained.dead), (1, 1));
+
+    // On a running clock, so short a snooze is over before the drain looks again.
+    let running = h.open().await;
+    let consumer = filled(&running, 1).await.typed::<i64>().consumer("brief");
+    let snooze = async |_, _| Ok(Outcome::Snooze(Duration::from_nanos(1)));
+    let worker = running.worker("w", ()).handle(consumer, snooze);
+    within(h, worker.drain_now()).await.unwrap();
+    running.close().await;
+
+    let stream = store.stream("other").unwrap().typed::<i64>();
+    stream.each(&[1, 2]).send().await.unwrap();
+    let consumer = stream.consumer("former").skip_after(2, &parked.typed());
+    let worker = store.worker("w", ()).handle(consumer, async |_, _| {
+        let (after, error) = (HOUR, "later".into());
+        Ok(Outcome::Retry { after, error })
+    });
+    assert_eq!(worker.drain().await.unwrap().dead, 2);
 }
 
 /// A rate follows the fractions of a stopped clock.

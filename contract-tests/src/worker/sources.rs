@@ -292,22 +292,36 @@ pub(super) async fn a_stuck_consumer_follows_its_saved_offset<H: Harness>(h: &H)
     running.stop(h).await;
 }
 
-/// A consumer by key keeps its order in an outbox, and leaves a queue of that name alone.
-pub(super) async fn a_consumer_by_key_can_use_an_outbox<H: Harness>(h: &H) {
+/// The order of a consumer by key is stored for a queue, so the source refuses an outbox. The deprecated registration takes it.
+#[expect(deprecated)]
+pub(super) async fn only_the_former_consumer_by_key_takes_an_outbox<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
     }
-    let (store, calls) = (h.open().await, Calls::default());
-    let (stream, seen) = (store.stream("s").unwrap().typed::<i64>(), calls.clone());
+    let store = h.open().await;
+    let (stream, outbox) = (
+        store.stream("s").unwrap().typed::<i64>(),
+        store.outbox("o").unwrap(),
+    );
     stream.event(&1).key("a").send().await.unwrap();
     stream.event(&2).key("a").send().await.unwrap();
-    let source = stream.by_key(store.outbox("o").unwrap().typed().slots(2));
-    let worker = store.worker("w", ()).handle(source, async move |_, n| {
-        seen.add(&[n]);
-        Ok(Outcome::Snooze(HOUR))
-    });
-    worker.drain_now().await.unwrap();
-    assert_eq!(calls.all(), [[1]]);
+    let jobs = outbox.queue().clone().typed::<i64>();
+    let snooze = async |_, _| Ok(Outcome::Snooze(HOUR));
+    let worker = store
+        .worker("w", ())
+        .handle(stream.by_key(jobs.slots(2)), snooze);
+    let refused = worker.drain_now().await;
+    assert!(matches!(
+        refused,
+        Err(alkstore::Error::InvalidArgument {
+            argument: "jobs",
+            ..
+        })
+    ));
+    let worker = store
+        .worker("w", ())
+        .stream_by_key(&stream, &jobs, 2, snooze);
+    assert_eq!(worker.drain_now().await.unwrap().snoozed, 1);
     let namesake = with_attempts(&store, "o", 1);
     assert_eq!(namesake.policy().await.unwrap(), Policy::default());
 }

@@ -6,6 +6,9 @@ use crate::error::Result;
 use crate::name;
 use crate::store::Store;
 
+/// Pause until a run tries the key of its schedule again.
+const KEY_PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
+
 impl<E: Engine> Store<E> {
     /// Pauses a schedule. It fires nothing until it is resumed, even if it is registered again. Returns
     /// `false` if there is none of this name. Idempotent.
@@ -76,13 +79,23 @@ impl<E: Engine> Store<E> {
     /// ```
     pub async fn run_schedule(&self, name: &str) -> Result<Option<i64>> {
         name::check_shared(name)?;
+        loop {
+            match self.try_run_schedule(name).await? {
+                // A transaction is requeueing its job. A wait in the database would keep the row that runners need.
+                Some(0) => tokio::time::sleep(KEY_PAUSE).await,
+                id => return Ok(id),
+            }
+        }
+    }
+
+    async fn try_run_schedule(&self, name: &str) -> Result<Option<i64>> {
         let mut tx = self.begin_tx().await?;
         let (engine, conn, wakes) = tx.parts();
         let Some(schedule) = engine.lock_schedule(Scope::InTx(&mut *conn), name).await? else {
             return tx.rollback().await.map(|()| None);
         };
         let id = if schedule.skips_while_live {
-            let job = rules::unless_live(engine, conn, &schedule, None, None);
+            let job = rules::unless_live(engine, conn, &schedule, RunAt::Now, None);
             job.await?.id
         } else {
             let jobs = [fire::job_of(&schedule, RunAt::Now, None)];

@@ -31,7 +31,7 @@ pub(super) async fn fire<E: Engine>(
         for at in choose(schedule, now, step) {
             let headers = Headers::from_iter([(HEADER, at.to_string())]).encode()?;
             if schedule.skips_while_live {
-                let job = unless_live(engine, conn, schedule, Some(at), headers.as_deref());
+                let job = unless_live(engine, conn, schedule, RunAt::At(at), headers.as_deref());
                 let Enqueued { id, outcome, .. } = job.await?;
                 if outcome != EnqueueOutcome::New {
                     tracing::info!(
@@ -65,23 +65,23 @@ pub(super) async fn fire<E: Engine>(
     insert(engine, conn, &jobs).await
 }
 
-/// Enqueues a job with the key of its schedule, or returns the live job that has it. For a boundary, a key that a
+/// Enqueues a job with the key of its schedule, or returns the live job that has it. A key that a
 /// transaction is changing counts as taken: other schedules would wait too.
 pub(super) async fn unless_live<E: Engine>(
     engine: &E,
     conn: &mut E::Conn,
     schedule: &ScheduleInfo,
-    boundary: Option<i64>,
+    run_at: RunAt,
     headers: Option<&str>,
 ) -> Result<Enqueued> {
     let key = name::schedule_key(&schedule.name);
     let jobs = [KeyedEnqueue {
-        job: job_of(schedule, boundary.map_or(RunAt::Now, RunAt::At), headers),
+        job: job_of(schedule, run_at, headers),
         key: &key,
         on_conflict: OnConflict::Keep,
         unique_for_s: 0,
         longest_s: None,
-        gives_way: boundary.is_some(),
+        gives_way: true,
     }];
     only(engine.enqueue_keyed(Scope::InTx(conn), &jobs).await?)
 }

@@ -1,16 +1,17 @@
 //! The loop that follows a stream for one consumer.
 //!
 //! It reads events and makes a [`Step`] of each, or of a [`batch`]. [`step`] has the transaction of a
-//! step, [`retry`] decides after a failure, and [`count`] stores attempts.
+//! step, [`retry`] decides after a failure, and [`count`] stores attempts. [`drain`] takes the loop's place in tests.
 
 mod batch;
 mod count;
+pub(crate) mod drain;
 pub(crate) mod forward;
 mod options;
 mod retry;
 mod step;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -39,8 +40,6 @@ const TAKE_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Lease of the instance that works without a transaction, and the pause between the tries of the others.
 const LEASE_S: i64 = 15;
 const STAND_BY: Duration = Duration::from_millis(900);
-/// Number of events that a drain reads at a time.
-const PAGE: i64 = 100;
 
 /// A consumer with its handler.
 pub(crate) struct ConsumerPart<E: Engine> {
@@ -50,6 +49,8 @@ pub(crate) struct ConsumerPart<E: Engine> {
     /// The handler runs in the transaction that moves the offset.
     pub(crate) in_tx: bool,
     pub(crate) process: Process<E>,
+    /// The event that the handler has put off in a drain.
+    pub(crate) put_off: Mutex<Option<drain::PutOff>>,
 }
 
 impl<E: Engine> ConsumerPart<E> {
@@ -98,67 +99,6 @@ impl<E: Engine> ConsumerPart<E> {
             .ok();
         result
     }
-
-    /// Processes a page of events without pauses, with one attempt at each if there is no limit. It continues the attempts at
-    /// an event that was put off.
-    pub(crate) async fn try_page(
-        &self,
-        shared: &Arc<Shared<E>>,
-        put_off: Option<PutOff>,
-    ) -> Result<Tried> {
-        let mut instance = Instance::new(self, shared);
-        let start = self.stream.get_offset(&self.consumer).await?;
-        instance.start_after(start).await?;
-        if let Some(put_off) = put_off.filter(|put_off| put_off.offset == start) {
-            (instance.count, instance.single_up_to) = (put_off.count, put_off.single_up_to);
-        }
-        let batch = i64::try_from(self.rules.batch.unwrap_or(1)).unwrap_or(i64::MAX);
-        let page = batch * (PAGE / batch).max(1);
-        let mut pending = Pending::from(self.stream.read_since(start, page).await?);
-        while let Some(event) = pending.pop_front() {
-            let mut step = instance.step_to(event).await?;
-            instance.fill(&mut step, &mut pending, None).await?;
-            if step.is_batch() {
-                let (after, last) = (step.after, step.last());
-                if !instance.handle_batch(step, &mut pending).await? {
-                    // If the offset has moved, the first single event finds that out.
-                    instance.single_up_to = last;
-                    if !instance.put_off.is_zero() {
-                        return Ok(instance.stopped());
-                    }
-                    pending = self.stream.read_since(after, batch).await?.into();
-                }
-                continue;
-            }
-            match instance.handle_at_once(&step).await? {
-                Handled::Done => instance.move_to(step.last()),
-                Handled::Moved => return Ok(Tried::Moved),
-                Handled::Stopped => return Ok(instance.stopped()),
-            }
-        }
-        Ok(match instance.offset > start {
-            true => Tried::Moved,
-            false => Tried::Idle,
-        })
-    }
-}
-
-/// The result of a page in a drain.
-pub(crate) enum Tried {
-    Idle,
-    /// The offset has moved.
-    Moved,
-    /// An event still fails.
-    Stopped,
-    /// The handler has asked for this time to pass.
-    PutOff(Duration, PutOff),
-}
-
-/// The state of a consumer whose handler has put an event off.
-pub(crate) struct PutOff {
-    offset: i64,
-    single_up_to: i64,
-    count: Count,
 }
 
 /// A running instance of a consumer.
@@ -195,28 +135,6 @@ impl<'w, E: Engine> Instance<'w, E> {
             failures: 0,
             pauses: Backoff::new(PAUSES.0, PAUSES.1),
             put_off: Duration::ZERO,
-        }
-    }
-
-    /// Returns the result of a page that ends before an event.
-    fn stopped(self) -> Tried {
-        let Self {
-            offset,
-            single_up_to,
-            count,
-            put_off,
-            ..
-        } = self;
-        match put_off {
-            Duration::ZERO => Tried::Stopped,
-            time => Tried::PutOff(
-                time,
-                PutOff {
-                    offset,
-                    single_up_to,
-                    count,
-                },
-            ),
         }
     }
 

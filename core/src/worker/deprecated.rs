@@ -171,10 +171,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         Fut: Future<Output = std::result::Result<O, Failure>> + Send + 'static,
         O: Into<Outcome> + 'static,
     {
-        self.handle(
-            stream.clone().typed().by_key(slots_of(queue, slots)),
-            shared(handler),
-        )
+        self.handle(by_key(stream, queue, slots), shared(handler))
     }
 
     /// Does the same as [`Worker::stream_by_key`] in transactions.
@@ -190,7 +187,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         T: DeserializeOwned + Send + 'static,
         H: for<'t> TxHandler<'t, E, Attempt<S>, T> + 'static,
     {
-        let events = stream.clone().typed().by_key(slots_of(queue, slots));
+        let events = by_key(stream, queue, slots);
         self.in_tx(events, handler, |attempt, payload| (attempt, payload))
     }
 
@@ -259,6 +256,16 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         }
         consumer
     }
+}
+
+fn by_key<E: Engine, T>(
+    stream: &Stream<E>,
+    queue: &TypedQueue<E, T>,
+    slots: usize,
+) -> super::ByKey<E, T> {
+    let mut events = stream.clone().typed().by_key(slots_of(queue, slots));
+    events.allows_outbox = true;
+    events
 }
 
 fn slots_of<E: Engine, T>(queue: &TypedQueue<E, T>, slots: usize) -> Slots<E, T> {
@@ -372,7 +379,7 @@ where
 }
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
-    /// Runs everything that is ready, and returns the counts.
+    /// Runs everything that is ready, and returns the counts. A consumer does not wait for the time in an `Outcome`.
     ///
     /// # Errors
     ///
@@ -383,10 +390,11 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// As for [`Worker::drain_now`].
     #[deprecated(note = "use `drain_now`")]
     pub async fn drain(&self) -> Result<Summary> {
-        Ok(self.drain_now().await?.summary)
+        self.drain_through(&Clock::new(), Duration::ZERO).await
     }
 
-    /// Runs everything that becomes ready within `time`, and returns the counts. It moves any clock.
+    /// Runs everything that becomes ready within `time`, and returns the counts. It moves any clock. A consumer
+    /// does not wait for the time in an `Outcome`.
     ///
     /// # Errors
     ///
@@ -397,6 +405,6 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// As for [`Worker::drain_for`].
     #[deprecated(note = "use `drain_for`")]
     pub async fn drain_through(&self, clock: &Clock, time: Duration) -> Result<Summary> {
-        Ok(self.drain_with(clock, time).await?.summary)
+        Ok(self.drain_with(clock, time, false).await?.summary)
     }
 }

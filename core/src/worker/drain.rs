@@ -1,6 +1,5 @@
 //! Running a worker until nothing is left, for tests.
 
-mod consumers;
 pub(super) mod drained;
 mod jobs;
 mod step;
@@ -15,8 +14,8 @@ use crate::clock::Clock;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::stop::StopToken;
-use consumers::Consumers;
 use drained::Drained;
+pub(crate) use step::Turn;
 use step::{Step, Sweep};
 use time::Time;
 
@@ -26,8 +25,8 @@ const AT_ONCE: Duration = Duration::from_millis(50);
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs everything that is ready, with the worker's own handlers, and returns the counts and failures when nothing
-    /// is left. An event that fails is tried as often as its [`Consumer`](super::Consumer) allows, or once. One that
-    /// its handler puts off waits for the rest of the drain.
+    /// is left. An event that fails is tried as often as its [`Consumer`](super::Consumer) allows, or once. If the
+    /// handler asks for time to pass, this worker remembers that and the attempts for its later drains.
     ///
     /// # Errors
     ///
@@ -45,7 +44,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # Ok(()) }
     /// ```
     pub async fn drain_now(&self) -> Result<Drained> {
-        self.drain_with(&Clock::new(), Duration::ZERO).await
+        self.drain_with(&Clock::new(), Duration::ZERO, true).await
     }
 
     /// Runs everything that becomes ready within `time`: delayed jobs, retries, lapsed claims, the claims of
@@ -70,12 +69,18 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// ```
     pub async fn drain_for(&self, clock: &Clock, time: Duration) -> Result<Drained> {
         clock.check_is_of(self.store.live()?).await?;
-        self.drain_with(clock, time).await
+        self.drain_with(clock, time, true).await
     }
 
-    pub(super) async fn drain_with(&self, clock: &Clock, time: Duration) -> Result<Drained> {
+    pub(super) async fn drain_with(
+        &self,
+        clock: &Clock,
+        time: Duration,
+        keeps_pauses: bool,
+    ) -> Result<Drained> {
         let shared = Arc::new(Shared {
             failures: Some(Mutex::default()),
+            keeps_pauses,
             ..self.shared(&StopToken::new())?
         });
         let _progress = shared.reporter.start(&shared.store)?;
@@ -83,15 +88,12 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         let _heartbeats = shared.claims.send_heartbeats();
         let mut time = Time::new(clock, time);
         let (mut summary, mut idle_steps) = (Summary::default(), 0_u32);
-        let mut consumers = Consumers::default();
         loop {
             let sweep = match time.is_at_an_end() {
                 true => Sweep::All,
                 false => Sweep::WithJobs,
             };
-            let waits = Step::new(&shared, sweep, &mut consumers, time.passed)
-                .run(&self.parts)
-                .await?;
+            let waits = Step::new(&shared, sweep).run(&self.parts).await?;
             let before = std::mem::replace(&mut summary, shared.claims.counters.summary());
             idle_steps = if summary == before {
                 idle_steps.saturating_add(1)

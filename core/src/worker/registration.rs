@@ -220,6 +220,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             consumers: self.parts.iter().filter_map(Part::consumer).collect(),
             suspect_event: tokio::sync::Mutex::default(),
             failures: None,
+            keeps_pauses: true,
             around: self.around.clone(),
             prepare_span: self.prepare_span.clone(),
             queues: queues(&self.parts).cloned().collect(),

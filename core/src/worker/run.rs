@@ -72,6 +72,8 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) suspect_event: tokio::sync::Mutex<()>,
     /// `None` unless the run is a drain.
     pub(crate) failures: Option<std::sync::Mutex<Vec<super::FailedAttempt>>>,
+    /// Consumers wait for the time in an `Outcome`. In the deprecated drains they do not.
+    pub(crate) keeps_pauses: bool,
 }
 
 /// A function of the application that sees the span of an attempt before it is entered.

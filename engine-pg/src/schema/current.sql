@@ -1648,6 +1648,7 @@ DECLARE
     now bigint := run.created_at;
     is_noted boolean := starts_with(policy, 'noted');
     takes_notes boolean := may_note AND current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica';
+    gives_way boolean := policy = 'try';
     has_turn boolean;
     note "alkstore".key_notes;
     taken "alkstore".unique_keys;
@@ -1673,7 +1674,7 @@ BEGIN
         END IF;
     END IF;
 
-    IF policy = 'try' THEN
+    IF gives_way THEN
         policy := 'keep';
         IF NOT "alkstore".lock_key(run.queue, run.key, false) THEN
             id := coalesce((SELECT job FROM "alkstore".unique_keys WHERE queue = run.queue AND key = run.key), 0);
@@ -1735,6 +1736,13 @@ BEGIN
             wakes := "alkstore".end_key(now, run.queue, run.key, taken.job) OR wakes;
             CONTINUE;
         ELSIF live.has_expired AND policy <> 'noted replace' THEN
+            IF gives_way THEN
+                -- A transaction without the turn may hold it.
+                PERFORM FROM "alkstore".jobs WHERE id = taken.job FOR UPDATE SKIP LOCKED;
+                IF NOT FOUND THEN
+                    RETURN;
+                END IF;
+            END IF;
             has_turn := coalesce(has_turn, is_noted OR "alkstore".lock_key(run.queue, run.key, true));
             wakes := ("alkstore".end_job(now, run.queue, taken.job, 'expired')).wakes OR wakes;
             CONTINUE;

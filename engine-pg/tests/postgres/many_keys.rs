@@ -81,6 +81,25 @@ async fn keep_holds_any_number_of_jobs() {
     assert_eq!(work.claim_batch("w", 100).await.unwrap().len(), 0);
 }
 
+/// The cancel comes after the last turn that its transaction takes.
+#[tokio::test]
+async fn a_schedule_waits_for_no_expired_job_that_is_held_without_a_turn() {
+    let database = database();
+    let store = open(&database).await;
+    let work = queue(&store, "work").typed::<()>();
+    let schedule = work
+        .job(&())
+        .expires(alkstore::HOUR)
+        .every("s", alkstore::HOUR);
+    schedule.skip_while_live().await.unwrap();
+    let id = store.run_schedule("s").await.unwrap().unwrap();
+    database.sql("UPDATE alkstore.jobs SET expires_at = 1");
+    let mut bulk = store.begin_tx().await.unwrap();
+    run(bulk.connection(), &keys((1, 40), "keep", "")).await;
+    assert!(work.cancel_tx(&mut bulk, id).await.unwrap());
+    assert_eq!(soon(store.run_schedule("s")).await.unwrap(), Some(id));
+}
+
 /// A claim also locks jobs that it leaves: those of the groups that it opens, and those beyond its bytes.
 #[tokio::test]
 async fn keep_holds_a_job_that_was_locked_for_a_moment() {

@@ -65,22 +65,8 @@ impl<E: Engine> Instance<'_, E> {
         }
     }
 
-    /// Processes a step without pauses and stored attempts, with one attempt if there is no limit. It stops if the
-    /// handler asks for a pause.
-    pub(super) async fn handle_at_once(&mut self, step: &Step) -> Result<Handled> {
-        for _ in 0..self.part.rules.max_attempts.unwrap_or(1) {
-            if let Some(handled) = self.attempt(step).await? {
-                self.put_off = Duration::ZERO;
-                return Ok(handled);
-            } else if !self.put_off.is_zero() {
-                break;
-            }
-        }
-        Ok(Handled::Stopped)
-    }
-
     /// Makes an attempt. Returns `None` if the step is to be tried again.
-    async fn attempt(&mut self, step: &Step) -> Result<Option<Handled>> {
+    pub(super) async fn attempt(&mut self, step: &Step) -> Result<Option<Handled>> {
         let (part, shared, begun) = (self.part, self.shared, Instant::now());
         let (offset, attempt) = (step.event.offset, self.count.ended + 1);
         let work = async {

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::consumers::Consumers;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::queue::Queue;
@@ -15,9 +14,6 @@ use crate::worker::run::{Part, Shared};
 pub(super) struct Step<'s, E: Engine> {
     shared: &'s Arc<Shared<E>>,
     sweep: Sweep,
-    consumers: &'s mut Consumers,
-    /// The time that has passed in the drain.
-    now: Duration,
     /// The queues without live jobs, if they were read after the last work.
     empty: Option<Vec<String>>,
 }
@@ -31,16 +27,16 @@ pub(super) enum Sweep {
 }
 
 /// The result of a part's turn.
-pub(super) enum Turn {
+pub(crate) enum Turn {
     Worked,
     /// There is nothing to do before this time has passed.
     Idle(Option<Duration>),
-    /// An event has failed, which stops its consumer for this step.
-    Stopped,
+    /// An event has failed, or was put off for this time. That stops its consumer for this step.
+    Stopped(Option<Duration>),
 }
 
 impl Turn {
-    fn of(has_worked: bool) -> Self {
+    pub(crate) fn of(has_worked: bool) -> Self {
         match has_worked {
             true => Self::Worked,
             false => Self::Idle(None),
@@ -52,15 +48,8 @@ impl Turn {
 pub(super) type Wait<'p, E> = (Duration, Option<&'p Queue<E>>);
 
 impl<'s, E: Engine> Step<'s, E> {
-    pub(super) fn new(
-        shared: &'s Arc<Shared<E>>,
-        sweep: Sweep,
-        consumers: &'s mut Consumers,
-        now: Duration,
-    ) -> Self {
+    pub(super) fn new(shared: &'s Arc<Shared<E>>, sweep: Sweep) -> Self {
         Self {
-            consumers,
-            now,
             shared,
             sweep,
             empty: None,
@@ -72,6 +61,7 @@ impl<'s, E: Engine> Step<'s, E> {
         let mut parts = Vec::from_iter(parts);
         // The jobs of schedules then run in the same round.
         parts.sort_by_key(|part| !matches!(part, Part::Schedules));
+        let mut put_off = Vec::new();
         loop {
             let (mut going, mut waits, mut is_idle) = (Vec::new(), Vec::new(), true);
             for part in parts {
@@ -82,14 +72,15 @@ impl<'s, E: Engine> Step<'s, E> {
                         waits.push((*next, Some(&part.queue)))
                     }
                     (Turn::Idle(Some(next)), _) => waits.push((*next, None)),
-                    (Turn::Worked | Turn::Stopped, _) => (is_idle, self.empty) = (false, None),
+                    (Turn::Worked | Turn::Stopped(_), _) => (is_idle, self.empty) = (false, None),
                 }
-                if !matches!(turn, Turn::Stopped) {
-                    going.push(part);
+                match turn {
+                    Turn::Stopped(time) => put_off.extend(time.map(|time| (time, None))),
+                    _ => going.push(part),
                 }
             }
             if is_idle {
-                return Ok(waits);
+                return Ok([waits, put_off].concat());
             }
             parts = going;
         }
@@ -100,7 +91,7 @@ impl<'s, E: Engine> Step<'s, E> {
         Ok(match part {
             Part::Queue(part) if self.is_empty(&part.queue).await? => Turn::Idle(None),
             Part::Queue(part) => Box::pin(part.drain(shared)).await?,
-            Part::Consumer(part) => Box::pin(self.consumers.turn(part, self.now, shared)).await?,
+            Part::Consumer(consumer) => Box::pin(consumer.try_page(shared)).await?,
             Part::Forward(forward) => Turn::of(Box::pin(forward.drain(shared)).await?),
             Part::Trim(trim) => Box::pin(trim.trim(shared))
                 .await

@@ -18,7 +18,7 @@ const MIN_STEP: Duration = Duration::from_millis(1);
 pub(super) struct Time<'c> {
     clock: &'c Clock,
     is_stopped: bool,
-    pub(super) passed: Duration,
+    passed: Duration,
     total: Duration,
 }
 
@@ -62,6 +62,7 @@ impl<'c> Time<'c> {
             _ if self.is_stopped => next,
             Some(queue) if queue.policy().await?.rate.is_some() => next,
             // All else happens at whole seconds.
+            None if next.subsec_nanos() == 0 && !next.is_zero() => next,
             _ => Duration::from_secs(next.as_secs().saturating_add(1)),
         })
     }

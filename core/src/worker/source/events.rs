@@ -53,7 +53,7 @@ impl<E: Engine, T> TypedStream<E, T> {
     /// [`hold_on_dead`](crate::Policy::hold_on_dead()) to every policy of the queue, so a dead job holds up its key until it
     /// is requeued or purged.
     ///
-    /// [`Worker::run`] fails if the engine lacks policies, or if the worker has another consumer of the stream with the
+    /// [`Worker::run`] fails for an outbox, if the engine lacks policies, or if the worker has another consumer of the stream with the
     /// queue's name.
     ///
     /// ```
@@ -70,6 +70,7 @@ impl<E: Engine, T> TypedStream<E, T> {
             stream: Stream::clone(self),
             jobs,
             max_backlog: None,
+            allows_outbox: false,
         }
     }
 }
@@ -181,6 +182,7 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
             rules,
             in_tx,
             process,
+            put_off: Default::default(),
         }));
     }
 }
@@ -246,6 +248,8 @@ pub struct ByKey<E, T> {
     stream: Stream<E>,
     jobs: Slots<E, T>,
     max_backlog: Option<u32>,
+    /// The deprecated registrations do. A new policy then ends the order until the next start.
+    pub(crate) allows_outbox: bool,
 }
 
 impl<E, T> ByKey<E, T> {
@@ -269,6 +273,16 @@ where
 
     fn add_to(self, worker: &mut Worker<E, S>, handler: Handler<E, Attempt<S>, T, Outcome>) {
         let (stream, queue, max_backlog) = (self.stream, self.jobs.queue.clone(), self.max_backlog);
+        if queue.name() != &**queue.shared_name() && !self.allows_outbox {
+            let outbox = queue.name().to_owned();
+            worker.refusal = Some(Box::new(move || {
+                Err(crate::Error::InvalidArgument {
+                    argument: "jobs",
+                    value: outbox.clone(),
+                    reason: "a consumer by key needs a queue, not an outbox".into(),
+                })
+            }));
+        }
         worker.parts.push(Part::Forward(ForwardPart {
             stream,
             queue,

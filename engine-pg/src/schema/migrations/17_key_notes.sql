@@ -397,7 +397,8 @@ END
 {quote};
 
 -- Inserts a job unless its key is taken. Returns the job of the key, what happened, and whether the queue has a job that
--- its receivers must be woken for. The policy `hold` is `keep` with `hold_job`, and `try` is `keep` that waits for no turn.
+-- its receivers must be woken for. The policy `hold` is `keep` with `hold_job`, and `try` is `keep` that waits for no turn
+-- and no job.
 --
 -- Two kinds of calls only leave a note, which the commit applies. A further run must not hold up the end of the
 -- running job. A repeated replacement would leave versions of the row that each later one has to pass.
@@ -410,6 +411,7 @@ DECLARE
     now bigint := run.created_at;
     is_noted boolean := starts_with(policy, 'noted');
     takes_notes boolean := may_note AND current_setting('transaction_isolation') = 'read committed' AND current_setting('session_replication_role') <> 'replica';
+    gives_way boolean := policy = 'try';
     has_turn boolean;
     note {schema}.key_notes;
     taken {schema}.unique_keys;
@@ -435,7 +437,7 @@ BEGIN
         END IF;
     END IF;
 
-    IF policy = 'try' THEN
+    IF gives_way THEN
         policy := 'keep';
         IF NOT {schema}.lock_key(run.queue, run.key, false) THEN
             id := coalesce((SELECT job FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key), 0);
@@ -497,6 +499,13 @@ BEGIN
             wakes := {schema}.end_key(now, run.queue, run.key, taken.job) OR wakes;
             CONTINUE;
         ELSIF live.has_expired AND policy <> 'noted replace' THEN
+            IF gives_way THEN
+                -- A transaction without the turn may hold it.
+                PERFORM FROM {schema}.jobs WHERE id = taken.job FOR UPDATE SKIP LOCKED;
+                IF NOT FOUND THEN
+                    RETURN;
+                END IF;
+            END IF;
             has_turn := coalesce(has_turn, is_noted OR {schema}.lock_key(run.queue, run.key, true));
             wakes := ({schema}.end_job(now, run.queue, taken.job, 'expired')).wakes OR wakes;
             CONTINUE;
