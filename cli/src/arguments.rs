@@ -100,6 +100,12 @@ pub(crate) enum Command {
     },
     /// Moves a consumer back, so that it handles events again
     Rewind(Rewind),
+    /// Lists the queues whose deaths leave notices
+    Deaths {
+        /// Lets later deaths in this queue, or `outbox:NAME`, leave none
+        #[arg(long, value_name = "QUEUE")]
+        delete: Option<String>,
+    },
     /// Lists schedules
     Schedules,
     /// Shows the next boundaries of a schedule, or pauses, resumes or runs it

@@ -17,6 +17,7 @@
 mod arguments;
 mod change;
 mod copy;
+mod deaths;
 mod doctor;
 mod file;
 mod jobs;
@@ -91,6 +92,7 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         }
         Command::Pause { queue } => change::pause(&store, &queue, true, &output).await,
         Command::Resume { queue } => change::pause(&store, &queue, false, &output).await,
+        Command::Deaths { delete } => deaths::deaths(&store, delete.as_deref(), &output).await,
         Command::Consumers { stream } => streams::consumers(&store, stream, &output).await,
         Command::Tail(tail) => streams::tail(&store, &tail, &output).await,
         Command::Rewind(rewind) => streams::rewind(&store, &rewind, &output).await,

@@ -60,6 +60,8 @@ pub enum Extension {
     ScheduleRules,
     /// A claim can be bounded in bytes.
     BoundedClaims,
+    /// The deaths in a queue can leave notices.
+    DeathNotices,
 }
 
 impl Extension {

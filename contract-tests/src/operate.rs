@@ -2,6 +2,7 @@
 
 mod activity;
 mod dead;
+pub(crate) mod deaths;
 mod lists;
 mod pause;
 mod stats;
@@ -10,12 +11,18 @@ use alkstore::{Engine, EnqueueOpts, JobState, Queue, QueueOpts, Store};
 
 use activity::*;
 use dead::*;
+use deaths::*;
 use lists::*;
 use pause::*;
 use stats::*;
 
 alkstore_macros::cases! {
     operate:
+    each_death_leaves_one_notice,
+    notices_last_from_the_first_start_to_their_deletion,
+    a_notice_shares_the_commit_of_its_death,
+    a_worker_handles_each_death_once,
+    senseless_deaths_are_refused,
     a_paused_queue_hands_out_nothing,
     a_paused_queue_has_no_next_job,
     a_resumed_queue_wakes_its_workers,

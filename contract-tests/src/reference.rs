@@ -23,6 +23,7 @@ mod activity;
 mod backend;
 mod batch;
 mod database;
+mod deaths;
 mod fault;
 mod harness;
 mod lock;

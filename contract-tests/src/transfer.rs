@@ -17,6 +17,7 @@ alkstore_macros::cases! {
     any_database_can_be_copied,
     cron_and_paused_schedules_are_copied_or_refused,
     schedules_with_rules_are_copied_or_refused,
+    notices_of_deaths_are_copied_or_refused,
     numbers_continue_after_a_copy,
     a_copied_claim_lapses_and_its_job_runs_again,
     only_an_empty_database_is_a_target,
@@ -380,4 +381,26 @@ async fn schedules_with_rules_are_copied_or_refused<H: Harness>(h: &H) {
         source.schedules("", 9).await.unwrap()
     );
     assert_eq!(target.run_schedule(&name).await.unwrap(), live);
+}
+
+/// A copy keeps the notices and goes on leaving them, and its dead jobs leave no second one.
+async fn notices_of_deaths_are_copied_or_refused<H: Harness>(h: &H) {
+    use crate::operate::deaths::{kill, take_notices, watched};
+    let (source, target) = (reference(), h.open().await);
+    kill(&watched(&source, QueueOpts::default()).await, "before").await;
+    let before = records(&source).await;
+    let mut reversed: Vec<Record> =
+        serde_json::from_str(&serde_json::to_string(&before).unwrap()).unwrap();
+    reversed.reverse();
+    let import = target.import("test").await.unwrap();
+    if let Err(error) = import.write(&reversed).await {
+        assert!(!h.has(Extension::DeathNotices), "{error}");
+        return;
+    }
+    let queue = target.queue("work", QueueOpts::default()).unwrap().typed();
+    assert_eq!(take_notices(&queue).await.len(), 1);
+    copy(&source, &target).await;
+    assert_eq!(records(&target).await[1..], before[1..]);
+    kill(&queue, "after").await;
+    assert_eq!(take_notices(&queue).await.len(), 2);
 }

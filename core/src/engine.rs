@@ -22,6 +22,7 @@ mod activity;
 mod adapter;
 pub(crate) mod backend;
 pub(crate) mod batch;
+pub(crate) mod deaths;
 mod deprecated;
 mod job;
 pub(crate) mod lock;
@@ -53,6 +54,7 @@ pub use backend::{
 };
 pub use batch::{Batch, BatchError, Batches, Batching, Sharing, Writes, Written};
 pub(crate) use batch::{Calls, Change};
+pub use deaths::{DeathNotices, notices_queue};
 pub use deprecated::*;
 pub use job::{Job, JobState};
 pub use lock::Locks;

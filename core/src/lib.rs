@@ -122,6 +122,7 @@ pub use boxed::{BoxedEngine, BoxedTx};
 #[allow(deprecated, reason = "a former name")]
 pub use deprecated::OnConnection;
 pub use drivers::Drivers;
+pub use engine::DeathNotices;
 pub use engine::policy::{Policy, Rate};
 pub use engine::{
     AttemptCounts, CatchUp, ConsumerInfo, Engine, EnqueueOutcome, Enqueued, HeldGroup, Job,
@@ -141,6 +142,7 @@ pub use outbox::{Delivery, Outbox};
 pub use policy::wait::Waited;
 pub use queue::Queue;
 pub use queue::builder::JobBuilder;
+pub use queue::deaths::Death;
 pub use queue::handle::JobHandle;
 pub use queue::request::Sent;
 pub use queue::typed::TypedQueue;

@@ -3,6 +3,7 @@
 pub(crate) mod backoff;
 pub(crate) mod builder;
 mod cancel;
+pub(crate) mod deaths;
 mod deprecated;
 pub(crate) mod handle;
 pub(crate) mod request;

@@ -71,6 +71,7 @@ pub use registration::Worker;
 #[allow(deprecated, reason = "a former name")]
 pub use registration::tower::{service, service_handler};
 pub use source::Source;
+pub use source::deaths::Deaths;
 pub use source::events::{ByKey, Consumer, InBatches, OneByOne};
 pub use source::jobs::{Batches, Slots};
 pub use summary::Summary;

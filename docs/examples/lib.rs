@@ -93,6 +93,11 @@ pub struct PoliciesGuide;
 #[doc = include_str!("../guide/groups.md")]
 pub struct GroupsGuide;
 
+/// The code examples of the guide page `deaths`.
+#[cfg(doctest)]
+#[doc = include_str!("../guide/deaths.md")]
+pub struct DeathsGuide;
+
 /// The code examples of the guide page `results`.
 #[cfg(doctest)]
 #[doc = include_str!("../guide/results.md")]

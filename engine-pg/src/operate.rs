@@ -1,13 +1,14 @@
 //! Lists, paused queues and facts in SQL.
 
 mod activity;
+mod deaths;
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use alkstore::engine::{
-    ActivityRow, AttemptCounts, ConsumerInfo, HeldGroup, JobCounts, JobList, JobPosition, LockInfo,
-    Operate, PolicyCounts, PolicyList, ScheduleInfo, StreamInfo, Topic,
+    ActivityRow, AttemptCounts, ConsumerInfo, DeathNotices, HeldGroup, JobCounts, JobList,
+    JobPosition, LockInfo, Operate, PolicyCounts, PolicyList, ScheduleInfo, StreamInfo, Topic,
 };
 use alkstore::{Job, Result};
 use sqlx::postgres::PgRow;
@@ -24,6 +25,7 @@ use crate::statement::{Arguments, Scope, Statement, reborrow};
 #[derive(Debug)]
 pub(crate) struct Statements {
     activity: activity::Statements,
+    deaths: deaths::Statements,
     ping: Statement,
     facts: Statement,
     /// It returns a row if a claimed job must not start.
@@ -57,6 +59,7 @@ impl Statements {
         );
         Self {
             activity: activity::Statements::new(schema),
+            deaths: deaths::Statements::new(schema),
             ping: Statement::reading("checking the database", "SELECT 1".to_owned()),
             facts: facts(schema, name),
             is_stopped: Statement::reading(
@@ -241,6 +244,22 @@ impl Operate for Postgres {
         let resume = [&statements.resume];
         let resumed = wakes.run(Scope::AutoCommit, &resume, arguments);
         Ok(!resumed.await?.is_empty())
+    }
+
+    fn has_death_notices(&self) -> bool {
+        true
+    }
+
+    async fn put_death_notices(&self, notices: &DeathNotices) -> Result<()> {
+        self.store_notices(Scope::AutoCommit, notices).await
+    }
+
+    async fn delete_death_notices(&self, queue: &str) -> Result<bool> {
+        self.delete_notices(queue).await
+    }
+
+    async fn list_death_notices(&self) -> Result<Vec<DeathNotices>> {
+        self.list_notices().await
     }
 
     async fn may_start_in(

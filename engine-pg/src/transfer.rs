@@ -62,6 +62,7 @@ impl Transfer for Postgres {
         let same_kind = |a: &Record, b: &Record| match a {
             Record::Job(_) | Record::ExtendedJob(_) => table_of(a) == table_of(b),
             Record::Policy { .. }
+            | Record::DeathNotices(_)
             | Record::Schedule(_)
             | Record::ExtendedSchedule(_)
             | Record::ScheduleWithRules(_) => false,
@@ -98,6 +99,7 @@ impl Postgres {
             [Record::Policy { queue, policy }] => {
                 self.store_policy(reborrow(scope), queue, *policy).await
             }
+            [Record::DeathNotices(notices)] => self.store_notices(reborrow(scope), notices).await,
             [Record::Job(first) | Record::ExtendedJob(first), ..] => {
                 if !entries!(records, ExtendedJob).is_empty() {
                     let raise = &statements.require_policies;

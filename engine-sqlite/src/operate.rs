@@ -1,13 +1,14 @@
 //! Lists, dead jobs, paused queues and facts.
 
 mod activity;
+pub(crate) mod deaths;
 mod facts;
 
 use std::collections::BTreeMap;
 
 use alkstore::engine::{
-    ActivityRow, AttemptCounts, ConsumerInfo, HeldGroup, JobCounts, JobList, JobPosition, LockInfo,
-    Operate, PolicyCounts, PolicyList, ScheduleInfo, StreamInfo,
+    ActivityRow, AttemptCounts, ConsumerInfo, DeathNotices, HeldGroup, JobCounts, JobList,
+    JobPosition, LockInfo, Operate, PolicyCounts, PolicyList, ScheduleInfo, StreamInfo,
 };
 use alkstore::{Job, Result};
 
@@ -143,6 +144,32 @@ impl Operate for Sqlite {
         };
         self.database()
             .change(Scope::AutoCommit, Statements::Several, operation, pause)
+            .await
+    }
+
+    fn has_death_notices(&self) -> bool {
+        true
+    }
+
+    async fn put_death_notices(&self, notices: &DeathNotices) -> Result<()> {
+        let put = async |x: &mut Executor<'_>, _| deaths::put(x, notices).await;
+        self.database()
+            .write("storing notices of deaths", put)
+            .await
+    }
+
+    async fn delete_death_notices(&self, queue: &str) -> Result<bool> {
+        let delete =
+            async |x: &mut Executor<'_>, _| x.update(deaths::DELETE, &values![queue]).await;
+        self.database()
+            .write("deleting notices of deaths", delete)
+            .await
+    }
+
+    async fn list_death_notices(&self) -> Result<Vec<DeathNotices>> {
+        let list = async |x: &mut Executor<'_>, _| deaths::list(x).await;
+        self.database()
+            .read("listing notices of deaths", list)
             .await
     }
 

@@ -36,7 +36,8 @@ const END: i64 = 1 << 40;
 
 /// The deletes of [`Transfer::clear`]. That of jobs notes the keys that have ended, so these come later. Consumers
 /// keep policies, so they come earlier.
-const CLEAR: [&str; 11] = [
+const CLEAR: [&str; 12] = [
+    "DELETE FROM __alkstore_death_notices",
     "DELETE FROM __alkstore_jobs",
     "DELETE FROM __alkstore_dead_jobs",
     "DELETE FROM __alkstore_done_jobs",
@@ -148,6 +149,7 @@ async fn import(x: &mut Executor<'_>, record: &Record) -> SqlResult<()> {
         }
         Record::Policy { queue, policy } => queue::policy::set_policy(x, queue, *policy).await?,
         Record::Job(job) | Record::ExtendedJob(job) => queue::transfer::import_job(x, job).await?,
+        Record::DeathNotices(notices) => crate::operate::deaths::put(x, notices).await?,
         Record::Key(key) => queue::transfer::import_key(x, key).await?,
         Record::Paused { queue } => drop(x.execute(PAUSED, &values![&**queue]).await?),
         other => {

@@ -207,3 +207,33 @@ async fn doctor_asks_for_workers_only_if_the_policy_has_room() {
         assert!(claimed.is_some() && !asks());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn notices_of_deaths_are_listed_and_deleted() {
+    for target in Target::both().map(Target::seed) {
+        check(&target, "deaths", 0, "no deaths leave notices");
+        let store = target.open().await;
+        let deaths = store.outbox("invoices").unwrap().typed::<()>().deaths();
+        let worker = store.worker("w", ()).handle(deaths, async |_, _| Ok(()));
+        worker.drain_now().await.unwrap();
+        check(&target, "deaths", 0, "outbox:invoices:deaths");
+        check(
+            &target,
+            "export",
+            0,
+            r#"{"record":"death_notices","queue":"__alkstore_outbox:invoices""#,
+        );
+        check(
+            &target,
+            "deaths --delete outbox:invoices",
+            0,
+            "leave no notices",
+        );
+        check(
+            &target,
+            "deaths --delete outbox:invoices",
+            0,
+            "left no notices",
+        );
+    }
+}

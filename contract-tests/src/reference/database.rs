@@ -79,6 +79,8 @@ pub(super) struct State {
     /// The greatest token so far.
     pub(super) last_token: i64,
     pub(super) schedules: BTreeMap<String, ScheduleInfo>,
+    /// Settings of the notices, by the queue whose deaths leave them.
+    pub(super) death_notices: BTreeMap<String, alkstore::engine::JobSettings>,
     /// Paused queues.
     pub(super) paused: BTreeSet<String>,
     /// Policies, each with the microsecond of its next claim.
@@ -95,6 +97,8 @@ pub(super) struct Work<'w> {
     /// The topics to wake after the commit.
     pub(super) wakes: &'w mut TopicSet,
     pub(super) rules: Rules,
+    /// The jobs that have died in it. They leave their notices when it is dropped.
+    pub(super) died: Vec<Job>,
 }
 
 impl Database {
@@ -232,6 +236,7 @@ impl Database {
         Work {
             state,
             wakes,
+            died: Vec::new(),
             rules: Rules {
                 now,
                 leases: match self.fault {

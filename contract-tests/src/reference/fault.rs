@@ -445,6 +445,10 @@ faults! {
     // Operating.
     /// Jobs of a paused queue are claimed.
     PauseIgnored,
+    /// A job that expires leaves no notice.
+    ExpiryLeavesNoNotice,
+    /// Deaths leave notices after those were deleted.
+    NoticesNeverEnd,
     /// A paused queue has a next ready job.
     NextReadyIgnoresPause,
     /// A queue that is resumed wakes no receiver.

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use alkstore::engine::{
-    ActivityRow, AttemptCounts, ConsumerInfo, HeldGroup, JobCounts, JobList, JobPosition, LockInfo,
-    Operate, PolicyCounts, PolicyList, ScheduleInfo, Scope, StreamInfo, Topic,
+    ActivityRow, AttemptCounts, ConsumerInfo, DeathNotices, HeldGroup, JobCounts, JobList,
+    JobPosition, LockInfo, Operate, PolicyCounts, PolicyList, ScheduleInfo, Scope, StreamInfo,
+    Topic,
 };
 use alkstore::{Job, JobState, Result};
 
@@ -128,6 +129,34 @@ impl Operate for Reference {
                 work.wakes.add(Topic::queue(queue));
             }
             was_paused
+        })
+        .await
+    }
+
+    fn has_death_notices(&self) -> bool {
+        true
+    }
+
+    async fn put_death_notices(&self, notices: &DeathNotices) -> Result<()> {
+        self.write(Scope::AutoCommit, |work| {
+            (work.state.death_notices).insert(notices.queue.clone(), notices.settings);
+        })
+        .await
+    }
+
+    async fn delete_death_notices(&self, queue: &str) -> Result<bool> {
+        self.write(Scope::AutoCommit, |work| {
+            work.rules.breaks(Fault::NoticesNeverEnd)
+                || work.state.death_notices.remove(queue).is_some()
+        })
+        .await
+    }
+
+    async fn list_death_notices(&self) -> Result<Vec<DeathNotices>> {
+        self.read(Scope::AutoCommit, |work| {
+            let all = work.state.death_notices.iter();
+            all.map(|(queue, settings)| DeathNotices::new(queue, *settings))
+                .collect()
         })
         .await
     }

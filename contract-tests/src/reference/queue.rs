@@ -370,7 +370,7 @@ impl Rules {
     }
 
     /// Moves a live job to dead.
-    fn move_to_dead(self, job: &mut Job, error: &str) {
+    fn move_to_dead(self, job: &mut Job, error: &str, died: &mut Vec<Job>) {
         job.state = JobState::Dead;
         (job.claim_expires_at, job.joined_at) = (None, None);
         job.last_error = Some(error.into());
@@ -378,6 +378,7 @@ impl Rules {
             job.worker_id = None;
         }
         job.died_at = (!self.breaks(Fault::DiedAtForgotten)).then_some(self.now);
+        died.push(job.clone());
     }
 }
 

@@ -128,6 +128,9 @@ impl Work<'_> {
                 let name = (key.queue.clone(), key.key.clone());
                 state.keys.insert(name, (&**key).into());
             }
+            Record::DeathNotices(notices) => {
+                (state.death_notices).insert(notices.queue.clone(), notices.settings);
+            }
             Record::Paused { queue } => {
                 state.paused.insert(queue.clone());
             }

@@ -29,10 +29,11 @@ const DEFAULT_SECONDS: u64 = 5;
 /// The number of failed rounds that ends a run early.
 const MAX_FAILED: usize = 20;
 
-const EXTENSIONS: [Extension; 8] = [
+const EXTENSIONS: [Extension; 9] = [
     Extension::CancelInTx,
     Extension::ConsumerOrder,
     Extension::ConsumerState,
+    Extension::DeathNotices,
     Extension::Debounce,
     Extension::JoinTimes,
     Extension::Policies,

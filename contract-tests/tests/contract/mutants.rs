@@ -143,7 +143,7 @@ mutants! {
         UpsertKeepsCatchUp SkipWhileLiveForgotten;
 
     [operate] PauseIgnored NextReadyIgnoresPause ResumeWakesNobody TakeDeadTakesLive TakeDeadKeepsJob
-        TakeDeadKeepsKey TakeDeadFreesLaterKey;
+        TakeDeadKeepsKey TakeDeadFreesLaterKey ExpiryLeavesNoNotice NoticesNeverEnd;
     [lock] CheckIgnoresToken CheckIgnoresDeadline;
     [policy] DoneJobsAreDeleted OutputLost EndWakesNobody ProgressLost RetentionOfDoneIgnored
         AcksPurgeNothing LimitIgnored RateIgnored LimitIsNotReported GroupsOpenOneMore

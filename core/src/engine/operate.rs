@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::engine::activity::{ActivityRow, AttemptCounts};
 use crate::engine::backend::{Backend, Scope};
+use crate::engine::deaths::{DeathNotices, lacks_death_notices};
 use crate::engine::job::Job;
 use crate::engine::policy::{HeldGroup, PolicyCounts, PolicyList};
 use crate::engine::scheduler::CatchUp;
@@ -275,6 +276,33 @@ pub trait Operate: Backend {
     /// Pauses or resumes a queue. Returns `false` if it was so already. A request to claim jobs of a
     /// paused queue gets none. Wakes the queue if it is resumed.
     fn pause_queue(&self, queue: &str, paused: bool) -> impl Future<Output = Result<bool>> + Send;
+
+    /// Returns `true` if the engine has the next three methods, and leaves [notices](super::notices_queue) of deaths. The default
+    /// returns `false`.
+    fn has_death_notices(&self) -> bool {
+        false
+    }
+
+    /// Lets each death in a queue leave a notice from the commit on, or changes the settings of later notices. The default
+    /// fails.
+    ///
+    /// A notice is a job in the commit of the death, whichever process makes that; an import leaves none. It is ready at once,
+    /// and has the headers of the dead job and the payload `{"id":7,"attempts":3,"error":"…","payload":…}`. It wakes its queue.
+    fn put_death_notices(&self, notices: &DeathNotices) -> impl Future<Output = Result<()>> + Send {
+        let _ = notices;
+        async { Err(lacks_death_notices()) }
+    }
+
+    /// Lets later deaths in a queue leave no notice. Returns `false` if they did not, as the default does.
+    fn delete_death_notices(&self, queue: &str) -> impl Future<Output = Result<bool>> + Send {
+        let _ = queue;
+        async { Ok(false) }
+    }
+
+    /// Returns all queues whose deaths leave notices, ascending by the bytes of their names. The default returns none.
+    fn list_death_notices(&self) -> impl Future<Output = Result<Vec<DeathNotices>>> + Send {
+        async { Ok(Vec::new()) }
+    }
 
     /// Returns `false` if a queue is paused, or has a limit or a rate that a claim has not passed. It is for a handler that
     /// has waited for its transaction. That has just begun, and must stay as new. The default returns `true`.

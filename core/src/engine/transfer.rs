@@ -87,6 +87,8 @@ pub enum Record {
     },
     /// A schedule of any kind that [has rules](ScheduleInfo::has_rules).
     ScheduleWithRules(ScheduleInfo),
+    /// A queue whose deaths leave notices.
+    DeathNotices(super::DeathNotices),
 }
 
 impl From<Job> for Record {

@@ -54,6 +54,7 @@ enum Part {
     Schedules {
         after: String,
     },
+    DeathNotices,
     Paused,
     Streams {
         after: String,
@@ -209,10 +210,14 @@ impl<E: Engine> Export<E> {
                     Some(last) => Part::Schedules {
                         after: last.name.clone(),
                     },
-                    None => Part::Paused,
+                    None => Part::DeathNotices,
                 };
                 (records(schedules, Record::from), next)
             }
+            Part::DeathNotices => (
+                records(engine.list_death_notices().await?, Record::DeathNotices),
+                Part::Paused,
+            ),
             Part::Paused => (self.paused().await?, first_stream()),
             Part::Streams { after } => {
                 let stream = engine.list_streams(after, 1).await?.pop();

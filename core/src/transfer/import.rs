@@ -99,7 +99,8 @@ impl<E: Engine> Store<E> {
                     && engine.list_streams("", 1).await?.is_empty()
                     && engine.list_locks("", 1).await?.is_empty()
                     && engine.list_schedules("", 1).await?.is_empty()
-                    && engine.list_consumers("", "", 1).await?.is_empty();
+                    && engine.list_consumers("", "", 1).await?.is_empty()
+                    && engine.list_death_notices().await?.is_empty();
                 if !is_empty {
                     return Err(refused("it is not empty".to_owned()));
                 }
@@ -138,6 +139,7 @@ fn check_names(record: &Record) -> Result<()> {
         Record::Policy { queue, policy } => check_queue(queue).and(policy.check()),
         Record::Key(key) => check_queue(&key.queue).and(name::check_local(&key.key)),
         Record::Paused { queue } => check_queue(queue),
+        Record::DeathNotices(notices) => crate::queue::deaths::check(notices),
     }
 }
 
@@ -145,6 +147,9 @@ fn check_names(record: &Record) -> Result<()> {
 fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
     let reason = match record {
         _ if !engine.imports(record) => "the engine lacks this kind, see `Transfer::imports`",
+        Record::DeathNotices(_) if !engine.has_death_notices() => {
+            "the engine lacks notices of deaths, see `Operate::has_death_notices`"
+        }
         Record::Schedule(schedule) if schedule.is_extended() => {
             "a cron or paused schedule must have the kind `extended_schedule`"
         }

@@ -83,6 +83,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             keeps_pauses,
             ..self.shared(&StopToken::new())?
         });
+        shared.store_death_notices().await?;
         let _progress = shared.reporter.start(&shared.store)?;
         let _expiries = shared.expiries.start(&shared.store)?;
         let _heartbeats = shared.claims.send_heartbeats();

@@ -54,6 +54,7 @@ impl<E: Engine> Store<E> {
             prefetch: Prefetch::Jobs(0),
             max_backlog: super::consumer::forward::DEFAULT_BACKLOG,
             refusal: None,
+            death_notices: Vec::new(),
             records_activity: true,
             around: None,
             prepare_span: None,
@@ -74,6 +75,8 @@ pub struct Worker<E: Engine, S> {
     pub(crate) max_backlog: u32,
     /// Returns the error of an argument that no source could hold.
     pub(crate) refusal: Option<Box<dyn Fn() -> Result<()> + Send + Sync>>,
+    /// The queues whose deaths it handles.
+    pub(crate) death_notices: Vec<crate::engine::DeathNotices>,
     pub(crate) records_activity: bool,
     around: Option<Around>,
     prepare_span: Option<PrepareSpan>,
@@ -221,6 +224,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             suspect_event: tokio::sync::Mutex::default(),
             failures: None,
             keeps_pauses: true,
+            death_notices: self.death_notices.clone(),
             around: self.around.clone(),
             prepare_span: self.prepare_span.clone(),
             queues: queues(&self.parts).cloned().collect(),

@@ -74,6 +74,8 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) failures: Option<std::sync::Mutex<Vec<super::FailedAttempt>>>,
     /// Consumers wait for the time in an `Outcome`. In the deprecated drains they do not.
     pub(crate) keeps_pauses: bool,
+    /// The queues whose deaths it handles.
+    pub(crate) death_notices: Vec<crate::engine::DeathNotices>,
 }
 
 /// A function of the application that sees the span of an attempt before it is entered.
@@ -177,6 +179,12 @@ pub(crate) async fn run<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) 
 }
 
 async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Result<Summary> {
+    // Before any job can die here.
+    tokio::select! {
+        biased;
+        stored = shared.await_death_notices() => stored?,
+        () = shared.dropped.cancelled() => shared.stop.cancel(),
+    }
     let _progress = shared.reporter.start(&shared.store)?;
     let _expiries = shared.expiries.start(&shared.store)?;
     let recorder = Recorder::start(&shared);

@@ -1,5 +1,6 @@
 //! Sources of work, and the two ways to give one a handler.
 
+pub(crate) mod deaths;
 pub(crate) mod events;
 pub(crate) mod jobs;
 
@@ -15,6 +16,7 @@ use crate::tx::Tx;
 /// | source | context | input | the handler returns `Ok` of |
 /// |---|---|---|---|
 /// | [`TypedQueue::slots`](crate::TypedQueue::slots), [`TypedStream::by_key`](crate::TypedStream::by_key) | [`Attempt`](super::Attempt) | `T` | `()` or an [`Outcome`](super::Outcome) |
+/// | [`TypedQueue::deaths`](crate::TypedQueue::deaths) | `Attempt` | [`Death<T>`](crate::Death) | the same |
 /// | [`TypedQueue::batches`](crate::TypedQueue::batches) | [`AttemptBatch`](super::AttemptBatch) | `Vec<T>` | the same, or a `Vec` with a result for each job |
 /// | [`TypedStream::consumer`](crate::TypedStream::consumer) | [`Received`](super::Received) | `T` | `()` or an `Outcome` |
 /// | [`Consumer::batches`](super::Consumer::batches) | [`ReceivedBatch`](super::ReceivedBatch) | `Vec<T>` | `()` or an `Outcome` |

@@ -4,7 +4,7 @@
 //!
 //! 1. It deletes them from the live jobs, and ends their keys. The next run of a key becomes a live job.
 //! 2. It leaves a check for each of their groups.
-//! 3. It stores the dead ones, and the done ones that their policy keeps.
+//! 3. It stores the dead ones, and the done ones that their policy keeps. A trigger leaves the notices of deaths.
 //! 4. It tells whether their queue must be woken.
 //!
 //! The function `end_job` of `schema/functions.sql` has the same steps for one job, by `end_key` and `end_gated`. It serves

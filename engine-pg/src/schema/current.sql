@@ -45,7 +45,21 @@ CREATE INDEX dead_jobs_purging ON alkstore.dead_jobs USING btree (queue, purge_a
 
 CREATE INDEX dead_jobs_queue ON alkstore.dead_jobs USING btree (queue, id);
 
+CREATE TRIGGER death_leaves_notice AFTER INSERT ON alkstore.dead_jobs FOR EACH ROW EXECUTE FUNCTION alkstore.leave_notice();
+
 CREATE TRIGGER grouped_dead_job_gone AFTER DELETE ON alkstore.dead_jobs FOR EACH ROW WHEN ((old.group_key IS NOT NULL)) EXECUTE FUNCTION alkstore.free_group();
+
+CREATE TABLE alkstore.death_notices (
+    visibility_timeout_s bigint NOT NULL,
+    max_attempts bigint NOT NULL,
+    backoff_base_s bigint NOT NULL,
+    backoff_max_s bigint,
+    dead_letter_retention_s bigint,
+    queue text COLLATE "C" NOT NULL,
+    CONSTRAINT death_notices_pkey PRIMARY KEY (queue)
+) WITH (vacuum_truncate=false);
+
+CREATE TRIGGER death_notices_added AFTER INSERT ON alkstore.death_notices FOR EACH ROW EXECUTE FUNCTION alkstore.raise_version('19');
 
 CREATE TABLE alkstore.done_jobs (
     id bigint NOT NULL,
@@ -290,7 +304,7 @@ CREATE TRIGGER schedule_rules AFTER INSERT OR UPDATE OF catch_up, skips_while_li
 
 CREATE TABLE alkstore.schema_version (
     version bigint NOT NULL,
-    revision bigint DEFAULT 18,
+    revision bigint DEFAULT 19,
     CONSTRAINT schema_version_pkey PRIMARY KEY (version)
 );
 
@@ -1332,6 +1346,36 @@ BEGIN
         WHERE id = job RETURNING queue, group_key, joins_at, greatest(run_at, created_at)
     )
     INSERT INTO "alkstore".group_checks SELECT * FROM parked WHERE "alkstore".require_policies();
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.leave_notice()
+ RETURNS trigger
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+DECLARE
+    run "alkstore".next_runs;
+BEGIN
+    SELECT queue || ':deaths', visibility_timeout_s, max_attempts, backoff_base_s, backoff_max_s, dead_letter_retention_s
+    INTO run.queue, run.visibility_timeout_s, run.max_attempts, run.backoff_base_s, run.backoff_max_s, run.dead_letter_retention_s
+    FROM "alkstore".death_notices WHERE queue = new.queue;
+    IF NOT FOUND OR current_setting('alkstore.imports', true) = 'yes' THEN
+        RETURN NULL;
+    END IF;
+    run.priority := 0;
+    run.created_at := new.died_at;
+    run.run_at := new.died_at;
+    run.headers := new.headers;
+    run.payload := convert_to(
+        format('{"id":%s,"attempts":%s,"error":%s,"payload":', new.id, new.attempts, to_json(coalesce(new.last_error, ''))), 'UTF8'
+    ) || new.payload || convert_to('}', 'UTF8');
+    PERFORM "alkstore".insert_run(new.died_at, nextval('"alkstore".jobs_id_seq'), run, NULL);
+    IF pg_notification_queue_usage() < 0.9 THEN
+        PERFORM pg_notify('__alkstore_91f7c61493b8c34a', '00000000q' || run.queue);
+    END IF;
+    RETURN NULL;
 END
 $function$;
 

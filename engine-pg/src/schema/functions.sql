@@ -978,6 +978,35 @@ END
 GRANT EXECUTE ON FUNCTION {schema}.set_queue_policy, {schema}.end_gated, {schema}.fit_jobs, {schema}.claim_bounded,
     {schema}.claim_gated TO PUBLIC;
 
+-- Enqueues the notice of a death. A trigger also serves earlier releases.
+CREATE OR REPLACE FUNCTION {schema}.leave_notice() RETURNS trigger LANGUAGE plpgsql {planner} AS {quote}
+DECLARE
+    run {schema}.next_runs;
+BEGIN
+    SELECT queue || ':deaths', visibility_timeout_s, max_attempts, backoff_base_s, backoff_max_s, dead_letter_retention_s
+    INTO run.queue, run.visibility_timeout_s, run.max_attempts, run.backoff_base_s, run.backoff_max_s, run.dead_letter_retention_s
+    FROM {schema}.death_notices WHERE queue = new.queue;
+    IF NOT FOUND OR current_setting('alkstore.imports', true) = 'yes' THEN
+        RETURN NULL;
+    END IF;
+    run.priority := 0;
+    run.created_at := new.died_at;
+    run.run_at := new.died_at;
+    run.headers := new.headers;
+    run.payload := convert_to(
+        format('{"id":%s,"attempts":%s,"error":%s,"payload":', new.id, new.attempts, to_json(coalesce(new.last_error, ''))), 'UTF8'
+    ) || new.payload || convert_to('}', 'UTF8');
+    PERFORM {schema}.insert_run(new.died_at, nextval({job_ids}), run, NULL);
+    IF {has_room} THEN
+        PERFORM pg_notify({channel}, {queue_wake} || run.queue);
+    END IF;
+    RETURN NULL;
+END
+{quote};
+
+CREATE OR REPLACE TRIGGER death_leaves_notice AFTER INSERT ON {schema}.dead_jobs
+    FOR EACH ROW EXECUTE FUNCTION {schema}.leave_notice();
+
 -- The library's rules for arguments, for callers of `enqueue` and `append`.
 
 CREATE OR REPLACE FUNCTION {schema}.refuse_argument(argument text, reason text) RETURNS void

@@ -171,7 +171,7 @@ impl Statements {
             clear: clear(schema),
             set_last_ids: set_last_ids(schema),
             jobs: count_late(schema, &jobs.import(schema)),
-            dead_jobs: dead_jobs.import(schema),
+            dead_jobs: without_notices(&dead_jobs.import(schema)),
             done_jobs: done_jobs.import(schema),
             require_policies: importing(format!("SELECT {schema}.require_policies()")),
             unique_keys: unique_keys.import(schema),
@@ -195,6 +195,14 @@ fn count_late(schema: &str, import: &Statement) -> Statement {
             WHERE joins_at IS NOT NULL GROUP BY 1, 2, 3
         )
         SELECT nextval({sequence}) FROM imported LIMIT 1"
+    ))
+}
+
+/// Keeps imported dead jobs from leaving notices. Their trigger runs after the statement.
+fn without_notices(import: &Statement) -> Statement {
+    let text = &import.text;
+    importing(format!(
+        "{text} RETURNING set_config('alkstore.imports', 'yes', true)"
     ))
 }
 
@@ -245,6 +253,7 @@ fn clear(schema: &str) -> Statement {
     let tables = [
         "jobs",
         "dead_jobs",
+        "death_notices",
         "done_jobs",
         "policies",
         "group_checks",

@@ -1,7 +1,7 @@
 //! All that removes live jobs.
 //!
 //! 1. One statement of [`end`] or [`ack`] deletes the jobs, or copies them to the dead or the done jobs, whose trigger
-//!    deletes them. That of the dead jobs also copies their progress.
+//!    deletes them. That of the dead jobs also copies their progress, and another leaves their notices.
 //! 2. Triggers on the live jobs note the key of each, and leave a check for its group. So no end is missed, whether of
 //!    an enqueue from SQL or of an earlier release.
 //! 3. [`follow_ends`] does what needs the engine's clock or a wake: it starts the next run of each noted key, or frees
@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 
 use alkstore::engine::{
     EXPIRED, MAX_ATTEMPTS_EXCEEDED, MAX_LAPSED_PER_CLAIM, Results, Settlement, Topic, TopicSet,
-    log_deaths,
+    log_deaths, notices_queue,
 };
 use const_format::formatcp;
 
@@ -123,6 +123,7 @@ pub(super) async fn end(
     wakes: &mut TopicSet,
 ) -> SqlResult<u64> {
     let has_effects = !matches!(which, Which::Failed(settlement, _) if !settlement.has_effects);
+    let dies = !matches!(which, Which::Cancelled(_));
     let ended = match which {
         Which::Cancelled(id) => x.execute(CANCEL, &values![queue, id]).await?.changes,
         Which::Failed(Settlement { claim, .. }, error) => {
@@ -157,6 +158,10 @@ pub(super) async fn end(
             logged(queue, &x.rows(END_LAPSED, &lapsed, tuple!(0, 1, 2)).await?)
         }
     };
+    if ended > 0 && dies {
+        // Other processes find a notice as any new job.
+        wakes.add(Topic::queue(&notices_queue(queue)));
+    }
     if ended > 0 && has_effects {
         follow_ends(x, now, queue, wakes).await?;
     }

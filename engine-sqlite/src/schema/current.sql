@@ -101,6 +101,20 @@ CREATE INDEX __alkstore_dead_jobs_purging
 
 CREATE INDEX __alkstore_dead_jobs_queue ON __alkstore_dead_jobs (queue);
 
+CREATE TRIGGER __alkstore_death_leaves_notice BEFORE INSERT ON __alkstore_dead_jobs
+    WHEN EXISTS (SELECT 1 FROM __alkstore_death_notices WHERE queue = new.queue)
+        AND EXISTS (SELECT 1 FROM __alkstore_jobs WHERE id = new.id)
+BEGIN
+    INSERT INTO __alkstore_jobs (id, queue, priority, run_at, created_at, visibility_timeout_s, max_attempts,
+        backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, payload)
+    SELECT (SELECT max((SELECT max(id) FROM __alkstore_jobs), id) + 1 FROM __alkstore_last_job),
+        queue || ':deaths', 0, new.died_at, new.died_at, visibility_timeout_s, max_attempts,
+        backoff_base_s, backoff_max_s, dead_letter_retention_s, new.headers,
+        CAST('{"id":' || new.id || ',"attempts":' || new.attempts || ',"error":'
+            || json_quote(coalesce(new.last_error, '')) || ',"payload":' || CAST(new.payload AS TEXT) || '}' AS BLOB)
+    FROM __alkstore_death_notices WHERE queue = new.queue;
+END;
+
 CREATE TRIGGER __alkstore_grouped_dead_job_gone AFTER DELETE ON __alkstore_dead_jobs
     WHEN old.group_key IS NOT NULL AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
         WHERE queue = old.queue AND group_key = old.group_key AND due_at = -9223372036854775808)
@@ -112,6 +126,19 @@ CREATE TRIGGER __alkstore_job_died AFTER INSERT ON __alkstore_dead_jobs BEGIN
     UPDATE __alkstore_dead_jobs SET progress = (SELECT progress FROM __alkstore_jobs WHERE id = new.id)
     WHERE id = (SELECT id FROM __alkstore_jobs WHERE id = new.id AND progress IS NOT NULL);
     DELETE FROM __alkstore_jobs WHERE id = new.id;
+END;
+
+CREATE TABLE __alkstore_death_notices (
+    queue TEXT PRIMARY KEY,
+    visibility_timeout_s INTEGER NOT NULL,
+    max_attempts INTEGER NOT NULL,
+    backoff_base_s INTEGER NOT NULL,
+    backoff_max_s INTEGER,
+    dead_letter_retention_s INTEGER
+) WITHOUT ROWID;
+
+CREATE TRIGGER __alkstore_death_notices_added AFTER INSERT ON __alkstore_death_notices BEGIN
+    UPDATE __alkstore_meta SET value = 15 WHERE key = 'schema_version' AND value < 15;
 END;
 
 CREATE TABLE __alkstore_done_jobs (

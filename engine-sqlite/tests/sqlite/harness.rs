@@ -14,7 +14,7 @@ use sqlx::{Connection as _, SqliteConnection, SqlitePool};
 use crate::support::{Files, short_timeout};
 
 /// The tables whose rows outlive jobs. Any other counts as bookkeeping.
-const LASTING: &str = "done_jobs events jobs last_job meta offsets policies queue_activity streams topics \
+const LASTING: &str = "death_notices done_jobs events jobs last_job meta offsets policies queue_activity streams topics \
     worker_activity";
 
 /// A database file and the application's own pool on it.

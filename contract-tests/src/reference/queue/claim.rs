@@ -93,13 +93,13 @@ impl Work<'_> {
             let exhausted = job.attempts >= job.max_attempts;
             match rules.fault {
                 // A job that has both lapsed and expired is dead as expired.
-                _ if rules.has_expired(job) => rules.move_to_dead(job, EXPIRED),
+                _ if rules.has_expired(job) => rules.move_to_dead(job, EXPIRED, &mut self.died),
                 Some(Fault::ExhaustedStaysLive) if exhausted => continue,
                 Some(Fault::ExhaustedHasWrongError) if exhausted => {
-                    rules.move_to_dead(job, "failed")
+                    rules.move_to_dead(job, "failed", &mut self.died)
                 }
                 Some(Fault::ExhaustedIsClaimed) => job.state = JobState::Pending,
-                _ if exhausted => rules.move_to_dead(job, MAX_ATTEMPTS_EXCEEDED),
+                _ if exhausted => rules.move_to_dead(job, MAX_ATTEMPTS_EXCEEDED, &mut self.died),
                 _ => job.state = JobState::Pending,
             }
             if job.state == JobState::Pending {

@@ -30,7 +30,7 @@ impl Work<'_> {
         match end.outcome {
             Outcome::Done => match rules.fault {
                 Some(Fault::AckKeepsJob) => {}
-                Some(Fault::AckMovesToDead) => rules.move_to_dead(job, "done"),
+                Some(Fault::AckMovesToDead) => rules.move_to_dead(job, "done", &mut self.died),
                 _ => self.ack(end.claim.id),
             },
             Outcome::Retry { delay, error } => {
@@ -46,7 +46,7 @@ impl Work<'_> {
                 }
             }
             Outcome::Dead { error } => {
-                rules.move_to_dead(job, error);
+                rules.move_to_dead(job, error, &mut self.died);
                 if rules.breaks(Fault::FailDropsError) {
                     job.last_error = None;
                 }

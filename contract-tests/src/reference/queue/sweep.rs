@@ -29,7 +29,7 @@ impl Work<'_> {
             && job.state != JobState::Dead
             && rules.has_expired(job)
         {
-            rules.move_to_dead(job, EXPIRED);
+            rules.move_to_dead(job, EXPIRED, &mut self.died);
             self.settle_keys();
             self.wake_after_end(queue);
         }
@@ -77,6 +77,7 @@ impl Work<'_> {
                     Some(Fault::ExpiredHasWrongError) => "failed",
                     _ => EXPIRED,
                 },
+                &mut self.died,
             );
         }
         if rules.breaks(Fault::SweepDeletesExpired) {

@@ -177,7 +177,7 @@ impl Work<'_> {
             && rules.has_expired(job)
             && !rules.breaks(Fault::ExpiredJobsBlockKeys)
         {
-            rules.move_to_dead(job, EXPIRED);
+            rules.move_to_dead(job, EXPIRED, &mut self.died);
             self.settle_keys();
         }
     }

@@ -90,6 +90,10 @@ impl Round {
             self.restart_worker(process)?;
         }
         let busy = async {
+            // A worker runs its first job after it has stored its notices of deaths.
+            while !self.pace.has_passed(1) {
+                sleep(Duration::from_millis(5)).await;
+            }
             events::await_consumers(self).await?;
             self.run_requests().await;
             self.finish().await

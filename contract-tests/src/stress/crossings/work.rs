@@ -30,6 +30,8 @@ pub(super) struct Work {
     /// The handler runs in a transaction.
     pub(super) in_tx: bool,
     pub(super) source: Source,
+    /// The ids of the jobs that were found dead.
+    pub(super) dead: Mutex<BTreeSet<i64>>,
     calls: Mutex<Vec<Call>>,
 }
 
@@ -43,6 +45,7 @@ impl Work {
         Self {
             in_tx: rng.bool(),
             source,
+            dead: Mutex::default(),
             calls: Mutex::default(),
         }
     }

@@ -25,6 +25,9 @@ pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
         .refusal
         .as_ref()
         .map_or(Ok(()), |refusal| refusal())?;
+    if !worker.death_notices.is_empty() && !worker.store.live()?.has_death_notices() {
+        return Err(crate::engine::deaths::lacks_death_notices());
+    }
     let parts = &worker.parts;
     let mut names = HashSet::new();
     parts.iter().try_for_each(|part| match part {

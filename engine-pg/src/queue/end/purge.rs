@@ -16,7 +16,7 @@ use crate::statement::{Scope, Statement, arguments};
 /// that have become free some time after the end of their jobs.
 ///
 /// A job without retention is deleted at once. The statement could not delete it from dead storage,
-/// since it does not see the rows that it inserts.
+/// since it does not see the rows that it inserts. One that must leave a notice is stored, for the next step.
 pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
     let size = "pg_column_size(payload)::bigint AS size";
     let expired = expired(
@@ -26,7 +26,10 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
         MAX_PER_STEP,
     );
     let [first, first_past, first_done] = ["expired", "past", "done"].map(within_step);
-    let end = expire(schema, &first, "dead_letter_retention_s IS DISTINCT FROM 0");
+    let has_notices =
+        format!("EXISTS (SELECT FROM {schema}.death_notices WHERE death_notices.queue = $2)");
+    let is_stored = format!("dead_letter_retention_s IS DISTINCT FROM 0 OR {has_notices}");
+    let end = expire(schema, &first, &is_stored);
     let wakes = format!("{WAKES} OR EXISTS (SELECT FROM purged WHERE group_key IS NOT NULL)");
     let waking = waking(channel, &wakes, 3);
     let text = format!(
@@ -59,12 +62,13 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
          )
          SELECT {waking}, (SELECT count(*) FROM ended) AS expired,
              (SELECT count(*) FROM first_past)
-                 + (SELECT count(*) FROM ended WHERE dead_letter_retention_s = 0)
+                 + (SELECT count(*) FROM ended WHERE NOT ({is_stored}))
                 + (SELECT count(*) FROM purged_done) AS purged,
              (SELECT count(*) FROM expired) + (SELECT count(*) FROM past) >= {MAX_PER_STEP}
                  OR (SELECT count(*) FROM ended) < (SELECT count(*) FROM expired)
                  OR (SELECT count(*) FROM first_past) < (SELECT count(*) FROM past)
-                 OR (SELECT count(*) FROM free_keys) = {MAX_PER_STEP} OR EXISTS (SELECT FROM done) AS more"
+                 OR (SELECT count(*) FROM free_keys) = {MAX_PER_STEP} OR EXISTS (SELECT FROM done)
+                 OR {has_notices} AND EXISTS (SELECT FROM ended WHERE dead_letter_retention_s = 0) AS more"
     );
     Statement::new("sweeping", text)
 }

@@ -1,17 +1,24 @@
-//! Jobs that die, and an operator who requeues or purges them.
+//! Jobs that die, their notices, and an operator who requeues or purges them.
+
+use alkstore::engine::locked;
 
 use super::prelude::*;
+
+const NOTICES: &str = "work:deaths";
 
 /// Part of every round, because other features let jobs die too.
 #[derive(Debug)]
 pub(super) struct Deaths {
     handlers_fail: bool,
+    has_notices: bool,
 }
 
 impl Deaths {
     pub(super) fn draw(rng: &mut Rng) -> Self {
-        let handlers_fail = rng.bool();
-        Self { handlers_fail }
+        Self {
+            handlers_fail: rng.bool(),
+            has_notices: rng.bool(),
+        }
     }
 }
 
@@ -20,6 +27,34 @@ impl Feature for Deaths {
         if self.handlers_fail && one_in(rng, 12) {
             let error = PLANNED.into();
             plan.outcome = Outcome::Fail { error };
+        }
+    }
+
+    fn worker(&self, store: &BoxedStore, worker: RoundWorker) -> Result<RoundWorker> {
+        if !self.has_notices {
+            return Ok(worker);
+        }
+        let queue = store.queue(QUEUE, QueueOpts::default())?.typed::<usize>();
+        Ok(
+            worker.handle_tx(queue.deaths().slots(2), async |tx, notice, dead| {
+                let attempts = &notice.state.attempts;
+                let run = attempts.begin(NOTICES, dead.payload, dead.id, None);
+                Ok(attempts.done(run, Some(tx)).await?)
+            }),
+        )
+    }
+
+    fn audit(&self, round: &Round) {
+        let mut noticed = round.attempts.of(NOTICES);
+        noticed.retain(|run| run.has_effect);
+        let mut noticed = Vec::from_iter(noticed.iter().map(|run| run.id));
+        noticed.sort_unstable();
+        let dead = Vec::from_iter(locked(&round.work.dead).iter().copied());
+        if self.has_notices && noticed != dead {
+            round.report(
+                "the notices are not those of the dead jobs",
+                (noticed, dead),
+            );
         }
     }
 
@@ -41,6 +76,7 @@ async fn end_dead_jobs(round: &Round, requeues: bool) -> Result<()> {
     let queue = round.queue(QUEUE);
     for job in queue.jobs(JobState::Dead, None, 100).await?.jobs {
         check_last_error(round, &job);
+        locked(&round.work.dead).insert(job.id);
         let number = job.payload_as()?;
         if !requeues {
             let purge = async || queue.purge_dead(|dead| dead.id == job.id, 1).await;

@@ -1,0 +1,44 @@
+//! The queues whose deaths leave notices.
+
+use alkstore::BoxedStore;
+use alkstore::engine::notices_queue;
+use serde_json::json;
+
+use crate::output::{Output, table};
+use crate::{Result, label};
+
+pub(crate) async fn deaths(
+    store: &BoxedStore,
+    delete: Option<&str>,
+    output: &Output,
+) -> Result<u8> {
+    if let Some(name) = delete {
+        let changed = label::queue(store, name)?.delete_death_notices().await?;
+        let text = || match changed {
+            true => format!(
+                "deaths in {name} leave no notices, until a worker that handles them starts"
+            ),
+            false => format!("deaths in {name} left no notices"),
+        };
+        output.print(&json!({ "queue": name, "changed": changed }), text)?;
+        return Ok(0);
+    }
+    let all = store.death_notices().await?;
+    let rows = all.iter().map(|notices| {
+        [
+            label::of_stored(&notices.queue),
+            label::of_stored(&notices_queue(&notices.queue)),
+            notices.settings.max_attempts.to_string(),
+        ]
+    });
+    let text = || {
+        table(
+            ["queue", "notices", "attempts"],
+            &[2],
+            rows.collect(),
+            "no deaths leave notices",
+        )
+    };
+    output.print(&all, text)?;
+    Ok(0)
+}

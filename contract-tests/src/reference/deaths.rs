@@ -1,0 +1,34 @@
+//! Notices of deaths.
+
+use alkstore::engine::{EXPIRED, NewJob, RunAt, notices_queue};
+
+use super::Fault;
+use super::database::Work;
+
+impl Drop for Work<'_> {
+    fn drop(&mut self) {
+        for job in std::mem::take(&mut self.died) {
+            let error = job.last_error.as_deref().unwrap_or_default();
+            let is_missed = error == EXPIRED && self.rules.breaks(Fault::ExpiryLeavesNoNotice);
+            let Some(settings) = self
+                .state
+                .death_notices
+                .get(&job.queue)
+                .filter(|_| !is_missed)
+            else {
+                continue;
+            };
+            let (id, attempts, error) = (job.id, job.attempts, serde_json::Value::from(error));
+            let head = format!(r#"{{"id":{id},"attempts":{attempts},"error":{error},"payload":"#);
+            self.insert_jobs(&[NewJob {
+                queue: &notices_queue(&job.queue),
+                payload: &[head.as_bytes(), &job.payload, b"}"].concat(),
+                run_at: RunAt::Now,
+                priority: 0,
+                expires: None,
+                settings: *settings,
+                headers: job.headers.encode().ok().flatten().as_deref(),
+            }]);
+        }
+    }
+}
