@@ -22,6 +22,7 @@ alkstore_macros::cases! {
     notices_last_from_the_first_start_to_their_deletion,
     a_notice_shares_the_commit_of_its_death,
     a_worker_handles_each_death_once,
+    a_drain_handles_the_deaths_that_it_causes,
     senseless_deaths_are_refused,
     a_paused_queue_hands_out_nothing,
     a_paused_queue_has_no_next_job,

@@ -246,6 +246,28 @@ pub(super) async fn a_worker_handles_each_death_once<H: Harness>(h: &H) {
     assert_eq!(store.stats().await.unwrap().queues.len(), 2);
 }
 
+/// A drain handles the notice of a job that its own claim or sweep finds expired, also in a queue that it does not claim from.
+pub(super) async fn a_drain_handles_the_deaths_that_it_causes<H: Harness>(h: &H) {
+    if Extension::DeathNotices.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let queue = watched(&store, QueueOpts::default()).await;
+    let worker = || {
+        store
+            .worker("w", ())
+            .handle(queue.deaths(), async |_, _| Ok(()))
+    };
+    for worker in [
+        worker().handle(queue.slots(1), async |_, _| Ok(())),
+        worker().sweep(HOUR),
+    ] {
+        queue.job(&1).expires(MINUTE).send().await.unwrap();
+        h.advance(70);
+        assert_eq!(worker.drain_now().await.unwrap().done, 1);
+    }
+}
+
 /// A worker refuses deaths that cannot leave notices, and stores nothing.
 pub(super) async fn senseless_deaths_are_refused<H: Harness>(h: &H) {
     let store = h.open().await;

@@ -256,13 +256,13 @@ pub(super) async fn a_held_job_stops_only_its_own_schedule<H: Harness>(h: &H) {
     let id = store.run_schedule("held").await.unwrap().unwrap();
     let mut tx = store.begin_tx().await.unwrap();
     assert!(held.cancel_tx(&mut tx, id).await.unwrap());
+    assert_eq!(
+        within(h, store.run_schedule("held")).await.unwrap(),
+        Some(id)
+    );
     for time in [MONDAY + HOUR, MONDAY + 2 * HOUR] {
         fire_at(h, &store, time).await;
         assert_eq!(boundaries(&fired(h, &free, 1).await), [time]);
-        assert_eq!(
-            within(h, store.run_schedule("held")).await.unwrap(),
-            Some(id)
-        );
     }
     tx.commit().await.unwrap();
     fire_at(h, &store, MONDAY + 3 * HOUR).await;

@@ -33,7 +33,7 @@ pub struct KeyedEnqueue<'a> {
     /// the latest this many seconds after it. A job that has failed or snoozed since does not count.
     pub longest_s: Option<i64>,
     /// With [`OnConflict::Keep`], the call does not wait for another transaction that is changing the key. It returns
-    /// [`EnqueueOutcome::Kept`], with the id 0 if it sees no job.
+    /// [`EnqueueOutcome::Kept`], with the id 0 if it sees no job that may still run.
     pub gives_way: bool,
 }
 

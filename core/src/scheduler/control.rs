@@ -79,9 +79,18 @@ impl<E: Engine> Store<E> {
     /// ```
     pub async fn run_schedule(&self, name: &str) -> Result<Option<i64>> {
         name::check_shared(name)?;
+        let (began, limit) = (tokio::time::Instant::now(), self.live()?.batching().timeout);
         loop {
             match self.try_run_schedule(name).await? {
-                // A transaction is requeueing its job. A wait in the database would keep the row that runners need.
+                Some(0) if began.elapsed() >= limit => {
+                    let reason = "another transaction is changing its last job";
+                    return Err(crate::Error::transient(
+                        "running a schedule timed out",
+                        reason,
+                    ));
+                }
+                // A transaction is requeueing its job, or holds an expired one. A wait in the database would keep the row
+                // that runners need.
                 Some(0) => tokio::time::sleep(KEY_PAUSE).await,
                 id => return Ok(id),
             }

@@ -227,8 +227,26 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             death_notices: self.death_notices.clone(),
             around: self.around.clone(),
             prepare_span: self.prepare_span.clone(),
-            queues: queues(&self.parts).cloned().collect(),
+            queues: self.queues(),
         })
+    }
+
+    /// Returns the queues whose jobs or deaths it handles.
+    fn queues(&self) -> Vec<Queue<E>> {
+        let mut queues = Vec::from_iter(queues(&self.parts).cloned());
+        for notices in &self.death_notices {
+            if queues
+                .iter()
+                .all(|queue| **queue.shared_name() != notices.queue)
+            {
+                queues.push(Queue::new(
+                    self.store.clone(),
+                    &notices.queue,
+                    notices.settings,
+                ));
+            }
+        }
+        queues
     }
 }
 

@@ -439,7 +439,12 @@ impl Postgres {
             let arguments = || add_claims(&rest, totals.len());
             match inner.run(Scope::AutoCommit, any, arguments).await {
                 Ok(rows) => {
+                    let before = jobs.len();
                     jobs.extend(jobs_of(&rows)?);
+                    if rows.len() > jobs.len() - before {
+                        // The further row may tell of jobs that have died.
+                        self.wake_notices(queue);
+                    }
                     if log_expired(queue, &rows)? {
                         wake_deferred(inner, Topic::queue(queue));
                     }

@@ -15,7 +15,7 @@ mod purge;
 use std::collections::HashSet;
 
 use alkstore::Result;
-use alkstore::engine::{ClaimId, EXPIRED, Results, Settlement, Topic};
+use alkstore::engine::{ClaimId, EXPIRED, Results, Settlement, Topic, notices_queue};
 use sqlx::postgres::PgRow;
 
 use super::lease::{GIVEN, ORDINAL, SETTLING, add_claims, held};
@@ -290,6 +290,11 @@ impl Postgres {
         let arguments = || arguments![self.inner().arguments(); id, queue, in_tx];
         let rows = self.run_waking(scope, cancel, &[queue], arguments).await?;
         Ok(!rows.is_empty())
+    }
+
+    /// Wakes this process for the notices of jobs that may have died. The trigger's `NOTIFY` reaches only a store that listens.
+    pub(super) fn wake_notices(&self, queue: &str) {
+        self.inner().hub().wake(Topic::queue(&notices_queue(queue)));
     }
 
     /// Runs a statement with the columns of [`waking`], and adds its last argument: the wakes of these queues.

@@ -167,7 +167,12 @@ impl Postgres {
             .filter(|end| end.stays_live() || end.has_effects);
         let queues: Results<_> = woken.map(|end| end.claim.queue).collect();
         let rows = self.run_waking(scope, &self.sql().leases.settle, &queues, arguments);
-        changed(&rows.await?, ends.len())
+        let rows = rows.await?;
+        let died = ends
+            .iter()
+            .filter(|end| matches!(end.outcome, Outcome::Dead { .. }));
+        died.for_each(|end| self.wake_notices(end.claim.queue));
+        changed(&rows, ends.len())
     }
 
     /// Runs [`overdue`], and logs the jobs that have died.
@@ -177,6 +182,9 @@ impl Postgres {
         let died = self
             .run_waking(AutoCommit, overdue, &[queue], arguments)
             .await?;
+        if !died.is_empty() {
+            self.wake_notices(queue);
+        }
         let death = |row| Ok((get(row, "id")?, get(row, "attempts")?, get(row, "error")?));
         log_deaths(queue, &died.iter().map(death).collect::<Result<Vec<_>>>()?);
         Ok(())

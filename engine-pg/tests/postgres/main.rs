@@ -22,6 +22,7 @@ mod cost;
 #[cfg(unix)]
 mod crash;
 mod cron;
+mod deaths;
 mod handlers_in_tx;
 mod harness;
 mod job_sessions;

@@ -83,7 +83,7 @@ async fn keep_holds_any_number_of_jobs() {
 
 /// The cancel comes after the last turn that its transaction takes.
 #[tokio::test]
-async fn a_schedule_waits_for_no_expired_job_that_is_held_without_a_turn() {
+async fn a_run_leaves_its_schedule_free_while_it_waits_for_an_expired_job() {
     let database = database();
     let store = open(&database).await;
     let work = queue(&store, "work").typed::<()>();
@@ -97,7 +97,13 @@ async fn a_schedule_waits_for_no_expired_job_that_is_held_without_a_turn() {
     let mut bulk = store.begin_tx().await.unwrap();
     run(bulk.connection(), &keys((1, 40), "keep", "")).await;
     assert!(work.cancel_tx(&mut bulk, id).await.unwrap());
-    assert_eq!(soon(store.run_schedule("s")).await.unwrap(), Some(id));
+    let other = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert!(soon(store.pause_schedule("s")).await.unwrap());
+        bulk.rollback().await.unwrap();
+    };
+    let (next, ()) = tokio::join!(store.run_schedule("s"), other);
+    assert!(next.unwrap() > Some(id));
 }
 
 /// A claim also locks jobs that it leaves: those of the groups that it opens, and those beyond its bytes.

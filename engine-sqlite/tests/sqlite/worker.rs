@@ -167,3 +167,24 @@ impl<S: tracing::Subscriber> Layer<S> for Errors {
         self.0.fetch_add(is_error.into(), Ordering::SeqCst);
     }
 }
+
+#[tokio::test]
+async fn notices_of_deaths_are_refused_in_utf_16() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("app.db");
+    let create = "PRAGMA encoding = 'UTF-16le'; CREATE TABLE app (n)";
+    rusqlite::Connection::open(&path)
+        .unwrap()
+        .execute_batch(create)
+        .unwrap();
+    let store = alkstore::Store::<alkstore_sqlite::Sqlite>::open(path.to_str().unwrap())
+        .await
+        .unwrap();
+    let queue = store.queue("q", Default::default()).unwrap().typed::<()>();
+    let worker = store
+        .worker("w", ())
+        .handle(queue.deaths(), async |_, _| Ok(()));
+    let error = worker.run(alkstore::StopToken::new()).await.unwrap_err();
+    assert!(format!("{error:#}").contains("UTF-8"), "{error:#}");
+    assert_eq!(store.death_notices().await.unwrap(), []);
+}

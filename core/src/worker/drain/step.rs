@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::Engine;
+use crate::engine::deaths::NOTICES;
 use crate::error::Result;
 use crate::queue::Queue;
 use crate::scheduler;
@@ -59,8 +60,8 @@ impl<'s, E: Engine> Step<'s, E> {
     /// Gives the parts turns until all are idle, and returns what they wait for.
     pub(super) async fn run(mut self, parts: &[Part<E>]) -> Result<Vec<Wait<'_, E>>> {
         let mut parts = Vec::from_iter(parts);
-        // The jobs of schedules then run in the same round.
-        parts.sort_by_key(|part| !matches!(part, Part::Schedules));
+        // The jobs of schedules then run in the same round, and so do notices.
+        parts.sort_by_key(|part| (!matches!(part, Part::Schedules), self.has_notices(part)));
         let mut put_off = Vec::new();
         loop {
             let (mut going, mut waits, mut is_idle) = (Vec::new(), Vec::new(), true);
@@ -88,6 +89,10 @@ impl<'s, E: Engine> Step<'s, E> {
 
     async fn turn(&mut self, part: &Part<E>) -> Result<Turn> {
         let shared = self.shared;
+        if self.has_notices(part) {
+            // A claim that got no job may have ended some.
+            self.empty = None;
+        }
         Ok(match part {
             Part::Queue(part) if self.is_empty(&part.queue).await? => Turn::Idle(None),
             Part::Queue(part) => Box::pin(part.drain(shared)).await?,
@@ -111,6 +116,14 @@ impl<'s, E: Engine> Step<'s, E> {
                 Turn::of(swept > 0)
             }
         })
+    }
+
+    fn has_notices(&self, part: &Part<E>) -> bool {
+        let Part::Queue(part) = part else {
+            return false;
+        };
+        let of = part.queue.shared_name().strip_suffix(NOTICES);
+        (self.shared.death_notices.iter()).any(|notices| Some(&*notices.queue) == of)
     }
 
     async fn is_empty(&mut self, queue: &Queue<E>) -> Result<bool> {

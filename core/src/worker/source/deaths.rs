@@ -26,9 +26,9 @@ impl<E: Engine, T> TypedQueue<E, T> {
     /// commit, also while no such worker runs. A purge or a requeue of the job does not take that back.
     ///
     /// Notices are ordinary jobs of the queue `NAME:deaths`, with the headers of the dead job. Their own deaths leave none. A
-    /// notice whose payload is no `T` fails as its job did; a handle of [`serde_json::Value`] takes any.
+    /// notice whose payload is no `T` fails as its job did; a handle of [`serde_json::Value`] takes other types.
     ///
-    /// [`Worker::run`] fails for a queue of notices, for a name of more than 248 bytes, and if the engine lacks notices.
+    /// [`Worker::run`] fails for a queue of notices, for a name of more than 248 bytes, and if the database cannot store notices.
     ///
     /// ```
     /// # use alkstore::{Engine, Store, TypedQueue};
@@ -133,7 +133,7 @@ impl<E: Engine> Shared<E> {
         Ok(())
     }
 
-    /// Does the same with as many attempts as it takes, unless the worker stops.
+    /// Does the same again after each transient error, unless the worker stops.
     pub(crate) async fn await_death_notices(&self) -> Result<()> {
         let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
         let warn = |error: &str| tracing::warn!(error, "storing notices of deaths failed");
@@ -143,6 +143,9 @@ impl<E: Engine> Shared<E> {
                 stored = caught(self.store_death_notices()) => stored,
                 () = self.stop.cancelled() => return Ok(()),
             };
+            if stored.as_ref().is_err_and(|error| !error.is_transient()) {
+                return stored;
+            }
             if self.or_pause(stored, &mut pauses, warn).await?.is_some() || self.stop.is_cancelled()
             {
                 return Ok(());

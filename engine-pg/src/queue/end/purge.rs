@@ -135,6 +135,7 @@ impl Postgres {
             .run_waking(Scope::AutoCommit, expire, &[queue], arguments)
             .await?
         {
+            self.wake_notices(queue);
             log_deaths(queue, &[(id, get(&row, "attempts")?, EXPIRED.to_owned())]);
         }
         Ok(())
@@ -147,6 +148,7 @@ impl Postgres {
         let rows = self
             .run_waking(Scope::AutoCommit, sweep, &[queue], arguments)
             .await?;
+        self.wake_notices(queue);
         let Some(row) = rows.first() else {
             return Ok(SweepStep::default());
         };

@@ -440,7 +440,10 @@ BEGIN
     IF gives_way THEN
         policy := 'keep';
         IF NOT {schema}.lock_key(run.queue, run.key, false) THEN
-            id := coalesce((SELECT job FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key), 0);
+            id := coalesce((
+                SELECT id FROM {schema}.jobs WHERE (expires_at <= now) IS NOT TRUE
+                    AND id = (SELECT job FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key)
+            ), 0);
             outcome := 'kept';
             RETURN;
         END IF;
@@ -503,6 +506,7 @@ BEGIN
                 -- A transaction without the turn may hold it.
                 PERFORM FROM {schema}.jobs WHERE id = taken.job FOR UPDATE SKIP LOCKED;
                 IF NOT FOUND THEN
+                    id := 0;
                     RETURN;
                 END IF;
             END IF;

@@ -67,24 +67,27 @@ END
 -- Enqueues the notice of a death. A trigger also serves earlier releases.
 CREATE OR REPLACE FUNCTION {schema}.leave_notice() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS {quote}
 DECLARE
-    run {schema}.next_runs;
+    notices record;
 BEGIN
-    SELECT queue || ':deaths', visibility_timeout_s, max_attempts, backoff_base_s, backoff_max_s, dead_letter_retention_s
-    INTO run.queue, run.visibility_timeout_s, run.max_attempts, run.backoff_base_s, run.backoff_max_s, run.dead_letter_retention_s
-    FROM {schema}.death_notices WHERE queue = new.queue;
-    IF NOT FOUND OR current_setting('alkstore.imports', true) = 'yes' THEN
+    -- After a rename of the schema, an earlier release does not renew this function. No queue has notices then, or that
+    -- release could not have opened it.
+    IF TG_TABLE_SCHEMA <> {name} OR current_setting('alkstore.imports', true) = 'yes' THEN
         RETURN NULL;
     END IF;
-    run.priority := 0;
-    run.created_at := new.died_at;
-    run.run_at := new.died_at;
-    run.headers := new.headers;
-    run.payload := convert_to(
-        format('{"id":%s,"attempts":%s,"error":%s,"payload":', new.id, new.attempts, to_json(coalesce(new.last_error, ''))), 'UTF8'
-    ) || new.payload || convert_to('}', 'UTF8');
-    PERFORM {schema}.insert_run(new.died_at, nextval({job_ids}), run, NULL);
+    SELECT * INTO notices FROM {schema}.death_notices WHERE queue = new.queue;
+    IF NOT FOUND THEN
+        RETURN NULL;
+    END IF;
+    PERFORM {schema}.insert_run(new.died_at, nextval({job_ids}), ROW(
+        0, new.died_at, notices.max_attempts, new.died_at, NULL, notices.visibility_timeout_s, notices.backoff_base_s,
+        notices.backoff_max_s, notices.dead_letter_retention_s, new.queue || ':deaths', NULL, new.headers,
+        convert_to(
+            format('{"id":%s,"attempts":%s,"error":%s,"payload":', new.id, new.attempts, to_json(coalesce(new.last_error, ''))),
+            'UTF8'
+        ) || new.payload || convert_to('}', 'UTF8'), NULL, NULL
+    ), NULL);
     IF pg_notification_queue_usage() < 0.9 THEN
-        PERFORM pg_notify({channel}, '00000000q' || run.queue);
+        PERFORM pg_notify({channel}, '00000000q' || new.queue || ':deaths');
     END IF;
     RETURN NULL;
 END

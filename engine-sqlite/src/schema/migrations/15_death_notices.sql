@@ -9,6 +9,8 @@ CREATE TABLE __alkstore_death_notices (
 ) WITHOUT ROWID;
 
 CREATE TRIGGER __alkstore_death_notices_added AFTER INSERT ON __alkstore_death_notices BEGIN
+    -- The payload of a notice is cast from text.
+    SELECT RAISE(ABORT, 'alkstore: the encoding of the database must be UTF-8') WHERE CAST('a' AS BLOB) <> x'61';
     UPDATE __alkstore_meta SET value = 15 WHERE key = 'schema_version' AND value < 15;
 END;
 
