@@ -2,7 +2,7 @@
 
 use super::{fire, rules};
 use crate::engine::{Engine, RunAt, Scope, Topic, only};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::name;
 use crate::store::Store;
 
@@ -17,8 +17,8 @@ impl<E: Engine> Store<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName);
-    /// [`Error::Database`](crate::Error::Database), also if the engine lacks the operation.
+    /// [`Error::InvalidName`], [`Error::ReservedName`];
+    /// [`Error::Database`], also if the engine lacks the operation.
     ///
     /// # Cancel safety
     ///
@@ -41,8 +41,8 @@ impl<E: Engine> Store<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName);
-    /// [`Error::Database`](crate::Error::Database), also if the engine lacks the operation.
+    /// [`Error::InvalidName`], [`Error::ReservedName`];
+    /// [`Error::Database`], also if the engine lacks the operation.
     ///
     /// # Cancel safety
     ///
@@ -64,8 +64,8 @@ impl<E: Engine> Store<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName);
-    /// [`Error::Database`](crate::Error::Database), also if the engine lacks the operation.
+    /// [`Error::InvalidName`], [`Error::ReservedName`];
+    /// [`Error::Database`], also if the engine lacks the operation.
     ///
     /// # Cancel safety
     ///
@@ -84,10 +84,7 @@ impl<E: Engine> Store<E> {
             match self.try_run_schedule(name).await? {
                 Some(0) if began.elapsed() >= limit => {
                     let reason = "another transaction is changing its last job";
-                    return Err(crate::Error::transient(
-                        "running a schedule timed out",
-                        reason,
-                    ));
+                    return Err(Error::transient("running a schedule timed out", reason));
                 }
                 // A transaction is requeueing its job, or holds an expired one. A wait in the database would keep the row
                 // that runners need.

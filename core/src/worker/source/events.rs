@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use super::Source;
 use super::jobs::Slots;
 use crate::engine::{Engine, Job};
+use crate::error::Error;
 use crate::headers::{EVENT_KEY, EVENT_OFFSET};
 use crate::queue::typed::TypedQueue;
 use crate::stream::Stream;
@@ -276,7 +277,7 @@ where
         if queue.name() != &**queue.shared_name() && !self.allows_outbox {
             let outbox = queue.name().to_owned();
             worker.refusal = Some(Box::new(move || {
-                Err(crate::Error::InvalidArgument {
+                Err(Error::InvalidArgument {
                     argument: "jobs",
                     value: outbox.clone(),
                     reason: "a consumer by key needs a queue, not an outbox".into(),
