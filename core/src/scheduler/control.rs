@@ -65,7 +65,8 @@ impl<E: Engine> Store<E> {
     /// # Errors
     ///
     /// [`Error::InvalidName`], [`Error::ReservedName`];
-    /// [`Error::Database`], also if the engine lacks the operation.
+    /// [`Error::Database`], also if the engine lacks the operation. It is transient if another transaction is
+    /// requeueing the last job, or holds it expired, for longer than the engine lets a write wait.
     ///
     /// # Cancel safety
     ///

@@ -99,7 +99,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         self
     }
 
-    /// Sweeps the worker's queues and outboxes at about this interval, see
+    /// Sweeps the queues and outboxes whose jobs or deaths the worker handles, at about this interval, see
     /// [`Queue::sweep_expired`](crate::Queue::sweep_expired).
     pub fn sweep(mut self, interval: Duration) -> Self {
         self.parts.push(Part::Sweep(interval));
