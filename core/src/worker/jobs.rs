@@ -43,8 +43,9 @@ const LONGEST_SLEEP: Duration = Duration::from_secs(120);
 const MAX_SHARED: usize = 8;
 /// Time limit for the completion of jobs after all attempts have ended.
 const COMPLETE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time that a stop waits for a claim that is on its way.
-const LAST_CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
+/// Shortest and longest time that a stop waits for a claim that is on its way. Between them it is the grace.
+const LAST_CLAIM_TIMEOUTS: (Duration, Duration) =
+    (Duration::from_millis(500), Duration::from_secs(10));
 
 /// Time that the first claim waits for the queue to listen.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -172,26 +173,19 @@ impl<E: Engine> QueuePart<E> {
         let attempts = Attempts::new(self, shared);
         let done = &attempts.done;
         let listening = Notify::new();
-        let work = async {
+        let mut work = Box::pin(async {
             let watch = Arc::clone(&attempts.claim)
                 .watch(Arc::clone(shared), Arc::clone(self.queue.shared_name()));
             let _watch = shared.store.background().spawner()?.run(watch);
             // No job is claimed before its cancellation would be noticed, unless listening takes long.
             timeout(LISTEN_TIMEOUT, listening.notified()).await.ok();
             self.work(&attempts, shared).await
-        };
-        let stopped = async {
-            shared.stop.cancelled().await;
-            // A dropped claim would go on, and could take jobs after the run has ended.
-            if attempts.claim.is_running() && !shared.store.engine().batching().inline {
-                tokio::time::sleep(LAST_CLAIM_TIMEOUT).await;
-            }
-        };
+        });
         let mut completing = pin!(done.complete_all(shared));
         let result = tokio::select! {
             biased;
-            () = stopped => Ok(()),
-            result = work => result,
+            () = shared.stop.cancelled() => Ok(()),
+            result = &mut work => result,
             () = &mut completing => Ok(()),
             () = attempts.ahead.release_overdue(&attempts.slots) => Ok(()),
             () = attempts.slots.start_overdue(self.claiming.wait) => Ok(()),
@@ -209,10 +203,15 @@ impl<E: Engine> QueuePart<E> {
             // The database may not answer. Then the claims are released or lapse.
             tokio::time::sleep(COMPLETE_TIMEOUT).await;
         };
-        tokio::select! {
-            () = completing => {}
-            () = ending => {}
-        }
+        let ended = async {
+            tokio::select! {
+                () = completing => {}
+                () = ending => {}
+            }
+        };
+        // A dropped claim would go on, and its jobs would wait for the end of their leases.
+        let is_claiming = attempts.claim.is_running() && !shared.store.engine().batching().inline;
+        tokio::join!(last_claim(is_claiming.then_some(work), shared), ended);
         result
     }
 
@@ -489,5 +488,21 @@ impl<E: Engine> QueuePart<E> {
         }
         // The stop ends the run of the queue.
         std::future::pending().await
+    }
+}
+
+/// Waits for a claim that a stop has met. The end of the worker releases its jobs.
+async fn last_claim<E: Engine>(claim: Option<impl Future>, shared: &Shared<E>) {
+    let Some(claim) = claim else { return };
+    let (shortest, longest) = LAST_CLAIM_TIMEOUTS;
+    let patience = async {
+        tokio::join!(
+            tokio::time::sleep(shortest),
+            timeout(longest, shared.grace_is_over())
+        )
+    };
+    tokio::select! {
+        _ = claim => {}
+        _ = patience => {}
     }
 }

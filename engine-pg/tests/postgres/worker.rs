@@ -8,6 +8,7 @@ use alkstore_contract_tests::healthy;
 use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::postgres::PgPoolOptions;
 
+use crate::progress::Running;
 use crate::support::{Warnings, database, enqueue, eventually, open, open_with, queue};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -208,4 +209,26 @@ async fn a_claim_logs_the_jobs_that_have_expired() {
         assert!(work.claim_one("w").await.unwrap().is_none());
         assert_eq!(log.count(r#"a job is dead "work""#), lines);
     }
+}
+
+/// The stop comes while the claim commits, which no cancel undoes.
+#[tokio::test]
+async fn a_stop_releases_the_jobs_of_a_slow_claim() {
+    let database = database();
+    let store = open(&database).await;
+    database.sql(
+        "CREATE FUNCTION slowly() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            PERFORM pg_sleep(1.5); RETURN new; EXCEPTION WHEN query_canceled THEN RETURN new; END $$;
+         CREATE CONSTRAINT TRIGGER slowly AFTER UPDATE ON alkstore.jobs INITIALLY DEFERRED
+            FOR EACH ROW WHEN (new.attempts > old.attempts) EXECUTE FUNCTION slowly()",
+    );
+    let work = queue(&store, "work");
+    let id = enqueue(&work, 1).await;
+    let jobs = work.clone().typed::<i64>().slots(1);
+    let running = Running::start(store.worker("w", ()).handle(jobs, async |_, _| Ok(())));
+    let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'";
+    eventually(async || database.sql(sleeping) == "1").await;
+    assert_eq!(running.stop().await.released, 1);
+    let job = work.get_job(id).await.unwrap().unwrap();
+    assert_eq!((job.state, job.attempts), (JobState::Pending, 0));
 }
