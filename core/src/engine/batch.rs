@@ -40,7 +40,7 @@ impl Change<'_> {
 pub enum Sharing {
     /// Any mix of them.
     AnyKinds,
-    /// Those of one field of [`Writes`].
+    /// Those of one field of [`Writes`], and of claims those that [one search](BoundedClaim::shares_with) serves.
     OneKind,
 }
 
@@ -154,8 +154,10 @@ impl<'b> Batch<'b> {
     /// # }
     /// ```
     pub fn take(&mut self, sharing: Sharing) -> Writes<'_> {
-        self.0.calls.begin(&|first, other| {
-            sharing == Sharing::AnyKinds || discriminant(first) == discriminant(other)
+        self.0.calls.begin(&|first, other| match (first, other) {
+            _ if sharing == Sharing::AnyKinds => true,
+            (Change::Claim(first), Change::Claim(other)) => first.shares_with(other),
+            _ => discriminant(first) == discriminant(other),
         });
         let (changes, mut writes) = (self.0.calls.writes(), Writes::default());
         writes.positions.extend(0..changes.len());

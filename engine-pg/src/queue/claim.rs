@@ -284,6 +284,11 @@ fn log_expired(queue: &str, rows: &[PgRow]) -> Result<bool> {
     Ok(false)
 }
 
+/// Logs an error that would hide the jobs of earlier statements until their claims lapse.
+fn warn_of_fewer(error: &alkstore::Error) {
+    tracing::warn!(error = %format_args!("{error:#}"), "second claim statement failed, returning fewer jobs");
+}
+
 /// The claims that one statement serves.
 struct Wanted<'a> {
     queue: &'a str,
@@ -341,7 +346,14 @@ impl Postgres {
             let same: Vec<_> = same.inspect(|at| served[*at] = true).collect();
             let together = Vec::from_iter(same.iter().map(|at| claims[*at]));
             let wanted = Wanted::new(claim.request.queue, &together);
-            let mut jobs = self.claim_from(&wanted).await?.into_iter();
+            let mut jobs = match self.claim_from(&wanted).await {
+                Ok(jobs) => jobs.into_iter(),
+                Err(error) if claimed.iter().all(Vec::is_empty) => return Err(error),
+                Err(error) => {
+                    warn_of_fewer(&error);
+                    break;
+                }
+            };
             for at in same {
                 let limit = usize::try_from(claims[at].request.limit).unwrap_or(usize::MAX);
                 claimed[at].extend(jobs.by_ref().take(limit));
@@ -455,10 +467,7 @@ impl Postgres {
                     }
                 }
                 Err(error) if jobs.is_empty() => return Err(error),
-                // An error would hide the claimed jobs until their claims lapse.
-                Err(error) => {
-                    tracing::warn!(error = %format_args!("{error:#}"), "second claim statement failed, returning fewer jobs");
-                }
+                Err(error) => warn_of_fewer(&error),
             }
         }
         inner.watermarks.record(queue, &jobs, begun.elapsed());

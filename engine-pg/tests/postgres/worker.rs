@@ -232,3 +232,29 @@ async fn a_stop_releases_the_jobs_of_a_slow_claim() {
     let job = work.get_job(id).await.unwrap().unwrap();
     assert_eq!((job.state, job.attempts), (JobState::Pending, 0));
 }
+
+/// Claims with a bound in bytes have a statement each, so one can commit while the next meets a lock.
+#[tokio::test]
+async fn a_blocked_claim_loses_no_jobs_of_another() {
+    let database = database();
+    let store = open(&database).await;
+    database.sql(
+        "CREATE SEQUENCE claims;
+         CREATE FUNCTION block() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            PERFORM pg_sleep(0.01);
+            IF nextval('claims') % 3 = 0 THEN RAISE lock_not_available; END IF; RETURN NULL; END $$;
+         CREATE TRIGGER block BEFORE UPDATE OF claimed_at ON alkstore.jobs EXECUTE FUNCTION block()",
+    );
+    let work = queue(&store, "work").typed::<i64>();
+    work.each(&[0; 5000]).send().await.unwrap();
+    let worker = || {
+        store
+            .worker("w", ())
+            .handle(work.slots(2), async |_, _| Ok(()))
+    };
+    let workers = [(); 4].map(|()| Running::start(worker()));
+    eventually(async || database.sql("SELECT count(*) FROM alkstore.jobs") == "0").await;
+    for worker in workers {
+        assert_eq!(worker.stop().await.lost, 0);
+    }
+}
