@@ -106,6 +106,23 @@ pub(crate) enum Command {
         #[arg(long, value_name = "QUEUE")]
         delete: Option<String>,
     },
+    /// Lists fan-ins with their progress, or cancels one
+    FanIns {
+        /// Lists those with greater ids
+        #[arg(
+            long,
+            value_name = "ID",
+            default_value_t = 0,
+            conflicts_with = "cancel"
+        )]
+        after: i64,
+        /// Cancels the follow-up and the live members of this fan-in
+        #[arg(long, value_name = "ID")]
+        cancel: Option<i64>,
+        /// Cancels it; otherwise the command only shows it
+        #[arg(long, requires = "cancel")]
+        yes: bool,
+    },
     /// Lists schedules
     Schedules,
     /// Shows the next boundaries of a schedule, or pauses, resumes or runs it

@@ -1,5 +1,6 @@
 //! Checks of a database: findings, each with its remedy.
 
+mod fan_ins;
 mod queues;
 
 use alkstore::{BoxedStore, Stats, StreamStats};
@@ -52,6 +53,7 @@ pub(crate) async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<
     let ahead = stats.facts.get("clock_ahead_s").copied().unwrap_or(0);
     let now = now().saturating_add(ahead);
     let mut findings = queues::examine(store, &stats.queues, privacy).await?;
+    findings.extend(fan_ins::examine(store, now).await?);
     for stream in &stats.streams {
         findings.extend(of_stream(store, stream, now).await?);
     }

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::arguments::Jobs;
 use crate::output::{Output, duration, now, short, sparse_table, time, visible};
-use crate::{NOT_FOUND, Result, label};
+use crate::{NOT_FOUND, Result, fan_ins, label};
 
 /// Longest error or progress in a table, in characters.
 const MAX_TEXT: usize = 60;
@@ -76,6 +76,7 @@ pub(crate) fn show(jobs: &[Job], state: JobState) -> String {
     let rows = jobs.iter().map(|job| {
         let detail = match job.state {
             JobState::Done => job.done_at.map_or(String::new(), time),
+            JobState::Waiting if job.fan_in.is_some() => "after its members".to_owned(),
             JobState::Waiting if job.run_at <= now => "when its group opens it".to_owned(),
             JobState::Dead => job.died_at.map_or(String::new(), time),
             JobState::Processing => {
@@ -123,7 +124,23 @@ pub(crate) async fn job(store: &BoxedStore, id: i64, output: &Output) -> Result<
         eprintln!("alkstore: there is no job {id}; {GONE}");
         return Ok(NOT_FOUND);
     };
-    output.print(&job, || details(&job))?;
+    let fan_in = fan_ins::of_job(store, &job).await?;
+    output.print(&job, || match &fan_in {
+        Some(fan_in) => {
+            let role = if job.fan_in.is_some() {
+                "follows"
+            } else {
+                "member of"
+            };
+            format!(
+                "{}\n{role:<14} fan-in {}: {}",
+                details(&job),
+                fan_in.id,
+                fan_ins::progress(fan_in)
+            )
+        }
+        None => details(&job),
+    })?;
     Ok(0)
 }
 

@@ -19,6 +19,7 @@ mod change;
 mod copy;
 mod deaths;
 mod doctor;
+mod fan_ins;
 mod file;
 mod jobs;
 mod label;
@@ -93,6 +94,12 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         Command::Pause { queue } => change::pause(&store, &queue, true, &output).await,
         Command::Resume { queue } => change::pause(&store, &queue, false, &output).await,
         Command::Deaths { delete } => deaths::deaths(&store, delete.as_deref(), &output).await,
+        Command::FanIns {
+            cancel: Some(id),
+            yes,
+            ..
+        } => fan_ins::cancel(&store, id, yes, &output).await,
+        Command::FanIns { after, .. } => fan_ins::list(&store, after, &output).await,
         Command::Consumers { stream } => streams::consumers(&store, stream, &output).await,
         Command::Tail(tail) => streams::tail(&store, &tail, &output).await,
         Command::Rewind(rewind) => streams::rewind(&store, &rewind, &output).await,

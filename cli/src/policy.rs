@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use alkstore::{BoxedStore, Policy, QueueStats};
+use alkstore::{BoxedStore, Policy, QueueStats, Rate};
 use clap::{Args, ValueEnum};
 
 use crate::arguments::parse_time;
@@ -27,6 +27,9 @@ pub(crate) struct Rules {
     /// Maximum number of open jobs of each group; with 1 they run in order
     #[arg(long, value_name = "N")]
     group_limit: Option<i64>,
+    /// Maximum number of claims of each group in a period, such as `10/m`
+    #[arg(long, value_name = "N/PERIOD", value_parser = parse_rate)]
+    group_rate: Option<(i64, Duration)>,
     /// Holds up a group until its dead jobs are requeued or purged
     #[arg(long)]
     hold_on_dead: bool,
@@ -44,6 +47,7 @@ enum Rule {
     Rate,
     Burst,
     GroupLimit,
+    GroupRate,
     HoldOnDead,
     KeepDone,
     All,
@@ -73,6 +77,7 @@ impl Rules {
                 Rule::Rate => (policy.rate, policy.burst) = (None, None),
                 Rule::Burst => policy.burst = None,
                 Rule::GroupLimit => (policy.group_limit, policy.hold_on_dead) = (None, false),
+                Rule::GroupRate => policy.group_rate = None,
                 Rule::HoldOnDead => policy.hold_on_dead = false,
                 Rule::KeepDone => policy.keep_done_s = None,
                 Rule::All => policy = Policy::default(),
@@ -85,6 +90,9 @@ impl Rules {
         if let Some((claims, period)) = self.rate {
             policy = policy.rate(claims, period);
         }
+        if let Some((claims, period)) = self.group_rate {
+            policy = policy.group_rate(claims, period);
+        }
         self.keep_done.map_or(policy, |time| policy.keep_done(time))
     }
 }
@@ -93,11 +101,12 @@ impl Rules {
 pub(crate) fn show(policy: &Policy) -> String {
     let rules = [
         policy.limit.map(|claims| format!("limit {claims}")),
-        policy
-            .rate
-            .map(|rate| format!("rate {}/{}", rate.claims, show_time(rate.period_ms.into()))),
+        policy.rate.map(|rate| format!("rate {}", show_rate(rate))),
         policy.burst.map(|claims| format!("burst {claims}")),
         policy.group_limit.map(|jobs| format!("group-limit {jobs}")),
+        policy
+            .group_rate
+            .map(|rate| format!("group-rate {}", show_rate(rate))),
         policy.hold_on_dead.then(|| "hold-on-dead".to_owned()),
         policy
             .keep_done_s
@@ -111,6 +120,10 @@ pub(crate) fn is_used(queues: &[QueueStats]) -> bool {
     queues
         .iter()
         .any(|queue| !queue.policy.is_empty() || queue.waiting.at_least + queue.done.at_least > 0)
+}
+
+fn show_rate(rate: Rate) -> String {
+    format!("{}/{}", rate.claims, show_time(rate.period_ms.into()))
 }
 
 /// Formats a time in the largest unit that does not round it.

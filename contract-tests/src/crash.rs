@@ -16,6 +16,7 @@
 
 pub mod capture;
 pub mod consumer;
+pub mod fan_ins;
 pub mod keyed;
 pub mod limits;
 

@@ -62,6 +62,10 @@ pub enum Extension {
     BoundedClaims,
     /// The deaths in a queue can leave notices.
     DeathNotices,
+    /// A job can follow the ends of many others.
+    FanIns,
+    /// A policy can give each group a rate.
+    GroupRates,
 }
 
 impl Extension {

@@ -125,6 +125,7 @@ pub mod stress;
 mod support;
 
 pub mod batch;
+pub mod fan_in;
 pub mod lock;
 pub mod name;
 pub mod notify;
@@ -165,5 +166,5 @@ macro_rules! all_cases {
 }
 
 all_cases! {
-    name payload store tx notify stream queue batch outbox lock scheduler worker operate transfer policy
+    name payload store tx notify stream queue batch outbox lock scheduler worker operate transfer policy fan_in
 }

@@ -1,5 +1,6 @@
 //! Policies: limits, groups, and done jobs with their results.
 
+mod group_rates;
 mod groups;
 mod limits;
 mod results;
@@ -17,6 +18,7 @@ use alkstore::{
 
 use crate::support::{error_of, eventually, is_store_closed, never, refused, within};
 use crate::{Extension, Harness};
+use group_rates::*;
 use groups::*;
 use limits::*;
 use results::*;
@@ -45,6 +47,11 @@ alkstore_macros::cases! {
     a_rate_spaces_claims_evenly,
     a_worker_follows_a_fast_rate,
     a_limited_queue_is_not_prefetched,
+    each_group_has_its_own_rate,
+    retries_and_late_claims_keep_the_rate_of_their_group,
+    a_changed_group_rate_strands_no_job,
+    workers_follow_the_rates_of_groups,
+    a_group_rate_is_stored_or_refused,
     acks_keep_done_jobs,
     a_handler_sets_the_output,
     wait_answers_with_the_end_of_a_job,

@@ -122,13 +122,13 @@ pub use boxed::{BoxedEngine, BoxedTx};
 #[allow(deprecated, reason = "a former name")]
 pub use deprecated::OnConnection;
 pub use drivers::Drivers;
-pub use engine::DeathNotices;
 pub use engine::policy::{Policy, Rate};
 pub use engine::{
     AttemptCounts, CatchUp, ConsumerInfo, Engine, EnqueueOutcome, Enqueued, HeldGroup, Job,
     JobState, LockInfo, Migrate, Migration, OnConflict, Open, Record, ScheduleInfo, StreamEvent,
     StreamInfo, Swept,
 };
+pub use engine::{DeathNotices, EndedMember, FanIn, MemberEnd};
 pub use error::{CodecError, DatabaseError, Error, Result, StoreClosed};
 pub use headers::Headers;
 pub use lock::Lock;
@@ -143,6 +143,7 @@ pub use policy::wait::Waited;
 pub use queue::Queue;
 pub use queue::builder::JobBuilder;
 pub use queue::deaths::Death;
+pub use queue::fan_in::send::{FanInBuilder, SentFanIn};
 pub use queue::handle::JobHandle;
 pub use queue::request::Sent;
 pub use queue::typed::TypedQueue;
@@ -229,6 +230,11 @@ mod spawnable {
         send(async move {
             events.recv().await;
             events.save_offset().await
+        });
+        send(store.cancel_fan_in(1));
+        send(async move {
+            let queue = store.queue("q", QueueOpts::default())?.typed();
+            queue.each(&[1]).then(queue.job(&2)).send().await
         });
         send(tx.commit());
         send(async move {

@@ -4,7 +4,7 @@ pub(crate) mod wait;
 
 use crate::engine::policy::Policy;
 use crate::engine::{Engine, HeldGroup};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::queue::Queue;
 
 impl<E: Engine> Queue<E> {
@@ -16,8 +16,8 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for a number below 1, a burst without a rate, or `hold_on_dead` without a group
-    /// limit; [`Error::Database`](crate::Error::Database), also if the engine lacks policies.
+    /// [`Error::InvalidArgument`] for a number below 1, a burst without a rate, or `hold_on_dead` without a group
+    /// limit; [`Error::Database`], also if the engine lacks policies or one of the rules.
     ///
     /// # Cancel safety
     ///
@@ -31,6 +31,10 @@ impl<E: Engine> Queue<E> {
     /// ```
     pub async fn set_policy(&self, policy: Policy) -> Result<()> {
         policy.check()?;
+        if policy.group_rate.is_some() && !self.live()?.has_group_rates() {
+            let lack = "the engine lacks rates of groups, see `Queues::has_group_rates`";
+            return Err(Error::database("setting a policy failed", lack));
+        }
         self.live()?.set_policy(self.shared_name(), policy).await
     }
 
@@ -38,7 +42,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database).
+    /// [`Error::Database`].
     ///
     /// # Cancel safety
     ///
@@ -58,7 +62,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database).
+    /// [`Error::Database`].
     ///
     /// # Cancel safety
     ///

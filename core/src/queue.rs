@@ -5,6 +5,7 @@ pub(crate) mod builder;
 mod cancel;
 pub(crate) mod deaths;
 mod deprecated;
+pub(crate) mod fan_in;
 pub(crate) mod handle;
 pub(crate) mod request;
 pub(crate) mod sweep;

@@ -20,7 +20,7 @@ pub struct Copied {
     pub jobs: u64,
     /// Number of events.
     pub events: u64,
-    /// Number of saved offsets, locks, schedules, keys, policies and pauses.
+    /// Number of saved offsets, locks, schedules, keys, policies, pauses, fan-ins and their ended members.
     pub others: u64,
 }
 

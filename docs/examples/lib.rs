@@ -98,6 +98,11 @@ pub struct GroupsGuide;
 #[doc = include_str!("../guide/deaths.md")]
 pub struct DeathsGuide;
 
+/// The code examples of the guide page `fan-ins`.
+#[cfg(doctest)]
+#[doc = include_str!("../guide/fan-ins.md")]
+pub struct FanInsGuide;
+
 /// The code examples of the guide page `results`.
 #[cfg(doctest)]
 #[doc = include_str!("../guide/results.md")]

@@ -12,7 +12,7 @@ mod shop;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use alkstore::{DAY, Policy, QueueOpts, SECOND, Store, TypedQueue, TypedStream};
+use alkstore::{DAY, Policy, QueueOpts, SECOND, Store, Tx, TypedQueue, TypedStream};
 use serde::{Deserialize, Serialize};
 
 pub use shop::{Customer, Shop};
@@ -34,11 +34,25 @@ pub struct Order {
     pub cents: i64,
 }
 
-/// A mail that tells a customer about parcels.
+impl Order {
+    /// The name is a key in the database, which has no empty ones, and none with control characters.
+    fn is_valid(&self) -> bool {
+        let name = &self.customer;
+        !name.trim().is_empty()
+            && name.len() <= 100
+            && !name.contains(char::is_control)
+            && self.cents >= 0
+    }
+}
+
+/// A mail.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Mail {
-    /// Name of the customer.
+    /// Name of the recipient.
     pub to: String,
+    /// The message.
+    #[serde(default)]
+    pub text: String,
 }
 
 /// A request for all orders of a customer.
@@ -46,6 +60,13 @@ pub struct Mail {
 pub struct Export {
     /// Name of the customer.
     pub customer: String,
+}
+
+/// The end of an import of orders.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Imported {
+    /// Name of the person who gets the summary.
+    pub by: String,
 }
 
 /// State that requests and jobs share.
@@ -62,6 +83,10 @@ pub struct App<E: Shop> {
     pub closing: TypedQueue<E, ()>,
     /// Exports to write.
     pub exports: TypedQueue<E, Export>,
+    /// Rows of imports.
+    pub rows: TypedQueue<E, Order>,
+    /// Imports whose rows have all ended.
+    pub imports: TypedQueue<E, Imported>,
     /// Every order, for projections.
     pub orders: TypedStream<E, Order>,
     /// Outbox of the orders to bill.
@@ -84,6 +109,8 @@ impl<E: Shop> App<E> {
             mail: store.queue("mail", QueueOpts::default())?.typed(),
             closing: store.queue("closing", QueueOpts::default())?.typed(),
             exports: store.queue("exports", QueueOpts::default())?.typed(),
+            rows: store.queue("rows", QueueOpts::default())?.typed(),
+            imports: store.queue("imports", QueueOpts::default())?.typed(),
             orders: store.stream("orders")?.typed(),
             bills: store.outbox_with("bills", patient)?.typed(),
             pool,
@@ -92,6 +119,16 @@ impl<E: Shop> App<E> {
         };
         app.configure().await?;
         Ok(Arc::new(app))
+    }
+
+    /// Inserts a valid order. Its job, event and message commit with it, or not at all.
+    async fn place(&self, tx: &mut Tx<E>, order: &mut Order) -> Result<(), BoxError> {
+        order.id = E::insert_order(tx.connection(), order).await?;
+        let name = &order.customer;
+        self.packing.job(order).send_tx(tx).await?;
+        self.bills.job(order).group(name).send_tx(tx).await?;
+        self.orders.event(order).key(name).send_tx(tx).await?;
+        Ok(())
     }
 
     /// Stores the settings that hold for all instances.

@@ -66,7 +66,7 @@ impl Statements {
                 "reading the rules of a queue",
                 format!(
                     "SELECT FROM {schema}.paused_queues WHERE queue = $1
-                    UNION ALL SELECT FROM {schema}.policies WHERE queue = $1 AND coalesce(claim_limit, rate) IS NOT NULL AND NOT $2"
+                    UNION ALL SELECT FROM {schema}.policies WHERE queue = $1 AND coalesce(claim_limit, interval_us) IS NOT NULL AND NOT $2"
                 ),
             )
             .replanned(),

@@ -2,6 +2,7 @@
 
 mod claim;
 mod end;
+mod fan_in;
 mod insert;
 mod lease;
 mod list;
@@ -12,10 +13,10 @@ pub(crate) mod watermark;
 use std::time::Duration;
 
 use alkstore::engine::{
-    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue, NewJob,
-    Progress, Queues, Results, Settlement, SweepStep, UniqueJob,
+    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue, NewFanIn,
+    NewJob, Progress, Queues, Results, Settlement, SweepStep, UniqueJob,
 };
-use alkstore::{Enqueued, Job, Policy, Result};
+use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result};
 
 use crate::Postgres;
 use crate::sql::{get, replacing};
@@ -36,6 +37,7 @@ pub(crate) struct Statements {
     claims: claim::Claims,
     leases: lease::Leases,
     ends: end::Ends,
+    fan_ins: fan_in::FanIns,
     lists: list::Lists,
     policies: policy::Policies,
     survey: Statement,
@@ -48,6 +50,7 @@ impl Statements {
             claims: claim::Claims::new(schema),
             leases: lease::Leases::new(schema, channel),
             ends: end::Ends::new(schema, channel),
+            fan_ins: fan_in::FanIns::new(schema),
             lists: list::Lists::new(schema),
             policies: policy::Policies::new(schema, channel),
             survey: watermark::survey(schema).upkeep(),
@@ -164,6 +167,10 @@ impl Queues for Postgres {
         true
     }
 
+    fn has_group_rates(&self) -> bool {
+        true
+    }
+
     async fn set_policy(&self, queue: &str, policy: Policy) -> Result<()> {
         self.store_policy(Scope::AutoCommit, queue, policy).await
     }
@@ -192,6 +199,36 @@ impl Queues for Postgres {
         self.inner()
             .read(Scope::AutoCommit, ended, arguments, |row| get(row, "job"))
             .await
+    }
+
+    fn has_fan_ins(&self) -> bool {
+        true
+    }
+
+    async fn enqueue_fan_in(&self, scope: Scope<'_>, fan_in: &NewFanIn<'_>) -> Result<Vec<i64>> {
+        self.insert_fan_in(scope, fan_in).await
+    }
+
+    async fn find_fan_in(&self, scope: Scope<'_>, id: i64) -> Result<Option<FanIn>> {
+        self.read_fan_in(scope, id).await
+    }
+
+    async fn list_fan_ins(&self, after: i64, limit: i64) -> Result<Vec<FanIn>> {
+        self.read_fan_ins(after, limit).await
+    }
+
+    async fn list_ended_members(
+        &self,
+        scope: Scope<'_>,
+        id: i64,
+        after: i64,
+        limit: i64,
+    ) -> Result<Vec<EndedMember>> {
+        self.read_ended_members(scope, id, after, limit).await
+    }
+
+    async fn cancel_members(&self, scope: Scope<'_>, fan_in: &FanIn) -> Result<bool> {
+        self.cancel_live_members(scope, fan_in).await
     }
 
     async fn insert_jobs(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {
@@ -251,6 +288,8 @@ pub(crate) fn complete_functions(sql: &str) -> String {
             end::purge_done(schema, "of_queue", "now", "purges"),
         ),
         ("{planner}", "SET enable_seqscan = off SET jit = off".into()),
+        ("{generic_planner}", "SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off".into()),
+        ("{awaits_members}", row::AWAITS_MEMBERS.into()),
         ("{takes_notes}", TAKES_NOTES.into()),
         (
             "{is_own_note}",

@@ -126,6 +126,23 @@ impl Postgres {
                     .collect::<Result<_>>()?;
                 self.import_entries(scope, table, &jobs, &payloads).await
             }
+            [Record::FanIn(_), ..] => {
+                let fan_ins = entries!(records, FanIn);
+                self.import_entries(scope, &statements.fan_ins, &fan_ins, &[])
+                    .await
+            }
+            [Record::EndedMember(_), ..] => {
+                let mut members =
+                    Vec::from_iter(entries!(records, EndedMember).into_iter().cloned());
+                let outputs = Vec::from_iter(
+                    members
+                        .iter_mut()
+                        .map(|member| member.output.take().unwrap_or_default()),
+                );
+                let outputs = Vec::from_iter(outputs.iter().map(Vec::as_slice));
+                self.import_entries(scope, &statements.ended_members, &members, &outputs)
+                    .await
+            }
             [Record::Key(_), ..] => {
                 let keys = entries!(records, Key);
                 let taken: Vec<_> = keys.iter().map(|key| entry::key(key)).collect();

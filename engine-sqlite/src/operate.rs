@@ -17,6 +17,7 @@ use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::notify::wake_queue;
+use crate::queue::fan_in;
 use crate::queue::lease::SHORTEN;
 use crate::queue::list::count::{count_jobs, count_policy_jobs, held_groups, list_queues};
 use crate::queue::list::{of_list, of_policy_list, page};
@@ -123,8 +124,15 @@ impl Operate for Sqlite {
     }
 
     async fn take_dead(&self, scope: Scope<'_>, queue: &str, ids: &[i64]) -> Result<Vec<Job>> {
-        let run =
-            async |x: &mut Executor<'_>, _, wakes: &mut _| take_dead(x, queue, ids, wakes).await;
+        // A transaction requeues the jobs, and a follow-up then needs its fan-in.
+        let is_purge = matches!(scope, Scope::AutoCommit);
+        let run = async |x: &mut Executor<'_>, time: Time, wakes: &mut _| {
+            let jobs = take_dead(x, queue, ids, wakes).await?;
+            if is_purge {
+                fan_in::follow(x, time.now, wakes).await?;
+            }
+            Ok(jobs)
+        };
         self.database()
             .change(scope, Statements::Several, "deleting dead jobs", run)
             .await

@@ -2,6 +2,7 @@
 
 mod claim;
 mod end;
+pub(crate) mod fan_in;
 mod insert;
 pub(crate) mod lease;
 pub(crate) mod list;
@@ -14,10 +15,10 @@ pub(crate) mod transfer;
 use std::time::{Duration, Instant};
 
 use alkstore::engine::{
-    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue, NewJob,
-    Progress, Queues, Results, Settlement, SweepStep, Topic, UniqueJob,
+    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue, NewFanIn,
+    NewJob, Progress, Queues, Results, Settlement, SweepStep, Topic, UniqueJob,
 };
-use alkstore::{Enqueued, Job, Policy, Result};
+use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result};
 
 use crate::Sqlite;
 use crate::executor::{Executor, values};
@@ -196,6 +197,10 @@ impl Queues for Sqlite {
         true
     }
 
+    fn has_group_rates(&self) -> bool {
+        true
+    }
+
     async fn set_policy(&self, queue: &str, policy: Policy) -> Result<()> {
         let set = async |x: &mut Executor<'_>, _| set_policy(x, queue, policy).await;
         self.database()
@@ -212,6 +217,8 @@ impl Queues for Sqlite {
 
     async fn shift_rate(&self, queue: &str, by_us: i64) -> Result<()> {
         let shift = async |x: &mut Executor<'_>, _| {
+            x.execute(claim::rates::SHIFT, &values![queue, by_us])
+                .await?;
             x.update(policy::SHIFT_RATE, &values![queue, by_us]).await
         };
         self.database()
@@ -241,6 +248,66 @@ impl Queues for Sqlite {
             Ok(ended)
         };
         self.database().read("reading jobs", read).await
+    }
+
+    fn has_fan_ins(&self) -> bool {
+        true
+    }
+
+    async fn enqueue_fan_in(&self, scope: Scope<'_>, new: &NewFanIn<'_>) -> Result<Vec<i64>> {
+        let insert = async |x: &mut Executor<'_>, now| fan_in::enqueue(x, now, new).await;
+        let changed = |_: &_, wake: &mut dyn FnMut(Topic<'_>)| {
+            wake(Topic::queue(new.member_queue));
+            wake(Topic::queue(new.follow_up.queue));
+        };
+        self.database()
+            .write_in(scope, Several, "enqueueing", insert, changed)
+            .await
+    }
+
+    async fn find_fan_in(&self, scope: Scope<'_>, id: i64) -> Result<Option<FanIn>> {
+        let read = async |x: &mut Executor<'_>, _| {
+            x.row(fan_in::FIND, &values![id], fan_in::counted).await
+        };
+        self.database()
+            .read_in(scope, "reading a fan-in", read)
+            .await
+    }
+
+    async fn list_fan_ins(&self, after: i64, limit: i64) -> Result<Vec<FanIn>> {
+        let read = async |x: &mut Executor<'_>, _| {
+            x.rows(fan_in::LIST, &values![after, limit], fan_in::counted)
+                .await
+        };
+        self.database().read("listing fan-ins", read).await
+    }
+
+    async fn list_ended_members(
+        &self,
+        scope: Scope<'_>,
+        id: i64,
+        after: i64,
+        limit: i64,
+    ) -> Result<Vec<EndedMember>> {
+        let read = async |x: &mut Executor<'_>, _| fan_in::ended_members(x, id, after, limit).await;
+        self.database()
+            .read_in(scope, "reading a fan-in", read)
+            .await
+    }
+
+    async fn cancel_members(&self, scope: Scope<'_>, fan_in: &FanIn) -> Result<bool> {
+        let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
+            end(
+                x,
+                time,
+                &fan_in.member_queue,
+                Which::Members(fan_in.id),
+                wakes,
+            )
+            .await
+        };
+        let cancelled = self.database().change(scope, Several, "cancelling", run);
+        Ok(cancelled.await? > 0)
     }
 
     async fn insert_jobs(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {

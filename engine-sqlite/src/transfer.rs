@@ -36,11 +36,15 @@ const END: i64 = 1 << 40;
 
 /// The deletes of [`Transfer::clear`]. That of jobs notes the keys that have ended, so these come later. Consumers
 /// keep policies, so they come earlier.
-const CLEAR: [&str; 12] = [
+const CLEAR: [&str; 16] = [
+    "DELETE FROM __alkstore_fan_ins",
     "DELETE FROM __alkstore_death_notices",
     "DELETE FROM __alkstore_jobs",
     "DELETE FROM __alkstore_dead_jobs",
     "DELETE FROM __alkstore_done_jobs",
+    "DELETE FROM __alkstore_ended_members",
+    "DELETE FROM __alkstore_fan_in_checks",
+    "DELETE FROM __alkstore_rated_groups",
     "DELETE FROM __alkstore_group_checks",
     "DELETE FROM __alkstore_offsets",
     "DELETE FROM __alkstore_policies",
@@ -150,6 +154,8 @@ async fn import(x: &mut Executor<'_>, record: &Record) -> SqlResult<()> {
         Record::Policy { queue, policy } => queue::policy::set_policy(x, queue, *policy).await?,
         Record::Job(job) | Record::ExtendedJob(job) => queue::transfer::import_job(x, job).await?,
         Record::DeathNotices(notices) => crate::operate::deaths::put(x, notices).await?,
+        Record::FanIn(fan_in) => queue::fan_in::import(x, fan_in).await?,
+        Record::EndedMember(member) => queue::fan_in::import_member(x, member).await?,
         Record::Key(key) => queue::transfer::import_key(x, key).await?,
         Record::Paused { queue } => drop(x.execute(PAUSED, &values![&**queue]).await?),
         other => {

@@ -16,7 +16,7 @@ use crate::errors::Errors;
 use parse::{CaseList, Contract, MechanismTests};
 
 /// Mechanisms of the contract, each after those that it builds on.
-const MECHANISMS: [&str; 15] = [
+const MECHANISMS: [&str; 16] = [
     "name",
     "payload",
     "store",
@@ -32,6 +32,7 @@ const MECHANISMS: [&str; 15] = [
     "operate",
     "transfer",
     "policy",
+    "fan_in",
 ];
 
 /// Expands `cases!`: makes the cases of one mechanism public, and generates the macro that passes

@@ -8,8 +8,8 @@ use serde::Deserialize;
 
 use super::json::pretty;
 use super::page::{Page, Visit, link, or_error};
-use crate::jobs;
 use crate::output::time;
+use crate::{fan_ins, jobs};
 
 #[derive(Deserialize)]
 pub(super) struct JobQuery {
@@ -26,6 +26,7 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQue
         let gone = format!("There is no job {}: {}.", query.id, jobs::GONE);
         return Page::error(StatusCode::NOT_FOUND, base, &gone);
     };
+    let fan_in = or_error!(base, fan_ins::of_job(&site.store, &job).await);
     let optional = |at: Option<i64>| at.map_or("–".to_owned(), time);
     let facts = [
         ("Queue", job.queue.clone()),
@@ -63,6 +64,15 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQue
             @for (name, value) in &facts { dt { (name) } dd { (value) } }
             @for (name, value) in &further { @if let Some(value) = value { dt { (name) } dd { (value) } } }
             @for (name, value) in job.headers.iter() { dt { "Header " code { (name) } } dd { (value) } }
+        }
+        @if let Some(fan_in) = &fan_in {
+            h2 { "Fan-in" }
+            div.live {
+                p { progress aria-label="Members that have ended" max=(fan_in.members.max(1)) value=(fan_in.ended()) {} " " (fan_ins::progress(fan_in)) "." }
+                @if fan_in.job != job.id {
+                    p { "This job is a member. " a href=(link("job", &[("id", &fan_in.job.to_string())])) { "Job " (fan_in.job) } " follows." }
+                }
+            }
         }
         h2 { "Payload" }
         @if site.opts.privacy.hides() { p.empty { "This page hides the data of jobs." } }

@@ -234,6 +234,9 @@ fn when(job: &Job, now: i64) -> Markup {
             };
             html! { (job.worker_id.as_deref().unwrap_or_default()) ", " (left) }
         }
+        _ if job.state == JobState::Waiting && job.fan_in.is_some() => {
+            html! { "after its members" }
+        }
         _ if job.run_at <= now => html! { time datetime=(time(job.run_at)) { (ago(job.run_at)) } },
         _ => {
             let left = duration(job.run_at.saturating_sub(now));

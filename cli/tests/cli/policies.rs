@@ -237,3 +237,75 @@ async fn notices_of_deaths_are_listed_and_deleted() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fan_ins_show_their_progress_and_are_cancelled() {
+    for target in Target::both().map(Target::seed) {
+        check(&target, "fan-ins", 0, "no fan-ins");
+        check(
+            &target,
+            "policy rows --group-rate 10/m",
+            0,
+            "group-rate 10/1m",
+        );
+        check(&target, "policy rows --remove group-rate", 0, "no policy");
+        let store = target.open().await;
+        let [rows, sums] =
+            ["rows", "sums"].map(|name| store.queue(name, QueueOpts::default()).unwrap().typed());
+        let long_ago = std::time::SystemTime::now() - 2 * alkstore::DAY;
+        let sent = rows
+            .each(&[1, 2, 3])
+            .then(sums.job(&0).run_at(long_ago))
+            .send()
+            .await
+            .unwrap();
+        let (id, member) = (sent.id, sent.members[0]);
+        check(
+            &target,
+            &format!("job {member}"),
+            0,
+            &format!("member of fan-in {id}: 0 of 3"),
+        );
+        check(
+            &target,
+            &format!("cancel rows {member} --yes"),
+            0,
+            "cancelled 1 job",
+        );
+        let progress = "1 of 3 members have ended, 1 cancelled";
+        check(
+            &target,
+            "fan-ins",
+            0,
+            &format!("{id} {id} sums rows {progress}"),
+        );
+        check(&target, &format!("job {id}"), 0, progress);
+        check(&target, "jobs sums --waiting", 0, "after its members");
+        check(
+            &target,
+            "doctor",
+            3,
+            &format!("fan-in {id} of rows its follow-up has waited for 2 d"),
+        );
+
+        let copy = Target::sqlite();
+        let imported = crate::support::run(&copy.url(), &["import"], target.run(&["export"]));
+        assert!(imported.status.success(), "{imported:?}");
+        check(&copy, "fan-ins", 0, progress);
+
+        check(&target, &format!("fan-ins --cancel {id}"), 0, "add --yes");
+        check(
+            &target,
+            &format!("fan-ins --cancel {id} --yes"),
+            0,
+            "cancelled fan-in",
+        );
+        check(&target, "jobs rows", 0, "no jobs");
+        check(
+            &target,
+            &format!("fan-ins --cancel {id} --yes"),
+            4,
+            "there is no fan-in",
+        );
+    }
+}

@@ -81,6 +81,14 @@ pub(super) struct State {
     pub(super) schedules: BTreeMap<String, ScheduleInfo>,
     /// Settings of the notices, by the queue whose deaths leave them.
     pub(super) death_notices: BTreeMap<String, alkstore::engine::JobSettings>,
+    /// Fan-ins by id, without their counts.
+    pub(super) fan_ins: BTreeMap<i64, alkstore::FanIn>,
+    /// Ended members by fan-in and id.
+    pub(super) ended_members: BTreeMap<(i64, i64), alkstore::EndedMember>,
+    /// The follow-ups whose members may be live.
+    pub(super) awaiting: BTreeSet<i64>,
+    /// The microsecond of the next claim, by queue and group.
+    pub(super) rated: BTreeMap<(String, String), i64>,
     /// Paused queues.
     pub(super) paused: BTreeSet<String>,
     /// Policies, each with the microsecond of its next claim.
@@ -97,7 +105,7 @@ pub(super) struct Work<'w> {
     /// The topics to wake after the commit.
     pub(super) wakes: &'w mut TopicSet,
     pub(super) rules: Rules,
-    /// The jobs that have died in it. They leave their notices when it is dropped.
+    /// The jobs that have died in it. They leave their notices, and tell their fan-ins, when it is dropped.
     pub(super) died: Vec<Job>,
 }
 

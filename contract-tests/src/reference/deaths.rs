@@ -8,6 +8,7 @@ use super::database::Work;
 impl Drop for Work<'_> {
     fn drop(&mut self) {
         for job in std::mem::take(&mut self.died) {
+            self.member_died(&job);
             let error = job.last_error.as_deref().unwrap_or_default();
             let is_missed = error == EXPIRED && self.rules.breaks(Fault::ExpiryLeavesNoNotice);
             let Some(settings) = self

@@ -519,6 +519,32 @@ faults! {
     RemovedPolicyStrandsJobs,
     /// Waiting jobs are neither listed nor counted.
     WaitingJobsAreHidden,
+    /// Groups exceed their rate.
+    GroupRateIgnored,
+    /// A claim counts against the rates of all groups.
+    GroupsShareTheirRate,
+    /// A retry does not wait for the rate of its group.
+    RetryPassesGroupRate,
+
+    // Fan-ins.
+    /// A follow-up runs beside the last member.
+    FollowUpRunsEarly,
+    /// A follow-up without members never runs.
+    EmptyFanInWaits,
+    /// The end of the last member does not wake the queue of the follow-up.
+    LastMemberWakesNobody,
+    /// A cancelled member is not counted.
+    CancelledMemberIsMissed,
+    /// An expired member is counted as dead.
+    ExpiredMemberCountsAsDead,
+    /// A member has no output.
+    MemberOutputLost,
+    /// A requeued follow-up has a new fan-in.
+    RequeueLosesFanIn,
+    /// The cancel of a fan-in leaves its members.
+    CancelLeavesMembers,
+    /// An import drops the ended members.
+    ImportForgetsMembers,
 
     // Rewinds.
     /// A rewind reports success and keeps the offset.

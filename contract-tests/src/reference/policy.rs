@@ -30,7 +30,9 @@ impl Work<'_> {
         if !policy.is_empty() {
             self.state.policies.insert(queue.into(), (policy, next));
         }
-        if (old.group_limit, old.hold_on_dead) != (policy.group_limit, policy.hold_on_dead) {
+        let of_groups =
+            |policy: Policy| (policy.group_limit, policy.hold_on_dead, policy.group_rate);
+        if of_groups(old) != of_groups(policy) {
             for job in self
                 .state
                 .jobs
@@ -65,12 +67,7 @@ impl Work<'_> {
     /// Returns the spacing of a rate, the microsecond of its next claim, and the current one.
     fn pace(&self, queue: &str) -> Option<(Pace, i64, i64)> {
         let (policy, next) = self.state.policies.get(queue)?;
-        let now = self
-            .rules
-            .now
-            .saturating_mul(1_000_000)
-            .saturating_add(self.rules.subsec.subsec_micros().into());
-        Some((Pace::of(policy)?, *next, now))
+        Some((Pace::of(policy)?, *next, self.rules.now_us()))
     }
 
     fn room(&self, queue: &str) -> i64 {
@@ -109,6 +106,7 @@ impl Work<'_> {
                 ),
             );
         }
+        self.charge_groups(queue, jobs);
         for job in jobs {
             self.state.opened.remove(&job.id);
             job.has_policy = !policy.is_empty();
@@ -164,7 +162,8 @@ impl Work<'_> {
                 JobState::Pending => job.attempts == 0 || !rules.breaks(Fault::RetryFreesGroup),
                 state => state == JobState::Processing,
             });
-            turns.extend((0..limit - count(open)).zip(self.line(jobs)));
+            let room = self.room_by_rate(jobs).min(limit - count(open));
+            turns.extend((0..room).zip(self.line(jobs)));
         }
         turns.sort_unstable();
         turns.into_iter().map(|(_, (_, id))| id).collect()
@@ -179,7 +178,8 @@ impl Work<'_> {
         };
         let mut waiting = Vec::from_iter(
             jobs.iter()
-                .filter(|job| job.state == JobState::Waiting && rules.is_ready(job)),
+                .filter(|job| job.state == JobState::Waiting && rules.is_ready(job))
+                .filter(|job| !self.state.awaiting.contains(&job.id)),
         );
         waiting.sort_by_key(|job| first_id(job).unwrap_or(job.id));
         let (mut line, mut latest) = (Vec::new(), i64::MIN);
@@ -230,6 +230,7 @@ impl Work<'_> {
     /// Deletes an acked job, and keeps it if its queue says so.
     pub(super) fn ack(&mut self, id: i64) {
         let mut job = self.state.jobs.remove(&id).expect("its claim holds");
+        self.member_ended(&job, alkstore::MemberEnd::Done);
         let Some(kept_s) = self.policy(&job.queue).keep_done_s else {
             return;
         };
@@ -237,7 +238,7 @@ impl Work<'_> {
             self.purge_done(&job.queue, 2);
         }
         (job.state, job.claim_expires_at, job.progress) = (JobState::Done, None, None);
-        job.joined_at = None;
+        (job.joined_at, job.member_of, job.fan_in) = (None, None, None);
         (job.done_at, job.kept_until) = (Some(self.rules.now), Some(self.rules.after(kept_s)));
         if !self.rules.breaks(Fault::DoneJobsAreDeleted) {
             self.state.done.insert(id, job);

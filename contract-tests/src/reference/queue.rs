@@ -8,10 +8,10 @@ mod unique;
 use std::time::Duration;
 
 use alkstore::engine::{
-    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, JobSettings, KeyedEnqueue, NewJob,
-    Progress, Queues, Results, RunAt, Scope, SweepStep, Topic, UniqueJob,
+    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, JobSettings, KeyedEnqueue, NewFanIn,
+    NewJob, Progress, Queues, Results, RunAt, Scope, SweepStep, Topic, UniqueJob,
 };
-use alkstore::{Enqueued, Headers, Job, JobState, Policy, Result};
+use alkstore::{EndedMember, Enqueued, FanIn, Headers, Job, JobState, Policy, Result};
 
 pub(super) use unique::TakenKey;
 
@@ -187,6 +187,10 @@ impl Queues for Reference {
         true
     }
 
+    fn has_group_rates(&self) -> bool {
+        true
+    }
+
     async fn set_policy(&self, queue: &str, policy: Policy) -> Result<()> {
         self.write(Scope::AutoCommit, |work| work.set_policy(queue, policy))
             .await
@@ -202,6 +206,12 @@ impl Queues for Reference {
             if let Some((_, next)) = work.state.policies.get_mut(queue) {
                 *next -= by_us;
             }
+            let groups = work
+                .state
+                .rated
+                .iter_mut()
+                .filter(|((name, _), _)| name == queue);
+            groups.for_each(|(_, next)| *next -= by_us);
         })
         .await
     }
@@ -215,6 +225,9 @@ impl Queues for Reference {
         self.write(scope, |work| {
             let landed = work.complete_claims(acks);
             for ((ack, output), landed) in acks.iter().zip(outputs).zip(&landed) {
+                if *landed {
+                    work.set_member_output(ack.claim.id, *output);
+                }
                 if let Some(job) = work.state.done.get_mut(&ack.claim.id)
                     && *landed
                     && !work.rules.breaks(Fault::OutputLost)
@@ -250,6 +263,60 @@ impl Queues for Reference {
                 })
             };
             ids.iter().copied().filter(has_ended).collect()
+        })
+        .await
+    }
+
+    fn has_fan_ins(&self) -> bool {
+        true
+    }
+
+    async fn enqueue_fan_in(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        fan_in: &NewFanIn<'_>,
+    ) -> Result<Vec<i64>> {
+        self.write(scope, |work| work.enqueue_fan_in(fan_in)).await
+    }
+
+    async fn find_fan_in(&self, scope: Scope<'_, ReferenceConn>, id: i64) -> Result<Option<FanIn>> {
+        self.read(scope, |work| work.find_fan_in(id)).await
+    }
+
+    async fn list_fan_ins(&self, after: i64, limit: i64) -> Result<Vec<FanIn>> {
+        self.read(Scope::AutoCommit, |work| {
+            work.fan_ins()
+                .filter(|fan_in| fan_in.id > after)
+                .take(to_usize(limit))
+                .collect()
+        })
+        .await
+    }
+
+    async fn list_ended_members(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        id: i64,
+        after: i64,
+        limit: i64,
+    ) -> Result<Vec<EndedMember>> {
+        self.read(scope, |work| work.ended_members(id, after, to_usize(limit)))
+            .await
+    }
+
+    async fn cancel_members(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        fan_in: &FanIn,
+    ) -> Result<bool> {
+        self.write(scope, |work| {
+            let members = work.live_members(fan_in.id);
+            for id in &members {
+                if !work.rules.breaks(Fault::CancelLeavesMembers) {
+                    work.cancel_job(&fan_in.member_queue, *id);
+                }
+            }
+            !members.is_empty()
         })
         .await
     }
@@ -379,6 +446,7 @@ impl Rules {
         }
         job.died_at = (!self.breaks(Fault::DiedAtForgotten)).then_some(self.now);
         died.push(job.clone());
+        job.member_of = None;
     }
 }
 
@@ -401,21 +469,22 @@ impl Work<'_> {
             }
             _ => None,
         });
-        let to_open = self.jobs_to_open(queue).first().map(|_| rules.now);
-        let grouped =
-            self.state.jobs.values().filter(|job| {
-                job.group.is_some() && job.queue == queue && job.state != JobState::Dead
-            });
+        let to_open = [self.jobs_to_open(queue), self.due_follow_ups(queue)].concat();
+        let to_open = to_open.first().map(|_| rules.now);
+        let grouped = self.state.jobs.values().filter(|job| {
+            (job.group.is_some() || job.state == JobState::Waiting)
+                && job.queue == queue
+                && job.state != JobState::Dead
+        });
         let next = next
             .chain(to_open)
             .chain(grouped.filter_map(|job| job.expires_at));
-        let seconds = next.min()?.saturating_sub(rules.now);
-        let seconds = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
-        Some(
-            seconds
-                .saturating_sub(rules.subsec)
-                .max(self.closed_for(queue)),
-        )
+        let until = next.min().map(|next| {
+            let seconds = u64::try_from(next.saturating_sub(rules.now)).unwrap_or(0);
+            Duration::from_secs(seconds).saturating_sub(rules.subsec)
+        });
+        let until = until.into_iter().chain(self.next_rated(queue)).min()?;
+        Some(until.max(self.closed_for(queue)))
     }
 }
 

@@ -23,6 +23,12 @@ impl Rules {
         self.fault == Some(fault)
     }
 
+    pub(super) fn now_us(self) -> i64 {
+        self.now
+            .saturating_mul(1_000_000)
+            .saturating_add(self.subsec.subsec_micros().into())
+    }
+
     /// Returns the time in `seconds`, or the greatest one.
     pub(super) fn after(self, seconds: i64) -> i64 {
         match self.fault {

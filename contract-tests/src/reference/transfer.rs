@@ -119,6 +119,9 @@ impl Work<'_> {
                     job.attempts = 0;
                 }
                 state.last_job = state.last_job.max(job.id);
+                if job.fan_in.is_some() && job.state == JobState::Waiting {
+                    state.awaiting.insert(job.id);
+                }
                 match job.state {
                     JobState::Done => state.done.insert(job.id, job),
                     _ => state.jobs.insert(job.id, job),
@@ -130,6 +133,11 @@ impl Work<'_> {
             }
             Record::DeathNotices(notices) => {
                 (state.death_notices).insert(notices.queue.clone(), notices.settings);
+            }
+            Record::FanIn(fan_in) => _ = state.fan_ins.insert(fan_in.id, fan_in.clone()),
+            Record::EndedMember(_) if rules.breaks(Fault::ImportForgetsMembers) => {}
+            Record::EndedMember(member) => {
+                (state.ended_members).insert((member.fan_in, member.id), member.clone());
             }
             Record::Paused { queue } => {
                 state.paused.insert(queue.clone());

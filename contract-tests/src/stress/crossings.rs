@@ -29,12 +29,14 @@ const DEFAULT_SECONDS: u64 = 5;
 /// The number of failed rounds that ends a run early.
 const MAX_FAILED: usize = 20;
 
-const EXTENSIONS: [Extension; 9] = [
+const EXTENSIONS: [Extension; 11] = [
     Extension::CancelInTx,
     Extension::ConsumerOrder,
     Extension::ConsumerState,
     Extension::DeathNotices,
     Extension::Debounce,
+    Extension::FanIns,
+    Extension::GroupRates,
     Extension::JoinTimes,
     Extension::Policies,
     Extension::SqlProducers,

@@ -22,7 +22,8 @@ pub enum JobState {
     Processing,
     /// Dead letter: failed for good, out of attempts, or expired.
     Dead,
-    /// Live, and not yet opened by its [group](crate::EnqueueOpts::group()).
+    /// Live, and not yet opened by its [group](crate::EnqueueOpts::group()), or a [follow-up](crate::JobBuilder::then) before
+    /// the ends of its members.
     Waiting,
     /// Acked, and kept by [`Policy::keep_done`](crate::Policy::keep_done).
     Done,
@@ -123,6 +124,12 @@ pub struct Job {
     /// Time from which a done job is no longer returned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_until: Option<i64>,
+    /// The [fan-in](crate::FanIn::id) of which a live job is a member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member_of: Option<i64>,
+    /// The [fan-in](crate::FanIn::id) of which a live or dead job is the follow-up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fan_in: Option<i64>,
     /// Set by a claim only: the queue has a policy.
     #[serde(skip)]
     pub has_policy: bool,
@@ -173,6 +180,8 @@ impl Job {
             output: None,
             done_at: None,
             kept_until: None,
+            member_of: None,
+            fan_in: None,
             has_policy: false,
             is_limited: false,
         }
@@ -229,6 +238,11 @@ impl Job {
     /// [`Error::Codec`](crate::Error::Codec) if the bytes are not a `T`.
     pub fn progress_as<T: DeserializeOwned>(&self) -> Result<Option<T>> {
         self.progress.as_deref().map(payload::decode).transpose()
+    }
+
+    /// Returns `true` for a member or a follow-up.
+    pub(crate) fn has_fan_in(&self) -> bool {
+        self.member_of.or(self.fan_in).is_some()
     }
 
     /// Returns the settings that the job was enqueued with.

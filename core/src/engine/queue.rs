@@ -1,4 +1,6 @@
-//! Jobs: the values that the library and an engine exchange, and the operations of an engine on them.
+//! The operations of an engine on jobs.
+
+mod values;
 
 use std::future::Future;
 use std::time::Duration;
@@ -7,273 +9,13 @@ use alkstore_macros::facade;
 
 use crate::engine::adapter::{self, Completion, NewJob, UniqueJob};
 use crate::engine::backend::{Backend, Results, Scope};
+use crate::engine::fan_in::{EndedMember, FanIn, NewFanIn, lacks_fan_ins};
 use crate::engine::job::Job;
 use crate::engine::policy::Policy;
 use crate::engine::policy::{Progress, lacks_policies};
 use crate::engine::unique::{Enqueued, KeyedEnqueue};
 use crate::error::{Error, Result};
-use crate::options::JobSettings;
-
-/// Time at which a job is ready.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RunAt {
-    /// At once: the engine's current second.
-    Now,
-    /// After this many seconds; the sum saturates.
-    After(i64),
-    /// At this unix second.
-    At(i64),
-}
-
-impl RunAt {
-    /// Returns the unix second at which the job is ready, for a clock that shows `now`.
-    #[must_use]
-    pub fn resolve(self, now: i64) -> i64 {
-        match self {
-            Self::Now => now,
-            Self::After(delay) => now.saturating_add(delay),
-            Self::At(run_at) => run_at,
-        }
-    }
-}
-
-/// A job to enqueue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Enqueue<'a> {
-    /// The queue.
-    pub queue: &'a str,
-    /// The encoded payload, stored as it is.
-    pub payload: &'a [u8],
-    /// Time at which the job is ready.
-    pub run_at: RunAt,
-    /// Priority; higher is claimed first.
-    pub priority: i64,
-    /// Seconds from the enqueue to the job's expiry; `None` is never.
-    pub expires: Option<i64>,
-    /// Settings that the job carries from its queue's options.
-    pub settings: JobSettings,
-    /// The encoded headers, if there are any, stored as they are.
-    pub headers: Option<&'a str>,
-    /// The group. Only an engine with [`Queues::has_policies`] gets one.
-    pub group: Option<&'a str>,
-    /// The [`Job::place`] in its group that a requeued job returns to.
-    pub requeued_to: Option<i64>,
-}
-
-impl<'a> Enqueue<'a> {
-    /// Creates a job without options.
-    #[inline]
-    pub(crate) fn new(queue: &'a str, payload: &'a [u8], settings: JobSettings) -> Self {
-        Self {
-            queue,
-            payload,
-            run_at: RunAt::Now,
-            priority: 0,
-            expires: None,
-            settings,
-            headers: None,
-            group: None,
-            requeued_to: None,
-        }
-    }
-
-    /// Returns `true` if the jobs differ at most in their payloads, so that a statement can send the rest once.
-    #[inline]
-    #[must_use]
-    pub fn are_alike(jobs: &[Self]) -> bool {
-        let options = |job: &Self| Self {
-            payload: &[],
-            ..*job
-        };
-        jobs.iter()
-            .skip(1)
-            .all(|job| options(job) == options(&jobs[0]))
-    }
-}
-
-/// A request to claim jobs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ClaimRequest<'a> {
-    /// The queue.
-    pub queue: &'a str,
-    /// Name of the worker that claims.
-    pub worker: &'a str,
-    /// Maximum number of jobs to claim; at least 1.
-    pub limit: i64,
-}
-
-/// A request to claim jobs that may also be bounded in bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct BoundedClaim<'a> {
-    /// The queue, the worker and the number of jobs.
-    pub request: ClaimRequest<'a>,
-    /// The claim ends with the job with which the payloads reach this size; at least 1.
-    pub max_bytes: Option<usize>,
-}
-
-impl BoundedClaim<'_> {
-    /// Returns `true` if one search for jobs may serve both claims. One with a bound shares none: a claim that gets fewer jobs
-    /// than it asks for, and fewer bytes, takes the queue for empty.
-    #[must_use]
-    pub fn shares_with(&self, other: &BoundedClaim<'_>) -> bool {
-        self.request.queue == other.request.queue && self.max_bytes.or(other.max_bytes).is_none()
-    }
-}
-
-impl<'a> From<ClaimRequest<'a>> for BoundedClaim<'a> {
-    fn from(request: ClaimRequest<'a>) -> Self {
-        Self {
-            request,
-            max_bytes: None,
-        }
-    }
-}
-
-/// Identity of one claim of one job. Each claim adds one to the job's number of claims, which never
-/// decreases, so a pair of id and number is never used twice.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct ClaimId<'a> {
-    /// The queue.
-    pub queue: &'a str,
-    /// The job's id.
-    pub id: i64,
-    /// Number of claims of the job, this one included.
-    pub claims: i64,
-}
-
-/// Outcome of an attempt.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome<'a> {
-    /// The job is done. It is deleted, unless [`Policy::keep_done`] keeps it.
-    Done,
-    /// The job is pending again after a delay.
-    Retry {
-        /// Delay in seconds; the sum saturates.
-        delay: i64,
-        /// The last error.
-        error: &'a str,
-    },
-    /// The job is pending again after a delay. The attempt does not count, and the last error stays.
-    /// Without a delay the job keeps its place in the queue.
-    Release {
-        /// Delay in seconds; the sum saturates.
-        delay: i64,
-    },
-    /// The job is moved to dead storage.
-    Dead {
-        /// The last error.
-        error: &'a str,
-    },
-}
-
-/// The end of one claim.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Settlement<'a> {
-    /// The claim to end.
-    pub claim: ClaimId<'a>,
-    /// The attempt's outcome.
-    pub outcome: Outcome<'a>,
-    /// The encoded result of a done job. If one settlement of a call has it, all are [`Outcome::Done`].
-    pub output: Option<&'a [u8]>,
-    /// The end of the job concerns more than its row: at the claim it had a unique key, a group or a policy.
-    pub has_effects: bool,
-    /// This is the ack in the transaction of a worker's handler. It fails with [`Error::locked`] rather than wait for
-    /// another transaction, which may be waiting for the handler's rows.
-    pub gives_way: bool,
-}
-
-impl<'a> Settlement<'a> {
-    /// Creates the end of a job's claim. `queue` is the name in the database.
-    #[inline]
-    pub(crate) fn of(queue: &'a str, job: &Job, outcome: Outcome<'a>) -> Self {
-        let (id, claims) = (job.id, job.claims);
-        Self {
-            claim: ClaimId { queue, id, claims },
-            outcome,
-            output: None,
-            has_effects: job.unique_key.is_some() || job.group.is_some() || job.has_policy,
-            gives_way: false,
-        }
-    }
-
-    /// Creates the release of a claim, after which its job is ready at once.
-    #[must_use]
-    pub fn release(claim: ClaimId<'a>) -> Self {
-        Self {
-            claim,
-            outcome: Outcome::Release { delay: 0 },
-            output: None,
-            has_effects: false,
-            gives_way: false,
-        }
-    }
-
-    /// Returns `true` if the job is pending afterwards.
-    #[inline]
-    #[must_use]
-    pub fn stays_live(&self) -> bool {
-        matches!(
-            self.outcome,
-            Outcome::Retry { .. } | Outcome::Release { .. }
-        )
-    }
-}
-
-/// Maximum number of lapsed claims that one claim request ends.
-pub const MAX_LAPSED_PER_CLAIM: i64 = 1000;
-
-/// Maximum number of expired jobs that one claim request moves to dead storage.
-pub const MAX_EXPIRED_PER_CLAIM: i64 = 200;
-
-/// Maximum number of expired jobs that a claim request moves to dead storage if it also hands out
-/// as many jobs as it asked for. With more of them it moves none, so that its cost does not grow
-/// with their number.
-pub const MAX_EXPIRED_PER_FULL_CLAIM: i64 = 16;
-
-/// The last error of a job whose claims lapsed until no attempts were left.
-pub const MAX_ATTEMPTS_EXCEEDED: &str = "max attempts exceeded";
-
-/// Text that an engine puts before the last error of a job, once, when its claim lapses and it is pending
-/// again. A job without an error keeps none. See [`Job::has_lapsed`].
-pub const LAPSED_AFTER: &str = "the lease lapsed; an earlier attempt failed: ";
-
-/// The last error of a job that was not done before its expiry.
-pub const EXPIRED: &str = "expired";
-
-/// Counts of a sweep.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub struct Swept {
-    /// Number of expired live jobs that were moved to dead storage.
-    pub expired: u64,
-    /// Number of dead or done jobs that were deleted after their retention.
-    pub purged: u64,
-}
-
-impl Swept {
-    /// Creates the counts of a sweep, for engines.
-    ///
-    /// ```
-    /// let swept = alkstore::Swept::new(2, 1);
-    /// assert_eq!((swept.expired, swept.purged), (2, 1));
-    /// ```
-    #[must_use]
-    pub fn new(expired: u64, purged: u64) -> Self {
-        Self { expired, purged }
-    }
-}
-
-/// Result of one step of a sweep.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct SweepStep {
-    /// Counts of this step.
-    pub swept: Swept,
-    /// `true` if there may be more to sweep.
-    pub more: bool,
-}
+pub use values::*;
 
 /// Operations on jobs.
 ///
@@ -468,6 +210,11 @@ pub trait Queues: Backend {
         false
     }
 
+    /// Returns `true` if the engine stores [`Policy::group_rate()`], and its claims follow it. The default returns `false`.
+    fn has_group_rates(&self) -> bool {
+        false
+    }
+
     /// Stores a valid policy, or deletes it if it is empty, and wakes the queue. The default fails.
     fn set_policy(&self, queue: &str, policy: Policy) -> impl Future<Output = Result<()>> + Send {
         let _ = (queue, policy);
@@ -480,7 +227,7 @@ pub trait Queues: Backend {
         async { Ok(Policy::default()) }
     }
 
-    /// Makes the next claim of a queue's rate due `by_us` microseconds earlier, or later for a negative number. A running
+    /// Makes the next claims of a queue's rates due `by_us` microseconds earlier, or later for a negative number. A running
     /// [`Clock`](crate::testing::Clock) moves by whole seconds, so a drain lets parts of a second pass this way. The
     /// default does nothing.
     fn shift_rate(&self, queue: &str, by_us: i64) -> impl Future<Output = Result<()>> + Send {
@@ -518,5 +265,69 @@ pub trait Queues: Backend {
     ) -> impl Future<Output = Result<Vec<i64>>> + Send {
         let _ = (queue, ids);
         async { Err(lacks_policies("waiting for jobs failed")) }
+    }
+
+    /// Returns `true` if the engine has fan-ins, and the methods below. The default returns `false`.
+    ///
+    /// The commit that ends a job with [`Job::member_of`] stores an [`EndedMember`], with the output of an ack. The last such
+    /// commit wakes the queue of the follow-up, which is [waiting](super::JobState::Waiting) until then, or until the next claim.
+    /// A fan-in can be read while its follow-up is live or dead. Its rows go when no member is live either.
+    fn has_fan_ins(&self) -> bool {
+        false
+    }
+
+    /// Enqueues a follow-up and its members, all or none, and returns their ids in this order. Wakes their queues. The
+    /// default fails.
+    fn enqueue_fan_in(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        fan_in: &NewFanIn<'_>,
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
+        let _ = (scope, fan_in);
+        async { Err(lacks_fan_ins()) }
+    }
+
+    /// Returns the fan-in with this [`FanIn::id`] or [`FanIn::job`]. The default has none.
+    fn find_fan_in(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        id: i64,
+    ) -> impl Future<Output = Result<Option<FanIn>>> + Send {
+        let _ = (scope, id);
+        async { Ok(None) }
+    }
+
+    /// Returns up to `limit` fan-ins with ids greater than `after`, ascending. The default has none.
+    fn list_fan_ins(
+        &self,
+        after: i64,
+        limit: i64,
+    ) -> impl Future<Output = Result<Vec<FanIn>>> + Send {
+        let _ = (after, limit);
+        async { Ok(Vec::new()) }
+    }
+
+    /// Returns the ended members of the fan-in that [`Queues::find_fan_in`] finds, with ids greater than `after`, ascending: up to
+    /// `limit`, ending with the one at which outputs and errors reach [`EXPORT_PAGE_BYTES`](super::EXPORT_PAGE_BYTES). The
+    /// default has none.
+    fn list_ended_members(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        id: i64,
+        after: i64,
+        limit: i64,
+    ) -> impl Future<Output = Result<Vec<EndedMember>>> + Send {
+        let _ = (scope, id, after, limit);
+        async { Ok(Vec::new()) }
+    }
+
+    /// Cancels the live members of a fan-in, and returns `false` if it has none. The default fails.
+    fn cancel_members(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        fan_in: &FanIn,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = (scope, fan_in);
+        async { Err(lacks_fan_ins()) }
     }
 }

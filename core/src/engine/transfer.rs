@@ -65,7 +65,7 @@ pub enum Record {
     Lock(LockInfo),
     /// An interval schedule that is not paused.
     Schedule(ScheduleInfo),
-    /// A live or dead job without a group.
+    /// A live or dead job without a group or a fan-in.
     Job(Box<Job>),
     /// A taken key of a unique job.
     Key(Box<KeyInfo>),
@@ -76,7 +76,7 @@ pub enum Record {
     },
     /// A cron schedule, or a paused schedule of either kind.
     ExtendedSchedule(ScheduleInfo),
-    /// A job that has a group, or is done.
+    /// A job that has a group or a fan-in, or is done.
     ExtendedJob(Box<Job>),
     /// The policy of a queue.
     Policy {
@@ -89,12 +89,16 @@ pub enum Record {
     ScheduleWithRules(ScheduleInfo),
     /// A queue whose deaths leave notices.
     DeathNotices(super::DeathNotices),
+    /// A member of a fan-in that has ended.
+    EndedMember(super::EndedMember),
+    /// A fan-in, after all its jobs and ended members. An import does not store the numbers of those.
+    FanIn(super::FanIn),
 }
 
 impl From<Job> for Record {
     /// Chooses the kind, so that a release that would misread the job refuses its record.
     fn from(job: Job) -> Self {
-        match job.group.is_some() || job.done_at.is_some() {
+        match job.group.is_some() || job.done_at.is_some() || job.has_fan_in() {
             true => Self::ExtendedJob(Box::new(job)),
             false => Self::Job(Box::new(job)),
         }

@@ -2,7 +2,8 @@
 
 use super::jobs::JobPage;
 use crate::engine::{
-    Engine, Enqueue, EnqueueOutcome, Job, JobState, KeyedEnqueue, OnConflict, RunAt, Scope, Topic,
+    Engine, Enqueue, EnqueueOutcome, Job, JobState, KeyedEnqueue, NewFanIn, OnConflict, RunAt,
+    Scope, Topic,
 };
 use crate::error::Result;
 use crate::queue::Queue;
@@ -15,7 +16,7 @@ const PAGE_BYTES: usize = 1 << 20;
 impl<E: Engine> Queue<E> {
     /// Enqueues a dead job again and returns the id of the new job, which has the payload, the headers and
     /// the options of the dead one, its place in its group, and no used attempt.
-    /// The dead job is gone with the same commit.
+    /// The dead job is gone with the same commit. A [follow-up](crate::JobBuilder::then) keeps its fan-in, and a member does not.
     ///
     /// Returns `None` if there is no dead job with this id, or if a live job has its unique key. Then
     /// nothing changes. A job that holds up its group is requeued without its key instead.
@@ -168,10 +169,21 @@ impl<E: Engine> Queue<E> {
         let dead = dead.await?;
         let headers = dead.iter().map(|job| job.headers.encode());
         let headers = headers.collect::<Result<Vec<_>>>()?;
-        let (mut plain, mut unique) = (Vec::new(), Vec::new());
+        let (mut plain, mut unique, mut new) = (Vec::new(), Vec::new(), Vec::new());
         for (dead, headers) in dead.iter().zip(&headers) {
             let job = again(queue, dead, headers.as_deref());
             match dead.unique_key.as_ref().filter(|_| keeps_keys) {
+                None if dead.fan_in.is_some() => {
+                    let fan_in = NewFanIn {
+                        follow_up: job,
+                        member_queue: queue,
+                        members: &[],
+                        requeued: dead.fan_in,
+                    };
+                    let ids =
+                        tx.run(async |engine, scope| engine.enqueue_fan_in(scope, &fan_in).await);
+                    new.extend(ids.await?);
+                }
                 None => plain.push(job),
                 Some(key) => unique.push(KeyedEnqueue {
                     job,
@@ -185,7 +197,7 @@ impl<E: Engine> Queue<E> {
         }
         tx.wakes.add(Topic::queue(queue));
         let inserted = tx.run(async |engine, scope| engine.enqueue_jobs(scope, &plain).await);
-        let mut new = inserted.await?.into_vec();
+        new.extend(inserted.await?);
         let inserted = tx.run(async |engine, scope| engine.enqueue_keyed(scope, &unique).await);
         for enqueued in inserted.await? {
             if enqueued.outcome != EnqueueOutcome::New {

@@ -288,7 +288,7 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
     }
 
     /// Converts the times to seconds, and encodes the jobs. `now` is the engine's second, if the options need it.
-    fn prepare(&mut self, store: &Store<E>, now: Option<i64>) -> Result<Prepared<'_>> {
+    pub(super) fn prepare(&mut self, store: &Store<E>, now: Option<i64>) -> Result<Prepared<'_>> {
         let options = &mut self.options;
         let delay = options.checked_delay()?;
         let delay_s = store.seconds_for(delay);
@@ -342,7 +342,7 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
 }
 
 impl Options<'_> {
-    fn needs_clock(&self) -> bool {
+    pub(super) fn needs_clock(&self) -> bool {
         self.run_at.is_some() && self.expires.is_some()
     }
 

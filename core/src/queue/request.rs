@@ -126,7 +126,7 @@ impl Prepared<'_> {
     }
 
     #[inline]
-    fn jobs(&self) -> Results<Enqueue<'_>> {
+    pub(super) fn jobs(&self) -> Results<Enqueue<'_>> {
         let request = &self.request;
         let job = |(n, payload)| Enqueue {
             run_at: request.run_at,

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::engine::{
-    EXPORT_PAGE_BYTES, Engine, JobList, JobPosition, PolicyCounts, PolicyList, Record, StreamInfo,
+    EXPORT_PAGE_BYTES, Engine, FanIn, JobList, JobPosition, PolicyCounts, PolicyList, Record,
+    Scope, StreamInfo,
 };
 use crate::error::Result;
 use crate::name::RESERVED_PREFIX;
@@ -38,6 +39,14 @@ enum Part {
     },
     Jobs {
         dead: bool,
+        after: i64,
+    },
+    /// The first fan-in after this id.
+    FanIns {
+        after: i64,
+    },
+    EndedMembers {
+        fan_in: FanIn,
         after: i64,
     },
     Keys {
@@ -156,13 +165,21 @@ impl<E: Engine> Export<E> {
                         dead: false,
                         after: 0,
                     },
+                    None => Part::FanIns { after: 0 },
+                };
+                (records(jobs, Record::from), next)
+            }
+            Part::FanIns { after } => {
+                let next = match engine.list_fan_ins(*after, 1).await?.pop() {
+                    Some(fan_in) => Part::EndedMembers { fan_in, after: 0 },
                     None => Part::Keys {
                         queue: String::new(),
                         key: String::new(),
                     },
                 };
-                (records(jobs, Record::from), next)
+                (Vec::new(), next)
             }
+            Part::EndedMembers { fan_in, after } => self.ended_members(fan_in, *after).await?,
             Part::Keys { queue, key } => {
                 let keys = engine.export_keys(queue, key, PAGE).await?;
                 let next = match keys.last() {
@@ -229,6 +246,23 @@ impl<E: Engine> Export<E> {
             }
             Part::Events { stream, after } => self.events(stream, *after).await?,
             Part::End => (Vec::new(), Part::End),
+        })
+    }
+
+    async fn ended_members(&self, fan_in: &FanIn, after: i64) -> Result<(Vec<Record>, Part)> {
+        let (engine, fan_in) = (self.store.live()?, fan_in.clone());
+        let members = engine
+            .list_ended_members(Scope::AutoCommit, fan_in.id, after, PAGE)
+            .await?;
+        Ok(match members.last().map(|last| last.id) {
+            Some(after) => (
+                records(members, Record::EndedMember),
+                Part::EndedMembers { fan_in, after },
+            ),
+            None => {
+                let after = fan_in.id;
+                (vec![Record::FanIn(fan_in)], Part::FanIns { after })
+            }
         })
     }
 

@@ -121,7 +121,8 @@ impl<E: Engine> Store<E> {
 fn check_names(record: &Record) -> Result<()> {
     let check_queue = |queue| name::check_local(name::outbox_of(queue).unwrap_or(queue));
     match record {
-        Record::LastIds(_) => Ok(()),
+        Record::LastIds(_) | Record::EndedMember(_) => Ok(()),
+        Record::FanIn(fan_in) => check_queue(&fan_in.queue).and(check_queue(&fan_in.member_queue)),
         Record::Event(event) => name::check_local(&event.stream),
         Record::Stream(stream) => name::check_local(&stream.name),
         Record::Consumer(saved) => {
@@ -143,12 +144,30 @@ fn check_names(record: &Record) -> Result<()> {
     }
 }
 
+const LACKS_FAN_INS: &str = "the engine lacks fan-ins, see `Queues::has_fan_ins`";
+
 /// Refuses a record of which the engine would drop anything.
 fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
     let reason = match record {
         _ if !engine.imports(record) => "the engine lacks this kind, see `Transfer::imports`",
         Record::DeathNotices(_) if !engine.has_death_notices() => {
             "the engine lacks notices of deaths, see `Operate::has_death_notices`"
+        }
+        Record::FanIn(_) | Record::EndedMember(_) if !engine.has_fan_ins() => LACKS_FAN_INS,
+        Record::ExtendedJob(job) if job.has_fan_in() && !engine.has_fan_ins() => LACKS_FAN_INS,
+        Record::ExtendedJob(job)
+            if job.has_fan_in()
+                && (job.unique_key.is_some() || job.member_of.and(job.fan_in).is_some()) =>
+        {
+            "a job has at most one of `unique_key`, `member_of` and `fan_in`"
+        }
+        Record::Job(job) if job.has_fan_in() => {
+            "a job of a fan-in must have the kind `extended_job`"
+        }
+        Record::Policy { policy, .. }
+            if policy.group_rate.is_some() && !engine.has_group_rates() =>
+        {
+            "the engine lacks rates of groups, see `Queues::has_group_rates`"
         }
         Record::Schedule(schedule) if schedule.is_extended() => {
             "a cron or paused schedule must have the kind `extended_schedule`"
@@ -163,8 +182,10 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
         {
             "a grouped or done job must have the kind `extended_job`"
         }
-        Record::ExtendedJob(job) if job.state == JobState::Waiting && job.group.is_none() => {
-            "a waiting job must have a group"
+        Record::ExtendedJob(job)
+            if job.state == JobState::Waiting && job.group.is_none() && job.fan_in.is_none() =>
+        {
+            "a waiting job must have a group, or follow a fan-in"
         }
         Record::ExtendedJob(job)
             if job.state == JobState::Done && job.done_at.and(job.kept_until).is_none() =>

@@ -375,7 +375,7 @@ impl<E: Engine> QueuePart<E> {
             // Only this claim has told of the limit. The jobs ahead would count against it without running.
             let running = jobs_for(free.num_permits().saturating_sub(ahead));
             // A rate has been charged for them, and a release would not take that back.
-            if running < count && attempts.rules.policy(shared).await.rate.is_none() {
+            if running < count && !attempts.rules.policy(shared).await.has_rate() {
                 let surplus = jobs.split_off(running);
                 futures::future::join_all(surplus.iter().map(|job| job.release(0))).await;
             }

@@ -13,7 +13,7 @@ use axum::{Json, Router};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{App, Export, Order, Shop};
+use super::{App, Export, Imported, Order, Shop};
 
 /// Creates the routes of the service.
 pub fn router<E: Shop>(app: Arc<App<E>>) -> Router {
@@ -22,30 +22,22 @@ pub fn router<E: Shop>(app: Arc<App<E>>) -> Router {
         .route("/customers/{name}", get(read_customer::<E>))
         .route("/customers/{name}/exports", post(start_export::<E>))
         .route("/exports/{id}", get(read_export::<E>))
+        .route("/customers/{name}/imports", post(start_import::<E>))
+        .route("/imports/{id}", get(read_import::<E>))
         // Independent of the database: a restart would not bring it back.
         .route("/health", get(async || "ok"))
         .with_state(app)
 }
 
-/// Inserts an order. Its job, event and message commit with it, or not at all.
 async fn create_order<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Json(mut order): Json<Order>,
 ) -> Result<Response, Failed> {
-    // The name is a key in the database, which has no empty ones, and none with control characters.
-    let name = &order.customer;
-    if name.trim().is_empty()
-        || name.len() > 100
-        || name.contains(char::is_control)
-        || order.cents < 0
-    {
+    if !order.is_valid() {
         return Ok(StatusCode::UNPROCESSABLE_ENTITY.into_response());
     }
     let mut tx = app.store.begin_tx().await?;
-    order.id = E::insert_order(tx.connection(), &order).await?;
-    app.packing.job(&order).send_tx(&mut tx).await?;
-    app.bills.job(&order).group(name).send_tx(&mut tx).await?;
-    app.orders.event(&order).key(name).send_tx(&mut tx).await?;
+    app.place(&mut tx, &mut order).await?;
     tx.commit().await?;
     Ok((StatusCode::CREATED, Json(order)).into_response())
 }
@@ -91,6 +83,29 @@ async fn read_export<E: Shop>(
         }
         Waited::Dead(job) => Failed(job.last_error.unwrap_or_default()).into_response(),
         _ => StatusCode::NOT_FOUND.into_response(),
+    })
+}
+
+/// Sends a job for each order, and one that follows them all.
+async fn start_import<E: Shop>(
+    State(app): State<Arc<App<E>>>,
+    Path(by): Path<String>,
+    Json(orders): Json<Vec<Order>>,
+) -> Result<Response, Failed> {
+    let imported = Imported { by };
+    let import = app.rows.each(&orders).then(app.imports.job(&imported));
+    let location = [("location", format!("/imports/{}", import.send().await?.id))];
+    Ok((StatusCode::ACCEPTED, location).into_response())
+}
+
+/// Answers with the progress of an import, until its summary is sent.
+async fn read_import<E: Shop>(
+    State(app): State<Arc<App<E>>>,
+    Path(id): Path<i64>,
+) -> Result<Response, Failed> {
+    Ok(match app.store.fan_in(id).await? {
+        Some(rows) => Json(json!({ "rows": rows.members, "ended": rows.ended() })).into_response(),
+        None => StatusCode::NOT_FOUND.into_response(),
     })
 }
 

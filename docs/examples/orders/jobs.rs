@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use alkstore::worker::{Attempt, Failure, Outcome, Received, Worker};
-use alkstore::{MINUTE, SECOND, Tx};
+use alkstore::{Death, MINUTE, SECOND, Tx};
 
-use super::{App, Export, Mail, Order, Shop, partner};
+use super::{App, Export, Imported, Mail, Order, Shop, partner};
 
 /// Creates the worker of the service. Any number of instances may run it.
 pub fn worker<E: Shop>(app: &Arc<App<E>>) -> Worker<E, Arc<App<E>>> {
@@ -14,6 +14,9 @@ pub fn worker<E: Shop>(app: &Arc<App<E>>) -> Worker<E, Arc<App<E>>> {
         .worker("orders", Arc::clone(app))
         .handle_tx(app.packing.slots(4).run_limit(10 * SECOND), pack)
         .handle_tx(totals.run_limit(10 * SECOND), add_to_totals)
+        .handle_tx(app.rows.slots(4).run_limit(10 * SECOND), import_row)
+        .handle_tx(app.imports.slots(1).run_limit(MINUTE), sum_up)
+        .handle_tx(app.packing.deaths().run_limit(10 * SECOND), refund)
         .handle(app.mail.slots(8).run_limit(MINUTE), send_mail)
         .handle(app.bills.slots(4).run_limit(MINUTE), bill)
         .handle(app.exports.slots(2).run_limit(10 * MINUTE), export)
@@ -31,7 +34,8 @@ async fn pack<E: Shop>(
 ) -> Result<(), Failure> {
     E::add_parcel(tx.connection(), order.id).await?;
     // One mail for all parcels of a customer: a minute after the last, or ten after the first.
-    let mail = Mail { to: order.customer };
+    let (to, text) = (order.customer, "your parcels are on their way".to_owned());
+    let mail = Mail { to, text };
     let job = attempt.state.mail.job(&mail);
     job.debounce(&mail.to, MINUTE, 10 * MINUTE)
         .send_tx(tx)
@@ -39,9 +43,66 @@ async fn pack<E: Shop>(
     Ok(())
 }
 
+/// Makes up for an order that could not be packed, by another with the opposite price: exactly once.
+async fn refund<E: Shop>(
+    tx: &mut Tx<E>,
+    notice: Attempt<Arc<App<E>>>,
+    dead: Death<Order>,
+) -> Result<(), Failure> {
+    let (app, mut credit) = (&notice.state, dead.payload);
+    credit.cents = -credit.cents;
+    credit.id = E::insert_order(tx.connection(), &credit).await?;
+    let name = &credit.customer;
+    app.bills.job(&credit).group(name).send_tx(tx).await?;
+    app.orders.event(&credit).key(name).send_tx(tx).await?;
+    Ok(())
+}
+
+/// Places one order of an import. Its output is the price.
+async fn import_row<E: Shop>(
+    tx: &mut Tx<E>,
+    attempt: Attempt<Arc<App<E>>>,
+    mut order: Order,
+) -> Result<Outcome, Failure> {
+    if !order.is_valid() {
+        let error = "the order is not valid".to_owned();
+        return Ok(Outcome::Fail { error });
+    }
+    attempt.state.place(tx, &mut order).await?;
+    attempt.output(&order.cents)?;
+    Ok(Outcome::Done)
+}
+
+/// Mails the summary of an import, when all its rows have ended in whatever way.
+async fn sum_up<E: Shop>(
+    tx: &mut Tx<E>,
+    attempt: Attempt<Arc<App<E>>>,
+    import: Imported,
+) -> Result<(), Failure> {
+    let (mut cents, mut missing) = (0_i64, Vec::new());
+    let (mut row, mut after) = (0, 0);
+    while let page @ [.., last] = &tx.ended_members_tx(attempt.id, after, 1000).await?[..] {
+        for member in page {
+            row += 1;
+            match member.output_as::<i64>()? {
+                Some(price) => cents = cents.saturating_add(price),
+                None => missing.push(row),
+            }
+        }
+        after = last.id;
+    }
+    let text = format!("imported {cents} cents, without the rows {missing:?}");
+    let mail = Mail {
+        to: import.by,
+        text,
+    };
+    attempt.state.mail.job(&mail).send_tx(tx).await?;
+    Ok(())
+}
+
 /// Mails a customer. It has no transaction, because a mail server may take its time.
 async fn send_mail<E: Shop>(_: Attempt<Arc<App<E>>>, mail: Mail) -> Result<(), Failure> {
-    println!("mail to {}: your parcels are on their way", mail.to);
+    println!("mail to {}: {}", mail.to, mail.text);
     Ok(())
 }
 

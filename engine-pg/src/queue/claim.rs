@@ -163,7 +163,7 @@ fn claim_top(scans: Scans<'_>) -> Statement {
     let text = format!(
         "WITH {starts}
          policy AS MATERIALIZED (
-            SELECT coalesce(claim_limit, rate, group_limit) IS NOT NULL AS gates
+            SELECT coalesce(claim_limit, interval_us, group_limit) IS NOT NULL AS gates
             FROM {schema}.policies WHERE queue = $2
         ), stopped AS MATERIALIZED (
             SELECT CASE WHEN {is_paused} THEN {finished} WHEN (SELECT gates FROM policy) OR {has_groups} THEN {gated} END AS step

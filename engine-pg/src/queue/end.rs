@@ -3,7 +3,7 @@
 //! A statement selects the jobs that end, and [`end`] does the rest, for all of them at once:
 //!
 //! 1. It deletes them from the live jobs, and ends their keys. The next run of a key becomes a live job.
-//! 2. It leaves a check for each of their groups.
+//! 2. It leaves a check for each of their groups, and tells their fan-ins by the function `leave_fan_ins`.
 //! 3. It stores the dead ones, and the done ones that their policy keeps. A trigger leaves the notices of deaths.
 //! 4. It tells whether their queue must be woken.
 //!
@@ -14,8 +14,8 @@ mod purge;
 
 use std::collections::HashSet;
 
-use alkstore::Result;
 use alkstore::engine::{ClaimId, EXPIRED, Results, Settlement, Topic, notices_queue};
+use alkstore::{FanIn, Result};
 use sqlx::postgres::PgRow;
 
 use super::lease::{GIVEN, ORDINAL, SETTLING, add_claims, held};
@@ -23,7 +23,7 @@ use super::row::{AT_ONCE, EXPIRED_AT, IN_QUEUE, KEPT, claim_holds};
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_if};
 use crate::sql::{
-    NOW, SAME_NOW, add_duration, changed, get, literal, saturating_add, set_lock_timeout,
+    NOW, READ_NOW, SAME_NOW, add_duration, changed, get, literal, saturating_add, set_lock_timeout,
 };
 use crate::statement::{Arguments, Scope, Statement, arguments};
 pub(super) use purge::purge_done;
@@ -37,34 +37,47 @@ pub(super) enum End<'s> {
     Dead { error: &'s str, is_stored: &'s str },
     /// Dead with an error, and done without one.
     DoneOrDead { error: &'s str },
+    /// Cancelled.
+    Cancelled,
 }
 
 /// A condition after [`end`]: another job may be able to run, or a caller may wait for an end.
 pub(super) const WAKES: &str = "EXISTS (SELECT FROM ended WHERE wakes)";
 
-/// The subqueries that end jobs, for a statement that has [`READ_NOW`](crate::sql::READ_NOW). `which` is the rest of a `DELETE`. The subquery
+/// The subqueries that end jobs, for a statement that has [`READ_NOW`]. `which` is the rest of a `DELETE`. The subquery
 /// `ended` has the columns [`KEPT`], `error` and `wakes` of each job.
 pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
     let (error, is_stored) = match how {
         End::Dead { error, is_stored } => (error, is_stored),
         End::DoneOrDead { error } => (error, "error IS NOT NULL"),
-        End::Done => ("NULL", "false"),
+        End::Done | End::Cancelled => ("NULL", "false"),
     };
     let output = match how {
         End::Done => &format!("$5[{ORDINAL}] AS output, {ORDINAL} AS ordinal"),
         _ => "NULL::bytea AS output",
     };
+    let without_error = if matches!(how, End::Cancelled) {
+        "cancelled"
+    } else {
+        "done"
+    };
     // The server evaluates `wakes` for every row, even if nothing reads it. `OR` could skip the function.
     let mut text = format!(
         "ended AS (
             DELETE FROM {schema}.jobs {which}
-            RETURNING {KEPT}, last_error, progress, {output}, {error}::text AS error, greatest(
+            RETURNING {KEPT}, last_error, progress, member_of, fan_in, {output}, {error}::text AS error, greatest(
                 CASE WHEN unique_key IS NOT NULL THEN {schema}.end_key({SAME_NOW}, queue, unique_key, id) END,
                 group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = jobs.queue)
             ) AS wakes
         ), checks AS (
-            INSERT INTO {schema}.group_checks
-            SELECT queue, group_key, {AT_ONCE}, {SAME_NOW} FROM ended WHERE group_key IS NOT NULL
+            INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
+            SELECT queue, group_key, {AT_ONCE}, {SAME_NOW}, NULL FROM ended WHERE group_key IS NOT NULL
+            UNION ALL
+            SELECT queue, group_key, due_at, since, fan_in FROM {schema}.leave_fan_ins({SAME_NOW}, nullif(ARRAY(
+                SELECT ROW(coalesce(member_of, fan_in), id, CASE WHEN member_of IS NULL THEN NULL WHEN error IS NULL THEN '{without_error}'
+                    WHEN error = '{EXPIRED}' AND expires_at IS NOT NULL THEN 'expired' ELSE 'dead' END, error, output)::{schema}.ended_members
+                FROM ended WHERE coalesce(member_of, fan_in) IS NOT NULL
+            ), '{{}}'))
         )"
     );
     if matches!(how, End::Done | End::DoneOrDead { .. }) {
@@ -83,8 +96,8 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
         let purge_at = saturating_add(SAME_NOW, "dead_letter_retention_s");
         text += &format!(
             ", stored_dead AS (
-                INSERT INTO {schema}.dead_jobs ({KEPT}, last_error, progress, died_at, purge_at)
-                SELECT {KEPT}, error, progress, {SAME_NOW}, {purge_at} FROM ended WHERE {is_stored}
+                INSERT INTO {schema}.dead_jobs ({KEPT}, last_error, progress, fan_in, died_at, purge_at)
+                SELECT {KEPT}, error, progress, fan_in, {SAME_NOW}, {purge_at} FROM ended WHERE {is_stored}
             )"
         );
     }
@@ -120,6 +133,7 @@ pub(super) struct Ends {
     ack_in_tx: Statement,
     acks_in_tx: Statement,
     cancel: Statement,
+    cancel_members: Statement,
     expire_one: Statement,
     sweep: Statement,
     take_dead: Statement,
@@ -148,6 +162,7 @@ impl Ends {
                 "'cancelled', takes_turn => $4",
                 5,
             ),
+            cancel_members: cancel_members(schema, channel),
             expire_one: purge::expire_one(schema, channel),
             sweep: purge::sweep(schema, channel),
             take_dead: purge::take_dead(schema),
@@ -193,6 +208,17 @@ fn end_one(
         "SELECT {waking} FROM {schema}.end_job(CASE WHEN {wait} THEN {NOW} END, $3, $2, {how}) WHERE has_ended"
     );
     Statement::waiting(operation, text)
+}
+
+/// Cancels the members of the fan-in `$2`.
+fn cancel_members(schema: &str, channel: &str) -> Statement {
+    let which = format!("WHERE member_of = $2 AND {}", set_lock_timeout(4));
+    let (end, waking) = (
+        end(schema, &which, End::Cancelled),
+        waking(channel, WAKES, 3),
+    );
+    let text = format!("WITH {READ_NOW}, {end} SELECT {waking} FROM ended LIMIT 1");
+    Statement::waiting("cancelling a job", text).replanned()
 }
 
 /// Acks the claims of a handler's batch by `end_job`, each of which gives way. The arguments are those of [`ack`].
@@ -290,6 +316,19 @@ impl Postgres {
         let arguments = || arguments![self.inner().arguments(); id, queue, in_tx];
         let rows = self.run_waking(scope, cancel, &[queue], arguments).await?;
         Ok(!rows.is_empty())
+    }
+
+    pub(super) async fn cancel_live_members(
+        &self,
+        scope: Scope<'_>,
+        fan_in: &FanIn,
+    ) -> Result<bool> {
+        let (cancel, queues) = (&self.sql().ends.cancel_members, [&*fan_in.member_queue]);
+        let arguments = || self.inner().arguments().add(fan_in.id);
+        Ok(!self
+            .run_waking(scope, cancel, &queues, arguments)
+            .await?
+            .is_empty())
     }
 
     /// Wakes this process for the notices of jobs that may have died. The trigger's `NOTIFY` reaches only a store that listens.

@@ -2,15 +2,15 @@
 //!
 //! An enqueue is one statement, the shortest that fits its jobs: [`one`], [`alike`] or [`any`], each in the least
 //! [`Width`] that has their values. A grouped job is parked, and leaves a check for the next claim. Jobs with keys go
-//! through the function `put_keyed`, since the right answer needs the latest commits after each wait.
+//! through the function `put_keyed`, since the right answer needs the latest commits after each wait. A [`fan_in`] is one statement too.
 //!
 //! All statements take the clock offset `$1`, the wakes `$2`, the payloads `$3`, and the values of [`Width::add`].
 
-use alkstore::engine::{Enqueue, KeyedEnqueue, OnConflict, Results, RunAt, Topic};
+use alkstore::engine::{Enqueue, KeyedEnqueue, NewFanIn, OnConflict, Results, RunAt, Topic};
 use alkstore::{EnqueueOutcome, Enqueued, Result};
 use sqlx::postgres::PgRow;
 
-use super::row::{JOINS_AT, WAITING, Width};
+use super::row::{JOINS_AT, NEVER, WAITING, Width};
 use super::watermark::count_late;
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all, notify_if, notify_one};
@@ -38,6 +38,7 @@ pub(super) struct Inserts {
     alike: [Statement; 2],
     any: [Statement; 3],
     keyed: Statement,
+    fan_in: Statement,
 }
 
 impl Inserts {
@@ -48,6 +49,7 @@ impl Inserts {
             alike: [Common, Rare].map(|width| alike(schema, channel, width.copied())),
             any: [Common, Rare, Grouped].map(|width| any(schema, channel, width)),
             keyed: keyed(schema, channel),
+            fan_in: fan_in(schema, channel),
         }
     }
 }
@@ -88,6 +90,28 @@ impl Postgres {
             ids.extend((get::<i64>(row, "id")?..=i64::MAX).take(block.len()));
         }
         Ok(ids)
+    }
+
+    pub(super) async fn insert_fan_in(
+        &self,
+        scope: Scope<'_>,
+        new: &NewFanIn<'_>,
+    ) -> Result<Vec<i64>> {
+        let (inner, jobs) = (self.inner(), [&[new.follow_up], new.members].concat());
+        let arguments = |wakes: &[String]| {
+            let first = inner
+                .arguments()
+                .add(wakes)
+                .add_column(&jobs, |job| job.payload);
+            arguments![Width::Grouped.add(first, &jobs, false); new.member_queue, new.requeued]
+        };
+        let topics = [new.follow_up.queue, new.member_queue].map(Topic::queue);
+        let (wakes, insert) = (
+            OperationWakes::new(inner, &scope, topics),
+            [&self.sql().inserts.fan_in],
+        );
+        let rows = wakes.run(scope, &insert, arguments).await?;
+        rows.iter().map(|row| get(row, "id")).collect()
     }
 
     pub(super) async fn insert_keyed(
@@ -225,6 +249,42 @@ fn any(schema: &str, channel: &str, width: Width) -> Statement {
             SELECT payload, {TIMES}, {copied}{parked} FROM {given} ORDER BY ordinal
             RETURNING id, queue, group_key, joins_at, {TIMES}
         ){checks}
+        SELECT id, {notify}, {late} FROM inserted ORDER BY id"
+    );
+    Statement::new(ENQUEUEING, text)
+}
+
+/// Inserts a follow-up, which is the first of the given jobs, and its members. The last arguments are the queue of those, and
+/// the fan-in of a follow-up that is requeued. The deletion of the dead one has left a check.
+fn fan_in(schema: &str, channel: &str) -> Statement {
+    let (copied, given) = (Width::Grouped.copied(), given(Width::Grouped.copied()));
+    let (notify, late) = (notify_all(channel, "$2"), count_late(schema, IS_LATE));
+    let (sequence, last) = (
+        literal(&format!("{schema}.jobs_id_seq")),
+        7 + names(copied).count(),
+    );
+    let (member_queue, requeued) = (format!("${last}::text"), format!("${}::bigint", last + 1));
+    let waits = format!("ordinal = 1 AND (cardinality($3) > 1 OR {requeued} IS NOT NULL)");
+    let text = format!(
+        "WITH head AS MATERIALIZED (
+            SELECT job, coalesce({requeued}, job) AS id FROM (SELECT nextval({sequence}) AS job) AS drawn
+        ), started AS (
+            INSERT INTO {schema}.fan_ins (id, job, members, queue, member_queue)
+            SELECT id, job, cardinality($3) - 1, ($7::text[])[1], {member_queue} FROM head
+            ON CONFLICT (id) DO UPDATE SET job = excluded.job
+        ), inserted AS (
+            INSERT INTO {schema}.jobs (id, payload, {TIMES}, {copied}, claim_expires_at, joins_at, member_of, fan_in)
+            OVERRIDING SYSTEM VALUE
+            SELECT CASE WHEN ordinal = 1 THEN (SELECT job FROM head) ELSE nextval({sequence}) END,
+                payload, {TIMES}, {copied}, CASE WHEN group_key IS NOT NULL OR {waits} THEN {WAITING} END,
+                CASE WHEN group_key IS NULL THEN NULL WHEN {waits} THEN {NEVER} ELSE {JOINS_AT} END,
+                CASE WHEN ordinal > 1 THEN (SELECT id FROM head) END, CASE WHEN ordinal = 1 THEN (SELECT id FROM head) END
+            FROM {given} ORDER BY ordinal
+            RETURNING id, queue, group_key, joins_at, {TIMES}
+        ), checks AS (
+            INSERT INTO {schema}.group_checks
+            SELECT DISTINCT queue, group_key, joins_at, greatest(run_at, created_at) FROM inserted WHERE joins_at < {NEVER}
+        )
         SELECT id, {notify}, {late} FROM inserted ORDER BY id"
     );
     Statement::new(ENQUEUEING, text)

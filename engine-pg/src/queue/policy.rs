@@ -29,9 +29,10 @@ pub(super) struct Policies {
 
 impl Policies {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let (waking, wait) = (waking(channel, "true", 13), set_lock_timeout(14));
+        let (waking, wait) = (waking(channel, "true", 17), set_lock_timeout(18));
         let set = format!(
-            "SELECT {schema}.set_queue_policy({NOW}, ROW($2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, 0)), {waking}
+            "SELECT {schema}.set_queue_policy({NOW}, ROW($2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, 0)),
+                {schema}.set_group_rate({NOW}, ROW($2, $13, $14, $15, $16)), {waking}
             WHERE {wait}"
         );
         Self {
@@ -39,15 +40,24 @@ impl Policies {
             shift_rate: Statement::new(
                 "moving a rate",
                 format!(
-                    "UPDATE {schema}.policies SET next_claim_us = next_claim_us - $2 WHERE queue = $1"
+                    "WITH groups AS (UPDATE {schema}.rated_groups SET next_claim_us = next_claim_us - $2 WHERE queue = $1)
+                    UPDATE {schema}.policies SET next_claim_us = next_claim_us - $2 WHERE queue = $1"
                 ),
             ),
             read: Statement::reading(
                 "reading a policy",
-                format!("SELECT * FROM {schema}.policies WHERE queue = $1"),
+                format!("SELECT * FROM {} WHERE queue = $1", policies(schema)),
             ),
         }
     }
+}
+
+/// The policies with the columns for [`policy`].
+pub(super) fn policies(schema: &str) -> String {
+    format!(
+        "(SELECT policies.*, claims AS group_rate, group_rates.period_ms AS group_period_ms
+        FROM {schema}.policies LEFT JOIN {schema}.group_rates USING (queue)) AS policies"
+    )
 }
 
 /// A condition that is true if the queue `$2` is paused.
@@ -55,7 +65,7 @@ pub(super) fn is_paused(schema: &str) -> String {
     format!("EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = $2)")
 }
 
-/// A condition that the queue `$2` has opened jobs or checks of groups.
+/// A condition that the queue `$2` has opened jobs, or checks of groups or fan-ins.
 pub(super) fn has_groups(schema: &str) -> String {
     format!(
         "EXISTS (SELECT FROM {schema}.group_checks WHERE queue = $2)
@@ -80,6 +90,8 @@ pub(super) fn policy(row: &PgRow) -> Result<Policy> {
     policy.burst = get(row, "burst")?;
     policy.group_limit = get(row, "group_limit")?;
     policy.hold_on_dead = get::<Option<bool>>(row, "hold_on_dead")? == Some(true);
+    let rate = Option::zip(get(row, "group_rate")?, get(row, "group_period_ms")?);
+    policy.group_rate = rate.map(|(claims, period_ms)| Rate::new(claims, period_ms));
     Ok(policy)
 }
 
@@ -134,10 +146,13 @@ impl Postgres {
         policy: Policy,
     ) -> Result<()> {
         let (inner, pace) = (self.inner(), Pace::of(&policy));
+        let (rate, groups) = (policy.group_rate, Pace::of_groups(&policy));
         let arguments = || {
             arguments![inner.arguments(); queue, policy.keep_done_s, policy.limit, policy.rate.map(|rate| rate.claims),
                 policy.rate.map(|rate| rate.period_ms), policy.burst, policy.group_limit, policy.hold_on_dead,
-                pace.map(|pace| pace.interval_us), pace.map(|pace| pace.credit_us), pace.map(|pace| pace.tolerance_us)]
+                pace.or(groups).map(|pace| pace.interval_us), pace.map(|pace| pace.credit_us), pace.map(|pace| pace.tolerance_us),
+                rate.map(|rate| rate.claims), rate.map(|rate| rate.period_ms),
+                groups.map(|pace| pace.interval_us), groups.map(|pace| pace.tolerance_us)]
         };
         let set = &self.sql().policies.set;
         self.run_waking(scope, set, &[queue], arguments).await?;

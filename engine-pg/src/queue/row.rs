@@ -1,8 +1,8 @@
 //! The columns of jobs, and their states in SQL.
 //!
 //! A job is a row of `jobs`, `dead_jobs` or `done_jobs`. The column `claim_expires_at` has the state of a live one:
-//! null while it is pending, [`WAITING`] or [`OPENED`] while it is parked in its group, and otherwise the deadline of
-//! its claim.
+//! null while it is pending, [`WAITING`] or [`OPENED`] while it is parked in its group or for its members, and otherwise
+//! the deadline of its claim.
 
 use alkstore::engine::{Enqueue, JobSettings, RunAt};
 use alkstore::{Headers, Job, JobState, Result};
@@ -18,15 +18,17 @@ pub(crate) const KEPT: &str = "id, queue, payload, priority, run_at, attempts, r
     dead_letter_retention_s, headers, unique_key, group_key, place";
 
 /// The columns of a live job, and of a dead one, for [`job`].
-pub(crate) const LIVE: &str =
-    formatcp!("{KEPT}, last_error, claim_expires_at, NULL::bigint AS died_at, progress, joined_at");
+pub(crate) const LIVE: &str = formatcp!(
+    "{KEPT}, last_error, claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in"
+);
 pub(super) const DEAD: &str = formatcp!(
-    "{KEPT}, last_error, NULL::bigint AS claim_expires_at, died_at, progress, NULL::bigint AS joined_at"
+    "{KEPT}, last_error, NULL::bigint AS claim_expires_at, died_at, progress, NULL::bigint AS joined_at,
+    NULL::bigint AS member_of, fan_in"
 );
 
 /// The columns of a done job for [`any_job`].
 pub(super) const DONE: &str = formatcp!("{KEPT}, last_error, NULL::bigint AS claim_expires_at, NULL::bigint AS died_at, NULL::bytea AS progress,
-    NULL::bigint AS joined_at, output, done_at, kept_until");
+    NULL::bigint AS joined_at, NULL::bigint AS member_of, NULL::bigint AS fan_in, output, done_at, kept_until");
 
 /// The columns of [`JobSettings`], which schedules have too. Those that most jobs lack come last.
 const COMMON_SETTINGS: &str =
@@ -41,16 +43,24 @@ pub(super) const REPLACED: &str =
 pub(crate) const NEXT_RUN: &str = formatcp!("queue, {REPLACED}, group_key, place");
 pub(crate) const NOT_IN_NEXT_RUN: &str = "0::bigint AS id, 0::bigint AS attempts, 0::bigint AS released,
     NULL::text AS worker_id, NULL::bigint AS claimed_at, NULL::text AS unique_key, NULL::text AS last_error,
-    NULL::bigint AS claim_expires_at, NULL::bytea AS progress, NULL::bigint AS joined_at";
+    NULL::bigint AS claim_expires_at, NULL::bytea AS progress, NULL::bigint AS joined_at,
+    NULL::bigint AS member_of, NULL::bigint AS fan_in";
 
 /// The `claim_expires_at` of a parked job. A lease that saturates ends after both.
 pub(crate) const WAITING: i64 = i64::MAX - 1;
 pub(super) const OPENED: i64 = i64::MAX - 2;
 
 /// The `joins_at` of a job that is not delayed, and the `due_at` of its check. No clock can be set back before it.
-pub(super) const AT_ONCE: &str = "(-9223372036854775808)::bigint";
+pub(crate) const AT_ONCE: &str = "(-9223372036854775808)::bigint";
 pub(crate) const JOINS_AT: &str =
     "CASE WHEN run_at > created_at THEN run_at ELSE (-9223372036854775808)::bigint END";
+
+/// The `joins_at` of a follow-up with a group, which it joins after the ends of its members.
+pub(crate) const NEVER: i64 = i64::MAX;
+
+/// A condition on follow-ups whose members may be live.
+pub(super) const AWAITS_MEMBERS: &str =
+    formatcp!("claim_expires_at = {WAITING} AND coalesce(joins_at, {NEVER}) = {NEVER}");
 
 /// Conditions on pending jobs, as their indexes have them: ready at their enqueue or delayed, each without and with
 /// an expiry.
@@ -205,9 +215,12 @@ pub(crate) fn job(row: &PgRow) -> Result<Job> {
     job.died_at = columns.get("died_at")?;
     job.progress = columns.get("progress")?;
     job.joined_at = columns.get("joined_at")?;
+    job.member_of = columns.get("member_of")?;
+    job.fan_in = columns.get("fan_in")?;
+    let can_wait = job.group.is_some() || job.fan_in.is_some();
     let parked = job
         .claim_expires_at
-        .take_if(|at| matches!(*at, WAITING | OPENED) && job.group.is_some());
+        .take_if(|at| matches!(*at, WAITING | OPENED) && can_wait);
     job.state = match (job.died_at, job.claim_expires_at) {
         _ if parked == Some(WAITING) => JobState::Waiting,
         (Some(_), _) => JobState::Dead,

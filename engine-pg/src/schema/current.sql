@@ -36,6 +36,7 @@ CREATE TABLE alkstore.dead_jobs (
     group_key text COLLATE "C",
     place bigint,
     progress bytea,
+    fan_in bigint,
     CONSTRAINT dead_jobs_pkey PRIMARY KEY (id)
 );
 
@@ -44,6 +45,8 @@ CREATE INDEX dead_jobs_groups ON alkstore.dead_jobs USING btree (hashtextextende
 CREATE INDEX dead_jobs_purging ON alkstore.dead_jobs USING btree (queue, purge_at, id) WHERE (purge_at IS NOT NULL);
 
 CREATE INDEX dead_jobs_queue ON alkstore.dead_jobs USING btree (queue, id);
+
+CREATE TRIGGER dead_follow_up_gone AFTER DELETE ON alkstore.dead_jobs FOR EACH ROW WHEN ((old.fan_in IS NOT NULL)) EXECUTE FUNCTION alkstore.check_fan_in();
 
 CREATE TRIGGER death_leaves_notice AFTER INSERT ON alkstore.dead_jobs FOR EACH ROW EXECUTE FUNCTION alkstore.leave_notice();
 
@@ -91,6 +94,15 @@ CREATE TABLE alkstore.done_jobs (
 
 CREATE INDEX done_jobs_kept ON alkstore.done_jobs USING btree (queue, kept_until, id);
 
+CREATE TABLE alkstore.ended_members (
+    fan_in bigint NOT NULL,
+    job bigint NOT NULL,
+    how text COLLATE "C" NOT NULL,
+    error text COLLATE "C",
+    output bytea,
+    CONSTRAINT ended_members_pkey PRIMARY KEY (fan_in, job)
+) WITH (vacuum_truncate=false);
+
 CREATE TABLE alkstore.events (
     stream bigint NOT NULL,
     "offset" bigint NOT NULL,
@@ -101,18 +113,44 @@ CREATE TABLE alkstore.events (
     CONSTRAINT events_pkey PRIMARY KEY (stream, "offset")
 );
 
+CREATE TABLE alkstore.fan_ins (
+    id bigint NOT NULL,
+    job bigint NOT NULL,
+    members bigint NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    member_queue text COLLATE "C" NOT NULL,
+    CONSTRAINT fan_ins_job_key UNIQUE (job),
+    CONSTRAINT fan_ins_pkey PRIMARY KEY (id)
+) WITH (vacuum_truncate=false);
+
+CREATE INDEX fan_ins_queue ON alkstore.fan_ins USING btree (queue);
+
+CREATE CONSTRAINT TRIGGER fan_in_added AFTER INSERT ON alkstore.fan_ins DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION alkstore.raise_for_fan_ins();
+
 CREATE TABLE alkstore.group_checks (
     queue text COLLATE "C" NOT NULL,
     group_key text COLLATE "C" NOT NULL,
     due_at bigint NOT NULL,
     since bigint NOT NULL,
     id uuid NOT NULL DEFAULT gen_random_uuid(),
+    fan_in bigint,
     CONSTRAINT group_checks_pkey PRIMARY KEY (queue, group_key, due_at, id)
 ) WITH (vacuum_truncate=false);
 
 CREATE INDEX group_checks_due ON alkstore.group_checks USING btree (hashtextextended(queue, (0)::bigint), due_at, since);
 
 CREATE CONSTRAINT TRIGGER first_group AFTER INSERT ON alkstore.group_checks DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN ((new.queue = ''::text)) EXECUTE FUNCTION alkstore.raise_for_groups();
+
+CREATE TABLE alkstore.group_rates (
+    queue text COLLATE "C" NOT NULL,
+    claims bigint NOT NULL,
+    period_ms bigint NOT NULL,
+    interval_us bigint NOT NULL,
+    tolerance_us bigint NOT NULL,
+    CONSTRAINT group_rates_pkey PRIMARY KEY (queue)
+) WITH (vacuum_truncate=false);
+
+CREATE TRIGGER group_rate_added AFTER INSERT ON alkstore.group_rates FOR EACH ROW EXECUTE FUNCTION alkstore.raise_version('20');
 
 CREATE TABLE alkstore.jobs (
     id bigint NOT NULL GENERATED ALWAYS AS IDENTITY,
@@ -143,6 +181,8 @@ CREATE TABLE alkstore.jobs (
     progress bytea,
     joined_at bigint,
     replaced_by xid8,
+    member_of bigint,
+    fan_in bigint,
     CONSTRAINT jobs_pkey PRIMARY KEY (id)
 );
 
@@ -157,6 +197,8 @@ CREATE INDEX jobs_due ON alkstore.jobs USING btree (hashtextextended(queue, (0):
 CREATE INDEX jobs_expiring ON alkstore.jobs USING btree (hashtextextended(queue, (0)::bigint), expires_at, id) WHERE (expires_at IS NOT NULL);
 
 CREATE INDEX jobs_groups ON alkstore.jobs USING btree (queue, group_key, joins_at, COALESCE(place, id)) WHERE (group_key IS NOT NULL);
+
+CREATE INDEX jobs_members ON alkstore.jobs USING btree (member_of, ((id + 0))) WHERE (member_of IS NOT NULL);
 
 CREATE INDEX jobs_ready ON alkstore.jobs USING btree (hashtextextended(queue, (0)::bigint), priority DESC, run_at, id) WHERE ((claim_expires_at IS NULL) AND (expires_at IS NULL) AND (run_at <= created_at));
 
@@ -256,6 +298,16 @@ CREATE TABLE alkstore.queue_activity (
     CONSTRAINT queue_activity_pkey PRIMARY KEY (minute_at, queue)
 ) WITH (vacuum_truncate=false);
 
+CREATE TABLE alkstore.rated_groups (
+    allowed bigint NOT NULL DEFAULT 0,
+    next_claim_us numeric NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    group_key text COLLATE "C" NOT NULL,
+    CONSTRAINT rated_groups_pkey PRIMARY KEY (queue, group_key)
+) WITH (fillfactor=50, vacuum_truncate=false);
+
+CREATE INDEX rated_groups_due ON alkstore.rated_groups USING btree (hashtextextended(queue, (0)::bigint), next_claim_us);
+
 CREATE TABLE alkstore.reserved_ids (
     reached bigint NOT NULL,
     reserved bigint NOT NULL,
@@ -304,7 +356,7 @@ CREATE TRIGGER schedule_rules AFTER INSERT OR UPDATE OF catch_up, skips_while_li
 
 CREATE TABLE alkstore.schema_version (
     version bigint NOT NULL,
-    revision bigint DEFAULT 19,
+    revision bigint DEFAULT 20,
     CONSTRAINT schema_version_pkey PRIMARY KEY (version)
 );
 
@@ -444,6 +496,47 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.charge_groups(now_us numeric, rate alkstore.group_rates, claimed bigint[], due text[])
+ RETURNS void
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    INSERT INTO "alkstore".rated_groups AS known (queue, group_key, next_claim_us)
+    SELECT rate.queue, group_key, now_us + count(group_key) * rate.interval_us
+    FROM (SELECT group_key FROM "alkstore".jobs WHERE id = ANY (claimed) OFFSET 0) AS groups WHERE group_key IS NOT NULL GROUP BY group_key
+    ON CONFLICT (queue, group_key) DO UPDATE SET allowed = 0, next_claim_us = excluded.next_claim_us - now_us + greatest(
+        known.next_claim_us, now_us - CASE WHEN now_us - known.next_claim_us > 5 * rate.tolerance_us THEN 0 ELSE rate.tolerance_us END
+    );
+    DELETE FROM "alkstore".rated_groups WHERE ctid = ANY (ARRAY(
+        SELECT (SELECT ctid FROM "alkstore".rated_groups WHERE queue = rate.queue AND group_key = name AND allowed > 0)
+        FROM unnest(due) AS name
+    ));
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.check_fan_in()
+ RETURNS trigger
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    INSERT INTO "alkstore".group_checks
+    VALUES (old.queue, '', (-9223372036854775808)::bigint, floor(date_part('epoch', clock_timestamp())), DEFAULT, old.fan_in);
+    RETURN NULL;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.check_groups(now bigint, of_queue text)
+ RETURNS void
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    UPDATE "alkstore".jobs SET claim_expires_at = 9223372036854775806, turn = NULL, joins_at = CASE WHEN run_at > created_at THEN run_at ELSE (-9223372036854775808)::bigint END
+    WHERE queue = of_queue AND turn IS NOT NULL;
+    INSERT INTO "alkstore".group_checks SELECT DISTINCT queue, group_key, (-9223372036854775808)::bigint, now FROM "alkstore".jobs
+    WHERE queue = of_queue AND group_key IS NOT NULL;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.check_name_argument(argument text, given text)
  RETURNS void
  LANGUAGE plpgsql
@@ -481,6 +574,35 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.check_rated_groups(now_us numeric, rate alkstore.group_rates, wanted bigint)
+ RETURNS text[]
+ LANGUAGE plpgsql
+AS $function$
+DECLARE
+    latest numeric := now_us + rate.interval_us + rate.tolerance_us;
+    due text[];
+BEGIN
+    -- The clock was set back, or the rate was raised.
+    UPDATE "alkstore".rated_groups SET next_claim_us = latest
+    WHERE hashtextextended(queue, 0) = hashtextextended(rate.queue, 0) AND next_claim_us > latest
+        AND queue IS NOT DISTINCT FROM rate.queue;
+    WITH allowed AS (
+        UPDATE "alkstore".rated_groups SET allowed = 1 + CASE WHEN now_us - next_claim_us > 5 * rate.tolerance_us THEN 0
+            ELSE div(least(now_us - next_claim_us, rate.tolerance_us), rate.interval_us) END
+        WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM "alkstore".rated_groups
+            WHERE hashtextextended(queue, 0) = hashtextextended(rate.queue, 0) AND next_claim_us <= now_us
+                AND queue IS NOT DISTINCT FROM rate.queue
+            ORDER BY next_claim_us LIMIT greatest(128, least(wanted, 4096))
+        )) RETURNING group_key
+    ), checks AS (
+        INSERT INTO "alkstore".group_checks SELECT rate.queue, group_key, (-9223372036854775808)::bigint, div(now_us, 1000000) FROM allowed
+    )
+    SELECT array_agg(group_key) INTO due FROM allowed;
+    RETURN due;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.claim_bounded(clock_offset bigint, of_queue text, workers text[], totals bigint[], max_bytes bigint, done integer)
  RETURNS TABLE(job alkstore.jobs, step integer, has_policy boolean, is_limited boolean)
  LANGUAGE plpgsql
@@ -492,6 +614,8 @@ CREATE OR REPLACE FUNCTION alkstore.claim_bounded(clock_offset bigint, of_queue 
 AS $function$
 DECLARE
     policy "alkstore".policies;
+    group_rate "alkstore".group_rates;
+    due text[];
     state record;
     now bigint;
     now_us numeric;
@@ -513,7 +637,7 @@ BEGIN
     END IF;
     SELECT * INTO policy FROM "alkstore".policies WHERE queue = of_queue;
     has_policy := FOUND;
-    is_limited := coalesce(policy.claim_limit, policy.rate) IS NOT NULL;
+    is_limited := coalesce(policy.claim_limit, policy.interval_us) IS NOT NULL;
     IF NOT is_limited AND policy.group_limit IS NULL AND done < 1 THEN
         IF NOT (EXISTS (SELECT FROM "alkstore".group_checks WHERE queue = $2)
         OR EXISTS (SELECT FROM "alkstore".jobs WHERE queue = $2 AND turn IS NOT NULL)) THEN
@@ -521,6 +645,9 @@ BEGIN
             RETURN NEXT;
             RETURN;
         END IF;
+    END IF;
+    IF EXISTS (SELECT FROM "alkstore".group_checks WHERE queue = of_queue AND group_key = '') THEN
+        PERFORM "alkstore".follow_fan_ins(now, of_queue);
     END IF;
     SELECT EXISTS (SELECT FROM "alkstore".paused_queues WHERE queue = of_queue) AS is_paused,
         EXISTS (SELECT FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at < now)
@@ -552,7 +679,16 @@ BEGIN
         first_us := least(greatest(first_us, policy.next_claim_us), now_us + policy.interval_us);
         allowed := least(allowed, div(now_us - first_us + policy.interval_us, policy.interval_us));
     END IF;
-    PERFORM "alkstore".open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
+    IF policy.interval_us IS NOT NULL THEN
+        SELECT * INTO group_rate FROM "alkstore".group_rates WHERE queue = of_queue;
+        IF FOUND THEN
+            due := "alkstore".check_rated_groups(now_us, group_rate, allowed);
+        END IF;
+    END IF;
+    -- Under a rate of groups, retries return to their places first.
+    IF group_rate.claims IS NULL OR allowed < 1 THEN
+        PERFORM "alkstore".open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
+    END IF;
 
     -- Each further round looks past jobs that transactions have locked.
     reach := allowed + 2;
@@ -660,9 +796,15 @@ BEGIN
         ELSE
             others := ARRAY(SELECT id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at ORDER BY priority DESC, run_at, id LIMIT reach);
         END IF;
+        IF group_rate.claims IS NOT NULL THEN
+            IF (CASE WHEN others <> '{}' THEN "alkstore".park_retries(now, others) END) OR reach = allowed + 2 THEN
+                PERFORM "alkstore".open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
+            END IF;
+        END IF;
         merged := ARRAY(
             SELECT id FROM (
-                SELECT id, priority, run_at, 0 AS turn FROM "alkstore".jobs WHERE id = ANY (others)
+                SELECT id, priority, run_at, 0 AS turn FROM "alkstore".jobs
+                WHERE id = ANY (others) AND (group_rate.claims IS NULL OR group_key IS NULL)
                 UNION ALL
                 (SELECT id, priority, opened_at, turn FROM "alkstore".jobs
                 WHERE queue = of_queue AND turn IS NOT NULL ORDER BY priority DESC, turn LIMIT reach)
@@ -699,6 +841,9 @@ BEGIN
         )
         SELECT jobs, 0, has_policy, is_limited FROM claimed
         ORDER BY ((SELECT of_id FROM positions) -> id::text)::bigint;
+    END IF;
+    IF group_rate.claims IS NOT NULL AND (picked <> '{}' OR due IS NOT NULL) THEN
+        PERFORM "alkstore".charge_groups(now_us, group_rate, picked, due);
     END IF;
     IF first_us IS NOT NULL AND (picked <> '{}' OR first_us < policy.next_claim_us) THEN
         UPDATE "alkstore".policies SET next_claim_us = first_us + cardinality(picked)::numeric * interval_us
@@ -805,10 +950,16 @@ BEGIN
         wakes := "alkstore".end_key(now, of_queue, ended.unique_key, job);
     END IF;
     IF how = 'expired' THEN
-        INSERT INTO "alkstore".dead_jobs (id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, progress, last_error, died_at, purge_at)
-        SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, progress, 'expired', now,
+        INSERT INTO "alkstore".dead_jobs (id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, progress, fan_in, last_error, died_at, purge_at)
+        SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, progress, fan_in, 'expired', now,
             now + CASE WHEN dead_letter_retention_s IS NOT NULL THEN least(dead_letter_retention_s, 9223372036854775807 - greatest(now, 0)) END
         FROM (SELECT ended.*) AS dead;
+    END IF;
+    IF coalesce(ended.member_of, ended.fan_in) IS NOT NULL THEN
+        INSERT INTO "alkstore".group_checks SELECT * FROM "alkstore".leave_fan_ins(now, ARRAY[ROW(
+            coalesce(ended.member_of, ended.fan_in), job, CASE WHEN ended.member_of IS NOT NULL THEN how END,
+            CASE how WHEN 'expired' THEN how END, result
+        )::"alkstore".ended_members]);
     END IF;
     IF ended.group_key IS NOT NULL OR EXISTS (SELECT FROM "alkstore".policies WHERE queue = of_queue) THEN
         wakes := "alkstore".end_gated(now, ended, how = 'done');
@@ -1096,6 +1247,63 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.follow_fan_ins(now bigint, of_queue text)
+ RETURNS void
+ LANGUAGE plpgsql
+AS $function$
+DECLARE
+    checked bigint[];
+    this bigint;
+    state record;
+    room bigint := 1000;
+    deleted bigint;
+    is_settled boolean;
+BEGIN
+    WITH taken AS (
+        DELETE FROM "alkstore".group_checks WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM "alkstore".group_checks WHERE queue = of_queue AND group_key = '' ORDER BY due_at, id LIMIT 1024
+        )) RETURNING fan_in
+    )
+    SELECT array_agg(DISTINCT fan_in) INTO checked FROM taken;
+    FOREACH this IN ARRAY coalesce(checked, '{}') LOOP
+        CONTINUE WHEN "alkstore".has_untouched_member(this);
+        -- In one snapshot, because a death and a requeue move the follow-up.
+        SELECT job, live.waits, live.group_key,
+            ARRAY(SELECT id FROM "alkstore".jobs WHERE member_of = this ORDER BY id + 0 DESC LIMIT 8) AS members,
+            live.waits IS NULL AND NOT EXISTS (SELECT FROM "alkstore".dead_jobs WHERE id = job) AS is_gone
+        INTO state FROM "alkstore".fan_ins LEFT JOIN LATERAL (
+            SELECT group_key, (claim_expires_at = 9223372036854775806 AND coalesce(joins_at, 9223372036854775807) = 9223372036854775807) IS TRUE AS waits FROM "alkstore".jobs WHERE id = job OFFSET 0
+        ) AS live ON true WHERE id = this;
+        CONTINUE WHEN NOT FOUND;
+        is_settled := true;
+        IF state.members <> '{}' THEN
+            -- Their transactions may have rolled back, or have only locked them.
+            PERFORM FROM "alkstore".jobs WHERE id = ANY (state.members) LIMIT 1 FOR KEY SHARE SKIP LOCKED;
+            is_settled := FOUND;
+        ELSIF state.waits THEN
+            -- A requeued one keeps its place in its group.
+            UPDATE "alkstore".jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END
+            WHERE id = (SELECT id FROM "alkstore".jobs WHERE id = state.job FOR NO KEY UPDATE SKIP LOCKED);
+            is_settled := FOUND;
+            IF is_settled AND state.group_key IS NOT NULL THEN
+                PERFORM "alkstore".join_group(state.job, state.group_key, NULL);
+            END IF;
+        ELSIF state.is_gone THEN
+            DELETE FROM "alkstore".ended_members WHERE ctid = ANY (ARRAY(
+                SELECT ctid FROM "alkstore".ended_members WHERE fan_in = this ORDER BY job LIMIT room
+            ));
+            GET DIAGNOSTICS deleted = ROW_COUNT;
+            is_settled := deleted < room;
+            room := room - deleted;
+            DELETE FROM "alkstore".fan_ins WHERE is_settled AND id = this;
+        END IF;
+        IF NOT is_settled THEN
+            INSERT INTO "alkstore".group_checks VALUES (of_queue, '', (-9223372036854775808)::bigint, now, DEFAULT, this);
+        END IF;
+    END LOOP;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.free_group()
  RETURNS trigger
  LANGUAGE plpgsql
@@ -1104,6 +1312,19 @@ BEGIN
     INSERT INTO "alkstore".group_checks
     VALUES (old.queue, old.group_key, (-9223372036854775808)::bigint, floor(date_part('epoch', clock_timestamp())));
     RETURN NULL;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.has_untouched_member(of_fan_in bigint)
+ RETURNS boolean
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM (
+            SELECT xmax = 0 OR xmax = xmin AS is_untouched FROM "alkstore".jobs WHERE member_of = of_fan_in ORDER BY id + 0 DESC LIMIT 8
+        ) AS last WHERE is_untouched
+    );
 END
 $function$;
 
@@ -1346,6 +1567,35 @@ BEGIN
         WHERE id = job RETURNING queue, group_key, joins_at, greatest(run_at, created_at)
     )
     INSERT INTO "alkstore".group_checks SELECT * FROM parked WHERE "alkstore".require_policies();
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.leave_fan_ins(now bigint, ends alkstore.ended_members[])
+ RETURNS SETOF alkstore.group_checks
+ LANGUAGE plpgsql
+ STRICT
+ SET plan_cache_mode TO 'force_generic_plan'
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+DECLARE
+    touched record;
+BEGIN
+    FOR touched IN
+        SELECT fan_in, has_members, (SELECT queue FROM "alkstore".fan_ins WHERE id = fan_in)
+        FROM (SELECT fan_in, count(how) = count(*) AS has_members FROM unnest(ends) GROUP BY fan_in) AS given
+    LOOP
+        CONTINUE WHEN touched.queue IS NULL;
+        INSERT INTO "alkstore".ended_members SELECT * FROM unnest(ends) WHERE fan_in = touched.fan_in AND how IS NOT NULL;
+        IF touched.has_members AND current_setting('transaction_isolation') <> 'serializable' THEN
+            CONTINUE WHEN "alkstore".has_untouched_member(touched.fan_in);
+        END IF;
+        RETURN NEXT ROW(touched.queue, '', (-9223372036854775808)::bigint, now, gen_random_uuid(), touched.fan_in)::"alkstore".group_checks;
+        IF touched.has_members AND pg_notification_queue_usage() < 0.9 THEN
+            PERFORM pg_notify('__alkstore_91f7c61493b8c34a', '00000000q' || touched.queue);
+        END IF;
+    END LOOP;
 END
 $function$;
 
@@ -1604,14 +1854,16 @@ DECLARE
     blocked text[] := '{}';
     skipped bigint[] := '{}';
     opened bigint;
+    is_rated boolean;
 BEGIN
     FOR round IN 1..40 LOOP
         due := ARRAY(
             SELECT group_key FROM "alkstore".group_checks
-            WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0) AND due_at <= now
+            WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0) AND due_at <= now AND fan_in IS NULL
             ORDER BY due_at, since LIMIT 128
         );
         EXIT WHEN due = '{}';
+        is_rated := EXISTS (SELECT FROM "alkstore".group_rates WHERE queue = of_queue);
         -- Also the checks for later times, whose jobs may have gone. The one that is needed is inserted again.
         DELETE FROM "alkstore".group_checks WHERE ctid = ANY (ARRAY(
             SELECT found.ctid FROM (SELECT DISTINCT unnest(due) AS name) AS names CROSS JOIN LATERAL (
@@ -1620,7 +1872,7 @@ BEGIN
             ) AS found
         ));
         WITH rooms AS MATERIALIZED (
-            SELECT name, CASE
+            SELECT name, least(CASE
                 WHEN holds AND (
                     SELECT true FROM "alkstore".dead_jobs
                     WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0)
@@ -1630,7 +1882,11 @@ BEGIN
                 ELSE least(128, greatest(0, most - (
                     SELECT count(*) FROM "alkstore".jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
                 )))
-            END AS room
+            END, CASE WHEN is_rated THEN greatest(0,
+                coalesce((SELECT allowed FROM "alkstore".rated_groups WHERE queue = of_queue AND group_key = name), 1) - (
+                    SELECT count(turn) FROM "alkstore".jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
+                )
+            ) END) AS room
             FROM (SELECT DISTINCT unnest(due) AS name) AS names
         ), next AS MATERIALIZED (
             SELECT name, first.* FROM rooms CROSS JOIN LATERAL (
@@ -1681,6 +1937,26 @@ BEGIN
         INSERT INTO "alkstore".group_checks SELECT of_queue, unnest(blocked), (-9223372036854775808)::bigint, now;
         PERFORM "alkstore".mark_skipped(now, skipped, '{}', 1);
     END IF;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.park_retries(now bigint, ids bigint[])
+ RETURNS boolean
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    WITH parked AS (
+        UPDATE "alkstore".jobs SET claim_expires_at = 9223372036854775806, joins_at = (-9223372036854775808)::bigint, run_at = least(run_at, created_at)
+        WHERE id = ANY (ARRAY(
+            SELECT id FROM unnest(ids) AS candidate CROSS JOIN LATERAL (
+                SELECT id FROM "alkstore".jobs WHERE id = candidate AND num_nulls(claim_expires_at) > num_nulls(group_key)
+                    AND (run_at <= now OR run_at <= created_at AND last_error IS NULL)
+                FOR NO KEY UPDATE SKIP LOCKED
+            ) AS locked
+        )) RETURNING queue, group_key
+    )
+    INSERT INTO "alkstore".group_checks SELECT DISTINCT queue, group_key, (-9223372036854775808)::bigint, now FROM parked;
+    RETURN FOUND;
 END
 $function$;
 
@@ -1848,6 +2124,23 @@ BEGIN
             put_keyed.may_wake, put_keyed.run, put_keyed.longest_s);
         wakes := wakes OR note.replaces;
     END IF;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.raise_for_fan_ins()
+ RETURNS trigger
+ LANGUAGE plpgsql
+ SECURITY DEFINER
+ SET search_path TO 'pg_catalog', 'pg_temp'
+AS $function$
+BEGIN
+    BEGIN
+        UPDATE "alkstore".schema_version SET version = 20 WHERE version < 20;
+    EXCEPTION WHEN serialization_failure THEN
+        -- Another first use has raised it since the snapshot. If that is too low, the next use raises it.
+        NULL;
+    END;
+    RETURN NULL;
 END
 $function$;
 
@@ -2070,6 +2363,25 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.set_group_rate(now bigint, given alkstore.group_rates)
+ RETURNS boolean
+ LANGUAGE plpgsql
+ SET enable_seqscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+DECLARE
+    stored "alkstore".group_rates;
+BEGIN
+    DELETE FROM "alkstore".group_rates WHERE queue = given.queue RETURNING * INTO stored;
+    INSERT INTO "alkstore".group_rates SELECT given.* WHERE given.claims IS NOT NULL;
+    IF (given.claims, given.period_ms) IS DISTINCT FROM (stored.claims, stored.period_ms) THEN
+        DELETE FROM "alkstore".rated_groups WHERE given.claims IS NULL AND queue = given.queue;
+        PERFORM "alkstore".check_groups(now, given.queue);
+    END IF;
+    RETURN true;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.set_next_run(of_job bigint, run alkstore.next_runs, taken_s bigint, longest_s bigint)
  RETURNS boolean
  LANGUAGE plpgsql
@@ -2106,13 +2418,12 @@ BEGIN
     DELETE FROM "alkstore".policies WHERE queue = given.queue RETURNING * INTO stored;
     given.next_claim_us := coalesce(stored.next_claim_us, 0);
     INSERT INTO "alkstore".policies SELECT given.*
-    WHERE num_nonnulls(given.keep_done_s, given.claim_limit, given.rate, given.group_limit) > 0;
+    WHERE num_nonnulls(given.keep_done_s, given.claim_limit, given.interval_us, given.group_limit) > 0;
     IF (given.group_limit, given.hold_on_dead) IS DISTINCT FROM (stored.group_limit, stored.hold_on_dead IS TRUE) THEN
-        -- The next claims decide again about all jobs that no claim has taken.
-        UPDATE "alkstore".jobs SET claim_expires_at = 9223372036854775806, turn = NULL, joins_at = CASE WHEN run_at > created_at THEN run_at ELSE (-9223372036854775808)::bigint END
-        WHERE queue = given.queue AND turn IS NOT NULL;
-        INSERT INTO "alkstore".group_checks SELECT DISTINCT queue, group_key, (-9223372036854775808)::bigint, now FROM "alkstore".jobs
-        WHERE queue = given.queue AND group_key IS NOT NULL;
+        PERFORM "alkstore".check_groups(now, given.queue);
+    END IF;
+    IF given.interval_us IS NULL THEN
+        PERFORM "alkstore".set_group_rate(now, ROW(given.queue, NULL, NULL, NULL, NULL));
     END IF;
     RETURN true;
 END

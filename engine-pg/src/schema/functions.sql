@@ -549,10 +549,16 @@ BEGIN
         wakes := {schema}.end_key(now, of_queue, ended.unique_key, job);
     END IF;
     IF how = 'expired' THEN
-        INSERT INTO {schema}.dead_jobs ({kept}, progress, last_error, died_at, purge_at)
-        SELECT {kept}, progress, 'expired', now,
+        INSERT INTO {schema}.dead_jobs ({kept}, progress, fan_in, last_error, died_at, purge_at)
+        SELECT {kept}, progress, fan_in, 'expired', now,
             now + CASE WHEN dead_letter_retention_s IS NOT NULL THEN least(dead_letter_retention_s, 9223372036854775807 - greatest(now, 0)) END
         FROM (SELECT ended.*) AS dead;
+    END IF;
+    IF coalesce(ended.member_of, ended.fan_in) IS NOT NULL THEN
+        INSERT INTO {schema}.group_checks SELECT * FROM {schema}.leave_fan_ins(now, ARRAY[ROW(
+            coalesce(ended.member_of, ended.fan_in), job, CASE WHEN ended.member_of IS NOT NULL THEN how END,
+            CASE how WHEN 'expired' THEN how END, result
+        )::{schema}.ended_members]);
     END IF;
     IF ended.group_key IS NOT NULL OR EXISTS (SELECT FROM {schema}.policies WHERE queue = of_queue) THEN
         wakes := {schema}.end_gated(now, ended, how = 'done');
@@ -668,14 +674,16 @@ DECLARE
     blocked text[] := '{}';
     skipped bigint[] := '{}';
     opened bigint;
+    is_rated boolean;
 BEGIN
     FOR round IN 1..40 LOOP
         due := ARRAY(
             SELECT group_key FROM {schema}.group_checks
-            WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0) AND due_at <= now
+            WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0) AND due_at <= now AND fan_in IS NULL
             ORDER BY due_at, since LIMIT 128
         );
         EXIT WHEN due = '{}';
+        is_rated := EXISTS (SELECT FROM {schema}.group_rates WHERE queue = of_queue);
         -- Also the checks for later times, whose jobs may have gone. The one that is needed is inserted again.
         DELETE FROM {schema}.group_checks WHERE ctid = ANY (ARRAY(
             SELECT found.ctid FROM (SELECT DISTINCT unnest(due) AS name) AS names CROSS JOIN LATERAL (
@@ -684,7 +692,7 @@ BEGIN
             ) AS found
         ));
         WITH rooms AS MATERIALIZED (
-            SELECT name, CASE
+            SELECT name, least(CASE
                 WHEN holds AND (
                     SELECT true FROM {schema}.dead_jobs
                     WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0)
@@ -694,7 +702,11 @@ BEGIN
                 ELSE least(128, greatest(0, most - (
                     SELECT count(*) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
                 )))
-            END AS room
+            END, CASE WHEN is_rated THEN greatest(0,
+                coalesce((SELECT allowed FROM {schema}.rated_groups WHERE queue = of_queue AND group_key = name), 1) - (
+                    SELECT count(turn) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
+                )
+            ) END) AS room
             FROM (SELECT DISTINCT unnest(due) AS name) AS names
         ), next AS MATERIALIZED (
             SELECT name, first.* FROM rooms CROSS JOIN LATERAL (
@@ -762,8 +774,166 @@ CREATE OR REPLACE TRIGGER grouped_dead_job_gone AFTER DELETE ON {schema}.dead_jo
 GRANT EXECUTE ON FUNCTION {schema}.require_policies(), {schema}.join_group(bigint, text, bigint),
     {schema}.open_groups(bigint, text, bigint, boolean, bigint) TO PUBLIC;
 
+-- The functions of fan-ins. A check without a group is for a fan-in, and the next claim of the follow-up's queue works it off.
+--
+-- An end needs no check while a member is *untouched*: live, and not being deleted. That member ends later, and then looks for
+-- itself. So the end that comes last leaves a check. It may commit before an earlier one, and then its check stays.
+
+-- Looks at the members that were sent last, which mostly end last. A claim leaves the id of its transaction in `xmax`.
+CREATE OR REPLACE FUNCTION {schema}.has_untouched_member(of_fan_in bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM (
+            SELECT xmax = 0 OR xmax = xmin AS is_untouched FROM {schema}.jobs WHERE member_of = of_fan_in ORDER BY id + 0 DESC LIMIT 8
+        ) AS last WHERE is_untouched
+    );
+END
+{quote};
+
+-- Stores the ends of members that the caller has deleted, and returns the checks to insert. An entry without `how` is the
+-- end of a follow-up. A serializable transaction does not look at other members, because that could make it fail.
+CREATE OR REPLACE FUNCTION {schema}.leave_fan_ins(now bigint, ends {schema}.ended_members[])
+RETURNS SETOF {schema}.group_checks LANGUAGE plpgsql STRICT {generic_planner} AS {quote}
+DECLARE
+    touched record;
+BEGIN
+    FOR touched IN
+        SELECT fan_in, has_members, (SELECT queue FROM {schema}.fan_ins WHERE id = fan_in)
+        FROM (SELECT fan_in, count(how) = count(*) AS has_members FROM unnest(ends) GROUP BY fan_in) AS given
+    LOOP
+        CONTINUE WHEN touched.queue IS NULL;
+        INSERT INTO {schema}.ended_members SELECT * FROM unnest(ends) WHERE fan_in = touched.fan_in AND how IS NOT NULL;
+        IF touched.has_members AND current_setting('transaction_isolation') <> 'serializable' THEN
+            CONTINUE WHEN {schema}.has_untouched_member(touched.fan_in);
+        END IF;
+        RETURN NEXT ROW(touched.queue, '', {at_once}, now, gen_random_uuid(), touched.fan_in)::{schema}.group_checks;
+        IF touched.has_members AND {has_room} THEN
+            PERFORM pg_notify({channel}, {queue_wake} || touched.queue);
+        END IF;
+    END LOOP;
+END
+{quote};
+
+-- Works off checks of fan-ins: if no member is live, it lets the follow-up run, or deletes a fan-in whose follow-up is gone.
+-- It waits for no transaction, and deletes up to 1000 ended members. The caller holds the lock of the queue.
+CREATE OR REPLACE FUNCTION {schema}.follow_fan_ins(now bigint, of_queue text) RETURNS void LANGUAGE plpgsql AS {quote}
+DECLARE
+    checked bigint[];
+    this bigint;
+    state record;
+    room bigint := 1000;
+    deleted bigint;
+    is_settled boolean;
+BEGIN
+    WITH taken AS (
+        DELETE FROM {schema}.group_checks WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM {schema}.group_checks WHERE queue = of_queue AND group_key = '' ORDER BY due_at, id LIMIT 1024
+        )) RETURNING fan_in
+    )
+    SELECT array_agg(DISTINCT fan_in) INTO checked FROM taken;
+    FOREACH this IN ARRAY coalesce(checked, '{}') LOOP
+        CONTINUE WHEN {schema}.has_untouched_member(this);
+        -- In one snapshot, because a death and a requeue move the follow-up.
+        SELECT job, live.waits, live.group_key,
+            ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = this ORDER BY id + 0 DESC LIMIT 8) AS members,
+            live.waits IS NULL AND NOT EXISTS (SELECT FROM {schema}.dead_jobs WHERE id = job) AS is_gone
+        INTO state FROM {schema}.fan_ins LEFT JOIN LATERAL (
+            SELECT group_key, ({awaits_members}) IS TRUE AS waits FROM {schema}.jobs WHERE id = job OFFSET 0
+        ) AS live ON true WHERE id = this;
+        CONTINUE WHEN NOT FOUND;
+        is_settled := true;
+        IF state.members <> '{}' THEN
+            -- Their transactions may have rolled back, or have only locked them.
+            PERFORM FROM {schema}.jobs WHERE id = ANY (state.members) LIMIT 1 FOR KEY SHARE SKIP LOCKED;
+            is_settled := FOUND;
+        ELSIF state.waits THEN
+            -- A requeued one keeps its place in its group.
+            UPDATE {schema}.jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END
+            WHERE id = (SELECT id FROM {schema}.jobs WHERE id = state.job FOR NO KEY UPDATE SKIP LOCKED);
+            is_settled := FOUND;
+            IF is_settled AND state.group_key IS NOT NULL THEN
+                PERFORM {schema}.join_group(state.job, state.group_key, NULL);
+            END IF;
+        ELSIF state.is_gone THEN
+            DELETE FROM {schema}.ended_members WHERE ctid = ANY (ARRAY(
+                SELECT ctid FROM {schema}.ended_members WHERE fan_in = this ORDER BY job LIMIT room
+            ));
+            GET DIAGNOSTICS deleted = ROW_COUNT;
+            is_settled := deleted < room;
+            room := room - deleted;
+            DELETE FROM {schema}.fan_ins WHERE is_settled AND id = this;
+        END IF;
+        IF NOT is_settled THEN
+            INSERT INTO {schema}.group_checks VALUES (of_queue, '', {at_once}, now, DEFAULT, this);
+        END IF;
+    END LOOP;
+END
+{quote};
+
+CREATE OR REPLACE FUNCTION {schema}.check_fan_in() RETURNS trigger LANGUAGE plpgsql AS {quote}
+BEGIN
+    INSERT INTO {schema}.group_checks
+    VALUES (old.queue, '', {at_once}, floor(date_part('epoch', clock_timestamp())), DEFAULT, old.fan_in);
+    RETURN NULL;
+END
+{quote};
+CREATE OR REPLACE TRIGGER dead_follow_up_gone AFTER DELETE ON {schema}.dead_jobs
+    FOR EACH ROW WHEN (old.fan_in IS NOT NULL) EXECUTE FUNCTION {schema}.check_fan_in();
+
+-- Raises the version in the commit, so that no transaction holds its row for long.
+CREATE OR REPLACE FUNCTION {schema}.raise_for_fan_ins() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
+BEGIN
+    BEGIN
+        UPDATE {schema}.schema_version SET version = 20 WHERE version < 20;
+    EXCEPTION WHEN serialization_failure THEN
+        -- Another first use has raised it since the snapshot. If that is too low, the next use raises it.
+        NULL;
+    END;
+    RETURN NULL;
+END
+{quote};
+REVOKE ALL ON FUNCTION {schema}.raise_for_fan_ins() FROM PUBLIC;
+DO {quote}
+BEGIN
+    CREATE CONSTRAINT TRIGGER fan_in_added AFTER INSERT ON {schema}.fan_ins INITIALLY DEFERRED
+        FOR EACH ROW EXECUTE FUNCTION {schema}.raise_for_fan_ins();
+EXCEPTION WHEN duplicate_object THEN
+    NULL;
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.has_untouched_member, {schema}.leave_fan_ins, {schema}.follow_fan_ins TO PUBLIC;
+
 -- The functions of policies. The claims of a gated queue take turns under an advisory lock, and in READ
 -- COMMITTED each statement after it sees all earlier claims.
+
+-- Has the next claims decide again about all grouped jobs that no claim has taken.
+CREATE OR REPLACE FUNCTION {schema}.check_groups(now bigint, of_queue text) RETURNS void LANGUAGE plpgsql AS {quote}
+BEGIN
+    UPDATE {schema}.jobs SET claim_expires_at = {waiting}, turn = NULL, joins_at = {joins_at}
+    WHERE queue = of_queue AND turn IS NOT NULL;
+    INSERT INTO {schema}.group_checks SELECT DISTINCT queue, group_key, {at_once}, now FROM {schema}.jobs
+    WHERE queue = of_queue AND group_key IS NOT NULL;
+END
+{quote};
+
+-- Stores the rate of a queue's groups, or deletes it if it has no claims. It follows `set_queue_policy`, whose type of row
+-- earlier releases depend on. A policy with either rate has an `interval_us`.
+CREATE OR REPLACE FUNCTION {schema}.set_group_rate(now bigint, given {schema}.group_rates)
+RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
+DECLARE
+    stored {schema}.group_rates;
+BEGIN
+    DELETE FROM {schema}.group_rates WHERE queue = given.queue RETURNING * INTO stored;
+    INSERT INTO {schema}.group_rates SELECT given.* WHERE given.claims IS NOT NULL;
+    IF (given.claims, given.period_ms) IS DISTINCT FROM (stored.claims, stored.period_ms) THEN
+        DELETE FROM {schema}.rated_groups WHERE given.claims IS NULL AND queue = given.queue;
+        PERFORM {schema}.check_groups(now, given.queue);
+    END IF;
+    RETURN true;
+END
+{quote};
 
 -- Stores a policy, or deletes it if it has no rule. A consumer by key adds its order.
 CREATE OR REPLACE FUNCTION {schema}.set_queue_policy(now bigint, given {schema}.policies)
@@ -779,13 +949,12 @@ BEGIN
     DELETE FROM {schema}.policies WHERE queue = given.queue RETURNING * INTO stored;
     given.next_claim_us := coalesce(stored.next_claim_us, 0);
     INSERT INTO {schema}.policies SELECT given.*
-    WHERE num_nonnulls(given.keep_done_s, given.claim_limit, given.rate, given.group_limit) > 0;
+    WHERE num_nonnulls(given.keep_done_s, given.claim_limit, given.interval_us, given.group_limit) > 0;
     IF (given.group_limit, given.hold_on_dead) IS DISTINCT FROM (stored.group_limit, stored.hold_on_dead IS TRUE) THEN
-        -- The next claims decide again about all jobs that no claim has taken.
-        UPDATE {schema}.jobs SET claim_expires_at = {waiting}, turn = NULL, joins_at = {joins_at}
-        WHERE queue = given.queue AND turn IS NOT NULL;
-        INSERT INTO {schema}.group_checks SELECT DISTINCT queue, group_key, {at_once}, now FROM {schema}.jobs
-        WHERE queue = given.queue AND group_key IS NOT NULL;
+        PERFORM {schema}.check_groups(now, given.queue);
+    END IF;
+    IF given.interval_us IS NULL THEN
+        PERFORM {schema}.set_group_rate(now, ROW(given.queue, NULL, NULL, NULL, NULL));
     END IF;
     RETURN true;
 END
@@ -847,6 +1016,72 @@ BEGIN
 END
 {quote};
 
+-- The rates of groups. A group opens only as many jobs as its rate allows, and each claim of one stores the time of the next.
+-- When that has come, a claim checks the group and deletes the row. The steps are those of `Pace` in the library.
+
+-- Allows claims to the first groups whose time has come, leaves their checks, and returns them.
+CREATE OR REPLACE FUNCTION {schema}.check_rated_groups(now_us numeric, rate {schema}.group_rates, wanted bigint)
+RETURNS text[] LANGUAGE plpgsql AS {quote}
+DECLARE
+    latest numeric := now_us + rate.interval_us + rate.tolerance_us;
+    due text[];
+BEGIN
+    -- The clock was set back, or the rate was raised.
+    UPDATE {schema}.rated_groups SET next_claim_us = latest
+    WHERE hashtextextended(queue, 0) = hashtextextended(rate.queue, 0) AND next_claim_us > latest
+        AND queue IS NOT DISTINCT FROM rate.queue;
+    WITH allowed AS (
+        UPDATE {schema}.rated_groups SET allowed = 1 + CASE WHEN now_us - next_claim_us > 5 * rate.tolerance_us THEN 0
+            ELSE div(least(now_us - next_claim_us, rate.tolerance_us), rate.interval_us) END
+        WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM {schema}.rated_groups
+            WHERE hashtextextended(queue, 0) = hashtextextended(rate.queue, 0) AND next_claim_us <= now_us
+                AND queue IS NOT DISTINCT FROM rate.queue
+            ORDER BY next_claim_us LIMIT greatest(128, least(wanted, 4096))
+        )) RETURNING group_key
+    ), checks AS (
+        INSERT INTO {schema}.group_checks SELECT rate.queue, group_key, {at_once}, div(now_us, 1000000) FROM allowed
+    )
+    SELECT array_agg(group_key) INTO due FROM allowed;
+    RETURN due;
+END
+{quote};
+
+-- Lets the grouped ones of some pending jobs wait again, in their former places. Returns whether there were any.
+CREATE OR REPLACE FUNCTION {schema}.park_retries(now bigint, ids bigint[]) RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    WITH parked AS (
+        UPDATE {schema}.jobs SET claim_expires_at = {waiting}, joins_at = {at_once}, run_at = least(run_at, created_at)
+        WHERE id = ANY (ARRAY(
+            SELECT id FROM unnest(ids) AS candidate CROSS JOIN LATERAL (
+                SELECT id FROM {schema}.jobs WHERE id = candidate AND num_nulls(claim_expires_at) > num_nulls(group_key)
+                    AND (run_at <= now OR run_at <= created_at AND last_error IS NULL)
+                FOR NO KEY UPDATE SKIP LOCKED
+            ) AS locked
+        )) RETURNING queue, group_key
+    )
+    INSERT INTO {schema}.group_checks SELECT DISTINCT queue, group_key, {at_once}, now FROM parked;
+    RETURN FOUND;
+END
+{quote};
+
+-- Counts claimed jobs against the rates of their groups, and forgets the other groups that were due.
+CREATE OR REPLACE FUNCTION {schema}.charge_groups(now_us numeric, rate {schema}.group_rates, claimed bigint[], due text[])
+RETURNS void LANGUAGE plpgsql AS {quote}
+BEGIN
+    INSERT INTO {schema}.rated_groups AS known (queue, group_key, next_claim_us)
+    SELECT rate.queue, group_key, now_us + count(group_key) * rate.interval_us
+    FROM (SELECT group_key FROM {schema}.jobs WHERE id = ANY (claimed) OFFSET 0) AS groups WHERE group_key IS NOT NULL GROUP BY group_key
+    ON CONFLICT (queue, group_key) DO UPDATE SET allowed = 0, next_claim_us = excluded.next_claim_us - now_us + greatest(
+        known.next_claim_us, now_us - CASE WHEN now_us - known.next_claim_us > 5 * rate.tolerance_us THEN 0 ELSE rate.tolerance_us END
+    );
+    DELETE FROM {schema}.rated_groups WHERE ctid = ANY (ARRAY(
+        SELECT (SELECT ctid FROM {schema}.rated_groups WHERE queue = rate.queue AND group_key = name AND allowed > 0)
+        FROM unnest(due) AS name
+    ));
+END
+{quote};
+
 -- Claims jobs within the queue's policy, grouped ones included, and returns them in the order of claims. The
 -- workers share them by the running totals of their limits.
 --
@@ -859,6 +1094,8 @@ SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bit
 SET lock_timeout = '100ms' AS {quote}
 DECLARE
     policy {schema}.policies;
+    group_rate {schema}.group_rates;
+    due text[];
     state record;
     now bigint;
     now_us numeric;
@@ -880,13 +1117,16 @@ BEGIN
     END IF;
     SELECT * INTO policy FROM {schema}.policies WHERE queue = of_queue;
     has_policy := FOUND;
-    is_limited := coalesce(policy.claim_limit, policy.rate) IS NOT NULL;
+    is_limited := coalesce(policy.claim_limit, policy.interval_us) IS NOT NULL;
     IF NOT is_limited AND policy.group_limit IS NULL AND done < 1 THEN
         IF NOT ({has_groups}) THEN
             step := 1;
             RETURN NEXT;
             RETURN;
         END IF;
+    END IF;
+    IF EXISTS (SELECT FROM {schema}.group_checks WHERE queue = of_queue AND group_key = '') THEN
+        PERFORM {schema}.follow_fan_ins(now, of_queue);
     END IF;
     SELECT EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = of_queue) AS is_paused,
         EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND claim_expires_at < now)
@@ -913,7 +1153,16 @@ BEGIN
         first_us := least(greatest(first_us, policy.next_claim_us), now_us + policy.interval_us);
         allowed := least(allowed, div(now_us - first_us + policy.interval_us, policy.interval_us));
     END IF;
-    PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
+    IF policy.interval_us IS NOT NULL THEN
+        SELECT * INTO group_rate FROM {schema}.group_rates WHERE queue = of_queue;
+        IF FOUND THEN
+            due := {schema}.check_rated_groups(now_us, group_rate, allowed);
+        END IF;
+    END IF;
+    -- Under a rate of groups, retries return to their places first.
+    IF group_rate.claims IS NULL OR allowed < 1 THEN
+        PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
+    END IF;
 
     -- Each further round looks past jobs that transactions have locked.
     reach := allowed + 2;
@@ -923,9 +1172,15 @@ BEGIN
         ELSE
             others := ARRAY(SELECT id FROM {ready} ORDER BY priority DESC, run_at, id LIMIT reach);
         END IF;
+        IF group_rate.claims IS NOT NULL THEN
+            IF (CASE WHEN others <> '{}' THEN {schema}.park_retries(now, others) END) OR reach = allowed + 2 THEN
+                PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
+            END IF;
+        END IF;
         merged := ARRAY(
             SELECT id FROM (
-                SELECT id, priority, run_at, 0 AS turn FROM {schema}.jobs WHERE id = ANY (others)
+                SELECT id, priority, run_at, 0 AS turn FROM {schema}.jobs
+                WHERE id = ANY (others) AND (group_rate.claims IS NULL OR group_key IS NULL)
                 UNION ALL
                 (SELECT id, priority, opened_at, turn FROM {schema}.jobs
                 WHERE queue = of_queue AND turn IS NOT NULL ORDER BY priority DESC, turn LIMIT reach)
@@ -963,6 +1218,9 @@ BEGIN
         SELECT jobs, 0, has_policy, is_limited FROM claimed
         ORDER BY ((SELECT of_id FROM positions) -> id::text)::bigint;
     END IF;
+    IF group_rate.claims IS NOT NULL AND (picked <> '{}' OR due IS NOT NULL) THEN
+        PERFORM {schema}.charge_groups(now_us, group_rate, picked, due);
+    END IF;
     IF first_us IS NOT NULL AND (picked <> '{}' OR first_us < policy.next_claim_us) THEN
         UPDATE {schema}.policies SET next_claim_us = first_us + cardinality(picked)::numeric * interval_us
         WHERE queue = of_queue;
@@ -981,6 +1239,8 @@ END
 
 GRANT EXECUTE ON FUNCTION {schema}.set_queue_policy, {schema}.end_gated, {schema}.fit_jobs, {schema}.claim_bounded,
     {schema}.claim_gated TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.check_groups, {schema}.set_group_rate, {schema}.check_rated_groups, {schema}.park_retries,
+    {schema}.charge_groups TO PUBLIC;
 
 -- Enqueues the notice of a death. A trigger also serves earlier releases.
 CREATE OR REPLACE FUNCTION {schema}.leave_notice() RETURNS trigger LANGUAGE plpgsql {planner} AS {quote}

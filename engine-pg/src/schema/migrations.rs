@@ -30,6 +30,7 @@ pub(super) const MIGRATIONS: &[&str] = &[
     include_str!("migrations/17_key_notes.sql"),
     include_str!("migrations/18_schedule_rules.sql"),
     include_str!("migrations/19_death_notices.sql"),
+    include_str!("migrations/20_fan_ins_and_group_rates.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive.

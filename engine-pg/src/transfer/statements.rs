@@ -3,7 +3,9 @@
 use alkstore::engine::EXPORT_PAGE_BYTES;
 
 use crate::queue::IDS_PER_DRAW;
-use crate::queue::row::{JOINS_AT, KEPT, LIVE, NEXT_RUN, NOT_IN_NEXT_RUN, SETTINGS, WAITING};
+use crate::queue::row::{
+    AT_ONCE, JOINS_AT, KEPT, LIVE, NEVER, NEXT_RUN, NOT_IN_NEXT_RUN, SETTINGS, WAITING,
+};
 use crate::queue::watermark::late_jobs;
 use crate::sql::{literal, names, replacing, saturating_add, within_bytes};
 use crate::statement::Statement;
@@ -12,7 +14,8 @@ use crate::statement::Statement;
 const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims bigint, attempts bigint,
     worker_id text, claimed_at bigint, claim_expires_at bigint, created_at bigint, expires_at bigint,
     stored_headers text, unique_key text, last_error text, died_at bigint,
-    \"group\" text, place bigint, joined_at bigint, state text, done_at bigint, kept_until bigint, value bytea";
+    \"group\" text, place bigint, joined_at bigint, state text, done_at bigint, kept_until bigint, value bytea,
+    member_of bigint, fan_in bigint";
 
 /// The sequences of job ids and of fencing tokens.
 const SEQUENCES: [&str; 2] = ["jobs_id_seq", "locks_token_seq"];
@@ -28,6 +31,8 @@ pub(crate) struct Statements {
     pub(super) dead_jobs: Statement,
     pub(super) done_jobs: Statement,
     pub(super) require_policies: Statement,
+    pub(super) fan_ins: Statement,
+    pub(super) ended_members: Statement,
     pub(super) unique_keys: Statement,
     pub(super) next_runs: Statement,
     pub(super) events: Statement,
@@ -110,18 +115,19 @@ impl Statements {
         let jobs = Table {
             name: "jobs",
             key: "id",
-            columns: &format!("{kept}, claim_expires_at, joins_at, joined_at, progress"),
+            columns: &format!("{kept}, claim_expires_at, joins_at, joined_at, progress, member_of, fan_in"),
             values: &format!(
                 "{values}, CASE state WHEN 'waiting' THEN {WAITING} ELSE claim_expires_at END,
-                CASE state WHEN 'waiting' THEN {JOINS_AT} END, joined_at, value"
+                CASE WHEN state <> 'waiting' OR \"group\" IS NULL THEN NULL WHEN fan_in IS NULL THEN {JOINS_AT} ELSE {NEVER} END,
+                joined_at, value, member_of, fan_in"
             ),
             fields: &format!("{JOB}, {} bigint", SETTINGS.replace(',', " bigint,")),
             payloads: true,
         };
         let dead_jobs = Table {
             name: "dead_jobs",
-            columns: &format!("{kept}, died_at, purge_at, progress"),
-            values: &format!("{values}, died_at, {purge_at}, value"),
+            columns: &format!("{kept}, died_at, purge_at, progress, fan_in"),
+            values: &format!("{values}, died_at, {purge_at}, value, fan_in"),
             ..jobs
         };
         let done_jobs = Table {
@@ -164,6 +170,22 @@ impl Statements {
             fields: "stream text, consumer text, \"offset\" bigint, attempts bigint, by_key boolean",
             payloads: false,
         };
+        let fan_in = "id bigint, job bigint, members bigint, queue text, member_queue text";
+        let fan_ins = plain(
+            "fan_ins",
+            "id",
+            "id, job, members, queue, member_queue",
+            fan_in,
+        );
+        let ended_members = Table {
+            name: "ended_members",
+            key: "fan_in, job",
+            columns: "fan_in, job, how, error, output",
+            // No output is empty.
+            values: "fan_in, id, \"end\", error, nullif(payload, '')",
+            fields: "fan_in bigint, id bigint, \"end\" text, error text",
+            payloads: true,
+        };
         let lock = "name text, owner text, token bigint, expires_at bigint";
         Self {
             last_ids: last_ids(schema),
@@ -174,6 +196,8 @@ impl Statements {
             dead_jobs: without_notices(&dead_jobs.import(schema)),
             done_jobs: done_jobs.import(schema),
             require_policies: importing(format!("SELECT {schema}.require_policies()")),
+            fan_ins: with_checks(schema, &fan_ins.import(schema)),
+            ended_members: ended_members.import(schema),
             unique_keys: unique_keys.import(schema),
             next_runs: next_runs.import(schema),
             events: events(schema),
@@ -195,6 +219,16 @@ fn count_late(schema: &str, import: &Statement) -> Statement {
             WHERE joins_at IS NOT NULL GROUP BY 1, 2, 3
         )
         SELECT nextval({sequence}) FROM imported LIMIT 1"
+    ))
+}
+
+/// Has the next claims look at imported fan-ins, whose members may all have ended.
+fn with_checks(schema: &str, import: &Statement) -> Statement {
+    let text = &import.text;
+    importing(format!(
+        "WITH imported AS ({text} RETURNING queue, id)
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
+        SELECT queue, '', {AT_ONCE}, {NEVER}, id FROM imported"
     ))
 }
 
@@ -255,6 +289,10 @@ fn clear(schema: &str) -> Statement {
         "dead_jobs",
         "death_notices",
         "done_jobs",
+        "ended_members",
+        "fan_ins",
+        "group_rates",
+        "rated_groups",
         "policies",
         "group_checks",
         "unique_keys",

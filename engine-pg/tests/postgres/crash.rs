@@ -97,3 +97,16 @@ async fn killed_keyed_consumers_book_each_event_once_and_in_order() {
 async fn keyed_process() {
     crash::keyed::work::<PostgresHarness>(crash::open::<Postgres>().await).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follow_ups_run_once_although_processes_are_killed() {
+    let harness = PostgresHarness::new().await;
+    let start = || crash::process("crash::fan_in_process", &harness.url());
+    println!("Postgres: {}", crash::fan_ins::run(&harness, start).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "started by another test of this module, in a process of its own"]
+async fn fan_in_process() {
+    crash::fan_ins::work::<PostgresHarness>(crash::open().await).await;
+}

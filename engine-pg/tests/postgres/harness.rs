@@ -26,7 +26,7 @@ use crate::support::Role;
 const MODE: &str = "ALKSTORE_TEST_POSTGRES_MODE";
 
 /// The tables whose rows outlive jobs. Any other counts as bookkeeping.
-const LASTING: &str = "{death_notices, done_jobs, events, jobs, offsets, policies, queue_activity, reserved_ids, \
+const LASTING: &str = "{death_notices, done_jobs, events, group_rates, jobs, offsets, policies, queue_activity, reserved_ids, \
     schema_version, streams, worker_activity}";
 
 /// A database on the server that all tests share.

@@ -23,6 +23,7 @@ mod cost;
 mod crash;
 mod cron;
 mod deaths;
+mod fan_ins;
 mod handlers_in_tx;
 mod harness;
 mod job_sessions;

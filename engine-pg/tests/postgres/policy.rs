@@ -37,6 +37,7 @@ async fn the_first_policy_or_group_raises_the_version() -> alkstore::Result<()> 
     for (policy, opts, version) in [
         (none, plain(), 4),
         (none.limit(1), plain(), 10),
+        (none.group_rate(1, alkstore::SECOND), plain(), 20),
         (none, plain().group("a"), 10),
     ] {
         let harness = PostgresHarness::new().await;

@@ -3,11 +3,12 @@
 //! A claim reads an [`OVERVIEW`] of its queue, ends lapsed claims, picks jobs, saves their claims, and ends some expired
 //! jobs. Most queues have only jobs that were ready at their enqueue, which one statement picks; the others need a search
 //! for [`candidates`]. A queue with a policy or [`groups`] is gated: it also opens jobs, and takes only as many as its
-//! limit and its rate allow.
+//! limit and its [`rates`] allow.
 
 pub(super) mod candidates;
 pub(super) mod groups;
 pub(super) mod next_ready;
+pub(super) mod rates;
 
 use std::sync::LazyLock;
 
@@ -18,6 +19,7 @@ use alkstore::{Job, JobState};
 use const_format::formatcp;
 
 use super::end::{Which, end};
+use super::fan_in::{self, HAS_CHECKS};
 use super::lease::end_lapsed;
 use super::policy::{Gate, IS_GATED, IS_PAUSED};
 use super::row::{DUE_JOBS, LAPSED_AT, LIVE, job};
@@ -26,14 +28,15 @@ use crate::error::SqlResult;
 use crate::executor::{CHUNKS, Executor, Row, Value, chunk, chunked, tuple, values};
 use crate::step::Step;
 use candidates::{READY, Search, is_ready};
+use rates::GroupRates;
 
 /// Selects the last expiry of the queue's jobs, and tells whether claims have lapsed, whether delayed
-/// jobs are due, whether the queue is paused, and whether it is gated.
+/// jobs are due, whether the queue is paused, whether it is gated, and whether any fan-in has a check.
 pub(super) const OVERVIEW: &str = formatcp!(
     "SELECT (SELECT expires_at FROM __alkstore_jobs
              WHERE queue = ?1 AND expires_at IS NOT NULL ORDER BY expires_at DESC LIMIT 1),
          EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {LAPSED_AT} ?3),
-     EXISTS (SELECT 1 FROM {DUE_JOBS} AND run_at <= ?2), {IS_PAUSED}, {IS_GATED}"
+     EXISTS (SELECT 1 FROM {DUE_JOBS} AND run_at <= ?2), {IS_PAUSED}, {IS_GATED}, {HAS_CHECKS}"
 );
 pub(super) const MANY_EXPIRED: &str = "SELECT 1 FROM __alkstore_jobs
      WHERE queue = ?1 AND expires_at <= ?2 LIMIT 1 OFFSET ?3";
@@ -44,6 +47,9 @@ pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
                 claim_expires_at = ?3, turn = NULL WHERE id IN (";
     chunked(head, |row| format!("?{}", row + 4), ")")
 });
+
+/// Maximum number of times that a claim looks past retries which must wait for the rates of their groups.
+const MAX_PARKING_ROUNDS: usize = 128;
 
 /// The most that a claim takes.
 #[derive(Debug, Clone, Copy)]
@@ -99,10 +105,14 @@ async fn claim_from(
     bytes: usize,
     wakes: &mut TopicSet,
 ) -> SqlResult<()> {
-    let overview = values![queue, now, leases];
-    let overview = x.row(OVERVIEW, &overview, tuple!(0, 1, 2, 3, 4)).await?;
-    let (last_expiry, any_lapsed, any_due, is_paused, is_gated): (Option<i64>, _, bool, _, _) =
-        overview.unwrap_or_default();
+    type Overview = (Option<i64>, bool, bool, bool, bool, bool);
+    let (values, read) = (values![queue, now, leases], tuple!(0, 1, 2, 3, 4, 5));
+    let mut overview: Option<Overview> = x.row(OVERVIEW, &values, read).await?;
+    if let Some((.., true)) = overview {
+        Box::pin(fan_in::follow(x, now, wakes)).await?;
+        overview = x.row(OVERVIEW, &values, read).await?;
+    }
+    let (last_expiry, any_lapsed, any_due, is_paused, is_gated, _) = overview.unwrap_or_default();
     if is_paused {
         return Ok(());
     }
@@ -163,11 +173,27 @@ async fn pick_gated(
 ) -> SqlResult<Vec<Job>> {
     let gate = Gate::read(x, queue).await?;
     wanted.jobs = wanted.jobs.min(gate.allowed(x, queue, now_us).await?);
-    groups::open(x, queue, &gate.policy, now, wanted.jobs).await?;
-    let mut jobs = Vec::new();
+    let rates = GroupRates::of(queue, &gate.policy, now_us);
+    let (mut jobs, mut due) = (Vec::new(), Vec::new());
     if !wanted.is_met() {
-        let others = pick(x, queue, now, wanted, only_ready).await?;
-        jobs = groups::with_opened(x, queue, now, wanted, others).await?;
+        jobs = pick(x, queue, now, wanted, only_ready).await?;
+    }
+    if let Some(rates) = &rates {
+        for _ in 0..MAX_PARKING_ROUNDS {
+            if !rates::park(x, &mut jobs).await? {
+                break;
+            }
+            jobs = pick(x, queue, now, wanted, only_ready).await?;
+        }
+        rates::park(x, &mut jobs).await?;
+        due = rates.check_due(x, now, wanted.jobs).await?;
+    }
+    groups::open(x, queue, (&gate.policy, rates), now, wanted.jobs).await?;
+    if !wanted.is_met() {
+        jobs = groups::with_opened(x, queue, now, wanted, jobs).await?;
+    }
+    if let Some(rates) = &rates {
+        rates.charge(x, &jobs, &due).await?;
     }
     gate.charge(x, queue, now_us, jobs.len()).await?;
     for job in &mut jobs {

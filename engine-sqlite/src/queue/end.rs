@@ -2,10 +2,10 @@
 //!
 //! 1. One statement of [`end`] or [`ack`] deletes the jobs, or copies them to the dead or the done jobs, whose trigger
 //!    deletes them. That of the dead jobs also copies their progress, and another leaves their notices.
-//! 2. Triggers on the live jobs note the key of each, and leave a check for its group. So no end is missed, whether of
-//!    an enqueue from SQL or of an earlier release.
+//! 2. Triggers on the live jobs note the key of each, leave a check for its group, and tell its fan-in. So no end is
+//!    missed, whether of an enqueue from SQL or of an earlier release.
 //! 3. [`follow_ends`] does what needs the engine's clock or a wake: it starts the next run of each noted key, or frees
-//!    the key, or keeps it taken for a time.
+//!    the key, or keeps it taken for a time, and it lets the follow-ups of fan-ins run.
 
 pub(super) mod purge;
 
@@ -18,6 +18,7 @@ use alkstore::engine::{
 };
 use const_format::formatcp;
 
+use super::fan_in::{self, STORE_CANCEL, STORE_CANCELS};
 use super::insert::keyed::start_next_run;
 use super::lease::{held, statements};
 use super::row::{HELD, KEPT, LAPSED_AT};
@@ -30,6 +31,7 @@ use crate::step::Step;
 use purge::{Overdue, PURGE_DONE};
 
 const CANCEL: &str = "DELETE FROM __alkstore_jobs WHERE queue = ?1 AND id = ?2";
+const CANCEL_MEMBERS: &str = "DELETE FROM __alkstore_jobs WHERE member_of = ?1";
 
 /// Acks a job unless its queue keeps done jobs. The ids follow, from `?4` on.
 const ACK_WHERE: &str = formatcp!("DELETE FROM __alkstore_jobs
@@ -102,6 +104,8 @@ pub(super) const FOLLOWED: &str = "DELETE FROM __alkstore_ended_keys WHERE queue
 /// Jobs of a queue that end without being done.
 pub(super) enum Which<'w> {
     Cancelled(i64),
+    /// The members of a fan-in, which are cancelled.
+    Members(i64),
     /// The job of a claim, with its last error.
     Failed(&'w Settlement<'w>, &'w str),
     /// A job that is known to have expired.
@@ -123,9 +127,16 @@ pub(super) async fn end(
     wakes: &mut TopicSet,
 ) -> SqlResult<u64> {
     let has_effects = !matches!(which, Which::Failed(settlement, _) if !settlement.has_effects);
-    let dies = !matches!(which, Which::Cancelled(_));
+    let dies = !matches!(which, Which::Cancelled(_) | Which::Members(_));
     let ended = match which {
-        Which::Cancelled(id) => x.execute(CANCEL, &values![queue, id]).await?.changes,
+        Which::Cancelled(id) => {
+            x.execute(STORE_CANCEL, &values![queue, id]).await?;
+            x.execute(CANCEL, &values![queue, id]).await?.changes
+        }
+        Which::Members(fan_in) => {
+            x.execute(STORE_CANCELS, &values![fan_in]).await?;
+            x.execute(CANCEL_MEMBERS, &values![fan_in]).await?.changes
+        }
         Which::Failed(Settlement { claim, .. }, error) => {
             let fail = values![queue, claim.claims, time.leases, claim.id, now, error];
             x.execute(FAIL, &fail).await?.changes
@@ -183,6 +194,9 @@ pub(super) async fn ack(
     wakes: &mut TopicSet,
 ) -> SqlResult<()> {
     let (start, shared) = (all.len(), &held(&acks[0].claim, time)[..3]);
+    if acks.iter().any(|ack| ack.output.is_some()) {
+        Box::pin(fan_in::store_outputs(x, time, acks)).await?;
+    }
     for ack in ack_many(x, (&ACK_MANY, FEWEST_ACKS), shared, acks, all).await? {
         all.push(x.update(ACK, &held(&ack.claim, time)).await?);
     }
@@ -280,5 +294,5 @@ pub(super) async fn follow_ends(
     if ended.iter().any(|(key, ..)| key.is_some()) {
         x.execute(FOLLOWED, &values![queue]).await?;
     }
-    Ok(())
+    fan_in::follow(x, now, wakes).await
 }

@@ -16,14 +16,15 @@ use super::row::{
 use crate::error::{Failure, SqlResult};
 use crate::executor::{Executor, Row, values};
 
-/// Selects those of the queues in the JSON array `?1` that have no live job and no group to check. No index has all jobs of
+/// Selects those of the queues in the JSON array `?1` that have no live job and no group to check or to forget. No index has all jobs of
 /// a queue, so each condition is that of one.
 pub(super) const EMPTY: &str = const_format::formatcp!(
     "SELECT value FROM json_each(?1)
     WHERE NOT {JOBS} claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at)
         AND NOT {JOBS} claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at)
         AND NOT {JOBS} claim_expires_at IS NOT NULL) AND NOT {JOBS} expires_at IS NOT NULL)
-        AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks WHERE queue = value)",
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks WHERE queue = value)
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_rated_groups WHERE queue = value)",
     JOBS = "EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = value AND",
 );
 

@@ -6,7 +6,7 @@ use alkstore::engine::{POLICY_REREAD, Pace, Topic};
 use alkstore::{Policy, Rate};
 use const_format::formatcp;
 
-use super::claim::groups;
+use super::claim::{groups, rates};
 use super::row::{CLAIMED, HAS_TURN};
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
@@ -26,14 +26,15 @@ pub(super) const IS_PAUSED: &str =
 /// Tells whether a claimed job may start. `?2` says that its claim has passed a limit or a rate.
 pub(crate) const MAY_START: &str = formatcp!(
     "SELECT NOT {IS_PAUSED} AND (?2 OR NOT EXISTS (
-        SELECT 1 FROM __alkstore_policies WHERE queue = ?1 AND coalesce(claim_limit, rate) IS NOT NULL))"
+        SELECT 1 FROM __alkstore_policies WHERE queue = ?1 AND coalesce(claim_limit, rate, group_rate) IS NOT NULL))"
 );
 
-const READ: &str = "SELECT keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us
+const READ: &str = "SELECT keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us,
+        group_rate, group_period_ms
     FROM __alkstore_policies WHERE queue = ?1";
 const WRITE: &str = "INSERT OR REPLACE INTO __alkstore_policies
-    (queue, keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us)
-    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)";
+    (queue, keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us, group_rate, group_period_ms)
+    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
 const DELETE: &str = "DELETE FROM __alkstore_policies WHERE queue = ?1";
 const SET_NEXT_CLAIM: &str = "UPDATE __alkstore_policies SET next_claim_us = ?2 WHERE queue = ?1";
 pub(super) const SHIFT_RATE: &str =
@@ -63,6 +64,8 @@ impl Gate {
             policy.burst = row.get(4)?;
             policy.group_limit = row.get(5)?;
             policy.hold_on_dead = row.get(6)?;
+            let rate = Option::zip(row.get(8)?, row.get(9)?);
+            policy.group_rate = rate.map(|(claims, period_ms)| Rate::new(claims, period_ms));
             Ok(Self {
                 policy,
                 next_claim_us: row.get(7)?,
@@ -149,15 +152,19 @@ pub(crate) async fn set_policy(x: &mut Executor<'_>, queue: &str, policy: Policy
             policy.burst,
             policy.group_limit,
             i64::from(policy.hold_on_dead),
-            old.next_claim_us
+            old.next_claim_us,
+            policy.group_rate.map(|rate| rate.claims),
+            policy.group_rate.map(|rate| rate.period_ms)
         ];
         x.execute(WRITE, &row).await?;
     }
     // Triggers add the order of a consumer by key.
     let policy = Gate::read(x, queue).await?.policy;
-    if (policy.group_limit, policy.hold_on_dead)
-        != (old.policy.group_limit, old.policy.hold_on_dead)
-    {
+    if policy.group_rate.is_none() {
+        x.execute(rates::FORGET_ALL, &values![queue]).await?;
+    }
+    let of_groups = |policy: Policy| (policy.group_limit, policy.hold_on_dead, policy.group_rate);
+    if of_groups(policy) != of_groups(old.policy) {
         groups::check_all(x, queue).await?;
     }
     mark_changed(x, Topic::queue(queue)).await

@@ -1,8 +1,8 @@
 //! The columns of jobs, and their states in SQL.
 //!
 //! A job is a row of `__alkstore_jobs`, `__alkstore_dead_jobs` or `__alkstore_done_jobs`. The column `claim_expires_at`
-//! has the state of a live one: null while it is pending, [`WAITING`] or [`OPENED`] while it is parked in its group, and
-//! otherwise the deadline of its claim. A text sorts after all numbers.
+//! has the state of a live one: null while it is pending, [`WAITING`] or [`OPENED`] while it is parked in its group or
+//! for its members, and otherwise the deadline of its claim. A text sorts after all numbers.
 
 use alkstore::engine::{Enqueue, JobSettings};
 use alkstore::{Headers, Job, JobState};
@@ -39,11 +39,13 @@ pub(super) const KEPT: &str = formatcp!(
 );
 
 /// The columns of a live, a dead and a done job for [`job`].
-pub(super) const LIVE: &str =
-    formatcp!("{KEPT}, last_error, claim_expires_at, NULL, progress, joined_at, NULL");
-pub(super) const DEAD: &str = formatcp!("{KEPT}, last_error, NULL, died_at, progress, NULL, NULL");
+pub(super) const LIVE: &str = formatcp!(
+    "{KEPT}, last_error, claim_expires_at, NULL, progress, joined_at, NULL, member_of, fan_in"
+);
+pub(super) const DEAD: &str =
+    formatcp!("{KEPT}, last_error, NULL, died_at, progress, NULL, NULL, NULL, fan_in");
 pub(super) const DONE: &str =
-    formatcp!("{KEPT}, last_error, 'done', NULL, output, done_at, kept_until");
+    formatcp!("{KEPT}, last_error, 'done', NULL, output, done_at, kept_until, NULL, NULL");
 
 /// The columns of an enqueue, in the order of [`inserted`]. The next run of a key has them too.
 pub(super) const INSERTED: &str = formatcp!(
@@ -56,7 +58,8 @@ pub(super) const COMMON_WIDTH: usize = 10;
 
 /// The next runs of keys, with the columns of live jobs.
 pub(super) const NEXT_RUNS: &str = "(SELECT *, 0 AS id, 0 AS attempts, 0 AS released, NULL AS claimed_at,
-    NULL AS worker_id, NULL AS last_error, NULL AS claim_expires_at, NULL AS progress, NULL AS joined_at
+    NULL AS worker_id, NULL AS last_error, NULL AS claim_expires_at, NULL AS progress, NULL AS joined_at,
+    NULL AS member_of, NULL AS fan_in
     FROM __alkstore_next_runs)";
 
 /// An id greater than all that ever were.
@@ -204,6 +207,7 @@ pub(super) fn job(row: &Row<'_>) -> SqlResult<Job> {
         job.joined_at = row.get(next + 7)?;
     }
     job.last_error = row.get(next + 3)?;
+    (job.member_of, job.fan_in) = (row.get(next + 9)?, row.get(next + 10)?);
     read_state(&mut job, row, next + 4)?;
     Ok(job)
 }

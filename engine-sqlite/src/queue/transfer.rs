@@ -18,12 +18,12 @@ const EXPORT_DEAD: &str = formatcp!(
 );
 const OF_KEPT: &str = parameters!(KEPT);
 const IMPORT_LIVE: &str = formatcp!(
-    "INSERT OR REPLACE INTO __alkstore_jobs ({KEPT}, last_error, claim_expires_at, progress, joined_at)
-    VALUES ({OF_KEPT}, ?, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_jobs ({KEPT}, last_error, claim_expires_at, progress, joined_at, member_of, fan_in)
+    VALUES ({OF_KEPT}, ?, ?, ?, ?, ?, ?)"
 );
 const IMPORT_DEAD: &str = formatcp!(
-    "INSERT OR REPLACE INTO __alkstore_dead_jobs ({KEPT}, last_error, died_at, purge_at, progress)
-    VALUES ({OF_KEPT}, ?, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_dead_jobs ({KEPT}, last_error, died_at, purge_at, progress, fan_in)
+    VALUES ({OF_KEPT}, ?, ?, ?, ?, ?)"
 );
 
 const IMPORT_DONE: &str = formatcp!(
@@ -72,7 +72,12 @@ pub(crate) async fn import_job(x: &mut Executor<'_>, job: &Job) -> SqlResult<()>
         let purge_at = job
             .dead_letter_retention_s
             .map(|kept_s| died_at.saturating_add(kept_s));
-        values.extend(values![died_at, purge_at, job.progress.as_deref()]);
+        values.extend(values![
+            died_at,
+            purge_at,
+            job.progress.as_deref(),
+            job.fan_in
+        ]);
         x.execute(IMPORT_DEAD, &values).await?;
         // No live job has shown this id here.
         x.execute(SET_LAST_JOB, &values![job.id]).await?;
@@ -84,14 +89,18 @@ pub(crate) async fn import_job(x: &mut Executor<'_>, job: &Job) -> SqlResult<()>
         values.extend(values![
             job.claim_expires_at,
             job.progress.as_deref(),
-            job.joined_at
+            job.joined_at,
+            job.member_of,
+            job.fan_in
         ]);
         x.execute(IMPORT_LIVE, &values).await?;
     }
     if job.group.is_some() || job.state == JobState::Done {
         x.execute(groups::RAISE_VERSION, &[]).await?;
     }
-    if let (Some(group), JobState::Waiting) = (&job.group, job.state) {
+    if job.fan_in.is_some() && job.state == JobState::Waiting {
+        x.execute(super::fan_in::PARK, &values![job.id]).await?;
+    } else if let (Some(group), JobState::Waiting) = (&job.group, job.state) {
         x.execute(groups::JOIN, &values![job.id, &**group]).await?;
     }
     Ok(())

@@ -91,7 +91,7 @@ CREATE TABLE __alkstore_dead_jobs (
     payload BLOB NOT NULL,
     died_at INTEGER NOT NULL,
     purge_at INTEGER
-, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, progress BLOB);
+, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, progress BLOB, fan_in INTEGER);
 
 CREATE INDEX __alkstore_dead_jobs_groups ON __alkstore_dead_jobs (queue, group_key) WHERE group_key IS NOT NULL;
 
@@ -100,6 +100,12 @@ CREATE INDEX __alkstore_dead_jobs_purging
     WHERE purge_at IS NOT NULL;
 
 CREATE INDEX __alkstore_dead_jobs_queue ON __alkstore_dead_jobs (queue);
+
+CREATE TRIGGER __alkstore_dead_follow_up_gone AFTER DELETE ON __alkstore_dead_jobs
+    WHEN old.fan_in IS NOT NULL AND NOT EXISTS (SELECT 1 FROM __alkstore_fan_in_checks WHERE fan_in = old.fan_in)
+BEGIN
+    INSERT INTO __alkstore_fan_in_checks VALUES (old.fan_in);
+END;
 
 CREATE TRIGGER __alkstore_death_leaves_notice BEFORE INSERT ON __alkstore_dead_jobs
     WHEN EXISTS (SELECT 1 FROM __alkstore_death_notices WHERE queue = new.queue)
@@ -182,6 +188,15 @@ CREATE TABLE __alkstore_ended_keys (
     PRIMARY KEY (queue, key)
 ) WITHOUT ROWID;
 
+CREATE TABLE __alkstore_ended_members (
+    fan_in INTEGER NOT NULL,
+    job INTEGER NOT NULL,
+    how TEXT NOT NULL,
+    error TEXT,
+    output BLOB,
+    PRIMARY KEY (fan_in, job)
+) WITHOUT ROWID;
+
 CREATE TABLE __alkstore_events (
     place INTEGER PRIMARY KEY CHECK (place > 0),
     created_at INTEGER NOT NULL,
@@ -206,6 +221,22 @@ BEGIN
     FROM __alkstore_jobs
     WHERE id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
     INSERT INTO __alkstore_settle_key VALUES (new.queue, new.unique_key, new.now);
+END;
+
+CREATE TABLE __alkstore_fan_in_checks (
+    fan_in INTEGER PRIMARY KEY
+);
+
+CREATE TABLE __alkstore_fan_ins (
+    id INTEGER PRIMARY KEY,
+    job INTEGER NOT NULL UNIQUE,
+    members INTEGER NOT NULL,
+    queue TEXT NOT NULL,
+    member_queue TEXT NOT NULL
+);
+
+CREATE TRIGGER __alkstore_fan_in_added AFTER INSERT ON __alkstore_fan_ins BEGIN
+    UPDATE __alkstore_meta SET value = 16 WHERE key = 'schema_version' AND value < 16;
 END;
 
 CREATE TABLE __alkstore_group_checks (
@@ -235,7 +266,7 @@ CREATE TABLE __alkstore_jobs (
     dead_letter_retention_s INTEGER,
     last_error TEXT,
     payload BLOB NOT NULL
-, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, joins_at INTEGER, opened_at INTEGER, turn INTEGER, progress BLOB, joined_at INTEGER);
+, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, joins_at INTEGER, opened_at INTEGER, turn INTEGER, progress BLOB, joined_at INTEGER, member_of INTEGER, fan_in INTEGER);
 
 CREATE INDEX __alkstore_jobs_claimed
     ON __alkstore_jobs (queue, claim_expires_at)
@@ -261,6 +292,8 @@ CREATE INDEX __alkstore_jobs_expiring
 CREATE INDEX __alkstore_jobs_groups ON __alkstore_jobs (queue, group_key, joins_at, coalesce(place, id))
     WHERE group_key IS NOT NULL;
 
+CREATE INDEX __alkstore_jobs_members ON __alkstore_jobs (member_of) WHERE member_of IS NOT NULL;
+
 CREATE INDEX __alkstore_jobs_ready
     ON __alkstore_jobs (queue, priority DESC, run_at, id)
     WHERE claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at;
@@ -271,6 +304,24 @@ CREATE INDEX __alkstore_jobs_ready_expiring
     WHERE claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at <= created_at;
 
 CREATE INDEX __alkstore_jobs_turns ON __alkstore_jobs (queue, priority DESC, turn) WHERE turn IS NOT NULL;
+
+CREATE TRIGGER __alkstore_fan_in_job_gone AFTER DELETE ON __alkstore_jobs
+    WHEN coalesce(old.member_of, old.fan_in) IS NOT NULL
+BEGIN
+    INSERT INTO __alkstore_ended_members (fan_in, job, how, error)
+    SELECT fan_in.id, old.id, CASE
+            WHEN dead.last_error = 'expired' AND old.expires_at IS NOT NULL THEN 'expired'
+            WHEN dead.id IS NOT NULL THEN 'dead'
+            WHEN typeof(old.claim_expires_at) = 'integer' THEN 'done' ELSE 'cancelled'
+        END, dead.last_error
+    FROM __alkstore_fan_ins AS fan_in LEFT JOIN __alkstore_dead_jobs AS dead ON dead.id = old.id
+    WHERE fan_in.id = old.member_of
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_ended_members WHERE fan_in = old.member_of AND job = old.id);
+    UPDATE __alkstore_dead_jobs SET fan_in = old.fan_in WHERE old.fan_in IS NOT NULL AND id = old.id;
+    INSERT INTO __alkstore_fan_in_checks SELECT coalesce(old.member_of, old.fan_in)
+    WHERE NOT EXISTS (SELECT 1 FROM __alkstore_jobs WHERE member_of = coalesce(old.member_of, old.fan_in))
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_fan_in_checks WHERE fan_in = coalesce(old.member_of, old.fan_in));
+END;
 
 CREATE TRIGGER __alkstore_grouped_job_gone AFTER DELETE ON __alkstore_jobs
     WHEN old.group_key IS NOT NULL AND NOT EXISTS (SELECT 1 FROM __alkstore_group_checks
@@ -464,7 +515,11 @@ CREATE TABLE __alkstore_policies (
     hold_on_dead INTEGER NOT NULL,
     -- Time at which the rate allows the next claim, in microseconds.
     next_claim_us INTEGER NOT NULL DEFAULT 0
-) WITHOUT ROWID;
+, group_rate INTEGER, group_period_ms INTEGER) WITHOUT ROWID;
+
+CREATE TRIGGER __alkstore_group_rate_added AFTER INSERT ON __alkstore_policies WHEN new.group_rate IS NOT NULL BEGIN
+    UPDATE __alkstore_meta SET value = 16 WHERE key = 'schema_version' AND value < 16;
+END;
 
 CREATE TRIGGER __alkstore_order_outlasts_policy AFTER DELETE ON __alkstore_policies
     WHEN EXISTS (SELECT 1 FROM __alkstore_offsets WHERE consumer = old.queue AND by_key)
@@ -488,6 +543,15 @@ CREATE TABLE __alkstore_queue_activity (
     queue TEXT NOT NULL,
     PRIMARY KEY (minute_at, queue)
 ) WITHOUT ROWID;
+
+CREATE TABLE __alkstore_rated_groups (
+    queue TEXT NOT NULL,
+    group_key TEXT NOT NULL,
+    next_claim_us INTEGER NOT NULL,
+    PRIMARY KEY (queue, group_key)
+) WITHOUT ROWID;
+
+CREATE INDEX __alkstore_rated_groups_due ON __alkstore_rated_groups (queue, next_claim_us);
 
 CREATE VIEW __alkstore_replaced_job (is_replaced, queue, unique_key, unique_for_s, wake) AS
     SELECT NULL, NULL, NULL, NULL, NULL WHERE 0;

@@ -32,6 +32,7 @@ async fn the_first_policy_or_group_raises_the_version() -> alkstore::Result<()> 
     for (policy, opts, version) in [
         (none, plain(), 3),
         (none.limit(1), plain(), 7),
+        (none.group_rate(1, alkstore::SECOND), plain(), 16),
         (none, plain().group("a"), 7),
     ] {
         let harness = SqliteHarness::new().await;
@@ -67,5 +68,24 @@ async fn checks_of_a_job_that_is_put_off_go_with_it() -> alkstore::Result<()> {
         assert_eq!(checks.fetch_one(&pool).await.ok(), Some(expected));
         work.cancel(id).await?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_fan_in_raises_the_version_and_follows_the_ends_by_an_earlier_release()
+-> alkstore::Result<()> {
+    let harness = SqliteHarness::new().await;
+    let store = harness.open().await;
+    let queue = store.queue("work", QueueOpts::default())?.typed();
+    let sent = queue.each(&[1, 2]).then(queue.job(&0)).send().await?;
+    assert_eq!(store.stats().await?.facts["schema_version"], 16);
+    queue.claim_one("w").await?;
+    let earlier = rusqlite::Connection::open(harness.database()).unwrap();
+    earlier
+        .execute("DELETE FROM __alkstore_jobs WHERE id > ?1", [sent.id])
+        .unwrap();
+    assert_eq!(queue.claim_one("w").await?.map(|job| job.id), Some(sent.id));
+    let counts = store.fan_in(sent.id).await?.unwrap();
+    assert_eq!((counts.done, counts.cancelled), (1, 1));
     Ok(())
 }

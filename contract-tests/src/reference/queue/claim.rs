@@ -19,10 +19,12 @@ impl Work<'_> {
         }
         self.end_lapsed(request.queue);
         self.settle_keys();
+        self.follow_fan_ins(request.queue);
         let is_gated = self.is_gated(request.queue);
         if is_gated {
             self.end_expired(request, 0);
             self.settle_keys();
+            self.park_retries(request.queue);
             self.open_groups(request.queue);
         }
         let limit = request.limit.min(self.allowed_claims(request.queue));

@@ -1,7 +1,7 @@
 //! Cancelled, expired and dead jobs.
 
 use alkstore::engine::{EXPIRED, MAX_PER_STEP, SweepStep};
-use alkstore::{Job, JobState, Swept};
+use alkstore::{Job, JobState, MemberEnd, Swept};
 
 use super::{Fault, Work, to_usize};
 
@@ -16,10 +16,12 @@ impl Work<'_> {
             };
             state_fits && (job.queue == queue || rules.breaks(Fault::CancelCrossesQueues))
         });
-        let cancelled = found && self.state.jobs.remove(&id).is_some();
+        if let Some(job) = found.then(|| self.state.jobs.remove(&id)).flatten() {
+            self.member_ended(&job, MemberEnd::Cancelled);
+        }
         self.settle_keys();
         self.wake_after_end(queue);
-        cancelled
+        found
     }
 
     pub(super) fn expire_job(&mut self, queue: &str, id: i64) {

@@ -4,6 +4,8 @@ mod by_key;
 mod cancels;
 mod consumers;
 mod deaths;
+mod fan_ins;
+mod group_rates;
 mod groups;
 mod hot_key;
 mod keys;
@@ -44,6 +46,8 @@ pub(super) fn draw(rng: &mut Rng) -> Vec<Box<dyn Feature>> {
         (30, Box::new(consumers::Skipping::default())),
         (30, Box::new(by_key::ByKey::draw(rng))),
         (50, Box::new(consumers::Trims)),
+        (50, Box::new(fan_ins::FanIns::default())),
+        (35, Box::new(group_rates::GroupRates::draw(rng))),
     ];
     let drawn = all
         .into_iter()

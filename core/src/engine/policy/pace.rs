@@ -1,6 +1,6 @@
 //! The spacing of claims: the generic cell rate algorithm (GCRA).
 
-use super::Policy;
+use super::{Policy, Rate};
 
 /// Interval below which the delay of a timer and a round trip would cost much of the rate.
 const SHORT_INTERVAL_US: i64 = 100_000;
@@ -35,16 +35,24 @@ impl Pace {
     /// Returns the spacing of a policy with a rate.
     #[must_use]
     pub fn of(policy: &Policy) -> Option<Self> {
-        let rate = policy
-            .rate
-            .filter(|rate| rate.claims > 0 && rate.period_ms > 0)?;
+        Self::with(policy.rate, policy.burst)
+    }
+
+    /// Returns the spacing of each group of a policy with a rate of groups.
+    #[must_use]
+    pub fn of_groups(policy: &Policy) -> Option<Self> {
+        Self::with(policy.group_rate, None)
+    }
+
+    fn with(rate: Option<Rate>, burst: Option<i64>) -> Option<Self> {
+        let rate = rate.filter(|rate| rate.claims > 0 && rate.period_ms > 0)?;
         let period = rate.period_ms.saturating_mul(1000);
         let tolerance_us = match period / rate.claims {
             ..SHORT_INTERVAL_US => MAX_TOLERANCE_US.min(period / 50),
             _ => 0,
         };
         let interval_us = period.saturating_add(tolerance_us - 1) / rate.claims + 1;
-        let credit_us = interval_us.saturating_mul(policy.burst.unwrap_or(1).max(1) - 1);
+        let credit_us = interval_us.saturating_mul(burst.unwrap_or(1).max(1) - 1);
         Some(Self {
             interval_us,
             credit_us,
@@ -69,6 +77,21 @@ impl Pace {
         let earliest = saved.saturating_sub(if is_delay { self.tolerance_us } else { 0 });
         let first = next.clamp(earliest, now.saturating_add(self.interval_us));
         first.saturating_add(claims.saturating_mul(self.interval_us))
+    }
+
+    /// Does the same for a group, whose claims were allowed when their jobs were opened. So `next` is never brought forward.
+    #[must_use]
+    pub fn after_opened(self, next: i64, now: i64, claims: i64) -> i64 {
+        let first = self.after(next, now, 0).max(next);
+        first.saturating_add(claims.saturating_mul(self.interval_us))
+    }
+
+    /// Returns the latest time that the next claim of a group can have. A later one shows that the clock was set back, or that
+    /// the rate was raised.
+    #[must_use]
+    pub fn latest(self, now: i64) -> i64 {
+        now.saturating_add(self.interval_us)
+            .saturating_add(self.tolerance_us)
     }
 }
 

@@ -34,6 +34,9 @@ pub struct Policy {
     pub group_limit: Option<i64>,
     /// A group opens no job while it has a dead one.
     pub hold_on_dead: bool,
+    /// Maximum number of claims of each group in a period.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_rate: Option<Rate>,
 }
 
 /// A number of claims in a period, see [`Policy::rate()`].
@@ -51,6 +54,27 @@ impl Rate {
     #[must_use]
     pub fn new(claims: i64, period_ms: i64) -> Self {
         Self { claims, period_ms }
+    }
+
+    fn per(claims: i64, period: Duration) -> Self {
+        let period_ms = i64::try_from(period.as_nanos().div_ceil(1_000_000)).unwrap_or(i64::MAX);
+        Self { claims, period_ms }
+    }
+
+    fn check(self, argument: &'static str) -> Result<()> {
+        at_least(argument, self.claims, 1)?;
+        let reason = if !(1..=MAX_PERIOD_MS).contains(&self.period_ms) {
+            "its period must be from 1 ms to 366 days"
+        } else if self.claims > 1000 * self.period_ms {
+            "it must be at most a million in a second"
+        } else {
+            return Ok(());
+        };
+        Err(Error::InvalidArgument {
+            argument,
+            value: format!("{} in {} ms", self.claims, self.period_ms),
+            reason: reason.into(),
+        })
     }
 }
 
@@ -73,8 +97,7 @@ impl Policy {
     /// milliseconds. Each attempt is a claim.
     #[must_use]
     pub fn rate(mut self, claims: i64, period: Duration) -> Self {
-        let period_ms = i64::try_from(period.as_nanos().div_ceil(1_000_000)).unwrap_or(i64::MAX);
-        self.rate = Some(Rate { claims, period_ms });
+        self.rate = Some(Rate::per(claims, period));
         self
     }
 
@@ -93,6 +116,20 @@ impl Policy {
         self
     }
 
+    /// Allows each [group](crate::JobBuilder::group) this many claims in any period, as [`Policy::rate()`] does for the queue, without
+    /// a burst. A group that must wait holds no slot and delays no other. Jobs without a group are not limited.
+    ///
+    /// Each attempt is a claim, so a job whose retry is due [waits](crate::JobState::Waiting) again, in its former place in its group.
+    ///
+    /// ```
+    /// let per_tenant = alkstore::Policy::default().group_rate(10, alkstore::MINUTE);
+    /// ```
+    #[must_use]
+    pub fn group_rate(mut self, claims: i64, period: Duration) -> Self {
+        self.group_rate = Some(Rate::per(claims, period));
+        self
+    }
+
     /// Holds up a group until its dead jobs are requeued or purged. Without this, a dead job frees its group.
     #[must_use]
     pub fn hold_on_dead(mut self) -> Self {
@@ -100,10 +137,14 @@ impl Policy {
         self
     }
 
-    /// Returns `true` with a limit or a rate.
+    /// Returns `true` with a limit, a rate or a rate of groups.
     #[must_use]
     pub fn is_limited(&self) -> bool {
-        self.limit.is_some() || self.rate.is_some()
+        self.limit.is_some() || self.has_rate()
+    }
+
+    pub(crate) fn has_rate(&self) -> bool {
+        self.rate.or(self.group_rate).is_some()
     }
 
     /// Returns `true` without any rule.
@@ -116,25 +157,15 @@ impl Policy {
         let numbers = [
             ("keep_done", self.keep_done_s),
             ("limit", self.limit),
-            ("rate", self.rate.map(|rate| rate.claims)),
             ("burst", self.burst),
             ("group_limit", self.group_limit),
         ];
         for (argument, number) in numbers {
             at_least(argument, number.unwrap_or(1), 1)?;
         }
-        let shown = |rate: Rate| format!("{} in {} ms", rate.claims, rate.period_ms);
+        self.rate.map_or(Ok(()), |rate| rate.check("rate"))?;
+        (self.group_rate).map_or(Ok(()), |rate| rate.check("group_rate"))?;
         let (argument, value, reason) = match (self.rate, self.burst) {
-            (Some(rate), _) if !(1..=MAX_PERIOD_MS).contains(&rate.period_ms) => (
-                "rate",
-                shown(rate),
-                "its period must be from 1 ms to 366 days",
-            ),
-            (Some(rate), _) if rate.claims > 1000 * rate.period_ms => (
-                "rate",
-                shown(rate),
-                "it must be at most a million in a second",
-            ),
             (None, Some(burst)) => ("burst", burst.to_string(), "it needs a rate"),
             _ if self.hold_on_dead && self.group_limit.is_none() => {
                 ("hold_on_dead", true.to_string(), "it needs a group limit")

@@ -232,6 +232,7 @@ fn record(line: &[u8]) -> serde_json::Result<Record> {
         "event" => from_slice(line).map(Record::Event),
         "job" => from_slice(line).map(Record::Job),
         "extended_job" => from_slice(line).map(Record::ExtendedJob),
+        "ended_member" => from_slice(line).map(Record::EndedMember),
         "key" => from_slice(line).map(Record::Key),
         "schedule" => from_slice(line).map(Record::Schedule),
         "extended_schedule" => from_slice(line).map(Record::ExtendedSchedule),

@@ -31,7 +31,7 @@ impl<E: Engine> QueuePart<E> {
                 next = engine.next_ready(name).await?;
                 let is_ready = match next {
                     Some(Duration::ZERO) => true,
-                    Some(next) if next <= AT_ONCE => self.queue.policy().await?.rate.is_none(),
+                    Some(next) if next <= AT_ONCE => !self.queue.policy().await?.has_rate(),
                     _ => false,
                 };
                 if !is_ready {

@@ -17,6 +17,8 @@ pub(super) struct Step<'s, E: Engine> {
     sweep: Sweep,
     /// The queues without live jobs, if they were read after the last work.
     empty: Option<Vec<String>>,
+    /// Number of queues that this round has claimed from.
+    claims: usize,
 }
 
 /// The queues that a step sweeps, if the worker does.
@@ -54,6 +56,7 @@ impl<'s, E: Engine> Step<'s, E> {
             shared,
             sweep,
             empty: None,
+            claims: 0,
         }
     }
 
@@ -62,7 +65,7 @@ impl<'s, E: Engine> Step<'s, E> {
         let mut parts = Vec::from_iter(parts);
         // The jobs of schedules then run in the same round, and so do notices.
         parts.sort_by_key(|part| (!matches!(part, Part::Schedules), self.has_notices(part)));
-        let mut put_off = Vec::new();
+        let (mut put_off, mut was_idle) = (Vec::new(), false);
         loop {
             let (mut going, mut waits, mut is_idle) = (Vec::new(), Vec::new(), true);
             for part in parts {
@@ -80,7 +83,10 @@ impl<'s, E: Engine> Step<'s, E> {
                     _ => going.push(part),
                 }
             }
-            if is_idle {
+            // A claim that got no job may have ended the last member that an earlier queue waits for.
+            let is_sure = std::mem::take(&mut self.claims) < 2 || was_idle;
+            was_idle = is_idle;
+            if is_idle && is_sure {
                 return Ok([waits, put_off].concat());
             }
             parts = going;
@@ -95,7 +101,10 @@ impl<'s, E: Engine> Step<'s, E> {
         }
         Ok(match part {
             Part::Queue(part) if self.is_empty(&part.queue).await? => Turn::Idle(None),
-            Part::Queue(part) => Box::pin(part.drain(shared)).await?,
+            Part::Queue(part) => {
+                self.claims += 1;
+                Box::pin(part.drain(shared)).await?
+            }
             Part::Consumer(consumer) => Box::pin(consumer.try_page(shared)).await?,
             Part::Forward(forward) => Turn::of(Box::pin(forward.drain(shared)).await?),
             Part::Trim(trim) => Box::pin(trim.trim(shared))

@@ -60,7 +60,7 @@ impl<'c> Time<'c> {
     ) -> Result<Duration> {
         Ok(match queue {
             _ if self.is_stopped => next,
-            Some(queue) if queue.policy().await?.rate.is_some() => next,
+            Some(queue) if queue.policy().await?.has_rate() => next,
             // All else happens at whole seconds.
             None if next.subsec_nanos() == 0 && !next.is_zero() => next,
             _ => Duration::from_secs(next.as_secs().saturating_add(1)),
@@ -84,7 +84,7 @@ impl<'c> Time<'c> {
         ));
         let by_us = i64::from(self.passed.subsec_micros()) - i64::from(before.subsec_micros());
         for queue in queues.iter().filter(|_| by_us != 0) {
-            if queue.policy().await?.rate.is_some() {
+            if queue.policy().await?.has_rate() {
                 queue.live()?.shift_rate(queue.shared_name(), by_us).await?;
             }
         }

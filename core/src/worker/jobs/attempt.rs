@@ -316,7 +316,8 @@ impl<E: Engine> Claimed<E> {
         if end == End::Lost {
             self.shared.store.ends().log(Report::Lost, &self.job, cause);
         }
-        if end == End::Done && !self.job.has_policy && self.output().is_some() {
+        let keeps_output = self.job.has_policy || self.job.member_of.is_some();
+        if end == End::Done && !keeps_output && self.output().is_some() {
             self.shared.store.ends().log(
                 Report::OutputDropped,
                 &self.job,

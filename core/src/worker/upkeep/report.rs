@@ -60,7 +60,7 @@ struct Claim {
 
 impl<S> Attempt<S> {
     /// Sets the result of the job, in place of an earlier one. It commits with the ack if this attempt succeeds and
-    /// the queue has [`Policy::keep_done`](crate::Policy::keep_done).
+    /// the queue has [`Policy::keep_done`](crate::Policy::keep_done), or the job is a [member](crate::JobBuilder::then).
     ///
     /// # Errors
     ///

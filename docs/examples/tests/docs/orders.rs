@@ -99,6 +99,56 @@ async fn orders_are_processed<E: Shop>(pool: E::Pool, options: E::Options, clock
         .expect("the jobs run");
     assert_eq!(summary.done, 1, "the day is closed");
     orders_are_exported(&app, &clock).await;
+    orders_are_imported(&app, &clock).await;
+}
+
+/// One row is not valid. The order of another is never packed, and is refunded.
+async fn orders_are_imported<E: Shop>(app: &Arc<App<E>>, clock: &Clock) {
+    let rows = [30, -1, 40].map(|cents| Order {
+        customer: "bob".to_owned(),
+        ..order(cents)
+    });
+    let request =
+        Request::post("/customers/eve/imports").header("content-type", "application/json");
+    let request = request.body(Body::from(serde_json::to_string(&rows).expect("JSON")));
+    let send = async |request| {
+        http::router(Arc::clone(app))
+            .oneshot(request)
+            .await
+            .expect("the router cannot fail")
+    };
+    let started = send(request.expect("a request")).await;
+    let read = Request::get(started.headers()["location"].to_str().expect("a path"));
+    let progress = send(read.body(Body::empty()).expect("a request")).await;
+    let progress = to_bytes(progress.into_body(), 99).await.expect("a body");
+    let progress: serde_json::Value = serde_json::from_slice(&progress).expect("JSON");
+    assert_eq!(progress, serde_json::json!({ "rows": 3, "ended": 0 }));
+
+    for queue in [&*app.mail, &*app.packing] {
+        queue.pause().await.expect("a pause");
+    }
+    let worker = jobs::worker(app);
+    worker.drain_now().await.expect("the jobs run");
+    let summary = "imported 70 cents, without the rows [2]";
+    assert_enqueued(&app.mail, |mail| mail.to == "eve" && mail.text == summary).await;
+
+    app.packing.resume().await.expect("no pause");
+    let first = app
+        .packing
+        .claim_one("test")
+        .await
+        .expect("a claim")
+        .expect("a job");
+    let first_cents = first.payload_as::<Order>().expect("an order").cents;
+    assert!(first.fail(Some("out of tea")).await.expect("a death"));
+    worker.drain_for(clock, HOUR).await.expect("the jobs run");
+    let totals = E::customer(&app.pool, "bob")
+        .await
+        .expect("the totals are read");
+    assert_eq!(
+        totals.map(|totals| (totals.orders, totals.cents + first_cents)),
+        Some((3, 70))
+    );
 }
 
 async fn orders_are_exported<E: Shop>(app: &Arc<App<E>>, clock: &Clock) {

@@ -8,7 +8,7 @@ use alkstore::engine::POLICY_REREAD;
 use super::candidates;
 use crate::Postgres;
 use crate::queue::policy::{claims, has_groups, is_paused};
-use crate::queue::row::{HAS_TURN, NEAR_QUEUE, NOT_PENDING};
+use crate::queue::row::{HAS_TURN, NEAR_QUEUE, NOT_PENDING, WAITING};
 use crate::sql::{EXACT_CLOCK, get};
 use crate::statement::{Scope, Statement};
 
@@ -27,12 +27,18 @@ const LOCKED_PAUSE_S: &str = "0.05";
 /// `xmax` if they were.
 ///
 /// The statement for a gated queue also knows groups, the limit and the rate. The other one may answer too early
-/// for such a queue, which the next claim then finds gated.
+/// for such a queue, which the next claim then finds gated. It knows the expiry of a follow-up that waits, if that is among the next.
 pub(super) fn next_ready(schema: &str, is_gated: bool) -> Statement {
     let (of_groups, pause) = match is_gated {
         true => gated(schema),
         false => (
-            format!("SELECT 0, true WHERE {}", has_groups(schema)),
+            format!(
+                "SELECT 0, true WHERE {} UNION ALL SELECT expires_at, true FROM (
+                    SELECT expires_at, claim_expires_at FROM {schema}.jobs WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL
+                    ORDER BY expires_at, id LIMIT 16
+                ) AS next WHERE claim_expires_at = {WAITING}",
+                has_groups(schema)
+            ),
             format!("CASE WHEN locked THEN {LOCKED_PAUSE_S} ELSE 0 END"),
         ),
     };
@@ -79,7 +85,8 @@ fn gated(schema: &str) -> (String, String) {
         "SELECT 0, true WHERE EXISTS (SELECT FROM {schema}.jobs WHERE queue = $2 AND {HAS_TURN})
         UNION ALL (SELECT due_at, true FROM {schema}.group_checks WHERE {NEAR_QUEUE} ORDER BY due_at, since LIMIT 1)
         UNION ALL (SELECT expires_at, true FROM {schema}.jobs WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL
-            ORDER BY expires_at, id LIMIT 1)"
+            ORDER BY expires_at, id LIMIT 1)
+        UNION ALL (SELECT next_claim_us / 1e6, false FROM {schema}.rated_groups WHERE {NEAR_QUEUE} ORDER BY next_claim_us LIMIT 1)"
     );
     let (claims, full) = (claims(schema), POLICY_REREAD.as_secs_f64());
     // Under a rate, jobs are left over without being locked, unless it has allowed a claim for a while.

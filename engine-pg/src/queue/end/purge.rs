@@ -7,16 +7,18 @@ use super::{WAKES, expire, expired, waking};
 use crate::Postgres;
 use crate::notify::wake_deferred;
 use crate::queue::MAX_BYTES_PER_STEP;
-use crate::queue::row::{DEAD, job};
+use crate::queue::row::{AT_ONCE, AWAITS_MEMBERS, DEAD, job};
 use crate::sql::{READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Scope, Statement, arguments};
 
 /// Runs one step of a sweep of the queue `$2`: moves expired jobs to dead storage, and deletes dead
 /// and done ones past their retention. Returns both numbers, and whether more may be left. It also deletes keys
-/// that have become free some time after the end of their jobs.
+/// that have become free some time after the end of their jobs. A step with nothing else to do leaves the checks of fan-ins
+/// whose jobs an earlier release has ended.
 ///
 /// A job without retention is deleted at once. The statement could not delete it from dead storage,
-/// since it does not see the rows that it inserts. One that must leave a notice is stored, for the next step.
+/// since it does not see the rows that it inserts. One that must leave a notice is stored for the next step, and so
+/// is a follow-up.
 pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
     let size = "pg_column_size(payload)::bigint AS size";
     let expired = expired(
@@ -28,9 +30,12 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
     let [first, first_past, first_done] = ["expired", "past", "done"].map(within_step);
     let has_notices =
         format!("EXISTS (SELECT FROM {schema}.death_notices WHERE death_notices.queue = $2)");
-    let is_stored = format!("dead_letter_retention_s IS DISTINCT FROM 0 OR {has_notices}");
+    let is_stored = format!(
+        "dead_letter_retention_s IS DISTINCT FROM 0 OR fan_in IS NOT NULL OR {has_notices}"
+    );
     let end = expire(schema, &first, &is_stored);
     let wakes = format!("{WAKES} OR EXISTS (SELECT FROM purged WHERE group_key IS NOT NULL)");
+    let wakes = format!("{wakes} OR EXISTS (SELECT FROM stranded)");
     let waking = waking(channel, &wakes, 3);
     let text = format!(
         "WITH {READ_NOW}, expired AS MATERIALIZED ({expired}), {end},
@@ -59,6 +64,16 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
          freed AS (
              DELETE FROM {schema}.unique_keys
              WHERE queue = $2 AND key = ANY (ARRAY(SELECT key FROM free_keys))
+         ),
+         stranded AS (
+             INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
+             SELECT queue, '', {AT_ONCE}, {SAME_NOW}, id FROM {schema}.fan_ins
+             WHERE queue = $2 AND NOT EXISTS (SELECT FROM expired) AND NOT EXISTS (SELECT FROM past) AND NOT EXISTS (SELECT FROM done)
+                 AND (SELECT true FROM {schema}.jobs WHERE member_of = fan_ins.id ORDER BY id + 0 DESC LIMIT 1) IS NULL
+                 AND coalesce((SELECT ({AWAITS_MEMBERS}) IS TRUE FROM {schema}.jobs WHERE id = fan_ins.job),
+                     (SELECT false FROM {schema}.dead_jobs WHERE id = fan_ins.job), true)
+                 AND NOT EXISTS (SELECT FROM {schema}.group_checks WHERE queue = $2 AND group_key = '')
+             RETURNING fan_in
          )
          SELECT {waking}, (SELECT count(*) FROM ended) AS expired,
              (SELECT count(*) FROM first_past)
@@ -68,7 +83,7 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
                  OR (SELECT count(*) FROM ended) < (SELECT count(*) FROM expired)
                  OR (SELECT count(*) FROM first_past) < (SELECT count(*) FROM past)
                  OR (SELECT count(*) FROM free_keys) = {MAX_PER_STEP} OR EXISTS (SELECT FROM done)
-                 OR {has_notices} AND EXISTS (SELECT FROM ended WHERE dead_letter_retention_s = 0) AS more"
+                 OR EXISTS (SELECT FROM ended WHERE dead_letter_retention_s = 0 AND ({is_stored})) AS more"
     );
     Statement::new("sweeping", text)
 }

@@ -6,7 +6,7 @@ use alkstore::{HeldGroup, Result};
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
-use crate::queue::policy::policy;
+use crate::queue::policy::{policies, policy};
 use crate::queue::row::{
     CLAIMED, CLAIMED_FOR_EVER, DELAYED, HAS_TURN, LAPSED_AT, NEAR_QUEUE, NOT_PENDING, OPENED,
     PENDING, READY, WAITING,
@@ -114,12 +114,13 @@ fn count_policy_jobs(schema: &str) -> Statement {
     let done = up_to(format!(
         "done_jobs WHERE queue = name AND kept_until > {NOW}"
     ));
+    let policies = policies(schema);
     let text = format!(
         "SELECT policies.*, {opened} AS opened, {waiting} AS waiting, {done} AS done, {NOW} AS now,
             (SELECT opened_at FROM {schema}.jobs WHERE queue = name AND {HAS_TURN}
             ORDER BY priority DESC, turn LIMIT 1),
             (SELECT since FROM {schema}.group_checks WHERE {near} AND due_at <= {NOW} ORDER BY due_at, since LIMIT 1)
-        FROM unnest($2::text[]) WITH ORDINALITY AS given (name, ordinal) LEFT JOIN {schema}.policies ON queue = name
+        FROM unnest($2::text[]) WITH ORDINALITY AS given (name, ordinal) LEFT JOIN {policies} ON queue = name
         ORDER BY ordinal"
     );
     Statement::reading("counting jobs", text)

@@ -8,6 +8,7 @@ use alkstore::{Job, Policy};
 use const_format::formatcp;
 
 use super::Wanted;
+use super::rates::GroupRates;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, tuple, values};
 use crate::queue::row;
@@ -15,10 +16,10 @@ use crate::queue::row::{AT_ONCE, HAS_TURN, LIVE, OPENED};
 
 /// Number of groups in one round of a claim, of jobs that it opens in each, and of jobs that are opened beyond
 /// the wanted ones.
-const ROUND: i64 = 128;
+pub(super) const ROUND: i64 = 128;
 const MAX_ROUNDS: usize = 40;
 
-const OF_GROUP: &str =
+pub(super) const OF_GROUP: &str =
     "FROM __alkstore_jobs INDEXED BY __alkstore_jobs_groups WHERE queue = ?1 AND group_key = ?2";
 
 pub(crate) const CHECK: &str =
@@ -68,6 +69,9 @@ const CHECK_ALL: &str = formatcp!(
     WHERE queue = ?1 AND group_key IS NOT NULL GROUP BY group_key"
 );
 
+/// The rules by which groups open their jobs.
+type Rules<'p> = (&'p Policy, Option<GroupRates<'p>>);
+
 /// A waiting job. Its fields are in the order in which the jobs of a group open.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Waiting {
@@ -86,7 +90,7 @@ pub(crate) async fn check_all(x: &mut Executor<'_>, queue: &str) -> SqlResult<()
 pub(crate) async fn open(
     x: &mut Executor<'_>,
     queue: &str,
-    policy: &Policy,
+    rules: Rules<'_>,
     now: i64,
     wanted: i64,
 ) -> SqlResult<()> {
@@ -98,7 +102,7 @@ pub(crate) async fn open(
         let mut turns = Vec::new();
         for group in &groups {
             if x.update(CHECKED, &values![queue, &**group]).await? {
-                let jobs = next_jobs(x, queue, group, policy, now).await?;
+                let jobs = next_jobs(x, queue, group, rules, now).await?;
                 turns.extend((0..).zip(jobs).map(|(nth, job)| (nth, job.place, job.id)));
             }
         }
@@ -123,14 +127,17 @@ async fn next_jobs(
     x: &mut Executor<'_>,
     queue: &str,
     group: &str,
-    policy: &Policy,
+    (policy, rates): Rules<'_>,
     now: i64,
 ) -> SqlResult<Vec<Waiting>> {
     let holds = i64::from(policy.hold_on_dead);
     let state = values![queue, group, policy.group_limit, holds];
     let state = x.row(STATE, &state, tuple!(0, 1, 2)).await?;
     let (room, is_held, delayed): (Option<i64>, bool, Option<i64>) = state.unwrap_or_default();
-    let room = room.unwrap_or(ROUND).min(ROUND);
+    let mut room = room.unwrap_or(ROUND).min(ROUND);
+    if let Some(rates) = rates {
+        room = room.min(rates.room(x, group).await?);
+    }
     let (Ok(most @ 1..), false) = (usize::try_from(room), is_held) else {
         return Ok(Vec::new());
     };

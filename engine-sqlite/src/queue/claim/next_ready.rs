@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use const_format::formatcp;
 
+use super::rates;
 use crate::error::SqlResult;
 use crate::executor::{Executor, tuple, values};
 use crate::queue::policy::{Gate, IS_GATED, IS_PAUSED};
 use crate::queue::row::{
-    CLAIMED, DELAYED_EXPIRING_JOBS, DUE_JOBS, HAS_TURN, READY_EXPIRING_JOBS, READY_JOBS,
+    CLAIMED, DELAYED_EXPIRING_JOBS, DUE_JOBS, EXPIRING_JOBS, HAS_TURN, READY_EXPIRING_JOBS,
+    READY_JOBS, WAITING,
 };
 
 /// Maximum number of delayed jobs with an expiry that are read. They have no index by `run_at`.
@@ -18,12 +20,14 @@ const UNKNOWN: Duration = Duration::from_secs(1);
 
 /// Selects the deadline of the next claim that lapses, and the times at which the next delayed jobs
 /// are ready: without an expiry, and with one. Of the latter it reads up to `?3`, and counts them. Tells
-/// whether the queue is paused, and whether it is gated.
+/// whether the queue is paused, and whether it is gated. Selects the expiry of a follow-up that waits, if it is among the next.
 pub(crate) const NEXT: &str = formatcp!(
     "SELECT (SELECT claim_expires_at FROM __alkstore_jobs
              WHERE queue = ?1 AND {CLAIMED} ORDER BY claim_expires_at LIMIT 1),
          (SELECT run_at FROM {DUE_JOBS} ORDER BY run_at LIMIT 1),
-         min(CASE WHEN expires_at > ?2 THEN run_at END), count(*), {IS_PAUSED}, {IS_GATED}
+         min(CASE WHEN expires_at > ?2 THEN run_at END), count(*), {IS_PAUSED}, {IS_GATED},
+         (SELECT min(expires_at) FROM (SELECT expires_at, claim_expires_at FROM {EXPIRING_JOBS} ORDER BY expires_at LIMIT 16)
+             WHERE claim_expires_at = '{WAITING}')
      FROM (SELECT run_at, expires_at FROM {DELAYED_EXPIRING_JOBS} LIMIT ?3)"
 );
 
@@ -44,16 +48,25 @@ pub(crate) async fn next_ready(
     (now, subsec): (i64, Duration),
     queue: &str,
 ) -> SqlResult<Option<Duration>> {
-    type Times = (Option<i64>, Option<i64>, Option<i64>, i64, bool, bool);
+    type Times = (
+        Option<i64>,
+        Option<i64>,
+        Option<i64>,
+        i64,
+        bool,
+        bool,
+        Option<i64>,
+    );
     let next = values![queue, now, MAX_READ + 1];
-    let next = x.row(NEXT, &next, tuple!(0, 1, 2, 3, 4, 5)).await?;
-    let (deadline, due, expiring, read, is_paused, is_gated): Times = next.unwrap_or_default();
+    let next = x.row(NEXT, &next, tuple!(0, 1, 2, 3, 4, 5, 6)).await?;
+    let (deadline, due, expiring, read, is_paused, is_gated, follow_up): Times =
+        next.unwrap_or_default();
     if is_paused {
         return Ok(None);
     }
     // A claim still holds in the second of its deadline.
     let lapses = deadline.map(|deadline| deadline.saturating_add(1));
-    let (mut gated, mut closed) = (None, Duration::ZERO);
+    let (mut gated, mut rated, mut closed) = (None, None, Duration::ZERO);
     if is_gated {
         let now_us = now
             .saturating_mul(1_000_000)
@@ -62,18 +75,29 @@ pub(crate) async fn next_ready(
             .first::<Option<i64>>(NEXT_GATED, &values![queue, now])
             .await?
             .flatten();
-        closed = Gate::read(x, queue)
-            .await?
-            .closed_for(x, queue, now_us)
-            .await?;
+        let gate = Gate::read(x, queue).await?;
+        closed = gate.closed_for(x, queue, now_us).await?;
+        if gate.policy.group_rate.is_some() {
+            let next = x
+                .first::<Option<i64>>(rates::EARLIEST, &values![queue])
+                .await?;
+            let micros = |next: i64| u64::try_from(next.saturating_sub(now_us)).unwrap_or(0);
+            rated = next.flatten().map(micros).map(Duration::from_micros);
+        }
     }
-    let next = [lapses, due, expiring, gated].into_iter().flatten().min();
+    let next = [lapses, due, expiring, gated, follow_up]
+        .into_iter()
+        .flatten()
+        .min();
     let until = next.map(|next| {
         let seconds = u64::try_from(next.saturating_sub(now)).unwrap_or(0);
-        Duration::from_secs(seconds)
-            .saturating_sub(subsec)
-            .max(closed)
+        Duration::from_secs(seconds).saturating_sub(subsec)
     });
+    let until = until
+        .into_iter()
+        .chain(rated)
+        .min()
+        .map(|until| until.max(closed));
     Ok(if read > MAX_READ {
         Some(until.map_or(UNKNOWN, |until| until.min(UNKNOWN)))
     } else {

@@ -9,6 +9,7 @@ use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, values};
 use crate::notify::wake_queue;
+use crate::queue::fan_in;
 use crate::queue::row::{DEAD, job};
 use crate::step::Step;
 
@@ -103,6 +104,7 @@ pub(crate) async fn sweep(
     // For the ends by an earlier release, and for the wake of a group that the purge frees.
     follow_ends(x, now, queue, wakes).await?;
     let dead = PURGE.run(x, queue, now, step).await?;
+    fan_in::follow(x, now, wakes).await?;
     let done = PURGE_DONE.run(x, queue, now, step).await?;
     FREE_KEYS.run(x, queue, now, step).await?;
     Ok(SweepStep {

@@ -1,11 +1,14 @@
 //! Policies against plain queues, in turns. Arguments select engines (`sqlite`, `postgres`) and sections (`claims`,
-//! `throughput`, `keyed`, `retention`).
+//! `throughput`, `keyed`, `retention`, `fan-ins`, `rates`).
 
 #![allow(deprecated, reason = "they take the same path as their successors")]
 #![allow(
     clippy::expect_used,
     reason = "a bench panics if its database does not open"
 )]
+
+mod fan_ins;
+mod rates;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,11 +29,20 @@ const ROUNDS: usize = 5;
 #[tokio::main(worker_threads = 2)]
 async fn main() -> Result<()> {
     for engine in selected(&["sqlite", "postgres"]) {
-        for section in selected(&["claims", "throughput", "keyed", "retention"]) {
+        for section in selected(&[
+            "claims",
+            "throughput",
+            "keyed",
+            "retention",
+            "fan-ins",
+            "rates",
+        ]) {
             match section {
                 "claims" => claims(engine).await?,
                 "throughput" => throughput(engine).await?,
                 "keyed" => keyed(engine).await?,
+                "fan-ins" => fan_ins::run(engine).await?,
+                "rates" => rates::run(engine).await?,
                 _ => retention(engine).await?,
             }
         }

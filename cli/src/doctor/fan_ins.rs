@@ -1,0 +1,46 @@
+//! Checks of fan-ins.
+
+use alkstore::{BoxedStore, JobState};
+
+use super::Finding;
+use crate::output::duration;
+use crate::{Result, fan_ins, label};
+
+/// Number of the oldest fan-ins that are examined.
+const OLDEST: usize = 20;
+/// Age in seconds from which a follow-up that still waits is reported.
+const OLD_S: i64 = 86_400;
+
+pub(super) async fn examine(store: &BoxedStore, now: i64) -> Result<Vec<Finding>> {
+    let mut findings = Vec::new();
+    for fan_in in store.fan_ins(0, OLDEST).await? {
+        let queue = label::queue(store, &label::of_stored(&fan_in.queue))?;
+        let Some(job) = queue.get_job(fan_in.job).await? else {
+            continue;
+        };
+        let (age, progress) = (now.saturating_sub(job.run_at), fan_ins::progress(&fan_in));
+        let (finding, advice) = match job.state {
+            _ if fan_in.ended() >= fan_in.members => continue,
+            JobState::Dead => (
+                format!("its follow-up {} is dead; {progress}", job.id),
+                "`alkstore requeue` lets it wait again, `alkstore fan-ins --cancel` cancels the members",
+            ),
+            JobState::Waiting if age >= OLD_S => (
+                format!("its follow-up has waited for {}; {progress}", duration(age)),
+                "look at the queue of its members; `alkstore fan-ins --cancel` gives it up",
+            ),
+            _ => continue,
+        };
+        let subject = format!(
+            "fan-in {} of {}",
+            fan_in.id,
+            label::of_stored(&fan_in.member_queue)
+        );
+        findings.push(Finding {
+            subject,
+            finding,
+            advice,
+        });
+    }
+    Ok(findings)
+}

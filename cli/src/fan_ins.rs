@@ -1,0 +1,87 @@
+//! Fan-ins: their progress, and their cancel.
+
+use alkstore::{BoxedStore, FanIn, Job};
+use serde_json::json;
+
+use crate::output::{Output, table};
+use crate::{NOT_FOUND, Result, label};
+
+/// Maximum number of fan-ins in a list.
+const PAGE: usize = 100;
+
+/// Returns the fan-in of a member or a follow-up.
+pub(crate) async fn of_job(store: &BoxedStore, job: &Job) -> alkstore::Result<Option<FanIn>> {
+    match job.fan_in.or(job.member_of) {
+        Some(id) => store.fan_in(id).await,
+        None => Ok(None),
+    }
+}
+
+/// Formats the numbers of members.
+pub(crate) fn progress(fan_in: &FanIn) -> String {
+    let ends = [
+        (fan_in.done, "done"),
+        (fan_in.dead, "dead"),
+        (fan_in.expired, "expired"),
+        (fan_in.cancelled, "cancelled"),
+    ];
+    let ends = ends
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, end)| format!(", {count} {end}"));
+    format!(
+        "{} of {} members have ended{}",
+        fan_in.ended(),
+        fan_in.members,
+        String::from_iter(ends)
+    )
+}
+
+fn show(fan_ins: &[FanIn]) -> String {
+    let rows = fan_ins.iter().map(|fan_in| {
+        let [queue, members] =
+            [&fan_in.queue, &fan_in.member_queue].map(|queue| label::of_stored(queue));
+        [
+            fan_in.id.to_string(),
+            fan_in.job.to_string(),
+            queue,
+            members,
+            progress(fan_in),
+        ]
+    });
+    table(
+        ["id", "follow-up", "in", "members in", "progress"],
+        &[0, 1],
+        rows.collect(),
+        "no fan-ins",
+    )
+}
+
+pub(crate) async fn list(store: &BoxedStore, after: i64, output: &Output) -> Result<u8> {
+    let fan_ins = store.fan_ins(after, PAGE).await?;
+    output.print(&fan_ins, || match fan_ins.get(PAGE - 1) {
+        Some(last) => format!("{}\n\nmore: --after {}", show(&fan_ins), last.id),
+        None => show(&fan_ins),
+    })?;
+    Ok(0)
+}
+
+pub(crate) async fn cancel(store: &BoxedStore, id: i64, yes: bool, output: &Output) -> Result<u8> {
+    let Some(fan_in) = store.fan_in(id).await? else {
+        eprintln!(
+            "alkstore: there is no fan-in {id}; it goes when its follow-up is done, cancelled or purged"
+        );
+        return Ok(NOT_FOUND);
+    };
+    if !yes {
+        let shown = show(std::slice::from_ref(&fan_in));
+        output.print(&fan_in, || format!("{shown}\n\nthis would cancel the follow-up and its live members: add --yes to do it"))?;
+        return Ok(0);
+    }
+    let cancelled = store.cancel_fan_in(id).await?;
+    output.print(&json!({ "cancelled": cancelled }), || match cancelled {
+        true => format!("cancelled fan-in {id}"),
+        false => format!("fan-in {id} has no live job"),
+    })?;
+    Ok(0)
+}

@@ -1,0 +1,268 @@
+//! The values of the operations on jobs, and their limits.
+
+use crate::engine::job::Job;
+use crate::options::JobSettings;
+
+/// Time at which a job is ready.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RunAt {
+    /// At once: the engine's current second.
+    Now,
+    /// After this many seconds; the sum saturates.
+    After(i64),
+    /// At this unix second.
+    At(i64),
+}
+
+impl RunAt {
+    /// Returns the unix second at which the job is ready, for a clock that shows `now`.
+    #[must_use]
+    pub fn resolve(self, now: i64) -> i64 {
+        match self {
+            Self::Now => now,
+            Self::After(delay) => now.saturating_add(delay),
+            Self::At(run_at) => run_at,
+        }
+    }
+}
+
+/// A job to enqueue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Enqueue<'a> {
+    /// The queue.
+    pub queue: &'a str,
+    /// The encoded payload, stored as it is.
+    pub payload: &'a [u8],
+    /// Time at which the job is ready.
+    pub run_at: RunAt,
+    /// Priority; higher is claimed first.
+    pub priority: i64,
+    /// Seconds from the enqueue to the job's expiry; `None` is never.
+    pub expires: Option<i64>,
+    /// Settings that the job carries from its queue's options.
+    pub settings: JobSettings,
+    /// The encoded headers, if there are any, stored as they are.
+    pub headers: Option<&'a str>,
+    /// The group. Only an engine with [`Queues::has_policies`](super::Queues::has_policies) gets one.
+    pub group: Option<&'a str>,
+    /// The [`Job::place`] in its group that a requeued job returns to.
+    pub requeued_to: Option<i64>,
+}
+
+impl<'a> Enqueue<'a> {
+    /// Creates a job without options.
+    #[inline]
+    pub(crate) fn new(queue: &'a str, payload: &'a [u8], settings: JobSettings) -> Self {
+        Self {
+            queue,
+            payload,
+            run_at: RunAt::Now,
+            priority: 0,
+            expires: None,
+            settings,
+            headers: None,
+            group: None,
+            requeued_to: None,
+        }
+    }
+
+    /// Returns `true` if the jobs differ at most in their payloads, so that a statement can send the rest once.
+    #[inline]
+    #[must_use]
+    pub fn are_alike(jobs: &[Self]) -> bool {
+        let options = |job: &Self| Self {
+            payload: &[],
+            ..*job
+        };
+        jobs.iter()
+            .skip(1)
+            .all(|job| options(job) == options(&jobs[0]))
+    }
+}
+
+/// A request to claim jobs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClaimRequest<'a> {
+    /// The queue.
+    pub queue: &'a str,
+    /// Name of the worker that claims.
+    pub worker: &'a str,
+    /// Maximum number of jobs to claim; at least 1.
+    pub limit: i64,
+}
+
+/// A request to claim jobs that may also be bounded in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BoundedClaim<'a> {
+    /// The queue, the worker and the number of jobs.
+    pub request: ClaimRequest<'a>,
+    /// The claim ends with the job with which the payloads reach this size; at least 1.
+    pub max_bytes: Option<usize>,
+}
+
+impl BoundedClaim<'_> {
+    /// Returns `true` if one search for jobs may serve both claims. One with a bound shares none: a claim that gets fewer jobs
+    /// than it asks for, and fewer bytes, takes the queue for empty.
+    #[must_use]
+    pub fn shares_with(&self, other: &BoundedClaim<'_>) -> bool {
+        self.request.queue == other.request.queue && self.max_bytes.or(other.max_bytes).is_none()
+    }
+}
+
+impl<'a> From<ClaimRequest<'a>> for BoundedClaim<'a> {
+    fn from(request: ClaimRequest<'a>) -> Self {
+        Self {
+            request,
+            max_bytes: None,
+        }
+    }
+}
+
+/// Identity of one claim of one job. Each claim adds one to the job's number of claims, which never
+/// decreases, so a pair of id and number is never used twice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct ClaimId<'a> {
+    /// The queue.
+    pub queue: &'a str,
+    /// The job's id.
+    pub id: i64,
+    /// Number of claims of the job, this one included.
+    pub claims: i64,
+}
+
+/// Outcome of an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome<'a> {
+    /// The job is done. It is deleted, unless [`Policy::keep_done`](crate::Policy::keep_done) keeps it.
+    Done,
+    /// The job is pending again after a delay.
+    Retry {
+        /// Delay in seconds; the sum saturates.
+        delay: i64,
+        /// The last error.
+        error: &'a str,
+    },
+    /// The job is pending again after a delay. The attempt does not count, and the last error stays.
+    /// Without a delay the job keeps its place in the queue.
+    Release {
+        /// Delay in seconds; the sum saturates.
+        delay: i64,
+    },
+    /// The job is moved to dead storage.
+    Dead {
+        /// The last error.
+        error: &'a str,
+    },
+}
+
+/// The end of one claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Settlement<'a> {
+    /// The claim to end.
+    pub claim: ClaimId<'a>,
+    /// The attempt's outcome.
+    pub outcome: Outcome<'a>,
+    /// The encoded result of a done job. If one settlement of a call has it, all are [`Outcome::Done`].
+    pub output: Option<&'a [u8]>,
+    /// The end of the job concerns more than its row: at the claim it had a unique key, a group, a policy or a fan-in.
+    pub has_effects: bool,
+    /// This is the ack in the transaction of a worker's handler. It fails with [`Error::locked`](crate::Error::locked) rather than wait for
+    /// another transaction, which may be waiting for the handler's rows.
+    pub gives_way: bool,
+}
+
+impl<'a> Settlement<'a> {
+    /// Creates the end of a job's claim. `queue` is the name in the database.
+    #[inline]
+    pub(crate) fn of(queue: &'a str, job: &Job, outcome: Outcome<'a>) -> Self {
+        let (id, claims) = (job.id, job.claims);
+        Self {
+            claim: ClaimId { queue, id, claims },
+            outcome,
+            output: None,
+            has_effects: job.unique_key.is_some()
+                || job.group.is_some()
+                || job.has_policy
+                || job.has_fan_in(),
+            gives_way: false,
+        }
+    }
+
+    /// Creates the release of a claim, after which its job is ready at once.
+    #[must_use]
+    pub fn release(claim: ClaimId<'a>) -> Self {
+        Self {
+            claim,
+            outcome: Outcome::Release { delay: 0 },
+            output: None,
+            has_effects: false,
+            gives_way: false,
+        }
+    }
+
+    /// Returns `true` if the job is pending afterwards.
+    #[inline]
+    #[must_use]
+    pub fn stays_live(&self) -> bool {
+        matches!(
+            self.outcome,
+            Outcome::Retry { .. } | Outcome::Release { .. }
+        )
+    }
+}
+
+/// Maximum number of lapsed claims that one claim request ends.
+pub const MAX_LAPSED_PER_CLAIM: i64 = 1000;
+
+/// Maximum number of expired jobs that one claim request moves to dead storage.
+pub const MAX_EXPIRED_PER_CLAIM: i64 = 200;
+
+/// Maximum number of expired jobs that a claim request moves to dead storage if it also hands out
+/// as many jobs as it asked for. With more of them it moves none, so that its cost does not grow
+/// with their number.
+pub const MAX_EXPIRED_PER_FULL_CLAIM: i64 = 16;
+
+/// The last error of a job whose claims lapsed until no attempts were left.
+pub const MAX_ATTEMPTS_EXCEEDED: &str = "max attempts exceeded";
+
+/// Text that an engine puts before the last error of a job, once, when its claim lapses and it is pending
+/// again. A job without an error keeps none. See [`Job::has_lapsed`].
+pub const LAPSED_AFTER: &str = "the lease lapsed; an earlier attempt failed: ";
+
+/// The last error of a job that was not done before its expiry.
+pub const EXPIRED: &str = "expired";
+
+/// Counts of a sweep.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Swept {
+    /// Number of expired live jobs that were moved to dead storage.
+    pub expired: u64,
+    /// Number of dead or done jobs that were deleted after their retention.
+    pub purged: u64,
+}
+
+impl Swept {
+    /// Creates the counts of a sweep, for engines.
+    ///
+    /// ```
+    /// let swept = alkstore::Swept::new(2, 1);
+    /// assert_eq!((swept.expired, swept.purged), (2, 1));
+    /// ```
+    #[must_use]
+    pub fn new(expired: u64, purged: u64) -> Self {
+        Self { expired, purged }
+    }
+}
+
+/// Result of one step of a sweep.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct SweepStep {
+    /// Counts of this step.
+    pub swept: Swept,
+    /// `true` if there may be more to sweep.
+    pub more: bool,
+}

@@ -1,0 +1,125 @@
+//! Sending a fan-in.
+
+use serde::Serialize;
+use tracing::Instrument as _;
+
+use crate::engine::fan_in::lacks_fan_ins;
+use crate::engine::{Engine, NewFanIn, Scope, Topic, only};
+use crate::error::Result;
+use crate::queue::builder::JobBuilder;
+use crate::store::Store;
+use crate::telemetry;
+use crate::tx::{HasConnection, Tx};
+
+impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
+    /// Makes these jobs the *members* of a fan-in, whose *follow-up* becomes ready once, when each of them has ended: done, dead,
+    /// expired or cancelled. Without members it is ready at once. Its handler reads the [counts](Store::fan_in) and the
+    /// [ends and outputs](Store::ended_members), whatever the retention of the members.
+    ///
+    /// A member's first end is final: a requeue makes it an ordinary job. Neither members nor the follow-up have unique keys.
+    /// The follow-up's [delay](Self::delay) and [expiry](Self::expires) count from the call that sends. If it expires or is
+    /// cancelled, the members go on, unless [`Store::cancel_fan_in`] cancels them too.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, HOUR, Result, Tx, TypedQueue};
+    /// # async fn example<E: Engine>(tx: &mut Tx<E>, rows: TypedQueue<E, String>, summaries: TypedQueue<E, u64>, lines: Vec<String>) -> Result<()> {
+    /// let import = rows.each(&lines).then(summaries.job(&7).expires(HOUR)).send_tx(tx).await?;
+    /// println!("job {} follows {} rows", import.id, import.members.len());
+    /// # Ok(()) }
+    /// ```
+    pub fn then<F>(self, follow_up: JobBuilder<'a, E, F>) -> FanInBuilder<'a, E, T, F> {
+        FanInBuilder {
+            members: self,
+            follow_up,
+        }
+    }
+}
+
+/// A fan-in that is not sent yet, see [`JobBuilder::then`].
+#[derive(Debug)]
+#[must_use = "a fan-in is not enqueued until `send` or `send_tx` is awaited"]
+pub struct FanInBuilder<'a, E, T, F> {
+    members: JobBuilder<'a, E, T, Vec<i64>>,
+    follow_up: JobBuilder<'a, E, F>,
+}
+
+/// The ids of a fan-in that was sent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SentFanIn {
+    /// Id of the fan-in, and of its follow-up.
+    pub id: i64,
+    /// Ids of the members, in their order.
+    pub members: Vec<i64>,
+}
+
+impl<E: Engine, T: Serialize + Sync, F: Serialize + Sync> FanInBuilder<'_, E, T, F> {
+    /// Enqueues all jobs in a commit of their own, in the database of the members' queue.
+    ///
+    /// # Errors
+    ///
+    /// As for [`JobBuilder::send`], also if the engine lacks fan-ins. Nothing is stored then.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call has enqueued all jobs or none.
+    pub async fn send(self) -> Result<SentFanIn> {
+        let store = self.members.queue.store();
+        self.send_in(store, Scope::AutoCommit).await
+    }
+
+    /// Enqueues all jobs with the commit of a transaction.
+    ///
+    /// # Errors
+    ///
+    /// As for [`FanInBuilder::send`].
+    ///
+    /// # Cancel safety
+    ///
+    /// After a dropped call the transaction can only be rolled back.
+    pub async fn send_tx<C: HasConnection<E::Conn>>(self, tx: &mut Tx<E, C>) -> Result<SentFanIn> {
+        for queue in [self.members.queue, self.follow_up.queue] {
+            tx.wakes.add(Topic::queue(queue.shared_name()));
+        }
+        let store = tx.store.clone();
+        tx.run(async |_, scope| self.send_in(&store, scope).await)
+            .await
+    }
+
+    async fn send_in(
+        mut self,
+        store: &Store<E>,
+        mut scope: Scope<'_, E::Conn>,
+    ) -> Result<SentFanIn> {
+        let (engine, member_queue) = (store.live()?, self.members.queue.shared_name());
+        if !engine.has_fan_ins() {
+            return Err(lacks_fan_ins());
+        }
+        let mut now = None;
+        if self.members.options.needs_clock() || self.follow_up.options.needs_clock() {
+            let scope = match &mut scope {
+                Scope::AutoCommit => Scope::AutoCommit,
+                Scope::InTx(connection) => Scope::InTx(&mut **connection),
+            };
+            now = Some(engine.read_clock(scope).await?);
+        }
+        let (members, follow_up) = (
+            self.members.prepare(store, now)?,
+            self.follow_up.prepare(store, now)?,
+        );
+        let members = members.jobs();
+        let fan_in = NewFanIn {
+            follow_up: only(follow_up.jobs())?,
+            member_queue,
+            members: &members,
+            requeued: None,
+        };
+        let span = telemetry::send("enqueue", member_queue, members.len());
+        let mut members = engine
+            .enqueue_fan_in(scope, &fan_in)
+            .instrument(span)
+            .await?;
+        let id = only(members.drain(..members.len().min(1)).collect())?;
+        Ok(SentFanIn { id, members })
+    }
+}

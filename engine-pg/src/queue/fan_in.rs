@@ -1,0 +1,94 @@
+//! Reading fan-ins. `schema/functions.sql` has their algorithm.
+
+use alkstore::engine::EXPORT_PAGE_BYTES;
+use alkstore::{EndedMember, FanIn, MemberEnd, Result};
+use sqlx::postgres::PgRow;
+
+use crate::Postgres;
+use crate::sql::{get, within_bytes};
+use crate::statement::{Scope, Statement, arguments};
+
+const READING: &str = "reading a fan-in";
+
+#[derive(Debug)]
+pub(super) struct FanIns {
+    find: Statement,
+    list: Statement,
+    members: Statement,
+}
+
+impl FanIns {
+    pub(super) fn new(schema: &str) -> Self {
+        // The others wait for their deletion.
+        let kept = format!(
+            "{schema}.fan_ins WHERE coalesce((SELECT true FROM {schema}.jobs WHERE id = fan_ins.job),
+                (SELECT true FROM {schema}.dead_jobs WHERE id = fan_ins.job))"
+        );
+        let counts = ["done", "dead", "expired", "cancelled"]
+            .map(|how| format!("count(*) FILTER (WHERE how = '{how}') AS {how}"));
+        let count = |which: &str| {
+            format!(
+                "SELECT * FROM (SELECT * FROM {kept} AND {which}) AS found
+                CROSS JOIN LATERAL (SELECT {} FROM {schema}.ended_members WHERE fan_in = found.id) AS counts ORDER BY id",
+                counts.join(", ")
+            )
+        };
+        let members = format!(
+            "SELECT * FROM {schema}.ended_members WHERE fan_in = (SELECT id FROM {kept} AND $1 IN (id, job)) AND job > $2
+            ORDER BY job LIMIT $3"
+        );
+        let size = "coalesce(octet_length(output), 0) + coalesce(octet_length(error), 0)";
+        let members = within_bytes(&members, "job", size, &EXPORT_PAGE_BYTES.to_string());
+        Self {
+            find: Statement::reading(READING, count("$1 IN (id, job)")).replanned(),
+            list: Statement::reading(READING, count("id > $1 ORDER BY id LIMIT $2")),
+            members: Statement::reading(READING, members).replanned(),
+        }
+    }
+}
+
+fn fan_in(row: &PgRow) -> Result<FanIn> {
+    let mut fan_in = FanIn::default();
+    (fan_in.id, fan_in.job, fan_in.members) =
+        (get(row, "id")?, get(row, "job")?, get(row, "members")?);
+    (fan_in.queue, fan_in.member_queue) = (get(row, "queue")?, get(row, "member_queue")?);
+    (fan_in.done, fan_in.dead) = (get(row, "done")?, get(row, "dead")?);
+    (fan_in.expired, fan_in.cancelled) = (get(row, "expired")?, get(row, "cancelled")?);
+    Ok(fan_in)
+}
+
+fn member(row: &PgRow) -> Result<EndedMember> {
+    let end = MemberEnd::named(&get::<String>(row, "how")?);
+    let mut member = EndedMember::new(get(row, "fan_in")?, get(row, "job")?, end);
+    (member.error, member.output) = (get(row, "error")?, get(row, "output")?);
+    Ok(member)
+}
+
+impl Postgres {
+    pub(super) async fn read_fan_in(&self, scope: Scope<'_>, id: i64) -> Result<Option<FanIn>> {
+        let find = &self.sql().fan_ins.find;
+        Ok(self
+            .inner()
+            .read(scope, find, || arguments![id], fan_in)
+            .await?
+            .pop())
+    }
+
+    pub(super) async fn read_fan_ins(&self, after: i64, limit: i64) -> Result<Vec<FanIn>> {
+        let (list, arguments) = (&self.sql().fan_ins.list, || arguments![after, limit]);
+        self.inner()
+            .read(Scope::AutoCommit, list, arguments, fan_in)
+            .await
+    }
+
+    pub(super) async fn read_ended_members(
+        &self,
+        scope: Scope<'_>,
+        id: i64,
+        after: i64,
+        limit: i64,
+    ) -> Result<Vec<EndedMember>> {
+        let (members, arguments) = (&self.sql().fan_ins.members, || arguments![id, after, limit]);
+        self.inner().read(scope, members, arguments, member).await
+    }
+}
