@@ -26,6 +26,8 @@ alkstore_macros::cases! {
     pages_of_members_are_bounded,
     a_follow_up_expires_and_is_requeued,
     a_fan_in_is_cancelled_with_its_members,
+    members_cut_their_fan_in_short,
+    a_copied_follow_up_keeps_its_place,
     members_and_follow_ups_have_groups_and_delays,
     a_drain_follows_members_that_expire,
     a_fan_in_is_stored_wholly_or_not_at_all,

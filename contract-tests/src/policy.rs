@@ -49,6 +49,7 @@ alkstore_macros::cases! {
     a_limited_queue_is_not_prefetched,
     each_group_has_its_own_rate,
     retries_and_late_claims_keep_the_rate_of_their_group,
+    many_rated_groups_and_jobs_hide_no_other,
     a_changed_group_rate_strands_no_job,
     workers_follow_the_rates_of_groups,
     a_group_rate_is_stored_or_refused,

@@ -134,11 +134,13 @@ impl Postgres {
             [Record::EndedMember(_), ..] => {
                 let mut members =
                     Vec::from_iter(entries!(records, EndedMember).into_iter().cloned());
-                let outputs = Vec::from_iter(
-                    members
-                        .iter_mut()
-                        .map(|member| member.output.take().unwrap_or_default()),
-                );
+                let outputs = Vec::from_iter(members.iter_mut().map(|member| {
+                    member
+                        .output
+                        .take()
+                        .or(member.payload.take())
+                        .unwrap_or_default()
+                }));
                 let outputs = Vec::from_iter(outputs.iter().map(Vec::as_slice));
                 self.import_entries(scope, &statements.ended_members, &members, &outputs)
                     .await

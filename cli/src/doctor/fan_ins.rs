@@ -7,7 +7,7 @@ use crate::output::duration;
 use crate::{Result, fan_ins, label};
 
 /// Number of the oldest fan-ins that are examined.
-const OLDEST: usize = 20;
+const OLDEST: usize = 100;
 /// Age in seconds from which a follow-up that still waits is reported.
 const OLD_S: i64 = 86_400;
 
@@ -20,14 +20,13 @@ pub(super) async fn examine(store: &BoxedStore, now: i64) -> Result<Vec<Finding>
         };
         let (age, progress) = (now.saturating_sub(job.run_at), fan_ins::progress(&fan_in));
         let (finding, advice) = match job.state {
-            _ if fan_in.ended() >= fan_in.members => continue,
-            JobState::Dead => (
+            JobState::Dead if fan_in.ended() < fan_in.members => (
                 format!("its follow-up {} is dead; {progress}", job.id),
                 "`alkstore requeue` lets it wait again, `alkstore fan-ins --cancel` cancels the members",
             ),
             JobState::Waiting if age >= OLD_S => (
                 format!("its follow-up has waited for {}; {progress}", duration(age)),
-                "look at the queue of its members; `alkstore fan-ins --cancel` gives it up",
+                "run workers for both queues; `alkstore fan-ins --cancel` gives it up",
             ),
             _ => continue,
         };

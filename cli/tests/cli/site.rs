@@ -342,3 +342,35 @@ async fn the_command_shows_the_rules_of_a_schedule() -> alkstore::Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_fan_in_shows_its_progress() {
+    for target in Target::both() {
+        let store = target.open().await;
+        let rows = store
+            .queue("rows", QueueOpts::default())
+            .expect("a queue")
+            .typed();
+        let sent = rows
+            .each(&[1, 2])
+            .then(rows.job(&0))
+            .send()
+            .await
+            .expect("a fan-in");
+        assert!(rows.cancel(sent.members[0]).await.expect("a cancel"));
+        let site = router(store, PageOpts::default());
+        let (_, follow_up) = get(&site, &format!("/job?id={}", sent.id)).await;
+        assert!(follow_up.contains("max=\"2\" value=\"1\""), "{follow_up}");
+        let (_, member) = get(&site, &format!("/job?id={}", sent.members[1])).await;
+        assert!(
+            member.contains("1 of 2 members have ended, 1 cancelled"),
+            "{member}"
+        );
+        assert!(
+            member.contains(&format!("Job {}</a> follows", sent.id)),
+            "{member}"
+        );
+        let (_, waiting) = get(&site, "/queue?name=rows&state=waiting").await;
+        assert!(waiting.contains("after its members"), "{waiting}");
+    }
+}

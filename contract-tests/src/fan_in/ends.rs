@@ -82,6 +82,7 @@ pub(super) async fn each_way_to_end_tells_the_fan_in<H: Harness>(h: &H) {
         let follow_up = other.sum().await.unwrap_or_else(|| panic!("{way}"));
         let mut expected = EndedMember::new(sent.id, last, end);
         expected.error = error.map(str::to_owned);
+        expected.payload = (end != Done).then(|| b"2".to_vec());
         let first = EndedMember::new(sent.id, sent.members[0], Done);
         assert_eq!(other.ended(follow_up.id).await, [first, expected], "{way}");
         let [done, dead, expired, cancelled] =
@@ -111,7 +112,7 @@ pub(super) async fn a_fan_in_without_members_is_ready_at_once<H: Harness>(h: &H)
 /// A retry or a release is no end. After a death, neither a requeue nor a purge changes the counts or holds up the follow-up.
 pub(super) async fn the_first_end_of_a_member_is_final<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };
-    let members = q.rows.each(&[0, 1, 2]).max_attempts(2);
+    let members = q.rows.each(&[0, 1, 2]).max_attempts(2).expires(HOUR);
     let sent = members.then(q.sums.job(&0)).send().await.unwrap();
     for _ in 0..2 {
         assert!(q.row().await.fail(Some("expired")).await.unwrap());

@@ -156,6 +156,67 @@ pub(super) async fn a_fan_in_is_cancelled_with_its_members<H: Harness>(h: &H) {
     assert_eq!(q.counts(sent.id).await, [2, 0, 0, 0, 2]);
 }
 
+/// Two handlers cancel all members at the same time, their own too. One commits, and the follow-up reads all ends.
+pub(super) async fn members_cut_their_fan_in_short<H: Harness>(h: &H) {
+    let Some(q) = open(h).await else { return };
+    let sent = q.send(5).await;
+    assert!(q.row().await.ack().await.unwrap());
+    let both = Arc::new(tokio::sync::Barrier::new(
+        1 + usize::from(h.concurrent_writers()),
+    ));
+    let worker = q.store.worker("w", both);
+    let worker = worker.handle_tx(q.rows.slots(2).no_prefetch(), async |tx, attempt, n| {
+        if n == 1 || n == 2 {
+            attempt.state.wait().await;
+        }
+        tx.cancel_members_tx(attempt.member_of.unwrap()).await?;
+        Ok(H::insert_row(tx.connection(), &n.to_string()).await?)
+    });
+    assert_eq!(within(h, worker.drain_now()).await.unwrap().done, 1);
+    assert_eq!(count_rows::<H>(&q.store).await, 1);
+    assert!(!q.store.cancel_members(sent.id).await.unwrap());
+    assert_eq!(q.sum().await.unwrap().id, sent.id);
+    let payloads = q
+        .ended(sent.id)
+        .await
+        .into_iter()
+        .map(|member| member.payload_as().unwrap());
+    assert_eq!(
+        Vec::from_iter(payloads),
+        [None, Some(1), Some(2), Some(3), Some(4)]
+    );
+}
+
+/// A follow-up that waits in its group, after its members, has the same place in a copy.
+pub(super) async fn a_copied_follow_up_keeps_its_place<H: Harness>(h: &H) {
+    let Some(q) = open(h).await else { return };
+    q.sums
+        .set_policy(Policy::default().group_limit(1))
+        .await
+        .unwrap();
+    q.sums.job(&1).group("ada").send().await.unwrap();
+    q.rows
+        .each(&[0])
+        .then(q.sums.job(&2).group("ada"))
+        .send()
+        .await
+        .unwrap();
+    h.advance(5);
+    assert!(q.row().await.ack().await.unwrap());
+    let first = q.sum().await.unwrap();
+    h.advance(5);
+    q.sums.each(&[3, 4]).group("ada").send().await.unwrap();
+    let other = H::new().await;
+    other.advance(30);
+    let target = Queues::of(other.open().await);
+    copy(&q.store, &target.store).await;
+    assert!(target.sums.cancel(first.id).await.unwrap());
+    for payload in [2, 3, 4] {
+        let job = target.sum().await.unwrap();
+        assert!(job.payload_as::<i64>().unwrap() == payload && job.ack().await.unwrap());
+    }
+}
+
 /// A follow-up joins its group after its members, which it does not hold up there, and not before its delay.
 pub(super) async fn members_and_follow_ups_have_groups_and_delays<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };

@@ -70,6 +70,59 @@ pub(super) async fn retries_and_late_claims_keep_the_rate_of_their_group<H: Harn
     assert_eq!(run_all(&queue).await, [2, 13]);
 }
 
+/// Neither many idle groups, nor many retries, nor many expired jobs keep a claim or a drain from a job that may run.
+pub(super) async fn many_rated_groups_and_jobs_hide_no_other<H: Harness>(h: &H) {
+    let Some((store, queue)) = rated(h, Policy::default()).await else {
+        return;
+    };
+    let (typed, numbers) = (queue.clone().typed(), Vec::from_iter(0..300));
+    typed
+        .each(&numbers)
+        .group_by(i64::to_string)
+        .send()
+        .await
+        .unwrap();
+    let jobs = queue.claim_batch("w", 300).await.unwrap();
+    assert_eq!(queue.ack_batch(&jobs).await.unwrap(), 300);
+    put(&queue, "last", [1, 2]).await;
+    assert_eq!(run_all(&queue).await, [1]);
+    h.advance(3600);
+    assert_eq!(run_one(&queue).await, Some(2));
+
+    queue.set_policy(Policy::default()).await.unwrap();
+    typed
+        .each(&numbers)
+        .group("last")
+        .expires(HOUR)
+        .send()
+        .await
+        .unwrap();
+    let _held = queue.claim_batch("w", 300).await.unwrap();
+    h.advance(400);
+    typed.job(&-1).send().await.unwrap();
+    queue
+        .set_policy(Policy::default().group_rate(1, MINUTE))
+        .await
+        .unwrap();
+    let mut run = run_all(&queue).await;
+    run.sort_unstable();
+    assert_eq!(run, [-1, 0]);
+
+    typed
+        .each(&[0; 700])
+        .group("last")
+        .expires(HOUR)
+        .send()
+        .await
+        .unwrap();
+    h.advance(4000);
+    typed.job(&7).group("last").send().await.unwrap();
+    let worker = store
+        .worker("w", ())
+        .handle(typed.slots(1), async |_, _| Ok(()));
+    assert_eq!(worker.drain_now().await.unwrap().done, 1);
+}
+
 /// A rate holds for jobs that were opened before it. A higher one, its removal and a clock that is set back need no long wait.
 pub(super) async fn a_changed_group_rate_strands_no_job<H: Harness>(h: &H) {
     let Some((_, queue)) = rated(h, Policy::default()).await else {

@@ -58,7 +58,7 @@ impl Work<'_> {
     }
 
     pub(super) fn member_died(&mut self, job: &Job) {
-        let has_expired = job.last_error.as_deref() == Some(EXPIRED) && job.expires_at.is_some();
+        let has_expired = job.last_error.as_deref() == Some(EXPIRED) && self.rules.has_expired(job);
         match has_expired && !self.rules.breaks(Fault::ExpiredMemberCountsAsDead) {
             true => self.member_ended(job, MemberEnd::Expired),
             false => self.member_ended(job, MemberEnd::Dead),
@@ -78,6 +78,7 @@ impl Work<'_> {
             .last_error
             .clone()
             .filter(|_| job.state == JobState::Dead);
+        member.payload = (end != MemberEnd::Done).then(|| job.payload.clone());
         self.state.ended_members.insert((fan_in.id, job.id), member);
         if self.live_members(fan_in.id).is_empty()
             && !self.rules.breaks(Fault::LastMemberWakesNobody)
@@ -138,6 +139,8 @@ impl Work<'_> {
             }
             if job.group.is_none() {
                 job.state = JobState::Pending;
+            } else if job.place.is_none() {
+                (job.place, job.joined_at) = (Some(id), Some(job.created_at));
             }
         }
         let is_over = |fan_in: &&FanIn| {

@@ -123,10 +123,17 @@ pub struct EndedMember {
         with = "payload::text::optional"
     )]
     pub output: Option<Vec<u8>>,
+    /// The encoded payload of a member that is not done.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "payload::text::optional"
+    )]
+    pub payload: Option<Vec<u8>>,
 }
 
 impl EndedMember {
-    /// Creates an entry without error and output, for engines and tests.
+    /// Creates an entry without error, output and payload, for engines and tests.
     #[must_use]
     pub fn new(fan_in: i64, id: i64, end: MemberEnd) -> Self {
         Self {
@@ -135,6 +142,7 @@ impl EndedMember {
             end,
             error: None,
             output: None,
+            payload: None,
         }
     }
 
@@ -153,10 +161,32 @@ impl EndedMember {
         self.output.as_deref().map(payload::decode).transpose()
     }
 
-    /// Returns the number of bytes that it counts in a page: those of its output and its error.
+    /// Decodes the payload of a member that is not done.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Codec`] if the bytes are not a `T`.
+    ///
+    /// ```
+    /// # fn example(member: alkstore::EndedMember) -> alkstore::Result<()> {
+    /// if let Some(line) = member.payload_as::<String>()? {
+    ///     println!("{line} is {}", member.end);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn payload_as<T: DeserializeOwned>(&self) -> Result<Option<T>> {
+        self.payload.as_deref().map(payload::decode).transpose()
+    }
+
+    /// Returns the number of bytes that it counts in a page: those of its output, payload and error.
     #[must_use]
     pub fn page_bytes(&self) -> usize {
-        self.output.as_ref().map_or(0, Vec::len) + self.error.as_ref().map_or(0, String::len)
+        [&self.output, &self.payload]
+            .into_iter()
+            .flatten()
+            .map(Vec::len)
+            .sum::<usize>()
+            + self.error.as_ref().map_or(0, String::len)
     }
 }
 

@@ -308,7 +308,7 @@ pub trait Queues: Backend {
     }
 
     /// Returns the ended members of the fan-in that [`Queues::find_fan_in`] finds, with ids greater than `after`, ascending: up to
-    /// `limit`, ending with the one at which outputs and errors reach [`EXPORT_PAGE_BYTES`](super::EXPORT_PAGE_BYTES). The
+    /// `limit`, ending with the one at which their [sizes](EndedMember::page_bytes) reach [`EXPORT_PAGE_BYTES`](super::EXPORT_PAGE_BYTES). The
     /// default has none.
     fn list_ended_members(
         &self,

@@ -1,7 +1,7 @@
 //! Cancelling jobs, by id or by key.
 
 use super::Queue;
-use crate::engine::{Engine, Enqueue, JobState, Scope, Topic, only};
+use crate::engine::{Engine, Enqueue, Job, JobState, Scope, Topic, only};
 use crate::error::Result;
 use crate::name;
 use crate::options::QueueOpts;
@@ -138,34 +138,43 @@ impl<E: Engine> Queue<E> {
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     pub(super) async fn cancel(&mut self, queue: &str, id: i64) -> Result<bool> {
-        let mut holds = false;
-        if let Some(own) = self.own.iter().copied().find(|own| own.id == id) {
-            let job = self.run(async |engine, scope| engine.find_job(scope, queue, id).await);
-            holds = job
-                .await?
-                .is_some_and(|job| (job.state, job.claims) == (JobState::Processing, own.claims));
-        }
+        let holds = self.own_job(queue, id).await?.is_some();
         let cancelled =
             self.run(async |engine, scope| engine.cancel_job_in(scope, queue, id).await);
         let cancelled = cancelled.await?;
         if cancelled && holds {
-            let proof = [Enqueue::new(
-                name::OWN_CANCELS,
-                b"null",
-                QueueOpts::default().settings()?,
-            )];
-            let proof = self.run(async |engine, scope| engine.enqueue_jobs(scope, &proof).await);
-            let proof = only(proof.await?)?;
-            self.own
-                .iter_mut()
-                .filter(|own| own.id == id)
-                .for_each(|own| own.cancel = Some(proof));
+            self.note_own_cancel(id).await?;
         }
         if cancelled {
             // A next run of its key, or a job that has waited for its end, may follow.
             self.wakes.add(Topic::queue(queue));
         }
         Ok(cancelled)
+    }
+
+    /// Returns a job if the handler of this transaction holds it.
+    pub(super) async fn own_job(&mut self, queue: &str, id: i64) -> Result<Option<Job>> {
+        let Some(own) = self.own.iter().copied().find(|own| own.id == id) else {
+            return Ok(None);
+        };
+        let job = self.run(async |engine, scope| engine.find_job(scope, queue, id).await);
+        Ok(job
+            .await?
+            .filter(|job| (job.state, job.claims) == (JobState::Processing, own.claims)))
+    }
+
+    /// Lets the cancel of such a job take the place of its ack.
+    pub(super) async fn note_own_cancel(&mut self, id: i64) -> Result<()> {
+        let proof = [Enqueue::new(
+            name::OWN_CANCELS,
+            b"null",
+            QueueOpts::default().settings()?,
+        )];
+        let proof = self.run(async |engine, scope| engine.enqueue_jobs(scope, &proof).await);
+        let proof = only(proof.await?)?;
+        let own = self.own.iter_mut().filter(|own| own.id == id);
+        own.for_each(|own| own.cancel = Some(proof));
+        Ok(())
     }
 
     pub(super) async fn cancel_key(&mut self, queue: &str, key: &str) -> Result<bool> {

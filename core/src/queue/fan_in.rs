@@ -2,7 +2,7 @@
 
 pub(crate) mod send;
 
-use crate::engine::{EndedMember, Engine, FanIn, Scope, Topic};
+use crate::engine::{EndedMember, Engine, FanIn, MemberEnd, Scope, Topic};
 use crate::error::Result;
 use crate::store::Store;
 use crate::tx::{HasConnection, Tx};
@@ -63,7 +63,7 @@ impl<E: Engine> Store<E> {
     /// Returns a page of the members that have ended, with ids greater than `after`, in the order in which they were sent. Start
     /// with 0. `id` is as for [`Store::fan_in`].
     ///
-    /// A page has up to `limit` members, at most 1000, and ends after 4 MiB of outputs and errors. So only an empty page is
+    /// A page has up to `limit` members, at most 1000, and ends after 4 MiB of outputs, payloads and errors. So only an empty page is
     /// the last one.
     ///
     /// # Errors
@@ -118,6 +118,29 @@ impl<E: Engine> Store<E> {
     pub async fn cancel_fan_in(&self, id: i64) -> Result<bool> {
         let mut tx = self.begin_tx().await?;
         let was_live = tx.cancel_fan_in_tx(id).await?;
+        tx.commit().await.map(|()| was_live)
+    }
+
+    /// Cancels the live members of a fan-in, so that its follow-up runs now and reads which these were. Returns `false` if it has
+    /// none, or if [`Store::fan_in`] finds nothing for `id`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`](crate::Error::Database).
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call has cancelled all or none.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, Store};
+    /// # async fn example<E: Engine>(store: Store<E>, import: i64) -> Result<()> {
+    /// let was_cut_short = store.cancel_members(import).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn cancel_members(&self, id: i64) -> Result<bool> {
+        let mut tx = self.begin_tx().await?;
+        let was_live = tx.cancel_members_tx(id).await?;
         tx.commit().await.map(|()| was_live)
     }
 }
@@ -199,20 +222,61 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         let Some(fan_in) = self.fan_in_tx(id).await? else {
             return Ok(false);
         };
-        // First, so that two cancels take turns at this job.
-        let mut was_live = self.cancel(&fan_in.queue, fan_in.job).await?;
-        let queue = &fan_in.member_queue;
+        let was_live = self.cancel(&fan_in.queue, fan_in.job).await?;
+        Ok(self.cancel_live_members(&fan_in).await? || was_live)
+    }
+
+    /// Does [`Store::cancel_members`] with the commit of this transaction. The handler of a member may cancel itself along with the
+    /// others, and then commits.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Database`](crate::Error::Database).
+    ///
+    /// # Cancel safety
+    ///
+    /// After a dropped call the transaction can only be rolled back.
+    ///
+    /// ```
+    /// # use alkstore::{Engine, Result, Tx};
+    /// # async fn example<E: Engine>(tx: &mut Tx<E>, import: i64) -> Result<()> {
+    /// let was_cut_short = tx.cancel_members_tx(import).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn cancel_members_tx(&mut self, id: i64) -> Result<bool> {
+        match self.fan_in_tx(id).await? {
+            Some(fan_in) => self.cancel_live_members(&fan_in).await,
+            None => Ok(false),
+        }
+    }
+
+    /// One statement takes all rows, also the handler's own, so that two such calls do not deadlock.
+    async fn cancel_live_members(&mut self, fan_in: &FanIn) -> Result<bool> {
+        let (queue, mut held) = (&fan_in.member_queue, Vec::new());
         for own in self.own.clone() {
-            let job = self.run(async |engine, scope| engine.find_job(scope, queue, own.id).await);
-            if job
-                .await?
-                .is_some_and(|job| job.member_of == Some(fan_in.id))
-            {
-                was_live |= self.cancel(queue, own.id).await?;
-            }
+            let job = self.own_job(queue, own.id).await?;
+            held.extend(
+                job.filter(|job| job.member_of == Some(fan_in.id))
+                    .map(|job| job.id),
+            );
         }
         self.wakes.add(Topic::queue(queue));
-        let members = self.run(async |engine, scope| engine.cancel_members(scope, &fan_in).await);
-        Ok(members.await? || was_live)
+        self.wakes.add(Topic::queue(&fan_in.queue));
+        let cancelled = self.run(async |engine, scope| engine.cancel_members(scope, fan_in).await);
+        let cancelled = cancelled.await?;
+        for id in held.into_iter().filter(|_| cancelled) {
+            // Another transaction may have ended it first, and left other members.
+            let end = self.run(async |engine, scope| {
+                engine.list_ended_members(scope, fan_in.id, id - 1, 1).await
+            });
+            if end
+                .await?
+                .iter()
+                .all(|member| member.end == MemberEnd::Cancelled)
+            {
+                self.note_own_cancel(id).await?;
+            }
+        }
+        Ok(cancelled)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use crate::engine::{Engine, JobState, Record, Scope, locked};
+use crate::engine::{Engine, JobState, MemberEnd, Record, Scope, locked};
 use crate::error::{Error, Result};
 use crate::name;
 use crate::store::Store;
@@ -160,6 +160,12 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
                 && (job.unique_key.is_some() || job.member_of.and(job.fan_in).is_some()) =>
         {
             "a job has at most one of `unique_key`, `member_of` and `fan_in`"
+        }
+        Record::EndedMember(member)
+            if member.end == MemberEnd::Done && member.payload.is_some()
+                || member.end != MemberEnd::Done && member.output.is_some() =>
+        {
+            "only a member that is done has an output, and only the others have a payload"
         }
         Record::Job(job) if job.has_fan_in() => {
             "a job of a fan-in must have the kind `extended_job`"

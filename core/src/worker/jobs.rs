@@ -11,6 +11,7 @@ mod transaction;
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -122,6 +123,8 @@ pub(crate) struct Attempts<E: Engine> {
     ahead: Ahead,
     rules: Arc<Recheck<E>>,
     claim: Arc<ClaimWatch>,
+    /// A claim has returned, and its jobs are neither in the slots nor released yet.
+    is_admitting: AtomicBool,
     run_limit: Option<Duration>,
 }
 
@@ -136,6 +139,7 @@ impl<E: Engine> Attempts<E> {
             ),
             done: DoneJobs::new(),
             claim: Arc::default(),
+            is_admitting: AtomicBool::new(false),
             rules: Arc::new(Recheck::new(&part.queue)),
             ahead: Ahead::new(
                 part.prefetch(shared),
@@ -210,7 +214,8 @@ impl<E: Engine> QueuePart<E> {
             }
         };
         // A dropped claim would go on, and its jobs would wait for the end of their leases.
-        let is_claiming = attempts.claim.is_running() && !shared.store.engine().batching().inline;
+        let is_claiming = attempts.claim.is_running() && !shared.store.engine().batching().inline
+            || attempts.is_admitting.load(Ordering::Relaxed);
         tokio::join!(last_claim(is_claiming.then_some(work), shared), ended);
         result
     }
@@ -353,6 +358,7 @@ impl<E: Engine> QueuePart<E> {
         request.max_bytes = attempts.ahead.max_bytes();
         let claim = pin!(self.complete_and_claim(request, attempts, shared));
         let jobs = attempts.claim.run(shared, claim).await?;
+        attempts.is_admitting.store(true, Ordering::Relaxed);
         let (count, bytes) = (jobs.len(), jobs.iter().map(|job| job.payload.len()).sum());
         let got_all = count >= wanted || request.max_bytes.is_some_and(|max| max <= bytes);
         if let Some(now) = jobs.first().and_then(|job| job.claimed_at) {
@@ -387,6 +393,11 @@ impl<E: Engine> QueuePart<E> {
         if let Some(lapsed) = lapsed {
             lapsed.admit(&mut jobs, shared).await;
         }
+        if shared.stop.is_cancelled() {
+            futures::future::join_all(jobs.iter().map(|job| job.release(0))).await;
+            jobs.clear();
+        }
+        attempts.is_admitting.store(false, Ordering::Relaxed);
         attempts.slots.add(jobs, free, may_wait);
         attempts.ahead.watch();
         Ok((count, got_all))
@@ -491,7 +502,7 @@ impl<E: Engine> QueuePart<E> {
     }
 }
 
-/// Waits for a claim that a stop has met. The end of the worker releases its jobs.
+/// Waits for a claim that a stop has met, which then releases its jobs.
 async fn last_claim<E: Engine>(claim: Option<impl Future>, shared: &Shared<E>) {
     let Some(claim) = claim else { return };
     let (shortest, longest) = LAST_CLAIM_TIMEOUTS;

@@ -3,7 +3,7 @@
 //! A statement selects the jobs that end, and [`end`] does the rest, for all of them at once:
 //!
 //! 1. It deletes them from the live jobs, and ends their keys. The next run of a key becomes a live job.
-//! 2. It leaves a check for each of their groups, and tells their fan-ins by the function `leave_fan_ins`.
+//! 2. It leaves a check for each of their groups, stores the ends of members, and leaves the checks of their fan-ins.
 //! 3. It stores the dead ones, and the done ones that their policy keeps. A trigger leaves the notices of deaths.
 //! 4. It tells whether their queue must be woken.
 //!
@@ -72,12 +72,17 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
         ), checks AS (
             INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
             SELECT queue, group_key, {AT_ONCE}, {SAME_NOW}, NULL FROM ended WHERE group_key IS NOT NULL
-            UNION ALL
-            SELECT queue, group_key, due_at, since, fan_in FROM {schema}.leave_fan_ins({SAME_NOW}, nullif(ARRAY(
-                SELECT ROW(coalesce(member_of, fan_in), id, CASE WHEN member_of IS NULL THEN NULL WHEN error IS NULL THEN '{without_error}'
-                    WHEN error = '{EXPIRED}' AND expires_at IS NOT NULL THEN 'expired' ELSE 'dead' END, error, output)::{schema}.ended_members
-                FROM ended WHERE coalesce(member_of, fan_in) IS NOT NULL
-            ), '{{}}'))
+            UNION ALL SELECT queue, '', 0, {SAME_NOW}, fan_in FROM ended WHERE fan_in IS NOT NULL
+            UNION ALL SELECT queue, group_key, due_at, since, fan_in FROM {schema}.check_members(
+                {SAME_NOW}, (SELECT array_agg(DISTINCT member_of) FROM ended WHERE member_of IS NOT NULL)
+            )
+        ), stored_members AS (
+            INSERT INTO {schema}.ended_members
+            SELECT member_of, id, how, error, output, CASE WHEN how <> 'done' THEN payload END FROM (
+                SELECT *, CASE WHEN error IS NULL THEN '{without_error}'
+                    WHEN error = '{EXPIRED}' AND expires_at <= {SAME_NOW} THEN 'expired' ELSE 'dead' END AS how
+                FROM ended WHERE member_of IS NOT NULL AND (SELECT true FROM {schema}.fan_ins WHERE fan_ins.id = member_of)
+            ) AS members
         )"
     );
     if matches!(how, End::Done | End::DoneOrDead { .. }) {

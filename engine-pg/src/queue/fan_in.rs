@@ -37,7 +37,7 @@ impl FanIns {
             "SELECT * FROM {schema}.ended_members WHERE fan_in = (SELECT id FROM {kept} AND $1 IN (id, job)) AND job > $2
             ORDER BY job LIMIT $3"
         );
-        let size = "coalesce(octet_length(output), 0) + coalesce(octet_length(error), 0)";
+        let size = "coalesce(octet_length(output), octet_length(payload), 0) + coalesce(octet_length(error), 0)";
         let members = within_bytes(&members, "job", size, &EXPORT_PAGE_BYTES.to_string());
         Self {
             find: Statement::reading(READING, count("$1 IN (id, job)")).replanned(),
@@ -61,6 +61,7 @@ fn member(row: &PgRow) -> Result<EndedMember> {
     let end = MemberEnd::named(&get::<String>(row, "how")?);
     let mut member = EndedMember::new(get(row, "fan_in")?, get(row, "job")?, end);
     (member.error, member.output) = (get(row, "error")?, get(row, "output")?);
+    member.payload = get(row, "payload")?;
     Ok(member)
 }
 

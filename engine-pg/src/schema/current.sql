@@ -100,6 +100,7 @@ CREATE TABLE alkstore.ended_members (
     how text COLLATE "C" NOT NULL,
     error text COLLATE "C",
     output bytea,
+    payload bytea,
     CONSTRAINT ended_members_pkey PRIMARY KEY (fan_in, job)
 ) WITH (vacuum_truncate=false);
 
@@ -123,9 +124,7 @@ CREATE TABLE alkstore.fan_ins (
     CONSTRAINT fan_ins_pkey PRIMARY KEY (id)
 ) WITH (vacuum_truncate=false);
 
-CREATE INDEX fan_ins_queue ON alkstore.fan_ins USING btree (queue);
-
-CREATE CONSTRAINT TRIGGER fan_in_added AFTER INSERT ON alkstore.fan_ins DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION alkstore.raise_for_fan_ins();
+CREATE CONSTRAINT TRIGGER fan_in_added AFTER INSERT ON alkstore.fan_ins DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION alkstore.raise_version('20');
 
 CREATE TABLE alkstore.group_checks (
     queue text COLLATE "C" NOT NULL,
@@ -537,6 +536,33 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.check_members(now bigint, ids bigint[])
+ RETURNS SETOF alkstore.group_checks
+ LANGUAGE plpgsql
+ STRICT
+ SET plan_cache_mode TO 'force_generic_plan'
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+DECLARE
+    this bigint;
+    its_queue text;
+BEGIN
+    FOREACH this IN ARRAY ids LOOP
+        IF current_setting('transaction_isolation') <> 'serializable' THEN
+            CONTINUE WHEN "alkstore".has_untouched_member(this);
+        END IF;
+        SELECT queue INTO its_queue FROM "alkstore".fan_ins WHERE id = this;
+        CONTINUE WHEN NOT FOUND;
+        RETURN NEXT ROW(its_queue, '', (-9223372036854775808)::bigint, now, gen_random_uuid(), this)::"alkstore".group_checks;
+        IF pg_notification_queue_usage() < 0.9 THEN
+            PERFORM pg_notify('__alkstore_91f7c61493b8c34a', '00000000q' || its_queue);
+        END IF;
+    END LOOP;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.check_name_argument(argument text, given text)
  RETURNS void
  LANGUAGE plpgsql
@@ -574,7 +600,7 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.check_rated_groups(now_us numeric, rate alkstore.group_rates, wanted bigint)
+CREATE OR REPLACE FUNCTION alkstore.check_rated_groups(now_us numeric, rate alkstore.group_rates)
  RETURNS text[]
  LANGUAGE plpgsql
 AS $function$
@@ -593,7 +619,7 @@ BEGIN
             SELECT ctid FROM "alkstore".rated_groups
             WHERE hashtextextended(queue, 0) = hashtextextended(rate.queue, 0) AND next_claim_us <= now_us
                 AND queue IS NOT DISTINCT FROM rate.queue
-            ORDER BY next_claim_us LIMIT greatest(128, least(wanted, 4096))
+            ORDER BY next_claim_us LIMIT 4096
         )) RETURNING group_key
     ), checks AS (
         INSERT INTO "alkstore".group_checks SELECT rate.queue, group_key, (-9223372036854775808)::bigint, div(now_us, 1000000) FROM allowed
@@ -616,6 +642,7 @@ DECLARE
     policy "alkstore".policies;
     group_rate "alkstore".group_rates;
     due text[];
+    may_open boolean := true;
     state record;
     now bigint;
     now_us numeric;
@@ -647,7 +674,8 @@ BEGIN
         END IF;
     END IF;
     IF EXISTS (SELECT FROM "alkstore".group_checks WHERE queue = of_queue AND group_key = '') THEN
-        PERFORM "alkstore".follow_fan_ins(now, of_queue);
+        -- Until it has caught up no group opens a job, which might pass a follow-up.
+        may_open := NOT "alkstore".follow_fan_ins(now, of_queue);
     END IF;
     SELECT EXISTS (SELECT FROM "alkstore".paused_queues WHERE queue = of_queue) AS is_paused,
         EXISTS (SELECT FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at < now)
@@ -682,11 +710,11 @@ BEGIN
     IF policy.interval_us IS NOT NULL THEN
         SELECT * INTO group_rate FROM "alkstore".group_rates WHERE queue = of_queue;
         IF FOUND THEN
-            due := "alkstore".check_rated_groups(now_us, group_rate, allowed);
+            due := "alkstore".check_rated_groups(now_us, group_rate);
         END IF;
     END IF;
     -- Under a rate of groups, retries return to their places first.
-    IF group_rate.claims IS NULL OR allowed < 1 THEN
+    IF may_open AND (group_rate.claims IS NULL OR allowed < 1) THEN
         PERFORM "alkstore".open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
     END IF;
 
@@ -796,7 +824,7 @@ BEGIN
         ELSE
             others := ARRAY(SELECT id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at ORDER BY priority DESC, run_at, id LIMIT reach);
         END IF;
-        IF group_rate.claims IS NOT NULL THEN
+        IF may_open AND group_rate.claims IS NOT NULL THEN
             IF (CASE WHEN others <> '{}' THEN "alkstore".park_retries(now, others) END) OR reach = allowed + 2 THEN
                 PERFORM "alkstore".open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
             END IF;
@@ -955,11 +983,13 @@ BEGIN
             now + CASE WHEN dead_letter_retention_s IS NOT NULL THEN least(dead_letter_retention_s, 9223372036854775807 - greatest(now, 0)) END
         FROM (SELECT ended.*) AS dead;
     END IF;
-    IF coalesce(ended.member_of, ended.fan_in) IS NOT NULL THEN
-        INSERT INTO "alkstore".group_checks SELECT * FROM "alkstore".leave_fan_ins(now, ARRAY[ROW(
-            coalesce(ended.member_of, ended.fan_in), job, CASE WHEN ended.member_of IS NOT NULL THEN how END,
-            CASE how WHEN 'expired' THEN how END, result
-        )::"alkstore".ended_members]);
+    IF ended.member_of IS NOT NULL THEN
+        INSERT INTO "alkstore".ended_members
+        SELECT id, end_job.job, how, CASE how WHEN 'expired' THEN how END, result, CASE WHEN how <> 'done' THEN ended.payload END
+        FROM "alkstore".fan_ins WHERE id = ended.member_of;
+        INSERT INTO "alkstore".group_checks SELECT * FROM "alkstore".check_members(now, ARRAY[ended.member_of]);
+    ELSIF ended.fan_in IS NOT NULL THEN
+        INSERT INTO "alkstore".group_checks VALUES (of_queue, '', 0, now, DEFAULT, ended.fan_in);
     END IF;
     IF ended.group_key IS NOT NULL OR EXISTS (SELECT FROM "alkstore".policies WHERE queue = of_queue) THEN
         wakes := "alkstore".end_gated(now, ended, how = 'done');
@@ -1248,7 +1278,7 @@ END
 $function$;
 
 CREATE OR REPLACE FUNCTION alkstore.follow_fan_ins(now bigint, of_queue text)
- RETURNS void
+ RETURNS boolean
  LANGUAGE plpgsql
 AS $function$
 DECLARE
@@ -1258,13 +1288,14 @@ DECLARE
     room bigint := 1000;
     deleted bigint;
     is_settled boolean;
+    is_behind boolean;
 BEGIN
     WITH taken AS (
         DELETE FROM "alkstore".group_checks WHERE ctid = ANY (ARRAY(
             SELECT ctid FROM "alkstore".group_checks WHERE queue = of_queue AND group_key = '' ORDER BY due_at, id LIMIT 1024
-        )) RETURNING fan_in
+        )) RETURNING fan_in, due_at
     )
-    SELECT array_agg(DISTINCT fan_in) INTO checked FROM taken;
+    SELECT array_agg(DISTINCT fan_in), count(*) FILTER (WHERE due_at < 0) = 1024 INTO checked, is_behind FROM taken;
     FOREACH this IN ARRAY coalesce(checked, '{}') LOOP
         CONTINUE WHEN "alkstore".has_untouched_member(this);
         -- In one snapshot, because a death and a requeue move the follow-up.
@@ -1281,8 +1312,10 @@ BEGIN
             PERFORM FROM "alkstore".jobs WHERE id = ANY (state.members) LIMIT 1 FOR KEY SHARE SKIP LOCKED;
             is_settled := FOUND;
         ELSIF state.waits THEN
-            -- A requeued one keeps its place in its group.
-            UPDATE "alkstore".jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END
+            -- One with a place has joined its group before: it was requeued, or copied.
+            UPDATE "alkstore".jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END,
+                place = CASE WHEN group_key IS NOT NULL THEN coalesce(place, id) END,
+                joined_at = CASE WHEN group_key IS NOT NULL AND place IS NULL THEN created_at ELSE joined_at END
             WHERE id = (SELECT id FROM "alkstore".jobs WHERE id = state.job FOR NO KEY UPDATE SKIP LOCKED);
             is_settled := FOUND;
             IF is_settled AND state.group_key IS NOT NULL THEN
@@ -1298,9 +1331,10 @@ BEGIN
             DELETE FROM "alkstore".fan_ins WHERE is_settled AND id = this;
         END IF;
         IF NOT is_settled THEN
-            INSERT INTO "alkstore".group_checks VALUES (of_queue, '', (-9223372036854775808)::bigint, now, DEFAULT, this);
+            INSERT INTO "alkstore".group_checks VALUES (of_queue, '', CASE WHEN state.waits THEN (-9223372036854775808)::bigint ELSE 0 END, now, DEFAULT, this);
         END IF;
     END LOOP;
+    RETURN is_behind;
 END
 $function$;
 
@@ -1567,35 +1601,6 @@ BEGIN
         WHERE id = job RETURNING queue, group_key, joins_at, greatest(run_at, created_at)
     )
     INSERT INTO "alkstore".group_checks SELECT * FROM parked WHERE "alkstore".require_policies();
-END
-$function$;
-
-CREATE OR REPLACE FUNCTION alkstore.leave_fan_ins(now bigint, ends alkstore.ended_members[])
- RETURNS SETOF alkstore.group_checks
- LANGUAGE plpgsql
- STRICT
- SET plan_cache_mode TO 'force_generic_plan'
- SET enable_seqscan TO 'off'
- SET enable_bitmapscan TO 'off'
- SET jit TO 'off'
-AS $function$
-DECLARE
-    touched record;
-BEGIN
-    FOR touched IN
-        SELECT fan_in, has_members, (SELECT queue FROM "alkstore".fan_ins WHERE id = fan_in)
-        FROM (SELECT fan_in, count(how) = count(*) AS has_members FROM unnest(ends) GROUP BY fan_in) AS given
-    LOOP
-        CONTINUE WHEN touched.queue IS NULL;
-        INSERT INTO "alkstore".ended_members SELECT * FROM unnest(ends) WHERE fan_in = touched.fan_in AND how IS NOT NULL;
-        IF touched.has_members AND current_setting('transaction_isolation') <> 'serializable' THEN
-            CONTINUE WHEN "alkstore".has_untouched_member(touched.fan_in);
-        END IF;
-        RETURN NEXT ROW(touched.queue, '', (-9223372036854775808)::bigint, now, gen_random_uuid(), touched.fan_in)::"alkstore".group_checks;
-        IF touched.has_members AND pg_notification_queue_usage() < 0.9 THEN
-            PERFORM pg_notify('__alkstore_91f7c61493b8c34a', '00000000q' || touched.queue);
-        END IF;
-    END LOOP;
 END
 $function$;
 
@@ -2124,23 +2129,6 @@ BEGIN
             put_keyed.may_wake, put_keyed.run, put_keyed.longest_s);
         wakes := wakes OR note.replaces;
     END IF;
-END
-$function$;
-
-CREATE OR REPLACE FUNCTION alkstore.raise_for_fan_ins()
- RETURNS trigger
- LANGUAGE plpgsql
- SECURITY DEFINER
- SET search_path TO 'pg_catalog', 'pg_temp'
-AS $function$
-BEGIN
-    BEGIN
-        UPDATE "alkstore".schema_version SET version = 20 WHERE version < 20;
-    EXCEPTION WHEN serialization_failure THEN
-        -- Another first use has raised it since the snapshot. If that is too low, the next use raises it.
-        NULL;
-    END;
-    RETURN NULL;
 END
 $function$;
 

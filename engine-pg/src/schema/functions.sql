@@ -554,11 +554,13 @@ BEGIN
             now + CASE WHEN dead_letter_retention_s IS NOT NULL THEN least(dead_letter_retention_s, 9223372036854775807 - greatest(now, 0)) END
         FROM (SELECT ended.*) AS dead;
     END IF;
-    IF coalesce(ended.member_of, ended.fan_in) IS NOT NULL THEN
-        INSERT INTO {schema}.group_checks SELECT * FROM {schema}.leave_fan_ins(now, ARRAY[ROW(
-            coalesce(ended.member_of, ended.fan_in), job, CASE WHEN ended.member_of IS NOT NULL THEN how END,
-            CASE how WHEN 'expired' THEN how END, result
-        )::{schema}.ended_members]);
+    IF ended.member_of IS NOT NULL THEN
+        INSERT INTO {schema}.ended_members
+        SELECT id, end_job.job, how, CASE how WHEN 'expired' THEN how END, result, CASE WHEN how <> 'done' THEN ended.payload END
+        FROM {schema}.fan_ins WHERE id = ended.member_of;
+        INSERT INTO {schema}.group_checks SELECT * FROM {schema}.check_members(now, ARRAY[ended.member_of]);
+    ELSIF ended.fan_in IS NOT NULL THEN
+        INSERT INTO {schema}.group_checks VALUES (of_queue, '', 0, now, DEFAULT, ended.fan_in);
     END IF;
     IF ended.group_key IS NOT NULL OR EXISTS (SELECT FROM {schema}.policies WHERE queue = of_queue) THEN
         wakes := {schema}.end_gated(now, ended, how = 'done');
@@ -790,25 +792,23 @@ BEGIN
 END
 {quote};
 
--- Stores the ends of members that the caller has deleted, and returns the checks to insert. An entry without `how` is the
--- end of a follow-up. A serializable transaction does not look at other members, because that could make it fail.
-CREATE OR REPLACE FUNCTION {schema}.leave_fan_ins(now bigint, ends {schema}.ended_members[])
+-- Returns the checks to insert for fan-ins of which the caller has deleted members. A serializable transaction does not look
+-- at the other members, because that could make it fail.
+CREATE OR REPLACE FUNCTION {schema}.check_members(now bigint, ids bigint[])
 RETURNS SETOF {schema}.group_checks LANGUAGE plpgsql STRICT {generic_planner} AS {quote}
 DECLARE
-    touched record;
+    this bigint;
+    its_queue text;
 BEGIN
-    FOR touched IN
-        SELECT fan_in, has_members, (SELECT queue FROM {schema}.fan_ins WHERE id = fan_in)
-        FROM (SELECT fan_in, count(how) = count(*) AS has_members FROM unnest(ends) GROUP BY fan_in) AS given
-    LOOP
-        CONTINUE WHEN touched.queue IS NULL;
-        INSERT INTO {schema}.ended_members SELECT * FROM unnest(ends) WHERE fan_in = touched.fan_in AND how IS NOT NULL;
-        IF touched.has_members AND current_setting('transaction_isolation') <> 'serializable' THEN
-            CONTINUE WHEN {schema}.has_untouched_member(touched.fan_in);
+    FOREACH this IN ARRAY ids LOOP
+        IF current_setting('transaction_isolation') <> 'serializable' THEN
+            CONTINUE WHEN {schema}.has_untouched_member(this);
         END IF;
-        RETURN NEXT ROW(touched.queue, '', {at_once}, now, gen_random_uuid(), touched.fan_in)::{schema}.group_checks;
-        IF touched.has_members AND {has_room} THEN
-            PERFORM pg_notify({channel}, {queue_wake} || touched.queue);
+        SELECT queue INTO its_queue FROM {schema}.fan_ins WHERE id = this;
+        CONTINUE WHEN NOT FOUND;
+        RETURN NEXT ROW(its_queue, '', {at_once}, now, gen_random_uuid(), this)::{schema}.group_checks;
+        IF {has_room} THEN
+            PERFORM pg_notify({channel}, {queue_wake} || its_queue);
         END IF;
     END LOOP;
 END
@@ -816,7 +816,8 @@ END
 
 -- Works off checks of fan-ins: if no member is live, it lets the follow-up run, or deletes a fan-in whose follow-up is gone.
 -- It waits for no transaction, and deletes up to 1000 ended members. The caller holds the lock of the queue.
-CREATE OR REPLACE FUNCTION {schema}.follow_fan_ins(now bigint, of_queue text) RETURNS void LANGUAGE plpgsql AS {quote}
+-- Returns whether more follow-ups may be due than it has looked at.
+CREATE OR REPLACE FUNCTION {schema}.follow_fan_ins(now bigint, of_queue text) RETURNS boolean LANGUAGE plpgsql AS {quote}
 DECLARE
     checked bigint[];
     this bigint;
@@ -824,13 +825,14 @@ DECLARE
     room bigint := 1000;
     deleted bigint;
     is_settled boolean;
+    is_behind boolean;
 BEGIN
     WITH taken AS (
         DELETE FROM {schema}.group_checks WHERE ctid = ANY (ARRAY(
             SELECT ctid FROM {schema}.group_checks WHERE queue = of_queue AND group_key = '' ORDER BY due_at, id LIMIT 1024
-        )) RETURNING fan_in
+        )) RETURNING fan_in, due_at
     )
-    SELECT array_agg(DISTINCT fan_in) INTO checked FROM taken;
+    SELECT array_agg(DISTINCT fan_in), count(*) FILTER (WHERE due_at < 0) = 1024 INTO checked, is_behind FROM taken;
     FOREACH this IN ARRAY coalesce(checked, '{}') LOOP
         CONTINUE WHEN {schema}.has_untouched_member(this);
         -- In one snapshot, because a death and a requeue move the follow-up.
@@ -847,8 +849,10 @@ BEGIN
             PERFORM FROM {schema}.jobs WHERE id = ANY (state.members) LIMIT 1 FOR KEY SHARE SKIP LOCKED;
             is_settled := FOUND;
         ELSIF state.waits THEN
-            -- A requeued one keeps its place in its group.
-            UPDATE {schema}.jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END
+            -- One with a place has joined its group before: it was requeued, or copied.
+            UPDATE {schema}.jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END,
+                place = CASE WHEN group_key IS NOT NULL THEN coalesce(place, id) END,
+                joined_at = CASE WHEN group_key IS NOT NULL AND place IS NULL THEN created_at ELSE joined_at END
             WHERE id = (SELECT id FROM {schema}.jobs WHERE id = state.job FOR NO KEY UPDATE SKIP LOCKED);
             is_settled := FOUND;
             IF is_settled AND state.group_key IS NOT NULL THEN
@@ -864,9 +868,10 @@ BEGIN
             DELETE FROM {schema}.fan_ins WHERE is_settled AND id = this;
         END IF;
         IF NOT is_settled THEN
-            INSERT INTO {schema}.group_checks VALUES (of_queue, '', {at_once}, now, DEFAULT, this);
+            INSERT INTO {schema}.group_checks VALUES (of_queue, '', CASE WHEN state.waits THEN {at_once} ELSE 0 END, now, DEFAULT, this);
         END IF;
     END LOOP;
+    RETURN is_behind;
 END
 {quote};
 
@@ -880,30 +885,7 @@ END
 CREATE OR REPLACE TRIGGER dead_follow_up_gone AFTER DELETE ON {schema}.dead_jobs
     FOR EACH ROW WHEN (old.fan_in IS NOT NULL) EXECUTE FUNCTION {schema}.check_fan_in();
 
--- Raises the version in the commit, so that no transaction holds its row for long.
-CREATE OR REPLACE FUNCTION {schema}.raise_for_fan_ins() RETURNS trigger
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
-BEGIN
-    BEGIN
-        UPDATE {schema}.schema_version SET version = 20 WHERE version < 20;
-    EXCEPTION WHEN serialization_failure THEN
-        -- Another first use has raised it since the snapshot. If that is too low, the next use raises it.
-        NULL;
-    END;
-    RETURN NULL;
-END
-{quote};
-REVOKE ALL ON FUNCTION {schema}.raise_for_fan_ins() FROM PUBLIC;
-DO {quote}
-BEGIN
-    CREATE CONSTRAINT TRIGGER fan_in_added AFTER INSERT ON {schema}.fan_ins INITIALLY DEFERRED
-        FOR EACH ROW EXECUTE FUNCTION {schema}.raise_for_fan_ins();
-EXCEPTION WHEN duplicate_object THEN
-    NULL;
-END
-{quote};
-
-GRANT EXECUTE ON FUNCTION {schema}.has_untouched_member, {schema}.leave_fan_ins, {schema}.follow_fan_ins TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.has_untouched_member, {schema}.check_members, {schema}.follow_fan_ins TO PUBLIC;
 
 -- The functions of policies. The claims of a gated queue take turns under an advisory lock, and in READ
 -- COMMITTED each statement after it sees all earlier claims.
@@ -1020,7 +1002,7 @@ END
 -- When that has come, a claim checks the group and deletes the row. The steps are those of `Pace` in the library.
 
 -- Allows claims to the first groups whose time has come, leaves their checks, and returns them.
-CREATE OR REPLACE FUNCTION {schema}.check_rated_groups(now_us numeric, rate {schema}.group_rates, wanted bigint)
+CREATE OR REPLACE FUNCTION {schema}.check_rated_groups(now_us numeric, rate {schema}.group_rates)
 RETURNS text[] LANGUAGE plpgsql AS {quote}
 DECLARE
     latest numeric := now_us + rate.interval_us + rate.tolerance_us;
@@ -1037,7 +1019,7 @@ BEGIN
             SELECT ctid FROM {schema}.rated_groups
             WHERE hashtextextended(queue, 0) = hashtextextended(rate.queue, 0) AND next_claim_us <= now_us
                 AND queue IS NOT DISTINCT FROM rate.queue
-            ORDER BY next_claim_us LIMIT greatest(128, least(wanted, 4096))
+            ORDER BY next_claim_us LIMIT 4096
         )) RETURNING group_key
     ), checks AS (
         INSERT INTO {schema}.group_checks SELECT rate.queue, group_key, {at_once}, div(now_us, 1000000) FROM allowed
@@ -1096,6 +1078,7 @@ DECLARE
     policy {schema}.policies;
     group_rate {schema}.group_rates;
     due text[];
+    may_open boolean := true;
     state record;
     now bigint;
     now_us numeric;
@@ -1126,7 +1109,8 @@ BEGIN
         END IF;
     END IF;
     IF EXISTS (SELECT FROM {schema}.group_checks WHERE queue = of_queue AND group_key = '') THEN
-        PERFORM {schema}.follow_fan_ins(now, of_queue);
+        -- Until it has caught up no group opens a job, which might pass a follow-up.
+        may_open := NOT {schema}.follow_fan_ins(now, of_queue);
     END IF;
     SELECT EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = of_queue) AS is_paused,
         EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND claim_expires_at < now)
@@ -1156,11 +1140,11 @@ BEGIN
     IF policy.interval_us IS NOT NULL THEN
         SELECT * INTO group_rate FROM {schema}.group_rates WHERE queue = of_queue;
         IF FOUND THEN
-            due := {schema}.check_rated_groups(now_us, group_rate, allowed);
+            due := {schema}.check_rated_groups(now_us, group_rate);
         END IF;
     END IF;
     -- Under a rate of groups, retries return to their places first.
-    IF group_rate.claims IS NULL OR allowed < 1 THEN
+    IF may_open AND (group_rate.claims IS NULL OR allowed < 1) THEN
         PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
     END IF;
 
@@ -1172,7 +1156,7 @@ BEGIN
         ELSE
             others := ARRAY(SELECT id FROM {ready} ORDER BY priority DESC, run_at, id LIMIT reach);
         END IF;
-        IF group_rate.claims IS NOT NULL THEN
+        IF may_open AND group_rate.claims IS NOT NULL THEN
             IF (CASE WHEN others <> '{}' THEN {schema}.park_retries(now, others) END) OR reach = allowed + 2 THEN
                 PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
             END IF;

@@ -180,9 +180,10 @@ impl Statements {
         let ended_members = Table {
             name: "ended_members",
             key: "fan_in, job",
-            columns: "fan_in, job, how, error, output",
-            // No output is empty.
-            values: "fan_in, id, \"end\", error, nullif(payload, '')",
+            columns: "fan_in, job, how, error, output, payload",
+            // The bytes are the output or the payload, and neither is empty.
+            values: "fan_in, id, \"end\", error, CASE WHEN \"end\" = 'done' THEN nullif(payload, '') END,
+                CASE WHEN \"end\" <> 'done' THEN nullif(payload, '') END",
             fields: "fan_in bigint, id bigint, \"end\" text, error text",
             payloads: true,
         };

@@ -1,7 +1,8 @@
 //! Fan-ins: the schema's version, their checks, and an earlier release.
 
-use alkstore::{SentFanIn, Store};
+use alkstore::{MINUTE, Policy, SentFanIn, Store};
 use alkstore_postgres::Postgres;
+use sqlx::Executor as _;
 
 use crate::support::{database, open, queue, soon};
 
@@ -53,15 +54,9 @@ async fn a_sweep_finds_the_ends_by_an_earlier_release() {
     let database = database();
     let store = open(&database).await;
     let (sent, sums) = (send(&store, 2).await, queue(&store, "sums"));
-    for end in ["member_of", "fan_in"] {
-        database.sql(&format!(
-            "DELETE FROM alkstore.jobs WHERE {end} IS NOT NULL"
-        ));
-        sums.sweep_expired().await.unwrap();
-        let claimed = sums.claim_one("w").await.unwrap().map(|job| job.id);
-        assert_eq!(claimed, (end == "member_of").then_some(sent.id));
-    }
-    assert_eq!(database.sql("SELECT count(*) FROM alkstore.fan_ins"), "0");
+    database.sql("DELETE FROM alkstore.jobs WHERE member_of IS NOT NULL");
+    sums.sweep_expired().await.unwrap();
+    assert_eq!(sums.claim_one("w").await.unwrap().unwrap().id, sent.id);
 }
 
 #[tokio::test]
@@ -84,4 +79,64 @@ async fn claims_delete_a_large_fan_in_in_steps() {
         );
     }
     assert_eq!(database.sql("SELECT count(*) FROM alkstore.fan_ins"), "0");
+}
+
+#[tokio::test]
+async fn a_first_fan_in_with_an_old_snapshot_never_leaves_the_version_low() {
+    let database = database();
+    let store = open(&database).await;
+    let (rows, mut tx) = (
+        queue(&store, "rows").typed(),
+        store.begin_tx().await.unwrap(),
+    );
+    tx.connection()
+        .execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        .await
+        .unwrap();
+    rows.each(&[0])
+        .then(rows.job(&0))
+        .send_tx(&mut tx)
+        .await
+        .unwrap();
+    queue(&store, "other")
+        .set_policy(Policy::default().limit(1))
+        .await
+        .unwrap();
+    assert!(tx.commit().await.unwrap_err().is_transient());
+}
+
+/// One claim works off 1024 checks.
+#[tokio::test]
+async fn no_job_passes_one_of_many_requeued_follow_ups() {
+    let database = database();
+    let store = open(&database).await;
+    let (sums, groups) = (queue(&store, "sums").typed(), Vec::from_iter(0..1100));
+    sums.set_policy(Policy::default().group_limit(1).hold_on_dead())
+        .await
+        .unwrap();
+    let mut tx = store.begin_tx().await.unwrap();
+    for group in groups.iter().map(i64::to_string) {
+        sums.each(&[])
+            .then(sums.job(&-1).group(&group).expires(MINUTE))
+            .send_tx(&mut tx)
+            .await
+            .unwrap();
+    }
+    tx.commit().await.unwrap();
+    database.sql("UPDATE alkstore.jobs SET created_at = created_at - 99, run_at = run_at - 99, expires_at = expires_at - 99");
+    assert_eq!(sums.sweep_expired().await.unwrap().expired, 1100);
+    sums.each(&groups)
+        .group_by(i64::to_string)
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(sums.requeue_where(|_| true, 1100).await.unwrap(), 1100);
+    let mut claimed = Vec::new();
+    for _ in 0..4 {
+        claimed.extend(sums.claim_batch("w", 1100).await.unwrap());
+    }
+    assert_eq!(
+        claimed.iter().filter(|job| job.fan_in.is_some()).count(),
+        1100
+    );
 }

@@ -220,17 +220,35 @@ async fn a_stop_releases_the_jobs_of_a_slow_claim() {
         "CREATE FUNCTION slowly() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
             PERFORM pg_sleep(1.5); RETURN new; EXCEPTION WHEN query_canceled THEN RETURN new; END $$;
          CREATE CONSTRAINT TRIGGER slowly AFTER UPDATE ON alkstore.jobs INITIALLY DEFERRED
-            FOR EACH ROW WHEN (new.attempts > old.attempts) EXECUTE FUNCTION slowly()",
+            FOR EACH ROW WHEN (new.attempts > old.attempts AND new.queue = 'work') EXECUTE FUNCTION slowly()",
     );
     let work = queue(&store, "work");
-    let id = enqueue(&work, 1).await;
     let jobs = work.clone().typed::<i64>().slots(1);
-    let running = Running::start(store.worker("w", ()).handle(jobs, async |_, _| Ok(())));
+    // An attempt in another queue keeps the worker from ending.
+    let (other, may_end) = (queue(&store, "other").typed::<i64>(), StopToken::new());
+    other.job(&2).send().await.unwrap();
+    let has_begun = StopToken::new();
+    let worker = store.worker("w", (has_begun.clone(), may_end.clone()));
+    let worker = worker.handle(other.slots(1), async |attempt, _| {
+        attempt.state.0.cancel();
+        attempt.state.1.cancelled().await;
+        Ok(())
+    });
+    let stop = StopToken::new();
+    let running = tokio::spawn(worker.handle(jobs, async |_, _| Ok(())).run(stop.clone()));
+    has_begun.cancelled().await;
+    let id = enqueue(&work, 1).await;
     let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'";
     eventually(async || database.sql(sleeping) == "1").await;
-    assert_eq!(running.stop().await.released, 1);
-    let job = work.get_job(id).await.unwrap().unwrap();
-    assert_eq!((job.state, job.attempts), (JobState::Pending, 0));
+    stop.cancel();
+    eventually(async || {
+        let job = work.get_job(id).await.unwrap().unwrap();
+        (job.state, job.attempts, job.claims) == (JobState::Pending, 0, 1)
+    })
+    .await;
+    may_end.cancel();
+    let summary = running.await.unwrap().unwrap();
+    assert_eq!((summary.released, summary.done), (1, 1));
 }
 
 /// Claims with a bound in bytes have a statement each, so one can commit while the next meets a lock.

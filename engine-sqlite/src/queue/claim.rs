@@ -48,8 +48,12 @@ pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
     chunked(head, |row| format!("?{}", row + 4), ")")
 });
 
-/// Maximum number of times that a claim looks past retries which must wait for the rates of their groups.
-const MAX_PARKING_ROUNDS: usize = 128;
+/// A claim that meets a retry under a rate of groups parks the next ones too: in these portions, up to this number of times.
+const PARKING_ROUND: Wanted = Wanted {
+    jobs: 128,
+    bytes: 1 << 20,
+};
+const MAX_PARKING_ROUNDS: usize = 64;
 
 /// The most that a claim takes.
 #[derive(Debug, Clone, Copy)]
@@ -179,14 +183,17 @@ async fn pick_gated(
         jobs = pick(x, queue, now, wanted, only_ready).await?;
     }
     if let Some(rates) = &rates {
-        for _ in 0..MAX_PARKING_ROUNDS {
-            if !rates::park(x, &mut jobs).await? {
-                break;
+        if rates::park(x, &mut jobs).await? {
+            for _ in 0..MAX_PARKING_ROUNDS {
+                let mut more = pick(x, queue, now, PARKING_ROUND, only_ready).await?;
+                if !rates::park(x, &mut more).await? {
+                    break;
+                }
             }
             jobs = pick(x, queue, now, wanted, only_ready).await?;
+            rates::park(x, &mut jobs).await?;
         }
-        rates::park(x, &mut jobs).await?;
-        due = rates.check_due(x, now, wanted.jobs).await?;
+        due = rates.check_due(x, now).await?;
     }
     groups::open(x, queue, (&gate.policy, rates), now, wanted.jobs).await?;
     if !wanted.is_met() {

@@ -28,10 +28,11 @@ pub(super) const PARK: &str = formatcp!(
     "UPDATE __alkstore_jobs SET claim_expires_at = '{WAITING}', joins_at = CASE WHEN group_key IS NOT NULL THEN {NEVER} END
     WHERE id = ?1"
 );
-/// Naming the group lets a trigger park the job there. A requeued one keeps its place.
+/// Naming the group lets a trigger park the job there. One with a place has joined before: it was requeued, or copied.
 const RELEASE: &str = formatcp!(
     "UPDATE __alkstore_jobs SET claim_expires_at = NULL, group_key = group_key,
-        run_at = CASE WHEN place IS NULL THEN max(run_at, ?2) ELSE run_at END
+        run_at = CASE WHEN place IS NULL THEN max(run_at, ?2) ELSE run_at END,
+        place = CASE WHEN group_key IS NOT NULL THEN coalesce(place, id) END
     WHERE id = ?1 AND claim_expires_at = '{WAITING}' AND coalesce(joins_at, {NEVER}) = {NEVER}"
 );
 
@@ -50,21 +51,23 @@ const DELETE: [&str; 2] = [
     "DELETE FROM __alkstore_fan_ins WHERE id = ?1",
 ];
 
-/// Builds a statement that stores the ends of members that are about to be deleted: the end, the output, and their condition.
+/// Builds a statement that stores the ends of members that are about to be deleted: the end, the output and the payload, and
+/// their condition.
 macro_rules! store_ends {
-    ($how:literal, $output:literal, $which:literal) => {
+    ($how:literal, $values:literal, $which:literal) => {
         formatcp!(
             "INSERT OR IGNORE INTO __alkstore_ended_members SELECT member_of, id, '{}', NULL, {} FROM __alkstore_jobs AS member
             WHERE {} AND EXISTS (SELECT 1 FROM __alkstore_fan_ins WHERE id = member.member_of)",
-            $how, $output, formatcp!($which)
+            $how, $values, formatcp!($which)
         )
     };
 }
-const STORE_OUTPUT: &str = store_ends!("done", "?5", "{HELD} AND id = ?4");
-pub(super) const STORE_CANCEL: &str = store_ends!("cancelled", "NULL", "queue = ?1 AND id = ?2");
-pub(super) const STORE_CANCELS: &str = store_ends!("cancelled", "NULL", "member_of = ?1");
+const STORE_OUTPUT: &str = store_ends!("done", "?5, NULL", "{HELD} AND id = ?4");
+pub(super) const STORE_CANCEL: &str =
+    store_ends!("cancelled", "NULL, payload", "queue = ?1 AND id = ?2");
+pub(super) const STORE_CANCELS: &str = store_ends!("cancelled", "NULL, payload", "member_of = ?1");
 const IMPORT_MEMBER: &str =
-    "INSERT OR REPLACE INTO __alkstore_ended_members VALUES (?1, ?2, ?3, ?4, ?5)";
+    "INSERT OR REPLACE INTO __alkstore_ended_members VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
 
 /// Builds a statement that selects fan-ins for [`counted`].
 macro_rules! count {
@@ -81,7 +84,7 @@ macro_rules! count {
 pub(super) const FIND: &str = count!("(id = ?1 OR job = ?1)");
 pub(super) const LIST: &str = count!("id > ?1 ORDER BY id LIMIT ?2");
 const MEMBERS: &str = formatcp!(
-    "SELECT fan_in, job, how, error, output FROM __alkstore_ended_members
+    "SELECT fan_in, job, how, error, output, payload FROM __alkstore_ended_members
     WHERE fan_in = (SELECT id FROM __alkstore_fan_ins AS fan_in WHERE (id = ?1 OR job = ?1) AND {IS_KEPT}) AND job > ?2
     ORDER BY job LIMIT ?3"
 );
@@ -179,7 +182,7 @@ pub(super) async fn ended_members(
         }
         let end = MemberEnd::named(row.text(2).unwrap_or_default());
         let mut member = EndedMember::new(row.get(0)?, row.get(1)?, end);
-        (member.error, member.output) = (row.get(3)?, row.get(4)?);
+        (member.error, member.output, member.payload) = (row.get(3)?, row.get(4)?, row.get(5)?);
         bytes = bytes.saturating_sub_unsigned(member.page_bytes() as u64);
         Ok(Some(member))
     };
@@ -201,6 +204,13 @@ pub(crate) async fn import(x: &mut Executor<'_>, fan_in: &FanIn) -> SqlResult<()
 
 pub(crate) async fn import_member(x: &mut Executor<'_>, member: &EndedMember) -> SqlResult<()> {
     let (error, output) = (member.error.as_deref(), member.output.as_deref());
-    let row = values![member.fan_in, member.id, member.end.name(), error, output];
+    let row = values![
+        member.fan_in,
+        member.id,
+        member.end.name(),
+        error,
+        output,
+        member.payload.as_deref()
+    ];
     x.execute(IMPORT_MEMBER, &row).await.map(drop)
 }

@@ -31,7 +31,10 @@ impl<E: Engine> QueuePart<E> {
                 next = engine.next_ready(name).await?;
                 let is_ready = match next {
                     Some(Duration::ZERO) => true,
-                    Some(next) if next <= AT_ONCE => !self.queue.policy().await?.has_rate(),
+                    Some(next) if next <= AT_ONCE => {
+                        let policy = self.queue.policy().await?;
+                        !policy.has_rate() || policy.rate.is_none() && next == AT_ONCE
+                    }
                     _ => false,
                 };
                 if !is_ready {

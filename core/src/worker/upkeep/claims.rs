@@ -268,7 +268,11 @@ impl<E: Engine> Claims<E> {
         if claims.is_empty() {
             return;
         }
-        if let Err(error) = caught(self.release(&claims)).await {
+        let mut released = caught(self.release(&claims)).await;
+        if released.as_ref().is_err_and(Error::is_transient) {
+            released = caught(self.release(&claims)).await;
+        }
+        if let Err(error) = released {
             tracing::warn!(
                 error = %format_args!("{error:#}"),
                 claims = claims.len(),

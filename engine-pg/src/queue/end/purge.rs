@@ -7,14 +7,14 @@ use super::{WAKES, expire, expired, waking};
 use crate::Postgres;
 use crate::notify::wake_deferred;
 use crate::queue::MAX_BYTES_PER_STEP;
-use crate::queue::row::{AT_ONCE, AWAITS_MEMBERS, DEAD, job};
+use crate::queue::row::{AT_ONCE, AWAITS_MEMBERS, DEAD, NEAR_QUEUE, WAITING, job};
 use crate::sql::{READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Scope, Statement, arguments};
 
 /// Runs one step of a sweep of the queue `$2`: moves expired jobs to dead storage, and deletes dead
 /// and done ones past their retention. Returns both numbers, and whether more may be left. It also deletes keys
-/// that have become free some time after the end of their jobs. A step with nothing else to do leaves the checks of fan-ins
-/// whose jobs an earlier release has ended.
+/// that have become free some time after the end of their jobs. And among the oldest waiting jobs it leaves checks for
+/// follow-ups whose last members an earlier release has ended.
 ///
 /// A job without retention is deleted at once. The statement could not delete it from dead storage,
 /// since it does not see the rows that it inserts. One that must leave a notice is stored for the next step, and so
@@ -67,11 +67,12 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
          ),
          stranded AS (
              INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
-             SELECT queue, '', {AT_ONCE}, {SAME_NOW}, id FROM {schema}.fan_ins
-             WHERE queue = $2 AND NOT EXISTS (SELECT FROM expired) AND NOT EXISTS (SELECT FROM past) AND NOT EXISTS (SELECT FROM done)
-                 AND (SELECT true FROM {schema}.jobs WHERE member_of = fan_ins.id ORDER BY id + 0 DESC LIMIT 1) IS NULL
-                 AND coalesce((SELECT ({AWAITS_MEMBERS}) IS TRUE FROM {schema}.jobs WHERE id = fan_ins.job),
-                     (SELECT false FROM {schema}.dead_jobs WHERE id = fan_ins.job), true)
+             SELECT queue, '', {AT_ONCE}, {SAME_NOW}, fan_in FROM (
+                 SELECT queue, fan_in, claim_expires_at, joins_at FROM {schema}.jobs
+                 WHERE {NEAR_QUEUE} AND claim_expires_at >= {WAITING} ORDER BY claim_expires_at, id LIMIT {MAX_PER_STEP}
+             ) AS waiting
+             WHERE fan_in IS NOT NULL AND {AWAITS_MEMBERS}
+                 AND (SELECT true FROM {schema}.jobs WHERE member_of = waiting.fan_in ORDER BY id + 0 DESC LIMIT 1) IS NULL
                  AND NOT EXISTS (SELECT FROM {schema}.group_checks WHERE queue = $2 AND group_key = '')
              RETURNING fan_in
          )

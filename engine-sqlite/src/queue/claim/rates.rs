@@ -53,18 +53,13 @@ impl<'q> GroupRates<'q> {
     }
 
     /// Leaves checks for the first groups whose time has come, and returns them.
-    pub(super) async fn check_due(
-        &self,
-        x: &mut Executor<'_>,
-        now: i64,
-        wanted: i64,
-    ) -> SqlResult<Vec<String>> {
+    pub(super) async fn check_due(&self, x: &mut Executor<'_>, now: i64) -> SqlResult<Vec<String>> {
         x.execute(
             BRING_FORWARD,
             &values![self.queue, self.pace.latest(self.now_us)],
         )
         .await?;
-        let first = values![self.queue, self.now_us, wanted.clamp(ROUND, 32 * ROUND)];
+        let first = values![self.queue, self.now_us, 32 * ROUND];
         let due: Vec<String> = x.rows(DUE, &first, |row| row.get(0)).await?;
         for group in &due {
             x.execute(CHECK, &values![self.queue, &**group, AT_ONCE, now])
