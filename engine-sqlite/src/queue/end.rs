@@ -18,7 +18,7 @@ use alkstore::engine::{
 };
 use const_format::formatcp;
 
-use super::fan_in::{self, STORE_CANCEL, STORE_CANCELS};
+use super::fan_in::{self, HAS_CHECKS, STORE_CANCEL, STORE_CANCELS};
 use super::insert::keyed::start_next_run;
 use super::lease::{held, statements};
 use super::row::{HELD, KEPT, LAPSED_AT};
@@ -87,14 +87,16 @@ pub(super) const END_LAPSED: &str = to_dead!(
 );
 
 /// Selects the keys whose jobs have ended, their `unique_for_s`, and that and the group of the runs that
-/// follow. A first row without a key says that the queue has a policy.
-pub(super) const ENDED: &str =
+/// follow. A first row without a key says that the queue has a policy, or with the number 1 that a fan-in has a check.
+pub(super) const ENDED: &str = formatcp!(
     "SELECT e.key, coalesce(k.unique_for_s, 0), n.unique_for_s, n.group_key
     FROM __alkstore_ended_keys e
      LEFT JOIN __alkstore_unique_keys k ON k.queue = e.queue AND k.key = e.key
      LEFT JOIN __alkstore_next_runs n ON n.queue = e.queue AND n.unique_key = e.key
      WHERE e.queue = ?1
-     UNION ALL SELECT NULL, 0, NULL, NULL FROM __alkstore_policies WHERE queue = ?1 ORDER BY 1";
+     UNION ALL SELECT NULL, 0, NULL, NULL FROM __alkstore_policies WHERE queue = ?1
+     UNION ALL SELECT NULL, 1, NULL, NULL WHERE {HAS_CHECKS} ORDER BY 1"
+);
 pub(super) const FREE_KEY: &str =
     "DELETE FROM __alkstore_unique_keys WHERE queue = ?1 AND key = ?2";
 pub(super) const KEEP_KEY: &str =
@@ -278,6 +280,7 @@ pub(super) async fn follow_ends(
     let ended: Vec<Ended> = x.rows(ENDED, &values![queue], tuple!(0, 1, 2, 3)).await?;
     for (key, unique_for_s, of_next_run, group) in &ended {
         match (key.as_deref(), *of_next_run) {
+            (None, _) if *unique_for_s == 1 => Box::pin(fan_in::follow(x, now, wakes)).await?,
             // Other jobs, or callers of `wait`, may wait for the end.
             (None, _) => wake_queue(x, queue, wakes).await?,
             (Some(key), Some(unique_for_s)) => {
@@ -294,5 +297,5 @@ pub(super) async fn follow_ends(
     if ended.iter().any(|(key, ..)| key.is_some()) {
         x.execute(FOLLOWED, &values![queue]).await?;
     }
-    fan_in::follow(x, now, wakes).await
+    Ok(())
 }
