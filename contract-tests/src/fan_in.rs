@@ -27,6 +27,7 @@ alkstore_macros::cases! {
     a_follow_up_expires_and_is_requeued,
     a_fan_in_is_cancelled_with_its_members,
     members_cut_their_fan_in_short,
+    a_cancelled_member_cuts_nothing_short,
     a_copied_follow_up_keeps_its_place,
     members_and_follow_ups_have_groups_and_delays,
     a_drain_follows_members_that_expire,

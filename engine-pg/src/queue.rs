@@ -227,7 +227,7 @@ impl Queues for Postgres {
         self.read_ended_members(scope, id, after, limit).await
     }
 
-    async fn cancel_members(&self, scope: Scope<'_>, fan_in: &FanIn) -> Result<bool> {
+    async fn cancel_members(&self, scope: Scope<'_>, fan_in: &FanIn) -> Result<Vec<i64>> {
         self.cancel_live_members(scope, fan_in).await
     }
 

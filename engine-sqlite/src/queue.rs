@@ -295,8 +295,11 @@ impl Queues for Sqlite {
             .await
     }
 
-    async fn cancel_members(&self, scope: Scope<'_>, fan_in: &FanIn) -> Result<bool> {
+    async fn cancel_members(&self, scope: Scope<'_>, fan_in: &FanIn) -> Result<Vec<i64>> {
         let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
+            let ids = x
+                .rows(fan_in::LIVE_MEMBERS, &values![fan_in.id], |row| row.get(0))
+                .await?;
             end(
                 x,
                 time,
@@ -304,10 +307,12 @@ impl Queues for Sqlite {
                 Which::Members(fan_in.id),
                 wakes,
             )
-            .await
+            .await?;
+            Ok(ids)
         };
-        let cancelled = self.database().change(scope, Several, "cancelling", run);
-        Ok(cancelled.await? > 0)
+        self.database()
+            .change(scope, Several, "cancelling", run)
+            .await
     }
 
     async fn insert_jobs(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {

@@ -187,6 +187,38 @@ pub(super) async fn members_cut_their_fan_in_short<H: Harness>(h: &H) {
     );
 }
 
+/// A member that another transaction cancels first has no effect, although its handler cancels the others.
+pub(super) async fn a_cancelled_member_cuts_nothing_short<H: Harness>(h: &H) {
+    let Some(q) = open(h).await.filter(|_| h.concurrent_writers()) else {
+        return;
+    };
+    let (sent, began, held) = (q.send(2).await, StopToken::new(), StopToken::new());
+    let worker = q.store.worker("w", (began.clone(), held.clone()));
+    let worker = worker.handle_tx(q.rows.slots(1).no_prefetch(), async |tx, attempt, n| {
+        if n == 0 {
+            attempt.state.0.cancel();
+            attempt.state.1.cancelled().await;
+            H::insert_row(tx.connection(), "effect").await?;
+            tx.cancel_fan_in_tx(attempt.member_of.unwrap()).await?;
+        }
+        Ok(())
+    });
+    let operator = async {
+        began.cancelled().await;
+        let mut tx = q.store.begin_tx().await.unwrap();
+        assert!(q.rows.cancel_tx(&mut tx, sent.members[0]).await.unwrap());
+        held.cancel();
+        tokio::time::sleep(4 * h.quiet_period()).await;
+        tx.commit().await.unwrap();
+    };
+    let (drained, ()) = tokio::join!(within(h, worker.drain_now()), operator);
+    assert_eq!(
+        (drained.unwrap().lost, count_rows::<H>(&q.store).await),
+        (1, 0)
+    );
+    assert_eq!(q.counts(sent.id).await, [2, 1, 0, 0, 1]);
+}
+
 /// A follow-up that waits in its group, after its members, has the same place in a copy.
 pub(super) async fn a_copied_follow_up_keeps_its_place<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };

@@ -308,7 +308,7 @@ impl Queues for Reference {
         &self,
         scope: Scope<'_, ReferenceConn>,
         fan_in: &FanIn,
-    ) -> Result<bool> {
+    ) -> Result<Vec<i64>> {
         self.write(scope, |work| {
             let members = work.live_members(fan_in.id);
             for id in &members {
@@ -316,7 +316,7 @@ impl Queues for Reference {
                     work.cancel_job(&fan_in.member_queue, *id);
                 }
             }
-            !members.is_empty()
+            members
         })
         .await
     }

@@ -321,12 +321,12 @@ pub trait Queues: Backend {
         async { Ok(Vec::new()) }
     }
 
-    /// Cancels the live members of a fan-in, and returns `false` if it has none. The default fails.
+    /// Cancels the live members of a fan-in, and returns their ids. The default fails.
     fn cancel_members(
         &self,
         scope: Scope<'_, Self::Conn>,
         fan_in: &FanIn,
-    ) -> impl Future<Output = Result<bool>> + Send {
+    ) -> impl Future<Output = Result<Vec<i64>>> + Send {
         let _ = (scope, fan_in);
         async { Err(lacks_fan_ins()) }
     }

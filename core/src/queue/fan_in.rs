@@ -2,7 +2,7 @@
 
 pub(crate) mod send;
 
-use crate::engine::{EndedMember, Engine, FanIn, MemberEnd, Scope, Topic};
+use crate::engine::{EndedMember, Engine, FanIn, Scope, Topic};
 use crate::error::Result;
 use crate::store::Store;
 use crate::tx::{HasConnection, Tx};
@@ -254,29 +254,15 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     async fn cancel_live_members(&mut self, fan_in: &FanIn) -> Result<bool> {
         let (queue, mut held) = (&fan_in.member_queue, Vec::new());
         for own in self.own.clone() {
-            let job = self.own_job(queue, own.id).await?;
-            held.extend(
-                job.filter(|job| job.member_of == Some(fan_in.id))
-                    .map(|job| job.id),
-            );
+            held.extend(self.own_job(queue, own.id).await?.map(|job| job.id));
         }
         self.wakes.add(Topic::queue(queue));
         self.wakes.add(Topic::queue(&fan_in.queue));
         let cancelled = self.run(async |engine, scope| engine.cancel_members(scope, fan_in).await);
         let cancelled = cancelled.await?;
-        for id in held.into_iter().filter(|_| cancelled) {
-            // Another transaction may have ended it first, and left other members.
-            let end = self.run(async |engine, scope| {
-                engine.list_ended_members(scope, fan_in.id, id - 1, 1).await
-            });
-            if end
-                .await?
-                .iter()
-                .all(|member| member.end == MemberEnd::Cancelled)
-            {
-                self.note_own_cancel(id).await?;
-            }
+        for id in held.into_iter().filter(|id| cancelled.contains(id)) {
+            self.note_own_cancel(id).await?;
         }
-        Ok(cancelled)
+        Ok(!cancelled.is_empty())
     }
 }

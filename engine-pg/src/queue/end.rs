@@ -72,7 +72,7 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
         ), checks AS (
             INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
             SELECT queue, group_key, {AT_ONCE}, {SAME_NOW}, NULL FROM ended WHERE group_key IS NOT NULL
-            UNION ALL SELECT queue, '', 0, {SAME_NOW}, fan_in FROM ended WHERE fan_in IS NOT NULL
+            UNION ALL SELECT queue, '', 1, {SAME_NOW}, fan_in FROM ended WHERE fan_in IS NOT NULL
             UNION ALL SELECT queue, group_key, due_at, since, fan_in FROM {schema}.check_members(
                 {SAME_NOW}, (SELECT array_agg(DISTINCT member_of) FROM ended WHERE member_of IS NOT NULL)
             )
@@ -215,14 +215,17 @@ fn end_one(
     Statement::waiting(operation, text)
 }
 
-/// Cancels the members of the fan-in `$2`.
+/// Cancels the members of the fan-in `$2`. Two such statements lock them in the same order.
 fn cancel_members(schema: &str, channel: &str) -> Statement {
-    let which = format!("WHERE member_of = $2 AND {}", set_lock_timeout(4));
+    let which = format!(
+        "WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = $2 AND {} ORDER BY id + 0 FOR UPDATE))",
+        set_lock_timeout(4)
+    );
     let (end, waking) = (
         end(schema, &which, End::Cancelled),
         waking(channel, WAKES, 3),
     );
-    let text = format!("WITH {READ_NOW}, {end} SELECT {waking} FROM ended LIMIT 1");
+    let text = format!("WITH {READ_NOW}, {end} SELECT id, {waking} FROM ended");
     Statement::waiting("cancelling a job", text).replanned()
 }
 
@@ -327,13 +330,11 @@ impl Postgres {
         &self,
         scope: Scope<'_>,
         fan_in: &FanIn,
-    ) -> Result<bool> {
+    ) -> Result<Vec<i64>> {
         let (cancel, queues) = (&self.sql().ends.cancel_members, [&*fan_in.member_queue]);
         let arguments = || self.inner().arguments().add(fan_in.id);
-        Ok(!self
-            .run_waking(scope, cancel, &queues, arguments)
-            .await?
-            .is_empty())
+        let rows = self.run_waking(scope, cancel, &queues, arguments).await?;
+        rows.iter().map(|row| get(row, "id")).collect()
     }
 
     /// Wakes this process for the notices of jobs that may have died. The trigger's `NOTIFY` reaches only a store that listens.

@@ -989,7 +989,7 @@ BEGIN
         FROM "alkstore".fan_ins WHERE id = ended.member_of;
         INSERT INTO "alkstore".group_checks SELECT * FROM "alkstore".check_members(now, ARRAY[ended.member_of]);
     ELSIF ended.fan_in IS NOT NULL THEN
-        INSERT INTO "alkstore".group_checks VALUES (of_queue, '', 0, now, DEFAULT, ended.fan_in);
+        INSERT INTO "alkstore".group_checks VALUES (of_queue, '', 1, now, DEFAULT, ended.fan_in);
     END IF;
     IF ended.group_key IS NOT NULL OR EXISTS (SELECT FROM "alkstore".policies WHERE queue = of_queue) THEN
         wakes := "alkstore".end_gated(now, ended, how = 'done');
@@ -1331,7 +1331,7 @@ BEGIN
             DELETE FROM "alkstore".fan_ins WHERE is_settled AND id = this;
         END IF;
         IF NOT is_settled THEN
-            INSERT INTO "alkstore".group_checks VALUES (of_queue, '', CASE WHEN state.waits THEN (-9223372036854775808)::bigint ELSE 0 END, now, DEFAULT, this);
+            INSERT INTO "alkstore".group_checks VALUES (of_queue, '', CASE WHEN state.waits THEN 0 ELSE 1 END, now, DEFAULT, this);
         END IF;
     END LOOP;
     RETURN is_behind;

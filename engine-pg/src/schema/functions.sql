@@ -560,7 +560,7 @@ BEGIN
         FROM {schema}.fan_ins WHERE id = ended.member_of;
         INSERT INTO {schema}.group_checks SELECT * FROM {schema}.check_members(now, ARRAY[ended.member_of]);
     ELSIF ended.fan_in IS NOT NULL THEN
-        INSERT INTO {schema}.group_checks VALUES (of_queue, '', 0, now, DEFAULT, ended.fan_in);
+        INSERT INTO {schema}.group_checks VALUES (of_queue, '', 1, now, DEFAULT, ended.fan_in);
     END IF;
     IF ended.group_key IS NOT NULL OR EXISTS (SELECT FROM {schema}.policies WHERE queue = of_queue) THEN
         wakes := {schema}.end_gated(now, ended, how = 'done');
@@ -868,7 +868,7 @@ BEGIN
             DELETE FROM {schema}.fan_ins WHERE is_settled AND id = this;
         END IF;
         IF NOT is_settled THEN
-            INSERT INTO {schema}.group_checks VALUES (of_queue, '', CASE WHEN state.waits THEN {at_once} ELSE 0 END, now, DEFAULT, this);
+            INSERT INTO {schema}.group_checks VALUES (of_queue, '', CASE WHEN state.waits THEN 0 ELSE 1 END, now, DEFAULT, this);
         END IF;
     END LOOP;
     RETURN is_behind;

@@ -140,3 +140,35 @@ async fn no_job_passes_one_of_many_requeued_follow_ups() {
         1100
     );
 }
+
+#[tokio::test]
+async fn many_held_follow_ups_stop_no_group() {
+    let database = database();
+    let store = open(&database).await;
+    let (rows, sums) = (queue(&store, "rows").typed(), queue(&store, "sums").typed());
+    let mut tx = store.begin_tx().await.unwrap();
+    for _ in 0..1030 {
+        rows.each(&[0])
+            .then(sums.job(&0))
+            .send_tx(&mut tx)
+            .await
+            .unwrap();
+    }
+    tx.commit().await.unwrap();
+    let mut tx = store.begin_tx().await.unwrap();
+    tx.connection()
+        .execute("SELECT FROM alkstore.jobs WHERE queue = 'sums' FOR UPDATE")
+        .await
+        .unwrap();
+    rows.ack_batch(&rows.claim_batch("w", 1030).await.unwrap())
+        .await
+        .unwrap();
+    let other = sums.job(&1).group("other").send().await.unwrap();
+    let first = sums.claim_one("w").await.unwrap();
+    assert_eq!(
+        first
+            .or(sums.claim_one("w").await.unwrap())
+            .map(|job| job.id),
+        Some(other)
+    );
+}

@@ -9,7 +9,7 @@ use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::postgres::PgPoolOptions;
 
 use crate::progress::Running;
-use crate::support::{Warnings, database, enqueue, eventually, open, open_with, queue};
+use crate::support::{Warnings, database, enqueue, eventually, open, open_with, queue, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn healthy_jobs_run_once() {
@@ -271,7 +271,13 @@ async fn a_blocked_claim_loses_no_jobs_of_another() {
             .handle(work.slots(2), async |_, _| Ok(()))
     };
     let workers = [(); 4].map(|()| Running::start(worker()));
-    eventually(async || database.sql("SELECT count(*) FROM alkstore.jobs") == "0").await;
+    let all_done = async {
+        while database.sql("SELECT count(*) FROM alkstore.jobs") != "0" {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    // Well within a lease.
+    within(Duration::from_secs(100), all_done).await;
     for worker in workers {
         assert_eq!(worker.stop().await.lost, 0);
     }

@@ -23,6 +23,7 @@ const PUT: &str = "INSERT OR REPLACE INTO __alkstore_fan_ins VALUES (?1, ?2, ?3,
 const PASS_ON: &str = "UPDATE __alkstore_fan_ins SET job = ?2 WHERE id = ?1";
 const CHECK: &str = "INSERT OR IGNORE INTO __alkstore_fan_in_checks VALUES (?1)";
 const SET_FOLLOW_UP: &str = "UPDATE __alkstore_jobs SET fan_in = ?1 WHERE id = ?2";
+pub(super) const LIVE_MEMBERS: &str = "SELECT id FROM __alkstore_jobs WHERE member_of = ?1";
 const SET_MEMBERS: &str = "UPDATE __alkstore_jobs SET member_of = ?1 WHERE id > ?1";
 pub(super) const PARK: &str = formatcp!(
     "UPDATE __alkstore_jobs SET claim_expires_at = '{WAITING}', joins_at = CASE WHEN group_key IS NOT NULL THEN {NEVER} END

@@ -41,7 +41,8 @@ ALTER TABLE {schema}.dead_jobs ADD fan_in bigint;
 -- With the plain id, the primary key would fit its order too.
 CREATE INDEX jobs_members ON {schema}.jobs (member_of, (id + 0)) WHERE member_of IS NOT NULL;
 
--- A check for a fan-in has an empty group_key. One that can only delete it is due at 0, after the others.
+-- A check for a fan-in has an empty group_key. New ones come first, then those that wait for a transaction and are
+-- due at 0, then those that can only delete it and are due at 1.
 ALTER TABLE {schema}.group_checks ADD fan_in bigint;
 
 CREATE TABLE {schema}.fan_ins (
@@ -195,7 +196,7 @@ BEGIN
             DELETE FROM {schema}.fan_ins WHERE is_settled AND id = this;
         END IF;
         IF NOT is_settled THEN
-            INSERT INTO {schema}.group_checks VALUES (of_queue, '', CASE WHEN state.waits THEN (-9223372036854775808)::bigint ELSE 0 END, now, DEFAULT, this);
+            INSERT INTO {schema}.group_checks VALUES (of_queue, '', CASE WHEN state.waits THEN 0 ELSE 1 END, now, DEFAULT, this);
         END IF;
     END LOOP;
     RETURN is_behind;
@@ -257,7 +258,7 @@ BEGIN
         FROM {schema}.fan_ins WHERE id = ended.member_of;
         INSERT INTO {schema}.group_checks SELECT * FROM {schema}.check_members(now, ARRAY[ended.member_of]);
     ELSIF ended.fan_in IS NOT NULL THEN
-        INSERT INTO {schema}.group_checks VALUES (of_queue, '', 0, now, DEFAULT, ended.fan_in);
+        INSERT INTO {schema}.group_checks VALUES (of_queue, '', 1, now, DEFAULT, ended.fan_in);
     END IF;
     IF ended.group_key IS NOT NULL OR EXISTS (SELECT FROM {schema}.policies WHERE queue = of_queue) THEN
         wakes := {schema}.end_gated(now, ended, how = 'done');
