@@ -48,6 +48,9 @@ mod sqlite {
         ::alkstore_contract_tests::__alkstore_policy_cases! {
             static_dispatch {}
         }
+        ::alkstore_contract_tests::__alkstore_fan_in_cases! {
+            static_dispatch {}
+        }
     }
     mod boxed {
         type Harness = super::super::SqliteUnderTest;
@@ -94,6 +97,9 @@ mod sqlite {
             boxed {}
         }
         ::alkstore_contract_tests::__alkstore_policy_cases! {
+            boxed {}
+        }
+        ::alkstore_contract_tests::__alkstore_fan_in_cases! {
             boxed {}
         }
     }

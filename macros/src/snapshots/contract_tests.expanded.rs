@@ -1,27 +1,18 @@
 mod queue {
     #[test]
+    #[ignore = "not selected by ALKSTORE_CASES"]
     fn a_claim_goes_to_one_worker() {
-        ::alkstore_contract_tests::run::<
-            super::Harness,
-        >(
-            "queue::a_claim_goes_to_one_worker",
-            |harness| {
-                ::alkstore_contract_tests::queue::cases::a_claim_goes_to_one_worker(
-                    harness,
-                )
-            },
+        ::std::panic!(
+            "build without ALKSTORE_CASES to run it on {}", ::std::any::type_name:: <
+            super::Harness > ()
         );
     }
     #[test]
-    #[ignore = "the reason"]
+    #[ignore = "not selected by ALKSTORE_CASES"]
     fn a_job_is_done_once() {
-        ::alkstore_contract_tests::run::<
-            super::Harness,
-        >(
-            "queue::a_job_is_done_once",
-            |harness| {
-                ::alkstore_contract_tests::queue::cases::a_job_is_done_once(harness)
-            },
+        ::std::panic!(
+            "build without ALKSTORE_CASES to run it on {}", ::std::any::type_name:: <
+            super::Harness > ()
         );
     }
 }
