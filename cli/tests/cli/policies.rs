@@ -252,7 +252,7 @@ async fn fan_ins_show_their_progress_and_are_cancelled() {
         let store = target.open().await;
         let [rows, sums] =
             ["rows", "sums"].map(|name| store.queue(name, QueueOpts::default()).unwrap().typed());
-        let long_ago = std::time::SystemTime::now() - 2 * alkstore::DAY;
+        let long_ago = std::time::SystemTime::now() - 60 * alkstore::HOUR;
         let sent = rows
             .each(&[1, 2, 3])
             .then(sums.job(&0).run_at(long_ago))

@@ -1,18 +1,27 @@
 mod queue {
     #[test]
-    #[ignore = "not selected by ALKSTORE_CASES"]
     fn a_claim_goes_to_one_worker() {
-        ::std::panic!(
-            "build without ALKSTORE_CASES to run it on {}", ::std::any::type_name:: <
-            super::Harness > ()
+        ::alkstore_contract_tests::run::<
+            super::Harness,
+        >(
+            "queue::a_claim_goes_to_one_worker",
+            |harness| {
+                ::alkstore_contract_tests::queue::cases::a_claim_goes_to_one_worker(
+                    harness,
+                )
+            },
         );
     }
     #[test]
-    #[ignore = "not selected by ALKSTORE_CASES"]
+    #[ignore = "the reason"]
     fn a_job_is_done_once() {
-        ::std::panic!(
-            "build without ALKSTORE_CASES to run it on {}", ::std::any::type_name:: <
-            super::Harness > ()
+        ::alkstore_contract_tests::run::<
+            super::Harness,
+        >(
+            "queue::a_job_is_done_once",
+            |harness| {
+                ::alkstore_contract_tests::queue::cases::a_job_is_done_once(harness)
+            },
         );
     }
 }
