@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::{MANY, MOVING, Moved, has_more};
 use crate::Postgres;
+use crate::execute::single_attempt;
 use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement, reborrow};
 
@@ -163,11 +164,10 @@ impl Postgres {
         let (engine, stream) = (self.clone(), stream.to_owned());
         runtime.spawn(async move {
             let step = &engine.staging().move_waiting;
-            // After an error, the next retry starts another move.
-            engine
-                .move_step(Scope::AutoCommit, step, &stream)
-                .await
-                .ok();
+            let step = engine.move_step(Scope::AutoCommit, step, &stream);
+            // One attempt keeps its place in the lock's queue until a retry's move is cancelled. After an error, the
+            // next retry starts another.
+            single_attempt(2 * BESIDE_TIMEOUT, step).await.ok();
             drop(turn);
         });
     }
