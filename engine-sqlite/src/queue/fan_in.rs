@@ -42,7 +42,8 @@ const IS_KEPT: &str = "(EXISTS (SELECT 1 FROM __alkstore_jobs WHERE id = fan_in.
     OR EXISTS (SELECT 1 FROM __alkstore_dead_jobs WHERE id = fan_in.job))";
 
 /// Tells whether [`follow`] has work.
-pub(super) const HAS_CHECKS: &str = "EXISTS (SELECT 1 FROM __alkstore_fan_in_checks)";
+// SQLite turns an `EXISTS` into a join, whose one row it would sort.
+pub(super) const HAS_CHECKS: &str = "(SELECT 1 FROM __alkstore_fan_in_checks) IS NOT NULL";
 const CHECKED: &str = formatcp!(
     "SELECT checks.fan_in, CASE WHEN {IS_KEPT} THEN job END, queue, EXISTS (SELECT 1 FROM __alkstore_jobs WHERE member_of = checks.fan_in)
     FROM __alkstore_fan_in_checks AS checks LEFT JOIN __alkstore_fan_ins AS fan_in ON id = checks.fan_in"

@@ -109,8 +109,11 @@ fn no_statement_of_a_claim_scans_or_sorts() {
             "{name}: {plan:#?}"
         );
         for step in &plan {
-            // A subquery that is scanned has a bounded number of rows, and the last job is one row.
-            let is_small = step.contains("subquery") || step.ends_with("__alkstore_last_job");
+            // A subquery that is scanned has a bounded number of rows, the last job is one row, and of the checks
+            // of fan-ins only the first is read.
+            let is_small = step.contains("subquery")
+                || step.ends_with("__alkstore_last_job")
+                || step.ends_with("__alkstore_fan_in_checks");
             let harmless = !step.starts_with("SCAN") || is_small;
             assert!(harmless || step == "SCAN CONSTANT ROW", "{name}: {plan:#?}");
             assert!(!step.contains("TEMP B-TREE"), "{name}: {plan:#?}");
