@@ -117,6 +117,8 @@ fn transfers(books: &Books, findings: &mut Findings) {
         Kind::Consumer,
         Kind::BatchConsumer,
         Kind::KeyConsumer,
+        Kind::Debit,
+        Kind::Credit,
     ] {
         for entry in transfers.symmetric_difference(&set(kind)) {
             findings.require(false, "transfers and effects differ", (kind, entry));

@@ -31,10 +31,14 @@ pub(crate) enum Kind {
     Lock,
     Interval,
     Cron,
+    /// The first step of a run, whose queue has this name.
+    Debit,
+    /// Its last step.
+    Credit,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 16] = [
+    pub(crate) const ALL: [Self; 18] = [
         Self::Transfer,
         Self::Fee,
         Self::Grouped,
@@ -51,6 +55,8 @@ impl Kind {
         Self::Lock,
         Self::Interval,
         Self::Cron,
+        Self::Debit,
+        Self::Credit,
     ];
 
     /// Returns the name of its queue, stream, consumer or schedule.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use alkstore::worker::{Attempt, AttemptResult, ConsumerOpts, Outcome, Received, TrimOpts, Worker};
-use alkstore::{BoxedEngine, StreamEvent};
+use alkstore::{BoxedEngine, DAY, StreamEvent};
 
 use crate::Result;
 use crate::bank::{Bank, KEPT_EVENTS};
@@ -37,9 +37,20 @@ pub(crate) fn worker(bank: &Bank) -> Result<Worker<BoxedEngine, ()>> {
         .stream_by_key_tx(&transfers, &bank.queue(Kind::KeyConsumer)?, 2, book_job)
         .trim(&transfers, trim())
         .trim(&published, trim());
-    for kind in [Kind::Fee, Kind::Grouped] {
-        worker = worker.queue_tx(&bank.queue(kind)?, 2, book_job);
-    }
+    let wires = bank.queue(Kind::Debit)?;
+    worker = worker
+        .queue_tx(&bank.queue(Kind::Grouped)?, 2, book_job)
+        .handle(wires.slots(2), wire)
+        .handle_tx(
+            bank.queue(Kind::Fee)?.slots(2),
+            async move |tx, attempt, entry| {
+                let key = entry.id.to_string();
+                wires
+                    .signal_unique_tx(tx, &key, "cleared", &entry.value)
+                    .await?;
+                book_job(tx, attempt, entry).await
+            },
+        );
     for kind in [
         Kind::UniqueKeep,
         Kind::UniqueRunAgain,
@@ -77,6 +88,25 @@ async fn book_job(tx: &mut Tx, attempt: Attempt<()>, mut entry: Entry) -> Attemp
         }),
         _ => Ok(Outcome::Done),
     }
+}
+
+/// Books a transfer in steps. Its fee sends the signal with the amount, and some runs die after that.
+async fn wire(mut run: Attempt<()>, entry: Entry) -> AttemptResult {
+    let book = async |run: &Attempt<()>, entry: Entry, kind: Kind| {
+        run.step_tx(&kind.name(), async |tx| {
+            entry.book(tx, kind).await?;
+            mostly_done().map(drop)
+        })
+        .await
+    };
+    book(&run, entry, Kind::Debit).await?;
+    let value = run.signal("cleared", DAY).await?.ok_or("no signal")?;
+    if fastrand::u8(..50) == 0 {
+        let error = "a planned death".into();
+        return Ok(Outcome::Fail { error });
+    }
+    book(&run, Entry { value, ..entry }, Kind::Credit).await?;
+    mostly_done()
 }
 
 async fn book_event(tx: &mut Tx, event: Received<()>, entry: Entry) -> AttemptResult {
@@ -145,9 +175,9 @@ pub(crate) async fn claim(bank: &Bank, kind: Kind) -> Result {
     Ok(())
 }
 
-/// Requeues the dead jobs that hold up their groups.
+/// Requeues the dead jobs that hold up their groups, and dead runs.
 pub(crate) async fn requeue(bank: &Bank) -> Result {
-    for kind in [Kind::Grouped, Kind::KeyConsumer] {
+    for kind in [Kind::Grouped, Kind::KeyConsumer, Kind::Debit] {
         Note::Requeued(bank.queue(kind)?.requeue_where(|_| true, 100).await?).send();
     }
     Ok(())

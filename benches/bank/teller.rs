@@ -77,6 +77,9 @@ async fn announce(bank: &Bank, tx: &mut Tx, entry: &Entry, rng: &mut Rng) -> Res
     statements
         .enqueue_unique_tx(tx, &key, entry, opts().group(&key), OnConflict::RunAgain)
         .await?;
+    let (wires, wire) = (bank.queue(Kind::Debit)?, entry.id.to_string());
+    let run = wires.job(entry).unique(&wire, OnConflict::Keep);
+    run.send_tx(tx).await?;
     tx.notify_tx(CHANNEL, &entry.id).await?;
     if rng.u8(..3) == 0 {
         return announce_in_sql(tx, entry).await;

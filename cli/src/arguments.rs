@@ -55,7 +55,7 @@ pub(crate) enum Command {
     Queues,
     /// Lists jobs of a queue
     Jobs(Jobs),
-    /// Shows a job with its payload, progress and output
+    /// Shows a job with its payload, progress, output and steps
     Job {
         /// Id of the job
         id: i64,
@@ -64,6 +64,8 @@ pub(crate) enum Command {
     Enqueue(Enqueue),
     /// Publishes an event, or one for each JSON value of the standard input: all or none
     Publish(Publish),
+    /// Sends a signal to a live job
+    Signal(NewSignal),
     /// Runs dead jobs again
     Requeue(Selection),
     /// Deletes dead jobs
@@ -181,6 +183,25 @@ pub(crate) struct Publish {
     #[arg(value_name = "JSON")]
     pub(crate) payload: Option<String>,
     /// Key of the events
+    #[arg(long)]
+    pub(crate) key: Option<String>,
+}
+
+/// A new signal.
+#[derive(Debug, Args)]
+#[command(allow_negative_numbers = true)]
+pub(crate) struct NewSignal {
+    /// Name of the queue, or `outbox:NAME`
+    pub(crate) queue: String,
+    /// Name of the signal
+    pub(crate) name: String,
+    /// Its value
+    #[arg(value_name = "JSON", default_value = "null")]
+    pub(crate) value: String,
+    /// Id of the job, or of its run
+    #[arg(long, required_unless_present = "key", conflicts_with = "key")]
+    pub(crate) id: Option<i64>,
+    /// Unique key of the job
     #[arg(long)]
     pub(crate) key: Option<String>,
 }

@@ -43,7 +43,9 @@ fn show(fan_ins: &[FanIn]) -> String {
             [&fan_in.queue, &fan_in.member_queue].map(|queue| label::of_stored(queue));
         [
             fan_in.id.to_string(),
-            fan_in.job.to_string(),
+            fan_in
+                .run_id
+                .map_or(fan_in.job.to_string(), |id| format!("run {id}")),
             queue,
             members,
             progress(fan_in),

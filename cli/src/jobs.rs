@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use crate::arguments::Jobs;
 use crate::output::{Output, duration, now, short, sparse_table, time, visible};
+use crate::runs::Run;
 use crate::{NOT_FOUND, Result, fan_ins, label};
 
 /// Longest error or progress in a table, in characters.
@@ -24,6 +25,15 @@ struct Page<'p> {
     jobs: &'p [Job],
     /// Argument of `--after` for the next page.
     next: Option<String>,
+}
+
+/// One job as JSON.
+#[derive(Serialize)]
+struct Shown<'s> {
+    #[serde(flatten)]
+    job: &'s Job,
+    #[serde(flatten)]
+    run: &'s Run,
 }
 
 pub(crate) async fn jobs(store: &BoxedStore, list: &Jobs, output: &Output) -> Result<u8> {
@@ -125,7 +135,8 @@ pub(crate) async fn job(store: &BoxedStore, id: i64, output: &Output) -> Result<
         return Ok(NOT_FOUND);
     };
     let fan_in = fan_ins::of_job(store, &job).await?;
-    output.print(&job, || match &fan_in {
+    let run = Run::of(store, &job).await?;
+    let details = match &fan_in {
         Some(fan_in) => {
             let role = if job.fan_in.is_some() {
                 "follows"
@@ -140,7 +151,12 @@ pub(crate) async fn job(store: &BoxedStore, id: i64, output: &Output) -> Result<
             )
         }
         None => details(&job),
-    })?;
+    };
+    let shown = Shown {
+        job: &job,
+        run: &run,
+    };
+    output.print(&shown, || details + &run.show(&job))?;
     Ok(0)
 }
 
@@ -225,6 +241,7 @@ fn details(job: &Job) -> String {
     let output = job.output.as_deref().map(String::from_utf8_lossy);
     let further = [
         ("group", job.group.clone()),
+        ("run", job.run_id.map(|id| id.to_string())),
         ("progress", progress(job)),
         ("done", job.done_at.map(time)),
         ("kept until", job.kept_until.map(time)),

@@ -29,6 +29,7 @@ mod output;
 mod policy;
 mod privacy;
 mod produce;
+mod runs;
 mod schedules;
 pub mod serve;
 mod state;
@@ -82,6 +83,7 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         Command::Schedule { name, action } => schedules::one(&store, &name, action, &output).await,
         Command::Enqueue(new) => produce::enqueue(&store, &new, &output).await,
         Command::Publish(new) => produce::publish(&store, &new, &output).await,
+        Command::Signal(new) => runs::signal(&store, &new, &output).await,
         Command::Policy(rules) => policy::policy(&store, &rules, &output).await,
         Command::Locks => state::locks(&store, &output).await,
         Command::Jobs(list) => jobs::jobs(&store, &list, &output).await,

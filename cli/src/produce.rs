@@ -55,14 +55,18 @@ pub(crate) async fn publish(store: &BoxedStore, new: &Publish, output: &Output) 
     Ok(0)
 }
 
+/// Returns the payload of an argument.
+pub(crate) fn argument(text: &str) -> Result<Box<RawValue>> {
+    let refused =
+        |error| format!("the payload is not JSON: {error}; a text needs quotes, as in '\"ada\"'");
+    let payload = serde_json::from_str(text).map_err(|error| error.to_string());
+    Ok(payload.and_then(checked).map_err(refused)?)
+}
+
 /// Returns the payload of the argument, or those of the standard input.
 fn payloads(argument: Option<&str>) -> Result<Vec<Box<RawValue>>> {
     if let Some(text) = argument.filter(|text| *text != "-") {
-        let refused = |error| {
-            format!("the payload is not JSON: {error}; a text needs quotes, as in '\"ada\"'")
-        };
-        let payload = serde_json::from_str(text).map_err(|error| error.to_string());
-        return Ok(vec![payload.and_then(checked).map_err(refused)?]);
+        return Ok(vec![self::argument(text)?]);
     }
     let mut input = Vec::new();
     file::text_input()

@@ -66,6 +66,8 @@ pub enum Extension {
     FanIns,
     /// A policy can give each group a rate.
     GroupRates,
+    /// A job can have steps, waits and signals.
+    Runs,
 }
 
 impl Extension {

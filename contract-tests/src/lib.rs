@@ -135,6 +135,7 @@ pub mod payload;
 pub mod policy;
 pub mod queue;
 pub mod scheduler;
+pub mod steps;
 pub mod store;
 pub mod stream;
 pub mod transfer;
@@ -166,5 +167,5 @@ macro_rules! all_cases {
 }
 
 all_cases! {
-    name payload store tx notify stream queue batch outbox lock scheduler worker operate transfer policy fan_in
+    name payload store tx notify stream queue batch outbox lock scheduler worker operate transfer policy fan_in steps
 }

@@ -34,6 +34,7 @@ mod operate;
 mod policy;
 mod queue;
 mod rules;
+mod run;
 mod scheduler;
 mod stream;
 mod transfer;

@@ -33,6 +33,7 @@ pub(crate) mod notify;
 pub(crate) mod operate;
 pub(crate) mod policy;
 pub(crate) mod queue;
+pub(crate) mod run;
 pub(crate) mod scheduler;
 pub(crate) mod stream;
 pub(crate) mod transfer;
@@ -72,6 +73,7 @@ pub use queue::{
     MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, Outcome, Queues,
     RunAt, Settlement, SweepStep, Swept,
 };
+pub use run::{NewSignal, NewStep, RunPage, SavedStep, Signal, Step, StepKind};
 pub use scheduler::{
     Advance, CatchUp, DueSchedule, NewSchedule, ScheduleOutlook, ScheduleSnapshot, Schedules,
 };

@@ -9,6 +9,7 @@
 //! | queue | [`Store::queue`] | at least once, one holder at a time while its claim lasts |
 //! | worker | [`Store::worker`] | runs queues, outboxes, consumers and schedules, with retries, heartbeats and one stop |
 //! | policy | [`Queue::set_policy`] | limits, rates, order by key and results, over all processes |
+//! | run | [`Attempt::step`](worker::Attempt::step) | steps that are remembered, sleeps and signals, across crashes |
 //! | outbox | [`Store::outbox`] | as a queue: what was committed is delivered |
 //! | stream | [`Store::stream`] | every committed event to every consumer, in order; effects exactly once when the offset commits with them |
 //! | notify | [`Store::listen`] | best effort, nothing stored |
@@ -106,6 +107,7 @@ mod policy;
 mod queue;
 mod runtime;
 mod scheduler;
+mod seam;
 mod stop;
 mod store;
 mod stream;
@@ -128,7 +130,7 @@ pub use engine::{
     JobState, LockInfo, Migrate, Migration, OnConflict, Open, Record, ScheduleInfo, StreamEvent,
     StreamInfo, Swept,
 };
-pub use engine::{DeathNotices, EndedMember, FanIn, MemberEnd};
+pub use engine::{DeathNotices, EndedMember, FanIn, MemberEnd, Signal, Step, StepKind};
 pub use error::{CodecError, DatabaseError, Error, Result, StoreClosed};
 pub use headers::Headers;
 pub use lock::Lock;

@@ -51,10 +51,12 @@ pub(crate) fn schedule_key(schedule: &str) -> String {
 }
 
 /// Hashes a text that is too long for a name, by FNV-1a. The result is stored, so no release may change it.
-pub(crate) fn stable_hash(text: &str) -> u64 {
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    })
+pub(crate) fn stable_hash(text: impl AsRef<[u8]>) -> u64 {
+    text.as_ref()
+        .iter()
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+            (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+        })
 }
 
 /// Validates a name that all users of a database share: of a channel, stream, queue, outbox, lock

@@ -1,13 +1,14 @@
 //! The store: an open database.
 
 mod clock;
+mod points;
 pub(crate) mod turns;
 pub(crate) mod waiters;
 mod writes;
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use crate::batch::Lanes;
 use crate::boxed::BoxedEngine;
@@ -15,6 +16,7 @@ use crate::engine::log::EndLog;
 use crate::engine::{Background, Engine, Open};
 use crate::error::{Error, Result};
 use crate::headers::Headers;
+use crate::seam::Seam;
 use turns::Turns;
 use waiters::Waiters;
 
@@ -54,6 +56,7 @@ struct Shared {
     turns: Turns,
     ends: EndLog,
     waiters: Waiters,
+    seam: OnceLock<Arc<Seam>>,
 }
 
 /// A function that adds headers, see [`Store::with_headers`].
@@ -109,6 +112,7 @@ impl<E: Engine> Store<E> {
             background,
             ends: EndLog::default(),
             waiters: Waiters::default(),
+            seam: OnceLock::new(),
             turns: Turns::new(engine.max_transactions()),
         };
         Self {
@@ -255,7 +259,7 @@ impl<E: Engine> Store<E> {
         self.shared.background.close().await;
     }
 
-    fn refuse_calls(&self) {
+    pub(crate) fn refuse_calls(&self) {
         self.shared.closed.store(true, Ordering::Release);
         self.shared.lanes.close();
     }

@@ -8,6 +8,7 @@ mod tx;
 pub(crate) mod typed;
 
 use std::iter::once;
+use std::pin::pin;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -16,6 +17,7 @@ use crate::engine::{After, Engine, Scope, StreamEvent, Topic, only};
 use crate::error::Result;
 use crate::headers::Headers;
 use crate::name::{self, Names};
+use crate::seam::Write;
 use crate::store::Store;
 use crate::wake::WakeReceiver;
 use events::Events;
@@ -215,10 +217,9 @@ impl<E: Engine> Stream<E> {
     /// ```
     pub async fn save_offset(&self, consumer: &str, offset: i64) -> Result<bool> {
         name::check_local(consumer)?;
-        self.store
-            .live()?
-            .save_offset(Scope::AutoCommit, &self.name, consumer, offset)
-            .await
+        let engine = self.store.live()?;
+        let call = pin!(engine.save_offset(Scope::AutoCommit, &self.name, consumer, offset));
+        self.store.at_point(Write::Offset, call).await
     }
 
     /// Returns the saved offset of `consumer`, or 0 if it has saved none.

@@ -1,6 +1,6 @@
 //! A test kit for applications: a [`Clock`] that tests move, workers that
 //! [run until nothing is left](crate::worker::Worker::drain_now), contexts to [call one handler](attempt), and assertions
-//! about jobs and events.
+//! about jobs and events. The [`Explorer`] crashes a worker at each of its writes.
 //!
 //! It works with every engine. SQLite in memory needs nothing installed and runs the real business SQL:
 //!
@@ -25,6 +25,8 @@
 
 mod assertions;
 mod contexts;
+mod effects;
+mod explorer;
 
 pub use crate::clock::Clock;
 pub use assertions::{
@@ -32,3 +34,5 @@ pub use assertions::{
     refute_enqueued_tx,
 };
 pub use contexts::{attempt, attempt_batch, output_of, progress_of, received, received_batch};
+pub use effects::Effects;
+pub use explorer::{Explored, Explorer, Finding};

@@ -20,7 +20,7 @@ pub struct Copied {
     pub jobs: u64,
     /// Number of events.
     pub events: u64,
-    /// Number of saved offsets, locks, schedules, keys, policies, pauses, fan-ins and their ended members.
+    /// Number of saved offsets, locks, schedules, keys, policies, pauses, fan-ins, their ended members, steps and signals.
     pub others: u64,
 }
 

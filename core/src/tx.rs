@@ -1,10 +1,14 @@
 //! Transactions: jobs, events and business writes that commit together.
 
+use std::pin::pin;
+use std::sync::Arc;
+
 use tracing::Instrument as _;
 
 use crate::engine::{Backend, Engine, Results, Scope, Settlement, TopicSet, Transaction};
 use crate::error::{Error, Result};
 use crate::name::OWN_CANCELS;
+use crate::seam::Write;
 use crate::store::Store;
 use crate::telemetry;
 
@@ -34,7 +38,9 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn begin_tx(&self) -> Result<Tx<E>> {
-        let tx = self.live()?.begin().await?;
+        let tx = self
+            .at_point(Write::Begin, pin!(self.live()?.begin()))
+            .await?;
         Ok(Tx::new(self.clone(), tx))
     }
 
@@ -119,6 +125,8 @@ pub struct Tx<E: Engine, T = <E as Backend>::Tx> {
     pub(crate) own: Results<OwnClaim>,
     /// An operation has begun and its future has not finished.
     in_doubt: bool,
+    /// Tells an explorer that the transaction is open.
+    _open: Option<Arc<()>>,
 }
 
 /// The claim of a handler, for a cancel of its own job.
@@ -168,6 +176,7 @@ impl<C: ?Sized + Send> HasConnection<C> for Joined<'_, C> {
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     fn new(store: Store<E>, inner: T) -> Self {
         Self {
+            _open: store.seam().map(|seam| seam.open_transaction()),
             store,
             inner,
             wakes: TopicSet::default(),
@@ -247,7 +256,8 @@ impl<E: Engine> Tx<E> {
             self.inner.rollback().await?;
             return Err(half_done("the transaction was rolled back"));
         }
-        self.inner.commit(self.wakes).await
+        let commit = pin!(self.inner.commit(self.wakes));
+        self.store.at_point(Write::Commit, commit).await
     }
 
     /// Acks the claims of [`Tx::own`], in their order, and commits. Returns whether each holds. Unless all do, it rolls back.

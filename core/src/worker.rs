@@ -55,6 +55,7 @@ mod registration;
 mod retry;
 mod run;
 mod source;
+mod steps;
 mod summary;
 mod upkeep;
 
@@ -77,6 +78,7 @@ pub use source::jobs::{Batches, Slots};
 pub use summary::Summary;
 pub use upkeep::trim::TrimOpts;
 
+pub(crate) use jobs::attempt::unwound;
 pub(crate) use upkeep::report::Reports;
 
 use retry::caught;

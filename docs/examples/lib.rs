@@ -112,3 +112,13 @@ pub struct ResultsGuide;
 #[cfg(doctest)]
 #[doc = include_str!("../guide/contract.md")]
 pub struct ContractGuide;
+
+/// The code examples of the guide page `steps`.
+#[cfg(doctest)]
+#[doc = include_str!("../guide/steps.md")]
+pub struct StepsGuide;
+
+/// The code examples of the guide page `crash-explorer`.
+#[cfg(doctest)]
+#[doc = include_str!("../guide/crash-explorer.md")]
+pub struct CrashExplorerGuide;

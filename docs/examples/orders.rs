@@ -4,6 +4,7 @@
 //! everything that follows from it commit together. The guide `docs/guide/build-a-service.md` explains
 //! each part.
 
+pub mod checkout;
 pub mod http;
 pub mod jobs;
 pub mod partner;
@@ -75,6 +76,8 @@ pub struct App<E: Shop> {
     pub pool: E::Pool,
     /// Store over the application's pool.
     pub store: Store<E>,
+    /// Orders that are paid by card before they are packed.
+    pub checkouts: TypedQueue<E, Order>,
     /// Orders to pack.
     pub packing: TypedQueue<E, Order>,
     /// Mails to send.
@@ -102,9 +105,17 @@ impl<E: Shop> App<E> {
         partner: SocketAddr,
     ) -> Result<Arc<Self>, BoxError> {
         let store = E::open(&pool, options).await?;
+        let app = Self::new(pool, store, partner)?;
+        app.configure().await?;
+        Ok(app)
+    }
+
+    /// Creates the handles of a store that is open.
+    pub fn new(pool: E::Pool, store: Store<E>, partner: SocketAddr) -> alkstore::Result<Arc<Self>> {
         // With 30 attempts, a bill outlasts ten hours in which the partner is down.
         let patient = QueueOpts::outbox().max_attempts(30);
-        let app = Self {
+        Ok(Arc::new(Self {
+            checkouts: store.queue("checkouts", QueueOpts::default())?.typed(),
             packing: store.queue("packing", QueueOpts::default())?.typed(),
             mail: store.queue("mail", QueueOpts::default())?.typed(),
             closing: store.queue("closing", QueueOpts::default())?.typed(),
@@ -116,9 +127,7 @@ impl<E: Shop> App<E> {
             pool,
             store,
             partner,
-        };
-        app.configure().await?;
-        Ok(Arc::new(app))
+        }))
     }
 
     /// Inserts a valid order. Its job, event and message commit with it, or not at all.

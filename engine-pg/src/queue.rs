@@ -8,15 +8,17 @@ mod lease;
 mod list;
 mod policy;
 pub(crate) mod row;
+mod run;
 pub(crate) mod watermark;
 
 use std::time::Duration;
 
 use alkstore::engine::{
     Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue, NewFanIn,
-    NewJob, Progress, Queues, Results, Settlement, SweepStep, UniqueJob,
+    NewJob, NewSignal, NewStep, Progress, Queues, Results, RunPage, SavedStep, Settlement,
+    SweepStep, UniqueJob,
 };
-use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result};
+use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
 use crate::Postgres;
 use crate::sql::{get, replacing};
@@ -40,6 +42,7 @@ pub(crate) struct Statements {
     fan_ins: fan_in::FanIns,
     lists: list::Lists,
     policies: policy::Policies,
+    runs: run::Runs,
     survey: Statement,
 }
 
@@ -53,6 +56,7 @@ impl Statements {
             fan_ins: fan_in::FanIns::new(schema),
             lists: list::Lists::new(schema),
             policies: policy::Policies::new(schema, channel),
+            runs: run::Runs::new(schema, channel),
             survey: watermark::survey(schema).upkeep(),
         }
     }
@@ -231,6 +235,38 @@ impl Queues for Postgres {
         self.cancel_live_members(scope, fan_in).await
     }
 
+    fn has_runs(&self) -> bool {
+        true
+    }
+
+    async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
+        self.hold_run(claim).await
+    }
+
+    async fn save_step(&self, scope: Scope<'_>, step: &NewStep<'_>) -> Result<SavedStep> {
+        self.store_step(scope, step).await
+    }
+
+    async fn suspend_run(&self, claim: &ClaimId<'_>, number: i64) -> Result<bool> {
+        self.suspend(claim, number).await
+    }
+
+    async fn send_signal(&self, scope: Scope<'_>, signal: &NewSignal<'_>) -> Result<bool> {
+        self.store_signal(scope, signal).await
+    }
+
+    async fn requeue_run(&self, scope: Scope<'_>, run_id: i64, job: i64) -> Result<()> {
+        self.pass_on_run(scope, run_id, job).await
+    }
+
+    async fn list_steps(&self, page: RunPage) -> Result<Vec<Step>> {
+        self.read_steps(page).await
+    }
+
+    async fn list_signals(&self, page: RunPage) -> Result<Vec<Signal>> {
+        self.read_signals(page).await
+    }
+
     async fn insert_jobs(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {
         Adapter(self).insert_jobs(scope, jobs).await
     }
@@ -275,7 +311,8 @@ pub(crate) fn complete_functions(sql: &str) -> String {
     let parts = [
         ("{waiting}", row::WAITING.to_string()),
         ("{opened}", row::OPENED.to_string()),
-        ("{is_unclaimed}", row::UNCLAIMED.into()),
+        ("{is_replaceable}", row::REPLACEABLE.into()),
+        ("{to_pending}", row::TO_PENDING.into()),
         ("{at_once}", row::AT_ONCE.into()),
         ("{joins_at}", row::JOINS_AT.into()),
         ("{kept}", row::KEPT.into()),

@@ -6,6 +6,7 @@ mod statements;
 use alkstore::engine::{KeyInfo, LastIds, Record, Transfer};
 use alkstore::{Error, Job, JobState, Result};
 use serde::Serialize;
+use serde_json::json;
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
@@ -120,6 +121,15 @@ impl Postgres {
                     JobState::Done => &statements.done_jobs,
                     _ => &statements.jobs,
                 };
+                let requeued = jobs
+                    .iter()
+                    .filter(|job| job.run_id.is_some_and(|id| id != job.id));
+                let requeued =
+                    Vec::from_iter(requeued.map(|job| json!({"run_id": job.run_id, "id": job.id})));
+                if !requeued.is_empty() {
+                    self.import_entries(scope, &statements.requeued_runs, &requeued, &[])
+                        .await?;
+                }
                 let jobs: Vec<_> = jobs
                     .iter()
                     .map(|job| entry::job(job))
@@ -143,6 +153,39 @@ impl Postgres {
                 }));
                 let outputs = Vec::from_iter(outputs.iter().map(Vec::as_slice));
                 self.import_entries(scope, &statements.ended_members, &members, &outputs)
+                    .await
+            }
+            [Record::Step(_), ..] => {
+                let mut steps = Vec::from_iter(entries!(records, Step).into_iter().cloned());
+                let values = Vec::from_iter(
+                    steps
+                        .iter_mut()
+                        .map(|step| step.value.take().unwrap_or_default()),
+                );
+                let values = Vec::from_iter(values.iter().map(Vec::as_slice));
+                self.import_entries(scope, &statements.steps, &steps, &values)
+                    .await
+            }
+            [Record::Signal(_), ..] => {
+                let mut signals = Vec::from_iter(entries!(records, Signal).into_iter().cloned());
+                // New signals draw their numbers from the ids of jobs.
+                let ids = LastIds {
+                    job: signals
+                        .iter()
+                        .map(|signal| signal.number)
+                        .max()
+                        .unwrap_or(0),
+                    lock_token: 0,
+                };
+                self.import_entries(scope, &statements.set_last_ids, &[ids], &[])
+                    .await?;
+                let values = Vec::from_iter(
+                    signals
+                        .iter_mut()
+                        .map(|signal| std::mem::take(&mut signal.value)),
+                );
+                let values = Vec::from_iter(values.iter().map(Vec::as_slice));
+                self.import_entries(scope, &statements.signals, &signals, &values)
                     .await
             }
             [Record::Key(_), ..] => {

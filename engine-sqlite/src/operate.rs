@@ -124,10 +124,10 @@ impl Operate for Sqlite {
     }
 
     async fn take_dead(&self, scope: Scope<'_>, queue: &str, ids: &[i64]) -> Result<Vec<Job>> {
-        // A transaction requeues the jobs, and a follow-up then needs its fan-in.
+        // A transaction requeues the jobs, which then need their fan-ins and runs.
         let is_purge = matches!(scope, Scope::AutoCommit);
         let run = async |x: &mut Executor<'_>, time: Time, wakes: &mut _| {
-            let jobs = take_dead(x, queue, ids, wakes).await?;
+            let jobs = take_dead(x, queue, (ids, !is_purge), wakes).await?;
             if is_purge {
                 fan_in::follow(x, time.now, wakes).await?;
             }

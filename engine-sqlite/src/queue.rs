@@ -8,6 +8,7 @@ pub(crate) mod lease;
 pub(crate) mod list;
 pub(crate) mod policy;
 pub(crate) mod row;
+pub(crate) mod run;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transfer;
@@ -16,11 +17,13 @@ use std::time::{Duration, Instant};
 
 use alkstore::engine::{
     Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue, NewFanIn,
-    NewJob, Progress, Queues, Results, Settlement, SweepStep, Topic, UniqueJob,
+    NewJob, NewSignal, NewStep, Progress, Queues, Results, RunPage, SavedStep, Settlement,
+    SweepStep, Topic, UniqueJob,
 };
-use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result};
+use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
 use crate::Sqlite;
+use crate::database::Time;
 use crate::executor::{Executor, values};
 use crate::scope::Statements::Several;
 use crate::scope::{Scope, Statements};
@@ -313,6 +316,59 @@ impl Queues for Sqlite {
         self.database()
             .change(scope, Several, "cancelling", run)
             .await
+    }
+
+    fn has_runs(&self) -> bool {
+        true
+    }
+
+    async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
+        let begin = async |x: &mut Executor<'_>, time, _: &mut _| run::begin(x, time, claim).await;
+        self.database()
+            .change(Scope::AutoCommit, Statements::One, "beginning a run", begin)
+            .await
+    }
+
+    async fn save_step(&self, scope: Scope<'_>, step: &NewStep<'_>) -> Result<SavedStep> {
+        let save = async |x: &mut Executor<'_>, time, _: &mut _| run::save(x, time, step).await;
+        self.database()
+            .change(scope, run::statements(step), "saving a step", save)
+            .await
+    }
+
+    async fn suspend_run(&self, claim: &ClaimId<'_>, number: i64) -> Result<bool> {
+        let suspend = async |x: &mut Executor<'_>, time, wakes: &mut _| {
+            run::suspend(x, time, (claim, number), wakes).await
+        };
+        self.database()
+            .change(Scope::AutoCommit, Several, "suspending a run", suspend)
+            .await
+    }
+
+    async fn send_signal(&self, scope: Scope<'_>, signal: &NewSignal<'_>) -> Result<bool> {
+        let send = async |x: &mut Executor<'_>, time: Time, wakes: &mut _| {
+            run::signal(x, time.now, signal, wakes).await
+        };
+        self.database()
+            .change(scope, Several, "sending a signal", send)
+            .await
+    }
+
+    async fn requeue_run(&self, scope: Scope<'_>, run_id: i64, job: i64) -> Result<()> {
+        let requeue = async |x: &mut Executor<'_>, _, _: &mut _| run::requeue(x, run_id, job).await;
+        self.database()
+            .change(scope, Several, "enqueueing", requeue)
+            .await
+    }
+
+    async fn list_steps(&self, page: RunPage) -> Result<Vec<Step>> {
+        let read = async |x: &mut Executor<'_>, _| run::steps(x, page).await;
+        self.database().read("reading steps", read).await
+    }
+
+    async fn list_signals(&self, page: RunPage) -> Result<Vec<Signal>> {
+        let read = async |x: &mut Executor<'_>, _| run::signals(x, page).await;
+        self.database().read("reading signals", read).await
     }
 
     async fn insert_jobs(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {

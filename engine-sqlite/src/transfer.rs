@@ -36,7 +36,10 @@ const END: i64 = 1 << 40;
 
 /// The deletes of [`Transfer::clear`]. That of jobs notes the keys that have ended, so these come later. Consumers
 /// keep policies, so they come earlier.
-const CLEAR: [&str; 16] = [
+const CLEAR: [&str; 19] = [
+    "DELETE FROM __alkstore_steps",
+    "DELETE FROM __alkstore_signals",
+    "DELETE FROM __alkstore_requeued_runs",
     "DELETE FROM __alkstore_fan_ins",
     "DELETE FROM __alkstore_death_notices",
     "DELETE FROM __alkstore_jobs",
@@ -103,9 +106,9 @@ impl Transfer for Sqlite {
     }
 
     async fn import(&self, scope: Scope<'_>, records: &[Record]) -> Result<()> {
-        let import = async |x: &mut Executor<'_>, _| {
+        let import = async |x: &mut Executor<'_>, now| {
             for record in records {
-                import(x, record).await?;
+                import(x, now, record).await?;
             }
             Ok(())
         };
@@ -121,7 +124,7 @@ impl Transfer for Sqlite {
     }
 }
 
-async fn import(x: &mut Executor<'_>, record: &Record) -> SqlResult<()> {
+async fn import(x: &mut Executor<'_>, now: i64, record: &Record) -> SqlResult<()> {
     match record {
         Record::LastIds(ids) => {
             x.execute(queue::transfer::SET_LAST_JOB, &values![ids.job])
@@ -156,6 +159,8 @@ async fn import(x: &mut Executor<'_>, record: &Record) -> SqlResult<()> {
         Record::DeathNotices(notices) => crate::operate::deaths::put(x, notices).await?,
         Record::FanIn(fan_in) => queue::fan_in::import(x, fan_in).await?,
         Record::EndedMember(member) => queue::fan_in::import_member(x, member).await?,
+        Record::Step(step) => queue::run::import_step(x, step).await?,
+        Record::Signal(signal) => queue::run::import_signal(x, now, signal).await?,
         Record::Key(key) => queue::transfer::import_key(x, key).await?,
         Record::Paused { queue } => drop(x.execute(PAUSED, &values![&**queue]).await?),
         other => {

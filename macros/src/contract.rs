@@ -16,7 +16,7 @@ use crate::errors::Errors;
 use parse::{CaseList, Contract, MechanismTests};
 
 /// Mechanisms of the contract, each after those that it builds on.
-const MECHANISMS: [&str; 16] = [
+const MECHANISMS: [&str; 17] = [
     "name",
     "payload",
     "store",
@@ -33,6 +33,7 @@ const MECHANISMS: [&str; 16] = [
     "transfer",
     "policy",
     "fan_in",
+    "steps",
 ];
 
 /// Expands `cases!`: makes the cases of one mechanism public, and generates the macro that passes

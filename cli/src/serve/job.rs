@@ -9,6 +9,7 @@ use serde::Deserialize;
 use super::json::pretty;
 use super::page::{Page, Visit, link, or_error};
 use crate::output::time;
+use crate::runs::{self, Run};
 use crate::{fan_ins, jobs};
 
 #[derive(Deserialize)]
@@ -27,6 +28,8 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQue
         return Page::error(StatusCode::NOT_FOUND, base, &gone);
     };
     let fan_in = or_error!(base, fan_ins::of_job(&site.store, &job).await);
+    let run = or_error!(base, Run::of(&site.store, &job).await);
+    let steps = run.rows(site.opts.privacy);
     let optional = |at: Option<i64>| at.map_or("–".to_owned(), time);
     let facts = [
         ("Queue", job.queue.clone()),
@@ -53,6 +56,8 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQue
     ];
     let further = [
         ("Group", job.group.clone()),
+        ("Run", job.run_id.map(|id| id.to_string())),
+        ("Waits for", run.waits_for(&job)),
         ("Progress", jobs::progress(&job)),
         ("Done", job.done_at.map(time)),
         ("Kept until", job.kept_until.map(time)),
@@ -69,10 +74,19 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQue
             h2 { "Fan-in" }
             div.live {
                 p { progress aria-label="Members that have ended" max=(fan_in.members.max(1)) value=(fan_in.ended()) {} " " (fan_ins::progress(fan_in)) "." }
-                @if fan_in.job != job.id {
+                @if let Some(run_id) = fan_in.run_id {
+                    p { "This job is a member. Run " (run_id) " joins it." }
+                } @else if fan_in.job != job.id {
                     p { "This job is a member. " a href=(link("job", &[("id", &fan_in.job.to_string())])) { "Job " (fan_in.job) } " follows." }
                 }
             }
+        }
+        @if !steps.is_empty() {
+            h2 { "Steps" }
+            div.scroll { table {
+                thead { tr { @for heading in runs::HEADINGS { th scope="col" { (heading[..1].to_uppercase()) (heading[1..]) } } } }
+                tbody { @for row in &steps { tr { @for cell in row { td { (cell) } } } } }
+            } }
         }
         h2 { "Payload" }
         @if site.opts.privacy.hides() { p.empty { "This page hides the data of jobs." } }

@@ -17,6 +17,7 @@ mod files;
 mod health;
 mod policies;
 mod produce;
+mod runs;
 mod search;
 mod site;
 #[cfg(target_os = "linux")]

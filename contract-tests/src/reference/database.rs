@@ -87,6 +87,13 @@ pub(super) struct State {
     pub(super) ended_members: BTreeMap<(i64, i64), alkstore::EndedMember>,
     /// The follow-ups whose members may be live.
     pub(super) awaiting: BTreeSet<i64>,
+    /// Steps and signals by run and number.
+    pub(super) steps: BTreeMap<(i64, i64), alkstore::Step>,
+    pub(super) signals: BTreeMap<(i64, i64), alkstore::Signal>,
+    /// The jobs that have begun their runs.
+    pub(super) begun: BTreeSet<i64>,
+    /// The runs whose dead jobs the open transaction has taken.
+    pub(super) requeued: BTreeSet<i64>,
     /// The microsecond of the next claim, by queue and group.
     pub(super) rated: BTreeMap<(String, String), i64>,
     /// Paused queues.

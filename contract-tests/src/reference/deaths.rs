@@ -31,5 +31,6 @@ impl Drop for Work<'_> {
                 headers: job.headers.encode().ok().flatten().as_deref(),
             }]);
         }
+        self.follow_runs();
     }
 }

@@ -22,6 +22,7 @@ impl Work<'_> {
         fan_in.job = job.id;
         let (mut follow_up, mut ids) = (job.clone(), vec![job.id]);
         follow_up.fan_in = Some(id);
+        fan_in.run_id = new.run_id;
         if new.requeued.is_some()
             || !new.members.is_empty()
             || self.rules.breaks(Fault::EmptyFanInWaits)
@@ -29,7 +30,10 @@ impl Work<'_> {
             follow_up.state = JobState::Waiting;
             self.state.awaiting.insert(job.id);
         }
-        self.state.jobs.insert(job.id, follow_up);
+        match new.run_id {
+            None => self.state.jobs.insert(job.id, follow_up),
+            Some(_) => self.state.jobs.remove(&job.id),
+        };
         for member in new.members {
             let mut member = self.enqueue(member);
             member.member_of = Some(id);
@@ -143,9 +147,8 @@ impl Work<'_> {
                 (job.place, job.joined_at) = (Some(id), Some(job.created_at));
             }
         }
-        let is_over = |fan_in: &&FanIn| {
-            !self.state.jobs.contains_key(&fan_in.job) && self.live_members(fan_in.id).is_empty()
-        };
+        let is_over =
+            |fan_in: &&FanIn| !self.keeps(fan_in) && self.live_members(fan_in.id).is_empty();
         for id in Vec::from_iter(
             self.state
                 .fan_ins
@@ -160,12 +163,16 @@ impl Work<'_> {
         }
     }
 
+    fn keeps(&self, fan_in: &FanIn) -> bool {
+        fan_in.run_id.is_some() || self.state.jobs.contains_key(&fan_in.job)
+    }
+
     pub(super) fn fan_ins(&self) -> impl Iterator<Item = FanIn> {
         let kept = self
             .state
             .fan_ins
             .values()
-            .filter(|fan_in| self.state.jobs.contains_key(&fan_in.job));
+            .filter(|fan_in| self.keeps(fan_in));
         kept.map(|fan_in| {
             let ends = [
                 MemberEnd::Done,

@@ -546,6 +546,32 @@ faults! {
     /// An import drops the ended members.
     ImportForgetsMembers,
 
+    // Runs.
+    /// A step is stored although its claim is lost.
+    StepIgnoresClaim,
+    /// A step that ends leaves the attempts as they are.
+    StepKeepsAttempts,
+    /// A suspension counts as an attempt.
+    SuspensionUsesAttempt,
+    /// Each attempt sets the deadline of a wait anew.
+    DeadlineStartsAgain,
+    /// A signal stays for the next wait.
+    SignalIsNotConsumed,
+    /// A signal makes any pending job ready.
+    SignalShortensBackoff,
+    /// A signal makes its job ready without a wake.
+    SignalWakesNobody,
+    /// A run that has begun gets a new payload.
+    BegunRunIsReplaced,
+    /// A requeued run starts without its steps.
+    RequeueLosesSteps,
+    /// A requeued run gets no signals for its first id.
+    RequeueLosesAddress,
+    /// Steps and signals stay after their job is gone.
+    RunOutlastsJob,
+    /// An import drops the steps.
+    ImportForgetsSteps,
+
     // Rewinds.
     /// A rewind reports success and keeps the offset.
     RewindIgnored,

@@ -111,10 +111,13 @@ impl Operate for Reference {
         queue: &str,
         ids: &[i64],
     ) -> Result<Vec<Job>> {
+        let is_requeue = matches!(scope, Scope::InTx(_));
         self.write(scope, |work| {
-            ids.iter()
-                .filter_map(|id| work.take_dead(queue, *id))
-                .collect()
+            let jobs = Vec::from_iter(ids.iter().filter_map(|id| work.take_dead(queue, *id)));
+            if is_requeue && !work.rules.breaks(Fault::RequeueLosesSteps) {
+                (work.state.requeued).extend(jobs.iter().filter_map(|job| job.run_id));
+            }
+            jobs
         })
         .await
     }

@@ -9,15 +9,18 @@ use std::time::Duration;
 
 use alkstore::engine::{
     Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, JobSettings, KeyedEnqueue, NewFanIn,
-    NewJob, Progress, Queues, Results, RunAt, Scope, SweepStep, Topic, UniqueJob,
+    NewJob, NewSignal, NewStep, Progress, Queues, Results, RunAt, RunPage, SavedStep, Scope,
+    SweepStep, Topic, UniqueJob,
 };
-use alkstore::{EndedMember, Enqueued, FanIn, Headers, Job, JobState, Policy, Result};
+use alkstore::{
+    EndedMember, Enqueued, FanIn, Headers, Job, JobState, Policy, Result, Signal, Step,
+};
 
 pub(super) use unique::TakenKey;
 
 use super::database::Work;
 use super::rules::Rules;
-use super::{Fault, Reference, ReferenceConn};
+use super::{Fault, Reference, ReferenceConn, run};
 use crate::support::job_of;
 
 impl Queues for Reference {
@@ -317,6 +320,61 @@ impl Queues for Reference {
                 }
             }
             members
+        })
+        .await
+    }
+
+    fn has_runs(&self) -> bool {
+        true
+    }
+
+    async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
+        self.write(Scope::AutoCommit, |work| work.hold_run(claim).is_some())
+            .await
+    }
+
+    async fn save_step(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        step: &NewStep<'_>,
+    ) -> Result<SavedStep> {
+        self.write(scope, |work| work.save_step(step)).await
+    }
+
+    async fn suspend_run(&self, claim: &ClaimId<'_>, number: i64) -> Result<bool> {
+        self.write(Scope::AutoCommit, |work| work.suspend_run(claim, number))
+            .await
+    }
+
+    async fn send_signal(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        signal: &NewSignal<'_>,
+    ) -> Result<bool> {
+        self.write(scope, |work| work.send_signal(signal)).await
+    }
+
+    async fn requeue_run(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        run_id: i64,
+        job: i64,
+    ) -> Result<()> {
+        self.write(scope, |work| work.requeue_run(run_id, job))
+            .await
+    }
+
+    async fn list_steps(&self, page: RunPage) -> Result<Vec<Step>> {
+        self.read(Scope::AutoCommit, |work| {
+            run::page(&work.state.steps, page, Step::page_bytes)
+        })
+        .await
+    }
+
+    async fn list_signals(&self, page: RunPage) -> Result<Vec<Signal>> {
+        let size = |signal: &Signal| signal.value.len();
+        self.read(Scope::AutoCommit, |work| {
+            run::page(&work.state.signals, page, size)
         })
         .await
     }

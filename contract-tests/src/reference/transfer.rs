@@ -122,6 +122,7 @@ impl Work<'_> {
                 if job.fan_in.is_some() && job.state == JobState::Waiting {
                     state.awaiting.insert(job.id);
                 }
+                state.begun.extend(job.run_id.and(Some(job.id)));
                 match job.state {
                     JobState::Done => state.done.insert(job.id, job),
                     _ => state.jobs.insert(job.id, job),
@@ -139,6 +140,9 @@ impl Work<'_> {
             Record::EndedMember(member) => {
                 (state.ended_members).insert((member.fan_in, member.id), member.clone());
             }
+            Record::Step(_) if rules.breaks(Fault::ImportForgetsSteps) => {}
+            Record::Step(step) => _ = state.steps.insert((step.run_id, step.number), step.clone()),
+            Record::Signal(signal) => self.import_signal(signal),
             Record::Paused { queue } => {
                 state.paused.insert(queue.clone());
             }

@@ -29,7 +29,7 @@ const DEFAULT_SECONDS: u64 = 5;
 /// The number of failed rounds that ends a run early.
 const MAX_FAILED: usize = 20;
 
-const EXTENSIONS: [Extension; 11] = [
+const EXTENSIONS: [Extension; 12] = [
     Extension::CancelInTx,
     Extension::ConsumerOrder,
     Extension::ConsumerState,
@@ -39,6 +39,7 @@ const EXTENSIONS: [Extension; 11] = [
     Extension::GroupRates,
     Extension::JoinTimes,
     Extension::Policies,
+    Extension::Runs,
     Extension::SqlProducers,
     Extension::Upkeep,
 ];

@@ -18,7 +18,7 @@ use std::time::Duration;
 use alkstore_contract_tests::reference::{Fault, ReferenceHarness};
 use alkstore_contract_tests::{
     CaseFn, Erased, batch, fan_in, lock, name, notify, operate, outbox, payload, policy, queue,
-    scheduler, store, stream, transfer, tx, worker,
+    scheduler, steps, store, stream, transfer, tx, worker,
 };
 
 type Case = (&'static str, CaseFn<Erased>);
@@ -153,6 +153,9 @@ mutants! {
     [policy] GroupRateIgnored GroupsShareTheirRate RetryPassesGroupRate;
     [fan_in] FollowUpRunsEarly EmptyFanInWaits LastMemberWakesNobody CancelledMemberIsMissed
         ExpiredMemberCountsAsDead MemberOutputLost RequeueLosesFanIn CancelLeavesMembers ImportForgetsMembers;
+    [steps] StepIgnoresClaim StepKeepsAttempts SuspensionUsesAttempt DeadlineStartsAgain SignalIsNotConsumed
+        SignalShortensBackoff SignalWakesNobody BegunRunIsReplaced RequeueLosesSteps RequeueLosesAddress
+        RunOutlastsJob ImportForgetsSteps;
     [transfer] ImportForgetsIds ImportForgetsAttempts;
 }
 
@@ -168,7 +171,7 @@ fn every_fault_is_tested_once() {
 /// fault.
 #[test]
 fn without_a_fault_nothing_is_noticed() {
-    let all = cases_of![name payload store tx notify stream queue batch outbox lock scheduler operate transfer policy fan_in leases keyed trims];
+    let all = cases_of![name payload store tx notify stream queue batch outbox lock scheduler operate transfer policy fan_in steps leases keyed trims];
     for case @ (name, _) in &all {
         // A busy host can fail a case once, but hardly five times.
         let passes = (0..5).any(|_| passes(None, case));

@@ -51,6 +51,16 @@ pub enum Scope<'c, C: ?Sized> {
     InTx(&'c mut C),
 }
 
+impl<C: ?Sized> Scope<'_, C> {
+    /// Returns the same scope for one of several operations.
+    pub(crate) fn reborrow(&mut self) -> Scope<'_, C> {
+        match self {
+            Self::AutoCommit => Scope::AutoCommit,
+            Self::InTx(connection) => Scope::InTx(connection),
+        }
+    }
+}
+
 /// A transaction that the engine began. Dropping it rolls it back.
 pub trait Transaction: Send + Sized + 'static {
     /// The driver's connection.

@@ -21,6 +21,8 @@ pub struct NewFanIn<'a> {
     pub members: &'a [Enqueue<'a>],
     /// The fan-in whose dead follow-up this transaction has taken. The new one takes its place, and there are no new members.
     pub requeued: Option<i64>,
+    /// The run that joins the members. No follow-up is enqueued then: the fan-in only gets an id as if it were, and its queue.
+    pub run_id: Option<i64>,
 }
 
 /// A fan-in with the numbers of its members, see [`JobBuilder::then`](crate::JobBuilder::then).
@@ -45,6 +47,10 @@ pub struct FanIn {
     pub expired: i64,
     /// Number of those that were cancelled.
     pub cancelled: i64,
+    /// The run that [joins](crate::worker::Attempt::join) the members. It takes the place of the follow-up, so no job has the id
+    /// [`FanIn::job`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_id: Option<i64>,
 }
 
 impl FanIn {
@@ -58,6 +64,18 @@ impl FanIn {
     #[must_use]
     pub fn ended(&self) -> i64 {
         self.done + self.dead + self.expired + self.cancelled
+    }
+
+    /// Returns `true` if all members have ended.
+    ///
+    /// ```
+    /// # fn example(import: alkstore::FanIn) {
+    /// let has_failed = import.is_over() && import.done < import.members;
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.ended() >= self.members
     }
 }
 

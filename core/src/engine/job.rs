@@ -130,6 +130,9 @@ pub struct Job {
     /// The [fan-in](crate::FanIn::id) of which a live or dead job is the follow-up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fan_in: Option<i64>,
+    /// Id of the run of a job that has steps or signals: the id that the job had before any requeue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_id: Option<i64>,
     /// Set by a claim only: the queue has a policy.
     #[serde(skip)]
     pub has_policy: bool,
@@ -182,6 +185,7 @@ impl Job {
             kept_until: None,
             member_of: None,
             fan_in: None,
+            run_id: None,
             has_policy: false,
             is_limited: false,
         }

@@ -265,7 +265,8 @@ pub trait Operate: Backend {
     }
 
     /// Deletes those of the given jobs that are dead, and returns them. Frees their unique keys if these
-    /// are still taken after the end of the jobs. Wakes the queue if a job had a group.
+    /// are still taken after the end of the jobs. Wakes the queue if a job had a group. A transaction takes them
+    /// to requeue them, so there their fan-ins and runs stay.
     fn take_dead(
         &self,
         scope: Scope<'_, Self::Conn>,

@@ -13,6 +13,7 @@ use crate::engine::fan_in::{EndedMember, FanIn, NewFanIn, lacks_fan_ins};
 use crate::engine::job::Job;
 use crate::engine::policy::Policy;
 use crate::engine::policy::{Progress, lacks_policies};
+use crate::engine::run::{NewSignal, NewStep, RunPage, SavedStep, Signal, Step, lacks_runs};
 use crate::engine::unique::{Enqueued, KeyedEnqueue};
 use crate::error::{Error, Result};
 pub use values::*;
@@ -329,5 +330,80 @@ pub trait Queues: Backend {
     ) -> impl Future<Output = Result<Vec<i64>>> + Send {
         let _ = (scope, fan_in);
         async { Err(lacks_fan_ins()) }
+    }
+
+    /// Returns `true` if the engine has runs: fan-ins, and the methods below. The default returns `false`.
+    ///
+    /// A job gets its [`Job::run_id`] with its first step, or at the latest by the claim after its first signal, and keeps it when
+    /// it is dead or done. Once it has *begun*, it counts as processing for its unique key. Its steps, its signals and the
+    /// fan-ins of its joins go when it is neither live, dead nor kept.
+    fn has_runs(&self) -> bool {
+        false
+    }
+
+    /// Lets the job of a claim begin its run, and commits. Returns `false` if the claim does not hold. The default fails.
+    fn begin_run(&self, claim: &ClaimId<'_>) -> impl Future<Output = Result<bool>> + Send {
+        let _ = claim;
+        async { Err(lacks_runs()) }
+    }
+
+    /// Stores a step if its claim holds, which then holds until the commit. The job has begun. If the step ends, the job has
+    /// one attempt and no error. Fails with [`Error::locked`] rather than wait for a transaction that has the job. The default fails.
+    fn save_step(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        step: &NewStep<'_>,
+    ) -> impl Future<Output = Result<SavedStep>> + Send {
+        let _ = (scope, step);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Releases a claim until the deadline of the open wait with this number, and sets its [`Step::suspended_by`]. Wakes the
+    /// queue. Returns `false` if the claim does not hold. The default fails.
+    ///
+    /// While that wait [suspends](Step::suspends) the job, a signal of its name or the end of its last member makes the job ready.
+    /// If either came before, it is ready at once.
+    fn suspend_run(
+        &self,
+        claim: &ClaimId<'_>,
+        number: i64,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = (claim, number);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Stores a signal without a lock on its job, and wakes the queue. Returns `false` if that job is not live, or has
+    /// expired. The default fails.
+    fn send_signal(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        signal: &NewSignal<'_>,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = (scope, signal);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Gives a new job the run of a dead one that this transaction has taken. It has begun, and no wait suspends it. The
+    /// default fails.
+    fn requeue_run(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        run_id: i64,
+        job: i64,
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (scope, run_id, job);
+        async { Err(lacks_runs()) }
+    }
+
+    /// Returns a page of steps from one snapshot. The default has none.
+    fn list_steps(&self, page: RunPage) -> impl Future<Output = Result<Vec<Step>>> + Send {
+        let _ = page;
+        async { Ok(Vec::new()) }
+    }
+
+    /// Returns a page of signals. The default has none.
+    fn list_signals(&self, page: RunPage) -> impl Future<Output = Result<Vec<Signal>>> + Send {
+        let _ = page;
+        async { Ok(Vec::new()) }
     }
 }

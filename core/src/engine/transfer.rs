@@ -65,7 +65,7 @@ pub enum Record {
     Lock(LockInfo),
     /// An interval schedule that is not paused.
     Schedule(ScheduleInfo),
-    /// A live or dead job without a group or a fan-in.
+    /// A live or dead job without a group, a fan-in or a run.
     Job(Box<Job>),
     /// A taken key of a unique job.
     Key(Box<KeyInfo>),
@@ -76,7 +76,7 @@ pub enum Record {
     },
     /// A cron schedule, or a paused schedule of either kind.
     ExtendedSchedule(ScheduleInfo),
-    /// A job that has a group or a fan-in, or is done.
+    /// A job that has a group, a fan-in or a run, or is done.
     ExtendedJob(Box<Job>),
     /// The policy of a queue.
     Policy {
@@ -93,12 +93,16 @@ pub enum Record {
     EndedMember(super::EndedMember),
     /// A fan-in, after all its jobs and ended members. An import does not store the numbers of those.
     FanIn(super::FanIn),
+    /// A step of a run, after all jobs.
+    Step(super::Step),
+    /// A signal that its run has not consumed, after all steps.
+    Signal(super::Signal),
 }
 
 impl From<Job> for Record {
     /// Chooses the kind, so that a release that would misread the job refuses its record.
     fn from(job: Job) -> Self {
-        match job.group.is_some() || job.done_at.is_some() || job.has_fan_in() {
+        match job.group.is_some() || job.done_at.or(job.run_id).is_some() || job.has_fan_in() {
             true => Self::ExtendedJob(Box::new(job)),
             false => Self::Job(Box::new(job)),
         }

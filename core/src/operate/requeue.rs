@@ -17,6 +17,7 @@ impl<E: Engine> Queue<E> {
     /// Enqueues a dead job again and returns the id of the new job, which has the payload, the headers and
     /// the options of the dead one, its place in its group, and no used attempt.
     /// The dead job is gone with the same commit. A [follow-up](crate::JobBuilder::then) keeps its fan-in, and a member does not.
+    /// A [run](crate::worker::Attempt::step) keeps its steps, their keys and its signals.
     ///
     /// Returns `None` if there is no dead job with this id, or if a live job has its unique key. Then
     /// nothing changes. A job that holds up its group is requeued without its key instead.
@@ -170,6 +171,8 @@ impl<E: Engine> Queue<E> {
         let headers = dead.iter().map(|job| job.headers.encode());
         let headers = headers.collect::<Result<Vec<_>>>()?;
         let (mut plain, mut unique, mut new) = (Vec::new(), Vec::new(), Vec::new());
+        // The runs of the follow-ups, the plain jobs and the unique ones, which is the order of `new`.
+        let mut runs: [Vec<_>; 3] = Default::default();
         for (dead, headers) in dead.iter().zip(&headers) {
             let job = again(queue, dead, headers.as_deref());
             match dead.unique_key.as_ref().filter(|_| keeps_keys) {
@@ -179,20 +182,28 @@ impl<E: Engine> Queue<E> {
                         member_queue: queue,
                         members: &[],
                         requeued: dead.fan_in,
+                        run_id: None,
                     };
+                    runs[0].push(dead.run_id);
                     let ids =
                         tx.run(async |engine, scope| engine.enqueue_fan_in(scope, &fan_in).await);
                     new.extend(ids.await?);
                 }
-                None => plain.push(job),
-                Some(key) => unique.push(KeyedEnqueue {
-                    job,
-                    key,
-                    on_conflict: OnConflict::Keep,
-                    unique_for_s: 0,
-                    longest_s: None,
-                    gives_way: false,
-                }),
+                None => {
+                    plain.push(job);
+                    runs[1].push(dead.run_id);
+                }
+                Some(key) => {
+                    unique.push(KeyedEnqueue {
+                        job,
+                        key,
+                        on_conflict: OnConflict::Keep,
+                        unique_for_s: 0,
+                        longest_s: None,
+                        gives_way: false,
+                    });
+                    runs[2].push(dead.run_id);
+                }
             }
         }
         tx.wakes.add(Topic::queue(queue));
@@ -207,6 +218,12 @@ impl<E: Engine> Queue<E> {
                 });
             }
             new.push(enqueued.id);
+        }
+        for (run_id, &job) in std::iter::zip(runs.concat(), &new) {
+            if let Some(run_id) = run_id {
+                tx.run(async |engine, scope| engine.requeue_run(scope, run_id, job).await)
+                    .await?;
+            }
         }
         tx.commit().await?;
         Ok(Requeued::As(new))

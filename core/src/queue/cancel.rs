@@ -1,10 +1,13 @@
 //! Cancelling jobs, by id or by key.
 
+use std::pin::pin;
+
 use super::Queue;
 use crate::engine::{Engine, Enqueue, Job, JobState, Scope, Topic, only};
 use crate::error::Result;
 use crate::name;
 use crate::options::QueueOpts;
+use crate::seam::Write;
 use crate::tx::{HasConnection, Tx};
 
 impl<E: Engine> Queue<E> {
@@ -26,7 +29,8 @@ impl<E: Engine> Queue<E> {
     /// # Ok(()) }
     /// ```
     pub async fn cancel(&self, id: i64) -> Result<bool> {
-        self.store.live()?.cancel_job(&self.name, id).await
+        let call = pin!(self.store.live()?.cancel_job(&self.name, id));
+        self.store.at_point(Write::Cancel, call).await
     }
 
     /// Cancels a job as [`Queue::cancel`] does, and cancels the token of its attempt if a

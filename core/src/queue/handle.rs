@@ -139,7 +139,7 @@ impl<E: Engine> JobHandle<E> {
     /// ```
     pub async fn retry(self, error: &str, delay: Option<i64>) -> Result<bool> {
         let error = &storable(error);
-        self.end_and_log(after_failure(&self.job, error, delay))
+        self.end_and_log(after_failure(&self.job, self.job.attempts, error, delay))
             .await
     }
 
@@ -235,7 +235,8 @@ impl<E: Engine> JobHandle<E> {
 
     pub(crate) async fn end_retry(&self, error: &str, delay: Option<i64>) -> Result<bool> {
         let error = &storable(error);
-        self.end(after_failure(&self.job, error, delay)).await
+        self.end(after_failure(&self.job, self.job.attempts, error, delay))
+            .await
     }
 
     /// Ends the claim, and logs the job if it has died.
@@ -262,12 +263,17 @@ impl<E: Engine> JobHandle<E> {
 
 /// Returns the outcome of a failed attempt: a retry after `delay` or the job's back-off, if it has
 /// attempts left.
-pub(crate) fn after_failure<'e>(job: &Job, error: &'e str, delay: Option<i64>) -> Outcome<'e> {
-    if job.attempts >= job.max_attempts {
+pub(crate) fn after_failure<'e>(
+    job: &Job,
+    attempts: i64,
+    error: &'e str,
+    delay: Option<i64>,
+) -> Outcome<'e> {
+    if attempts >= job.max_attempts {
         return Outcome::Dead { error };
     }
-    let delay = delay
-        .unwrap_or_else(|| backoff::delay(job.backoff_base_s, job.backoff_max_s, job.attempts));
+    let delay =
+        delay.unwrap_or_else(|| backoff::delay(job.backoff_base_s, job.backoff_max_s, attempts));
     Outcome::Retry { delay, error }
 }
 

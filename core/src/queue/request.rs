@@ -1,5 +1,7 @@
 //! The one path of an enqueue: for any number of jobs, with keys or without, in a transaction or not.
 
+use std::pin::pin;
+
 use tracing::Instrument as _;
 
 use crate::engine::policy::lacks_policies;
@@ -12,6 +14,7 @@ use crate::headers::Headers;
 use crate::name::{self, Names};
 use crate::options::EnqueueOpts;
 use crate::payload::Encoded;
+use crate::seam::Write;
 use crate::store::Store;
 use crate::telemetry;
 use crate::tx::{HasConnection, Tx};
@@ -96,11 +99,12 @@ impl Prepared<'_> {
             None => store.enqueue_jobs(&jobs).await.map(as_new),
             Some(unique) => {
                 let (keyed, span) = (unique.of(&jobs), self.span(&jobs));
-                engine
-                    .enqueue_keyed(Scope::AutoCommit, &keyed)
-                    .instrument(span)
-                    .await
-                    .map(Enqueues)
+                let call = pin!(
+                    engine
+                        .enqueue_keyed(Scope::AutoCommit, &keyed)
+                        .instrument(span)
+                );
+                store.at_point(Write::Enqueue, call).await.map(Enqueues)
             }
         }
     }

@@ -9,6 +9,7 @@ use crate::engine::{
     BoundedClaim, Change, Engine, Enqueue, Job, NewEvent, Results, Scope, Settlement, Written, only,
 };
 use crate::error::Result;
+use crate::seam::Write;
 use crate::store::Store;
 use crate::telemetry;
 
@@ -23,8 +24,8 @@ impl<E: Engine> Store<E> {
             jobs.first().map_or("", |job| job.queue),
             jobs.len(),
         );
-        batched(self.lanes(), engine, jobs, Change::Enqueue, alone, ids)
-            .instrument(span)
+        let call = batched(self.lanes(), engine, jobs, Change::Enqueue, alone, ids);
+        self.at_point(Write::Enqueue, pin!(call.instrument(span)))
             .await
     }
 
@@ -35,8 +36,8 @@ impl<E: Engine> Store<E> {
         let offsets = |written| all(written, number);
         let stream = events.first().map_or("", |event| event.stream);
         let span = telemetry::send("publish", stream, events.len());
-        batched(self.lanes(), engine, events, Change::Append, alone, offsets)
-            .instrument(span)
+        let call = batched(self.lanes(), engine, events, Change::Append, alone, offsets);
+        self.at_point(Write::Publish, pin!(call.instrument(span)))
             .await
     }
 
@@ -51,12 +52,13 @@ impl<E: Engine> Store<E> {
         });
         let landed = |written| all(written, finished);
         let span = telemetry::settle(ends.first().map_or("", |end| end.claim.queue), ends.len());
-        if ends.iter().any(|end| end.output.is_some()) {
-            return alone.instrument(span).await;
-        }
-        batched(self.lanes(), engine, ends, Change::Settle, alone, landed)
-            .instrument(span)
-            .await
+        let call = async {
+            match ends.iter().any(|end| end.output.is_some()) {
+                true => alone.await,
+                false => batched(self.lanes(), engine, ends, Change::Settle, alone, landed).await,
+            }
+        };
+        self.at_point(Write::End, pin!(call.instrument(span))).await
     }
 
     /// Ends the claims whose jobs are not locked, for a caller that has gathered them itself. It does not wait for a
@@ -66,7 +68,8 @@ impl<E: Engine> Store<E> {
         ends: &[Settlement<'_>],
     ) -> Result<Results<Option<bool>>> {
         let span = telemetry::settle(ends.first().map_or("", |end| end.claim.queue), ends.len());
-        self.live()?.try_settle_claims(ends).instrument(span).await
+        let call = pin!(self.live()?.try_settle_claims(ends).instrument(span));
+        self.at_point(Write::End, call).await
     }
 
     /// Claims jobs and commits.

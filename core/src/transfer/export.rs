@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::engine::{
     EXPORT_PAGE_BYTES, Engine, FanIn, JobList, JobPosition, PolicyCounts, PolicyList, Record,
-    Scope, StreamInfo,
+    RunPage, Scope, StreamInfo,
 };
 use crate::error::Result;
 use crate::name::RESERVED_PREFIX;
@@ -49,6 +49,8 @@ enum Part {
         fan_in: FanIn,
         after: i64,
     },
+    Steps(RunPage),
+    Signals(RunPage),
     Keys {
         queue: String,
         key: String,
@@ -172,12 +174,28 @@ impl<E: Engine> Export<E> {
             Part::FanIns { after } => {
                 let next = match engine.list_fan_ins(*after, 1).await?.pop() {
                     Some(fan_in) => Part::EndedMembers { fan_in, after: 0 },
+                    None => Part::Steps(RunPage::FIRST),
+                };
+                (Vec::new(), next)
+            }
+            Part::Steps(page) => {
+                let steps = engine.list_steps(*page).await?;
+                let next = match steps.last().map(|last| (last.run_id, last.number)) {
+                    Some(after) => Part::Steps(RunPage { after, ..*page }),
+                    None => Part::Signals(RunPage::FIRST),
+                };
+                (records(steps, Record::Step), next)
+            }
+            Part::Signals(page) => {
+                let signals = engine.list_signals(*page).await?;
+                let next = match signals.last().map(|last| (last.run_id, last.number)) {
+                    Some(after) => Part::Signals(RunPage { after, ..*page }),
                     None => Part::Keys {
                         queue: String::new(),
                         key: String::new(),
                     },
                 };
-                (Vec::new(), next)
+                (records(signals, Record::Signal), next)
             }
             Part::EndedMembers { fan_in, after } => self.ended_members(fan_in, *after).await?,
             Part::Keys { queue, key } => {

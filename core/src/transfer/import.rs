@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use crate::engine::{Engine, JobState, MemberEnd, Record, Scope, locked};
+use crate::engine::{Engine, JobState, MemberEnd, Record, Scope, StepKind, locked};
 use crate::error::{Error, Result};
 use crate::name;
 use crate::store::Store;
@@ -123,6 +123,8 @@ fn check_names(record: &Record) -> Result<()> {
     match record {
         Record::LastIds(_) | Record::EndedMember(_) => Ok(()),
         Record::FanIn(fan_in) => check_queue(&fan_in.queue).and(check_queue(&fan_in.member_queue)),
+        Record::Step(step) => name::check_local(&step.name),
+        Record::Signal(signal) => check_queue(&signal.queue).and(name::check_local(&signal.name)),
         Record::Event(event) => name::check_local(&event.stream),
         Record::Stream(stream) => name::check_local(&stream.name),
         Record::Consumer(saved) => {
@@ -145,6 +147,7 @@ fn check_names(record: &Record) -> Result<()> {
 }
 
 const LACKS_FAN_INS: &str = "the engine lacks fan-ins, see `Queues::has_fan_ins`";
+const LACKS_RUNS: &str = "the engine lacks runs, see `Queues::has_runs`";
 
 /// Refuses a record of which the engine would drop anything.
 fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
@@ -167,8 +170,19 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
         {
             "only a member that is done has an output, and only the others have a payload"
         }
-        Record::Job(job) if job.has_fan_in() => {
-            "a job of a fan-in must have the kind `extended_job`"
+        Record::Step(_) | Record::Signal(_) if !engine.has_runs() => LACKS_RUNS,
+        Record::ExtendedJob(job) if job.run_id.is_some() && !engine.has_runs() => LACKS_RUNS,
+        Record::FanIn(fan_in) if fan_in.run_id.is_some() && !engine.has_runs() => LACKS_RUNS,
+        Record::Step(step)
+            if step.number < 1
+                || step.deadline.is_some() == (step.kind == StepKind::Step)
+                || step.fan_in.is_some() != (step.kind == StepKind::Join)
+                || step.deadline.or(step.ended_at).is_none() =>
+        {
+            "a step has a number from 1 and an end, a wait has a deadline, and a join has a fan-in"
+        }
+        Record::Job(job) if job.has_fan_in() || job.run_id.is_some() => {
+            "a job of a fan-in or of a run must have the kind `extended_job`"
         }
         Record::Policy { policy, .. }
             if policy.group_rate.is_some() && !engine.has_group_rates() =>

@@ -7,12 +7,13 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use super::failure::Failure;
+use super::steps::Steps;
 use super::upkeep::report::Reports;
 use crate::engine::{Engine, Job, StreamEvent};
 use crate::stop::StopToken;
 use crate::tx::Tx;
 
-/// One attempt at a job, as a handler gets it. Dereferences to the [`Job`].
+/// One attempt at a job, as a handler gets it. Dereferences to the [`Job`]. Its [steps](Attempt::step) outlast it.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Attempt<S> {
@@ -23,6 +24,7 @@ pub struct Attempt<S> {
     pub cancel: StopToken,
     pub(crate) job: Arc<Job>,
     pub(crate) reports: Arc<Reports>,
+    pub(crate) steps: Steps,
 }
 
 impl<S> Attempt<S> {
@@ -32,6 +34,7 @@ impl<S> Attempt<S> {
             cancel,
             job,
             reports,
+            steps: Steps::default(),
         }
     }
 

@@ -7,7 +7,7 @@ mod lapsed;
 pub(crate) mod prefetch;
 mod recheck;
 pub(crate) mod slots;
-mod transaction;
+pub(crate) mod transaction;
 
 use std::pin::pin;
 use std::sync::Arc;

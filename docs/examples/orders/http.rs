@@ -19,6 +19,8 @@ use super::{App, Export, Imported, Order, Shop};
 pub fn router<E: Shop>(app: Arc<App<E>>) -> Router {
     Router::new()
         .route("/orders", post(create_order::<E>))
+        .route("/checkouts", post(start_checkout::<E>))
+        .route("/checkouts/{id}/paid", post(confirm_payment::<E>))
         .route("/customers/{name}", get(read_customer::<E>))
         .route("/customers/{name}/exports", post(start_export::<E>))
         .route("/exports/{id}", get(read_export::<E>))
@@ -40,6 +42,28 @@ async fn create_order<E: Shop>(
     app.place(&mut tx, &mut order).await?;
     tx.commit().await?;
     Ok((StatusCode::CREATED, Json(order)).into_response())
+}
+
+async fn start_checkout<E: Shop>(
+    State(app): State<Arc<App<E>>>,
+    Json(order): Json<Order>,
+) -> Result<Response, Failed> {
+    if !order.is_valid() {
+        return Ok(StatusCode::UNPROCESSABLE_ENTITY.into_response());
+    }
+    let id = app.checkouts.job(&order).send().await?;
+    Ok((StatusCode::ACCEPTED, Json(json!({ "checkout": id }))).into_response())
+}
+
+/// The partner's webhook. It may come before the checkout waits for it.
+async fn confirm_payment<E: Shop>(
+    State(app): State<Arc<App<E>>>,
+    Path(id): Path<i64>,
+) -> Result<StatusCode, Failed> {
+    Ok(match app.checkouts.signal(id, "paid", &()).await? {
+        true => StatusCode::NO_CONTENT,
+        false => StatusCode::NOT_FOUND,
+    })
 }
 
 async fn read_customer<E: Shop>(

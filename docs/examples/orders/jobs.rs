@@ -5,6 +5,7 @@ use std::sync::Arc;
 use alkstore::worker::{Attempt, Failure, Outcome, Received, Worker};
 use alkstore::{Death, MINUTE, SECOND, Tx};
 
+use super::checkout::checkout;
 use super::{App, Export, Imported, Mail, Order, Shop, partner};
 
 /// Creates the worker of the service. Any number of instances may run it.
@@ -17,6 +18,7 @@ pub fn worker<E: Shop>(app: &Arc<App<E>>) -> Worker<E, Arc<App<E>>> {
         .handle_tx(app.rows.slots(4).run_limit(10 * SECOND), import_row)
         .handle_tx(app.imports.slots(1).run_limit(MINUTE), sum_up)
         .handle_tx(app.packing.deaths().run_limit(10 * SECOND), refund)
+        .handle(app.checkouts.slots(8).run_limit(MINUTE), checkout)
         .handle(app.mail.slots(8).run_limit(MINUTE), send_mail)
         .handle(app.bills.slots(4).run_limit(MINUTE), bill)
         .handle(app.exports.slots(2).run_limit(10 * MINUTE), export)

@@ -1,4 +1,4 @@
-//! Another company's service, which sends the bills. It runs in the same process, for the example.
+//! Another company's service, which sends the bills and charges cards. It runs in the same process, for the example.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,6 +27,7 @@ impl Partner {
     pub fn router(&self) -> Router {
         Router::new()
             .route("/bills", routing::post(receive))
+            .route("/charges", routing::post(async || StatusCode::ACCEPTED))
             .with_state(self.clone())
     }
 

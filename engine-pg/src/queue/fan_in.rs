@@ -21,7 +21,8 @@ impl FanIns {
     pub(super) fn new(schema: &str) -> Self {
         // The others wait for their deletion.
         let kept = format!(
-            "{schema}.fan_ins WHERE coalesce((SELECT true FROM {schema}.jobs WHERE id = fan_ins.job),
+            "{schema}.fan_ins WHERE coalesce(nullif(run_id IS NOT NULL, false),
+                (SELECT true FROM {schema}.jobs WHERE id = fan_ins.job),
                 (SELECT true FROM {schema}.dead_jobs WHERE id = fan_ins.job))"
         );
         let counts = ["done", "dead", "expired", "cancelled"]
@@ -54,6 +55,7 @@ fn fan_in(row: &PgRow) -> Result<FanIn> {
     (fan_in.queue, fan_in.member_queue) = (get(row, "queue")?, get(row, "member_queue")?);
     (fan_in.done, fan_in.dead) = (get(row, "done")?, get(row, "dead")?);
     (fan_in.expired, fan_in.cancelled) = (get(row, "expired")?, get(row, "cancelled")?);
+    fan_in.run_id = get(row, "run_id")?;
     Ok(fan_in)
 }
 

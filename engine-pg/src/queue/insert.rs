@@ -103,7 +103,7 @@ impl Postgres {
                 .arguments()
                 .add(wakes)
                 .add_column(&jobs, |job| job.payload);
-            arguments![Width::Grouped.add(first, &jobs, false); new.member_queue, new.requeued]
+            arguments![Width::Grouped.add(first, &jobs, false); new.member_queue, new.requeued, new.run_id]
         };
         let topics = [new.follow_up.queue, new.member_queue].map(Topic::queue);
         let (wakes, insert) = (
@@ -254,8 +254,8 @@ fn any(schema: &str, channel: &str, width: Width) -> Statement {
     Statement::new(ENQUEUEING, text)
 }
 
-/// Inserts a follow-up, which is the first of the given jobs, and its members. The last arguments are the queue of those, and
-/// the fan-in of a follow-up that is requeued. The deletion of the dead one has left a check.
+/// Inserts a follow-up, which is the first of the given jobs, and its members. The last arguments are the queue of those,
+/// the fan-in of a follow-up that is requeued, whose dead one has left a check, and the run that takes the place of the follow-up.
 fn fan_in(schema: &str, channel: &str) -> Statement {
     let (copied, given) = (Width::Grouped.copied(), given(Width::Grouped.copied()));
     let (notify, late) = (notify_all(channel, "$2"), count_late(schema, IS_LATE));
@@ -264,13 +264,15 @@ fn fan_in(schema: &str, channel: &str) -> Statement {
         7 + names(copied).count(),
     );
     let (member_queue, requeued) = (format!("${last}::text"), format!("${}::bigint", last + 1));
+    let run_id = format!("${}::bigint", last + 2);
     let waits = format!("ordinal = 1 AND (cardinality($3) > 1 OR {requeued} IS NOT NULL)");
+    // The filter on `head` makes it draw the first id, also when it becomes no job.
     let text = format!(
         "WITH head AS MATERIALIZED (
             SELECT job, coalesce({requeued}, job) AS id FROM (SELECT nextval({sequence}) AS job) AS drawn
         ), started AS (
-            INSERT INTO {schema}.fan_ins (id, job, members, queue, member_queue)
-            SELECT id, job, cardinality($3) - 1, ($7::text[])[1], {member_queue} FROM head
+            INSERT INTO {schema}.fan_ins (id, job, members, queue, member_queue, run_id)
+            SELECT id, job, cardinality($3) - 1, ($7::text[])[1], {member_queue}, {run_id} FROM head
             ON CONFLICT (id) DO UPDATE SET job = excluded.job
         ), inserted AS (
             INSERT INTO {schema}.jobs (id, payload, {TIMES}, {copied}, claim_expires_at, joins_at, member_of, fan_in)
@@ -279,13 +281,15 @@ fn fan_in(schema: &str, channel: &str) -> Statement {
                 payload, {TIMES}, {copied}, CASE WHEN group_key IS NOT NULL OR {waits} THEN {WAITING} END,
                 CASE WHEN group_key IS NULL THEN NULL WHEN {waits} THEN {NEVER} ELSE {JOINS_AT} END,
                 CASE WHEN ordinal > 1 THEN (SELECT id FROM head) END, CASE WHEN ordinal = 1 THEN (SELECT id FROM head) END
-            FROM {given} ORDER BY ordinal
+            FROM {given} WHERE (SELECT job FROM head) > 0 AND (ordinal > 1 OR {run_id} IS NULL) ORDER BY ordinal
             RETURNING id, queue, group_key, joins_at, {TIMES}
         ), checks AS (
             INSERT INTO {schema}.group_checks
             SELECT DISTINCT queue, group_key, joins_at, greatest(run_at, created_at) FROM inserted WHERE joins_at < {NEVER}
         )
-        SELECT id, {notify}, {late} FROM inserted ORDER BY id"
+        SELECT id, {notify}, {late} FROM (
+            SELECT id, {TIMES} FROM inserted UNION ALL SELECT id, NULL, NULL, NULL FROM head WHERE {run_id} IS NOT NULL
+        ) AS drawn ORDER BY id"
     );
     Statement::new(ENQUEUEING, text)
 }

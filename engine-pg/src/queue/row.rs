@@ -15,7 +15,7 @@ use crate::statement::{Arguments, arguments};
 /// The columns that a job has in all three tables, but for `last_error`.
 pub(crate) const KEPT: &str = "id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, \
     claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, \
-    dead_letter_retention_s, headers, unique_key, group_key, place";
+    dead_letter_retention_s, headers, unique_key, group_key, place, run_id";
 
 /// The columns of a live job, and of a dead one, for [`job`].
 pub(crate) const LIVE: &str = formatcp!(
@@ -44,7 +44,7 @@ pub(crate) const NEXT_RUN: &str = formatcp!("queue, {REPLACED}, group_key, place
 pub(crate) const NOT_IN_NEXT_RUN: &str = "0::bigint AS id, 0::bigint AS attempts, 0::bigint AS released,
     NULL::text AS worker_id, NULL::bigint AS claimed_at, NULL::text AS unique_key, NULL::text AS last_error,
     NULL::bigint AS claim_expires_at, NULL::bytea AS progress, NULL::bigint AS joined_at,
-    NULL::bigint AS member_of, NULL::bigint AS fan_in";
+    NULL::bigint AS member_of, NULL::bigint AS fan_in, NULL::bigint AS run_id";
 
 /// The `claim_expires_at` of a parked job. A lease that saturates ends after both.
 pub(crate) const WAITING: i64 = i64::MAX - 1;
@@ -81,9 +81,9 @@ pub(super) const NOT_PENDING: &str = "claim_expires_at IS NOT NULL";
 pub(super) const CLAIMED: &str = formatcp!("claim_expires_at < {OPENED}");
 pub(super) const CLAIMED_FOR_EVER: &str = formatcp!("claim_expires_at > {WAITING}");
 
-/// A condition on pending and parked jobs.
-pub(super) const UNCLAIMED: &str =
-    formatcp!("coalesce(claim_expires_at IN ({OPENED}, {WAITING}), true)");
+/// A condition on pending and parked jobs that have not begun a run. The others count as processing for their keys.
+pub(super) const REPLACEABLE: &str =
+    formatcp!("coalesce(NOT has_begun, claim_expires_at IN ({OPENED}, {WAITING}), true)");
 
 /// A condition on opened jobs, as the index of turns has it.
 pub(super) const HAS_TURN: &str = "turn IS NOT NULL";
@@ -210,6 +210,7 @@ pub(crate) fn job(row: &PgRow) -> Result<Job> {
     job.unique_key = columns.get("unique_key")?;
     job.group = columns.get("group_key")?;
     job.place = columns.get("place")?;
+    job.run_id = columns.get("run_id")?;
     job.last_error = columns.get("last_error")?;
     job.claim_expires_at = columns.get("claim_expires_at")?;
     job.died_at = columns.get("died_at")?;

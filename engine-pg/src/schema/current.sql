@@ -37,6 +37,7 @@ CREATE TABLE alkstore.dead_jobs (
     place bigint,
     progress bytea,
     fan_in bigint,
+    run_id bigint,
     CONSTRAINT dead_jobs_pkey PRIMARY KEY (id)
 );
 
@@ -45,6 +46,8 @@ CREATE INDEX dead_jobs_groups ON alkstore.dead_jobs USING btree (hashtextextende
 CREATE INDEX dead_jobs_purging ON alkstore.dead_jobs USING btree (queue, purge_at, id) WHERE (purge_at IS NOT NULL);
 
 CREATE INDEX dead_jobs_queue ON alkstore.dead_jobs USING btree (queue, id);
+
+CREATE CONSTRAINT TRIGGER dead_run_gone AFTER DELETE ON alkstore.dead_jobs DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN ((old.run_id IS NOT NULL)) EXECUTE FUNCTION alkstore.leave_run();
 
 CREATE TRIGGER dead_follow_up_gone AFTER DELETE ON alkstore.dead_jobs FOR EACH ROW WHEN ((old.fan_in IS NOT NULL)) EXECUTE FUNCTION alkstore.check_fan_in();
 
@@ -89,10 +92,13 @@ CREATE TABLE alkstore.done_jobs (
     last_error text COLLATE "C",
     output bytea,
     payload bytea NOT NULL,
+    run_id bigint,
     CONSTRAINT done_jobs_pkey PRIMARY KEY (id)
 ) WITH (vacuum_truncate=false);
 
 CREATE INDEX done_jobs_kept ON alkstore.done_jobs USING btree (queue, kept_until, id);
+
+CREATE CONSTRAINT TRIGGER done_run_gone AFTER DELETE ON alkstore.done_jobs DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN ((old.run_id IS NOT NULL)) EXECUTE FUNCTION alkstore.leave_run();
 
 CREATE TABLE alkstore.ended_members (
     fan_in bigint NOT NULL,
@@ -120,6 +126,7 @@ CREATE TABLE alkstore.fan_ins (
     members bigint NOT NULL,
     queue text COLLATE "C" NOT NULL,
     member_queue text COLLATE "C" NOT NULL,
+    run_id bigint,
     CONSTRAINT fan_ins_job_key UNIQUE (job),
     CONSTRAINT fan_ins_pkey PRIMARY KEY (id)
 ) WITH (vacuum_truncate=false);
@@ -133,6 +140,7 @@ CREATE TABLE alkstore.group_checks (
     since bigint NOT NULL,
     id uuid NOT NULL DEFAULT gen_random_uuid(),
     fan_in bigint,
+    run_id bigint,
     CONSTRAINT group_checks_pkey PRIMARY KEY (queue, group_key, due_at, id)
 ) WITH (vacuum_truncate=false);
 
@@ -182,6 +190,8 @@ CREATE TABLE alkstore.jobs (
     replaced_by xid8,
     member_of bigint,
     fan_in bigint,
+    run_id bigint,
+    has_begun boolean,
     CONSTRAINT jobs_pkey PRIMARY KEY (id)
 );
 
@@ -205,7 +215,9 @@ CREATE INDEX jobs_ready_expiring ON alkstore.jobs USING btree (hashtextextended(
 
 CREATE INDEX jobs_turns ON alkstore.jobs USING btree (queue, priority DESC, turn) WHERE (turn IS NOT NULL);
 
-CREATE TRIGGER late_job AFTER UPDATE OF run_at, released ON alkstore.jobs FOR EACH ROW WHEN (((new.claim_expires_at IS NULL) AND (new.run_at <= (floor(date_part('epoch'::text, clock_timestamp())))::bigint))) EXECUTE FUNCTION alkstore.count_late_job();
+CREATE CONSTRAINT TRIGGER live_run_gone AFTER DELETE ON alkstore.jobs DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN ((old.run_id IS NOT NULL)) EXECUTE FUNCTION alkstore.leave_run();
+
+CREATE TRIGGER late_job AFTER UPDATE OF run_at, released ON alkstore.jobs FOR EACH ROW WHEN (((new.claim_expires_at IS NULL) AND ((old.claim_expires_at IS NOT NULL) OR (old.has_begun IS NULL)) AND (new.run_at <= (floor(date_part('epoch'::text, clock_timestamp())))::bigint))) EXECUTE FUNCTION alkstore.count_late_job();
 
 CREATE TABLE alkstore.key_notes (
     writer xid8 NOT NULL,
@@ -307,6 +319,12 @@ CREATE TABLE alkstore.rated_groups (
 
 CREATE INDEX rated_groups_due ON alkstore.rated_groups USING btree (hashtextextended(queue, (0)::bigint), next_claim_us);
 
+CREATE TABLE alkstore.requeued_runs (
+    id bigint NOT NULL,
+    job bigint NOT NULL,
+    CONSTRAINT requeued_runs_pkey PRIMARY KEY (id)
+) WITH (vacuum_truncate=false);
+
 CREATE TABLE alkstore.reserved_ids (
     reached bigint NOT NULL,
     reserved bigint NOT NULL,
@@ -355,9 +373,21 @@ CREATE TRIGGER schedule_rules AFTER INSERT OR UPDATE OF catch_up, skips_while_li
 
 CREATE TABLE alkstore.schema_version (
     version bigint NOT NULL,
-    revision bigint DEFAULT 20,
+    revision bigint DEFAULT 21,
     CONSTRAINT schema_version_pkey PRIMARY KEY (version)
 );
+
+CREATE TABLE alkstore.signals (
+    run_id bigint NOT NULL,
+    number bigint NOT NULL,
+    sent_at bigint NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    name text COLLATE "C" NOT NULL,
+    value bytea NOT NULL,
+    CONSTRAINT signals_pkey PRIMARY KEY (run_id, number)
+) WITH (vacuum_truncate=false);
+
+CREATE CONSTRAINT TRIGGER signal_added AFTER INSERT ON alkstore.signals DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION alkstore.raise_version('21');
 
 CREATE TABLE alkstore.staged_events (
     id bigint NOT NULL DEFAULT nextval('alkstore.staged_events_seq'::regclass),
@@ -372,6 +402,21 @@ CREATE TABLE alkstore.staged_events (
 ) WITH (vacuum_truncate=false);
 
 CREATE CONSTRAINT TRIGGER first_append AFTER INSERT ON alkstore.staged_events DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN (new.raises_version) EXECUTE FUNCTION alkstore.require_staged_events();
+
+CREATE TABLE alkstore.steps (
+    run_id bigint NOT NULL,
+    number bigint NOT NULL,
+    deadline bigint,
+    ended_at bigint,
+    fan_in bigint,
+    suspended_by bigint,
+    name text COLLATE "C" NOT NULL,
+    kind text COLLATE "C" NOT NULL,
+    value bytea,
+    CONSTRAINT steps_pkey PRIMARY KEY (run_id, number)
+) WITH (vacuum_truncate=false);
+
+CREATE CONSTRAINT TRIGGER step_added AFTER INSERT ON alkstore.steps DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN ((new.number = 1)) EXECUTE FUNCTION alkstore.raise_version('21');
 
 CREATE TABLE alkstore.streams (
     id bigint NOT NULL GENERATED ALWAYS AS IDENTITY,
@@ -555,7 +600,7 @@ BEGIN
         END IF;
         SELECT queue INTO its_queue FROM "alkstore".fan_ins WHERE id = this;
         CONTINUE WHEN NOT FOUND;
-        RETURN NEXT ROW(its_queue, '', (-9223372036854775808)::bigint, now, gen_random_uuid(), this)::"alkstore".group_checks;
+        RETURN NEXT ROW(its_queue, '', (-9223372036854775808)::bigint, now, gen_random_uuid(), this, NULL)::"alkstore".group_checks;
         IF pg_notification_queue_usage() < 0.9 THEN
             PERFORM pg_notify('__alkstore_91f7c61493b8c34a', '00000000q' || its_queue);
         END IF;
@@ -936,8 +981,8 @@ BEGIN
         INSERT INTO "alkstore".group_checks VALUES (job.queue, job.group_key, (-9223372036854775808)::bigint, now);
     END IF;
     IF is_done THEN
-        INSERT INTO "alkstore".done_jobs (id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, last_error, done_at, kept_until)
-        SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, last_error, now, now + least(keep_done_s, 9223372036854775807 - greatest(now, 0))
+        INSERT INTO "alkstore".done_jobs (id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error, done_at, kept_until)
+        SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error, now, now + least(keep_done_s, 9223372036854775807 - greatest(now, 0))
         FROM (SELECT job.*) AS done JOIN "alkstore".policies USING (queue) WHERE keep_done_s IS NOT NULL;
     END IF;
     RETURN true;
@@ -953,6 +998,10 @@ AS $function$
 DECLARE
     ended "alkstore".jobs;
 BEGIN
+    IF how = 'expired' THEN
+        -- The application may have made all constraints immediate, and the run would go before its dead job is stored.
+        SET CONSTRAINTS "alkstore".live_run_gone DEFERRED;
+    END IF;
     IF takes_turn THEN
         PERFORM "alkstore".lock_key(of_queue, unique_key, true) FROM "alkstore".jobs
         WHERE id = job AND unique_key IS NOT NULL AND queue IS NOT DISTINCT FROM of_queue;
@@ -978,8 +1027,8 @@ BEGIN
         wakes := "alkstore".end_key(now, of_queue, ended.unique_key, job);
     END IF;
     IF how = 'expired' THEN
-        INSERT INTO "alkstore".dead_jobs (id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, progress, fan_in, last_error, died_at, purge_at)
-        SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, progress, fan_in, 'expired', now,
+        INSERT INTO "alkstore".dead_jobs (id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, run_id, progress, fan_in, last_error, died_at, purge_at)
+        SELECT id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, run_id, progress, fan_in, 'expired', now,
             now + CASE WHEN dead_letter_retention_s IS NOT NULL THEN least(dead_letter_retention_s, 9223372036854775807 - greatest(now, 0)) END
         FROM (SELECT ended.*) AS dead;
     END IF;
@@ -1283,6 +1332,7 @@ CREATE OR REPLACE FUNCTION alkstore.follow_fan_ins(now bigint, of_queue text)
 AS $function$
 DECLARE
     checked bigint[];
+    runs bigint[];
     this bigint;
     state record;
     room bigint := 1000;
@@ -1293,13 +1343,15 @@ BEGIN
     WITH taken AS (
         DELETE FROM "alkstore".group_checks WHERE ctid = ANY (ARRAY(
             SELECT ctid FROM "alkstore".group_checks WHERE queue = of_queue AND group_key = '' ORDER BY due_at, id LIMIT 1024
-        )) RETURNING fan_in, due_at
+        )) RETURNING fan_in, run_id, due_at
     )
-    SELECT array_agg(DISTINCT fan_in), count(*) FILTER (WHERE due_at < 0) = 1024 INTO checked, is_behind FROM taken;
+    SELECT array_agg(DISTINCT fan_in) FILTER (WHERE fan_in IS NOT NULL), array_agg(DISTINCT run_id) FILTER (WHERE run_id IS NOT NULL),
+        count(*) FILTER (WHERE due_at < 0) = 1024
+    INTO checked, runs, is_behind FROM taken;
     FOREACH this IN ARRAY coalesce(checked, '{}') LOOP
         CONTINUE WHEN "alkstore".has_untouched_member(this);
         -- In one snapshot, because a death and a requeue move the follow-up.
-        SELECT job, live.waits, live.group_key,
+        SELECT job, run_id, live.waits, live.group_key,
             ARRAY(SELECT id FROM "alkstore".jobs WHERE member_of = this ORDER BY id + 0 DESC LIMIT 8) AS members,
             live.waits IS NULL AND NOT EXISTS (SELECT FROM "alkstore".dead_jobs WHERE id = job) AS is_gone
         INTO state FROM "alkstore".fan_ins LEFT JOIN LATERAL (
@@ -1311,6 +1363,8 @@ BEGIN
             -- Their transactions may have rolled back, or have only locked them.
             PERFORM FROM "alkstore".jobs WHERE id = ANY (state.members) LIMIT 1 FOR KEY SHARE SKIP LOCKED;
             is_settled := FOUND;
+        ELSIF state.run_id IS NOT NULL THEN
+            runs := runs || state.run_id;
         ELSIF state.waits THEN
             -- One with a place has joined its group before: it was requeued, or copied.
             UPDATE "alkstore".jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END,
@@ -1331,10 +1385,69 @@ BEGIN
             DELETE FROM "alkstore".fan_ins WHERE is_settled AND id = this;
         END IF;
         IF NOT is_settled THEN
-            INSERT INTO "alkstore".group_checks VALUES (of_queue, '', CASE WHEN state.waits THEN 0 ELSE 1 END, now, DEFAULT, this);
+            INSERT INTO "alkstore".group_checks VALUES (of_queue, '', CASE WHEN state.waits OR state.run_id IS NOT NULL THEN 0 ELSE 1 END, now, DEFAULT, this);
         END IF;
     END LOOP;
+    FOREACH this IN ARRAY coalesce(runs, '{}') LOOP
+        CONTINUE WHEN "alkstore".follow_run(now, this);
+        INSERT INTO "alkstore".group_checks VALUES (of_queue, '', 0, now, DEFAULT, NULL, this);
+    END LOOP;
     RETURN is_behind;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.follow_run(now bigint, this bigint)
+ RETURNS boolean
+ LANGUAGE plpgsql
+AS $function$
+DECLARE
+    its_job bigint := coalesce((SELECT job FROM "alkstore".requeued_runs WHERE id = this), this);
+    is_told boolean;
+BEGIN
+    SELECT run_id IS NOT NULL INTO is_told FROM "alkstore".jobs WHERE id = its_job FOR NO KEY UPDATE SKIP LOCKED;
+    IF is_told THEN
+        PERFORM "alkstore".wake_run(now, this, its_job);
+    ELSIF NOT is_told THEN
+        UPDATE "alkstore".jobs SET run_id = this WHERE id = its_job;
+    ELSE
+        UPDATE "alkstore".dead_jobs SET run_id = this
+        WHERE id = (SELECT id FROM "alkstore".dead_jobs WHERE id = its_job FOR NO KEY UPDATE SKIP LOCKED);
+        IF NOT FOUND THEN
+            UPDATE "alkstore".done_jobs SET run_id = this
+            WHERE id = (SELECT id FROM "alkstore".done_jobs WHERE id = its_job FOR NO KEY UPDATE SKIP LOCKED);
+        END IF;
+        IF NOT FOUND THEN
+            RETURN "alkstore".forget_run(now, this);
+        END IF;
+    END IF;
+    RETURN true;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.forget_run(now bigint, this bigint)
+ RETURNS boolean
+ LANGUAGE plpgsql
+AS $function$
+DECLARE
+    joins bigint[];
+BEGIN
+    -- In one snapshot, because a death and a requeue move the job.
+    IF (
+        SELECT coalesce((SELECT true FROM "alkstore".jobs WHERE id = job), (SELECT true FROM "alkstore".dead_jobs WHERE id = job),
+            (SELECT true FROM "alkstore".done_jobs WHERE id = job))
+        FROM coalesce((SELECT job FROM "alkstore".requeued_runs WHERE id = this), this) AS job
+    ) THEN
+        RETURN false;
+    END IF;
+    WITH gone AS (DELETE FROM "alkstore".steps WHERE run_id = this RETURNING fan_in),
+        unconsumed AS (DELETE FROM "alkstore".signals WHERE run_id = this),
+        address AS (DELETE FROM "alkstore".requeued_runs WHERE id = this)
+    SELECT array_agg(fan_in) INTO joins FROM gone WHERE fan_in IS NOT NULL;
+    IF joins IS NOT NULL THEN
+        WITH given_up AS (UPDATE "alkstore".fan_ins SET run_id = NULL WHERE id = ANY (joins) RETURNING queue, id)
+        INSERT INTO "alkstore".group_checks (queue, group_key, due_at, since, fan_in) SELECT queue, '', 1, now, id FROM given_up;
+    END IF;
+    RETURN true;
 END
 $function$;
 
@@ -1346,6 +1459,15 @@ BEGIN
     INSERT INTO "alkstore".group_checks
     VALUES (old.queue, old.group_key, (-9223372036854775808)::bigint, floor(date_part('epoch', clock_timestamp())));
     RETURN NULL;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.has_member(of_fan_in bigint)
+ RETURNS boolean
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    RETURN (SELECT true FROM "alkstore".jobs WHERE member_of = of_fan_in ORDER BY id + 0 DESC LIMIT 1) IS NOT NULL;
 END
 $function$;
 
@@ -1392,12 +1514,12 @@ DECLARE
     is_there boolean;
 BEGIN
     WHILE has_turn IS NOT FALSE LOOP
-        PERFORM FROM "alkstore".jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR NO KEY UPDATE SKIP LOCKED;
+        PERFORM FROM "alkstore".jobs WHERE id = job AND coalesce(NOT has_begun, claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR NO KEY UPDATE SKIP LOCKED;
         IF FOUND THEN
             RETURN true;
         END IF;
         EXIT WHEN current_setting('alkstore.met_held_job', true) = 'yes'
-            OR NOT EXISTS (SELECT FROM "alkstore".jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true));
+            OR NOT EXISTS (SELECT FROM "alkstore".jobs WHERE id = job AND coalesce(NOT has_begun, claim_expires_at IN (9223372036854775805, 9223372036854775806), true));
         IF clock_timestamp() > until THEN
             PERFORM set_config('alkstore.met_held_job', 'yes', true);
         END IF;
@@ -1405,7 +1527,7 @@ BEGIN
     END LOOP;
     -- Waits for a cancel, and gives the lock up again.
     BEGIN
-        PERFORM FROM "alkstore".jobs WHERE id = job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR KEY SHARE;
+        PERFORM FROM "alkstore".jobs WHERE id = job AND coalesce(NOT has_begun, claim_expires_at IN (9223372036854775805, 9223372036854775806), true) FOR KEY SHARE;
         is_there := FOUND;
         RAISE SQLSTATE 'AK001';
     EXCEPTION WHEN SQLSTATE 'AK001' THEN
@@ -1431,6 +1553,39 @@ BEGIN
         ON CONFLICT (stream, consumer) DO UPDATE SET "offset" = other."offset" RETURNING "offset" INTO held;
     END IF;
     RETURN held;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.hold_run(now bigint, of_queue text, job bigint, claims bigint)
+ RETURNS bigint
+ LANGUAGE plpgsql
+ SET plan_cache_mode TO 'force_generic_plan'
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+DECLARE
+    held record;
+BEGIN
+    LOOP
+        SELECT coalesce(run_id, id) AS id, has_begun INTO held FROM "alkstore".jobs
+        WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= now AND worker_id IS NOT NULL
+        FOR NO KEY UPDATE SKIP LOCKED;
+        EXIT WHEN FOUND;
+        IF NOT EXISTS (
+            SELECT FROM "alkstore".jobs
+            WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= now AND worker_id IS NOT NULL
+        ) THEN
+            RETURN NULL;
+        ELSIF clock_timestamp() > statement_timestamp() + interval '500 ms' THEN
+            RAISE lock_not_available USING MESSAGE = format('another transaction has locked job %s', job);
+        END IF;
+        PERFORM pg_sleep(0.002);
+    END LOOP;
+    IF held.has_begun IS NULL THEN
+        UPDATE "alkstore".jobs SET run_id = held.id, has_begun = true WHERE id = job;
+    END IF;
+    RETURN held.id;
 END
 $function$;
 
@@ -1637,6 +1792,28 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.leave_run()
+ RETURNS trigger
+ LANGUAGE plpgsql
+ SECURITY DEFINER
+ SET search_path TO 'pg_catalog', 'pg_temp'
+ SET plan_cache_mode TO 'force_generic_plan'
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+DECLARE
+    now bigint := floor(date_part('epoch', clock_timestamp()));
+BEGIN
+    IF current_setting('transaction_isolation') = 'read committed' THEN
+        PERFORM "alkstore".forget_run(now, old.run_id);
+    ELSE
+        INSERT INTO "alkstore".group_checks VALUES (old.queue, '', 1, now, DEFAULT, NULL, old.run_id);
+    END IF;
+    RETURN NULL;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.lock_key(of_queue text, of_key text, waits boolean)
  RETURNS boolean
  LANGUAGE plpgsql
@@ -1731,7 +1908,7 @@ BEGIN
             ORDER BY random() LIMIT CASE WHEN last IS NOT NULL THEN 1 END
         ) AS tried CROSS JOIN LATERAL (
             SELECT id, queue, unique_key, attempts + released AS claims FROM "alkstore".jobs
-            WHERE id = candidate AND unique_key IS NOT NULL AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) OFFSET 0
+            WHERE id = candidate AND unique_key IS NOT NULL AND coalesce(NOT has_begun, claim_expires_at IN (9223372036854775805, 9223372036854775806), true) OFFSET 0
         ) AS live CROSS JOIN LATERAL (
             SELECT CASE skipped_claims WHEN live.claims THEN skipped_at END AS at FROM "alkstore".unique_keys
             WHERE queue = live.queue AND key = live.unique_key OFFSET 0
@@ -1864,7 +2041,8 @@ BEGIN
     FOR round IN 1..40 LOOP
         due := ARRAY(
             SELECT group_key FROM "alkstore".group_checks
-            WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0) AND due_at <= now AND fan_in IS NULL
+            WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0) AND due_at <= now
+                AND num_nonnulls(fan_in, run_id) = 0
             ORDER BY due_at, since LIMIT 128
         );
         EXIT WHEN due = '{}';
@@ -2058,7 +2236,7 @@ BEGIN
             RETURN;
         END IF;
         SELECT group_key, CASE WHEN claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at THEN created_at END AS created_at,
-            coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AS is_unclaimed, expires_at <= now AS has_expired, run_at > created_at AS is_delayed,
+            coalesce(NOT has_begun, claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AS is_replaceable, expires_at <= now AS has_expired, run_at > created_at AS is_delayed,
             attempts + released = taken.skipped_claims AND run_at <= now AS was_skipped,
             replaced_by = pg_current_xact_id_if_assigned() AS is_own
         INTO live FROM "alkstore".jobs WHERE id = taken.job;
@@ -2081,7 +2259,7 @@ BEGIN
         END IF;
         -- A skipped job counts as processing, unless the call puts it off. `replace` would then lose its payload, so
         -- for that the skip must be recent.
-        is_pending := live.is_unclaimed AND (live.is_own OR live.was_skipped IS NOT TRUE
+        is_pending := live.is_replaceable AND (live.is_own OR live.was_skipped IS NOT TRUE
             OR policy <> 'hold' AND least(run.run_at, live.created_at::numeric + longest_s) > now
             OR policy = 'replace' AND taken.skipped_at < now - 1) IS TRUE;
 
@@ -2245,7 +2423,7 @@ BEGIN
         joined_at = CASE WHEN new_place IS NOT NULL THEN run.created_at
             WHEN group_key = run.group_key THEN CASE WHEN place IS NULL THEN created_at ELSE joined_at END END,
         replaced_by = pg_current_xact_id()
-    WHERE id = of_job AND coalesce(claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AND group_key IS NOT DISTINCT FROM its_group;
+    WHERE id = of_job AND coalesce(NOT has_begun, claim_expires_at IN (9223372036854775805, 9223372036854775806), true) AND group_key IS NOT DISTINCT FROM its_group;
     IF NOT FOUND THEN
         RETURN false;
     END IF;
@@ -2351,6 +2529,78 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.save_step(now bigint, of_queue text, job bigint, claims bigint, nth bigint, its_name text, its_kind text, given bytea, timeout_s bigint, its_fan_in bigint, changes_job boolean, OUT state text, OUT result bytea, OUT until bigint)
+ RETURNS record
+ LANGUAGE plpgsql
+ SET plan_cache_mode TO 'force_generic_plan'
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+DECLARE
+    this bigint := "alkstore".hold_run(now, of_queue, job, claims);
+    has_ended boolean;
+BEGIN
+    IF this IS NULL THEN
+        state := 'lost';
+        RETURN;
+    END IF;
+    INSERT INTO "alkstore".steps AS stored (run_id, number, deadline, ended_at, fan_in, name, kind, value)
+    VALUES (this, nth, CASE WHEN timeout_s IS NOT NULL THEN now + least(timeout_s, 9223372036854775807 - greatest(now, 0)) END,
+        CASE WHEN given IS NOT NULL THEN now END, its_fan_in, its_name, its_kind, given)
+    ON CONFLICT (run_id, number) DO UPDATE SET ended_at = excluded.ended_at, value = excluded.value, suspended_by = NULL
+    WHERE stored.ended_at IS NULL AND excluded.ended_at IS NOT NULL;
+    IF given IS NULL THEN
+        SELECT ended_at IS NOT NULL, value, deadline INTO has_ended, result, until FROM "alkstore".steps
+        WHERE run_id = this AND number = nth;
+    END IF;
+    IF NOT has_ended THEN
+        IF its_kind = 'join' THEN
+            state := CASE WHEN until <= now OR NOT "alkstore".has_member(its_fan_in) THEN 'joined' ELSE 'waits' END;
+            RETURN;
+        ELSIF its_kind = 'signal' THEN
+            DELETE FROM "alkstore".signals WHERE ctid = (
+                SELECT ctid FROM "alkstore".signals WHERE run_id = this AND name = its_name ORDER BY number LIMIT 1
+            ) RETURNING value INTO result;
+        END IF;
+        IF result IS NULL AND until > now THEN
+            state := 'waits';
+            RETURN;
+        END IF;
+        UPDATE "alkstore".steps SET ended_at = now, value = result, suspended_by = NULL WHERE run_id = this AND number = nth;
+    END IF;
+    state := 'ended';
+    IF changes_job THEN
+        UPDATE "alkstore".jobs SET released = released + attempts - 1, attempts = 1, last_error = NULL
+        WHERE id = job AND (attempts > 1 OR last_error IS NOT NULL);
+    END IF;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.send_signal(now bigint, of_queue text, address bigint, its_name text, given bytea)
+ RETURNS boolean
+ LANGUAGE plpgsql
+ SET plan_cache_mode TO 'force_generic_plan'
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+DECLARE
+    this bigint := (
+        SELECT coalesce(run_id, id) FROM "alkstore".jobs
+        WHERE id = coalesce((SELECT job FROM "alkstore".requeued_runs WHERE id = address), address)
+            AND queue IS NOT DISTINCT FROM of_queue AND (expires_at <= now) IS NOT TRUE
+    );
+BEGIN
+    IF this IS NULL THEN
+        RETURN false;
+    END IF;
+    INSERT INTO "alkstore".signals VALUES (this, nextval('"alkstore".jobs_id_seq'), now, of_queue, its_name, given);
+    INSERT INTO "alkstore".group_checks VALUES (of_queue, '', (-9223372036854775808)::bigint, now, DEFAULT, NULL, this);
+    RETURN true;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.set_group_rate(now bigint, given alkstore.group_rates)
  RETURNS boolean
  LANGUAGE plpgsql
@@ -2435,6 +2685,30 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.suspend_run(now bigint, of_queue text, job bigint, claims bigint, nth bigint)
+ RETURNS boolean
+ LANGUAGE plpgsql
+ SET plan_cache_mode TO 'force_generic_plan'
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+DECLARE
+    this bigint := "alkstore".hold_run(now, of_queue, job, claims);
+    until bigint;
+BEGIN
+    IF this IS NULL THEN
+        RETURN false;
+    END IF;
+    UPDATE "alkstore".steps SET suspended_by = claims WHERE run_id = this AND number = nth RETURNING deadline INTO until;
+    UPDATE "alkstore".jobs SET worker_id = NULL, claim_expires_at = NULL, attempts = attempts - 1, released = released + 1,
+        run_at = greatest(until, now), created_at = least(created_at, now)
+    WHERE id = job;
+    PERFORM "alkstore".wake_run(now, this, job);
+    RETURN true;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.take_note(of_queue text, of_key text)
  RETURNS alkstore.key_notes
  LANGUAGE plpgsql
@@ -2486,6 +2760,32 @@ BEGIN
             SELECT id FROM "alkstore".staged_events WHERE stream = wanted AND id > staged_after ORDER BY id LIMIT 1
         ) IS NULL)
         RETURNING id, head;
+    END IF;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.wake_run(now bigint, this bigint, job bigint)
+ RETURNS void
+ LANGUAGE plpgsql
+AS $function$
+DECLARE
+    suspension bigint := (
+        SELECT CASE WHEN claim_expires_at IS NULL AND run_at > now THEN attempts + released END FROM "alkstore".jobs WHERE id = job
+    );
+    wait record;
+BEGIN
+    IF suspension IS NULL THEN
+        RETURN;
+    END IF;
+    SELECT name, kind, fan_in INTO wait FROM "alkstore".steps WHERE run_id = this AND suspended_by = suspension
+    ORDER BY number DESC LIMIT 1;
+    IF wait.kind = 'signal' AND EXISTS (SELECT FROM "alkstore".signals WHERE run_id = this AND name = wait.name)
+        OR wait.kind = 'join' AND NOT "alkstore".has_member(wait.fan_in)
+    THEN
+        UPDATE "alkstore".jobs SET run_at = now, created_at = least(created_at, now - 1) WHERE id = job;
+        IF floor(date_part('epoch', clock_timestamp() - interval '20 ms')) > floor(date_part('epoch', statement_timestamp())) THEN
+            PERFORM nextval('"alkstore".late_jobs_seq');
+        END IF;
     END IF;
 END
 $function$;

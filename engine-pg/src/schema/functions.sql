@@ -203,7 +203,7 @@ END
 {quote};
 
 -- Gives an unclaimed job the values of a run, and drops the run that waits for its end. Returns false if the job has
--- been claimed, or has ended or left `its_group`.
+-- been claimed, or has begun its run, ended or left `its_group`.
 CREATE OR REPLACE FUNCTION {schema}.replace_job(
     of_job bigint, its_group text, run {schema}.next_runs, taken_s bigint, longest_s bigint
 ) RETURNS boolean LANGUAGE plpgsql AS {quote}
@@ -233,7 +233,7 @@ BEGIN
         joined_at = CASE WHEN new_place IS NOT NULL THEN run.created_at
             WHEN group_key = run.group_key THEN CASE WHEN place IS NULL THEN created_at ELSE joined_at END END,
         replaced_by = pg_current_xact_id()
-    WHERE id = of_job AND {is_unclaimed} AND group_key IS NOT DISTINCT FROM its_group;
+    WHERE id = of_job AND {is_replaceable} AND group_key IS NOT DISTINCT FROM its_group;
     IF NOT FOUND THEN
         RETURN false;
     END IF;
@@ -267,12 +267,12 @@ DECLARE
     is_there boolean;
 BEGIN
     WHILE has_turn IS NOT FALSE LOOP
-        PERFORM FROM {schema}.jobs WHERE id = job AND {is_unclaimed} FOR NO KEY UPDATE SKIP LOCKED;
+        PERFORM FROM {schema}.jobs WHERE id = job AND {is_replaceable} FOR NO KEY UPDATE SKIP LOCKED;
         IF FOUND THEN
             RETURN true;
         END IF;
         EXIT WHEN current_setting('alkstore.met_held_job', true) = 'yes'
-            OR NOT EXISTS (SELECT FROM {schema}.jobs WHERE id = job AND {is_unclaimed});
+            OR NOT EXISTS (SELECT FROM {schema}.jobs WHERE id = job AND {is_replaceable});
         IF clock_timestamp() > until THEN
             PERFORM set_config('alkstore.met_held_job', 'yes', true);
         END IF;
@@ -280,7 +280,7 @@ BEGIN
     END LOOP;
     -- Waits for a cancel, and gives the lock up again.
     BEGIN
-        PERFORM FROM {schema}.jobs WHERE id = job AND {is_unclaimed} FOR KEY SHARE;
+        PERFORM FROM {schema}.jobs WHERE id = job AND {is_replaceable} FOR KEY SHARE;
         is_there := FOUND;
         RAISE SQLSTATE 'AK001';
     EXCEPTION WHEN SQLSTATE 'AK001' THEN
@@ -307,7 +307,7 @@ BEGIN
             ORDER BY random() LIMIT CASE WHEN last IS NOT NULL THEN 1 END
         ) AS tried CROSS JOIN LATERAL (
             SELECT id, queue, unique_key, attempts + released AS claims FROM {schema}.jobs
-            WHERE id = candidate AND unique_key IS NOT NULL AND {is_unclaimed} OFFSET 0
+            WHERE id = candidate AND unique_key IS NOT NULL AND {is_replaceable} OFFSET 0
         ) AS live CROSS JOIN LATERAL (
             SELECT CASE skipped_claims WHEN live.claims THEN skipped_at END AS at FROM {schema}.unique_keys
             WHERE queue = live.queue AND key = live.unique_key OFFSET 0
@@ -422,7 +422,7 @@ BEGIN
             RETURN;
         END IF;
         SELECT group_key, CASE WHEN claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at THEN created_at END AS created_at,
-            {is_unclaimed} AS is_unclaimed, expires_at <= now AS has_expired, run_at > created_at AS is_delayed,
+            {is_replaceable} AS is_replaceable, expires_at <= now AS has_expired, run_at > created_at AS is_delayed,
             attempts + released = taken.skipped_claims AND run_at <= now AS was_skipped,
             replaced_by = pg_current_xact_id_if_assigned() AS is_own
         INTO live FROM {schema}.jobs WHERE id = taken.job;
@@ -445,7 +445,7 @@ BEGIN
         END IF;
         -- A skipped job counts as processing, unless the call puts it off. `replace` would then lose its payload, so
         -- for that the skip must be recent.
-        is_pending := live.is_unclaimed AND (live.is_own OR live.was_skipped IS NOT TRUE
+        is_pending := live.is_replaceable AND (live.is_own OR live.was_skipped IS NOT TRUE
             OR policy <> 'hold' AND least(run.run_at, live.created_at::numeric + longest_s) > now
             OR policy = 'replace' AND taken.skipped_at < now - 1) IS TRUE;
 
@@ -524,6 +524,10 @@ CREATE OR REPLACE FUNCTION {schema}.end_job(
 DECLARE
     ended {schema}.jobs;
 BEGIN
+    IF how = 'expired' THEN
+        -- The application may have made all constraints immediate, and the run would go before its dead job is stored.
+        SET CONSTRAINTS {schema}.live_run_gone DEFERRED;
+    END IF;
     IF takes_turn THEN
         PERFORM {schema}.lock_key(of_queue, unique_key, true) FROM {schema}.jobs
         WHERE id = job AND unique_key IS NOT NULL AND queue IS NOT DISTINCT FROM of_queue;
@@ -681,7 +685,8 @@ BEGIN
     FOR round IN 1..40 LOOP
         due := ARRAY(
             SELECT group_key FROM {schema}.group_checks
-            WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0) AND due_at <= now AND fan_in IS NULL
+            WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0) AND due_at <= now
+                AND num_nonnulls(fan_in, run_id) = 0
             ORDER BY due_at, since LIMIT 128
         );
         EXIT WHEN due = '{}';
@@ -776,7 +781,7 @@ CREATE OR REPLACE TRIGGER grouped_dead_job_gone AFTER DELETE ON {schema}.dead_jo
 GRANT EXECUTE ON FUNCTION {schema}.require_policies(), {schema}.join_group(bigint, text, bigint),
     {schema}.open_groups(bigint, text, bigint, boolean, bigint) TO PUBLIC;
 
--- The functions of fan-ins. A check without a group is for a fan-in, and the next claim of the follow-up's queue works it off.
+-- The functions of fan-ins. A check without a group is for a fan-in or a run, and the next claim of its queue works it off.
 --
 -- An end needs no check while a member is *untouched*: live, and not being deleted. That member ends later, and then looks for
 -- itself. So the end that comes last leaves a check. It may commit before an earlier one, and then its check stays.
@@ -806,7 +811,7 @@ BEGIN
         END IF;
         SELECT queue INTO its_queue FROM {schema}.fan_ins WHERE id = this;
         CONTINUE WHEN NOT FOUND;
-        RETURN NEXT ROW(its_queue, '', {at_once}, now, gen_random_uuid(), this)::{schema}.group_checks;
+        RETURN NEXT ROW(its_queue, '', {at_once}, now, gen_random_uuid(), this, NULL)::{schema}.group_checks;
         IF {has_room} THEN
             PERFORM pg_notify({channel}, {queue_wake} || its_queue);
         END IF;
@@ -815,11 +820,13 @@ END
 {quote};
 
 -- Works off checks of fan-ins: if no member is live, it lets the follow-up run, or deletes a fan-in whose follow-up is gone.
--- It waits for no transaction, and deletes up to 1000 ended members. The caller holds the lock of the queue.
+-- It waits for no transaction, and deletes up to 1000 ended members. The checks of runs, and the joins that are over, go
+-- to `follow_run`. The caller holds the lock of the queue.
 -- Returns whether more follow-ups may be due than it has looked at.
 CREATE OR REPLACE FUNCTION {schema}.follow_fan_ins(now bigint, of_queue text) RETURNS boolean LANGUAGE plpgsql AS {quote}
 DECLARE
     checked bigint[];
+    runs bigint[];
     this bigint;
     state record;
     room bigint := 1000;
@@ -830,13 +837,15 @@ BEGIN
     WITH taken AS (
         DELETE FROM {schema}.group_checks WHERE ctid = ANY (ARRAY(
             SELECT ctid FROM {schema}.group_checks WHERE queue = of_queue AND group_key = '' ORDER BY due_at, id LIMIT 1024
-        )) RETURNING fan_in, due_at
+        )) RETURNING fan_in, run_id, due_at
     )
-    SELECT array_agg(DISTINCT fan_in), count(*) FILTER (WHERE due_at < 0) = 1024 INTO checked, is_behind FROM taken;
+    SELECT array_agg(DISTINCT fan_in) FILTER (WHERE fan_in IS NOT NULL), array_agg(DISTINCT run_id) FILTER (WHERE run_id IS NOT NULL),
+        count(*) FILTER (WHERE due_at < 0) = 1024
+    INTO checked, runs, is_behind FROM taken;
     FOREACH this IN ARRAY coalesce(checked, '{}') LOOP
         CONTINUE WHEN {schema}.has_untouched_member(this);
         -- In one snapshot, because a death and a requeue move the follow-up.
-        SELECT job, live.waits, live.group_key,
+        SELECT job, run_id, live.waits, live.group_key,
             ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = this ORDER BY id + 0 DESC LIMIT 8) AS members,
             live.waits IS NULL AND NOT EXISTS (SELECT FROM {schema}.dead_jobs WHERE id = job) AS is_gone
         INTO state FROM {schema}.fan_ins LEFT JOIN LATERAL (
@@ -848,6 +857,8 @@ BEGIN
             -- Their transactions may have rolled back, or have only locked them.
             PERFORM FROM {schema}.jobs WHERE id = ANY (state.members) LIMIT 1 FOR KEY SHARE SKIP LOCKED;
             is_settled := FOUND;
+        ELSIF state.run_id IS NOT NULL THEN
+            runs := runs || state.run_id;
         ELSIF state.waits THEN
             -- One with a place has joined its group before: it was requeued, or copied.
             UPDATE {schema}.jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END,
@@ -868,8 +879,12 @@ BEGIN
             DELETE FROM {schema}.fan_ins WHERE is_settled AND id = this;
         END IF;
         IF NOT is_settled THEN
-            INSERT INTO {schema}.group_checks VALUES (of_queue, '', CASE WHEN state.waits THEN 0 ELSE 1 END, now, DEFAULT, this);
+            INSERT INTO {schema}.group_checks VALUES (of_queue, '', CASE WHEN state.waits OR state.run_id IS NOT NULL THEN 0 ELSE 1 END, now, DEFAULT, this);
         END IF;
+    END LOOP;
+    FOREACH this IN ARRAY coalesce(runs, '{}') LOOP
+        CONTINUE WHEN {schema}.follow_run(now, this);
+        INSERT INTO {schema}.group_checks VALUES (of_queue, '', 0, now, DEFAULT, NULL, this);
     END LOOP;
     RETURN is_behind;
 END
@@ -886,6 +901,239 @@ CREATE OR REPLACE TRIGGER dead_follow_up_gone AFTER DELETE ON {schema}.dead_jobs
     FOR EACH ROW WHEN (old.fan_in IS NOT NULL) EXECUTE FUNCTION {schema}.check_fan_in();
 
 GRANT EXECUTE ON FUNCTION {schema}.has_untouched_member, {schema}.check_members, {schema}.follow_fan_ins TO PUBLIC;
+
+-- The functions of runs. Whoever changes a run holds the row of its job, except for the sender of a signal, who leaves a check.
+-- A claim works that off under the same lock. So either it finds the job suspended, or the suspension finds the signal.
+
+-- Locks the job of a claim and lets it begin its run. Returns the id of that, or null if the claim does not hold. It gives way as
+-- `end_job` does.
+CREATE OR REPLACE FUNCTION {schema}.hold_run(now bigint, of_queue text, job bigint, claims bigint)
+RETURNS bigint LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    held record;
+BEGIN
+    LOOP
+        SELECT coalesce(run_id, id) AS id, has_begun INTO held FROM {schema}.jobs
+        WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {claim_holds}
+        FOR NO KEY UPDATE SKIP LOCKED;
+        EXIT WHEN FOUND;
+        IF NOT EXISTS (
+            SELECT FROM {schema}.jobs
+            WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {claim_holds}
+        ) THEN
+            RETURN NULL;
+        ELSIF clock_timestamp() > statement_timestamp() + interval '500 ms' THEN
+            RAISE lock_not_available USING MESSAGE = format('another transaction has locked job %s', job);
+        END IF;
+        PERFORM pg_sleep(0.002);
+    END LOOP;
+    IF held.has_begun IS NULL THEN
+        UPDATE {schema}.jobs SET run_id = held.id, has_begun = true WHERE id = job;
+    END IF;
+    RETURN held.id;
+END
+{quote};
+
+-- Stores a step, and ends a wait that is over. The `state` is `lost`, `ended` with the value of a signal, `joined`, or `waits`
+-- with the deadline.
+CREATE OR REPLACE FUNCTION {schema}.save_step(
+    now bigint, of_queue text, job bigint, claims bigint, nth bigint, its_name text, its_kind text, given bytea, timeout_s bigint,
+    its_fan_in bigint, changes_job boolean, OUT state text, OUT result bytea, OUT until bigint
+) LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    this bigint := {schema}.hold_run(now, of_queue, job, claims);
+    has_ended boolean;
+BEGIN
+    IF this IS NULL THEN
+        state := 'lost';
+        RETURN;
+    END IF;
+    INSERT INTO {schema}.steps AS stored (run_id, number, deadline, ended_at, fan_in, name, kind, value)
+    VALUES (this, nth, CASE WHEN timeout_s IS NOT NULL THEN now + least(timeout_s, 9223372036854775807 - greatest(now, 0)) END,
+        CASE WHEN given IS NOT NULL THEN now END, its_fan_in, its_name, its_kind, given)
+    ON CONFLICT (run_id, number) DO UPDATE SET ended_at = excluded.ended_at, value = excluded.value, suspended_by = NULL
+    WHERE stored.ended_at IS NULL AND excluded.ended_at IS NOT NULL;
+    IF given IS NULL THEN
+        SELECT ended_at IS NOT NULL, value, deadline INTO has_ended, result, until FROM {schema}.steps
+        WHERE run_id = this AND number = nth;
+    END IF;
+    IF NOT has_ended THEN
+        IF its_kind = 'join' THEN
+            state := CASE WHEN until <= now OR NOT {schema}.has_member(its_fan_in) THEN 'joined' ELSE 'waits' END;
+            RETURN;
+        ELSIF its_kind = 'signal' THEN
+            DELETE FROM {schema}.signals WHERE ctid = (
+                SELECT ctid FROM {schema}.signals WHERE run_id = this AND name = its_name ORDER BY number LIMIT 1
+            ) RETURNING value INTO result;
+        END IF;
+        IF result IS NULL AND until > now THEN
+            state := 'waits';
+            RETURN;
+        END IF;
+        UPDATE {schema}.steps SET ended_at = now, value = result, suspended_by = NULL WHERE run_id = this AND number = nth;
+    END IF;
+    state := 'ended';
+    IF changes_job THEN
+        UPDATE {schema}.jobs SET released = released + attempts - 1, attempts = 1, last_error = NULL
+        WHERE id = job AND (attempts > 1 OR last_error IS NOT NULL);
+    END IF;
+END
+{quote};
+
+CREATE OR REPLACE FUNCTION {schema}.has_member(of_fan_in bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    RETURN (SELECT true FROM {schema}.jobs WHERE member_of = of_fan_in ORDER BY id + 0 DESC LIMIT 1) IS NOT NULL;
+END
+{quote};
+
+-- Makes a locked job ready if the wait that suspends it is over.
+--
+-- It counts as a delayed job that is due now, even in the second of its enqueue. So it is behind the position from which claims
+-- scan those, like a new one, and the trigger `late_job` leaves it out.
+CREATE OR REPLACE FUNCTION {schema}.wake_run(now bigint, this bigint, job bigint) RETURNS void LANGUAGE plpgsql AS {quote}
+DECLARE
+    suspension bigint := (
+        SELECT CASE WHEN claim_expires_at IS NULL AND run_at > now THEN attempts + released END FROM {schema}.jobs WHERE id = job
+    );
+    wait record;
+BEGIN
+    IF suspension IS NULL THEN
+        RETURN;
+    END IF;
+    SELECT name, kind, fan_in INTO wait FROM {schema}.steps WHERE run_id = this AND suspended_by = suspension
+    ORDER BY number DESC LIMIT 1;
+    IF wait.kind = 'signal' AND EXISTS (SELECT FROM {schema}.signals WHERE run_id = this AND name = wait.name)
+        OR wait.kind = 'join' AND NOT {schema}.has_member(wait.fan_in)
+    THEN
+        UPDATE {schema}.jobs SET run_at = now, created_at = least(created_at, now - 1) WHERE id = job;
+        IF {took_long} THEN
+            PERFORM nextval({late_jobs});
+        END IF;
+    END IF;
+END
+{quote};
+
+-- Releases a claim until the end of a wait. Returns whether the claim has held.
+CREATE OR REPLACE FUNCTION {schema}.suspend_run(now bigint, of_queue text, job bigint, claims bigint, nth bigint)
+RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    this bigint := {schema}.hold_run(now, of_queue, job, claims);
+    until bigint;
+BEGIN
+    IF this IS NULL THEN
+        RETURN false;
+    END IF;
+    UPDATE {schema}.steps SET suspended_by = claims WHERE run_id = this AND number = nth RETURNING deadline INTO until;
+    UPDATE {schema}.jobs SET {to_pending}, attempts = attempts - 1, released = released + 1,
+        run_at = greatest(until, now), created_at = least(created_at, now)
+    WHERE id = job;
+    PERFORM {schema}.wake_run(now, this, job);
+    RETURN true;
+END
+{quote};
+
+-- Stores a signal for a job, or for the run of that id. Returns whether the job is live.
+CREATE OR REPLACE FUNCTION {schema}.send_signal(now bigint, of_queue text, address bigint, its_name text, given bytea)
+RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    this bigint := (
+        SELECT coalesce(run_id, id) FROM {schema}.jobs
+        WHERE id = coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = address), address)
+            AND queue IS NOT DISTINCT FROM of_queue AND (expires_at <= now) IS NOT TRUE
+    );
+BEGIN
+    IF this IS NULL THEN
+        RETURN false;
+    END IF;
+    INSERT INTO {schema}.signals VALUES (this, nextval({job_ids}), now, of_queue, its_name, given);
+    INSERT INTO {schema}.group_checks VALUES (of_queue, '', {at_once}, now, DEFAULT, NULL, this);
+    RETURN true;
+END
+{quote};
+
+-- Deletes a run, and gives up the fan-ins of its joins. Returns false, and leaves it, if its job is live, dead or done.
+CREATE OR REPLACE FUNCTION {schema}.forget_run(now bigint, this bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
+DECLARE
+    joins bigint[];
+BEGIN
+    -- In one snapshot, because a death and a requeue move the job.
+    IF (
+        SELECT coalesce((SELECT true FROM {schema}.jobs WHERE id = job), (SELECT true FROM {schema}.dead_jobs WHERE id = job),
+            (SELECT true FROM {schema}.done_jobs WHERE id = job))
+        FROM coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = this), this) AS job
+    ) THEN
+        RETURN false;
+    END IF;
+    WITH gone AS (DELETE FROM {schema}.steps WHERE run_id = this RETURNING fan_in),
+        unconsumed AS (DELETE FROM {schema}.signals WHERE run_id = this),
+        address AS (DELETE FROM {schema}.requeued_runs WHERE id = this)
+    SELECT array_agg(fan_in) INTO joins FROM gone WHERE fan_in IS NOT NULL;
+    IF joins IS NOT NULL THEN
+        WITH given_up AS (UPDATE {schema}.fan_ins SET run_id = NULL WHERE id = ANY (joins) RETURNING queue, id)
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in) SELECT queue, '', 1, now, id FROM given_up;
+    END IF;
+    RETURN true;
+END
+{quote};
+
+-- Works off the check of a run: it wakes the job, or tells it of its run, so that its deletion deletes the signals. Returns false
+-- if a transaction has the job.
+CREATE OR REPLACE FUNCTION {schema}.follow_run(now bigint, this bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
+DECLARE
+    its_job bigint := coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = this), this);
+    is_told boolean;
+BEGIN
+    SELECT run_id IS NOT NULL INTO is_told FROM {schema}.jobs WHERE id = its_job FOR NO KEY UPDATE SKIP LOCKED;
+    IF is_told THEN
+        PERFORM {schema}.wake_run(now, this, its_job);
+    ELSIF NOT is_told THEN
+        UPDATE {schema}.jobs SET run_id = this WHERE id = its_job;
+    ELSE
+        UPDATE {schema}.dead_jobs SET run_id = this
+        WHERE id = (SELECT id FROM {schema}.dead_jobs WHERE id = its_job FOR NO KEY UPDATE SKIP LOCKED);
+        IF NOT FOUND THEN
+            UPDATE {schema}.done_jobs SET run_id = this
+            WHERE id = (SELECT id FROM {schema}.done_jobs WHERE id = its_job FOR NO KEY UPDATE SKIP LOCKED);
+        END IF;
+        IF NOT FOUND THEN
+            RETURN {schema}.forget_run(now, this);
+        END IF;
+    END IF;
+    RETURN true;
+END
+{quote};
+
+-- Follows the deletion of a run's job in the commit, when a death or a requeue has stored its next row. A transaction with an older
+-- snapshot may not see all signals. A producer whose enqueue finds the job expired has no rights on tables.
+CREATE OR REPLACE FUNCTION {schema}.leave_run() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp {generic_planner} AS {quote}
+DECLARE
+    now bigint := floor(date_part('epoch', clock_timestamp()));
+BEGIN
+    IF current_setting('transaction_isolation') = 'read committed' THEN
+        PERFORM {schema}.forget_run(now, old.run_id);
+    ELSE
+        INSERT INTO {schema}.group_checks VALUES (old.queue, '', 1, now, DEFAULT, NULL, old.run_id);
+    END IF;
+    RETURN NULL;
+END
+{quote};
+REVOKE ALL ON FUNCTION {schema}.leave_run() FROM PUBLIC;
+DO {quote}
+BEGIN
+    CREATE CONSTRAINT TRIGGER live_run_gone AFTER DELETE ON {schema}.jobs INITIALLY DEFERRED
+        FOR EACH ROW WHEN (old.run_id IS NOT NULL) EXECUTE FUNCTION {schema}.leave_run();
+    CREATE CONSTRAINT TRIGGER dead_run_gone AFTER DELETE ON {schema}.dead_jobs INITIALLY DEFERRED
+        FOR EACH ROW WHEN (old.run_id IS NOT NULL) EXECUTE FUNCTION {schema}.leave_run();
+    CREATE CONSTRAINT TRIGGER done_run_gone AFTER DELETE ON {schema}.done_jobs INITIALLY DEFERRED
+        FOR EACH ROW WHEN (old.run_id IS NOT NULL) EXECUTE FUNCTION {schema}.leave_run();
+EXCEPTION WHEN duplicate_object THEN
+    NULL;
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.hold_run, {schema}.save_step, {schema}.has_member, {schema}.wake_run, {schema}.suspend_run,
+    {schema}.send_signal, {schema}.forget_run, {schema}.follow_run TO PUBLIC;
 
 -- The functions of policies. The claims of a gated queue take turns under an advisory lock, and in READ
 -- COMMITTED each statement after it sees all earlier claims.

@@ -31,6 +31,7 @@ pub(super) const MIGRATIONS: &[&str] = &[
     include_str!("migrations/18_schedule_rules.sql"),
     include_str!("migrations/19_death_notices.sql"),
     include_str!("migrations/20_fan_ins_and_group_rates.sql"),
+    include_str!("migrations/21_runs.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive.

@@ -15,7 +15,7 @@ const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims
     worker_id text, claimed_at bigint, claim_expires_at bigint, created_at bigint, expires_at bigint,
     stored_headers text, unique_key text, last_error text, died_at bigint,
     \"group\" text, place bigint, joined_at bigint, state text, done_at bigint, kept_until bigint, value bytea,
-    member_of bigint, fan_in bigint";
+    member_of bigint, fan_in bigint, run_id bigint";
 
 /// The sequences of job ids and of fencing tokens.
 const SEQUENCES: [&str; 2] = ["jobs_id_seq", "locks_token_seq"];
@@ -33,6 +33,9 @@ pub(crate) struct Statements {
     pub(super) require_policies: Statement,
     pub(super) fan_ins: Statement,
     pub(super) ended_members: Statement,
+    pub(super) requeued_runs: Statement,
+    pub(super) steps: Statement,
+    pub(super) signals: Statement,
     pub(super) unique_keys: Statement,
     pub(super) next_runs: Statement,
     pub(super) events: Statement,
@@ -115,11 +118,11 @@ impl Statements {
         let jobs = Table {
             name: "jobs",
             key: "id",
-            columns: &format!("{kept}, claim_expires_at, joins_at, joined_at, progress, member_of, fan_in"),
+            columns: &format!("{kept}, claim_expires_at, joins_at, joined_at, progress, member_of, fan_in, has_begun"),
             values: &format!(
                 "{values}, CASE state WHEN 'waiting' THEN {WAITING} ELSE claim_expires_at END,
                 CASE WHEN state <> 'waiting' OR \"group\" IS NULL THEN NULL WHEN fan_in IS NULL THEN {JOINS_AT} ELSE {NEVER} END,
-                joined_at, value, member_of, fan_in"
+                joined_at, value, member_of, fan_in, nullif(run_id IS NOT NULL, false)"
             ),
             fields: &format!("{JOB}, {} bigint", SETTINGS.replace(',', " bigint,")),
             payloads: true,
@@ -170,11 +173,12 @@ impl Statements {
             fields: "stream text, consumer text, \"offset\" bigint, attempts bigint, by_key boolean",
             payloads: false,
         };
-        let fan_in = "id bigint, job bigint, members bigint, queue text, member_queue text";
+        let fan_in =
+            "id bigint, job bigint, members bigint, queue text, member_queue text, run_id bigint";
         let fan_ins = plain(
             "fan_ins",
             "id",
-            "id, job, members, queue, member_queue",
+            "id, job, members, queue, member_queue, run_id",
             fan_in,
         );
         let ended_members = Table {
@@ -187,6 +191,26 @@ impl Statements {
             fields: "fan_in bigint, id bigint, \"end\" text, error text",
             payloads: true,
         };
+        let requeued_runs = Table {
+            values: "run_id, id",
+            ..plain("requeued_runs", "id", "id, job", "run_id bigint, id bigint")
+        };
+        let steps = Table {
+            name: "steps",
+            key: "run_id, number",
+            columns: "run_id, number, name, kind, deadline, ended_at, fan_in, suspended_by, value",
+            values: "run_id, number, name, kind, deadline, ended_at, fan_in, suspended_by, nullif(payload, '')",
+            fields: "run_id bigint, number bigint, name text, kind text, deadline bigint, ended_at bigint, fan_in bigint,
+                suspended_by bigint",
+            payloads: true,
+        };
+        let signals = Table {
+            name: "signals",
+            columns: "run_id, number, queue, name, sent_at, value",
+            values: "run_id, number, queue, name, sent_at, payload",
+            fields: "run_id bigint, number bigint, queue text, name text, sent_at bigint",
+            ..steps
+        };
         let lock = "name text, owner text, token bigint, expires_at bigint";
         Self {
             last_ids: last_ids(schema),
@@ -197,8 +221,11 @@ impl Statements {
             dead_jobs: without_notices(&dead_jobs.import(schema)),
             done_jobs: done_jobs.import(schema),
             require_policies: importing(format!("SELECT {schema}.require_policies()")),
-            fan_ins: with_checks(schema, &fan_ins.import(schema)),
+            fan_ins: with_checks(schema, &fan_ins.import(schema), "id", "fan_in"),
             ended_members: ended_members.import(schema),
+            requeued_runs: requeued_runs.import(schema),
+            steps: steps.import(schema),
+            signals: with_checks(schema, &signals.import(schema), "run_id", "run_id"),
             unique_keys: unique_keys.import(schema),
             next_runs: next_runs.import(schema),
             events: events(schema),
@@ -223,13 +250,14 @@ fn count_late(schema: &str, import: &Statement) -> Statement {
     ))
 }
 
-/// Has the next claims look at imported fan-ins, whose members may all have ended.
-fn with_checks(schema: &str, import: &Statement) -> Statement {
+/// Has the next claims look at imported fan-ins, whose members may all have ended, or at the runs of imported signals. Their
+/// column `id` is the column `checked` of a check.
+fn with_checks(schema: &str, import: &Statement, id: &str, checked: &str) -> Statement {
     let text = &import.text;
     importing(format!(
-        "WITH imported AS ({text} RETURNING queue, id)
-        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
-        SELECT queue, '', {AT_ONCE}, {NEVER}, id FROM imported"
+        "WITH imported AS ({text} RETURNING queue, {id})
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, {checked})
+        SELECT DISTINCT queue, '', {AT_ONCE}, {NEVER}, {id} FROM imported"
     ))
 }
 
@@ -293,6 +321,9 @@ fn clear(schema: &str) -> Statement {
         "ended_members",
         "fan_ins",
         "group_rates",
+        "requeued_runs",
+        "steps",
+        "signals",
         "rated_groups",
         "policies",
         "group_checks",

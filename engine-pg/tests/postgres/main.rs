@@ -44,6 +44,7 @@ mod progress;
 mod replication;
 mod rights;
 mod round_trips;
+mod runs;
 mod runtimes;
 mod schema;
 mod server;

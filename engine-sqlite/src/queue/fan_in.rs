@@ -9,6 +9,7 @@ use alkstore::{EndedMember, FanIn, MemberEnd};
 use const_format::formatcp;
 
 use super::insert::insert;
+use super::insert::keyed::DRAW_ID;
 use super::lease::held;
 use super::row::{HELD, WAITING};
 use crate::database::Time;
@@ -19,7 +20,7 @@ use crate::notify::wake_queue;
 /// The `joins_at` of a follow-up with a group, which it joins after the ends of its members.
 const NEVER: i64 = i64::MAX;
 
-const PUT: &str = "INSERT OR REPLACE INTO __alkstore_fan_ins VALUES (?1, ?2, ?3, ?4, ?5)";
+const PUT: &str = "INSERT OR REPLACE INTO __alkstore_fan_ins VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
 const PASS_ON: &str = "UPDATE __alkstore_fan_ins SET job = ?2 WHERE id = ?1";
 const CHECK: &str = "INSERT OR IGNORE INTO __alkstore_fan_in_checks VALUES (?1)";
 const SET_FOLLOW_UP: &str = "UPDATE __alkstore_jobs SET fan_in = ?1 WHERE id = ?2";
@@ -37,15 +38,16 @@ const RELEASE: &str = formatcp!(
     WHERE id = ?1 AND claim_expires_at = '{WAITING}' AND coalesce(joins_at, {NEVER}) = {NEVER}"
 );
 
-/// A condition on fan-ins whose follow-up is live or dead.
-const IS_KEPT: &str = "(EXISTS (SELECT 1 FROM __alkstore_jobs WHERE id = fan_in.job)
+/// A condition on fan-ins whose follow-up is live or dead, or whose run is kept.
+const IS_KEPT: &str =
+    "(fan_in.run_id IS NOT NULL OR EXISTS (SELECT 1 FROM __alkstore_jobs WHERE id = fan_in.job)
     OR EXISTS (SELECT 1 FROM __alkstore_dead_jobs WHERE id = fan_in.job))";
 
 /// Tells whether [`follow`] has work.
 // SQLite turns an `EXISTS` into a join, whose one row it would sort.
 pub(super) const HAS_CHECKS: &str = "(SELECT 1 FROM __alkstore_fan_in_checks) IS NOT NULL";
 const CHECKED: &str = formatcp!(
-    "SELECT checks.fan_in, CASE WHEN {IS_KEPT} THEN job END, queue, EXISTS (SELECT 1 FROM __alkstore_jobs WHERE member_of = checks.fan_in)
+    "SELECT checks.fan_in, CASE WHEN {IS_KEPT} THEN job END, queue, EXISTS (SELECT 1 FROM __alkstore_jobs WHERE member_of = checks.fan_in), run_id
     FROM __alkstore_fan_in_checks AS checks LEFT JOIN __alkstore_fan_ins AS fan_in ON id = checks.fan_in"
 );
 const DELETE: [&str; 2] = [
@@ -76,7 +78,7 @@ macro_rules! count {
     ($which:literal) => {
         formatcp!(
             "SELECT id, fan_in.job, queue, member_queue, members, count(*) FILTER (WHERE how = 'done'),
-                count(*) FILTER (WHERE how = 'dead'), count(*) FILTER (WHERE how = 'expired'), count(*) FILTER (WHERE how = 'cancelled')
+                count(*) FILTER (WHERE how = 'dead'), count(*) FILTER (WHERE how = 'expired'), count(*) FILTER (WHERE how = 'cancelled'), run_id
             FROM (SELECT * FROM __alkstore_fan_ins AS fan_in WHERE {IS_KEPT} AND {}) AS fan_in
             LEFT JOIN __alkstore_ended_members AS ended ON ended.fan_in = id GROUP BY id ORDER BY id",
             $which
@@ -97,7 +99,13 @@ pub(super) async fn enqueue(
     now: i64,
     new: &NewFanIn<'_>,
 ) -> SqlResult<Vec<i64>> {
-    let mut ids = insert(x, now, &[new.follow_up]).await?.into_vec();
+    let mut ids = match new.run_id {
+        None => insert(x, now, &[new.follow_up]).await?.into_vec(),
+        Some(_) => {
+            x.rows(formatcp!("{DRAW_ID} RETURNING id"), &[], |row| row.get(0))
+                .await?
+        }
+    };
     let (job, id) = (ids[0], new.requeued.unwrap_or(ids[0]));
     x.execute(SET_FOLLOW_UP, &values![id, job]).await?;
     if new.requeued.is_some() {
@@ -107,7 +115,14 @@ pub(super) async fn enqueue(
         let members = i64::try_from(new.members.len()).unwrap_or(i64::MAX);
         x.execute(
             PUT,
-            &values![id, job, members, new.follow_up.queue, new.member_queue],
+            &values![
+                id,
+                job,
+                members,
+                new.follow_up.queue,
+                new.member_queue,
+                new.run_id
+            ],
         )
         .await?;
         if members == 0 {
@@ -138,13 +153,17 @@ pub(super) async fn store_outputs(
 
 /// Works off all checks.
 pub(crate) async fn follow(x: &mut Executor<'_>, now: i64, wakes: &mut TopicSet) -> SqlResult<()> {
-    type Checked = (i64, Option<i64>, Option<String>, bool);
-    let checked: Vec<Checked> = x.rows(CHECKED, &[], tuple!(0, 1, 2, 3)).await?;
-    for (id, job, queue, has_members) in &checked {
+    type Checked = (i64, Option<i64>, Option<String>, bool, Option<i64>);
+    let checked: Vec<Checked> = x.rows(CHECKED, &[], tuple!(0, 1, 2, 3, 4)).await?;
+    for (id, job, queue, has_members, run_id) in &checked {
         match job.zip(queue.as_deref()) {
             _ if *has_members => {}
             Some((job, queue)) => {
-                if x.update(RELEASE, &values![job, now]).await? {
+                let is_ready = match run_id {
+                    Some(run_id) => super::run::wake(x, now, *run_id).await?,
+                    None => x.update(RELEASE, &values![job, now]).await?,
+                };
+                if is_ready {
                     wake_queue(x, queue, wakes).await?;
                 }
             }
@@ -168,6 +187,7 @@ pub(super) fn counted(row: &Row<'_>) -> SqlResult<FanIn> {
     (fan_in.queue, fan_in.member_queue) = (row.get(2)?, row.get(3)?);
     (fan_in.done, fan_in.dead) = (row.get(5)?, row.get(6)?);
     (fan_in.expired, fan_in.cancelled) = (row.get(7)?, row.get(8)?);
+    fan_in.run_id = row.get(9)?;
     Ok(fan_in)
 }
 
@@ -198,7 +218,8 @@ pub(crate) async fn import(x: &mut Executor<'_>, fan_in: &FanIn) -> SqlResult<()
         fan_in.job,
         fan_in.members,
         &*fan_in.queue,
-        &*fan_in.member_queue
+        &*fan_in.member_queue,
+        fan_in.run_id
     ];
     x.execute(PUT, &row).await?;
     x.execute(CHECK, &row[..1]).await.map(drop)

@@ -40,12 +40,12 @@ pub(super) const KEPT: &str = formatcp!(
 
 /// The columns of a live, a dead and a done job for [`job`].
 pub(super) const LIVE: &str = formatcp!(
-    "{KEPT}, last_error, claim_expires_at, NULL, progress, joined_at, NULL, member_of, fan_in"
+    "{KEPT}, last_error, claim_expires_at, NULL, progress, joined_at, NULL, member_of, fan_in, run_id"
 );
 pub(super) const DEAD: &str =
-    formatcp!("{KEPT}, last_error, NULL, died_at, progress, NULL, NULL, NULL, fan_in");
+    formatcp!("{KEPT}, last_error, NULL, died_at, progress, NULL, NULL, NULL, fan_in, run_id");
 pub(super) const DONE: &str =
-    formatcp!("{KEPT}, last_error, 'done', NULL, output, done_at, kept_until, NULL, NULL");
+    formatcp!("{KEPT}, last_error, 'done', NULL, output, done_at, kept_until, NULL, NULL, run_id");
 
 /// The columns of an enqueue, in the order of [`inserted`]. The next run of a key has them too.
 pub(super) const INSERTED: &str = formatcp!(
@@ -59,7 +59,7 @@ pub(super) const COMMON_WIDTH: usize = 10;
 /// The next runs of keys, with the columns of live jobs.
 pub(super) const NEXT_RUNS: &str = "(SELECT *, 0 AS id, 0 AS attempts, 0 AS released, NULL AS claimed_at,
     NULL AS worker_id, NULL AS last_error, NULL AS claim_expires_at, NULL AS progress, NULL AS joined_at,
-    NULL AS member_of, NULL AS fan_in
+    NULL AS member_of, NULL AS fan_in, NULL AS run_id
     FROM __alkstore_next_runs)";
 
 /// An id greater than all that ever were.
@@ -208,6 +208,7 @@ pub(super) fn job(row: &Row<'_>) -> SqlResult<Job> {
     }
     job.last_error = row.get(next + 3)?;
     (job.member_of, job.fan_in) = (row.get(next + 9)?, row.get(next + 10)?);
+    job.run_id = row.get(next + 11)?;
     read_state(&mut job, row, next + 4)?;
     Ok(job)
 }

@@ -121,6 +121,18 @@ fn no_statement_of_a_claim_scans_or_sorts() {
     }
 }
 
+#[test]
+fn no_statement_of_a_run_scans_or_sorts() {
+    let connection = database();
+    for sql in run::ALL {
+        let is_slow = |step: &String| {
+            step.starts_with("SCAN") && step != "SCAN CONSTANT ROW" || step.contains("TEMP B-TREE")
+        };
+        let plan = plan(&connection, sql);
+        assert!(!plan.iter().any(is_slow), "{sql}: {plan:#?}");
+    }
+}
+
 /// Inserts `jobs` jobs with these columns.
 fn fill(connection: &Connection, jobs: i64, columns: &str) {
     let sql = format!(

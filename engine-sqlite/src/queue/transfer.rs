@@ -95,6 +95,9 @@ pub(crate) async fn import_job(x: &mut Executor<'_>, job: &Job) -> SqlResult<()>
         ]);
         x.execute(IMPORT_LIVE, &values).await?;
     }
+    if let Some(run_id) = job.run_id {
+        super::run::attach(x, run_id, job.id).await?;
+    }
     if job.group.is_some() || job.state == JobState::Done {
         x.execute(groups::RAISE_VERSION, &[]).await?;
     }

@@ -91,7 +91,7 @@ CREATE TABLE __alkstore_dead_jobs (
     payload BLOB NOT NULL,
     died_at INTEGER NOT NULL,
     purge_at INTEGER
-, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, progress BLOB, fan_in INTEGER);
+, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, progress BLOB, fan_in INTEGER, run_id INTEGER);
 
 CREATE INDEX __alkstore_dead_jobs_groups ON __alkstore_dead_jobs (queue, group_key) WHERE group_key IS NOT NULL;
 
@@ -105,6 +105,10 @@ CREATE TRIGGER __alkstore_dead_follow_up_gone AFTER DELETE ON __alkstore_dead_jo
     WHEN old.fan_in IS NOT NULL AND NOT EXISTS (SELECT 1 FROM __alkstore_fan_in_checks WHERE fan_in = old.fan_in)
 BEGIN
     INSERT INTO __alkstore_fan_in_checks VALUES (old.fan_in);
+END;
+
+CREATE TRIGGER __alkstore_dead_run_gone AFTER DELETE ON __alkstore_dead_jobs WHEN old.run_id IS NOT NULL BEGIN
+    INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
 END;
 
 CREATE TRIGGER __alkstore_death_leaves_notice BEFORE INSERT ON __alkstore_dead_jobs
@@ -174,9 +178,13 @@ CREATE TABLE __alkstore_done_jobs (
     last_error TEXT,
     output BLOB,
     payload BLOB NOT NULL
-);
+, run_id INTEGER);
 
 CREATE INDEX __alkstore_done_jobs_kept ON __alkstore_done_jobs (queue, kept_until);
+
+CREATE TRIGGER __alkstore_done_run_gone AFTER DELETE ON __alkstore_done_jobs WHEN old.run_id IS NOT NULL BEGIN
+    INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
+END;
 
 CREATE TRIGGER __alkstore_job_done AFTER INSERT ON __alkstore_done_jobs BEGIN
     DELETE FROM __alkstore_jobs WHERE id = new.id;
@@ -234,7 +242,7 @@ CREATE TABLE __alkstore_fan_ins (
     members INTEGER NOT NULL,
     queue TEXT NOT NULL,
     member_queue TEXT NOT NULL
-);
+, run_id INTEGER);
 
 CREATE TRIGGER __alkstore_fan_in_added AFTER INSERT ON __alkstore_fan_ins BEGIN
     UPDATE __alkstore_meta SET value = 16 WHERE key = 'schema_version' AND value < 16;
@@ -267,7 +275,7 @@ CREATE TABLE __alkstore_jobs (
     dead_letter_retention_s INTEGER,
     last_error TEXT,
     payload BLOB NOT NULL
-, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, joins_at INTEGER, opened_at INTEGER, turn INTEGER, progress BLOB, joined_at INTEGER, member_of INTEGER, fan_in INTEGER);
+, released INTEGER NOT NULL DEFAULT 0, backoff_max_s INTEGER, headers TEXT, unique_key TEXT, group_key TEXT, place INTEGER, joins_at INTEGER, opened_at INTEGER, turn INTEGER, progress BLOB, joined_at INTEGER, member_of INTEGER, fan_in INTEGER, run_id INTEGER, has_begun INTEGER);
 
 CREATE INDEX __alkstore_jobs_claimed
     ON __alkstore_jobs (queue, claim_expires_at)
@@ -362,6 +370,10 @@ BEGIN
     UPDATE __alkstore_last_job SET id = old.id WHERE id < old.id;
 END;
 
+CREATE TRIGGER __alkstore_live_run_gone AFTER DELETE ON __alkstore_jobs WHEN old.run_id IS NOT NULL BEGIN
+    INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
+END;
+
 CREATE TRIGGER __alkstore_unique_job_gone AFTER DELETE ON __alkstore_jobs
     WHEN old.unique_key IS NOT NULL
 BEGIN
@@ -371,6 +383,27 @@ END;
 CREATE TABLE __alkstore_last_job (
     id INTEGER PRIMARY KEY
 );
+
+CREATE VIEW __alkstore_leave_run (run_id, job) AS SELECT NULL, NULL WHERE false;
+
+CREATE TRIGGER __alkstore_run_goes INSTEAD OF INSERT ON __alkstore_leave_run
+    WHEN NOT EXISTS (SELECT 1 FROM __alkstore_dead_jobs WHERE id = new.job)
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_done_jobs WHERE id = new.job)
+BEGIN
+    INSERT INTO __alkstore_fan_in_checks SELECT DISTINCT fan_in FROM __alkstore_steps AS step
+    WHERE run_id = new.run_id AND fan_in IS NOT NULL
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_fan_in_checks WHERE fan_in = step.fan_in);
+    UPDATE __alkstore_fan_ins SET run_id = NULL
+    WHERE id IN (SELECT fan_in FROM __alkstore_steps WHERE run_id = new.run_id AND fan_in IS NOT NULL);
+    DELETE FROM __alkstore_steps WHERE run_id = new.run_id;
+    DELETE FROM __alkstore_signals WHERE run_id = new.run_id;
+    DELETE FROM __alkstore_requeued_runs WHERE id = new.run_id;
+END;
+
+CREATE TRIGGER __alkstore_run_stays INSTEAD OF INSERT ON __alkstore_leave_run BEGIN
+    UPDATE __alkstore_dead_jobs SET run_id = new.run_id WHERE id = new.job;
+    UPDATE __alkstore_done_jobs SET run_id = new.run_id WHERE id = new.job;
+END;
 
 CREATE TABLE __alkstore_locks (
     token INTEGER PRIMARY KEY AUTOINCREMENT,
@@ -416,15 +449,15 @@ BEGIN
     -- A job that is replaced without a delay joins its group now, unless it has joined before.
     UPDATE __alkstore_last_job SET id = max(coalesce((SELECT max(id) FROM __alkstore_jobs), 0), id) + 1
     WHERE EXISTS (SELECT 1 FROM __alkstore_jobs WHERE new.on_conflict <> 'keep' AND new.group_key IS NOT NULL AND new.run_at <= new.created_at
-        AND typeof(claim_expires_at) <> 'integer' AND (group_key IS NOT new.group_key OR joins_at > new.created_at)
+        AND typeof(claim_expires_at) <> 'integer' AND has_begun IS NULL AND (group_key IS NOT new.group_key OR joins_at > new.created_at)
         AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key));
     UPDATE __alkstore_jobs SET joined_at = new.created_at, created_at = new.created_at
     WHERE new.on_conflict <> 'keep' AND new.group_key IS NOT NULL AND new.run_at <= new.created_at
-        AND typeof(claim_expires_at) <> 'integer' AND (group_key IS NOT new.group_key OR joins_at > new.created_at)
+        AND typeof(claim_expires_at) <> 'integer' AND has_begun IS NULL AND (group_key IS NOT new.group_key OR joins_at > new.created_at)
         AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
     UPDATE __alkstore_jobs SET place = (SELECT id FROM __alkstore_last_job), group_key = new.group_key
     WHERE new.on_conflict <> 'keep' AND new.group_key IS NOT NULL AND new.run_at <= new.created_at
-        AND typeof(claim_expires_at) <> 'integer' AND (group_key IS NOT new.group_key OR joins_at > new.created_at)
+        AND typeof(claim_expires_at) <> 'integer' AND has_begun IS NULL AND (group_key IS NOT new.group_key OR joins_at > new.created_at)
         AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
 
     -- A pending job is replaced. `changes()` counts the rows of this trigger's previous statement.
@@ -439,12 +472,12 @@ BEGIN
         headers = new.headers, released = released + attempts, attempts = 0, claimed_at = NULL,
         last_error = NULL, claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL,
         group_key = new.group_key, place = CASE group_key WHEN new.group_key THEN coalesce(place, id) END
-    WHERE new.on_conflict <> 'keep' AND typeof(claim_expires_at) <> 'integer'
+    WHERE new.on_conflict <> 'keep' AND typeof(claim_expires_at) <> 'integer' AND has_begun IS NULL
         AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
     INSERT INTO __alkstore_replaced_job
     VALUES (changes(), new.queue, new.unique_key, new.unique_for_s, new.wake);
 
-    -- A claimed job runs again.
+    -- A job that is claimed, or has begun its run, runs again.
     DELETE FROM __alkstore_next_runs
     WHERE new.on_conflict = 'run_again' AND queue = new.queue AND unique_key = new.unique_key;
     INSERT INTO __alkstore_next_runs (queue, payload, priority, run_at, created_at, expires_at, max_attempts,
@@ -453,7 +486,7 @@ BEGIN
     SELECT new.queue, new.payload, new.priority, new.run_at, new.created_at, new.expires_at,
         new.max_attempts, new.visibility_timeout_s, new.backoff_base_s, new.backoff_max_s,
         new.dead_letter_retention_s, new.headers, new.unique_key, new.unique_for_s, new.group_key
-    FROM __alkstore_jobs WHERE new.on_conflict = 'run_again' AND typeof(claim_expires_at) = 'integer'
+    FROM __alkstore_jobs WHERE new.on_conflict = 'run_again' AND (typeof(claim_expires_at) = 'integer' OR has_begun)
         AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
 
     -- A free key gets a new job.
@@ -569,6 +602,11 @@ BEGIN
     WHERE new.wake AND kind = 2 AND name = new.queue;
 END;
 
+CREATE TABLE __alkstore_requeued_runs (
+    id INTEGER PRIMARY KEY,
+    job INTEGER NOT NULL
+);
+
 CREATE TABLE __alkstore_schedules (
     name TEXT PRIMARY KEY,
     spec TEXT NOT NULL,
@@ -654,6 +692,37 @@ BEGIN
         AND EXISTS (SELECT 1 FROM __alkstore_next_runs WHERE queue = new.queue AND unique_key = new.unique_key);
     DELETE FROM __alkstore_next_runs WHERE queue = new.queue AND unique_key = new.unique_key;
     DELETE FROM __alkstore_ended_keys WHERE queue = new.queue AND key = new.unique_key;
+END;
+
+CREATE TABLE __alkstore_signals (
+    run_id INTEGER NOT NULL,
+    number INTEGER NOT NULL,
+    queue TEXT NOT NULL,
+    name TEXT NOT NULL,
+    sent_at INTEGER NOT NULL,
+    value BLOB NOT NULL,
+    PRIMARY KEY (run_id, number)
+) WITHOUT ROWID;
+
+CREATE TRIGGER __alkstore_signal_added AFTER INSERT ON __alkstore_signals BEGIN
+    UPDATE __alkstore_meta SET value = 17 WHERE key = 'schema_version' AND value < 17;
+END;
+
+CREATE TABLE __alkstore_steps (
+    run_id INTEGER NOT NULL,
+    number INTEGER NOT NULL,
+    name TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    deadline INTEGER,
+    ended_at INTEGER,
+    fan_in INTEGER,
+    suspended_by INTEGER,
+    value BLOB,
+    PRIMARY KEY (run_id, number)
+) WITHOUT ROWID;
+
+CREATE TRIGGER __alkstore_step_added AFTER INSERT ON __alkstore_steps WHEN new.number = 1 BEGIN
+    UPDATE __alkstore_meta SET value = 17 WHERE key = 'schema_version' AND value < 17;
 END;
 
 CREATE TABLE __alkstore_streams (

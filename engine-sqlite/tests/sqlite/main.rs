@@ -14,6 +14,7 @@ mod cancel;
 mod clients;
 #[cfg(unix)]
 mod crash;
+mod explorer;
 mod file_handles;
 mod harness;
 mod identity;

@@ -51,6 +51,9 @@ mod sqlite {
         ::alkstore_contract_tests::__alkstore_fan_in_cases! {
             static_dispatch {}
         }
+        ::alkstore_contract_tests::__alkstore_steps_cases! {
+            static_dispatch {}
+        }
     }
     mod boxed {
         type Harness = super::super::SqliteUnderTest;
@@ -100,6 +103,9 @@ mod sqlite {
             boxed {}
         }
         ::alkstore_contract_tests::__alkstore_fan_in_cases! {
+            boxed {}
+        }
+        ::alkstore_contract_tests::__alkstore_steps_cases! {
             boxed {}
         }
     }

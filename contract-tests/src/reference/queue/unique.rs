@@ -80,7 +80,10 @@ impl Work<'_> {
             return self.insert_with_key(name, new);
         };
         let (id, is_live) = (taken.job, taken.free_at.is_none());
-        let state = self.state.jobs.get(&id).map(|job| job.state);
+        let state = match self.state.begun.contains(&id) {
+            true => Some(JobState::Processing),
+            false => self.state.jobs.get(&id).map(|job| job.state),
+        };
         let outcome = match (new.on_conflict, state) {
             (OnConflict::Keep, _) => EnqueueOutcome::Kept,
             _ if !is_live => EnqueueOutcome::Kept,
@@ -137,7 +140,7 @@ impl Work<'_> {
         let rules = self.rules;
         let mut job = rules.new_job(id, &new.job);
         if let Some(old) = self.state.jobs.get(&id) {
-            job.claims = old.claims;
+            (job.claims, job.run_id) = (old.claims, old.run_id);
             job.place = old
                 .place
                 .or(Some(id))

@@ -16,6 +16,7 @@ mod policies;
 mod reminders;
 mod restarts;
 mod rows;
+mod runs;
 
 use fastrand::Rng;
 
@@ -48,6 +49,7 @@ pub(super) fn draw(rng: &mut Rng) -> Vec<Box<dyn Feature>> {
         (50, Box::new(consumers::Trims)),
         (50, Box::new(fan_ins::FanIns::default())),
         (35, Box::new(group_rates::GroupRates::draw(rng))),
+        (50, Box::new(runs::Runs::draw(rng))),
     ];
     let drawn = all
         .into_iter()

@@ -1,12 +1,15 @@
 //! Sending a fan-in.
 
+use std::pin::pin;
+
 use serde::Serialize;
 use tracing::Instrument as _;
 
 use crate::engine::fan_in::lacks_fan_ins;
-use crate::engine::{Engine, NewFanIn, Scope, Topic, only};
+use crate::engine::{Engine, Enqueue, Job, NewFanIn, Scope, Topic, only};
 use crate::error::Result;
-use crate::queue::builder::JobBuilder;
+use crate::queue::builder::{JobBuilder, refused};
+use crate::seam::Write;
 use crate::store::Store;
 use crate::telemetry;
 use crate::tx::{HasConnection, Tx};
@@ -32,6 +35,44 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
             members: self,
             follow_up,
         }
+    }
+}
+
+impl<E: Engine, T: Serialize + Sync> JobBuilder<'_, E, T, Vec<i64>> {
+    /// Enqueues these jobs as the members of a fan-in that the run of `parent` joins, and returns its id.
+    pub(crate) async fn send_children(
+        mut self,
+        tx: &mut Tx<E>,
+        (queue, parent): (&str, &Job),
+    ) -> Result<i64> {
+        let now = match self.options.needs_clock() {
+            true => Some(
+                tx.run(async |engine, scope| engine.read_clock(scope).await)
+                    .await?,
+            ),
+            false => None,
+        };
+        let member_queue = self.queue.shared_name();
+        let members = self.prepare(&tx.store, now)?;
+        let members = members.jobs();
+        if let Some(group) = parent.group.as_deref()
+            && **member_queue == *queue
+            && members.iter().any(|child| child.group == Some(group))
+        {
+            let reason = "a child would wait behind its parent, which waits for it";
+            return Err(refused("group", group, reason));
+        }
+        let fan_in = NewFanIn {
+            follow_up: Enqueue::new(queue, b"null", parent.settings()),
+            member_queue,
+            members: &members,
+            requeued: None,
+            run_id: parent.run_id.or(Some(parent.id)),
+        };
+        tx.wakes.add(Topic::queue(member_queue));
+        let span = telemetry::send("enqueue", member_queue, members.len());
+        let ids = tx.run(async |engine, scope| engine.enqueue_fan_in(scope, &fan_in).await);
+        only(ids.instrument(span).await?.into_iter().take(1).collect())
     }
 }
 
@@ -65,7 +106,8 @@ impl<E: Engine, T: Serialize + Sync, F: Serialize + Sync> FanInBuilder<'_, E, T,
     /// A dropped call has enqueued all jobs or none.
     pub async fn send(self) -> Result<SentFanIn> {
         let store = self.members.queue.store();
-        self.send_in(store, Scope::AutoCommit).await
+        let send = pin!(self.send_in(store, Scope::AutoCommit));
+        store.at_point(Write::Enqueue, send).await
     }
 
     /// Enqueues all jobs with the commit of a transaction.
@@ -97,11 +139,7 @@ impl<E: Engine, T: Serialize + Sync, F: Serialize + Sync> FanInBuilder<'_, E, T,
         }
         let mut now = None;
         if self.members.options.needs_clock() || self.follow_up.options.needs_clock() {
-            let scope = match &mut scope {
-                Scope::AutoCommit => Scope::AutoCommit,
-                Scope::InTx(connection) => Scope::InTx(&mut **connection),
-            };
-            now = Some(engine.read_clock(scope).await?);
+            now = Some(engine.read_clock(scope.reborrow()).await?);
         }
         let (members, follow_up) = (
             self.members.prepare(store, now)?,
@@ -113,6 +151,7 @@ impl<E: Engine, T: Serialize + Sync, F: Serialize + Sync> FanInBuilder<'_, E, T,
             member_queue,
             members: &members,
             requeued: None,
+            run_id: None,
         };
         let span = telemetry::send("enqueue", member_queue, members.len());
         let mut members = engine

@@ -234,6 +234,8 @@ fn record(line: &[u8]) -> serde_json::Result<Record> {
         "extended_job" => from_slice(line).map(Record::ExtendedJob),
         "ended_member" => from_slice(line).map(Record::EndedMember),
         "key" => from_slice(line).map(Record::Key),
+        "step" => from_slice(line).map(Record::Step),
+        "signal" => from_slice(line).map(Record::Signal),
         "schedule" => from_slice(line).map(Record::Schedule),
         "extended_schedule" => from_slice(line).map(Record::ExtendedSchedule),
         "schedule_with_rules" => from_slice(line).map(Record::ScheduleWithRules),

@@ -191,6 +191,9 @@ impl<'p, E: Engine> Commit<'p, E> {
         from: i64,
         to: i64,
     ) -> Result<Self, Processed> {
+        if let Some(seam) = shared.store.seam() {
+            seam.set_work(Some(("event", to, part.stream.name())));
+        }
         let mut commit = Self {
             part,
             shared,

@@ -51,7 +51,11 @@ impl<E: Engine> QueuePart<E> {
 
     async fn run_one_claim(&self, shared: &Arc<Shared<E>>) -> Result<bool> {
         let attempts = Attempts::new(self, shared);
-        let slots = u32::try_from(self.slots).unwrap_or(u32::MAX);
+        let slots = match shared.store.seam() {
+            // An explorer needs the same order each time.
+            Some(_) => 1,
+            None => u32::try_from(self.slots).unwrap_or(u32::MAX),
+        };
         let free = Arc::new(Semaphore::new(self.slots))
             .acquire_many_owned(slots)
             .await;

@@ -95,6 +95,7 @@ impl<'s, E: Engine> Step<'s, E> {
 
     async fn turn(&mut self, part: &Part<E>) -> Result<Turn> {
         let shared = self.shared;
+        shared.store.seam().inspect(|seam| seam.set_work(None));
         if self.has_notices(part) {
             // A claim that got no job may have ended some.
             self.empty = None;

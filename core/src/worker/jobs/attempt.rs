@@ -25,6 +25,7 @@ use crate::error::Result;
 use crate::queue::handle::{after_failure, storable};
 use crate::stop::StopToken;
 use crate::worker::handler::{Attempt, AttemptResult, Handler, Outcome};
+use crate::worker::steps::{Memory, Steps};
 use crate::worker::summary::End;
 use crate::worker::upkeep::claims::HeldClaim;
 use crate::worker::upkeep::expiry::Expiry;
@@ -37,21 +38,21 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_
 /// Seconds until a job runs again whose transaction could not begin, or has given way to another.
 const AFTER_INTERRUPTION_S: i64 = 1;
 
-pub(super) const CLAIM_LOST: &str = "its lease lapsed, or the job was cancelled";
+pub(crate) const CLAIM_LOST: &str = "its lease lapsed, or the job was cancelled";
 
 /// A claimed job on its way through a handler.
 pub(crate) struct Claimed<E: Engine> {
-    pub(super) job: Arc<Job>,
+    pub(crate) job: Arc<Job>,
     /// Has the queue in the database; `job.queue` may be the name of an outbox.
     reports: Arc<Reports>,
-    pub(super) cancel: StopToken,
+    pub(crate) cancel: StopToken,
     held: HeldClaim<E>,
     expiry: Option<Expiry>,
     run_limit: Option<Duration>,
     pub(super) rules: Arc<Recheck<E>>,
     /// The turn of its transaction, if it was taken before the claim.
     pub(super) transaction: Mutex<Option<OwnedSemaphorePermit>>,
-    pub(super) shared: Arc<Shared<E>>,
+    pub(crate) shared: Arc<Shared<E>>,
     pub(super) claimed: Instant,
     /// The transaction of the attempt has acked the job.
     pub(super) committed: AtomicBool,
@@ -59,6 +60,7 @@ pub(crate) struct Claimed<E: Engine> {
     pub(super) is_refused: AtomicBool,
     /// Receives the job when it is done.
     done: Arc<DoneJobs<E>>,
+    pub(crate) run: Memory,
     turn: OnceLock<Turn>,
     output: OnceLock<Option<Vec<u8>>>,
     /// Allows the claim of another job when it is dropped.
@@ -77,6 +79,9 @@ impl<E: Engine> Claimed<E> {
         let cancel = shared.cancel.child();
         let held = shared.claims.hold(queue, &job, claimed, cancel.clone());
         telemetry::started(&job.queue, job.run_time());
+        if let Some(seam) = shared.store.seam() {
+            seam.set_work(Some(("job", job.id, &job.queue)));
+        }
         Arc::new(Self {
             expiry: shared
                 .expiries
@@ -98,6 +103,7 @@ impl<E: Engine> Claimed<E> {
             committed: AtomicBool::new(false),
             is_refused: AtomicBool::new(false),
             done: Arc::clone(&attempts.done),
+            run: Memory::default(),
             turn: OnceLock::new(),
             output: OnceLock::new(),
             slot: Mutex::default(),
@@ -110,10 +116,11 @@ impl<E: Engine> Claimed<E> {
         state: S,
         handler: Arc<Handler<E, Attempt<S>, T, Outcome>>,
     ) -> Option<Completing> {
-        let attempt = self.attempt(state);
+        let (mut attempt, claimed) = (self.attempt(state), Arc::clone(&self));
+        attempt.steps = Steps::of(&self);
         let result = self.process(async move {
             let payload = payload::decode(&attempt.payload)?;
-            handler.call(None, attempt, payload).await
+            claimed.run.run(handler.call(None, attempt, payload)).await
         });
         let result = result.await;
         self.complete_later(result)
@@ -204,13 +211,18 @@ impl<E: Engine> Claimed<E> {
     pub(crate) async fn complete(&self, result: AttemptResult) {
         let job = &*self.job;
         let has_expired = self.has_expired();
+        let attempts = if self.run.has_progressed() {
+            1
+        } else {
+            job.attempts
+        };
         let text = storable(match &result {
             Ok(Outcome::Retry { .. }) | Err(_) if has_expired => EXPIRED,
             Ok(Outcome::Retry { error, .. } | Outcome::Fail { error }) => error,
             Ok(_) => "",
             Err(failure) => failure.message(),
         });
-        let failed = |delay| match after_failure(job, &text, delay) {
+        let failed = |delay| match after_failure(job, attempts, &text, delay) {
             _ if has_expired => (Ending::Dead { error: &text }, End::Dead),
             dead @ Ending::Dead { .. } => (dead, End::Dead),
             retry => (retry, End::Retried),
@@ -238,7 +250,7 @@ impl<E: Engine> Claimed<E> {
         };
         if report.is_some() {
             self.shared
-                .list_failure(&job.queue, job.id, job.attempts, &text);
+                .list_failure(&job.queue, job.id, attempts, &text);
         }
         if end != End::Done {
             self.reports.save_last(job, &self.shared.store).await;
@@ -255,18 +267,30 @@ impl<E: Engine> Claimed<E> {
         self.land(Ending::Release { delay }, End::Released).await;
     }
 
-    /// Ends the claim, and returns `false` if it is lost. Retries transient errors for as long as it is held.
+    /// Repeats a call after transient errors, for as long as the claim is held.
+    pub(crate) async fn while_held<T, F>(&self, call: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
+        loop {
+            match caught(call()).await {
+                Err(error) if error.is_transient() && self.held.is_held() => {
+                    tracing::debug!(error = %format_args!("{error:#}"), job = self.job.id, "a call for a claimed job failed");
+                }
+                result => return result,
+            }
+            sleep(pauses.pause()).await;
+        }
+    }
+
+    /// Ends the claim, and returns `false` if it is lost.
     async fn land(&self, outcome: Ending<'_>, end: End) -> bool {
         let settlement = [self.settlement(outcome)];
-        let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
-        let landed = loop {
-            match caught(self.shared.store.settle_claims(&settlement)).await {
-                Err(error) if error.is_transient() && self.held.is_held() => {
-                    tracing::debug!(error = %format_args!("{error:#}"), job = self.job.id, "completing a job failed");
-                    sleep(pauses.pause()).await;
-                }
-                result => break result.and_then(only),
-            }
+        let settle = || self.shared.store.settle_claims(&settlement);
+        let landed = match self.run.suspension().filter(|_| end == End::Snoozed) {
+            Some(wait) => Box::pin(self.while_held(|| self.suspend(wait))).await,
+            None => self.while_held(settle).await.and_then(only),
         };
         match &landed {
             Ok(true) => self.end(end),

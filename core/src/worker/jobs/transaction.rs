@@ -101,7 +101,7 @@ pub(super) async fn begin<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> Result<Option<
 }
 
 /// Acks jobs and commits, if all their claims hold. Returns for each whether it does.
-pub(super) async fn commit<E: Engine>(
+pub(crate) async fn commit<E: Engine>(
     jobs: &[Arc<Claimed<E>>],
     tx: Tx<E>,
 ) -> Result<Results<bool>, Failure> {

@@ -8,6 +8,7 @@
 )]
 
 mod architecture;
+mod checkout;
 mod deprecated;
 mod guarantees;
 mod links;

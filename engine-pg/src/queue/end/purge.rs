@@ -2,6 +2,7 @@
 
 use alkstore::engine::{EXPIRED, MAX_PER_STEP, SweepStep, Topic, log_deaths};
 use alkstore::{Job, Result, Swept};
+use sqlx::postgres::PgRow;
 
 use super::{WAKES, expire, expired, waking};
 use crate::Postgres;
@@ -112,7 +113,7 @@ pub(in crate::queue) fn purge_done(schema: &str, queue: &str, now: &str, limit: 
 }
 
 /// Deletes the dead jobs `$2` of the queue `$1` and returns them. Frees the keys that they
-/// still take after their end. With `$3` it first takes the turns of their keys.
+/// still take after their end. With `$3` it first takes the turns of their keys. No claim may have told a job of its signals yet.
 pub(super) fn take_dead(schema: &str) -> Statement {
     let text = format!(
         "WITH turns AS MATERIALIZED (
@@ -128,7 +129,7 @@ pub(super) fn take_dead(schema: &str) -> Statement {
                  AND key = ANY (ARRAY(SELECT unique_key FROM taken WHERE unique_key IS NOT NULL))
                  AND job = ANY (ARRAY(SELECT id FROM taken))
          )
-         SELECT {DEAD} FROM taken ORDER BY id"
+         SELECT {DEAD}, (SELECT run_id FROM {schema}.signals WHERE run_id = taken.id LIMIT 1) AS signalled FROM taken ORDER BY id"
     );
     Statement::new("deleting dead jobs", text).replanned()
 }
@@ -183,8 +184,13 @@ impl Postgres {
         let (inner, take) = (self.inner(), &self.sql().ends.take_dead);
         // A transaction requeues them, which wakes the queue.
         let is_purge = matches!(scope, Scope::AutoCommit);
+        let read = |row: &PgRow| {
+            let mut job = job(row)?;
+            job.run_id = job.run_id.or(get(row, "signalled")?);
+            Ok(job)
+        };
         let jobs = inner
-            .read(scope, take, || arguments![queue, ids, !is_purge], job)
+            .read(scope, take, || arguments![queue, ids, !is_purge], read)
             .await?;
         if is_purge && jobs.iter().any(|job| job.group.is_some()) {
             wake_deferred(inner, Topic::queue(queue));

@@ -9,8 +9,8 @@ use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, values};
 use crate::notify::wake_queue;
-use crate::queue::fan_in;
 use crate::queue::row::{DEAD, job};
+use crate::queue::{fan_in, run};
 use crate::step::Step;
 
 /// Maximum number of jobs in one step.
@@ -113,11 +113,11 @@ pub(crate) async fn sweep(
     })
 }
 
-/// Deletes dead jobs and returns them.
+/// Deletes dead jobs and returns them. Their runs stay for a requeue.
 pub(crate) async fn take_dead(
     x: &mut Executor<'_>,
     queue: &str,
-    ids: &[i64],
+    (ids, is_requeue): (&[i64], bool),
     wakes: &mut TopicSet,
 ) -> SqlResult<Vec<Job>> {
     let mut jobs = Vec::with_capacity(ids.len());
@@ -125,6 +125,9 @@ pub(crate) async fn take_dead(
         let Some(dead) = x.row(FIND_DEAD, &values![*id, queue], job).await? else {
             continue;
         };
+        if is_requeue && dead.run_id.is_some() {
+            x.execute(run::DETACH, &values![*id]).await?;
+        }
         x.execute(DELETE_DEAD, &values![*id]).await?;
         if let Some(key) = &dead.unique_key {
             x.execute(FREE_ENDED_KEY, &values![queue, key.as_str(), *id])

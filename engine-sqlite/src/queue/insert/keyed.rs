@@ -12,9 +12,9 @@ use crate::queue::claim::groups;
 use crate::queue::end::{Which, end, follow_ends};
 use crate::queue::row::{AT_ONCE, CLAIMED, INSERTED, NEW_ID, WIDTH, inserted, parameters};
 
-/// Selects the job that has the key `?2`, or that had it until lately: whether it is live, claimed, and expired at `?3`.
+/// Selects the job that has the key `?2`, or that had it until lately: whether it is live, counts as processing, and has expired at `?3`.
 pub(crate) const HOLDER: &str = formatcp!(
-    "SELECT job, id IS NOT NULL, coalesce({CLAIMED}, 0), coalesce(expires_at <= ?3, 0)
+    "SELECT job, id IS NOT NULL, coalesce(has_begun, {CLAIMED}, 0), coalesce(expires_at <= ?3, 0)
      FROM __alkstore_unique_keys k LEFT JOIN __alkstore_jobs ON id = job
      WHERE k.queue = ?1 AND key = ?2 AND (free_at IS NULL OR free_at > ?3)"
 );
@@ -27,7 +27,8 @@ pub(crate) const REPLACE: &str = formatcp!("UPDATE __alkstore_jobs SET group_key
 const JOINED: &str =
     "SELECT joins_at, created_at FROM __alkstore_jobs WHERE id = ?1 AND +group_key = ?2";
 /// Takes a number between the ids of earlier and of later jobs, and makes it the place of the job `?1` at the time `?2`.
-const DRAW_ID: &str = formatcp!("UPDATE __alkstore_last_job SET id = {NEW_ID}");
+pub(in crate::queue) const DRAW_ID: &str =
+    formatcp!("UPDATE __alkstore_last_job SET id = {NEW_ID}");
 const JOIN_LAST: &str = "UPDATE __alkstore_jobs SET place = (SELECT id FROM __alkstore_last_job), joined_at = ?2 WHERE id = ?1";
 /// Selects the time of the first call for a job, unless a handler has had it since.
 const CREATED: &str = "SELECT created_at FROM __alkstore_jobs WHERE id = ?1 AND (claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at)";

@@ -79,4 +79,4 @@ macro_rules! mechanisms_without_cases {
     )*};
 }
 mechanisms_without_cases! { name payload store tx notify stream batch outbox scheduler worker operate
-transfer policy fan_in }
+transfer policy fan_in steps }

@@ -1,0 +1,110 @@
+//! Runs: their steps, and signals for them.
+
+use alkstore::{BoxedStore, Job, Signal, Step, StepKind};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::arguments::NewSignal;
+use crate::output::{Output, short, table, time};
+use crate::privacy::Privacy;
+use crate::{NOT_FOUND, Result, label, produce};
+
+/// Longest value in a table, in characters.
+const MAX_TEXT: usize = 100;
+/// Number of the last steps, and of the first signals, that a table shows.
+const MAX_ROWS: usize = 200;
+
+pub(crate) const HEADINGS: [&str; 5] = ["step", "name", "kind", "state", "value"];
+
+/// The run of a job. Most jobs have an empty one.
+#[derive(Serialize)]
+pub(crate) struct Run {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    steps: Vec<Step>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    signals: Vec<Signal>,
+}
+
+impl Run {
+    pub(crate) async fn of(store: &BoxedStore, job: &Job) -> alkstore::Result<Self> {
+        Ok(Self {
+            steps: store.steps(job).await?,
+            signals: store.signals(job).await?,
+        })
+    }
+
+    /// Describes the wait that suspends the job.
+    pub(crate) fn waits_for(&self, job: &Job) -> Option<String> {
+        let wait = self.steps.iter().find(|step| step.suspends(job))?;
+        let (name, until) = (&wait.name, time(wait.deadline?));
+        Some(match wait.kind {
+            StepKind::Signal => format!("the signal \"{name}\", until {until}"),
+            StepKind::Join => format!("the jobs of \"{name}\", until {until}"),
+            _ => format!("the end of the sleep \"{name}\" at {until}"),
+        })
+    }
+
+    /// Returns the rows under [`HEADINGS`]: the steps, then the signals that no wait has consumed.
+    pub(crate) fn rows(&self, privacy: Privacy) -> Vec<[String; 5]> {
+        let text = |value: &[u8]| short(privacy.text(&String::from_utf8_lossy(value)), MAX_TEXT);
+        let earlier = self.steps.len().saturating_sub(MAX_ROWS);
+        let steps = self.steps[earlier..].iter().map(|step| {
+            let state = match (step.ended_at, step.deadline) {
+                (Some(at), _) if step.kind == StepKind::Signal && step.value.is_none() => {
+                    format!("timed out {}", time(at))
+                }
+                (Some(at), _) => format!("ended {}", time(at)),
+                (None, until) => format!("open until {}", until.map(time).unwrap_or_default()),
+            };
+            let value = match (&step.value, step.fan_in) {
+                (_, Some(id)) => format!("fan-in {id}"),
+                (value, None) => value.as_deref().map(text).unwrap_or_default(),
+            };
+            [
+                step.number.to_string(),
+                step.name.clone(),
+                step.kind.to_string(),
+                state,
+                value,
+            ]
+        });
+        let signals = self.signals.iter().take(MAX_ROWS).map(|signal| {
+            let state = format!("sent {}, not consumed", time(signal.sent_at));
+            [
+                String::new(),
+                signal.name.clone(),
+                StepKind::Signal.to_string(),
+                state,
+                text(&signal.value),
+            ]
+        });
+        steps.chain(signals).collect()
+    }
+
+    /// Formats the lines that follow the details of its job.
+    pub(crate) fn show(&self, job: &Job) -> String {
+        let waits_for = self
+            .waits_for(job)
+            .map(|wait| format!("\n{:<14} {}", "waits for", crate::output::visible(&wait)));
+        let rows = self.rows(Privacy::Shown);
+        let rows = (!rows.is_empty()).then(|| format!("\n\n{}", table(HEADINGS, &[0], rows, "")));
+        waits_for.into_iter().chain(rows).collect()
+    }
+}
+
+pub(crate) async fn signal(store: &BoxedStore, new: &NewSignal, output: &Output) -> Result<u8> {
+    let (queue, value) = (
+        label::queue(store, &new.queue)?,
+        produce::argument(&new.value)?,
+    );
+    let is_sent = match (&new.key, new.id) {
+        (Some(key), _) => queue.signal_unique(key, &new.name, &value).await?,
+        (None, id) => queue.signal(id.unwrap_or(0), &new.name, &value).await?,
+    };
+    if !is_sent {
+        eprintln!("alkstore: the queue has no such live job; nothing was sent");
+        return Ok(NOT_FOUND);
+    }
+    output.print(&json!({ "sent": true }), || "sent the signal".to_owned())?;
+    Ok(0)
+}

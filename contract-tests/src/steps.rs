@@ -1,0 +1,166 @@
+//! Runs: steps that are remembered, sleeps, signals and joins.
+
+#![deny(deprecated)]
+
+mod life;
+mod remembered;
+mod waits;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use alkstore::testing::Clock;
+use alkstore::worker::{Attempt, Drained, Failure, Worker};
+use alkstore::{
+    DAY, Engine, HOUR, Job, JobState, MINUTE, OnConflict, Policy, QueueOpts, SECOND, Store, Tx,
+    TypedQueue,
+};
+use tokio::sync::Notify;
+
+use crate::support::{count_rows, error_of, eventually, within};
+use crate::{Extension, Harness};
+use life::*;
+use remembered::*;
+use waits::*;
+
+alkstore_macros::cases! {
+    steps:
+    a_step_that_has_ended_is_not_run_again,
+    a_step_commits_with_its_effects,
+    a_lost_claim_stores_no_step,
+    a_late_attempt_does_not_start_an_ended_run_again,
+    steps_go_by_name,
+    a_run_has_limits,
+    steps_are_refused_where_they_cannot_work,
+    a_sleep_costs_no_attempt_and_has_one_deadline,
+    a_signal_is_consumed_once_whenever_it_comes,
+    a_signal_wakes_another_instance,
+    a_signal_shortens_no_backoff,
+    a_signal_in_an_open_transaction_holds_up_nothing,
+    a_join_waits_for_its_children,
+    a_requeue_keeps_the_run,
+    a_begun_run_keeps_its_payload,
+    a_sleeper_keeps_its_group_and_frees_a_limit,
+    a_run_goes_with_the_last_trace_of_its_job,
+    runs_are_copied_or_refused,
+}
+
+/// What handlers have done.
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<String>>>);
+
+impl Log {
+    /// Returns the number of times that the log has this entry now.
+    fn add(&self, entry: impl ToString) -> usize {
+        let (entry, mut all) = (entry.to_string(), self.0.lock().unwrap());
+        all.push(entry.clone());
+        all.iter().filter(|other| **other == entry).count()
+    }
+
+    fn all(&self) -> Vec<String> {
+        self.0.lock().unwrap().clone()
+    }
+
+    /// A step that logs its name, and remembers the times that it has run.
+    async fn step(&self, run: &Attempt<()>, name: &str) -> Result<usize, Failure> {
+        run.step(name, async || Ok(self.add(name))).await
+    }
+}
+
+/// A store with a stopped clock and a queue of runs. These have three attempts, ten seconds apart.
+struct Runs<E: Engine> {
+    store: Store<E>,
+    clock: Clock,
+    queue: TypedQueue<E, i64>,
+    log: Log,
+}
+
+impl<E: Engine> Runs<E> {
+    fn of(store: Store<E>, clock: &Clock) -> Self {
+        let opts = QueueOpts::default().max_attempts(3).lease(MINUTE);
+        let opts = opts.backoff_base(10 * SECOND).backoff_max(10 * SECOND);
+        Self {
+            queue: store.queue("runs", opts).unwrap().typed(),
+            store,
+            clock: clock.clone(),
+            log: Log::default(),
+        }
+    }
+
+    async fn send(&self, payload: i64) -> i64 {
+        self.queue.job(&payload).send().await.unwrap()
+    }
+
+    async fn job(&self, id: i64) -> Job {
+        self.queue.get_job(id).await.unwrap().unwrap()
+    }
+
+    async fn signal(&self, id: i64, name: &str, value: i64) -> bool {
+        self.queue.signal(id, name, &value).await.unwrap()
+    }
+
+    async fn names(&self, id: i64) -> Vec<String> {
+        let steps = self.store.steps(&self.job(id).await).await.unwrap();
+        steps.into_iter().map(|step| step.name).collect()
+    }
+
+    fn worker<F, Fut>(&self, handler: F) -> Worker<E, ()>
+    where
+        F: FnOnce(Attempt<()>, i64, Log) -> Fut + Clone + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), Failure>> + Send + 'static,
+    {
+        let log = self.log.clone();
+        let handler = move |run, payload| handler(run, payload, log);
+        let worker = self.store.worker("w", ());
+        worker.handle(self.queue.slots(1), handler)
+    }
+
+    async fn drain(&self, worker: &Worker<E, ()>, time: Duration) -> Drained {
+        Box::pin(worker.drain_for(&self.clock, time)).await.unwrap()
+    }
+
+    /// Drains, and returns the number of jobs that are done. No attempt may fail.
+    async fn done(&self, worker: &Worker<E, ()>, time: Duration) -> u64 {
+        let drained = self.drain(worker, time).await;
+        assert_eq!(drained.failures, []);
+        drained.done
+    }
+
+    /// Asserts that nothing is left of any run after a further claim.
+    async fn assert_tidy(&self, h: &impl Harness) {
+        for _ in 0..2 {
+            assert!(self.queue.claim_one("w").await.unwrap().is_none());
+        }
+        let mut export = self.store.export();
+        while let Some(records) = export.next().await.unwrap() {
+            use alkstore::Record::{FanIn, Signal, Step};
+            let is_of_run = |record: &_| matches!(record, Step(_) | Signal(_) | FanIn(_));
+            assert!(!records.iter().any(is_of_run), "{records:?}");
+        }
+        let mut rows = h.bookkeeping().await;
+        rows.retain(|(_, count)| *count > 0);
+        assert_eq!(rows, []);
+    }
+}
+
+const NOW: Duration = Duration::ZERO;
+
+/// Returns `None`, and reports the case as skipped, without the extensions.
+async fn open<H: Harness>(h: &H) -> Option<Runs<H::Engine>> {
+    if Extension::Runs.skips(h) || Extension::StoppedClock.skips(h) {
+        return None;
+    }
+    let clock = Clock::stopped();
+    Some(Runs::of(h.open_with_stopped_clock(&clock).await, &clock))
+}
+
+/// A step that inserts a business row with its name.
+async fn insert<H: Harness>(run: &Attempt<()>, name: &'static str) -> Result<(), Failure> {
+    let insert = async |tx: &mut Tx<H::Engine>| Ok(H::insert_row(tx.connection(), name).await?);
+    run.step_tx(name, insert).await
+}
+
+fn errors(drained: &Drained) -> Vec<&str> {
+    let failures = drained.failures.iter();
+    failures.map(|failure| &*failure.error).collect()
+}

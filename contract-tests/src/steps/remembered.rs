@@ -1,0 +1,308 @@
+//! Steps, their names and their claims.
+
+use alkstore::engine::{Scope, Transfer as _};
+use alkstore::{BoxedEngine, Record, Step};
+
+use super::*;
+use crate::reference::Reference;
+
+/// A failure is not stored, a value is decoded the first time too, and keys are stable. Each step that ends gives the job its attempts
+/// back.
+pub(super) async fn a_step_that_has_ended_is_not_run_again<H: Harness>(h: &H) {
+    let Some(runs) = open(h).await else { return };
+    let id = runs.send(1).await;
+    let worker = runs.worker(async |run, _, log| {
+        // JSON has one `null` for both.
+        assert_eq!(
+            run.step("first", async || Ok(Some(None::<i64>))).await?,
+            None
+        );
+        for name in ["second", "third"] {
+            let fails_twice = async || match log.add(run.step_key(name)) {
+                3 => Ok(run.attempts),
+                _ => Err(name.into()),
+            };
+            assert_eq!(run.step(name, fails_twice).await?, 3);
+        }
+        assert_eq!(log.step(&run, "last").await?, 1);
+        Err("at the end".into())
+    });
+    let drained = runs.drain(&worker, HOUR).await;
+    assert_eq!(
+        errors(&drained),
+        [&["second"; 2][..], &["third"; 2], &["at the end"; 3]].concat()
+    );
+    let mut log = runs.log.all();
+    log.dedup();
+    assert!(
+        matches!(&log[..], [one, other, last] if one != other && last == "last"),
+        "{log:?}"
+    );
+    let job = runs.job(id).await;
+    assert_eq!(
+        (job.state, job.attempts, job.run_id),
+        (JobState::Dead, 3, Some(id))
+    );
+    assert_eq!(runs.names(id).await, ["first", "second", "third", "last"]);
+}
+
+/// Rows, jobs and the step commit together or not at all. A step may cancel its own job.
+pub(super) async fn a_step_commits_with_its_effects<H: Harness>(h: &H) {
+    let Some(runs) = open(h).await else { return };
+    let labels = runs
+        .store
+        .queue("labels", QueueOpts::default())
+        .unwrap()
+        .typed::<i64>();
+    let (sent, own) = (labels.clone(), runs.queue.clone());
+    runs.send(1).await;
+    let worker = runs.worker(async move |run, _, log| {
+        let reserve = async |tx: &mut Tx<H::Engine>| {
+            H::insert_row(tx.connection(), "reserved").await?;
+            let label = sent.job(&7).send_tx(tx).await?;
+            match log.add("reserve") {
+                1 => Err("out of stock".into()),
+                _ => Ok(label),
+            }
+        };
+        log.add(run.step_tx("reserve", reserve).await?);
+        if log.add("after") == 1 {
+            return Err("after the step".into());
+        }
+        let cancel = async |tx: &mut Tx<H::Engine>| {
+            H::insert_row(tx.connection(), "cancelled").await?;
+            Ok(own.cancel_tx(tx, run.id).await?)
+        };
+        run.step_tx("cancel", cancel).await?;
+        Err("the job is gone".into())
+    });
+    let drained = runs.drain(&worker, HOUR).await;
+    assert_eq!(
+        (errors(&drained), drained.done),
+        (vec!["out of stock", "after the step"], 1)
+    );
+    assert_eq!(count_rows::<H>(&runs.store).await, 2);
+    let jobs = labels.claim_batch("w", 9).await.unwrap();
+    let [label] = &jobs[..] else {
+        panic!("{jobs:?}")
+    };
+    let id = &*label.id.to_string();
+    assert_eq!(
+        runs.log.all(),
+        ["reserve", "reserve", id, "after", id, "after"]
+    );
+    assert_eq!(labels.ack_batch(&jobs).await.unwrap(), 1);
+    runs.assert_tidy(h).await;
+}
+
+/// Runs `late` until it waits for `resume`, lets its claim lapse, runs `other` and then the rest of `late`.
+async fn overtake<H: Harness>(
+    h: &H,
+    runs: &Runs<H::Engine>,
+    (late, other): (Worker<H::Engine, ()>, Worker<H::Engine, ()>),
+    resume: &Notify,
+) {
+    let overtaking = async {
+        eventually(h, async || {
+            runs.log.all().contains(&"waits".into()).then_some(())
+        })
+        .await;
+        runs.clock.advance(2 * MINUTE);
+        assert_eq!(Box::pin(other.drain_now()).await.unwrap().failures, []);
+        resume.notify_one();
+    };
+    let (late, ()) = tokio::join!(Box::pin(late.drain_now()), overtaking);
+    assert_eq!(late.unwrap().lost, 1);
+}
+
+/// Of two workers on one run, the one whose claim has lapsed stores nothing, and its handler gets no error to act on.
+pub(super) async fn a_lost_claim_stores_no_step<H: Harness>(h: &H) {
+    let Some(runs) = open(h).await else { return };
+    for call in 0..4 {
+        let (id, resume) = (runs.send(call).await, Arc::new(Notify::new()));
+        let (resumed, children) = (Arc::clone(&resume), runs.queue.clone());
+        let late = runs.worker(async move |mut run, call, log| {
+            log.step(&run, "first").await?;
+            log.add("waits");
+            resumed.notified().await;
+            let result = match call {
+                0 => run.step("late", async || Ok(())).await,
+                1 => insert::<H>(&run, "late").await,
+                2 => run.signal::<i64>("paid", DAY).await.map(drop),
+                _ => run.join("late", children.each(&[9]), DAY).await.map(drop),
+            };
+            log.add(format!("{result:?}"));
+            Ok(())
+        });
+        let other = runs.worker(async |mut run, _, _| run.sleep("other", DAY).await);
+        assert!(runs.signal(id, "paid", 1).await);
+        overtake(h, &runs, (late, other), &resume).await;
+        assert_eq!(
+            std::mem::take(&mut *runs.log.0.lock().unwrap()),
+            ["first", "waits"]
+        );
+        assert_eq!(runs.names(id).await, ["first", "other"]);
+        assert_eq!(
+            runs.store.signals(&runs.job(id).await).await.unwrap().len(),
+            1
+        );
+        assert!(runs.queue.cancel(id).await.unwrap());
+    }
+    assert_eq!(count_rows::<H>(&runs.store).await, 0);
+    runs.assert_tidy(h).await;
+}
+
+/// The steps of a run that has ended are gone. An attempt that finds none does not take that for the start.
+pub(super) async fn a_late_attempt_does_not_start_an_ended_run_again<H: Harness>(h: &H) {
+    let Some(runs) = open(h).await else { return };
+    let charge = async |mut run: Attempt<()>, _, log: Log| {
+        log.step(&run, "charge").await?;
+        run.sleep("pause", SECOND).await
+    };
+    runs.send(1).await;
+    assert_eq!(runs.done(&runs.worker(charge), NOW).await, 0);
+    runs.clock.advance(MINUTE);
+    let resume = Arc::new(Notify::new());
+    let resumed = Arc::clone(&resume);
+    let late = runs.worker(async move |run, payload, log| {
+        log.add("waits");
+        resumed.notified().await;
+        charge(run, payload, log).await
+    });
+    overtake(h, &runs, (late, runs.worker(charge)), &resume).await;
+    assert_eq!(runs.log.all(), ["charge", "waits"]);
+}
+
+/// A new version of a handler adds, removes, renames and reorders steps. What it cannot use fails with the step's name.
+pub(super) async fn steps_go_by_name<H: Harness>(h: &H) {
+    let Some(runs) = open(h).await else { return };
+    runs.send(1).await;
+    let old = runs.worker(async |mut run, _, log| {
+        for name in ["kept", "removed", "old name", "moved", "typed", "no sleep"] {
+            log.step(&run, name).await?;
+        }
+        run.sleep("deploy", HOUR).await
+    });
+    assert_eq!(runs.done(&old, NOW).await, 0);
+    let new = runs.worker(async |mut run, _, log| {
+        for name in ["moved", "added", "kept", "new name"] {
+            assert_eq!(log.step(&run, name).await?, 1);
+        }
+        let failures = [
+            ("kept", "repeated", log.step(&run, "kept").await.map(drop)),
+            ("added", "repeated", log.step(&run, "added").await.map(drop)),
+            (" ", "blank", log.step(&run, " ").await.map(drop)),
+            (
+                "typed",
+                "not of the type",
+                run.step("typed", async || Ok(String::new()))
+                    .await
+                    .map(drop),
+            ),
+            ("no sleep", "has a step", run.sleep("no sleep", DAY).await),
+        ];
+        for (name, reason, result) in failures {
+            let text = result.unwrap_err().to_string();
+            assert!(
+                text.starts_with(&format!("step {name:?}: ")) && text.contains(reason),
+                "{text}"
+            );
+        }
+        // A step that has failed has not ended.
+        run.step::<(), _>("retried", async || Err("busy".into()))
+            .await
+            .unwrap_err();
+        log.step(&run, "retried").await.map(drop)
+    });
+    assert_eq!(runs.done(&new, HOUR).await, 1);
+    assert_eq!(runs.log.all()[6..], ["added", "new name", "retried"]);
+    runs.assert_tidy(h).await;
+}
+
+/// A step beyond a limit does not run, and those before it are read in pages.
+pub(super) async fn a_run_has_limits<H: Harness>(h: &H) {
+    let Some(runs) = open(h).await else { return };
+    let large = format!("{:?}", "x".repeat((1 << 20) - 3));
+    let error = error_of(runs.queue.signal(1, "paid", &large).await);
+    assert!(
+        matches!(error, alkstore::Error::PayloadTooLarge { .. }),
+        "{error}"
+    );
+    for (payload, numbers) in [(0, 1..=1), (1, 8_999..=10_000), (2, 1..=17)] {
+        let mut job = runs.job(runs.send(payload).await).await;
+        job.run_id = Some(job.id);
+        let steps = numbers.map(|number| {
+            let mut step = Step::default();
+            (step.run_id, step.number, step.name) = (job.id, number, number.to_string());
+            let value = if payload == 2 { &large } else { "7" };
+            (step.ended_at, step.value) = (Some(0), Some(value.into()));
+            Record::Step(step)
+        });
+        let records = Vec::from_iter([job.clone().into()].into_iter().chain(steps));
+        let engine = runs.store.engine();
+        engine.import(Scope::AutoCommit, &records).await.unwrap();
+    }
+    let worker = runs.worker(async |run, payload, log| {
+        let result = match payload {
+            0 => run
+                .step("large", async || Ok("x".repeat(1 << 20)))
+                .await
+                .map(drop),
+            1 => {
+                assert_eq!(log.step(&run, "10000").await?, 7);
+                log.step(&run, "more").await.map(drop)
+            }
+            _ => log.step(&run, "more").await.map(drop),
+        };
+        log.add(result.unwrap_err().message());
+        Ok(())
+    });
+    assert_eq!(runs.done(&worker, NOW).await, 3);
+    let log = runs.log.all();
+    let limits = ["1048576 bytes", "10000 steps", "16 MiB"];
+    assert!(
+        log.len() == 3 && std::iter::zip(&log, limits).all(|(text, limit)| text.contains(limit)),
+        "{log:?}"
+    );
+}
+
+/// In `handle_tx`, inside another step and with another engine a step fails, and does not hang. So it does if the engine lacks runs.
+pub(super) async fn steps_are_refused_where_they_cannot_work<H: Harness>(h: &H) {
+    let runs = Runs::of(h.open().await, &h.clock());
+    let id = runs.send(1).await;
+    let worker = runs.worker(async |run, _, log| {
+        let nested = run.step("outer", async || insert::<H>(&run, "inner").await);
+        log.add(nested.await.unwrap_err().message());
+        let boxed = run
+            .step_tx("boxed", async |_: &mut Tx<BoxedEngine>| Ok(()))
+            .await;
+        let reference = run
+            .step_tx("reference", async |_: &mut Tx<Reference>| Ok(()))
+            .await;
+        log.add(boxed.and(reference).unwrap_err().message());
+        Ok(())
+    });
+    assert_eq!(worker.drain_now().await.unwrap().done, 1);
+    let log = runs.log.all();
+    if !h.has(Extension::Runs) {
+        assert!(log[0].contains("has_runs"), "{log:?}");
+        error_of(runs.queue.signal(id, "paid", &1).await);
+        return;
+    }
+    assert!(
+        log[0].contains("another step is running") && log[1].contains("another engine"),
+        "{log:?}"
+    );
+    runs.send(2).await;
+    let in_tx = runs
+        .store
+        .worker("w", ())
+        .handle_tx(runs.queue.slots(1), async |_, run, _| {
+            run.step("inside", async || Ok(())).await
+        });
+    let drained = in_tx.drain_now().await.unwrap();
+    assert!(
+        errors(&drained)[0].contains("not `handle_tx`"),
+        "{drained:?}"
+    );
+}

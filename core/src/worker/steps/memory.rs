@@ -1,0 +1,251 @@
+//! What an attempt knows of its run, and the rules for names and limits.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use crate::engine::{Step, StepKind, locked};
+use crate::name;
+use crate::seam::Seam;
+use crate::worker::{AttemptResult, Failure, Outcome};
+
+/// Maximum number of steps and waits of a run. Each of its attempts reads all.
+const MAX_STEPS: i64 = 10_000;
+/// Size of its values from which a run begins no further step.
+const MAX_BYTES: usize = 16 << 20;
+
+/// The run of a claim.
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    state: Mutex<State>,
+    is_running: AtomicBool,
+    halted: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    is_loaded: bool,
+    /// The job is known to have begun its run.
+    has_begun: bool,
+    /// A step has ended in this attempt, so that the job has one attempt.
+    has_progressed: bool,
+    names: BTreeMap<String, Name>,
+    last_number: i64,
+    bytes: usize,
+    halt: Option<Halt>,
+}
+
+#[derive(Debug)]
+struct Name {
+    kind: StepKind,
+    /// The steps that the handler has not passed. Only the waits for a signal can be several.
+    stored: VecDeque<Step>,
+    is_used: bool,
+}
+
+/// The end of an attempt by one of its steps.
+#[derive(Debug, Clone)]
+pub(super) enum Halt {
+    /// At the wait with this number, for about this time.
+    Suspend(i64, Duration),
+    End(AttemptResult),
+}
+
+/// The reason why a step has no value.
+pub(super) enum Stop {
+    /// The handler gets this.
+    Failed(Failure),
+    /// The handler is dropped.
+    Halted,
+}
+
+impl<X: Into<Failure>> From<X> for Stop {
+    fn from(failure: X) -> Self {
+        Self::Failed(failure.into())
+    }
+}
+
+pub(super) enum Found<'s> {
+    Ended(Option<Vec<u8>>),
+    Open(Running<'s>),
+}
+
+/// The one step of an attempt that is running.
+pub(super) struct Running<'s> {
+    memory: &'s Memory,
+    seam: Option<&'s Seam>,
+    pub(super) name: &'s str,
+    pub(super) kind: StepKind,
+    /// The fan-in of a join that is stored.
+    pub(super) fan_in: Option<i64>,
+    number: Option<i64>,
+}
+
+pub(super) fn failure(name: &str, reason: &impl Display) -> Failure {
+    let name = crate::error::truncated(name, name::MAX_NAME_BYTES);
+    format!("step {name:?}: {reason:#}").into()
+}
+
+impl Memory {
+    /// Begins a step, unless another is running.
+    pub(super) fn start<'s>(
+        &'s self,
+        name: &'s str,
+        kind: StepKind,
+        seam: Option<&'s Seam>,
+    ) -> Result<Running<'s>, Stop> {
+        if locked(&self.state).halt.is_some() {
+            return Err(Stop::Halted);
+        }
+        name::check_local(name).map_err(|error| failure(name, &error))?;
+        if self.is_running.swap(true, Ordering::AcqRel) {
+            return Err(failure(
+                name,
+                &"another step is running; steps run one after the other",
+            )
+            .into());
+        }
+        seam.inspect(|seam| seam.set_step(Some(name)));
+        Ok(Running {
+            memory: self,
+            seam,
+            name,
+            kind,
+            fan_in: None,
+            number: None,
+        })
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        locked(&self.state).is_loaded
+    }
+
+    /// Takes the stored steps. Unless they are some, and from one snapshot, the run may have ended elsewhere and lost them: then a
+    /// write must show that the claim holds before a step runs.
+    pub(super) fn load(&self, steps: Vec<Step>, is_snapshot: bool) {
+        let state = &mut *locked(&self.state);
+        (state.is_loaded, state.has_begun) = (true, is_snapshot && !steps.is_empty());
+        for step in steps {
+            state.last_number = step.number;
+            state.bytes += step.page_bytes();
+            let name = state.name(&step.name, step.kind);
+            name.stored.push_back(step);
+        }
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        locked(&self.state).has_begun
+    }
+
+    pub(super) fn note_begin(&self) {
+        locked(&self.state).has_begun = true;
+    }
+
+    pub(super) fn note_end(&self, bytes: usize) {
+        let state = &mut *locked(&self.state);
+        (state.has_begun, state.has_progressed) = (true, true);
+        state.bytes += bytes;
+    }
+
+    pub(crate) fn has_progressed(&self) -> bool {
+        locked(&self.state).has_progressed
+    }
+
+    /// Has the worker drop the handler.
+    pub(super) fn halt(&self, halt: Halt) -> Stop {
+        locked(&self.state).halt.get_or_insert(halt);
+        self.halted.notify_one();
+        Stop::Halted
+    }
+
+    /// Runs a handler until it ends or a step halts it. It cannot turn a halt into another result.
+    pub(crate) async fn run(&self, handler: impl Future<Output = AttemptResult>) -> AttemptResult {
+        let result = tokio::select! {
+            biased;
+            result = handler => Some(result),
+            () = self.halted.notified() => None,
+        };
+        match locked(&self.state).halt.clone() {
+            Some(Halt::Suspend(_, time)) => Ok(Outcome::Snooze(time)),
+            Some(Halt::End(result)) => result,
+            None => result.unwrap_or_else(|| Err("the attempt was halted".into())),
+        }
+    }
+
+    /// Returns the number of the wait that has halted the attempt.
+    pub(crate) fn suspension(&self) -> Option<i64> {
+        match locked(&self.state).halt {
+            Some(Halt::Suspend(number, _)) => Some(number),
+            _ => None,
+        }
+    }
+}
+
+impl State {
+    fn name(&mut self, name: &str, kind: StepKind) -> &mut Name {
+        self.names.entry(name.to_owned()).or_insert(Name {
+            kind,
+            stored: VecDeque::new(),
+            is_used: false,
+        })
+    }
+}
+
+impl<'s> Running<'s> {
+    /// Looks the step up by its name.
+    pub(super) fn find(mut self) -> Result<Found<'s>, Failure> {
+        let state = &mut *locked(&self.memory.state);
+        let refuse = |reason: &str| Err(failure(self.name, &reason));
+        let stored = match state.names.get_mut(self.name) {
+            Some(known) if known.kind != self.kind => {
+                return refuse(&format!("the run has a {} of this name", known.kind));
+            }
+            Some(known) if known.is_used && self.kind != StepKind::Signal => {
+                return refuse("the name is repeated; in a loop, add a number to it");
+            }
+            Some(known) => {
+                known.is_used = true;
+                known.stored.pop_front()
+            }
+            None => None,
+        };
+        match stored {
+            Some(step) if step.ended_at.is_some() => return Ok(Found::Ended(step.value)),
+            Some(wait) => (self.number, self.fan_in) = (Some(wait.number), wait.fan_in),
+            None if state.last_number >= MAX_STEPS => {
+                return refuse(&format!("a run has at most {MAX_STEPS} steps"));
+            }
+            None if state.bytes >= MAX_BYTES => {
+                return refuse("the values of the run have reached 16 MiB");
+            }
+            None => {}
+        }
+        Ok(Found::Open(self))
+    }
+
+    /// Returns the number of the step. From now on it may be stored, so its name is used.
+    pub(super) fn number(&mut self) -> i64 {
+        *self.number.get_or_insert_with(|| {
+            let state = &mut *locked(&self.memory.state);
+            state.name(self.name, self.kind).is_used = true;
+            state.last_number += 1;
+            state.last_number
+        })
+    }
+
+    /// Keeps the step in the name of the points that follow.
+    pub(super) fn stay(mut self) {
+        self.seam = None;
+    }
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        self.seam.inspect(|seam| seam.set_step(None));
+        self.memory.is_running.store(false, Ordering::Release);
+    }
+}

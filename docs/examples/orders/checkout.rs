@@ -1,0 +1,60 @@
+//! A checkout: one job in steps, over several days.
+
+use std::sync::Arc;
+
+use alkstore::worker::{Attempt, Failure};
+use alkstore::{DAY, Tx};
+use serde::{Deserialize, Serialize};
+
+use super::{App, Mail, Order, Shop, partner};
+
+/// A request to charge a card.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Charge {
+    /// The partner ignores a request with a key that it has seen.
+    pub key: String,
+    /// Amount in cents.
+    pub cents: i64,
+}
+
+/// Books an order, has the card charged, waits for the partner's webhook, has the order packed, and asks for a review.
+pub async fn checkout<E: Shop>(
+    mut run: Attempt<Arc<App<E>>>,
+    mut order: Order,
+) -> Result<(), Failure> {
+    let app = Arc::clone(&run.state);
+    let book = async |tx: &mut Tx<E>| Ok(E::insert_order(tx.connection(), &order).await?);
+    order.id = run.step_tx("book", book).await?;
+
+    let (key, cents) = (run.step_key("charge"), order.cents);
+    let charge =
+        async || match partner::post(app.partner, "/charges", &Charge { key, cents }).await? {
+            200..300 => Ok(()),
+            status => Err(format!("the partner answered {status}").into()),
+        };
+    run.step("charge", charge).await?;
+
+    let text = match run.signal::<()>("paid", DAY).await? {
+        Some(()) => {
+            run.step_tx("pack", async |tx| {
+                app.packing.job(&order).send_tx(tx).await?;
+                Ok(app
+                    .orders
+                    .event(&order)
+                    .key(&order.customer)
+                    .send_tx(tx)
+                    .await?)
+            })
+            .await?;
+            run.sleep("before the review", 3 * DAY).await?;
+            "how do you like it?"
+        }
+        None => "your payment has not arrived",
+    };
+    let (to, text) = (order.customer, text.to_owned());
+    run.step_tx("mail", async |tx| {
+        Ok(app.mail.job(&Mail { to, text }).send_tx(tx).await?)
+    })
+    .await?;
+    Ok(())
+}

@@ -1,0 +1,175 @@
+//! The statements of runs. `schema/functions.sql` has their algorithm.
+
+use alkstore::engine::{ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, RunPage, SavedStep};
+use alkstore::{Result, Signal, Step, StepKind};
+use sqlx::postgres::PgRow;
+
+use super::end::waking;
+use crate::Postgres;
+use crate::sql::{NOW, get, within_bytes};
+use crate::statement::{Arguments, Scope, Statement, arguments};
+
+#[derive(Debug)]
+pub(super) struct Runs {
+    begin: Statement,
+    save: Statement,
+    suspend: Statement,
+    signal: Statement,
+    requeue: Statement,
+    steps: Statement,
+    signals: Statement,
+}
+
+impl Runs {
+    pub(super) fn new(schema: &str, channel: &str) -> Self {
+        let page = |operation, table| {
+            let rows = format!(
+                "SELECT * FROM {schema}.{table} WHERE (run_id, number) > ($1, $2) AND run_id <= $3 ORDER BY run_id, number LIMIT $4"
+            );
+            let bytes = EXPORT_PAGE_BYTES.to_string();
+            Statement::reading(
+                operation,
+                within_bytes(&rows, "run_id, number", "octet_length(value)", &bytes),
+            )
+        };
+        let waking = waking(channel, "true", 6);
+        let if_true = |function| {
+            format!(
+                "SELECT {waking} FROM {schema}.{function}({NOW}, $2, $3, $4, $5) AS done WHERE done"
+            )
+        };
+        let requeue = format!(
+            "WITH address AS (
+                INSERT INTO {schema}.requeued_runs VALUES ($1, $2) ON CONFLICT (id) DO UPDATE SET job = excluded.job
+            ), waits AS (
+                UPDATE {schema}.steps SET suspended_by = NULL WHERE run_id = $1 AND suspended_by IS NOT NULL
+            )
+            UPDATE {schema}.jobs SET run_id = $1, has_begun = true WHERE id = $2"
+        );
+        Self {
+            begin: Statement::new(
+                "beginning a run",
+                format!(
+                    "SELECT true FROM {schema}.hold_run({NOW}, $2, $3, $4) AS id WHERE id IS NOT NULL"
+                ),
+            ),
+            save: Statement::new(
+                "saving a step",
+                format!(
+                    "SELECT * FROM {schema}.save_step({NOW}, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
+                ),
+            ),
+            suspend: Statement::new("suspending a run", if_true("suspend_run")).upkeep(),
+            signal: Statement::new("sending a signal", if_true("send_signal")),
+            requeue: Statement::new("enqueueing", requeue).replanned(),
+            steps: page("reading steps", "steps"),
+            signals: page("reading signals", "signals"),
+        }
+    }
+}
+
+impl Postgres {
+    fn of_claim(&self, claim: &ClaimId<'_>) -> Arguments {
+        arguments![self.inner().arguments(); claim.queue, claim.id, claim.claims]
+    }
+
+    pub(super) async fn hold_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
+        let (begin, arguments) = (&self.sql().runs.begin, || self.of_claim(claim));
+        self.inner()
+            .run_any(Scope::AutoCommit, begin, arguments)
+            .await
+    }
+
+    pub(super) async fn store_step(
+        &self,
+        scope: Scope<'_>,
+        step: &NewStep<'_>,
+    ) -> Result<SavedStep> {
+        let arguments = || {
+            arguments![self.of_claim(&step.claim); step.number, step.name, step.kind.name(), step.value, step.timeout_s,
+                step.fan_in, step.changes_job]
+        };
+        let read = |row: &PgRow| {
+            Ok(match &*get::<String>(row, "state")? {
+                "ended" => SavedStep::Ended(get(row, "result")?),
+                "joined" => SavedStep::Joined,
+                "waits" => SavedStep::Waits(get(row, "until")?),
+                _ => SavedStep::ClaimLost,
+            })
+        };
+        let mut saved = self
+            .inner()
+            .read(scope, &self.sql().runs.save, arguments, read)
+            .await?;
+        Ok(saved.pop().unwrap_or(SavedStep::ClaimLost))
+    }
+
+    pub(super) async fn suspend(&self, claim: &ClaimId<'_>, number: i64) -> Result<bool> {
+        let (suspend, arguments) = (&self.sql().runs.suspend, || {
+            self.of_claim(claim).add(number)
+        });
+        let rows = self
+            .run_waking(Scope::AutoCommit, suspend, &[claim.queue], arguments)
+            .await?;
+        Ok(!rows.is_empty())
+    }
+
+    pub(super) async fn store_signal(
+        &self,
+        scope: Scope<'_>,
+        signal: &NewSignal<'_>,
+    ) -> Result<bool> {
+        let arguments = || arguments![self.inner().arguments(); signal.queue, signal.id, signal.name, signal.value];
+        let rows = self
+            .run_waking(scope, &self.sql().runs.signal, &[signal.queue], arguments)
+            .await?;
+        Ok(!rows.is_empty())
+    }
+
+    pub(super) async fn pass_on_run(&self, scope: Scope<'_>, run_id: i64, job: i64) -> Result<()> {
+        let (requeue, arguments) = (&self.sql().runs.requeue, || arguments![run_id, job]);
+        self.inner().run(scope, requeue, arguments).await.map(drop)
+    }
+
+    pub(super) async fn read_steps(&self, page: RunPage) -> Result<Vec<Step>> {
+        let read = |row: &PgRow| {
+            let mut step = Step::default();
+            (step.run_id, step.number) = (get(row, "run_id")?, get(row, "number")?);
+            (step.name, step.value) = (get(row, "name")?, get(row, "value")?);
+            step.kind = StepKind::named(&get::<String>(row, "kind")?);
+            (step.deadline, step.ended_at) = (get(row, "deadline")?, get(row, "ended_at")?);
+            (step.fan_in, step.suspended_by) = (get(row, "fan_in")?, get(row, "suspended_by")?);
+            Ok(step)
+        };
+        self.inner()
+            .read(
+                Scope::AutoCommit,
+                &self.sql().runs.steps,
+                || of_page(page),
+                read,
+            )
+            .await
+    }
+
+    pub(super) async fn read_signals(&self, page: RunPage) -> Result<Vec<Signal>> {
+        let read = |row: &PgRow| {
+            let mut signal = Signal::default();
+            (signal.run_id, signal.number) = (get(row, "run_id")?, get(row, "number")?);
+            (signal.queue, signal.name) = (get(row, "queue")?, get(row, "name")?);
+            (signal.sent_at, signal.value) = (get(row, "sent_at")?, get(row, "value")?);
+            Ok(signal)
+        };
+        self.inner()
+            .read(
+                Scope::AutoCommit,
+                &self.sql().runs.signals,
+                || of_page(page),
+                read,
+            )
+            .await
+    }
+}
+
+fn of_page(page: RunPage) -> Arguments {
+    arguments![page.after.0, page.after.1, page.last_run_id, page.limit]
+}

@@ -1,0 +1,264 @@
+//! Runs beside transactions whose commits are held, and their effects on other queues.
+//!
+//! The matrix holds the commit of the signal. Here it is the other side: its statement runs in a transaction of the test.
+
+use alkstore::worker::Worker;
+use alkstore::{DAY, JobHandle, OnConflict, SECOND, Store, Tx, TypedQueue};
+use alkstore_contract_tests::postgres_server::Database;
+use alkstore_postgres::Postgres;
+use sqlx::{AssertSqlSafe, Executor as _};
+
+use crate::support::{Role, database, open, queue, soon};
+
+const LEFT: &str =
+    "SELECT (SELECT count(*) FROM alkstore.steps) + (SELECT count(*) FROM alkstore.signals)
+    + (SELECT count(*) FROM alkstore.group_checks)";
+
+struct Runs {
+    store: Store<Postgres>,
+    queue: TypedQueue<Postgres, ()>,
+    database: Database<'static>,
+}
+
+impl Runs {
+    async fn new() -> Self {
+        let database = database();
+        let store = open(&database).await;
+        let queue = queue(&store, "runs").typed();
+        Self {
+            store,
+            queue,
+            database,
+        }
+    }
+
+    /// Its handler waits for a signal, and fails without one.
+    fn worker(&self) -> Worker<Postgres, ()> {
+        let worker = self.store.worker("w", ());
+        worker.handle(self.queue.slots(1), async |mut run, ()| {
+            run.signal::<()>("paid", DAY)
+                .await?
+                .ok_or("timed out".into())
+        })
+    }
+
+    /// Returns a claim whose wait is stored, with this timeout.
+    async fn waiting(&self, timeout_s: i64) -> JobHandle<Postgres> {
+        self.queue.job(&()).send().await.unwrap();
+        let job = self.queue.claim_one("w").await.unwrap().unwrap();
+        self.database.sql(&call(
+            "save_step",
+            &job,
+            &format!("1, 'paid', 'signal', NULL, {timeout_s}, NULL, true"),
+        ));
+        job
+    }
+
+    async fn held(&self, sql: &str) -> Tx<Postgres> {
+        let mut tx = self.store.begin_tx().await.unwrap();
+        tx.connection().execute(AssertSqlSafe(sql)).await.unwrap();
+        tx
+    }
+
+    /// Sends a signal and claims. Neither waits, and no job is ready.
+    async fn signal_and_claim(&self, id: i64) {
+        assert!(soon(self.queue.signal(id, "paid", &())).await.unwrap());
+        self.claim_nothing().await;
+    }
+
+    async fn claim_nothing(&self) {
+        assert!(soon(self.queue.claim_one("w")).await.unwrap().is_none());
+    }
+}
+
+fn call(function: &str, job: &JobHandle<Postgres>, rest: &str) -> String {
+    let (id, claims) = (job.id, job.claims);
+    format!(
+        "SELECT alkstore.{function}(floor(extract(epoch FROM now()))::bigint, 'runs', {id}, {claims}, {rest})"
+    )
+}
+
+#[tokio::test]
+async fn a_signal_before_the_commit_of_the_suspension_resumes_the_run() {
+    let runs = Runs::new().await;
+    let job = runs.waiting(86_400).await;
+    let suspension = runs.held(&call("suspend_run", &job, "1")).await;
+    runs.signal_and_claim(job.id).await;
+    suspension.commit().await.unwrap();
+    assert_eq!(runs.worker().drain_now().await.unwrap().done, 1);
+    assert_eq!(runs.database.sql(LEFT), "0");
+}
+
+#[tokio::test]
+async fn a_signal_before_the_commit_of_the_timeout_stays_unconsumed() {
+    let runs = Runs::new().await;
+    let job = runs.waiting(86_400).await;
+    runs.database.sql("UPDATE alkstore.steps SET deadline = 0");
+    let timeout = runs
+        .held(&call(
+            "save_step",
+            &job,
+            "1, 'paid', 'signal', NULL, 0, NULL, true",
+        ))
+        .await;
+    runs.signal_and_claim(job.id).await;
+    timeout.commit().await.unwrap();
+    let stored = job.job().clone();
+    assert!(job.release().await.unwrap());
+    let drained = runs.worker().drain_now().await.unwrap();
+    assert_eq!(drained.failures[0].error, "timed out");
+    assert_eq!(runs.store.signals(&stored).await.unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn a_signal_before_the_commit_of_the_end_leaves_nothing() {
+    let runs = Runs::new().await;
+    for level in ["READ COMMITTED", "REPEATABLE READ"] {
+        let job = runs.waiting(86_400).await;
+        let mut end = runs
+            .held(&format!(
+                "SET TRANSACTION ISOLATION LEVEL {level}; SELECT 1"
+            ))
+            .await;
+        // A claim has seen this one, which the snapshot does not.
+        runs.signal_and_claim(job.id).await;
+        assert!(end.ack_tx(&job).await.unwrap());
+        runs.signal_and_claim(job.id).await;
+        end.commit().await.unwrap();
+        runs.claim_nothing().await;
+        assert_eq!(runs.database.sql(LEFT), "0", "{level}");
+    }
+}
+
+/// A step that is saved holds its claim until its commit, so that no second worker starts without it.
+#[tokio::test]
+async fn no_second_worker_passes_a_step_that_commits() {
+    let runs = Runs::new().await;
+    let job = runs.waiting(86_400).await;
+    assert!(job.heartbeat(1).await.unwrap());
+    let step = runs
+        .held(&call(
+            "save_step",
+            &job,
+            "2, 'book', 'step', '7', NULL, NULL, true",
+        ))
+        .await;
+    tokio::time::sleep(2 * SECOND).await;
+    runs.claim_nothing().await;
+    step.commit().await.unwrap();
+    let second = runs.queue.claim_one("w").await.unwrap().unwrap();
+    assert_eq!(runs.store.steps(&second).await.unwrap()[1].name, "book");
+    let late = runs.database.sql(&call(
+        "save_step",
+        &job,
+        "3, 'late', 'step', '7', NULL, NULL, true",
+    ));
+    assert_eq!(late, "(lost,,)");
+}
+
+/// A request holds the job and waits for a row of the step. The step gives way, and the job keeps its attempt.
+#[tokio::test]
+async fn a_step_gives_way_to_a_request_that_has_its_job() {
+    let runs = Runs::new().await;
+    runs.database.sql("CREATE TABLE stock AS SELECT 1 AS items");
+    let id = runs.queue.job(&()).max_attempts(1).send().await.unwrap();
+    let (has_row, has_job) = (alkstore::StopToken::new(), alkstore::StopToken::new());
+    let worker = runs.store.worker("w", (has_row.clone(), has_job.clone()));
+    let worker = worker.handle(runs.queue.slots(1), async |run, ()| {
+        run.step_tx("reserve", async |tx: &mut Tx<Postgres>| {
+            tx.connection()
+                .execute("UPDATE stock SET items = 0")
+                .await?;
+            run.state.0.cancel();
+            run.state.1.cancelled().await;
+            Ok(())
+        })
+        .await
+    });
+    let request = async {
+        has_row.cancelled().await;
+        let mut tx = runs.store.begin_tx().await.unwrap();
+        assert!(runs.queue.cancel_tx(&mut tx, id).await.unwrap());
+        has_job.cancel();
+        tx.connection()
+            .execute("UPDATE stock SET items = 9")
+            .await
+            .unwrap();
+        tx.rollback().await.unwrap();
+    };
+    let (drained, ()) = tokio::join!(worker.drain_now(), request);
+    assert_eq!(drained.unwrap().dead, 0);
+    assert!(
+        runs.queue
+            .get_job(id)
+            .await
+            .unwrap()
+            .is_none_or(|job| job.attempts == 0)
+    );
+}
+
+/// The counter of late jobs makes the claims of all queues scan from the beginning. A statement that crosses a second counts too.
+#[tokio::test]
+async fn a_resume_is_no_late_job() {
+    let runs = Runs::new().await;
+    let late = || -> i64 {
+        let count = "SELECT coalesce(pg_sequence_last_value('alkstore.late_jobs_seq'), 0)";
+        runs.database.sql(count).parse().unwrap()
+    };
+    let before = late();
+    for _ in 0..20 {
+        let id = runs.queue.job(&()).send().await.unwrap();
+        assert_eq!(runs.worker().drain_now().await.unwrap().snoozed, 1);
+        assert!(runs.queue.signal(id, "paid", &()).await.unwrap());
+        assert_eq!(runs.worker().drain_now().await.unwrap().done, 1);
+    }
+    assert!(late() - before < 10);
+}
+
+#[tokio::test]
+async fn the_first_signal_or_step_raises_the_version() {
+    for signals in [false, true] {
+        let runs = Runs::new().await;
+        let version = || {
+            runs.database
+                .sql("SELECT version FROM alkstore.schema_version")
+        };
+        let id = runs.queue.job(&()).send().await.unwrap();
+        assert_eq!(version(), "4");
+        match signals {
+            true => assert!(runs.queue.signal(id, "paid", &()).await.unwrap()),
+            false => assert_eq!(runs.worker().drain_now().await.unwrap().snoozed, 1),
+        }
+        assert_eq!(version(), "21");
+    }
+}
+
+/// The producer has no rights on tables, and has made all constraints immediate.
+#[tokio::test]
+async fn a_run_that_an_enqueue_finds_expired_keeps_its_steps() {
+    let runs = Runs::new().await;
+    let job = runs
+        .queue
+        .job(&())
+        .unique("order", OnConflict::Keep)
+        .expires(DAY);
+    let id = job.send().await.unwrap().id;
+    assert_eq!(runs.worker().drain_now().await.unwrap().snoozed, 1);
+    let role = Role::new(&runs.database);
+    runs.database.sql(&format!(
+        "UPDATE alkstore.jobs SET expires_at = 1;
+        GRANT USAGE ON SCHEMA alkstore TO {role}; GRANT EXECUTE ON FUNCTION alkstore.enqueue TO {role}"
+    ));
+    let enqueue = "SELECT alkstore.enqueue('runs', 'null', unique_key => 'order')";
+    let producer = runs
+        .held(&format!(
+            "SET LOCAL ROLE {role}; SET CONSTRAINTS ALL IMMEDIATE; {enqueue}"
+        ))
+        .await;
+    producer.commit().await.unwrap();
+    let dead = runs.queue.get_job(id).await.unwrap().unwrap();
+    assert_eq!(
+        (dead.run_id, runs.store.steps(&dead).await.unwrap().len()),
+        (Some(id), 1)
+    );
+}

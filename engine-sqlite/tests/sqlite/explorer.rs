@@ -1,0 +1,241 @@
+//! The crash explorer finds mistakes that people make, and passes their corrections.
+
+use alkstore::testing::{Clock, Effects, Explored, Explorer, Finding};
+use alkstore::worker::{Attempt, Failure, Worker};
+use alkstore::{HOUR, QueueOpts, Store, Tx, TypedQueue};
+use alkstore_sqlite::{Sqlite, SqliteOptions, sqlx};
+use rstest::rstest;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Mistake {
+    EffectOutsideOfAStep,
+    ChargeWithoutAKey,
+    KeyFromTheAttempt,
+    WriteBesideTheTransaction,
+    NameFromTheClock,
+    ReadOutsideOfAStep,
+    ResultInAVariable,
+    TimeoutTakenForARefusal,
+    CheckBeforeTheCall,
+    ConsumerWithoutATransaction,
+}
+
+#[derive(Clone)]
+struct Shop {
+    store: Store<Sqlite>,
+    effects: Effects,
+    mistake: Mistake,
+    is_corrected: bool,
+}
+
+fn orders(store: &Store<Sqlite>) -> alkstore::Result<TypedQueue<Sqlite, i64>> {
+    Ok(store.queue("orders", QueueOpts::default())?.typed())
+}
+
+/// Books an amount, and returns the sum of all.
+async fn book(tx: &mut Tx<Sqlite>, cents: i64) -> Result<i64, Failure> {
+    let add = sqlx::query_scalar("UPDATE books SET cents = cents + ? RETURNING cents");
+    Ok(add.bind(cents).fetch_one(tx.connection()).await?)
+}
+
+async fn balance(store: &Store<Sqlite>) -> Result<i64, Failure> {
+    let mut tx = store.begin_tx().await?;
+    let cents = book(&mut tx, 0).await;
+    tx.rollback().await?;
+    cents
+}
+
+/// Each way must charge once and book 250 cents, unless it has no part in that.
+async fn checkout(mut run: Attempt<Shop>, cents: i64) -> Result<(), Failure> {
+    let Shop {
+        store,
+        effects,
+        mistake,
+        is_corrected,
+    } = run.state.clone();
+    let key = run.step_key("charge");
+    let charge = async || Ok(effects.record("charge", &key).await?);
+    let charge_without_key = async || Ok(effects.record_without_key("charge").await?);
+    match (mistake, is_corrected) {
+        (Mistake::EffectOutsideOfAStep, false) => {
+            charge_without_key().await?;
+            run.sleep("pause", HOUR).await?;
+        }
+        (Mistake::EffectOutsideOfAStep, true) => {
+            run.step("charge", charge).await?;
+            run.sleep("pause", HOUR).await?;
+        }
+        (Mistake::ChargeWithoutAKey, false) => run.step("charge", charge_without_key).await?,
+        (Mistake::KeyFromTheAttempt, false) => {
+            let key = format!("{}-{}", run.id, run.attempts);
+            run.step("charge", async || {
+                Ok(effects.record("charge", &key).await?)
+            })
+            .await?;
+        }
+        (Mistake::CheckBeforeTheCall, false) => {
+            let unless_charged = async || match effects.count("charge") {
+                0 => charge_without_key().await,
+                _ => Ok(()),
+            };
+            run.step("charge", unless_charged).await?;
+        }
+        (
+            Mistake::ChargeWithoutAKey | Mistake::KeyFromTheAttempt | Mistake::CheckBeforeTheCall,
+            true,
+        ) => {
+            run.step("charge", charge).await?;
+        }
+        (Mistake::WriteBesideTheTransaction, false) => {
+            run.step("book", async || {
+                store.with_tx(async |tx| book(tx, cents).await).await
+            })
+            .await?;
+        }
+        (Mistake::NameFromTheClock, false) => {
+            let name = format!("book at {:?}", std::time::SystemTime::now());
+            run.step_tx(&name, async |tx| book(tx, cents).await).await?;
+        }
+        (Mistake::WriteBesideTheTransaction | Mistake::NameFromTheClock, true) => {
+            run.step_tx("book", async |tx| book(tx, cents).await)
+                .await?;
+        }
+        (Mistake::ReadOutsideOfAStep, _) => {
+            let before = match is_corrected {
+                false => balance(&store).await?,
+                true => run.step("read", async || balance(&store).await).await?,
+            };
+            run.step_tx("deposit", async |tx| book(tx, 50).await)
+                .await?;
+            run.step_tx("rest", async |tx| book(tx, cents - 50 - before).await)
+                .await?;
+        }
+        (Mistake::ResultInAVariable, _) => {
+            let mut is_booked = false;
+            let booking = async |tx: &mut _| {
+                is_booked = book(tx, cents).await? == cents;
+                Ok(is_booked)
+            };
+            let remembered = run.step_tx("book", booking).await?;
+            if if is_corrected { remembered } else { is_booked } {
+                run.step("charge", charge).await?;
+            }
+        }
+        (Mistake::TimeoutTakenForARefusal, _) => match run.step("charge", charge).await {
+            Ok(_) => {
+                _ = run
+                    .step_tx("book", async |tx| book(tx, cents).await)
+                    .await?
+            }
+            Err(failure) if is_corrected => return Err(failure),
+            Err(_) => {}
+        },
+        (Mistake::ConsumerWithoutATransaction, _) => {}
+    }
+    Ok(())
+}
+
+fn worker(store: &Store<Sqlite>, shop: &Shop) -> Result<Worker<Sqlite, Shop>, Failure> {
+    let state = Shop {
+        store: store.clone(),
+        ..shop.clone()
+    };
+    let (worker, totals) = (
+        store.worker("shop", state),
+        store.stream("sales")?.typed::<i64>().consumer("totals"),
+    );
+    Ok(match (shop.mistake, shop.is_corrected) {
+        (Mistake::ConsumerWithoutATransaction, false) => {
+            worker.handle(totals, async |event, cents| {
+                event
+                    .state
+                    .store
+                    .with_tx(async |tx| book(tx, cents).await)
+                    .await
+                    .map(drop)
+            })
+        }
+        (Mistake::ConsumerWithoutATransaction, true) => {
+            worker.handle_tx(totals, async |tx, _, cents| book(tx, cents).await.map(drop))
+        }
+        _ => worker.handle(orders(store)?.slots(8), checkout),
+    })
+}
+
+async fn explore(
+    explorer: Explorer,
+    mistake: Mistake,
+    is_corrected: bool,
+    expected: (usize, i64),
+) -> Result<Explored, Finding> {
+    let set_up = async |clock: Clock, effects| {
+        let store = Store::new(SqliteOptions::new().clock(&clock).open(":memory:").await?);
+        let mut tx = store.begin_tx().await?;
+        sqlx::query("CREATE TABLE books AS SELECT 0 AS cents")
+            .execute(tx.connection())
+            .await?;
+        orders(&store)?.job(&250).send_tx(&mut tx).await?;
+        store
+            .stream("sales")?
+            .typed()
+            .event(&250)
+            .send_tx(&mut tx)
+            .await?;
+        tx.commit().await?;
+        Ok((
+            store.clone(),
+            Shop {
+                store,
+                effects,
+                mistake,
+                is_corrected,
+            },
+        ))
+    };
+    let check = async |store: &_, shop: &Shop| {
+        assert_eq!(
+            (shop.effects.count("charge"), balance(store).await?),
+            expected,
+            "charges and cents"
+        );
+        Ok(())
+    };
+    explorer.explore(set_up, worker, check).await
+}
+
+#[rstest]
+#[case(Mistake::EffectOutsideOfAStep, (1, 0), "no crash")]
+#[case(Mistake::ChargeWithoutAKey, (1, 0), r#"death after the effect "charge" in step "charge" of job 1 in "orders""#)]
+#[case(Mistake::KeyFromTheAttempt, (1, 0), r#"death after the effect "charge" in step "charge" of job 1 in "orders""#)]
+#[case(Mistake::CheckBeforeTheCall, (1, 0), r#"a pause before the effect "charge" in step "charge" of job 1 in "orders""#)]
+#[case(Mistake::WriteBesideTheTransaction, (0, 250), r#"a pause before the transaction in step "book" of job 1 in "orders""#)]
+#[case(Mistake::NameFromTheClock, (0, 250), r#"death before the end of the attempt of job 1 in "orders""#)]
+#[case(Mistake::ReadOutsideOfAStep, (0, 250), r#"death after the commit in step "deposit" of job 1 in "orders""#)]
+#[case(Mistake::ResultInAVariable, (1, 250), r#"death after the commit in step "book" of job 1 in "orders""#)]
+#[case(Mistake::TimeoutTakenForARefusal, (1, 250), r#"a lost answer to the effect "charge" in step "charge" of job 1 in "orders""#)]
+#[case(Mistake::ConsumerWithoutATransaction, (0, 250), r#"a pause before the transaction of event 1 in "sales""#)]
+#[tokio::test]
+async fn a_mistake_is_found_and_its_correction_passes(
+    #[case] mistake: Mistake,
+    #[case] expected: (usize, i64),
+    #[case] trial: &str,
+) {
+    let found = explore(Explorer::new(), mistake, false, expected)
+        .await
+        .expect_err("a finding");
+    assert_eq!(found.trial, trial, "{found}");
+    assert!(found.error.contains("charges and cents"), "{found}");
+    let alone = explore(Explorer::new().only(trial), mistake, false, expected).await;
+    assert_eq!(alone, Err(found));
+    let explored = explore(Explorer::new(), mistake, true, expected)
+        .await
+        .expect("no finding");
+    assert!(explored.trials.len() >= 6, "{explored:?}");
+}
+
+#[tokio::test]
+async fn a_trial_that_does_not_exist_is_no_success() {
+    let explorer = Explorer::new().only("death after lunch");
+    let found = explore(explorer, Mistake::ChargeWithoutAKey, true, (1, 0)).await;
+    assert!(found.expect_err("a finding").error.contains("not reached"));
+}
