@@ -29,7 +29,10 @@ alkstore_macros::cases! {
     a_step_commits_with_its_effects,
     a_lost_claim_stores_no_step,
     a_late_attempt_does_not_start_an_ended_run_again,
+    a_late_attempt_asks_before_its_next_effect,
+    a_step_waits_for_its_turn_as_a_transaction_does,
     steps_go_by_name,
+    no_step_builds_on_a_failure,
     a_run_has_limits,
     steps_are_refused_where_they_cannot_work,
     a_sleep_costs_no_attempt_and_has_one_deadline,
@@ -45,7 +48,7 @@ alkstore_macros::cases! {
     runs_are_copied_or_refused,
 }
 
-/// What handlers have done.
+/// The record of what handlers have done.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<String>>>);
 

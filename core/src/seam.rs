@@ -50,7 +50,7 @@ impl fmt::Display for Write<'_> {
     }
 }
 
-/// What happens at a point.
+/// The mishap at a point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Crash {
     DeathBefore,

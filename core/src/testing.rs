@@ -27,6 +27,7 @@ mod assertions;
 mod contexts;
 mod effects;
 mod explorer;
+mod finding;
 
 pub use crate::clock::Clock;
 pub use assertions::{
@@ -35,4 +36,5 @@ pub use assertions::{
 };
 pub use contexts::{attempt, attempt_batch, output_of, progress_of, received, received_batch};
 pub use effects::Effects;
-pub use explorer::{Explored, Explorer, Finding};
+pub use explorer::{Explored, Explorer};
+pub use finding::Finding;

@@ -122,7 +122,10 @@ impl Work<'_> {
                 if job.fan_in.is_some() && job.state == JobState::Waiting {
                     state.awaiting.insert(job.id);
                 }
-                state.begun.extend(job.run_id.and(Some(job.id)));
+                let has_begun = |run_id: &i64| *run_id != job.id || job.claims > 0;
+                state
+                    .begun
+                    .extend(job.run_id.filter(has_begun).and(Some(job.id)));
                 match job.state {
                     JobState::Done => state.done.insert(job.id, job),
                     _ => state.jobs.insert(job.id, job),

@@ -2,6 +2,8 @@
 
 use alkstore::{EnqueueOutcome, Record};
 
+use alkstore::engine::{Scope, Transfer as _};
+
 use super::*;
 use crate::sql::SqlCall;
 use crate::transfer::{copy, records, reference};
@@ -71,6 +73,11 @@ pub(super) async fn a_begun_run_keeps_its_payload<H: Harness>(h: &H) {
     };
     let id = send(1, OnConflict::Keep).await.id;
     assert!(runs.signal(id, "other", 1).await);
+    // The job is as it would arrive in a copy.
+    let mut job = runs.job(id).await;
+    job.run_id = Some(id);
+    let (engine, records) = (runs.store.engine(), [job.into()]);
+    engine.import(Scope::AutoCommit, &records).await.unwrap();
     assert_eq!(
         send(2, OnConflict::Replace).await.outcome,
         EnqueueOutcome::Replaced

@@ -1,7 +1,8 @@
 //! Steps, their names and their claims.
 
-use alkstore::engine::{Scope, Transfer as _};
-use alkstore::{BoxedEngine, Record, Step};
+use alkstore::engine::{Backend as _, Scope, Transfer as _};
+use alkstore::{BoxedEngine, Record, Step, StopToken};
+use tokio::time::sleep;
 
 use super::*;
 use crate::reference::Reference;
@@ -11,7 +12,8 @@ use crate::reference::Reference;
 pub(super) async fn a_step_that_has_ended_is_not_run_again<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     let id = runs.send(1).await;
-    let worker = runs.worker(async |run, _, log| {
+    let left = Log::default();
+    let worker = runs.worker(async move |run, _, log| {
         // JSON has one `null` for both.
         assert_eq!(
             run.step("first", async || Ok(Some(None::<i64>))).await?,
@@ -25,12 +27,20 @@ pub(super) async fn a_step_that_has_ended_is_not_run_again<H: Harness>(h: &H) {
             assert_eq!(run.step(name, fails_twice).await?, 3);
         }
         assert_eq!(log.step(&run, "last").await?, 1);
+        // Only the attempt that has ended the steps is the third at its claim and the first now.
+        let failed = i64::try_from(left.add("end")).unwrap();
+        assert_eq!(run.attempts_left(), 3 - failed);
         Err("at the end".into())
     });
     let drained = runs.drain(&worker, HOUR).await;
     assert_eq!(
         errors(&drained),
-        [&["second"; 2][..], &["third"; 2], &["at the end"; 3]].concat()
+        [
+            &[r#"step "second": second"#; 2][..],
+            &[r#"step "third": third"#; 2],
+            &["at the end"; 3]
+        ]
+        .concat()
     );
     let mut log = runs.log.all();
     log.dedup();
@@ -57,6 +67,14 @@ pub(super) async fn a_step_commits_with_its_effects<H: Harness>(h: &H) {
     let (sent, own) = (labels.clone(), runs.queue.clone());
     runs.send(1).await;
     let worker = runs.worker(async move |run, _, log| {
+        // JSON has no such number.
+        let undecodable = async |tx: &mut Tx<H::Engine>| {
+            H::insert_row(tx.connection(), "undecodable").await?;
+            Ok(f64::NAN)
+        };
+        if log.all().is_empty() {
+            run.step_tx("reserve", undecodable).await.unwrap_err();
+        }
         let reserve = async |tx: &mut Tx<H::Engine>| {
             H::insert_row(tx.connection(), "reserved").await?;
             let label = sent.job(&7).send_tx(tx).await?;
@@ -79,7 +97,7 @@ pub(super) async fn a_step_commits_with_its_effects<H: Harness>(h: &H) {
     let drained = runs.drain(&worker, HOUR).await;
     assert_eq!(
         (errors(&drained), drained.done),
-        (vec!["out of stock", "after the step"], 1)
+        (vec![r#"step "reserve": out of stock"#, "after the step"], 1)
     );
     assert_eq!(count_rows::<H>(&runs.store).await, 2);
     let jobs = labels.claim_batch("w", 9).await.unwrap();
@@ -173,6 +191,91 @@ pub(super) async fn a_late_attempt_does_not_start_an_ended_run_again<H: Harness>
     assert_eq!(runs.log.all(), ["charge", "waits"]);
 }
 
+/// An attempt that was held up between two steps asks before the second, even if no heartbeat was due.
+pub(super) async fn a_late_attempt_asks_before_its_next_effect<H: Harness>(h: &H) {
+    let Some(runs) = open(h).await else { return };
+    runs.send(1).await;
+    let resume = Arc::new(Notify::new());
+    let resumed = Arc::clone(&resume);
+    let late = runs.worker(async move |run, _, log| {
+        log.step(&run, "first").await?;
+        log.add("waits");
+        tokio::join!(resumed.notified(), sleep(SECOND + SECOND / 10));
+        log.step(&run, "charge").await.map(drop)
+    });
+    let other = runs.worker(async |run, _, log| log.step(&run, "charge").await.map(drop));
+    overtake(h, &runs, (late, other), &resume).await;
+    assert_eq!(runs.log.all(), ["first", "waits", "charge"]);
+}
+
+/// The wait for the turn of a transaction is outside of the time limit. An attempt that is cancelled in it begins no step.
+pub(super) async fn a_step_waits_for_its_turn_as_a_transaction_does<H: Harness>(h: &H) {
+    let Some(runs) = open(h).await else { return };
+    let Some(connections) = runs.store.engine().max_transactions() else {
+        return;
+    };
+    // Handlers leave a fifth to requests.
+    let turns = (connections - connections.div_ceil(5)).max(1);
+    let (limit, free) = (3 * SECOND, StopToken::new());
+    let hogs = runs.store.queue("hogs", QueueOpts::default()).unwrap();
+    let (hogs, log, freed) = (hogs.typed::<()>(), runs.log.clone(), free.clone());
+    let (begin, stop) = (StopToken::new(), StopToken::new());
+    let begun = begin.clone();
+    hogs.each(&vec![(); turns]).send().await.unwrap();
+    let (patient, cancelled) = (runs.send(0).await, runs.send(1).await);
+    let (claimed, held) = (Log::default(), Log::default());
+    let (claims, holds) = (claimed.clone(), held.clone());
+    let slots = runs.queue.slots(2).run_limit(limit);
+    let worker = runs
+        .store
+        .worker("w", ())
+        .handle(slots, async move |run, is_cancelled| {
+            claims.add("claimed");
+            begun.cancelled().await;
+            let step = run.step_tx("step", async |_: &mut Tx<H::Engine>| Ok(log.add(run.id)));
+            let cancel = async {
+                if is_cancelled == 1 {
+                    run.cancel.cancel();
+                }
+            };
+            // The step is polled first, so that it waits.
+            futures::join!(step, cancel).0.map(drop)
+        });
+    let hogging = runs.store.worker("hogs", ());
+    let slots = hogs.slots(turns.try_into().unwrap());
+    let hogging = hogging.handle_tx(slots, async move |_, _, ()| {
+        holds.add("holds");
+        freed.cancelled().await;
+        Ok(())
+    });
+    let script = async {
+        eventually(h, async || (claimed.all().len() == 2).then_some(())).await;
+        let hogged = async {
+            eventually(h, async || (held.all().len() == turns).then_some(())).await;
+            begin.cancel();
+            sleep(limit).await;
+            free.cancel();
+            eventually(h, async || {
+                runs.queue
+                    .get_job(patient)
+                    .await
+                    .unwrap()
+                    .is_none()
+                    .then_some(())
+            })
+            .await;
+            stop.cancel();
+        };
+        tokio::join!(Box::pin(hogging.run(stop.clone())), hogged)
+            .0
+            .unwrap();
+    };
+    let (summary, ()) = tokio::join!(Box::pin(worker.run(stop.clone())), script);
+    assert_eq!(summary.unwrap().done, 1);
+    assert_eq!(runs.log.all(), [patient.to_string()]);
+    assert_eq!(runs.names(cancelled).await, [""; 0]);
+}
+
 /// A new version of a handler adds, removes, renames and reorders steps. What it cannot use fails with the step's name.
 pub(super) async fn steps_go_by_name<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
@@ -217,6 +320,43 @@ pub(super) async fn steps_go_by_name<H: Harness>(h: &H) {
     assert_eq!(runs.done(&new, HOUR).await, 1);
     assert_eq!(runs.log.all()[6..], ["added", "new name", "retried"]);
     runs.assert_tidy(h).await;
+}
+
+/// A step that has failed or was dropped runs again after a restart. So a handler cannot make up for it, and then get both.
+pub(super) async fn no_step_builds_on_a_failure<H: Harness>(h: &H) {
+    let Some(runs) = open(h).await else { return };
+    runs.send(1).await;
+    let worker = runs.worker(async |mut run, _, log| {
+        let dropped = StopToken::new();
+        let charge = run.step("charge", async || match log.add("charge") {
+            1 => Err("busy".into()),
+            2 => {
+                dropped.cancel();
+                std::future::pending().await
+            }
+            _ => Ok(()),
+        });
+        let is_charged = tokio::select! {
+            charged = charge => charged.is_ok(),
+            () = dropped.cancelled() => false,
+        };
+        if !is_charged {
+            run.sleep("pause", HOUR).await.unwrap_err();
+            log.step(&run, "release").await?;
+        }
+        Ok(())
+    });
+    let drained = runs.drain(&worker, HOUR).await;
+    let is_refusal =
+        |error: &&str| error.starts_with(r#"step "release": step "charge" has failed"#);
+    assert_eq!(
+        (
+            errors(&drained).into_iter().filter(is_refusal).count(),
+            drained.done
+        ),
+        (2, 1)
+    );
+    assert_eq!(runs.log.all(), ["charge"; 3]);
 }
 
 /// A step beyond a limit does not run, and those before it are read in pages.
@@ -273,6 +413,9 @@ pub(super) async fn steps_are_refused_where_they_cannot_work<H: Harness>(h: &H) 
     let worker = runs.worker(async |run, _, log| {
         let nested = run.step("outer", async || insert::<H>(&run, "inner").await);
         log.add(nested.await.unwrap_err().message());
+        let (first, beside) =
+            futures::join!(run.step("outer", async || Ok(())), log.step(&run, "beside"));
+        log.add(first.and(beside).unwrap_err().message());
         let boxed = run
             .step_tx("boxed", async |_: &mut Tx<BoxedEngine>| Ok(()))
             .await;
@@ -290,7 +433,10 @@ pub(super) async fn steps_are_refused_where_they_cannot_work<H: Harness>(h: &H) 
         return;
     }
     assert!(
-        log[0].contains("another step is running") && log[1].contains("another engine"),
+        log[..2]
+            .iter()
+            .all(|text| text.contains("another step is running"))
+            && log[2].contains("another engine"),
         "{log:?}"
     );
     runs.send(2).await;

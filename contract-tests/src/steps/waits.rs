@@ -213,8 +213,10 @@ pub(super) async fn a_join_waits_for_its_children<H: Harness>(h: &H) {
     let (store, own, sent) = (runs.store.clone(), runs.queue.clone(), children.clone());
     runs.queue.job(&1).group("ada").send().await.unwrap();
     let worker = runs.worker(async move |mut run, _, log| {
-        let refused = run.join("own", own.each(&[2]).group("ada"), DAY).await;
-        assert!(refused.unwrap_err().message().contains("behind its parent"));
+        if run.claims == 1 {
+            let refused = run.join("none", own.each(&[2]).group("ada"), DAY).await;
+            assert!(refused.unwrap_err().message().contains("behind its parent"));
+        }
         assert!(run.join("none", sent.each(&[]), DAY).await?.is_over());
         let all = run.join("all", sent.each(&[1, 0, 2]), DAY).await?;
         let late = run

@@ -31,7 +31,7 @@ struct Call {
 }
 
 impl Effects {
-    /// Records a call of a system that ignores a key which it has seen. Returns `false` in that case.
+    /// Records a call of a system that ignores a key which it has seen with this name. Returns `false` in that case.
     ///
     /// # Errors
     ///
@@ -69,6 +69,20 @@ impl Effects {
     pub fn calls(&self, name: &str) -> usize {
         let calls = locked(&self.calls);
         calls.iter().filter(|call| call.name == name).count()
+    }
+
+    /// Describes the calls, in their order.
+    pub(super) fn notes(&self) -> Vec<String> {
+        let describe = |Call {
+                            name,
+                            key,
+                            has_effect,
+                        }: &Call| match (key, has_effect) {
+            (None, _) => format!("the effect {name:?} happened without a key"),
+            (Some(key), true) => format!("the effect {name:?} happened with the key {key:?}"),
+            (Some(key), false) => format!("the effect {name:?} was ignored for its key {key:?}"),
+        };
+        locked(&self.calls).iter().map(describe).collect()
     }
 
     async fn call(&self, name: &str, key: Option<&str>) -> Result<bool> {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::finding::{Finding, left_in};
 use super::{Clock, Effects};
 use crate::engine::{Engine, locked};
 use crate::seam::{Crash, Seam, Strike};
@@ -64,36 +65,6 @@ pub struct Explored {
     /// Their names, in their order.
     pub trials: Vec<String>,
 }
-
-/// A trial that has failed. `Debug` prints the same sentences as `Display`.
-#[derive(Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Finding {
-    /// Name of the trial for [`Explorer::only`], such as `death after the effect "charge" in step "pay" of job 1 in "checkouts"`.
-    pub trial: String,
-    /// Text of the error or panic of the check, or of whatever else has ended the trial.
-    pub error: String,
-    /// The attempts that failed in it, but for those of a worker that died.
-    pub failures: Vec<FailedAttempt>,
-}
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "with {}: {}", self.trial, self.error)?;
-        for failure in &self.failures {
-            writeln!(f, "  {failure}")?;
-        }
-        write!(f, "replay it alone with `.only({:?})`", self.trial)
-    }
-}
-
-impl fmt::Debug for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl std::error::Error for Finding {}
 
 #[derive(Debug, Clone)]
 enum Trial {
@@ -169,6 +140,8 @@ impl Explorer {
         let run = async |trial: &Trial| {
             let (clock, effects, failures) =
                 (Clock::stopped(), Effects::default(), Mutex::default());
+            tracing::debug!(%trial, "a trial begins");
+            let mut left = Vec::new();
             let work = async {
                 let (store, world) = set_up(clock.clone(), effects.clone()).await?;
                 if !store.set_seam(&effects.seam) {
@@ -186,6 +159,9 @@ impl Explorer {
                     check(&store, &world).await.map(|()| points)
                 });
                 let checked = checked.await;
+                if checked.is_err() {
+                    left = Box::pin(left_in(&store)).await;
+                }
                 store.close().await;
                 checked
             };
@@ -193,11 +169,9 @@ impl Explorer {
             let result =
                 result.unwrap_or_else(|_| Err("the trial did not end within a minute".into()));
             result.map_err(|failure| Finding {
-                trial: trial.to_string(),
-                error: failure
-                    .message()
-                    .replacen("the handler panicked", "a panic", 1),
                 failures: std::mem::take(&mut locked(&failures)),
+                notes: [effects.notes(), left].concat(),
+                ..Finding::new(trial.to_string(), failure.message())
             })
         };
         let (_, strikes) = run(&Trial::Clean).await?;
@@ -206,7 +180,9 @@ impl Explorer {
         let mut missed = None;
         if let Some(only) = &self.only {
             trials.retain(|trial| trial.to_string() == *only);
-            missed = (trials.is_empty() && *only != Trial::Clean.to_string()).then(|| only.clone());
+            if trials.is_empty() && *only != Trial::Clean.to_string() {
+                return Err(Finding::new(only.clone(), "no trial has this name"));
+            }
         }
         for trial in &trials {
             if let (false, _) = run(trial).await? {
@@ -214,13 +190,16 @@ impl Explorer {
             }
         }
         match missed {
-            Some(trial) => Err(Finding {
+            Some(trial) => Err(Finding::new(
                 trial,
-                error: "this point was not reached: do names of steps, or the handlers' ways, depend on chance or on the real time?".into(),
-                failures: Vec::new(),
-            }),
+                "this point was not reached: do names of steps, or the handlers' ways, depend on chance or on the real time?",
+            )),
             None => Ok(Explored {
-                trials: [Trial::Clean].iter().chain(&trials).map(Trial::to_string).collect(),
+                trials: [Trial::Clean]
+                    .iter()
+                    .chain(&trials)
+                    .map(Trial::to_string)
+                    .collect(),
             }),
         }
     }

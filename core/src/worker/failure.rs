@@ -66,6 +66,12 @@ impl Failure {
         }
     }
 
+    /// Puts a text before that of the error.
+    pub(crate) fn after_text(mut self, text: &str) -> Self {
+        self.error.insert_str(0, text);
+        self
+    }
+
     pub(crate) fn not_before(self, after: Duration) -> Self {
         Self { after, ..self }
     }

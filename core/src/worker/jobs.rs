@@ -4,6 +4,7 @@ pub(crate) mod attempt;
 pub(crate) mod batch;
 mod done;
 mod lapsed;
+mod limit;
 pub(crate) mod prefetch;
 mod recheck;
 pub(crate) mod slots;

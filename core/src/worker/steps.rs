@@ -25,7 +25,7 @@ use crate::queue::builder::JobBuilder;
 use crate::queue::run::VALUE_LIMIT;
 use crate::tx::Tx;
 pub(crate) use memory::Memory;
-use memory::{Found, Stop};
+use memory::{Found, Stop, failure, in_step};
 use runner::Runner;
 
 /// The way from an [`Attempt`] to its claim. It does not keep that alive.
@@ -41,22 +41,26 @@ impl Steps {
         Self(Some(Arc::downgrade(claimed) as Weak<dyn Runner>))
     }
 
-    fn runner(&self) -> Result<Arc<dyn Runner>, Stop> {
-        let runner = self.0.as_ref().ok_or(
-            "only a worker's `handle` has steps, for one job at a time: not `handle_tx`, and no batch",
-        )?;
-        Ok(runner.upgrade().ok_or("the attempt has ended")?)
+    fn runner(&self, name: &str) -> Result<Arc<dyn Runner>, Failure> {
+        let reason = match self.0.as_ref().map(Weak::upgrade) {
+            Some(Some(runner)) => return Ok(runner),
+            Some(None) => "the attempt has ended",
+            None => {
+                "only a worker's `handle` has steps, for one job at a time: not `handle_tx`, no batch, and in tests a drain, not `testing::attempt`"
+            }
+        };
+        Err(failure(name, &reason))
     }
 
-    fn claimed<E: Engine>(&self) -> Result<Arc<Claimed<E>>, Stop> {
-        let runner: Arc<dyn Any + Send + Sync> = self.runner()?;
-        let other = |_| {
-            format!(
-                "the worker's store has another engine than `{}`",
-                type_name::<E>()
+    fn claimed<E: Engine>(&self, name: &str) -> Result<Arc<Claimed<E>>, Failure> {
+        let runner: Arc<dyn Any + Send + Sync> = self.runner(name)?;
+        runner.downcast().map_err(|_| {
+            let engine = type_name::<E>();
+            failure(
+                name,
+                &format!("the worker's store has another engine than `{engine}`"),
             )
-        };
-        Ok(runner.downcast().map_err(other)?)
+        })
     }
 }
 
@@ -74,15 +78,19 @@ impl<S> Attempt<S> {
     ///
     /// # Errors
     ///
-    /// The failure of `body`, which is not stored, so the step may be called again. A failure with the step's name if that is invalid
-    /// or has ended in this attempt, another step is running, a limit is reached, or the value is not a `T`.
+    /// The failure of `body`, which is not stored. The step may be called again, and no other begins in this attempt until it has ended:
+    /// after a restart it would run again, and the handler take another way. So return a refusal as a value.
+    ///
+    /// A failure if the name is invalid or has ended in this attempt, another step is running, a limit is reached, or the value is
+    /// not a `T`. Each failure has the step's name.
     ///
     /// If the database fails, the claim is lost or the attempt is [cancelled](Attempt::cancel), the call does not return: the worker
     /// drops the handler, and the job runs again.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has stored the value or has not. If `body` had ended, the name is used for this attempt.
+    /// A dropped call has stored the value or has not, and counts as failed. If `body` had ended, the name is used for this attempt.
+    /// Put a timeout inside the body.
     ///
     /// ```
     /// # use alkstore::worker::{Attempt, Failure};
@@ -98,21 +106,24 @@ impl<S> Attempt<S> {
         F: AsyncFnOnce() -> Result<T, Failure>,
     {
         let step = async {
-            let runner = self.steps.runner()?;
+            let runner = self.steps.runner(name)?;
             let running = match runner.find(name, StepKind::Step).await? {
-                Found::Ended(value) => return decode(name, value),
+                Found::Ended(value) => return Ok(decode(name, value.as_deref())?),
                 Found::Open(running) => running,
             };
-            runner.begin().await?;
-            let value = encode(name, &body().await?)?;
+            runner.begin(name).await?;
+            let value = encode(
+                name,
+                &body().await.map_err(|failure| in_step(name, failure))?,
+            )?;
             runner.save(running, Some(&value), None).await?;
-            decode(name, Some(value))
+            Ok(decode(name, Some(&value))?)
         };
         unless_halted(step).await
     }
 
-    /// Runs `body` in a transaction, whose effects happen **exactly once**: they commit with the step, and only while the claim holds.
-    /// Otherwise it is a [step](Attempt::step). The transaction takes turns with those of
+    /// Runs `body` in a transaction, whose writes happen **exactly once**: they commit with the step, and only while the claim holds.
+    /// The body itself may run again. Otherwise it is a [step](Attempt::step). The transaction takes turns with those of
     /// [`Worker::handle_tx`](super::Worker::handle_tx).
     ///
     /// An `Attempt` does not name its engine. Where `body` does not tell it, write `|tx: &mut Tx<Sqlite>|`.
@@ -146,24 +157,46 @@ impl<S> Attempt<S> {
         F: AsyncFnOnce(&mut Tx<E>) -> Result<T, Failure>,
     {
         let step = async {
-            let claimed = self.steps.claimed::<E>()?;
+            let claimed = self.steps.claimed::<E>(name)?;
             let running = match claimed.find(name, StepKind::Step).await? {
-                Found::Ended(value) => return decode(name, value),
+                Found::Ended(value) => return Ok(decode(name, value.as_deref())?),
                 Found::Open(running) => running,
             };
-            let (mut tx, _turn) = claimed.begin_step().await?;
-            let value = body(&mut tx).await.and_then(|value| encode(name, &value));
-            let value = match value {
-                Ok(value) => value,
+            let (mut tx, _turn) = claimed.begin_step(name).await?;
+            let result = body(&mut tx)
+                .await
+                .map_err(|failure| in_step(name, failure))
+                .and_then(|value| {
+                    let bytes = encode(name, &value)?;
+                    Ok((decode(name, Some(&bytes))?, bytes))
+                });
+            match result {
+                Ok((value, bytes)) => claimed
+                    .commit_step(tx, running, &bytes)
+                    .await
+                    .map(|()| value),
                 Err(failure) => {
                     tx.rollback().await.ok();
-                    return Err(Stop::Failed(failure));
+                    Err(failure.into())
                 }
-            };
-            claimed.commit_step(tx, running, &value).await?;
-            decode(name, Some(value))
+            }
         };
         unless_halted(step).await
+    }
+
+    /// Returns the number of attempts that follow if this one fails now. It counts the steps that have ended, whereas
+    /// [`Job::attempts`](crate::Job::attempts) is the number at the claim.
+    ///
+    /// ```
+    /// # fn example(run: alkstore::worker::Attempt<()>) {
+    /// let is_last = run.attempts_left() == 0;
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn attempts_left(&self) -> i64 {
+        let runner = self.steps.0.as_ref().and_then(Weak::upgrade);
+        let attempts = runner.map_or(self.attempts, |runner| runner.attempts());
+        self.max_attempts.saturating_sub(attempts).max(0)
     }
 
     /// Returns a key for another system's idempotency. It is the same in each attempt of a run, also after a requeue or a copy, and
@@ -212,7 +245,7 @@ impl<S> Attempt<S> {
     ///
     /// # Errors
     ///
-    /// As for [`Attempt::step`]. A signal that is not a `T` is consumed all the same.
+    /// As for [`Attempt::step`]. A signal that is not a `T` is consumed all the same, and fails this call in each attempt.
     ///
     /// # Cancel safety
     ///
@@ -238,7 +271,7 @@ impl<S> Attempt<S> {
         let signal = async {
             match wait(steps, name, StepKind::Signal, timeout).await? {
                 None => Ok(None),
-                value => decode(name, value).map(Some),
+                value => Ok(Some(decode(name, value.as_deref())?)),
             }
         };
         unless_halted(signal).await
@@ -276,12 +309,12 @@ impl<S> Attempt<S> {
     ) -> Result<FanIn, Failure> {
         let steps = &self.steps;
         let join = async {
-            let claimed = steps.claimed::<E>()?;
+            let claimed = steps.claimed::<E>(name)?;
             let counts = match claimed.find(name, StepKind::Join).await? {
                 Found::Ended(counts) => counts,
                 Found::Open(running) => Some(claimed.join(running, children, timeout).await?),
             };
-            decode(name, counts)
+            Ok(decode(name, counts.as_deref())?)
         };
         unless_halted(join).await
     }
@@ -293,7 +326,7 @@ async fn wait(
     kind: StepKind,
     timeout: Duration,
 ) -> Result<Option<Vec<u8>>, Stop> {
-    let runner = steps.runner()?;
+    let runner = steps.runner(name)?;
     match runner.find(name, kind).await? {
         Found::Ended(value) => Ok(value),
         Found::Open(running) => runner.save(running, None, Some(timeout)).await,
@@ -311,10 +344,14 @@ async fn unless_halted<T>(step: impl Future<Output = Result<T, Stop>>) -> Result
 }
 
 fn encode<T: Serialize>(name: &str, value: &T) -> Result<Vec<u8>, Failure> {
-    payload::encode(value, VALUE_LIMIT).map_err(|error| memory::failure(name, &error))
+    payload::encode(value, VALUE_LIMIT).map_err(|error| failure(name, &error))
 }
 
-fn decode<T: DeserializeOwned>(name: &str, value: Option<Vec<u8>>) -> Result<T, Stop> {
-    payload::decode(&value.unwrap_or_default())
-        .map_err(|error| Stop::Failed(memory::failure(name, &error)))
+fn decode<T: DeserializeOwned>(name: &str, value: Option<&[u8]>) -> Result<T, Failure> {
+    payload::decode(value.unwrap_or_default()).map_err(|error| {
+        failure(
+            name,
+            &format!("its value or signal does not decode: {error:#}"),
+        )
+    })
 }

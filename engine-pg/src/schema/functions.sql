@@ -906,14 +906,14 @@ GRANT EXECUTE ON FUNCTION {schema}.has_untouched_member, {schema}.check_members,
 -- A claim works that off under the same lock. So either it finds the job suspended, or the suspension finds the signal.
 
 -- Locks the job of a claim and lets it begin its run. Returns the id of that, or null if the claim does not hold. It gives way as
--- `end_job` does.
+-- `end_job` does. Heartbeats skip a locked job, and may never meet one with many steps free: so it renews a lease that is half over.
 CREATE OR REPLACE FUNCTION {schema}.hold_run(now bigint, of_queue text, job bigint, claims bigint)
 RETURNS bigint LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
     held record;
 BEGIN
     LOOP
-        SELECT coalesce(run_id, id) AS id, has_begun INTO held FROM {schema}.jobs
+        SELECT coalesce(run_id, id) AS id, has_begun, claim_expires_at - now <= visibility_timeout_s / 2 AS is_old INTO held FROM {schema}.jobs
         WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {claim_holds}
         FOR NO KEY UPDATE SKIP LOCKED;
         EXIT WHEN FOUND;
@@ -927,8 +927,10 @@ BEGIN
         END IF;
         PERFORM pg_sleep(0.002);
     END LOOP;
-    IF held.has_begun IS NULL THEN
-        UPDATE {schema}.jobs SET run_id = held.id, has_begun = true WHERE id = job;
+    IF held.has_begun IS NULL OR held.is_old THEN
+        UPDATE {schema}.jobs SET run_id = held.id, has_begun = true, claim_expires_at = CASE WHEN held.is_old
+            THEN now + least(visibility_timeout_s, 9223372036854775807 - greatest(now, 0)) ELSE claim_expires_at END
+        WHERE id = job;
     END IF;
     RETURN held.id;
 END

@@ -122,7 +122,7 @@ impl Statements {
             values: &format!(
                 "{values}, CASE state WHEN 'waiting' THEN {WAITING} ELSE claim_expires_at END,
                 CASE WHEN state <> 'waiting' OR \"group\" IS NULL THEN NULL WHEN fan_in IS NULL THEN {JOINS_AT} ELSE {NEVER} END,
-                joined_at, value, member_of, fan_in, nullif(run_id IS NOT NULL, false)"
+                joined_at, value, member_of, fan_in, nullif(run_id IS NOT NULL AND (run_id <> id OR claims > 0), false)"
             ),
             fields: &format!("{JOB}, {} bigint", SETTINGS.replace(',', " bigint,")),
             payloads: true,

@@ -135,6 +135,8 @@ async fn a_signal_before_the_commit_of_the_end_leaves_nothing() {
 async fn no_second_worker_passes_a_step_that_commits() {
     let runs = Runs::new().await;
     let job = runs.waiting(86_400).await;
+    runs.database
+        .sql("UPDATE alkstore.jobs SET visibility_timeout_s = 1");
     assert!(job.heartbeat(1).await.unwrap());
     let step = runs
         .held(&call(
@@ -154,6 +156,29 @@ async fn no_second_worker_passes_a_step_that_commits() {
         "3, 'late', 'step', '7', NULL, NULL, true",
     ));
     assert_eq!(late, "(lost,,)");
+}
+
+/// The job is locked for almost all of the time, so that heartbeats skip it.
+#[tokio::test]
+async fn steps_with_slow_commits_keep_their_lease() {
+    let runs = Runs::new().await;
+    runs.database.sql(
+        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(0.3); RETURN NULL; END';
+        CREATE CONSTRAINT TRIGGER slow AFTER INSERT ON alkstore.steps INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION slow()",
+    );
+    let job = runs.queue.job(&()).max_attempts(1);
+    job.send().await.unwrap();
+    runs.database
+        .sql("UPDATE alkstore.jobs SET visibility_timeout_s = 3");
+    let worker = runs.store.worker("w", ());
+    let worker = worker.handle(runs.queue.slots(1), async |run, ()| {
+        for number in 0..18 {
+            run.step(&number.to_string(), async || Ok(())).await?;
+        }
+        Ok(())
+    });
+    let drained = worker.drain_now().await.unwrap();
+    assert_eq!((drained.done, drained.lost), (1, 0));
 }
 
 /// A request holds the job and waits for a row of the step. The step gives way, and the job keeps its attempt.

@@ -71,9 +71,9 @@ const SEND: &str = "INSERT INTO __alkstore_signals
 /// Lets the run of a dead job outlast its deletion.
 pub(super) const DETACH: &str = "UPDATE __alkstore_dead_jobs SET run_id = NULL WHERE id = ?1";
 const PASS_ON: &str = "INSERT OR REPLACE INTO __alkstore_requeued_runs VALUES (?1, ?2)";
-/// These give the run `?1` to the job `?2`, in whichever table it is.
+/// These give the run `?1` to the job `?2`, in whichever table it is. A run that was never claimed has only signals.
 const ATTACH: [&str; 3] = [
-    "UPDATE __alkstore_jobs SET run_id = ?1, has_begun = 1 WHERE id = ?2",
+    "UPDATE __alkstore_jobs SET run_id = ?1, has_begun = nullif(id <> ?1 OR attempts + released > 0, 0) WHERE id = ?2",
     "UPDATE __alkstore_dead_jobs SET run_id = ?1 WHERE id = ?2",
     "UPDATE __alkstore_done_jobs SET run_id = ?1 WHERE id = ?2",
 ];

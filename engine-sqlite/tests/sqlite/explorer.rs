@@ -237,5 +237,45 @@ async fn a_mistake_is_found_and_its_correction_passes(
 async fn a_trial_that_does_not_exist_is_no_success() {
     let explorer = Explorer::new().only("death after lunch");
     let found = explore(explorer, Mistake::ChargeWithoutAKey, true, (1, 0)).await;
-    assert!(found.expect_err("a finding").error.contains("not reached"));
+    assert!(found.expect_err("a finding").error.contains("no trial"));
+}
+
+#[tokio::test]
+async fn a_finding_tells_the_effects_and_the_work_that_is_left() {
+    let explorer = Explorer::new().lasting(HOUR / 2);
+    let found = explore(explorer, Mistake::EffectOutsideOfAStep, false, (0, 0)).await;
+    let text = found.expect_err("a finding").to_string();
+    for note in [
+        r#"the effect "charge" happened without a key"#,
+        r#"job 1 in "orders" is still there, pending"#,
+        r#"run 1 still waits at the sleep "pause""#,
+    ] {
+        assert!(text.contains(note), "{text}");
+    }
+}
+
+/// The step has ended, so that the only attempt of its job is not used up.
+#[tokio::test]
+async fn a_lost_answer_to_the_commit_of_a_step_costs_no_attempt() {
+    let trial = r#"a lost answer to the commit in step "book" of job 1 in "orders""#;
+    let explored = Explorer::new().only(trial).explore(
+        async |clock: Clock, effects: Effects| {
+            let store = Store::new(SqliteOptions::new().clock(&clock).open(":memory:").await?);
+            orders(&store)?.job(&250).max_attempts(1).send().await?;
+            Ok((store, effects))
+        },
+        |store, effects| {
+            let worker = store.worker("shop", effects.clone());
+            Ok(worker.handle(orders(store)?.slots(1), async |run, _| {
+                run.step_tx("book", async |_: &mut Tx<Sqlite>| Ok(()))
+                    .await?;
+                Ok(run.state.record_without_key("end").await?)
+            }))
+        },
+        async |_, effects| {
+            assert_eq!(effects.count("end"), 1);
+            Ok(())
+        },
+    );
+    explored.await.expect("no finding");
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, OptionFuture, join_all};
 use serde::de::DeserializeOwned;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
@@ -16,6 +16,7 @@ use tracing::Instrument as _;
 use super::Attempts;
 use super::done::DoneJobs;
 use super::lapsed::Turn;
+use super::limit::RunLimit;
 use super::recheck::Recheck;
 use super::slots::Completing;
 use crate::backoff::Backoff;
@@ -48,12 +49,12 @@ pub(crate) struct Claimed<E: Engine> {
     pub(crate) cancel: StopToken,
     held: HeldClaim<E>,
     expiry: Option<Expiry>,
-    run_limit: Option<Duration>,
+    run_limit: Option<RunLimit>,
     pub(super) rules: Arc<Recheck<E>>,
     /// The turn of its transaction, if it was taken before the claim.
     pub(super) transaction: Mutex<Option<OwnedSemaphorePermit>>,
     pub(crate) shared: Arc<Shared<E>>,
-    pub(super) claimed: Instant,
+    pub(crate) claimed: Instant,
     /// The transaction of the attempt has acked the job.
     pub(super) committed: AtomicBool,
     /// The job has expired, or its queue was paused, before its transaction had begun.
@@ -86,7 +87,7 @@ impl<E: Engine> Claimed<E> {
             expiry: shared
                 .expiries
                 .watch(&job, (claimed, || shared.claims.now()), &cancel),
-            run_limit: attempts.run_limit,
+            run_limit: attempts.run_limit.map(RunLimit::new),
             rules: Arc::clone(&attempts.rules),
             transaction: Mutex::new(transaction),
             job: Arc::new(job),
@@ -184,26 +185,57 @@ impl<E: Engine> Claimed<E> {
 
     /// Runs an attempt until its token is cancelled, for whatever cause, and the time that it has after that.
     async fn within_limit(&self, work: impl Future<Output = AttemptResult>) -> AttemptResult {
-        let limits = &self.shared.limits;
+        let (abort, limit) = (self.shared.limits.abort, self.run_limit.as_ref());
         // The heartbeats keep the limit as well, because the handler may block this thread.
-        let _limit = self
-            .run_limit
-            .map(|limit| self.held.limit(limit, limits.abort));
-        let begun = Instant::now();
+        let _limit = limit.map(|limit| {
+            limit.start();
+            self.held.limit(limit.time, abort)
+        });
         let mut work = std::pin::pin!(work);
-        let limit = self.run_limit.unwrap_or(Duration::MAX);
         tokio::select! {
             biased;
             result = &mut work => return result,
             () = self.cancel.cancelled() => {}
-            () = async { sleep(limit).await }, if self.run_limit.is_some() => self.cancel.cancel(),
+            Some(()) = OptionFuture::from(limit.map(RunLimit::reached)) => self.cancel.cancel(),
         }
-        match timeout(limits.abort, work).await {
-            Ok(result) => result,
+        let result = timeout(abort, work).await;
+        match (result, limit.filter(|limit| limit.left().is_zero())) {
+            (Ok(result), _) => result,
             // The worker stops: it drops all attempts now, and releases their jobs in one call.
-            Err(_) if self.shared.cancel.is_cancelled() => std::future::pending().await,
-            Err(_) if begun.elapsed() >= limit => Err(format!("timed out after {limit:?}").into()),
-            Err(_) => Err("the attempt was cancelled".into()),
+            _ if self.shared.cancel.is_cancelled() => std::future::pending().await,
+            (_, Some(limit)) => Err(format!("timed out after {:?}", limit.time).into()),
+            (_, None) => Err("the attempt was cancelled".into()),
+        }
+    }
+
+    /// Waits for the turn of a step's transaction, outside of the time limit. Returns `None` if the attempt is cancelled.
+    pub(crate) async fn turn_for_step(&self) -> Option<OwnedSemaphorePermit> {
+        struct Paused<'c, E: Engine>(&'c Claimed<E>, &'c RunLimit);
+        impl<E: Engine> Drop for Paused<'_, E> {
+            fn drop(&mut self) {
+                let Self(claimed, limit) = self;
+                limit.resume();
+                let abort = claimed.shared.limits.abort;
+                claimed.held.set_limit(Some((limit.left(), abort)));
+            }
+        }
+        let _paused = self.run_limit.as_ref().map(|limit| {
+            limit.pause();
+            self.held.set_limit(None);
+            Paused(self, limit)
+        });
+        tokio::select! {
+            biased;
+            turn = self.shared.store.turns().transaction() => turn,
+            () = self.cancel.cancelled() => None,
+        }
+    }
+
+    /// Returns the number of this attempt, which is 1 again when a step has ended.
+    pub(crate) fn attempts(&self) -> i64 {
+        match self.run.has_progressed() {
+            true => 1,
+            false => self.job.attempts,
         }
     }
 
@@ -211,11 +243,7 @@ impl<E: Engine> Claimed<E> {
     pub(crate) async fn complete(&self, result: AttemptResult) {
         let job = &*self.job;
         let has_expired = self.has_expired();
-        let attempts = if self.run.has_progressed() {
-            1
-        } else {
-            job.attempts
-        };
+        let attempts = self.attempts();
         let text = storable(match &result {
             Ok(Outcome::Retry { .. }) | Err(_) if has_expired => EXPIRED,
             Ok(Outcome::Retry { error, .. } | Outcome::Fail { error }) => error,

@@ -1,4 +1,4 @@
-//! What an attempt knows of its run, and the rules for names and limits.
+//! An attempt's knowledge of its run, and the rules for names and limits.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::engine::{Step, StepKind, locked};
 use crate::name;
@@ -33,7 +34,11 @@ struct State {
     has_begun: bool,
     /// A step has ended in this attempt, so that the job has one attempt.
     has_progressed: bool,
+    /// Time at which a write has last shown that the claim holds.
+    confirmed_at: Option<Instant>,
     names: BTreeMap<String, Name>,
+    /// The step that has begun and not ended. It would run again after a restart, so no other may build on its failure.
+    unfinished: Option<String>,
     last_number: i64,
     bytes: usize,
     halt: Option<Halt>,
@@ -86,8 +91,12 @@ pub(super) struct Running<'s> {
 }
 
 pub(super) fn failure(name: &str, reason: &impl Display) -> Failure {
+    in_step(name, format!("{reason:#}").into())
+}
+
+pub(super) fn in_step(name: &str, failure: Failure) -> Failure {
     let name = crate::error::truncated(name, name::MAX_NAME_BYTES);
-    format!("step {name:?}: {reason:#}").into()
+    failure.after_text(&format!("step {name:?}: "))
 }
 
 impl Memory {
@@ -141,13 +150,19 @@ impl Memory {
         locked(&self.state).has_begun
     }
 
-    pub(super) fn note_begin(&self) {
-        locked(&self.state).has_begun = true;
+    pub(super) fn confirmed_at(&self) -> Option<Instant> {
+        locked(&self.state).confirmed_at
     }
 
-    pub(super) fn note_end(&self, bytes: usize) {
+    pub(super) fn note_write(&self, now: Instant) {
         let state = &mut *locked(&self.state);
-        (state.has_begun, state.has_progressed) = (true, true);
+        (state.has_begun, state.confirmed_at) = (true, Some(now));
+    }
+
+    pub(super) fn note_end(&self, bytes: usize, now: Instant) {
+        self.note_write(now);
+        let state = &mut *locked(&self.state);
+        (state.has_progressed, state.unfinished) = (true, None);
         state.bytes += bytes;
     }
 
@@ -200,9 +215,21 @@ impl<'s> Running<'s> {
     pub(super) fn find(mut self) -> Result<Found<'s>, Failure> {
         let state = &mut *locked(&self.memory.state);
         let refuse = |reason: &str| Err(failure(self.name, &reason));
+        if let Some(other) = state
+            .unfinished
+            .as_ref()
+            .filter(|other| *other != self.name)
+        {
+            return refuse(&format!(
+                "step {other:?} has failed or was dropped, and would run again after a restart; to go on without it, let its body return a value"
+            ));
+        }
         let stored = match state.names.get_mut(self.name) {
             Some(known) if known.kind != self.kind => {
-                return refuse(&format!("the run has a {} of this name", known.kind));
+                return refuse(&format!(
+                    "the run has a {} of this name; steps and waits share their names",
+                    known.kind
+                ));
             }
             Some(known) if known.is_used && self.kind != StepKind::Signal => {
                 return refuse("the name is repeated; in a loop, add a number to it");
@@ -224,6 +251,7 @@ impl<'s> Running<'s> {
             }
             None => {}
         }
+        state.unfinished = Some(self.name.to_owned());
         Ok(Found::Open(self))
     }
 

@@ -1,8 +1,10 @@
 //! The reads and writes of a run. One that fails halts the attempt, so that no handler takes it for a failure of its step.
 
 use std::any::Any;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -11,7 +13,9 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::memory::{Found, Halt, Running, Stop, failure};
 use crate::engine::run::lacks_runs;
-use crate::engine::{ClaimId, Engine, NewStep, Outcome as Ending, SavedStep, Scope, StepKind};
+use crate::engine::{
+    ClaimId, Engine, NewStep, Outcome as Ending, RunPage, SavedStep, Scope, StepKind,
+};
 use crate::error::{Error, Result};
 use crate::queue::builder::JobBuilder;
 use crate::seam::Write;
@@ -20,6 +24,9 @@ use crate::worker::jobs::attempt::{CLAIM_LOST, Claimed};
 use crate::worker::jobs::transaction::commit;
 use crate::worker::{Failure, Outcome};
 
+/// Time for which a write shows that the claim holds. Heartbeats may take much longer to notice a cancel or a lapse.
+const CONFIRMED_FOR: Duration = Duration::from_secs(1);
+
 type Stepping<'s, T> = BoxFuture<'s, Result<T, Stop>>;
 
 /// The calls of a claim that need no engine's type.
@@ -27,8 +34,12 @@ pub(super) trait Runner: Any + Send + Sync {
     /// Returns the value of a step that has ended, or lets it run.
     fn find<'s>(&'s self, name: &'s str, kind: StepKind) -> Stepping<'s, Found<'s>>;
 
-    /// Begins the run before an outside effect, so that its key and its payload stay.
-    fn begin(&self) -> Stepping<'_, ()>;
+    /// Begins the run before an outside effect, so that its key and its payload stay, and confirms the claim unless a write has just
+    /// done so.
+    fn begin<'s>(&'s self, name: &'s str) -> Stepping<'s, ()>;
+
+    /// Returns the number of the attempt as the job has it now.
+    fn attempts(&self) -> i64;
 
     /// Ends a step with its value, or waits. Returns the value of a signal.
     fn save<'s>(
@@ -56,29 +67,40 @@ impl<E: Engine> Runner for Claimed<E> {
                 };
                 self.run.load(steps, is_snapshot);
             }
-            match running.find()? {
-                Found::Open(_) if self.cancel.is_cancelled() => {
-                    Err(self.end_with(failure(name, &"the attempt was cancelled before it")))
-                }
-                found => Ok(found),
+            let found = running.find()?;
+            if matches!(found, Found::Open(_)) {
+                // A step may end in one poll. This way one beside it fails on each engine.
+                give_way().await;
+                self.unless_cancelled(name)?;
             }
+            Ok(found)
         })
     }
 
-    fn begin(&self) -> Stepping<'_, ()> {
+    fn begin<'s>(&'s self, name: &'s str) -> Stepping<'s, ()> {
         Box::pin(async move {
             let (store, claim) = (&self.shared.store, self.claim());
-            let begin = || async {
-                store
-                    .at_point(Write::Start, pin!(store.live()?.begin_run(&claim)))
-                    .await
+            let confirm = || async { store.live()?.begin_run(&claim).await };
+            let confirmed_at = self.run.confirmed_at().unwrap_or(self.claimed);
+            let holds = if !self.run.has_begun() {
+                self.persist(|| async { store.at_point(Write::Start, pin!(confirm())).await })
+                    .await?
+            } else if self.shared.claims.now() - confirmed_at > CONFIRMED_FOR {
+                // This is no point of an exploration, since it depends on the real time.
+                self.persist(confirm).await?
+            } else {
+                return Ok(());
             };
-            if !self.run.has_begun() && !self.persist(begin).await? {
+            if !holds {
                 return Err(self.end_with(CLAIM_LOST.into()));
             }
-            self.run.note_begin();
-            Ok(())
+            self.run.note_write(self.shared.claims.now());
+            self.unless_cancelled(name)
         })
+    }
+
+    fn attempts(&self) -> i64 {
+        Claimed::attempts(self)
     }
 
     fn save<'s>(
@@ -139,8 +161,8 @@ impl<E: Engine> Claimed<E> {
     ) -> Result<Option<Vec<u8>>, Stop> {
         match saved {
             SavedStep::Ended(signal) => {
-                self.run
-                    .note_end(given.or(signal.as_deref()).map_or(0, <[u8]>::len));
+                let bytes = given.or(signal.as_deref()).map_or(0, <[u8]>::len);
+                self.run.note_end(bytes, self.shared.claims.now());
                 match self.shared.store.seam() {
                     Some(seam) if seam.restarts() => Err(self
                         .run
@@ -162,10 +184,15 @@ impl<E: Engine> Claimed<E> {
     }
 
     /// Begins the transaction of a step, when it has its turn.
-    pub(super) async fn begin_step(&self) -> Result<(Tx<E>, Option<OwnedSemaphorePermit>), Stop> {
-        let turn = self.shared.store.turns().transaction().await;
+    pub(super) async fn begin_step(
+        &self,
+        name: &str,
+    ) -> Result<(Tx<E>, Option<OwnedSemaphorePermit>), Stop> {
+        let turn = self.turn_for_step().await;
+        self.unless_cancelled(name)?;
         let begun = self.shared.store.begin_tx().await;
         let mut tx = begun.map_err(|error| self.end_with(Failure::interrupted(&error)))?;
+        self.unless_cancelled(name)?;
         tx.own.push(OwnClaim {
             id: self.job.id,
             claims: self.job.claims,
@@ -195,7 +222,13 @@ impl<E: Engine> Claimed<E> {
         let saved = tx.run(async |engine, scope| engine.save_step(scope, step).await);
         let saved = saved.await.map_err(failed)?;
         if saved != SavedStep::ClaimLost {
-            tx.commit().await.map_err(failed)?;
+            match tx.commit().await {
+                // The attempt ends, but does not count.
+                Err(error) if error.is_transient() && self.is_stored(step).await => {
+                    return Err(self.end_with(Failure::interrupted(&error)));
+                }
+                committed => committed.map_err(failed)?,
+            }
         } else if tx.own.iter().any(|own| own.cancel.is_some()) {
             // The step has cancelled its own job.
             let result = match commit(std::slice::from_ref(self), tx).await {
@@ -210,6 +243,18 @@ impl<E: Engine> Claimed<E> {
         Ok(saved)
     }
 
+    /// Returns `true` if a commit without an answer has stored a step. The write waits for a commit that is under way.
+    async fn is_stored(&self, step: &NewStep<'_>) -> bool {
+        let (store, mut page) = (&self.shared.store, RunPage::of(&self.job));
+        (page.after.1, page.limit) = (step.number - 1, 1);
+        let read = || async {
+            store.live()?.begin_run(&step.claim).await?;
+            store.live()?.list_steps(page).await
+        };
+        let stored = self.while_held(read).await;
+        stored.is_ok_and(|steps| !steps.is_empty())
+    }
+
     /// Enqueues the children of a join unless it is stored, and returns their encoded counts when it is over.
     pub(super) async fn join<T: Serialize + Sync>(
         self: &Arc<Self>,
@@ -221,7 +266,7 @@ impl<E: Engine> Claimed<E> {
             self.save_alone(&self.new_step(&mut step, None, Some(timeout)))
                 .await?
         } else {
-            let (mut tx, _turn) = self.begin_step().await?;
+            let (mut tx, _turn) = self.begin_step(step.name).await?;
             match children
                 .send_children(&mut tx, (self.claim().queue, &self.job))
                 .await
@@ -265,6 +310,14 @@ impl<E: Engine> Claimed<E> {
         result.map_err(|error| self.end_with(error.into()))
     }
 
+    /// Halts an attempt that is cancelled. Each wait before the body of a step is followed by this.
+    fn unless_cancelled(&self, name: &str) -> Result<(), Stop> {
+        match self.cancel.is_cancelled() {
+            true => Err(self.end_with(failure(name, &"the attempt was cancelled before it"))),
+            false => Ok(()),
+        }
+    }
+
     fn fail(&self, name: &str, error: &Error) -> Stop {
         self.end_with(match error.is_locked() {
             true => Failure::interrupted(error),
@@ -275,4 +328,17 @@ impl<E: Engine> Claimed<E> {
     fn end_with(&self, failure: Failure) -> Stop {
         self.run.halt(Halt::End(Err(failure)))
     }
+}
+
+/// Is pending once, and ready to go on at once.
+async fn give_way() {
+    let mut has_waited = false;
+    poll_fn(|context| match std::mem::replace(&mut has_waited, true) {
+        true => Poll::Ready(()),
+        false => {
+            context.waker().wake_by_ref();
+            Poll::Pending
+        }
+    })
+    .await;
 }

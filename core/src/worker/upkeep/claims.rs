@@ -327,14 +327,23 @@ impl<E: Engine> HeldClaim<E> {
     /// Cancels the attempt after `limit` and ends its heartbeats `abort` later, unless the result is dropped
     /// before.
     pub(crate) fn limit(&self, limit: Duration, abort: Duration) -> Limit<'_, E> {
-        let cancel_at = self.claims.now() + limit.min(LONGEST_WAIT);
+        self.set_limit(Some((limit, abort)));
+        Limit(self)
+    }
+
+    /// Replaces the times of [`HeldClaim::limit`].
+    pub(crate) fn set_limit(&self, times: Option<(Duration, Duration)>) {
+        let times = times.map(|(limit, abort)| {
+            let cancel_at = self.claims.now() + limit.min(LONGEST_WAIT);
+            (cancel_at, cancel_at + abort.min(LONGEST_WAIT))
+        });
         let mut held = self.claims.held();
         if let Some(claim) = held.claims.get_mut(&self.number) {
-            claim.cancel_at = Some(cancel_at);
-            claim.abandon_at = Some(cancel_at + abort.min(LONGEST_WAIT));
+            (claim.cancel_at, claim.abandon_at) = times.unzip();
         }
-        self.claims.wake_by(&mut held, cancel_at);
-        Limit(self)
+        if let Some((cancel_at, _)) = times {
+            self.claims.wake_by(&mut held, cancel_at);
+        }
     }
 
     /// Ends the heartbeats without counting an attempt.
@@ -355,8 +364,6 @@ pub(crate) struct Limit<'c, E: Engine>(&'c HeldClaim<E>);
 
 impl<E: Engine> Drop for Limit<'_, E> {
     fn drop(&mut self) {
-        if let Some(claim) = self.0.claims.held().claims.get_mut(&self.0.number) {
-            (claim.cancel_at, claim.abandon_at) = (None, None);
-        }
+        self.0.set_limit(None);
     }
 }
