@@ -33,6 +33,7 @@ alkstore_macros::cases! {
     a_step_waits_for_its_turn_as_a_transaction_does,
     steps_go_by_name,
     no_step_builds_on_a_failure,
+    steps_outside_of_the_handlers_flow_do_no_harm,
     a_run_has_limits,
     steps_are_refused_where_they_cannot_work,
     a_sleep_costs_no_attempt_and_has_one_deadline,

@@ -359,6 +359,28 @@ pub(super) async fn no_step_builds_on_a_failure<H: Harness>(h: &H) {
     assert_eq!(runs.log.all(), ["charge"; 3]);
 }
 
+/// A call that is dropped before its body counts as failed too. One in a task of its own returns when the attempt is over.
+pub(super) async fn steps_outside_of_the_handlers_flow_do_no_harm<H: Harness>(h: &H) {
+    let Some(runs) = open(h).await else { return };
+    runs.send(1).await;
+    let worker = runs.worker(async |mut run, _, log| {
+        if run.claims == 1 {
+            let sleep =
+                async move { log.add(run.sleep("pause", HOUR).await.unwrap_err().message()) };
+            tokio::spawn(sleep).await?;
+            return Err("the task has returned too early".into());
+        }
+        assert!(futures::FutureExt::now_or_never(log.step(&run, "charge")).is_none());
+        log.step(&run, "release").await.unwrap_err();
+        Ok(())
+    });
+    assert_eq!(runs.done(&worker, DAY).await, 1);
+    eventually(h, async || {
+        (runs.log.all() == ["the attempt has ended"]).then_some(())
+    })
+    .await;
+}
+
 /// A step beyond a limit does not run, and those before it are read in pages.
 pub(super) async fn a_run_has_limits<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
@@ -409,34 +431,42 @@ pub(super) async fn a_run_has_limits<H: Harness>(h: &H) {
 /// In `handle_tx`, inside another step and with another engine a step fails, and does not hang. So it does if the engine lacks runs.
 pub(super) async fn steps_are_refused_where_they_cannot_work<H: Harness>(h: &H) {
     let runs = Runs::of(h.open().await, &h.clock());
-    let id = runs.send(1).await;
-    let worker = runs.worker(async |run, _, log| {
+    let id = runs.send(0).await;
+    runs.send(1).await;
+    let worker = runs.worker(async |run, is_beside, log| {
+        if is_beside == 1 {
+            let (first, beside) = futures::join!(log.step(&run, "first"), log.step(&run, "beside"));
+            log.add(first.and(beside).unwrap_err().message());
+            // The one that was refused would run after a restart.
+            log.step(&run, "next").await.unwrap_err();
+            return Ok(());
+        }
         let nested = run.step("outer", async || insert::<H>(&run, "inner").await);
         log.add(nested.await.unwrap_err().message());
-        let (first, beside) =
-            futures::join!(run.step("outer", async || Ok(())), log.step(&run, "beside"));
-        log.add(first.and(beside).unwrap_err().message());
         let boxed = run
             .step_tx("boxed", async |_: &mut Tx<BoxedEngine>| Ok(()))
             .await;
         let reference = run
             .step_tx("reference", async |_: &mut Tx<Reference>| Ok(()))
             .await;
-        log.add(boxed.and(reference).unwrap_err().message());
+        log.add(format!("{boxed:?} {reference:?}"));
         Ok(())
     });
-    assert_eq!(worker.drain_now().await.unwrap().done, 1);
+    assert_eq!(worker.drain_now().await.unwrap().done, 2);
     let log = runs.log.all();
     if !h.has(Extension::Runs) {
         assert!(log[0].contains("has_runs"), "{log:?}");
         error_of(runs.queue.signal(id, "paid", &1).await);
         return;
     }
+    let expected = [
+        "another step is running",
+        "another engine",
+        "first",
+        "another step is running",
+    ];
     assert!(
-        log[..2]
-            .iter()
-            .all(|text| text.contains("another step is running"))
-            && log[2].contains("another engine"),
+        log.len() == 4 && std::iter::zip(&log, expected).all(|(text, part)| text.contains(part)),
         "{log:?}"
     );
     runs.send(2).await;

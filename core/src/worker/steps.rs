@@ -8,7 +8,6 @@ mod memory;
 mod runner;
 
 use std::any::{Any, type_name};
-use std::future::pending;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -28,6 +27,8 @@ pub(crate) use memory::Memory;
 use memory::{Found, Stop, failure, in_step};
 use runner::Runner;
 
+const ENDED: &str = "the attempt has ended";
+
 /// The way from an [`Attempt`] to its claim. It does not keep that alive.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Steps(Option<Weak<dyn Runner>>);
@@ -44,12 +45,29 @@ impl Steps {
     fn runner(&self, name: &str) -> Result<Arc<dyn Runner>, Failure> {
         let reason = match self.0.as_ref().map(Weak::upgrade) {
             Some(Some(runner)) => return Ok(runner),
-            Some(None) => "the attempt has ended",
+            Some(None) => ENDED,
             None => {
                 "only a worker's `handle` has steps, for one job at a time: not `handle_tx`, no batch, and in tests a drain, not `testing::attempt`"
             }
         };
         Err(failure(name, &reason))
+    }
+
+    /// Stays pending after a halt, without the claim. Only a task that has outlived its handler sees the end of that.
+    async fn unless_halted<T>(
+        &self,
+        step: impl Future<Output = Result<T, Stop>>,
+    ) -> Result<T, Failure> {
+        match step.await {
+            Ok(value) => return Ok(value),
+            Err(Stop::Failed(failure)) => return Err(failure),
+            Err(Stop::Halted) => {}
+        }
+        let runner = self.0.as_ref().and_then(Weak::upgrade);
+        if let Some(mut alive) = runner.map(|runner| runner.memory().alive()) {
+            alive.changed().await.ok();
+        }
+        Err(ENDED.into())
     }
 
     fn claimed<E: Engine>(&self, name: &str) -> Result<Arc<Claimed<E>>, Failure> {
@@ -119,7 +137,7 @@ impl<S> Attempt<S> {
             runner.save(running, Some(&value), None).await?;
             Ok(decode(name, Some(&value))?)
         };
-        unless_halted(step).await
+        self.steps.unless_halted(step).await
     }
 
     /// Runs `body` in a transaction, whose writes happen **exactly once**: they commit with the step, and only while the claim holds.
@@ -181,7 +199,7 @@ impl<S> Attempt<S> {
                 }
             }
         };
-        unless_halted(step).await
+        self.steps.unless_halted(step).await
     }
 
     /// Returns the number of attempts that follow if this one fails now. It counts the steps that have ended, whereas
@@ -233,7 +251,9 @@ impl<S> Attempt<S> {
     /// ```
     pub async fn sleep(&mut self, name: &str, time: Duration) -> Result<(), Failure> {
         let steps = &self.steps;
-        unless_halted(wait(steps, name, StepKind::Sleep, time)).await?;
+        steps
+            .unless_halted(wait(steps, name, StepKind::Sleep, time))
+            .await?;
         Ok(())
     }
 
@@ -274,7 +294,7 @@ impl<S> Attempt<S> {
                 value => Ok(Some(decode(name, value.as_deref())?)),
             }
         };
-        unless_halted(signal).await
+        steps.unless_halted(signal).await
     }
 
     /// Enqueues jobs once, as the members of a [fan-in](JobBuilder::then), and waits as [`Attempt::sleep`] does until all have
@@ -316,7 +336,7 @@ impl<S> Attempt<S> {
             };
             Ok(decode(name, counts.as_deref())?)
         };
-        unless_halted(join).await
+        steps.unless_halted(join).await
     }
 }
 
@@ -331,16 +351,6 @@ async fn wait(
         Found::Ended(value) => Ok(value),
         Found::Open(running) => runner.save(running, None, Some(timeout)).await,
     }
-}
-
-/// Stays pending after a halt, without the claim.
-async fn unless_halted<T>(step: impl Future<Output = Result<T, Stop>>) -> Result<T, Failure> {
-    match step.await {
-        Ok(value) => return Ok(value),
-        Err(Stop::Failed(failure)) => return Err(failure),
-        Err(Stop::Halted) => {}
-    }
-    pending().await
 }
 
 fn encode<T: Serialize>(name: &str, value: &T) -> Result<Vec<u8>, Failure> {

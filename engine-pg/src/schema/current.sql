@@ -1568,7 +1568,7 @@ DECLARE
     held record;
 BEGIN
     LOOP
-        SELECT coalesce(run_id, id) AS id, has_begun INTO held FROM "alkstore".jobs
+        SELECT coalesce(run_id, id) AS id, has_begun, claim_expires_at - now <= visibility_timeout_s / 2 AS is_old INTO held FROM "alkstore".jobs
         WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= now AND worker_id IS NOT NULL
         FOR NO KEY UPDATE SKIP LOCKED;
         EXIT WHEN FOUND;
@@ -1582,8 +1582,10 @@ BEGIN
         END IF;
         PERFORM pg_sleep(0.002);
     END LOOP;
-    IF held.has_begun IS NULL THEN
-        UPDATE "alkstore".jobs SET run_id = held.id, has_begun = true WHERE id = job;
+    IF held.has_begun IS NULL OR held.is_old THEN
+        UPDATE "alkstore".jobs SET run_id = held.id, has_begun = true, claim_expires_at = CASE WHEN held.is_old
+            THEN now + least(visibility_timeout_s, 9223372036854775807 - greatest(now, 0)) ELSE claim_expires_at END
+        WHERE id = job;
     END IF;
     RETURN held.id;
 END

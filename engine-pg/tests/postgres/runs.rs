@@ -169,15 +169,22 @@ async fn steps_with_slow_commits_keep_their_lease() {
     let job = runs.queue.job(&()).max_attempts(1);
     job.send().await.unwrap();
     runs.database
-        .sql("UPDATE alkstore.jobs SET visibility_timeout_s = 3");
+        .sql("UPDATE alkstore.jobs SET visibility_timeout_s = 6");
     let worker = runs.store.worker("w", ());
     let worker = worker.handle(runs.queue.slots(1), async |run, ()| {
-        for number in 0..18 {
+        for number in 0..30 {
             run.step(&number.to_string(), async || Ok(())).await?;
         }
         Ok(())
     });
-    let drained = worker.drain_now().await.unwrap();
+    // After the first lease, a heartbeat fails.
+    let stall = async {
+        tokio::time::sleep(6 * SECOND).await;
+        let lock = runs.held("LOCK alkstore.jobs").await;
+        tokio::time::sleep(SECOND + SECOND / 2).await;
+        lock.rollback().await.unwrap();
+    };
+    let drained = tokio::join!(worker.drain_now(), stall).0.unwrap();
     assert_eq!((drained.done, drained.lost), (1, 0));
 }
 

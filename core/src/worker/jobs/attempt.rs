@@ -188,7 +188,7 @@ impl<E: Engine> Claimed<E> {
         let (abort, limit) = (self.shared.limits.abort, self.run_limit.as_ref());
         // The heartbeats keep the limit as well, because the handler may block this thread.
         let _limit = limit.map(|limit| {
-            limit.start();
+            limit.set_left(limit.time);
             self.held.limit(limit.time, abort)
         });
         let mut work = std::pin::pin!(work);
@@ -208,27 +208,30 @@ impl<E: Engine> Claimed<E> {
         }
     }
 
-    /// Waits for the turn of a step's transaction, outside of the time limit. Returns `None` if the attempt is cancelled.
-    pub(crate) async fn turn_for_step(&self) -> Option<OwnedSemaphorePermit> {
-        struct Paused<'c, E: Engine>(&'c Claimed<E>, &'c RunLimit);
-        impl<E: Engine> Drop for Paused<'_, E> {
-            fn drop(&mut self) {
-                let Self(claimed, limit) = self;
-                limit.resume();
-                let abort = claimed.shared.limits.abort;
-                claimed.held.set_limit(Some((limit.left(), abort)));
+    /// Waits outside of the time limit. That is put off bit by bit, so that it goes on if the wait is no longer polled.
+    pub(crate) async fn outside_of_limit<T>(&self, wait: impl Future<Output = T>) -> T {
+        const BIT: Duration = Duration::from_millis(100);
+        let mut wait = std::pin::pin!(wait);
+        let Some(limit) = &self.run_limit else {
+            return wait.await;
+        };
+        let set_left = |left| {
+            limit.set_left(left);
+            self.held.set_limit(Some((left, self.shared.limits.abort)));
+        };
+        let left = limit.left();
+        loop {
+            set_left(left.saturating_add(2 * BIT));
+            if let Ok(result) = timeout(BIT, &mut wait).await {
+                set_left(left);
+                return result;
             }
         }
-        let _paused = self.run_limit.as_ref().map(|limit| {
-            limit.pause();
-            self.held.set_limit(None);
-            Paused(self, limit)
-        });
-        tokio::select! {
-            biased;
-            turn = self.shared.store.turns().transaction() => turn,
-            () = self.cancel.cancelled() => None,
-        }
+    }
+
+    /// Notes a write of its run, and returns the time.
+    pub(crate) fn note_write(&self) -> Instant {
+        self.held.note_half_lease()
     }
 
     /// Returns the number of this attempt, which is 1 again when a step has ended.

@@ -1,5 +1,4 @@
-//! The time limit of an attempt. It stands still while a step waits for the turn of its transaction, which `handle_tx` has before
-//! its limit begins.
+//! The time limit of an attempt, which a step can put off while it waits for its transaction.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -11,41 +10,23 @@ use crate::engine::locked;
 #[derive(Debug)]
 pub(super) struct RunLimit {
     pub(super) time: Duration,
-    used: Mutex<Used>,
-}
-
-#[derive(Debug, Default)]
-struct Used {
-    before: Duration,
-    /// `None` while the limit stands still.
-    since: Option<Instant>,
+    /// The time that was left at an instant.
+    left: Mutex<(Duration, Instant)>,
 }
 
 impl RunLimit {
     pub(super) fn new(time: Duration) -> Self {
-        let used = Mutex::default();
-        Self { time, used }
+        let left = Mutex::new((time, Instant::now()));
+        Self { time, left }
     }
 
-    /// Begins with all of the time.
-    pub(super) fn start(&self) {
-        *locked(&self.used) = Used::default();
-        self.resume();
-    }
-
-    pub(super) fn pause(&self) {
-        let used = &mut *locked(&self.used);
-        used.before += used.since.take().map_or(Duration::ZERO, |at| at.elapsed());
-    }
-
-    pub(super) fn resume(&self) {
-        locked(&self.used).since = Some(Instant::now());
+    pub(super) fn set_left(&self, left: Duration) {
+        *locked(&self.left) = (left, Instant::now());
     }
 
     pub(super) fn left(&self) -> Duration {
-        let used = locked(&self.used);
-        let running = used.since.map_or(Duration::ZERO, |at| at.elapsed());
-        self.time.saturating_sub(used.before + running)
+        let (left, at) = *locked(&self.left);
+        left.saturating_sub(at.elapsed())
     }
 
     pub(super) async fn reached(&self) {

@@ -1,12 +1,12 @@
 //! An attempt's knowledge of its run, and the rules for names and limits.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::engine::{Step, StepKind, locked};
@@ -37,11 +37,13 @@ struct State {
     /// Time at which a write has last shown that the claim holds.
     confirmed_at: Option<Instant>,
     names: BTreeMap<String, Name>,
-    /// The step that has begun and not ended. It would run again after a restart, so no other may build on its failure.
-    unfinished: Option<String>,
+    /// The steps that were called and have not ended. They would run after a restart, so no other may build on their failure.
+    unfinished: BTreeSet<String>,
     last_number: i64,
     bytes: usize,
     halt: Option<Halt>,
+    /// Closes with the claim.
+    alive: Option<watch::Sender<()>>,
 }
 
 #[derive(Debug)]
@@ -85,6 +87,8 @@ pub(super) struct Running<'s> {
     seam: Option<&'s Seam>,
     pub(super) name: &'s str,
     pub(super) kind: StepKind,
+    /// No earlier call has left it unfinished.
+    is_first_call: bool,
     /// The fan-in of a join that is stored.
     pub(super) fan_in: Option<i64>,
     number: Option<i64>,
@@ -107,23 +111,30 @@ impl Memory {
         kind: StepKind,
         seam: Option<&'s Seam>,
     ) -> Result<Running<'s>, Stop> {
-        if locked(&self.state).halt.is_some() {
+        let state = &mut *locked(&self.state);
+        if state.halt.is_some() {
             return Err(Stop::Halted);
         }
         name::check_local(name).map_err(|error| failure(name, &error))?;
-        if self.is_running.swap(true, Ordering::AcqRel) {
-            return Err(failure(
-                name,
-                &"another step is running; steps run one after the other",
-            )
-            .into());
+        let is_first_call = state.unfinished.insert(name.to_owned());
+        if self.is_running.load(Ordering::Acquire) {
+            let reason = "another step is running; steps run one after the other";
+            return Err(failure(name, &reason).into());
         }
+        if let Some(other) = state.unfinished.iter().find(|other| *other != name) {
+            let reason = format!(
+                "step {other:?} has failed or was dropped, and would run again after a restart; to go on without it, let its body return a value"
+            );
+            return Err(failure(name, &reason).into());
+        }
+        self.is_running.store(true, Ordering::Release);
         seam.inspect(|seam| seam.set_step(Some(name)));
         Ok(Running {
             memory: self,
             seam,
             name,
             kind,
+            is_first_call,
             fan_in: None,
             number: None,
         })
@@ -159,10 +170,11 @@ impl Memory {
         (state.has_begun, state.confirmed_at) = (true, Some(now));
     }
 
-    pub(super) fn note_end(&self, bytes: usize, now: Instant) {
+    pub(super) fn note_end(&self, name: &str, bytes: usize, now: Instant) {
         self.note_write(now);
         let state = &mut *locked(&self.state);
-        (state.has_progressed, state.unfinished) = (true, None);
+        state.has_progressed = true;
+        state.unfinished.remove(name);
         state.bytes += bytes;
     }
 
@@ -175,6 +187,12 @@ impl Memory {
         locked(&self.state).halt.get_or_insert(halt);
         self.halted.notify_one();
         Stop::Halted
+    }
+
+    /// Returns a channel that closes when the attempt is over.
+    pub(super) fn alive(&self) -> watch::Receiver<()> {
+        let alive = &mut locked(&self.state).alive;
+        alive.get_or_insert_default().subscribe()
     }
 
     /// Runs a handler until it ends or a step halts it. It cannot turn a halt into another result.
@@ -212,18 +230,22 @@ impl State {
 
 impl<'s> Running<'s> {
     /// Looks the step up by its name.
-    pub(super) fn find(mut self) -> Result<Found<'s>, Failure> {
+    pub(super) fn find(self) -> Result<Found<'s>, Failure> {
+        let (memory, name, is_first_call) = (self.memory, self.name, self.is_first_call);
+        let found = self.look_up();
+        // A refusal here is the same after a restart.
+        if matches!(
+            (&found, is_first_call),
+            (Ok(Found::Ended(_)), _) | (Err(_), true)
+        ) {
+            locked(&memory.state).unfinished.remove(name);
+        }
+        found
+    }
+
+    fn look_up(mut self) -> Result<Found<'s>, Failure> {
         let state = &mut *locked(&self.memory.state);
         let refuse = |reason: &str| Err(failure(self.name, &reason));
-        if let Some(other) = state
-            .unfinished
-            .as_ref()
-            .filter(|other| *other != self.name)
-        {
-            return refuse(&format!(
-                "step {other:?} has failed or was dropped, and would run again after a restart; to go on without it, let its body return a value"
-            ));
-        }
         let stored = match state.names.get_mut(self.name) {
             Some(known) if known.kind != self.kind => {
                 return refuse(&format!(
@@ -251,7 +273,6 @@ impl<'s> Running<'s> {
             }
             None => {}
         }
-        state.unfinished = Some(self.name.to_owned());
         Ok(Found::Open(self))
     }
 

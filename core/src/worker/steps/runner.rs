@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::memory::{Found, Halt, Running, Stop, failure};
+use super::memory::{Found, Halt, Memory, Running, Stop, failure};
 use crate::engine::run::lacks_runs;
 use crate::engine::{
     ClaimId, Engine, NewStep, Outcome as Ending, RunPage, SavedStep, Scope, StepKind,
@@ -40,6 +40,8 @@ pub(super) trait Runner: Any + Send + Sync {
 
     /// Returns the number of the attempt as the job has it now.
     fn attempts(&self) -> i64;
+
+    fn memory(&self) -> &Memory;
 
     /// Ends a step with its value, or waits. Returns the value of a signal.
     fn save<'s>(
@@ -94,13 +96,17 @@ impl<E: Engine> Runner for Claimed<E> {
             if !holds {
                 return Err(self.end_with(CLAIM_LOST.into()));
             }
-            self.run.note_write(self.shared.claims.now());
+            self.run.note_write(self.note_write());
             self.unless_cancelled(name)
         })
     }
 
     fn attempts(&self) -> i64 {
         Claimed::attempts(self)
+    }
+
+    fn memory(&self) -> &Memory {
+        &self.run
     }
 
     fn save<'s>(
@@ -162,7 +168,7 @@ impl<E: Engine> Claimed<E> {
         match saved {
             SavedStep::Ended(signal) => {
                 let bytes = given.or(signal.as_deref()).map_or(0, <[u8]>::len);
-                self.run.note_end(bytes, self.shared.claims.now());
+                self.run.note_end(step.name, bytes, self.note_write());
                 match self.shared.store.seam() {
                     Some(seam) if seam.restarts() => Err(self
                         .run
@@ -183,14 +189,22 @@ impl<E: Engine> Claimed<E> {
         }
     }
 
-    /// Begins the transaction of a step, when it has its turn.
+    /// Begins the transaction of a step, when it has its turn. As for `handle_tx`, that wait is no time of the attempt.
     pub(super) async fn begin_step(
         &self,
         name: &str,
     ) -> Result<(Tx<E>, Option<OwnedSemaphorePermit>), Stop> {
-        let turn = self.turn_for_step().await;
-        self.unless_cancelled(name)?;
-        let begun = self.shared.store.begin_tx().await;
+        let store = &self.shared.store;
+        let begin = self.outside_of_limit(async {
+            let turn = tokio::select! {
+                biased;
+                turn = store.turns().transaction() => turn,
+                () = self.cancel.cancelled() => None,
+            };
+            self.unless_cancelled(name)?;
+            Ok::<_, Stop>((store.begin_tx().await, turn))
+        });
+        let (begun, turn) = begin.await?;
         let mut tx = begun.map_err(|error| self.end_with(Failure::interrupted(&error)))?;
         self.unless_cancelled(name)?;
         tx.own.push(OwnClaim {

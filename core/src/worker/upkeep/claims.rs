@@ -77,9 +77,13 @@ impl Claim {
             .map_or(self.heartbeat_at, |at| at.min(self.heartbeat_at))
     }
 
+    fn lease(&self) -> Duration {
+        Duration::from_secs(self.lease_s.unsigned_abs()).min(LONGEST_WAIT)
+    }
+
     /// Starts a new lease at the time of its request.
     fn renew(&mut self, requested: Instant) {
-        let lease = Duration::from_secs(self.lease_s.unsigned_abs()).min(LONGEST_WAIT);
+        let lease = self.lease();
         // A third of the lease leaves time for two more attempts. The jitter spreads the workers.
         self.heartbeat_at = requested + lease.mul_f64(0.25 + fastrand::f64() / 12.0);
         self.ends_at = requested + lease;
@@ -344,6 +348,15 @@ impl<E: Engine> HeldClaim<E> {
         if let Some((cancel_at, _)) = times {
             self.claims.wake_by(&mut held, cancel_at);
         }
+    }
+
+    /// Notes that at least half of the lease is left, although heartbeats may have skipped the job. Returns the time.
+    pub(crate) fn note_half_lease(&self) -> Instant {
+        let now = self.claims.now();
+        if let Some(claim) = self.claims.held().claims.get_mut(&self.number) {
+            claim.ends_at = claim.ends_at.max(now + claim.lease() / 2);
+        }
+        now
     }
 
     /// Ends the heartbeats without counting an attempt.
