@@ -242,7 +242,7 @@ pub(super) async fn a_step_waits_for_its_turn_as_a_transaction_does<H: Harness>(
             futures::join!(step, cancel).0.map(drop)
         });
     let hogging = runs.store.worker("hogs", ());
-    let slots = hogs.slots(turns.try_into().unwrap());
+    let slots = hogs.slots(turns);
     let hogging = hogging.handle_tx(slots, async move |_, _, ()| {
         holds.add("holds");
         freed.cancelled().await;

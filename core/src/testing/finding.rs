@@ -12,7 +12,7 @@ const SHOWN_NOTES: usize = 40;
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// Name of the trial for [`Explorer::only`], such as `death after the effect "charge" in step "pay" of job 1 in "checkouts"`.
+    /// Name of the trial for [`Explorer::only`](super::Explorer::only), such as `death after the effect "charge" in step "pay" of job 1 in "checkouts"`.
     pub trial: String,
     /// Text of the error or panic of the check, or of whatever else has ended the trial.
     pub error: String,
