@@ -719,8 +719,9 @@ BEGIN
         END IF;
     END IF;
     IF EXISTS (SELECT FROM "alkstore".group_checks WHERE queue = of_queue AND group_key = '') THEN
-        -- Until it has caught up no group opens a job, which might pass a follow-up.
-        may_open := NOT "alkstore".follow_fan_ins(now, of_queue);
+        -- Until it has caught up no group opens a job, which might pass a follow-up. The second of the statement is the one
+        -- by which the jobs are picked below, so that a job which becomes ready here is among them.
+        may_open := NOT "alkstore".follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue);
     END IF;
     SELECT EXISTS (SELECT FROM "alkstore".paused_queues WHERE queue = of_queue) AS is_paused,
         EXISTS (SELECT FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at < now)

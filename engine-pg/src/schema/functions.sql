@@ -1359,8 +1359,9 @@ BEGIN
         END IF;
     END IF;
     IF EXISTS (SELECT FROM {schema}.group_checks WHERE queue = of_queue AND group_key = '') THEN
-        -- Until it has caught up no group opens a job, which might pass a follow-up.
-        may_open := NOT {schema}.follow_fan_ins(now, of_queue);
+        -- Until it has caught up no group opens a job, which might pass a follow-up. The second of the statement is the one
+        -- by which the jobs are picked below, so that a job which becomes ready here is among them.
+        may_open := NOT {schema}.follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue);
     END IF;
     SELECT EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = of_queue) AS is_paused,
         EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND claim_expires_at < now)

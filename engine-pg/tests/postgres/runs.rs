@@ -229,6 +229,16 @@ async fn a_step_gives_way_to_a_request_that_has_its_job() {
     );
 }
 
+#[tokio::test]
+async fn a_claim_that_crosses_a_second_takes_the_run_that_it_resumes() {
+    let runs = Runs::new().await;
+    let id = runs.queue.job(&()).send().await.unwrap();
+    assert_eq!(runs.worker().drain_now().await.unwrap().snoozed, 1);
+    assert!(runs.queue.signal(id, "paid", &()).await.unwrap());
+    let claim = "SELECT (job).id FROM alkstore.claim_bounded((SELECT 0 FROM pg_sleep(1)), 'runs', '{w}', '{1}', NULL, 2)";
+    assert_eq!(runs.database.sql(claim), id.to_string());
+}
+
 /// The counter of late jobs makes the claims of all queues scan from the beginning. A statement that crosses a second counts too.
 #[tokio::test]
 async fn a_resume_is_no_late_job() {

@@ -876,5 +876,253 @@ BEGIN
 END
 {quote};
 
+CREATE OR REPLACE FUNCTION {schema}.claim_bounded(
+    clock_offset bigint, of_queue text, workers text[], totals bigint[], max_bytes bigint, done int
+) RETURNS TABLE (job {schema}.jobs, step int, has_policy boolean, is_limited boolean) LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET lock_timeout = '100ms' AS {quote}
+DECLARE
+    policy {schema}.policies;
+    group_rate {schema}.group_rates;
+    due text[];
+    may_open boolean := true;
+    state record;
+    now bigint;
+    now_us numeric;
+    first_us numeric;
+    allowed bigint := least(totals[cardinality(totals)], 1000000);
+    reach bigint;
+    others bigint[];
+    merged bigint[];
+    picked bigint[] := '{}';
+BEGIN
+    PERFORM pg_advisory_xact_lock(hashtextextended({name} || ' queue ' || of_queue, 0));
+    -- So low an offset holds the microsecond of a test's stopped clock.
+    now_us := CASE WHEN clock_offset < -4611686018427387904 THEN clock_offset + 9223372036854775807
+        ELSE (extract(epoch FROM clock_timestamp()) + clock_offset) * 1000000 END;
+    now := div(now_us, 1000000);
+    IF clock_offset < -4611686018427387904 THEN
+        -- The parts that it shares with the engine's statements add the offset to the time of the statement.
+        clock_offset := now - floor(date_part('epoch', statement_timestamp()))::bigint;
+    END IF;
+    SELECT * INTO policy FROM {schema}.policies WHERE queue = of_queue;
+    has_policy := FOUND;
+    is_limited := coalesce(policy.claim_limit, policy.interval_us) IS NOT NULL;
+    IF NOT is_limited AND policy.group_limit IS NULL AND done < 1 THEN
+        IF NOT (EXISTS (SELECT FROM {schema}.group_checks WHERE queue = $2)
+        OR EXISTS (SELECT FROM {schema}.jobs WHERE queue = $2 AND turn IS NOT NULL)) THEN
+            step := 1;
+            RETURN NEXT;
+            RETURN;
+        END IF;
+    END IF;
+    IF EXISTS (SELECT FROM {schema}.group_checks WHERE queue = of_queue AND group_key = '') THEN
+        -- Until it has caught up no group opens a job, which might pass a follow-up. The second of the statement is the one
+        -- by which the jobs are picked below, so that a job which becomes ready here is among them.
+        may_open := NOT {schema}.follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue);
+    END IF;
+    SELECT EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = of_queue) AS is_paused,
+        EXISTS (SELECT FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at < now)
+            OR EXISTS (SELECT FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND expires_at <= now) AS is_overdue,
+        EXISTS (
+             SELECT FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) 
+         ) OR EXISTS (
+             SELECT FROM {schema}.jobs
+             WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND expires_at IS NOT NULL AND expires_at > (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+         ) AS has_others
+    INTO state;
+    IF state.is_paused THEN
+        RETURN;
+    ELSIF state.is_overdue AND done < 2 THEN
+        step := 2;
+        RETURN NEXT;
+        RETURN;
+    END IF;
+
+    IF policy.claim_limit IS NOT NULL THEN
+        allowed := least(allowed, greatest(0, policy.claim_limit - ((SELECT count(*) FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at < 9223372036854775805) + (SELECT count(*) FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at > 9223372036854775806))));
+    END IF;
+    IF policy.rate IS NOT NULL THEN
+        -- The steps of `Pace` in the library.
+        first_us := now_us - policy.credit_us;
+        IF first_us - policy.next_claim_us <= 5 * policy.tolerance_us THEN
+            first_us := first_us - policy.tolerance_us;
+        END IF;
+        first_us := least(greatest(first_us, policy.next_claim_us), now_us + policy.interval_us);
+        allowed := least(allowed, div(now_us - first_us + policy.interval_us, policy.interval_us));
+    END IF;
+    IF policy.interval_us IS NOT NULL THEN
+        SELECT * INTO group_rate FROM {schema}.group_rates WHERE queue = of_queue;
+        IF FOUND THEN
+            due := {schema}.check_rated_groups(now_us, group_rate);
+        END IF;
+    END IF;
+    -- Under a rate of groups, retries return to their places first.
+    IF may_open AND (group_rate.claims IS NULL OR allowed < 1) THEN
+        PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
+    END IF;
+
+    -- Each further round looks past jobs that transactions have locked.
+    reach := allowed + 2;
+    WHILE cardinality(picked) < allowed AND reach < 8 * allowed + 100000 LOOP
+        IF state.has_others THEN
+            others := ARRAY(WITH RECURSIVE ready_priorities AS (
+                 (SELECT priority, run_at, id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND true ORDER BY priority DESC, run_at, id LIMIT 1)
+                 UNION ALL
+                 SELECT below.* FROM ready_priorities CROSS JOIN LATERAL (SELECT priority, run_at, id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND priority < ready_priorities.priority ORDER BY priority DESC, run_at, id LIMIT 1) AS below
+             ),
+         from_ready AS MATERIALIZED (
+             SELECT top.* FROM ready_priorities CROSS JOIN LATERAL (SELECT priority, run_at, id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND queue = $2 AND priority = ready_priorities.priority
+                 AND (run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) OR run_at <= created_at AND last_error IS NULL) AND (run_at, id) >= (ready_priorities.run_at, ready_priorities.id) ORDER BY run_at, id LIMIT least(reach, 1000000) + 64) AS top
+             LIMIT least(reach, 1000000) + 64
+         ),
+         due AS MATERIALIZED (
+             SELECT priority, run_at, id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) 
+             ORDER BY run_at, priority, id LIMIT 256 + 1
+         ),
+         delayed_priorities AS (
+                 (SELECT priority FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at AND (SELECT count(*) FROM due) > 256
+             ORDER BY priority DESC, run_at, id LIMIT 1)
+                 UNION ALL
+                 SELECT below.* FROM delayed_priorities CROSS JOIN LATERAL (SELECT priority FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at AND priority < delayed_priorities.priority
+             ORDER BY priority DESC, run_at, id LIMIT 1) AS below
+             ),
+         first_delayed AS MATERIALIZED (
+             SELECT top.* FROM (
+                 SELECT priority FROM delayed_priorities LIMIT 256
+             ) AS delayed_priorities
+             CROSS JOIN LATERAL (SELECT priority, run_at, id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at AND queue = $2 AND priority = delayed_priorities.priority
+                 AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) ORDER BY run_at, id LIMIT least(reach, 1000000) + 64) AS top LIMIT least(reach, 1000000) + 64
+         ),
+         from_delayed AS MATERIALIZED (
+             SELECT priority, run_at, id FROM due WHERE (SELECT count(*) FROM due) <= 256
+             UNION ALL
+             SELECT priority, run_at, id FROM first_delayed WHERE (SELECT count(*) FROM first_delayed) >= least(reach, 1000000) + 64
+             UNION ALL
+             (SELECT priority, run_at, id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at AND queue = $2 AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+                  AND (SELECT count(*) FROM due) > 256
+                  AND (SELECT count(*) FROM first_delayed) < least(reach, 1000000) + 64
+              ORDER BY priority DESC, run_at, id LIMIT least(reach, 1000000) + 64)
+         ),
+         ready_groups AS (
+             (SELECT priority, (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) AS lifetime FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at <= created_at AND true
+             ORDER BY priority DESC, (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) DESC, run_at, id LIMIT 1)
+             UNION ALL
+             SELECT below.* FROM ready_groups CROSS JOIN LATERAL (
+                 SELECT * FROM ((SELECT priority, (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) AS lifetime FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at <= created_at AND priority = ready_groups.priority AND (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) < ready_groups.lifetime
+             ORDER BY priority DESC, (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) DESC, run_at, id LIMIT 1) UNION ALL (SELECT priority, (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) AS lifetime FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at <= created_at AND priority < ready_groups.priority
+             ORDER BY priority DESC, (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) DESC, run_at, id LIMIT 1)) AS either
+                 ORDER BY priority DESC LIMIT 1
+             ) AS below
+         ),
+         first_ready_groups AS MATERIALIZED (SELECT * FROM ready_groups LIMIT 256 + 1),
+         from_ready_expiring AS MATERIALIZED (
+             SELECT top.* FROM first_ready_groups CROSS JOIN LATERAL (
+                 SELECT priority, run_at, id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at <= created_at AND queue = $2
+                     AND priority = first_ready_groups.priority AND (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) = first_ready_groups.lifetime
+                     AND run_at >= CASE WHEN (greatest(least((floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint), 4611686018427387903), -4611686018427387904) - first_ready_groups.lifetime) < (-2305843009213693952)
+                         THEN (-9223372036854775808)::bigint ELSE (greatest(least((floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint), 4611686018427387903), -4611686018427387904) - first_ready_groups.lifetime) END
+                     AND (run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) OR run_at <= created_at AND last_error IS NULL) AND expires_at > (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+                 ORDER BY run_at, id LIMIT least(reach, 1000000) + 64
+             ) AS top
+             WHERE (SELECT count(*) FROM first_ready_groups) <= 256
+             UNION ALL
+             (SELECT priority, run_at, id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at <= created_at AND queue = $2 AND (run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) OR run_at <= created_at AND last_error IS NULL) AND expires_at > (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+                  AND (SELECT count(*) FROM first_ready_groups) > 256
+              ORDER BY priority DESC, run_at, id LIMIT least(reach, 1000000) + 64)
+         ),
+         delayed_groups AS (
+             (SELECT priority, (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) AS lifetime FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at > created_at AND true
+             ORDER BY priority DESC, (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) DESC, run_at, id LIMIT 1)
+             UNION ALL
+             SELECT below.* FROM delayed_groups CROSS JOIN LATERAL (
+                 SELECT * FROM ((SELECT priority, (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) AS lifetime FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at > created_at AND priority = delayed_groups.priority AND (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) < delayed_groups.lifetime
+             ORDER BY priority DESC, (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) DESC, run_at, id LIMIT 1) UNION ALL (SELECT priority, (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) AS lifetime FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at > created_at AND priority < delayed_groups.priority
+             ORDER BY priority DESC, (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) DESC, run_at, id LIMIT 1)) AS either
+                 ORDER BY priority DESC LIMIT 1
+             ) AS below
+         ),
+         first_delayed_groups AS MATERIALIZED (SELECT * FROM delayed_groups LIMIT 256 + 1),
+         from_delayed_expiring AS MATERIALIZED (
+             SELECT top.* FROM first_delayed_groups CROSS JOIN LATERAL (
+                 SELECT priority, run_at, id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at > created_at AND queue = $2
+                     AND priority = first_delayed_groups.priority AND (least(greatest(expires_at, -2305843009213693952), 2305843009213693952) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) = first_delayed_groups.lifetime
+                     AND run_at >= CASE WHEN (greatest(least((floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint), 4611686018427387903), -4611686018427387904) - first_delayed_groups.lifetime) < (-2305843009213693952)
+                         THEN (-9223372036854775808)::bigint ELSE (greatest(least((floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint), 4611686018427387903), -4611686018427387904) - first_delayed_groups.lifetime) END
+                     AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) AND expires_at > (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+                 ORDER BY run_at, id LIMIT least(reach, 1000000) + 64
+             ) AS top
+             WHERE (SELECT count(*) FROM first_delayed_groups) <= 256
+             UNION ALL
+             (SELECT priority, run_at, id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at > created_at AND queue = $2 AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) AND expires_at > (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
+                  AND (SELECT count(*) FROM first_delayed_groups) > 256
+              ORDER BY priority DESC, run_at, id LIMIT least(reach, 1000000) + 64)
+         ),
+         candidates AS MATERIALIZED (
+             SELECT * FROM from_ready
+             UNION ALL SELECT * FROM from_delayed
+             UNION ALL SELECT * FROM from_ready_expiring
+             UNION ALL SELECT * FROM from_delayed_expiring
+             ORDER BY priority DESC, run_at, id
+         ) SELECT id FROM candidates LIMIT reach);
+        ELSE
+            others := ARRAY(SELECT id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at ORDER BY priority DESC, run_at, id LIMIT reach);
+        END IF;
+        IF may_open AND group_rate.claims IS NOT NULL THEN
+            IF (CASE WHEN others <> '{}' THEN {schema}.park_retries(now, others) END) OR reach = allowed + 2 THEN
+                PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
+            END IF;
+        END IF;
+        merged := ARRAY(
+            SELECT id FROM (
+                SELECT id, priority, run_at, 0 AS turn FROM {schema}.jobs
+                WHERE id = ANY (others) AND (group_rate.claims IS NULL OR group_key IS NULL)
+                UNION ALL
+                (SELECT id, priority, opened_at, turn FROM {schema}.jobs
+                WHERE queue = of_queue AND turn IS NOT NULL ORDER BY priority DESC, turn LIMIT reach)
+            ) AS both_kinds ORDER BY priority DESC, run_at, turn, id
+        );
+        picked := ARRAY(
+            SELECT candidate FROM unnest(merged) AS candidate CROSS JOIN LATERAL (
+                SELECT FROM {schema}.jobs
+                WHERE jobs.id = candidate AND queue = of_queue AND (expires_at IS NULL OR expires_at > now)
+                    AND coalesce(claim_expires_at = 9223372036854775805, (run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) OR run_at <= created_at AND last_error IS NULL))
+                FOR NO KEY UPDATE SKIP LOCKED
+            ) AS locked
+            LIMIT allowed
+        );
+        IF cardinality(picked) < allowed AND cardinality(others) < reach THEN
+            EXIT WHEN NOT EXISTS (SELECT FROM {schema}.jobs WHERE queue = of_queue AND turn IS NOT NULL OFFSET reach);
+        END IF;
+        reach := 8 * reach;
+    END LOOP;
+    IF merged[1] IS DISTINCT FROM picked[1] THEN
+        PERFORM {schema}.mark_skipped(now, merged, picked, allowed);
+    END IF;
+    IF max_bytes IS NOT NULL THEN
+        picked := {schema}.fit_jobs(picked, max_bytes);
+    END IF;
+    IF picked <> '{}' THEN
+        RETURN QUERY WITH positions AS MATERIALIZED (
+            SELECT jsonb_object_agg(id, nth - 1) AS of_id FROM unnest(picked) WITH ORDINALITY AS pick (id, nth)
+        ), claimed AS (
+            UPDATE {schema}.jobs SET attempts = attempts + 1, turn = NULL, claimed_at = now,
+                claim_expires_at = now + least(visibility_timeout_s, 9223372036854775807 - greatest(now, 0)),
+                worker_id = workers[1 + width_bucket(((SELECT of_id FROM positions) -> id::text)::bigint, totals)]
+            WHERE id = ANY (picked) RETURNING jobs, id
+        )
+        SELECT jobs, 0, has_policy, is_limited FROM claimed
+        ORDER BY ((SELECT of_id FROM positions) -> id::text)::bigint;
+    END IF;
+    IF group_rate.claims IS NOT NULL AND (picked <> '{}' OR due IS NOT NULL) THEN
+        PERFORM {schema}.charge_groups(now_us, group_rate, picked, due);
+    END IF;
+    IF first_us IS NOT NULL AND (picked <> '{}' OR first_us < policy.next_claim_us) THEN
+        UPDATE {schema}.policies SET next_claim_us = first_us + cardinality(picked)::numeric * interval_us
+        WHERE queue = of_queue;
+    END IF;
+END
+{quote};
+
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 21;
 UPDATE {schema}.schema_version SET revision = DEFAULT;
