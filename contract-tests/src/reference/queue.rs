@@ -2,26 +2,23 @@
 
 mod claim;
 mod handle;
+mod insert;
 mod sweep;
 mod unique;
 
 use std::time::Duration;
 
 use alkstore::engine::{
-    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, JobSettings, KeyedEnqueue, NewFanIn,
-    NewJob, NewSignal, NewStep, Progress, Queues, Results, RunAt, RunPage, SavedStep, Scope,
-    SweepStep, Topic, UniqueJob,
+    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, KeyedEnqueue, NewFanIn, NewJob,
+    NewSignal, NewStep, Progress, Queues, Results, RunPage, SavedStep, Scope, SweepStep, UniqueJob,
 };
-use alkstore::{
-    EndedMember, Enqueued, FanIn, Headers, Job, JobState, Policy, Result, Signal, Step,
-};
+use alkstore::{EndedMember, Enqueued, FanIn, Job, JobState, Policy, Result, Signal, Step};
 
 pub(super) use unique::TakenKey;
 
 use super::database::Work;
 use super::rules::Rules;
 use super::{Fault, Reference, ReferenceConn, run};
-use crate::support::job_of;
 
 impl Queues for Reference {
     async fn insert_jobs(
@@ -381,27 +378,6 @@ impl Queues for Reference {
 }
 
 impl Work<'_> {
-    pub(super) fn insert_jobs(&mut self, jobs: &[NewJob<'_>]) -> Vec<i64> {
-        let mut ids: Vec<_> = jobs.iter().map(|job| self.insert_job(job)).collect();
-        if self.rules.breaks(Fault::EnqueueBatchReversed) {
-            ids.reverse();
-        }
-        ids
-    }
-
-    fn insert_job(&mut self, new: &NewJob<'_>) -> i64 {
-        let id = 1 + match self.rules.fault {
-            Some(Fault::IdsReused) => self.state.jobs.keys().next_back().copied().unwrap_or(0),
-            _ => self.state.last_job,
-        };
-        self.state.last_job = id;
-        self.state.jobs.insert(id, self.rules.new_job(id, new));
-        if !self.rules.breaks(Fault::EnqueueWakesNobody) {
-            self.wakes.add(Topic::queue(new.queue));
-        }
-        id
-    }
-
     fn find_job(&self, queue: &str, id: i64) -> Option<Job> {
         let job = self.state.jobs.get(&id).or(self
             .state
@@ -418,82 +394,6 @@ impl Work<'_> {
 }
 
 impl Rules {
-    fn new_job(self, id: i64, new: &NewJob<'_>) -> Job {
-        let settings = self.settings(new.settings);
-        let (group, headers) = new.group_and_headers();
-        job_of! {
-            id,
-            queue: new.queue.into(),
-            state: group.map_or(JobState::Pending, |_| JobState::Waiting),
-            group: group.map(|group| group.name.into()),
-            place: group.and_then(|group| group.place),
-            payload: self.payload(new.payload),
-            priority: match self.fault {
-                Some(Fault::PriorityNarrowed) => {
-                    new.priority.clamp(i32::MIN.into(), i32::MAX.into())
-                }
-                _ => new.priority,
-            },
-            run_at: match (self.fault, new.run_at) {
-                (Some(Fault::DelayAbsolute), RunAt::After(delay)) => delay,
-                (Some(Fault::DelayIgnored), RunAt::After(_)) => self.now,
-                (Some(Fault::RunAtNotBeforeNow), RunAt::At(run_at)) => run_at.max(self.now),
-                (_, RunAt::After(delay)) => self.after(delay),
-                (_, ready) => ready.resolve(self.now),
-            },
-            claims: 0,
-            attempts: 0,
-            max_attempts: settings.max_attempts,
-            worker_id: None,
-            claimed_at: None,
-            claim_expires_at: None,
-            created_at: if self.breaks(Fault::CreatedAtForgotten) {
-                0
-            } else {
-                self.now
-            },
-            expires_at: new.expires.map(|expires| match self.fault {
-                Some(Fault::ExpiresAbsolute) => expires,
-                _ => self.after(expires),
-            }),
-            visibility_timeout_s: settings.visibility_timeout_s,
-            backoff_base_s: settings.backoff_base_s,
-            backoff_max_s: match self.fault {
-                Some(Fault::BackoffMaxForgotten) => None,
-                _ => settings.backoff_max_s,
-            },
-            headers: match self.fault {
-                Some(Fault::HeadersLost) => Headers::new(),
-                _ => Headers::decode(headers),
-            },
-            dead_letter_retention_s: settings.dead_letter_retention_s,
-            last_error: None,
-            died_at: None,
-        }
-    }
-
-    fn settings(self, settings: JobSettings) -> JobSettings {
-        match self.fault {
-            Some(Fault::VisibilityForgotten) => JobSettings {
-                visibility_timeout_s: 300,
-                ..settings
-            },
-            Some(Fault::MaxAttemptsForgotten) => JobSettings {
-                max_attempts: 3,
-                ..settings
-            },
-            Some(Fault::BackoffForgotten) => JobSettings {
-                backoff_base_s: 5,
-                ..settings
-            },
-            Some(Fault::RetentionForgotten) => JobSettings {
-                dead_letter_retention_s: None,
-                ..settings
-            },
-            _ => settings,
-        }
-    }
-
     /// Moves a live job to dead.
     fn move_to_dead(self, job: &mut Job, error: &str, died: &mut Vec<Job>) {
         job.state = JobState::Dead;
