@@ -28,6 +28,7 @@ alkstore_macros::cases! {
     a_step_that_has_ended_is_not_run_again,
     a_step_commits_with_its_effects,
     a_lost_claim_stores_no_step,
+    steps_of_many_runs_stay_apart,
     a_late_attempt_does_not_start_an_ended_run_again,
     a_late_attempt_asks_before_its_next_effect,
     a_step_waits_for_its_turn_as_a_transaction_does,

@@ -77,7 +77,7 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
         true => None,
         false => Some(callers_runtime()?.id()),
     };
-    let key = (first.with_write(|write| engine.lane(write)), runtime);
+    let key = (first.lane(engine), runtime);
     let guard = lanes.enter(key)?;
     let is_alone = match &guard {
         Some(guard) => !lanes.expects_others() || !guard.others_arrive().await,

@@ -16,7 +16,7 @@ use crate::engine::queue::queues_dyn::DynQueues;
 use crate::engine::scheduler::schedules_dyn::DynSchedules;
 use crate::engine::stream::streams_dyn::DynStreams;
 use crate::engine::transfer::transfer_dyn::DynTransfer;
-use crate::engine::{Backend, Background, ClaimId, Engine, TopicSet, Transaction};
+use crate::engine::{Backend, Background, ClaimId, Engine, NewStep, TopicSet, Transaction};
 use crate::error::{Error, Result};
 
 /// A type-erased engine.
@@ -129,6 +129,7 @@ trait DynTransaction: Send {
     fn conn(&mut self) -> &mut (dyn Any + Send);
     fn check_open(&self) -> Result<()>;
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool;
+    fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool;
     fn commit(self: Box<Self>, wakes: TopicSet) -> BoxFuture<'static, Result<()>>;
     fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>>;
 }
@@ -147,6 +148,10 @@ impl<E: Backend> DynTransaction for Erased<E> {
 
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool {
         self.0.ack_with_commit(claim)
+    }
+
+    fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool {
+        self.0.step_with_commit(step)
     }
 
     fn commit(self: Box<Self>, wakes: TopicSet) -> BoxFuture<'static, Result<()>> {
@@ -171,6 +176,10 @@ impl Transaction for BoxedTx {
 
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool {
         self.0.ack_with_commit(claim)
+    }
+
+    fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool {
+        self.0.step_with_commit(step)
     }
 
     async fn commit(self, wakes: TopicSet) -> Result<()> {

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use tracing::Instrument as _;
 
-use crate::engine::{Backend, Engine, Results, Scope, Settlement, TopicSet, Transaction};
+use crate::engine::{
+    Backend, Engine, NewStep, Results, SavedStep, Scope, Settlement, TopicSet, Transaction,
+};
 use crate::error::{Error, Result};
 use crate::name::OWN_CANCELS;
 use crate::seam::Write;
@@ -258,6 +260,16 @@ impl<E: Engine> Tx<E> {
         }
         let commit = pin!(self.inner.commit(self.wakes));
         self.store.at_point(Write::Commit, commit).await
+    }
+
+    /// Stores a step as the last write. If it travels with the commit, a lost claim fails that.
+    pub(crate) async fn save_step(&mut self, step: &NewStep<'_>) -> Result<SavedStep> {
+        let has_cancelled = self.own.iter().any(|own| own.cancel.is_some());
+        if step.value.is_some() && !has_cancelled && self.inner.step_with_commit(step) {
+            return Ok(SavedStep::Ended(None));
+        }
+        self.run(async |engine, scope| engine.save_step(scope, step).await)
+            .await
     }
 
     /// Acks the claims of [`Tx::own`], in their order, and commits. Returns whether each holds. Unless all do, it rolls back.

@@ -1,6 +1,6 @@
 //! Batches: concurrent calls of one kind become one statement.
 //!
-//! Enqueues share one lane. The publishes to a stream have a lane of their own, because they can
+//! Enqueues share one lane, and steps another. The publishes to a stream have a lane of their own, because they can
 //! wait for a transaction that publishes to it. The claims and completions of a queue also share a
 //! lane: workers that complete together then claim together, which keeps the batches large.
 
@@ -38,6 +38,10 @@ impl Batches for Postgres {
             Write::Complete(completion) => lane_of(completion.claim.queue) | UPKEEP,
             Write::Claim(request) => lane_of(request.queue) | UPKEEP,
         }
+    }
+
+    fn step_lane(&self) -> Option<u64> {
+        Some(2)
     }
 
     fn timeout_error(&self, write: &Write<'_>) -> Error {
@@ -81,6 +85,9 @@ impl Postgres {
                 BatchError::Blocked(error) => BatchError::Contended(error),
                 error => error,
             });
+        }
+        if !writes.steps.is_empty() {
+            return written(self.store_steps(&writes.steps).await, Written::Completed);
         }
         written(self.claim(&writes.claims).await, Written::Claimed)
     }

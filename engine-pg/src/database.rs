@@ -13,8 +13,8 @@ use crate::notify::Notifier;
 use crate::old_snapshot::OldSnapshot;
 use crate::pool::Pool;
 use crate::pooler::Sessions;
+use crate::queue::KnownQueues;
 use crate::queue::watermark::Watermarks;
-use crate::queue::{CommitAck, KnownQueues};
 use crate::schema::Statements;
 use crate::statement::Arguments;
 
@@ -40,8 +40,8 @@ pub(crate) struct Settings {
     pub(crate) sessions: Sessions,
     /// SQL that begins a transaction.
     pub(crate) begin: Arc<str>,
-    /// Only on sessions that are the engine's own.
-    pub(crate) commit_ack: Option<CommitAck>,
+    /// See [`last_writes`](crate::tx::last_writes). Only on sessions that are the engine's own.
+    pub(crate) prepare_last_writes: Option<String>,
     /// SQL that begins a transaction for a single statement. `None` if a statement by itself runs at the
     /// isolation that the engine needs, and in one session.
     pub(crate) begin_statement: Option<Arc<str>>,

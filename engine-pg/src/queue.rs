@@ -24,7 +24,7 @@ use crate::Postgres;
 use crate::sql::{get, replacing};
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 use claim::candidates;
-pub(crate) use end::{CommitAck, waking};
+pub(crate) use end::waking;
 pub(crate) use insert::IDS_PER_DRAW;
 pub(crate) use policy::KnownQueues;
 use watermark::Scans;
@@ -335,7 +335,7 @@ pub(crate) fn complete_functions(sql: &str) -> String {
         ("{near_queue}", row::NEAR_QUEUE.into()),
         ("{claims}", policy::claims(schema)),
         ("{has_groups}", policy::has_groups(schema)),
-        ("{has_others}", candidates::has_others(scans)),
+        ("{due}", candidates::due(schema)),
         ("{candidates}", candidates::candidates(scans, "reach")),
         ("{ready}", candidates::ready(schema)),
         ("{is_ready}", candidates::is_ready()),

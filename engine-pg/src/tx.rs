@@ -1,11 +1,13 @@
 //! Transactions that the engine begins.
 
+pub(crate) mod last_writes;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use alkstore::Result;
-use alkstore::engine::{ClaimId, Spawner, TopicSet, Transaction};
+use alkstore::engine::{ClaimId, NewStep, Spawner, TopicSet, Transaction};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, SqlSafeStr as _};
 use sqlx_core::transaction::TransactionManager as _;
 use tokio::runtime::RuntimeFlavor;
@@ -68,8 +70,8 @@ pub struct PostgresTx {
     /// The runtime of the connection.
     runtime: Spawner,
     inner: Arc<Inner>,
-    /// SQL of the acks that are sent with the commit.
-    acks: String,
+    /// SQL that is sent with the commit.
+    last_writes: String,
     _counted: Arc<()>,
 }
 
@@ -108,7 +110,7 @@ impl PostgresTx {
                     checkout: Some(checkout),
                     runtime,
                     inner,
-                    acks: String::new(),
+                    last_writes: String::new(),
                 })
             }));
             match beginning
@@ -123,6 +125,13 @@ impl PostgresTx {
                 Err(error) => return Err(failed(BEGINNING, error)),
             }
         }
+    }
+
+    /// Adds a write to the message of the commit, if the session can have its statement.
+    fn with_commit(&mut self, write: impl FnOnce(i64) -> Option<String>) -> bool {
+        let prepare = self.inner.settings.prepare_last_writes.as_ref();
+        let write = prepare.and_then(|_| write(self.inner.clock_offset()));
+        write.map(|write| self.last_writes += &write).is_some()
     }
 
     /// Returns the runtime that ends the transaction: that of the connection, unless it may not be driven.
@@ -146,11 +155,11 @@ impl Transaction for PostgresTx {
     }
 
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool {
-        let ack = self.inner.settings.commit_ack.as_ref();
-        self.acks.extend(
-            ack.map(|_| crate::queue::CommitAck::execute(self.inner.clock_offset(), claim)),
-        );
-        ack.is_some()
+        self.with_commit(|clock_offset| Some(last_writes::ack(clock_offset, claim)))
+    }
+
+    fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool {
+        self.with_commit(|clock_offset| last_writes::step(clock_offset, step))
     }
 
     async fn commit(mut self, wakes: TopicSet) -> Result<()> {
@@ -160,17 +169,20 @@ impl Transaction for PostgresTx {
             let Some(mut checkout) = self.checkout.take() else {
                 return Ok(());
             };
-            let prepare = match &inner.settings.commit_ack {
-                Some(ack) if !self.acks.is_empty() && checkout.needs_commit_ack() => &ack.prepare,
+            let prepare = match &inner.settings.prepare_last_writes {
+                Some(prepare) if !self.last_writes.is_empty() && checkout.lacks_last_writes() => {
+                    prepare
+                }
                 _ => "",
             };
-            let committed = timeout(limit, commit(&mut checkout, [prepare, &self.acks])).await;
+            let committed =
+                timeout(limit, commit(&mut checkout, [prepare, &self.last_writes])).await;
             if let Err(error) = committed.map_err(|_| error::timed_out(COMMITTING, limit))? {
                 checkout.note_error(&error);
                 if !checkout.lost {
                     roll_back(&mut checkout, limit).await.ok();
                 }
-                // The session may lack the statement of the ack.
+                // The session may lack the statements.
                 checkout.lost |= !prepare.is_empty() || error::is_stale(&error);
                 return Err(failed(COMMITTING, error));
             }
@@ -238,7 +250,7 @@ async fn begin(checkout: &mut Checkout, settings: &Settings) -> sqlx::Result<()>
     Ok(())
 }
 
-async fn commit(checkout: &mut Checkout, [prepare, acks]: [&str; 2]) -> sqlx::Result<()> {
+async fn commit(checkout: &mut Checkout, [prepare, writes]: [&str; 2]) -> sqlx::Result<()> {
     if checkout.is_shared() {
         let connection = checkout.connection();
         connection.execute(CHECK_OPEN).await?;
@@ -250,7 +262,7 @@ async fn commit(checkout: &mut Checkout, [prepare, acks]: [&str; 2]) -> sqlx::Re
     // One message, so one round trip.
     let text = [
         prepare,
-        acks,
+        writes,
         CHECK_OPEN,
         "; COMMIT",
         &checkout.pool.reset(),

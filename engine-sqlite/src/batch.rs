@@ -5,8 +5,8 @@
 use alkstore::Error;
 use alkstore::Result;
 use alkstore::engine::{
-    Batch, BatchError, Batches, Batching, ClaimId, Queues as _, Scope, Settlement, Sharing, Topic,
-    TopicSet, Write, Writes, Written,
+    Batch, BatchError, Batches, Batching, ClaimId, Queues as _, SavedStep, Scope, Settlement,
+    Sharing, Topic, TopicSet, Write, Writes, Written,
 };
 use tokio::task::coop::consume_budget;
 
@@ -16,6 +16,7 @@ use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::Executor;
 use crate::queue::lease::settle;
+use crate::queue::run::save;
 use crate::queue::{claim, insert};
 use crate::scope::Statements;
 use crate::stream::append;
@@ -36,6 +37,10 @@ impl Batches for Sqlite {
 
     fn lane(&self, _write: &Write<'_>) -> u64 {
         0
+    }
+
+    fn step_lane(&self) -> Option<u64> {
+        Some(0)
     }
 
     fn timeout_error(&self, write: &Write<'_>) -> Error {
@@ -74,8 +79,8 @@ impl Batches for Sqlite {
     }
 }
 
-/// Runs all writes, and returns their results and further queues to wake. Claims are the last, so that they find the
-/// jobs of the other writes.
+/// Runs all writes, and returns their results and further queues to wake. Claims follow enqueues and ends, so that they find
+/// their jobs.
 async fn run(
     x: &mut Executor<'_>,
     time: Time,
@@ -86,9 +91,14 @@ async fn run(
     let offsets = append(x, time.now, &writes.events).await?;
     let landed = settle(x, time, &writes.settlements, &mut wakes).await?;
     let jobs = claim(x, time, &writes.claims, &mut wakes).await?;
+    let mut saved = Vec::with_capacity(writes.steps.len());
+    for step in &writes.steps {
+        saved.push(save(x, time, step).await? != SavedStep::ClaimLost);
+    }
     let written = (ids.into_iter().map(Written::Inserted))
         .chain(offsets.into_iter().map(Written::Appended))
         .chain(landed.into_iter().map(Written::Completed))
-        .chain(jobs.into_iter().map(Written::Claimed));
+        .chain(jobs.into_iter().map(Written::Claimed))
+        .chain(saved.into_iter().map(Written::Completed));
     Ok((writes.results(written), wakes))
 }

@@ -331,8 +331,9 @@ impl Queues for Sqlite {
 
     async fn save_step(&self, scope: Scope<'_>, step: &NewStep<'_>) -> Result<SavedStep> {
         let save = async |x: &mut Executor<'_>, time, _: &mut _| run::save(x, time, step).await;
+        let statements = run::statements(&scope, step);
         self.database()
-            .change(scope, run::statements(step), "saving a step", save)
+            .change(scope, statements, "saving a step", save)
             .await
     }
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use alkstore::engine::{
-    Batch, BatchError, Batches, Batching, ClaimId, Completion, NewGroup, NewJob, Scope, Sharing,
-    Topic, TopicSet, Write, Writes, Written,
+    Batch, BatchError, Batches, Batching, ClaimId, Completion, NewGroup, NewJob, SavedStep, Scope,
+    Sharing, Topic, TopicSet, Write, Writes, Written,
 };
 use alkstore::{Error, Result};
 
@@ -25,6 +25,10 @@ impl Batches for Reference {
     fn lane(&self, _write: &Write<'_>) -> u64 {
         // There is one writer, so all writes share one lane.
         0
+    }
+
+    fn step_lane(&self) -> Option<u64> {
+        Some(0)
     }
 
     fn timeout_error(&self, _write: &Write<'_>) -> Error {
@@ -94,6 +98,8 @@ impl Work<'_> {
         let ids = self.insert_jobs(&jobs).into_iter().map(Written::Inserted);
         let offsets = self.append_events(&writes.events).into_iter();
         let ended = self.complete_claims(&ends).into_iter();
+        let is_stored = |step| self.save_step(step) != SavedStep::ClaimLost;
+        let saved = Vec::from_iter(writes.steps.iter().map(is_stored));
         ids.chain(offsets.map(Written::Appended))
             .chain(ended.map(Written::Completed))
             .chain(
@@ -102,6 +108,7 @@ impl Work<'_> {
                     .iter()
                     .map(|claim| Written::Claimed(self.claim(claim))),
             )
+            .chain(saved.into_iter().map(Written::Completed))
             .collect()
     }
 

@@ -170,6 +170,64 @@ pub(super) async fn a_lost_claim_stores_no_step<H: Harness>(h: &H) {
     runs.assert_tidy(h).await;
 }
 
+/// Steps share commits with those of other runs, or travel with their own. One of the runs is cancelled.
+pub(super) async fn steps_of_many_runs_stay_apart<H: Harness>(h: &H) {
+    const NAMES: [&str; 6] = ["first", "b", "c", "it's", r"\'; --", "ü"];
+    fn value(payload: i64, step: usize) -> serde_json::Value {
+        let text = format!(r"\x{payload}'");
+        let values = serde_json::json!([
+            payload,
+            text,
+            null,
+            -1.5e300 * payload as f64,
+            payload % 2 == 0,
+            [text]
+        ]);
+        values[step].clone()
+    }
+    let Some(runs) = open(h).await else { return };
+    let payloads = Vec::from_iter(0..12);
+    let ids = runs.queue.each(&payloads).send().await.unwrap();
+    let (log, go_on) = (runs.log.clone(), alkstore::StopToken::new());
+    let (worker, resumed) = (runs.store.worker("w", ()), go_on.clone());
+    let worker = worker.handle(runs.queue.slots(12), async move |mut run, payload| {
+        for (step, name) in NAMES.into_iter().enumerate() {
+            let value = value(payload, step);
+            if step > 1 && payload % 2 == 0 {
+                let body = async |_: &mut Tx<H::Engine>| Ok(value);
+                run.step_tx(name, body).await?;
+            } else {
+                run.step(name, async || Ok(value)).await?;
+            }
+            log.add(payload);
+            resumed.cancelled().await;
+        }
+        run.sleep("pause", DAY).await
+    });
+    let cancel = async {
+        eventually(h, || async { (runs.log.all().len() == 12).then_some(()) }).await;
+        assert!(runs.queue.cancel(ids[5]).await.unwrap());
+        go_on.cancel();
+    };
+    let (drained, ()) = tokio::join!(runs.drain(&worker, NOW), cancel);
+    assert_eq!((drained.snoozed, drained.lost), (11, 1));
+    assert_eq!(runs.log.add(5), 2, "the cancelled run has passed a step");
+    for (payload, id) in (0..).zip(ids).filter(|(payload, _)| *payload != 5) {
+        let steps = runs.store.steps(&runs.job(id).await).await.unwrap();
+        assert_eq!(steps.len(), NAMES.len() + 1);
+        for (at, (step, name)) in steps.iter().zip(NAMES).enumerate() {
+            let stored = (
+                &*step.name,
+                step.value_as().unwrap(),
+                step.ended_at.is_some(),
+            );
+            assert_eq!(stored, (name, Some(value(payload, at)), true));
+        }
+        assert!(runs.queue.cancel(id).await.unwrap());
+    }
+    runs.assert_tidy(h).await;
+}
+
 /// The steps of a run that has ended are gone. An attempt that finds none does not take that for the start.
 pub(super) async fn a_late_attempt_does_not_start_an_ended_run_again<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };

@@ -1,7 +1,7 @@
 //! Writes that own their texts and payloads, so that a batch can outlive the calls in it.
 
 use crate::engine::{
-    BoundedClaim, Change, ClaimId, ClaimRequest, Enqueue, NewEvent, Outcome, Settlement,
+    BoundedClaim, Change, ClaimId, ClaimRequest, Enqueue, NewEvent, NewStep, Outcome, Settlement,
 };
 
 /// A write with empty texts, and their copies.
@@ -79,6 +79,15 @@ fn replace<'a>(
                 ..claim.request
             },
             ..claim
+        }),
+        Change::Save(step) => Change::Save(NewStep {
+            claim: ClaimId {
+                queue: text(0, step.claim.queue),
+                ..step.claim
+            },
+            name: text(1, step.name),
+            value: Some(payload),
+            ..step
         }),
     }
 }

@@ -94,9 +94,7 @@ pub(crate) async fn write_alone<E: Batches>(
         cleanup: None,
     };
     let mut members = Members {
-        lane: writes
-            .first()
-            .map_or(0, |first| first.with_write(|write| engine.lane(write))),
+        lane: writes.first().map_or(0, |first| first.lane(engine)),
         gathers: None,
         calls: vec![call],
         has_begun: true,

@@ -331,6 +331,8 @@ impl<'a> Change<'a> {
             Self::Append(event) => Write::Append(*event),
             Self::Settle(settlement) => Write::Complete(completion(settlement)),
             Self::Claim(claim) => Write::Claim(claim.request),
+            // A `Write` cannot be a step. This one serves only for the text of a timeout.
+            Self::Save(step) => Write::Complete(completion(&Settlement::release(step.claim))),
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use crate::background::Background;
-use crate::engine::{ClaimId, Engine};
+use crate::engine::{ClaimId, Engine, NewStep};
 use crate::error::{Error, Result};
 use crate::wake::TopicSet;
 
@@ -83,6 +83,12 @@ pub trait Transaction: Send + Sized + 'static {
     /// then fails and rolls back unless the claim holds. Returns `false`, the default, if the engine cannot do
     /// that: the store then acks before the commit.
     fn ack_with_commit(&mut self, _claim: &ClaimId<'_>) -> bool {
+        false
+    }
+
+    /// Makes a step that has its value part of the commit, as [`Transaction::ack_with_commit`] does an ack. Returns `false`, the
+    /// default, to have the store save it before the commit.
+    fn step_with_commit(&mut self, _step: &NewStep<'_>) -> bool {
         false
     }
 

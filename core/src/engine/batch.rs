@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use alkstore_macros::facade;
 
-use crate::engine::{Backend, BoundedClaim, ClaimId, Enqueue, Job, NewEvent, Settlement, Write};
+use crate::engine::{
+    Backend, BoundedClaim, ClaimId, Enqueue, Job, NewEvent, NewStep, Settlement, Write,
+};
 use crate::error::{Error, Result};
 
 /// One write of a call.
@@ -21,6 +23,8 @@ pub(crate) enum Change<'a> {
     /// It has no output, for which a [`Write`] has no room.
     Settle(Settlement<'a>),
     Claim(BoundedClaim<'a>),
+    /// Only for an engine with a [`Batches::step_lane`].
+    Save(NewStep<'a>),
 }
 
 impl Change<'_> {
@@ -29,7 +33,16 @@ impl Change<'_> {
         match self {
             Self::Enqueue(job) => job.payload,
             Self::Append(event) => event.payload,
+            Self::Save(step) => step.value.unwrap_or_default(),
             Self::Settle(_) | Self::Claim(_) => &[],
+        }
+    }
+
+    #[inline]
+    pub(crate) fn lane(&self, engine: &impl Batches) -> u64 {
+        match self {
+            Self::Save(_) => engine.step_lane().unwrap_or_default(),
+            _ => self.with_write(|write| engine.lane(write)),
         }
     }
 }
@@ -56,6 +69,10 @@ pub struct Writes<'a> {
     pub settlements: Vec<Settlement<'a>>,
     /// Requests to claim jobs.
     pub claims: Vec<BoundedClaim<'a>>,
+    /// Steps of the kind [`Step`](super::StepKind::Step) that [change no job](NewStep::changes_job), for an engine with a
+    /// [`Batches::step_lane`]. The result of each is [`Written::Completed`]: `true` if it is stored as by
+    /// [`Queues::save_step`](super::Queues::save_step), and `false` to leave it to that.
+    pub steps: Vec<NewStep<'a>>,
     /// Position in the batch of each of these writes.
     positions: Vec<usize>,
 }
@@ -166,6 +183,7 @@ impl<'b> Batch<'b> {
             Change::Append(event) => (1, Some(event.stream)),
             Change::Settle(_) => (2, None),
             Change::Claim(_) => (3, None),
+            Change::Save(_) => (4, None),
         });
         for at in &writes.positions {
             match changes[*at] {
@@ -173,6 +191,7 @@ impl<'b> Batch<'b> {
                 Change::Append(event) => writes.events.push(event),
                 Change::Settle(settlement) => writes.settlements.push(settlement),
                 Change::Claim(claim) => writes.claims.push(claim),
+                Change::Save(step) => writes.steps.push(step),
             }
         }
         writes
@@ -209,6 +228,12 @@ pub trait Batches: Backend {
     /// Returns the number of the lane for a write. Writes that may wait for different resources, such
     /// as publishes to two streams, belong in different lanes.
     fn lane(&self, write: &Write<'_>) -> u64;
+
+    /// Returns the number of the lane in which the steps of runs share commits, see [`Writes::steps`]. The engine must then use
+    /// [`Batch::take`]. With `None`, the default, each step is saved alone.
+    fn step_lane(&self) -> Option<u64> {
+        None
+    }
 
     /// Returns the transient error of a write that has reached its deadline, with the reason of the
     /// wait.

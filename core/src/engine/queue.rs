@@ -349,7 +349,8 @@ pub trait Queues: Backend {
 
     /// Stores a step if its claim holds, which then holds until the commit. The job has begun. If the step ends, the job has
     /// one attempt and no error. Fails with [`Error::locked`] rather than wait for a transaction that has the job. An engine whose
-    /// heartbeats skip locked jobs leaves at least half of the lease, here and in [`Queues::begin_run`]. The default fails.
+    /// heartbeats skip locked jobs leaves at least half of the lease, here and in [`Queues::begin_run`]. After an error the store
+    /// rolls the transaction back. The default fails.
     fn save_step(
         &self,
         scope: Scope<'_, Self::Conn>,

@@ -6,7 +6,8 @@ use tracing::Instrument as _;
 
 use crate::batch::{batched, write_alone};
 use crate::engine::{
-    BoundedClaim, Change, Engine, Enqueue, Job, NewEvent, Results, Scope, Settlement, Written, only,
+    BoundedClaim, Change, Engine, Enqueue, Job, NewEvent, NewStep, Results, SavedStep, Scope,
+    Settlement, StepKind, Written, only,
 };
 use crate::error::Result;
 use crate::seam::Write;
@@ -70,6 +71,28 @@ impl<E: Engine> Store<E> {
         let span = telemetry::settle(ends.first().map_or("", |end| end.claim.queue), ends.len());
         let call = pin!(self.live()?.try_settle_claims(ends).instrument(span));
         self.at_point(Write::End, call).await
+    }
+
+    /// Stores a step and commits. Waits, and steps that change their job, share no batch.
+    pub(crate) async fn save_step(&self, step: NewStep<'_>) -> Result<SavedStep> {
+        let engine = self.live()?;
+        let alone = || engine.save_step(Scope::AutoCommit, &step);
+        let call = async {
+            if step.kind == StepKind::Step && !step.changes_job && engine.step_lane().is_some() {
+                let first = pin!(async { alone().await.map(Some) });
+                let stored = |written| {
+                    let stored: Results<_> = all(written, finished);
+                    (stored[..] == [true]).then_some(SavedStep::Ended(None))
+                };
+                let steps = &[step];
+                let saved = batched(self.lanes(), engine, steps, Change::Save, first, stored);
+                if let Some(saved) = saved.await? {
+                    return Ok(saved);
+                }
+            }
+            alone().await
+        };
+        self.at_point(Write::Save, pin!(call)).await
     }
 
     /// Claims jobs and commits.

@@ -21,10 +21,9 @@ use crate::notify::{Notifier, internal_channel};
 use crate::old_snapshot::OldSnapshot;
 use crate::pool::{Connector, Pool, Process, Source};
 use crate::pooler::Sessions;
-use crate::queue::CommitAck;
 use crate::queue::watermark::Watermarks;
 use crate::schema::Schema;
-use crate::tx::{BEGIN, GUARD};
+use crate::tx::{BEGIN, GUARD, last_writes};
 
 const OPENING: &str = "opening the database";
 
@@ -196,7 +195,7 @@ impl PostgresOptions {
         over_pool: bool,
     ) -> sqlx::Result<Settings> {
         let (limit, is_own) = (self.operation_timeout, sessions == Sessions::Own);
-        let (begin, commit_ack, implicit_commit) = if over_pool {
+        let (begin, prepare_last_writes, implicit_commit) = if over_pool {
             let isolation = setting(connection, "default_transaction_isolation").await?;
             (
                 begin(connection, BEGIN, limit).await?,
@@ -204,8 +203,12 @@ impl PostgresOptions {
                 is_own && isolation == "read committed",
             )
         } else if is_own {
-            let ack = CommitAck::new(&schema.quoted(), &self.clock);
-            (begin_dedicated(connection, limit).await?, Some(ack), true)
+            let prepare = last_writes::prepare(&schema.quoted(), &self.clock);
+            (
+                begin_dedicated(connection, limit).await?,
+                Some(prepare),
+                true,
+            )
         } else {
             (
                 begin(connection, BEGIN, limit).await? + Process::SELECT,
@@ -220,7 +223,7 @@ impl PostgresOptions {
             operation_timeout: limit,
             sessions,
             begin: begin.into(),
-            commit_ack,
+            prepare_last_writes,
             begin_statement: (!implicit_commit)
                 .then(|| [BEGIN, &set, Process::SELECT].concat().into()),
             clock: self.clock.clone(),

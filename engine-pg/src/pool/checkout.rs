@@ -92,9 +92,11 @@ impl Checkout {
     }
 
     /// Returns `true` at the first call for a session of the engine's own.
-    pub(crate) fn needs_commit_ack(&mut self) -> bool {
+    pub(crate) fn lacks_last_writes(&mut self) -> bool {
         match &mut self.connection {
-            Some(Connection::Own(session)) => !std::mem::replace(&mut session.has_commit_ack, true),
+            Some(Connection::Own(session)) => {
+                !std::mem::replace(&mut session.has_last_writes, true)
+            }
             _ => false,
         }
     }

@@ -23,8 +23,8 @@ pub(crate) struct Session {
     pub(super) runtime: Id,
     /// Time of the last check that the server accepts writes.
     pub(super) checked: Instant,
-    /// The session has the statement of [`CommitAck`](crate::queue::CommitAck).
-    pub(super) has_commit_ack: bool,
+    /// The session has the statements of [`last_writes`](crate::tx::last_writes).
+    pub(super) has_last_writes: bool,
 }
 
 /// Resets the settings and the role that a transaction changed without `LOCAL`. The settings that
@@ -103,7 +103,7 @@ impl Connector {
             pid,
             runtime: Handle::current().id(),
             checked: Instant::now(),
-            has_commit_ack: false,
+            has_last_writes: false,
         })
     }
 

@@ -356,29 +356,3 @@ impl Postgres {
         wakes.run(scope, &[statement], arguments).await
     }
 }
-
-/// An ack in the message of a commit. Such a message has no parameters, so the statement is prepared in SQL.
-#[derive(Debug)]
-pub(crate) struct CommitAck {
-    /// Prepares the statement in a session.
-    pub(crate) prepare: String,
-}
-
-impl CommitAck {
-    pub(crate) fn new(schema: &str, clock: &alkstore::testing::Clock) -> Self {
-        // Only an error keeps the rest of the message from committing, and plain SQL cannot raise one.
-        let prepare = format!(
-            "PREPARE alkstore_ack (bigint, bigint, text, bigint) AS
-            SELECT ('lost the claim of job ' || $2 + has_ended::int)::int
-            FROM {schema}.end_job({NOW}, $3, $2, 'done', $4, gives_way => true) WHERE NOT has_ended; "
-        );
-        let prepare = crate::clock::text(clock, prepare.into()).to_string();
-        Self { prepare }
-    }
-
-    /// Returns SQL that acks a claim or fails.
-    pub(crate) fn execute(clock_offset: i64, claim: &ClaimId<'_>) -> String {
-        let (id, queue, claims) = (claim.id, literal(claim.queue), claim.claims);
-        format!("EXECUTE alkstore_ack ({clock_offset}, {id}, {queue}, {claims}); ")
-    }
-}

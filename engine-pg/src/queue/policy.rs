@@ -95,8 +95,8 @@ pub(super) fn policy(row: &PgRow) -> Result<Policy> {
     Ok(policy)
 }
 
-/// The queues in which claims of this process have met a policy or groups. They choose the statement that is tried
-/// first, and each statement checks for itself.
+/// The queues in which claims of this process have met a policy or groups, or to which it has sent a signal. They choose
+/// the statement that is tried first, and each statement checks for itself.
 #[derive(Debug, Default)]
 pub(crate) struct KnownQueues(Mutex<HashMap<String, Known>>);
 

@@ -1,18 +1,22 @@
 //! The statements of runs. `schema/functions.sql` has their algorithm.
 
-use alkstore::engine::{ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, RunPage, SavedStep};
+use alkstore::engine::{
+    ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, Results, RunPage, SavedStep,
+};
 use alkstore::{Result, Signal, Step, StepKind};
 use sqlx::postgres::PgRow;
 
 use super::end::waking;
+use super::lease::{GIVEN, ORDINAL, add_claims, held};
 use crate::Postgres;
-use crate::sql::{NOW, get, within_bytes};
+use crate::sql::{NOW, SAME_NOW, changed, get, within_bytes};
 use crate::statement::{Arguments, Scope, Statement, arguments};
 
 #[derive(Debug)]
 pub(super) struct Runs {
     begin: Statement,
     save: Statement,
+    save_all: Statement,
     suspend: Statement,
     signal: Statement,
     requeue: Statement,
@@ -59,6 +63,7 @@ impl Runs {
                     "SELECT * FROM {schema}.save_step({NOW}, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
                 ),
             ),
+            save_all: save_all(schema),
             suspend: Statement::new("suspending a run", if_true("suspend_run")).upkeep(),
             signal: Statement::new("sending a signal", if_true("send_signal")),
             requeue: Statement::new("enqueueing", requeue).replanned(),
@@ -66,6 +71,24 @@ impl Runs {
             signals: page("reading signals", "signals"),
         }
     }
+}
+
+/// Stores the steps with the numbers `$5`, the names `$6` and the values `$7`, and returns their positions. It leaves to
+/// `save_step` those whose job is locked or whose lease is half over.
+fn save_all(schema: &str) -> Statement {
+    let held = held();
+    let text = format!(
+        "WITH {GIVEN}, free AS MATERIALIZED (
+            SELECT run_id, {ORDINAL} AS ordinal FROM {schema}.jobs
+            WHERE {held} AND has_begun AND claim_expires_at - {SAME_NOW} > visibility_timeout_s / 2 FOR NO KEY UPDATE SKIP LOCKED
+        ), saved AS (
+            INSERT INTO {schema}.steps (run_id, number, ended_at, name, kind, value)
+            SELECT run_id, ($5::bigint[])[ordinal], {SAME_NOW}, ($6::text[])[ordinal], 'step', ($7::bytea[])[ordinal] FROM free
+            ON CONFLICT DO NOTHING
+        )
+        SELECT ordinal FROM free"
+    );
+    Statement::new("saving a step", text)
 }
 
 impl Postgres {
@@ -104,6 +127,18 @@ impl Postgres {
         Ok(saved.pop().unwrap_or(SavedStep::ClaimLost))
     }
 
+    pub(crate) async fn store_steps(&self, steps: &[NewStep<'_>]) -> Result<Results<bool>> {
+        let (inner, save) = (self.inner(), &self.sql().runs.save_all);
+        let arguments = || {
+            add_claims(inner.arguments(), steps, |step| &step.claim)
+                .add_column(steps, |step| step.number)
+                .add_column(steps, |step| step.name)
+                .add_column(steps, |step| step.value)
+        };
+        let rows = inner.run(Scope::AutoCommit, save, arguments).await?;
+        changed(&rows, steps.len())
+    }
+
     pub(super) async fn suspend(&self, claim: &ClaimId<'_>, number: i64) -> Result<bool> {
         let (suspend, arguments) = (&self.sql().runs.suspend, || {
             self.of_claim(claim).add(number)
@@ -119,6 +154,8 @@ impl Postgres {
         scope: Scope<'_>,
         signal: &NewSignal<'_>,
     ) -> Result<bool> {
+        // Its check gates the queue, so a claim of this store can spare the statement that finds that out.
+        self.inner().known_queues.note(signal.queue, true);
         let arguments = || arguments![self.inner().arguments(); signal.queue, signal.id, signal.name, signal.value];
         let rows = self
             .run_waking(scope, &self.sql().runs.signal, &[signal.queue], arguments)

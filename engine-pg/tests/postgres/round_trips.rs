@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use alkstore::{EnqueueOpts, Store};
+use alkstore::{EnqueueOpts, Store, Tx};
 use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
+use alkstore_postgres::Postgres;
+use serde_json::json;
 
 use crate::cost::options;
 use crate::support::queue;
@@ -95,6 +97,29 @@ async fn an_operation_takes_one_round_trip() {
         }
         assert_eq!(least, 2, "begin and end, commit: {commit}");
     }
+    // A step travels with its commit, unless its value has text.
+    let (runs, count) = (
+        queue(&store, "runs").typed(),
+        Arc::clone(&relay.round_trips),
+    );
+    let worker = store
+        .worker("w", ())
+        .handle(runs.slots(1), async move |run, ()| {
+            for (value, expected) in [(json!(7), 2), (json!("seven"), 3)] {
+                let mut least = u64::MAX;
+                for number in 0..5 {
+                    let before = count.load(Ordering::Acquire);
+                    let body = async |_: &mut Tx<Postgres>| Ok(value.clone());
+                    run.step_tx(&format!("{expected} {number}"), body).await?;
+                    least = least.min(count.load(Ordering::Acquire) - before);
+                }
+                assert_eq!(least, expected, "a step with {value}");
+            }
+            Ok(())
+        });
+    runs.job(&()).send().await.unwrap();
+    let drained = worker.drain_now().await.unwrap();
+    assert_eq!((drained.done, drained.failures), (1, vec![]));
 }
 
 /// A port that relays to a server. Its sessions must not be encrypted.

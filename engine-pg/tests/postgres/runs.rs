@@ -2,11 +2,14 @@
 //!
 //! The matrix holds the commit of the signal. Here it is the other side: its statement runs in a transaction of the test.
 
+use std::sync::Arc;
+
 use alkstore::worker::Worker;
-use alkstore::{DAY, JobHandle, OnConflict, SECOND, Store, Tx, TypedQueue};
+use alkstore::{DAY, JobHandle, OnConflict, Policy, SECOND, StopToken, Store, Tx, TypedQueue};
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::Postgres;
 use sqlx::{AssertSqlSafe, Executor as _};
+use tokio::sync::Barrier;
 
 use crate::support::{Role, database, open, queue, soon};
 
@@ -163,15 +166,15 @@ async fn no_second_worker_passes_a_step_that_commits() {
 async fn steps_with_slow_commits_keep_their_lease() {
     let runs = Runs::new().await;
     runs.database.sql(
-        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(0.3); RETURN NULL; END';
+        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep_until(statement_timestamp() + ''300 ms''); RETURN NULL; END';
         CREATE CONSTRAINT TRIGGER slow AFTER INSERT ON alkstore.steps INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION slow()",
     );
-    let job = runs.queue.job(&()).max_attempts(1);
-    job.send().await.unwrap();
+    let jobs = runs.queue.each(&[(); 3]).max_attempts(1);
+    jobs.send().await.unwrap();
     runs.database
         .sql("UPDATE alkstore.jobs SET visibility_timeout_s = 6");
     let worker = runs.store.worker("w", ());
-    let worker = worker.handle(runs.queue.slots(1), async |run, ()| {
+    let worker = worker.handle(runs.queue.slots(3), async |run, ()| {
         for number in 0..30 {
             run.step(&number.to_string(), async || Ok(())).await?;
         }
@@ -185,7 +188,65 @@ async fn steps_with_slow_commits_keep_their_lease() {
         lock.rollback().await.unwrap();
     };
     let drained = tokio::join!(worker.drain_now(), stall).0.unwrap();
-    assert_eq!((drained.done, drained.lost), (1, 0));
+    assert_eq!((drained.done, drained.lost), (3, 0));
+}
+
+/// A request holds one of the jobs, until the steps of all others are stored.
+#[tokio::test]
+async fn steps_share_commits_and_pass_a_locked_job() {
+    let runs = Runs::new().await;
+    let ids = runs.queue.each(&[(); 16]).send().await.unwrap();
+    let (barrier, go_on) = (Arc::new(Barrier::new(17)), StopToken::new());
+    let worker = runs
+        .store
+        .worker("w", (Arc::clone(&barrier), go_on.clone()));
+    let worker = worker.handle(runs.queue.slots(16), async |mut run, ()| {
+        run.step("first", async || Ok(())).await?;
+        run.state.0.wait().await;
+        run.state.1.cancelled().await;
+        for number in 0..10 {
+            run.step(&number.to_string(), async || Ok(())).await?;
+        }
+        run.sleep("pause", DAY).await
+    });
+    let request = async {
+        barrier.wait().await;
+        let mut tx = runs.store.begin_tx().await.unwrap();
+        assert!(runs.queue.cancel_tx(&mut tx, ids[3]).await.unwrap());
+        go_on.cancel();
+        let count = "SELECT count(*) FROM alkstore.steps WHERE kind = 'sleep'";
+        let others = async {
+            while sqlx::query_scalar::<_, i64>(count)
+                .fetch_one(tx.connection())
+                .await
+                .unwrap()
+                < 15
+            {
+                tokio::time::sleep(SECOND / 50).await;
+            }
+        };
+        soon(others).await;
+        tx.rollback().await.unwrap();
+    };
+    let (drained, ()) = tokio::join!(worker.drain_now(), request);
+    assert_eq!(drained.unwrap().snoozed, 16);
+    let commits =
+        "SELECT count(DISTINCT xmin::text) FROM alkstore.steps WHERE number BETWEEN 2 AND 11";
+    let commits: u32 = runs.database.sql(commits).parse().unwrap();
+    assert!(commits < 120, "160 steps took {commits} commits");
+}
+
+#[tokio::test]
+async fn a_run_that_is_kept_as_done_keeps_its_steps_under_immediate_constraints() {
+    let runs = Runs::new().await;
+    let policy = Policy::default().keep_done(DAY);
+    runs.queue.set_policy(policy).await.unwrap();
+    let job = runs.waiting(86_400).await;
+    let mut tx = runs.held("SET CONSTRAINTS ALL IMMEDIATE").await;
+    assert!(tx.ack_tx(&job).await.unwrap());
+    tx.commit().await.unwrap();
+    let done = runs.queue.get_job(job.id).await.unwrap().unwrap();
+    assert_eq!(runs.store.steps(&done).await.unwrap().len(), 1);
 }
 
 /// A request holds the job and waits for a row of the step. The step gives way, and the job keeps its attempt.
@@ -194,7 +255,7 @@ async fn a_step_gives_way_to_a_request_that_has_its_job() {
     let runs = Runs::new().await;
     runs.database.sql("CREATE TABLE stock AS SELECT 1 AS items");
     let id = runs.queue.job(&()).max_attempts(1).send().await.unwrap();
-    let (has_row, has_job) = (alkstore::StopToken::new(), alkstore::StopToken::new());
+    let (has_row, has_job) = (StopToken::new(), StopToken::new());
     let worker = runs.store.worker("w", (has_row.clone(), has_job.clone()));
     let worker = worker.handle(runs.queue.slots(1), async |run, ()| {
         run.step_tx("reserve", async |tx: &mut Tx<Postgres>| {

@@ -15,7 +15,7 @@ use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, tuple, values};
 use crate::notify::wake_queue;
-use crate::scope::Statements;
+use crate::scope::{Scope, Statements};
 
 const BEGUN: &str = "run_id = coalesce(run_id, id), has_begun = 1";
 const BEGIN: &str = formatcp!("UPDATE __alkstore_jobs SET {BEGUN} WHERE {HELD} AND id = ?4");
@@ -23,9 +23,10 @@ const PROGRESS: &str = formatcp!(
     "UPDATE __alkstore_jobs SET {BEGUN}, released = released + attempts - 1, attempts = 1, last_error = NULL WHERE id = ?1"
 );
 
-/// Changes a row if the claim holds.
+/// Changes a row if the claim holds; otherwise its key is null. An `INSERT … SELECT` would build a temporary table.
 const SAVE: &str = formatcp!(
-    "INSERT INTO __alkstore_steps SELECT ?5, ?6, ?7, ?8, ?9, ?10, ?11, NULL, ?12 FROM __alkstore_jobs WHERE {HELD} AND id = ?4
+    "INSERT OR IGNORE INTO __alkstore_steps
+    VALUES ((SELECT ?5 FROM __alkstore_jobs WHERE {HELD} AND id = ?4), ?6, ?7, ?8, ?9, ?10, ?11, NULL, ?12)
     ON CONFLICT (run_id, number) DO UPDATE SET ended_at = coalesce(ended_at, ?10), suspended_by = NULL,
         value = CASE WHEN ended_at IS NULL THEN ?12 ELSE value END"
 );
@@ -117,14 +118,15 @@ pub(super) async fn begin(
     x.update(BEGIN, &held(claim, time)).await
 }
 
-pub(super) fn statements(step: &NewStep<'_>) -> Statements {
-    match step.value.is_some() && !step.changes_job {
+/// A transaction needs no savepoint: the store rolls it back after an error.
+pub(super) fn statements(scope: &Scope<'_>, step: &NewStep<'_>) -> Statements {
+    match matches!(scope, Scope::InTx(_)) || step.value.is_some() && !step.changes_job {
         true => Statements::One,
         false => Statements::Several,
     }
 }
 
-pub(super) async fn save(
+pub(crate) async fn save(
     x: &mut Executor<'_>,
     time @ Time { now, .. }: Time,
     step: &NewStep<'_>,

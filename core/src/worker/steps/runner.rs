@@ -13,9 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::memory::{Found, Halt, Memory, Running, Stop, failure};
 use crate::engine::run::lacks_runs;
-use crate::engine::{
-    ClaimId, Engine, NewStep, Outcome as Ending, RunPage, SavedStep, Scope, StepKind,
-};
+use crate::engine::{ClaimId, Engine, NewStep, Outcome as Ending, RunPage, SavedStep, StepKind};
 use crate::error::{Error, Result};
 use crate::queue::builder::JobBuilder;
 use crate::seam::Write;
@@ -150,12 +148,7 @@ impl<E: Engine> Claimed<E> {
     }
 
     async fn save_alone(&self, step: &NewStep<'_>) -> Result<SavedStep, Stop> {
-        let store = &self.shared.store;
-        self.persist(|| async {
-            let save = pin!(store.live()?.save_step(Scope::AutoCommit, step));
-            store.at_point(Write::Save, save).await
-        })
-        .await
+        self.persist(|| self.shared.store.save_step(*step)).await
     }
 
     /// Returns the value of a signal if a step has ended, and otherwise halts.
@@ -233,12 +226,13 @@ impl<E: Engine> Claimed<E> {
         step: &NewStep<'_>,
     ) -> Result<SavedStep, Stop> {
         let failed = |error| self.fail(step.name, &error);
-        let saved = tx.run(async |engine, scope| engine.save_step(scope, step).await);
-        let saved = saved.await.map_err(failed)?;
+        let saved = tx.save_step(step).await.map_err(failed)?;
         if saved != SavedStep::ClaimLost {
             match tx.commit().await {
                 // The attempt ends, but does not count.
-                Err(error) if error.is_transient() && self.is_stored(step).await => {
+                Err(error)
+                    if error.is_transient() && !error.is_locked() && self.is_stored(step).await =>
+                {
                     return Err(self.end_with(Failure::interrupted(&error)));
                 }
                 committed => committed.map_err(failed)?,

@@ -40,6 +40,11 @@ pub(in crate::queue) fn delayed(schema: &str) -> String {
     pending(schema, DELAYED)
 }
 
+/// Those of them whose time has come.
+pub(in crate::queue) fn due(schema: &str) -> String {
+    format!("{} AND run_at <= {NOW}", delayed(schema))
+}
+
 /// Selects columns of the jobs that expire, ready at their enqueue or delayed, in the order of their
 /// index.
 pub(in crate::queue) fn in_order_of_lifetimes(schema: &str, columns: &str) -> [String; 2] {
@@ -52,10 +57,10 @@ pub(in crate::queue) fn in_order_of_lifetimes(schema: &str, columns: &str) -> [S
 /// A condition that is true if a delayed or an expiring job may be ready.
 pub(in crate::queue) fn has_others(scans: Scans<'_>) -> String {
     let (schema, from_start) = (scans.schema, scans.start_bound("run_at", "due"));
-    let delayed = pending(schema, DELAYED);
+    let due = due(schema);
     format!(
         "EXISTS (
-             SELECT FROM {delayed} AND run_at <= {NOW} {from_start}
+             SELECT FROM {due} {from_start}
          ) OR EXISTS (
              SELECT FROM {schema}.jobs
              WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL AND expires_at > {NOW}

@@ -142,9 +142,22 @@ CREATE OR REPLACE FUNCTION {schema}.save_step(
     its_fan_in bigint, changes_job boolean, OUT state text, OUT result bytea, OUT until bigint
 ) LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS {quote}
 DECLARE
-    this bigint := {schema}.hold_run(now, of_queue, job, claims);
+    this bigint;
     has_ended boolean;
 BEGIN
+    -- Most steps take one statement.
+    IF its_kind = 'step' AND NOT changes_job THEN
+        INSERT INTO {schema}.steps (run_id, number, ended_at, name, kind, value)
+        SELECT run_id, nth, now, its_name, its_kind, given FROM {schema}.jobs
+        WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= now AND worker_id IS NOT NULL
+            AND has_begun AND claim_expires_at - now > visibility_timeout_s / 2
+        FOR NO KEY UPDATE SKIP LOCKED ON CONFLICT DO NOTHING;
+        IF FOUND THEN
+            state := 'ended';
+            RETURN;
+        END IF;
+    END IF;
+    this := {schema}.hold_run(now, of_queue, job, claims);
     IF this IS NULL THEN
         state := 'lost';
         RETURN;
@@ -620,11 +633,9 @@ CREATE OR REPLACE FUNCTION {schema}.end_job(
 ) LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS {quote}
 DECLARE
     ended {schema}.jobs;
+    -- Null without a policy.
+    keeps_done boolean;
 BEGIN
-    IF how = 'expired' THEN
-        -- The application may have made all constraints immediate, and the run would go before its dead job is stored.
-        SET CONSTRAINTS {schema}.live_run_gone DEFERRED;
-    END IF;
     IF takes_turn THEN
         PERFORM {schema}.lock_key(of_queue, unique_key, true) FROM {schema}.jobs
         WHERE id = job AND unique_key IS NOT NULL AND queue IS NOT DISTINCT FROM of_queue;
@@ -638,6 +649,11 @@ BEGIN
         END IF;
         PERFORM pg_sleep(0.002);
     END LOOP;
+    SELECT keep_done_s IS NOT NULL INTO keeps_done FROM {schema}.policies WHERE queue = of_queue;
+    IF how = 'expired' OR how = 'done' AND keeps_done THEN
+        -- The application may have made all constraints immediate, and the run would go before the next row of its job is stored.
+        SET CONSTRAINTS {schema}.live_run_gone DEFERRED;
+    END IF;
     DELETE FROM {schema}.jobs WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND CASE how
         WHEN 'done' THEN attempts + released = claims AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= now AND worker_id IS NOT NULL WHEN 'expired' THEN expires_at <= now ELSE true END
     RETURNING * INTO ended;
@@ -663,7 +679,7 @@ BEGIN
     ELSIF ended.fan_in IS NOT NULL THEN
         INSERT INTO {schema}.group_checks VALUES (of_queue, '', 1, now, DEFAULT, ended.fan_in);
     END IF;
-    IF ended.group_key IS NOT NULL OR EXISTS (SELECT FROM {schema}.policies WHERE queue = of_queue) THEN
+    IF ended.group_key IS NOT NULL OR keeps_done IS NOT NULL THEN
         wakes := {schema}.end_gated(now, ended, how = 'done');
         IF result IS NOT NULL THEN
             UPDATE {schema}.done_jobs SET output = result WHERE id = job;
@@ -924,12 +940,8 @@ BEGIN
     SELECT EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = of_queue) AS is_paused,
         EXISTS (SELECT FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at < now)
             OR EXISTS (SELECT FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND expires_at <= now) AS is_overdue,
-        EXISTS (
-             SELECT FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) 
-         ) OR EXISTS (
-             SELECT FROM {schema}.jobs
-             WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND expires_at IS NOT NULL AND expires_at > (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint)
-         ) AS has_others
+        EXISTS (SELECT FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND expires_at IS NOT NULL AND expires_at > now) AS has_expiring,
+        ARRAY(SELECT id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) ORDER BY run_at, priority, id LIMIT 16) AS delayed
     INTO state;
     IF state.is_paused THEN
         RETURN;
@@ -965,7 +977,8 @@ BEGIN
     -- Each further round looks past jobs that transactions have locked.
     reach := allowed + 2;
     WHILE cardinality(picked) < allowed AND reach < 8 * allowed + 100000 LOOP
-        IF state.has_others THEN
+        -- The search of all indexes takes long to start, so a few delayed jobs are sorted in without it.
+        IF state.has_expiring OR cardinality(state.delayed) = 16 THEN
             others := ARRAY(WITH RECURSIVE ready_priorities AS (
                  (SELECT priority, run_at, id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND true ORDER BY priority DESC, run_at, id LIMIT 1)
                  UNION ALL
@@ -1065,6 +1078,14 @@ BEGIN
              UNION ALL SELECT * FROM from_delayed_expiring
              ORDER BY priority DESC, run_at, id
          ) SELECT id FROM candidates LIMIT reach);
+        ELSIF state.delayed <> '{}' THEN
+            others := ARRAY(
+                SELECT id FROM (
+                    (SELECT priority, run_at, id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at ORDER BY priority DESC, run_at, id LIMIT reach)
+                    UNION ALL
+                    SELECT priority, run_at, id FROM {schema}.jobs WHERE id = ANY (state.delayed) AND num_nulls(claim_expires_at) = 1
+                ) AS pending ORDER BY priority DESC, run_at, id LIMIT reach
+            );
         ELSE
             others := ARRAY(SELECT id FROM {schema}.jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at ORDER BY priority DESC, run_at, id LIMIT reach);
         END IF;
