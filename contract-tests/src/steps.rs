@@ -4,6 +4,7 @@
 
 mod life;
 mod remembered;
+mod time_limit;
 mod waits;
 
 use std::sync::{Arc, Mutex};
@@ -21,6 +22,7 @@ use crate::support::{count_rows, error_of, eventually, within};
 use crate::{Extension, Harness};
 use life::*;
 use remembered::*;
+use time_limit::*;
 use waits::*;
 
 alkstore_macros::cases! {
@@ -32,8 +34,10 @@ alkstore_macros::cases! {
     a_late_attempt_does_not_start_an_ended_run_again,
     a_late_attempt_asks_before_its_next_effect,
     a_step_waits_for_its_turn_as_a_transaction_does,
+    only_a_step_that_waits_puts_off_the_limit,
     steps_go_by_name,
     no_step_builds_on_a_failure,
+    failed_steps_are_called_again_in_their_order,
     steps_outside_of_the_handlers_flow_do_no_harm,
     a_run_has_limits,
     steps_are_refused_where_they_cannot_work,

@@ -6,8 +6,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::Result;
 use alkstore::engine::{ClaimId, NewStep, Spawner, TopicSet, Transaction};
+use alkstore::{Error, Result};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, SqlSafeStr as _};
 use sqlx_core::transaction::TransactionManager as _;
 use tokio::runtime::RuntimeFlavor;
@@ -184,7 +184,13 @@ impl Transaction for PostgresTx {
                 }
                 // The session may lack the statements.
                 checkout.lost |= !prepare.is_empty() || error::is_stale(&error);
-                return Err(failed(COMMITTING, error));
+                return Err(match last_writes::is_claim_lost(&error) {
+                    true => Error::database(
+                        "the claim is lost",
+                        "its lease lapsed, or the job was cancelled",
+                    ),
+                    false => failed(COMMITTING, error),
+                });
             }
             checkout.finish();
             // Otherwise the listening session receives a notification of the commit.

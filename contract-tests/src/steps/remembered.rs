@@ -1,6 +1,6 @@
 //! Steps, their names and their claims.
 
-use alkstore::engine::{Backend as _, Scope, Transfer as _};
+use alkstore::engine::{Scope, Transfer as _};
 use alkstore::{BoxedEngine, Record, Step, StopToken};
 use tokio::time::sleep;
 
@@ -266,74 +266,6 @@ pub(super) async fn a_late_attempt_asks_before_its_next_effect<H: Harness>(h: &H
     assert_eq!(runs.log.all(), ["first", "waits", "charge"]);
 }
 
-/// The wait for the turn of a transaction is outside of the time limit. An attempt that is cancelled in it begins no step.
-pub(super) async fn a_step_waits_for_its_turn_as_a_transaction_does<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
-    let Some(connections) = runs.store.engine().max_transactions() else {
-        return;
-    };
-    // Handlers leave a fifth to requests.
-    let turns = (connections - connections.div_ceil(5)).max(1);
-    let (limit, free) = (3 * SECOND, StopToken::new());
-    let hogs = runs.store.queue("hogs", QueueOpts::default()).unwrap();
-    let (hogs, log, freed) = (hogs.typed::<()>(), runs.log.clone(), free.clone());
-    let (begin, stop) = (StopToken::new(), StopToken::new());
-    let begun = begin.clone();
-    hogs.each(&vec![(); turns]).send().await.unwrap();
-    let (patient, cancelled) = (runs.send(0).await, runs.send(1).await);
-    let (claimed, held) = (Log::default(), Log::default());
-    let (claims, holds) = (claimed.clone(), held.clone());
-    let slots = runs.queue.slots(2).run_limit(limit);
-    let worker = runs
-        .store
-        .worker("w", ())
-        .handle(slots, async move |run, is_cancelled| {
-            claims.add("claimed");
-            begun.cancelled().await;
-            let step = run.step_tx("step", async |_: &mut Tx<H::Engine>| Ok(log.add(run.id)));
-            let cancel = async {
-                if is_cancelled == 1 {
-                    run.cancel.cancel();
-                }
-            };
-            // The step is polled first, so that it waits.
-            futures::join!(step, cancel).0.map(drop)
-        });
-    let hogging = runs.store.worker("hogs", ());
-    let slots = hogs.slots(turns);
-    let hogging = hogging.handle_tx(slots, async move |_, _, ()| {
-        holds.add("holds");
-        freed.cancelled().await;
-        Ok(())
-    });
-    let script = async {
-        eventually(h, async || (claimed.all().len() == 2).then_some(())).await;
-        let hogged = async {
-            eventually(h, async || (held.all().len() == turns).then_some(())).await;
-            begin.cancel();
-            sleep(limit).await;
-            free.cancel();
-            eventually(h, async || {
-                runs.queue
-                    .get_job(patient)
-                    .await
-                    .unwrap()
-                    .is_none()
-                    .then_some(())
-            })
-            .await;
-            stop.cancel();
-        };
-        tokio::join!(Box::pin(hogging.run(stop.clone())), hogged)
-            .0
-            .unwrap();
-    };
-    let (summary, ()) = tokio::join!(Box::pin(worker.run(stop.clone())), script);
-    assert_eq!(summary.unwrap().done, 1);
-    assert_eq!(runs.log.all(), [patient.to_string()]);
-    assert_eq!(runs.names(cancelled).await, [""; 0]);
-}
-
 /// A new version of a handler adds, removes, renames and reorders steps. What it cannot use fails with the step's name.
 pub(super) async fn steps_go_by_name<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
@@ -415,6 +347,25 @@ pub(super) async fn no_step_builds_on_a_failure<H: Harness>(h: &H) {
         (2, 1)
     );
     assert_eq!(runs.log.all(), ["charge"; 3]);
+}
+
+/// A step that was refused after a failure has failed too, and waits for the first.
+pub(super) async fn failed_steps_are_called_again_in_their_order<H: Harness>(h: &H) {
+    let Some(runs) = open(h).await else { return };
+    runs.send(1).await;
+    let worker = runs.worker(async |run, _, log| {
+        let busy = async || Err::<(), _>("busy".into());
+        run.step("charge", busy).await.unwrap_err();
+        for _ in 0..2 {
+            log.step(&run, "note").await.unwrap_err();
+        }
+        log.step(&run, "charge").await?;
+        log.step(&run, "ship").await.unwrap_err();
+        log.step(&run, "note").await?;
+        log.step(&run, "ship").await.map(drop)
+    });
+    assert_eq!(runs.done(&worker, NOW).await, 1);
+    assert_eq!(runs.log.all(), ["charge", "note", "ship"]);
 }
 
 /// A call that is dropped before its body counts as failed too. One in a task of its own returns when the attempt is over.

@@ -59,14 +59,25 @@ impl std::error::Error for Finding {}
 
 /// Describes the work that is left in a store, as far as that can be read.
 pub(super) async fn left_in<E: Engine>(store: &Store<E>) -> Vec<String> {
-    let (mut export, mut notes) = (store.export(), Vec::new());
-    while let Ok(Some(records)) = export.next().await {
-        notes.extend(records.iter().filter_map(describe));
+    let (mut export, mut records) = (store.export(), Vec::new());
+    while let Ok(Some(page)) = export.next().await {
+        records.extend(page);
     }
-    notes
+    let live_run = |record: &Record| match record {
+        Record::Job(job) | Record::ExtendedJob(job) => job
+            .run_id
+            .filter(|_| !matches!(job.state, JobState::Dead | JobState::Done)),
+        _ => None,
+    };
+    let live_runs = Vec::from_iter(records.iter().filter_map(live_run));
+    Vec::from_iter(
+        records
+            .iter()
+            .filter_map(|record| describe(record, &live_runs)),
+    )
 }
 
-fn describe(record: &Record) -> Option<String> {
+fn describe(record: &Record, live_runs: &[i64]) -> Option<String> {
     Some(match record {
         Record::Job(job) | Record::ExtendedJob(job) if job.state != JobState::Done => {
             format!(
@@ -74,7 +85,7 @@ fn describe(record: &Record) -> Option<String> {
                 job.id, job.queue, job.state
             )
         }
-        Record::Step(wait) if wait.ended_at.is_none() => {
+        Record::Step(wait) if wait.ended_at.is_none() && live_runs.contains(&wait.run_id) => {
             format!(
                 "run {} still waits at the {} {:?}, see `lasting`",
                 wait.run_id, wait.kind, wait.name

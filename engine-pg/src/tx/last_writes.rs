@@ -9,14 +9,16 @@ use alkstore::testing::Clock;
 
 use crate::sql::{NOW, literal};
 
+const LOST: &str = "lost the claim of job ";
+
 /// Returns SQL that prepares the statements in a session.
 pub(crate) fn prepare(schema: &str, clock: &Clock) -> String {
     let prepare = format!(
         "PREPARE alkstore_ack (bigint, bigint, text, bigint) AS
-        SELECT ('lost the claim of job ' || $2 + has_ended::int)::int
+        SELECT ('{LOST}' || $2 + has_ended::int)::int
         FROM {schema}.end_job({NOW}, $3, $2, 'done', $4, gives_way => true) WHERE NOT has_ended;
         PREPARE alkstore_step (bigint, bigint, text, bigint, bigint, text, bytea, boolean) AS
-        SELECT ('lost the claim of job ' || coalesce(until, $2))::int
+        SELECT ('{LOST}' || coalesce(until, $2))::int
         FROM {schema}.save_step({NOW}, $3, $2, $4, $5, $6, 'step', $7, NULL, NULL, $8) WHERE state = 'lost'; "
     );
     crate::clock::text(clock, prepare.into()).to_string()
@@ -40,6 +42,14 @@ pub(super) fn step(clock_offset: i64, step: &NewStep<'_>) -> Option<String> {
     );
     (step.kind == StepKind::Step).then(|| {
         format!("EXECUTE alkstore_step ({claim}, {number}, {name}, '{value}', {changes_job}); ")
+    })
+}
+
+/// Returns `true` if one of these statements has failed a commit, because its claim does not hold.
+pub(super) fn is_claim_lost(error: &sqlx::Error) -> bool {
+    let error = error.as_database_error();
+    error.is_some_and(|error| {
+        error.code().as_deref() == Some("22P02") && error.message().contains(LOST)
     })
 }
 

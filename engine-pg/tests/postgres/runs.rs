@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use alkstore::worker::Worker;
 use alkstore::{DAY, JobHandle, OnConflict, Policy, SECOND, StopToken, Store, Tx, TypedQueue};
-use alkstore_contract_tests::postgres_server::Database;
+use alkstore_contract_tests::postgres_server::{Database, Mode, Proxy, skip};
 use alkstore_postgres::Postgres;
 use sqlx::{AssertSqlSafe, Executor as _};
 use tokio::sync::Barrier;
 
-use crate::support::{Role, database, open, queue, soon};
+use crate::support::{Role, database, open, queue, soon, within};
 
 const LEFT: &str =
     "SELECT (SELECT count(*) FROM alkstore.steps) + (SELECT count(*) FROM alkstore.signals)
@@ -189,6 +189,64 @@ async fn steps_with_slow_commits_keep_their_lease() {
     };
     let drained = tokio::join!(worker.drain_now(), stall).0.unwrap();
     assert_eq!((drained.done, drained.lost), (3, 0));
+}
+
+/// The commit of a step takes almost all of the lease, and then the worker loses the server.
+#[tokio::test]
+async fn a_slow_commit_does_not_lengthen_the_lease() {
+    let runs = Runs::new().await;
+    if !runs.database.server().is_own() {
+        return skip("the server is external");
+    }
+    runs.queue.job(&()).send().await.unwrap();
+    runs.database.sql(
+        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(7.5); RETURN NULL; END';
+        CREATE CONSTRAINT TRIGGER slow AFTER INSERT ON alkstore.steps INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION slow();
+        UPDATE alkstore.jobs SET visibility_timeout_s = 8",
+    );
+    let proxy = Arc::new(Proxy::to(runs.database.server().address()));
+    let (port, name) = (proxy.port(), runs.database.name());
+    let url = format!("postgres://postgres@127.0.0.1:{port}/{name}");
+    let far = Store::<Postgres>::open(&url).await.unwrap();
+    let (stepped, cancelled) = (StopToken::new(), StopToken::new());
+    let worker = far.worker("far", (stepped.clone(), cancelled.clone()));
+    let worker = worker.handle(
+        queue(&far, "runs").typed().slots(1),
+        async move |run, ()| {
+            run.step_tx("slow", async |_: &mut Tx<Postgres>| Ok(()))
+                .await?;
+            proxy.set(Mode::Cut);
+            run.state.0.cancel();
+            run.cancel.cancelled().await;
+            run.state.1.cancel();
+            Ok(())
+        },
+    );
+    let working = tokio::spawn(worker.run(StopToken::new()));
+    soon(stepped.cancelled()).await;
+    while runs.queue.claim_one("near").await.unwrap().is_none() {
+        tokio::time::sleep(SECOND / 20).await;
+    }
+    within(SECOND + SECOND / 2, cancelled.cancelled()).await;
+    working.abort();
+}
+
+/// The write that finds it out is part of the commit.
+#[tokio::test]
+async fn a_lost_claim_is_named_as_such() {
+    let runs = Runs::new().await;
+    runs.queue.job(&()).send().await.unwrap();
+    let worker = runs.store.worker("w", runs.queue.clone());
+    let worker = worker.handle(runs.queue.slots(1), async |run, ()| {
+        let cancel = async |_: &mut Tx<Postgres>| Ok(run.state.cancel(run.id).await?);
+        run.step_tx("book", cancel).await.map(drop)
+    });
+    let drained = worker.drain_now().await.unwrap();
+    let error = &drained.failures[0].error;
+    assert!(
+        error.ends_with("its lease lapsed, or the job was cancelled"),
+        "{error}"
+    );
 }
 
 /// A request holds one of the jobs, until the steps of all others are stored.

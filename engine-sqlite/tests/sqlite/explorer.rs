@@ -254,6 +254,27 @@ async fn a_finding_tells_the_effects_and_the_work_that_is_left() {
     }
 }
 
+#[tokio::test]
+async fn a_finding_does_not_say_that_a_dead_run_waits() {
+    let explorer = Explorer::new();
+    let explored = explorer.explore(
+        async |clock: Clock, _| {
+            let store = Store::new(SqliteOptions::new().clock(&clock).open(":memory:").await?);
+            orders(&store)?.job(&250).expires(HOUR).send().await?;
+            Ok((store, ()))
+        },
+        |store, ()| {
+            let worker = store.worker("shop", ());
+            Ok(worker.handle(orders(store)?.slots(1), async |mut run, _| {
+                run.sleep("pause", 2 * HOUR).await
+            }))
+        },
+        async |_, ()| Err("the books differ".into()),
+    );
+    let text = explored.await.expect_err("a finding").to_string();
+    assert!(text.contains("dead") && !text.contains("waits"), "{text}");
+}
+
 /// The step has ended, so that the only attempt of its job is not used up.
 #[tokio::test]
 async fn a_lost_answer_to_the_commit_of_a_step_costs_no_attempt() {

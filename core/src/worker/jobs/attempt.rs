@@ -208,30 +208,20 @@ impl<E: Engine> Claimed<E> {
         }
     }
 
-    /// Waits outside of the time limit. That is put off bit by bit, so that it goes on if the wait is no longer polled.
+    /// Waits outside of the time limit.
     pub(crate) async fn outside_of_limit<T>(&self, wait: impl Future<Output = T>) -> T {
-        const BIT: Duration = Duration::from_millis(100);
-        let mut wait = std::pin::pin!(wait);
-        let Some(limit) = &self.run_limit else {
-            return wait.await;
-        };
-        let set_left = |left| {
-            limit.set_left(left);
-            self.held.set_limit(Some((left, self.shared.limits.abort)));
-        };
-        let left = limit.left();
-        loop {
-            set_left(left.saturating_add(2 * BIT));
-            if let Ok(result) = timeout(BIT, &mut wait).await {
-                set_left(left);
-                return result;
-            }
+        let (wait, abort) = (std::pin::pin!(wait), self.shared.limits.abort);
+        let tell_heartbeats = |left| self.held.set_limit(Some((left, abort)));
+        match &self.run_limit {
+            Some(limit) => limit.put_off(wait, tell_heartbeats).await,
+            None => wait.await,
         }
     }
 
-    /// Notes a write of its run, and returns the time.
-    pub(crate) fn note_write(&self) -> Instant {
-        self.held.note_half_lease()
+    /// Notes a write of its run that was requested at this time.
+    pub(crate) fn note_write(&self, requested: Instant) {
+        self.held.note_half_lease(requested);
+        self.run.note_write(requested);
     }
 
     /// Returns the number of this attempt, which is 1 again when a step has ended.

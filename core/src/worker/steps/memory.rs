@@ -1,6 +1,6 @@
 //! An attempt's knowledge of its run, and the rules for names and limits.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,11 +34,12 @@ struct State {
     has_begun: bool,
     /// A step has ended in this attempt, so that the job has one attempt.
     has_progressed: bool,
-    /// Time at which a write has last shown that the claim holds.
+    /// Time of the request of the last write, which has shown that the claim holds.
     confirmed_at: Option<Instant>,
     names: BTreeMap<String, Name>,
-    /// The steps that were called and have not ended. They would run after a restart, so no other may build on their failure.
-    unfinished: BTreeSet<String>,
+    /// The steps that were called and have not ended. They would run after a restart, so no other may build on their failure: only
+    /// the first may run.
+    unfinished: Vec<String>,
     last_number: i64,
     bytes: usize,
     halt: Option<Halt>,
@@ -116,12 +117,15 @@ impl Memory {
             return Err(Stop::Halted);
         }
         name::check_local(name).map_err(|error| failure(name, &error))?;
-        let is_first_call = state.unfinished.insert(name.to_owned());
+        let is_first_call = !state.unfinished.iter().any(|other| other == name);
+        if is_first_call {
+            state.unfinished.push(name.to_owned());
+        }
         if self.is_running.load(Ordering::Acquire) {
             let reason = "another step is running; steps run one after the other";
             return Err(failure(name, &reason).into());
         }
-        if let Some(other) = state.unfinished.iter().find(|other| *other != name) {
+        if let Some(other) = state.unfinished.first().filter(|other| *other != name) {
             let reason = format!(
                 "step {other:?} has failed or was dropped, and would run again after a restart; to go on without it, let its body return a value"
             );
@@ -165,16 +169,15 @@ impl Memory {
         locked(&self.state).confirmed_at
     }
 
-    pub(super) fn note_write(&self, now: Instant) {
+    pub(crate) fn note_write(&self, requested: Instant) {
         let state = &mut *locked(&self.state);
-        (state.has_begun, state.confirmed_at) = (true, Some(now));
+        (state.has_begun, state.confirmed_at) = (true, Some(requested));
     }
 
-    pub(super) fn note_end(&self, name: &str, bytes: usize, now: Instant) {
-        self.note_write(now);
+    pub(super) fn note_end(&self, name: &str, bytes: usize) {
         let state = &mut *locked(&self.state);
         state.has_progressed = true;
-        state.unfinished.remove(name);
+        state.unfinished.retain(|other| other != name);
         state.bytes += bytes;
     }
 
@@ -238,7 +241,9 @@ impl<'s> Running<'s> {
             (&found, is_first_call),
             (Ok(Found::Ended(_)), _) | (Err(_), true)
         ) {
-            locked(&memory.state).unfinished.remove(name);
+            locked(&memory.state)
+                .unfinished
+                .retain(|other| other != name);
         }
         found
     }

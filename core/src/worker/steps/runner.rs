@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 
 use super::memory::{Found, Halt, Memory, Running, Stop, failure};
 use crate::engine::run::lacks_runs;
@@ -82,10 +83,11 @@ impl<E: Engine> Runner for Claimed<E> {
             let (store, claim) = (&self.shared.store, self.claim());
             let confirm = || async { store.live()?.begin_run(&claim).await };
             let confirmed_at = self.run.confirmed_at().unwrap_or(self.claimed);
+            let requested = self.shared.claims.now();
             let holds = if !self.run.has_begun() {
                 self.persist(|| async { store.at_point(Write::Start, pin!(confirm())).await })
                     .await?
-            } else if self.shared.claims.now() - confirmed_at > CONFIRMED_FOR {
+            } else if requested - confirmed_at > CONFIRMED_FOR {
                 // This is no point of an exploration, since it depends on the real time.
                 self.persist(confirm).await?
             } else {
@@ -94,7 +96,7 @@ impl<E: Engine> Runner for Claimed<E> {
             if !holds {
                 return Err(self.end_with(CLAIM_LOST.into()));
             }
-            self.run.note_write(self.note_write());
+            self.note_write(requested);
             self.unless_cancelled(name)
         })
     }
@@ -148,7 +150,16 @@ impl<E: Engine> Claimed<E> {
     }
 
     async fn save_alone(&self, step: &NewStep<'_>) -> Result<SavedStep, Stop> {
-        self.persist(|| self.shared.store.save_step(*step)).await
+        let requested = self.shared.claims.now();
+        let saved = self.persist(|| self.shared.store.save_step(*step)).await?;
+        Ok(self.noted(saved, requested))
+    }
+
+    fn noted(&self, saved: SavedStep, requested: Instant) -> SavedStep {
+        if matches!(saved, SavedStep::Ended(_)) {
+            self.note_write(requested);
+        }
+        saved
     }
 
     /// Returns the value of a signal if a step has ended, and otherwise halts.
@@ -161,7 +172,7 @@ impl<E: Engine> Claimed<E> {
         match saved {
             SavedStep::Ended(signal) => {
                 let bytes = given.or(signal.as_deref()).map_or(0, <[u8]>::len);
-                self.run.note_end(step.name, bytes, self.note_write());
+                self.run.note_end(step.name, bytes);
                 match self.shared.store.seam() {
                     Some(seam) if seam.restarts() => Err(self
                         .run
@@ -226,6 +237,7 @@ impl<E: Engine> Claimed<E> {
         step: &NewStep<'_>,
     ) -> Result<SavedStep, Stop> {
         let failed = |error| self.fail(step.name, &error);
+        let requested = self.shared.claims.now();
         let saved = tx.save_step(step).await.map_err(failed)?;
         if saved != SavedStep::ClaimLost {
             match tx.commit().await {
@@ -248,7 +260,7 @@ impl<E: Engine> Claimed<E> {
         } else {
             tx.rollback().await.ok();
         }
-        Ok(saved)
+        Ok(self.noted(saved, requested))
     }
 
     /// Returns `true` if a commit without an answer has stored a step. The write waits for a commit that is under way.

@@ -350,13 +350,11 @@ impl<E: Engine> HeldClaim<E> {
         }
     }
 
-    /// Notes that at least half of the lease is left, although heartbeats may have skipped the job. Returns the time.
-    pub(crate) fn note_half_lease(&self) -> Instant {
-        let now = self.claims.now();
+    /// Notes that at least half of the lease was left at this time, although heartbeats may have skipped the job.
+    pub(crate) fn note_half_lease(&self, at: Instant) {
         if let Some(claim) = self.claims.held().claims.get_mut(&self.number) {
-            claim.ends_at = claim.ends_at.max(now + claim.lease() / 2);
+            claim.ends_at = claim.ends_at.max(at + claim.lease() / 2);
         }
-        now
     }
 
     /// Ends the heartbeats without counting an attempt.

@@ -1,0 +1,114 @@
+//! The time limit of an attempt whose step waits for its transaction.
+
+use alkstore::StopToken;
+use alkstore::engine::Backend as _;
+use tokio::time::{sleep, timeout};
+
+use super::*;
+
+/// The wait for the turn of a transaction is outside of the time limit. An attempt that is cancelled in it begins no step.
+pub(super) async fn a_step_waits_for_its_turn_as_a_transaction_does<H: Harness>(h: &H) {
+    let Some(runs) = open(h).await else { return };
+    let Some(connections) = runs.store.engine().max_transactions() else {
+        return;
+    };
+    // Handlers leave a fifth to requests.
+    let turns = (connections - connections.div_ceil(5)).max(1);
+    let (limit, free) = (3 * SECOND, StopToken::new());
+    let hogs = runs.store.queue("hogs", QueueOpts::default()).unwrap();
+    let (hogs, log, freed) = (hogs.typed::<()>(), runs.log.clone(), free.clone());
+    let (begin, stop) = (StopToken::new(), StopToken::new());
+    let begun = begin.clone();
+    hogs.each(&vec![(); turns]).send().await.unwrap();
+    let (patient, cancelled) = (runs.send(0).await, runs.send(1).await);
+    let (claimed, held) = (Log::default(), Log::default());
+    let (claims, holds) = (claimed.clone(), held.clone());
+    let slots = runs.queue.slots(2).run_limit(limit);
+    let worker = runs
+        .store
+        .worker("w", ())
+        .handle(slots, async move |run, is_cancelled| {
+            claims.add("claimed");
+            begun.cancelled().await;
+            let step = run.step_tx("step", async |_: &mut Tx<H::Engine>| Ok(log.add(run.id)));
+            let cancel = async {
+                if is_cancelled == 1 {
+                    run.cancel.cancel();
+                }
+            };
+            // The step is polled first, so that it waits.
+            futures::join!(step, cancel).0.map(drop)
+        });
+    let hogging = runs.store.worker("hogs", ());
+    let slots = hogs.slots(turns);
+    let hogging = hogging.handle_tx(slots, async move |_, _, ()| {
+        holds.add("holds");
+        freed.cancelled().await;
+        Ok(())
+    });
+    let script = async {
+        eventually(h, async || (claimed.all().len() == 2).then_some(())).await;
+        let hogged = async {
+            eventually(h, async || (held.all().len() == turns).then_some(())).await;
+            begin.cancel();
+            sleep(limit).await;
+            free.cancel();
+            eventually(h, async || {
+                runs.queue
+                    .get_job(patient)
+                    .await
+                    .unwrap()
+                    .is_none()
+                    .then_some(())
+            })
+            .await;
+            stop.cancel();
+        };
+        tokio::join!(Box::pin(hogging.run(stop.clone())), hogged)
+            .0
+            .unwrap();
+    };
+    let (summary, ()) = tokio::join!(Box::pin(worker.run(stop.clone())), script);
+    assert_eq!(summary.unwrap().done, 1);
+    assert_eq!(runs.log.all(), [patient.to_string()]);
+    assert_eq!(runs.names(cancelled).await, [""; 0]);
+}
+
+/// Requests have all connections. A wait for one is outside of the limit also while its thread is blocked. The limit goes on
+/// once the call is dropped, or no longer polled.
+pub(super) async fn only_a_step_that_waits_puts_off_the_limit<H: Harness>(h: &H) {
+    const MOMENT: Duration = Duration::from_millis(1);
+    let Some(runs) = open(h).await else { return };
+    let Some(connections) = runs.store.engine().max_transactions() else {
+        return;
+    };
+    for way in 0..3 {
+        let (id, store, log) = (runs.send(way).await, runs.store.clone(), runs.log.clone());
+        let slots = runs.queue.slots(1).run_limit(2 * SECOND);
+        let worker = runs.store.worker("w", ());
+        let worker = worker.handle(slots, async move |run, way| {
+            let mut requests = Vec::new();
+            for _ in 0..connections {
+                requests.push(store.begin_tx().await?);
+            }
+            let step = || Box::pin(run.step_tx("step", async |_: &mut Tx<H::Engine>| Ok(())));
+            let mut first = step();
+            timeout(50 * MOMENT, &mut first).await.unwrap_err();
+            if way == 0 {
+                std::thread::sleep(3 * SECOND);
+                drop(requests);
+                return first.await;
+            } else if way == 1 {
+                drop(first);
+                for _ in 0..200 {
+                    timeout(MOMENT, step()).await.unwrap_err();
+                }
+            }
+            run.cancel.cancelled().await;
+            log.add(way);
+            Ok(())
+        });
+        assert_eq!(within(h, runs.done(&worker, NOW)).await, 1, "job {id}");
+    }
+    assert_eq!(runs.log.all(), ["1", "2"]);
+}
