@@ -44,14 +44,15 @@ pub(super) async fn a_prefetched_job_that_is_cancelled_never_starts<H: Harness>(
     let store = h.open().await;
     let queue = jobs(&store);
     let ids = put(&queue, 0..3).await;
-    let tokens: [_; 3] = std::array::from_fn(|_| StopToken::new());
-    let [release, noticed, third] = tokens.clone();
+    let tokens: [_; 4] = std::array::from_fn(|_| StopToken::new());
+    let [release, second, noticed, third] = tokens.clone();
     let worker = store.worker("w", tokens);
     let worker = worker.queue(&queue, 2, async |attempt, n| {
-        let [release, noticed, third] = &attempt.state;
+        let [release, second, noticed, third] = &attempt.state;
         match n {
             0 => {}
             1 => {
+                second.cancel();
                 attempt.cancel.cancelled().await;
                 noticed.cancel();
             }
@@ -65,6 +66,8 @@ pub(super) async fn a_prefetched_job_that_is_cancelled_never_starts<H: Harness>(
         (job(&queue, ids[2]).await.state == JobState::Processing).then_some(())
     })
     .await;
+    // The second would not start either if its cancel came first.
+    within(h, second.cancelled()).await;
     // The worker checks all its claims at once. So it has noticed both when it has noticed the second.
     for id in [ids[2], ids[1]] {
         assert!(queue.cancel_running(id).await.unwrap());
