@@ -10,6 +10,7 @@ use alkstore_contract_tests::sql::{SqlCall, SqlValue};
 use alkstore_contract_tests::{Body, Extension, Harness};
 use alkstore_sqlite::{Sqlite, SqliteOptions};
 use sqlx::{Connection as _, SqliteConnection, SqlitePool};
+use tokio::sync::OnceCell;
 
 use crate::support::{Files, short_timeout};
 
@@ -37,16 +38,28 @@ impl SqliteHarness {
     }
 }
 
+/// The bytes of a database with the business table. It is migrated once, which takes longer than most cases.
+static MIGRATED: OnceCell<Vec<u8>> = OnceCell::const_new();
+
+async fn migrated() -> Vec<u8> {
+    let files = Files::new();
+    files.open().await.close().await;
+    let pool = files.pool().await;
+    sqlx::raw_sql("CREATE TABLE business (key TEXT PRIMARY KEY); PRAGMA wal_checkpoint(TRUNCATE)")
+        .execute(&pool)
+        .await
+        .expect("a business table");
+    pool.close().await;
+    std::fs::read(files.database()).expect("the database can be read")
+}
+
 impl Harness for SqliteHarness {
     type Engine = Sqlite;
 
     async fn new() -> Self {
         let files = Files::new();
+        std::fs::write(files.database(), MIGRATED.get_or_init(migrated).await).expect("a copy");
         let pool = files.pool().await;
-        sqlx::raw_sql("PRAGMA journal_mode = WAL; CREATE TABLE business (key TEXT PRIMARY KEY)")
-            .execute(&pool)
-            .await
-            .expect("a business table");
         Self {
             files,
             clock: Arc::default(),
