@@ -1,8 +1,9 @@
 //! Unique jobs that other statements than those of this release have ended.
 
 use alkstore::engine::Queues as _;
+use alkstore::testing::Clock;
 use alkstore::{EnqueueOpts, EnqueueOutcome, OnConflict, Queue, QueueOpts, Store};
-use alkstore_sqlite::Sqlite;
+use alkstore_sqlite::{Sqlite, SqliteOptions};
 use sqlx::Executor as _;
 
 use crate::support::Files;
@@ -54,8 +55,8 @@ async fn the_keys_of_jobs_that_an_earlier_release_ends_are_settled() {
 #[tokio::test]
 async fn the_next_runs_of_many_jobs_start_in_one_commit() {
     const JOBS: usize = 120;
-    let files = Files::new();
-    let store = files.open().await;
+    let (files, clock) = (Files::new(), Clock::stopped());
+    let store = files.open_with(SqliteOptions::new().clock(&clock)).await;
     let queue = store.queue("q", QueueOpts::default()).expect("a queue");
     let keys: Vec<_> = (0..JOBS).map(|key| (key.to_string(), key)).collect();
     let keys: Vec<_> = keys.iter().map(|(key, n)| (key.as_str(), n)).collect();
@@ -66,6 +67,7 @@ async fn the_next_runs_of_many_jobs_start_in_one_commit() {
     assert_eq!(claims.len(), JOBS);
     let next = queue.enqueue_unique_batch(&keys, EnqueueOpts::default(), OnConflict::RunAgain);
     next.await.expect("enqueued");
+    clock.advance(alkstore::SECOND);
     let mut ended = 0;
     while ended < JOBS as u64 {
         let step = store.engine().sweep_jobs("q").await.expect("swept");
