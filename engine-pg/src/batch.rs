@@ -23,6 +23,9 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 /// Bit of the lanes whose statements take the reserved connection while transactions hold the pool.
 const UPKEEP: u64 = 1;
 
+/// Lane of the steps. It lacks [`UPKEEP`], so that they leave the reserved connection to acks and heartbeats.
+const STEPS: u64 = 2;
+
 impl Batches for Postgres {
     fn batching(&self) -> Batching {
         Batching {
@@ -41,7 +44,7 @@ impl Batches for Postgres {
     }
 
     fn step_lane(&self) -> Option<u64> {
-        Some(2)
+        Some(STEPS)
     }
 
     fn timeout_error(&self, write: &Write<'_>) -> Error {

@@ -86,8 +86,8 @@ pub trait Transaction: Send + Sized + 'static {
         false
     }
 
-    /// Makes a step that has its value part of the commit, as [`Transaction::ack_with_commit`] does an ack. Returns `false`, the
-    /// default, to have the store save it before the commit.
+    /// Makes a step that has its value part of the commit, as [`Transaction::ack_with_commit`] does an ack: the commit then
+    /// fails and rolls back unless the claim holds. Returns `false`, the default, to have the store save it before the commit.
     fn step_with_commit(&mut self, _step: &NewStep<'_>) -> bool {
         false
     }

@@ -73,7 +73,8 @@ impl<E: Engine> Store<E> {
         self.at_point(Write::End, call).await
     }
 
-    /// Stores a step and commits. Waits, and steps that change their job, share no batch.
+    /// Stores a step and commits. A wait shares no batch, and neither does a step that changes its job. One that its batch
+    /// has left out is saved alone.
     pub(crate) async fn save_step(&self, step: NewStep<'_>) -> Result<SavedStep> {
         let engine = self.live()?;
         let alone = || engine.save_step(Scope::AutoCommit, &step);

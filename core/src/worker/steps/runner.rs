@@ -117,7 +117,7 @@ impl<E: Engine> Runner for Claimed<E> {
     ) -> Stepping<'s, Option<Vec<u8>>> {
         Box::pin(async move {
             let saved = self
-                .save_alone(&self.new_step(&mut step, value, timeout))
+                .save_without_tx(&self.new_step(&mut step, value, timeout))
                 .await?;
             self.follow(step, value, saved)
         })
@@ -149,13 +149,14 @@ impl<E: Engine> Claimed<E> {
         }
     }
 
-    async fn save_alone(&self, step: &NewStep<'_>) -> Result<SavedStep, Stop> {
+    async fn save_without_tx(&self, step: &NewStep<'_>) -> Result<SavedStep, Stop> {
         let requested = self.shared.claims.now();
         let saved = self.persist(|| self.shared.store.save_step(*step)).await?;
-        Ok(self.noted(saved, requested))
+        Ok(self.note_if_ended(saved, requested))
     }
 
-    fn noted(&self, saved: SavedStep, requested: Instant) -> SavedStep {
+    /// A step that has ended shows that the claim held at the time of its request.
+    fn note_if_ended(&self, saved: SavedStep, requested: Instant) -> SavedStep {
         if matches!(saved, SavedStep::Ended(_)) {
             self.note_write(requested);
         }
@@ -260,7 +261,7 @@ impl<E: Engine> Claimed<E> {
         } else {
             tx.rollback().await.ok();
         }
-        Ok(self.noted(saved, requested))
+        Ok(self.note_if_ended(saved, requested))
     }
 
     /// Returns `true` if a commit without an answer has stored a step. The write waits for a commit that is under way.
@@ -283,7 +284,7 @@ impl<E: Engine> Claimed<E> {
         timeout: Duration,
     ) -> Result<Vec<u8>, Stop> {
         let saved = if step.fan_in.is_some() {
-            self.save_alone(&self.new_step(&mut step, None, Some(timeout)))
+            self.save_without_tx(&self.new_step(&mut step, None, Some(timeout)))
                 .await?
         } else {
             let (mut tx, _turn) = self.begin_step(step.name).await?;
