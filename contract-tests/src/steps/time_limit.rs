@@ -74,41 +74,62 @@ pub(super) async fn a_step_waits_for_its_turn_as_a_transaction_does<H: Harness>(
     assert_eq!(runs.names(cancelled).await, [""; 0]);
 }
 
-/// Requests have all connections. A wait for one is outside of the limit also while its thread is blocked. The limit goes on
-/// once the call is dropped, or no longer polled.
-pub(super) async fn only_a_step_that_waits_puts_off_the_limit<H: Harness>(h: &H) {
+/// What a handler does while its step waits for a connection, all of which requests have.
+#[derive(Clone, Copy)]
+enum Meanwhile {
+    BlocksItsThread,
+    DropsCalls,
+    StopsPolling,
+}
+
+pub(super) async fn a_blocked_thread_counts_as_the_wait_of_its_step<H: Harness>(h: &H) {
+    assert_is_cancelled(h, Meanwhile::BlocksItsThread, false).await;
+}
+
+pub(super) async fn a_dropped_step_does_not_put_off_the_limit<H: Harness>(h: &H) {
+    assert_is_cancelled(h, Meanwhile::DropsCalls, true).await;
+}
+
+pub(super) async fn a_step_that_is_not_polled_does_not_put_off_the_limit<H: Harness>(h: &H) {
+    assert_is_cancelled(h, Meanwhile::StopsPolling, true).await;
+}
+
+async fn assert_is_cancelled<H: Harness>(h: &H, meanwhile: Meanwhile, is_cancelled: bool) {
     const MOMENT: Duration = Duration::from_millis(1);
     let Some(runs) = open(h).await else { return };
     let Some(connections) = runs.store.engine().max_transactions() else {
         return;
     };
-    for way in 0..3 {
-        let (id, store, log) = (runs.send(way).await, runs.store.clone(), runs.log.clone());
-        let slots = runs.queue.slots(1).run_limit(2 * SECOND);
-        let worker = runs.store.worker("w", ());
-        let worker = worker.handle(slots, async move |run, way| {
-            let mut requests = Vec::new();
-            for _ in 0..connections {
-                requests.push(store.begin_tx().await?);
-            }
-            let step = || Box::pin(run.step_tx("step", async |_: &mut Tx<H::Engine>| Ok(())));
-            let mut first = step();
-            timeout(50 * MOMENT, &mut first).await.unwrap_err();
-            if way == 0 {
+    runs.send(0).await;
+    let (store, log) = (runs.store.clone(), runs.log.clone());
+    let slots = runs.queue.slots(1).run_limit(2 * SECOND);
+    let worker = runs.store.worker("w", ());
+    let worker = worker.handle(slots, async move |run, _| {
+        let mut requests = Vec::new();
+        for _ in 0..connections {
+            requests.push(store.begin_tx().await?);
+        }
+        let step = || Box::pin(run.step_tx("step", async |_: &mut Tx<H::Engine>| Ok(())));
+        let mut first = step();
+        timeout(50 * MOMENT, &mut first).await.unwrap_err();
+        match meanwhile {
+            Meanwhile::BlocksItsThread => {
                 std::thread::sleep(3 * SECOND);
                 drop(requests);
                 return first.await;
-            } else if way == 1 {
+            }
+            Meanwhile::DropsCalls => {
                 drop(first);
                 for _ in 0..200 {
                     timeout(MOMENT, step()).await.unwrap_err();
                 }
             }
-            run.cancel.cancelled().await;
-            log.add(way);
-            Ok(())
-        });
-        assert_eq!(within(h, runs.done(&worker, NOW)).await, 1, "job {id}");
-    }
-    assert_eq!(runs.log.all(), ["1", "2"]);
+            Meanwhile::StopsPolling => {}
+        }
+        run.cancel.cancelled().await;
+        log.add("cancelled");
+        Ok(())
+    });
+    assert_eq!(within(h, runs.done(&worker, NOW)).await, 1);
+    assert_eq!(runs.log.all() == ["cancelled"], is_cancelled);
 }
