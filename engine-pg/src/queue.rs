@@ -21,13 +21,14 @@ use alkstore::engine::{
 use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
 use crate::Postgres;
+use crate::old_snapshot::{AGE, HOLDERS};
 use crate::sql::{get, replacing};
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 use claim::candidates;
 pub(crate) use end::waking;
 pub(crate) use insert::IDS_PER_DRAW;
 pub(crate) use policy::KnownQueues;
-use watermark::Scans;
+use watermark::{Line, Origin, Scans, Start};
 
 /// Maximum number of payload bytes in one step of a sweep or a trim. A step has at least one row.
 pub(crate) const MAX_BYTES_PER_STEP: i64 = 8 << 20;
@@ -304,10 +305,9 @@ const TAKES_NOTES: &str = "current_setting('transaction_isolation') = 'read comm
 /// Fills in the parts that `schema/functions.sql` shares with the engine's statements.
 pub(crate) fn complete_functions(sql: &str) -> String {
     let schema = "{schema}";
-    let scans = Scans {
-        schema,
-        starts: None,
-    };
+    let scans = Scans::new(schema, Origin::Variables);
+    let without_group = "queue = of_queue AND group_key = ''";
+    let of_groups = format!("{} AND num_nonnulls(fan_in, run_id) = 0", row::NEAR_QUEUE);
     let parts = [
         ("{waiting}", row::WAITING.to_string()),
         ("{opened}", row::OPENED.to_string()),
@@ -333,11 +333,21 @@ pub(crate) fn complete_functions(sql: &str) -> String {
             "writer = pg_current_xact_id_if_assigned()".into(),
         ),
         ("{near_queue}", row::NEAR_QUEUE.into()),
-        ("{claims}", policy::claims(schema)),
-        ("{has_groups}", policy::has_groups(schema)),
-        ("{due}", candidates::due(schema)),
+        ("{bookmark}", policy::bookmark(schema)),
+        ("{claims}", policy::claims(schema, "claims")),
+        ("{has_groups}", policy::has_groups(scans)),
+        ("{validate_starts}", Scans::validation()),
+        ("{from_deadline}", scans.start_bound("claim_expires_at", Start::Deadline)),
+        ("{from_expiry}", scans.start_bound("expires_at", Start::Expiry)),
+        ("{due_checks}", scans.checks("group_key", &of_groups, "now", "128")),
+        ("{first_other_check}", scans.checks("", without_group, "NULL", "1")),
+        ("{other_checks}", scans.checks("ctid", without_group, "NULL", "1024")),
+        ("{snapshot_age}", format!("(SELECT {AGE} FROM {HOLDERS})")),
+        ("{no_place}", row::NO_PLACE.into()),
+        ("{due}", candidates::due(scans)),
         ("{candidates}", candidates::candidates(scans, "reach")),
-        ("{ready}", candidates::ready(schema)),
+        ("{first_ready}", scans.first(Line::Ready, "priority, run_at, id", "true", "reach")),
+        ("{first_opened}", scans.first(Line::Opened, "id, priority, opened_at, turn", "true", "reach")),
         ("{is_ready}", candidates::is_ready()),
     ];
     parts

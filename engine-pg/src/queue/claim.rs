@@ -20,7 +20,7 @@ use sqlx::postgres::PgRow;
 use super::end::{WAKES, expire, expired};
 use super::policy::{has_groups, is_paused};
 use super::row::{EXPIRED_AT, LAPSED_AT, LIVE, NEAR_QUEUE, PENDING, job};
-use super::watermark::Scans;
+use super::watermark::{Line, Origin, Scans, Start, Starts};
 use crate::Postgres;
 use crate::notify::wake_deferred;
 use crate::sql::{NOW, READ_NOW, add_duration, get};
@@ -61,21 +61,24 @@ pub(super) struct Claims {
     /// [`claim_top`] and [`claim`]: from the beginning of the indexes, and from watermarks.
     plain: [(Statement, Statement); 2],
     gated: Statement,
-    /// For a plain queue, and for a gated one.
-    next_ready: [Statement; 2],
+    /// For a plain queue and for a gated one: from the beginning of the indexes, and from watermarks.
+    next_ready: [[Statement; 2]; 2],
 }
 
 impl Claims {
     pub(super) fn new(schema: &str) -> Self {
-        let scans = [None, Some(6)].map(|starts| Scans { schema, starts });
+        let scans = |starts| {
+            [Origin::Beginning, Origin::Arguments(starts)].map(|origin| Scans::new(schema, origin))
+        };
         let gated = format!(
             "SELECT {LIVE}, step, has_policy, is_limited
-            FROM (SELECT (job).*, step, has_policy, is_limited FROM {schema}.claim_bounded($1, $2, $3, $4, $5, $6)) AS claimed"
+            FROM (SELECT (job).*, step, has_policy, is_limited FROM {schema}.claim_bounded($1, $2, $3, $4, $5, $6, $7, $8, $9)) AS claimed"
         );
         Self {
-            plain: scans.map(|scans| (claim_top(scans), claim(scans))),
+            plain: scans(6).map(|scans| (claim_top(scans), claim(scans))),
             gated: Statement::new(CLAIMING, gated).upkeep(),
-            next_ready: [false, true].map(|gated| next_ready::next_ready(schema, gated).upkeep()),
+            next_ready: [false, true]
+                .map(|gated| scans(3).map(|scans| next_ready::next_ready(scans, gated).upkeep())),
         }
     }
 }
@@ -131,16 +134,21 @@ fn claim_top(scans: Scans<'_>) -> Statement {
         "SELECT FROM {schema}.jobs
          WHERE {NEAR_QUEUE} AND {EXPIRED_AT} {NOW}
              {}",
-        scans.start_bound("expires_at", "expiry")
+        scans.start_bound("expires_at", Start::Expiry)
     );
     let (starts, top) = (
         scans.subqueries(),
-        scans.first_ready("priority, run_at, id", "true"),
+        scans.first(Line::Ready, "priority, run_at, id", "true", "1"),
     );
-    let lower = scans.first_ready("priority", "priority < (SELECT priority FROM top)");
-    let has_groups = has_groups(schema);
+    let lower = scans.first(
+        Line::Ready,
+        "priority",
+        "priority < (SELECT priority FROM top)",
+        "1",
+    );
+    let has_groups = has_groups(scans);
     let [finished, plain, overdue, gated] = Step::ALL.map(|step| step as i32);
-    let from_deadline = scans.start_bound("claim_expires_at", "deadline");
+    let from_deadline = scans.start_bound("claim_expires_at", Start::Deadline);
     let first = format!(
         "SELECT id FROM {ready} AND queue = $2 AND priority = (SELECT priority FROM top)
             AND (run_at, id) >= ((SELECT run_at FROM top), (SELECT id FROM top)) AND {is_ready}
@@ -207,7 +215,7 @@ fn claim(scans: Scans<'_>) -> Statement {
     let (is_ready, is_paused) = (candidates::is_ready(), is_paused(schema));
     let (starts, candidates) = (scans.subqueries(), candidates::candidates(scans, WANTED));
     let update = update(schema, "($3::text[])[1 + width_bucket(ordinal - 1, $4)]");
-    let from_expiry = scans.start_bound("expires_at", "expiry");
+    let from_expiry = scans.start_bound("expires_at", Start::Expiry);
     let if_too_few = format!("{from_expiry} AND (SELECT count(*) FROM picked) < {WANTED}");
     let expired = expired(schema, "id", &if_too_few, MAX_EXPIRED_PER_CLAIM);
     let end = expire(schema, &expired, "true");
@@ -363,15 +371,24 @@ impl Postgres {
     }
 
     async fn claim_from(&self, wanted: &Wanted<'_>) -> Result<Vec<Job>> {
+        let (starts, begun) = (self.scan_starts(wanted.queue).await, Instant::now());
+        let jobs = self.claim_at(wanted, starts.as_deref()).await?;
+        self.inner()
+            .watermarks
+            .record(wanted.queue, &jobs, begun.elapsed());
+        Ok(jobs)
+    }
+
+    async fn claim_at(&self, wanted: &Wanted<'_>, starts: Option<&Starts>) -> Result<Vec<Job>> {
         let queue = wanted.queue;
         let known = &self.inner().known_queues;
-        let gated = |done| Box::pin(self.claim_gated(wanted, done));
+        let gated = |done| Box::pin(self.claim_gated(wanted, starts, done));
         if known.is_gated(queue)
             && let Some(jobs) = gated(Step::Finished).await?
         {
             return Ok(jobs);
         }
-        let Some(mut jobs) = self.claim_ungated(wanted).await? else {
+        let Some(mut jobs) = self.claim_ungated(wanted, starts).await? else {
             known.note(queue, true);
             return Ok(gated(Step::Plain).await?.unwrap_or_default());
         };
@@ -388,18 +405,24 @@ impl Postgres {
     }
 
     /// Claims jobs of a gated queue. Returns `None` if it is not gated, unless [`Step::Plain`] is already `done`.
-    async fn claim_gated(&self, wanted: &Wanted<'_>, mut done: Step) -> Result<Option<Vec<Job>>> {
+    async fn claim_gated(
+        &self,
+        wanted: &Wanted<'_>,
+        starts: Option<&Starts>,
+        mut done: Step,
+    ) -> Result<Option<Vec<Job>>> {
         let (inner, claim, queue) = (self.inner(), &self.sql().claims.gated, wanted.queue);
         let read = |row: &PgRow| {
             let mut job = job(row)?;
             (job.has_policy, job.is_limited) = (get(row, "has_policy")?, get(row, "is_limited")?);
             Ok(job)
         };
+        let (no_starts, is_held) = (Starts::default(), self.is_held(queue));
         loop {
             let arguments = || {
-                wanted
-                    .add_to(inner.arguments(), wanted.workers.len())
-                    .add(done as i32)
+                let claims = wanted.add_to(inner.arguments(), wanted.workers.len());
+                let starts = starts.unwrap_or(&no_starts).add_to(claims.add(done as i32));
+                starts.add(is_held)
             };
             let rows = inner.run(Scope::AutoCommit, claim, arguments).await?;
             done = Step::read(&rows)?;
@@ -417,21 +440,24 @@ impl Postgres {
     }
 
     /// Returns `None` if the queue is gated, or if only the claim for such queues looks past its locked jobs.
-    async fn claim_ungated(&self, wanted: &Wanted<'_>) -> Result<Option<Vec<Job>>> {
+    async fn claim_ungated(
+        &self,
+        wanted: &Wanted<'_>,
+        starts: Option<&Starts>,
+    ) -> Result<Option<Vec<Job>>> {
         let (queue, totals) = (wanted.queue, &wanted.totals);
         let first = totals
             .partition_point(|total| *total <= MAX_SEARCHED)
             .max(1);
-        let (inner, starts) = (self.inner(), self.scan_starts(queue).await);
+        let inner = self.inner();
         let add_claims = |wanted: &Wanted<'_>, workers| {
             let arguments = wanted.add_to(inner.arguments(), workers);
-            match &starts {
+            match starts {
                 Some(starts) => starts.add_to(arguments),
                 None => arguments,
             }
         };
         let (top, any) = &self.sql().claims.plain[usize::from(starts.is_some())];
-        let begun = Instant::now();
         let arguments = || add_claims(wanted, first);
         let rows = inner.run(Scope::AutoCommit, top, arguments).await?;
         let (mut jobs, step) = (jobs_of(&rows)?, Step::read(&rows)?);
@@ -470,7 +496,6 @@ impl Postgres {
                 Err(error) => warn_of_fewer(&error),
             }
         }
-        inner.watermarks.record(queue, &jobs, begun.elapsed());
         if has_policy {
             inner.known_queues.note(queue, false);
             jobs.iter_mut().for_each(|job| job.has_policy = true);

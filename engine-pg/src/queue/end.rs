@@ -19,7 +19,7 @@ use alkstore::{FanIn, Result};
 use sqlx::postgres::PgRow;
 
 use super::lease::{GIVEN, ORDINAL, SETTLING, add_claims, held};
-use super::row::{AT_ONCE, EXPIRED_AT, IN_QUEUE, KEPT, claim_holds};
+use super::row::{AT_ONCE, EXPIRED_AT, IN_QUEUE, KEPT, NO_PLACE, claim_holds};
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_if};
 use crate::sql::{
@@ -70,10 +70,10 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
                 group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = jobs.queue)
             ) AS wakes
         ), checks AS (
-            INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
-            SELECT queue, group_key, {AT_ONCE}, {SAME_NOW}, NULL FROM ended WHERE group_key IS NOT NULL
-            UNION ALL SELECT queue, '', 1, {SAME_NOW}, fan_in FROM ended WHERE fan_in IS NOT NULL
-            UNION ALL SELECT queue, group_key, due_at, since, fan_in FROM {schema}.check_members(
+            INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in, first_place)
+            SELECT queue, group_key, {AT_ONCE}, {SAME_NOW}, NULL, {NO_PLACE} FROM ended WHERE group_key IS NOT NULL
+            UNION ALL SELECT queue, '', 1, {SAME_NOW}, fan_in, NULL FROM ended WHERE fan_in IS NOT NULL
+            UNION ALL SELECT queue, group_key, due_at, since, fan_in, NULL FROM {schema}.check_members(
                 {SAME_NOW}, (SELECT array_agg(DISTINCT member_of) FROM ended WHERE member_of IS NOT NULL)
             )
         ), stored_members AS (

@@ -224,6 +224,17 @@ fn given(columns: &str) -> String {
     )
 }
 
+/// A further subquery, which leaves the checks of those of the `inserted` jobs that have joined a group.
+fn checks(schema: &str, has_joined: &str) -> String {
+    format!(
+        ", checks AS (
+            INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+            SELECT queue, group_key, joins_at, greatest(run_at, created_at), min(coalesce(place, id)) FROM inserted
+            WHERE {has_joined} GROUP BY 1, 2, 3, 4 ORDER BY 5
+        )"
+    )
+}
+
 /// Inserts any jobs. Those with a group wait there, as after the function `insert_run`.
 fn any(schema: &str, channel: &str, width: Width) -> Statement {
     let (copied, given) = (width.copied(), given(width.copied()));
@@ -232,13 +243,12 @@ fn any(schema: &str, channel: &str, width: Width) -> Statement {
         Width::Common | Width::Rare => Default::default(),
         Width::Grouped => (
             ", claim_expires_at, joins_at",
-            format!(", CASE WHEN group_key IS NOT NULL THEN {WAITING} END, CASE WHEN group_key IS NOT NULL THEN {JOINS_AT} END"),
             format!(
-                ", checks AS (
-                    INSERT INTO {schema}.group_checks
-                    SELECT DISTINCT queue, group_key, joins_at, greatest(run_at, created_at) FROM inserted
-                    WHERE group_key IS NOT NULL AND (SELECT {schema}.require_policies())
-                )"
+                ", CASE WHEN group_key IS NOT NULL THEN {WAITING} END, CASE WHEN group_key IS NOT NULL THEN {JOINS_AT} END"
+            ),
+            checks(
+                schema,
+                &format!("group_key IS NOT NULL AND (SELECT {schema}.require_policies())"),
             ),
         ),
     };
@@ -247,7 +257,7 @@ fn any(schema: &str, channel: &str, width: Width) -> Statement {
         "WITH inserted AS (
             INSERT INTO {schema}.jobs (payload, {TIMES}, {copied}{parking})
             SELECT payload, {TIMES}, {copied}{parked} FROM {given} ORDER BY ordinal
-            RETURNING id, queue, group_key, joins_at, {TIMES}
+            RETURNING id, queue, group_key, place, joins_at, {TIMES}
         ){checks}
         SELECT id, {notify}, {late} FROM inserted ORDER BY id"
     );
@@ -266,6 +276,7 @@ fn fan_in(schema: &str, channel: &str) -> Statement {
     let (member_queue, requeued) = (format!("${last}::text"), format!("${}::bigint", last + 1));
     let run_id = format!("${}::bigint", last + 2);
     let waits = format!("ordinal = 1 AND (cardinality($3) > 1 OR {requeued} IS NOT NULL)");
+    let checks = checks(schema, &format!("joins_at < {NEVER}"));
     // The filter on `head` makes it draw the first id, also when it becomes no job.
     let text = format!(
         "WITH head AS MATERIALIZED (
@@ -282,11 +293,8 @@ fn fan_in(schema: &str, channel: &str) -> Statement {
                 CASE WHEN group_key IS NULL THEN NULL WHEN {waits} THEN {NEVER} ELSE {JOINS_AT} END,
                 CASE WHEN ordinal > 1 THEN (SELECT id FROM head) END, CASE WHEN ordinal = 1 THEN (SELECT id FROM head) END
             FROM {given} WHERE (SELECT job FROM head) > 0 AND (ordinal > 1 OR {run_id} IS NULL) ORDER BY ordinal
-            RETURNING id, queue, group_key, joins_at, {TIMES}
-        ), checks AS (
-            INSERT INTO {schema}.group_checks
-            SELECT DISTINCT queue, group_key, joins_at, greatest(run_at, created_at) FROM inserted WHERE joins_at < {NEVER}
-        )
+            RETURNING id, queue, group_key, place, joins_at, {TIMES}
+        ){checks}
         SELECT id, {notify}, {late} FROM (
             SELECT id, {TIMES} FROM inserted UNION ALL SELECT id, NULL, NULL, NULL FROM head WHERE {run_id} IS NOT NULL
         ) AS drawn ORDER BY id"

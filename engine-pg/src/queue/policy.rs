@@ -9,7 +9,8 @@ use alkstore::{Policy, Rate, Result};
 use sqlx::postgres::PgRow;
 
 use super::end::waking;
-use super::row::{CLAIMED, CLAIMED_FOR_EVER, HAS_TURN, NEAR_QUEUE};
+use super::row::{CLAIMED, CLAIMED_FOR_EVER, NEAR_QUEUE, OPENED, WAITING};
+use super::watermark::{Line, Origin, Scans};
 use crate::Postgres;
 use crate::sql::{NOW, get, set_lock_timeout};
 use crate::statement::{Scope, Statement, arguments};
@@ -40,7 +41,11 @@ impl Policies {
             shift_rate: Statement::new(
                 "moving a rate",
                 format!(
-                    "WITH groups AS (UPDATE {schema}.rated_groups SET next_claim_us = next_claim_us - $2 WHERE queue = $1)
+                    "WITH groups AS (UPDATE {schema}.rated_groups SET next_claim_us = next_claim_us - $2 WHERE queue = $1),
+                    marked AS (
+                        UPDATE {schema}.bookmarks SET next_claim_us = next_claim_us - $2, rated_from = rated_from - $2
+                        WHERE queue = $1 AND group_key = ''
+                    )
                     UPDATE {schema}.policies SET next_claim_us = next_claim_us - $2 WHERE queue = $1"
                 ),
             ),
@@ -66,18 +71,31 @@ pub(super) fn is_paused(schema: &str) -> String {
 }
 
 /// A condition that the queue `$2` has opened jobs, or checks of groups or fan-ins.
-pub(super) fn has_groups(schema: &str) -> String {
+pub(super) fn has_groups(scans: Scans<'_>) -> String {
+    let checks = match scans.origin {
+        Origin::Beginning => format!("SELECT FROM {}.group_checks WHERE queue = $2", scans.schema),
+        _ => scans.checks("", NEAR_QUEUE, "NULL", "1"),
+    };
+    let opened = scans.first(Line::Opened, "", "true", "1");
+    format!("EXISTS ({checks}) OR EXISTS ({opened})")
+}
+
+/// Selects the bookmark of the queue `$2`, which has a state of its policy while an old snapshot is held.
+pub(super) fn bookmark(schema: &str) -> String {
     format!(
-        "EXISTS (SELECT FROM {schema}.group_checks WHERE queue = $2)
-        OR EXISTS (SELECT FROM {schema}.jobs WHERE queue = $2 AND {HAS_TURN})"
+        "SELECT * FROM {schema}.bookmarks WHERE queue = $2 AND group_key = '' ORDER BY number DESC LIMIT 1"
     )
 }
 
-/// The number of claims of the queue `$2`. A lapsed one counts until it is ended, since its heartbeat may be about
-/// to commit.
-pub(super) fn claims(schema: &str) -> String {
-    let count = format!("SELECT count(*) FROM {schema}.jobs WHERE {NEAR_QUEUE}");
-    format!("(({count} AND {CLAIMED}) + ({count} AND {CLAIMED_FOR_EVER}))")
+/// An array of the claimed jobs of the queue `$2`. They are among the `known` ids, unless that is null. A lapsed claim counts
+/// until it is ended, since its heartbeat may be about to commit.
+pub(super) fn claims(schema: &str, known: &str) -> String {
+    let ids = format!("SELECT id FROM {schema}.jobs WHERE");
+    format!(
+        "CASE WHEN {known} IS NULL
+            THEN ARRAY({ids} {NEAR_QUEUE} AND {CLAIMED} UNION ALL {ids} {NEAR_QUEUE} AND {CLAIMED_FOR_EVER})
+            ELSE ARRAY({ids} id = ANY ({known}) AND coalesce(claim_expires_at, {WAITING}) NOT IN ({OPENED}, {WAITING})) END"
+    )
 }
 
 /// Reads the columns of a policy, which are null without one.

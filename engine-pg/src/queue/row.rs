@@ -58,6 +58,9 @@ pub(crate) const JOINS_AT: &str =
 /// The `joins_at` of a follow-up with a group, which it joins after the ends of its members.
 pub(crate) const NEVER: i64 = i64::MAX;
 
+/// The `first_place` of a check that follows no arrival in its group. A null stands for any place.
+pub(super) const NO_PLACE: &str = "9223372036854775807";
+
 /// A condition on follow-ups whose members may be live.
 pub(super) const AWAITS_MEMBERS: &str =
     formatcp!("claim_expires_at = {WAITING} AND coalesce(joins_at, {NEVER}) = {NEVER}");

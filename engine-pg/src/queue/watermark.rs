@@ -1,4 +1,4 @@
-//! Watermarks: positions in the indexes of jobs before which nothing is live.
+//! Watermarks: positions in the indexes of jobs and checks before which nothing is live.
 //!
 //! The server keeps deleted rows and their index entries while an old snapshot may see them, for example
 //! during a backup. A scan from the beginning of an index would pass all of them. So a claim starts its
@@ -15,6 +15,7 @@
 //! A [`Survey`] reads all of this in one statement after some claims. Positions are known after the third.
 
 mod progress;
+mod scans;
 mod statements;
 
 use std::collections::HashMap;
@@ -30,8 +31,9 @@ use crate::statement::Scope;
 use progress::{Begun, Progress, Survey};
 
 pub(super) use progress::Starts;
-pub(super) use statements::{Scans, count_late, survey};
+pub(super) use scans::{Line, Origin, Scans, Start};
 pub(crate) use statements::{TOOK_LONG, late_jobs};
+pub(super) use statements::{count_late, survey};
 
 /// Maximum number of queues whose positions are kept.
 const MAX_QUEUES: usize = 1000;
@@ -85,6 +87,19 @@ impl Postgres {
             _ => self.run_survey(queue, begun).await,
         }
         inner.watermarks.progress().get(queue)?.starts()
+    }
+
+    /// Returns `true` if the last survey of a queue has found an old snapshot.
+    pub(super) fn is_held(&self, queue: &str) -> bool {
+        let queues = self.inner().watermarks.progress();
+        queues.get(queue).is_some_and(|progress| progress.is_held)
+    }
+
+    /// Returns the known positions of such a queue.
+    pub(super) fn held_starts(&self, queue: &str) -> Option<Arc<Starts>> {
+        let queues = self.inner().watermarks.progress();
+        let is_useful = |progress: &&Progress| progress.is_held && self.inner().clock_offset() == 0;
+        queues.get(queue).filter(is_useful)?.starts()
     }
 
     async fn run_survey(&self, queue: &str, begun: Begun) {

@@ -55,7 +55,8 @@ BEGIN
         CASE WHEN group_key IS NOT NULL THEN {joins_at} END, CASE WHEN group_key IS NOT NULL THEN joined END
     FROM (SELECT run.*) AS given;
     IF run.group_key IS NOT NULL THEN
-        INSERT INTO {schema}.group_checks SELECT queue, group_key, {joins_at}, greatest(run_at, created_at)
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+        SELECT queue, group_key, {joins_at}, greatest(run_at, created_at), coalesce(place, job)
         FROM (SELECT run.*) AS given WHERE {schema}.require_policies();
     -- The job may be before the position from which claims scan.
     ELSIF run.run_at < now OR run.expires_at <= now OR {took_long} THEN
@@ -238,7 +239,8 @@ BEGIN
         RETURN false;
     END IF;
     IF its_group IS NOT NULL THEN
-        INSERT INTO {schema}.group_checks VALUES (run.queue, its_group, {at_once}, run.created_at);
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+        VALUES (run.queue, its_group, {at_once}, run.created_at, {no_place});
     END IF;
     IF run.group_key IS NOT NULL THEN
         PERFORM {schema}.join_group(of_job, run.group_key, NULL);
@@ -565,7 +567,8 @@ BEGIN
         INSERT INTO {schema}.ended_members
         SELECT id, end_job.job, how, CASE how WHEN 'expired' THEN how END, result, CASE WHEN how <> 'done' THEN ended.payload END
         FROM {schema}.fan_ins WHERE id = ended.member_of;
-        INSERT INTO {schema}.group_checks SELECT * FROM {schema}.check_members(now, ARRAY[ended.member_of]);
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
+        SELECT queue, group_key, due_at, since, fan_in FROM {schema}.check_members(now, ARRAY[ended.member_of]);
     ELSIF ended.fan_in IS NOT NULL THEN
         INSERT INTO {schema}.group_checks VALUES (of_queue, '', 1, now, DEFAULT, ended.fan_in);
     END IF;
@@ -625,7 +628,10 @@ GRANT EXECUTE ON FUNCTION {schema}.lock_key, {schema}.debounce, {schema}.insert_
     {schema}.put_keyed, {schema}.insert_keyed, {schema}.end_job, {schema}.find_job, {schema}.find_key TO PUBLIC;
 
 -- The functions of groups. Each change to a group inserts a check in its own transaction. A claim deletes the
--- checks that it sees, and reads their groups in a later statement, so it misses no change.
+-- checks that it sees, and reads their groups in the same snapshot, so it misses no change.
+--
+-- Beside an old snapshot a group may have a bookmark. None of its jobs that are open or wait without a delay has a place before
+-- that of the bookmark, or before the `first_place` of all its checks.
 
 -- Raises the version for the first grouped or done job. A check without a queue has a deferred trigger do it, so
 -- that the row of the version is locked only during the commit.
@@ -667,16 +673,38 @@ BEGIN
     WITH parked AS (
         UPDATE {schema}.jobs SET group_key = name, place = coalesce(first_id, place),
             claim_expires_at = {waiting}, turn = NULL, joins_at = {joins_at}
-        WHERE id = job RETURNING queue, group_key, joins_at, greatest(run_at, created_at)
+        WHERE id = job RETURNING queue, group_key, joins_at, greatest(run_at, created_at), coalesce(place, id)
     )
-    INSERT INTO {schema}.group_checks SELECT * FROM parked WHERE {schema}.require_policies();
+    INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+    SELECT * FROM parked WHERE {schema}.require_policies();
+END
+{quote};
+
+-- Moves the bookmarks of groups to their first jobs, which it searches from the given places.
+CREATE OR REPLACE FUNCTION {schema}.mark_groups(of_queue text, starts jsonb) RETURNS void LANGUAGE plpgsql AS {quote}
+BEGIN
+    WITH given AS MATERIALIZED (
+        SELECT key AS name, value::bigint AS start, nextval({job_ids}) AS drawn FROM jsonb_each(starts)
+    ), earlier AS (
+        DELETE FROM {schema}.bookmarks WHERE ctid = ANY (ARRAY(
+            SELECT (SELECT ctid FROM {schema}.bookmarks WHERE queue = of_queue AND group_key = name ORDER BY number DESC LIMIT 1) FROM given
+        ))
+    )
+    INSERT INTO {schema}.bookmarks (queue, group_key, number, place)
+    SELECT of_queue, name, drawn, least(drawn, (
+        SELECT coalesce(place, id) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
+            AND coalesce(place, id) >= start ORDER BY joins_at, 1 LIMIT 1
+    ), (
+        SELECT coalesce(place, id) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {at_once}
+            AND coalesce(place, id) >= start ORDER BY 1 LIMIT 1
+    )) FROM given;
 END
 {quote};
 
 -- Opens jobs in the groups whose checks are due, oldest first. The caller holds the lock of the queue. A round
 -- has up to 128 groups, and opens up to 128 jobs of each.
 CREATE OR REPLACE FUNCTION {schema}.open_groups(
-    now bigint, of_queue text, most bigint, holds boolean, wanted bigint
+    now bigint, of_queue text, most bigint, holds boolean, wanted bigint, first_check uuid, has_bookmarks boolean
 ) RETURNS void LANGUAGE plpgsql AS {quote}
 DECLARE
     due text[];
@@ -684,25 +712,28 @@ DECLARE
     skipped bigint[] := '{}';
     opened bigint;
     is_rated boolean;
+    to_mark jsonb;
 BEGIN
     FOR round IN 1..40 LOOP
-        due := ARRAY(
-            SELECT group_key FROM {schema}.group_checks
-            WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0) AND due_at <= now
-                AND num_nonnulls(fan_in, run_id) = 0
-            ORDER BY due_at, since LIMIT 128
-        );
+        due := ARRAY({due_checks} LIMIT 128);
         EXIT WHEN due = '{}';
         is_rated := EXISTS (SELECT FROM {schema}.group_rates WHERE queue = of_queue);
-        -- Also the checks for later times, whose jobs may have gone. The one that is needed is inserted again.
-        DELETE FROM {schema}.group_checks WHERE ctid = ANY (ARRAY(
-            SELECT found.ctid FROM (SELECT DISTINCT unnest(due) AS name) AS names CROSS JOIN LATERAL (
-                SELECT ctid FROM {schema}.group_checks
-                WHERE queue = of_queue AND group_key = name ORDER BY due_at, id OFFSET 0
-            ) AS found
-        ));
-        WITH rooms AS MATERIALIZED (
-            SELECT name, least(CASE
+        WITH taken AS (
+            -- Also the checks for later times, whose jobs may have gone. The one that is needed is inserted again.
+            DELETE FROM {schema}.group_checks WHERE ctid = ANY (ARRAY(
+                SELECT found.ctid FROM (SELECT DISTINCT unnest(due) AS name) AS names CROSS JOIN LATERAL (
+                    SELECT ctid FROM {schema}.group_checks
+                    WHERE queue = of_queue AND group_key = name AND (due_at, id) >= ({at_once}, first_check) ORDER BY due_at, id OFFSET 0
+                ) AS found
+            )) RETURNING group_key, coalesce(first_place, {at_once}) AS arrived
+        ), groups AS MATERIALIZED (
+            SELECT name, marked, least(coalesce(marked, {at_once}), arrived) AS start FROM (
+                SELECT group_key AS name, min(arrived) AS arrived, CASE WHEN has_bookmarks THEN (
+                    SELECT place FROM {schema}.bookmarks WHERE queue = of_queue AND group_key = taken.group_key ORDER BY number DESC LIMIT 1
+                ) END AS marked FROM taken GROUP BY group_key
+            ) AS checked
+        ), rooms AS MATERIALIZED (
+            SELECT name, start, least(CASE
                 WHEN holds AND (
                     SELECT true FROM {schema}.dead_jobs
                     WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0)
@@ -711,13 +742,15 @@ BEGIN
                 WHEN most IS NULL THEN 128
                 ELSE least(128, greatest(0, most - (
                     SELECT count(*) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
+                        AND coalesce(place, id) >= start
                 )))
             END, CASE WHEN is_rated THEN greatest(0,
                 coalesce((SELECT allowed FROM {schema}.rated_groups WHERE queue = of_queue AND group_key = name), 1) - (
                     SELECT count(turn) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
+                        AND coalesce(place, id) >= start
                 )
             ) END) AS room
-            FROM (SELECT DISTINCT unnest(due) AS name) AS names
+            FROM groups
         ), next AS MATERIALIZED (
             SELECT name, first.* FROM rooms CROSS JOIN LATERAL (
                 SELECT id, place, joins_at, row_number() OVER (ORDER BY joins_at > now, joined_at, place) AS nth
@@ -728,6 +761,7 @@ BEGIN
                         max(CASE WHEN place IS NULL THEN created_at ELSE coalesce(joined_at, joins_at) END)
                             OVER (ORDER BY coalesce(place, id) ROWS UNBOUNDED PRECEDING) AS joined_at
                     FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {at_once}
+                        AND coalesce(place, id) >= start
                     ORDER BY 2 LIMIT room)
                     UNION ALL
                     (SELECT id, coalesce(place, id), joins_at, joins_at
@@ -753,18 +787,30 @@ BEGIN
                 turn = ((SELECT jsonb_object_agg(job, number) FROM turns) -> id::text)::bigint
             WHERE id = ANY (ARRAY(SELECT job FROM turns))
         ), later AS (
-            INSERT INTO {schema}.group_checks
-            SELECT of_queue, name, min(joins_at), greatest(min(joins_at), now) FROM next
+            INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+            SELECT of_queue, name, min(joins_at), greatest(min(joins_at), now), {no_place} FROM next
             WHERE joins_at > now OR nth = 128 AND id IN (SELECT job FROM turns) GROUP BY name
         )
         SELECT count(*) FILTER (WHERE is_free), blocked || array_agg(DISTINCT name) FILTER (WHERE NOT is_free),
-            skipped || array_agg(id) FILTER (WHERE NOT is_locked)
-        INTO opened, blocked, skipped FROM locked;
+            skipped || array_agg(id) FILTER (WHERE NOT is_locked), (
+                -- A bookmark must go back for an earlier job. It may go forward, which one job in sixteen pays for.
+                SELECT jsonb_object_agg(name, start) FROM (
+                    SELECT name, min(start) AS start FROM (
+                        SELECT name, start, marked FROM groups UNION ALL SELECT name, place, NULL FROM locked
+                    ) AS places WHERE has_bookmarks
+                    GROUP BY name HAVING min(start) < min(marked) OR random() * 16 < count(*)
+                ) AS chosen
+            )
+        INTO opened, blocked, skipped, to_mark FROM locked;
+        IF to_mark IS NOT NULL THEN
+            PERFORM {schema}.mark_groups(of_queue, to_mark);
+        END IF;
         wanted := wanted - opened;
         EXIT WHEN wanted <= -128 OR greatest(cardinality(due), opened) < 128;
     END LOOP;
     IF blocked <> '{}' THEN
-        INSERT INTO {schema}.group_checks SELECT of_queue, unnest(blocked), {at_once}, now;
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+        SELECT of_queue, unnest(blocked), {at_once}, now, {no_place};
         PERFORM {schema}.mark_skipped(now, skipped, '{}', 1);
     END IF;
 END
@@ -773,16 +819,16 @@ END
 -- Has a group checked that a dead job may have held up.
 CREATE OR REPLACE FUNCTION {schema}.free_group() RETURNS trigger LANGUAGE plpgsql AS {quote}
 BEGIN
-    INSERT INTO {schema}.group_checks
-    VALUES (old.queue, old.group_key, {at_once}, floor(date_part('epoch', clock_timestamp())));
+    INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+    VALUES (old.queue, old.group_key, {at_once}, floor(date_part('epoch', clock_timestamp())), {no_place});
     RETURN NULL;
 END
 {quote};
 CREATE OR REPLACE TRIGGER grouped_dead_job_gone AFTER DELETE ON {schema}.dead_jobs
     FOR EACH ROW WHEN (old.group_key IS NOT NULL) EXECUTE FUNCTION {schema}.free_group();
 
-GRANT EXECUTE ON FUNCTION {schema}.require_policies(), {schema}.join_group(bigint, text, bigint),
-    {schema}.open_groups(bigint, text, bigint, boolean, bigint) TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.require_policies(), {schema}.join_group(bigint, text, bigint), {schema}.mark_groups(text, jsonb),
+    {schema}.open_groups(bigint, text, bigint, boolean, bigint, uuid, boolean) TO PUBLIC;
 
 -- The functions of fan-ins. A check without a group is for a fan-in or a run, and the next claim of its queue works it off.
 --
@@ -814,7 +860,7 @@ BEGIN
         END IF;
         SELECT queue INTO its_queue FROM {schema}.fan_ins WHERE id = this;
         CONTINUE WHEN NOT FOUND;
-        RETURN NEXT ROW(its_queue, '', {at_once}, now, gen_random_uuid(), this, NULL)::{schema}.group_checks;
+        RETURN NEXT ROW(its_queue, '', {at_once}, now, NULL, this, NULL, NULL)::{schema}.group_checks;
         IF {has_room} THEN
             PERFORM pg_notify({channel}, {queue_wake} || its_queue);
         END IF;
@@ -826,7 +872,8 @@ END
 -- It waits for no transaction, and deletes up to 1000 ended members. The checks of runs, and the joins that are over, go
 -- to `follow_run`. The caller holds the lock of the queue.
 -- Returns whether more follow-ups may be due than it has looked at.
-CREATE OR REPLACE FUNCTION {schema}.follow_fan_ins(now bigint, of_queue text) RETURNS boolean LANGUAGE plpgsql AS {quote}
+CREATE OR REPLACE FUNCTION {schema}.follow_fan_ins(now bigint, of_queue text, first_check uuid) RETURNS boolean
+LANGUAGE plpgsql AS {quote}
 DECLARE
     checked bigint[];
     runs bigint[];
@@ -838,9 +885,7 @@ DECLARE
     is_behind boolean;
 BEGIN
     WITH taken AS (
-        DELETE FROM {schema}.group_checks WHERE ctid = ANY (ARRAY(
-            SELECT ctid FROM {schema}.group_checks WHERE queue = of_queue AND group_key = '' ORDER BY due_at, id LIMIT 1024
-        )) RETURNING fan_in, run_id, due_at
+        DELETE FROM {schema}.group_checks WHERE ctid = ANY (ARRAY({other_checks} LIMIT 1024)) RETURNING fan_in, run_id, due_at
     )
     SELECT array_agg(DISTINCT fan_in) FILTER (WHERE fan_in IS NOT NULL), array_agg(DISTINCT run_id) FILTER (WHERE run_id IS NOT NULL),
         count(*) FILTER (WHERE due_at < 0) = 1024
@@ -863,8 +908,10 @@ BEGIN
         ELSIF state.run_id IS NOT NULL THEN
             runs := runs || state.run_id;
         ELSIF state.waits THEN
-            -- One with a place has joined its group before: it was requeued, or copied.
+            -- One with a place has joined its group before: it was requeued, or copied. Without a group it counts as delayed, as
+            -- in `wake_run`.
             UPDATE {schema}.jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END,
+                created_at = CASE WHEN group_key IS NULL THEN least(created_at, now - 1) ELSE created_at END,
                 place = CASE WHEN group_key IS NOT NULL THEN coalesce(place, id) END,
                 joined_at = CASE WHEN group_key IS NOT NULL AND place IS NULL THEN created_at ELSE joined_at END
             WHERE id = (SELECT id FROM {schema}.jobs WHERE id = state.job FOR NO KEY UPDATE SKIP LOCKED);
@@ -1024,9 +1071,6 @@ BEGIN
         OR wait.kind = 'join' AND NOT {schema}.has_member(wait.fan_in)
     THEN
         UPDATE {schema}.jobs SET run_at = now, created_at = least(created_at, now - 1) WHERE id = job;
-        IF {took_long} THEN
-            PERFORM nextval({late_jobs});
-        END IF;
     END IF;
 END
 {quote};
@@ -1236,7 +1280,8 @@ CREATE OR REPLACE FUNCTION {schema}.end_gated(now bigint, job {schema}.jobs, is_
 RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
 BEGIN
     IF job.group_key IS NOT NULL THEN
-        INSERT INTO {schema}.group_checks VALUES (job.queue, job.group_key, {at_once}, now);
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+        VALUES (job.queue, job.group_key, {at_once}, now, {no_place});
     END IF;
     IF is_done THEN
         INSERT INTO {schema}.done_jobs ({kept}, last_error, done_at, kept_until)
@@ -1267,8 +1312,8 @@ END
 -- The rates of groups. A group opens only as many jobs as its rate allows, and each claim of one stores the time of the next.
 -- When that has come, a claim checks the group and deletes the row. The steps are those of `Pace` in the library.
 
--- Allows claims to the first groups whose time has come, leaves their checks, and returns them.
-CREATE OR REPLACE FUNCTION {schema}.check_rated_groups(now_us numeric, rate {schema}.group_rates)
+-- Allows claims to the first groups whose time has come, leaves their checks, and returns them. No time is before `rated_from`.
+CREATE OR REPLACE FUNCTION {schema}.check_rated_groups(now_us numeric, rate {schema}.group_rates, rated_from numeric)
 RETURNS text[] LANGUAGE plpgsql AS {quote}
 DECLARE
     latest numeric := now_us + rate.interval_us + rate.tolerance_us;
@@ -1284,11 +1329,12 @@ BEGIN
         WHERE ctid = ANY (ARRAY(
             SELECT ctid FROM {schema}.rated_groups
             WHERE hashtextextended(queue, 0) = hashtextextended(rate.queue, 0) AND next_claim_us <= now_us
-                AND queue IS NOT DISTINCT FROM rate.queue
+                AND next_claim_us >= coalesce(rated_from, {at_once}) AND queue IS NOT DISTINCT FROM rate.queue
             ORDER BY next_claim_us LIMIT 4096
         )) RETURNING group_key
     ), checks AS (
-        INSERT INTO {schema}.group_checks SELECT rate.queue, group_key, {at_once}, div(now_us, 1000000) FROM allowed
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+        SELECT rate.queue, group_key, {at_once}, div(now_us, 1000000), {no_place} FROM allowed
     )
     SELECT array_agg(group_key) INTO due FROM allowed;
     RETURN due;
@@ -1308,7 +1354,8 @@ BEGIN
             ) AS locked
         )) RETURNING queue, group_key
     )
-    INSERT INTO {schema}.group_checks SELECT DISTINCT queue, group_key, {at_once}, now FROM parked;
+    INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+    SELECT DISTINCT queue, group_key, {at_once}, now, {no_place} FROM parked;
     RETURN FOUND;
 END
 {quote};
@@ -1330,18 +1377,39 @@ BEGIN
 END
 {quote};
 
+-- Deletes the bookmarks of a queue unless a snapshot is still old, and gives the time of its rate back to its policy.
+CREATE OR REPLACE FUNCTION {schema}.drop_bookmarks(bookmark {schema}.bookmarks) RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    IF {snapshot_age} >= 100 THEN
+        RETURN false;
+    END IF;
+    DELETE FROM {schema}.bookmarks WHERE queue = bookmark.queue;
+    UPDATE {schema}.policies SET next_claim_us = bookmark.next_claim_us WHERE queue = bookmark.queue AND next_claim_us <> bookmark.next_claim_us;
+    RETURN true;
+END
+{quote};
+
 -- Claims jobs within the queue's policy, grouped ones included, and returns them in the order of claims. The
 -- workers share them by the running totals of their limits.
 --
 -- It claims nothing, and returns the next step in a row without a job, if the queue is not gated (1), or if
 -- lapsed claims or expired jobs must be ended first (2). Steps up to `done` are not returned.
+--
+-- Its scans begin at the caller's watermarks, if those hold. A caller whose survey has found an old snapshot gives the queue a
+-- bookmark, which all claims then keep up. It has the time of the rate in place of the policy, whose versions all readers would
+-- pass. It also lists the claims that a limit counts, for as long as the row of the policy is the same.
 CREATE OR REPLACE FUNCTION {schema}.claim_bounded(
-    clock_offset bigint, of_queue text, workers text[], totals bigint[], max_bytes bigint, done int
+    clock_offset bigint, of_queue text, workers text[], totals bigint[], max_bytes bigint, done int,
+    starts bigint[], levels bigint[], is_held boolean
 ) RETURNS TABLE (job {schema}.jobs, step int, has_policy boolean, is_limited boolean) LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
 SET lock_timeout = '100ms' AS {quote}
 DECLARE
-    policy {schema}.policies;
+    policy record;
+    bookmark {schema}.bookmarks;
+    has_bookmarks boolean;
+    claims bigint[];
+    first_check uuid;
     group_rate {schema}.group_rates;
     due text[];
     may_open boolean := true;
@@ -1349,6 +1417,7 @@ DECLARE
     now bigint;
     now_us numeric;
     first_us numeric;
+    next_us numeric;
     allowed bigint := least(totals[cardinality(totals)], 1000000);
     reach bigint;
     others bigint[];
@@ -1364,8 +1433,15 @@ BEGIN
         -- The parts that it shares with the engine's statements add the offset to the time of the statement.
         clock_offset := now - floor(date_part('epoch', statement_timestamp()))::bigint;
     END IF;
-    SELECT * INTO policy FROM {schema}.policies WHERE queue = of_queue;
+    {validate_starts};
+    SELECT *, xmin INTO policy FROM {schema}.policies WHERE queue = of_queue;
     has_policy := FOUND;
+    SELECT * INTO bookmark FROM ({bookmark}) AS newest;
+    has_bookmarks := FOUND;
+    policy.next_claim_us := coalesce(bookmark.next_claim_us, policy.next_claim_us);
+    IF has_bookmarks AND NOT is_held THEN
+        has_bookmarks := NOT {schema}.drop_bookmarks(bookmark);
+    END IF;
     is_limited := coalesce(policy.claim_limit, policy.interval_us) IS NOT NULL;
     IF NOT is_limited AND policy.group_limit IS NULL AND done < 1 THEN
         IF NOT ({has_groups}) THEN
@@ -1374,14 +1450,15 @@ BEGIN
             RETURN;
         END IF;
     END IF;
-    IF EXISTS (SELECT FROM {schema}.group_checks WHERE queue = of_queue AND group_key = '') THEN
+    IF EXISTS ({first_other_check}) THEN
         -- Until it has caught up no group opens a job, which might pass a follow-up. The second of the statement is the one
         -- by which the jobs are picked below, so that a job which becomes ready here is among them.
-        may_open := NOT {schema}.follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue);
+        may_open := NOT {schema}.follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue, first_check);
+        {validate_starts};
     END IF;
     SELECT EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = of_queue) AS is_paused,
-        EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND claim_expires_at < now)
-            OR EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND expires_at <= now) AS is_overdue,
+        EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND claim_expires_at < now {from_deadline})
+            OR EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND expires_at <= now {from_expiry}) AS is_overdue,
         EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND expires_at IS NOT NULL AND expires_at > now) AS has_expiring,
         ARRAY(SELECT id FROM {due} ORDER BY run_at, priority, id LIMIT 16) AS delayed
     INTO state;
@@ -1394,7 +1471,9 @@ BEGIN
     END IF;
 
     IF policy.claim_limit IS NOT NULL THEN
-        allowed := least(allowed, greatest(0, policy.claim_limit - {claims}));
+        claims := CASE WHEN bookmark.policy_xmin = policy.xmin THEN bookmark.claims END;
+        claims := {claims};
+        allowed := least(allowed, greatest(0, policy.claim_limit - cardinality(claims)));
     END IF;
     IF policy.rate IS NOT NULL THEN
         -- The steps of `Pace` in the library.
@@ -1408,12 +1487,12 @@ BEGIN
     IF policy.interval_us IS NOT NULL THEN
         SELECT * INTO group_rate FROM {schema}.group_rates WHERE queue = of_queue;
         IF FOUND THEN
-            due := {schema}.check_rated_groups(now_us, group_rate);
+            due := {schema}.check_rated_groups(now_us, group_rate, bookmark.rated_from);
         END IF;
     END IF;
     -- Under a rate of groups, retries return to their places first.
     IF may_open AND (group_rate.claims IS NULL OR allowed < 1) THEN
-        PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
+        PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed, first_check, has_bookmarks);
     END IF;
 
     -- Each further round looks past jobs that transactions have locked.
@@ -1425,17 +1504,17 @@ BEGIN
         ELSIF state.delayed <> '{}' THEN
             others := ARRAY(
                 SELECT id FROM (
-                    (SELECT priority, run_at, id FROM {ready} ORDER BY priority DESC, run_at, id LIMIT reach)
+                    ({first_ready})
                     UNION ALL
                     SELECT priority, run_at, id FROM {schema}.jobs WHERE id = ANY (state.delayed) AND num_nulls(claim_expires_at) = 1
                 ) AS pending ORDER BY priority DESC, run_at, id LIMIT reach
             );
         ELSE
-            others := ARRAY(SELECT id FROM {ready} ORDER BY priority DESC, run_at, id LIMIT reach);
+            others := ARRAY(SELECT id FROM ({first_ready}) AS ready);
         END IF;
         IF may_open AND group_rate.claims IS NOT NULL THEN
             IF (CASE WHEN others <> '{}' THEN {schema}.park_retries(now, others) END) OR reach = allowed + 2 THEN
-                PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
+                PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed, first_check, has_bookmarks);
             END IF;
         END IF;
         merged := ARRAY(
@@ -1443,8 +1522,7 @@ BEGIN
                 SELECT id, priority, run_at, 0 AS turn FROM {schema}.jobs
                 WHERE id = ANY (others) AND (group_rate.claims IS NULL OR group_key IS NULL)
                 UNION ALL
-                (SELECT id, priority, opened_at, turn FROM {schema}.jobs
-                WHERE queue = of_queue AND turn IS NOT NULL ORDER BY priority DESC, turn LIMIT reach)
+                ({first_opened})
             ) AS both_kinds ORDER BY priority DESC, run_at, turn, id
         );
         picked := ARRAY(
@@ -1456,9 +1534,7 @@ BEGIN
             ) AS locked
             LIMIT allowed
         );
-        IF cardinality(picked) < allowed AND cardinality(others) < reach THEN
-            EXIT WHEN NOT EXISTS (SELECT FROM {schema}.jobs WHERE queue = of_queue AND turn IS NOT NULL OFFSET reach);
-        END IF;
+        EXIT WHEN greatest(cardinality(others), cardinality(merged)) < reach;
         reach := 8 * reach;
     END LOOP;
     IF merged[1] IS DISTINCT FROM picked[1] THEN
@@ -1482,9 +1558,18 @@ BEGIN
     IF group_rate.claims IS NOT NULL AND (picked <> '{}' OR due IS NOT NULL) THEN
         PERFORM {schema}.charge_groups(now_us, group_rate, picked, due);
     END IF;
-    IF first_us IS NOT NULL AND (picked <> '{}' OR first_us < policy.next_claim_us) THEN
-        UPDATE {schema}.policies SET next_claim_us = first_us + cardinality(picked)::numeric * interval_us
-        WHERE queue = of_queue;
+    next_us := CASE WHEN picked <> '{}' OR first_us < policy.next_claim_us THEN first_us + cardinality(picked)::numeric * policy.interval_us END;
+    IF is_held AND NOT has_bookmarks OR has_bookmarks AND (
+        next_us IS NOT NULL OR group_rate.claims IS NOT NULL OR claims IS NOT NULL AND (picked <> '{}' OR bookmark.policy_xmin <> policy.xmin)
+    ) THEN
+        WITH earlier AS (DELETE FROM {schema}.bookmarks WHERE queue = of_queue AND group_key = '' AND number = bookmark.number)
+        INSERT INTO {schema}.bookmarks (queue, group_key, number, policy_xmin, claims, next_claim_us, rated_from)
+        VALUES (of_queue, '', nextval({job_ids}), policy.xmin, CASE WHEN cardinality(claims) <= 1000 THEN claims || picked END,
+            coalesce(next_us, policy.next_claim_us),
+            -- Each group that was due has been charged or forgotten.
+            CASE WHEN coalesce(cardinality(due), 0) < 4096 THEN now_us - group_rate.tolerance_us END);
+    ELSIF next_us IS NOT NULL THEN
+        UPDATE {schema}.policies SET next_claim_us = next_us WHERE queue = of_queue;
     END IF;
 END
 {quote};
@@ -1494,14 +1579,14 @@ CREATE OR REPLACE FUNCTION {schema}.claim_gated(
     clock_offset bigint, of_queue text, workers text[], totals bigint[], done int
 ) RETURNS TABLE (job {schema}.jobs, step int, has_policy boolean, is_limited boolean) LANGUAGE plpgsql AS {quote}
 BEGIN
-    RETURN QUERY SELECT * FROM {schema}.claim_bounded(clock_offset, of_queue, workers, totals, NULL, done);
+    RETURN QUERY SELECT * FROM {schema}.claim_bounded(clock_offset, of_queue, workers, totals, NULL, done, NULL, NULL, false);
 END
 {quote};
 
 GRANT EXECUTE ON FUNCTION {schema}.set_queue_policy, {schema}.end_gated, {schema}.fit_jobs, {schema}.claim_bounded,
     {schema}.claim_gated TO PUBLIC;
 GRANT EXECUTE ON FUNCTION {schema}.check_groups, {schema}.set_group_rate, {schema}.check_rated_groups, {schema}.park_retries,
-    {schema}.charge_groups TO PUBLIC;
+    {schema}.charge_groups, {schema}.drop_bookmarks TO PUBLIC;
 
 -- Enqueues the notice of a death. A trigger also serves earlier releases.
 CREATE OR REPLACE FUNCTION {schema}.leave_notice() RETURNS trigger LANGUAGE plpgsql {planner} AS {quote}

@@ -32,6 +32,7 @@ pub(super) const MIGRATIONS: &[&str] = &[
     include_str!("migrations/19_death_notices.sql"),
     include_str!("migrations/20_fan_ins_and_group_rates.sql"),
     include_str!("migrations/21_runs.sql"),
+    include_str!("migrations/22_bookmarks.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive.

@@ -244,7 +244,7 @@ fn count_late(schema: &str, import: &Statement) -> Statement {
     importing(format!(
         "WITH imported AS ({text} RETURNING queue, group_key, joins_at, created_at), checks AS (
             INSERT INTO {schema}.group_checks SELECT queue, group_key, joins_at, min(created_at) FROM imported
-            WHERE joins_at IS NOT NULL GROUP BY 1, 2, 3
+            WHERE joins_at IS NOT NULL GROUP BY 1, 2, 3 ORDER BY 4
         )
         SELECT nextval({sequence}) FROM imported LIMIT 1"
     ))
@@ -327,6 +327,7 @@ fn clear(schema: &str) -> Statement {
         "rated_groups",
         "policies",
         "group_checks",
+        "bookmarks",
         "unique_keys",
         "next_runs",
         "offsets",

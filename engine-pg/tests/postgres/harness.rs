@@ -17,16 +17,17 @@ use sqlx::{Connection as _, PgConnection, PgPool, Row as _};
 
 use crate::bouncer::{Bouncer, Neighbours};
 use crate::support::Role;
+use crate::watermark::hold_old_snapshot;
 
 /// Variable that selects the connections of the suite: unset, the engine's own; `pool`, an
 /// application's pool; `uncached`, sessions without state, as behind a pooler; `pooler`, a PgBouncer in
 /// transaction mode that other clients keep busy; `repeatable-read` and `serializable`, that default
 /// isolation level; `grants`, a role with the documented grants only; `one-connection`, a pool of one that
-/// the stores share with the application's transactions.
+/// the stores share with the application's transactions; `snapshot`, the engine's own beside an old snapshot.
 const MODE: &str = "ALKSTORE_TEST_POSTGRES_MODE";
 
 /// The tables whose rows outlive jobs. Any other counts as bookkeeping.
-const LASTING: &str = "{death_notices, done_jobs, events, group_rates, jobs, offsets, policies, queue_activity, reserved_ids, \
+const LASTING: &str = "{bookmarks, death_notices, done_jobs, events, group_rates, jobs, offsets, policies, queue_activity, reserved_ids, \
     schema_version, streams, worker_activity}";
 
 /// A database on the server that all tests share.
@@ -34,6 +35,7 @@ pub(crate) struct PostgresHarness {
     pooler: Option<(Neighbours, Bouncer)>,
     role: Option<Role>,
     only_connection: Option<PgPool>,
+    _snapshot: Option<PgConnection>,
     database: Database<'static>,
     clock_offset: Arc<AtomicI64>,
 }
@@ -60,7 +62,9 @@ impl PostgresHarness {
     async fn open_as_is(&self, options: PostgresOptions) -> Store<Postgres> {
         let url = self.url();
         let engine = match std::env::var(MODE).as_deref() {
-            Err(_) | Ok("repeatable-read" | "serializable" | "grants") => options.open(&url).await,
+            Err(_) | Ok("repeatable-read" | "serializable" | "grants" | "snapshot") => {
+                options.open(&url).await
+            }
             Ok("uncached") => options.statement_cache(false).open(&url).await,
             Ok("pooler") => {
                 let (_, bouncer) = self.pooler.as_ref().expect("it has started");
@@ -138,7 +142,12 @@ impl Harness for PostgresHarness {
                 bouncer,
             )
         });
+        let snapshot = match mode == "snapshot" {
+            true => Some(hold_old_snapshot(&database).await),
+            false => None,
+        };
         Self {
+            _snapshot: snapshot,
             pooler,
             role,
             only_connection,

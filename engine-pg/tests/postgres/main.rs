@@ -12,6 +12,7 @@
 )]
 
 mod batch;
+mod bookmarks;
 mod bouncer;
 mod busy_commits;
 mod callers_session;

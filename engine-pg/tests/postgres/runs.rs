@@ -354,7 +354,7 @@ async fn a_claim_that_crosses_a_second_takes_the_run_that_it_resumes() {
     let id = runs.queue.job(&()).send().await.unwrap();
     assert_eq!(runs.worker().drain_now().await.unwrap().snoozed, 1);
     assert!(runs.queue.signal(id, "paid", &()).await.unwrap());
-    let claim = "SELECT (job).id FROM alkstore.claim_bounded((SELECT 0 FROM pg_sleep(1)), 'runs', '{w}', '{1}', NULL, 2)";
+    let claim = "SELECT (job).id FROM alkstore.claim_bounded((SELECT 0 FROM pg_sleep(1)), 'runs', '{w}', '{1}', NULL, 2, NULL, NULL, false)";
     assert_eq!(runs.database.sql(claim), id.to_string());
 }
 

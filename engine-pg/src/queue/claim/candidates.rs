@@ -6,7 +6,7 @@
 //! [`MAX_SCANNED`] of them, an index by time finds the ready jobs, which are then sorted.
 
 use crate::queue::row::{DELAYED, DELAYED_EXPIRING, NEAR_QUEUE, READY, READY_EXPIRING};
-use crate::queue::watermark::Scans;
+use crate::queue::watermark::{Line, Scans, Start};
 use crate::sql::NOW;
 
 /// Maximum number of priorities, or jobs, that are scanned in the order of claims.
@@ -41,8 +41,9 @@ pub(in crate::queue) fn delayed(schema: &str) -> String {
 }
 
 /// Those of them whose time has come.
-pub(in crate::queue) fn due(schema: &str) -> String {
-    format!("{} AND run_at <= {NOW}", delayed(schema))
+pub(in crate::queue) fn due(scans: Scans<'_>) -> String {
+    let from_start = scans.start_bound("run_at", Start::Due);
+    format!("{} AND run_at <= {NOW} {from_start}", delayed(scans.schema))
 }
 
 /// Selects columns of the jobs that expire, ready at their enqueue or delayed, in the order of their
@@ -56,11 +57,10 @@ pub(in crate::queue) fn in_order_of_lifetimes(schema: &str, columns: &str) -> [S
 
 /// A condition that is true if a delayed or an expiring job may be ready.
 pub(in crate::queue) fn has_others(scans: Scans<'_>) -> String {
-    let (schema, from_start) = (scans.schema, scans.start_bound("run_at", "due"));
-    let due = due(schema);
+    let (schema, due) = (scans.schema, due(scans));
     format!(
         "EXISTS (
-             SELECT FROM {due} {from_start}
+             SELECT FROM {due}
          ) OR EXISTS (
              SELECT FROM {schema}.jobs
              WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL AND expires_at > {NOW}
@@ -71,7 +71,7 @@ pub(in crate::queue) fn has_others(scans: Scans<'_>) -> String {
 /// The subqueries of a recursive `WITH` that end in `candidates (priority, run_at, id)`: the
 /// claimable jobs in the order of claims, with [`SPARE`] more than `wanted`.
 pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
-    let (schema, from_start) = (scans.schema, scans.start_bound("run_at", "due"));
+    let (schema, from_start) = (scans.schema, scans.start_bound("run_at", Start::Due));
     let (ready, delayed) = (pending(schema, READY), pending(schema, DELAYED));
     let (is_ready, is_due) = (is_ready(), format!("run_at <= {NOW}"));
     let limit = format!("least({wanted}, 1000000) + {SPARE}");
@@ -99,8 +99,13 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
     };
     let ready_priorities = priorities(
         "ready_priorities",
-        &scans.first_ready(key, "true"),
-        &scans.first_ready(key, "priority < ready_priorities.priority"),
+        &scans.first(Line::Ready, key, "true", "1"),
+        &scans.first(
+            Line::Ready,
+            key,
+            "priority < ready_priorities.priority",
+            "1",
+        ),
     );
     let delayed_priorities = priorities(
         "delayed_priorities",

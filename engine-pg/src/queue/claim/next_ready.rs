@@ -7,9 +7,10 @@ use alkstore::engine::POLICY_REREAD;
 
 use super::candidates;
 use crate::Postgres;
-use crate::queue::policy::{claims, has_groups, is_paused};
-use crate::queue::row::{HAS_TURN, NEAR_QUEUE, NOT_PENDING, WAITING};
-use crate::sql::{EXACT_CLOCK, get};
+use crate::queue::policy::{bookmark, claims, has_groups, is_paused};
+use crate::queue::row::{AT_ONCE, NEAR_QUEUE, NOT_PENDING, WAITING};
+use crate::queue::watermark::{Line, Origin, Scans, Start};
+use crate::sql::{EXACT_CLOCK, NOW, get};
 use crate::statement::{Scope, Statement};
 
 /// Maximum number of delayed jobs with an expiry that are searched for the next one. They have no
@@ -28,49 +29,67 @@ const LOCKED_PAUSE_S: &str = "0.05";
 ///
 /// The statement for a gated queue also knows groups, the limit and the rate. The other one may answer too early
 /// for such a queue, which the next claim then finds gated. It knows the expiry of a follow-up that waits, if that is among the next.
-pub(super) fn next_ready(schema: &str, is_gated: bool) -> Statement {
+///
+/// From watermarks it looks one second ahead, and answers with that at the latest: ended jobs have left entries for later times too.
+pub(super) fn next_ready(scans: Scans<'_>, is_gated: bool) -> Statement {
+    let (schema, starts) = (scans.schema, scans.subqueries());
+    let is_short = scans.origin != Origin::Beginning;
+    let within = |column, start| match is_short {
+        true => format!(
+            "{} AND {column} <= {NOW} + 1",
+            scans.start_bound(column, start)
+        ),
+        false => String::new(),
+    };
+    let (is_due, lapses, expires) = (
+        within("run_at", Start::Due),
+        within("claim_expires_at", Start::Deadline),
+        within("expires_at", Start::Expiry),
+    );
+    let expiring = format!("{schema}.jobs WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL {expires}");
     let (of_groups, pause) = match is_gated {
-        true => gated(schema),
+        true => gated(scans, &expiring),
         false => (
             format!(
                 "SELECT 0, true WHERE {} UNION ALL SELECT expires_at, true FROM (
-                    SELECT expires_at, claim_expires_at FROM {schema}.jobs WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL
+                    SELECT expires_at, claim_expires_at FROM {expiring}
                     ORDER BY expires_at, id LIMIT 16
                 ) AS next WHERE claim_expires_at = {WAITING}",
-                has_groups(schema)
+                has_groups(scans)
             ),
             format!("CASE WHEN locked THEN {LOCKED_PAUSE_S} ELSE 0 END"),
         ),
     };
-    let (ready, delayed) = (candidates::ready(schema), candidates::delayed(schema));
+    let ready = scans.first(Line::Ready, "run_at, last_error", "true", "1");
+    let delayed = candidates::delayed(schema);
     let is_paused = is_paused(schema);
     let columns = "run_at, expires_at, last_error, xmax <> 0 AS locked";
     let [ready_expiring, delayed_expiring] = candidates::in_order_of_lifetimes(schema, columns);
     let text = format!(
-        "WITH clock AS MATERIALIZED (
+        "WITH {starts} clock AS MATERIALIZED (
              SELECT {EXACT_CLOCK} AS now
          ),
          expiring AS MATERIALIZED ({delayed_expiring} LIMIT {MAX_SEARCHED} + 1),
          left_over AS (
-             (SELECT run_at, last_error FROM {ready} ORDER BY priority DESC, run_at, id LIMIT 1)
+             ({ready})
              UNION ALL
              SELECT run_at, last_error FROM ({ready_expiring} LIMIT 1) AS first
          ),
          times (at, locked) AS (
              SELECT CASE WHEN last_error IS NULL THEN 0 ELSE run_at END::numeric, true FROM left_over
              UNION ALL
-             (SELECT run_at, xmax <> 0 FROM {delayed} ORDER BY run_at, priority, id LIMIT 1)
+             (SELECT run_at, xmax <> 0 FROM {delayed} {is_due} ORDER BY run_at, priority, id LIMIT 1)
              UNION ALL
              -- A claim holds up to and including the second of its deadline.
              (SELECT claim_expires_at::numeric + 1, xmax <> 0 FROM {schema}.jobs
-              WHERE {NEAR_QUEUE} AND {NOT_PENDING}
+              WHERE {NEAR_QUEUE} AND {NOT_PENDING} {lapses}
               ORDER BY claim_expires_at, id LIMIT 1)
              UNION ALL
              SELECT run_at, locked FROM expiring WHERE expires_at > (SELECT now FROM clock)
              UNION ALL
              {of_groups}
             UNION ALL
-            SELECT now + 1, false FROM clock WHERE (SELECT count(*) FROM expiring) > {MAX_SEARCHED}
+            SELECT now + 1, false FROM clock WHERE {is_short} OR (SELECT count(*) FROM expiring) > {MAX_SEARCHED}
          )
          SELECT min(greatest(at - now, {pause}))::float8
              AS seconds
@@ -80,23 +99,30 @@ pub(super) fn next_ready(schema: &str, is_gated: bool) -> Statement {
 }
 
 /// Returns further times of a gated queue, and the shortest wait in seconds. An expiry may free a group.
-fn gated(schema: &str) -> (String, String) {
+fn gated(scans: Scans<'_>, expiring: &str) -> (String, String) {
+    let (schema, opened) = (scans.schema, scans.first(Line::Opened, "", "true", "1"));
+    let checks = scans.checks("due_at", NEAR_QUEUE, "NULL", "1");
+    let bookmark = bookmark(schema);
     let times = format!(
-        "SELECT 0, true WHERE EXISTS (SELECT FROM {schema}.jobs WHERE queue = $2 AND {HAS_TURN})
-        UNION ALL (SELECT due_at, true FROM {schema}.group_checks WHERE {NEAR_QUEUE} ORDER BY due_at, since LIMIT 1)
-        UNION ALL (SELECT expires_at, true FROM {schema}.jobs WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL
-            ORDER BY expires_at, id LIMIT 1)
-        UNION ALL (SELECT next_claim_us / 1e6, false FROM {schema}.rated_groups WHERE {NEAR_QUEUE} ORDER BY next_claim_us LIMIT 1)"
+        "SELECT 0, true WHERE EXISTS ({opened})
+        UNION ALL (SELECT due_at, true FROM ({checks}) AS checks LIMIT 1)
+        UNION ALL (SELECT expires_at, true FROM {expiring} ORDER BY expires_at, id LIMIT 1)
+        UNION ALL (SELECT next_claim_us / 1e6, false FROM {schema}.rated_groups WHERE {NEAR_QUEUE}
+            AND next_claim_us >= coalesce((SELECT rated_from FROM ({bookmark}) AS bookmark), {AT_ONCE}) ORDER BY next_claim_us LIMIT 1)"
     );
-    let (claims, full) = (claims(schema), POLICY_REREAD.as_secs_f64());
+    let (claims, full) = (claims(schema, "known"), POLICY_REREAD.as_secs_f64());
     // Under a rate, jobs are left over without being locked, unless it has allowed a claim for a while.
     let pause = format!(
         "coalesce((
             SELECT greatest(
-                CASE WHEN claim_limit IS NOT NULL AND claim_limit <= {claims} THEN {full} END,
+                CASE WHEN claim_limit IS NOT NULL AND claim_limit <= cardinality({claims}) THEN {full} END,
                 CASE WHEN rate IS NOT NULL AND next_claim_us / 1e6 > (SELECT now FROM clock) - 0.1
                     THEN greatest(0, least(next_claim_us / 1e6 - (SELECT now FROM clock), interval_us / 1e6)) END
-            ) FROM {schema}.policies WHERE queue = $2
+            ) FROM (
+                SELECT claim_limit, rate, interval_us, coalesce(bookmark.next_claim_us, policies.next_claim_us) AS next_claim_us,
+                    CASE WHEN policy_xmin = policies.xmin THEN claims END AS known
+                FROM {schema}.policies LEFT JOIN ({bookmark}) AS bookmark ON true WHERE policies.queue = $2 OFFSET 0
+            ) AS policy
         ), CASE WHEN locked THEN {LOCKED_PAUSE_S} ELSE 0 END)"
     );
     (times, pause)
@@ -105,8 +131,13 @@ fn gated(schema: &str) -> (String, String) {
 impl Postgres {
     pub(crate) async fn find_next_ready(&self, queue: &str) -> Result<Option<Duration>> {
         let (inner, is_gated) = (self.inner(), self.inner().known_queues.is_gated(queue));
-        let next_ready = &self.sql().claims.next_ready[usize::from(is_gated)];
-        let arguments = || inner.arguments().add(queue);
+        let starts = self.held_starts(queue);
+        let next_ready =
+            &self.sql().claims.next_ready[usize::from(is_gated)][usize::from(starts.is_some())];
+        let arguments = || match &starts {
+            Some(starts) => starts.add_to(inner.arguments().add(queue)),
+            None => inner.arguments().add(queue),
+        };
         let rows = inner.run(Scope::AutoCommit, next_ready, arguments).await?;
         let seconds = rows.first().map_or(Ok(None), |row| get(row, "seconds"))?;
         Ok(seconds.map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)))

@@ -119,7 +119,7 @@ fn count_policy_jobs(schema: &str) -> Statement {
         "SELECT policies.*, {opened} AS opened, {waiting} AS waiting, {done} AS done, {NOW} AS now,
             (SELECT opened_at FROM {schema}.jobs WHERE queue = name AND {HAS_TURN}
             ORDER BY priority DESC, turn LIMIT 1),
-            (SELECT since FROM {schema}.group_checks WHERE {near} AND due_at <= {NOW} ORDER BY due_at, since LIMIT 1)
+            (SELECT since FROM {schema}.group_checks WHERE {near} AND due_at <= {NOW} ORDER BY due_at, id LIMIT 1)
         FROM unnest($2::text[]) WITH ORDINALITY AS given (name, ordinal) LEFT JOIN {policies} ON queue = name
         ORDER BY ordinal"
     );

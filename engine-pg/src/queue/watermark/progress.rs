@@ -69,8 +69,11 @@ pub(super) struct Survey {
     writers: HashSet<String>,
     /// First time of a delayed job, a claim's deadline and an expiry.
     firsts: [Option<i64>; 3],
-    /// First position of each priority.
+    /// Number of the first check that was due from its insert.
+    check: Option<i64>,
+    /// First position of a ready job of each priority, and first turn of an opened one.
     heads: BTreeMap<i64, Position>,
+    turns: BTreeMap<i64, i64>,
     /// The trigger that counts late jobs exists.
     counts_late: bool,
     /// Number of transactions since the oldest snapshot that keeps deleted rows.
@@ -90,6 +93,8 @@ impl Survey {
             (get(row, "priorities")?, get(row, "run_ats")?);
         let ids: Vec<i64> = get(row, "ids")?;
         let positions = zip(run_ats, ids);
+        let (turn_priorities, turns): (Vec<i64>, Vec<i64>) =
+            (get(row, "turn_priorities")?, get(row, "turns")?);
         Ok(Self {
             mark: Mark {
                 position: (get(row, "time")?, get(row, "id")?),
@@ -98,7 +103,9 @@ impl Survey {
             },
             writers: get::<Vec<String>>(row, "writers")?.into_iter().collect(),
             firsts: [get(row, "due")?, get(row, "deadline")?, get(row, "expiry")?],
+            check: get(row, "check_id")?,
             heads: zip(priorities, positions).collect(),
+            turns: zip(turn_priorities, turns).collect(),
             counts_late: get(row, "counts_late")?,
             oldest_snapshot: get(row, "oldest_snapshot")?,
             deleted: get(row, "deleted")?,
@@ -106,7 +113,7 @@ impl Survey {
     }
 }
 
-/// Arguments of [`Scans`](super::Scans): limits for all scans, and five numbers for each priority.
+/// Arguments of [`Scans`](super::Scans): limits for all scans, and six numbers for each priority.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Starts {
     limits: Vec<i64>,
@@ -115,14 +122,17 @@ pub(in crate::queue) struct Starts {
 
 impl Starts {
     fn new(mark: Mark, survey: &Survey, priorities: &BTreeSet<i64>) -> Self {
-        let time = mark.position.0;
+        let (time, next_id) = mark.position;
+        // Checks and turns draw their numbers from the ids of jobs.
+        let drawn = |first: Option<i64>| first.map_or(next_id, |first| min(first, next_id));
         let mut limits = vec![mark.late, mark.server, time];
         limits.extend(
             survey
                 .firsts
                 .map(|live| live.map_or(time, |live| min(live, time))),
         );
-        let mut levels = Vec::with_capacity(5 * (priorities.len() + 1));
+        limits.push(drawn(survey.check).max(0));
+        let mut levels = Vec::with_capacity(6 * (priorities.len() + 1));
         let mut highest = Some(i64::MAX);
         // The last range is below all priorities.
         for priority in priorities.iter().rev().copied().map(Some).chain([None]) {
@@ -133,7 +143,15 @@ impl Starts {
                 head.map_or(mark.position, |head| min(*head, mark.position))
             });
             let (run_at, id) = start.unzip();
-            levels.extend([Some(lowest), Some(highest_there), priority, run_at, id]);
+            let turn = priority.map(|priority| drawn(survey.turns.get(&priority).copied()));
+            levels.extend([
+                Some(lowest),
+                Some(highest_there),
+                priority,
+                run_at,
+                id,
+                turn,
+            ]);
             highest = priority.and_then(|priority| priority.checked_sub(1));
         }
         Self { limits, levels }
@@ -169,6 +187,8 @@ pub(super) struct Progress {
     starts: Arc<Starts>,
     /// There are many deleted rows. With few, scans from the beginning cost less.
     has_deleted: bool,
+    /// An old snapshot keeps them.
+    pub(super) is_held: bool,
     /// Priorities of jobs that were seen.
     priorities: BTreeSet<i64>,
     /// Claims and jobs since the last survey.
@@ -205,6 +225,7 @@ impl Progress {
         Self {
             starts: Arc::default(),
             has_deleted: false,
+            is_held: false,
             priorities: BTreeSet::new(),
             since_survey: [0; 2],
             claiming: Duration::ZERO,
@@ -281,7 +302,8 @@ impl Progress {
 
     fn apply(&mut self, survey: Survey) {
         let mark = survey.mark;
-        self.has_deleted = survey.oldest_snapshot > MIN_AGE || survey.deleted > MIN_DELETED;
+        self.is_held = survey.oldest_snapshot > MIN_AGE;
+        self.has_deleted = self.is_held || survey.deleted > MIN_DELETED;
         let is_current = |other: &Mark| (other.late, other.server) == (mark.late, mark.server);
         if !survey.counts_late || !self.last.as_ref().is_none_or(is_current) {
             (self.last, self.waiting, self.settled) = (None, None, None);
@@ -289,9 +311,9 @@ impl Progress {
         }
         // Its transactions had ended before the snapshot of this survey.
         if let Some(settled) = self.settled.take() {
-            self.note_priorities(survey.heads.keys().copied());
+            self.note_priorities(survey.heads.keys().chain(survey.turns.keys()).copied());
             // With more priorities the survey may lack the first job of one that is known.
-            self.starts = match survey.heads.len() <= MAX_LEVELS {
+            self.starts = match survey.heads.len().max(survey.turns.len()) <= MAX_LEVELS {
                 true => Arc::new(Starts::new(settled, &survey, &self.priorities)),
                 false => Arc::default(),
             };
@@ -379,7 +401,9 @@ mod tests {
             },
             writers: HashSet::new(),
             firsts: [None; 3],
+            check: None,
             heads: BTreeMap::new(),
+            turns: BTreeMap::new(),
             counts_late: true,
             oldest_snapshot: i64::MAX,
             deleted: 0,

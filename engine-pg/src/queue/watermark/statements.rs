@@ -1,4 +1,4 @@
-//! The SQL of watermarks.
+//! The SQL that counts late jobs, and that of a survey.
 
 use crate::old_snapshot::{AGE, HOLDERS};
 use crate::queue::claim::candidates;
@@ -8,9 +8,7 @@ use crate::sql::{NOW, literal};
 use crate::statement::Statement;
 
 use super::progress::MAX_LEVELS;
-
-const MIN: &str = "(-9223372036854775808)::bigint";
-const MAX: &str = "9223372036854775807";
+use super::scans::{Line, MAX, MIN, Origin, Scans, Start, check_id};
 
 /// The name of the sequence that counts late jobs, as a literal.
 pub(crate) fn late_jobs(schema: &str) -> String {
@@ -28,116 +26,41 @@ pub(in crate::queue) fn count_late(schema: &str, condition: &str) -> String {
     format!("CASE WHEN {TOOK_LONG} OR {condition} THEN nextval({sequence}) END AS late")
 }
 
-/// Number of late jobs.
-fn late(schema: &str) -> String {
-    let sequence = late_jobs(schema);
+/// Number of late jobs, from their sequence.
+pub(super) fn late(sequence: &str) -> String {
     format!("coalesce(pg_sequence_last_value({sequence}::regclass), 0)")
 }
 
 /// Time at which the server started, in milliseconds.
-const SERVER: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint";
-
-/// Scans of the indexes of jobs.
-#[derive(Debug, Clone, Copy)]
-pub(in crate::queue) struct Scans<'s> {
-    pub(in crate::queue) schema: &'s str,
-    /// Number of the first of the two arguments that [`Starts`](super::Starts) adds. Without them, the scans
-    /// begin with the first entry.
-    pub(in crate::queue) starts: Option<usize>,
-}
-
-impl Scans<'_> {
-    /// The subqueries `starts` and `levels`, for the beginning of a `WITH`. Both are without limits if there
-    /// was a late job or the server has restarted.
-    ///
-    /// `levels` partitions the priorities, in the order of claims. Each row has a range of priorities, and
-    /// one priority below it with the first position that may be live.
-    pub(in crate::queue) fn subqueries(self) -> String {
-        let Some(limits) = self.starts else {
-            return String::new();
-        };
-        let (late, levels) = (late(self.schema), limits + 1);
-        let limit = |n: usize| format!("CASE WHEN holds THEN ${limits}[{n}] ELSE {MIN} END");
-        let (due, deadline, expiry) = (limit(4), limit(5), limit(6));
-        let columns: Vec<_> = (1..=5)
-            .map(|n| format!("${levels}[5 * nth + {n}]"))
-            .collect();
-        let columns = columns.join(", ");
-        format!(
-            "starts AS MATERIALIZED (
-                 SELECT holds, {due} AS due, {deadline} AS deadline, {expiry} AS expiry
-                 FROM (SELECT coalesce(
-                     ${limits}::bigint[] <> '{{}}' AND ${limits}[1] = {late}
-                         AND ${limits}[2] = {SERVER} AND ${limits}[3] <= {NOW}, false
-                 ) AS holds) AS checked
-             ),
-             levels (nth, lowest, highest, priority, run_at, id) AS MATERIALIZED (
-                 SELECT nth, {columns}
-                 FROM generate_series(0, cardinality(${levels}::bigint[]) / 5 - 1) AS nth
-                 WHERE (SELECT holds FROM starts)
-                 UNION ALL
-                 SELECT 0, {MIN}, {MAX}, NULL, NULL, NULL WHERE NOT (SELECT holds FROM starts)
-             ),"
-        )
-    }
-
-    /// A further condition on a column of times: that it is not before the start `due`, `deadline` or
-    /// `expiry`.
-    pub(in crate::queue) fn start_bound(self, column: &str, start: &str) -> String {
-        match self.starts {
-            Some(_) => format!("AND {column} >= (SELECT {start} FROM starts)"),
-            None => String::new(),
-        }
-    }
-
-    /// Selects columns of the first job of [`candidates::ready`] that satisfies a condition on its priority,
-    /// in the order of claims.
-    pub(in crate::queue) fn first_ready(self, columns: &str, condition: &str) -> String {
-        let ready = candidates::ready(self.schema);
-        let order = "ORDER BY priority DESC, run_at, id LIMIT 1";
-        if self.starts.is_none() {
-            return format!("SELECT {columns} FROM {ready} AND {condition} {order}");
-        }
-        format!(
-            "SELECT first.* FROM levels CROSS JOIN LATERAL (
-                 (SELECT {columns} FROM {ready} AND priority >= levels.lowest
-                      AND priority <= levels.highest AND {condition} {order})
-                 UNION ALL
-                 (SELECT {columns} FROM {ready} AND priority = levels.priority AND {condition}
-                      AND (run_at, id) >= (levels.run_at, levels.id)
-                  ORDER BY run_at, id LIMIT 1)
-                 LIMIT 1
-             ) AS first ORDER BY levels.nth LIMIT 1"
-        )
-    }
-}
+pub(super) const SERVER: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint";
 
 /// Reads the next mark, the transactions that may write jobs, and the first live positions of the
 /// queue `$2` in each index.
 pub(in crate::queue) fn survey(schema: &str) -> Statement {
-    let scans = Scans {
-        schema,
-        starts: Some(3),
+    let scans = Scans::new(schema, Origin::Arguments(3));
+    let (starts, late) = (scans.subqueries(), late(&late_jobs(schema)));
+    let heads = |name: &str, line: Line, key: &str| {
+        let first = scans.first(line, key, "true", "1");
+        let next = scans.first(line, key, &format!("priority < {name}.priority"), "1");
+        format!(
+            "{name} AS (({first}) UNION ALL SELECT below.* FROM {name} CROSS JOIN LATERAL ({next}) AS below),
+            first_{name} AS MATERIALIZED (SELECT * FROM {name} LIMIT {MAX_LEVELS} + 1)"
+        )
     };
-    let (starts, late) = (scans.subqueries(), late(schema));
-    let key = "priority, run_at, id";
-    let (first, next) = (
-        scans.first_ready(key, "true"),
-        scans.first_ready(key, "priority < heads.priority"),
+    let (heads, turns) = (
+        heads("heads", Line::Ready, "priority, run_at, id"),
+        heads("turns", Line::Opened, "priority, turn"),
     );
+    let [due, deadline, expiry] =
+        [Start::Due, Start::Deadline, Start::Expiry].map(|start| scans.start(start));
+    // The ids of checks from before a migration are random.
+    let is_numbered = format!("{NEAR_QUEUE} AND id <= {}", check_id(MAX));
+    let checks = scans.checks("id", &is_numbered, "first_due", "1");
     let delayed = candidates::delayed(schema);
-    let (jobs, ids) = (
-        literal(&format!("{schema}.jobs")),
-        literal(&format!("{schema}.jobs_id_seq")),
-    );
+    let [jobs, group_checks, ids] =
+        ["jobs", "group_checks", "jobs_id_seq"].map(|name| literal(&format!("{schema}.{name}")));
     let text = format!(
-        "WITH RECURSIVE {starts}
-         heads AS (
-             ({first})
-             UNION ALL
-             SELECT below.* FROM heads CROSS JOIN LATERAL ({next}) AS below
-         ),
-         first_heads AS MATERIALIZED (SELECT * FROM heads LIMIT {MAX_LEVELS} + 1)
+        "WITH RECURSIVE {starts} {heads}, {turns}
          SELECT
              -- A little earlier: the time of a statement that has just begun may be before it.
              floor(date_part('epoch', statement_timestamp() - interval '40 ms'))::bigint + $1
@@ -146,21 +69,24 @@ pub(in crate::queue) fn survey(schema: &str) -> Statement {
              {late} AS late, {SERVER} AS server,
              ARRAY(
                  SELECT DISTINCT virtualtransaction FROM pg_locks
-                 WHERE relation = {jobs}::regclass AND mode <> 'AccessShareLock' AND granted
+                 WHERE relation IN ({jobs}::regclass, {group_checks}::regclass) AND mode <> 'AccessShareLock' AND granted
                      AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
                      AND pid IS DISTINCT FROM pg_backend_pid()
              ) AS writers,
              (SELECT run_at FROM {delayed} AND run_at <= {NOW}
-                  AND run_at >= (SELECT due FROM starts)
+                  AND run_at >= {due}
               ORDER BY run_at, priority, id LIMIT 1) AS due,
              (SELECT claim_expires_at FROM {schema}.jobs
               WHERE {NEAR_QUEUE} AND {LAPSED_AT} {NOW}
-                  AND claim_expires_at >= (SELECT deadline FROM starts)
+                  AND claim_expires_at >= {deadline}
               ORDER BY claim_expires_at, id LIMIT 1) AS deadline,
              (SELECT expires_at FROM {schema}.jobs
               WHERE {NEAR_QUEUE} AND {EXPIRED_AT} {NOW}
-                  AND expires_at >= (SELECT expiry FROM starts)
+                  AND expires_at >= {expiry}
               ORDER BY expires_at, id LIMIT 1) AS expiry,
+             (SELECT min(('x' || right(replace(id::text, '-', ''), 16))::bit(64)::bigint) FROM ({checks}) AS firsts) AS check_id,
+             ARRAY(SELECT priority FROM first_turns ORDER BY priority DESC) AS turn_priorities,
+             ARRAY(SELECT turn FROM first_turns ORDER BY priority DESC) AS turns,
              ARRAY(SELECT priority FROM first_heads ORDER BY priority DESC) AS priorities,
              ARRAY(SELECT run_at FROM first_heads ORDER BY priority DESC) AS run_ats,
              ARRAY(SELECT id FROM first_heads ORDER BY priority DESC) AS ids,

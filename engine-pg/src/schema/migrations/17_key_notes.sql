@@ -1070,7 +1070,7 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.fit_jobs, {schema}.claim_bounded TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.fit_jobs, {schema}.claim_bounded(bigint, text, text[], bigint[], bigint, int) TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION {schema}.enqueue(
     queue text, payload anycompatible, delay_s bigint = NULL, run_at bigint = NULL,

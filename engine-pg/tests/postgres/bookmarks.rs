@@ -1,0 +1,219 @@
+//! Gated queues while an old snapshot keeps all deleted rows.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use alkstore::engine::Queues as _;
+use alkstore::{HOUR, JobHandle, Policy, Queue, SECOND, Store};
+use alkstore_contract_tests::postgres_server::Database;
+use alkstore_postgres::Postgres;
+use sqlx::PgConnection;
+
+use crate::cost::options;
+use crate::support::{database, eventually, open, open_with, queue};
+use crate::watermark::hold_old_snapshot;
+
+/// Sends jobs to a number of groups, or as members, and ends them.
+async fn work(queue: &Queue<Postgres>, jobs: usize, groups: usize, are_members: bool) {
+    let (typed, numbers) = (queue.clone().typed::<usize>(), Vec::from_iter(0..jobs));
+    let each = typed.each(&numbers);
+    if are_members {
+        each.then(typed.job(&0)).send().await.unwrap();
+    } else if groups > 0 {
+        let grouped = each.group_by(|number| (number % groups).to_string());
+        grouped.send().await.unwrap();
+    } else {
+        each.send().await.unwrap();
+    }
+    let mut left = jobs + usize::from(are_members);
+    eventually(async || {
+        let claimed = queue.claim_batch("w", 1000).await.unwrap();
+        left -= queue.ack_batch(&claimed).await.unwrap();
+        left == 0
+    })
+    .await;
+}
+
+fn bookmarks(database: &Database<'_>) -> String {
+    database.sql("SELECT count(*) FROM alkstore.bookmarks")
+}
+
+/// Opens two stores beside an old snapshot, and works until the queue has a bookmark.
+async fn marked(database: &Database<'_>, policy: Policy) -> ([Store<Postgres>; 2], PgConnection) {
+    let stores = [open(database).await, open(database).await];
+    let snapshot = hold_old_snapshot(database).await;
+    let queue = queue(&stores[0], "work");
+    queue.set_policy(policy).await.unwrap();
+    for _ in 0..20 {
+        work(&queue, 1, 1, false).await;
+    }
+    assert_ne!(bookmarks(database), "0");
+    (stores, snapshot)
+}
+
+#[rstest::rstest]
+#[case::limit(Policy::default().limit(1000), 0, false)]
+#[case::one_group(Policy::default().group_limit(1000), 1, false)]
+#[case::many_groups(Policy::default().group_limit(1000), 100, false)]
+#[case::rated_groups(Policy::default().group_rate(1000, SECOND), 1000, false)]
+#[case::members(Policy::default(), 0, true)]
+#[tokio::test]
+async fn claims_do_not_pass_the_ended_jobs(
+    #[case] policy: Policy,
+    #[case] groups: usize,
+    #[case] are_members: bool,
+) {
+    const ENDED: usize = 3000;
+    const JOBS: usize = 40;
+    let database = database();
+    let store = open_with(&database, options().pool(1)).await;
+    let _snapshot = hold_old_snapshot(&database).await;
+    let queue = queue(&store, "work");
+    queue.set_policy(policy).await.unwrap();
+    let singly = async || {
+        for _ in 0..JOBS {
+            work(&queue, 1, groups, are_members).await;
+            store.engine().next_ready("work").await.unwrap();
+        }
+    };
+    // A session reports its statistics when it ends.
+    let entries = async || -> usize {
+        database.terminate("application_name LIKE 'alkstore%'");
+        if database.server().version() < 15 {
+            tokio::time::sleep(Duration::from_millis(1200)).await;
+        }
+        eventually(async || queue.get_job(0).await.is_ok()).await;
+        let read = "SELECT sum(idx_tup_read) FROM pg_stat_user_indexes";
+        database.sql(read).parse().unwrap()
+    };
+    singly().await;
+    for _ in 0..ENDED / 1000 {
+        work(&queue, 1000, groups, are_members).await;
+    }
+    singly().await;
+    let before = entries().await;
+    singly().await;
+    // A full survey passes the entries of all jobs in a few indexes.
+    let read = entries().await - before;
+    assert!((JOBS..JOBS * ENDED / 2).contains(&read), "{read} entries");
+}
+
+/// Each claim takes the first job of each free group, also if that has committed after later ones were claimed.
+#[tokio::test]
+async fn groups_keep_their_order() {
+    let (database, seed) = (database(), fastrand::u64(..));
+    println!("seed {seed}");
+    let mut random = fastrand::Rng::with_seed(seed);
+    let (stores, _snapshot) = marked(&database, Policy::default().group_limit(1)).await;
+    let (mut open, mut claimed) = (Vec::new(), Vec::<JobHandle<Postgres>>::new());
+    for _ in 0..800 {
+        let (store, group) = (
+            &stores[random.usize(..2)],
+            random.char('a'..='c').to_string(),
+        );
+        let queue = queue(store, "work").typed::<u8>();
+        let job = queue.job(&0).group(&group).priority(random.i64(-1..2));
+        match random.u8(..100) {
+            0..15 => drop(job.send().await.unwrap()),
+            15..20 if open.len() < 4 => {
+                let mut tx = store.begin_tx().await.unwrap();
+                job.send_tx(&mut tx).await.unwrap();
+                open.push(tx);
+            }
+            20..24 if !open.is_empty() => {
+                let tx = open.swap_remove(random.usize(..open.len()));
+                tx.commit().await.unwrap();
+            }
+            24..27 => {
+                let dead = database.sql("SELECT min(id) FROM alkstore.dead_jobs");
+                queue.requeue(dead.parse().unwrap_or(0)).await.unwrap();
+            }
+            27..65 if !claimed.is_empty() => {
+                let job = claimed.swap_remove(random.usize(..claimed.len()));
+                let ended = match random.u8(..8) {
+                    0 => job.fail(Some("it has died")).await,
+                    _ => job.ack().await,
+                };
+                assert!(ended.unwrap());
+            }
+            _ => {
+                let firsts = database.sql(
+                    "SELECT (array_agg(id ORDER BY coalesce(place, id)))[1] FROM alkstore.jobs
+                    GROUP BY group_key HAVING count(worker_id) = 0",
+                );
+                let firsts = BTreeSet::from_iter(firsts.lines().map(|id| id.parse().unwrap()));
+                let jobs = queue.claim_batch("w", 9).await.unwrap();
+                assert_eq!(BTreeSet::from_iter(jobs.iter().map(|job| job.id)), firsts);
+                claimed.extend(jobs);
+            }
+        }
+    }
+    // Those of the queue and of the first group are from before.
+    assert!(bookmarks(&database).parse::<u8>().unwrap() > 2);
+}
+
+/// Its place is before the bookmark by the time at which it opens.
+#[tokio::test]
+async fn a_delayed_job_holds_its_group() {
+    let database = database();
+    let ([store, _], _snapshot) = marked(&database, Policy::default().group_limit(1)).await;
+    let (queue, typed) = (queue(&store, "work"), queue(&store, "work").typed::<u8>());
+    let delayed = typed.job(&0).group("0").delay(HOUR).send().await.unwrap();
+    let is_passed = format!("SELECT count(*) FROM alkstore.bookmarks WHERE place > {delayed}");
+    while database.sql(&is_passed) == "0" {
+        work(&queue, 1, 1, false).await;
+    }
+    database.sql("UPDATE alkstore.jobs SET run_at = run_at - 7200, joins_at = joins_at - 7200");
+    typed.job(&0).group("0").send().await.unwrap();
+    let job = queue.claim_one("w").await.unwrap().unwrap();
+    assert_eq!(job.id, delayed);
+    typed.job(&0).group("0").send().await.unwrap();
+    assert!(queue.claim_one("w").await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn a_limit_counts_the_claims_of_all_processes_and_of_the_time_without_it() {
+    let database = database();
+    let (stores, _snapshot) = marked(&database, Policy::default().limit(3)).await;
+    let [first, second] = stores.each_ref().map(|store| queue(store, "work"));
+    first.clone().typed().each(&[0; 20]).send().await.unwrap();
+    let claim = async |queue: &Queue<Postgres>, jobs| queue.claim_batch("w", jobs).await.unwrap();
+    let jobs = claim(&first, 2).await;
+    assert_eq!(claim(&second, 9).await.len(), 1);
+    assert_eq!(claim(&first, 9).await.len(), 0);
+    assert_eq!(first.ack_batch(&jobs).await.unwrap(), 2);
+    assert_eq!(claim(&first, 9).await.len(), 2);
+
+    first.set_policy(Policy::default()).await.unwrap();
+    assert_eq!(claim(&second, 4).await.len(), 4);
+    first.set_policy(Policy::default().limit(8)).await.unwrap();
+    assert_eq!(claim(&first, 9).await.len(), 1);
+}
+
+/// Each reader of the policy would pass its versions.
+#[tokio::test]
+async fn a_rate_leaves_the_row_of_its_policy_alone_and_outlasts_the_snapshot() {
+    let database = database();
+    let (stores, snapshot) = marked(&database, Policy::default().rate(1000, SECOND)).await;
+    let [first, second] = stores.each_ref().map(|store| queue(store, "work"));
+    first
+        .set_policy(Policy::default().rate(1, HOUR))
+        .await
+        .unwrap();
+    let version = || database.sql("SELECT xmin FROM alkstore.policies");
+    let before = version();
+    work(&second, 1, 0, false).await;
+    assert_eq!(version(), before);
+
+    first.clone().typed().job(&0).send().await.unwrap();
+    assert!(second.claim_one("w").await.unwrap().is_none());
+    let wait = stores[1].engine().next_ready("work").await.unwrap();
+    assert!(wait.unwrap() > HOUR / 2);
+    drop(snapshot);
+    eventually(async || {
+        assert!(first.claim_one("w").await.unwrap().is_none());
+        bookmarks(&database) == "0"
+    })
+    .await;
+    assert!(second.claim_one("w").await.unwrap().is_none());
+}
