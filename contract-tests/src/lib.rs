@@ -115,7 +115,7 @@ mod extension;
 pub mod harness;
 pub mod healthy;
 pub mod model;
-#[cfg(feature = "postgres-server")]
+#[cfg(all(unix, feature = "postgres-server"))]
 pub mod postgres_server;
 pub mod reference;
 mod run;

@@ -21,6 +21,7 @@ use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{PgPool, SqlitePool};
 use tokio::net::TcpListener;
 use tokio::signal::ctrl_c;
+#[cfg(unix)]
 use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main]
@@ -50,7 +51,10 @@ async fn serve<E: Shop>(
     options: E::Options,
     listener: TcpListener,
 ) -> Result<(), BoxError> {
+    #[cfg(unix)]
     let mut terminate = signal(SignalKind::terminate())?;
+    #[cfg(windows)]
+    let mut terminate = tokio::signal::windows::ctrl_shutdown()?;
     let stopped = async move {
         tokio::select! {
             _ = terminate.recv() => {}
