@@ -11,6 +11,18 @@ CREATE SEQUENCE alkstore.staged_events_seq AS bigint INCREMENT 1 CACHE 1;
 
 CREATE SEQUENCE alkstore.streams_id_seq AS bigint INCREMENT 1 CACHE 1;
 
+CREATE TABLE alkstore.bookmarks (
+    number bigint NOT NULL,
+    place bigint,
+    policy_xmin xid,
+    queue text COLLATE "C" NOT NULL,
+    group_key text COLLATE "C" NOT NULL,
+    next_claim_us numeric,
+    rated_from numeric,
+    claims bigint[],
+    CONSTRAINT bookmarks_pkey PRIMARY KEY (queue, group_key, number)
+) WITH (vacuum_truncate=false);
+
 CREATE TABLE alkstore.dead_jobs (
     id bigint NOT NULL,
     priority bigint NOT NULL,
@@ -138,13 +150,14 @@ CREATE TABLE alkstore.group_checks (
     group_key text COLLATE "C" NOT NULL,
     due_at bigint NOT NULL,
     since bigint NOT NULL,
-    id uuid NOT NULL DEFAULT gen_random_uuid(),
+    id uuid NOT NULL DEFAULT (lpad(to_hex(nextval('alkstore.jobs_id_seq'::regclass)), 32, '0'::text))::uuid,
     fan_in bigint,
     run_id bigint,
+    first_place bigint,
     CONSTRAINT group_checks_pkey PRIMARY KEY (queue, group_key, due_at, id)
 ) WITH (vacuum_truncate=false);
 
-CREATE INDEX group_checks_due ON alkstore.group_checks USING btree (hashtextextended(queue, (0)::bigint), due_at, since);
+CREATE INDEX group_checks_due ON alkstore.group_checks USING btree (hashtextextended(queue, (0)::bigint), due_at, id);
 
 CREATE CONSTRAINT TRIGGER first_group AFTER INSERT ON alkstore.group_checks DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN ((new.queue = ''::text)) EXECUTE FUNCTION alkstore.raise_for_groups();
 
@@ -217,7 +230,7 @@ CREATE INDEX jobs_turns ON alkstore.jobs USING btree (queue, priority DESC, turn
 
 CREATE CONSTRAINT TRIGGER live_run_gone AFTER DELETE ON alkstore.jobs DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN ((old.run_id IS NOT NULL)) EXECUTE FUNCTION alkstore.leave_run();
 
-CREATE TRIGGER late_job AFTER UPDATE OF run_at, released ON alkstore.jobs FOR EACH ROW WHEN (((new.claim_expires_at IS NULL) AND ((old.claim_expires_at IS NOT NULL) OR (old.has_begun IS NULL)) AND (new.run_at <= (floor(date_part('epoch'::text, clock_timestamp())))::bigint))) EXECUTE FUNCTION alkstore.count_late_job();
+CREATE TRIGGER late_job AFTER UPDATE OF run_at, released ON alkstore.jobs FOR EACH ROW WHEN (((new.claim_expires_at IS NULL) AND (new.run_at <= ((floor(date_part('epoch'::text, clock_timestamp())))::bigint - ((new.run_at > new.created_at))::integer)))) EXECUTE FUNCTION alkstore.count_late_job();
 
 CREATE TABLE alkstore.key_notes (
     writer xid8 NOT NULL,
@@ -373,7 +386,7 @@ CREATE TRIGGER schedule_rules AFTER INSERT OR UPDATE OF catch_up, skips_while_li
 
 CREATE TABLE alkstore.schema_version (
     version bigint NOT NULL,
-    revision bigint DEFAULT 21,
+    revision bigint DEFAULT 22,
     CONSTRAINT schema_version_pkey PRIMARY KEY (version)
 );
 
@@ -600,7 +613,7 @@ BEGIN
         END IF;
         SELECT queue INTO its_queue FROM "alkstore".fan_ins WHERE id = this;
         CONTINUE WHEN NOT FOUND;
-        RETURN NEXT ROW(its_queue, '', (-9223372036854775808)::bigint, now, gen_random_uuid(), this, NULL)::"alkstore".group_checks;
+        RETURN NEXT ROW(its_queue, '', (-9223372036854775808)::bigint, now, NULL, this, NULL, NULL)::"alkstore".group_checks;
         IF pg_notification_queue_usage() < 0.9 THEN
             PERFORM pg_notify('__alkstore_91f7c61493b8c34a', '00000000q' || its_queue);
         END IF;
@@ -645,7 +658,7 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.check_rated_groups(now_us numeric, rate alkstore.group_rates)
+CREATE OR REPLACE FUNCTION alkstore.check_rated_groups(now_us numeric, rate alkstore.group_rates, rated_from numeric)
  RETURNS text[]
  LANGUAGE plpgsql
 AS $function$
@@ -663,18 +676,19 @@ BEGIN
         WHERE ctid = ANY (ARRAY(
             SELECT ctid FROM "alkstore".rated_groups
             WHERE hashtextextended(queue, 0) = hashtextextended(rate.queue, 0) AND next_claim_us <= now_us
-                AND queue IS NOT DISTINCT FROM rate.queue
+                AND next_claim_us >= coalesce(rated_from, (-9223372036854775808)::bigint) AND queue IS NOT DISTINCT FROM rate.queue
             ORDER BY next_claim_us LIMIT 4096
         )) RETURNING group_key
     ), checks AS (
-        INSERT INTO "alkstore".group_checks SELECT rate.queue, group_key, (-9223372036854775808)::bigint, div(now_us, 1000000) FROM allowed
+        INSERT INTO "alkstore".group_checks (queue, group_key, due_at, since, first_place)
+        SELECT rate.queue, group_key, (-9223372036854775808)::bigint, div(now_us, 1000000), 9223372036854775807 FROM allowed
     )
     SELECT array_agg(group_key) INTO due FROM allowed;
     RETURN due;
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.claim_bounded(clock_offset bigint, of_queue text, workers text[], totals bigint[], max_bytes bigint, done integer)
+CREATE OR REPLACE FUNCTION alkstore.claim_bounded(clock_offset bigint, of_queue text, workers text[], totals bigint[], max_bytes bigint, done integer, starts bigint[], levels bigint[], is_held boolean)
  RETURNS TABLE(job alkstore.jobs, step integer, has_policy boolean, is_limited boolean)
  LANGUAGE plpgsql
  SET plan_cache_mode TO 'force_generic_plan'
@@ -684,7 +698,11 @@ CREATE OR REPLACE FUNCTION alkstore.claim_bounded(clock_offset bigint, of_queue 
  SET lock_timeout TO '100ms'
 AS $function$
 DECLARE
-    policy "alkstore".policies;
+    policy record;
+    bookmark "alkstore".bookmarks;
+    has_bookmarks boolean;
+    claims bigint[];
+    first_check uuid;
     group_rate "alkstore".group_rates;
     due text[];
     may_open boolean := true;
@@ -692,6 +710,7 @@ DECLARE
     now bigint;
     now_us numeric;
     first_us numeric;
+    next_us numeric;
     allowed bigint := least(totals[cardinality(totals)], 1000000);
     reach bigint;
     others bigint[];
@@ -707,27 +726,54 @@ BEGIN
         -- The parts that it shares with the engine's statements add the offset to the time of the statement.
         clock_offset := now - floor(date_part('epoch', statement_timestamp()))::bigint;
     END IF;
-    SELECT * INTO policy FROM "alkstore".policies WHERE queue = of_queue;
+    IF NOT coalesce(starts::bigint[] <> '{}' AND starts[1] = coalesce(pg_sequence_last_value('"alkstore".late_jobs_seq'::regclass), 0) AND starts[2] = (date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint AND starts[3] <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint), false) THEN
+        starts := NULL;
+        levels := NULL;
+    END IF;
+    first_check := lpad(to_hex((coalesce(starts[7], 0))::bigint), 32, '0')::uuid;
+    SELECT *, xmin INTO policy FROM "alkstore".policies WHERE queue = of_queue;
     has_policy := FOUND;
+    SELECT * INTO bookmark FROM (SELECT * FROM "alkstore".bookmarks WHERE queue = $2 AND group_key = '' ORDER BY number DESC LIMIT 1) AS newest;
+    has_bookmarks := FOUND;
+    policy.next_claim_us := coalesce(bookmark.next_claim_us, policy.next_claim_us);
+    IF has_bookmarks AND NOT is_held THEN
+        has_bookmarks := NOT "alkstore".drop_bookmarks(bookmark);
+    END IF;
     is_limited := coalesce(policy.claim_limit, policy.interval_us) IS NOT NULL;
     IF NOT is_limited AND policy.group_limit IS NULL AND done < 1 THEN
-        IF NOT (EXISTS (SELECT FROM "alkstore".group_checks WHERE queue = $2)
-        OR EXISTS (SELECT FROM "alkstore".jobs WHERE queue = $2 AND turn IS NOT NULL)) THEN
+        IF NOT (EXISTS (SELECT found.* FROM (VALUES ((-9223372036854775808)::bigint, -1), (0, 0), (1, 9223372036854775807)) AS ranges (first_due, last_due) CROSS JOIN LATERAL (
+                SELECT  FROM "alkstore".group_checks WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
+                    AND (due_at, id) >= (first_due, first_check) AND due_at <= least(last_due, NULL)
+                ORDER BY due_at, id LIMIT 1
+            ) AS found) OR EXISTS (SELECT first.* FROM (SELECT numbers[at + 1] AS lowest, numbers[at + 2] AS highest, numbers[at + 3] AS priority, numbers[at + 4] AS run_at, numbers[at + 5] AS id, numbers[at + 6] AS turn FROM coalesce(levels, ARRAY[(-9223372036854775808)::bigint, 9223372036854775807]) AS numbers, generate_series(0, cardinality(numbers) - 1, 6) AS at) AS levels CROSS JOIN LATERAL (
+                (SELECT  FROM "alkstore".jobs WHERE queue = $2 AND turn IS NOT NULL AND true AND priority >= levels.lowest AND priority <= levels.highest ORDER BY priority DESC, turn LIMIT 1)
+                UNION ALL
+                (SELECT  FROM "alkstore".jobs WHERE queue = $2 AND turn IS NOT NULL AND true AND priority = levels.priority AND (turn) >= (levels.turn) ORDER BY turn LIMIT 1)
+            ) AS first LIMIT 1)) THEN
             step := 1;
             RETURN NEXT;
             RETURN;
         END IF;
     END IF;
-    IF EXISTS (SELECT FROM "alkstore".group_checks WHERE queue = of_queue AND group_key = '') THEN
+    IF EXISTS (SELECT found.* FROM (VALUES ((-9223372036854775808)::bigint, -1), (0, 0), (1, 9223372036854775807)) AS ranges (first_due, last_due) CROSS JOIN LATERAL (
+                SELECT  FROM "alkstore".group_checks WHERE queue = of_queue AND group_key = ''
+                    AND (due_at, id) >= (first_due, first_check) AND due_at <= least(last_due, NULL)
+                ORDER BY due_at, id LIMIT 1
+            ) AS found) THEN
         -- Until it has caught up no group opens a job, which might pass a follow-up. The second of the statement is the one
         -- by which the jobs are picked below, so that a job which becomes ready here is among them.
-        may_open := NOT "alkstore".follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue);
+        may_open := NOT "alkstore".follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue, first_check);
+        IF NOT coalesce(starts::bigint[] <> '{}' AND starts[1] = coalesce(pg_sequence_last_value('"alkstore".late_jobs_seq'::regclass), 0) AND starts[2] = (date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint AND starts[3] <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint), false) THEN
+        starts := NULL;
+        levels := NULL;
+    END IF;
+    first_check := lpad(to_hex((coalesce(starts[7], 0))::bigint), 32, '0')::uuid;
     END IF;
     SELECT EXISTS (SELECT FROM "alkstore".paused_queues WHERE queue = of_queue) AS is_paused,
-        EXISTS (SELECT FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at < now)
-            OR EXISTS (SELECT FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND expires_at <= now) AS is_overdue,
+        EXISTS (SELECT FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at < now AND claim_expires_at >= coalesce(starts[5], (-9223372036854775808)::bigint))
+            OR EXISTS (SELECT FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND expires_at <= now AND expires_at >= coalesce(starts[6], (-9223372036854775808)::bigint)) AS is_overdue,
         EXISTS (SELECT FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND expires_at IS NOT NULL AND expires_at > now) AS has_expiring,
-        ARRAY(SELECT id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) ORDER BY run_at, priority, id LIMIT 16) AS delayed
+        ARRAY(SELECT id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) AND run_at >= coalesce(starts[4], (-9223372036854775808)::bigint) ORDER BY run_at, priority, id LIMIT 16) AS delayed
     INTO state;
     IF state.is_paused THEN
         RETURN;
@@ -738,7 +784,11 @@ BEGIN
     END IF;
 
     IF policy.claim_limit IS NOT NULL THEN
-        allowed := least(allowed, greatest(0, policy.claim_limit - ((SELECT count(*) FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at < 9223372036854775805) + (SELECT count(*) FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at > 9223372036854775806))));
+        claims := CASE WHEN bookmark.policy_xmin = policy.xmin THEN bookmark.claims END;
+        claims := CASE WHEN claims IS NULL
+            THEN ARRAY(SELECT id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at < 9223372036854775805 UNION ALL SELECT id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at > 9223372036854775806)
+            ELSE ARRAY(SELECT id FROM "alkstore".jobs WHERE id = ANY (claims) AND coalesce(claim_expires_at, 9223372036854775806) NOT IN (9223372036854775805, 9223372036854775806)) END;
+        allowed := least(allowed, greatest(0, policy.claim_limit - cardinality(claims)));
     END IF;
     IF policy.rate IS NOT NULL THEN
         -- The steps of `Pace` in the library.
@@ -752,12 +802,12 @@ BEGIN
     IF policy.interval_us IS NOT NULL THEN
         SELECT * INTO group_rate FROM "alkstore".group_rates WHERE queue = of_queue;
         IF FOUND THEN
-            due := "alkstore".check_rated_groups(now_us, group_rate);
+            due := "alkstore".check_rated_groups(now_us, group_rate, bookmark.rated_from);
         END IF;
     END IF;
     -- Under a rate of groups, retries return to their places first.
     IF may_open AND (group_rate.claims IS NULL OR allowed < 1) THEN
-        PERFORM "alkstore".open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
+        PERFORM "alkstore".open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed, first_check, has_bookmarks);
     END IF;
 
     -- Each further round looks past jobs that transactions have locked.
@@ -766,9 +816,17 @@ BEGIN
         -- The search of all indexes takes long to start, so a few delayed jobs are sorted in without it.
         IF state.has_expiring OR cardinality(state.delayed) = 16 THEN
             others := ARRAY(WITH RECURSIVE ready_priorities AS (
-                 (SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND true ORDER BY priority DESC, run_at, id LIMIT 1)
+                 (SELECT first.* FROM (SELECT numbers[at + 1] AS lowest, numbers[at + 2] AS highest, numbers[at + 3] AS priority, numbers[at + 4] AS run_at, numbers[at + 5] AS id, numbers[at + 6] AS turn FROM coalesce(levels, ARRAY[(-9223372036854775808)::bigint, 9223372036854775807]) AS numbers, generate_series(0, cardinality(numbers) - 1, 6) AS at) AS levels CROSS JOIN LATERAL (
+                (SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND true AND priority >= levels.lowest AND priority <= levels.highest ORDER BY priority DESC, run_at, id LIMIT 1)
+                UNION ALL
+                (SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND true AND priority = levels.priority AND (run_at, id) >= (levels.run_at, levels.id) ORDER BY run_at, id LIMIT 1)
+            ) AS first LIMIT 1)
                  UNION ALL
-                 SELECT below.* FROM ready_priorities CROSS JOIN LATERAL (SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND priority < ready_priorities.priority ORDER BY priority DESC, run_at, id LIMIT 1) AS below
+                 SELECT below.* FROM ready_priorities CROSS JOIN LATERAL (SELECT first.* FROM (SELECT numbers[at + 1] AS lowest, numbers[at + 2] AS highest, numbers[at + 3] AS priority, numbers[at + 4] AS run_at, numbers[at + 5] AS id, numbers[at + 6] AS turn FROM coalesce(levels, ARRAY[(-9223372036854775808)::bigint, 9223372036854775807]) AS numbers, generate_series(0, cardinality(numbers) - 1, 6) AS at) AS levels CROSS JOIN LATERAL (
+                (SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND priority < ready_priorities.priority AND priority >= levels.lowest AND priority <= levels.highest ORDER BY priority DESC, run_at, id LIMIT 1)
+                UNION ALL
+                (SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND priority < ready_priorities.priority AND priority = levels.priority AND (run_at, id) >= (levels.run_at, levels.id) ORDER BY run_at, id LIMIT 1)
+            ) AS first LIMIT 1) AS below
              ),
          from_ready AS MATERIALIZED (
              SELECT top.* FROM ready_priorities CROSS JOIN LATERAL (SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND queue = $2 AND priority = ready_priorities.priority
@@ -776,7 +834,7 @@ BEGIN
              LIMIT least(reach, 1000000) + 64
          ),
          due AS MATERIALIZED (
-             SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) 
+             SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at AND run_at <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint) AND run_at >= coalesce(starts[4], (-9223372036854775808)::bigint)
              ORDER BY run_at, priority, id LIMIT 256 + 1
          ),
          delayed_priorities AS (
@@ -867,17 +925,25 @@ BEGIN
         ELSIF state.delayed <> '{}' THEN
             others := ARRAY(
                 SELECT id FROM (
-                    (SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at ORDER BY priority DESC, run_at, id LIMIT reach)
+                    (SELECT first.* FROM (SELECT numbers[at + 1] AS lowest, numbers[at + 2] AS highest, numbers[at + 3] AS priority, numbers[at + 4] AS run_at, numbers[at + 5] AS id, numbers[at + 6] AS turn FROM coalesce(levels, ARRAY[(-9223372036854775808)::bigint, 9223372036854775807]) AS numbers, generate_series(0, cardinality(numbers) - 1, 6) AS at) AS levels CROSS JOIN LATERAL (
+                (SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND true AND priority >= levels.lowest AND priority <= levels.highest ORDER BY priority DESC, run_at, id LIMIT reach)
+                UNION ALL
+                (SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND true AND priority = levels.priority AND (run_at, id) >= (levels.run_at, levels.id) ORDER BY run_at, id LIMIT reach)
+            ) AS first LIMIT reach)
                     UNION ALL
                     SELECT priority, run_at, id FROM "alkstore".jobs WHERE id = ANY (state.delayed) AND num_nulls(claim_expires_at) = 1
                 ) AS pending ORDER BY priority DESC, run_at, id LIMIT reach
             );
         ELSE
-            others := ARRAY(SELECT id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at ORDER BY priority DESC, run_at, id LIMIT reach);
+            others := ARRAY(SELECT id FROM (SELECT first.* FROM (SELECT numbers[at + 1] AS lowest, numbers[at + 2] AS highest, numbers[at + 3] AS priority, numbers[at + 4] AS run_at, numbers[at + 5] AS id, numbers[at + 6] AS turn FROM coalesce(levels, ARRAY[(-9223372036854775808)::bigint, 9223372036854775807]) AS numbers, generate_series(0, cardinality(numbers) - 1, 6) AS at) AS levels CROSS JOIN LATERAL (
+                (SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND true AND priority >= levels.lowest AND priority <= levels.highest ORDER BY priority DESC, run_at, id LIMIT reach)
+                UNION ALL
+                (SELECT priority, run_at, id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at AND true AND priority = levels.priority AND (run_at, id) >= (levels.run_at, levels.id) ORDER BY run_at, id LIMIT reach)
+            ) AS first LIMIT reach) AS ready);
         END IF;
         IF may_open AND group_rate.claims IS NOT NULL THEN
             IF (CASE WHEN others <> '{}' THEN "alkstore".park_retries(now, others) END) OR reach = allowed + 2 THEN
-                PERFORM "alkstore".open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed);
+                PERFORM "alkstore".open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed, first_check, has_bookmarks);
             END IF;
         END IF;
         merged := ARRAY(
@@ -885,8 +951,11 @@ BEGIN
                 SELECT id, priority, run_at, 0 AS turn FROM "alkstore".jobs
                 WHERE id = ANY (others) AND (group_rate.claims IS NULL OR group_key IS NULL)
                 UNION ALL
-                (SELECT id, priority, opened_at, turn FROM "alkstore".jobs
-                WHERE queue = of_queue AND turn IS NOT NULL ORDER BY priority DESC, turn LIMIT reach)
+                (SELECT first.* FROM (SELECT numbers[at + 1] AS lowest, numbers[at + 2] AS highest, numbers[at + 3] AS priority, numbers[at + 4] AS run_at, numbers[at + 5] AS id, numbers[at + 6] AS turn FROM coalesce(levels, ARRAY[(-9223372036854775808)::bigint, 9223372036854775807]) AS numbers, generate_series(0, cardinality(numbers) - 1, 6) AS at) AS levels CROSS JOIN LATERAL (
+                (SELECT id, priority, opened_at, turn FROM "alkstore".jobs WHERE queue = $2 AND turn IS NOT NULL AND true AND priority >= levels.lowest AND priority <= levels.highest ORDER BY priority DESC, turn LIMIT reach)
+                UNION ALL
+                (SELECT id, priority, opened_at, turn FROM "alkstore".jobs WHERE queue = $2 AND turn IS NOT NULL AND true AND priority = levels.priority AND (turn) >= (levels.turn) ORDER BY turn LIMIT reach)
+            ) AS first LIMIT reach)
             ) AS both_kinds ORDER BY priority DESC, run_at, turn, id
         );
         picked := ARRAY(
@@ -898,9 +967,7 @@ BEGIN
             ) AS locked
             LIMIT allowed
         );
-        IF cardinality(picked) < allowed AND cardinality(others) < reach THEN
-            EXIT WHEN NOT EXISTS (SELECT FROM "alkstore".jobs WHERE queue = of_queue AND turn IS NOT NULL OFFSET reach);
-        END IF;
+        EXIT WHEN greatest(cardinality(others), cardinality(merged)) < reach;
         reach := 8 * reach;
     END LOOP;
     IF merged[1] IS DISTINCT FROM picked[1] THEN
@@ -924,9 +991,18 @@ BEGIN
     IF group_rate.claims IS NOT NULL AND (picked <> '{}' OR due IS NOT NULL) THEN
         PERFORM "alkstore".charge_groups(now_us, group_rate, picked, due);
     END IF;
-    IF first_us IS NOT NULL AND (picked <> '{}' OR first_us < policy.next_claim_us) THEN
-        UPDATE "alkstore".policies SET next_claim_us = first_us + cardinality(picked)::numeric * interval_us
-        WHERE queue = of_queue;
+    next_us := CASE WHEN picked <> '{}' OR first_us < policy.next_claim_us THEN first_us + cardinality(picked)::numeric * policy.interval_us END;
+    IF is_held AND NOT has_bookmarks OR has_bookmarks AND (
+        next_us IS NOT NULL OR group_rate.claims IS NOT NULL OR claims IS NOT NULL AND (picked <> '{}' OR bookmark.policy_xmin <> policy.xmin)
+    ) THEN
+        WITH earlier AS (DELETE FROM "alkstore".bookmarks WHERE queue = of_queue AND group_key = '' AND number = bookmark.number)
+        INSERT INTO "alkstore".bookmarks (queue, group_key, number, policy_xmin, claims, next_claim_us, rated_from)
+        VALUES (of_queue, '', nextval('"alkstore".jobs_id_seq'), policy.xmin, CASE WHEN cardinality(claims) <= 1000 THEN claims || picked END,
+            coalesce(next_us, policy.next_claim_us),
+            -- Each group that was due has been charged or forgotten.
+            CASE WHEN coalesce(cardinality(due), 0) < 4096 THEN now_us - group_rate.tolerance_us END);
+    ELSIF next_us IS NOT NULL THEN
+        UPDATE "alkstore".policies SET next_claim_us = next_us WHERE queue = of_queue;
     END IF;
 END
 $function$;
@@ -936,7 +1012,7 @@ CREATE OR REPLACE FUNCTION alkstore.claim_gated(clock_offset bigint, of_queue te
  LANGUAGE plpgsql
 AS $function$
 BEGIN
-    RETURN QUERY SELECT * FROM "alkstore".claim_bounded(clock_offset, of_queue, workers, totals, NULL, done);
+    RETURN QUERY SELECT * FROM "alkstore".claim_bounded(clock_offset, of_queue, workers, totals, NULL, done, NULL, NULL, false);
 END
 $function$;
 
@@ -976,6 +1052,29 @@ BEGIN
 END
 $function$;
 
+CREATE OR REPLACE FUNCTION alkstore.drop_bookmarks(bookmark alkstore.bookmarks)
+ RETURNS boolean
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    IF (SELECT coalesce(max(age), 0)::bigint FROM (
+         SELECT pid, greatest(age(backend_xmin), age(backend_xid)), xact_start FROM pg_stat_activity
+         WHERE coalesce(datname = current_database(), true)
+             AND coalesce(backend_xmin, backend_xid) IS NOT NULL
+             AND pid NOT IN (SELECT pid FROM pg_stat_progress_vacuum)
+         UNION ALL
+         SELECT NULL, age(xmin), NULL FROM pg_replication_slots
+         UNION ALL
+         SELECT NULL, age(transaction), prepared FROM pg_prepared_xacts WHERE database = current_database()
+     ) AS holders (pid, age, since)) >= 100 THEN
+        RETURN false;
+    END IF;
+    DELETE FROM "alkstore".bookmarks WHERE queue = bookmark.queue;
+    UPDATE "alkstore".policies SET next_claim_us = bookmark.next_claim_us WHERE queue = bookmark.queue AND next_claim_us <> bookmark.next_claim_us;
+    RETURN true;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.end_gated(now bigint, job alkstore.jobs, is_done boolean)
  RETURNS boolean
  LANGUAGE plpgsql
@@ -984,7 +1083,8 @@ CREATE OR REPLACE FUNCTION alkstore.end_gated(now bigint, job alkstore.jobs, is_
 AS $function$
 BEGIN
     IF job.group_key IS NOT NULL THEN
-        INSERT INTO "alkstore".group_checks VALUES (job.queue, job.group_key, (-9223372036854775808)::bigint, now);
+        INSERT INTO "alkstore".group_checks (queue, group_key, due_at, since, first_place)
+        VALUES (job.queue, job.group_key, (-9223372036854775808)::bigint, now, 9223372036854775807);
     END IF;
     IF is_done THEN
         INSERT INTO "alkstore".done_jobs (id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, dead_letter_retention_s, headers, unique_key, group_key, place, run_id, last_error, done_at, kept_until)
@@ -1045,7 +1145,8 @@ BEGIN
         INSERT INTO "alkstore".ended_members
         SELECT id, end_job.job, how, CASE how WHEN 'expired' THEN how END, result, CASE WHEN how <> 'done' THEN ended.payload END
         FROM "alkstore".fan_ins WHERE id = ended.member_of;
-        INSERT INTO "alkstore".group_checks SELECT * FROM "alkstore".check_members(now, ARRAY[ended.member_of]);
+        INSERT INTO "alkstore".group_checks (queue, group_key, due_at, since, fan_in)
+        SELECT queue, group_key, due_at, since, fan_in FROM "alkstore".check_members(now, ARRAY[ended.member_of]);
     ELSIF ended.fan_in IS NOT NULL THEN
         INSERT INTO "alkstore".group_checks VALUES (of_queue, '', 1, now, DEFAULT, ended.fan_in);
     END IF;
@@ -1335,7 +1436,7 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.follow_fan_ins(now bigint, of_queue text)
+CREATE OR REPLACE FUNCTION alkstore.follow_fan_ins(now bigint, of_queue text, first_check uuid)
  RETURNS boolean
  LANGUAGE plpgsql
 AS $function$
@@ -1350,9 +1451,11 @@ DECLARE
     is_behind boolean;
 BEGIN
     WITH taken AS (
-        DELETE FROM "alkstore".group_checks WHERE ctid = ANY (ARRAY(
-            SELECT ctid FROM "alkstore".group_checks WHERE queue = of_queue AND group_key = '' ORDER BY due_at, id LIMIT 1024
-        )) RETURNING fan_in, run_id, due_at
+        DELETE FROM "alkstore".group_checks WHERE ctid = ANY (ARRAY(SELECT found.* FROM (VALUES ((-9223372036854775808)::bigint, -1), (0, 0), (1, 9223372036854775807)) AS ranges (first_due, last_due) CROSS JOIN LATERAL (
+                SELECT ctid FROM "alkstore".group_checks WHERE queue = of_queue AND group_key = ''
+                    AND (due_at, id) >= (first_due, first_check) AND due_at <= least(last_due, NULL)
+                ORDER BY due_at, id LIMIT 1024
+            ) AS found LIMIT 1024)) RETURNING fan_in, run_id, due_at
     )
     SELECT array_agg(DISTINCT fan_in) FILTER (WHERE fan_in IS NOT NULL), array_agg(DISTINCT run_id) FILTER (WHERE run_id IS NOT NULL),
         count(*) FILTER (WHERE due_at < 0) = 1024
@@ -1375,8 +1478,10 @@ BEGIN
         ELSIF state.run_id IS NOT NULL THEN
             runs := runs || state.run_id;
         ELSIF state.waits THEN
-            -- One with a place has joined its group before: it was requeued, or copied.
+            -- One with a place has joined its group before: it was requeued, or copied. Without a group it counts as delayed, as
+            -- in `wake_run`.
             UPDATE "alkstore".jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END,
+                created_at = CASE WHEN group_key IS NULL THEN least(created_at, now - 1) ELSE created_at END,
                 place = CASE WHEN group_key IS NOT NULL THEN coalesce(place, id) END,
                 joined_at = CASE WHEN group_key IS NOT NULL AND place IS NULL THEN created_at ELSE joined_at END
             WHERE id = (SELECT id FROM "alkstore".jobs WHERE id = state.job FOR NO KEY UPDATE SKIP LOCKED);
@@ -1465,8 +1570,8 @@ CREATE OR REPLACE FUNCTION alkstore.free_group()
  LANGUAGE plpgsql
 AS $function$
 BEGIN
-    INSERT INTO "alkstore".group_checks
-    VALUES (old.queue, old.group_key, (-9223372036854775808)::bigint, floor(date_part('epoch', clock_timestamp())));
+    INSERT INTO "alkstore".group_checks (queue, group_key, due_at, since, first_place)
+    VALUES (old.queue, old.group_key, (-9223372036854775808)::bigint, floor(date_part('epoch', clock_timestamp())), 9223372036854775807);
     RETURN NULL;
 END
 $function$;
@@ -1623,7 +1728,8 @@ BEGIN
         CASE WHEN group_key IS NOT NULL THEN CASE WHEN run_at > created_at THEN run_at ELSE (-9223372036854775808)::bigint END END, CASE WHEN group_key IS NOT NULL THEN joined END
     FROM (SELECT run.*) AS given;
     IF run.group_key IS NOT NULL THEN
-        INSERT INTO "alkstore".group_checks SELECT queue, group_key, CASE WHEN run_at > created_at THEN run_at ELSE (-9223372036854775808)::bigint END, greatest(run_at, created_at)
+        INSERT INTO "alkstore".group_checks (queue, group_key, due_at, since, first_place)
+        SELECT queue, group_key, CASE WHEN run_at > created_at THEN run_at ELSE (-9223372036854775808)::bigint END, greatest(run_at, created_at), coalesce(place, job)
         FROM (SELECT run.*) AS given WHERE "alkstore".require_policies();
     -- The job may be before the position from which claims scan.
     ELSIF run.run_at < now OR run.expires_at <= now OR floor(date_part('epoch', clock_timestamp() - interval '20 ms')) > floor(date_part('epoch', statement_timestamp())) THEN
@@ -1764,9 +1870,10 @@ BEGIN
     WITH parked AS (
         UPDATE "alkstore".jobs SET group_key = name, place = coalesce(first_id, place),
             claim_expires_at = 9223372036854775806, turn = NULL, joins_at = CASE WHEN run_at > created_at THEN run_at ELSE (-9223372036854775808)::bigint END
-        WHERE id = job RETURNING queue, group_key, joins_at, greatest(run_at, created_at)
+        WHERE id = job RETURNING queue, group_key, joins_at, greatest(run_at, created_at), coalesce(place, id)
     )
-    INSERT INTO "alkstore".group_checks SELECT * FROM parked WHERE "alkstore".require_policies();
+    INSERT INTO "alkstore".group_checks (queue, group_key, due_at, since, first_place)
+    SELECT * FROM parked WHERE "alkstore".require_policies();
 END
 $function$;
 
@@ -1899,6 +2006,29 @@ BEGIN
         END IF;
     END LOOP;
     RETURN address;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.mark_groups(of_queue text, starts jsonb)
+ RETURNS void
+ LANGUAGE plpgsql
+AS $function$
+BEGIN
+    WITH given AS MATERIALIZED (
+        SELECT key AS name, value::bigint AS start, nextval('"alkstore".jobs_id_seq') AS drawn FROM jsonb_each(starts)
+    ), earlier AS (
+        DELETE FROM "alkstore".bookmarks WHERE ctid = ANY (ARRAY(
+            SELECT (SELECT ctid FROM "alkstore".bookmarks WHERE queue = of_queue AND group_key = name ORDER BY number DESC LIMIT 1) FROM given
+        ))
+    )
+    INSERT INTO "alkstore".bookmarks (queue, group_key, number, place)
+    SELECT of_queue, name, drawn, least(drawn, (
+        SELECT coalesce(place, id) FROM "alkstore".jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
+            AND coalesce(place, id) >= start ORDER BY joins_at, 1 LIMIT 1
+    ), (
+        SELECT coalesce(place, id) FROM "alkstore".jobs WHERE queue = of_queue AND group_key = name AND joins_at = (-9223372036854775808)::bigint
+            AND coalesce(place, id) >= start ORDER BY 1 LIMIT 1
+    )) FROM given;
 END
 $function$;
 
@@ -2038,7 +2168,7 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.open_groups(now bigint, of_queue text, most bigint, holds boolean, wanted bigint)
+CREATE OR REPLACE FUNCTION alkstore.open_groups(now bigint, of_queue text, most bigint, holds boolean, wanted bigint, first_check uuid, has_bookmarks boolean)
  RETURNS void
  LANGUAGE plpgsql
 AS $function$
@@ -2048,25 +2178,32 @@ DECLARE
     skipped bigint[] := '{}';
     opened bigint;
     is_rated boolean;
+    to_mark jsonb;
 BEGIN
     FOR round IN 1..40 LOOP
-        due := ARRAY(
-            SELECT group_key FROM "alkstore".group_checks
-            WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0) AND due_at <= now
-                AND num_nonnulls(fan_in, run_id) = 0
-            ORDER BY due_at, since LIMIT 128
-        );
+        due := ARRAY(SELECT found.* FROM (VALUES ((-9223372036854775808)::bigint, -1), (0, 0), (1, 9223372036854775807)) AS ranges (first_due, last_due) CROSS JOIN LATERAL (
+                SELECT group_key FROM "alkstore".group_checks WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND num_nonnulls(fan_in, run_id) = 0
+                    AND (due_at, id) >= (first_due, first_check) AND due_at <= least(last_due, now)
+                ORDER BY due_at, id LIMIT 128
+            ) AS found LIMIT 128);
         EXIT WHEN due = '{}';
         is_rated := EXISTS (SELECT FROM "alkstore".group_rates WHERE queue = of_queue);
-        -- Also the checks for later times, whose jobs may have gone. The one that is needed is inserted again.
-        DELETE FROM "alkstore".group_checks WHERE ctid = ANY (ARRAY(
-            SELECT found.ctid FROM (SELECT DISTINCT unnest(due) AS name) AS names CROSS JOIN LATERAL (
-                SELECT ctid FROM "alkstore".group_checks
-                WHERE queue = of_queue AND group_key = name ORDER BY due_at, id OFFSET 0
-            ) AS found
-        ));
-        WITH rooms AS MATERIALIZED (
-            SELECT name, least(CASE
+        WITH taken AS (
+            -- Also the checks for later times, whose jobs may have gone. The one that is needed is inserted again.
+            DELETE FROM "alkstore".group_checks WHERE ctid = ANY (ARRAY(
+                SELECT found.ctid FROM (SELECT DISTINCT unnest(due) AS name) AS names CROSS JOIN LATERAL (
+                    SELECT ctid FROM "alkstore".group_checks
+                    WHERE queue = of_queue AND group_key = name AND (due_at, id) >= ((-9223372036854775808)::bigint, first_check) ORDER BY due_at, id OFFSET 0
+                ) AS found
+            )) RETURNING group_key, coalesce(first_place, (-9223372036854775808)::bigint) AS arrived
+        ), groups AS MATERIALIZED (
+            SELECT name, marked, least(coalesce(marked, (-9223372036854775808)::bigint), arrived) AS start FROM (
+                SELECT group_key AS name, min(arrived) AS arrived, CASE WHEN has_bookmarks THEN (
+                    SELECT place FROM "alkstore".bookmarks WHERE queue = of_queue AND group_key = taken.group_key ORDER BY number DESC LIMIT 1
+                ) END AS marked FROM taken GROUP BY group_key
+            ) AS checked
+        ), rooms AS MATERIALIZED (
+            SELECT name, start, least(CASE
                 WHEN holds AND (
                     SELECT true FROM "alkstore".dead_jobs
                     WHERE hashtextextended(queue, 0) = hashtextextended(of_queue COLLATE "C", 0)
@@ -2075,13 +2212,15 @@ BEGIN
                 WHEN most IS NULL THEN 128
                 ELSE least(128, greatest(0, most - (
                     SELECT count(*) FROM "alkstore".jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
+                        AND coalesce(place, id) >= start
                 )))
             END, CASE WHEN is_rated THEN greatest(0,
                 coalesce((SELECT allowed FROM "alkstore".rated_groups WHERE queue = of_queue AND group_key = name), 1) - (
                     SELECT count(turn) FROM "alkstore".jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
+                        AND coalesce(place, id) >= start
                 )
             ) END) AS room
-            FROM (SELECT DISTINCT unnest(due) AS name) AS names
+            FROM groups
         ), next AS MATERIALIZED (
             SELECT name, first.* FROM rooms CROSS JOIN LATERAL (
                 SELECT id, place, joins_at, row_number() OVER (ORDER BY joins_at > now, joined_at, place) AS nth
@@ -2092,6 +2231,7 @@ BEGIN
                         max(CASE WHEN place IS NULL THEN created_at ELSE coalesce(joined_at, joins_at) END)
                             OVER (ORDER BY coalesce(place, id) ROWS UNBOUNDED PRECEDING) AS joined_at
                     FROM "alkstore".jobs WHERE queue = of_queue AND group_key = name AND joins_at = (-9223372036854775808)::bigint
+                        AND coalesce(place, id) >= start
                     ORDER BY 2 LIMIT room)
                     UNION ALL
                     (SELECT id, coalesce(place, id), joins_at, joins_at
@@ -2117,18 +2257,30 @@ BEGIN
                 turn = ((SELECT jsonb_object_agg(job, number) FROM turns) -> id::text)::bigint
             WHERE id = ANY (ARRAY(SELECT job FROM turns))
         ), later AS (
-            INSERT INTO "alkstore".group_checks
-            SELECT of_queue, name, min(joins_at), greatest(min(joins_at), now) FROM next
+            INSERT INTO "alkstore".group_checks (queue, group_key, due_at, since, first_place)
+            SELECT of_queue, name, min(joins_at), greatest(min(joins_at), now), 9223372036854775807 FROM next
             WHERE joins_at > now OR nth = 128 AND id IN (SELECT job FROM turns) GROUP BY name
         )
         SELECT count(*) FILTER (WHERE is_free), blocked || array_agg(DISTINCT name) FILTER (WHERE NOT is_free),
-            skipped || array_agg(id) FILTER (WHERE NOT is_locked)
-        INTO opened, blocked, skipped FROM locked;
+            skipped || array_agg(id) FILTER (WHERE NOT is_locked), (
+                -- A bookmark must go back for an earlier job. It may go forward, which one job in sixteen pays for.
+                SELECT jsonb_object_agg(name, start) FROM (
+                    SELECT name, min(start) AS start FROM (
+                        SELECT name, start, marked FROM groups UNION ALL SELECT name, place, NULL FROM locked
+                    ) AS places WHERE has_bookmarks
+                    GROUP BY name HAVING min(start) < min(marked) OR random() * 16 < count(*)
+                ) AS chosen
+            )
+        INTO opened, blocked, skipped, to_mark FROM locked;
+        IF to_mark IS NOT NULL THEN
+            PERFORM "alkstore".mark_groups(of_queue, to_mark);
+        END IF;
         wanted := wanted - opened;
         EXIT WHEN wanted <= -128 OR greatest(cardinality(due), opened) < 128;
     END LOOP;
     IF blocked <> '{}' THEN
-        INSERT INTO "alkstore".group_checks SELECT of_queue, unnest(blocked), (-9223372036854775808)::bigint, now;
+        INSERT INTO "alkstore".group_checks (queue, group_key, due_at, since, first_place)
+        SELECT of_queue, unnest(blocked), (-9223372036854775808)::bigint, now, 9223372036854775807;
         PERFORM "alkstore".mark_skipped(now, skipped, '{}', 1);
     END IF;
 END
@@ -2149,7 +2301,8 @@ BEGIN
             ) AS locked
         )) RETURNING queue, group_key
     )
-    INSERT INTO "alkstore".group_checks SELECT DISTINCT queue, group_key, (-9223372036854775808)::bigint, now FROM parked;
+    INSERT INTO "alkstore".group_checks (queue, group_key, due_at, since, first_place)
+    SELECT DISTINCT queue, group_key, (-9223372036854775808)::bigint, now, 9223372036854775807 FROM parked;
     RETURN FOUND;
 END
 $function$;
@@ -2439,7 +2592,8 @@ BEGIN
         RETURN false;
     END IF;
     IF its_group IS NOT NULL THEN
-        INSERT INTO "alkstore".group_checks VALUES (run.queue, its_group, (-9223372036854775808)::bigint, run.created_at);
+        INSERT INTO "alkstore".group_checks (queue, group_key, due_at, since, first_place)
+        VALUES (run.queue, its_group, (-9223372036854775808)::bigint, run.created_at, 9223372036854775807);
     END IF;
     IF run.group_key IS NOT NULL THEN
         PERFORM "alkstore".join_group(of_job, run.group_key, NULL);
@@ -2807,9 +2961,6 @@ BEGIN
         OR wait.kind = 'join' AND NOT "alkstore".has_member(wait.fan_in)
     THEN
         UPDATE "alkstore".jobs SET run_at = now, created_at = least(created_at, now - 1) WHERE id = job;
-        IF floor(date_part('epoch', clock_timestamp() - interval '20 ms')) > floor(date_part('epoch', statement_timestamp())) THEN
-            PERFORM nextval('"alkstore".late_jobs_seq');
-        END IF;
     END IF;
 END
 $function$;
