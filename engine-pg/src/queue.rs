@@ -302,6 +302,14 @@ impl Queues for Postgres {
 const TAKES_NOTES: &str = "current_setting('transaction_isolation') = 'read committed' \
     AND current_setting('session_replication_role') <> 'replica'";
 
+/// Selects the open jobs of the group `name`: those from the place `start` on, and the earlier ones that its bookmark has `listed`.
+const OPEN_JOBS: &str = "SELECT id, turn, coalesce(place, id) AS place FROM {schema}.jobs
+                WHERE queue = of_queue AND group_key = name AND joins_at IS NULL AND coalesce(place, id) >= start
+                UNION ALL
+                SELECT id, turn, place FROM (
+                    SELECT id, turn, coalesce(place, id) AS place, group_key, joins_at FROM {schema}.jobs WHERE id = ANY (listed) OFFSET 0
+                ) AS passed WHERE group_key = name AND joins_at IS NULL AND place < start";
+
 /// Fills in the parts that `schema/functions.sql` shares with the engine's statements.
 pub(crate) fn complete_functions(sql: &str) -> String {
     let schema = "{schema}";
@@ -343,6 +351,7 @@ pub(crate) fn complete_functions(sql: &str) -> String {
         ("{first_other_check}", scans.checks("", without_group, "NULL", "1")),
         ("{other_checks}", scans.checks("ctid", without_group, "NULL", "1024")),
         ("{snapshot_age}", format!("(SELECT {AGE} FROM {HOLDERS})")),
+        ("{open_jobs}", OPEN_JOBS.into()),
         ("{no_place}", row::NO_PLACE.into()),
         ("{due}", candidates::due(scans)),
         ("{candidates}", candidates::candidates(scans, "reach")),

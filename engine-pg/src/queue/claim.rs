@@ -83,6 +83,9 @@ impl Claims {
     }
 }
 
+/// A condition on policies under which only `claim_bounded` claims.
+const GATES: &str = "coalesce(claim_limit, interval_us, group_limit) IS NOT NULL";
+
 /// The last element of `$4`: the number of wanted jobs.
 const WANTED: &str = "($4::bigint[])[cardinality($4)]";
 
@@ -171,7 +174,7 @@ fn claim_top(scans: Scans<'_>) -> Statement {
     let text = format!(
         "WITH {starts}
          policy AS MATERIALIZED (
-            SELECT coalesce(claim_limit, interval_us, group_limit) IS NOT NULL AS gates
+            SELECT {GATES} AS gates
             FROM {schema}.policies WHERE queue = $2
         ), stopped AS MATERIALIZED (
             SELECT CASE WHEN {is_paused} THEN {finished} WHEN (SELECT gates FROM policy) OR {has_groups} THEN {gated} END AS step
@@ -212,14 +215,19 @@ fn claim_top(scans: Scans<'_>) -> Statement {
 /// the queue, and whether locked jobs have `crowded` out all others.
 fn claim(scans: Scans<'_>) -> Statement {
     let schema = scans.schema;
-    let (is_ready, is_paused) = (candidates::is_ready(), is_paused(schema));
+    // The queue may have got a policy since the first statement.
+    let is_stopped = format!(
+        "({} OR EXISTS (SELECT FROM {schema}.policies WHERE queue = $2 AND {GATES}))",
+        is_paused(schema)
+    );
+    let is_ready = candidates::is_ready();
     let (starts, candidates) = (scans.subqueries(), candidates::candidates(scans, WANTED));
     let update = update(schema, "($3::text[])[1 + width_bucket(ordinal - 1, $4)]");
     let from_expiry = scans.start_bound("expires_at", Start::Expiry);
     let if_too_few = format!("{from_expiry} AND (SELECT count(*) FROM picked) < {WANTED}");
     let expired = expired(schema, "id", &if_too_few, MAX_EXPIRED_PER_CLAIM);
     let end = expire(schema, &expired, "true");
-    let ids = format!("SELECT id FROM candidates WHERE NOT {is_paused}");
+    let ids = format!("SELECT id FROM candidates WHERE NOT {is_stopped}");
     let mark = mark_skipped(
         schema,
         &format!("{ids} LIMIT 1"),
@@ -238,7 +246,7 @@ fn claim(scans: Scans<'_>) -> Statement {
                  WHERE id = candidates.id AND queue = $2 AND {PENDING}
                      AND {is_ready} AND (expires_at IS NULL OR expires_at > {NOW})
                  FOR NO KEY UPDATE SKIP LOCKED
-             ) AS locked WHERE NOT {is_paused} LIMIT {WANTED}
+             ) AS locked WHERE NOT {is_stopped} LIMIT {WANTED}
          ),
          {end},
          ordered AS MATERIALIZED (SELECT ARRAY(SELECT id FROM picked ORDER BY priority DESC, run_at, id) AS ids),

@@ -58,8 +58,9 @@ BEGIN
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
         SELECT queue, group_key, {joins_at}, greatest(run_at, created_at), coalesce(place, job)
         FROM (SELECT run.*) AS given WHERE {schema}.require_policies();
-    -- The job may be before the position from which claims scan.
-    ELSIF run.run_at < now OR run.expires_at <= now OR {took_long} THEN
+    END IF;
+    -- The job may be before a position from which claims scan.
+    IF run.group_key IS NULL AND run.run_at < now OR run.expires_at <= now OR {took_long} THEN
         PERFORM nextval({late_jobs});
     END IF;
 END
@@ -630,8 +631,8 @@ GRANT EXECUTE ON FUNCTION {schema}.lock_key, {schema}.debounce, {schema}.insert_
 -- The functions of groups. Each change to a group inserts a check in its own transaction. A claim deletes the
 -- checks that it sees, and reads their groups in the same snapshot, so it misses no change.
 --
--- Beside an old snapshot a group may have a bookmark. None of its jobs that are open or wait without a delay has a place before
--- that of the bookmark, or before the `first_place` of all its checks.
+-- Beside an old snapshot a group may have a bookmark. It lists the open jobs before its place. Any other job that is open or waits
+-- without a delay is not before that place, or not before the `first_place` of a check.
 
 -- Raises the version for the first grouped or done job. A check without a queue has a deferred trigger do it, so
 -- that the row of the version is locked only during the commit.
@@ -680,24 +681,23 @@ BEGIN
 END
 {quote};
 
--- Moves the bookmarks of groups to their first jobs, which it searches from the given places.
+-- Moves the bookmarks of groups to their first waiting jobs, past up to 100 open ones. It searches from the given places.
 CREATE OR REPLACE FUNCTION {schema}.mark_groups(of_queue text, starts jsonb) RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN
     WITH given AS MATERIALIZED (
-        SELECT key AS name, value::bigint AS start, nextval({job_ids}) AS drawn FROM jsonb_each(starts)
+        SELECT key AS name, value::bigint AS start, nextval({job_ids}) AS drawn, newest.* FROM jsonb_each(starts) LEFT JOIN LATERAL (
+            SELECT ctid AS address, jobs AS listed FROM {schema}.bookmarks WHERE queue = of_queue AND group_key = key ORDER BY number DESC LIMIT 1
+        ) AS newest ON true
     ), earlier AS (
-        DELETE FROM {schema}.bookmarks WHERE ctid = ANY (ARRAY(
-            SELECT (SELECT ctid FROM {schema}.bookmarks WHERE queue = of_queue AND group_key = name ORDER BY number DESC LIMIT 1) FROM given
-        ))
+        DELETE FROM {schema}.bookmarks WHERE ctid = ANY (ARRAY(SELECT address FROM given))
     )
-    INSERT INTO {schema}.bookmarks (queue, group_key, number, place)
-    SELECT of_queue, name, drawn, least(drawn, (
-        SELECT coalesce(place, id) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
-            AND coalesce(place, id) >= start ORDER BY joins_at, 1 LIMIT 1
-    ), (
+    INSERT INTO {schema}.bookmarks (queue, group_key, number, jobs, place)
+    SELECT of_queue, name, drawn, ids[:100], least(drawn, places[101], (
         SELECT coalesce(place, id) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {at_once}
             AND coalesce(place, id) >= start ORDER BY 1 LIMIT 1
-    )) FROM given;
+    )) FROM given CROSS JOIN LATERAL (
+        SELECT array_agg(id ORDER BY place, id) AS ids, array_agg(place ORDER BY place, id) AS places FROM ({open_jobs}) AS open_jobs
+    ) AS sorted;
 END
 {quote};
 
@@ -727,11 +727,11 @@ BEGIN
                 ) AS found
             )) RETURNING group_key, coalesce(first_place, {at_once}) AS arrived
         ), groups AS MATERIALIZED (
-            SELECT name, marked, least(coalesce(marked, {at_once}), arrived) AS start FROM (
-                SELECT group_key AS name, min(arrived) AS arrived, CASE WHEN has_bookmarks THEN (
-                    SELECT place FROM {schema}.bookmarks WHERE queue = of_queue AND group_key = taken.group_key ORDER BY number DESC LIMIT 1
-                ) END AS marked FROM taken GROUP BY group_key
-            ) AS checked
+            SELECT name, marked, listed, least(coalesce(marked, {at_once}), arrived) AS start
+            FROM (SELECT group_key AS name, min(arrived) AS arrived FROM taken GROUP BY group_key) AS checked LEFT JOIN LATERAL (
+                SELECT place AS marked, jobs AS listed FROM {schema}.bookmarks
+                WHERE has_bookmarks AND queue = of_queue AND group_key = name ORDER BY number DESC LIMIT 1
+            ) AS newest ON true
         ), rooms AS MATERIALIZED (
             SELECT name, start, least(CASE
                 WHEN holds AND (
@@ -740,17 +740,13 @@ BEGIN
                         AND group_key = name AND queue IS NOT DISTINCT FROM of_queue LIMIT 1
                 ) THEN 0
                 WHEN most IS NULL THEN 128
-                ELSE least(128, greatest(0, most - (
-                    SELECT count(*) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
-                        AND coalesce(place, id) >= start
-                )))
+                ELSE least(128, greatest(0, most - counted.open_jobs))
             END, CASE WHEN is_rated THEN greatest(0,
-                coalesce((SELECT allowed FROM {schema}.rated_groups WHERE queue = of_queue AND group_key = name), 1) - (
-                    SELECT count(turn) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
-                        AND coalesce(place, id) >= start
-                )
+                coalesce((SELECT allowed FROM {schema}.rated_groups WHERE queue = of_queue AND group_key = name), 1) - counted.turns
             ) END) AS room
-            FROM groups
+            FROM groups CROSS JOIN LATERAL (
+                SELECT count(*) AS open_jobs, count(turn) AS turns FROM ({open_jobs}) AS open_jobs WHERE most IS NOT NULL OR is_rated
+            ) AS counted
         ), next AS MATERIALIZED (
             SELECT name, first.* FROM rooms CROSS JOIN LATERAL (
                 SELECT id, place, joins_at, row_number() OVER (ORDER BY joins_at > now, joined_at, place) AS nth
@@ -872,7 +868,7 @@ END
 -- It waits for no transaction, and deletes up to 1000 ended members. The checks of runs, and the joins that are over, go
 -- to `follow_run`. The caller holds the lock of the queue.
 -- Returns whether more follow-ups may be due than it has looked at.
-CREATE OR REPLACE FUNCTION {schema}.follow_fan_ins(now bigint, of_queue text, first_check uuid) RETURNS boolean
+CREATE OR REPLACE FUNCTION {schema}.follow_fan_ins(now bigint, of_queue text, first_check uuid, is_held boolean) RETURNS boolean
 LANGUAGE plpgsql AS {quote}
 DECLARE
     checked bigint[];
@@ -908,10 +904,10 @@ BEGIN
         ELSIF state.run_id IS NOT NULL THEN
             runs := runs || state.run_id;
         ELSIF state.waits THEN
-            -- One with a place has joined its group before: it was requeued, or copied. Without a group it counts as delayed, as
-            -- in `wake_run`.
+            -- One with a place has joined its group before: it was requeued, or copied. Beside an old snapshot one without a group
+            -- counts as delayed, as in `wake_run`.
             UPDATE {schema}.jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END,
-                created_at = CASE WHEN group_key IS NULL THEN least(created_at, now - 1) ELSE created_at END,
+                created_at = CASE WHEN is_held AND group_key IS NULL THEN least(created_at, now - 1) ELSE created_at END,
                 place = CASE WHEN group_key IS NOT NULL THEN coalesce(place, id) END,
                 joined_at = CASE WHEN group_key IS NOT NULL AND place IS NULL THEN created_at ELSE joined_at END
             WHERE id = (SELECT id FROM {schema}.jobs WHERE id = state.job FOR NO KEY UPDATE SKIP LOCKED);
@@ -1239,6 +1235,9 @@ BEGIN
         given.hold_on_dead := true;
     END IF;
     DELETE FROM {schema}.policies WHERE queue = given.queue RETURNING * INTO stored;
+    IF NOT FOUND THEN
+        UPDATE {schema}.bookmarks SET next_claim_us = NULL WHERE queue = given.queue AND group_key = '';
+    END IF;
     given.next_claim_us := coalesce(stored.next_claim_us, 0);
     INSERT INTO {schema}.policies SELECT given.*
     WHERE num_nonnulls(given.keep_done_s, given.claim_limit, given.interval_us, given.group_limit) > 0;
@@ -1352,10 +1351,10 @@ BEGIN
                     AND (run_at <= now OR run_at <= created_at AND last_error IS NULL)
                 FOR NO KEY UPDATE SKIP LOCKED
             ) AS locked
-        )) RETURNING queue, group_key
+        )) RETURNING queue, group_key, coalesce(place, id) AS place
     )
     INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
-    SELECT DISTINCT queue, group_key, {at_once}, now, {no_place} FROM parked;
+    SELECT queue, group_key, {at_once}, now, min(place) FROM parked GROUP BY queue, group_key;
     RETURN FOUND;
 END
 {quote};
@@ -1409,6 +1408,7 @@ DECLARE
     bookmark {schema}.bookmarks;
     has_bookmarks boolean;
     claims bigint[];
+    writers text[];
     first_check uuid;
     group_rate {schema}.group_rates;
     due text[];
@@ -1453,7 +1453,7 @@ BEGIN
     IF EXISTS ({first_other_check}) THEN
         -- Until it has caught up no group opens a job, which might pass a follow-up. The second of the statement is the one
         -- by which the jobs are picked below, so that a job which becomes ready here is among them.
-        may_open := NOT {schema}.follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue, first_check);
+        may_open := NOT {schema}.follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue, first_check, has_bookmarks);
         {validate_starts};
     END IF;
     SELECT EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = of_queue) AS is_paused,
@@ -1471,7 +1471,14 @@ BEGIN
     END IF;
 
     IF policy.claim_limit IS NOT NULL THEN
-        claims := CASE WHEN bookmark.policy_xmin = policy.xmin THEN bookmark.claims END;
+        claims := CASE WHEN bookmark.policy_xmin = policy.xmin THEN bookmark.jobs END;
+        IF claims IS NULL AND (is_held OR has_bookmarks) THEN
+            -- A plain claim may have missed the policy. So the list waits for the transactions that were open at its first count.
+            SELECT array_agg(virtualtransaction) INTO writers FROM pg_locks
+            WHERE relation = format('%I.jobs', {name})::regclass AND mode = 'RowExclusiveLock' AND pid IS DISTINCT FROM pg_backend_pid()
+                AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+                AND (bookmark.policy_xmin IS DISTINCT FROM policy.xmin OR virtualtransaction = ANY (bookmark.writers));
+        END IF;
         claims := {claims};
         allowed := least(allowed, greatest(0, policy.claim_limit - cardinality(claims)));
     END IF;
@@ -1560,12 +1567,13 @@ BEGIN
     END IF;
     next_us := CASE WHEN picked <> '{}' OR first_us < policy.next_claim_us THEN first_us + cardinality(picked)::numeric * policy.interval_us END;
     IF is_held AND NOT has_bookmarks OR has_bookmarks AND (
-        next_us IS NOT NULL OR group_rate.claims IS NOT NULL OR claims IS NOT NULL AND (picked <> '{}' OR bookmark.policy_xmin <> policy.xmin)
+        next_us IS NOT NULL OR group_rate.claims IS NOT NULL
+        OR claims IS NOT NULL AND (picked <> '{}' OR bookmark.jobs IS NULL OR bookmark.policy_xmin <> policy.xmin)
     ) THEN
         WITH earlier AS (DELETE FROM {schema}.bookmarks WHERE queue = of_queue AND group_key = '' AND number = bookmark.number)
-        INSERT INTO {schema}.bookmarks (queue, group_key, number, policy_xmin, claims, next_claim_us, rated_from)
-        VALUES (of_queue, '', nextval({job_ids}), policy.xmin, CASE WHEN cardinality(claims) <= 1000 THEN claims || picked END,
-            coalesce(next_us, policy.next_claim_us),
+        INSERT INTO {schema}.bookmarks (queue, group_key, number, policy_xmin, writers, jobs, next_claim_us, rated_from)
+        VALUES (of_queue, '', nextval({job_ids}), policy.xmin, writers,
+            CASE WHEN writers IS NULL AND cardinality(claims) <= 1000 THEN claims || picked END, coalesce(next_us, policy.next_claim_us),
             -- Each group that was due has been charged or forgotten.
             CASE WHEN coalesce(cardinality(due), 0) < 4096 THEN now_us - group_rate.tolerance_us END);
     ELSIF next_us IS NOT NULL THEN

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use alkstore::engine::Queues as _;
-use alkstore::{HOUR, JobHandle, Policy, Queue, SECOND, Store};
+use alkstore::{HOUR, JobHandle, OnConflict, Policy, Queue, SECOND, Store};
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::Postgres;
-use sqlx::PgConnection;
+use sqlx::{Connection as _, Executor as _, PgConnection};
 
 use crate::cost::options;
 use crate::support::{database, eventually, open, open_with, queue};
@@ -86,6 +86,10 @@ async fn claims_do_not_pass_the_ended_jobs(
         let read = "SELECT sum(idx_tup_read) FROM pg_stat_user_indexes";
         database.sql(read).parse().unwrap()
     };
+    // This job stays open.
+    let typed = queue.clone().typed();
+    typed.job(&0).group("0").send().await.unwrap();
+    let _open = queue.claim_one("w").await.unwrap().unwrap();
     singly().await;
     for _ in 0..ENDED / 1000 {
         work(&queue, 1000, groups, are_members).await;
@@ -216,4 +220,64 @@ async fn a_rate_leaves_the_row_of_its_policy_alone_and_outlasts_the_snapshot() {
     })
     .await;
     assert!(second.claim_one("w").await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn a_rate_ends_with_its_policy() {
+    let database = database();
+    let ([store, _], _snapshot) = marked(&database, Policy::default().limit(9)).await;
+    let queue = queue(&store, "work");
+    for _ in 0..2 {
+        queue
+            .set_policy(Policy::default().rate(1, HOUR))
+            .await
+            .unwrap();
+        work(&queue, 1, 0, false).await;
+        queue.set_policy(Policy::default()).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_limit_counts_a_claim_that_commits_after_it() {
+    let database = database();
+    let ([store, _], _snapshot) = marked(&database, Policy::default()).await;
+    let queue = queue(&store, "work");
+    queue.clone().typed().each(&[0; 9]).send().await.unwrap();
+    let mut plain = PgConnection::connect(&database.url()).await.unwrap();
+    let claim = "BEGIN; UPDATE alkstore.jobs SET worker_id = 'w', claim_expires_at = run_at + 300
+        WHERE id = (SELECT min(id) FROM alkstore.jobs)";
+    plain.execute(claim).await.unwrap();
+    queue.set_policy(Policy::default().limit(1)).await.unwrap();
+    for _ in 0..2 {
+        let job = queue.claim_one("w").await.unwrap().unwrap();
+        assert!(job.ack().await.unwrap());
+    }
+    plain.execute("COMMIT").await.unwrap();
+    assert!(queue.claim_one("w").await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn a_next_run_that_has_expired_frees_its_group() {
+    let database = database();
+    let ([store, _], _snapshot) = marked(&database, Policy::default().group_limit(1)).await;
+    let (queue, typed) = (queue(&store, "work"), queue(&store, "work").typed::<u8>());
+    let keyed = || {
+        typed
+            .job(&0)
+            .group("keyed")
+            .unique("key", OnConflict::RunAgain)
+    };
+    keyed().send().await.unwrap();
+    let running = queue.claim_one("w").await.unwrap().unwrap();
+    keyed().send().await.unwrap();
+    database.sql("UPDATE alkstore.next_runs SET expires_at = created_at - 100");
+    for _ in 0..40 {
+        work(&queue, 1, 1, false).await;
+    }
+    assert!(running.ack().await.unwrap());
+    let id = typed.job(&0).group("keyed").send().await.unwrap();
+    assert_eq!(
+        queue.claim_one("w").await.unwrap().map(|job| job.id),
+        Some(id)
+    );
 }

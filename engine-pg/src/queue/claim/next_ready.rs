@@ -120,7 +120,7 @@ fn gated(scans: Scans<'_>, expiring: &str) -> (String, String) {
                     THEN greatest(0, least(next_claim_us / 1e6 - (SELECT now FROM clock), interval_us / 1e6)) END
             ) FROM (
                 SELECT claim_limit, rate, interval_us, coalesce(bookmark.next_claim_us, policies.next_claim_us) AS next_claim_us,
-                    CASE WHEN policy_xmin = policies.xmin THEN claims END AS known
+                    CASE WHEN policy_xmin = policies.xmin THEN bookmark.jobs END AS known
                 FROM {schema}.policies LEFT JOIN ({bookmark}) AS bookmark ON true WHERE policies.queue = $2 OFFSET 0
             ) AS policy
         ), CASE WHEN locked THEN {LOCKED_PAUSE_S} ELSE 0 END)"
