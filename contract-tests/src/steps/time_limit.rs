@@ -74,7 +74,7 @@ pub(super) async fn a_step_waits_for_its_turn_as_a_transaction_does<H: Harness>(
     assert_eq!(runs.names(cancelled).await, [""; 0]);
 }
 
-/// What a handler does while its step waits for a connection, all of which requests have.
+/// The work of a handler while its step waits for a connection, all of which requests have.
 #[derive(Clone, Copy)]
 enum Meanwhile {
     BlocksItsThread,
