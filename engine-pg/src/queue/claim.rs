@@ -212,14 +212,12 @@ fn claim_top(scans: Scans<'_>) -> Statement {
 
 /// Claims any jobs, with the arguments of [`claim_top`]. If fewer are found than wanted, it moves
 /// expired jobs to dead storage. A row without a job has the `dead` ones, their attempts, and whether their end `wakes`
-/// the queue, and whether locked jobs have `crowded` out all others.
+/// the queue, and whether it `needs_gate`: it has got a policy, or locked jobs have crowded out all others.
 fn claim(scans: Scans<'_>) -> Statement {
     let schema = scans.schema;
     // The queue may have got a policy since the first statement.
-    let is_stopped = format!(
-        "({} OR EXISTS (SELECT FROM {schema}.policies WHERE queue = $2 AND {GATES}))",
-        is_paused(schema)
-    );
+    let is_gated = format!("EXISTS (SELECT FROM {schema}.policies WHERE queue = $2 AND {GATES})");
+    let is_stopped = format!("({} OR {is_gated})", is_paused(schema));
     let is_ready = candidates::is_ready();
     let (starts, candidates) = (scans.subqueries(), candidates::candidates(scans, WANTED));
     let update = update(schema, "($3::text[])[1 + width_bucket(ordinal - 1, $4)]");
@@ -259,11 +257,11 @@ fn claim(scans: Scans<'_>) -> Statement {
              WHERE id = picked_id AND id = ANY (ARRAY(SELECT id FROM picked))
              RETURNING {LIVE}
          )
-         SELECT *, NULL::bigint[] AS dead, NULL::bigint[] AS dead_attempts, false AS wakes, false AS crowded FROM claimed
+         SELECT *, NULL::bigint[] AS dead, NULL::bigint[] AS dead_attempts, false AS wakes, false AS needs_gate FROM claimed
          UNION ALL SELECT claimed.*, died.* FROM (
              SELECT ARRAY(SELECT id FROM ended ORDER BY id) AS ids, ARRAY(SELECT attempts FROM ended ORDER BY id) AS attempts,
-                 {WAKES} AS wakes, {mark} AS crowded OFFSET 0
-         ) AS died LEFT JOIN claimed ON false WHERE died.wakes OR died.crowded OR died.ids <> '{{}}'"
+                 {WAKES} AS wakes, {is_gated} OR {mark} AS needs_gate OFFSET 0
+         ) AS died LEFT JOIN claimed ON false WHERE died.wakes OR died.needs_gate OR died.ids <> '{{}}'"
     );
     Statement::new(CLAIMING, text).upkeep()
 }
@@ -495,7 +493,7 @@ impl Postgres {
                         wake_deferred(inner, Topic::queue(queue));
                     }
                     if let ([], [row]) = (&jobs[..], &rows[..])
-                        && get(row, "crowded")?
+                        && get(row, "needs_gate")?
                     {
                         return Ok(None);
                     }

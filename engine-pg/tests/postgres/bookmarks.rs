@@ -281,3 +281,24 @@ async fn a_next_run_that_has_expired_frees_its_group() {
         Some(id)
     );
 }
+
+/// The second statement of a claim waits for the table of dead jobs, which the first does not use.
+#[tokio::test]
+async fn a_claim_follows_a_limit_that_commits_between_its_statements() {
+    let database = database();
+    let store = open(&database).await;
+    let (queue, typed) = (queue(&store, "work"), queue(&store, "work").typed());
+    typed.each(&[0; 9]).expires(HOUR).send().await.unwrap();
+    let mut other = PgConnection::connect(&database.url()).await.unwrap();
+    let lock = "BEGIN; LOCK TABLE alkstore.dead_jobs";
+    other.execute(lock).await.unwrap();
+    let limit = async {
+        let waiting = "SELECT count(*) FROM pg_locks WHERE relation = 'alkstore.dead_jobs'::regclass AND NOT granted
+            AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
+        eventually(async || database.sql(waiting) == "1").await;
+        queue.set_policy(Policy::default().limit(2)).await.unwrap();
+        other.execute("COMMIT").await.unwrap();
+    };
+    let (claimed, ()) = tokio::join!(queue.claim_batch("w", 9), limit);
+    assert_eq!(claimed.unwrap().len(), 2);
+}
