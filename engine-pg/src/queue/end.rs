@@ -278,7 +278,7 @@ impl Postgres {
 
     async fn ack_in_tx(&self, scope: Scope<'_>, ack: &Settlement<'_>) -> Result<bool> {
         let (inner, ClaimId { queue, id, claims }) = (self.inner(), ack.claim);
-        let quota = inner.known_queues.purge_quota(queue, 1);
+        let quota = self.purge_quota(queue, 1);
         let arguments =
             || arguments![inner.arguments(); id, queue, claims, ack.output, quota, ack.gives_way];
         let queues = &[queue][..usize::from(ack.has_effects || ack.output.is_some())];
@@ -288,9 +288,7 @@ impl Postgres {
 
     async fn ack_any(&self, scope: Scope<'_>, acks: &[Settlement<'_>]) -> Result<Results<bool>> {
         let (inner, ends) = (self.inner(), &self.sql().ends);
-        let quota = inner
-            .known_queues
-            .purge_quota(acks[0].claim.queue, acks.len());
+        let quota = self.purge_quota(acks[0].claim.queue, acks.len());
         let statement = if acks[0].gives_way {
             &ends.acks_in_tx
         } else if quota > 0 {

@@ -20,6 +20,8 @@ const MAX_QUEUES: usize = 10_000;
 
 /// Time between two acks of a queue that delete done jobs. Their scan passes the rows deleted since the last vacuum.
 const PURGE_INTERVAL: Duration = Duration::from_millis(200);
+/// The same beside an old snapshot, for which no vacuum removes these rows.
+const HELD_PURGE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Policies {
@@ -140,23 +142,27 @@ impl KnownQueues {
             .get(queue)
             .is_some_and(|known| known.is_gated)
     }
+}
 
+impl Postgres {
     /// Counts acks, and returns the number of done jobs that they may delete: more than were added.
     pub(super) fn purge_quota(&self, queue: &str, acks: usize) -> i64 {
-        let mut queues = locked(&self.0);
+        let interval = match self.is_held(queue) {
+            true => HELD_PURGE_INTERVAL,
+            false => PURGE_INTERVAL,
+        };
+        let mut queues = locked(&self.inner().known_queues.0);
         let Some(known) = queues.get_mut(queue) else {
             return 0;
         };
         known.acks = known.acks.saturating_add_unsigned(acks as u64);
-        if known.purged.is_some_and(|at| at.elapsed() < PURGE_INTERVAL) {
+        if known.purged.is_some_and(|at| at.elapsed() < interval) {
             return 0;
         }
         known.purged = Some(Instant::now());
         2 * std::mem::take(&mut known.acks)
     }
-}
 
-impl Postgres {
     pub(crate) async fn store_policy(
         &self,
         scope: Scope<'_>,
