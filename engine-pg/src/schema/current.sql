@@ -19,7 +19,8 @@ CREATE TABLE alkstore.bookmarks (
     group_key text COLLATE "C" NOT NULL,
     next_claim_us numeric,
     rated_from numeric,
-    claims bigint[],
+    jobs bigint[],
+    writers text[],
     CONSTRAINT bookmarks_pkey PRIMARY KEY (queue, group_key, number)
 ) WITH (vacuum_truncate=false);
 
@@ -230,7 +231,7 @@ CREATE INDEX jobs_turns ON alkstore.jobs USING btree (queue, priority DESC, turn
 
 CREATE CONSTRAINT TRIGGER live_run_gone AFTER DELETE ON alkstore.jobs DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN ((old.run_id IS NOT NULL)) EXECUTE FUNCTION alkstore.leave_run();
 
-CREATE TRIGGER late_job AFTER UPDATE OF run_at, released ON alkstore.jobs FOR EACH ROW WHEN (((new.claim_expires_at IS NULL) AND (new.run_at <= ((floor(date_part('epoch'::text, clock_timestamp())))::bigint - ((new.run_at > new.created_at))::integer)))) EXECUTE FUNCTION alkstore.count_late_job();
+CREATE TRIGGER late_job AFTER UPDATE OF run_at, released ON alkstore.jobs FOR EACH ROW WHEN (((new.claim_expires_at IS NULL) AND (LEAST(new.run_at, new.expires_at) <= (((COALESCE((NULLIF(current_setting('alkstore.jobs_locked_ms'::text, true), ''::text))::bigint, (floor(((1000)::double precision * date_part('epoch'::text, clock_timestamp()))))::bigint) - 20) / 1000) - ((new.run_at > new.created_at))::integer)))) EXECUTE FUNCTION alkstore.count_late_job();
 
 CREATE TABLE alkstore.key_notes (
     writer xid8 NOT NULL,
@@ -702,6 +703,7 @@ DECLARE
     bookmark "alkstore".bookmarks;
     has_bookmarks boolean;
     claims bigint[];
+    writers text[];
     first_check uuid;
     group_rate "alkstore".group_rates;
     due text[];
@@ -716,7 +718,11 @@ DECLARE
     others bigint[];
     merged bigint[];
     picked bigint[] := '{}';
+    locked_at timestamptz;
 BEGIN
+    -- Watermarks from now on wait for this transaction. So the jobs that it makes due are not late, however long that takes.
+    LOCK TABLE "alkstore".jobs IN ROW EXCLUSIVE MODE;
+    locked_at := clock_timestamp();
     PERFORM pg_advisory_xact_lock(hashtextextended('alkstore' || ' queue ' || of_queue, 0));
     -- So low an offset holds the microsecond of a test's stopped clock.
     now_us := CASE WHEN clock_offset < -4611686018427387904 THEN clock_offset + 9223372036854775807
@@ -760,9 +766,10 @@ BEGIN
                     AND (due_at, id) >= (first_due, first_check) AND due_at <= least(last_due, NULL)
                 ORDER BY due_at, id LIMIT 1
             ) AS found) THEN
+        PERFORM set_config('alkstore.jobs_locked_ms', floor(1000 * date_part('epoch', locked_at))::bigint::text, true);
         -- Until it has caught up no group opens a job, which might pass a follow-up. The second of the statement is the one
         -- by which the jobs are picked below, so that a job which becomes ready here is among them.
-        may_open := NOT "alkstore".follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue, first_check);
+        may_open := NOT "alkstore".follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue, first_check, has_bookmarks);
         IF NOT coalesce(starts::bigint[] <> '{}' AND starts[1] = coalesce(pg_sequence_last_value('"alkstore".late_jobs_seq'::regclass), 0) AND starts[2] = (date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint AND starts[3] <= (floor(date_part('epoch', statement_timestamp()))::bigint + $1::bigint), false) THEN
         starts := NULL;
         levels := NULL;
@@ -784,7 +791,14 @@ BEGIN
     END IF;
 
     IF policy.claim_limit IS NOT NULL THEN
-        claims := CASE WHEN bookmark.policy_xmin = policy.xmin THEN bookmark.claims END;
+        claims := CASE WHEN bookmark.policy_xmin = policy.xmin THEN bookmark.jobs END;
+        IF claims IS NULL AND (is_held OR has_bookmarks) THEN
+            -- A plain claim may have missed the policy. So the list waits for the transactions that were open at its first count.
+            SELECT array_agg(virtualtransaction) INTO writers FROM pg_locks
+            WHERE relation = format('%I.jobs', 'alkstore')::regclass AND mode = 'RowExclusiveLock' AND pid IS DISTINCT FROM pg_backend_pid()
+                AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+                AND (bookmark.policy_xmin IS DISTINCT FROM policy.xmin OR virtualtransaction = ANY (bookmark.writers));
+        END IF;
         claims := CASE WHEN claims IS NULL
             THEN ARRAY(SELECT id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at < 9223372036854775805 UNION ALL SELECT id FROM "alkstore".jobs WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0) AND claim_expires_at > 9223372036854775806)
             ELSE ARRAY(SELECT id FROM "alkstore".jobs WHERE id = ANY (claims) AND coalesce(claim_expires_at, 9223372036854775806) NOT IN (9223372036854775805, 9223372036854775806)) END;
@@ -993,12 +1007,13 @@ BEGIN
     END IF;
     next_us := CASE WHEN picked <> '{}' OR first_us < policy.next_claim_us THEN first_us + cardinality(picked)::numeric * policy.interval_us END;
     IF is_held AND NOT has_bookmarks OR has_bookmarks AND (
-        next_us IS NOT NULL OR group_rate.claims IS NOT NULL OR claims IS NOT NULL AND (picked <> '{}' OR bookmark.policy_xmin <> policy.xmin)
+        next_us IS NOT NULL OR group_rate.claims IS NOT NULL
+        OR claims IS NOT NULL AND (picked <> '{}' OR bookmark.jobs IS NULL OR bookmark.policy_xmin <> policy.xmin)
     ) THEN
         WITH earlier AS (DELETE FROM "alkstore".bookmarks WHERE queue = of_queue AND group_key = '' AND number = bookmark.number)
-        INSERT INTO "alkstore".bookmarks (queue, group_key, number, policy_xmin, claims, next_claim_us, rated_from)
-        VALUES (of_queue, '', nextval('"alkstore".jobs_id_seq'), policy.xmin, CASE WHEN cardinality(claims) <= 1000 THEN claims || picked END,
-            coalesce(next_us, policy.next_claim_us),
+        INSERT INTO "alkstore".bookmarks (queue, group_key, number, policy_xmin, writers, jobs, next_claim_us, rated_from)
+        VALUES (of_queue, '', nextval('"alkstore".jobs_id_seq'), policy.xmin, writers,
+            CASE WHEN writers IS NULL AND cardinality(claims) <= 1000 THEN claims || picked END, coalesce(next_us, policy.next_claim_us),
             -- Each group that was due has been charged or forgotten.
             CASE WHEN coalesce(cardinality(due), 0) < 4096 THEN now_us - group_rate.tolerance_us END);
     ELSIF next_us IS NOT NULL THEN
@@ -1436,7 +1451,7 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.follow_fan_ins(now bigint, of_queue text, first_check uuid)
+CREATE OR REPLACE FUNCTION alkstore.follow_fan_ins(now bigint, of_queue text, first_check uuid, is_held boolean)
  RETURNS boolean
  LANGUAGE plpgsql
 AS $function$
@@ -1478,10 +1493,10 @@ BEGIN
         ELSIF state.run_id IS NOT NULL THEN
             runs := runs || state.run_id;
         ELSIF state.waits THEN
-            -- One with a place has joined its group before: it was requeued, or copied. Without a group it counts as delayed, as
-            -- in `wake_run`.
+            -- One with a place has joined its group before: it was requeued, or copied. Beside an old snapshot one without a group
+            -- counts as delayed, as in `wake_run`.
             UPDATE "alkstore".jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END,
-                created_at = CASE WHEN group_key IS NULL THEN least(created_at, now - 1) ELSE created_at END,
+                created_at = CASE WHEN is_held AND group_key IS NULL THEN least(created_at, now - 1) ELSE created_at END,
                 place = CASE WHEN group_key IS NOT NULL THEN coalesce(place, id) END,
                 joined_at = CASE WHEN group_key IS NOT NULL AND place IS NULL THEN created_at ELSE joined_at END
             WHERE id = (SELECT id FROM "alkstore".jobs WHERE id = state.job FOR NO KEY UPDATE SKIP LOCKED);
@@ -1731,8 +1746,9 @@ BEGIN
         INSERT INTO "alkstore".group_checks (queue, group_key, due_at, since, first_place)
         SELECT queue, group_key, CASE WHEN run_at > created_at THEN run_at ELSE (-9223372036854775808)::bigint END, greatest(run_at, created_at), coalesce(place, job)
         FROM (SELECT run.*) AS given WHERE "alkstore".require_policies();
-    -- The job may be before the position from which claims scan.
-    ELSIF run.run_at < now OR run.expires_at <= now OR floor(date_part('epoch', clock_timestamp() - interval '20 ms')) > floor(date_part('epoch', statement_timestamp())) THEN
+    END IF;
+    -- The job may be before a position from which claims scan.
+    IF run.group_key IS NULL AND run.run_at < now OR run.expires_at <= now OR floor(date_part('epoch', clock_timestamp() - interval '20 ms')) > floor(date_part('epoch', statement_timestamp())) THEN
         PERFORM nextval('"alkstore".late_jobs_seq');
     END IF;
 END
@@ -2015,20 +2031,24 @@ CREATE OR REPLACE FUNCTION alkstore.mark_groups(of_queue text, starts jsonb)
 AS $function$
 BEGIN
     WITH given AS MATERIALIZED (
-        SELECT key AS name, value::bigint AS start, nextval('"alkstore".jobs_id_seq') AS drawn FROM jsonb_each(starts)
+        SELECT key AS name, value::bigint AS start, nextval('"alkstore".jobs_id_seq') AS drawn, newest.* FROM jsonb_each(starts) LEFT JOIN LATERAL (
+            SELECT ctid AS address, jobs AS listed FROM "alkstore".bookmarks WHERE queue = of_queue AND group_key = key ORDER BY number DESC LIMIT 1
+        ) AS newest ON true
     ), earlier AS (
-        DELETE FROM "alkstore".bookmarks WHERE ctid = ANY (ARRAY(
-            SELECT (SELECT ctid FROM "alkstore".bookmarks WHERE queue = of_queue AND group_key = name ORDER BY number DESC LIMIT 1) FROM given
-        ))
+        DELETE FROM "alkstore".bookmarks WHERE ctid = ANY (ARRAY(SELECT address FROM given))
     )
-    INSERT INTO "alkstore".bookmarks (queue, group_key, number, place)
-    SELECT of_queue, name, drawn, least(drawn, (
-        SELECT coalesce(place, id) FROM "alkstore".jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
-            AND coalesce(place, id) >= start ORDER BY joins_at, 1 LIMIT 1
-    ), (
+    INSERT INTO "alkstore".bookmarks (queue, group_key, number, jobs, place)
+    SELECT of_queue, name, drawn, ids[:100], least(drawn, places[101], (
         SELECT coalesce(place, id) FROM "alkstore".jobs WHERE queue = of_queue AND group_key = name AND joins_at = (-9223372036854775808)::bigint
             AND coalesce(place, id) >= start ORDER BY 1 LIMIT 1
-    )) FROM given;
+    )) FROM given CROSS JOIN LATERAL (
+        SELECT array_agg(id ORDER BY place, id) AS ids, array_agg(place ORDER BY place, id) AS places FROM (SELECT id, turn, coalesce(place, id) AS place FROM "alkstore".jobs
+                WHERE queue = of_queue AND group_key = name AND joins_at IS NULL AND coalesce(place, id) >= start
+                UNION ALL
+                SELECT id, turn, place FROM (
+                    SELECT id, turn, coalesce(place, id) AS place, group_key, joins_at FROM "alkstore".jobs WHERE id = ANY (listed) OFFSET 0
+                ) AS passed WHERE group_key = name AND joins_at IS NULL AND place < start) AS open_jobs
+    ) AS sorted;
 END
 $function$;
 
@@ -2197,11 +2217,11 @@ BEGIN
                 ) AS found
             )) RETURNING group_key, coalesce(first_place, (-9223372036854775808)::bigint) AS arrived
         ), groups AS MATERIALIZED (
-            SELECT name, marked, least(coalesce(marked, (-9223372036854775808)::bigint), arrived) AS start FROM (
-                SELECT group_key AS name, min(arrived) AS arrived, CASE WHEN has_bookmarks THEN (
-                    SELECT place FROM "alkstore".bookmarks WHERE queue = of_queue AND group_key = taken.group_key ORDER BY number DESC LIMIT 1
-                ) END AS marked FROM taken GROUP BY group_key
-            ) AS checked
+            SELECT name, marked, listed, least(coalesce(marked, (-9223372036854775808)::bigint), arrived) AS start
+            FROM (SELECT group_key AS name, min(arrived) AS arrived FROM taken GROUP BY group_key) AS checked LEFT JOIN LATERAL (
+                SELECT place AS marked, jobs AS listed FROM "alkstore".bookmarks
+                WHERE has_bookmarks AND queue = of_queue AND group_key = name ORDER BY number DESC LIMIT 1
+            ) AS newest ON true
         ), rooms AS MATERIALIZED (
             SELECT name, start, least(CASE
                 WHEN holds AND (
@@ -2210,17 +2230,18 @@ BEGIN
                         AND group_key = name AND queue IS NOT DISTINCT FROM of_queue LIMIT 1
                 ) THEN 0
                 WHEN most IS NULL THEN 128
-                ELSE least(128, greatest(0, most - (
-                    SELECT count(*) FROM "alkstore".jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
-                        AND coalesce(place, id) >= start
-                )))
+                ELSE least(128, greatest(0, most - counted.open_jobs))
             END, CASE WHEN is_rated THEN greatest(0,
-                coalesce((SELECT allowed FROM "alkstore".rated_groups WHERE queue = of_queue AND group_key = name), 1) - (
-                    SELECT count(turn) FROM "alkstore".jobs WHERE queue = of_queue AND group_key = name AND joins_at IS NULL
-                        AND coalesce(place, id) >= start
-                )
+                coalesce((SELECT allowed FROM "alkstore".rated_groups WHERE queue = of_queue AND group_key = name), 1) - counted.turns
             ) END) AS room
-            FROM groups
+            FROM groups CROSS JOIN LATERAL (
+                SELECT count(*) AS open_jobs, count(turn) AS turns FROM (SELECT id, turn, coalesce(place, id) AS place FROM "alkstore".jobs
+                WHERE queue = of_queue AND group_key = name AND joins_at IS NULL AND coalesce(place, id) >= start
+                UNION ALL
+                SELECT id, turn, place FROM (
+                    SELECT id, turn, coalesce(place, id) AS place, group_key, joins_at FROM "alkstore".jobs WHERE id = ANY (listed) OFFSET 0
+                ) AS passed WHERE group_key = name AND joins_at IS NULL AND place < start) AS open_jobs WHERE most IS NOT NULL OR is_rated
+            ) AS counted
         ), next AS MATERIALIZED (
             SELECT name, first.* FROM rooms CROSS JOIN LATERAL (
                 SELECT id, place, joins_at, row_number() OVER (ORDER BY joins_at > now, joined_at, place) AS nth
@@ -2299,10 +2320,10 @@ BEGIN
                     AND (run_at <= now OR run_at <= created_at AND last_error IS NULL)
                 FOR NO KEY UPDATE SKIP LOCKED
             ) AS locked
-        )) RETURNING queue, group_key
+        )) RETURNING queue, group_key, coalesce(place, id) AS place
     )
     INSERT INTO "alkstore".group_checks (queue, group_key, due_at, since, first_place)
-    SELECT DISTINCT queue, group_key, (-9223372036854775808)::bigint, now, 9223372036854775807 FROM parked;
+    SELECT queue, group_key, (-9223372036854775808)::bigint, now, min(place) FROM parked GROUP BY queue, group_key;
     RETURN FOUND;
 END
 $function$;
@@ -2832,6 +2853,9 @@ BEGIN
         given.hold_on_dead := true;
     END IF;
     DELETE FROM "alkstore".policies WHERE queue = given.queue RETURNING * INTO stored;
+    IF NOT FOUND THEN
+        UPDATE "alkstore".bookmarks SET next_claim_us = NULL WHERE queue = given.queue AND group_key = '';
+    END IF;
     given.next_claim_us := coalesce(stored.next_claim_us, 0);
     INSERT INTO "alkstore".policies SELECT given.*
     WHERE num_nonnulls(given.keep_done_s, given.claim_limit, given.interval_us, given.group_limit) > 0;

@@ -1423,7 +1423,11 @@ DECLARE
     others bigint[];
     merged bigint[];
     picked bigint[] := '{}';
+    locked_at timestamptz;
 BEGIN
+    -- Watermarks from now on wait for this transaction. So the jobs that it makes due are not late, however long that takes.
+    LOCK TABLE {schema}.jobs IN ROW EXCLUSIVE MODE;
+    locked_at := clock_timestamp();
     PERFORM pg_advisory_xact_lock(hashtextextended({name} || ' queue ' || of_queue, 0));
     -- So low an offset holds the microsecond of a test's stopped clock.
     now_us := CASE WHEN clock_offset < -4611686018427387904 THEN clock_offset + 9223372036854775807
@@ -1451,6 +1455,7 @@ BEGIN
         END IF;
     END IF;
     IF EXISTS ({first_other_check}) THEN
+        PERFORM set_config('alkstore.jobs_locked_ms', floor(1000 * date_part('epoch', locked_at))::bigint::text, true);
         -- Until it has caught up no group opens a job, which might pass a follow-up. The second of the statement is the one
         -- by which the jobs are picked below, so that a job which becomes ready here is among them.
         may_open := NOT {schema}.follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue, first_check, has_bookmarks);

@@ -358,6 +358,25 @@ async fn a_claim_that_crosses_a_second_takes_the_run_that_it_resumes() {
     assert_eq!(runs.database.sql(claim), id.to_string());
 }
 
+/// Otherwise slow claims would lose their watermarks, and stay slow.
+#[tokio::test]
+async fn a_slow_claim_does_not_make_the_runs_late_that_it_resumes() {
+    let runs = Runs::new().await;
+    let id = runs.queue.job(&()).send().await.unwrap();
+    assert_eq!(runs.worker().drain_now().await.unwrap().snoozed, 1);
+    assert!(runs.queue.signal(id, "paid", &()).await.unwrap());
+    let count = "SELECT pg_sequence_last_value('alkstore.late_jobs_seq')";
+    let before = runs.database.sql(count);
+    // The claim begins early in a second.
+    runs.database.sql(
+        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(1.1); RETURN new; END';
+        CREATE TRIGGER slow BEFORE UPDATE OF run_at ON alkstore.jobs FOR EACH ROW EXECUTE FUNCTION slow();
+        SELECT pg_sleep(1 - extract(epoch FROM clock_timestamp()) % 1)",
+    );
+    assert_eq!(runs.queue.claim_one("w").await.unwrap().unwrap().id, id);
+    assert_eq!(runs.database.sql(count), before);
+}
+
 /// The counter of late jobs makes the claims of all queues scan from the beginning. A statement that crosses a second counts too.
 #[tokio::test]
 async fn a_resume_is_no_late_job() {

@@ -55,10 +55,12 @@ CREATE TABLE {schema}.bookmarks (
     PRIMARY KEY (queue, group_key, number)
 ) WITH (vacuum_truncate = false);
 
--- A delayed job that becomes due in this second is not before any watermark.
+-- A delayed job that becomes due in this second is not before any watermark, whose time lags by more than 20 ms. A claim tells since when
+-- it holds watermarks back.
 CREATE OR REPLACE TRIGGER late_job AFTER UPDATE OF run_at, released ON {schema}.jobs FOR EACH ROW
-    WHEN (new.claim_expires_at IS NULL
-        AND least(new.run_at, new.expires_at) <= floor(date_part('epoch', clock_timestamp()))::bigint - (new.run_at > new.created_at)::int)
+    WHEN (new.claim_expires_at IS NULL AND least(new.run_at, new.expires_at) <= (coalesce(
+        nullif(current_setting('alkstore.jobs_locked_ms', true), '')::bigint, floor(1000 * date_part('epoch', clock_timestamp()))::bigint
+    ) - 20) / 1000 - (new.run_at > new.created_at)::int)
     EXECUTE FUNCTION {schema}.count_late_job();
 
 -- A role that may use the jobs may use this table too.
@@ -632,7 +634,11 @@ DECLARE
     others bigint[];
     merged bigint[];
     picked bigint[] := '{}';
+    locked_at timestamptz;
 BEGIN
+    -- Watermarks from now on wait for this transaction. So the jobs that it makes due are not late, however long that takes.
+    LOCK TABLE {schema}.jobs IN ROW EXCLUSIVE MODE;
+    locked_at := clock_timestamp();
     PERFORM pg_advisory_xact_lock(hashtextextended({name} || ' queue ' || of_queue, 0));
     -- So low an offset holds the microsecond of a test's stopped clock.
     now_us := CASE WHEN clock_offset < -4611686018427387904 THEN clock_offset + 9223372036854775807
@@ -676,6 +682,7 @@ BEGIN
                     AND (due_at, id) >= (first_due, first_check) AND due_at <= least(last_due, NULL)
                 ORDER BY due_at, id LIMIT 1
             ) AS found) THEN
+        PERFORM set_config('alkstore.jobs_locked_ms', floor(1000 * date_part('epoch', locked_at))::bigint::text, true);
         -- Until it has caught up no group opens a job, which might pass a follow-up. The second of the statement is the one
         -- by which the jobs are picked below, so that a job which becomes ready here is among them.
         may_open := NOT {schema}.follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue, first_check, has_bookmarks);
