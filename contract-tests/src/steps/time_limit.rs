@@ -130,6 +130,8 @@ async fn assert_is_cancelled<H: Harness>(h: &H, meanwhile: Meanwhile, is_cancell
         log.add("cancelled");
         Ok(())
     });
-    assert_eq!(within(h, runs.done(&worker, NOW)).await, 1);
+    // The harness's timeout is for one event, and may be shorter than the limit.
+    let done = timeout(3 * SECOND + h.event_timeout(), runs.done(&worker, NOW));
+    assert_eq!(done.await.expect("the attempt ends"), 1);
     assert_eq!(runs.log.all() == ["cancelled"], is_cancelled);
 }
