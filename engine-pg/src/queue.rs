@@ -352,6 +352,7 @@ pub(crate) fn complete_functions(sql: &str) -> String {
         ("{other_checks}", scans.checks("ctid", without_group, "NULL", "1024")),
         ("{snapshot_age}", format!("(SELECT {AGE} FROM {HOLDERS})")),
         ("{open_jobs}", OPEN_JOBS.into()),
+        ("{microsecond}", "(date_part('epoch', clock_timestamp()) * 1000000)::bigint".into()),
         ("{no_place}", row::NO_PLACE.into()),
         ("{due}", candidates::due(scans)),
         ("{candidates}", candidates::candidates(scans, "reach")),

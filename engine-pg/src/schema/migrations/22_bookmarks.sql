@@ -240,14 +240,15 @@ END
 CREATE OR REPLACE FUNCTION {schema}.mark_groups(of_queue text, starts jsonb) RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN
     WITH given AS MATERIALIZED (
-        SELECT key AS name, value::bigint AS start, nextval({job_ids}) AS drawn, newest.* FROM jsonb_each(starts) LEFT JOIN LATERAL (
-            SELECT ctid AS address, jobs AS listed FROM {schema}.bookmarks WHERE queue = of_queue AND group_key = key ORDER BY number DESC LIMIT 1
+        SELECT key AS name, value::bigint AS start, newest.* FROM jsonb_each(starts) LEFT JOIN LATERAL (
+            SELECT ctid AS address, number, jobs AS listed FROM {schema}.bookmarks
+            WHERE queue = of_queue AND group_key = key ORDER BY number DESC LIMIT 1
         ) AS newest ON true
     ), earlier AS (
         DELETE FROM {schema}.bookmarks WHERE ctid = ANY (ARRAY(SELECT address FROM given))
     )
     INSERT INTO {schema}.bookmarks (queue, group_key, number, jobs, place)
-    SELECT of_queue, name, drawn, ids[:100], least(drawn, places[101], (
+    SELECT of_queue, name, greatest(number + 1, (date_part('epoch', clock_timestamp()) * 1000000)::bigint), ids[:100], least(coalesce(pg_sequence_last_value({job_ids}), start), places[101], (
         SELECT coalesce(place, id) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = (-9223372036854775808)::bigint
             AND coalesce(place, id) >= start ORDER BY 1 LIMIT 1
     )) FROM given CROSS JOIN LATERAL (
@@ -928,7 +929,7 @@ BEGIN
     ) THEN
         WITH earlier AS (DELETE FROM {schema}.bookmarks WHERE queue = of_queue AND group_key = '' AND number = bookmark.number)
         INSERT INTO {schema}.bookmarks (queue, group_key, number, policy_xmin, writers, jobs, next_claim_us, rated_from)
-        VALUES (of_queue, '', nextval({job_ids}), policy.xmin, writers,
+        VALUES (of_queue, '', greatest(bookmark.number + 1, (date_part('epoch', clock_timestamp()) * 1000000)::bigint), policy.xmin, writers,
             CASE WHEN writers IS NULL AND cardinality(claims) <= 1000 THEN claims || picked END, coalesce(next_us, policy.next_claim_us),
             -- Each group that was due has been charged or forgotten.
             CASE WHEN coalesce(cardinality(due), 0) < 4096 THEN now_us - group_rate.tolerance_us END);
