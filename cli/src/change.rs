@@ -38,7 +38,8 @@ pub(crate) async fn requeue(
     if !selection.yes {
         return preview(&queue, selection, "requeue", output).await;
     }
-    if !selection.ids.is_empty() {
+    // A limit below the number of ids takes the first jobs of the dead list, as the preview does.
+    if (1..=selection.limit).contains(&(selection.ids.len() as u64)) {
         let mut requeued = Vec::new();
         for id in &selection.ids {
             requeued.extend(queue.requeue(*id).await?);
@@ -116,7 +117,7 @@ fn report(done: &'static str, count: u64, selection: &Selection, output: &Output
     output.print(&json!({ done: count }), || {
         format!("{done} {}", output::jobs(count))
     })?;
-    let missing = count < selection.ids.len() as u64;
+    let missing = count < selection.limit.min(selection.ids.len() as u64);
     Ok(if missing { NOT_FOUND } else { 0 })
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use alkstore::engine::{JobCounts, Operate as _};
 use alkstore::{BoxedStore, Copied, Migrate};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
@@ -31,7 +32,7 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
         progress.tick();
     };
     let mut copying = from.copy_to(&to, &without_secrets(&copy.from)).await?;
-    let paused = match copy.follow {
+    let mut paused = match copy.follow {
         false => Vec::new(),
         true => {
             eprintln!("copying events: press Enter to pause the queues and copy the rest");
@@ -49,43 +50,68 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
     };
     let copied = copying.finish(show).await?;
     for queue in &paused {
-        label::queue(&to, queue)?.resume().await?;
+        to.engine().pause_queue(queue, false).await?;
     }
+    // The pauses of an interrupted copy look like those of an operator, so all are kept, and named.
+    let in_target = queues(&to).await?;
+    let in_target = in_target.iter().filter(|(_, counts)| counts.is_paused);
+    let mut in_target = Vec::from_iter(in_target.map(|(queue, _)| label::of_stored(queue)));
+    in_target.sort_unstable();
+    paused.sort_unstable();
+    let paused = Vec::from_iter(paused.iter().map(|queue| label::of_stored(queue)));
     progress.finish_and_clear();
     let (jobs, events, others) = (copied.jobs, copied.events, copied.others);
-    let answer = json!({ "jobs": jobs, "events": events, "others": others, "paused": paused });
+    let answer = json!({
+        "jobs": jobs,
+        "events": events,
+        "others": others,
+        "paused": paused,
+        "paused_in_target": in_target,
+    });
     output.print(&answer, || {
-        let copied = format!("copied {jobs} jobs, {events} events and {others} other entries");
-        match paused.is_empty() {
-            true => copied,
-            false => format!(
-                "{copied}\nthe queues of {} stay paused: start the service on the new database",
+        let mut lines = vec![format!(
+            "copied {jobs} jobs, {events} events and {others} other entries"
+        )];
+        if copy.follow && !(paused.is_empty() && in_target.is_empty()) {
+            lines.push(format!(
+                "the queues of {} stay paused: start the service on the new database",
                 without_secrets(&copy.from)
-            ),
+            ));
         }
+        if !in_target.is_empty() {
+            lines.push(format!(
+                "these queues were paused before, and stay paused in {} until `alkstore resume`:",
+                without_secrets(&copy.to)
+            ));
+            lines.extend(in_target.iter().map(|queue| format!("  {queue}")));
+        }
+        lines.join("\n")
     })?;
     from.close().await;
     to.close().await;
     Ok(0)
 }
 
-/// Pauses all queues that run, waits for their running jobs, and returns their names.
+/// Returns the stored names of all queues, with their jobs counted up to one. The statistics list only a thousand.
+async fn queues(store: &BoxedStore) -> alkstore::Result<Vec<(String, JobCounts)>> {
+    let queues = store.engine().list_queues(i64::MAX).await?;
+    let names: Vec<_> = queues.iter().map(String::as_str).collect();
+    let counts = store.engine().count_jobs(&names, 1).await?;
+    Ok(std::iter::zip(queues, counts).collect())
+}
+
+/// Pauses all queues that run, waits for their running jobs, and returns their stored names.
 async fn pause_all(store: &BoxedStore) -> Result<Vec<String>> {
-    let stats = store.stats().await?;
     let mut paused = Vec::new();
-    for queue in stats.queues.iter().filter(|queue| !queue.is_paused) {
-        let name = label::of_stats(queue);
-        label::queue(store, &name)?.pause().await?;
-        paused.push(name);
+    for queue in store.engine().list_queues(i64::MAX).await? {
+        if store.engine().pause_queue(&queue, true).await? {
+            paused.push(queue);
+        }
     }
     let ended = async {
         loop {
-            let stats = store.stats().await?;
-            if stats
-                .queues
-                .iter()
-                .all(|queue| queue.processing.at_least == 0)
-            {
+            let queues = queues(store).await?;
+            if queues.iter().all(|(_, counts)| counts.processing == 0) {
                 return Ok::<_, alkstore::Error>(());
             }
             tokio::time::sleep(Duration::from_millis(100)).await;

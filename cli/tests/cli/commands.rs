@@ -99,6 +99,20 @@ fn dead_jobs_are_requeued_and_purged_after_a_yes() {
 }
 
 #[test]
+fn a_limit_applies_to_ids() {
+    for (command, done) in [("requeue", "requeued 1 job"), ("purge", "purged 1 job")] {
+        let target = Target::sqlite().seed();
+        let line = format!("{command} mail 7 6 --limit 1");
+        check(&target, &line, 0, "connection refused");
+        check(&target, &format!("{line} --yes"), 0, done);
+        let dead = check(&target, "jobs mail --dead", 0, "no such mailbox");
+        assert!(!dead.contains("connection refused"), "{dead}");
+        let line = format!("{command} mail 6 98 99 --limit 2 --yes");
+        check(&target, &line, 4, "0 jobs");
+    }
+}
+
+#[test]
 fn a_queue_is_paused_and_resumed() {
     for target in Target::both().map(Target::seed) {
         assert_eq!(target.run(&["pause", "mail"]), "mail is paused\n");
@@ -175,7 +189,9 @@ fn a_database_moves_to_the_other_engine_and_back() {
     // The seed has no entry for a stream itself.
     assert_eq!(before.len(), SEED.lines().count() + 1);
     let copied = sqlite.run(&["copy", &sqlite.url(), &postgres.url()]);
-    assert_eq!(copied, "copied 8 jobs, 3 events and 4 other entries\n");
+    let counts = "copied 8 jobs, 3 events and 4 other entries\n";
+    assert!(copied.starts_with(counts), "{copied}");
+    assert!(copied.ends_with(":\n  thumbnails\n"), "{copied}");
     postgres.run(&["copy", &postgres.url(), &back.url()]);
     assert_eq!(entries(&postgres), before);
     assert_eq!(entries(&back), before);

@@ -13,6 +13,7 @@
 
 mod browser;
 mod commands;
+mod copy;
 mod files;
 mod health;
 mod policies;
