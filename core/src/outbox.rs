@@ -215,7 +215,10 @@ impl<E: Engine> Outbox<E> {
             Some(error) if job.attempts >= job.max_attempts => (Report::Dead, error),
             Some(error) => (Report::Retried, error),
         };
-        self.queue.store().ends().log(report, &job, cause);
+        self.queue
+            .store()
+            .ends()
+            .log(report, &job, job.attempts, cause);
         Ok(true)
     }
 

@@ -37,7 +37,8 @@ pub(crate) enum Report {
 pub(crate) struct EndLog(Mutex<HashMap<(String, Report), (Instant, u64)>>);
 
 impl EndLog {
-    pub(crate) fn log(&self, report: Report, job: &Job, cause: &str) {
+    /// Logs the end of an attempt. Its number is not that of the claim if a step has ended since.
+    pub(crate) fn log(&self, report: Report, job: &Job, attempt: i64, cause: &str) {
         let mut windows = locked(&self.0);
         if windows.len() >= MAX_WINDOWS {
             windows.retain(|_, (since, _)| since.elapsed() < WINDOW);
@@ -56,7 +57,7 @@ impl EndLog {
                 report,
                 &job.queue,
                 job.id,
-                job.attempts,
+                attempt,
                 redacted(cause),
                 left_out,
             );

@@ -243,7 +243,9 @@ impl<E: Engine> JobHandle<E> {
     async fn end_and_log(&self, outcome: Outcome<'_>) -> Result<bool> {
         let landed = self.end(outcome).await?;
         if let (true, Outcome::Dead { error }) = (landed, outcome) {
-            self.store.ends().log(Report::Dead, &self.job, error);
+            self.store
+                .ends()
+                .log(Report::Dead, &self.job, self.job.attempts, error);
         }
         Ok(landed)
     }

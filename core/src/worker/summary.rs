@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct Summary {
     /// Jobs that were done, and events that were processed.
     pub done: u64,
-    /// Jobs that were snoozed.
+    /// Attempts that snoozed their job or event.
     pub snoozed: u64,
     /// Attempts that failed, and whose job or event is tried again.
     pub retried: u64,

@@ -30,6 +30,7 @@ mod reader;
 mod sql_producers;
 mod stress;
 mod support;
+mod telemetry;
 mod transaction;
 mod tx_end;
 mod unique;

@@ -75,18 +75,22 @@ impl<E: Engine> Instance<'_, E> {
             let process = (part.process)(part, shared, step.clone());
             process.instrument(span).await
         };
-        match unwound(work).await {
+        let end = match unwound(work).await {
             Ok(Processed::Committed { .. }) => {
                 self.record(End::Done, begun);
                 return Ok(Some(Handled::Done));
             }
             Ok(Processed::Moved) => return Ok(Some(Handled::Moved)),
-            Ok(Processed::Postponed(time)) => self.put_off = time,
+            Ok(Processed::Postponed(time)) => {
+                self.put_off = time;
+                End::Snoozed
+            }
             Ok(Processed::NotBegun(error)) if shared.store.is_closed() => return Err(error),
             Ok(Processed::NotBegun(error)) => {
                 let error = format!("{error:#}");
                 shared.list_failure(part.stream.name(), offset, attempt, &error);
                 self.warn(&error, offset, attempt);
+                End::Retried
             }
             Err(failure) => {
                 self.count.fail();
@@ -98,9 +102,10 @@ impl<E: Engine> Instance<'_, E> {
                     return self.give_up(step, error.to_owned(), begun).await.map(Some);
                 }
                 self.warn(error, offset, attempt);
+                End::Retried
             }
-        }
-        self.record(End::Retried, begun);
+        };
+        self.record(end, begun);
         self.take_back().await.map(|()| None)
     }
 

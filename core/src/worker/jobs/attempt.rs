@@ -79,7 +79,7 @@ impl<E: Engine> Claimed<E> {
     ) -> Arc<Self> {
         let cancel = shared.cancel.child();
         let held = shared.claims.hold(queue, &job, claimed, cancel.clone());
-        telemetry::started(&job.queue, job.run_time());
+        telemetry::started(&job);
         if let Some(seam) = shared.store.seam() {
             seam.set_work(Some(("job", job.id, &job.queue)));
         }
@@ -279,7 +279,7 @@ impl<E: Engine> Claimed<E> {
         if self.land(outcome, end).await
             && let Some(report) = report
         {
-            self.shared.store.ends().log(report, job, &text);
+            self.shared.store.ends().log(report, job, attempts, &text);
         }
     }
 
@@ -359,13 +359,17 @@ impl<E: Engine> Claimed<E> {
 
     fn end_because(&self, end: End, cause: &str) {
         if end == End::Lost {
-            self.shared.store.ends().log(Report::Lost, &self.job, cause);
+            self.shared
+                .store
+                .ends()
+                .log(Report::Lost, &self.job, self.attempts(), cause);
         }
         let keeps_output = self.job.has_policy || self.job.member_of.is_some();
         if end == End::Done && !keeps_output && self.output().is_some() {
             self.shared.store.ends().log(
                 Report::OutputDropped,
                 &self.job,
+                self.attempts(),
                 "its queue had no `keep_done` at the claim",
             );
         }

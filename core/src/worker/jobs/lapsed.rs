@@ -60,7 +60,10 @@ impl LapsedJobs {
                     .map(|turn| Box::new(turn) as Turn),
             };
             let Ok(turn) = turn else { return true };
-            shared.store.ends().log(Report::Lapsed, job, "");
+            shared
+                .store
+                .ends()
+                .log(Report::Lapsed, job, job.attempts, "");
             claimed.keep(turn);
             any_apart |= runs_apart;
             self.until = None;
