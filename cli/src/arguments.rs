@@ -229,7 +229,7 @@ pub(crate) struct Jobs {
     /// Lists claimed jobs instead of pending ones
     #[arg(long, group = "state")]
     processing: bool,
-    /// Lists jobs that wait in their groups instead of pending ones
+    /// Lists jobs that wait in their groups, and follow-ups that wait for their members, instead of pending ones
     #[arg(long, group = "state")]
     waiting: bool,
     /// Lists done jobs that the policy keeps instead of pending ones

@@ -63,7 +63,7 @@ impl std::fmt::Debug for PageOpts {
 }
 
 impl PageOpts {
-    /// Lets visitors requeue, cancel and purge jobs, and pause queues. By default the page only shows.
+    /// Lets visitors requeue, cancel and purge jobs, pause queues, and pause and run schedules. By default the page only shows.
     #[must_use]
     pub fn allow_changes(mut self, allow: bool) -> Self {
         self.allow_changes = allow;

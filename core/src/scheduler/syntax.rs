@@ -107,7 +107,7 @@ impl Expression {
         let spec = nickname.map_or(&*spec, |(_, fields)| fields);
         let fields: Vec<_> = spec.split_ascii_whitespace().collect();
         match fields[..] {
-            ["@every", ..] => Err("for an interval, use `schedule`"),
+            ["@every", ..] => Err("for an interval, use `JobBuilder::every` or `schedule`"),
             [first, ..] if first.starts_with("cron_tz=") || first.starts_with("tz=") => {
                 Err("give its time zone as the argument `zone`, not as `CRON_TZ=` or `TZ=`")
             }
