@@ -132,13 +132,20 @@ pub(super) async fn a_worker_uses_its_slots_and_no_more<H: Harness>(h: &H) {
 pub(super) async fn a_delayed_job_starts_when_it_is_ready<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
+    // The delay ends with the current second, which may be at once. So only the engine's times can show an early start.
     let worker = store.worker("w", ());
-    let running = Running::start(worker.queue(&queue, 2, async |_, _: i64| Ok(Done)));
-    let first = put(&queue, [1]).await;
+    let running = Running::start(worker.queue(&queue, 2, async |attempt, delay: i64| {
+        match delay > 0 && attempt.claimed_at < Some(attempt.created_at + delay) {
+            true => Ok(Outcome::Fail {
+                error: "it started early".to_owned(),
+            }),
+            false => Ok(Outcome::Done),
+        }
+    }));
+    let first = put(&queue, [0]).await;
     all_ended(h, &queue, &first).await;
     let opts = EnqueueOpts::default().delay(Duration::from_secs(1));
     let delayed = queue.enqueue(&1, opts).await.unwrap();
-    assert_eq!(job(&queue, delayed).await.attempts, 0);
     all_ended(h, &queue, &[delayed]).await;
     assert_eq!(running.stop(h).await.done, 2);
 }

@@ -154,7 +154,7 @@ async fn closing_ends_all_waiting_calls(#[case] plan: Plan) {
 #[rstest]
 #[case::inline(Plan::inline())]
 #[case::on_tasks(Plan::on_tasks())]
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_call_ends_at_its_own_deadline(#[case] plan: Plan) {
     let ledger = Ledger::new(plan);
     let limit = ledger.plan().timeout;
@@ -173,7 +173,7 @@ async fn each_call_ends_at_its_own_deadline(#[case] plan: Plan) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_blocked_batch_is_retried_until_the_deadline() {
     let ledger = Ledger::new(Plan::on_tasks());
     ledger.answer(5, || {

@@ -8,7 +8,9 @@ use std::time::Duration;
 use alkstore::{EnqueueOpts, Store};
 use alkstore_postgres::{Postgres, PostgresOptions};
 
-use crate::support::{database, enqueue, open_transactions, open_with, queue, soon};
+use crate::support::{
+    database, enqueue, in_time, open_migrated, open_transactions, open_with, queue, soon,
+};
 
 /// Polls a future `polls` times with a pause after each, then drops it.
 async fn drop_after<F: Future>(polls: usize, pause: Duration, future: F) {
@@ -114,8 +116,8 @@ async fn an_exhausted_pool_is_a_transient_error() {
     let options = PostgresOptions::new()
         .pool(1)
         .acquire_timeout(Duration::from_millis(500));
-    let store = open_with(&database, options).await;
-    let tx = store.begin_tx().await.unwrap();
+    let store = open_migrated(&database, options).await;
+    let tx = in_time(async || store.begin_tx().await).await;
     let error = soon(queue(&store, "work").enqueue(&1, alkstore::EnqueueOpts::default()))
         .await
         .unwrap_err();

@@ -6,7 +6,9 @@ use alkstore::{LISTENER_RECONNECTED, Store, WakeReceiver};
 use alkstore_contract_tests::postgres_server::{Mode, PostgresServer, Proxy, ServerOptions, Stop};
 use alkstore_postgres::{Postgres, PostgresOptions};
 
-use crate::support::{database, enqueue, eventually, open, open_with, queue, soon, within};
+use crate::support::{
+    database, enqueue, eventually, open, open_migrated, open_with, queue, soon, within,
+};
 
 /// Returns options whose re-read interval cannot hide a lost wake.
 fn wakes_only() -> PostgresOptions {
@@ -238,7 +240,7 @@ async fn listening_without_a_server_is_a_transient_error() {
     };
     let database = server.create_database();
     let options = wakes_only().acquire_timeout(Duration::from_millis(300));
-    let store = open_with(&database, options).await;
+    let store = open_migrated(&database, options).await;
     server.stop(Stop::Fast);
     let error = soon(store.listen("channel")).await.unwrap_err();
     assert!(error.is_transient(), "{error}");

@@ -10,7 +10,8 @@ use sqlx::{Connection as _, Executor as _, PgConnection, PgPool};
 use tokio::time::timeout;
 
 use crate::support::{
-    database, enqueue, eventually, open, open_migrated, open_transactions, queue, soon, within,
+    database, enqueue, eventually, in_time, open, open_migrated, open_transactions, queue, soon,
+    within,
 };
 
 /// A transaction of another process that holds locks.
@@ -74,13 +75,18 @@ fn working(database: &Database<'_>) -> String {
     )
 }
 
+/// Returns the payloads of all events, each once.
+fn payloads(database: &Database<'_>) -> String {
+    database.sql("SELECT DISTINCT encode(payload, 'escape') FROM alkstore.events")
+}
+
 #[tokio::test]
 async fn an_abandoned_publish_does_not_take_effect_later() {
     let database = database();
     open(&database).await;
     let store = open_migrated(&database, short_timeout(500).pool(2)).await;
     let stream = store.stream("stream").unwrap();
-    stream.publish(&0).await.unwrap();
+    in_time(async || stream.publish(&9).await).await;
     let holder = Holder::of_streams(&database).await;
     for n in 0..4 {
         if n % 2 == 0 {
@@ -97,7 +103,8 @@ async fn an_abandoned_publish_does_not_take_effect_later() {
     }
     eventually(async || waiting(&database) == "0").await;
     holder.release().await;
-    assert_eq!(stream.publish(&9).await.unwrap(), 2);
+    assert!(in_time(async || stream.publish(&9).await).await >= 2);
+    assert_eq!(payloads(&database), "9");
 }
 
 /// Its connection counts against the pool until then.
@@ -126,7 +133,8 @@ async fn an_abandoned_statement_is_cancelled() {
         })
         .await;
         assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "0");
-        enqueue(&queue(&store, "free"), 1).await;
+        let free = queue(&store, "free");
+        in_time(async || free.enqueue(&1, EnqueueOpts::default()).await).await;
     }
 }
 
@@ -155,7 +163,8 @@ async fn a_transaction_dropped_during_a_statement_frees_its_locks() {
             .await
             .unwrap_err();
         drop(tx);
-        within(Duration::from_secs(1), stream("own").publish(&2))
+        // Without a cancel, the rollback of a dropped transaction is given up after two seconds.
+        within(Duration::from_secs(2), stream("own").publish(&2))
             .await
             .unwrap();
         eventually(async || open_transactions(&database) == "1").await;
@@ -172,12 +181,15 @@ async fn two_transactions_of_one_task_on_one_stream_time_out() {
     let stores = [
         open_migrated(&database, short_timeout(500)).await,
         open_migrated(&database, short_timeout(500).statement_cache(false)).await,
-        Store::new(short_timeout(500).over_pool(pool).await.unwrap()),
+        Store::new(in_time(async || short_timeout(500).over_pool(pool.clone()).await).await),
     ];
     for store in stores {
-        let mut first = store.begin_tx().await.unwrap();
-        let mut second = store.begin_tx().await.unwrap();
-        first.publish_tx("stream", &1).await.unwrap();
+        let first = in_time(async || {
+            let mut tx = store.begin_tx().await?;
+            tx.publish_tx("stream", &1).await.map(|_| tx)
+        })
+        .await;
+        let mut second = in_time(async || store.begin_tx().await).await;
         let started = Instant::now();
         let error = soon(second.publish_tx("stream", &2)).await.unwrap_err();
         assert!(started.elapsed() < Duration::from_millis(1500));
@@ -197,10 +209,13 @@ async fn two_joined_transactions_of_one_task_on_one_stream_time_out() {
     open(&database).await;
     let store = open_migrated(&database, short_timeout(500)).await;
     let pool = PgPool::connect(&database.url()).await.unwrap();
-    let mut first = pool.begin().await.unwrap();
+    let first = in_time(async || {
+        let mut tx = pool.begin().await.unwrap();
+        let published = store.join_tx(&mut tx).publish_tx("stream", &1).await;
+        published.map(|_| tx)
+    })
+    .await;
     let mut second = pool.begin().await.unwrap();
-    let publish = store.join_tx(&mut first).publish_tx("stream", &1).await;
-    publish.unwrap();
     let error = soon(store.join_tx(&mut second).publish_tx("stream", &2))
         .await
         .unwrap_err();
@@ -211,10 +226,10 @@ async fn two_joined_transactions_of_one_task_on_one_stream_time_out() {
     );
     drop(second);
     first.commit().await.unwrap();
-    assert_eq!(
-        store.stream("stream").unwrap().publish(&3).await.unwrap(),
-        2
-    );
+    assert_eq!(payloads(&database), "1");
+    let stream = store.stream("stream").unwrap();
+    assert!(in_time(async || stream.publish(&1).await).await >= 2);
+    assert_eq!(payloads(&database), "1");
 }
 
 #[tokio::test]
@@ -278,12 +293,13 @@ async fn a_wait_that_was_cancelled_is_tried_again() {
 #[tokio::test]
 async fn a_statement_timeout_of_the_server_is_a_transient_error() {
     let database = database();
+    let store = open_migrated(&database, short_timeout(3000)).await;
+    hold_enqueues(&database);
+    // The pool has no session yet, so the limit applies to the enqueues and to nothing else.
     let name = database.name();
     database.sql(&format!(
         "ALTER DATABASE \"{name}\" SET statement_timeout = 200"
     ));
-    let store = open_migrated(&database, short_timeout(3000)).await;
-    hold_enqueues(&database);
     let held = queue(&store, "held");
     let enqueues = (0..6).map(|n| {
         let held = held.clone();

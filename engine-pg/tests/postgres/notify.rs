@@ -54,15 +54,13 @@ async fn a_burst_of_enqueues_has_few_notifications() {
         enqueue(&jobs, number).await;
     }
     let most = 2 + began.elapsed().as_millis() / 100;
-    let mut heard = 0;
-    while let Ok(notified) = tokio::time::timeout(Duration::from_millis(400), client.recv()).await {
+    let (mut heard, mut next) = (0, Ok(soon(client.recv()).await));
+    while let Ok(notified) = next {
         assert!(notified.unwrap().payload().ends_with("qwork"));
         heard += 1;
+        next = tokio::time::timeout(Duration::from_millis(400), client.recv()).await;
     }
-    assert!(
-        heard >= 1 && heard <= most,
-        "{heard} notifies, {most} at most"
-    );
+    assert!(heard <= most, "{heard} notifies, {most} at most");
     assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "200");
 }
 

@@ -260,6 +260,13 @@ async fn a_reconnected_session_listens_to_very_many_channels() {
     assert_eq!(soon(last.recv()).await.unwrap().channel(), "channel 19999");
 }
 
+/// Returns the time for which this thread has waited for a processor, or zero if the system does not tell.
+fn time_without_processor() -> Duration {
+    let figures = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    let nanos = figures.split(' ').nth(1).and_then(|text| text.parse().ok());
+    Duration::from_nanos(nanos.unwrap_or(0))
+}
+
 #[tokio::test]
 async fn a_flood_of_notifications_holds_up_no_other_task() {
     let database = Arc::new(database());
@@ -269,9 +276,10 @@ async fn a_flood_of_notifications_holds_up_no_other_task() {
     let worst = Arc::clone(&late);
     let ticking = tokio::spawn(async move {
         loop {
-            let began = Instant::now();
+            let (before, began) = (time_without_processor(), Instant::now());
             sleep(Duration::from_millis(5)).await;
             let this = began.elapsed() - Duration::from_millis(5);
+            let this = this.saturating_sub(time_without_processor().saturating_sub(before));
             let mut worst = worst.lock().unwrap();
             *worst = this.max(*worst);
         }

@@ -1,15 +1,13 @@
 //! Sessions that became unusable, and servers with too few of them.
 
-use std::time::Duration;
-
 use alkstore::{EnqueueOpts, Store};
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer, ServerOptions};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use futures::future::join_all;
 use sqlx::postgres::PgPoolOptions;
-use sqlx::{Executor as _, PgPool};
+use sqlx::{AssertSqlSafe, Executor as _, PgPool};
 
-use crate::support::{database, enqueue, open, open_with, queue, soon};
+use crate::support::{database, enqueue, eventually, open, open_with, queue, soon};
 
 /// Terminates the engine's sessions.
 fn terminate_sessions(database: &Database<'_>) {
@@ -117,20 +115,31 @@ async fn sessions_of_a_read_only_server_are_replaced_when_it_accepts_writes() {
 #[tokio::test]
 async fn sessions_that_the_server_ended_as_idle_are_replaced() {
     let database = database();
-    let name = database.name();
-    let set = |setting: &str| {
-        let server = database.server();
-        server.sql(
-            "postgres",
-            &format!("ALTER DATABASE \"{name}\" SET {setting}"),
-        );
-    };
-    set("idle_session_timeout = 50");
     let store = open_with(&database, PostgresOptions::new().listen(false)).await;
+    // A session gets a limit only with its last statement, so that no call races with the limit.
+    database.sql(
+        "CREATE TABLE limited (pid int);
+         CREATE FUNCTION set_limit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+             INSERT INTO public.limited VALUES (pg_backend_pid());
+             SET idle_session_timeout = 50;
+             RETURN NEW;
+         END $$;
+         CREATE TRIGGER set_limit BEFORE INSERT ON alkstore.jobs
+             FOR EACH ROW EXECUTE FUNCTION set_limit()",
+    );
+    let ended = async |pids: &str| {
+        let left = format!("SELECT count(*) FROM pg_stat_activity WHERE pid IN ({pids})");
+        eventually(async || database.sql(&left) == "0").await;
+    };
     let work = queue(&store, "work");
-    let id = enqueue(&work, 1).await;
-    tokio::time::sleep(Duration::from_millis(150)).await;
+    let enqueue_and_idle = async || {
+        let id = enqueue(&work, 1).await;
+        ended("SELECT pid FROM limited").await;
+        id
+    };
+    let id = enqueue_and_idle().await;
     assert!(work.get_job(id).await.unwrap().is_some());
+    enqueue_and_idle().await;
     let mut limits = vec!["idle_in_transaction_session_timeout"];
     // Postgres 17 and later have this one.
     let limit = "transaction_timeout";
@@ -139,20 +148,22 @@ async fn sessions_that_the_server_ended_as_idle_are_replaced() {
         limits.push(limit);
     }
     for limit in &limits {
-        // All sessions are new after the pause, and have the limit.
-        set(&format!("{limit} = 50"));
-        tokio::time::sleep(Duration::from_millis(150)).await;
-        enqueue(&work, 2).await;
+        enqueue_and_idle().await;
         let mut tx = store.begin_tx().await.unwrap();
-        tokio::time::sleep(Duration::from_millis(150)).await;
+        let pid = sqlx::query_scalar("SELECT pg_backend_pid()::text").fetch_one(tx.connection());
+        let pid: String = pid.await.unwrap();
+        // The limit of a transaction can end the session before it answers.
+        let set = AssertSqlSafe(format!("SET LOCAL {limit} = 50"));
+        tx.connection().execute(set).await.ok();
+        ended(&pid).await;
         let error = tx.publish_tx("stream", &1).await.unwrap_err();
         assert!(error.is_transient(), "{limit}: {error}");
-        drop(tx);
-        set(&format!("{limit} = 0"));
     }
-    tokio::time::sleep(Duration::from_millis(150)).await;
+    enqueue_and_idle().await;
     let claimed = work.claim_batch("w", 9).await.unwrap();
-    assert_eq!(claimed.len(), 1 + limits.len());
+    assert_eq!(claimed.len(), 3 + limits.len());
+    let sessions = database.sql("SELECT count(DISTINCT pid) FROM limited");
+    assert_eq!(sessions, claimed.len().to_string());
 }
 
 #[tokio::test]

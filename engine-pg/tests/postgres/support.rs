@@ -29,7 +29,21 @@ pub(crate) async fn open_migrated(
     options: PostgresOptions,
 ) -> Store<Postgres> {
     open(database).await.close().await;
-    open_with(database, options).await
+    Store::new(in_time(async || options.clone().open(&database.url()).await).await)
+}
+
+/// Repeats a call while it times out. On a busy machine, a short timeout that is meant for another call
+/// also ends one that has to connect or to compile a function. Such a call may have taken effect.
+pub(crate) async fn in_time<T>(mut call: impl AsyncFnMut() -> alkstore::Result<T>) -> T {
+    soon(async {
+        loop {
+            match call().await {
+                Err(error) if error.is_transient() && error.to_string().contains("timed out") => {}
+                result => return result.unwrap(),
+            }
+        }
+    })
+    .await
 }
 
 /// A role that can log in. Dropping it removes it from the server.

@@ -35,17 +35,20 @@ async fn a_write_beside_a_tx_of_the_same_task_times_out() {
     assert!(second.is_transient(), "{second:?}");
     assert!(started.elapsed() < Duration::from_secs(2));
     drop(tx);
-    queue
-        .enqueue("x", PLAIN())
-        .await
-        .expect("the writer is free");
+    // The rollback runs on another thread, and can take longer than the short timeout.
+    let dropped = Instant::now();
+    while let Err(error) = queue.enqueue("x", PLAIN()).await {
+        assert!(error.is_transient(), "{error:?}");
+        assert!(dropped.elapsed() < Duration::from_secs(2), "{error:?}");
+    }
 }
 
 #[tokio::test]
 async fn the_timeout_error_names_another_process() {
     let files = Files::new();
-    let store = files.open_with(short_timeout()).await;
-    let queue = store.queue("q", QueueOpts::default()).expect("a queue");
+    let (store, patient) = (files.open_with(short_timeout()).await, files.open().await);
+    let [queue, patient] =
+        [&store, &patient].map(|store| store.queue("q", QueueOpts::default()).expect("a queue"));
     let pool = files.pool().await;
     let tx = pool
         .begin_with("BEGIN IMMEDIATE")
@@ -68,10 +71,13 @@ async fn the_timeout_error_names_another_process() {
         "{}",
         chain(&error)
     );
-    let waiting = queue.enqueue("x", PLAIN());
+    // The rollback runs on another thread, and can take longer than the short timeout.
+    let waiting = patient.enqueue("x", PLAIN());
     let (waited, freed) = tokio::join!(waiting, tx.rollback());
     freed.expect("rolled back");
     waited.expect("enqueued once the lock is free");
+    let enqueued = queue.enqueue("x", PLAIN()).await;
+    enqueued.expect("the timeouts have left nothing behind");
 }
 
 #[tokio::test]
@@ -92,8 +98,9 @@ async fn a_write_after_a_stale_read_tells_to_begin_again() {
         .enqueue_tx("q", PLAIN(), "mine")
         .await;
     let error = error.expect_err("what it read is stale");
+    // A wait would last for a busy timeout: five seconds of the store, or ten of the pool.
     assert!(
-        started.elapsed() < Duration::from_millis(50),
+        started.elapsed() < Duration::from_secs(2),
         "{:?}",
         started.elapsed()
     );

@@ -81,7 +81,8 @@ impl Plan {
     pub(super) fn inline() -> Self {
         Self {
             inline: true,
-            timeout: Duration::from_millis(500),
+            // The tests that wait for it have paused time.
+            timeout: Duration::from_secs(3),
             seed: 0,
             failing: 0,
         }
