@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::ops::Range;
 
-use crate::books::{Books, Kind};
+use crate::books::{Books, Entry, Kind};
 use crate::journal::Epoch;
 
 /// Broken rules, each with its number of violations and the first of them.
@@ -64,6 +64,7 @@ pub(crate) fn check(books: &Books, epochs: &[Epoch], findings: &mut Findings) {
     }
     transfers(books, findings);
     accounts(books, findings);
+    payrolls(books, findings);
     for kind in [Kind::Published, Kind::Limited, Kind::Rated] {
         for entry in books.of(kind) {
             let is_whole =
@@ -124,7 +125,10 @@ fn transfers(books: &Books, findings: &mut Findings) {
             findings.require(false, "transfers and effects differ", (kind, entry));
         }
     }
-    for entry in books.of(Kind::UniqueRunAgain) {
+    for entry in [Kind::UniqueRunAgain, Kind::Statement]
+        .into_iter()
+        .flat_map(|kind| books.of(kind))
+    {
         findings.require(
             transfers.contains(entry),
             "a unique job has no transfer",
@@ -174,11 +178,34 @@ fn accounts(books: &Books, findings: &mut Findings) {
                 );
             }
         }
-        let last = [Kind::Transfer, Kind::UniqueRunAgain].map(|kind| paid(kind).next_back());
-        findings.require(
-            last[0] == last[1],
-            "a unique job missed the last change",
-            last,
-        );
+        for unique in [Kind::UniqueRunAgain, Kind::Statement] {
+            let last = [Kind::Transfer, unique].map(|kind| paid(kind).next_back());
+            findings.require(
+                last[0] == last[1],
+                "a unique job missed the last change",
+                (unique, last),
+            );
+        }
+    }
+}
+
+/// Checks that each payroll has its salaries, a refund for the one that died, and a payslip that came after all of them.
+fn payrolls(books: &Books, findings: &mut Findings) {
+    let set = |kind| books.of(kind).iter().copied().collect::<HashSet<_>>();
+    let salaries = books.of(Kind::Payroll).iter().flat_map(|&first| {
+        (1..first.value).map(move |serial| Entry {
+            id: first.id + serial,
+            serial,
+            ..first
+        })
+    });
+    for (kind, expected) in [
+        (Kind::Salary, salaries.collect()),
+        (Kind::Refund, set(Kind::Payroll)),
+        (Kind::Payslip, set(Kind::Payroll)),
+    ] {
+        for entry in expected.symmetric_difference(&set(kind)) {
+            findings.require(false, "payrolls and effects differ", (kind, entry));
+        }
     }
 }

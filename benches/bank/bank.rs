@@ -1,17 +1,18 @@
 //! The store of the bank, with its queues, policies and schedules.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use alkstore::{
-    BoxedEngine, BoxedStore, CatchUp, JobState, Outbox, Policy, QueueOpts, ScheduleOpts, Store,
-    Stream, TypedQueue,
+    BoxedEngine, BoxedStore, CatchUp, JobState, Policy, QueueOpts, Store, TypedQueue, TypedStream,
 };
 use alkstore_postgres::PostgresOptions;
 use alkstore_sqlite::{SqliteOptions, Synchronous};
 
 use crate::books::{Books, Entry, Kind};
 use crate::client::Config;
+use crate::load::Load;
 use crate::{EngineName, Plant, Result};
 
 pub(crate) const CHANNEL: &str = "balances";
@@ -27,6 +28,9 @@ pub(crate) const KEPT_EVENTS: i64 = 5;
 pub(crate) struct Bank {
     pub(crate) store: BoxedStore,
     pub(crate) config: Config,
+    pub(crate) load: Load,
+    /// New transfers wait for the workers.
+    pub(crate) is_behind: AtomicBool,
 }
 
 impl Bank {
@@ -48,6 +52,8 @@ impl Bank {
         Ok(Self {
             store,
             config: config.clone(),
+            load: Load::of(&config.arguments),
+            is_behind: AtomicBool::new(false),
         })
     }
 
@@ -57,7 +63,9 @@ impl Bank {
         // A minute in the past, so that both schedules fire in the shortest run.
         let bank = Self::open(config, -60).await?;
         let (store, policy) = (&bank.store, Policy::default);
-        store.with_tx(Books::create).await?;
+        store
+            .with_tx(async |tx| Books::create(tx, bank.load.accounts).await)
+            .await?;
         let mut policies = vec![(Kind::Request, policy().keep_done(Duration::from_secs(60)))];
         if !config.has(Plant::NoPolicy) {
             policies.extend([
@@ -75,10 +83,10 @@ impl Bank {
         for (kind, policy) in policies {
             bank.queue(kind)?.set_policy(policy).await?;
         }
-        let (name, entry) = (Kind::Interval.name(), Entry::default());
-        let opts = ScheduleOpts::default().queue_opts(queue_opts());
-        let interval = store
-            .schedule(&name, "@every 3s", &name, &entry, opts)
+        let (queue, entry) = (bank.queue(Kind::Interval)?, Entry::default());
+        let interval = queue
+            .job(&entry)
+            .every(queue.name(), Duration::from_secs(3))
             .await?;
         let queue = bank.queue(Kind::Cron)?;
         let cron = queue
@@ -90,15 +98,19 @@ impl Bank {
     }
 
     pub(crate) fn queue(&self, kind: Kind) -> Result<TypedQueue<BoxedEngine, Entry>> {
-        Ok(self.store.queue(&kind.name(), queue_opts())?.typed())
+        let opts = match kind {
+            Kind::Salary => queue_opts().dead_letter_retention(Duration::from_secs(1)),
+            _ => queue_opts(),
+        };
+        Ok(self.store.queue(&kind.name(), opts)?.typed())
     }
 
-    pub(crate) fn stream(&self, kind: Kind) -> Result<Stream<BoxedEngine>> {
-        Ok(self.store.stream(&kind.name())?)
+    pub(crate) fn stream(&self, kind: Kind) -> Result<TypedStream<BoxedEngine, Entry>> {
+        Ok(self.store.stream(&kind.name())?.typed())
     }
 
-    pub(crate) fn outbox(&self) -> Result<Outbox<BoxedEngine>> {
-        Ok(self.store.outbox_with("receipts", queue_opts())?)
+    pub(crate) fn outbox(&self) -> Result<TypedQueue<BoxedEngine, Entry>> {
+        Ok(self.store.outbox_with("receipts", queue_opts())?.typed())
     }
 
     /// Returns whether a queue has at least this number of jobs in a state. New business waits for
@@ -119,15 +131,10 @@ impl Bank {
             is_long || stream.consumers.iter().any(|consumer| consumer.lag > 0)
         });
         let queues = stats.queues.iter().filter(|q| {
-            let counts = [
-                q.ready,
-                q.delayed,
-                q.processing,
-                q.lapsed,
-                q.waiting,
-                q.dead,
-            ];
-            counts.iter().any(|count| count.at_least > 0)
+            let live = [q.ready, q.delayed, q.processing, q.lapsed, q.waiting];
+            // Only salaries stay dead.
+            live.iter().any(|count| count.at_least > 0)
+                || q.dead.at_least > 0 && q.name != Kind::Salary.name()
         });
         let streams = streams.map(|stream| format!("{stream:?}"));
         Ok(streams
@@ -136,9 +143,9 @@ impl Bank {
     }
 }
 
-fn queue_opts() -> QueueOpts {
+pub(crate) fn queue_opts() -> QueueOpts {
     QueueOpts::default()
-        .visibility_timeout(Duration::from_secs(LEASE_S.unsigned_abs()))
+        .lease(Duration::from_secs(LEASE_S.unsigned_abs()))
         .max_attempts(MAX_ATTEMPTS)
         .constant_backoff(Duration::from_secs(1))
 }

@@ -9,9 +9,6 @@ use crate::Result;
 
 pub(crate) type Tx = alkstore::Tx<alkstore::BoxedEngine>;
 
-/// Number of accounts. Each opens with a balance of zero.
-pub(crate) const ACCOUNTS: i64 = 8;
-
 /// The mechanism that writes an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Kind {
@@ -35,10 +32,20 @@ pub(crate) enum Kind {
     Debit,
     /// Its last step.
     Credit,
+    /// The transaction that sends a fan-in.
+    Payroll,
+    /// A member of it, handled in a batch. The first of each payroll dies instead.
+    Salary,
+    /// The reaction to that death.
+    Refund,
+    /// The follow-up, with the number of members that it has found ended.
+    Payslip,
+    /// A debounced job.
+    Statement,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 23] = [
         Self::Transfer,
         Self::Fee,
         Self::Grouped,
@@ -57,6 +64,11 @@ impl Kind {
         Self::Cron,
         Self::Debit,
         Self::Credit,
+        Self::Payroll,
+        Self::Salary,
+        Self::Refund,
+        Self::Payslip,
+        Self::Statement,
     ];
 
     /// Returns the name of its queue, stream, consumer or schedule.
@@ -111,7 +123,7 @@ pub(crate) struct Books {
 }
 
 impl Books {
-    pub(crate) async fn create(tx: &mut Tx) -> Result {
+    pub(crate) async fn create(tx: &mut Tx, accounts: i64) -> Result {
         let counter = if is_postgres(tx) {
             "BIGSERIAL"
         } else {
@@ -124,7 +136,7 @@ impl Books {
              CREATE INDEX holders ON entries (serial) WHERE kind = 'Lock'"
         );
         execute(tx, tables).await?;
-        for id in 0..ACCOUNTS {
+        for id in 0..accounts {
             execute(tx, format!("INSERT INTO accounts VALUES ({id}, 0, 0)")).await?;
         }
         Ok(())

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::bank::{Bank, CHANNEL};
 use crate::books::Kind;
 use crate::journal::Note;
-use crate::{Arguments, Plant, Result, block_on, disk, handlers, teller};
+use crate::{Arguments, Plant, Result, block_on, disk, handlers, load, teller};
 
 /// Variable with the [`Config`] of a client, as JSON.
 pub(crate) const VARIABLE: &str = "ALKSTORE_BANK_CLIENT";
@@ -96,15 +96,19 @@ async fn serve(bank: &Bank, closed: &StopToken) {
         }
     }
     let (mut rng, never) = (Rng::with_seed(bank.config.seed), StopToken::new());
-    let pause_ms = u64::from(bank.config.arguments.pause_ms);
+    let pause_ms = bank.load.pause_ms;
     let mut every = |mean_ms, stop| Loop {
         bank,
         stop,
         mean_ms,
         rng: rng.fork(),
     };
+    let transfers = (0..bank.load.tellers).map(|_| every(pause_ms, closed).run(teller::transfer));
+    let transfers = join_all(transfers).map(drop).boxed_local();
     let business = join_all([
-        every(pause_ms, closed).run(teller::transfer),
+        transfers,
+        every(250, closed).run(async |bank, _| load::watch_backlog(bank).await),
+        every(pause_ms * 16, closed).run(teller::payroll),
         every(pause_ms * 8, closed).run(teller::request),
         every(pause_ms * 8, closed).run(teller::pay_once),
         every(1500, closed).run(teller::count_under_lock),

@@ -2,69 +2,78 @@
 
 use std::time::Duration;
 
-use alkstore::worker::{Attempt, AttemptResult, ConsumerOpts, Outcome, Received, TrimOpts, Worker};
-use alkstore::{BoxedEngine, DAY, StreamEvent};
+use alkstore::worker::{
+    Attempt, AttemptBatch, AttemptResult, Failure, Outcome, Received, ReceivedBatch, TrimOpts,
+    Worker,
+};
+use alkstore::{BoxedEngine, DAY};
 
 use crate::Result;
-use crate::bank::{Bank, KEPT_EVENTS};
+use crate::bank::{Bank, KEPT_EVENTS, queue_opts};
 use crate::books::{Entry, Kind, Tx};
 use crate::client::pause;
 use crate::journal::{Note, SECOND, now};
+use crate::load::Load;
 use crate::teller::new_id;
 
-pub(crate) fn worker(bank: &Bank) -> Result<Worker<BoxedEngine, ()>> {
+pub(crate) fn worker(bank: &Bank) -> Result<Worker<BoxedEngine, Load>> {
     let (transfers, published) = (bank.stream(Kind::Transfer)?, bank.stream(Kind::Published)?);
-    let batch = || ConsumerOpts::default().batch(20);
+    let consumer = |kind: Kind| transfers.consumer(&kind.name());
+    let slots = |kind| bank.queue(kind).map(|queue| queue.slots(bank.load.slots));
     let trim = || {
         TrimOpts::default()
             .max_events(KEPT_EVENTS)
             .interval(Duration::from_secs(2))
     };
+    let (wires, salaries) = (bank.queue(Kind::Debit)?, bank.queue(Kind::Salary)?);
     let mut worker = bank
         .store
-        .worker("bank", ())
+        .worker("bank", bank.load)
         .schedules()
         .sweep(Duration::from_secs(10))
-        .outbox(&bank.outbox()?, 2, deliver)
-        .stream(&transfers, &Kind::Consumer.name(), book_event)
-        .stream_with(&published, &Kind::Published.name(), batch(), book_event)
-        .stream_batch(
-            &transfers,
-            &Kind::BatchConsumer.name(),
-            batch(),
-            book_events,
-        )
-        .stream_by_key_tx(&transfers, &bank.queue(Kind::KeyConsumer)?, 2, book_job)
-        .trim(&transfers, trim())
-        .trim(&published, trim());
-    let wires = bank.queue(Kind::Debit)?;
-    worker = worker
-        .queue_tx(&bank.queue(Kind::Grouped)?, 2, book_job)
-        .handle(wires.slots(2), wire)
+        .handle(bank.outbox()?.slots(bank.load.slots), deliver)
+        .handle_tx(consumer(Kind::Consumer), book_event)
         .handle_tx(
-            bank.queue(Kind::Fee)?.slots(2),
-            async move |tx, attempt, entry| {
-                let key = entry.id.to_string();
-                wires
-                    .signal_unique_tx(tx, &key, "cleared", &entry.value)
-                    .await?;
-                book_job(tx, attempt, entry).await
+            published.consumer(&Kind::Published.name()).per_commit(20),
+            book_event,
+        )
+        .handle_tx(consumer(Kind::BatchConsumer).batches(20), book_events)
+        .handle_tx(transfers.by_key(slots(Kind::KeyConsumer)?), book_job)
+        .trim(&transfers, trim())
+        .trim(&published, trim())
+        .handle_tx(slots(Kind::Grouped)?, book_job)
+        .handle_tx(slots(Kind::UniqueRunAgain)?, book_job)
+        .handle_tx(salaries.batches(10), book_salaries)
+        .handle_tx(
+            salaries.deaths().opts(queue_opts()),
+            async |tx, attempt, death| {
+                death.payload.book(tx, Kind::Refund).await?;
+                mostly_done(attempt.state)
             },
-        );
+        )
+        .handle(slots(Kind::Debit)?, wire)
+        .handle_tx(slots(Kind::Fee)?, async move |tx, attempt, entry| {
+            let key = entry.id.to_string();
+            wires
+                .signal_unique_tx(tx, &key, "cleared", &entry.value)
+                .await?;
+            book_job(tx, attempt, entry).await
+        });
     for kind in [
         Kind::UniqueKeep,
-        Kind::UniqueRunAgain,
+        Kind::Statement,
         Kind::Request,
+        Kind::Payslip,
         Kind::Interval,
         Kind::Cron,
     ] {
-        worker = worker.queue_tx(&bank.queue(kind)?, 1, book_job);
+        worker = worker.handle_tx(bank.queue(kind)?.slots(1), book_job);
     }
     Ok(worker)
 }
 
 /// Books a job. Some attempts then fail, and some grouped jobs die.
-async fn book_job(tx: &mut Tx, attempt: Attempt<()>, mut entry: Entry) -> AttemptResult {
+async fn book_job(tx: &mut Tx, attempt: Attempt<Load>, mut entry: Entry) -> AttemptResult {
     let kind = Kind::ALL
         .into_iter()
         .find(|kind| kind.name() == attempt.queue)
@@ -72,6 +81,10 @@ async fn book_job(tx: &mut Tx, attempt: Attempt<()>, mut entry: Entry) -> Attemp
     match kind {
         Kind::Interval => entry.id = attempt.id,
         Kind::Cron => entry.id = attempt.boundary().ok_or("no boundary")?,
+        Kind::Payslip => {
+            let members = tx.fan_in_tx(attempt.id).await?.ok_or("no fan-in")?;
+            entry.value = (members.done + members.dead).try_into()?;
+        }
         Kind::Request => {
             let output = Entry::new(new_id(&mut fastrand::Rng::new()));
             output.book(tx, Kind::Output).await?;
@@ -80,36 +93,51 @@ async fn book_job(tx: &mut Tx, attempt: Attempt<()>, mut entry: Entry) -> Attemp
         _ => {}
     }
     entry.book(tx, kind).await?;
-    pause(fastrand::u64(..5)).await;
-    match (fastrand::u8(..50), kind) {
-        (0, _) => Err("a planned failure".into()),
-        (1, Kind::Grouped | Kind::KeyConsumer) => Ok(Outcome::Fail {
-            error: "a planned death".into(),
-        }),
+    let load = attempt.state;
+    load.linger(fastrand::u64(..5)).await;
+    match kind {
+        _ if load.once_in(50) => Err("a planned failure".into()),
+        Kind::Grouped | Kind::KeyConsumer if load.once_in(50) => Ok(death()),
         _ => Ok(Outcome::Done),
     }
 }
 
+/// Books salaries, of which the first of each payroll dies.
+async fn book_salaries(
+    tx: &mut Tx,
+    batch: AttemptBatch<Load>,
+    entries: Vec<Entry>,
+) -> std::result::Result<Vec<Outcome>, Failure> {
+    let mut outcomes = Vec::new();
+    for entry in entries {
+        outcomes.push(match entry.serial {
+            0 => death(),
+            _ => entry.book(tx, Kind::Salary).await.map(|()| Outcome::Done)?,
+        });
+    }
+    mostly_done(batch.state).map(|_| outcomes)
+}
+
 /// Books a transfer in steps. Its fee sends the signal with the amount, and some runs die after that.
-async fn wire(mut run: Attempt<()>, entry: Entry) -> AttemptResult {
-    let book = async |run: &Attempt<()>, entry: Entry, kind: Kind| {
+async fn wire(mut run: Attempt<Load>, entry: Entry) -> AttemptResult {
+    let load = run.state;
+    let book = async |run: &Attempt<Load>, entry: Entry, kind: Kind| {
         run.step_tx(&kind.name(), async |tx| {
             entry.book(tx, kind).await?;
-            mostly_done().map(drop)
+            mostly_done(load).map(drop)
         })
         .await
     };
     book(&run, entry, Kind::Debit).await?;
     let value = run.signal("cleared", DAY).await?.ok_or("no signal")?;
-    if fastrand::u8(..50) == 0 {
-        let error = "a planned death".into();
-        return Ok(Outcome::Fail { error });
+    if load.once_in(50) {
+        return Ok(death());
     }
     book(&run, Entry { value, ..entry }, Kind::Credit).await?;
-    mostly_done()
+    mostly_done(load)
 }
 
-async fn book_event(tx: &mut Tx, event: Received<()>, entry: Entry) -> AttemptResult {
+async fn book_event(tx: &mut Tx, event: Received<Load>, entry: Entry) -> AttemptResult {
     let is_transfer = *event.stream == Kind::Transfer.name();
     entry
         .book(
@@ -121,28 +149,37 @@ async fn book_event(tx: &mut Tx, event: Received<()>, entry: Entry) -> AttemptRe
             },
         )
         .await?;
-    mostly_done()
+    mostly_done(event.state)
 }
 
-async fn book_events(tx: &mut Tx, (): (), events: Vec<(StreamEvent, Entry)>) -> AttemptResult {
-    for (_, entry) in events {
+async fn book_events(
+    tx: &mut Tx,
+    batch: ReceivedBatch<Load>,
+    entries: Vec<Entry>,
+) -> AttemptResult {
+    for entry in entries {
         entry.book(tx, Kind::BatchConsumer).await?;
     }
-    mostly_done()
+    mostly_done(batch.state)
 }
 
-async fn deliver(_: Attempt<()>, entry: Entry) -> AttemptResult {
-    mostly_done()?;
+async fn deliver(attempt: Attempt<Load>, entry: Entry) -> AttemptResult {
+    mostly_done(attempt.state)?;
     pause(10).await;
     Note::Delivered(entry.id).send();
     Ok(Outcome::Done)
 }
 
-fn mostly_done() -> AttemptResult {
-    match fastrand::u8(..100) {
-        0 => Err("a planned failure".into()),
-        _ => Ok(Outcome::Done),
+fn mostly_done(load: Load) -> AttemptResult {
+    match load.once_in(100) {
+        true => Err("a planned failure".into()),
+        false => Ok(Outcome::Done),
     }
+}
+
+fn death() -> Outcome {
+    let error = "a planned death".into();
+    Outcome::Fail { error }
 }
 
 /// Claims without a worker, to know bounds of each claim's time.

@@ -3,7 +3,6 @@
 //! This process injects the faults and keeps the journal. Its children are the clients.
 //! `docs/reliability.md` describes the faults and the checks.
 
-#![allow(deprecated, reason = "they take the same path as their successors")]
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -19,6 +18,7 @@ mod faults;
 mod fleet;
 mod handlers;
 mod journal;
+mod load;
 mod resources;
 mod run;
 mod servers;
@@ -42,9 +42,9 @@ struct Arguments {
     /// Seed of the faults and the transfers.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Mean pause between the transfers of a client, in milliseconds.
-    #[arg(long, default_value_t = 700)]
-    pause_ms: u32,
+    /// Brings in as much business as the workers can do.
+    #[arg(long)]
+    loaded: bool,
     /// Bugs to plant, which the audit must find.
     #[arg(long, value_delimiter = ',')]
     plant: Vec<Plant>,

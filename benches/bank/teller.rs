@@ -1,23 +1,25 @@
 //! New business. Each success of the store is acknowledged to the journal.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use alkstore::{EnqueueOpts, JobState, OnConflict, Policy, Waited};
+use alkstore::{JobState, OnConflict, Policy, SECOND, Waited};
 use fastrand::Rng;
 
 use crate::bank::{Bank, CHANNEL, LEASE_S, MAX_ATTEMPTS};
-use crate::books::{ACCOUNTS, Entry, Kind, Tx, execute, is_postgres, number};
+use crate::books::{Entry, Kind, Tx, execute, is_postgres, number};
 use crate::client::{pause, retry};
 use crate::journal::{Note, ack, now};
 use crate::{Plant, Result};
 
 /// Moves money, with its jobs, message, event and notify. One transaction in ten rolls back.
 pub(crate) async fn transfer(bank: &Bank, rng: &mut Rng) -> Result {
-    if bank.has_jobs(Kind::Grouped, JobState::Waiting, 20).await? {
+    if bank.is_behind.load(Relaxed) {
         return Ok(());
     }
-    let (id, value, payer) = (new_id(rng), rng.i64(1..10_000), rng.i64(0..ACCOUNTS));
-    let payee = (payer + rng.i64(1..ACCOUNTS)) % ACCOUNTS;
+    let accounts = bank.load.accounts;
+    let (id, value, payer) = (new_id(rng), rng.i64(1..10_000), rng.i64(0..accounts));
+    let payee = (payer + rng.i64(1..accounts)) % accounts;
     let begun = now();
     let mut tx = bank.store.begin_tx().await?;
     // In the order of the accounts, which avoids deadlocks.
@@ -45,7 +47,7 @@ pub(crate) async fn transfer(bank: &Bank, rng: &mut Rng) -> Result {
     };
     entry.book(&mut tx, Kind::Transfer).await?;
     announce(bank, &mut tx, &entry, rng).await?;
-    pause(rng.u64(..20)).await;
+    bank.load.linger(rng.u64(..20)).await;
     if bank.config.has(Plant::FalseAck) {
         ack(Kind::Transfer, new_id(rng), begun);
     }
@@ -65,18 +67,25 @@ pub(crate) async fn transfer(bank: &Bank, rng: &mut Rng) -> Result {
 }
 
 async fn announce(bank: &Bank, tx: &mut Tx, entry: &Entry, rng: &mut Rng) -> Result {
-    let (opts, key) = (EnqueueOpts::default, entry.payer.to_string());
+    let (fees, key) = (bank.queue(Kind::Fee)?, entry.payer.to_string());
     for _ in 0..=u8::from(bank.config.has(Plant::DoubleJob)) {
-        let fee = opts().group(&key).delay(Duration::from_secs(rng.u64(..2)));
-        bank.queue(Kind::Fee)?.enqueue_tx(tx, entry, fee).await?;
+        let fee = fees.job(entry).group(&key).delay(rng.u32(..2) * SECOND);
+        fee.send_tx(tx).await?;
     }
     if !bank.config.has(Plant::NoMessage) {
-        bank.outbox()?.enqueue_tx(tx, entry, opts()).await?;
+        bank.outbox()?.job(entry).send_tx(tx).await?;
     }
-    let statements = bank.queue(Kind::UniqueRunAgain)?;
-    statements
-        .enqueue_unique_tx(tx, &key, entry, opts().group(&key), OnConflict::RunAgain)
-        .await?;
+    let (reviews, statements) = (
+        bank.queue(Kind::UniqueRunAgain)?,
+        bank.queue(Kind::Statement)?,
+    );
+    let review = reviews
+        .job(entry)
+        .group(&key)
+        .unique(&key, OnConflict::RunAgain);
+    review.send_tx(tx).await?;
+    let statement = statements.job(entry).debounce(&key, SECOND, 3 * SECOND);
+    statement.send_tx(tx).await?;
     let (wires, wire) = (bank.queue(Kind::Debit)?, entry.id.to_string());
     let run = wires.job(entry).unique(&wire, OnConflict::Keep);
     run.send_tx(tx).await?;
@@ -84,15 +93,14 @@ async fn announce(bank: &Bank, tx: &mut Tx, entry: &Entry, rng: &mut Rng) -> Res
     if rng.u8(..3) == 0 {
         return announce_in_sql(tx, entry).await;
     }
-    let grouped = opts().group(&key).priority(rng.i64(0..3));
-    bank.queue(Kind::Grouped)?
-        .enqueue_tx(tx, entry, grouped)
-        .await?;
-    let stream = Kind::Transfer.name();
+    let (grouped, transfers) = (bank.queue(Kind::Grouped)?, bank.stream(Kind::Transfer)?);
+    let job = grouped.job(entry).group(&key).priority(rng.i64(0..3));
+    job.send_tx(tx).await?;
     if rng.bool() {
-        tx.append_tx(&stream, Some(&key), entry).await?;
+        transfers.event(entry).key(&key).send_tx(tx).await?;
     } else {
-        tx.publish_with_key_tx(&stream, Some(&key), entry).await?;
+        tx.publish_with_key_tx(transfers.name(), Some(&key), entry)
+            .await?;
     }
     Ok(())
 }
@@ -122,7 +130,7 @@ pub(crate) async fn request(bank: &Bank, rng: &mut Rng) -> Result {
         return Ok(());
     }
     let (queue, entry, begun) = (bank.queue(Kind::Request)?, Entry::new(new_id(rng)), now());
-    let id = queue.enqueue(&entry, EnqueueOpts::default()).await?;
+    let id = queue.job(&entry).send().await?;
     ack(Kind::Request, entry.id, begun);
     let output = match queue.wait(id, Duration::from_secs(5)).await? {
         Waited::Live(_) => return Ok(()),
@@ -149,15 +157,35 @@ pub(crate) async fn pay_once(bank: &Bank, rng: &mut Rng) -> Result {
     );
     let key = entry.id.to_string();
     let enqueue = async || {
-        let opts = EnqueueOpts::default().unique_for(Duration::from_secs(300));
-        Ok(queue
-            .enqueue_unique(&key, &entry, opts, OnConflict::Keep)
-            .await?)
+        let job = queue.job(&entry).unique_for(300 * SECOND);
+        Ok(job.unique(&key, OnConflict::Keep).send().await?)
     };
     retry(&enqueue).await;
     ack(Kind::UniqueKeep, entry.id, begun);
     pause(rng.u64(..50)).await;
     retry(&enqueue).await;
+    Ok(())
+}
+
+/// Sends salaries as the members of a fan-in, whose follow-up is the payslip.
+pub(crate) async fn payroll(bank: &Bank, rng: &mut Rng) -> Result {
+    if bank.is_behind.load(Relaxed) {
+        return Ok(());
+    }
+    let (first, value, begun) = (new_id(rng), rng.i64(2..8), now());
+    let entry = |serial| Entry {
+        serial,
+        value,
+        ..Entry::new(first + serial)
+    };
+    let entries: Vec<_> = (0..value).map(entry).collect();
+    let (salaries, payslips) = (bank.queue(Kind::Salary)?, bank.queue(Kind::Payslip)?);
+    let mut tx = bank.store.begin_tx().await?;
+    entries[0].book(&mut tx, Kind::Payroll).await?;
+    let fan_in = salaries.each(&entries).then(payslips.job(&entries[0]));
+    fan_in.send_tx(&mut tx).await?;
+    tx.commit().await?;
+    ack(Kind::Payroll, first, begun);
     Ok(())
 }
 
@@ -179,11 +207,12 @@ pub(crate) async fn batches(bank: &Bank, rng: &mut Rng) -> Result {
             };
             let entries: Vec<_> = (0..SIZE).map(entry).collect();
             if kind == Kind::Published {
-                let events: Vec<_> = entries.iter().map(|entry| (None, entry)).collect();
-                bank.stream(kind)?.publish_batch(&events).await?;
+                bank.stream(kind)?.each(&entries).send().await?;
             } else {
                 queue
-                    .enqueue_batch(&entries, EnqueueOpts::default().group(payer.to_string()))
+                    .each(&entries)
+                    .group(&payer.to_string())
+                    .send()
                     .await?;
             }
             entries.iter().for_each(|entry| ack(kind, entry.id, begun));
@@ -204,7 +233,10 @@ pub(crate) async fn change_policy(bank: &Bank, rng: &mut Rng) -> Result {
     policy.limit = rng.bool().then(|| rng.i64(2..5));
     policy.keep_done_s = rng.bool().then_some(5);
     if rng.u8(..4) == 0 {
-        policy = policy.rate(50, Duration::from_secs(1)).burst(5);
+        policy = policy.rate((50 * bank.load.scale).into(), SECOND).burst(5);
+    }
+    if rng.u8(..4) == 0 {
+        policy = policy.group_rate(10, SECOND);
     }
     Ok(bank.queue(kind)?.set_policy(policy).await?)
 }
@@ -220,26 +252,30 @@ pub(crate) async fn count_under_lock(bank: &Bank, rng: &mut Rng) -> Result {
             0
         }
     );
-    let counted = store.with_lock(&name, LEASE_S, async |lock| {
-        let next = "SELECT coalesce(max(serial), 0) + 1 FROM entries WHERE kind = 'Lock'";
-        let serial = store
-            .with_tx(async |tx| number(tx, next.into()).await)
-            .await?;
-        pause(rng.u64(..600)).await;
-        let begun = now();
-        let mut tx = store.begin_tx().await?;
-        if tx.assert_lock(lock).await? {
-            let entry = Entry {
-                serial,
-                value: lock.token(),
-                ..Entry::new(id)
-            };
-            entry.book(&mut tx, Kind::Lock).await?;
-            tx.commit().await?;
-            ack(Kind::Lock, id, begun);
-        }
-        Ok(())
-    });
+    let counted = store.run_locked(
+        &name,
+        Duration::from_secs(LEASE_S.unsigned_abs()),
+        async |lock| {
+            let next = "SELECT coalesce(max(serial), 0) + 1 FROM entries WHERE kind = 'Lock'";
+            let serial = store
+                .with_tx(async |tx| number(tx, next.into()).await)
+                .await?;
+            pause(rng.u64(..600)).await;
+            let begun = now();
+            let mut tx = store.begin_tx().await?;
+            if tx.assert_lock(lock).await? {
+                let entry = Entry {
+                    serial,
+                    value: lock.token(),
+                    ..Entry::new(id)
+                };
+                entry.book(&mut tx, Kind::Lock).await?;
+                tx.commit().await?;
+                ack(Kind::Lock, id, begun);
+            }
+            Ok(())
+        },
+    );
     counted.await.map(drop)
 }
 
