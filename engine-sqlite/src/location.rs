@@ -21,6 +21,10 @@ const STATEMENTS: usize = 256;
 /// Size to which SQLite truncates the log after a checkpoint.
 const MAX_WAL_BYTES: i64 = 48 << 20;
 
+/// Maximum size of the writer's page cache. A claim from many groups changes several pages for each job. If those do not fit,
+/// SQLite writes them to the log early, and then again.
+const WRITER_CACHE_KIB: i64 = 16 << 10;
+
 /// Location of a database.
 #[derive(Debug, Clone)]
 pub(crate) struct Location {
@@ -112,6 +116,7 @@ impl Location {
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
         if role == Role::Writer {
             connection.pragma_update(None, "journal_size_limit", MAX_WAL_BYTES)?;
+            connection.pragma_update(None, "cache_size", -WRITER_CACHE_KIB)?;
         } else {
             connection.pragma_update(None, "query_only", true)?;
             // The first read opens the log, which fails here rather than in an operation.

@@ -126,6 +126,8 @@ pub(crate) struct Attempts<E: Engine> {
     claim: Arc<ClaimWatch>,
     /// A claim has returned, and its jobs are neither in the slots nor released yet.
     is_admitting: AtomicBool,
+    /// Most jobs of the last claim had a group.
+    has_groups: AtomicBool,
     run_limit: Option<Duration>,
 }
 
@@ -141,6 +143,7 @@ impl<E: Engine> Attempts<E> {
             done: DoneJobs::new(),
             claim: Arc::default(),
             is_admitting: AtomicBool::new(false),
+            has_groups: AtomicBool::new(false),
             rules: Arc::new(Recheck::new(&part.queue)),
             ahead: Ahead::new(
                 part.prefetch(shared),
@@ -276,7 +279,7 @@ impl<E: Engine> QueuePart<E> {
             }
             if slots.available_permits() + slot.num_permits() < all_slots {
                 // Other attempts that are about to end free their slots for the same claim.
-                if self.shares_commits(shared)? {
+                if self.shares_commits(attempts, shared)? {
                     attempts.done.hold_for_claim();
                 }
                 tokio::task::yield_now().await;
@@ -366,6 +369,10 @@ impl<E: Engine> QueuePart<E> {
             // Before the start of jobs that may have taken their places.
             shared.expiries.cancel_at(now);
         }
+        let grouped = jobs.iter().filter(|job| job.group.is_some()).count();
+        attempts
+            .has_groups
+            .store(2 * grouped > count, Ordering::Relaxed);
         let ahead = attempts.ahead.attempts();
         let is_limited = attempts.ahead.follow_policy(&jobs);
         attempts
@@ -416,10 +423,14 @@ impl<E: Engine> QueuePart<E> {
     }
 
     /// Returns `true` if one commit completes jobs and claims others. With many slots this gains little, and
-    /// the slots would be idle during the completion.
-    fn shares_commits(&self, shared: &Shared<E>) -> Result<bool> {
-        let has_few = matches!(self.prefetch(shared), Prefetch::Jobs(jobs) if self.slots.saturating_add(jobs) <= MAX_SHARED);
-        Ok(has_few && shared.store.live()?.batching().inline)
+    /// the slots would be idle during the completion. But the end of a grouped job and the opening of the next change the
+    /// same pages, which are then written once.
+    fn shares_commits(&self, attempts: &Attempts<E>, shared: &Shared<E>) -> Result<bool> {
+        let gains = match self.prefetch(shared) {
+            Prefetch::Jobs(jobs) => self.slots.saturating_add(jobs) <= MAX_SHARED,
+            Prefetch::Auto => attempts.has_groups.load(Ordering::Relaxed),
+        };
+        Ok(gains && shared.store.live()?.batching().inline)
     }
 
     /// Claims jobs. If the engine can, the same commit completes the jobs that are done.
@@ -430,7 +441,7 @@ impl<E: Engine> QueuePart<E> {
         shared: &Shared<E>,
     ) -> Result<Vec<Job>> {
         let claim = shared.store.claim_jobs(request);
-        if !self.shares_commits(shared)? {
+        if !self.shares_commits(attempts, shared)? {
             return caught(claim).await;
         }
         let mut done = attempts.done.take_for_claim();
