@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use transactions_harness::Kind;
+use transactions_harness::{GROUP_SIZE, Kind};
 
 use super::rows::Run;
 use super::setup::Store;
@@ -13,6 +13,7 @@ use crate::Result;
 
 const MIN_BACKLOG: usize = 5_000;
 const MAX_BACKLOG: usize = 300_000;
+const GROUPS: usize = 1000;
 
 /// The results of one run in all rounds.
 #[derive(Debug, Default)]
@@ -42,6 +43,7 @@ impl Series {
         };
         let mut backlog = match run.workload.kind() {
             Kind::Writes | Kind::Latency => 0,
+            _ if run.workload.has_groups() => GROUPS * GROUP_SIZE,
             _ => size(self.median().unwrap_or(10_000.0)),
         };
         loop {

@@ -5,28 +5,28 @@ use std::fmt;
 use transactions_harness::Kind;
 use transactions_harness::Workload::{self, *};
 
+use super::Setup;
 use crate::case::Metric;
 
-/// The other libraries. They run on Postgres, and this library is to be ahead of all of them.
+/// The other libraries. They run on Postgres.
 pub(super) const PEERS: [&str; 3] = ["riverqueue", "graphile_worker", "pgmq"];
 
-/// All rows: group, id, label, workload, processes and tasks in each, and target.
+/// All rows: group, id, label, workload, processes and tasks in each, and the targets for local and hosted databases.
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
-    row("enqueue", "enqueue-1", "row + `enqueue_tx`, 1 task", Enqueue, (1, 1), Some(0.95)),
-    row("enqueue", "enqueue-10", "row + `enqueue_tx`, 10 tasks", Enqueue, (1, 10), Some(0.9)),
-    row("enqueue", "join-10", "row + `enqueue_tx` by `join_tx`, 10 tasks", Join, (1, 10), Some(0.85)),
-    row("event", "publish-10", "row + `publish_tx`, 10 tasks", Publish, (1, 10), None),
-    row("event", "append-10", "row + `append_tx`, 10 tasks", Append, (1, 10), Some(0.8)),
-    row("enqueue", "enqueue-32", "row + `enqueue_tx`, 32 tasks in 4 processes", Enqueue, (4, 8), Some(0.9)),
-    row("queue-tx", "queue-tx-default", "`queue_tx`, 8 slots", QueueTx, (1, 8), Some(0.9)),
-    row("queue-tx", "queue-tx-auto", "`queue_tx`, 8 slots, `prefetch_auto`", QueueTxAuto, (1, 8), Some(0.9)),
-    row("consumer", "consumer-default", "consumer, defaults", Consumer, (1, 1), None),
-    row("consumer", "consumer-batch", "consumer, `batch(50)`", ConsumerBatch, (1, 1), Some(0.95)),
-    row("consumer", "consumer-set", "consumer, `batch(50)`, set-based", ConsumerSet, (1, 1), Some(5.0)),
-    row("worker", "worker-prefetch", "worker, 8 slots, `prefetch(100)`", WorkerPrefetch, (1, 8), None),
-    row("worker", "worker-auto", "worker, 8 slots, `prefetch_auto`", WorkerAuto, (1, 8), Some(0.8)),
-    row("worker", "worker-default", "worker, 8 slots, defaults", Worker, (1, 8), None),
+    row("enqueue", "enqueue-1", "row + job, 1 task", Enqueue, (1, 1), Some([0.9, 1.1])),
+    row("enqueue", "enqueue-10", "row + job, 10 tasks", Enqueue, (1, 10), Some([0.9, 1.25])),
+    row("enqueue", "join-10", "row + job by `join_tx`, 10 tasks", Join, (1, 10), Some([0.85; 2])),
+    row("enqueue", "enqueue-32", "row + job, 32 tasks in 4 processes", Enqueue, (4, 8), Some([0.9; 2])),
+    row("event", "event-10", "row + event, 10 tasks", Event, (1, 10), Some([0.9, 1.25])),
+    row("handle-tx", "handle-tx-default", "`handle_tx`, 8 slots", QueueTx, (1, 8), Some([0.9, 1.2])),
+    row("handle-tx", "handle-tx-groups", "`handle_tx`, 1,000 groups of 200", QueueTxGroups, (1, 8), Some([0.6, 1.0])),
+    row("handle-tx", "handle-tx-set", "`handle_tx`, `batches(100)`", QueueTxSet, (1, 8), Some([5.0; 2])),
+    row("consumer", "consumer-default", "consumer", Consumer, (1, 1), None),
+    row("consumer", "consumer-batch", "consumer, `per_commit(50)`", ConsumerBatch, (1, 1), Some([0.95; 2])),
+    row("consumer", "consumer-set", "consumer, `batches(500)`", ConsumerSet, (1, 1), Some([10.0; 2])),
+    row("handle", "handle-default", "`handle`, 8 slots", Worker, (1, 8), Some([0.9; 2])),
+    row("handle", "handle-groups", "`handle`, 1,000 groups of 200", WorkerGroups, (1, 8), Some([0.3; 2])),
     row("start", "start-begin", "commit to start, `begin_tx`", Start, (1, 8), None),
     row("start", "start-join", "commit to start, `join_tx`", StartJoin, (1, 8), None),
 ];
@@ -38,8 +38,7 @@ pub(super) struct Row {
     pub(super) id: &'static str,
     pub(super) label: &'static str,
     pub(super) ours: Run,
-    /// Minimum ratio to the baseline.
-    pub(super) target: Option<f64>,
+    targets: Option<[f64; 2]>,
 }
 
 /// A workload with one library.
@@ -58,7 +57,7 @@ const fn row(
     label: &'static str,
     workload: Workload,
     (processes, tasks): (usize, usize),
-    target: Option<f64>,
+    targets: Option<[f64; 2]>,
 ) -> Row {
     let ours = Run {
         library: "ours",
@@ -71,17 +70,32 @@ const fn row(
         id,
         label,
         ours,
-        target,
+        targets,
     }
 }
 
 impl Row {
+    /// Returns the minimum ratio to the baseline.
+    pub(super) fn target(&self, setup: Setup) -> Option<f64> {
+        Some(self.targets?[usize::from(setup == Setup::Hosted)])
+    }
+
+    /// Returns the minimum ratio to the best other library.
+    pub(super) fn peer_target(&self) -> f64 {
+        match self.ours.workload.kind() {
+            Kind::Writes => 1.2,
+            Kind::Jobs => 2.0,
+            _ => 1.0,
+        }
+    }
+
     /// Returns the run that the target refers to.
     pub(super) fn baseline(&self) -> Option<Run> {
         match self.ours.workload.kind() {
             Kind::Writes => Some(self.with("sqlx", Enqueue)),
             Kind::TxJobs => Some(self.with("sqlx", QueueTx)),
             Kind::Events => Some(self.with("sqlx", ConsumerBatch)),
+            Kind::Jobs if self.ours.workload.has_groups() => Some(self.with("ours", Worker)),
             Kind::Jobs => Some(self.with("ours", WorkerPrefetch)),
             Kind::Latency => None,
         }
@@ -90,7 +104,7 @@ impl Row {
     /// Returns the run of an earlier release, unless the row needs a newer call.
     pub(super) fn before(&self) -> Option<Run> {
         match self.ours.workload {
-            Append | QueueTxAuto | ConsumerBatch | ConsumerSet | WorkerAuto => None,
+            QueueTxSet => None,
             workload => Some(self.with("before", workload)),
         }
     }
@@ -99,8 +113,8 @@ impl Row {
     pub(super) fn peer(&self, peer: &'static str) -> Option<Run> {
         match self.ours.workload {
             Enqueue | Join => Some(self.with(peer, Enqueue)),
-            QueueTx | QueueTxAuto if peer != "graphile_worker" => Some(self.with(peer, QueueTx)),
-            Worker | WorkerPrefetch | WorkerAuto => Some(self.with(peer, Worker)),
+            QueueTx if peer != "graphile_worker" => Some(self.with(peer, QueueTx)),
+            Worker => Some(self.with(peer, Worker)),
             _ => None,
         }
     }

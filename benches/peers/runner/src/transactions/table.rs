@@ -7,8 +7,8 @@ use super::rows::{PEERS, Row, Run};
 use super::{Results, Setup};
 
 const LEGEND: &str = "
-The figures are medians. The baseline is the same work by hand with sqlx; for the plain worker it is
-`prefetch(100)`. [The benchmark's README](../../benches/peers/README.md#transactions) has the command,
+The figures are medians. The baseline is the same work by hand with sqlx. For `handle` it is a worker that always claims
+100 jobs ahead, and for `handle` with groups the row above. [The benchmark's README](../../benches/peers/README.md#transactions) has the command,
 the workloads and the set-ups.
 ";
 
@@ -49,7 +49,7 @@ impl Section<'_> {
         for row in rows {
             let (baseline, before, ours) = (row.baseline(), row.before(), Some(row.ours));
             let ratio = self.ratio(ours, baseline);
-            let target = row.target.map(|target| {
+            let target = row.target(self.setup).map(|target| {
                 let status = status(ratio.map(|ratio| ratio >= target));
                 format!("≥ {target}: {status}")
             });
@@ -81,12 +81,13 @@ impl Section<'_> {
             };
             writeln!(
                 lines,
-                "| {} | {} | {} | {} | > 1: {} |",
+                "| {} | {} | {} | {} | ≥ {}: {} |",
                 row.label,
                 self.cell(ours),
                 peers.map(|run| self.cell(run)).join(" | "),
                 format_ratio(ratio),
-                status(ratio.map(|ratio| ratio > 1.0))
+                row.peer_target(),
+                status(ratio.map(|ratio| ratio >= row.peer_target()))
             )?;
         }
         if !lines.is_empty() {

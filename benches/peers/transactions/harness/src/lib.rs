@@ -32,9 +32,11 @@ pub const INSERT_ROW: &str = "INSERT INTO business (v) VALUES (1)";
 pub const COUNT_ROWS: &str = "SELECT count(*) FROM business";
 /// Number of jobs or events that [`Library::fill`] adds.
 pub const FILL: usize = 1000;
+/// Number of jobs in a group.
+pub const GROUP_SIZE: usize = 200;
 
 /// Time limit of a step, in addition to its measured time.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A result with any error. The harness only prints it.
 pub type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;

@@ -9,26 +9,26 @@ pub enum Workload {
     Enqueue,
     /// A row and a job in a transaction that the application began.
     Join,
-    /// A row and an event, by `publish_tx`.
-    Publish,
-    /// A row and an event, by `append_tx`.
-    Append,
+    /// A row and an event.
+    Event,
     /// A job that is completed in the transaction of its handler's row.
     QueueTx,
-    /// [`Self::QueueTx`] with `prefetch_auto`.
-    QueueTxAuto,
+    /// [`Self::QueueTx`] in groups that run one job at a time.
+    QueueTxGroups,
+    /// [`Self::QueueTx`] with 100 jobs in a commit, and one statement for all rows.
+    QueueTxSet,
     /// An event whose offset is saved in the transaction of its handler's row.
     Consumer,
     /// [`Self::Consumer`] with 50 events in a commit.
     ConsumerBatch,
-    /// [`Self::ConsumerBatch`] with one statement for all rows.
+    /// [`Self::Consumer`] with 500 events in a commit, and one statement for all rows.
     ConsumerSet,
     /// A job whose handler does nothing.
     Worker,
     /// [`Self::Worker`] with `prefetch(100)`.
     WorkerPrefetch,
-    /// [`Self::Worker`] with `prefetch_auto`.
-    WorkerAuto,
+    /// [`Self::Worker`] in groups that run one job at a time.
+    WorkerGroups,
     /// Time from the commit of [`Self::Enqueue`] until an idle worker starts the job.
     Start,
     /// [`Self::Start`] with the transaction of [`Self::Join`].
@@ -55,12 +55,18 @@ impl Workload {
     #[must_use]
     pub fn kind(self) -> Kind {
         match self {
-            Self::Enqueue | Self::Join | Self::Publish | Self::Append => Kind::Writes,
-            Self::Worker | Self::WorkerPrefetch | Self::WorkerAuto => Kind::Jobs,
-            Self::QueueTx | Self::QueueTxAuto => Kind::TxJobs,
+            Self::Enqueue | Self::Join | Self::Event => Kind::Writes,
+            Self::Worker | Self::WorkerPrefetch | Self::WorkerGroups => Kind::Jobs,
+            Self::QueueTx | Self::QueueTxGroups | Self::QueueTxSet => Kind::TxJobs,
             Self::Consumer | Self::ConsumerBatch | Self::ConsumerSet => Kind::Events,
             Self::Start | Self::StartJoin => Kind::Latency,
         }
+    }
+
+    /// Returns `true` if the backlog consists of groups of [`GROUP_SIZE`](crate::GROUP_SIZE) jobs.
+    #[must_use]
+    pub fn has_groups(self) -> bool {
+        matches!(self, Self::QueueTxGroups | Self::WorkerGroups)
     }
 
     /// Returns the error of a library that cannot run this workload.
@@ -76,16 +82,16 @@ impl FromStr for Workload {
         Ok(match name {
             "Enqueue" => Self::Enqueue,
             "Join" => Self::Join,
-            "Publish" => Self::Publish,
-            "Append" => Self::Append,
+            "Event" => Self::Event,
             "QueueTx" => Self::QueueTx,
-            "QueueTxAuto" => Self::QueueTxAuto,
+            "QueueTxGroups" => Self::QueueTxGroups,
+            "QueueTxSet" => Self::QueueTxSet,
             "Consumer" => Self::Consumer,
             "ConsumerBatch" => Self::ConsumerBatch,
             "ConsumerSet" => Self::ConsumerSet,
             "Worker" => Self::Worker,
             "WorkerPrefetch" => Self::WorkerPrefetch,
-            "WorkerAuto" => Self::WorkerAuto,
+            "WorkerGroups" => Self::WorkerGroups,
             "Start" => Self::Start,
             "StartJoin" => Self::StartJoin,
             _ => return Err(format!("unknown workload {name}")),

@@ -5,6 +5,8 @@
 mod by_hand;
 mod ours;
 mod pools;
+#[cfg_attr(not(feature = "sources"), path = "sources_before.rs")]
+mod sources;
 
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
@@ -15,6 +17,8 @@ use ours::Ours;
 
 /// Number of events in a consumer's commit.
 const BATCH: u16 = 50;
+/// The same for a consumer with one statement for all rows.
+const SET: usize = 500;
 
 fn main() -> Result<()> {
     let arguments = Arguments::from_command_line()?;

@@ -1,54 +1,60 @@
 //! The work with alkstore.
 
+#![allow(
+    deprecated,
+    reason = "release 2176618 has no builders, which take the same path"
+)]
+
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::SystemTime;
 
 use alkstore::worker::{Done, Failure};
-use alkstore::{EnqueueOpts, QueueOpts, StopToken, Store, Tx};
+use alkstore::{Engine, EnqueueOpts, Policy, QueueOpts, StopToken, Store, Tx};
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
 use sqlx::{Database, Pool, query, query_scalar};
 use transactions_harness::{
-    COUNT_ROWS, CREATE_ROWS, FILL, INSERT_ROW, Kind, Library, Result, Workload, progress,
+    COUNT_ROWS, CREATE_ROWS, FILL, GROUP_SIZE, INSERT_ROW, Kind, Library, Result, Workload,
+    progress,
 };
 
-use crate::pools;
+use crate::{pools, sources};
 
 const QUEUE: &str = "mail";
 const STREAM: &str = "orders";
-const CONSUMER: &str = "billing";
+pub(crate) const CONSUMER: &str = "billing";
 
-#[cfg(feature = "events")]
 const INSERT_ROWS: &str =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < $1)
     INSERT INTO business (v) SELECT 1 FROM n";
+
+/// The application's part of a handler.
+pub(crate) trait Business: Engine {
+    /// Inserts rows with one statement, and counts them.
+    fn insert_rows(
+        tx: &mut Tx<Self>,
+        rows: usize,
+    ) -> impl Future<Output = Result<Done, Failure>> + Send;
+}
 
 pub(crate) struct Ours<E, D: Database> {
     store: Store<E>,
     /// The application's own pool, for `join_tx`.
     pool: Pool<D>,
+    filled_groups: AtomicUsize,
 }
 
 /// Implements the workloads for one engine. Generic code would need a bound for each SQL type.
 macro_rules! implement {
     ($engine:ty, $driver:ty, $pool:path, $jobs:literal) => {
-        impl Ours<$engine, $driver> {
-            async fn insert_row<C>(tx: &mut Tx<$engine>, _: C, _: u8) -> Result<Done, Failure> {
-                query(INSERT_ROW).execute(tx.connection()).await?;
-                progress::add(1);
-                Ok(Done)
-            }
-
-            #[cfg(feature = "events")]
-            async fn insert_rows(
-                tx: &mut Tx<$engine>,
-                (): (),
-                events: Vec<(alkstore::StreamEvent, u8)>,
-            ) -> Result<Done, Failure> {
-                query(INSERT_ROWS)
-                    .bind(events.len() as i64)
-                    .execute(tx.connection())
-                    .await?;
-                progress::add(events.len());
+        impl Business for $engine {
+            async fn insert_rows(tx: &mut Tx<Self>, rows: usize) -> Result<Done, Failure> {
+                let insert = match rows {
+                    1 => query(INSERT_ROW),
+                    _ => query(INSERT_ROWS).bind(rows as i64),
+                };
+                insert.execute(tx.connection()).await?;
+                progress::add(rows);
                 Ok(Done)
             }
         }
@@ -58,6 +64,7 @@ macro_rules! implement {
                 Ok(Self {
                     store: Store::open(store).await?,
                     pool: $pool(store)?,
+                    filled_groups: AtomicUsize::new(0),
                 })
             }
 
@@ -72,6 +79,14 @@ macro_rules! implement {
                         .stream(STREAM)?
                         .publish_batch(&[(None, 1u8); FILL])
                         .await?;
+                } else if workload.has_groups() {
+                    let queue = self.store.queue(QUEUE, QueueOpts::default())?;
+                    queue.set_policy(Policy::default().group_limit(1)).await?;
+                    for _ in 0..FILL / GROUP_SIZE {
+                        let group = self.filled_groups.fetch_add(1, Ordering::Relaxed);
+                        let opts = EnqueueOpts::default().group(group.to_string());
+                        queue.enqueue_batch(&[1u8; GROUP_SIZE], opts).await?;
+                    }
                 } else {
                     let queue = self.store.queue(QUEUE, QueueOpts::default())?;
                     queue
@@ -100,11 +115,7 @@ macro_rules! implement {
                     Workload::Enqueue | Workload::Start => {
                         tx.enqueue_tx(QUEUE, opts, &1).await?;
                     }
-                    Workload::Publish => {
-                        tx.publish_tx(STREAM, &1).await?;
-                    }
-                    #[cfg(feature = "events")]
-                    Workload::Append => tx.append_tx(STREAM, None, &1).await?,
+                    Workload::Event => tx.append_tx(STREAM, None, &1).await?,
                     other => return other.unsupported(),
                 }
                 let time = SystemTime::now();
@@ -114,41 +125,15 @@ macro_rules! implement {
 
             async fn work(&'static self, workload: Workload, slots: usize) -> Result<()> {
                 let queue = self.store.queue(QUEUE, QueueOpts::default())?.typed::<u8>();
-                let stream = self.store.stream(STREAM)?;
-                let worker = || self.store.worker("bench", ());
-                let in_tx = || worker().queue_tx(&queue, slots, Self::insert_row);
-                let plain = || {
-                    worker().queue(&queue, slots, async |_, _| {
-                        progress::add(1);
-                        Ok(Done)
-                    })
-                };
-                #[cfg(feature = "events")]
-                let batch = alkstore::worker::ConsumerOpts::default().batch(crate::BATCH.into());
+                let (stream, worker) = (self.store.stream(STREAM)?, self.store.worker("bench", ()));
                 let worker = match workload {
-                    Workload::QueueTx => in_tx(),
-                    #[cfg(feature = "prefetch-auto")]
-                    Workload::QueueTxAuto => in_tx().prefetch_auto(),
-                    Workload::Worker => plain(),
-                    Workload::WorkerPrefetch => plain().prefetch(100),
-                    #[cfg(feature = "prefetch-auto")]
-                    Workload::WorkerAuto => plain().prefetch_auto(),
-                    Workload::Consumer => worker().stream(&stream, CONSUMER, Self::insert_row),
-                    #[cfg(feature = "events")]
-                    Workload::ConsumerBatch => {
-                        worker().stream_with(&stream, CONSUMER, batch, Self::insert_row)
-                    }
-                    #[cfg(feature = "events")]
-                    Workload::ConsumerSet => {
-                        worker().stream_batch(&stream, CONSUMER, batch, Self::insert_rows)
-                    }
-                    Workload::Start | Workload::StartJoin => {
-                        worker().queue(&queue, slots, async |_, _| {
-                            progress::print_start();
+                    Workload::WorkerPrefetch => {
+                        worker.prefetch(100).queue(&queue, slots, async |_, _| {
+                            progress::add(1);
                             Ok(Done)
                         })
                     }
-                    other => return other.unsupported(),
+                    _ => sources::register(worker, (queue, stream), workload, slots)?,
                 };
                 worker.run(stop_token()).await?;
                 Ok(())
@@ -159,7 +144,7 @@ macro_rules! implement {
             }
 
             async fn count_pending(&self, workload: Workload) -> Result<i64> {
-                let writes_events = matches!(workload, Workload::Publish | Workload::Append);
+                let writes_events = workload == Workload::Event;
                 if !writes_events && workload.kind() != Kind::Events {
                     let count = query_scalar(concat!("SELECT count(*) FROM ", $jobs));
                     return Ok(count.fetch_one(&self.pool).await?);

@@ -1,0 +1,48 @@
+//! The sources that the guide teaches.
+
+use alkstore::worker::Worker;
+use alkstore::{Stream, TypedQueue};
+use transactions_harness::{Result, Workload, progress};
+
+use crate::ours::{Business, CONSUMER};
+use crate::{BATCH, SET};
+
+/// Number of jobs in the commit of a handler of batches.
+const JOBS: usize = 100;
+
+pub(crate) fn register<E: Business>(
+    worker: Worker<E, ()>,
+    (queue, stream): (TypedQueue<E, u8>, Stream<E>),
+    workload: Workload,
+    slots: usize,
+) -> Result<Worker<E, ()>> {
+    let (jobs, events) = (queue.slots(slots), stream.typed::<u8>().consumer(CONSUMER));
+    Ok(match workload {
+        Workload::QueueTx | Workload::QueueTxGroups => {
+            worker.handle_tx(jobs, async |tx, _, _| E::insert_rows(tx, 1).await)
+        }
+        Workload::QueueTxSet => worker
+            .handle_tx(queue.batches(JOBS).slots(slots), async |tx, _, all| {
+                E::insert_rows(tx, all.len()).await
+            }),
+        Workload::Worker | Workload::WorkerGroups => worker.handle(jobs, async |_, _| {
+            progress::add(1);
+            Ok(())
+        }),
+        Workload::Consumer => {
+            worker.handle_tx(events, async |tx, _, _| E::insert_rows(tx, 1).await)
+        }
+        Workload::ConsumerBatch => worker
+            .handle_tx(events.per_commit(BATCH.into()), async |tx, _, _| {
+                E::insert_rows(tx, 1).await
+            }),
+        Workload::ConsumerSet => worker.handle_tx(events.batches(SET), async |tx, _, all| {
+            E::insert_rows(tx, all.len()).await
+        }),
+        Workload::Start | Workload::StartJoin => worker.handle(jobs, async |_, _| {
+            progress::print_start();
+            Ok(())
+        }),
+        other => return other.unsupported(),
+    })
+}
