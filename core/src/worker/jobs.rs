@@ -219,6 +219,7 @@ impl<E: Engine> QueuePart<E> {
         };
         // A dropped claim would go on, and its jobs would wait for the end of their leases.
         let is_claiming = attempts.claim.is_running() && !shared.store.engine().batching().inline
+            || done.are_taken()
             || attempts.is_admitting.load(Ordering::Relaxed);
         tokio::join!(last_claim(is_claiming.then_some(work), shared), ended);
         result

@@ -30,6 +30,7 @@ mod reader;
 mod sql_producers;
 mod stress;
 mod support;
+mod stop;
 mod telemetry;
 mod transaction;
 mod tx_end;

@@ -29,6 +29,8 @@ struct State<E: Engine> {
     jobs: Vec<Arc<Claimed<E>>>,
     /// The next claim takes the jobs.
     claim_follows: bool,
+    /// A claim has taken jobs, and has not ended.
+    are_taken: bool,
     /// All attempts have ended.
     closed: bool,
 }
@@ -39,6 +41,7 @@ impl<E: Engine> DoneJobs<E> {
             state: Mutex::new(State {
                 jobs: Vec::new(),
                 claim_follows: false,
+                are_taken: false,
                 closed: false,
             }),
             changed: Notify::new(),
@@ -64,10 +67,16 @@ impl<E: Engine> DoneJobs<E> {
         let mut state = self.state();
         state.claim_follows = false;
         let jobs = take_some(&mut state.jobs);
+        state.are_taken = !jobs.is_empty();
         if !state.jobs.is_empty() {
             self.changed.notify_one();
         }
         Taken { from: self, jobs }
+    }
+
+    /// Returns `true` while a claim completes jobs. Another writer may have committed that, and only the claim learns of it.
+    pub(crate) fn are_taken(&self) -> bool {
+        self.state().are_taken
     }
 
     /// Ends the wait for a claim, after which no claim follows.
@@ -127,8 +136,10 @@ pub(crate) struct Taken<'d, E: Engine> {
 
 impl<E: Engine> Drop for Taken<'_, E> {
     fn drop(&mut self) {
+        let mut state = self.from.state();
+        state.are_taken = false;
         if !self.jobs.is_empty() {
-            self.from.state().jobs.append(&mut self.jobs);
+            state.jobs.append(&mut self.jobs);
             self.from.changed.notify_one();
         }
     }
