@@ -199,10 +199,15 @@ fn payrolls(books: &Books, findings: &mut Findings) {
             ..first
         })
     });
+    let payslips = books.of(Kind::Payroll).iter().map(|&first| Entry {
+        value: first.value - 1,
+        serial: 1,
+        ..first
+    });
     for (kind, expected) in [
         (Kind::Salary, salaries.collect()),
         (Kind::Refund, set(Kind::Payroll)),
-        (Kind::Payslip, set(Kind::Payroll)),
+        (Kind::Payslip, payslips.collect()),
     ] {
         for entry in expected.symmetric_difference(&set(kind)) {
             findings.require(false, "payrolls and effects differ", (kind, entry));

@@ -87,6 +87,7 @@ impl Bank {
         let interval = queue
             .job(&entry)
             .every(queue.name(), Duration::from_secs(3))
+            .catch_up(CatchUp::All)
             .await?;
         let queue = bank.queue(Kind::Cron)?;
         let cron = queue

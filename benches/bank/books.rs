@@ -38,7 +38,7 @@ pub(crate) enum Kind {
     Salary,
     /// The reaction to that death.
     Refund,
-    /// The follow-up, with the number of members that it has found ended.
+    /// The follow-up, with the numbers of members that it has found done and dead.
     Payslip,
     /// A debounced job.
     Statement,

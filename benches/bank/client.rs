@@ -107,7 +107,7 @@ async fn serve(bank: &Bank, closed: &StopToken) {
     let transfers = join_all(transfers).map(drop).boxed_local();
     let business = join_all([
         transfers,
-        every(250, closed).run(async |bank, _| load::watch_backlog(bank).await),
+        every(250 + 2 * pause_ms, closed).run(async |bank, _| load::watch_backlog(bank).await),
         every(pause_ms * 16, closed).run(teller::payroll),
         every(pause_ms * 8, closed).run(teller::request),
         every(pause_ms * 8, closed).run(teller::pay_once),

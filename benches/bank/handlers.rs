@@ -51,7 +51,7 @@ pub(crate) fn worker(bank: &Bank) -> Result<Worker<BoxedEngine, Load>> {
                 mostly_done(attempt.state)
             },
         )
-        .handle(slots(Kind::Debit)?, wire)
+        .handle(slots(Kind::Debit)?.no_prefetch(), wire)
         .handle_tx(slots(Kind::Fee)?, async move |tx, attempt, entry| {
             let key = entry.id.to_string();
             wires
@@ -67,7 +67,7 @@ pub(crate) fn worker(bank: &Bank) -> Result<Worker<BoxedEngine, Load>> {
         Kind::Interval,
         Kind::Cron,
     ] {
-        worker = worker.handle_tx(bank.queue(kind)?.slots(1), book_job);
+        worker = worker.handle_tx(bank.queue(kind)?.slots(1).no_prefetch(), book_job);
     }
     Ok(worker)
 }
@@ -83,7 +83,7 @@ async fn book_job(tx: &mut Tx, attempt: Attempt<Load>, mut entry: Entry) -> Atte
         Kind::Cron => entry.id = attempt.boundary().ok_or("no boundary")?,
         Kind::Payslip => {
             let members = tx.fan_in_tx(attempt.id).await?.ok_or("no fan-in")?;
-            entry.value = (members.done + members.dead).try_into()?;
+            (entry.value, entry.serial) = (members.done.try_into()?, members.dead.try_into()?);
         }
         Kind::Request => {
             let output = Entry::new(new_id(&mut fastrand::Rng::new()));

@@ -30,7 +30,7 @@ impl Load {
             false => Self {
                 accounts: 8,
                 tellers: 1,
-                pause_ms: 700,
+                pause_ms: arguments.pause_ms.unwrap_or(700),
                 slots: 2,
                 backlog: 20,
                 scale: 1,
@@ -39,7 +39,7 @@ impl Load {
             true => Self {
                 accounts: 100,
                 tellers: 3,
-                pause_ms: 10,
+                pause_ms: arguments.pause_ms.unwrap_or(10),
                 slots: 4,
                 backlog: 500,
                 scale: 10,

@@ -45,6 +45,9 @@ struct Arguments {
     /// Brings in as much business as the workers can do.
     #[arg(long)]
     loaded: bool,
+    /// Mean pause between the transfers of a teller, in milliseconds. By default 700, or 10 with --loaded.
+    #[arg(long)]
+    pause_ms: Option<u64>,
     /// Bugs to plant, which the audit must find.
     #[arg(long, value_delimiter = ',')]
     plant: Vec<Plant>,
