@@ -83,7 +83,7 @@ async fn book_job(tx: &mut Tx, attempt: Attempt<Load>, mut entry: Entry) -> Atte
         Kind::Cron => entry.id = attempt.boundary().ok_or("no boundary")?,
         Kind::Payslip => {
             let members = tx.fan_in_tx(attempt.id).await?.ok_or("no fan-in")?;
-            (entry.value, entry.serial) = (members.done.try_into()?, members.dead.try_into()?);
+            (entry.value, entry.serial) = (members.done, members.dead);
         }
         Kind::Request => {
             let output = Entry::new(new_id(&mut fastrand::Rng::new()));

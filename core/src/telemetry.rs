@@ -8,7 +8,6 @@ use std::time::Duration;
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Span};
 
-use crate::engine::Job;
 use crate::headers::Headers;
 use crate::name;
 
@@ -90,14 +89,8 @@ pub(crate) fn claimed(queue: &str, took: Duration, since_wake: Option<Duration>)
 }
 
 /// Records the time from which a job was ready until it was claimed.
-pub(crate) fn started(job: &Job) {
-    record("alkstore_job_wait_seconds", &job.queue, waited(job));
-}
-
-/// Returns the wait of a claimed job by the clock of the database, from which that of the host may differ.
-fn waited(job: &Job) -> Duration {
-    let seconds = job.claimed_at.map_or(0, |at| at.saturating_sub(job.run_at));
-    Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
+pub(crate) fn started(queue: &str, waited: Duration) {
+    record("alkstore_job_wait_seconds", queue, waited);
 }
 
 /// Records the time and the outcome of an attempt.
@@ -119,24 +112,4 @@ fn record(name: &'static str, destination: &str, time: Duration) {
     metrics::histogram!(name, "destination" => destination.to_owned()).record(time);
     #[cfg(not(feature = "metrics"))]
     let _ = (name, destination, time);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_wait_does_not_depend_on_the_clock_of_the_host() {
-        // The clock of the database is far behind that of the host, then far ahead.
-        for run_at in [1_000_000_000_i64, 8_000_000_000] {
-            let job = serde_json::json!({
-                "id": 1, "queue": "q", "state": "processing", "payload": "1", "priority": 0,
-                "run_at": run_at, "claimed_at": run_at + 7, "created_at": run_at,
-                "claims": 1, "attempts": 1, "max_attempts": 3,
-                "visibility_timeout_s": 300, "backoff_base_s": 5, "headers": {},
-            });
-            let job: Job = serde_json::from_str(&job.to_string()).expect("it is a job");
-            assert_eq!(waited(&job), Duration::from_secs(7));
-        }
-    }
 }

@@ -9,6 +9,7 @@ pub(crate) mod prefetch;
 mod recheck;
 pub(crate) mod slots;
 pub(crate) mod transaction;
+mod waited;
 
 use std::pin::pin;
 use std::sync::Arc;

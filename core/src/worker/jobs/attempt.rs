@@ -19,6 +19,7 @@ use super::lapsed::Turn;
 use super::limit::RunLimit;
 use super::recheck::Recheck;
 use super::slots::Completing;
+use super::waited::waited;
 use crate::backoff::Backoff;
 use crate::engine::log::Report;
 use crate::engine::{EXPIRED, Engine, Job, Outcome as Ending, Settlement, locked, only};
@@ -79,7 +80,7 @@ impl<E: Engine> Claimed<E> {
     ) -> Arc<Self> {
         let cancel = shared.cancel.child();
         let held = shared.claims.hold(queue, &job, claimed, cancel.clone());
-        telemetry::started(&job);
+        telemetry::started(&job.queue, waited(&job));
         if let Some(seam) = shared.store.seam() {
             seam.set_work(Some(("job", job.id, &job.queue)));
         }
