@@ -219,6 +219,7 @@ impl<E: Engine> QueuePart<E> {
             }
         };
         // A dropped claim would go on, and its jobs would wait for the end of their leases.
+        // The jobs that it has completed would count as lost.
         let is_claiming = attempts.claim.is_running() && !shared.store.engine().batching().inline
             || done.are_taken()
             || attempts.is_admitting.load(Ordering::Relaxed);
