@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use alkstore::engine::{
-    Batch, BatchError, Batches, Batching, ClaimId, Completion, NewGroup, NewJob, SavedStep, Scope,
-    Sharing, Topic, TopicSet, Write, Writes, Written,
+    Batch, BatchError, Batches, Batching, ClaimId, Completion, SavedStep, Scope, Sharing, Topic,
+    TopicSet, Write, Writes, Written,
 };
 use alkstore::{Error, Result};
 
 use super::database::Work;
+use super::queue::{as_new_job, packed_headers};
 use super::{Fault, Reference};
 
 impl Batches for Reference {
@@ -67,29 +68,9 @@ impl Batches for Reference {
 impl Work<'_> {
     /// Executes writes, and returns their results in the order of the kinds.
     fn write_all(&mut self, writes: &Writes<'_>) -> Vec<Written> {
-        let headers = Vec::from_iter(writes.jobs.iter().map(|job| {
-            let headers = job.headers.map(str::to_owned);
-            let Some(mut group) = job.group.map(NewGroup::new) else {
-                return headers;
-            };
-            group.place = job.requeued_to;
-            Some(group.before(headers))
-        }));
-        let jobs = Vec::from_iter(
-            writes
-                .jobs
-                .iter()
-                .zip(&headers)
-                .map(|(job, headers)| NewJob {
-                    queue: job.queue,
-                    payload: job.payload,
-                    run_at: job.run_at,
-                    priority: job.priority,
-                    expires: job.expires,
-                    settings: job.settings,
-                    headers: headers.as_deref(),
-                }),
-        );
+        let headers = Vec::from_iter(writes.jobs.iter().map(packed_headers));
+        let jobs = writes.jobs.iter().zip(&headers);
+        let jobs = Vec::from_iter(jobs.map(|(job, headers)| as_new_job(job, headers.as_deref())));
         let ends = Vec::from_iter(writes.settlements.iter().map(|end| Completion {
             claim: end.claim,
             outcome: end.outcome,

@@ -14,6 +14,7 @@ use alkstore::engine::{
 };
 use alkstore::{EndedMember, Enqueued, FanIn, Job, JobState, Policy, Result, Signal, Step};
 
+pub(super) use insert::{as_new_job, packed_headers};
 pub(super) use unique::TakenKey;
 
 use super::database::Work;
@@ -80,14 +81,18 @@ impl Queues for Reference {
         jobs: &[KeyedEnqueue<'_>],
     ) -> Result<Results<Enqueued>> {
         let inserted = self.write(scope, |work| {
-            let longest = |job: &KeyedEnqueue<'_>| {
-                job.longest_s
-                    .filter(|_| !work.rules.breaks(Fault::DebounceNeverEnds))
+            let is_bounded = !work.rules.breaks(Fault::DebounceNeverEnds);
+            let insert = |keyed: &KeyedEnqueue<'_>| {
+                let headers = packed_headers(&keyed.job);
+                let job = UniqueJob {
+                    job: as_new_job(&keyed.job, headers.as_deref()),
+                    key: keyed.key,
+                    on_conflict: keyed.on_conflict,
+                    unique_for_s: keyed.unique_for_s,
+                };
+                work.insert_unique(&job, keyed.longest_s.filter(|_| is_bounded))
             };
-            let longest = Vec::from_iter(jobs.iter().map(longest));
-            std::iter::zip(jobs, longest)
-                .map(|(job, longest)| job.as_unique(|job| work.insert_unique(job, longest)))
-                .collect()
+            jobs.iter().map(insert).collect()
         });
         inserted.await
     }

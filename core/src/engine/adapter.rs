@@ -205,14 +205,6 @@ impl<E: Queues> Adapter<'_, E> {
     }
 }
 
-impl KeyedEnqueue<'_> {
-    /// Calls a function with this as a [`UniqueJob`], which lacks [`KeyedEnqueue::longest_s`]. It is for an engine that adds
-    /// debouncing to its code for that type.
-    pub fn as_unique<T>(&self, call: impl FnOnce(&UniqueJob<'_>) -> T) -> T {
-        call(&unique_job(self, &pack(&self.job)))
-    }
-}
-
 fn unique_job<'a>(keyed: &KeyedEnqueue<'a>, packed: &'a Option<String>) -> UniqueJob<'a> {
     UniqueJob {
         job: new_job(&keyed.job, packed),

@@ -1,12 +1,38 @@
 //! New jobs.
 
-use alkstore::engine::{JobSettings, NewJob, RunAt, Topic};
+use alkstore::engine::{Enqueue, JobSettings, NewGroup, NewJob, RunAt, Topic};
 use alkstore::{Headers, Job, JobState};
 
 use crate::reference::Fault;
 use crate::reference::database::Work;
 use crate::reference::rules::Rules;
 use crate::support::job_of;
+
+/// Returns the text for [`NewJob::headers`]: the group of a job, and its headers.
+pub(in crate::reference) fn packed_headers(job: &Enqueue<'_>) -> Option<String> {
+    let headers = job.headers.map(str::to_owned);
+    let Some(mut group) = job.group.map(NewGroup::new) else {
+        return headers;
+    };
+    group.place = job.requeued_to;
+    Some(group.before(headers))
+}
+
+/// Converts a job, with its [`packed_headers`].
+pub(in crate::reference) fn as_new_job<'a>(
+    job: &Enqueue<'a>,
+    headers: Option<&'a str>,
+) -> NewJob<'a> {
+    NewJob {
+        queue: job.queue,
+        payload: job.payload,
+        run_at: job.run_at,
+        priority: job.priority,
+        expires: job.expires,
+        settings: job.settings,
+        headers,
+    }
+}
 
 impl Work<'_> {
     pub(in crate::reference) fn insert_jobs(&mut self, jobs: &[NewJob<'_>]) -> Vec<i64> {
