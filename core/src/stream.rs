@@ -7,7 +7,6 @@ pub(crate) mod subscription;
 mod tx;
 pub(crate) mod typed;
 
-use std::iter::once;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -16,7 +15,7 @@ use serde::Serialize;
 use crate::engine::{After, Engine, Scope, StreamEvent, Topic, only};
 use crate::error::Result;
 use crate::headers::Headers;
-use crate::name::{self, Names};
+use crate::name;
 use crate::seam::Write;
 use crate::store::Store;
 use crate::wake::WakeReceiver;
@@ -124,13 +123,7 @@ impl<E: Engine> Stream<E> {
     where
         P: Serialize + Sync + ?Sized,
     {
-        let events = Events::new(
-            &self.store,
-            &self.name,
-            Names::Same(key),
-            &Headers::new(),
-            once(payload),
-        )?;
+        let events = Events::one(&self.store, &self.name, key, &Headers::new(), payload)?;
         only(events.publish(&self.store).await?)
     }
 

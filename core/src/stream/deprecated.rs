@@ -2,8 +2,6 @@
 
 #![allow(deprecated, reason = "this module defines the deprecated names")]
 
-use std::iter::once;
-
 use serde::Serialize;
 
 use super::Stream;
@@ -26,13 +24,7 @@ impl<E: Engine> Stream<E> {
     where
         P: Serialize + Sync + ?Sized,
     {
-        let events = Events::new(
-            &self.store,
-            &self.name,
-            Names::Same(key),
-            headers,
-            once(payload),
-        )?;
+        let events = Events::one(&self.store, &self.name, key, headers, payload)?;
         only(events.publish(&self.store).await?)
     }
 
@@ -67,13 +59,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     where
         P: Serialize + Sync + ?Sized,
     {
-        let events = Events::new(
-            &self.store,
-            stream,
-            Names::Same(key),
-            headers,
-            once(payload),
-        )?;
+        let events = Events::one(&self.store, stream, key, headers, payload)?;
         only(events.publish_tx(self).await?)
     }
 
@@ -99,13 +85,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     where
         P: Serialize + Sync + ?Sized,
     {
-        let events = Events::new(
-            &self.store,
-            stream,
-            Names::Same(key),
-            headers,
-            once(payload),
-        )?;
+        let events = Events::one(&self.store, stream, key, headers, payload)?;
         events.append_tx(self).await
     }
 }

@@ -1,5 +1,7 @@
 //! The one path of new events: any number of them, published or appended.
 
+use std::iter::once;
+
 use serde::Serialize;
 use tracing::Instrument as _;
 
@@ -37,6 +39,16 @@ impl<'a> Events<'a> {
             payloads,
             headers: store.headers(headers)?,
         })
+    }
+
+    pub(super) fn one<E: Engine, P: Serialize + ?Sized>(
+        store: &Store<E>,
+        stream: &'a str,
+        key: Option<&'a str>,
+        headers: &Headers,
+        payload: &P,
+    ) -> Result<Self> {
+        Self::new(store, stream, Names::Same(key), headers, once(payload))
     }
 
     /// Publishes the events and commits. Returns their offsets.

@@ -1,7 +1,5 @@
 //! Streams in a transaction.
 
-use std::iter::once;
-
 use serde::Serialize;
 
 use super::events::Events;
@@ -9,7 +7,7 @@ use super::read;
 use crate::engine::{After, Engine, StreamEvent, only};
 use crate::error::Result;
 use crate::headers::Headers;
-use crate::name::{self, Names};
+use crate::name;
 use crate::tx::{HasConnection, Tx};
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
@@ -63,13 +61,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     where
         P: Serialize + Sync + ?Sized,
     {
-        let events = Events::new(
-            &self.store,
-            stream,
-            Names::Same(key),
-            &Headers::new(),
-            once(payload),
-        )?;
+        let events = Events::one(&self.store, stream, key, &Headers::new(), payload)?;
         only(events.publish_tx(self).await?)
     }
 
