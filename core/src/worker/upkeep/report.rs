@@ -99,16 +99,9 @@ impl<S> Attempt<S> {
     /// }
     /// ```
     pub fn progress<T: Serialize + ?Sized>(&self, value: &T) -> Result<()> {
-        let Reports {
-            reporter, queue, ..
-        } = &*self.reports;
+        let reporter = &self.reports.reporter;
         let value = reporter.encode(value, PROGRESS_LIMIT)?;
-        let claim = Claim {
-            queue: Arc::clone(queue),
-            id: self.id,
-            claims: self.claims,
-        };
-        locked(&reporter.unsaved).insert(claim, value);
+        locked(&reporter.unsaved).insert(self.reports.claim(&self.job), value);
         self.reports.has_progress.store(true, Ordering::Release);
         reporter.changed.notify_one();
         Ok(())
@@ -126,12 +119,16 @@ impl Reports {
         }
     }
 
-    pub(crate) fn unsaved_progress(&self, job: &Job) -> Option<Vec<u8>> {
-        let claim = Claim {
+    fn claim(&self, job: &Job) -> Claim {
+        Claim {
             queue: Arc::clone(&self.queue),
             id: job.id,
             claims: job.claims,
-        };
+        }
+    }
+
+    pub(crate) fn unsaved_progress(&self, job: &Job) -> Option<Vec<u8>> {
+        let claim = self.claim(job);
         locked(&self.reporter.unsaved).get(&claim).cloned()
     }
 
@@ -140,12 +137,7 @@ impl Reports {
         if !self.has_progress.load(Ordering::Acquire) {
             return;
         }
-        let (reporter, queue) = (&self.reporter, Arc::clone(&self.queue));
-        let claim = Claim {
-            queue,
-            id: job.id,
-            claims: job.claims,
-        };
+        let (reporter, claim) = (&self.reporter, self.claim(job));
         let save = async {
             loop {
                 let saving = reporter.saving.read().await;
