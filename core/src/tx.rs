@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tracing::Instrument as _;
 
 use crate::engine::{
-    Backend, Engine, NewStep, Results, SavedStep, Scope, Settlement, TopicSet, Transaction,
+    Backend, Engine, Job, NewStep, Results, SavedStep, Scope, Settlement, TopicSet, Transaction,
 };
 use crate::error::{Error, Result};
 use crate::name::OWN_CANCELS;
@@ -141,6 +141,16 @@ pub(crate) struct OwnClaim {
     pub(crate) cancel: Option<i64>,
 }
 
+impl OwnClaim {
+    pub(crate) fn of(job: &Job) -> Self {
+        Self {
+            id: job.id,
+            claims: job.claims,
+            cancel: None,
+        }
+    }
+}
+
 /// A transaction that the application began, see [`Store::join_tx`].
 pub type JoinedTx<'c, E> = Tx<E, Joined<'c, <E as Backend>::Conn>>;
 
@@ -262,10 +272,14 @@ impl<E: Engine> Tx<E> {
         self.store.at_point(Write::Commit, commit).await
     }
 
+    /// Returns `true` if the handler has cancelled one of its own jobs.
+    pub(crate) fn has_own_cancel(&self) -> bool {
+        self.own.iter().any(|own| own.cancel.is_some())
+    }
+
     /// Stores a step as the last write. If it travels with the commit, a lost claim fails that.
     pub(crate) async fn save_step(&mut self, step: &NewStep<'_>) -> Result<SavedStep> {
-        let has_cancelled = self.own.iter().any(|own| own.cancel.is_some());
-        if step.value.is_some() && !has_cancelled && self.inner.step_with_commit(step) {
+        if step.value.is_some() && !self.has_own_cancel() && self.inner.step_with_commit(step) {
             return Ok(SavedStep::Ended(None));
         }
         self.run(async |engine, scope| engine.save_step(scope, step).await)

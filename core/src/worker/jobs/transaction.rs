@@ -91,12 +91,7 @@ pub(super) async fn begin<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> Result<Option<
         tx.rollback().await.ok();
         return Ok(None);
     }
-    let own = |claimed: &Arc<Claimed<E>>| OwnClaim {
-        id: claimed.job.id,
-        claims: claimed.job.claims,
-        cancel: None,
-    };
-    tx.own = jobs.iter().map(own).collect();
+    tx.own = jobs.iter().map(|own| OwnClaim::of(&own.job)).collect();
     Ok(Some(tx))
 }
 

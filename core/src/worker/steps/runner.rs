@@ -212,11 +212,7 @@ impl<E: Engine> Claimed<E> {
         let (begun, turn) = begin.await?;
         let mut tx = begun.map_err(|error| self.end_with(Failure::interrupted(&error)))?;
         self.unless_cancelled(name)?;
-        tx.own.push(OwnClaim {
-            id: self.job.id,
-            claims: self.job.claims,
-            cancel: None,
-        });
+        tx.own.push(OwnClaim::of(&self.job));
         Ok((tx, turn))
     }
 
@@ -250,7 +246,7 @@ impl<E: Engine> Claimed<E> {
                 }
                 committed => committed.map_err(failed)?,
             }
-        } else if tx.own.iter().any(|own| own.cancel.is_some()) {
+        } else if tx.has_own_cancel() {
             // The step has cancelled its own job.
             let result = match commit(std::slice::from_ref(self), tx).await {
                 Ok(holds) if holds[..] == [true] => Ok(Outcome::Done),
