@@ -244,6 +244,11 @@ impl Job {
         self.progress.as_deref().map(payload::decode).transpose()
     }
 
+    /// Returns the id of its run, or the one that a first step would give it.
+    pub(crate) fn run_or_own_id(&self) -> i64 {
+        self.run_id.unwrap_or(self.id)
+    }
+
     /// Returns `true` for a member or a follow-up.
     pub(crate) fn has_fan_in(&self) -> bool {
         self.member_of.or(self.fan_in).is_some()

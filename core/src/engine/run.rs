@@ -217,7 +217,7 @@ impl RunPage {
 
     /// Returns the first page of a job's run.
     pub(crate) fn of(job: &Job) -> Self {
-        let run_id = job.run_id.unwrap_or(job.id);
+        let run_id = job.run_or_own_id();
         Self {
             after: (run_id, 0),
             last_run_id: run_id,

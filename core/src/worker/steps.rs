@@ -227,7 +227,7 @@ impl<S> Attempt<S> {
     #[must_use]
     pub fn step_key(&self, name: &str) -> String {
         let parts = [self.queue.as_bytes(), name.as_bytes(), &self.payload];
-        let run_id = self.run_id.unwrap_or(self.id);
+        let run_id = self.job.run_or_own_id();
         format!("{run_id}-{:016x}", stable_hash(parts.join(&0)))
     }
 

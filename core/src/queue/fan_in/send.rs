@@ -67,7 +67,7 @@ impl<E: Engine, T: Serialize + Sync> JobBuilder<'_, E, T, Vec<i64>> {
             member_queue,
             members: &members,
             requeued: None,
-            run_id: parent.run_id.or(Some(parent.id)),
+            run_id: Some(parent.run_or_own_id()),
         };
         tx.wakes.add(Topic::queue(member_queue));
         let span = telemetry::send("enqueue", member_queue, members.len());

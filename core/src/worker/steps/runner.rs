@@ -138,7 +138,7 @@ impl<E: Engine> Claimed<E> {
         let is_fresh = self.job.attempts == 1 && self.job.last_error.is_none();
         NewStep {
             claim: self.claim(),
-            run_id: self.job.run_id.unwrap_or(self.job.id),
+            run_id: self.job.run_or_own_id(),
             number: step.number(),
             name: step.name,
             kind: step.kind,
