@@ -276,13 +276,7 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
     ///
     /// After a dropped call the transaction can only be rolled back.
     pub async fn send_tx<C: HasConnection<E::Conn>>(mut self, tx: &mut Tx<E, C>) -> Result<R> {
-        let now = match self.options.needs_clock() {
-            true => Some(
-                tx.run(async |engine, scope| engine.read_clock(scope).await)
-                    .await?,
-            ),
-            false => None,
-        };
+        let now = self.options.clock_in(tx).await?;
         let jobs = self.prepare(&tx.store, now)?;
         R::of(jobs.send_tx(tx).await?)
     }
@@ -344,6 +338,18 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
 impl Options<'_> {
     pub(super) fn needs_clock(&self) -> bool {
         self.run_at.is_some() && self.expires.is_some()
+    }
+
+    /// Reads the engine's second in a transaction, if the options need it.
+    pub(super) async fn clock_in<E: Engine, C: HasConnection<E::Conn>>(
+        &self,
+        tx: &mut Tx<E, C>,
+    ) -> Result<Option<i64>> {
+        if !self.needs_clock() {
+            return Ok(None);
+        }
+        let now = tx.run(async |engine, scope| engine.read_clock(scope).await);
+        now.await.map(Some)
     }
 
     /// Validates the options that do not depend on the clock, and returns the delay.

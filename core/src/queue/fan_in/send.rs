@@ -45,13 +45,7 @@ impl<E: Engine, T: Serialize + Sync> JobBuilder<'_, E, T, Vec<i64>> {
         tx: &mut Tx<E>,
         (queue, parent): (&str, &Job),
     ) -> Result<i64> {
-        let now = match self.options.needs_clock() {
-            true => Some(
-                tx.run(async |engine, scope| engine.read_clock(scope).await)
-                    .await?,
-            ),
-            false => None,
-        };
+        let now = self.options.clock_in(tx).await?;
         let member_queue = self.queue.shared_name();
         let members = self.prepare(&tx.store, now)?;
         let members = members.jobs();
