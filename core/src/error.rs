@@ -263,6 +263,19 @@ impl StdError for CodecError {
     }
 }
 
+/// Creates an [`Error::InvalidArgument`].
+pub(crate) fn refused(
+    argument: &'static str,
+    value: impl fmt::Debug,
+    reason: &'static str,
+) -> Error {
+    Error::InvalidArgument {
+        argument,
+        value: format!("{value:?}"),
+        reason: reason.into(),
+    }
+}
+
 /// Copies refused input for its error, without doubling a huge one.
 pub(crate) fn excerpt(input: &str) -> String {
     truncated(input, 16 << 20).to_owned()

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use tracing::Instrument as _;
 
 use crate::engine::{Engine, JobSettings, NewSchedule, ScheduleInfo};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, refused};
 use crate::options::ScheduleOpts;
 use crate::stop::StopToken;
 use crate::store::Store;
@@ -184,11 +184,7 @@ impl<E: Engine> Store<E> {
 pub(crate) fn check_storable<E: Engine>(engine: &E, schedule: &ScheduleInfo) -> Result<()> {
     if schedule.has_rules() && !engine.schedules_keep_rules() {
         let reason = "the engine lacks `Schedules::schedules_keep_rules`, which `every` and `skip_while_live` need";
-        return Err(crate::queue::builder::refused(
-            "schedule",
-            &schedule.name,
-            reason,
-        ));
+        return Err(refused("schedule", &schedule.name, reason));
     }
     check_settings(engine, schedule.settings)
 }

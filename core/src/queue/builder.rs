@@ -11,7 +11,7 @@ use super::Queue;
 use super::request::{Prepared, Request, Sent, Unique};
 use super::typed::TypedQueue;
 use crate::engine::{Engine, Enqueued, JobSettings, OnConflict, RunAt, Scope};
-use crate::error::{Error, Result};
+use crate::error::{Result, refused};
 use crate::headers::Headers;
 use crate::name::Names;
 use crate::options::at_least;
@@ -248,10 +248,11 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`] for a job that would expire before it is ready, for more than one of `delay`, `run_at` and
-    /// `debounce`, for `unique_for` without a key or with `debounce`, for a `longest` below `quiet` and for `max_attempts` below 1;
-    /// [`Error::InvalidName`] for a key or a group; [`Error::Codec`], [`Error::PayloadTooLarge`]; [`Error::Database`], also if
-    /// the engine lacks groups or debouncing.
+    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for a job that would expire before it is ready, for more than
+    /// one of `delay`, `run_at` and `debounce`, for `unique_for` without a key or with `debounce`, for a `longest` below `quiet`
+    /// and for `max_attempts` below 1; [`Error::InvalidName`](crate::Error::InvalidName) for a key or a group;
+    /// [`Error::Codec`](crate::Error::Codec), [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge);
+    /// [`Error::Database`](crate::Error::Database), also if the engine lacks groups or debouncing.
     ///
     /// # Cancel safety
     ///
@@ -384,16 +385,4 @@ impl Options<'_> {
 /// Returns the seconds to add to a second of which any part has passed, so that at least `time` passes.
 pub(crate) fn seconds_from_any_time(time: Duration) -> i64 {
     crate::options::whole_seconds(time).saturating_add((!time.is_zero()).into())
-}
-
-pub(crate) fn refused(
-    argument: &'static str,
-    value: impl std::fmt::Debug,
-    reason: &'static str,
-) -> Error {
-    Error::InvalidArgument {
-        argument,
-        value: format!("{value:?}"),
-        reason: reason.into(),
-    }
 }

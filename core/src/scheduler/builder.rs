@@ -7,10 +7,10 @@ use serde::Serialize;
 
 use super::{Schedule, check_storable, spec};
 use crate::engine::{CatchUp, Engine, ScheduleInfo, Scope, Topic};
-use crate::error::Result;
+use crate::error::{Result, refused};
 use crate::options::{at_least, whole_seconds};
 use crate::queue::Queue;
-use crate::queue::builder::{JobBuilder, Options, refused, seconds_from_any_time};
+use crate::queue::builder::{JobBuilder, Options, seconds_from_any_time};
 use crate::store::Store;
 use crate::{name, payload};
 

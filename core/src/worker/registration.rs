@@ -1,6 +1,6 @@
 //! The worker and its options.
 
-pub(crate) mod check;
+mod check;
 #[cfg(feature = "tower")]
 pub(crate) mod tower;
 

@@ -7,8 +7,8 @@ use tracing::Instrument as _;
 
 use crate::engine::fan_in::lacks_fan_ins;
 use crate::engine::{Engine, Enqueue, Job, NewFanIn, Scope, Topic, only};
-use crate::error::Result;
-use crate::queue::builder::{JobBuilder, refused};
+use crate::error::{Result, refused};
+use crate::queue::builder::JobBuilder;
 use crate::seam::Write;
 use crate::store::Store;
 use crate::telemetry;

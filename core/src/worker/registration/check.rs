@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use crate::engine::Engine;
 use crate::engine::policy::lacks_policies;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, refused};
 use crate::name;
 use crate::worker::Worker;
 use crate::worker::consumer::ConsumerPart;
@@ -19,7 +19,11 @@ pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
         _ => None,
     });
     if backlogs.chain([worker.max_backlog]).any(|jobs| jobs == 0) {
-        return Err(zero("max_backlog", "a backlog needs room for one job"));
+        return Err(refused(
+            "max_backlog",
+            0,
+            "a backlog needs room for one job",
+        ));
     }
     worker
         .refusal
@@ -36,7 +40,7 @@ pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
         Part::Forward(part) => check_forward(part, parts),
         Part::Trim(part) => part.opts.check(),
         Part::Sweep(interval) if interval.is_zero() => {
-            Err(zero("interval", "sweeps need some time between them"))
+            Err(refused("interval", 0, "sweeps need some time between them"))
         }
         Part::Schedules | Part::Sweep(_) => Ok(()),
     })
@@ -44,7 +48,7 @@ pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
 
 fn check_queue<'p, E: Engine>(part: &'p QueuePart<E>, names: &mut HashSet<&'p str>) -> Result<()> {
     if part.slots == 0 || part.claiming.jobs_per_slot == 0 {
-        return Err(zero("slots", "a queue needs at least one"));
+        return Err(refused("slots", 0, "a queue needs at least one"));
     }
     if !names.insert(&**part.queue.shared_name()) {
         return Err(Error::InvalidArgument {
@@ -59,10 +63,18 @@ fn check_queue<'p, E: Engine>(part: &'p QueuePart<E>, names: &mut HashSet<&'p st
 fn check_consumer<E: Engine>(part: &ConsumerPart<E>) -> Result<()> {
     name::check_local(&part.consumer)?;
     if part.rules.max_attempts == Some(0) {
-        return Err(zero("max_attempts", "an event needs at least one attempt"));
+        return Err(refused(
+            "max_attempts",
+            0,
+            "an event needs at least one attempt",
+        ));
     }
     if part.rules.batch == Some(0) {
-        return Err(zero("batch", "a transaction needs at least one event"));
+        return Err(refused(
+            "batch",
+            0,
+            "a transaction needs at least one event",
+        ));
     }
     Ok(())
 }
@@ -82,12 +94,4 @@ fn check_forward<E: Engine>(part: &ForwardPart<E>, parts: &[Part<E>]) -> Result<
         return Err(lacks_policies("processing a stream by key failed"));
     }
     Ok(())
-}
-
-pub(crate) fn zero(argument: &'static str, reason: &'static str) -> Error {
-    Error::InvalidArgument {
-        argument,
-        value: "0".to_owned(),
-        reason: reason.into(),
-    }
 }

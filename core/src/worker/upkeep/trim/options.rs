@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, refused};
 use crate::options::{at_least, whole_seconds};
-use crate::worker::registration::check::zero;
 
 /// Limits for the events of a stream, see [`Worker::trim`](crate::worker::Worker::trim). At least one must
 /// be set. An event is deleted if it is beyond either.
@@ -75,7 +74,7 @@ impl TrimOpts {
             });
         }
         if self.interval.is_zero() {
-            return Err(zero("interval", "trims need some time between them"));
+            return Err(refused("interval", 0, "trims need some time between them"));
         }
         at_least("max_age_s", self.max_age_s.unwrap_or(0), 0)?;
         at_least("max_events", self.max_events.unwrap_or(0), 0)
