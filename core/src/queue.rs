@@ -9,7 +9,7 @@ pub(crate) mod fan_in;
 pub(crate) mod handle;
 pub(crate) mod request;
 pub(crate) mod run;
-pub(crate) mod sweep;
+mod sweep;
 mod tx;
 pub(crate) mod typed;
 

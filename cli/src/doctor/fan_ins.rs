@@ -20,7 +20,7 @@ pub(super) async fn examine(store: &BoxedStore, now: i64) -> Result<Vec<Finding>
         };
         let (age, progress) = (now.saturating_sub(job.run_at), fan_ins::progress(&fan_in));
         let (finding, advice) = match job.state {
-            JobState::Dead if fan_in.ended() < fan_in.members => (
+            JobState::Dead if !fan_in.is_over() => (
                 format!("its follow-up {} is dead; {progress}", job.id),
                 "`alkstore requeue` lets it wait again, `alkstore fan-ins --cancel` cancels the members",
             ),

@@ -400,7 +400,7 @@ impl<E: Engine> QueuePart<E> {
 
         let may_wait = lapsed.is_some()
             && !self.claiming.wait.is_zero()
-            && jobs.iter().all(|job| self.can_wait(job.job()));
+            && jobs.iter().all(|job| self.can_wait(&job.job));
         if let Some(lapsed) = lapsed {
             lapsed.admit(&mut jobs, shared).await;
         }

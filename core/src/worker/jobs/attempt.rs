@@ -337,10 +337,6 @@ impl<E: Engine> Claimed<E> {
             .await
     }
 
-    pub(crate) fn job(&self) -> &Job {
-        &self.job
-    }
-
     pub(crate) fn take_slot(&self, slot: Option<OwnedSemaphorePermit>) {
         *locked(&self.slot) = slot;
     }

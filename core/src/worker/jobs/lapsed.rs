@@ -46,7 +46,7 @@ impl LapsedJobs {
         let turns = &shared.store.turns().lapsed;
         let mut any_apart = false;
         let refused = jobs.extract_if(.., |claimed| {
-            let job = claimed.job();
+            let job = &*claimed.job;
             if !job.has_lapsed() {
                 return false;
             }

@@ -14,9 +14,9 @@ use crate::engine::{Engine, Job, LONGEST_WAIT, Scope, locked};
 use crate::error::Result;
 use crate::stop::StopToken;
 use crate::store::Store;
+use crate::times::SECOND;
 use crate::worker::caught;
 
-const SECOND: Duration = Duration::from_secs(1);
 /// Time limit for reading the clock, and the time before an expiry at which it is read again.
 const READ_TIME: Duration = Duration::from_millis(500);
 
