@@ -22,7 +22,7 @@ pub enum JobState {
     Processing,
     /// Dead letter: failed for good, out of attempts, or expired.
     Dead,
-    /// Live, and not yet opened by its [group](crate::EnqueueOpts::group()), or a [follow-up](crate::JobBuilder::then) before
+    /// Live, and not yet opened by its [group](crate::JobBuilder::group), or a [follow-up](crate::JobBuilder::then) before
     /// the ends of its members.
     Waiting,
     /// Acked, and kept by [`Policy::keep_done`](crate::Policy::keep_done).

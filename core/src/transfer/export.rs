@@ -235,7 +235,7 @@ impl<E: Engine> Export<E> {
                         after: String::new(),
                     },
                 };
-                // The leader of the schedules is another process on the other database.
+                // On the other database, other processes lead the schedules and run the consumers.
                 locks.retain(|lock| !lock.name.starts_with(RESERVED_PREFIX));
                 (records(locks, Record::Lock), next)
             }

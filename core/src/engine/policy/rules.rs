@@ -108,7 +108,7 @@ impl Policy {
         self
     }
 
-    /// Opens this many jobs of each [group](crate::EnqueueOpts::group()) at a time. The others wait in the order of
+    /// Opens this many jobs of each [group](crate::JobBuilder::group) at a time. The others wait in the order of
     /// their enqueues. With 1, the jobs of a group run one after another.
     #[must_use]
     pub fn group_limit(mut self, jobs: i64) -> Self {

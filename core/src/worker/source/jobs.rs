@@ -166,9 +166,7 @@ impl<E, T> Batches<E, T> {
         self
     }
 
-    /// Sets the time limit of an attempt; none by default. Over it the attempt's token is cancelled, and the attempt has
-    /// failed if it does not end within [`Worker::abort_after`]. A handler that blocks its thread cannot be dropped: its
-    /// lease is no longer renewed.
+    /// Sets the time limit of an attempt, as [`Slots::run_limit`] does.
     pub fn run_limit(mut self, limit: Duration) -> Self {
         self.claiming.run_limit = Some(limit);
         self
