@@ -227,6 +227,22 @@ impl Executor<'_> {
     }
 }
 
+/// Returns a reader for [`Executor::rows_while`] that ends after the entry whose `size` uses up `bytes`.
+pub(crate) fn within_bytes<T>(
+    mut bytes: i64,
+    read: impl Fn(&Row<'_>) -> SqlResult<T>,
+    size: impl Fn(&T) -> usize,
+) -> impl FnMut(&Row<'_>) -> SqlResult<Option<T>> {
+    move |row| {
+        if bytes <= 0 {
+            return Ok(None);
+        }
+        let entry = read(row)?;
+        bytes = bytes.saturating_sub_unsigned(size(&entry) as u64);
+        Ok(Some(entry))
+    }
+}
+
 fn arguments(sql: &str, values: &[Value<'_>]) -> SqlResult<SqliteArguments> {
     // sqlx counts `?` apart from `?1`, unlike SQLite, so a statement must not have both kinds.
     let is_numbered = |rest: &str| rest.starts_with(|next: char| next.is_ascii_digit());

@@ -14,7 +14,7 @@ use super::lease::held;
 use super::row::{HELD, WAITING};
 use crate::database::Time;
 use crate::error::SqlResult;
-use crate::executor::{Executor, Row, tuple, values};
+use crate::executor::{Executor, Row, tuple, values, within_bytes};
 use crate::notify::wake_queue;
 
 /// The `joins_at` of a follow-up with a group, which it joins after the ends of its members.
@@ -197,17 +197,13 @@ pub(super) async fn ended_members(
     after: i64,
     limit: i64,
 ) -> SqlResult<Vec<EndedMember>> {
-    let mut bytes = EXPORT_PAGE_BYTES;
     let read = |row: &Row<'_>| {
-        if bytes <= 0 {
-            return Ok(None);
-        }
         let end = MemberEnd::named(row.text(2).unwrap_or_default());
         let mut member = EndedMember::new(row.get(0)?, row.get(1)?, end);
         (member.error, member.output, member.payload) = (row.get(3)?, row.get(4)?, row.get(5)?);
-        bytes = bytes.saturating_sub_unsigned(member.page_bytes() as u64);
-        Ok(Some(member))
+        Ok(member)
     };
+    let read = within_bytes(EXPORT_PAGE_BYTES, read, EndedMember::page_bytes);
     x.rows_while(MEMBERS, &values![id, after, limit], read)
         .await
 }

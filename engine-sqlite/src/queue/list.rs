@@ -14,7 +14,7 @@ use super::row::{
     READY_JOBS, WAITING, job,
 };
 use crate::error::{Failure, SqlResult};
-use crate::executor::{Executor, Row, values};
+use crate::executor::{Executor, values, within_bytes};
 
 /// Selects those of the queues in the JSON array `?1` that have no live job and no group to check or to forget. No index has all jobs of
 /// a queue, so each condition is that of one.
@@ -100,23 +100,11 @@ pub(crate) async fn page(
     limit: i64,
     bytes: i64,
 ) -> SqlResult<Vec<Job>> {
-    let (mut jobs, mut read) = (Vec::new(), jobs_within(bytes));
+    let (mut jobs, mut read) = (Vec::new(), within_bytes(bytes, job, Job::page_bytes));
     for sql in list {
         let missing = limit.saturating_sub_unsigned(jobs.len() as u64);
         let after = values![queue, first, second, id, now, missing];
         jobs.extend(x.rows_while(sql, &after, &mut read).await?);
     }
     Ok(jobs)
-}
-
-/// Returns a reader of jobs that ends after the one that reaches `bytes`.
-pub(super) fn jobs_within(mut bytes: i64) -> impl FnMut(&Row<'_>) -> SqlResult<Option<Job>> {
-    move |row| {
-        if bytes <= 0 {
-            return Ok(None);
-        }
-        let job = job(row)?;
-        bytes = bytes.saturating_sub_unsigned(job.page_bytes() as u64);
-        Ok(Some(job))
-    }
 }

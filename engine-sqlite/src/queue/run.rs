@@ -13,7 +13,7 @@ use super::lease::held;
 use super::row::{HELD, TO_PENDING};
 use crate::database::Time;
 use crate::error::SqlResult;
-use crate::executor::{Executor, Row, tuple, values};
+use crate::executor::{Executor, Row, Value, tuple, values, within_bytes};
 use crate::notify::wake_queue;
 use crate::scope::{Scope, Statements};
 
@@ -254,9 +254,10 @@ pub(super) async fn steps(x: &mut Executor<'_>, page: RunPage) -> SqlResult<Vec<
         step.kind = StepKind::named(row.text(3).unwrap_or_default());
         (step.deadline, step.ended_at, step.fan_in) = (row.get(4)?, row.get(5)?, row.get(6)?);
         (step.suspended_by, step.value) = (row.get(7)?, row.get(8)?);
-        Ok((step.page_bytes(), step))
+        Ok(step)
     };
-    read_page(x, STEPS, page, read).await
+    let read = within_bytes(EXPORT_PAGE_BYTES, read, Step::page_bytes);
+    x.rows_while(STEPS, &of_page(page), read).await
 }
 
 pub(super) async fn signals(x: &mut Executor<'_>, page: RunPage) -> SqlResult<Vec<Signal>> {
@@ -264,28 +265,15 @@ pub(super) async fn signals(x: &mut Executor<'_>, page: RunPage) -> SqlResult<Ve
         let mut signal = Signal::default();
         (signal.run_id, signal.number, signal.queue) = (row.get(0)?, row.get(1)?, row.get(2)?);
         (signal.name, signal.sent_at, signal.value) = (row.get(3)?, row.get(4)?, row.get(5)?);
-        Ok((signal.value.len(), signal))
+        Ok(signal)
     };
-    read_page(x, SIGNALS, page, read).await
+    let size = |signal: &Signal| signal.value.len();
+    let read = within_bytes(EXPORT_PAGE_BYTES, read, size);
+    x.rows_while(SIGNALS, &of_page(page), read).await
 }
 
-/// `read` returns the size of an entry with it.
-async fn read_page<T>(
-    x: &mut Executor<'_>,
-    statement: &'static str,
-    page: RunPage,
-    read: impl Fn(&Row<'_>) -> SqlResult<(usize, T)>,
-) -> SqlResult<Vec<T>> {
-    let mut bytes = EXPORT_PAGE_BYTES;
-    let within_bytes = |row: &Row<'_>| {
-        let Some((size, entry)) = (bytes > 0).then(|| read(row)).transpose()? else {
-            return Ok(None);
-        };
-        bytes = bytes.saturating_sub_unsigned(size as u64);
-        Ok(Some(entry))
-    };
-    let page = values![page.after.0, page.after.1, page.last_run_id, page.limit];
-    x.rows_while(statement, &page, within_bytes).await
+fn of_page(page: RunPage) -> [Value<'static>; 4] {
+    values![page.after.0, page.after.1, page.last_run_id, page.limit]
 }
 
 pub(crate) async fn import_step(x: &mut Executor<'_>, step: &Step) -> SqlResult<()> {

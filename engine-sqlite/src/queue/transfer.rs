@@ -5,10 +5,9 @@ use alkstore::{Headers, Job, JobState};
 use const_format::formatcp;
 
 use super::claim::groups;
-use super::list::jobs_within;
 use super::row::{DEAD, INSERTED, KEPT, LIVE, NEW_ID, NEXT_RUNS, job, kept, parameters};
 use crate::error::{Failure, SqlResult};
-use crate::executor::{Executor, Row, values};
+use crate::executor::{Executor, Row, values, within_bytes};
 
 const EXPORT_LIVE: &str =
     formatcp!("SELECT {LIVE} FROM __alkstore_jobs WHERE id > ?1 ORDER BY id LIMIT ?2");
@@ -58,8 +57,8 @@ pub(crate) async fn export_jobs(
     bytes: i64,
 ) -> SqlResult<Vec<Job>> {
     let sql = if dead { EXPORT_DEAD } else { EXPORT_LIVE };
-    x.rows_while(sql, &values![after, limit], jobs_within(bytes))
-        .await
+    let read = within_bytes(bytes, job, Job::page_bytes);
+    x.rows_while(sql, &values![after, limit], read).await
 }
 
 /// Writes a job as it is.
