@@ -8,7 +8,7 @@ use sqlx::postgres::PgRow;
 
 use super::staged::{Moved, stale_snapshot};
 use crate::Postgres;
-use crate::sql::Columns;
+use crate::sql::{Columns, within_bytes};
 use crate::statement::{Arguments, Scope, Statement, reborrow};
 
 const READING: &str = "reading a stream";
@@ -39,18 +39,11 @@ impl Reads {
     }
 }
 
-/// The first of `events`, up to `$4` bytes. The server knows the lengths without fetching the
-/// values. Headers do not count: they are stored with more bytes than their size, so a page would end before
-/// the reader expects it.
+/// The first of `events`, up to `$4` bytes. Headers do not count: they are stored with more bytes than their size, so a
+/// page would end before the reader expects it.
 fn page(events: &str) -> String {
-    format!(
-        "SELECT \"offset\", key, payload, created_at, headers FROM (
-             SELECT *, coalesce(sum(octet_length(payload) + coalesce(octet_length(key), 0))
-                 OVER (ORDER BY \"offset\" ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0)
-                 AS before
-             FROM ({events}) AS next
-         ) AS next WHERE before < $4 ORDER BY \"offset\""
-    )
+    let size = "octet_length(payload) + coalesce(octet_length(key), 0)";
+    within_bytes(events, "\"offset\"", size, "$4")
 }
 
 /// The rest of a read.
