@@ -110,12 +110,8 @@ impl Postgres {
                 }
                 let jobs: Vec<_> = records.iter().filter_map(job_of).collect();
                 let payloads: Vec<_> = jobs.iter().map(|job| &*job.payload).collect();
-                let ids = LastIds {
-                    job: jobs.iter().map(|job| job.id).max().unwrap_or(0),
-                    lock_token: 0,
-                };
-                self.import_entries(scope, &statements.set_last_ids, &[ids], &[])
-                    .await?;
+                let last = jobs.iter().map(|job| job.id).max().unwrap_or(0);
+                self.pass_ids(scope, last, 0).await?;
                 let table = match first.state {
                     JobState::Dead => &statements.dead_jobs,
                     JobState::Done => &statements.done_jobs,
@@ -169,16 +165,8 @@ impl Postgres {
             [Record::Signal(_), ..] => {
                 let mut signals = Vec::from_iter(entries!(records, Signal).into_iter().cloned());
                 // New signals draw their numbers from the ids of jobs.
-                let ids = LastIds {
-                    job: signals
-                        .iter()
-                        .map(|signal| signal.number)
-                        .max()
-                        .unwrap_or(0),
-                    lock_token: 0,
-                };
-                self.import_entries(scope, &statements.set_last_ids, &[ids], &[])
-                    .await?;
+                let last = signals.iter().map(|signal| signal.number).max();
+                self.pass_ids(scope, last.unwrap_or(0), 0).await?;
                 let values = Vec::from_iter(
                     signals
                         .iter_mut()
@@ -228,12 +216,8 @@ impl Postgres {
             }
             [Record::Lock(_), ..] => {
                 let locks = entries!(records, Lock);
-                let ids = LastIds {
-                    job: 0,
-                    lock_token: locks.iter().map(|lock| lock.token).max().unwrap_or(0),
-                };
-                self.import_entries(scope, &statements.set_last_ids, &[ids], &[])
-                    .await?;
+                let last = locks.iter().map(|lock| lock.token).max().unwrap_or(0);
+                self.pass_ids(scope, 0, last).await?;
                 self.import_entries(scope, &statements.locks, &locks, &[])
                     .await
             }
@@ -255,6 +239,13 @@ impl Postgres {
                 format!("{other:?}"),
             )),
         }
+    }
+
+    /// Makes new job ids and lock tokens greater than these.
+    async fn pass_ids(&self, scope: &mut Scope<'_>, job: i64, lock_token: i64) -> Result<()> {
+        let set = &self.inner().statements.transfer.set_last_ids;
+        let ids = [LastIds { job, lock_token }];
+        self.import_entries(scope, set, &ids, &[]).await
     }
 
     /// Runs a statement on entries, which the server reads as JSON, and their payloads.
