@@ -15,8 +15,8 @@ use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
 use crate::queue::row::add_settings;
 use crate::sql::{
-    NOW, SUBSEC_US, add_duration, changed, get, names, parameters, replacing, saturating_add,
-    set_lock_timeout,
+    NOW, READ_NOW, SAME_NOW, SUBSEC_US, add_duration, changed, get, names, parameters, replacing,
+    saturating_add, set_lock_timeout,
 };
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 use row::{COLUMNS, FIRED};
@@ -60,14 +60,14 @@ impl Statements {
 /// Inserts or replaces the schedule `$2` with the interval `$3` and the spec `$4`. The next
 /// boundary is kept if the spec is the same and the boundary is at most one interval away.
 fn upsert(schema: &str, channel: &str) -> Statement {
-    let next_at = saturating_add("(SELECT now FROM clock)", "$3");
+    let next_at = saturating_add(SAME_NOW, "$3");
     let notify = notify_all(channel, "$5::text[]");
     let wait = set_lock_timeout(6 + names(FIRED).count());
     let (values, replace) = (parameters(6, FIRED), replacing(FIRED));
     let kept = "CASE WHEN known.spec = excluded.spec
          THEN least(known.next_at, known.masked_next_at, excluded.next_at) ELSE excluded.next_at END";
     let text = format!(
-        "WITH clock AS MATERIALIZED (SELECT {NOW} AS now),
+        "WITH {READ_NOW},
          stored AS (
              INSERT INTO {schema}.schedules AS known (name, interval_s, spec, next_at, {FIRED})
              SELECT $2, $3, $4, {next_at}, {values} WHERE {wait}
@@ -120,7 +120,7 @@ fn outlook(schema: &str) -> String {
 fn reset(schema: &str) -> Statement {
     let one_away = add_duration("clock.now", "schedules.interval_s");
     let text = format!(
-        "WITH clock AS MATERIALIZED (SELECT {NOW} AS now),
+        "WITH {READ_NOW},
          distant AS MATERIALIZED (
              SELECT schedules.name, {one_away} AS next_at
              FROM {schema}.schedules, clock

@@ -9,8 +9,10 @@ use sqlx::{Column as _, Decode, Row as _, Type};
 use crate::error::failed;
 
 const READING: &str = "reading the server's answer";
-const MAX: &str = "9223372036854775807";
-const MIN: &str = "(-9223372036854775808)::bigint";
+
+/// The greatest and the least `bigint`.
+pub(crate) const MAX: &str = "9223372036854775807";
+pub(crate) const MIN: &str = "(-9223372036854775808)::bigint";
 
 /// Maximum clock offset: its sum with the time does not overflow, so statements need not check it.
 pub(crate) const MAX_CLOCK_OFFSET: i64 = i64::MAX - (1 << 40);

@@ -9,7 +9,7 @@ use alkstore::{Headers, Job, JobState, Result};
 use const_format::formatcp;
 use sqlx::postgres::PgRow;
 
-use crate::sql::{Columns, get};
+use crate::sql::{Columns, MAX, MIN, get};
 use crate::statement::{Arguments, arguments};
 
 /// The columns that a job has in all three tables, but for `last_error`.
@@ -51,15 +51,15 @@ pub(crate) const WAITING: i64 = i64::MAX - 1;
 pub(super) const OPENED: i64 = i64::MAX - 2;
 
 /// The `joins_at` of a job that is not delayed, and the `due_at` of its check. No clock can be set back before it.
-pub(crate) const AT_ONCE: &str = "(-9223372036854775808)::bigint";
+pub(crate) const AT_ONCE: &str = MIN;
 pub(crate) const JOINS_AT: &str =
-    "CASE WHEN run_at > created_at THEN run_at ELSE (-9223372036854775808)::bigint END";
+    formatcp!("CASE WHEN run_at > created_at THEN run_at ELSE {AT_ONCE} END");
 
 /// The `joins_at` of a follow-up with a group, which it joins after the ends of its members.
 pub(crate) const NEVER: i64 = i64::MAX;
 
 /// The `first_place` of a check that follows no arrival in its group. A null stands for any place.
-pub(super) const NO_PLACE: &str = "9223372036854775807";
+pub(super) const NO_PLACE: &str = MAX;
 
 /// A condition on follow-ups whose members may be live.
 pub(super) const AWAITS_MEMBERS: &str =
@@ -108,17 +108,14 @@ pub(super) const NEAR_QUEUE: &str =
     "hashtextextended(queue, 0) = hashtextextended($2::text COLLATE \"C\", 0)";
 
 /// A condition on jobs of the queue `$2`.
-pub(super) const IN_QUEUE: &str = "hashtextextended(queue, 0) = \
-     hashtextextended($2::text COLLATE \"C\", 0) AND queue = $2";
+pub(super) const IN_QUEUE: &str = formatcp!("{NEAR_QUEUE} AND queue = $2");
 
 /// A condition on jobs whose claim holds at `now`.
 ///
 /// No index fits it, so that the planner finds the job by its primary key. The plain comparison
 /// fits the index of claim deadlines, and a plan from when that was empty would read every claim.
 pub(super) fn claim_holds(now: &str) -> String {
-    format!(
-        "coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= {now} AND worker_id IS NOT NULL"
-    )
+    format!("coalesce(claim_expires_at, {MIN}) >= {now} AND worker_id IS NOT NULL")
 }
 
 /// The values that an insert sends. With fewer it is faster.

@@ -7,6 +7,7 @@ use alkstore::Migration;
 
 use super::Schema;
 use crate::notify::internal_channel;
+use crate::queue::watermark::late_jobs;
 use crate::sql::literal;
 
 /// The migrations, numbered from 1. They are literal but for the placeholders of [`Schema::text`].
@@ -59,7 +60,7 @@ impl Schema {
         let schema = self.quoted();
         sql.replace("{schema}", &schema)
             .replace("{name}", &literal(&self.name))
-            .replace("{late_jobs}", &literal(&format!("{schema}.late_jobs_seq")))
+            .replace("{late_jobs}", &late_jobs(&schema))
             .replace("{job_ids}", &literal(&format!("{schema}.jobs_id_seq")))
             .replace(
                 "{private_function}",

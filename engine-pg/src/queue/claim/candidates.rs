@@ -7,7 +7,7 @@
 
 use crate::queue::row::{DELAYED, DELAYED_EXPIRING, NEAR_QUEUE, READY, READY_EXPIRING};
 use crate::queue::watermark::{Line, Scans, Start};
-use crate::sql::NOW;
+use crate::sql::{MIN, NOW};
 
 /// Maximum number of priorities, or jobs, that are scanned in the order of claims.
 const MAX_SCANNED: i64 = 256;
@@ -201,7 +201,7 @@ fn expiring(kind: &str, jobs: &str, is_ready: &str, limit: &str) -> String {
                  SELECT {key} FROM {jobs} AND queue = $2
                      AND priority = {first}.priority AND {LIFETIME} = {first}.lifetime
                      AND run_at >= CASE WHEN {expired} < {EARLIEST}
-                         THEN (-9223372036854775808)::bigint ELSE {expired} END
+                         THEN {MIN} ELSE {expired} END
                      AND {is_ready} AND expires_at > {NOW}
                  ORDER BY run_at, id LIMIT {limit}
              ) AS top

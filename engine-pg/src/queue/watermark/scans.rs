@@ -3,10 +3,7 @@
 use super::statements::{SERVER, late, late_jobs};
 use crate::queue::claim::candidates;
 use crate::queue::row::HAS_TURN;
-use crate::sql::NOW;
-
-pub(super) const MIN: &str = "(-9223372036854775808)::bigint";
-pub(super) const MAX: &str = "9223372036854775807";
+use crate::sql::{MAX, MIN, NOW};
 
 /// The columns of a level. The levels partition the priorities, in the order of claims. Each has a range of priorities, and
 /// one priority below it with the first positions that may be live.

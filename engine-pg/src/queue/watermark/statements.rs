@@ -4,11 +4,11 @@ use crate::old_snapshot::{AGE, HOLDERS};
 use crate::queue::claim::candidates;
 use crate::queue::insert::IDS_PER_DRAW;
 use crate::queue::row::{EXPIRED_AT, LAPSED_AT, NEAR_QUEUE};
-use crate::sql::{NOW, literal};
+use crate::sql::{MAX, MIN, NOW, literal};
 use crate::statement::Statement;
 
 use super::progress::MAX_LEVELS;
-use super::scans::{Line, MAX, MIN, Origin, Scans, Start, check_id};
+use super::scans::{Line, Origin, Scans, Start, check_id};
 
 /// The name of the sequence that counts late jobs, as a literal.
 pub(crate) fn late_jobs(schema: &str) -> String {

@@ -38,12 +38,12 @@ const COUNT: &str = formatcp!("SELECT {} + {} + coalesce(sum(run_at <= ?2 OR run
      FROM (SELECT run_at, created_at, claim_expires_at FROM {EXPIRING_JOBS} AND expires_at > ?2 LIMIT ?3) WHERE {PENDING}",
     count!("{READY_JOBS}"), count!("{DUE_JOBS} AND run_at <= ?2"), count!("{DUE_JOBS} AND run_at > ?2"),
     count!("{NOT_PENDING_JOBS} AND {CLAIMED} AND claim_expires_at >= ?2"), count!("{NOT_PENDING_JOBS} AND {LAPSED_AT} ?2"), count!("__alkstore_dead_jobs WHERE queue = ?1"));
-const COUNT_POLICY_JOBS: &str = formatcp!("SELECT
-    (SELECT count(*) FROM (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND claim_expires_at = '{OPENED}' LIMIT ?3)),
-    (SELECT count(*) FROM (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND claim_expires_at = '{WAITING}' LIMIT ?3)),
-    (SELECT count(*) FROM (SELECT 1 FROM __alkstore_done_jobs WHERE queue = ?1 AND kept_until > ?2 LIMIT ?3)),
+const COUNT_POLICY_JOBS: &str = formatcp!("SELECT {}, {}, {},
     (SELECT opened_at FROM __alkstore_jobs WHERE queue = ?1 AND {HAS_TURN} ORDER BY priority DESC, turn),
-    (SELECT since FROM __alkstore_group_checks WHERE queue = ?1 AND due_at <= ?2 ORDER BY due_at, since)");
+    (SELECT since FROM __alkstore_group_checks WHERE queue = ?1 AND due_at <= ?2 ORDER BY due_at, since)",
+    count!("__alkstore_jobs WHERE queue = ?1 AND claim_expires_at = '{OPENED}'"),
+    count!("__alkstore_jobs WHERE queue = ?1 AND claim_expires_at = '{WAITING}'"),
+    count!("__alkstore_done_jobs WHERE queue = ?1 AND kept_until > ?2"));
 
 /// Selects the earliest `run_at` of a priority.
 const OLDEST_READY: &str =
