@@ -17,7 +17,6 @@ use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::notify::wake_queue;
-use crate::queue::fan_in;
 use crate::queue::lease::SHORTEN;
 use crate::queue::list::count::{count_jobs, count_policy_jobs, held_groups, list_queues};
 use crate::queue::list::{of_list, of_policy_list, page};
@@ -124,14 +123,9 @@ impl Operate for Sqlite {
     }
 
     async fn take_dead(&self, scope: Scope<'_>, queue: &str, ids: &[i64]) -> Result<Vec<Job>> {
-        // A transaction requeues the jobs, which then need their fan-ins and runs.
-        let is_purge = matches!(scope, Scope::AutoCommit);
+        let is_requeue = matches!(scope, Scope::InTx(_));
         let run = async |x: &mut Executor<'_>, time: Time, wakes: &mut _| {
-            let jobs = take_dead(x, queue, (ids, !is_purge), wakes).await?;
-            if is_purge {
-                fan_in::follow(x, time.now, wakes).await?;
-            }
-            Ok(jobs)
+            take_dead(x, time.now, queue, ids, is_requeue, wakes).await
         };
         self.database()
             .change(scope, Statements::Several, "deleting dead jobs", run)

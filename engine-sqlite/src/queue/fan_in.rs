@@ -152,7 +152,7 @@ pub(super) async fn store_outputs(
 }
 
 /// Works off all checks.
-pub(crate) async fn follow(x: &mut Executor<'_>, now: i64, wakes: &mut TopicSet) -> SqlResult<()> {
+pub(super) async fn follow(x: &mut Executor<'_>, now: i64, wakes: &mut TopicSet) -> SqlResult<()> {
     type Checked = (i64, Option<i64>, Option<String>, bool, Option<i64>);
     let checked: Vec<Checked> = x.rows(CHECKED, &[], tuple!(0, 1, 2, 3, 4)).await?;
     for (id, job, queue, has_members, run_id) in &checked {

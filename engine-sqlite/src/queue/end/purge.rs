@@ -113,11 +113,13 @@ pub(crate) async fn sweep(
     })
 }
 
-/// Deletes dead jobs and returns them. Their runs stay for a requeue.
+/// Deletes dead jobs and returns them. Their fan-ins and runs stay for a requeue.
 pub(crate) async fn take_dead(
     x: &mut Executor<'_>,
+    now: i64,
     queue: &str,
-    (ids, is_requeue): (&[i64], bool),
+    ids: &[i64],
+    is_requeue: bool,
     wakes: &mut TopicSet,
 ) -> SqlResult<Vec<Job>> {
     let mut jobs = Vec::with_capacity(ids.len());
@@ -137,6 +139,9 @@ pub(crate) async fn take_dead(
             wake_queue(x, queue, wakes).await?;
         }
         jobs.push(dead);
+    }
+    if !is_requeue {
+        fan_in::follow(x, now, wakes).await?;
     }
     Ok(jobs)
 }
