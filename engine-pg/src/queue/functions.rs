@@ -1,0 +1,74 @@
+//! The values of the placeholders that `schema/functions.sql` has for queues.
+
+use super::claim::candidates;
+use super::watermark::{Line, Origin, Scans, Start};
+use super::{end, policy, row};
+use crate::old_snapshot::{AGE, HOLDERS};
+use crate::sql::replacing;
+
+/// A condition that a commit can apply notes: it sees the latest rows, and its triggers fire.
+const TAKES_NOTES: &str = "current_setting('transaction_isolation') = 'read committed' \
+    AND current_setting('session_replication_role') <> 'replica'";
+
+/// Selects the open jobs of the group `name`: those from the place `start` on, and the earlier ones that its bookmark has `listed`.
+const OPEN_JOBS: &str = "SELECT id, turn, coalesce(place, id) AS place FROM {schema}.jobs
+                WHERE queue = of_queue AND group_key = name AND joins_at IS NULL AND coalesce(place, id) >= start
+                UNION ALL
+                SELECT id, turn, place FROM (
+                    SELECT id, turn, coalesce(place, id) AS place, group_key, joins_at FROM {schema}.jobs WHERE id = ANY (listed) OFFSET 0
+                ) AS passed WHERE group_key = name AND joins_at IS NULL AND place < start";
+
+/// Fills in the parts that `schema/functions.sql` shares with the engine's statements.
+pub(crate) fn complete_functions(sql: &str) -> String {
+    let schema = "{schema}";
+    let scans = Scans::new(schema, Origin::Variables);
+    let without_group = "queue = of_queue AND group_key = ''";
+    let of_groups = format!("{} AND num_nonnulls(fan_in, run_id) = 0", row::NEAR_QUEUE);
+    let parts = [
+        ("{waiting}", row::WAITING.to_string()),
+        ("{opened}", row::OPENED.to_string()),
+        ("{is_replaceable}", row::REPLACEABLE.into()),
+        ("{to_pending}", row::TO_PENDING.into()),
+        ("{at_once}", row::AT_ONCE.into()),
+        ("{joins_at}", row::JOINS_AT.into()),
+        ("{kept}", row::KEPT.into()),
+        ("{next_run}", row::NEXT_RUN.into()),
+        ("{replacing_next_run}", replacing(row::NEXT_RUN)),
+        ("{replaced}", row::REPLACED.into()),
+        ("{claim_holds}", row::claim_holds("now")),
+        (
+            "{purge_done}",
+            end::purge_done(schema, "of_queue", "now", "purges"),
+        ),
+        ("{planner}", "SET enable_seqscan = off SET jit = off".into()),
+        ("{generic_planner}", "SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off".into()),
+        ("{awaits_members}", row::AWAITS_MEMBERS.into()),
+        ("{takes_notes}", TAKES_NOTES.into()),
+        (
+            "{is_own_note}",
+            "writer = pg_current_xact_id_if_assigned()".into(),
+        ),
+        ("{near_queue}", row::NEAR_QUEUE.into()),
+        ("{bookmark}", policy::bookmark(schema)),
+        ("{claims}", policy::claims(schema, "claims")),
+        ("{has_groups}", policy::has_groups(scans)),
+        ("{validate_starts}", Scans::validation()),
+        ("{from_deadline}", scans.start_bound("claim_expires_at", Start::Deadline)),
+        ("{from_expiry}", scans.start_bound("expires_at", Start::Expiry)),
+        ("{due_checks}", scans.checks("group_key", &of_groups, "now", "128")),
+        ("{first_other_check}", scans.checks("", without_group, "NULL", "1")),
+        ("{other_checks}", scans.checks("ctid", without_group, "NULL", "1024")),
+        ("{snapshot_age}", format!("(SELECT {AGE} FROM {HOLDERS})")),
+        ("{open_jobs}", OPEN_JOBS.into()),
+        ("{microsecond}", "(date_part('epoch', clock_timestamp()) * 1000000)::bigint".into()),
+        ("{no_place}", row::NO_PLACE.into()),
+        ("{due}", candidates::due(scans)),
+        ("{candidates}", candidates::candidates(scans, "reach")),
+        ("{first_ready}", scans.first(Line::Ready, "priority, run_at, id", "true", "reach")),
+        ("{first_opened}", scans.first(Line::Opened, "id, priority, opened_at, turn", "true", "reach")),
+        ("{is_ready}", candidates::is_ready()),
+    ];
+    parts
+        .iter()
+        .fold(sql.to_owned(), |sql, (name, part)| sql.replace(name, part))
+}
