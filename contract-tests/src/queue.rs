@@ -90,6 +90,7 @@ alkstore_macros::cases! {
     ack_batch_handles_each_claim_separately,
     ack_batch_ignores_claims_of_other_queues,
     ack_batch_counts_a_claim_once,
+    ack_batch_acks_all_claims_or_none,
 
     retry_delays_spread_over_the_whole_range,
     retry_delays_double_up_to_an_hour,

@@ -2,7 +2,7 @@ use alkstore::{EnqueueOpts, JobState};
 
 use super::*;
 use crate::Harness;
-use crate::support::{Clock, assert_invalid_argument, attempts, error_of, job_of};
+use crate::support::{Clock, assert_invalid_argument, attempts, error_of, job_of, never, within};
 
 /// After its deadline a claim cannot change its job, even if the job was not claimed again.
 pub(super) async fn a_lapsed_claim_cannot_change_its_job<H: Harness>(h: &H) {
@@ -216,4 +216,23 @@ pub(super) async fn ack_batch_counts_a_claim_once<H: Harness>(h: &H) {
     let twice = [&claims[0], &claims[1], &claims[0], &claims[1], &claims[0]];
     assert_eq!(queue.ack_batch(twice).await.unwrap(), 2);
     assert_eq!(queue.ack_batch(twice).await.unwrap(), 0);
+}
+
+/// While `ack_batch` waits for a transaction that holds one of its jobs, it has acked none.
+pub(super) async fn ack_batch_acks_all_claims_or_none<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = plain(&store);
+    let all = put_many(&queue, 3, EnqueueOpts::default()).await;
+    let claims = take_many(&queue, "w", 3).await;
+    let mut tx = store.begin_tx().await.unwrap();
+    assert!(tx.ack_tx(&claims[1]).await.unwrap());
+    let acks = queue.clone();
+    let mut acks = tokio::spawn(async move { acks.ack_batch(&claims).await });
+    never(h, &mut acks).await;
+    for id in [all[0], all[2]] {
+        let job = tx.get_job_tx(queue.name(), id).await.unwrap();
+        assert_eq!(job.map(|job| job.state), Some(JobState::Processing));
+    }
+    tx.rollback().await.unwrap();
+    assert_eq!(within(h, acks).await.unwrap().unwrap(), 3);
 }

@@ -7,7 +7,7 @@ use tracing::Instrument as _;
 use crate::batch::{batched, write_alone};
 use crate::engine::{
     BoundedClaim, Change, Engine, Enqueue, Job, NewEvent, NewStep, Results, SavedStep, Scope,
-    Settlement, StepKind, Written, only,
+    Settlement, StepKind, Written,
 };
 use crate::error::Result;
 use crate::seam::Write;
@@ -45,12 +45,7 @@ impl<E: Engine> Store<E> {
     /// Ends claims and commits. Those with outputs share no batch.
     pub(crate) async fn settle_claims(&self, ends: &[Settlement<'_>]) -> Result<Results<bool>> {
         let engine = self.live()?;
-        let alone = pin!(async {
-            match ends {
-                [] | [_] => engine.settle_claims(Scope::AutoCommit, ends).await,
-                _ => Box::pin(settle_free_first(engine, ends)).await,
-            }
-        });
+        let alone = pin!(engine.settle_claims(Scope::AutoCommit, ends));
         let landed = |written| all(written, finished);
         let span = telemetry::settle(ends.first().map_or("", |end| end.claim.queue), ends.len());
         let call = async {
@@ -138,22 +133,6 @@ impl<E: Engine> Store<E> {
             .instrument(span)
             .await
     }
-}
-
-/// Ends claims. Those whose jobs are locked wait after the commit of the others.
-async fn settle_free_first<E: Engine>(
-    engine: &E,
-    ends: &[Settlement<'_>],
-) -> Result<Results<bool>> {
-    let tried = engine.try_settle_claims(ends).await?;
-    let mut landed = Results::with_capacity(ends.len());
-    for (end, tried) in std::iter::zip(ends, tried) {
-        landed.push(match tried {
-            Some(landed) => landed,
-            None => only(engine.settle_claims(Scope::AutoCommit, &[*end]).await?)?,
-        });
-    }
-    Ok(landed)
 }
 
 /// Converts the results of a call whose writes are of one kind.

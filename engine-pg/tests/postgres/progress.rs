@@ -270,25 +270,6 @@ async fn an_open_cancel_holds_up_only_its_job() {
     );
 }
 
-#[tokio::test]
-async fn a_batch_of_acks_waits_for_a_locked_job_alone() {
-    let database = database();
-    let store = open(&database).await;
-    let work = queue(&store, "work");
-    let ids = work
-        .enqueue_batch(&[1; 3], EnqueueOpts::default())
-        .await
-        .unwrap();
-    let jobs = work.claim_batch("w", 3).await.unwrap();
-    let mut tx = store.begin_tx().await.unwrap();
-    tx.cancel_tx("work", ids[1]).await.unwrap();
-    let roll_back = async {
-        eventually(async || database.sql("SELECT count(*) FROM alkstore.jobs") == "1").await;
-        tx.rollback().await.unwrap();
-    };
-    assert_eq!(tokio::join!(work.ack_batch(&jobs), roll_back).0.unwrap(), 3);
-}
-
 /// The queue, a token that the handler cancels, and one that it waits for.
 type Meeting = (Queue<Postgres>, StopToken, StopToken);
 
