@@ -1,6 +1,6 @@
 //! Workers with expiries, pauses, rates and progress.
 
-use alkstore::engine::{Backend as _, EXPIRED};
+use alkstore::engine::{Backend as _, EXPIRED, Queues as _};
 use alkstore::{Policy, Waited};
 use tokio::time::sleep;
 
@@ -192,7 +192,8 @@ pub(super) async fn wait_answers_with_an_expiry<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) || Extension::ExpiryEndsWaits.skips(h) {
         return;
     }
-    let queue = jobs(&h.open().await);
+    let store = h.open().await;
+    let queue = jobs(&store);
     queue
         .set_policy(Policy::default().keep_done(HOUR))
         .await
@@ -202,6 +203,10 @@ pub(super) async fn wait_answers_with_an_expiry<H: Harness>(h: &H) {
             .enqueue(&1, EnqueueOpts::default().expires(HOUR))
             .await
             .unwrap();
+        // A wait may have read the expiry of a job that was replaced since.
+        store.engine().expire_job(queue.name(), id).await.unwrap();
+        let job = queue.get_job(id).await.unwrap().unwrap();
+        assert_eq!(job.state, JobState::Pending);
         let mut waiting = Box::pin(queue.wait(id, timeout));
         if !timeout.is_zero() {
             never(h, &mut waiting).await;

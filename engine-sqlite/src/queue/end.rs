@@ -66,7 +66,7 @@ pub(super) const FAIL: &str = to_dead!("?5", "?6", "{HELD} AND id = ?4");
 pub(super) const EXPIRE_ONE: &str = to_dead!(
     "?2",
     "'{EXPIRED}'",
-    "id = ?1 RETURNING id, attempts, last_error"
+    "id = ?1 AND expires_at <= ?2 AND queue = ?3 RETURNING id, attempts, last_error"
 );
 pub(super) const EXPIRE: Overdue = Overdue {
     sizes: "SELECT length(payload) FROM __alkstore_jobs WHERE queue = ?1 AND expires_at <= ?2 ORDER BY expires_at LIMIT ?3",
@@ -110,7 +110,7 @@ pub(super) enum Which<'w> {
     Members(i64),
     /// The job of a claim, with its last error.
     Failed(&'w Settlement<'w>, &'w str),
-    /// A job that is known to have expired.
+    /// A job, if it has expired.
     Expired(i64),
     /// The expired jobs that fit a step, most overdue first.
     Overdue(&'w mut Step),
@@ -145,7 +145,7 @@ pub(super) async fn end(
         }
         Which::Expired(id) => logged(
             queue,
-            &x.rows(EXPIRE_ONE, &values![id, now], tuple!(0, 1, 2))
+            &x.rows(EXPIRE_ONE, &values![id, now, queue], tuple!(0, 1, 2))
                 .await?,
         ),
         Which::Overdue(step) => {
