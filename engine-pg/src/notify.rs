@@ -9,8 +9,8 @@ mod sender;
 
 use alkstore::engine::{Notify, Topic, TopicKind};
 use alkstore::{Error, Result, WakeReceiver};
-use sqlx::Row as _;
 use sqlx::postgres::PgRow;
+use sqlx::{Column as _, Row as _};
 
 use crate::Postgres;
 use crate::error::NOTIFY_QUEUE_FULL;
@@ -94,13 +94,11 @@ pub(crate) fn notify_one(channel: &str, wake: &str) -> String {
     )
 }
 
-/// Reads the column `unsent`.
+/// Reads the column `unsent`. A row that has nothing to wake for has a null there too.
 fn unsent(rows: &[PgRow]) -> Option<i64> {
-    rows.first()?
-        .try_get::<Option<&str>, _>("unsent")
-        .ok()??
-        .parse()
-        .ok()
+    let column = rows.first()?.try_column("unsent").ok()?.ordinal();
+    let unsent = |row| PgRow::try_get::<Option<&str>, _>(row, column).ok()?;
+    rows.iter().find_map(unsent)?.parse().ok()
 }
 
 fn queue_full() -> Error {

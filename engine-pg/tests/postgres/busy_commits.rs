@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use alkstore::worker::Done;
-use alkstore::{EnqueueOpts, StopToken, Store, Tx};
+use alkstore::{EnqueueOpts, OnConflict, StopToken, Store, Tx};
 use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{Connection as _, Executor as _, PgConnection};
@@ -61,6 +61,37 @@ async fn a_busy_transaction_wakes_after_its_commit_and_never_after_a_rollback() 
         }
         busy.rollback().await.unwrap();
     }
+}
+
+/// Only the end of the last job has anything to wake for.
+#[tokio::test]
+async fn a_busy_transaction_wakes_for_any_job_of_its_batch() {
+    let database = database();
+    let (store, other) = (open(&database).await, open(&database).await);
+    let work = queue(&store, "work").typed::<i64>();
+    work.job(&1).send().await.unwrap();
+    let keyed = |number| work.job(number).unique("key", OnConflict::RunAgain);
+    keyed(&2).send().await.unwrap();
+    let (stop, (started, go_on)) = (StopToken::new(), (StopToken::new(), StopToken::new()));
+    let worker = store
+        .worker("w", (started.clone(), go_on.clone()))
+        .handle_tx(work.batches(2), async |_, batch, numbers| {
+            assert_eq!(numbers, [1, 2]);
+            batch.state.0.cancel();
+            batch.state.1.cancelled().await;
+            Ok(())
+        });
+    let running = tokio::spawn(worker.run(stop.clone()));
+    soon(started.cancelled()).await;
+    keyed(&3).send().await.unwrap();
+    stop.cancel();
+    let mut there = queue(&other, "work").listen().await.unwrap();
+    while there.recv_timeout(QUIET).await.unwrap().is_some() {}
+    let busy = busy(&store).await;
+    go_on.cancel();
+    assert!(soon(there.recv()).await.is_some());
+    busy.rollback().await.unwrap();
+    assert_eq!(soon(running).await.unwrap().unwrap().done, 2);
 }
 
 /// The commit has no `NOTIFY`, and its sender is gone.
