@@ -263,7 +263,7 @@ impl StdError for CodecError {
     }
 }
 
-/// Creates an [`Error::InvalidArgument`].
+/// Creates an [`Error::InvalidArgument`]. Its message quotes the value, so a text is given by `format_args!`.
 pub(crate) fn refused(
     argument: &'static str,
     value: impl fmt::Debug,

@@ -184,7 +184,11 @@ impl<E: Engine> Store<E> {
 pub(crate) fn check_storable<E: Engine>(engine: &E, schedule: &ScheduleInfo) -> Result<()> {
     if schedule.has_rules() && !engine.schedules_keep_rules() {
         let reason = "the engine lacks `Schedules::schedules_keep_rules`, which `every` and `skip_while_live` need";
-        return Err(refused("schedule", &schedule.name, reason));
+        return Err(refused(
+            "schedule",
+            format_args!("{}", schedule.name),
+            reason,
+        ));
     }
     check_settings(engine, schedule.settings)
 }

@@ -215,7 +215,9 @@ pub(super) async fn a_join_waits_for_its_children<H: Harness>(h: &H) {
     let worker = runs.worker(async move |mut run, _, log| {
         if run.claims == 1 {
             let refused = run.join("none", own.each(&[2]).group("ada"), DAY).await;
-            assert!(refused.unwrap_err().message().contains("behind its parent"));
+            let refused = refused.unwrap_err();
+            assert!(refused.message().contains("behind its parent"));
+            assert!(!refused.message().contains("\\\""), "{refused:?}");
         }
         assert!(run.join("none", sent.each(&[]), DAY).await?.is_over());
         let all = run.join("all", sent.each(&[1, 0, 2]), DAY).await?;

@@ -180,8 +180,13 @@ pub(super) async fn a_consumer_that_stops_at_an_event_is_counted<H: Harness>(h: 
     let stream = filled(&store, 3).await;
     for done in [2, 0] {
         let worker = store.worker("w", Arc::new(AtomicUsize::new(9)));
-        let opts = ConsumerOpts::default().max_attempts(2);
-        let worker = worker.stream_with(&stream, "billing", opts, project::<H>);
+        let worker = if done > 0 {
+            let opts = ConsumerOpts::default().max_attempts(2);
+            worker.stream_with(&stream, "billing", opts, project::<H>)
+        } else {
+            let consumer = stream.clone().typed::<i64>().consumer("billing");
+            worker.handle_tx(consumer.stop_after(2), project::<H>)
+        };
         let summary = within(h, worker.run(StopToken::new())).await.unwrap();
         assert_eq!(
             (summary.done, summary.retried, summary.stopped),

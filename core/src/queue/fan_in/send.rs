@@ -54,7 +54,7 @@ impl<E: Engine, T: Serialize + Sync> JobBuilder<'_, E, T, Vec<i64>> {
             && members.iter().any(|child| child.group == Some(group))
         {
             let reason = "a child would wait behind its parent, which waits for it";
-            return Err(refused("group", group, reason));
+            return Err(refused("group", format_args!("{group}"), reason));
         }
         let fan_in = NewFanIn {
             follow_up: Enqueue::new(queue, b"null", parent.settings()),

@@ -48,7 +48,11 @@ pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
 
 fn check_queue<'p, E: Engine>(part: &'p QueuePart<E>, names: &mut HashSet<&'p str>) -> Result<()> {
     if part.slots == 0 || part.claiming.jobs_per_slot == 0 {
-        return Err(refused("slots", 0, "a queue needs at least one"));
+        return Err(refused(
+            "slots",
+            0,
+            "a queue needs at least one, and a batch at least one job",
+        ));
     }
     if !names.insert(&**part.queue.shared_name()) {
         return Err(Error::InvalidArgument {
