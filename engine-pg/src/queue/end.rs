@@ -229,15 +229,22 @@ fn cancel_members(schema: &str, channel: &str) -> Statement {
     Statement::waiting("cancelling a job", text).replanned()
 }
 
-/// Acks the claims of a handler's batch by `end_job`, each of which gives way. The arguments are those of [`ack`].
+/// Acks the claims of a handler's batch: the plain jobs together, and then the others by `end_job`, each of which gives way. The
+/// arguments are those of [`ack`].
 fn acks_in_tx(schema: &str, channel: &str) -> Statement {
     let (waking, wait) = (waking(channel, "wakes", 7), set_lock_timeout(8));
     let text = format!(
-        "SELECT ordinal, {waking}
-        FROM unnest($2::bigint[], $3::text[], $4::bigint[], $5::bytea[]) WITH ORDINALITY AS given (job, queue, claims, output, ordinal)
-        CROSS JOIN LATERAL {schema}.end_job(
-            CASE WHEN {wait} THEN {NOW} END, queue, job, 'done', claims, output, CASE ordinal WHEN 1 THEN $6::bigint ELSE 0 END, true
-        ) WHERE has_ended"
+        "WITH clock AS MATERIALIZED (SELECT CASE WHEN {wait} THEN {NOW} END AS now), given AS MATERIALIZED (
+            SELECT *, job IN (SELECT {schema}.ack_plain({SAME_NOW}, ($3::text[])[1], $2::bigint[], $4::bigint[])) AS is_acked
+            FROM unnest($2, $3, $4, $5::bytea[]) WITH ORDINALITY AS given (job, queue, claims, output, ordinal)
+        )
+        SELECT ordinal, {waking} FROM (
+            SELECT ordinal, false AS wakes FROM given WHERE is_acked
+            UNION ALL
+            SELECT ordinal, wakes FROM (SELECT * FROM given WHERE NOT is_acked OFFSET 0) AS others CROSS JOIN LATERAL {schema}.end_job(
+                {SAME_NOW}, queue, job, 'done', claims, output, CASE ordinal WHEN 1 THEN $6::bigint ELSE 0 END, true
+            ) WHERE has_ended
+        ) AS ended"
     );
     Statement::waiting(SETTLING, text)
 }

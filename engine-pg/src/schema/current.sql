@@ -472,6 +472,28 @@ CREATE TABLE alkstore.worker_activity (
 
 CREATE INDEX worker_activity_by_time ON alkstore.worker_activity USING btree (recorded_at);
 
+CREATE OR REPLACE FUNCTION alkstore.ack_plain(now bigint, of_queue text, ids bigint[], numbers bigint[])
+ RETURNS SETOF bigint
+ LANGUAGE plpgsql
+ SET plan_cache_mode TO 'force_generic_plan'
+ SET enable_seqscan TO 'off'
+ SET enable_bitmapscan TO 'off'
+ SET jit TO 'off'
+AS $function$
+BEGIN
+    IF NOT EXISTS (SELECT FROM "alkstore".policies WHERE queue = of_queue) THEN
+        RETURN QUERY DELETE FROM "alkstore".jobs WHERE id = ANY (ARRAY(
+            SELECT job FROM unnest(ids, numbers) AS given (job, claims) CROSS JOIN LATERAL (
+                SELECT FROM "alkstore".jobs
+                WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= now AND worker_id IS NOT NULL
+                    AND num_nonnulls(unique_key, group_key, member_of, fan_in) = 0
+                FOR UPDATE SKIP LOCKED
+            ) AS locked
+        )) RETURNING id;
+    END IF;
+END
+$function$;
+
 CREATE OR REPLACE FUNCTION alkstore.append(stream text, payload anycompatible, key text DEFAULT NULL::text, headers jsonb DEFAULT NULL::jsonb, wake boolean DEFAULT NULL::boolean)
  RETURNS void
  LANGUAGE plpgsql
@@ -1166,7 +1188,7 @@ BEGIN
         INSERT INTO "alkstore".group_checks VALUES (of_queue, '', 1, now, DEFAULT, ended.fan_in);
     END IF;
     IF ended.group_key IS NOT NULL OR keeps_done IS NOT NULL THEN
-        wakes := "alkstore".end_gated(now, ended, how = 'done');
+        wakes := "alkstore".end_gated(now, ended, how = 'done' AND keeps_done IS TRUE);
         IF result IS NOT NULL THEN
             UPDATE "alkstore".done_jobs SET output = result WHERE id = job;
         END IF;

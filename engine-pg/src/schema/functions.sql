@@ -574,13 +574,30 @@ BEGIN
         INSERT INTO {schema}.group_checks VALUES (of_queue, '', 1, now, DEFAULT, ended.fan_in);
     END IF;
     IF ended.group_key IS NOT NULL OR keeps_done IS NOT NULL THEN
-        wakes := {schema}.end_gated(now, ended, how = 'done');
+        wakes := {schema}.end_gated(now, ended, how = 'done' AND keeps_done IS TRUE);
         IF result IS NOT NULL THEN
             UPDATE {schema}.done_jobs SET output = result WHERE id = job;
         END IF;
         IF purges > 0 THEN
             {purge_done};
         END IF;
+    END IF;
+END
+{quote};
+
+-- Acks those of the claims whose jobs are not locked and whose ends concern nothing but their rows. Returns their ids.
+CREATE OR REPLACE FUNCTION {schema}.ack_plain(now bigint, of_queue text, ids bigint[], numbers bigint[])
+RETURNS SETOF bigint LANGUAGE plpgsql {generic_planner} AS {quote}
+BEGIN
+    IF NOT EXISTS (SELECT FROM {schema}.policies WHERE queue = of_queue) THEN
+        RETURN QUERY DELETE FROM {schema}.jobs WHERE id = ANY (ARRAY(
+            SELECT job FROM unnest(ids, numbers) AS given (job, claims) CROSS JOIN LATERAL (
+                SELECT FROM {schema}.jobs
+                WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {claim_holds}
+                    AND num_nonnulls(unique_key, group_key, member_of, fan_in) = 0
+                FOR UPDATE SKIP LOCKED
+            ) AS locked
+        )) RETURNING id;
     END IF;
 END
 {quote};
@@ -626,7 +643,7 @@ END
 GRANT EXECUTE ON FUNCTION {schema}.lock_key, {schema}.debounce, {schema}.insert_run,
     {schema}.set_next_run, {schema}.take_note, {schema}.apply_note,
     {schema}.apply_notes, {schema}.end_key, {schema}.replace_job, {schema}.hold_job, {schema}.mark_skipped,
-    {schema}.put_keyed, {schema}.insert_keyed, {schema}.end_job, {schema}.find_job, {schema}.find_key TO PUBLIC;
+    {schema}.put_keyed, {schema}.insert_keyed, {schema}.end_job, {schema}.ack_plain, {schema}.find_job, {schema}.find_key TO PUBLIC;
 
 -- The functions of groups. Each change to a group inserts a check in its own transaction. A claim deletes the
 -- checks that it sees, and reads their groups in the same snapshot, so it misses no change.

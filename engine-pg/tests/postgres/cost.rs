@@ -236,6 +236,23 @@ async fn round(store: &Store<Postgres>, most: i64) {
     }
 }
 
+#[tokio::test]
+async fn a_transaction_acks_the_plain_jobs_of_its_batch_together() {
+    let database = database();
+    let store = open(&database).await;
+    let work = queue(&store, "work").typed::<i64>();
+    work.each(&[1; 1000]).send().await.unwrap();
+    let worker = store.worker("w", ());
+    let worker = worker.handle_tx(work.batches(500), async |_, _, _| Ok(()));
+    assert_eq!(worker.drain_now().await.unwrap().summary.done, 1000);
+    store.close().await;
+    all_closed(&database).await;
+    // The end of each single job reads the policy.
+    let reads = "SELECT seq_scan + idx_scan FROM pg_stat_user_tables WHERE relname = 'policies'";
+    let reads: i64 = database.sql(reads).parse().unwrap();
+    assert!((1..100).contains(&reads), "{reads}");
+}
+
 /// Waits until the database has no sessions, whose statistics are then complete.
 async fn all_closed(database: &Database<'_>) {
     let sessions = format!(

@@ -209,7 +209,7 @@ BEGIN
         INSERT INTO {schema}.group_checks VALUES (of_queue, '', 1, now, DEFAULT, ended.fan_in);
     END IF;
     IF ended.group_key IS NOT NULL OR keeps_done IS NOT NULL THEN
-        wakes := {schema}.end_gated(now, ended, how = 'done');
+        wakes := {schema}.end_gated(now, ended, how = 'done' AND keeps_done IS TRUE);
         IF result IS NOT NULL THEN
             UPDATE {schema}.done_jobs SET output = result WHERE id = job;
         END IF;
@@ -220,6 +220,22 @@ BEGIN
                 ORDER BY kept_until, id LIMIT purges FOR UPDATE SKIP LOCKED
             ));
         END IF;
+    END IF;
+END
+{quote};
+
+CREATE OR REPLACE FUNCTION {schema}.ack_plain(now bigint, of_queue text, ids bigint[], numbers bigint[])
+RETURNS SETOF bigint LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS {quote}
+BEGIN
+    IF NOT EXISTS (SELECT FROM {schema}.policies WHERE queue = of_queue) THEN
+        RETURN QUERY DELETE FROM {schema}.jobs WHERE id = ANY (ARRAY(
+            SELECT job FROM unnest(ids, numbers) AS given (job, claims) CROSS JOIN LATERAL (
+                SELECT FROM {schema}.jobs
+                WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= now AND worker_id IS NOT NULL
+                    AND num_nonnulls(unique_key, group_key, member_of, fan_in) = 0
+                FOR UPDATE SKIP LOCKED
+            ) AS locked
+        )) RETURNING id;
     END IF;
 END
 {quote};
@@ -948,7 +964,7 @@ END
 {quote};
 
 GRANT EXECUTE ON FUNCTION {schema}.mark_groups(text, jsonb), {schema}.open_groups(bigint, text, bigint, boolean, bigint, uuid, boolean),
-    {schema}.follow_fan_ins, {schema}.check_rated_groups, {schema}.drop_bookmarks, {schema}.claim_bounded TO PUBLIC;
+    {schema}.follow_fan_ins, {schema}.check_rated_groups, {schema}.drop_bookmarks, {schema}.claim_bounded, {schema}.ack_plain TO PUBLIC;
 
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 22;
 UPDATE {schema}.schema_version SET revision = DEFAULT;
