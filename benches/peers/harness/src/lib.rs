@@ -23,7 +23,6 @@ mod idle;
 mod pace;
 mod peer;
 mod prefill;
-mod pressure;
 mod reports;
 mod wake;
 mod workload;
@@ -170,7 +169,6 @@ async fn measure<P: Peer>(peer: P, measurement: &Measurement) -> Result<Outcome>
             wake::other_process(&peer, measurement).await
         }
         Workload::Idle | Workload::WorkerIdle => idle::measure(&peer, measurement).await,
-        Workload::Pressure => pressure::measure(&peer, measurement).await,
         Workload::EnqueueAtHalfLoad => {
             half_load::measure(&*peer, measurement, Workload::Enqueue).await
         }

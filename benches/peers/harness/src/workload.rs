@@ -37,8 +37,6 @@ pub enum Workload {
     WorkerStart,
     /// Processor time of a worker with several queues that are empty.
     WorkerIdle,
-    /// Waiting times of jobs that are enqueued at a constant rate, second by second.
-    Pressure,
     /// Durations of enqueues that come half as often as the library can take them.
     EnqueueAtHalfLoad,
     /// Durations of claims with their acks that come half as often as the library can take them.
@@ -81,7 +79,6 @@ impl Workload {
         Self::WorkerSleep,
         Self::WorkerStart,
         Self::WorkerIdle,
-        Self::Pressure,
         Self::EnqueueAtHalfLoad,
         Self::ClaimAtHalfLoad,
         Self::Cost,
@@ -109,7 +106,6 @@ impl Workload {
             Self::WorkerSleep => "worker_sleep",
             Self::WorkerStart => "worker_start",
             Self::WorkerIdle => "worker_idle",
-            Self::Pressure => "pressure",
             Self::EnqueueAtHalfLoad => "enqueue_at_half_load",
             Self::ClaimAtHalfLoad => "claim_at_half_load",
             Self::Cost => "cost",
@@ -122,7 +118,6 @@ impl Workload {
     pub(crate) fn is_supported_by<P: Peer>(self) -> bool {
         let lists = |workload| P::WORKLOADS.contains(&workload);
         match self {
-            Self::Pressure => (lists(Self::Worker) || lists(Self::Pressure)) && !P::IS_BLOCKING,
             Self::EnqueueAtHalfLoad => lists(Self::Enqueue),
             Self::ClaimAtHalfLoad => lists(Self::ClaimAck) && !P::CLAIMS_ONLY_IN_WORKERS,
             Self::Cost => lists(Self::Worker) || lists(Self::ClaimAck),

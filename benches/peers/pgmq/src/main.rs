@@ -2,11 +2,7 @@
 
 #![forbid(unsafe_code)]
 
-use std::time::Duration;
-
-use peer_harness::{
-    Arguments, BATCH, Caller, Handler, PAYLOAD, Peer, Result, Unclaimable, Workers, Workload,
-};
+use peer_harness::{Arguments, BATCH, Caller, PAYLOAD, Peer, Result, Unclaimable, Workload};
 use pgmq::{Message, PGMQueueExt};
 
 const QUEUE: &str = "mail";
@@ -16,9 +12,6 @@ const VISIBILITY_TIMEOUT: i32 = 300;
 
 /// Delay in seconds, longer than any run.
 const DELAY: i32 = 3600;
-
-/// Pause of the server between two looks for messages.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 struct Pgmq(PGMQueueExt);
 
@@ -34,7 +27,6 @@ impl Peer for Pgmq {
         Workload::ClaimBatchAck,
         Workload::ClaimWithReadyBehind,
         Workload::ClaimWithInFront(Unclaimable::Delayed),
-        Workload::Pressure,
     ];
 
     type Caller = Task;
@@ -51,29 +43,6 @@ impl Peer for Pgmq {
 
     async fn caller(&self, _number: usize) -> Result<Task> {
         Ok(Task(self.0.clone()))
-    }
-
-    /// Reads messages for all slots at once, and deletes them together. The library has no worker,
-    /// only a call that waits for messages.
-    async fn work(&self, workers: Workers, handler: Handler) -> Result<()> {
-        let slots = i32::try_from(workers.slots)?;
-        loop {
-            let read = self.0.read_batch_with_poll(
-                QUEUE,
-                VISIBILITY_TIMEOUT,
-                slots,
-                None,
-                Some(POLL_INTERVAL),
-            );
-            let messages: Vec<Message<String>> = read.await?.unwrap_or_default();
-            for _ in &messages {
-                handler.run().await;
-            }
-            if !messages.is_empty() {
-                let ids: Vec<_> = messages.iter().map(|message| message.msg_id).collect();
-                self.0.delete_batch(QUEUE, &ids).await?;
-            }
-        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Line charts with logarithmic axes. The horizontal one can be linear.
+//! Line charts with logarithmic axes.
 
 use crate::bars::display_name;
 use crate::svg::{Anchor, Svg};
@@ -24,15 +24,12 @@ pub(crate) struct Curve {
 pub(crate) struct Axes {
     pub(crate) x: &'static str,
     pub(crate) y: &'static str,
-    /// The horizontal axis begins with 0 and is linear.
-    pub(crate) linear: bool,
 }
 
-/// An axis between two powers of ten, given by their exponents, or from 0 to a number.
+/// An axis between two powers of ten, given by their exponents.
 struct Axis {
     from: f64,
     to: f64,
-    linear: bool,
 }
 
 impl Axis {
@@ -44,39 +41,20 @@ impl Axis {
         Self {
             from,
             to: (max - 0.01).ceil().max(from + 1.0),
-            linear: false,
-        }
-    }
-
-    /// Creates a linear axis from 0 to the greatest value.
-    fn up_to(values: impl Iterator<Item = f64>) -> Self {
-        Self {
-            from: 0.0,
-            to: values.fold(1.0, f64::max),
-            linear: true,
         }
     }
 
     /// Returns the position of a value on the axis, from 0 to 1.
     fn position(&self, value: f64) -> f64 {
-        let value = if self.linear { value } else { value.log10() };
-        (value - self.from) / (self.to - self.from)
+        (value.log10() - self.from) / (self.to - self.from)
     }
 
-    /// Returns the powers of ten on the axis, or at most ten round numbers.
+    /// Returns the powers of ten on the axis.
     fn ticks(&self) -> impl Iterator<Item = f64> {
-        let (from, to, linear) = (self.from, self.to, self.linear);
-        let step = match linear {
-            true => [1.0, 2.0, 5.0, 10.0]
-                .map(|digit| digit * 10_f64.powf((to / 10.0).log10().floor().max(0.0)))
-                .into_iter()
-                .find(|step| to / step <= 10.0)
-                .unwrap_or(to),
-            false => 1.0,
-        };
-        std::iter::successors(Some(from), move |tick| Some(tick + step))
-            .take_while(move |tick| *tick <= to)
-            .map(move |tick| if linear { tick } else { 10_f64.powf(tick) })
+        let to = self.to;
+        std::iter::successors(Some(self.from), |exponent| Some(exponent + 1.0))
+            .take_while(move |exponent| *exponent <= to)
+            .map(|exponent| 10_f64.powf(exponent))
     }
 }
 
@@ -84,10 +62,7 @@ impl Axis {
 pub(crate) fn draw(title: &str, axes: &Axes, curves: &[Curve]) -> Option<String> {
     let points = curves.iter().flat_map(|curve| curve.points.iter().copied());
     points.clone().next()?;
-    let x = match axes.linear {
-        true => Axis::up_to(points.clone().map(|(x, _)| x)),
-        false => Axis::over(points.clone().map(|(x, _)| x)),
-    };
+    let x = Axis::over(points.clone().map(|(x, _)| x));
     let y = Axis::over(points.map(|(_, y)| y));
     let at = |(h, v): (f64, f64)| {
         let (h, v) = (x.position(h), y.position(v));
@@ -117,8 +92,7 @@ pub(crate) fn draw(title: &str, axes: &Axes, curves: &[Curve]) -> Option<String>
         };
         let points: Vec<_> = curve.points.iter().map(|point| at(*point)).collect();
         svg.curve(&points, &class);
-        // With many points, the dots would hide the line.
-        for point in points.iter().filter(|_| points.len() < 10) {
+        for point in &points {
             svg.dot(*point, &class);
         }
         if let Some(last) = points.last() {
@@ -171,16 +145,6 @@ mod tests {
         let ticks: Vec<_> = axis.ticks().map(number).collect();
         assert_eq!(ticks, ["1", "10", "100", "1 k"]);
         assert!((axis.position(1000.0) - 1.0).abs() < 1e-9);
-    }
-
-    #[test]
-    fn a_linear_axis_has_round_numbers() {
-        let ticks: Vec<_> = Axis::up_to([7.0, 230.0].into_iter()).ticks().collect();
-        assert_eq!(ticks, [0.0, 50.0, 100.0, 150.0, 200.0]);
-        let ticks: Vec<_> = Axis::up_to([600.0].into_iter()).ticks().collect();
-        assert_eq!(ticks.len(), 7);
-        let ticks: Vec<_> = Axis::up_to([5.0].into_iter()).ticks().collect();
-        assert_eq!(ticks, [0.0, 1.0, 2.0, 3.0, 4.0, 5.0]);
     }
 
     #[test]

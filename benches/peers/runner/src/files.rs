@@ -8,17 +8,12 @@ use crate::Result;
 use crate::machine::Machine;
 use crate::options::Options;
 use crate::peers::Engine;
-use crate::phases::{self, Run};
 use crate::plots;
 use crate::results::Results;
 use crate::targets::Verdict;
 
 /// Start of the file with the table.
 const HEADER: &str = "<!-- Written by benches/peers/runner. -->\n\n# Comparison: all figures\n\n";
-
-/// Start of the file with the phases under pressure.
-const PRESSURE_HEADER: &str =
-    "<!-- Written by benches/peers/runner. -->\n\n# Comparison: while deleted rows are kept\n\n";
 
 /// Writes all files to a folder.
 pub(crate) fn write(
@@ -47,32 +42,6 @@ pub(crate) fn write(
         std::fs::write(folder.join("wake.svg"), plot)?;
     }
     eprintln!("wrote {}", folder.display());
-    Ok(())
-}
-
-/// Prints the results of the phases under pressure. If there is a folder, adds them to its earlier results.
-pub(crate) fn write_pressure(
-    folder: Option<&Path>,
-    mut runs: Vec<Run>,
-    machine: &Machine,
-) -> Result<()> {
-    let report = folder.map(|folder| folder.join("pressure.json"));
-    if let Some(Ok(earlier)) = report.as_ref().map(std::fs::read) {
-        runs = phases::merge(&serde_json::from_slice(&earlier)?, runs);
-    }
-    let table = format!("Last measured on {machine}.\n{}", phases::markdown(&runs));
-    print!("{table}");
-    let (Some(folder), Some(report)) = (folder, report) else {
-        return Ok(());
-    };
-    std::fs::create_dir_all(folder)?;
-    let json = json!({"machine": machine.json(), "runs": phases::json(&runs)});
-    std::fs::write(report, format!("{json}\n"))?;
-    let page = format!("{PRESSURE_HEADER}{table}");
-    std::fs::write(folder.join("pressure.md"), page)?;
-    if let Some(plot) = phases::plot(&runs) {
-        std::fs::write(folder.join("pressure.svg"), plot)?;
-    }
     Ok(())
 }
 

@@ -37,11 +37,6 @@ impl Machine {
         })
     }
 
-    /// Returns the number and the model of the processors.
-    pub(crate) fn processors(&self) -> String {
-        format!("{} × {}", self.cores, self.processor)
-    }
-
     pub(crate) fn json(&self) -> Value {
         json!({
             "cores": self.cores,

@@ -20,19 +20,16 @@ mod machine;
 mod measure;
 mod options;
 mod peers;
-mod phases;
 mod plots;
-mod pressure;
 mod profile;
 mod results;
-mod slot;
 mod svg;
 mod table;
 mod targets;
 mod transactions;
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
 
@@ -74,11 +71,6 @@ fn run(options: &Options) -> Result<()> {
     // Unlike on servers for tests, a commit waits for the disk.
     let server = needs_postgres.then(|| PostgresServer::start(&ServerOptions::new().durable(true)));
     let machine = Machine::describe(server.as_ref())?;
-    if let (Some(seconds), Some(server)) = (options.pressure, &server) {
-        let runs = measure_pressure(&peers, server, seconds, &machine);
-        let out = options.out(root.join("docs/benchmarks"));
-        return files::write_pressure(out.as_deref(), runs, &machine);
-    }
     if options.profile {
         let table = profile::markdown(&Case::all(options), &peers, server.as_ref(), options);
         print!("Measured on {machine}.\n\n{table}");
@@ -113,28 +105,6 @@ fn build(folder: &Path, options: &Options) -> Vec<(&'static Package, Built)> {
             (package, peer)
         })
         .collect()
-}
-
-/// Measures the phases under pressure, one peer after the other.
-fn measure_pressure(
-    peers: &[(&'static Package, Built)],
-    server: &PostgresServer,
-    seconds: u64,
-    machine: &Machine,
-) -> Vec<phases::Run> {
-    let built = peers
-        .iter()
-        .filter_map(|(package, peer)| Some((*package, peer.as_ref().ok()?)));
-    let mut runs = Vec::new();
-    for (package, peer) in built.filter(|(package, peer)| pressure::includes(package, peer)) {
-        eprintln!("{}", package.name);
-        let phase = Duration::from_secs(seconds);
-        match pressure::measure(package, peer, server, phase, machine) {
-            Ok(run) => runs.push(run),
-            Err(error) => eprintln!("{} failed: {error}", package.name),
-        }
-    }
-    runs
 }
 
 /// A planned measurement.

@@ -23,14 +23,11 @@ pub(crate) struct Options {
     /// Measure for a shorter time: one round with a quarter of the times and backlogs.
     #[arg(long, conflicts_with_all = ["rounds", "scale"])]
     quick: bool,
-    /// Measure only how workers keep up while deleted rows are kept, with phases of this many seconds.
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(10..))]
-    pub(crate) pressure: Option<u64>,
     /// Show only where the processor time of each workload is spent, through `perf`.
-    #[arg(long, conflicts_with = "pressure")]
+    #[arg(long)]
     pub(crate) profile: bool,
     /// Measure only work in transactions, beside the same work by hand.
-    #[arg(long, conflicts_with_all = ["pressure", "profile"])]
+    #[arg(long, conflicts_with = "profile")]
     pub(crate) transactions: bool,
     /// Checkout of an earlier release, for the column "before".
     #[arg(long, value_name = "FOLDER", requires = "transactions")]
@@ -41,8 +38,7 @@ pub(crate) struct Options {
     /// Folder for the results. Without it, only a complete run writes files.
     #[arg(long, value_name = "FOLDER")]
     out: Option<PathBuf>,
-    /// Folders of the peers to measure, separated by commas. `ours` is always measured, except with
-    /// `--pressure`.
+    /// Folders of the peers to measure, separated by commas. `ours` is always measured.
     #[arg(long, value_delimiter = ',')]
     peers: Option<Vec<String>>,
     /// Workloads or cases to measure, separated by commas.
@@ -85,11 +81,9 @@ impl Options {
         self.out.clone().or_else(|| is_complete.then_some(default))
     }
 
-    /// Returns `true` if a peer is measured. `ours` is, because the others are compared with it. Only
-    /// `--pressure` keeps its earlier results.
+    /// Returns `true` if a peer is measured. `ours` is, because the others are compared with it.
     pub(crate) fn includes_peer(&self, package: &str) -> bool {
-        let is_needed = matches!(package, "ours" | OURS_DEFAULT) && self.pressure.is_none();
-        is_needed || includes(self.peers.as_deref(), package)
+        matches!(package, "ours" | OURS_DEFAULT) || includes(self.peers.as_deref(), package)
     }
 
     /// Returns `true` if a workload was selected by its own name or by that of its case.
@@ -157,8 +151,6 @@ mod tests {
         assert!(!options.includes_workload("enqueue", "enqueue-1"));
         assert!(!options.includes_engine(Engine::Postgres));
         assert_eq!(options.out("docs".into()), None);
-        let options = parse("--pressure 180 --peers awa").unwrap();
-        assert!(options.includes_peer("awa") && !options.includes_peer("ours"));
     }
 
     #[test]

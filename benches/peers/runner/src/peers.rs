@@ -153,12 +153,6 @@ impl Peer {
         is_listed(case.workload) && (!case.full || is_listed("full"))
     }
 
-    /// Returns `true` if the peer can run jobs while deleted rows are kept.
-    pub(crate) fn runs_under_pressure(&self) -> bool {
-        let pressure = (Engine::Postgres, "pressure".to_owned());
-        self.workloads.contains(&pressure)
-    }
-
     /// Returns the same peer, run by another program.
     pub(crate) fn under(&self, wrapper: &Command) -> Self {
         let arguments = std::iter::once(wrapper.get_program()).chain(wrapper.get_args());

@@ -66,7 +66,6 @@ pub(crate) fn backlog(results: &Results, engine: Engine) -> Option<String> {
     let axes = Axes {
         x: "jobs ready behind",
         y: "ms for a claim and its ack (less is better)",
-        linear: false,
     };
     curves::draw(&title, &axes, &curves)
 }
