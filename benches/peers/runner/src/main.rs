@@ -21,7 +21,6 @@ mod measure;
 mod options;
 mod peers;
 mod plots;
-mod profile;
 mod results;
 mod svg;
 mod table;
@@ -71,11 +70,6 @@ fn run(options: &Options) -> Result<()> {
     // Unlike on servers for tests, a commit waits for the disk.
     let server = needs_postgres.then(|| PostgresServer::start(&ServerOptions::new().durable(true)));
     let machine = Machine::describe(server.as_ref())?;
-    if options.profile {
-        let table = profile::markdown(&Case::all(options), &peers, server.as_ref(), options);
-        print!("Measured on {machine}.\n\n{table}");
-        return Ok(());
-    }
 
     let results = measure_all(options, &peers, server.as_ref());
     let verdicts = targets::check(&results);

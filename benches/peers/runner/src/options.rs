@@ -23,11 +23,8 @@ pub(crate) struct Options {
     /// Measure for a shorter time: one round with a quarter of the times and backlogs.
     #[arg(long, conflicts_with_all = ["rounds", "scale"])]
     quick: bool,
-    /// Show only where the processor time of each workload is spent, through `perf`.
-    #[arg(long)]
-    pub(crate) profile: bool,
     /// Measure only work in transactions, beside the same work by hand.
-    #[arg(long, conflicts_with = "profile")]
+    #[arg(long)]
     pub(crate) transactions: bool,
     /// Checkout of an earlier release, for the column "before".
     #[arg(long, value_name = "FOLDER", requires = "transactions")]

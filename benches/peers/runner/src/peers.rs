@@ -1,6 +1,5 @@
 //! The peers: packages in the folders beside this one, each with its own dependencies.
 
-use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -109,13 +108,11 @@ pub(crate) const PACKAGES: &[Package] = &[
 ];
 
 /// A built peer.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct Peer {
     binary: PathBuf,
     /// `true` for [`OURS_DEFAULT`].
     default_worker: bool,
-    /// Program that runs the binary, with its arguments. It may be empty.
-    wrapper: Vec<OsString>,
     /// Supported workloads, and `full` if the peer supports full durability.
     workloads: Vec<(Engine, String)>,
 }
@@ -139,7 +136,6 @@ impl Peer {
         Ok(Self {
             binary,
             default_worker,
-            wrapper: Vec::new(),
             workloads,
         })
     }
@@ -153,25 +149,9 @@ impl Peer {
         is_listed(case.workload) && (!case.full || is_listed("full"))
     }
 
-    /// Returns the same peer, run by another program.
-    pub(crate) fn under(&self, wrapper: &Command) -> Self {
-        let arguments = std::iter::once(wrapper.get_program()).chain(wrapper.get_args());
-        Self {
-            wrapper: arguments.map(Into::into).collect(),
-            ..self.clone()
-        }
-    }
-
     /// Creates a command that runs the binary.
     pub(crate) fn command(&self) -> Command {
-        let mut command = match self.wrapper.split_first() {
-            Some((program, arguments)) => {
-                let mut command = Command::new(program);
-                command.args(arguments).arg(&self.binary);
-                command
-            }
-            None => Command::new(&self.binary),
-        };
+        let mut command = Command::new(&self.binary);
         if self.default_worker {
             command.env("PEER_DEFAULT_WORKER", "1");
         }
