@@ -1,7 +1,7 @@
-//! Command-line options of the benches `growth` and `executor`.
+//! Command-line options of the bench `executor`.
 //!
 //! They are parsed by hand, because `cargo bench` passes the options of criterion to every bench,
-//! and these two ignore the ones that they do not have.
+//! and this one ignores those that it does not have.
 
 #![allow(
     clippy::expect_used,
@@ -38,7 +38,6 @@ pub struct Arguments {
     /// Amount of work.
     pub length: Length,
     sections: Vec<String>,
-    engines: Vec<String>,
     minutes: Option<f64>,
 }
 
@@ -67,7 +66,6 @@ impl Arguments {
         let mut parsed = Self {
             length: Length::Full,
             sections: Vec::new(),
-            engines: Vec::new(),
             minutes: None,
         };
         let mut words = words.peekable();
@@ -80,7 +78,6 @@ impl Arguments {
                 "--test" | "--list" => parsed.length = Length::Smoke,
                 "--quick" if parsed.length == Length::Full => parsed.length = Length::Quick,
                 "--only" => parsed.sections = list(words.next()),
-                "--engine" => parsed.engines = list(words.next()),
                 "--minutes" => {
                     let minutes = words.next().expect("--minutes needs a value");
                     parsed.minutes = Some(minutes.parse().expect("--minutes needs a number"));
@@ -100,12 +97,6 @@ impl Arguments {
     #[must_use]
     pub fn includes(&self, section: &str) -> bool {
         self.sections.is_empty() || self.sections.iter().any(|selected| selected == section)
-    }
-
-    /// Returns `true` if an engine was selected, or none was.
-    #[must_use]
-    pub fn includes_engine(&self, engine: &str) -> bool {
-        self.engines.is_empty() || self.engines.iter().any(|selected| selected == engine)
     }
 
     /// Returns the duration given by `--minutes`, or `default`.

@@ -35,9 +35,6 @@ fn main() {
         return;
     }
     let arguments = Arguments::from_command_line();
-    if !arguments.includes_engine("sqlite") {
-        return;
-    }
     if arguments.includes("polls") {
         polls::polls(&arguments);
     }
