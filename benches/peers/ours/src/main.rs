@@ -5,8 +5,9 @@
 mod engine;
 mod unclaimable;
 
-use alkstore::worker::Done;
-use alkstore::{EnqueueOpts, Queue, QueueOpts, StopToken, Store, Stream};
+use std::iter::repeat_n;
+
+use alkstore::{QueueOpts, StopToken, Store, TypedQueue, TypedStream};
 use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
 use peer_harness::{
@@ -19,12 +20,6 @@ use engine::Measured;
 /// Queue of the jobs.
 const QUEUE: &str = "mail";
 
-/// Number of jobs that wait for a slot, for short handlers.
-const PREFETCH: usize = 100;
-
-/// Environment variable that turns [`PREFETCH`] off.
-const DEFAULT_WORKER: &str = "PEER_DEFAULT_WORKER";
-
 /// Channel of the wakes.
 const CHANNEL: &str = "news";
 
@@ -33,8 +28,9 @@ struct Ours<E>(Store<E>);
 struct Task<E> {
     worker: String,
     store: Store<E>,
-    queue: Queue<E>,
-    stream: Stream<E>,
+    queue: TypedQueue<E, String>,
+    stream: TypedStream<E, String>,
+    payload: String,
 }
 
 impl<E: Measured> Peer for Ours<E> {
@@ -56,9 +52,10 @@ impl<E: Measured> Peer for Ours<E> {
     async fn caller(&self, number: usize) -> Result<Task<E>> {
         Ok(Task {
             worker: format!("worker-{number}"),
-            queue: self.0.queue(QUEUE, QueueOpts::default())?,
+            queue: self.0.queue(QUEUE, QueueOpts::default())?.typed(),
             store: self.0.clone(),
-            stream: self.0.stream("users")?,
+            stream: self.0.stream("users")?.typed(),
+            payload: PAYLOAD.to_owned(),
         })
     }
 
@@ -66,13 +63,10 @@ impl<E: Measured> Peer for Ours<E> {
         let mut worker = self.0.worker("bench", handler);
         for name in workers.queue_names(QUEUE) {
             let queue = self.0.queue(&name, QueueOpts::default())?.typed::<String>();
-            worker = worker.queue(&queue, workers.slots, async |attempt, _payload| {
+            worker = worker.handle(queue.slots(workers.slots), async |attempt, _payload| {
                 attempt.state.run().await;
-                Ok(Done)
+                Ok(())
             });
-        }
-        if std::env::var_os(DEFAULT_WORKER).is_none() {
-            worker = worker.prefetch(PREFETCH);
         }
         worker.run(StopToken::new()).await?;
         Err("the worker stopped".into())
@@ -97,14 +91,13 @@ impl<E: Measured> Peer for Ours<E> {
 
 impl<E: Measured> Caller for Task<E> {
     async fn enqueue(&mut self) -> Result<()> {
-        self.queue.enqueue(PAYLOAD, EnqueueOpts::default()).await?;
+        self.queue.job(&self.payload).send().await?;
         Ok(())
     }
 
     async fn enqueue_batch(&mut self, jobs: usize) -> Result<()> {
-        let payloads = vec![PAYLOAD; jobs];
-        let options = EnqueueOpts::default();
-        self.queue.enqueue_batch(&payloads, options).await?;
+        let batch = self.queue.each(repeat_n(&self.payload, jobs));
+        batch.send().await?;
         Ok(())
     }
 
@@ -126,14 +119,13 @@ impl<E: Measured> Caller for Task<E> {
     }
 
     async fn publish(&mut self) -> Result<()> {
-        self.stream.publish(PAYLOAD).await?;
+        self.stream.event(&self.payload).send().await?;
         Ok(())
     }
 
     async fn publish_batch(&mut self, events: usize) -> Result<()> {
-        self.stream
-            .publish_batch(&vec![(None, PAYLOAD); events])
-            .await?;
+        let batch = self.stream.each(repeat_n(&self.payload, events));
+        batch.send().await?;
         Ok(())
     }
 

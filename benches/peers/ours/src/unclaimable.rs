@@ -1,8 +1,9 @@
 //! Jobs of a higher priority that cannot be claimed.
 
+use std::iter::repeat_n;
 use std::time::Duration;
 
-use alkstore::{Engine, EnqueueOpts, Queue};
+use alkstore::{Engine, Queue, TypedQueue};
 use peer_harness::{BATCH, PAYLOAD, Result, Unclaimable};
 
 /// A delay longer than any run.
@@ -13,26 +14,27 @@ const EXPIRY: Duration = Duration::from_secs(1);
 
 /// Enqueues the jobs into an empty queue.
 pub(crate) async fn enqueue<E: Engine>(
-    queue: &Queue<E>,
+    queue: &TypedQueue<E, String>,
     reason: Unclaimable,
     jobs: usize,
 ) -> Result<()> {
-    let higher = EnqueueOpts::default().priority(10);
-    let options = match reason {
-        Unclaimable::Delayed => higher.delay(DELAY),
-        Unclaimable::Processing => higher,
-        Unclaimable::Dead | Unclaimable::Expired => higher.expires(EXPIRY),
-    };
+    let payload = PAYLOAD.to_owned();
     let mut left = jobs;
     while left > 0 {
-        let payloads = vec![PAYLOAD; BATCH.min(left)];
-        queue.enqueue_batch(&payloads, options.clone()).await?;
-        left -= payloads.len();
+        let size = BATCH.min(left);
+        let higher = queue.each(repeat_n(&payload, size)).priority(10);
+        let batch = match reason {
+            Unclaimable::Delayed => higher.delay(DELAY),
+            Unclaimable::Processing => higher,
+            Unclaimable::Dead | Unclaimable::Expired => higher.expires(EXPIRY),
+        };
+        batch.send().await?;
+        left -= size;
     }
     match reason {
         Unclaimable::Delayed => {}
         Unclaimable::Processing => claim(queue, jobs).await?,
-        // Waits twice the time, because times are in whole seconds.
+        // Waits twice the time, because a job expires up to a second late.
         Unclaimable::Expired => tokio::time::sleep(2 * EXPIRY).await,
         Unclaimable::Dead => {
             tokio::time::sleep(2 * EXPIRY).await;

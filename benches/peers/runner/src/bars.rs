@@ -1,6 +1,5 @@
 //! Bar charts: a panel for each case, with a bar for each peer.
 
-use crate::peers::OURS_DEFAULT;
 use crate::svg::{Anchor, Svg};
 
 const WIDTH: f64 = 820.0;
@@ -60,7 +59,7 @@ impl Panel {
         let (start, mut y) = (left + NAME_WIDTH, top + 34.0);
         for bar in &self.bars {
             let class = match bar.name {
-                "ours" | OURS_DEFAULT => "ours",
+                "ours" => "ours",
                 "raw" => "raw",
                 _ => "peer",
             };
@@ -104,7 +103,6 @@ impl Bar {
 pub(crate) fn display_name(peer: &'static str) -> &'static str {
     match peer {
         "ours" => "this library",
-        OURS_DEFAULT => "no prefetch",
         "raw" => "limit",
         "published" => "alkstore 0.1.0",
         peer => peer,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-use crate::peers::{Engine, OURS_DEFAULT};
+use crate::peers::Engine;
 use crate::transactions::Setup;
 
 /// Runs the comparison benchmarks and prints a table of the results.
@@ -80,7 +80,7 @@ impl Options {
 
     /// Returns `true` if a peer is measured. `ours` is, because the others are compared with it.
     pub(crate) fn includes_peer(&self, package: &str) -> bool {
-        matches!(package, "ours" | OURS_DEFAULT) || includes(self.peers.as_deref(), package)
+        package == "ours" || includes(self.peers.as_deref(), package)
     }
 
     /// Returns `true` if a workload was selected by its own name or by that of its case.

@@ -37,7 +37,7 @@ impl fmt::Display for Engine {
 /// The package of a peer.
 #[derive(Debug)]
 pub(crate) struct Package {
-    /// Name of the folder, or [`OURS_DEFAULT`].
+    /// Name of the folder.
     pub(crate) name: &'static str,
     engines: &'static [Engine],
 }
@@ -48,17 +48,10 @@ impl Package {
     }
 }
 
-/// Name of `ours` with a worker that has the default settings, without `prefetch`.
-pub(crate) const OURS_DEFAULT: &str = "ours-default";
-
 /// All packages. `ours` comes first, because the others are compared with it.
 pub(crate) const PACKAGES: &[Package] = &[
     Package {
         name: "ours",
-        engines: Engine::ALL,
-    },
-    Package {
-        name: OURS_DEFAULT,
         engines: Engine::ALL,
     },
     Package {
@@ -111,8 +104,6 @@ pub(crate) const PACKAGES: &[Package] = &[
 #[derive(Debug)]
 pub(crate) struct Peer {
     binary: PathBuf,
-    /// `true` for [`OURS_DEFAULT`].
-    default_worker: bool,
     /// Supported workloads, and `full` if the peer supports full durability.
     workloads: Vec<(Engine, String)>,
 }
@@ -120,9 +111,7 @@ pub(crate) struct Peer {
 impl Peer {
     /// Builds a package and reads the list of supported workloads.
     pub(crate) fn build(folder: &Path, package: &'static Package) -> Result<Self> {
-        let default_worker = package.name == OURS_DEFAULT;
-        let name = if default_worker { "ours" } else { package.name };
-        let binary = cargo::build(&folder.join(name), &["--locked"])?;
+        let binary = cargo::build(&folder.join(package.name), &["--locked"])?;
         let mut workloads = Vec::new();
         for &engine in package.engines {
             let arguments = ["workloads", engine.name()];
@@ -130,14 +119,7 @@ impl Peer {
             let listed = String::from_utf8(output.stdout)?;
             workloads.extend(listed.lines().map(|line| (engine, line.to_owned())));
         }
-        if default_worker {
-            workloads.retain(|(_, name)| name == "worker" || name == "worker_sleep");
-        }
-        Ok(Self {
-            binary,
-            default_worker,
-            workloads,
-        })
+        Ok(Self { binary, workloads })
     }
 
     /// Returns `true` if the peer supports the workload and the durability of a case.
@@ -151,10 +133,6 @@ impl Peer {
 
     /// Creates a command that runs the binary.
     pub(crate) fn command(&self) -> Command {
-        let mut command = Command::new(&self.binary);
-        if self.default_worker {
-            command.env("PEER_DEFAULT_WORKER", "1");
-        }
-        command
+        Command::new(&self.binary)
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::case::Case;
 use crate::measure::Measurement;
-use crate::peers::{Engine, OURS_DEFAULT};
+use crate::peers::Engine;
 
 /// All results, by engine and case.
 #[derive(Debug, Default)]
@@ -75,7 +75,7 @@ impl Results {
     pub(crate) fn best_peer(&self, engine: Engine, id: &str) -> Result<f64, String> {
         let (case, rows) = self.case(engine, id).ok_or("the case was not measured")?;
         rows.iter()
-            .filter(|row| !["ours", OURS_DEFAULT, "raw"].contains(&row.peer))
+            .filter(|row| !["ours", "raw"].contains(&row.peer))
             .filter_map(|row| row.median().map(|run| run.value))
             .max_by(|one, other| case.metric.improvement(*one, *other).total_cmp(&1.0))
             .ok_or_else(|| "no other library was measured".to_owned())
@@ -140,7 +140,6 @@ mod tests {
         let mut results = Results::default();
         for (peer, value) in [
             ("ours", 9.0),
-            (OURS_DEFAULT, 7.0),
             ("a", 1.0),
             ("b", 3.0),
             ("c", 2.0),
