@@ -18,7 +18,7 @@ pub(crate) struct Options {
     pub(crate) scale: f64,
     /// Maximum measured time of most measurements, in seconds.
     #[arg(long, default_value = "1", value_parser = parse_positive)]
-    #[arg(default_value_if("transactions", "true", "0.5"))]
+    #[arg(default_value_if("transactions", "true", "1.5"))]
     pub(crate) seconds: f64,
     /// Measure for a shorter time: one round with a quarter of the times and backlogs.
     #[arg(long, conflicts_with_all = ["rounds", "scale"])]

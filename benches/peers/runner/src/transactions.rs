@@ -12,6 +12,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum as _;
+use transactions_harness::warm_up;
 
 use crate::Result;
 use crate::machine::Machine;
@@ -66,9 +67,10 @@ pub(crate) fn run(folder: &Path, out: Option<&Path>, options: &Options) -> Resul
     let before = options.before.as_deref().and_then(programs::commit);
     let before = before.map(|commit| format!(" \"Before\" is commit {commit}."));
     let text = format!(
-        "Measured on {machine}.\nThe databases are on {}. Rounds: {}, of {time:?} each.{}\n{}",
+        "Measured on {machine}.\nThe databases are on {}. Rounds: {}, of {time:?} each. Rates follow a warm-up of up to {:.1?}.{}\n{}",
         machine.file_system,
         options.rounds,
+        warm_up(time),
         before.unwrap_or_default(),
         table::markdown(&setups, &rows, &results)?
     );

@@ -12,7 +12,11 @@ use super::setup::Store;
 use crate::Result;
 
 const MIN_BACKLOG: usize = 5_000;
-const MAX_BACKLOG: usize = 300_000;
+/// Lasts for the warm-up and 1.4 seconds at 400,000 items a second.
+const MAX_BACKLOG: usize = 1_000_000;
+/// Size of a backlog, as a multiple of the items in the measured time. The warm-up may use a third of
+/// it, and a tenth stays. That is enough for a round that is a fifth faster than expected.
+const BACKLOG_FACTOR: f64 = 2.4;
 const GROUPS: usize = 1000;
 
 /// The results of one run in all rounds.
@@ -30,7 +34,8 @@ impl Series {
         self.error.is_none().then(|| self.values[last / 2])
     }
 
-    /// Measures one more round. Repeats it with a larger backlog if that runs out early.
+    /// Measures one more round. Repeats it with a larger backlog if that runs out early, except
+    /// with groups, whose number is fixed.
     pub(super) fn measure<'s>(
         &mut self,
         program: &Path,
@@ -39,7 +44,7 @@ impl Series {
         create: impl Fn() -> Result<Store<'s>>,
     ) -> Result<f64> {
         let size = |rate: f64| {
-            ((rate * time.as_secs_f64() * 1.8) as usize).clamp(MIN_BACKLOG, MAX_BACKLOG)
+            ((rate * time.as_secs_f64() * BACKLOG_FACTOR) as usize).clamp(MIN_BACKLOG, MAX_BACKLOG)
         };
         let mut backlog = match run.workload.kind() {
             Kind::Writes | Kind::Latency => 0,
@@ -50,7 +55,8 @@ impl Series {
             let (value, measured) = create()
                 .and_then(|store| once(program, run, time, &store, backlog))
                 .inspect_err(|error| self.error = Some(error.to_string()))?;
-            if measured >= time.mul_f64(0.7) || backlog == MAX_BACKLOG {
+            let is_largest = backlog == MAX_BACKLOG || run.workload.has_groups();
+            if measured >= time.mul_f64(0.7) || is_largest {
                 self.values.push(value);
                 self.values.sort_by(f64::total_cmp);
                 return Ok(value);

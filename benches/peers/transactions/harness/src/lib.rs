@@ -22,6 +22,7 @@ use std::time::Duration;
 
 pub use arguments::Arguments;
 pub use library::Library;
+pub use rate::warm_up;
 pub use workload::{Kind, Workload};
 
 /// Statement that creates the application's table.

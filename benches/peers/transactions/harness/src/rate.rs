@@ -6,6 +6,13 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::{Arguments, Library, Result, progress, wait_for_start};
 
+/// Returns the time before a rate is measured for `time`. New Postgres sessions plan their statements
+/// during it.
+#[must_use]
+pub fn warm_up(time: Duration) -> Duration {
+    time * 2 / 3
+}
+
 /// Measures tasks that commit one transaction after the other.
 pub(crate) async fn of_writers(
     library: &'static impl Library,
@@ -46,7 +53,7 @@ async fn observe(
     time: Duration,
     backlog: usize,
 ) -> Result<(f64, Duration)> {
-    wait(time / 4, backlog / 4);
+    wait(warm_up(time), backlog / 3);
     let (before, start) = (progress::count(), Instant::now());
     wait(time, backlog / 10 * 9);
     let (operations, time) = (progress::count() - before, start.elapsed());
