@@ -33,7 +33,7 @@ use crate::{name, telemetry};
 use attempt::Claimed;
 use done::DoneJobs;
 use lapsed::LapsedJobs;
-use prefetch::{Ahead, Prefetch};
+use prefetch::{Ahead, Prefetch, SERIAL_TIME_AHEAD};
 use recheck::Recheck;
 use slots::{Slots, Start};
 
@@ -134,6 +134,12 @@ pub(crate) struct Attempts<E: Engine> {
 
 impl<E: Engine> Attempts<E> {
     pub(crate) fn new(part: &QueuePart<E>, shared: &Shared<E>) -> Self {
+        let has_one_writer =
+            shared.store.engine().batching().inline && shared.store.turns().max_transactions() == 1;
+        let least_time = match part.in_tx && has_one_writer {
+            true => SERIAL_TIME_AHEAD,
+            false => Duration::ZERO,
+        };
         Self {
             slots: Slots::new(
                 part.at_once,
@@ -150,6 +156,7 @@ impl<E: Engine> Attempts<E> {
                 part.prefetch(shared),
                 part.at_once,
                 part.claiming.jobs_per_slot,
+                least_time,
             ),
             run_limit: part.claiming.run_limit.or(shared.limits.attempt),
         }

@@ -17,6 +17,10 @@ const MAX_BYTES: usize = 8 << 20;
 /// Number of claims for whose time the jobs ahead last. With more than one, a slow claim leaves no slot idle.
 const CLAIMS_AHEAD: u32 = 6;
 
+/// Shortest time for which they last if a claim and the handlers' transactions take turns at one writer. The time of each
+/// claim is then lost, and no other worker could run the jobs sooner.
+pub(super) const SERIAL_TIME_AHEAD: Duration = Duration::from_millis(25);
+
 /// Shortest time after which a job that waits for a slot is released.
 const MIN_PATIENCE: Duration = Duration::from_millis(200);
 
@@ -56,6 +60,8 @@ pub(crate) struct Ahead {
     is_auto: bool,
     slots: usize,
     jobs_per_slot: usize,
+    /// Shortest time for which the jobs ahead last.
+    least_time: Duration,
     state: Mutex<Window>,
     claimed: Notify,
     /// The queue has a limit or a rate, so nothing is claimed ahead.
@@ -63,7 +69,12 @@ pub(crate) struct Ahead {
 }
 
 impl Ahead {
-    pub(crate) fn new(prefetch: Prefetch, slots: usize, jobs_per_slot: usize) -> Self {
+    pub(crate) fn new(
+        prefetch: Prefetch,
+        slots: usize,
+        jobs_per_slot: usize,
+        least_time: Duration,
+    ) -> Self {
         let attempts = match prefetch {
             Prefetch::Jobs(jobs) => jobs.div_ceil(jobs_per_slot),
             Prefetch::Auto => 0,
@@ -72,6 +83,7 @@ impl Ahead {
             is_auto: prefetch == Prefetch::Auto,
             slots,
             jobs_per_slot,
+            least_time,
             state: Mutex::new(Window {
                 attempts,
                 ..Window::default()
@@ -130,8 +142,9 @@ impl Ahead {
         let claim_time = claim_time.min(MAX_CLAIM_TIME);
         let largest_payload = jobs.iter().map(|job| job.payload.len()).fold(1, usize::max);
         let most = MAX_JOBS.min(MAX_BYTES / largest_payload) / self.jobs_per_slot;
+        let time_ahead = (claim_time * CLAIMS_AHEAD).max(self.least_time);
         let by_time = ran.checked_div(ended).map_or(u128::MAX, |each| {
-            (claim_time * CLAIMS_AHEAD).as_nanos() * self.slots as u128 / each.as_nanos().max(1)
+            time_ahead.as_nanos() * self.slots as u128 / each.as_nanos().max(1)
         });
         let mut window = locked(&self.state);
         let attempts = usize::try_from(by_time)
