@@ -51,6 +51,7 @@ alkstore_macros::cases! {
     concurrent_saves_keep_the_greatest_offset,
     a_rewind_moves_one_offset_back,
     a_rewind_resets_attempts,
+    a_rewind_meets_the_first_save,
     a_trim_deletes_events_up_to_and_including_its_offset,
     a_trim_before_the_first_event_deletes_nothing,
     a_trim_beyond_the_last_event_deletes_existing_events_only,

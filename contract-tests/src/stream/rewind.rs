@@ -2,7 +2,7 @@ use alkstore::engine::{Scope, Streams as _};
 
 use super::*;
 use crate::Extension;
-use crate::support::{assert_invalid_argument, filled};
+use crate::support::{assert_invalid_argument, filled, within};
 
 /// A rewind moves one consumer, never forwards, and leaves it listed. Saves stay monotone.
 pub(super) async fn a_rewind_moves_one_offset_back<H: Harness>(h: &H) {
@@ -51,4 +51,22 @@ pub(super) async fn a_rewind_resets_attempts<H: Harness>(h: &H) {
     assert_eq!(stream.consumers("", 9).await.unwrap()[0].attempts, 0);
     stream.save_offset("a", 2).await.unwrap();
     assert_eq!(stream.consumers("", 9).await.unwrap()[0].attempts, 0);
+}
+
+/// A rewind beside the transaction that saves the first offset of a consumer comes before or after it.
+pub(super) async fn a_rewind_meets_the_first_save<H: Harness>(h: &H) {
+    if Extension::Rewind.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let stream = filled(&store, 5).await;
+    let mut tx = store.begin_tx().await.unwrap();
+    assert!(tx.save_offset_tx(stream.name(), "a", 5).await.unwrap());
+    let own = stream.clone();
+    let rewind = tokio::spawn(async move { own.rewind("a", 2).await });
+    tokio::time::sleep(h.quiet_period()).await;
+    tx.commit().await.unwrap();
+    let has_moved = within(h, rewind).await.unwrap().unwrap();
+    let offset = stream.get_offset("a").await.unwrap();
+    assert_eq!(offset, if has_moved { 2 } else { 5 });
 }

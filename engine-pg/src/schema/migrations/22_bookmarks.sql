@@ -963,6 +963,21 @@ BEGIN
 END
 {quote};
 
+CREATE OR REPLACE FUNCTION {schema}.hold_offset(of_stream text, name text) RETURNS bigint LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS {quote}
+DECLARE
+    held bigint;
+BEGIN
+    LOOP
+        SELECT "offset" INTO held FROM {schema}.offsets WHERE stream = of_stream AND consumer = name FOR NO KEY UPDATE;
+        EXIT WHEN FOUND;
+        -- After an update here, the caller's statement could not change the row.
+        INSERT INTO {schema}.offsets (stream, consumer, "offset") VALUES (of_stream, name, 0) ON CONFLICT DO NOTHING;
+    END LOOP;
+    RETURN held;
+END
+{quote};
+
 GRANT EXECUTE ON FUNCTION {schema}.mark_groups(text, jsonb), {schema}.open_groups(bigint, text, bigint, boolean, bigint, uuid, boolean),
     {schema}.follow_fan_ins, {schema}.check_rated_groups, {schema}.drop_bookmarks, {schema}.claim_bounded, {schema}.ack_plain TO PUBLIC;
 
