@@ -640,10 +640,16 @@ END
 {quote};
 
 -- The default rights of the database may exclude other roles.
-GRANT EXECUTE ON FUNCTION {schema}.lock_key, {schema}.debounce, {schema}.insert_run,
-    {schema}.set_next_run, {schema}.take_note, {schema}.apply_note,
-    {schema}.apply_notes, {schema}.end_key, {schema}.replace_job, {schema}.hold_job, {schema}.mark_skipped,
-    {schema}.put_keyed, {schema}.insert_keyed, {schema}.end_job, {schema}.ack_plain, {schema}.find_job, {schema}.find_key TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.lock_key(text, text, boolean), {schema}.debounce({schema}.next_runs, bigint, bigint),
+    {schema}.insert_run(bigint, bigint, {schema}.next_runs, bigint),
+    {schema}.set_next_run(bigint, {schema}.next_runs, bigint, bigint), {schema}.take_note(text, text),
+    {schema}.apply_note(text, text), {schema}.apply_notes(boolean), {schema}.end_key(bigint, text, text, bigint),
+    {schema}.replace_job(bigint, text, {schema}.next_runs, bigint, bigint), {schema}.hold_job(bigint, text, text),
+    {schema}.mark_skipped(bigint, bigint[], bigint[], bigint),
+    {schema}.put_keyed({schema}.next_runs, text, bigint, boolean, boolean, bigint),
+    {schema}.insert_keyed(bigint, text, text, text, bigint, bytea, bigint, bigint, bigint, bigint, bigint, bigint, bigint, bigint, text, text, bigint),
+    {schema}.end_job(bigint, text, bigint, text, bigint, bytea, bigint, boolean, boolean),
+    {schema}.ack_plain(bigint, text, bigint[], bigint[]), {schema}.find_job(bigint), {schema}.find_key(text, text) TO PUBLIC;
 
 -- The functions of groups. Each change to a group inserts a check in its own transaction. A claim deletes the
 -- checks that it sees, and reads their groups in the same snapshot, so it misses no change.
@@ -964,7 +970,8 @@ END
 CREATE OR REPLACE TRIGGER dead_follow_up_gone AFTER DELETE ON {schema}.dead_jobs
     FOR EACH ROW WHEN (old.fan_in IS NOT NULL) EXECUTE FUNCTION {schema}.check_fan_in();
 
-GRANT EXECUTE ON FUNCTION {schema}.has_untouched_member, {schema}.check_members, {schema}.follow_fan_ins TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.has_untouched_member(bigint), {schema}.check_members(bigint, bigint[]),
+    {schema}.follow_fan_ins(bigint, text, uuid, boolean) TO PUBLIC;
 
 -- The functions of runs. Whoever changes a run holds the row of its job, except for the sender of a signal, who leaves a check.
 -- A claim works that off under the same lock. So either it finds the job suspended, or the suspension finds the signal.
@@ -1208,8 +1215,11 @@ EXCEPTION WHEN duplicate_object THEN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.hold_run, {schema}.save_step, {schema}.has_member, {schema}.wake_run, {schema}.suspend_run,
-    {schema}.send_signal, {schema}.forget_run, {schema}.follow_run TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.hold_run(bigint, text, bigint, bigint),
+    {schema}.save_step(bigint, text, bigint, bigint, bigint, text, text, bytea, bigint, bigint, boolean),
+    {schema}.has_member(bigint), {schema}.wake_run(bigint, bigint, bigint),
+    {schema}.suspend_run(bigint, text, bigint, bigint, bigint), {schema}.send_signal(bigint, text, bigint, text, bytea),
+    {schema}.forget_run(bigint, bigint), {schema}.follow_run(bigint, bigint) TO PUBLIC;
 
 -- The functions of policies. The claims of a gated queue take turns under an advisory lock, and in READ
 -- COMMITTED each statement after it sees all earlier claims.
@@ -1614,10 +1624,13 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.set_queue_policy, {schema}.end_gated, {schema}.fit_jobs, {schema}.claim_bounded,
-    {schema}.claim_gated TO PUBLIC;
-GRANT EXECUTE ON FUNCTION {schema}.check_groups, {schema}.set_group_rate, {schema}.check_rated_groups, {schema}.park_retries,
-    {schema}.charge_groups, {schema}.drop_bookmarks TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.set_queue_policy(bigint, {schema}.policies),
+    {schema}.end_gated(bigint, {schema}.jobs, boolean), {schema}.fit_jobs(bigint[], bigint),
+    {schema}.claim_bounded(bigint, text, text[], bigint[], bigint, int, bigint[], bigint[], boolean),
+    {schema}.claim_gated(bigint, text, text[], bigint[], int) TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.check_groups(bigint, text), {schema}.set_group_rate(bigint, {schema}.group_rates),
+    {schema}.check_rated_groups(numeric, {schema}.group_rates, numeric), {schema}.park_retries(bigint, bigint[]),
+    {schema}.charge_groups(numeric, {schema}.group_rates, bigint[], text[]), {schema}.drop_bookmarks({schema}.bookmarks) TO PUBLIC;
 
 -- Enqueues the notice of a death. A trigger also serves earlier releases.
 CREATE OR REPLACE FUNCTION {schema}.leave_notice() RETURNS trigger LANGUAGE plpgsql {planner} AS {quote}
@@ -2015,7 +2028,7 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.lock_stream, {schema}.move_staged TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.lock_stream(text, boolean), {schema}.move_staged(text, boolean, bigint, bigint) TO PUBLIC;
 
 -- The statements of streams that search a table in the caller's transaction. As plain statements they could keep a
 -- plan that was made for an empty table, and scans it.
@@ -2192,4 +2205,4 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.reserve_ids TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.reserve_ids() TO PUBLIC;

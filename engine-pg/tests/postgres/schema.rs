@@ -1,5 +1,6 @@
 //! Schemas with other relations, of older releases, and in publications.
 
+use std::collections::BTreeSet;
 use std::error::Error as _;
 
 use alkstore_contract_tests::postgres_server::Database;
@@ -60,6 +61,33 @@ async fn indexes_of_the_application_are_kept() {
         assert_works(&open_with(&database, options).await).await;
         let indexes = "SELECT count(*) FROM pg_indexes WHERE tablename = 'business'";
         assert_eq!(database.sql(indexes), "2");
+    }
+}
+
+/// The upgrade from the last release, and a repair, grant their own functions only.
+#[tokio::test]
+async fn functions_of_the_application_may_have_the_same_names() {
+    const RELEASED: usize = 13;
+    let (database, options) = (database(), PostgresOptions::new().schema("public"));
+    let migrations = options.migrations().unwrap();
+    let (released, later) = migrations.split_at(RELEASED);
+    for migration in released {
+        database.sql(&migration.sql);
+    }
+    let later = String::from_iter(later.iter().map(|migration| &*migration.sql));
+    let functions = later.split("OR REPLACE FUNCTION \"public\".").skip(1);
+    let names = BTreeSet::from_iter(functions.filter_map(|rest| rest.split('(').next()));
+    assert!(names.contains("has_member"), "{names:?}");
+    // A repair takes the functions of the earliest releases from their migration.
+    let own = |name: &&str| match *name {
+        "end_unique" | "insert_unique" => String::new(),
+        _ => format!("CREATE FUNCTION {name}(point) RETURNS int LANGUAGE sql AS 'SELECT 1';"),
+    };
+    database.sql(&String::from_iter(names.iter().map(own)));
+    for _ in 0..2 {
+        assert_works(&open_with(&database, options.clone()).await).await;
+        assert_eq!(database.sql("SELECT has_member(point(0, 0))"), "1");
+        database.sql("DROP FUNCTION fit_jobs(bigint[], bigint)");
     }
 }
 

@@ -679,10 +679,16 @@ END
 {quote};
 
 -- The default rights of the database may exclude other roles.
-GRANT EXECUTE ON FUNCTION {schema}.lock_key, {schema}.debounce, {schema}.insert_run,
-    {schema}.set_next_run, {schema}.take_note, {schema}.apply_note,
-    {schema}.apply_notes, {schema}.end_key, {schema}.replace_job, {schema}.hold_job, {schema}.mark_skipped,
-    {schema}.put_keyed, {schema}.insert_keyed, {schema}.end_job, {schema}.find_job, {schema}.find_key TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.lock_key(text, text, boolean), {schema}.debounce({schema}.next_runs, bigint, bigint),
+    {schema}.insert_run(bigint, bigint, {schema}.next_runs, bigint),
+    {schema}.set_next_run(bigint, {schema}.next_runs, bigint, bigint), {schema}.take_note(text, text),
+    {schema}.apply_note(text, text), {schema}.apply_notes(boolean), {schema}.end_key(bigint, text, text, bigint),
+    {schema}.replace_job(bigint, text, {schema}.next_runs, bigint, bigint), {schema}.hold_job(bigint, text, text),
+    {schema}.mark_skipped(bigint, bigint[], bigint[], bigint),
+    {schema}.put_keyed({schema}.next_runs, text, bigint, boolean, boolean, bigint),
+    {schema}.insert_keyed(bigint, text, text, text, bigint, bytea, bigint, bigint, bigint, bigint, bigint, bigint, bigint, bigint, text, text, bigint),
+    {schema}.end_job(bigint, text, bigint, text, bigint, bytea, bigint, boolean, boolean), {schema}.find_job(bigint),
+    {schema}.find_key(text, text) TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION {schema}.join_group(job bigint, name text, first_id bigint)
 RETURNS void LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS {quote}
@@ -1070,7 +1076,8 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.fit_jobs, {schema}.claim_bounded(bigint, text, text[], bigint[], bigint, int) TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.fit_jobs(bigint[], bigint),
+    {schema}.claim_bounded(bigint, text, text[], bigint[], bigint, int) TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION {schema}.enqueue(
     queue text, payload anycompatible, delay_s bigint = NULL, run_at bigint = NULL,

@@ -213,7 +213,8 @@ END
 CREATE OR REPLACE TRIGGER dead_follow_up_gone AFTER DELETE ON {schema}.dead_jobs
     FOR EACH ROW WHEN (old.fan_in IS NOT NULL) EXECUTE FUNCTION {schema}.check_fan_in();
 
-GRANT EXECUTE ON FUNCTION {schema}.has_untouched_member, {schema}.check_members, {schema}.follow_fan_ins(bigint, text) TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.has_untouched_member(bigint), {schema}.check_members(bigint, bigint[]),
+    {schema}.follow_fan_ins(bigint, text) TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION {schema}.end_job(
     now bigint, of_queue text, job bigint, how text, claims bigint = NULL, result bytea = NULL, purges bigint = 0,
@@ -725,8 +726,9 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.check_groups, {schema}.set_group_rate, {schema}.park_retries,
-    {schema}.check_rated_groups(numeric, {schema}.group_rates), {schema}.charge_groups TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.check_groups(bigint, text), {schema}.set_group_rate(bigint, {schema}.group_rates),
+    {schema}.park_retries(bigint, bigint[]), {schema}.check_rated_groups(numeric, {schema}.group_rates),
+    {schema}.charge_groups(numeric, {schema}.group_rates, bigint[], text[]) TO PUBLIC;
 
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 20;
 UPDATE {schema}.schema_version SET revision = DEFAULT;

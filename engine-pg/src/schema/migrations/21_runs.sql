@@ -346,8 +346,11 @@ EXCEPTION WHEN duplicate_object THEN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.hold_run, {schema}.save_step, {schema}.has_member, {schema}.wake_run, {schema}.suspend_run,
-    {schema}.send_signal, {schema}.forget_run, {schema}.follow_run TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.hold_run(bigint, text, bigint, bigint),
+    {schema}.save_step(bigint, text, bigint, bigint, bigint, text, text, bytea, bigint, bigint, boolean),
+    {schema}.has_member(bigint), {schema}.wake_run(bigint, bigint, bigint),
+    {schema}.suspend_run(bigint, text, bigint, bigint, bigint), {schema}.send_signal(bigint, text, bigint, text, bytea),
+    {schema}.forget_run(bigint, bigint), {schema}.follow_run(bigint, bigint) TO PUBLIC;
 
 -- The functions that must know of runs.
 

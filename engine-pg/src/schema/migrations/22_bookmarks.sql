@@ -978,8 +978,12 @@ BEGIN
 END
 {quote};
 
-GRANT EXECUTE ON FUNCTION {schema}.mark_groups(text, jsonb), {schema}.open_groups(bigint, text, bigint, boolean, bigint, uuid, boolean),
-    {schema}.follow_fan_ins, {schema}.check_rated_groups, {schema}.drop_bookmarks, {schema}.claim_bounded, {schema}.ack_plain TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.mark_groups(text, jsonb),
+    {schema}.open_groups(bigint, text, bigint, boolean, bigint, uuid, boolean),
+    {schema}.follow_fan_ins(bigint, text, uuid, boolean), {schema}.check_rated_groups(numeric, {schema}.group_rates, numeric),
+    {schema}.drop_bookmarks({schema}.bookmarks),
+    {schema}.claim_bounded(bigint, text, text[], bigint[], bigint, int, bigint[], bigint[], boolean),
+    {schema}.ack_plain(bigint, text, bigint[], bigint[]) TO PUBLIC;
 
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 22;
 UPDATE {schema}.schema_version SET revision = DEFAULT;
