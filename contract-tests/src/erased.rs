@@ -119,6 +119,7 @@ trait Methods: Send + Sync {
     ) -> BoxFuture<'a, Result<()>>;
     fn with_driver_tx<'a>(&'a self, body: Body<'a, AnyConn>) -> BoxFuture<'a, Result<()>>;
     fn remove_database(&self) -> BoxFuture<'_, bool>;
+    fn bookkeeping(&self) -> BoxFuture<'_, Vec<(String, i64)>>;
     fn has(&self, extension: Extension) -> bool;
     fn watches_commits(&self) -> bool;
     fn notify_limit(&self) -> Option<usize>;
@@ -166,6 +167,10 @@ impl<H: Harness> Methods for Boxed<H> {
 
     fn remove_database(&self) -> BoxFuture<'_, bool> {
         Box::pin(Harness::remove_database(self))
+    }
+
+    fn bookkeeping(&self) -> BoxFuture<'_, Vec<(String, i64)>> {
+        Box::pin(Harness::bookkeeping(self))
     }
 
     fn has(&self, extension: Extension) -> bool {
@@ -246,6 +251,10 @@ impl Harness for Erased {
 
     async fn remove_database(&self) -> bool {
         self.0.remove_database().await
+    }
+
+    async fn bookkeeping(&self) -> Vec<(String, i64)> {
+        self.0.bookkeeping().await
     }
 
     fn has(&self, extension: Extension) -> bool {
