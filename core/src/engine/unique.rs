@@ -3,6 +3,8 @@
 use crate::engine::Enqueue;
 
 /// Policy of an enqueue whose key belongs to a live job.
+///
+/// A run that has begun counts as processing. On Postgres, so does a ready job that a claim has found held by a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnConflict {
     /// The live job stays as it is.

@@ -16,7 +16,7 @@ use crate::wake::WakeReceiver;
 
 /// Lease of the leadership in seconds.
 const LEASE_S: i64 = 15;
-const LEASE: Duration = Duration::from_secs(15);
+const LEASE: Duration = Duration::from_secs(LEASE_S.unsigned_abs());
 /// Longest time between two renewals.
 const RENEW: Duration = Duration::from_secs(5);
 /// Lead time of a renewal that would otherwise coincide with a boundary.
