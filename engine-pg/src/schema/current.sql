@@ -1698,11 +1698,12 @@ AS $function$
 DECLARE
     held bigint;
 BEGIN
-    SELECT "offset" INTO held FROM "alkstore".offsets WHERE stream = of_stream AND consumer = name FOR NO KEY UPDATE;
-    IF NOT FOUND THEN
-        INSERT INTO "alkstore".offsets AS other (stream, consumer, "offset") VALUES (of_stream, name, 0)
-        ON CONFLICT (stream, consumer) DO UPDATE SET "offset" = other."offset" RETURNING "offset" INTO held;
-    END IF;
+    LOOP
+        SELECT "offset" INTO held FROM "alkstore".offsets WHERE stream = of_stream AND consumer = name FOR NO KEY UPDATE;
+        EXIT WHEN FOUND;
+        -- After an update here, the caller's statement could not change the row.
+        INSERT INTO "alkstore".offsets (stream, consumer, "offset") VALUES (of_stream, name, 0) ON CONFLICT DO NOTHING;
+    END LOOP;
     RETURN held;
 END
 $function$;
