@@ -235,7 +235,7 @@ fn acks_in_tx(schema: &str, channel: &str) -> Statement {
     let (waking, wait) = (waking(channel, "wakes", 7), set_lock_timeout(8));
     let text = format!(
         "WITH clock AS MATERIALIZED (SELECT CASE WHEN {wait} THEN {NOW} END AS now), given AS MATERIALIZED (
-            SELECT *, job IN (SELECT {schema}.ack_plain({SAME_NOW}, ($3::text[])[1], $2::bigint[], $4::bigint[])) AS is_acked
+            SELECT *, ordinal IN (SELECT {schema}.ack_plain({SAME_NOW}, ($3::text[])[1], $2::bigint[], $4::bigint[])) AS is_acked
             FROM unnest($2, $3, $4, $5::bytea[]) WITH ORDINALITY AS given (job, queue, claims, output, ordinal)
         )
         SELECT ordinal, {waking} FROM (

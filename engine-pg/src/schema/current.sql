@@ -482,14 +482,15 @@ CREATE OR REPLACE FUNCTION alkstore.ack_plain(now bigint, of_queue text, ids big
 AS $function$
 BEGIN
     IF NOT EXISTS (SELECT FROM "alkstore".policies WHERE queue = of_queue) THEN
-        RETURN QUERY DELETE FROM "alkstore".jobs WHERE id = ANY (ARRAY(
-            SELECT job FROM unnest(ids, numbers) AS given (job, claims) CROSS JOIN LATERAL (
+        RETURN QUERY WITH held AS MATERIALIZED (
+            SELECT job, min(nth) AS nth FROM unnest(ids, numbers) WITH ORDINALITY AS given (job, claims, nth) CROSS JOIN LATERAL (
                 SELECT FROM "alkstore".jobs
                 WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND coalesce(claim_expires_at, (-9223372036854775808)::bigint) >= now AND worker_id IS NOT NULL
                     AND num_nonnulls(unique_key, group_key, member_of, fan_in) = 0
                 FOR UPDATE SKIP LOCKED
-            ) AS locked
-        )) RETURNING id;
+            ) AS locked GROUP BY job
+        ), acked AS (DELETE FROM "alkstore".jobs WHERE id = ANY (ARRAY(SELECT job FROM held)))
+        SELECT nth FROM held;
     END IF;
 END
 $function$;

@@ -585,19 +585,21 @@ BEGIN
 END
 {quote};
 
--- Acks those of the claims whose jobs are not locked and whose ends concern nothing but their rows. Returns their ids.
+-- Acks those of the claims whose jobs are not locked and whose ends concern nothing but their rows. Returns their positions:
+-- a batch may have two claims of one job.
 CREATE OR REPLACE FUNCTION {schema}.ack_plain(now bigint, of_queue text, ids bigint[], numbers bigint[])
 RETURNS SETOF bigint LANGUAGE plpgsql {generic_planner} AS {quote}
 BEGIN
     IF NOT EXISTS (SELECT FROM {schema}.policies WHERE queue = of_queue) THEN
-        RETURN QUERY DELETE FROM {schema}.jobs WHERE id = ANY (ARRAY(
-            SELECT job FROM unnest(ids, numbers) AS given (job, claims) CROSS JOIN LATERAL (
+        RETURN QUERY WITH held AS MATERIALIZED (
+            SELECT job, min(nth) AS nth FROM unnest(ids, numbers) WITH ORDINALITY AS given (job, claims, nth) CROSS JOIN LATERAL (
                 SELECT FROM {schema}.jobs
                 WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {claim_holds}
                     AND num_nonnulls(unique_key, group_key, member_of, fan_in) = 0
                 FOR UPDATE SKIP LOCKED
-            ) AS locked
-        )) RETURNING id;
+            ) AS locked GROUP BY job
+        ), acked AS (DELETE FROM {schema}.jobs WHERE id = ANY (ARRAY(SELECT job FROM held)))
+        SELECT nth FROM held;
     END IF;
 END
 {quote};
