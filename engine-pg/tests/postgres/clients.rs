@@ -6,12 +6,12 @@ use std::time::Duration;
 use alkstore_contract_tests::sql::run_client;
 use alkstore_postgres::PostgresOptions;
 
-use crate::support::{database, open_with};
+use crate::support::{empty_database, open_with};
 
 /// Runs a shell command in the folder of the examples, with the database as `$1`.
 async fn run(command: &str) {
     let options = PostgresOptions::new().reread_interval(Duration::from_secs(3600));
-    let database = database();
+    let database = empty_database();
     let store = open_with(&database, options).await;
     database.sql("CREATE TABLE users (name text)");
     let mut client = Command::new("sh");

@@ -16,7 +16,7 @@ use sqlx::postgres::PgPoolOptions;
 use sqlx::{Connection as _, PgConnection, PgPool, Row as _};
 
 use crate::bouncer::{Bouncer, Neighbours};
-use crate::support::Role;
+use crate::support::{Role, database, empty_database};
 use crate::watermark::hold_old_snapshot;
 
 /// Variable that selects the connections of the suite: unset, the engine's own; `pool`, an
@@ -84,37 +84,17 @@ impl PostgresHarness {
     }
 }
 
-/// Returns a database with the business table. It is a copy of one that was migrated once, which takes longer than
-/// most cases. Other kinds of connections test their migration too, and an external server would keep the original for good.
-fn migrated_database() -> Database<'static> {
-    fn create() -> Database<'static> {
-        let database = PostgresServer::shared().create_database();
-        database.sql("CREATE TABLE business (key text PRIMARY KEY)");
-        database
-    }
-    static ORIGINAL: std::sync::LazyLock<Database<'static>> = std::sync::LazyLock::new(|| {
-        let database = create();
-        for migration in PostgresOptions::new()
-            .migrations()
-            .expect("the schema's name is valid")
-        {
-            database.sql(&migration.sql);
-        }
-        database
-    });
-    match std::env::var(MODE).as_deref() {
-        Ok("pool" | "pooler" | "uncached") => create(),
-        _ if PostgresServer::shared().is_own() => ORIGINAL.duplicate(),
-        _ => create(),
-    }
-}
-
 impl Harness for PostgresHarness {
     type Engine = Postgres;
 
     async fn new() -> Self {
-        let database = migrated_database();
         let mode = std::env::var(MODE).unwrap_or_default();
+        let database = match &*mode {
+            // These kinds of connections test their migration too.
+            "pool" | "pooler" | "uncached" => empty_database(),
+            _ => database(),
+        };
+        database.sql("CREATE TABLE business (key text PRIMARY KEY)");
         if mode == "repeatable-read" || mode == "serializable" {
             let (name, level) = (database.name(), mode.replace('-', " "));
             database.sql(&format!(

@@ -9,7 +9,7 @@ use alkstore::{
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer, ServerOptions};
 use alkstore_postgres::PostgresOptions;
 
-use crate::support::{assert_works, database, eventually, open, open_with, queue};
+use crate::support::{assert_works, empty_database, eventually, open, open_with, queue};
 
 /// Creates the schema `alkstore` in version 1.
 fn create_version_1(database: &Database<'_>) {
@@ -43,7 +43,7 @@ const ROWS: &str = "
 
 #[tokio::test]
 async fn rows_of_version_1_survive() {
-    let database = database();
+    let database = empty_database();
     create_version_1(&database);
     database.sql(ROWS);
     let store = open(&database).await;
@@ -102,7 +102,7 @@ async fn rows_of_version_1_survive() {
 /// The roles that the owner had let use version 1 can use version 2.
 #[tokio::test]
 async fn rights_survive_a_migration() {
-    let database = database();
+    let database = empty_database();
     create_version_1(&database);
     let role = format!("{}_user", database.name());
     database.sql(&format!(
@@ -139,7 +139,7 @@ async fn rights_survive_a_migration() {
 
 #[tokio::test]
 async fn a_table_of_the_application_stops_the_migration() {
-    let database = database();
+    let database = empty_database();
     create_version_1(&database);
     database.sql("CREATE TABLE alkstore.next_runs (id int)");
     let error = PostgresOptions::new().open(&database.url()).await;
@@ -154,7 +154,7 @@ async fn a_table_of_the_application_stops_the_migration() {
 /// Functions contain the name of their schema, and a copy of the tables has none.
 #[tokio::test]
 async fn functions_are_those_of_their_schema() {
-    let database = database();
+    let database = empty_database();
     open(&database).await.close().await;
     for change in [
         "ALTER SCHEMA alkstore RENAME TO renamed; CREATE SCHEMA alkstore",
@@ -176,7 +176,7 @@ async fn functions_are_those_of_their_schema() {
 
 #[tokio::test]
 async fn a_tool_can_run_the_migrations_for_a_store_that_only_checks() {
-    let database = database();
+    let database = empty_database();
     let options = || {
         PostgresOptions::new()
             .schema("a \"b\"")
@@ -208,7 +208,7 @@ async fn a_tool_can_run_the_migrations_for_a_store_that_only_checks() {
 /// Earlier releases check only the version, and this one accepts later revisions.
 #[tokio::test]
 async fn revisions_leave_the_version_until_something_needs_them() {
-    let database = database();
+    let database = empty_database();
     let (url, run) = (database.url(), |sql: &str| database.sql(sql));
     let checking = || PostgresOptions::new().migrate(Migrate::Check);
     let migrations = checking().migrations().unwrap();
@@ -247,7 +247,7 @@ async fn revisions_leave_the_version_until_something_needs_them() {
 
 #[tokio::test]
 async fn a_schema_of_any_revision_opens_after_its_tables_were_emptied() {
-    let database = database();
+    let database = empty_database();
     let migrations = PostgresOptions::new().migrations().unwrap();
     let empty = || {
         let truncate = "SELECT format('TRUNCATE %s RESTART IDENTITY', string_agg('alkstore.' || tablename, ','))
@@ -300,7 +300,7 @@ async fn the_owner_of_the_schema_gets_the_same_from_printed_migrations() {
         UNION ALL SELECT pg_get_functiondef(oid) FROM pg_proc WHERE pronamespace = 'alkstore'::regnamespace
         UNION ALL SELECT stored::text FROM alkstore.schema_version AS stored
         ORDER BY 1";
-    let (printed, applied) = (database(), database());
+    let (printed, applied) = (empty_database(), empty_database());
     let role = format!("{}_owner", printed.name());
     printed.sql(&format!(
         "CREATE ROLE {role}; CREATE SCHEMA alkstore AUTHORIZATION {role}"
@@ -324,7 +324,7 @@ async fn the_owner_of_the_schema_gets_the_same_from_printed_migrations() {
 #[tokio::test]
 async fn the_first_schedule_with_rules_raises_the_version() {
     for is_cron in [true, false] {
-        let database = database();
+        let database = empty_database();
         let store = open(&database).await;
         let version = async || store.stats().await.unwrap().facts["schema_version"];
         let queue = store.queue("q", QueueOpts::default()).unwrap().typed();
@@ -343,7 +343,7 @@ async fn the_first_schedule_with_rules_raises_the_version() {
 #[tokio::test]
 async fn the_first_cron_schedule_or_pause_raises_the_version() {
     for is_cron in [true, false] {
-        let database = database();
+        let database = empty_database();
         let store = open(&database).await;
         let version = async || store.stats().await.unwrap().facts["schema_version"];
         store
@@ -383,7 +383,7 @@ async fn a_migration_does_not_deadlock_with_a_business_transaction() {
     use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 
     for [first, second] in [["jobs", "streams"], ["streams", "jobs"]] {
-        let database = database();
+        let database = empty_database();
         for released in &PostgresOptions::new().migrations().unwrap()[..4] {
             database.sql(&released.sql);
         }
@@ -417,7 +417,7 @@ const IS_OWN_BODY: &str = "SELECT alkstore.require_policies()::int";
 
 #[tokio::test]
 async fn an_open_replaces_other_bodies_and_keeps_the_grants() {
-    let database = database();
+    let database = empty_database();
     let store = open(&database).await;
     database.sql(OTHER_BODY);
     database.sql("REVOKE ALL ON FUNCTION alkstore.require_policies FROM PUBLIC");
@@ -438,7 +438,7 @@ async fn an_open_replaces_other_bodies_and_keeps_the_grants() {
 
 #[tokio::test]
 async fn the_functions_of_a_later_revision_are_never_replaced() {
-    let database = database();
+    let database = empty_database();
     open(&database).await.close().await;
     database.sql(OTHER_BODY);
     database.sql("UPDATE alkstore.schema_version SET revision = 99");
@@ -456,7 +456,7 @@ async fn the_functions_of_a_later_revision_are_never_replaced() {
 
 #[tokio::test]
 async fn users_of_the_jobs_may_use_the_tables_of_every_migration() {
-    let database = database();
+    let database = empty_database();
     create_version_1(&database);
     database.sql("GRANT SELECT, INSERT ON ALL TABLES IN SCHEMA alkstore TO PUBLIC");
     open(&database).await.close().await;
@@ -467,7 +467,7 @@ async fn users_of_the_jobs_may_use_the_tables_of_every_migration() {
 
 #[tokio::test]
 async fn a_function_that_cannot_be_replaced_does_not_stop_a_migration() {
-    let database = database();
+    let database = empty_database();
     let role = format!("{}_owner", database.name());
     database.sql(&format!(
         "CREATE ROLE {role} LOGIN PASSWORD 'secret'; CREATE SCHEMA alkstore AUTHORIZATION {role}"

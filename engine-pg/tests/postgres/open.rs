@@ -8,7 +8,9 @@ use alkstore_postgres::PostgresOptions;
 use futures::future::join_all;
 use sqlx::{Connection as _, Executor as _, PgConnection, PgPool};
 
-use crate::support::{Warnings, assert_works, database, enqueue, open, open_with, queue, soon};
+use crate::support::{
+    Warnings, assert_works, empty_database, enqueue, open, open_with, queue, soon,
+};
 
 async fn refused(database: &Database<'_>, url: &str) -> Error {
     let opened = PostgresOptions::new().open(url).await;
@@ -21,7 +23,7 @@ async fn refused(database: &Database<'_>, url: &str) -> Error {
 
 #[tokio::test]
 async fn a_schema_may_have_any_name_that_the_server_accepts() {
-    let database = database();
+    let database = empty_database();
     let longest = "é".repeat(31) + "x";
     for name in [
         "My \"odd\" schema",
@@ -57,7 +59,7 @@ async fn a_schema_may_have_any_name_that_the_server_accepts() {
 
 #[tokio::test]
 async fn two_schemas_of_one_database_are_separate() {
-    let database = database();
+    let database = empty_database();
     let one = open_with(&database, PostgresOptions::new().schema("one")).await;
     let two = open_with(&database, PostgresOptions::new().schema("two")).await;
     let mut wakes = queue(&two, "work").listen().await.unwrap();
@@ -69,7 +71,7 @@ async fn two_schemas_of_one_database_are_separate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_opens_create_one_schema() {
-    let database = database();
+    let database = empty_database();
     let stores = join_all((0..20).map(|_| open(&database))).await;
     for store in &stores {
         enqueue(&queue(store, "work"), 1).await;
@@ -83,7 +85,7 @@ async fn concurrent_opens_create_one_schema() {
 
 #[tokio::test]
 async fn a_newer_schema_is_refused_and_left_unchanged() {
-    let database = database();
+    let database = empty_database();
     open(&database).await.close().await;
     database.sql("UPDATE alkstore.schema_version SET version = 99");
     let error = refused(&database, &database.url()).await;
@@ -101,7 +103,7 @@ async fn a_newer_schema_is_refused_and_left_unchanged() {
 
 #[tokio::test]
 async fn the_search_path_and_isolation_of_the_database_have_no_effect() {
-    let database = database();
+    let database = empty_database();
     database.sql(&format!(
         "ALTER DATABASE {0} SET search_path = nowhere;
          ALTER DATABASE {0} SET default_transaction_isolation = 'serializable'",
@@ -123,7 +125,7 @@ async fn the_search_path_and_isolation_of_the_database_have_no_effect() {
 
 #[tokio::test]
 async fn the_application_and_the_engine_share_a_pool() {
-    let database = database();
+    let database = empty_database();
     let pool = sqlx::postgres::PgPoolOptions::new().max_connections(1);
     let pool = pool.connect(&database.url()).await.unwrap();
     let store = Store::new(
@@ -163,7 +165,7 @@ async fn the_application_and_the_engine_share_a_pool() {
 
 #[tokio::test]
 async fn a_role_needs_rights_on_the_schema_only() {
-    let database = database();
+    let database = empty_database();
     let name = database.name();
     let (owner, user) = (format!("{name}_owner"), format!("{name}_user"));
     for role in [&owner, &user] {
@@ -226,7 +228,7 @@ async fn a_role_needs_rights_on_the_schema_only() {
 
 #[tokio::test]
 async fn errors_name_their_cause() {
-    let database = database();
+    let database = empty_database();
     let missing = refused(&database, &database.server().url("no_such_database")).await;
     assert!(
         missing.to_string().contains("does not exist")
@@ -271,7 +273,7 @@ async fn errors_name_their_cause() {
 
 #[tokio::test]
 async fn older_indexes_of_pending_jobs_are_replaced() {
-    let database = database();
+    let database = empty_database();
     let indexes = || {
         database.sql(
             "SELECT string_agg(indexname, ' ' ORDER BY indexname) FROM pg_indexes
@@ -298,7 +300,7 @@ async fn older_indexes_of_pending_jobs_are_replaced() {
 #[tokio::test]
 async fn tokens_of_an_older_schema_continue_after_the_greatest() {
     for schema in ["alkstore", "it's \\ \"odd\""] {
-        let database = database();
+        let database = empty_database();
         let open = || open_with(&database, PostgresOptions::new().schema(schema));
         open().await.close().await;
         let quoted = schema.replace('"', "\"\"");
@@ -324,7 +326,7 @@ async fn tokens_of_an_older_schema_continue_after_the_greatest() {
 /// Logical replication copies tables without their sequences.
 #[tokio::test]
 async fn sequences_behind_their_tables_are_repaired() {
-    let database = database();
+    let database = empty_database();
     let store = open(&database).await;
     let jobs = queue(&store, "jobs");
     let last = jobs.enqueue_batch(&[1; 2500], EnqueueOpts::default()).await;
@@ -356,7 +358,7 @@ async fn sequences_behind_their_tables_are_repaired() {
 
 #[tokio::test]
 async fn a_database_closed_to_connections_is_a_transient_error() {
-    let database = database();
+    let database = empty_database();
     let store = open(&database).await;
     let allow = |allow: bool| {
         let text = format!(
@@ -383,7 +385,7 @@ async fn a_database_closed_to_connections_is_a_transient_error() {
 /// Otherwise all later users of the table would wait behind it.
 #[tokio::test]
 async fn a_migration_gives_up_soon_on_a_locked_table() {
-    let database = database();
+    let database = empty_database();
     let store = open(&database).await;
     store.try_lock("lock", "me", 9).await.unwrap().unwrap();
     database.sql(
@@ -403,7 +405,7 @@ async fn a_migration_gives_up_soon_on_a_locked_table() {
 
 #[tokio::test]
 async fn parameters_of_other_clients_are_accepted_with_a_warning() {
-    let database = database();
+    let database = empty_database();
     let mut url = database.url();
     url.push(if url.contains('?') { '&' } else { '?' });
     url.push_str("pgbouncer=true");

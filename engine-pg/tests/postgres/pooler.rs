@@ -9,7 +9,7 @@ use futures::future::join_all;
 
 use crate::bouncer::{Bouncer, Neighbours};
 use crate::support::{
-    Warnings, assert_works, database, enqueue, eventually, open_with, queue, soon, within,
+    Warnings, assert_works, empty_database, enqueue, eventually, open_with, queue, soon, within,
 };
 
 fn options() -> PostgresOptions {
@@ -79,7 +79,7 @@ async fn assert_all_works(stores: &[Store<Postgres>]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_works_without_session_state() {
-    let database = database();
+    let database = empty_database();
     let stores = [
         open_with(&database, options()).await,
         open_with(&database, options()).await,
@@ -144,7 +144,7 @@ async fn settings_that_a_pooler_refuses_are_set_later() {
 
 #[tokio::test]
 async fn all_works_without_any_wake() {
-    let database = database();
+    let database = empty_database();
     let store = open_with(&database, options()).await;
     let mut events = store
         .stream("stream")
@@ -176,7 +176,7 @@ async fn all_works_without_any_wake() {
 #[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
 async fn opens_through_a_busy_pooler_disturb_no_other_client() {
     for order in ["transaction", "transaction\nserver_round_robin = 1"] {
-        let database = database();
+        let database = empty_database();
         let bouncer = Bouncer::before(&database, order);
         let _others = Neighbours::start(&database, &bouncer, Duration::ZERO);
         for n in 0..40 {
@@ -203,7 +203,7 @@ async fn opens_through_a_busy_pooler_disturb_no_other_client() {
 #[tokio::test]
 #[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
 async fn behind_a_transaction_pooler_a_store_warns_once_and_polls() {
-    let (database, log) = (database(), Warnings::capture());
+    let (database, log) = (empty_database(), Warnings::capture());
     let bouncer = Bouncer::before(&database, "transaction");
     for (n, options) in [
         PostgresOptions::new(),
@@ -226,7 +226,7 @@ async fn behind_a_transaction_pooler_a_store_warns_once_and_polls() {
 async fn statements_have_their_planner_settings_behind_any_pooler() {
     let ignoring = "session\nignore_startup_parameters = options";
     for (mode, listening) in [("session", 1), (ignoring, 1), ("transaction", 0)] {
-        let database = database();
+        let database = empty_database();
         let bouncer = Bouncer::before(&database, &format!("{mode}\ndefault_pool_size = 5"));
         let store = Store::<Postgres>::open(&bouncer.url).await.unwrap();
         database.sql(
@@ -255,7 +255,7 @@ async fn statements_have_their_planner_settings_behind_any_pooler() {
 async fn business_sql_works_behind_a_transaction_pooler() {
     use sqlx::Row as _;
 
-    let database = database();
+    let database = empty_database();
     database.sql("CREATE TYPE early AS ENUM ('paid'); CREATE DOMAIN cents AS int NOT NULL");
     let bouncer = Bouncer::before(&database, "transaction");
     let _others = Neighbours::start(&database, &bouncer, Duration::ZERO);
@@ -279,7 +279,7 @@ async fn business_sql_works_behind_a_transaction_pooler() {
 #[tokio::test]
 #[ignore = "needs pgbouncer: apt-get install -y pgbouncer, then run with --ignored"]
 async fn a_dropped_statement_is_cancelled_behind_a_transaction_pooler() {
-    let database = database();
+    let database = empty_database();
     let bouncer = Bouncer::before(&database, "transaction");
     let store = Store::<Postgres>::open(&bouncer.url).await.unwrap();
     let mut tx = store.begin_tx().await.unwrap();

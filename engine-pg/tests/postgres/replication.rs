@@ -4,7 +4,7 @@ use alkstore::{Migrate, Store};
 use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
 use alkstore_postgres::{Postgres, PostgresOptions};
 
-use crate::support::{database, enqueue, eventually, open, queue};
+use crate::support::{empty_database, enqueue, eventually, open, queue};
 
 /// Returns a new job id and a new fencing token, of which no row remains.
 async fn draw(store: &Store<Postgres>) -> (i64, i64) {
@@ -74,7 +74,7 @@ async fn a_subscriber_gives_out_no_number_again() {
 
 #[tokio::test]
 async fn a_copy_from_a_release_without_reservations_skips_one() {
-    let database = database();
+    let database = empty_database();
     for migration in &PostgresOptions::new().migrations().unwrap()[..4] {
         database.sql(&migration.sql);
     }
@@ -85,7 +85,7 @@ async fn a_copy_from_a_release_without_reservations_skips_one() {
 
 #[tokio::test]
 async fn an_open_store_renews_its_reservation() {
-    let database = database();
+    let database = empty_database();
     let store = open(&database).await;
     assert_eq!(draw(&store).await.0, 1);
     database.sql("SELECT setval('alkstore.jobs_id_seq', 5e12::bigint)");

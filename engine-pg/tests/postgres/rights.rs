@@ -6,7 +6,7 @@ use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::PostgresOptions;
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
-use crate::support::{Role, database, enqueue, open, open_with, queue};
+use crate::support::{Role, empty_database, enqueue, open, open_with, queue};
 
 /// The functions with the owner's rights that every role may call.
 const PUBLIC_DEFINERS: &str = "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc
@@ -20,7 +20,7 @@ fn lose_grants(database: &Database<'_>) {
 
 #[tokio::test]
 async fn an_open_by_the_owner_revokes_what_a_restore_has_made_public() {
-    let database = database();
+    let database = empty_database();
     open(&database).await.close().await;
     let (reader, producer) = (Role::new(&database), Role::new(&database));
     database.sql(&format!(
@@ -53,7 +53,7 @@ async fn an_open_by_the_owner_revokes_what_a_restore_has_made_public() {
 
 #[tokio::test]
 async fn a_restore_without_grants_lets_no_reader_write_before_an_open() {
-    let database = database();
+    let database = empty_database();
     open(&database).await.close().await;
     let [reader, producer, writer] = [(); 3].map(|()| Role::new(&database));
     lose_grants(&database);
@@ -81,7 +81,7 @@ async fn a_restore_without_grants_lets_no_reader_write_before_an_open() {
 
 #[tokio::test]
 async fn a_migration_revokes_what_a_restore_has_made_public() {
-    let (restored, new) = (database(), database());
+    let (restored, new) = (empty_database(), empty_database());
     for migration in &PostgresOptions::new().migrations().unwrap()[..12] {
         restored.sql(&migration.sql);
     }
@@ -94,7 +94,7 @@ async fn a_migration_revokes_what_a_restore_has_made_public() {
 
 #[tokio::test]
 async fn the_documented_grants_allow_exports_and_imports() {
-    let databases = [database(), database()];
+    let databases = [empty_database(), empty_database()];
     let (mut roles, mut stores) = (Vec::new(), Vec::new());
     for database in &databases {
         open(database).await.close().await;

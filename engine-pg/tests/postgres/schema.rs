@@ -6,7 +6,7 @@ use std::error::Error as _;
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::PostgresOptions;
 
-use crate::support::{assert_works, database, open, open_with};
+use crate::support::{assert_works, empty_database, open, open_with};
 
 /// Returns the reason for which a schema is refused.
 async fn refused(database: &Database<'_>, schema: &str) -> String {
@@ -29,7 +29,7 @@ async fn relations_of_the_application_are_left_unchanged() {
         ("jobs_id_seq", "SEQUENCE jobs_id_seq"),
         ("late_jobs_seq", "SEQUENCE late_jobs_seq"),
     ] {
-        let database = database();
+        let database = empty_database();
         database.sql(&format!("CREATE {made}"));
         let filled = database.try_sql(&format!("INSERT INTO {name} VALUES (7)"));
         let before = database.sql(&format!("SELECT * FROM {name}"));
@@ -50,7 +50,7 @@ async fn relations_of_the_application_are_left_unchanged() {
 /// Older releases had indexes of these names.
 #[tokio::test]
 async fn indexes_of_the_application_are_kept() {
-    let database = database();
+    let database = empty_database();
     database.sql(
         "CREATE TABLE business (id int);
          CREATE INDEX jobs_pending ON business (id);
@@ -68,7 +68,7 @@ async fn indexes_of_the_application_are_kept() {
 #[tokio::test]
 async fn functions_of_the_application_may_have_the_same_names() {
     const RELEASED: usize = 13;
-    let (database, options) = (database(), PostgresOptions::new().schema("public"));
+    let (database, options) = (empty_database(), PostgresOptions::new().schema("public"));
     let migrations = options.migrations().unwrap();
     let (released, later) = migrations.split_at(RELEASED);
     for migration in released {
@@ -100,7 +100,7 @@ const WITHOUT_KEY: &str = "SELECT relname FROM pg_class
 /// Each table needs a primary key for that.
 #[tokio::test]
 async fn a_schema_works_in_a_publication_of_all_tables() {
-    let database = database();
+    let database = empty_database();
     database.sql("CREATE PUBLICATION everything FOR ALL TABLES");
     assert_works(&open(&database).await).await;
     assert_eq!(database.sql(WITHOUT_KEY), "");
@@ -109,7 +109,7 @@ async fn a_schema_works_in_a_publication_of_all_tables() {
 /// Only the owner adds it, and does not wait for a lock.
 #[tokio::test]
 async fn an_older_version_table_gets_a_primary_key() {
-    let database = database();
+    let database = empty_database();
     assert_works(&open(&database).await).await;
     database.sql(
         "ALTER TABLE alkstore.schema_version DROP CONSTRAINT schema_version_pkey;
@@ -149,7 +149,7 @@ async fn an_older_version_table_gets_a_primary_key() {
 
 #[tokio::test]
 async fn a_schema_name_may_have_backslashes() {
-    let database = database();
+    let database = empty_database();
     database.sql(&format!(
         "ALTER DATABASE {} SET standard_conforming_strings = off",
         database.name()
@@ -163,7 +163,7 @@ async fn a_schema_name_may_have_backslashes() {
 
 #[tokio::test]
 async fn encodings_that_cannot_hold_every_text_are_refused() {
-    let server = database();
+    let server = empty_database();
     let server = server.server();
     for (encoding, fits) in [
         ("LATIN1", false),
@@ -189,7 +189,7 @@ async fn encodings_that_cannot_hold_every_text_are_refused() {
 /// Concurrent publishes create a stream once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_publish_to_a_known_stream_draws_no_id() {
-    let database = database();
+    let database = empty_database();
     let store = open(&database).await;
     let drawn =
         "SELECT CASE WHEN is_called THEN last_value ELSE 0 END FROM alkstore.streams_id_seq";
@@ -229,7 +229,7 @@ async fn a_publish_to_a_known_stream_draws_no_id() {
 
 #[tokio::test]
 async fn a_schema_whose_tables_were_dropped_opens_as_a_new_one() {
-    let database = database();
+    let database = empty_database();
     assert_works(&open(&database).await).await;
     let drop = "SELECT format('DROP TABLE %s CASCADE', string_agg('alkstore.' || tablename, ','))
          FROM pg_tables WHERE schemaname = 'alkstore'";

@@ -13,7 +13,8 @@ use sqlx::{Connection as _, Executor as _, PgConnection};
 use tokio::time::sleep;
 
 use crate::support::{
-    Warnings, assert_works, database, enqueue, eventually, open, open_with, queue, soon, within,
+    Warnings, assert_works, empty_database, enqueue, eventually, open, open_with, queue, soon,
+    within,
 };
 
 /// Returns options whose re-read interval cannot hide a lost wake.
@@ -163,7 +164,7 @@ async fn assert_recovers(store: &Store<Postgres>, wakes: &mut WakeReceiver) {
 
 #[tokio::test]
 async fn the_listening_session_uses_the_pools_current_password() {
-    let database = database();
+    let database = empty_database();
     let role = Role::new(&database);
     let pool = PgPoolOptions::new()
         .connect(&role.url("first"))
@@ -182,7 +183,7 @@ async fn the_listening_session_uses_the_pools_current_password() {
 
 #[tokio::test]
 async fn refreshed_connect_options_are_used_by_all_connections() {
-    let database = database();
+    let database = empty_database();
     let role = Role::new(&database);
     let password = Arc::new(Mutex::new("first"));
     let known = Arc::clone(&password);
@@ -208,7 +209,7 @@ async fn refreshed_connect_options_are_used_by_all_connections() {
 async fn a_failed_refresh_is_a_transient_error() {
     let options =
         PostgresOptions::new().connect_options(|_| async { Err("the vault is sealed".into()) });
-    let error = options.open(&database().url()).await.unwrap_err();
+    let error = options.open(&empty_database().url()).await.unwrap_err();
     assert!(error.is_transient(), "{error}");
 }
 
@@ -235,7 +236,7 @@ async fn a_session_on_a_distant_server_can_listen() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reconnected_session_listens_to_very_many_channels() {
     const CHANNELS: usize = 20_000;
-    let database = database();
+    let database = empty_database();
     let store = open_with(&database, wakes_only()).await;
     let mut receivers = Vec::new();
     let names: Vec<_> = (0..CHANNELS).map(|n| format!("channel {n}")).collect();
@@ -269,7 +270,7 @@ fn time_without_processor() -> Duration {
 
 #[tokio::test]
 async fn a_flood_of_notifications_holds_up_no_other_task() {
-    let database = Arc::new(database());
+    let database = Arc::new(empty_database());
     let store = open_with(&database, wakes_only()).await;
     let mut flooded = store.listen("flooded").await.unwrap();
     let late = Arc::new(Mutex::new(Duration::ZERO));
@@ -386,7 +387,7 @@ async fn a_full_notify_queue_delays_only_wakes() {
 
 #[tokio::test]
 async fn extreme_option_values_work_or_are_refused() {
-    let database = database();
+    let database = empty_database();
     let endless = PostgresOptions::new()
         .pool(u32::MAX)
         .acquire_timeout(Duration::MAX)
@@ -424,7 +425,7 @@ async fn extreme_option_values_work_or_are_refused() {
 
 #[tokio::test]
 async fn an_interval_of_zero_does_not_keep_the_process_busy() {
-    let database = database();
+    let database = empty_database();
     let options = PostgresOptions::new()
         .listen(false)
         .reread_interval(Duration::ZERO);

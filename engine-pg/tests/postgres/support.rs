@@ -8,8 +8,24 @@ use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
 use alkstore_postgres::{Postgres, PostgresOptions};
 
 /// Creates a database on the shared server.
-pub(crate) fn database() -> Database<'static> {
+pub(crate) fn empty_database() -> Database<'static> {
     PostgresServer::shared().create_database()
+}
+
+/// Creates a copy of a database that was migrated once, which takes longer than most tests. An external server would keep
+/// the original for good, so there the database is empty.
+pub(crate) fn database() -> Database<'static> {
+    static ORIGINAL: LazyLock<Database<'static>> = LazyLock::new(|| {
+        let database = empty_database();
+        for migration in PostgresOptions::new().migrations().unwrap() {
+            database.sql(&migration.sql);
+        }
+        database
+    });
+    match PostgresServer::shared().is_own() {
+        true => ORIGINAL.duplicate(),
+        false => empty_database(),
+    }
 }
 
 pub(crate) async fn open(database: &Database<'_>) -> Store<Postgres> {
