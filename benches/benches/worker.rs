@@ -1,6 +1,5 @@
 //! Workers: throughput by the number of slots, and the time from an enqueue to the start of its job.
 
-#![allow(deprecated, reason = "they take the same path as their successors")]
 #![allow(
     clippy::expect_used,
     missing_docs,
@@ -10,8 +9,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use alkstore::worker::Done;
-use alkstore::{Engine, EnqueueOpts, QueueOpts, StopToken, Store, TypedQueue};
+use alkstore::{Engine, QueueOpts, StopToken, Store, TypedQueue};
 use alkstore_benches::{Bench, BenchContext, PAYLOAD, on_each_engine};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use tokio::sync::Semaphore;
@@ -55,17 +53,17 @@ async fn run<E: Engine>(store: &Store<E>, slots: usize, jobs: u64, work: Duratio
     let count = usize::try_from(jobs).expect("a number of jobs");
     let payloads = vec![PAYLOAD.to_owned(); count];
     for payloads in payloads.chunks(1000) {
-        let enqueued = queue.enqueue_batch(payloads, EnqueueOpts::default());
+        let enqueued = queue.each(payloads).send();
         enqueued.await.expect("the jobs are enqueued");
     }
     let done = Arc::new(Semaphore::new(0));
     let worker = store.worker("bench", Arc::clone(&done));
-    let worker = worker.queue(&queue, slots, move |attempt, _payload| async move {
+    let worker = worker.handle(queue.slots(slots), async move |attempt, _payload| {
         if !work.is_zero() {
             sleep(work).await;
         }
         attempt.state.add_permits(1);
-        Ok(Done)
+        Ok(())
     });
     let (stop, begun) = (StopToken::new(), Instant::now());
     let running = tokio::spawn(worker.run(stop.clone()));
@@ -81,9 +79,9 @@ async fn run<E: Engine>(store: &Store<E>, slots: usize, jobs: u64, work: Duratio
 async fn start<E: Engine>(store: &Store<E>, jobs: u64) -> Duration {
     let (queue, started) = (queue(store), Arc::new(Semaphore::new(0)));
     let worker = store.worker("bench", Arc::clone(&started));
-    let worker = worker.queue(&queue, 4, async |attempt, _payload| {
+    let worker = worker.handle(queue.slots(4), async |attempt, _payload| {
         attempt.state.add_permits(1);
-        Ok(Done)
+        Ok(())
     });
     let stop = StopToken::new();
     let running = tokio::spawn(worker.run(stop.clone()));
@@ -92,7 +90,7 @@ async fn start<E: Engine>(store: &Store<E>, jobs: u64) -> Duration {
         // The worker is idle again.
         sleep(Duration::from_millis(5)).await;
         let begun = Instant::now();
-        let enqueued = queue.enqueue(&payload, EnqueueOpts::default());
+        let enqueued = queue.job(&payload).send();
         enqueued.await.expect("the job is enqueued");
         started.acquire().await.expect("the job starts").forget();
         // The first job may start before the worker listens.

@@ -1,7 +1,6 @@
 //! Policies against plain queues, in turns. Arguments select engines (`sqlite`, `postgres`) and sections (`claims`,
 //! `throughput`, `keyed`, `retention`, `fan-ins`, `rates`).
 
-#![allow(deprecated, reason = "they take the same path as their successors")]
 #![allow(
     clippy::expect_used,
     reason = "a bench panics if its database does not open"
@@ -14,10 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use alkstore::worker::{Attempt, Done, Failure, Received, Worker};
-use alkstore::{
-    BoxedEngine, BoxedStore, EnqueueOpts, Policy, Queue, QueueOpts, Result, StopToken, Store, Tx,
-};
+use alkstore::worker::{Done, Failure, Worker};
+use alkstore::{BoxedEngine, BoxedStore, Policy, Queue, QueueOpts, Result, StopToken, Store};
 use alkstore_benches::PAYLOAD;
 use alkstore_benches::table::{micros, print_header, print_row, quantile};
 use alkstore_contract_tests::postgres_server::PostgresServer;
@@ -101,10 +98,13 @@ impl Fresh {
     /// Enqueues batches, which are groups under a group limit.
     async fn fill(self, batches: usize, jobs: usize) -> Result<Self> {
         let group_limit = self.queue.policy().await?.group_limit;
+        let (queue, payloads) = (self.queue.clone().typed(), vec![PAYLOAD.to_owned(); jobs]);
         for batch in 0..batches {
-            let mut opts = EnqueueOpts::default();
-            opts.group = group_limit.map(|_| batch.to_string());
-            self.queue.enqueue_batch(&vec![PAYLOAD; jobs], opts).await?;
+            let (each, group) = (queue.each(&payloads), batch.to_string());
+            match group_limit {
+                Some(_) => each.group(&group).send().await?,
+                None => each.send().await?,
+            };
         }
         Ok(self)
     }
@@ -191,7 +191,9 @@ async fn throughput(engine: &str) -> Result<()> {
                 times.push(
                     fresh
                         .work(10_000, |worker| {
-                            worker.queue(&queue, slots, async |attempt, _| attempt.state.one_less())
+                            worker.handle(queue.slots(slots), async |attempt, _| {
+                                attempt.state.one_less()
+                            })
                         })
                         .await?,
                 );
@@ -216,16 +218,16 @@ async fn keyed(engine: &str) -> Result<()> {
             "by key",
         ],
     );
-    let keys = Vec::from_iter((0..2400).map(|event| (event % 50).to_string()));
-    let events = Vec::from_iter(keys.iter().map(|key| (Some(key.as_str()), 1)));
+    let events = Vec::from_iter(0..2400_i64);
     let mut times = [(); 3].map(|()| Vec::new());
     for kind in [0, 1, 2].repeat(3) {
         let fresh = Fresh::new(engine, Policy::default()).await?;
         let (stream, queue) = (
-            fresh.store.stream("events")?,
+            fresh.store.stream("events")?.typed::<i64>(),
             fresh.queue.clone().typed::<i64>(),
         );
-        stream.publish_batch(&events).await?;
+        let key = |event: &i64| (event % 50).to_string();
+        stream.each(&events).key_by(key).send().await?;
         // Handlers that run one at a time get an eighth of the events, so that all runs take about as long.
         let share = if kind == 0 || kind == 1 && engine == "sqlite" {
             8
@@ -233,20 +235,13 @@ async fn keyed(engine: &str) -> Result<()> {
             1
         };
         let time = fresh.work(events.len() / share as usize, |worker| match kind {
-            0 => worker.stream(
-                &stream,
-                "serial",
-                async |_: &mut Tx<_>, event: Received<Arc<Left>>, _: i64| slow(&event.state).await,
-            ),
-            1 => worker.stream_by_key_tx(
-                &stream,
-                &queue,
-                8,
-                async |_: &mut Tx<_>, attempt: Attempt<Arc<Left>>, _: i64| {
-                    slow(&attempt.state).await
-                },
-            ),
-            _ => worker.stream_by_key(&stream, &queue, 8, async |attempt, _| {
+            0 => worker.handle_tx(stream.consumer("serial"), async |_, event, _| {
+                slow(&event.state).await
+            }),
+            1 => worker.handle_tx(stream.by_key(queue.slots(8)), async |_, attempt, _| {
+                slow(&attempt.state).await
+            }),
+            _ => worker.handle(stream.by_key(queue.slots(8)), async |attempt, _| {
                 slow(&attempt.state).await
             }),
         });
