@@ -154,6 +154,7 @@ alkstore_macros::cases! {
     an_outcome_is_never_early,
     a_batch_waits_until_it_is_full_or_its_time_is_up,
     a_batch_fills_under_a_rate,
+    a_batch_has_no_job_twice,
     a_batch_has_only_jobs_that_may_run,
     no_batch_is_empty,
     a_batch_starts_beside_an_open_transaction,

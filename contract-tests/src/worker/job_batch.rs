@@ -43,6 +43,38 @@ pub(super) async fn a_batch_waits_until_it_is_full_or_its_time_is_up<H: Harness>
     running.stop(h).await;
 }
 
+/// A claim lapses unnoticed while its batch fills, and the worker claims the job again. A last attempt is a call of its own.
+pub(super) async fn a_batch_has_no_job_twice<H: Harness>(h: &H) {
+    let store = h.open().await;
+    for (max_attempts, in_tx) in [(2, false), (3, false), (2, true), (3, true)] {
+        let name = format!("work-{max_attempts}-{in_tx}");
+        let (queue, calls) = (with_attempts(&store, &name, max_attempts), Calls::default());
+        let id = put(&queue, [1]).await[0];
+        let (worker, batches) = (
+            store.worker("w", calls.clone()),
+            queue.batches(3).wait(HOUR),
+        );
+        let running = Running::start(match in_tx {
+            true => worker.handle_tx(batches, async |_, batch, numbers| {
+                batch.state.add(&numbers);
+                Ok(())
+            }),
+            false => worker.handle(batches, async |batch, numbers| {
+                batch.state.add(&numbers);
+                Ok(())
+            }),
+        });
+        let attempts = async || queue.get_job(id).await.unwrap().unwrap().attempts;
+        eventually(h, async || (attempts().await == 1).then_some(())).await;
+        h.advance(400);
+        put(&queue, [2]).await;
+        all_ended(h, &queue, &[id]).await;
+        assert_eq!(running.stop(h).await.lost, 1, "{name}");
+        let runs = calls.all().concat().into_iter().filter(|n| *n == 1);
+        assert_eq!(runs.count(), 1, "{name}: {:?}", calls.all());
+    }
+}
+
 /// A batch fills although a rate hands out its jobs one by one.
 pub(super) async fn a_batch_fills_under_a_rate<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::time::Duration;
 
+use alkstore::engine::{ClaimId, Outcome, Queues as _, Scope, Settlement};
 use alkstore::testing::Clock;
 use alkstore::worker::{Attempt, Done, Failure};
 use alkstore::{EnqueueOpts, Policy, Queue, Store, Tx};
@@ -233,33 +234,23 @@ async fn an_open_cancel_holds_up_only_its_job_of_a_batch() {
     assert_eq!(running.stop().await.done, 2);
 }
 
-/// A claim lapses unnoticed while its batch fills, and the worker claims the job again for the same batch.
 #[tokio::test]
-async fn a_job_that_is_in_its_batch_twice_has_its_effects_once() {
+async fn the_ack_of_a_batch_tells_the_claims_of_one_job_apart() {
     let (database, clock) = (database(), Clock::new());
-    let options = PostgresOptions::new().clock(&clock);
-    let store = open_with(&database, options).await;
-    let work = queue(&store, "work").typed::<i64>();
-    let id = work.job(&1).send().await.unwrap();
-    let batches = work.batches(3).wait(Duration::from_secs(60));
-    let worker = store
-        .worker("w", ())
-        .handle_tx(batches, async |tx, _, numbers| {
-            for number in numbers {
-                let effect = tx.enqueue_tx("effects", EnqueueOpts::default(), &number);
-                effect.await.unwrap();
-            }
-            Ok(())
-        });
-    let stop = alkstore::StopToken::new();
-    let running = tokio::spawn(worker.run(stop.clone()));
-    let attempts = format!("SELECT coalesce(max(attempts), -1) FROM alkstore.jobs WHERE id = {id}");
-    eventually(async || database.sql(&attempts) == "1").await;
+    let store = open_with(&database, PostgresOptions::new().clock(&clock)).await;
+    let work = queue(&store, "work");
+    enqueue(&work, 1).await;
+    let lapsed = work.claim_one("w").await.unwrap().unwrap();
     clock.advance(Duration::from_secs(400));
-    work.each(&[2, 3]).send().await.unwrap();
-    eventually(async || database.sql(&attempts) == "-1").await;
-    stop.cancel();
-    running.await.unwrap().unwrap();
-    let effects = "SELECT count(*) FROM alkstore.jobs WHERE queue = 'effects' AND payload = '1'";
-    assert_eq!(database.sql(effects), "1");
+    let current = work.claim_one("w").await.unwrap().unwrap();
+    let acks = [&lapsed, &current, &current].map(|job| {
+        let (queue, id, claims) = ("work", job.id, job.claims);
+        let mut ack = Settlement::release(ClaimId { queue, id, claims });
+        (ack.outcome, ack.gives_way) = (Outcome::Done, true);
+        ack
+    });
+    let mut tx = store.begin_tx().await.unwrap();
+    let scope = Scope::InTx(tx.connection());
+    let landed = store.engine().settle_claims(scope, &acks).await.unwrap();
+    assert_eq!(landed[..], [false, true, false]);
 }

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
+use rustc_hash::FxHashMap;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
@@ -48,7 +49,7 @@ pub(crate) async fn run_batch<E: Engine, S: Clone, T: DeserializeOwned>(
 ) -> Option<Completing> {
     // A job that outlasts the time limit fails all others of its call.
     let is_last_try = |job: &Arc<Claimed<E>>| job.job.attempts >= job.job.max_attempts.max(2);
-    let (alone, together): (Jobs<E>, Jobs<E>) = jobs.iter().cloned().partition(is_last_try);
+    let (alone, together): (Jobs<E>, Jobs<E>) = latest(jobs).into_iter().partition(is_last_try);
     let mut calls = VecDeque::from_iter(
         [together]
             .into_iter()
@@ -81,6 +82,18 @@ pub(crate) async fn run_batch<E: Engine, S: Clone, T: DeserializeOwned>(
         }
     }
     (!completing.is_empty()).then(|| -> Completing { Box::pin(completing.collect()) })
+}
+
+/// Returns the latest claim of each job, and ends the others: they have lapsed unnoticed while the batch filled.
+fn latest<E: Engine>(jobs: &[Arc<Claimed<E>>]) -> Jobs<E> {
+    let latest: FxHashMap<_, _> = jobs
+        .iter()
+        .map(|own| (own.job.id, own.job.claims))
+        .collect();
+    let is_lapsed = |own: &Arc<Claimed<E>>| own.job.claims < latest[&own.job.id];
+    let (lapsed, latest): (Jobs<E>, _) = jobs.iter().cloned().partition(is_lapsed);
+    lapsed.iter().for_each(|job| job.end(End::Lost));
+    latest
 }
 
 /// Returns the jobs that may still run, with their payloads, and begins to complete the others.
