@@ -1,7 +1,8 @@
 //! Workers beside the limits of a server and a pool, and their log.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use alkstore::testing::Clock;
 use alkstore::worker::{Attempt, Done, Failure};
 use alkstore::{EnqueueOpts, JobState, QueueOpts, ScheduleOpts, StopToken, Store, Tx};
 use alkstore_contract_tests::healthy;
@@ -170,6 +171,43 @@ async fn jobs_that_are_claimed_for_a_blocked_runtime_keep_their_lease() {
         });
     let summary = worker.run(stop).await.unwrap();
     assert_eq!((summary.done, summary.lost), (3, 0));
+}
+
+/// The worker still holds the job's lapsed claim, in a batch that fills.
+#[tokio::test]
+async fn a_job_that_is_claimed_again_for_a_blocked_runtime_keeps_its_lease() {
+    let (database, clock, hour) = (database(), Clock::new(), Duration::from_secs(3600));
+    let store = open_with(&database, PostgresOptions::new().clock(&clock)).await;
+    database.sql(
+        "CREATE FUNCTION slowly() RETURNS trigger LANGUAGE plpgsql
+            AS $$ BEGIN PERFORM pg_sleep(2); RETURN new; END $$;
+         CREATE TRIGGER slowly BEFORE UPDATE OF attempts ON alkstore.jobs
+            FOR EACH ROW WHEN (old.attempts = 1 AND new.attempts = 2) EXECUTE FUNCTION slowly()",
+    );
+    let work = queue(&store, "work").typed::<i64>();
+    let id = work.job(&1).send().await.unwrap();
+    let worker = store.worker("w", ());
+    let worker = worker.handle(work.batches(3).wait(hour), async |_, _| Ok(()));
+    let running = tokio::spawn(worker.run(StopToken::new()));
+    let holds = |condition| {
+        database.sql(&format!(
+            "SELECT {condition} FROM alkstore.jobs WHERE id = {id}"
+        )) == "t"
+    };
+    eventually(async || holds("attempts = 1")).await;
+    clock.advance(Duration::from_secs(400));
+    // This only wakes the worker.
+    work.job(&2).delay(hour).send().await.unwrap();
+    let sleeping = "SELECT count(*) FROM pg_stat_activity
+        WHERE wait_event = 'PgSleep' AND datname = current_database()";
+    eventually(async || database.sql(sleeping) == "1").await;
+    clock.advance(Duration::from_secs(100));
+    let blocked = Instant::now();
+    while !holds("attempts = 2 AND claim_expires_at - claimed_at >= 390") {
+        assert!(blocked.elapsed().as_secs() < 20, "no heartbeat was sent");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    running.abort();
 }
 
 #[tokio::test]

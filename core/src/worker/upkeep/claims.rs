@@ -179,8 +179,10 @@ impl<E: Engine> Claims<E> {
         }
     }
 
-    pub(crate) fn has(&self, job: i64) -> bool {
-        self.held().claims.values().any(|claim| claim.id == job)
+    /// Returns `true` if it holds the current claim of a job.
+    pub(crate) fn has(&self, job: &Job) -> bool {
+        let is_current = |claim: &Claim| (claim.id, claim.claims) == (job.id, job.claims);
+        self.held().claims.values().any(is_current)
     }
 
     /// Extends the claims of a queue at once, which also finds those of cancelled jobs.

@@ -94,7 +94,7 @@ async fn find<E: Engine>(
             .list_jobs(queue, JobList::Processing, after, PAGE)
             .await?;
         for job in &jobs {
-            if job.worker_id.as_ref() == Some(&shared.worker) && !shared.claims.has(job.id) {
+            if job.worker_id.as_ref() == Some(&shared.worker) && !shared.claims.has(job) {
                 found.push(
                     shared
                         .claims
