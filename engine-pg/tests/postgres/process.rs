@@ -6,7 +6,7 @@ use alkstore::{EnqueueOpts, QueueOpts, Store};
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::Postgres;
 
-use crate::support::{database, enqueue, open, queue};
+use crate::support::{database, empty_database, enqueue, open, queue};
 
 const ROLE: &str = "ALKSTORE_POSTGRES_TEST_ROLE";
 const DATABASE: &str = "ALKSTORE_POSTGRES_TEST_DATABASE";
@@ -94,7 +94,7 @@ async fn processes_ack_each_job_once() {
 
 #[tokio::test]
 async fn processes_that_open_a_new_database_at_once_create_one_schema() {
-    let database = database();
+    let database = empty_database();
     succeeded((0..20).map(|_| start("open", &database)).collect());
     assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "20");
     assert_eq!(
