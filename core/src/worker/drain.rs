@@ -2,6 +2,7 @@
 
 pub(super) mod drained;
 mod jobs;
+mod locked;
 mod step;
 mod time;
 
@@ -15,6 +16,7 @@ use crate::engine::Engine;
 use crate::error::Result;
 use crate::stop::StopToken;
 use drained::Drained;
+use locked::VainWaits;
 pub(crate) use step::Turn;
 use step::{Step, Sweep};
 use time::Time;
@@ -88,7 +90,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         let _expiries = shared.expiries.start(&shared.store)?;
         let _heartbeats = shared.claims.send_heartbeats();
         let mut time = Time::new(clock, time);
-        let (mut summary, mut idle_steps) = (Summary::default(), 0_u32);
+        let (mut summary, mut vain) = (Summary::default(), VainWaits::default());
         loop {
             let sweep = match time.is_at_an_end() {
                 true => Sweep::All,
@@ -96,22 +98,29 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             };
             let waits = Step::new(&shared, sweep).run(&self.parts).await?;
             let before = std::mem::replace(&mut summary, shared.claims.counters.summary());
-            idle_steps = if summary == before {
-                idle_steps.saturating_add(1)
-            } else {
-                0
-            };
+            if summary != before {
+                vain = VainWaits::default();
+            }
             if time.left().is_zero() {
                 return Ok(shared.drained());
             }
-            let mut step = time.left();
+            let mut steps = Vec::new();
             for (next, queue) in waits {
-                step = step.min(match time.until(next, queue).await? {
-                    // These are the pauses for a job that a transaction has locked.
-                    next if next <= AT_ONCE && idle_steps > 3 => time.until_next_second(),
-                    next => next,
+                let name = queue.map(|queue| &**queue.shared_name());
+                steps.push(match time.until(next, queue).await? {
+                    next if vain.is_for_lock(name, next) => (name, time.until_next_second()),
+                    next => (name, next),
                 });
             }
+            let step = steps
+                .iter()
+                .fold(time.left(), |step, (_, next)| step.min(*next));
+            vain.add(
+                steps
+                    .iter()
+                    .filter(|(_, next)| *next == step)
+                    .map(|(name, _)| *name),
+            );
             time.pass(step, &shared.queues).await?;
         }
     }

@@ -131,19 +131,19 @@ async fn the_cancel_of_a_request_does_not_pass_for_that_of_the_handler() {
     assert_eq!(database.sql("SELECT count(*) FROM effects"), "0");
 }
 
+/// At the higher rates, the next claim is due just after one of the pauses for the locked job.
+#[rstest]
 #[tokio::test]
-async fn a_drain_uses_the_whole_rate_beside_a_locked_job() {
-    let (database, clock) = (database(), Clock::new());
-    let store = open_with(
-        &database,
-        PostgresOptions::new().clock_offset(clock.offset()),
-    )
-    .await;
+async fn a_drain_uses_the_whole_rate_beside_a_locked_job(
+    #[values((Clock::new(), 2), (Clock::stopped(), 4), (Clock::stopped(), 3))] case: (Clock, i64),
+) {
+    let (database, (clock, rate)) = (database(), case);
+    let store = open_with(&database, PostgresOptions::new().clock(&clock)).await;
     let mut worker = store.worker("w", ());
     let mut tx = store.begin_tx().await.unwrap();
     for (name, jobs) in [("locked", 1), ("work", 99)] {
         let work = queue(&store, name).typed::<i64>();
-        work.set_policy(Policy::default().rate(2, Duration::from_secs(1)))
+        work.set_policy(Policy::default().rate(rate, Duration::from_secs(1)))
             .await
             .unwrap();
         let ids = work
@@ -159,7 +159,7 @@ async fn a_drain_uses_the_whole_rate_beside_a_locked_job() {
         .drain_through(&clock, Duration::from_secs(10))
         .await
         .unwrap();
-    assert!(summary.done >= 20, "{summary:?}");
+    assert!(summary.done >= 10 * rate.unsigned_abs(), "{summary:?}");
 }
 
 #[tokio::test]
