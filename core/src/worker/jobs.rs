@@ -10,37 +10,35 @@ mod recheck;
 pub(crate) mod slots;
 pub(crate) mod transaction;
 mod waited;
+mod wakes;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use super::upkeep::stalled::ClaimWatch;
 use super::{Shared, caught};
 use crate::backoff::Backoff;
-use crate::engine::{BoundedClaim, Engine, Job, Topic};
-use crate::error::{Error, Result};
+use crate::engine::{BoundedClaim, Engine, Job};
+use crate::error::Result;
 use crate::queue::Queue;
 use crate::store::turns::Turns;
+use crate::telemetry;
 use crate::times::SECOND;
-use crate::wake::WakeReceiver;
-use crate::{name, telemetry};
 use attempt::Claimed;
 use done::DoneJobs;
 use lapsed::LapsedJobs;
 use prefetch::{Ahead, Prefetch, SERIAL_TIME_AHEAD};
 use recheck::Recheck;
 use slots::{Slots, Start};
+use wakes::Wakes;
 
-/// First and longest pause after a failed claim.
+/// First and longest pause after a failure to claim or to listen.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
-/// Longest sleep of an idle queue whose wakes are reliable. A clock that jumps is noticed after it.
-const LONGEST_SLEEP: Duration = Duration::from_secs(120);
 
 /// Maximum number of slots whose completions and claims share a commit.
 const MAX_SHARED: usize = 8;
@@ -52,8 +50,6 @@ const LAST_CLAIM_TIMEOUTS: (Duration, Duration) =
 
 /// Time that the first claim waits for the queue to listen.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time in which a busy queue is woken again. Until then, the time of the next job is not read.
-const BUSY_TIME: Duration = Duration::from_millis(5);
 
 /// Maximum number of slots of a queue. More have no effect.
 const MAX_SLOTS: usize = 1 << 28;
@@ -163,26 +159,6 @@ impl<E: Engine> Attempts<E> {
     }
 }
 
-/// The wakes of a queue.
-struct Wakes<'q> {
-    /// Listens until that succeeds.
-    listening: BoxFuture<'q, Result<WakeReceiver>>,
-    receiver: Option<WakeReceiver>,
-    /// Time of a wake since the last claim.
-    woken: Option<Instant>,
-}
-
-impl Wakes<'_> {
-    /// Waits for a wake, or until the queue listens: jobs may have been enqueued before.
-    async fn recv(&mut self) -> Result<()> {
-        if let Some(receiver) = &mut self.receiver {
-            return receiver.recv().await.map(drop).ok_or(Error::Closed);
-        }
-        self.receiver = Some((&mut self.listening).await?);
-        Ok(())
-    }
-}
-
 impl<E: Engine> QueuePart<E> {
     /// Claims jobs and runs their attempts until the worker stops, then lets the attempts end.
     pub(crate) async fn run(&self, shared: &Arc<Shared<E>>) -> Result<()> {
@@ -239,12 +215,7 @@ impl<E: Engine> QueuePart<E> {
         let slots = Arc::new(Semaphore::new(all_slots));
         let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
         let mut lapsed = LapsedJobs::default();
-        let topic = Topic::queue(self.queue.shared_name());
-        let mut wakes = Wakes {
-            listening: Box::pin(self.listen(topic, shared)),
-            receiver: None,
-            woken: None,
-        };
+        let mut wakes = self.wakes(shared);
         // Before the first claim, so that no enqueue is missed between them.
         if let Ok(listening) = timeout(LISTEN_TIMEOUT, wakes.recv()).await {
             listening?;
@@ -470,57 +441,6 @@ impl<E: Engine> QueuePart<E> {
         done::complete(&done.jobs, shared).await;
         done.jobs.clear();
         caught(claim).await
-    }
-
-    /// Waits for a wake, or for the time at which the next job is ready or the next claim lapses. Returns `true`
-    /// for a wake.
-    async fn idle(&self, wakes: &mut Wakes<'_>, shared: &Shared<E>) -> Result<bool> {
-        if let Ok(wake) = timeout(BUSY_TIME, wakes.recv()).await {
-            return wake.map(|()| true);
-        }
-        let asked = Instant::now();
-        let engine = shared.store.live()?;
-        let next = caught(engine.next_ready(self.queue.shared_name())).await?;
-        // Counted from the request: a claim that is sent that much later reaches the database when its
-        // clock shows the second.
-        let until = asked + next.unwrap_or(LONGEST_SLEEP).min(LONGEST_SLEEP);
-        loop {
-            let reread_at = Instant::now() + engine.reread_interval();
-            if let Ok(wake) = timeout_at(until.min(reread_at), wakes.recv()).await {
-                return wake.map(|()| true);
-            }
-            let hears_all = wakes.receiver.is_some() && engine.hears_all_wakes();
-            if Instant::now() >= until || !hears_all {
-                return Ok(false);
-            }
-        }
-    }
-
-    /// Checks the claims of the queue whenever one of its jobs is cancelled. Never ends while the
-    /// database is there.
-    async fn watch_cancellations(&self, shared: &Shared<E>, listening: &Notify) -> Result<()> {
-        let channel = name::cancellations(self.queue.shared_name());
-        let mut wakes = self.listen(Topic::channel(&channel), shared).await?;
-        listening.notify_one();
-        while wakes.recv().await.is_some() {
-            shared.claims.check_now(self.queue.shared_name());
-        }
-        Err(Error::Closed)
-    }
-
-    /// Listens to a topic, with as many attempts as it takes.
-    async fn listen(&self, topic: Topic<'_>, shared: &Shared<E>) -> Result<WakeReceiver> {
-        let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
-        let warn =
-            |error: &str| tracing::warn!(%error, queue = self.queue.name(), "listening failed");
-        while !shared.stop.is_cancelled() {
-            let listening = caught(async { shared.store.live()?.listen(topic).await }).await;
-            if let Some(wakes) = shared.or_pause(listening, &mut pauses, warn).await? {
-                return Ok(wakes);
-            }
-        }
-        // The stop ends the run of the queue.
-        std::future::pending().await
     }
 }
 
