@@ -42,7 +42,8 @@ const PROBE_INTERVAL: u32 = 16;
 /// A call that waits in a lane or is part of a batch.
 #[derive(Debug)]
 pub(super) struct Call {
-    pub(super) writes: Results<OwnedWrite>,
+    /// Boxed, because a call is moved a dozen times.
+    pub(super) writes: Box<[OwnedWrite]>,
     /// Size of the payloads.
     pub(super) bytes: usize,
     pub(super) deadline: Instant,
