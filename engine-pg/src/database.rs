@@ -16,7 +16,7 @@ use crate::pooler::Sessions;
 use crate::queue::KnownQueues;
 use crate::queue::watermark::Watermarks;
 use crate::schema::Statements;
-use crate::statement::Arguments;
+use crate::statement::{Arguments, Scope};
 
 /// State that all clones of an engine share.
 #[derive(Debug)]
@@ -45,11 +45,18 @@ pub(crate) struct Settings {
     /// SQL that begins a transaction for a single statement. `None` if a statement by itself runs at the
     /// isolation that the engine needs, and in one session.
     pub(crate) begin_statement: Option<Arc<str>>,
+    /// Single statements run with the engine's planner settings. Otherwise they have those of the application's pool.
+    pub(crate) sets_planner: bool,
     /// The clock of a test, or else one that shows the server's time.
     pub(crate) clock: Clock,
 }
 
 impl Inner {
+    /// Returns `true` if a statement needs a function with planner settings of its own, which is slower than plain SQL.
+    pub(crate) fn needs_function(&self, scope: &Scope<'_>) -> bool {
+        matches!(scope, Scope::InTx(_)) || !self.settings.sets_planner
+    }
+
     /// Fails if the store is closed.
     pub(crate) fn live(&self) -> Result<()> {
         if self.closed.load(Ordering::Acquire) {

@@ -50,6 +50,14 @@ impl Statements {
     }
 }
 
+/// Fills in the parts that `schema/functions.sql` shares with the statements of streams.
+pub(crate) fn complete_functions(sql: &str) -> String {
+    let read = read::select("{schema}", "wanted", "after", "max_rows");
+    let take = append::take_offsets("{schema}", "wanted", "events", "guarded");
+    sql.replace("{read_events}", &read)
+        .replace("{take_offsets}", &take)
+}
+
 /// Selects a column of a stream. It finds the current version of the row first, before those that are kept
 /// for old snapshots.
 fn newest(schema: &str, column: &str, name: &str) -> String {

@@ -226,6 +226,7 @@ impl PostgresOptions {
             prepare_last_writes,
             begin_statement: (!implicit_commit)
                 .then(|| [BEGIN, &set, Process::SELECT].concat().into()),
+            sets_planner: !(over_pool && implicit_commit),
             clock: self.clock.clone(),
         })
     }

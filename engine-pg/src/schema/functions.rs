@@ -12,16 +12,17 @@ use super::Schema;
 use super::migrations::early_functions;
 use super::reserve::RESERVED_IDS;
 use crate::notify::{HAS_ROOM, NO_SENDER, encode};
-use crate::queue::complete_functions;
 use crate::queue::watermark::TOOK_LONG;
 use crate::sql::literal;
+use crate::{queue, stream};
 
 const CREATE: &str = "CREATE OR REPLACE FUNCTION {schema}.";
 
 /// All functions with their triggers and grants, in the form of a migration.
 pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
     let wake = |topic| literal(&encode(NO_SENDER, topic));
-    let functions = complete_functions(include_str!("functions.sql"))
+    let functions = queue::complete_functions(include_str!("functions.sql"));
+    let functions = stream::complete_functions(&functions)
         .replace("{reserved_ids}", &RESERVED_IDS.to_string())
         .replace("{took_long}", TOOK_LONG)
         .replace("{has_room}", HAS_ROOM)

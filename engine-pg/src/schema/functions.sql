@@ -2041,16 +2041,7 @@ RETURNS TABLE ("offset" bigint, key text, payload bytea, created_at bigint, head
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS {quote}
 #variable_conflict use_column
 BEGIN
-    RETURN QUERY WITH known AS MATERIALIZED (
-        SELECT id, staged_after FROM {schema}.streams
-        WHERE hashtextextended(name, 0) = hashtextextended(wanted COLLATE "C", 0) AND name IS NOT DISTINCT FROM wanted
-        ORDER BY generation DESC LIMIT 1
-    )
-    (SELECT "offset", key, payload, created_at, headers FROM {schema}.events
-    WHERE stream = (SELECT id FROM known) AND "offset" > after ORDER BY "offset" LIMIT max_rows)
-    UNION ALL
-    (SELECT 0::bigint, NULL, '', 0::bigint, NULL FROM {schema}.staged_events
-    WHERE stream = wanted AND id > coalesce((SELECT staged_after FROM known), 0) ORDER BY id LIMIT 1);
+    RETURN QUERY {read_events};
 END
 {quote};
 
@@ -2114,10 +2105,7 @@ BEGIN
             ) IS NULL)
         RETURNING id, head;
     ELSE
-        RETURN QUERY UPDATE {schema}.streams SET head = head + events, generation = (head + events) >> 8
-        WHERE name = wanted AND (NOT guarded OR (
-            SELECT id FROM {schema}.staged_events WHERE stream = wanted AND id > staged_after ORDER BY id LIMIT 1
-        ) IS NULL)
+        RETURN QUERY {take_offsets}
         RETURNING id, head;
     END IF;
 END

@@ -47,6 +47,7 @@ impl Appends {
 #[derive(Debug)]
 struct Forms {
     known: Statement,
+    known_by_function: Statement,
     known_by_newest: Statement,
     new: Statement,
     any: Statement,
@@ -58,12 +59,13 @@ impl Forms {
             true => format!("NOT {staged}"),
             false => "true".to_owned(),
         };
-        let known = |by_newest| append_to_known(schema, channel, headers, guarded, by_newest);
+        let call = |by_newest| call_for_known(schema, channel, headers, guarded, by_newest);
         let staged = may_have_staged(schema, "wanted");
         let any = format!("EXISTS (SELECT FROM unnest($2::text[]) AS wanted WHERE {staged})");
         Self {
-            known: known(false),
-            known_by_newest: known(true),
+            known: append_to_known(schema, channel, headers, guarded),
+            known_by_function: call(false),
+            known_by_newest: call(true),
             new: append_to_new(
                 schema,
                 channel,
@@ -85,9 +87,32 @@ fn generation(head: &str) -> String {
     format!("({head}) >> 8")
 }
 
+/// Takes offsets from the row of the stream `wanted`, unless it is `guarded` and has staged events. This is also a part of the
+/// function `take_offsets`.
+pub(super) fn take_offsets(schema: &str, wanted: &str, events: &str, guarded: &str) -> String {
+    format!(
+        "UPDATE {schema}.streams SET head = head + {events}, generation = (head + {events}) >> 8
+        WHERE name = {wanted} AND (NOT {guarded} OR (
+            SELECT id FROM {schema}.staged_events WHERE stream = {wanted} AND id > staged_after ORDER BY id LIMIT 1
+        ) IS NULL)"
+    )
+}
+
 /// Appends events with the keys `$3` and payloads `$4` to the stream `$2`, and returns the offset of the last.
 /// Returns no row if the stream does not exist; then [`append_to_new`] follows.
-fn append_to_known(
+fn append_to_known(schema: &str, channel: &str, headers: bool, guarded: bool) -> Statement {
+    let take = take_offsets(
+        schema,
+        "$2",
+        "cardinality($4::bytea[])",
+        &guarded.to_string(),
+    );
+    let head = format!("{take} AND {} RETURNING id, head", wait(headers));
+    append_after(schema, channel, &head, headers)
+}
+
+/// Appends as [`append_to_known`] does, through the function.
+fn call_for_known(
     schema: &str,
     channel: &str,
     headers: bool,
@@ -248,6 +273,7 @@ impl Postgres {
         }
         let known = match inner.has_old_snapshot(reborrow(&mut scope)).await {
             true => &appends.known_by_newest,
+            false if inner.needs_function(&scope) => &appends.known_by_function,
             false => &appends.known,
         };
         let known_or_new = [known, &appends.new];

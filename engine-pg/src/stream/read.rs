@@ -19,24 +19,57 @@ const STAGED: i64 = 0;
 /// The statements that read up to `$3` events of the stream `$1`.
 #[derive(Debug)]
 pub(super) struct Reads {
+    plain: Forms,
+    /// The function stores its rows before it returns them, which doubles the server's time.
+    by_function: Forms,
+    after_held: Statement,
+}
+
+#[derive(Debug)]
+struct Forms {
     after_offset: Statement,
     after_saved: Statement,
-    after_held: Statement,
     page: Statement,
 }
 
 impl Reads {
     /// Creates the statements. `saved` selects the offset of a consumer.
     pub(super) fn new(schema: &str, saved: &str) -> Self {
-        let after = |offset: &str| format!("SELECT * FROM {schema}.read_events($1, {offset}, $3)");
+        let call = |offset: &str| format!("SELECT * FROM {schema}.read_events($1, {offset}, $3)");
+        Self {
+            plain: Forms::new(|offset| select(schema, "$1", offset, "$3"), saved),
+            by_function: Forms::new(call, saved),
+            after_held: Statement::new(READING, call(&format!("{schema}.hold_offset($1, $2)"))),
+        }
+    }
+}
+
+impl Forms {
+    fn new(after: impl Fn(&str) -> String, saved: &str) -> Self {
         let reading = |events| Statement::reading(READING, events);
         Self {
             after_offset: reading(after("$2")),
             after_saved: reading(after(&format!("coalesce(({saved}), 0)"))),
-            after_held: Statement::new(READING, after(&format!("{schema}.hold_offset($1, $2)"))),
             page: reading(page(&after("$2"))),
         }
     }
+}
+
+/// Selects events of the stream `wanted`, then a row with the offset [`STAGED`] if it has staged ones. This is also the body of
+/// the function `read_events`.
+pub(super) fn select(schema: &str, wanted: &str, after: &str, max_rows: &str) -> String {
+    format!(
+        "WITH known AS MATERIALIZED (
+        SELECT id, staged_after FROM {schema}.streams
+        WHERE hashtextextended(name, 0) = hashtextextended({wanted} COLLATE \"C\", 0) AND name IS NOT DISTINCT FROM {wanted}
+        ORDER BY generation DESC LIMIT 1
+    )
+    (SELECT \"offset\", key, payload, created_at, headers FROM {schema}.events
+    WHERE stream = (SELECT id FROM known) AND \"offset\" > {after} ORDER BY \"offset\" LIMIT {max_rows})
+    UNION ALL
+    (SELECT 0::bigint, NULL, '', 0::bigint, NULL FROM {schema}.staged_events
+    WHERE stream = {wanted} AND id > coalesce((SELECT staged_after FROM known), 0) ORDER BY id LIMIT 1)"
+    )
 }
 
 /// The first of `events`, up to `$4` bytes. Headers do not count: they are stored with more bytes than their size, so a
@@ -89,12 +122,16 @@ impl Postgres {
         mut range: Range<'_>,
     ) -> Result<Vec<StreamEvent>> {
         let (inner, reads) = (self.inner(), &self.inner().statements.stream.reads);
+        let forms = match inner.needs_function(&scope) {
+            true => &reads.by_function,
+            false => &reads.plain,
+        };
         let (name, mut events, mut may_move) = (Arc::from(stream), Vec::new(), true);
         loop {
             let statement = match (range.after, &scope) {
-                (After::Offset(_), _) if range.bytes.is_some() => &reads.page,
-                (After::Offset(_), _) => &reads.after_offset,
-                (After::SavedBy(_), Scope::AutoCommit) => &reads.after_saved,
+                (After::Offset(_), _) if range.bytes.is_some() => &forms.page,
+                (After::Offset(_), _) => &forms.after_offset,
+                (After::SavedBy(_), Scope::AutoCommit) => &forms.after_saved,
                 (After::SavedBy(_), Scope::InTx(_)) => &reads.after_held,
             };
             let rows = inner.run(reborrow(&mut scope), statement, || range.arguments(stream));
