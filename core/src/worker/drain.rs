@@ -16,7 +16,7 @@ use crate::engine::Engine;
 use crate::error::Result;
 use crate::stop::StopToken;
 use drained::Drained;
-use locked::VainWaits;
+use locked::LockedJobs;
 pub(crate) use step::Turn;
 use step::{Step, Sweep};
 use time::Time;
@@ -90,37 +90,36 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         let _expiries = shared.expiries.start(&shared.store)?;
         let _heartbeats = shared.claims.send_heartbeats();
         let mut time = Time::new(clock, time);
-        let (mut summary, mut vain) = (Summary::default(), VainWaits::default());
+        let (mut summary, mut locked) = (Summary::default(), LockedJobs::default());
         loop {
             let sweep = match time.is_at_an_end() {
                 true => Sweep::All,
                 false => Sweep::WithJobs,
             };
-            let waits = Step::new(&shared, sweep).run(&self.parts).await?;
+            if time.left().is_zero() {
+                // No later turn would find a job that a short one has missed.
+                locked.queues.clear();
+            }
+            let step = Step::new(&shared, sweep, &mut locked.queues);
+            let mut waits = step.run(&self.parts).await?;
             let before = std::mem::replace(&mut summary, shared.claims.counters.summary());
             if summary != before {
-                vain = VainWaits::default();
+                locked.note_work();
             }
             if time.left().is_zero() {
                 return Ok(shared.drained());
             }
-            let mut steps = Vec::new();
-            for (next, queue) in waits {
-                let name = queue.map(|queue| &**queue.shared_name());
-                steps.push(match time.until(next, queue).await? {
-                    next if vain.is_for_lock(name, next) => (name, time.until_next_second()),
-                    next => (name, next),
-                });
+            let mut step = time.left();
+            for (next, queue) in &mut waits {
+                *next = time.until(*next, *queue).await?;
+                if locked.can_skip(*next, *queue).await? {
+                    *next = time.until_next_second();
+                }
+                step = step.min(*next);
             }
-            let step = steps
-                .iter()
-                .fold(time.left(), |step, (_, next)| step.min(*next));
-            vain.add(
-                steps
-                    .iter()
-                    .filter(|(_, next)| *next == step)
-                    .map(|(name, _)| *name),
-            );
+            for (_, queue) in waits.into_iter().filter(|(next, _)| *next == step) {
+                locked.note_wait(queue);
+            }
             time.pass(step, &shared.queues).await?;
         }
     }

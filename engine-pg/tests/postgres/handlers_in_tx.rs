@@ -7,7 +7,7 @@ use std::time::Duration;
 use alkstore::engine::{ClaimId, Outcome, Queues as _, Scope, Settlement};
 use alkstore::testing::Clock;
 use alkstore::worker::{Attempt, Done, Failure};
-use alkstore::{EnqueueOpts, Policy, Queue, Store, Tx};
+use alkstore::{Policy, Queue, Store, Tx};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use rstest::rstest;
 use sqlx::Executor as _;
@@ -129,37 +129,6 @@ async fn the_cancel_of_a_request_does_not_pass_for_that_of_the_handler() {
         .queue_tx(&work, 1, undo_own_cancel);
     assert_eq!(worker.drain().await.unwrap().lost, 1);
     assert_eq!(database.sql("SELECT count(*) FROM effects"), "0");
-}
-
-/// At the higher rates, the next claim is due just after one of the pauses for the locked job.
-#[rstest]
-#[tokio::test]
-async fn a_drain_uses_the_whole_rate_beside_a_locked_job(
-    #[values((Clock::new(), 2), (Clock::stopped(), 4), (Clock::stopped(), 3))] case: (Clock, i64),
-) {
-    let (database, (clock, rate)) = (database(), case);
-    let store = open_with(&database, PostgresOptions::new().clock(&clock)).await;
-    let mut worker = store.worker("w", ());
-    let mut tx = store.begin_tx().await.unwrap();
-    for (name, jobs) in [("locked", 1), ("work", 99)] {
-        let work = queue(&store, name).typed::<i64>();
-        work.set_policy(Policy::default().rate(rate, Duration::from_secs(1)))
-            .await
-            .unwrap();
-        let ids = work
-            .enqueue_batch(&vec![0; jobs], EnqueueOpts::default())
-            .await
-            .unwrap();
-        if let [id] = ids[..] {
-            tx.cancel_tx(name, id).await.unwrap();
-        }
-        worker = worker.queue(&work, 4, async |_, _| Ok(Done));
-    }
-    let summary = worker
-        .drain_through(&clock, Duration::from_secs(10))
-        .await
-        .unwrap();
-    assert!(summary.done >= 10 * rate.unsigned_abs(), "{summary:?}");
 }
 
 #[tokio::test]

@@ -24,6 +24,7 @@ mod cost;
 mod crash;
 mod cron;
 mod deaths;
+mod drain;
 mod fan_ins;
 mod handlers_in_tx;
 mod harness;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustc_hash::FxHashSet;
 use tokio::sync::Semaphore;
 
 use super::AT_ONCE;
@@ -19,12 +20,21 @@ impl<E: Engine> QueuePart<E> {
     /// Runs some jobs, if any can run.
     ///
     /// A claim ends a bounded number of overdue jobs, so it may be empty although a later one is not. But a job that a
-    /// transaction has locked stays ready, and no claim gets it.
-    pub(super) async fn drain(&self, shared: &Arc<Shared<E>>) -> Result<Turn> {
+    /// transaction has locked stays ready, and no claim gets it. Its queue is added to `locked`, and gets short turns.
+    pub(super) async fn drain<'p>(
+        &'p self,
+        shared: &Arc<Shared<E>>,
+        locked: &mut FxHashSet<&'p str>,
+    ) -> Result<Turn> {
         let (engine, name) = (shared.store.live()?, &**self.queue.shared_name());
         let (mut dead, mut next) = (None, None);
+        let claims = if locked.contains(name) {
+            1
+        } else {
+            EMPTY_CLAIMS
+        };
         loop {
-            for _ in 0..EMPTY_CLAIMS {
+            for _ in 0..claims {
                 if self.run_one_claim(shared).await? {
                     return Ok(Turn::Worked);
                 }
@@ -38,12 +48,14 @@ impl<E: Engine> QueuePart<E> {
                     _ => false,
                 };
                 if !is_ready {
+                    locked.remove(name);
                     return Ok(Turn::Idle(next));
                 }
             }
             let counts = engine.count_jobs(&[name], i64::MAX).await?;
             let counted = counts.first().map(|counts| counts.dead);
             if std::mem::replace(&mut dead, counted) == counted {
+                locked.insert(name);
                 return Ok(Turn::Idle(next));
             }
         }

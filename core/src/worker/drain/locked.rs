@@ -1,30 +1,54 @@
-//! Tells the pauses for a job that a transaction has locked from the short waits of a rate.
+//! What a drain has learned about jobs that transactions have locked.
 //!
-//! Both are short, but only a pause ends again and again without any work. A drain that took each of them would be slow.
+//! An engine asks for short pauses as long as such a job is ready, and no claim gets it. A drain that took each pause, with all
+//! of its claims, would be slow. But a rate has short waits too, which a drain must not skip.
 
 use std::time::Duration;
 
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::AT_ONCE;
+use crate::engine::Engine;
+use crate::error::Result;
+use crate::queue::Queue;
 
 /// Number of waits of a queue that may end without work.
 const PATIENCE: u32 = 3;
 
-/// The number of each queue's waits that have ended since the last work. `None` stands for all other parts.
 #[derive(Default)]
-pub(super) struct VainWaits<'q>(FxHashMap<Option<&'q str>, u32>);
+pub(super) struct LockedJobs<'q> {
+    /// The queues whose last turn left a job ready.
+    pub(super) queues: FxHashSet<&'q str>,
+    /// The number of each queue's waits that have ended since the last work. `None` stands for all other parts.
+    vain_waits: FxHashMap<Option<&'q str>, u32>,
+}
 
-impl<'q> VainWaits<'q> {
-    /// Counts the waits that end with the next step.
-    pub(super) fn add(&mut self, queues: impl Iterator<Item = Option<&'q str>>) {
-        for queue in queues {
-            let waits = self.0.entry(queue).or_default();
-            *waits = waits.saturating_add(1);
-        }
+impl<'q> LockedJobs<'q> {
+    pub(super) fn note_work(&mut self) {
+        self.vain_waits.clear();
     }
 
-    pub(super) fn is_for_lock(&self, queue: Option<&'q str>, wait: Duration) -> bool {
-        wait <= AT_ONCE && self.0.get(&queue).is_some_and(|waits| *waits > PATIENCE)
+    /// Counts a wait that ends with the next step.
+    pub(super) fn note_wait<E: Engine>(&mut self, queue: Option<&'q Queue<E>>) {
+        let waits = self.vain_waits.entry(queue.map(name)).or_default();
+        *waits = waits.saturating_add(1);
     }
+
+    /// Returns `true` if a wait is the pause for a locked job, and hides no claim of another group's rate.
+    pub(super) async fn can_skip<E: Engine>(
+        &self,
+        wait: Duration,
+        queue: Option<&'q Queue<E>>,
+    ) -> Result<bool> {
+        let waits = self.vain_waits.get(&queue.map(name));
+        let is_pause = wait <= AT_ONCE && waits.is_some_and(|waits| *waits > PATIENCE);
+        Ok(match queue {
+            Some(queue) if is_pause => queue.policy().await?.group_rate.is_none(),
+            _ => is_pause,
+        })
+    }
+}
+
+fn name<E: Engine>(queue: &Queue<E>) -> &str {
+    queue.shared_name()
 }

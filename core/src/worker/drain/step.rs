@@ -5,6 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustc_hash::FxHashSet;
+
 use crate::engine::Engine;
 use crate::engine::deaths::NOTICES;
 use crate::error::Result;
@@ -12,8 +14,10 @@ use crate::queue::Queue;
 use crate::scheduler;
 use crate::worker::run::{Part, Shared};
 
-pub(super) struct Step<'s, E: Engine> {
+pub(super) struct Step<'s, 'p, E: Engine> {
     shared: &'s Arc<Shared<E>>,
+    /// The queues whose last turn left a job ready.
+    locked: &'s mut FxHashSet<&'p str>,
     sweep: Sweep,
     /// The queues without live jobs, if they were read after the last work.
     empty: Option<Vec<String>>,
@@ -50,10 +54,15 @@ impl Turn {
 /// The time until a part has work, and its queue if it has one.
 pub(super) type Wait<'p, E> = (Duration, Option<&'p Queue<E>>);
 
-impl<'s, E: Engine> Step<'s, E> {
-    pub(super) fn new(shared: &'s Arc<Shared<E>>, sweep: Sweep) -> Self {
+impl<'s, 'p, E: Engine> Step<'s, 'p, E> {
+    pub(super) fn new(
+        shared: &'s Arc<Shared<E>>,
+        sweep: Sweep,
+        locked: &'s mut FxHashSet<&'p str>,
+    ) -> Self {
         Self {
             shared,
+            locked,
             sweep,
             empty: None,
             claims: 0,
@@ -61,7 +70,7 @@ impl<'s, E: Engine> Step<'s, E> {
     }
 
     /// Gives the parts turns until all are idle, and returns what they wait for.
-    pub(super) async fn run(mut self, parts: &[Part<E>]) -> Result<Vec<Wait<'_, E>>> {
+    pub(super) async fn run(mut self, parts: &'p [Part<E>]) -> Result<Vec<Wait<'p, E>>> {
         let mut parts = Vec::from_iter(parts);
         // The jobs of schedules then run in the same round, and so do notices.
         parts.sort_by_key(|part| (!matches!(part, Part::Schedules), self.has_notices(part)));
@@ -93,7 +102,7 @@ impl<'s, E: Engine> Step<'s, E> {
         }
     }
 
-    async fn turn(&mut self, part: &Part<E>) -> Result<Turn> {
+    async fn turn(&mut self, part: &'p Part<E>) -> Result<Turn> {
         let shared = self.shared;
         shared.store.seam().inspect(|seam| seam.set_work(None));
         if self.has_notices(part) {
@@ -104,7 +113,7 @@ impl<'s, E: Engine> Step<'s, E> {
             Part::Queue(part) if self.is_empty(&part.queue).await? => Turn::Idle(None),
             Part::Queue(part) => {
                 self.claims += 1;
-                Box::pin(part.drain(shared)).await?
+                Box::pin(part.drain(shared, self.locked)).await?
             }
             Part::Consumer(consumer) => Box::pin(consumer.try_page(shared)).await?,
             Part::Forward(forward) => Turn::of(Box::pin(forward.drain(shared)).await?),

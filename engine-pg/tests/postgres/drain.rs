@@ -1,0 +1,77 @@
+//! Drains beside jobs that a transaction has locked.
+
+use std::time::Duration;
+
+use alkstore::testing::Clock;
+use alkstore::worker::Done;
+use alkstore::{EnqueueOpts, Policy, SECOND, Store};
+use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
+use alkstore_postgres::PostgresOptions;
+use rstest::rstest;
+
+use crate::round_trips::Relay;
+use crate::support::{database, open_with, queue};
+
+/// At the higher rates, the next claim is due just after one of the pauses for the locked job.
+#[rstest]
+#[tokio::test]
+async fn a_drain_uses_the_whole_rate_beside_a_locked_job(
+    #[values((Clock::new(), 2), (Clock::stopped(), 4), (Clock::stopped(), 3))] case: (Clock, i64),
+) {
+    let (database, (clock, rate)) = (database(), case);
+    let store = open_with(&database, PostgresOptions::new().clock(&clock)).await;
+    let mut worker = store.worker("w", ());
+    let mut tx = store.begin_tx().await.unwrap();
+    for (name, jobs) in [("locked", 1), ("work", 99)] {
+        let work = queue(&store, name).typed::<i64>();
+        work.set_policy(Policy::default().rate(rate, Duration::from_secs(1)))
+            .await
+            .unwrap();
+        let ids = work
+            .enqueue_batch(&vec![0; jobs], EnqueueOpts::default())
+            .await
+            .unwrap();
+        if let [id] = ids[..] {
+            tx.cancel_tx(name, id).await.unwrap();
+        }
+        worker = worker.queue(&work, 4, async |_, _| Ok(Done));
+    }
+    let summary = worker
+        .drain_through(&clock, Duration::from_secs(10))
+        .await
+        .unwrap();
+    assert!(summary.done >= 10 * rate.unsigned_abs(), "{summary:?}");
+}
+
+#[rstest]
+#[tokio::test]
+async fn a_drain_uses_the_rate_of_a_group_beside_a_locked_job(
+    #[values("work", "other")] locked: &str,
+) {
+    let Some(server) = PostgresServer::start_or_skip(&ServerOptions::new()) else {
+        return;
+    };
+    let (database, clock) = (server.create_database(), Clock::stopped());
+    let relay = Relay::to(server.address());
+    let (port, name) = (relay.port(), database.name());
+    let url = format!("postgres://postgres@127.0.0.1:{port}/{name}?sslmode=disable");
+    let options = PostgresOptions::new().clock(&clock);
+    let store = Store::new(options.open(&url).await.unwrap());
+    let jobs = |name| queue(&store, name).typed::<i64>();
+    let mut worker = store.worker("w", ());
+    for name in ["work", "other"] {
+        let policy = Policy::default().group_rate(3, SECOND);
+        jobs(name).set_policy(policy).await.unwrap();
+        worker = worker.handle(jobs(name).slots(4), async |_, _| Ok(()));
+    }
+    let id = jobs(locked).job(&0).group("a").send().await.unwrap();
+    let mut tx = store.begin_tx().await.unwrap();
+    assert!(tx.cancel_tx(locked, id).await.unwrap());
+    jobs("work").each(&[0; 25]).group("b").send().await.unwrap();
+
+    let before = relay.round_trips();
+    let drained = worker.drain_for(&clock, 5 * SECOND / 2).await.unwrap();
+    let round_trips = relay.round_trips() - before;
+    assert_eq!(drained.done, 8, "in {round_trips} round trips");
+    assert!(round_trips < 5000, "{round_trips} round trips");
+}
