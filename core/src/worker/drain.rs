@@ -52,6 +52,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs everything that becomes ready within `time`: delayed jobs, retries, lapsed claims, the claims of
     /// rates, and schedules. The clock moves from one to the next, and in total as by [`Clock::advance`].
     ///
+    /// While an open transaction locks a ready job, the clock moves by a second at most, and by 50 ms or less if the job's
+    /// queue has a group rate. So end that transaction before a long drain.
+    ///
     /// # Errors
     ///
     /// [`Error::InvalidArgument`](crate::Error::InvalidArgument), before anything runs, if the store does not have this
@@ -98,9 +101,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             };
             if time.left().is_zero() {
                 // No later turn would find a job that a short one has missed.
-                locked.queues.clear();
+                locked.empty_claims.clear();
             }
-            let step = Step::new(&shared, sweep, &mut locked.queues);
+            let step = Step::new(&shared, sweep, &mut locked.empty_claims);
             let mut waits = step.run(&self.parts).await?;
             let before = std::mem::replace(&mut summary, shared.claims.counters.summary());
             if summary != before {
@@ -114,6 +117,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
                 *next = time.until(*next, *queue).await?;
                 if locked.can_skip(*next, *queue).await? {
                     *next = time.until_next_second();
+                } else if *next <= AT_ONCE {
+                    // A pause may hide a job that is due at the whole second.
+                    *next = time.until_next_second().min(*next);
                 }
                 step = step.min(*next);
             }

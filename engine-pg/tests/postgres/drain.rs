@@ -73,5 +73,25 @@ async fn a_drain_uses_the_rate_of_a_group_beside_a_locked_job(
     let drained = worker.drain_for(&clock, 5 * SECOND / 2).await.unwrap();
     let round_trips = relay.round_trips() - before;
     assert_eq!(drained.done, 8, "in {round_trips} round trips");
-    assert!(round_trips < 5000, "{round_trips} round trips");
+    assert!(round_trips < 3000, "{round_trips} round trips");
+}
+
+#[tokio::test]
+async fn a_delayed_job_runs_at_its_time_beside_a_locked_one() {
+    let (database, clock) = (database(), Clock::stopped());
+    let store = open_with(&database, PostgresOptions::new().clock(&clock)).await;
+    let work = queue(&store, "work").typed::<i64>();
+    let start = store.now().await.unwrap();
+    let id = work.job(&0).delay(SECOND).send().await.unwrap();
+    work.job(&1).delay(2 * SECOND).send().await.unwrap();
+    let mut tx = store.begin_tx().await.unwrap();
+    assert!(tx.cancel_tx("work", id).await.unwrap());
+    clock.advance(Duration::from_millis(1980));
+    let worker = store.worker("w", store.clone());
+    let worker = worker.handle(work.slots(1), async move |attempt, _| {
+        assert_eq!(attempt.state.now().await?, start + 2 * SECOND);
+        Ok(())
+    });
+    let drained = worker.drain_for(&clock, SECOND).await.unwrap();
+    assert_eq!((drained.done, drained.failures), (1, vec![]));
 }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustc_hash::FxHashSet;
 use tokio::sync::Semaphore;
 
 use super::AT_ONCE;
+use super::locked::EmptyClaims;
 use super::step::Turn;
 use crate::engine::Engine;
 use crate::error::Result;
@@ -14,27 +14,23 @@ use crate::worker::Shared;
 use crate::worker::jobs::{Attempts, QueuePart};
 
 /// Number of empty claims after which a drain checks that they have ended any job.
-const EMPTY_CLAIMS: usize = 50;
+const EMPTY_CLAIMS: usize = 100;
 
 impl<E: Engine> QueuePart<E> {
     /// Runs some jobs, if any can run.
     ///
     /// A claim ends a bounded number of overdue jobs, so it may be empty although a later one is not. But a job that a
-    /// transaction has locked stays ready, and no claim gets it. Its queue is added to `locked`, and gets short turns.
+    /// transaction has locked stays ready, and no claim gets it. Once its queue has had enough `empty` claims, its turns are short.
     pub(super) async fn drain<'p>(
         &'p self,
         shared: &Arc<Shared<E>>,
-        locked: &mut FxHashSet<&'p str>,
+        empty: &mut EmptyClaims<'p>,
     ) -> Result<Turn> {
         let (engine, name) = (shared.store.live()?, &**self.queue.shared_name());
         let (mut dead, mut next) = (None, None);
-        let claims = if locked.contains(name) {
-            1
-        } else {
-            EMPTY_CLAIMS
-        };
         loop {
-            for _ in 0..claims {
+            let earlier = empty.get(name).copied().unwrap_or(0);
+            for _ in 0..EMPTY_CLAIMS.saturating_sub(earlier).max(1) {
                 if self.run_one_claim(shared).await? {
                     return Ok(Turn::Worked);
                 }
@@ -48,15 +44,19 @@ impl<E: Engine> QueuePart<E> {
                     _ => false,
                 };
                 if !is_ready {
-                    locked.remove(name);
+                    if next.is_none_or(|next| next > AT_ONCE) {
+                        empty.remove(name);
+                    }
                     return Ok(Turn::Idle(next));
                 }
+                *empty.entry(name).or_default() += 1;
             }
             let counts = engine.count_jobs(&[name], i64::MAX).await?;
             let counted = counts.first().map(|counts| counts.dead);
-            if std::mem::replace(&mut dead, counted) == counted {
-                locked.insert(name);
-                return Ok(Turn::Idle(next));
+            match std::mem::replace(&mut dead, counted) {
+                before if before == counted => return Ok(Turn::Idle(next)),
+                Some(_) => drop(empty.remove(name)),
+                None => {}
             }
         }
     }

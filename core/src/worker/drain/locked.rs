@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashMap;
 
 use super::AT_ONCE;
 use crate::engine::Engine;
@@ -15,10 +15,13 @@ use crate::queue::Queue;
 /// Number of waits of a queue that may end without work.
 const PATIENCE: u32 = 3;
 
+/// The number of each queue's claims that got no job although one was ready, since its last long wait. Work does not reset it: on a
+/// running clock, a rate would allow the next claim before the count is reached.
+pub(super) type EmptyClaims<'q> = FxHashMap<&'q str, usize>;
+
 #[derive(Default)]
 pub(super) struct LockedJobs<'q> {
-    /// The queues whose last turn left a job ready.
-    pub(super) queues: FxHashSet<&'q str>,
+    pub(super) empty_claims: EmptyClaims<'q>,
     /// The number of each queue's waits that have ended since the last work. `None` stands for all other parts.
     vain_waits: FxHashMap<Option<&'q str>, u32>,
 }

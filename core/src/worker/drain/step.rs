@@ -5,8 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustc_hash::FxHashSet;
-
+use super::locked::EmptyClaims;
 use crate::engine::Engine;
 use crate::engine::deaths::NOTICES;
 use crate::error::Result;
@@ -16,8 +15,7 @@ use crate::worker::run::{Part, Shared};
 
 pub(super) struct Step<'s, 'p, E: Engine> {
     shared: &'s Arc<Shared<E>>,
-    /// The queues whose last turn left a job ready.
-    locked: &'s mut FxHashSet<&'p str>,
+    empty_claims: &'s mut EmptyClaims<'p>,
     sweep: Sweep,
     /// The queues without live jobs, if they were read after the last work.
     empty: Option<Vec<String>>,
@@ -58,11 +56,11 @@ impl<'s, 'p, E: Engine> Step<'s, 'p, E> {
     pub(super) fn new(
         shared: &'s Arc<Shared<E>>,
         sweep: Sweep,
-        locked: &'s mut FxHashSet<&'p str>,
+        empty_claims: &'s mut EmptyClaims<'p>,
     ) -> Self {
         Self {
             shared,
-            locked,
+            empty_claims,
             sweep,
             empty: None,
             claims: 0,
@@ -113,7 +111,7 @@ impl<'s, 'p, E: Engine> Step<'s, 'p, E> {
             Part::Queue(part) if self.is_empty(&part.queue).await? => Turn::Idle(None),
             Part::Queue(part) => {
                 self.claims += 1;
-                Box::pin(part.drain(shared, self.locked)).await?
+                Box::pin(part.drain(shared, self.empty_claims)).await?
             }
             Part::Consumer(consumer) => Box::pin(consumer.try_page(shared)).await?,
             Part::Forward(forward) => Turn::of(Box::pin(forward.drain(shared)).await?),
