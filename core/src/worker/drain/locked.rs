@@ -1,4 +1,4 @@
-//! What a drain has learned about jobs that transactions have locked.
+//! A drain's knowledge of jobs that transactions have locked.
 //!
 //! An engine asks for short pauses as long as such a job is ready, and no claim gets it. A drain that took each pause, with all
 //! of its claims, would be slow. But a rate has short waits too, which a drain must not skip.

@@ -1,4 +1,4 @@
-//! What an idle queue waits for: wakes, the time of its next job, and cancellations.
+//! The waits of an idle queue: for wakes, for the time of its next job, and for cancellations.
 
 use std::time::Duration;
 
