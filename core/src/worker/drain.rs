@@ -52,8 +52,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs everything that becomes ready within `time`: delayed jobs, retries, lapsed claims, the claims of
     /// rates, and schedules. The clock moves from one to the next, and in total as by [`Clock::advance`].
     ///
-    /// While an open transaction locks a ready job, the clock moves by a second at most, and by 50 ms or less if the job's
-    /// queue has a group rate. So end that transaction before a long drain.
+    /// While an open transaction locks a ready job, the clock moves in steps of a second at most, and of 50 ms or less if the
+    /// job's queue has a group rate. So end that transaction before a long drain.
     ///
     /// # Errors
     ///
