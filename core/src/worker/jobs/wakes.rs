@@ -83,6 +83,8 @@ impl<E: Engine> QueuePart<E> {
     ) -> Result<()> {
         let channel = name::cancellations(self.queue.shared_name());
         let mut wakes = self.listen(Topic::channel(&channel), shared).await?;
+        // If listening took long, jobs have been claimed already.
+        shared.claims.check_now(self.queue.shared_name());
         listening.notify_one();
         while wakes.recv().await.is_some() {
             shared.claims.check_now(self.queue.shared_name());

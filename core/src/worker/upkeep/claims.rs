@@ -40,6 +40,8 @@ struct Held {
     claims: FxHashMap<u64, Claim>,
     /// Time at which the heartbeats next look at the claims.
     wakes_at: Option<Instant>,
+    /// Time at which the worker last heard of a cancellation.
+    checked_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone)]
@@ -81,11 +83,13 @@ impl Claim {
         Duration::from_secs(self.lease_s.unsigned_abs()).min(LONGEST_WAIT)
     }
 
-    /// Starts a new lease at the time of its request.
-    fn renew(&mut self, requested: Instant) {
+    /// Starts a new lease at the time of its request. The answer may be older than a cancellation that was heard of
+    /// since, at `checked_at`; then the next heartbeat is due at once.
+    fn renew(&mut self, requested: Instant, checked_at: Option<Instant>) {
         let lease = self.lease();
         // A third of the lease leaves time for two more attempts. The jitter spreads the workers.
-        self.heartbeat_at = requested + lease.mul_f64(0.25 + fastrand::f64() / 12.0);
+        let regular = requested + lease.mul_f64(0.25 + fastrand::f64() / 12.0);
+        self.heartbeat_at = checked_at.filter(|at| *at > requested).unwrap_or(regular);
         self.ends_at = requested + lease;
     }
 }
@@ -139,8 +143,8 @@ impl<E: Engine> Claims<E> {
             cancel_at: None,
             abandon_at: None,
         };
-        claim.renew(claimed);
         let mut held = self.held();
+        claim.renew(claimed, held.checked_at);
         held.last += 1;
         let number = held.last;
         self.wake_by(&mut held, claim.heartbeat_at);
@@ -193,6 +197,7 @@ impl<E: Engine> Claims<E> {
         claims
             .filter(|claim| *claim.queue == *queue)
             .for_each(|claim| claim.heartbeat_at = now);
+        held.checked_at = held.checked_at.max(Some(now));
         self.wake_by(&mut held, now);
     }
 
@@ -219,12 +224,15 @@ impl<E: Engine> Claims<E> {
             });
         }
         let mut held = self.held();
+        let checked_at = held.checked_at;
         for (n, (number, _)) in claims.iter().enumerate() {
             let Some(claim) = held.claims.get_mut(number) else {
                 continue;
             };
             match &extended {
-                Ok(landed) if landed.get(n) == Some(&Some(true)) => claim.renew(requested),
+                Ok(landed) if landed.get(n) == Some(&Some(true)) => {
+                    claim.renew(requested, checked_at)
+                }
                 // A transaction has locked the job. If that commits a cancel, or outlasts the lease, the claim is lost.
                 Ok(landed) if landed.get(n) == Some(&None) => {
                     let halfway = (claim.ends_at - requested).max(MIN_TIMEOUT) / 4;
