@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use alkstore::{StopToken, Store};
+use alkstore::{HOUR, QueueOpts, SECOND, StopToken, Store};
 use alkstore_contract_tests::postgres_server::{PostgresServer, Proxy, ServerOptions};
 use alkstore_postgres::PostgresOptions;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{eventually, open, queue};
 
@@ -64,4 +64,50 @@ async fn a_worker_notices_a_cancel_during(#[values("claim", "heartbeat")] call: 
     timeout(limit, run_another()).await.unwrap();
     stop.cancel();
     running.await.unwrap().unwrap();
+}
+
+/// A heartbeat extends the claims of one lease, and each cancel makes another heartbeat due.
+#[rstest::rstest]
+#[tokio::test(flavor = "multi_thread")]
+async fn cancels_without_a_pause_cost_no_lease(#[values([4, 300], [300, 4])] leases: [u32; 2]) {
+    let Some(server) = PostgresServer::start_or_skip(&ServerOptions::new()) else {
+        return;
+    };
+    let (database, proxy) = (server.create_database(), Proxy::to(server.address()));
+    let (port, name) = (proxy.port(), database.name());
+    let url = format!("postgres://postgres@127.0.0.1:{port}/{name}?sslmode=disable");
+    let options = PostgresOptions::new().listener_url(&database.url());
+    let (near, far) = (open(&database).await, options.open(&url).await.unwrap());
+    let far = Store::new(far);
+    for lease in leases {
+        let options = QueueOpts::default().lease(lease * SECOND);
+        let work = near.queue("work", options).unwrap().typed::<u8>();
+        work.job(&0).send().await.unwrap();
+    }
+    let [stop, may_end] = [(); 2].map(|()| StopToken::new());
+    let slots = queue(&far, "work").typed::<u8>().slots(2).no_prefetch();
+    let worker = far.worker("w", may_end.clone());
+    let worker = worker.handle(slots, async |attempt, _| {
+        attempt.state.cancelled().await;
+        Ok(())
+    });
+    let running = tokio::spawn(worker.run(stop.clone()));
+    let attempts = "SELECT sum(attempts) FROM alkstore.jobs";
+    eventually(async || database.sql(attempts) == "2").await;
+
+    proxy.set_delay(Duration::from_millis(100));
+    let (work, until) = (
+        queue(&near, "work").typed::<u8>(),
+        Instant::now() + 7 * SECOND,
+    );
+    while Instant::now() < until {
+        let id = work.job(&0).delay(HOUR).send().await.unwrap();
+        assert!(work.cancel_running(id).await.unwrap());
+        sleep(Duration::from_millis(20)).await;
+    }
+    proxy.set_delay(Duration::ZERO);
+    stop.cancel();
+    may_end.cancel();
+    let summary = running.await.unwrap().unwrap();
+    assert_eq!((summary.done, summary.lost), (2, 0));
 }

@@ -40,8 +40,8 @@ struct Held {
     claims: FxHashMap<u64, Claim>,
     /// Time at which the heartbeats next look at the claims.
     wakes_at: Option<Instant>,
-    /// Time at which the worker last heard of a cancellation.
-    checked_at: Option<Instant>,
+    /// Time at which the worker last heard of a cancellation, by queue.
+    checked_at: FxHashMap<Box<str>, Instant>,
 }
 
 #[derive(Debug, Clone)]
@@ -84,11 +84,12 @@ impl Claim {
     }
 
     /// Starts a new lease at the time of its request. The answer may be older than a cancellation that was heard of
-    /// since, at `checked_at`; then the next heartbeat is due at once.
-    fn renew(&mut self, requested: Instant, checked_at: Option<Instant>) {
+    /// since; then the next heartbeat is due at once.
+    fn renew(&mut self, requested: Instant, checked_at: &FxHashMap<Box<str>, Instant>) {
         let lease = self.lease();
         // A third of the lease leaves time for two more attempts. The jitter spreads the workers.
         let regular = requested + lease.mul_f64(0.25 + fastrand::f64() / 12.0);
+        let checked_at = checked_at.get(&*self.queue).copied();
         self.heartbeat_at = checked_at.filter(|at| *at > requested).unwrap_or(regular);
         self.ends_at = requested + lease;
     }
@@ -144,7 +145,7 @@ impl<E: Engine> Claims<E> {
             abandon_at: None,
         };
         let mut held = self.held();
-        claim.renew(claimed, held.checked_at);
+        claim.renew(claimed, &held.checked_at);
         held.last += 1;
         let number = held.last;
         self.wake_by(&mut held, claim.heartbeat_at);
@@ -196,19 +197,21 @@ impl<E: Engine> Claims<E> {
         let claims = held.claims.values_mut();
         claims
             .filter(|claim| *claim.queue == *queue)
-            .for_each(|claim| claim.heartbeat_at = now);
-        held.checked_at = held.checked_at.max(Some(now));
+            .for_each(|claim| claim.heartbeat_at = claim.heartbeat_at.min(now));
+        let checked_at = held.checked_at.entry(queue.into()).or_insert(now);
+        *checked_at = now.max(*checked_at);
         self.wake_by(&mut held, now);
     }
 
-    /// Extends all claims that have the lease of a claim that is due.
+    /// Extends all claims that have the lease of the claim that has been due for longest.
     async fn heartbeat(&self) {
         let requested = Instant::now();
         self.apply_limits(requested);
         let claims: Vec<_> = {
             let held = self.held();
             let alive = || held.claims.iter().filter(|(_, claim)| !claim.abandoned);
-            let due = alive().find(|(_, claim)| claim.heartbeat_at <= requested);
+            let due = alive().min_by_key(|(_, claim)| claim.heartbeat_at);
+            let due = due.filter(|(_, claim)| claim.heartbeat_at <= requested);
             let Some(lease_s) = due.map(|(_, claim)| claim.lease_s) else {
                 return;
             };
@@ -224,14 +227,14 @@ impl<E: Engine> Claims<E> {
             });
         }
         let mut held = self.held();
-        let checked_at = held.checked_at;
+        let held = &mut *held;
         for (n, (number, _)) in claims.iter().enumerate() {
             let Some(claim) = held.claims.get_mut(number) else {
                 continue;
             };
             match &extended {
                 Ok(landed) if landed.get(n) == Some(&Some(true)) => {
-                    claim.renew(requested, checked_at)
+                    claim.renew(requested, &held.checked_at)
                 }
                 // A transaction has locked the job. If that commits a cancel, or outlasts the lease, the claim is lost.
                 Ok(landed) if landed.get(n) == Some(&None) => {
