@@ -3,11 +3,19 @@
 use std::time::Duration;
 
 use alkstore::{HOUR, QueueOpts, SECOND, StopToken, Store};
-use alkstore_contract_tests::postgres_server::{PostgresServer, Proxy, ServerOptions};
-use alkstore_postgres::PostgresOptions;
+use alkstore_contract_tests::postgres_server::{Database, PostgresServer, Proxy, ServerOptions};
+use alkstore_postgres::{Postgres, PostgresOptions};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{eventually, open, queue};
+
+/// Opens a store whose calls pass the proxy, and whose wakes do not.
+async fn open_far(database: &Database<'_>, proxy: &Proxy) -> Store<Postgres> {
+    let (port, name) = (proxy.port(), database.name());
+    let url = format!("postgres://postgres@127.0.0.1:{port}/{name}?sslmode=disable");
+    let options = PostgresOptions::new().listener_url(&database.url());
+    Store::new(options.open(&url).await.unwrap())
+}
 
 #[rstest::rstest]
 #[tokio::test(flavor = "multi_thread")]
@@ -16,11 +24,7 @@ async fn a_worker_notices_a_cancel_during(#[values("claim", "heartbeat")] call: 
         return;
     };
     let (database, proxy) = (server.create_database(), Proxy::to(server.address()));
-    let (port, name) = (proxy.port(), database.name());
-    let url = format!("postgres://postgres@127.0.0.1:{port}/{name}?sslmode=disable");
-    let options = PostgresOptions::new().listener_url(&database.url());
-    let (near, far) = (open(&database).await, options.open(&url).await.unwrap());
-    let far = Store::new(far);
+    let (near, far) = (open(&database).await, open_far(&database, &proxy).await);
     let work = queue(&near, "work").typed::<u8>();
     let slots = queue(&far, "work").typed::<u8>().slots(1);
     let [stop, started] = [(); 2].map(|()| StopToken::new());
@@ -51,7 +55,7 @@ async fn a_worker_notices_a_cancel_during(#[values("claim", "heartbeat")] call: 
     };
     eventually(async || select("attempts") == "1").await;
     if call == "heartbeat" {
-        started.cancelled().await;
+        timeout(15 * SECOND, started.cancelled()).await.unwrap();
         let version = select("xmin");
         let other = work.job(&0).send().await.unwrap();
         assert!(work.cancel_running(other).await.unwrap());
@@ -74,11 +78,7 @@ async fn cancels_without_a_pause_cost_no_lease(#[values([4, 300], [300, 4])] lea
         return;
     };
     let (database, proxy) = (server.create_database(), Proxy::to(server.address()));
-    let (port, name) = (proxy.port(), database.name());
-    let url = format!("postgres://postgres@127.0.0.1:{port}/{name}?sslmode=disable");
-    let options = PostgresOptions::new().listener_url(&database.url());
-    let (near, far) = (open(&database).await, options.open(&url).await.unwrap());
-    let far = Store::new(far);
+    let (near, far) = (open(&database).await, open_far(&database, &proxy).await);
     for lease in leases {
         let options = QueueOpts::default().lease(lease * SECOND);
         let work = near.queue("work", options).unwrap().typed::<u8>();
