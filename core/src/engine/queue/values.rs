@@ -92,7 +92,7 @@ pub struct ClaimRequest<'a> {
     pub limit: i64,
 }
 
-/// A request to claim jobs that may also be bounded in bytes.
+/// A request to claim jobs, with the extra bounds that prefetching needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BoundedClaim<'a> {
@@ -100,14 +100,36 @@ pub struct BoundedClaim<'a> {
     pub request: ClaimRequest<'a>,
     /// The claim ends with the job with which the payloads reach this size; at least 1.
     pub max_bytes: Option<usize>,
+    /// The number of jobs that the worker can start at once, if that is below the limit. May be 0.
+    ///
+    /// Later jobs are prefetched. The claim ends before the first of them that would be on its
+    /// last attempt, and leaves that job untouched. Otherwise a worker crash could kill a job
+    /// whose handler never started.
+    pub free_slots: Option<i64>,
+    /// Whether the caller responds to an error by searching for jobs claimed in its name.
+    ///
+    /// This matters to an engine that claims in several commits. If the outcome of a later commit
+    /// is unknown, such a caller needs the error, while any other caller needs the jobs of the
+    /// earlier commits.
+    pub can_recover: bool,
 }
 
 impl BoundedClaim<'_> {
-    /// Returns `true` if one search for jobs may serve both claims. One with a bound shares none: a claim that gets fewer jobs
-    /// than it asks for, and fewer bytes, takes the queue for empty.
+    /// Returns `true` if one search for jobs may serve both claims.
+    ///
+    /// A claim with `max_bytes` or `free_slots` shares no search: if its bound ended the search
+    /// early, the other caller would conclude that the queue is empty. The claims must also agree
+    /// on `can_recover`, because they succeed or fail together.
     #[must_use]
     pub fn shares_with(&self, other: &BoundedClaim<'_>) -> bool {
-        self.request.queue == other.request.queue && self.max_bytes.or(other.max_bytes).is_none()
+        self.request.queue == other.request.queue
+            && self.can_recover == other.can_recover
+            && !self.has_bound()
+            && !other.has_bound()
+    }
+
+    fn has_bound(&self) -> bool {
+        self.max_bytes.is_some() || self.free_slots.is_some()
     }
 }
 
@@ -116,6 +138,8 @@ impl<'a> From<ClaimRequest<'a>> for BoundedClaim<'a> {
         Self {
             request,
             max_bytes: None,
+            free_slots: None,
+            can_recover: false,
         }
     }
 }
