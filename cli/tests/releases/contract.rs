@@ -4,3 +4,4 @@ use alkstore_contract_tests::contract;
 
 contract!(at_1658019: crate::at_1658019::harness::CountingHarness, only: boxed);
 contract!(at_2176618: crate::at_2176618::harness::StrictHarness, only: boxed);
+contract!(at_ae310f8: crate::at_ae310f8::harness::ProxyHarness, only: boxed);

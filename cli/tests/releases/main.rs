@@ -28,6 +28,13 @@ mod at_2176618 {
     mod service;
     mod types;
 }
+mod at_ae310f8 {
+    mod command;
+    mod engine;
+    pub(crate) mod harness;
+    mod service;
+    mod types;
+}
 mod contract;
 mod renamed;
 mod schema;

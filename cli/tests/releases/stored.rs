@@ -10,8 +10,8 @@ use std::sync::atomic::AtomicI64;
 use std::time::{Duration, UNIX_EPOCH};
 
 use alkstore::{
-    BoxedStore, EnqueueOpts, EnqueueOutcome, ExportReader, OnConflict, QueueOpts, Result, Store,
-    Waited,
+    BoxedStore, DAY, EnqueueOpts, EnqueueOutcome, ExportReader, MemberEnd, OnConflict, QueueOpts,
+    Result, Store, Waited,
 };
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
 use alkstore_postgres::PostgresOptions;
@@ -21,8 +21,10 @@ use tempfile::TempDir;
 
 const FOLDER: &str = "tests/releases/stored";
 
-/// Time of the engines' clocks: shortly after the last files were written, and within a day of the first.
+/// Clock time for the files up to 2176618, which were all written in the preceding 24 hours.
 pub(crate) const NOW: i64 = 1_798_193_000;
+/// Clock time for the files of ae310f8, about a minute after they were written.
+const NOW_AE310F8: i64 = 1_798_380_200;
 /// Length of the leases and delays in the files: twenty years.
 const LEASE: i64 = 630_720_000;
 /// Length of the leases and retentions in queues with a policy: nine years.
@@ -55,10 +57,10 @@ impl Target {
         self
     }
 
-    async fn import(self, file: &str) -> Result<Self> {
+    async fn import(self, file: &str, now: i64) -> Result<Self> {
         let text = read(file);
         let mut reader = ExportReader::new(text.as_bytes());
-        let store = self.open(NOW).await?;
+        let store = self.open(now).await?;
         let import = store.import("export").await?;
         while let Some(records) = reader.next_page().expect("a whole export") {
             import.write(&records).await?;
@@ -170,6 +172,62 @@ fn postgres_policy_records() -> Vec<Value> {
     records
 }
 
+/// Returns the records of `export-ae310f8.jsonl` without its end mark.
+fn workflow_records() -> Vec<Value> {
+    let mut records = records("export-ae310f8.jsonl");
+    records.pop();
+    records
+}
+
+/// Returns [`workflow_records`] with the ids, times and names of `postgres-ae310f8.sql`.
+fn postgres_workflow_records() -> Vec<Value> {
+    /// The dump's ids for the export's jobs 1 to 24.
+    const IDS: [i64; 24] = [
+        1, 1001, 2001, 3001, 4001, 5001, 6001, 7001, 9001, 13001, 15001, 18001, 20001, 22001,
+        25001, 26001, 27001, 28001, 29001, 30001, 31001, 32001, 34001, 36001,
+    ];
+    let mut records = workflow_records();
+    for record in &mut records {
+        if record["state"] == "done" {
+            record["worker_id"] = "w-ded0d435".into();
+        } else if record["stream"] == "appended" {
+            record["payload"] = "6001".into();
+        } else if record["queue"] == "doomed:deaths" {
+            record["payload"] = r#"{"id":29001,"attempts":1,"error":"boom","payload":5}"#.into();
+        } else if record["record"] == "signal" {
+            record["number"] = 23001.into();
+        }
+        // The Postgres rows were written 17 to 21 seconds after those of the export.
+        let job = record["id"].as_i64().or(record["run_id"].as_i64());
+        let name = record["name"].as_str().or(record["stream"].as_str());
+        let later_s = match (job, name) {
+            (Some(..=6), _) => 17,
+            (Some(7..=13), _) | (_, Some("report" | "appended")) => 19,
+            (Some(14..=18), _) => 20,
+            (Some(_), _) | (_, Some("sweep")) => 21,
+            _ if record["offset"] == 3 => 17,
+            _ => 18,
+        };
+        for (field, value) in record.as_object_mut().expect("an object") {
+            let Some(number) = value.as_i64() else {
+                continue;
+            };
+            *value = Value::from(match field.as_str() {
+                "id" | "job" | "run_id" | "fan_in" | "member_of" => {
+                    IDS[usize::try_from(number - 1).expect("a positive id")]
+                }
+                "token" | "lock_token" => 2,
+                "next_at" if number == BOUNDARY => BOUNDARY,
+                "claimed_at" | "died_at" if job == Some(17) => number + later_s + 1,
+                "kept_until" | "deadline" => number + later_s,
+                _ if field.ends_with("_at") => number + later_s,
+                _ => continue,
+            });
+        }
+    }
+    records
+}
+
 /// Compares the fields that a release knew. Later releases may add others.
 fn has_fields(found: &Value, expected: &Value) -> bool {
     match expected.as_object() {
@@ -225,8 +283,8 @@ async fn drain(store: &BoxedStore, queue: &str) -> Result<Vec<Value>> {
     Ok(payloads)
 }
 
-async fn check_plain(target: Target, expected: &[Value]) -> Result<()> {
-    let store = target.open(NOW).await?;
+async fn check_plain(target: Target, now: i64, expected: &[Value]) -> Result<()> {
+    let store = target.open(now).await?;
     assert_whole(&store, expected).await?;
     assert_eq!(drain(&store, "mäil").await?, ["urgent", "ready \0 🙂"]);
     store
@@ -238,12 +296,12 @@ async fn check_plain(target: Target, expected: &[Value]) -> Result<()> {
     assert_eq!(message.expect("a message").payload, b"\"message\"");
     store.close().await;
 
-    let store = target.open(NOW + 86_400).await?;
+    let store = target.open(now + 86_400).await?;
     store.worker("new", ()).schedules().drain().await?;
     assert_eq!(drain(&store, "ticks").await?, [7]);
     store.close().await;
 
-    let store = target.open(NOW + LEASE).await?;
+    let store = target.open(now + LEASE).await?;
     assert_eq!(drain(&store, "mäil").await?, ["claimed", "later"]);
     store.close().await;
     Ok(())
@@ -275,8 +333,8 @@ async fn check_keys(target: Target, expected: &[Value]) -> Result<()> {
 }
 
 /// Continues the groups, results, appended events and cron schedule, which [`check_plain`] only reads.
-async fn check_policies(target: Target, expected: &[Value]) -> Result<()> {
-    let store = target.open(NOW).await?;
+async fn check_policies(target: Target, now: i64, expected: &[Value]) -> Result<()> {
+    let store = target.open(now).await?;
     assert_eq!(store.stream("appended")?.publish(&8).await?, 2);
 
     let done = expected.iter().find(|record| record["state"] == "done");
@@ -322,7 +380,7 @@ async fn check_policies(target: Target, expected: &[Value]) -> Result<()> {
     assert_eq!(exports.ack_batch(&fired).await?, 1);
     store.close().await;
 
-    let store = target.open(NOW + POLICY_LEASE).await?;
+    let store = target.open(now + POLICY_LEASE).await?;
     assert_eq!(drain(&store, "sync").await?, ["busy 1", "busy 2"]);
     let exports = store.queue("exports", QueueOpts::default())?;
     assert!(exports.get_job(done).await?.is_none());
@@ -331,16 +389,87 @@ async fn check_policies(target: Target, expected: &[Value]) -> Result<()> {
     Ok(())
 }
 
+/// Resumes a workflow that has completed one step, waits for a signal and has another buffered.
+async fn finish_workflow(store: &BoxedStore) -> Result<()> {
+    let checkouts = store
+        .queue("checkouts", QueueOpts::default())?
+        .typed::<i64>();
+    let worker = store.worker("new", ());
+    let worker = worker.handle(checkouts.slots(1), async |mut run, order| {
+        let charge = run.step("charge", async || Ok("charged twice".to_owned()));
+        assert_eq!(charge.await?, format!("chärge {order}"));
+        assert_eq!(run.signal("paid", DAY).await?, Some(250));
+        assert_eq!(run.signal("note", DAY).await?, Some("early".to_owned()));
+        Ok(())
+    });
+    let suspended = worker.drain_now().await?;
+    assert_eq!((suspended.done, suspended.failures.len()), (0, 0));
+    assert!(checkouts.signal_unique("order 7", "paid", &250).await?);
+    let resumed = worker.drain_now().await?;
+    assert_eq!(resumed.done, 1, "{resumed:?}");
+    assert!(!checkouts.signal_unique("order 7", "paid", &250).await?);
+    Ok(())
+}
+
+/// Completes a fan-in that has one done, one dead and one pending member.
+async fn finish_fan_in(store: &BoxedStore) -> Result<()> {
+    let sums = store.queue("sums", QueueOpts::default())?;
+    assert!(sums.claim_one("new").await?.is_none());
+    assert_eq!(drain(store, "rows").await?, [3]);
+    let follow_up = sums.claim_one("new").await?.expect("the follow-up");
+    let members = store.ended_members(follow_up.id, 0, 10).await?;
+    assert_eq!(
+        Vec::from_iter(members.iter().map(|member| member.end)),
+        [MemberEnd::Done, MemberEnd::Dead, MemberEnd::Done]
+    );
+    assert!(follow_up.ack().await?);
+    assert!(store.fan_ins(0, 10).await?.is_empty());
+    Ok(())
+}
+
+/// Runs all checks on the data of ae310f8. They consume jobs, so they need separate copies of it.
+async fn check_ae310f8(copies: [Target; 3], expected: &[Value]) -> Result<()> {
+    let [plain, policies, target] = copies;
+    check_plain(plain, NOW_AE310F8, expected).await?;
+    check_policies(policies, NOW_AE310F8, expected).await?;
+
+    let store = target.open(NOW_AE310F8).await?;
+    finish_workflow(&store).await?;
+    finish_fan_in(&store).await?;
+
+    let doomed = store.queue("doomed", QueueOpts::default())?.typed::<i64>();
+    doomed.job(&6).expires(DAY).send().await?;
+    // Group "a" has a second job, which its rate limit holds back.
+    assert_eq!(drain(&store, "tenants").await?, [1, 3]);
+    assert!(drain(&store, "index").await?.is_empty());
+    store.close().await;
+
+    let store = target.open(NOW_AE310F8 + POLICY_LEASE).await?;
+    assert_eq!(drain(&store, "tenants").await?, [2]);
+    assert_eq!(drain(&store, "index").await?, [1]);
+    // Of all the ticks that the "sweep" schedule missed, only the latest fires.
+    store.unschedule("tick").await?;
+    store.worker("new", ()).schedules().drain_now().await?;
+    assert_eq!(drain(&store, "index").await?, [0]);
+    // The expired job adds a death notice to the stored one.
+    assert!(drain(&store, "doomed").await?.is_empty());
+    let notices = drain(&store, "doomed:deaths").await?;
+    let errors = Vec::from_iter(notices.iter().map(|notice| &notice["error"]));
+    assert_eq!(errors, ["boom", "expired"]);
+    store.close().await;
+    Ok(())
+}
+
 #[tokio::test]
 async fn sqlite_1_opens_whole() -> Result<()> {
     let target = Target::sqlite().restore("sqlite-bb61c16.db");
-    check_plain(target, &plain_records(-5, 1, 1)).await
+    check_plain(target, NOW, &plain_records(-5, 1, 1)).await
 }
 
 #[tokio::test]
 async fn sqlite_3_opens_whole() -> Result<()> {
     let target = Target::sqlite().restore("sqlite-1658019.db");
-    check_plain(target, &plain_records(0, 1, 1)).await
+    check_plain(target, NOW, &plain_records(0, 1, 1)).await
 }
 
 #[tokio::test]
@@ -352,20 +481,20 @@ async fn sqlite_3_keeps_keys_headers_and_pauses() -> Result<()> {
 #[tokio::test]
 async fn sqlite_8_opens_whole() -> Result<()> {
     let target = || Target::sqlite().restore("sqlite-2176618.db");
-    check_plain(target(), &policy_records()).await?;
-    check_policies(target(), &policy_records()).await
+    check_plain(target(), NOW, &policy_records()).await?;
+    check_policies(target(), NOW, &policy_records()).await
 }
 
 #[tokio::test]
 async fn postgres_1_opens_whole() -> Result<()> {
     let target = Target::postgres().restore("postgres-bb61c16.sql");
-    check_plain(target, &plain_records(-2, 1000, 1)).await
+    check_plain(target, NOW, &plain_records(-2, 1000, 1)).await
 }
 
 #[tokio::test]
 async fn postgres_4_opens_whole() -> Result<()> {
     let target = Target::postgres().restore("postgres-1658019.sql");
-    check_plain(target, &plain_records(1, 1000, 2)).await
+    check_plain(target, NOW, &plain_records(1, 1000, 2)).await
 }
 
 #[tokio::test]
@@ -377,16 +506,16 @@ async fn postgres_4_keeps_keys_headers_and_pauses() -> Result<()> {
 #[tokio::test]
 async fn postgres_11_opens_whole() -> Result<()> {
     let target = || Target::postgres().restore("postgres-2176618.sql");
-    check_plain(target(), &postgres_policy_records()).await?;
-    check_policies(target(), &postgres_policy_records()).await
+    check_plain(target(), NOW, &postgres_policy_records()).await?;
+    check_policies(target(), NOW, &postgres_policy_records()).await
 }
 
 #[tokio::test]
 async fn an_export_with_policies_is_imported_whole_by_both_engines() -> Result<()> {
     for empty in [Target::sqlite, Target::postgres] {
-        let target = || empty().import("export-2176618.jsonl");
-        check_plain(target().await?, &policy_records()).await?;
-        check_policies(target().await?, &policy_records()).await?;
+        let target = || empty().import("export-2176618.jsonl", NOW);
+        check_plain(target().await?, NOW, &policy_records()).await?;
+        check_policies(target().await?, NOW, &policy_records()).await?;
     }
     Ok(())
 }
@@ -395,10 +524,37 @@ async fn an_export_with_policies_is_imported_whole_by_both_engines() -> Result<(
 async fn exports_are_imported_whole_by_both_engines() -> Result<()> {
     for empty in [Target::sqlite, Target::postgres] {
         let plain = records("export-1658019.jsonl");
-        check_plain(empty().import("export-1658019.jsonl").await?, &plain).await?;
+        check_plain(
+            empty().import("export-1658019.jsonl", NOW).await?,
+            NOW,
+            &plain,
+        )
+        .await?;
         for keys in ["sqlite-1658019-keys.jsonl", "postgres-1658019-keys.jsonl"] {
-            check_keys(empty().import(keys).await?, &records(keys)).await?;
+            check_keys(empty().import(keys, NOW).await?, &records(keys)).await?;
         }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn sqlite_17_opens_whole_and_its_workflow_finishes() -> Result<()> {
+    let target = || Target::sqlite().restore("sqlite-ae310f8.db");
+    check_ae310f8([target(), target(), target()], &workflow_records()).await
+}
+
+#[tokio::test]
+async fn postgres_21_opens_whole_and_its_workflow_finishes() -> Result<()> {
+    let target = || Target::postgres().restore("postgres-ae310f8.sql");
+    check_ae310f8([target(), target(), target()], &postgres_workflow_records()).await
+}
+
+#[tokio::test]
+async fn an_exported_workflow_finishes_on_both_engines() -> Result<()> {
+    for empty in [Target::sqlite, Target::postgres] {
+        let target = || empty().import("export-ae310f8.jsonl", NOW_AE310F8);
+        let copies = [target().await?, target().await?, target().await?];
+        check_ae310f8(copies, &workflow_records()).await?;
     }
     Ok(())
 }
