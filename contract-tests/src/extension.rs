@@ -68,6 +68,8 @@ pub enum Extension {
     GroupRates,
     /// A job can have steps, waits and signals.
     Runs,
+    /// A claim honours `BoundedClaim::free_slots`, so it never prefetches a job's last attempt.
+    FreeSlots,
 }
 
 impl Extension {

@@ -7,6 +7,7 @@ mod clock;
 mod dead;
 mod enqueue;
 mod expiry;
+mod free_slots;
 mod handle;
 mod lease;
 mod options;
@@ -29,6 +30,7 @@ use clock::*;
 use dead::*;
 use enqueue::*;
 use expiry::*;
+use free_slots::*;
 use handle::*;
 use lease::*;
 use options::*;
@@ -65,6 +67,8 @@ alkstore_macros::cases! {
     jobs_claimed_together_end_independently,
     an_engine_handles_many_requests_in_one_call,
     a_claim_stops_at_its_bytes,
+    a_claim_stops_before_a_last_attempt_without_a_slot,
+    a_final_retry_needs_a_free_slot,
 
     a_job_goes_to_one_worker,
     a_lapsed_claim_goes_to_one_worker,

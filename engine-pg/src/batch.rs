@@ -92,7 +92,13 @@ impl Postgres {
         if !writes.steps.is_empty() {
             return written(self.store_steps(&writes.steps).await, Written::Completed);
         }
-        written(self.claim(&writes.claims).await, Written::Claimed)
+        written(self.claim(&writes.claims).await, Written::Claimed).map_err(|error| match error {
+            // Retrying each call alone would hide from the callers that they may hold jobs.
+            BatchError::Refused(error) if error::may_have_committed(&error) => {
+                BatchError::Failed(error)
+            }
+            error => error,
+        })
     }
 }
 

@@ -199,6 +199,12 @@ pub(crate) fn was_blocked(error: &Error) -> bool {
     })
 }
 
+/// Returns whether a failed auto-commit statement may have taken effect. Only an ordinary error
+/// from the server proves a rollback: a fatal one can arrive after the commit.
+pub(crate) fn may_have_committed(error: &Error) -> bool {
+    server_error_in(error).is_none_or(|server| server.severity() != PgSeverity::Error)
+}
+
 /// Returns whether an operation changed nothing because the server's `NOTIFY` queue was full.
 pub(crate) fn found_notify_queue_full(error: &Error) -> bool {
     server_error_in(error).is_some_and(is_notify_queue_full)

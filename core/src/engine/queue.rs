@@ -110,7 +110,8 @@ pub trait Queues: Backend {
         requests: &[ClaimRequest<'_>],
     ) -> impl Future<Output = Result<Vec<Vec<Job>>>> + Send;
 
-    /// Claims jobs as [`Queues::claim_jobs`] does, and stops at a number of bytes. The default ignores that bound.
+    /// Claims jobs as [`Queues::claim_jobs`] does, within the bounds of each [`BoundedClaim`].
+    /// The default ignores those bounds.
     fn claim_bounded(
         &self,
         claims: &[BoundedClaim<'_>],

@@ -18,6 +18,7 @@ use sqlx::postgres::PgRow;
 use super::row::job;
 use super::watermark::{Origin, Scans, Starts};
 use crate::Postgres;
+use crate::error::may_have_committed;
 use crate::notify::wake_deferred;
 use crate::sql::get;
 use crate::statement::{Arguments, Statement, arguments};
@@ -65,7 +66,7 @@ impl Claims {
             [Origin::Beginning, Origin::Arguments(starts)].map(|origin| Scans::new(schema, origin))
         };
         Self {
-            plain: scans(6).map(|scans| (claim_top(scans), claim(scans))),
+            plain: scans(7).map(|scans| (claim_top(scans), claim(scans))),
             gated: statements::gated(schema),
             next_ready: [false, true]
                 .map(|gated| scans(3).map(|scans| next_ready::next_ready(scans, gated).upkeep())),
@@ -105,11 +106,6 @@ fn log_expired(queue: &str, rows: &[PgRow]) -> Result<bool> {
     Ok(false)
 }
 
-/// Logs an error that would hide the jobs of earlier statements until their claims lapse.
-fn warn_of_fewer(error: &alkstore::Error) {
-    tracing::warn!(error = %format_args!("{error:#}"), "second claim statement failed, returning fewer jobs");
-}
-
 /// The claims that one statement serves.
 struct Wanted<'a> {
     queue: &'a str,
@@ -117,10 +113,13 @@ struct Wanted<'a> {
     /// The running total of their limits.
     totals: Vec<i64>,
     max_bytes: Option<i64>,
+    free_slots: Option<i64>,
+    /// Whether every caller that an error would reach searches for its claimed jobs afterwards.
+    can_recover: bool,
 }
 
 impl<'a> Wanted<'a> {
-    fn new(queue: &'a str, claims: &[BoundedClaim<'a>]) -> Self {
+    fn new(queue: &'a str, claims: &[BoundedClaim<'a>], can_recover: bool) -> Self {
         let add = |total: &mut i64, claim: &BoundedClaim<'_>| {
             *total = total.saturating_add(claim.request.limit);
             Some(*total)
@@ -131,6 +130,8 @@ impl<'a> Wanted<'a> {
             workers: claims.iter().map(|claim| claim.request.worker).collect(),
             totals: claims.iter().scan(0, add).collect(),
             max_bytes: max_bytes.map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
+            free_slots: claims.iter().find_map(|claim| claim.free_slots),
+            can_recover,
         }
     }
 
@@ -143,13 +144,27 @@ impl<'a> Wanted<'a> {
             workers: self.workers.clone(),
             totals: Vec::from_iter(self.totals.iter().map(|total| missing(*total, jobs.len()))),
             max_bytes: self.max_bytes.map(|wanted| missing(wanted, bytes)),
+            free_slots: self.free_slots.map(|slots| missing(slots, jobs.len())),
+            can_recover: self.can_recover,
         }
     }
 
-    /// Adds `$2` to `$5`, for the first workers.
+    /// Handles a statement's failure after earlier statements have claimed jobs.
+    ///
+    /// Returning the error would leave those jobs leased, so it is normally only logged. But if
+    /// the failed statement may have claimed jobs too, callers that can recover need to know.
+    fn handle_partial_failure(&self, error: alkstore::Error) -> Result<()> {
+        if self.can_recover && may_have_committed(&error) {
+            return Err(error);
+        }
+        tracing::warn!(error = %format_args!("{error:#}"), "second claim statement failed, returning fewer jobs");
+        Ok(())
+    }
+
+    /// Adds `$2` to `$6`, for the first workers.
     fn add_to(&self, arguments: Arguments, workers: usize) -> Arguments {
         let (totals, workers) = (&self.totals[..workers], &self.workers[..workers]);
-        arguments![arguments; self.queue, workers, totals, self.max_bytes]
+        arguments![arguments; self.queue, workers, totals, self.max_bytes, self.free_slots]
     }
 }
 
@@ -157,6 +172,8 @@ impl Postgres {
     pub(crate) async fn claim(&self, claims: &[BoundedClaim<'_>]) -> Result<Vec<Vec<Job>>> {
         let mut claimed: Vec<_> = claims.iter().map(|_| Vec::new()).collect();
         let mut served = vec![false; claims.len()];
+        // An error reaches all callers. The store only batches claims that agree on this flag.
+        let can_recover = claims.iter().all(|claim| claim.can_recover);
         for (first, claim) in claims.iter().enumerate() {
             if served[first] {
                 continue;
@@ -166,12 +183,12 @@ impl Postgres {
                 (first..claims.len()).filter(|at| *at == first || claims[*at].shares_with(claim));
             let same: Vec<_> = same.inspect(|at| served[*at] = true).collect();
             let together = Vec::from_iter(same.iter().map(|at| claims[*at]));
-            let wanted = Wanted::new(claim.request.queue, &together);
+            let wanted = Wanted::new(claim.request.queue, &together, can_recover);
             let mut jobs = match self.claim_from(&wanted).await {
                 Ok(jobs) => jobs.into_iter(),
                 Err(error) if claimed.iter().all(Vec::is_empty) => return Err(error),
                 Err(error) => {
-                    warn_of_fewer(&error);
+                    wanted.handle_partial_failure(error)?;
                     break;
                 }
             };
@@ -206,8 +223,9 @@ impl Postgres {
             return Ok(gated(Step::Plain).await?.unwrap_or_default());
         };
         // A job that was enqueued between two statements can come before the earlier ones of its worker.
+        // The jobs for free slots are sorted separately, so that no last attempt loses its slot.
         let mut start = 0;
-        for total in &wanted.totals {
+        for total in wanted.free_slots.iter().chain(&wanted.totals) {
             let end = usize::try_from(*total)
                 .unwrap_or(usize::MAX)
                 .min(jobs.len());
@@ -306,7 +324,7 @@ impl Postgres {
                     }
                 }
                 Err(error) if jobs.is_empty() => return Err(error),
-                Err(error) => warn_of_fewer(&error),
+                Err(error) => wanted.handle_partial_failure(error)?,
             }
         }
         if has_policy {

@@ -387,7 +387,7 @@ CREATE TRIGGER schedule_rules AFTER INSERT OR UPDATE OF catch_up, skips_while_li
 
 CREATE TABLE alkstore.schema_version (
     version bigint NOT NULL,
-    revision bigint DEFAULT 22,
+    revision bigint DEFAULT 23,
     CONSTRAINT schema_version_pkey PRIMARY KEY (version)
 );
 
@@ -1452,7 +1452,7 @@ BEGIN
 END
 $function$;
 
-CREATE OR REPLACE FUNCTION alkstore.fit_jobs(ids bigint[], max_bytes bigint)
+CREATE OR REPLACE FUNCTION alkstore.fit_claim(ids bigint[], max_bytes bigint, free_slots bigint)
  RETURNS bigint[]
  LANGUAGE plpgsql
  STABLE
@@ -1461,16 +1461,35 @@ CREATE OR REPLACE FUNCTION alkstore.fit_jobs(ids bigint[], max_bytes bigint)
  SET jit TO 'off'
 AS $function$
 BEGIN
-    IF (SELECT sum(octet_length(payload)) FROM "alkstore".jobs WHERE id = ANY (ids)) > max_bytes THEN
+    -- Usually all jobs fit, which one unordered lookup shows.
+    IF (
+        SELECT sum(octet_length(payload)) > max_bytes
+            OR cardinality(ids) > free_slots AND bool_or(attempts + 1 >= max_attempts)
+        FROM "alkstore".jobs WHERE id = ANY (ids)
+    ) THEN
         RETURN ARRAY(
             SELECT pick FROM (
-                SELECT pick, nth, sum(bytes) OVER (ORDER BY nth) - bytes AS earlier
-                FROM unnest(ids) WITH ORDINALITY AS picks (pick, nth),
-                    LATERAL (SELECT octet_length(payload) AS bytes FROM "alkstore".jobs WHERE id = pick LIMIT 1) AS job
-            ) AS sized WHERE earlier < max_bytes ORDER BY nth
+                SELECT pick, nth, sum(bytes) OVER so_far - bytes >= max_bytes
+                    OR bool_or(is_last_attempt AND nth > free_slots) OVER so_far AS is_cut
+                FROM unnest(ids) WITH ORDINALITY AS picks (pick, nth), LATERAL (
+                    SELECT octet_length(payload) AS bytes, attempts + 1 >= max_attempts AS is_last_attempt
+                    FROM "alkstore".jobs WHERE id = pick LIMIT 1
+                ) AS job
+                WINDOW so_far AS (ORDER BY nth)
+            ) AS checked WHERE is_cut IS NOT TRUE ORDER BY nth
         );
     END IF;
     RETURN ids;
+END
+$function$;
+
+CREATE OR REPLACE FUNCTION alkstore.fit_jobs(ids bigint[], max_bytes bigint)
+ RETURNS bigint[]
+ LANGUAGE plpgsql
+ STABLE
+AS $function$
+BEGIN
+    RETURN "alkstore".fit_claim(ids, max_bytes, nullif(current_setting('alkstore.free_slots', true), '')::bigint);
 END
 $function$;
 

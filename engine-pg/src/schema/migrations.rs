@@ -34,6 +34,7 @@ pub(super) const MIGRATIONS: &[&str] = &[
     include_str!("migrations/20_fan_ins_and_group_rates.sql"),
     include_str!("migrations/21_runs.sql"),
     include_str!("migrations/22_bookmarks.sql"),
+    include_str!("migrations/23_free_slots.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive.

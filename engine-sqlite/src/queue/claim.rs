@@ -52,6 +52,7 @@ pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
 const PARKING_ROUND: Wanted = Wanted {
     jobs: 128,
     bytes: 1 << 20,
+    free_slots: i64::MAX,
 };
 const MAX_PARKING_ROUNDS: usize = 64;
 
@@ -60,6 +61,8 @@ const MAX_PARKING_ROUNDS: usize = 64;
 struct Wanted {
     jobs: i64,
     bytes: usize,
+    /// Jobs beyond this number are prefetched, so they must not be on their last attempt.
+    free_slots: i64,
 }
 
 impl Wanted {
@@ -70,6 +73,20 @@ impl Wanted {
     fn count(&mut self, job: &Job) {
         self.jobs -= 1;
         self.bytes = self.bytes.saturating_sub(job.payload.len());
+        if self.free_slots > 0 {
+            self.free_slots -= 1;
+        } else if has_one_attempt_left(job) {
+            // Stop reading, but keep this job until `cut`: when grouped and ungrouped jobs are
+            // merged, it must also hold back the later jobs of the other list.
+            self.jobs = 0;
+        }
+    }
+
+    /// Drops the last attempt at which [`Self::count`] stopped the search, if there is one.
+    fn cut(self, jobs: &mut Vec<Job>) {
+        if jobs.len() > count(self.free_slots) {
+            jobs.pop_if(|job| has_one_attempt_left(job));
+        }
     }
 
     /// Reads the job in a row, unless enough have been read.
@@ -77,6 +94,10 @@ impl Wanted {
         let job = (!self.is_met()).then(|| job(row)).transpose()?;
         Ok(job.inspect(|job| self.count(job)))
     }
+}
+
+fn has_one_attempt_left(job: &Job) -> bool {
+    job.attempts.saturating_add(1) >= job.max_attempts
 }
 
 /// Serves claims in their order. Those for one queue are served together.
@@ -94,8 +115,13 @@ pub(crate) async fn claim(
         let all = claims.iter().zip(&mut claimed).enumerate();
         let same = all.filter(|(other, (claim, _))| *other == at || claim.shares_with(first));
         let mut requests = Vec::from_iter(same.map(|(_, (claim, jobs))| (&claim.request, jobs)));
-        let bytes = first.max_bytes.unwrap_or(usize::MAX);
-        claim_from(x, time, first.request.queue, &mut requests, bytes, wakes).await?;
+        let limits = requests.iter().map(|(request, _)| request.limit);
+        let wanted = Wanted {
+            jobs: limits.fold(0_i64, i64::saturating_add),
+            bytes: first.max_bytes.unwrap_or(usize::MAX),
+            free_slots: first.free_slots.unwrap_or(i64::MAX),
+        };
+        claim_from(x, time, first.request.queue, &mut requests, wanted, wakes).await?;
     }
     Ok(claimed)
 }
@@ -106,7 +132,7 @@ async fn claim_from(
     time @ Time { now, leases, .. }: Time,
     queue: &str,
     requests: &mut [(&ClaimRequest<'_>, &mut Vec<Job>)],
-    bytes: usize,
+    wanted: Wanted,
     wakes: &mut TopicSet,
 ) -> SqlResult<()> {
     type Overview = (Option<i64>, bool, bool, bool, bool, bool);
@@ -122,18 +148,15 @@ async fn claim_from(
     }
     let any_died = any_lapsed && Box::pin(end_lapsed(x, time, queue, wakes)).await?;
     let only_ready = !any_lapsed && !any_due && last_expiry.is_none_or(|last| last <= now);
-    let limits = requests.iter().map(|(request, _)| request.limit);
-    let wanted = Wanted {
-        jobs: limits.fold(0_i64, i64::saturating_add),
-        bytes,
-    };
     let mut jobs = if is_gated {
         // First, because an expired job may hold up its group, or count against the limit.
         let any_expired = last_expiry.is_some() && end_expired(x, time, queue, wakes).await?;
         let only_ready = only_ready && !any_expired;
         Box::pin(pick_gated(x, queue, time, wanted, only_ready)).await?
     } else {
-        pick(x, queue, now, wanted, only_ready).await?
+        let mut jobs = pick(x, queue, now, wanted, only_ready).await?;
+        wanted.cut(&mut jobs);
+        jobs
     };
     let too_few = i64::try_from(jobs.len()).is_ok_and(|jobs| jobs < wanted.jobs);
     let mut unassigned = &mut jobs[..];
@@ -198,6 +221,7 @@ async fn pick_gated(
     groups::open(x, queue, (&gate.policy, rates), now, wanted.jobs).await?;
     if !wanted.is_met() {
         jobs = groups::with_opened(x, queue, now, wanted, jobs).await?;
+        wanted.cut(&mut jobs);
     }
     if let Some(rates) = &rates {
         rates.charge(x, &jobs, &due).await?;

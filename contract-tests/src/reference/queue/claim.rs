@@ -35,6 +35,14 @@ impl Work<'_> {
             bytes += self.state.jobs[id].payload.len();
             fits
         });
+        let free_slots = claim.free_slots.map_or(usize::MAX, to_usize);
+        let last_attempt = claimed.iter().skip(free_slots).position(|id| {
+            let job = &self.state.jobs[id];
+            job.attempts + 1 >= job.max_attempts
+        });
+        if let Some(prefetched) = last_attempt {
+            claimed.truncate(free_slots + prefetched);
+        }
         if !is_gated {
             self.end_expired(request, claimed.len());
         }

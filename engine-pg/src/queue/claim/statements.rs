@@ -19,9 +19,12 @@ const GATES: &str = "coalesce(claim_limit, interval_us, group_limit) IS NOT NULL
 /// The last element of `$4`: the number of wanted jobs.
 const WANTED: &str = "($4::bigint[])[cardinality($4)]";
 
-/// The first of an array of ids, up to the number of bytes in `$5`.
+/// The prefix of an array of ids that fits `max_bytes` (`$5`) and `free_slots` (`$6`).
 fn fit(schema: &str, ids: &str) -> String {
-    format!("CASE WHEN $5::bigint IS NULL THEN {ids} ELSE {schema}.fit_jobs({ids}, $5) END")
+    format!(
+        "CASE WHEN $5::bigint IS NULL AND $6::bigint IS NULL THEN {ids}
+            ELSE {schema}.fit_claim({ids}, $5, $6) END"
+    )
 }
 
 /// The update that claims jobs for a worker.
@@ -44,15 +47,16 @@ fn mark_skipped(schema: &str, first: &str, candidates: &str, picked: &str) -> St
 }
 
 /// Claims jobs of the queue `$2` that were ready at their enqueue, from the highest priority only.
-/// The workers `$3` share them: `$4` has the running total of their limits, and `$5` may bound their bytes.
+/// The workers `$3` share them: `$4` has the running total of their limits, and `$5` and `$6`
+/// are the bounds of [`fit`]. If a bound cuts the claim short, no second statement follows.
 ///
 /// It claims nothing if a delayed or an expiring job is ready. Each row has the next [`Step`] and `has_policy`; where no
 /// job was claimed, a row without a job carries them.
 ///
 /// The ids are picked into an array once. The planner could run a subquery once for each row, and
 /// lock more each time. The scan starts at the first job of the priority, past index entries of
-/// jobs that were claimed or deleted. The scans may have the arguments `$6`
-/// and `$7`.
+/// jobs that were claimed or deleted. The scans may have the arguments `$7`
+/// and `$8`.
 pub(super) fn claim_top(scans: Scans<'_>) -> Statement {
     let schema = scans.schema;
     let (ready, others) = (candidates::ready(schema), candidates::has_others(scans));
@@ -101,6 +105,7 @@ pub(super) fn claim_top(scans: Scans<'_>) -> Statement {
         "(SELECT ids FROM picked)",
     );
     let fit = fit(schema, "ids");
+    let is_cut = "(SELECT count(*) FROM claimed) < (SELECT cardinality(ids) FROM picked)";
     let text = format!(
         "WITH {starts}
          policy AS MATERIALIZED (
@@ -130,7 +135,7 @@ pub(super) fn claim_top(scans: Scans<'_>) -> Statement {
                  WHEN EXISTS (SELECT FROM others) THEN {plain}
                  WHEN {mark} OR (SELECT count(*) FROM claimed) < {WANTED} AND (
                      EXISTS ({lower}) OR EXISTS ({expired})
-                 ) THEN {plain}
+                 ) THEN CASE WHEN {is_cut} THEN {finished} ELSE {plain} END
                  ELSE {finished} END AS step, EXISTS (SELECT FROM policy) AS has_policy
             FROM stopped
          )
@@ -198,9 +203,18 @@ pub(super) fn claim(scans: Scans<'_>) -> Statement {
 
 /// Claims jobs of a gated queue, by the function `claim_bounded`.
 pub(super) fn gated(schema: &str) -> Statement {
+    // `fit_jobs` reads `free_slots` from a setting. Setting it inside an argument guarantees that
+    // this happens before the call. `claim_bounded` skips `fit_jobs` if `max_bytes` is NULL.
+    let max_bytes = format!(
+        "CASE WHEN $6::bigint IS NULL THEN $5::bigint
+            WHEN set_config('alkstore.free_slots', $6::text, true) IS NOT NULL
+            THEN coalesce($5, {}) END",
+        i64::MAX
+    );
     let text = format!(
         "SELECT {LIVE}, step, has_policy, is_limited
-            FROM (SELECT (job).*, step, has_policy, is_limited FROM {schema}.claim_bounded($1, $2, $3, $4, $5, $6, $7, $8, $9)) AS claimed"
+            FROM (SELECT (job).*, step, has_policy, is_limited
+                FROM {schema}.claim_bounded($1, $2, $3, $4, {max_bytes}, $7, $8, $9, $10)) AS claimed"
     );
     Statement::new(CLAIMING, text).upkeep()
 }
