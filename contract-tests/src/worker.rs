@@ -1,6 +1,8 @@
 //! Workers.
 
 mod attempts;
+mod blocked_batches;
+mod cancellation;
 mod cleanup;
 mod consumer;
 mod drain;
@@ -8,11 +10,13 @@ mod event_batch;
 mod job_batch;
 mod keyed;
 mod kit;
+mod last_attempts;
 mod panics;
 mod prefetch;
 mod restart;
 mod rules;
 mod sources;
+mod step_shutdown;
 mod stop;
 mod transaction;
 mod trim;
@@ -32,6 +36,8 @@ use crate::Harness;
 use crate::support::{assert_invalid_argument, error_of, eventually, never, within};
 
 use attempts::*;
+use blocked_batches::*;
+use cancellation::*;
 use cleanup::*;
 use consumer::*;
 use drain::*;
@@ -39,11 +45,13 @@ use event_batch::*;
 use job_batch::*;
 use keyed::*;
 use kit::*;
+use last_attempts::*;
 use panics::*;
 use prefetch::*;
 use restart::*;
 use rules::*;
 use sources::*;
+use step_shutdown::*;
 use stop::*;
 use transaction::*;
 use trim::*;
@@ -162,6 +170,15 @@ alkstore_macros::cases! {
     only_the_former_consumer_by_key_takes_an_outbox,
     one_bad_job_kills_no_other_of_its_batch,
     a_batch_in_a_transaction_commits_only_what_is_done,
+    a_batch_starts_at_the_queue_limit,
+    a_batch_starts_at_a_limit_shared_with_other_workers,
+    a_batch_starts_when_it_blocks_all_groups,
+    a_prefetched_job_does_not_start_after_a_local_cancel,
+    a_prefetched_job_does_not_start_long_after_a_remote_cancel,
+    cancelling_pending_jobs_renews_no_lease,
+    a_last_attempt_is_never_prefetched,
+    a_batch_timeout_kills_only_the_hanging_job,
+    shutdown_releases_a_workflow_between_steps,
 }
 
 /// Returns the queue of the tests.

@@ -33,6 +33,7 @@ mod job_sessions;
 mod listener;
 mod lock;
 mod lock_waits;
+mod lost_claims;
 mod many_keys;
 mod migration;
 mod model;
