@@ -6,7 +6,7 @@ mod wait;
 
 use std::time::Duration;
 
-use alkstore::{Engine, EnqueueOpts, Queue, QueueOpts, Store};
+use alkstore::{Engine, Queue, QueueOpts, Store};
 
 use dropped::*;
 use runtimes::*;
@@ -44,6 +44,6 @@ fn work<E: Engine>(store: &Store<E>, opts: QueueOpts) -> Queue<E> {
 async fn fill<E: Engine>(store: &Store<E>, jobs: usize) -> Vec<i64> {
     let queue = work(store, QueueOpts::default().max_attempts(1));
     let payloads = vec![(); jobs];
-    let ids = queue.enqueue_batch(&payloads, EnqueueOpts::default()).await;
+    let ids = queue.clone().typed().each(&payloads).send().await;
     ids.expect("enqueuing works")
 }

@@ -26,8 +26,7 @@ use std::time::Duration;
 use alkstore::engine::{Queues as _, Scope};
 use alkstore::worker::{Attempt, Done, Failure, Received};
 use alkstore::{
-    Engine, EnqueueOpts, JobState, OnConflict, Open, Queue, QueueOpts, Result, StopToken, Store,
-    Tx, TypedQueue,
+    Engine, JobState, OnConflict, Open, Queue, QueueOpts, Result, StopToken, Store, Tx, TypedQueue,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -74,9 +73,7 @@ pub async fn open<E: Open>() -> Store<E> {
 }
 
 fn queue<E: Engine>(store: &Store<E>) -> TypedQueue<E, i64> {
-    let opts = QueueOpts::default()
-        .visibility_timeout(LEASE)
-        .max_attempts(1000);
+    let opts = QueueOpts::default().lease(LEASE).max_attempts(1000);
     store.queue("work", opts).unwrap().typed()
 }
 
@@ -109,8 +106,11 @@ pub async fn work<H: Harness>(store: Store<H::Engine>) {
     store.stream(STARTS).unwrap().publish(&()).await.unwrap();
     let worker = store
         .worker("process", ())
-        .queue_tx(&queue(&store), 4, run_job::<H>)
-        .stream(&store.stream("events").unwrap(), "rows", project::<H>);
+        .handle_tx(queue(&store).slots(4), run_job::<H>)
+        .handle_tx(
+            store.stream("events").unwrap().typed().consumer("rows"),
+            project::<H>,
+        );
     let ended = worker.run(StopToken::new()).await;
     panic!("a worker process ends: {ended:?}");
 }
@@ -139,10 +139,9 @@ pub async fn run<H: Harness>(h: &H, command: impl Fn() -> Command) {
     }
     for round in 0..rounds {
         let numbers = i64::from(round) * PER_ROUND..i64::from(round + 1) * PER_ROUND;
-        let payloads: Vec<_> = numbers.clone().collect();
-        let ids = jobs.enqueue_batch(&payloads, EnqueueOpts::default()).await;
-        let published: Vec<_> = numbers.map(|n| (None, n)).collect();
-        events.publish_batch(&published).await.unwrap();
+        let payloads: Vec<_> = numbers.collect();
+        let ids = jobs.each(&payloads).send().await;
+        events.clone().typed().each(&payloads).send().await.unwrap();
         sleep(Duration::from_millis(fastrand::u64(0..60))).await;
         let process = fastrand::usize(..PROCESSES);
         if round % 4 == 3 {
@@ -185,7 +184,7 @@ const ENQUEUING_PROCESSES: usize = 16;
 
 fn unique_queue<E: Engine>(store: &Store<E>) -> Queue<E> {
     let opts = QueueOpts::default()
-        .visibility_timeout(Duration::from_secs(1))
+        .lease(Duration::from_secs(1))
         .max_attempts(i64::MAX);
     store.queue("unique", opts).unwrap()
 }
@@ -201,8 +200,15 @@ pub async fn enqueue_unique<E: Engine>(store: Store<E>) {
     for n in 0..enqueues.unwrap_or(DEFAULT_ENQUEUES) {
         let policies = [OnConflict::Keep, OnConflict::Replace, OnConflict::RunAgain];
         let policy = policies[fastrand::usize(..policies.len())];
-        let opts = EnqueueOpts::default();
-        unless_busy(queue.enqueue_unique("k", &n, opts, policy).await);
+        unless_busy(
+            queue
+                .clone()
+                .typed()
+                .job(&n)
+                .unique("k", policy)
+                .send()
+                .await,
+        );
         if fastrand::u8(..) < 64
             && let Some(Some(claim)) = unless_busy(queue.claim_one("w").await)
         {

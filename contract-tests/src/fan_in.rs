@@ -1,7 +1,5 @@
 //! Fan-ins: a follow-up after the ends of many members.
 
-#![deny(deprecated)]
-
 mod ends;
 mod follow_ups;
 

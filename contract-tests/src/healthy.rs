@@ -113,25 +113,28 @@ async fn check(store: &BoxedStore, case: &str, mut rng: fastrand::Rng) {
     if matches!(kind, Kind::Blocking) {
         rng.shuffle(&mut times);
     }
-    let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(lease.unsigned_abs()));
+    let opts = QueueOpts::default().lease(Duration::from_secs(lease.unsigned_abs()));
     let queue = store.queue("work", opts.max_attempts(1)).unwrap().typed();
     let ids = put(&queue, times).await;
 
     let (runs, stop) = (Runs::default(), StopToken::new());
     let worker = store.worker("w", Arc::clone(&runs));
     let worker = match kind {
-        Kind::Plain => worker.queue(&queue, slots, async |attempt, millis| {
+        Kind::Plain => worker.handle(queue.slots(slots), async |attempt, millis| {
             work(&attempt, millis).await
         }),
-        Kind::Transaction => worker.queue_tx(&queue, slots, in_tx),
-        Kind::Blocking => worker.queue(&queue, slots, async |attempt, millis| {
+        Kind::Transaction => worker.handle_tx(queue.slots(slots), in_tx),
+        Kind::Blocking => worker.handle(queue.slots(slots), async |attempt, millis| {
             work(&attempt, 1).await?;
             std::thread::sleep(Duration::from_millis(millis.unsigned_abs()));
             Ok(Done)
         }),
-        Kind::Batch => worker.batch(&queue, slots, async |jobs| {
-            futures::future::join_all(jobs.iter().map(|(attempt, millis)| work(attempt, *millis)))
-                .await
+        Kind::Batch => worker.handle(queue.batches(slots), async |batch, times| {
+            let jobs = batch
+                .iter()
+                .zip(times)
+                .map(|(attempt, millis)| work(attempt, millis));
+            Ok(futures::future::join_all(jobs).await)
         }),
     };
     let runtime = if rng.bool() {

@@ -94,10 +94,6 @@
 //! break one rule, test the suite itself. [`model`] compares an engine with it over random
 //! sequences of operations, and [`stress`] runs concurrent calls on runtimes that begin and end.
 
-#![allow(
-    deprecated,
-    reason = "the deprecated calls must keep working, and take the same path as their successors"
-)]
 #![deny(missing_docs)]
 #![forbid(unsafe_code)]
 #![allow(

@@ -44,6 +44,7 @@ alkstore_macros::cases! {
 }
 
 /// A notify wakes a receiver of its channel, and the wake has the name of the channel.
+// Guarantees: W1
 async fn a_notify_wakes_receivers_of_its_channel<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut wakes = store.listen("channel").await.unwrap();
@@ -54,6 +55,7 @@ async fn a_notify_wakes_receivers_of_its_channel<H: Harness>(h: &H) {
 }
 
 /// A notify wakes receivers in its own process and in every other.
+// Guarantees: W1
 async fn a_notify_wakes_receivers_in_every_process<H: Harness>(h: &H) {
     let stores = [h.open().await, h.open().await, h.open().await];
     for (round, notifier) in stores.iter().enumerate() {
@@ -70,6 +72,7 @@ async fn a_notify_wakes_receivers_in_every_process<H: Harness>(h: &H) {
 }
 
 /// A notify before `listen` does not wake the receiver, not even right before it.
+// Guarantees: W1
 async fn a_receiver_gets_no_earlier_wake<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     store.notify("channel", &1).await.unwrap();
@@ -80,6 +83,7 @@ async fn a_receiver_gets_no_earlier_wake<H: Harness>(h: &H) {
 }
 
 /// Operations on other names do not wake a receiver.
+// Guarantees: W2
 async fn a_receiver_gets_wakes_of_its_own_channel_only<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut own = store.listen("silent").await.unwrap();
@@ -106,6 +110,7 @@ async fn touch_everything<E: Engine>(store: &Store<E>, name: &str) {
 }
 
 /// A channel, a stream, a queue and an outbox of one name do not wake each other's receivers.
+// Guarantees: W2
 async fn channels_streams_queues_and_outboxes_of_one_name_are_separate<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     for touched in 0..4 {
@@ -143,6 +148,7 @@ async fn channels_streams_queues_and_outboxes_of_one_name_are_separate<H: Harnes
 
 /// Every method that enqueues wakes the receivers of the queue or outbox, without a call of
 /// `notify`.
+// Guarantees: W4
 async fn an_enqueue_wakes_receivers_of_the_queue<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let opts = EnqueueOpts::default;
@@ -167,7 +173,7 @@ async fn an_enqueue_wakes_receivers_of_the_queue<H: Harness>(h: &H) {
         };
         match method {
             0 => drop(queue.enqueue(&1, opts()).await.unwrap()),
-            1 => drop(queue.enqueue_batch(&[1, 2], opts()).await.unwrap()),
+            1 => drop(queue.clone().typed().each(&[1, 2]).send().await.unwrap()),
             2 => drop(
                 store
                     .with_tx(async |tx| tx.enqueue_tx(&name, opts(), &1).await)
@@ -188,6 +194,7 @@ async fn an_enqueue_wakes_receivers_of_the_queue<H: Harness>(h: &H) {
 }
 
 /// Every method that publishes wakes the receivers of the stream, without a call of `notify`.
+// Guarantees: W4
 async fn a_publish_wakes_receivers_of_the_stream<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     for method in 0..5 {
@@ -198,7 +205,7 @@ async fn a_publish_wakes_receivers_of_the_stream<H: Harness>(h: &H) {
         match method {
             0 => drop(stream.publish(&1).await.unwrap()),
             1 => drop(stream.publish_with_key(Some("key"), &1).await.unwrap()),
-            2 => drop(stream.publish_batch(&[(None, 1), (None, 2)]).await.unwrap()),
+            2 => drop(stream.clone().typed().each(&[1, 2]).send().await.unwrap()),
             3 => drop(
                 store
                     .with_tx(async |tx| tx.publish_tx(&name, &1).await)
@@ -218,11 +225,12 @@ async fn a_publish_wakes_receivers_of_the_stream<H: Harness>(h: &H) {
 }
 
 /// Reads, saves, trims, sweeps and empty batches wake no receiver.
+// Guarantees: W4
 async fn reads_saves_and_trims_wake_no_receiver<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let stream = store.stream("name").unwrap();
     let queue = store.queue("name", QueueOpts::default()).unwrap();
-    stream.publish_batch(&[(None, 1), (None, 2)]).await.unwrap();
+    stream.clone().typed().each(&[1, 2]).send().await.unwrap();
     let mut receivers = [
         stream.listen().await.unwrap(),
         queue.listen().await.unwrap(),
@@ -239,10 +247,17 @@ async fn reads_saves_and_trims_wake_no_receiver<H: Harness>(h: &H) {
     stream.read_since(0, 10).await.unwrap();
     stream.save_offset("consumer", 1).await.unwrap();
     assert_eq!(stream.trim_to(1).await.unwrap(), 1);
-    assert!(stream.publish_batch::<i32>(&[]).await.unwrap().is_empty());
-    let none = queue
-        .enqueue_batch::<i32>(&[], EnqueueOpts::default())
-        .await;
+    assert!(
+        stream
+            .clone()
+            .typed::<i32>()
+            .each(&[])
+            .send()
+            .await
+            .unwrap()
+            .is_empty()
+    );
+    let none = queue.clone().typed::<i32>().each(&[]).send().await;
     assert!(none.unwrap().is_empty());
     assert!(queue.claim_one("worker").await.unwrap().is_none());
     queue.sweep_expired().await.unwrap();
@@ -259,6 +274,7 @@ async fn reads_saves_and_trims_wake_no_receiver<H: Harness>(h: &H) {
 
 /// Many notifies cause at least one wake, and one after the last notify. A caller that reads again
 /// at each wake has finally read everything.
+// Guarantees: W5
 async fn wakes_merge_but_the_last_one_arrives<H: Harness>(h: &H) {
     const EVENTS: i64 = 60;
     let (store, other) = (h.open().await, h.open().await);

@@ -70,6 +70,7 @@ fn bytes(payload: &(impl Serialize + ?Sized)) -> Vec<u8> {
 }
 
 /// An event's payload is exactly the output of `serde_json::to_vec`.
+// Guarantees: P1
 async fn events_store_the_bytes_of_serde_json<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -84,6 +85,7 @@ async fn events_store_the_bytes_of_serde_json<H: Harness>(h: &H) {
 }
 
 /// A job's payload is exactly the output of `serde_json::to_vec`, in a claim and in a lookup.
+// Guarantees: P1
 async fn jobs_store_the_bytes_of_serde_json<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = store.queue("queue", QueueOpts::default()).unwrap();
@@ -102,6 +104,7 @@ async fn jobs_store_the_bytes_of_serde_json<H: Harness>(h: &H) {
 }
 
 /// The payload of an outbox message is exactly the output of `serde_json::to_vec`.
+// Guarantees: P1
 async fn messages_store_the_bytes_of_serde_json<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = store.outbox("outbox").unwrap();
@@ -119,6 +122,7 @@ async fn messages_store_the_bytes_of_serde_json<H: Harness>(h: &H) {
 }
 
 /// The methods of a transaction store the same bytes, and read them back.
+// Guarantees: P1
 async fn a_transaction_stores_the_bytes_of_serde_json<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut tx = store.begin_tx().await.unwrap();
@@ -162,24 +166,23 @@ async fn a_transaction_stores_the_bytes_of_serde_json<H: Harness>(h: &H) {
 }
 
 /// Each payload of a batch is stored like a single one.
+// Guarantees: P1
 async fn a_batch_stores_the_bytes_of_each_payload<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = store.queue("queue", QueueOpts::default()).unwrap();
-    let ids = queue
-        .enqueue_batch(&values(), EnqueueOpts::default())
-        .await
-        .unwrap();
+    let ids = queue.clone().typed().each(&values()).send().await.unwrap();
     for (id, value) in std::iter::zip(ids, values()) {
         assert_eq!(
             find_job(&store, "queue", id).await.unwrap().payload,
             bytes(&value)
         );
     }
-    let events: Vec<_> = values().into_iter().map(|value| (None, value)).collect();
     store
         .stream("stream")
         .unwrap()
-        .publish_batch(&events)
+        .typed()
+        .each(&values())
+        .send()
         .await
         .unwrap();
     for (event, value) in std::iter::zip(read_all(&store, "stream").await, values()) {
@@ -188,6 +191,7 @@ async fn a_batch_stores_the_bytes_of_each_payload<H: Harness>(h: &H) {
 }
 
 /// A payload of a megabyte is stored and read like a small one.
+// Guarantees: P1
 async fn a_payload_may_have_a_megabyte<H: Harness>(h: &H) {
     let store = h.open().await;
     let text = "é\n".repeat(1 << 18);
@@ -207,6 +211,7 @@ async fn a_payload_may_have_a_megabyte<H: Harness>(h: &H) {
 }
 
 /// Fields stay in the order in which they were serialized, repeated ones too.
+// Guarantees: P1
 async fn payloads_keep_their_key_order<H: Harness>(h: &H) {
     #[derive(Serialize)]
     struct Unsorted {
@@ -230,6 +235,7 @@ async fn payloads_keep_their_key_order<H: Harness>(h: &H) {
 }
 
 /// `payload_as` returns the value that was enqueued or published.
+// Guarantees: P2
 async fn payloads_read_back_as_their_type<H: Harness>(h: &H) {
     type Order = (u64, f64, Option<String>, BTreeMap<String, Vec<i8>>);
     let order: Order = (
@@ -258,6 +264,7 @@ async fn payloads_read_back_as_their_type<H: Harness>(h: &H) {
 }
 
 /// `payload_as` with another type fails with `Codec`, and the payload stays readable.
+// Guarantees: P2
 async fn reading_a_payload_as_another_type_is_a_codec_error<H: Harness>(h: &H) {
     let store = h.open().await;
     store
@@ -281,6 +288,7 @@ async fn reading_a_payload_as_another_type_is_a_codec_error<H: Harness>(h: &H) {
 }
 
 /// A float is decoded to the bits that were encoded.
+// Guarantees: P6
 async fn floats_read_back_with_the_same_bits<H: Harness>(h: &H) {
     let store = h.open().await;
     let prices: Vec<_> = (0..1000).map(|net| f64::from(net) * 1.19).collect();

@@ -99,7 +99,11 @@ fn number(job: &Job) -> i64 {
 
 async fn put<E: Engine>(queue: &Queue<E>, group: &str, numbers: impl Into<Vec<i64>>) -> Vec<i64> {
     queue
-        .enqueue_batch(&numbers.into(), of(group))
+        .clone()
+        .typed()
+        .each(&numbers.into())
+        .group(group)
+        .send()
         .await
         .unwrap()
 }

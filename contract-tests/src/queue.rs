@@ -189,7 +189,7 @@ fn changed<O: Default>(change: impl FnOnce(&mut O)) -> O {
 
 /// Returns options with this visibility timeout.
 fn visible_after(seconds: u64) -> QueueOpts {
-    QueueOpts::default().visibility_timeout(Duration::from_secs(seconds))
+    QueueOpts::default().lease(Duration::from_secs(seconds))
 }
 
 /// Returns options of a job that expires after `seconds`.
@@ -203,6 +203,10 @@ async fn put<E: Engine>(queue: &Queue<E>, opts: EnqueueOpts) -> i64 {
 }
 
 /// Enqueues `count` jobs and returns their ids.
+#[expect(
+    deprecated,
+    reason = "the builder rounds times up and rejects expired jobs"
+)]
 async fn put_many<E: Engine>(queue: &Queue<E>, count: usize, opts: EnqueueOpts) -> Vec<i64> {
     queue.enqueue_batch(&vec![(); count], opts).await.unwrap()
 }

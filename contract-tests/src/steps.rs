@@ -1,7 +1,5 @@
 //! Runs: steps that are remembered, sleeps, signals and joins.
 
-#![deny(deprecated)]
-
 mod life;
 mod remembered;
 mod time_limit;

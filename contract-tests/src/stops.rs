@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use alkstore::worker::{Attempt, Done, Failure, Worker};
-use alkstore::{EnqueueOpts, JobState, QueueOpts, StopToken, Store, Tx, TypedQueue};
+use alkstore::{JobState, QueueOpts, StopToken, Store, Tx, TypedQueue};
 use tokio::time::sleep;
 
 use crate::Harness;
@@ -43,15 +43,16 @@ fn worker<H: Harness>(
     queues: &[TypedQueue<H::Engine, i64>; 2],
 ) -> Worker<H::Engine, ()> {
     let worker = store.worker("w", ()).grace(Duration::ZERO);
-    worker
-        .queue_tx(&queues[0], 2, insert::<H>)
-        .queue(&queues[1], 3, async |attempt, _| {
+    worker.handle_tx(queues[0].slots(2), insert::<H>).handle(
+        queues[1].slots(3),
+        async |attempt, _| {
             pause().await;
             tokio::select! {
                 () = attempt.cancel.cancelled() => Err("stopped".into()),
                 () = pause() => Ok(Done),
             }
-        })
+        },
+    )
 }
 
 /// Stops and drops workers at random moments.
@@ -70,7 +71,7 @@ pub async fn run<H: Harness>(h: &H) {
     for _ in 0..rounds {
         for ((queue, ids), payloads) in queues.iter().zip(&mut ids).zip(&mut payloads) {
             let missing: Vec<_> = payloads.take(JOBS - ids.len()).collect();
-            let new = queue.enqueue_batch(&missing, EnqueueOpts::default()).await;
+            let new = queue.each(&missing).send().await;
             ids.extend(new.unwrap());
         }
         let stop = StopToken::new();
@@ -86,7 +87,7 @@ pub async fn run<H: Harness>(h: &H) {
             check_released(h, queue, ids).await;
         }
     }
-    let summary = worker::<H>(&store, &queues).drain().await.unwrap();
+    let summary = worker::<H>(&store, &queues).drain_now().await.unwrap();
     assert_eq!((summary.retried, summary.dead, summary.lost), (0, 0, 0));
     assert_eq!(count_rows::<H>(&store).await, payloads[0].start);
 }

@@ -48,6 +48,7 @@ fn sent<T: Send + 'static>(_: &T) {}
 
 /// Stores and handles are `Send + Sync`. Receivers, transactions and the futures of all methods
 /// are `Send`.
+// Guarantees: S1
 async fn a_store_and_its_handles_can_be_shared_between_threads<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -82,6 +83,7 @@ async fn a_store_and_its_handles_can_be_shared_between_threads<H: Harness>(h: &H
 }
 
 /// Clones of a store share its data and receivers, and dropping one does not affect the others.
+// Guarantees: S1
 async fn clones_share_one_store<H: Harness>(h: &H) {
     let store = h.open().await;
     let clone = store.clone();
@@ -100,6 +102,7 @@ async fn clones_share_one_store<H: Harness>(h: &H) {
 }
 
 /// Stores that were opened separately on one database share all its data.
+// Guarantees: S2
 async fn stores_on_one_database_share_its_data<H: Harness>(h: &H) {
     let (one, other) = (h.open().await, h.open().await);
     assert_eq!(one.stream("stream").unwrap().publish(&1).await.unwrap(), 1);
@@ -138,6 +141,7 @@ async fn stores_on_one_database_share_its_data<H: Harness>(h: &H) {
 }
 
 /// Many processes can open a new database at the same time, and use it at once.
+// Guarantees: S2
 async fn many_processes_open_a_database_at_once<H: Harness>(h: &H) {
     let opening = futures::future::join_all((0..6_i64).map(|process| async move {
         let store = h.open().await;
@@ -158,6 +162,7 @@ async fn many_processes_open_a_database_at_once<H: Harness>(h: &H) {
 }
 
 /// Opening a database that is in use changes nothing in it.
+// Guarantees: S2
 async fn opening_a_database_again_changes_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -172,6 +177,7 @@ async fn opening_a_database_again_changes_nothing<H: Harness>(h: &H) {
 }
 
 /// All stores on a database use one clock, and each write reads it once.
+// Guarantees: T1
 async fn all_processes_use_one_clock<H: Harness>(h: &H) {
     let (one, other) = (h.open().await, h.open().await);
     let mut seen = Vec::new();
@@ -196,6 +202,7 @@ async fn all_processes_use_one_clock<H: Harness>(h: &H) {
 }
 
 /// An error message shows the caller's text on one line, with its control characters escaped.
+// Guarantees: E2
 async fn error_messages_escape_control_characters<H: Harness>(h: &H) {
     let store = h.open().await;
     let text = "__alkstore_\u{1b}[31m\r\n\u{7}";

@@ -108,6 +108,7 @@ alkstore_macros::cases! {
 }
 
 /// The offsets of each stream are 1, 2, 3 and so on.
+// Guarantees: M1
 async fn offsets_count_from_one_in_each_stream<H: Harness>(h: &H) {
     let store = h.open().await;
     for expected in 1..=5 {
@@ -124,6 +125,7 @@ async fn offsets_count_from_one_in_each_stream<H: Harness>(h: &H) {
 }
 
 /// An event has its offset, stream, key, payload and time.
+// Guarantees: M3
 async fn an_event_has_the_published_values<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -146,6 +148,7 @@ async fn an_event_has_the_published_values<H: Harness>(h: &H) {
 }
 
 /// Keys are returned exactly. Events may have equal keys, and no key is not an empty key.
+// Guarantees: M3
 async fn a_key_is_stored_as_it_is_given<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -170,6 +173,8 @@ async fn a_key_is_stored_as_it_is_given<H: Harness>(h: &H) {
 }
 
 /// An event has the headers that it was published with, by every method, and in every read.
+#[expect(deprecated, reason = "covers `publish_with_headers` and its variants")]
+// Guarantees: Q19
 async fn headers_are_stored_with_their_event<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -199,6 +204,11 @@ async fn headers_are_stored_with_their_event<H: Harness>(h: &H) {
 }
 
 /// Every method that publishes refuses a key that is empty or has a NUL, and publishes nothing.
+#[expect(
+    deprecated,
+    reason = "only `publish_batch` mixes events with and without keys"
+)]
+// Guarantees: M3
 async fn an_empty_key_is_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -219,6 +229,7 @@ async fn an_empty_key_is_refused<H: Harness>(h: &H) {
 }
 
 /// Events with and without keys are read in the order in which they were published.
+// Guarantees: M3
 async fn events_are_read_in_offset_order_whatever_their_keys<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -243,6 +254,11 @@ async fn events_are_read_in_offset_order_whatever_their_keys<H: Harness>(h: &H) 
 }
 
 /// A batch returns one offset for each event, in its order and without a gap.
+#[expect(
+    deprecated,
+    reason = "only `publish_batch` mixes events with and without keys"
+)]
+// Guarantees: M3
 async fn a_batch_gets_consecutive_offsets_in_its_order<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -270,6 +286,11 @@ async fn a_batch_gets_consecutive_offsets_in_its_order<H: Harness>(h: &H) {
 }
 
 /// A batch with one invalid event publishes none, and uses no offset.
+#[expect(
+    deprecated,
+    reason = "only `publish_batch` mixes events with and without keys"
+)]
+// Guarantees: M3
 async fn a_batch_is_published_completely_or_not_at_all<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -281,14 +302,25 @@ async fn a_batch_is_published_completely_or_not_at_all<H: Harness>(h: &H) {
 }
 
 /// A batch without events succeeds and publishes nothing.
+// Guarantees: M3
 async fn an_empty_batch_publishes_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
-    assert_eq!(stream.publish_batch::<i64>(&[]).await.unwrap(), [0_i64; 0]);
+    assert_eq!(
+        stream
+            .clone()
+            .typed::<i64>()
+            .each(&[])
+            .send()
+            .await
+            .unwrap(),
+        [0_i64; 0]
+    );
     assert_eq!(stream.publish(&1).await.unwrap(), 1);
 }
 
 /// `created_at` is the time of the engine's clock, in a transaction and outside.
+// Guarantees: T1
 async fn created_at_is_the_time_of_the_engines_clock<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();

@@ -105,8 +105,8 @@ pub(crate) async fn read_all<E: Engine>(store: &Store<E>, stream: &str) -> Vec<S
 /// Returns a stream with the events 1 to `last`.
 pub(crate) async fn filled<E: Engine>(store: &Store<E>, last: i64) -> Stream<E> {
     let stream = store.stream("stream").unwrap();
-    let batch: Vec<_> = (1..=last).map(|n| (None, n)).collect();
-    stream.publish_batch(&batch).await.unwrap();
+    let batch: Vec<_> = (1..=last).collect();
+    stream.clone().typed().each(&batch).send().await.unwrap();
     stream
 }
 

@@ -40,7 +40,11 @@ async fn fill<E: Engine>(store: &Store<E>) {
         .await
         .unwrap();
     queue
-        .enqueue_batch(&[1; 5], plain().priority(9))
+        .clone()
+        .typed()
+        .each(&[1; 5])
+        .priority(9)
+        .send()
         .await
         .unwrap();
     let mut claims = queue.claim_batch("w", 4).await.unwrap().into_iter();
@@ -51,10 +55,14 @@ async fn fill<E: Engine>(store: &Store<E>) {
     outbox.enqueue(&"hello", plain()).await.unwrap();
 
     let unique = store.queue("unique", QueueOpts::default()).unwrap();
-    let kept = plain().unique_for(Duration::from_secs(5000));
     for key in ["ended", "runs again", "pending"] {
         unique
-            .enqueue_unique(key, &1, kept.clone(), OnConflict::Keep)
+            .clone()
+            .typed()
+            .job(&1)
+            .unique(key, OnConflict::Keep)
+            .unique_for(Duration::from_secs(5000))
+            .send()
             .await
             .unwrap();
     }
@@ -68,24 +76,25 @@ async fn fill<E: Engine>(store: &Store<E>) {
         .await
         .unwrap()
         .expect("a job is ready");
-    let again = unique.enqueue_unique("runs again", &2, plain(), OnConflict::RunAgain);
-    again.await.unwrap();
+    unique
+        .clone()
+        .typed()
+        .job(&2)
+        .unique("runs again", OnConflict::RunAgain)
+        .send()
+        .await
+        .unwrap();
     assert!(ended.ack().await.unwrap());
     unique.pause().await.unwrap();
 
     let stream = store.stream("orders").unwrap();
     stream.publish_with_key(Some("k"), &"first").await.unwrap();
-    stream
-        .publish_batch(&[(None, 2), (None, 3), (Some("é"), 4)])
-        .await
-        .unwrap();
+    stream.clone().typed().each(&[2, 3]).send().await.unwrap();
+    stream.publish_with_key(Some("é"), &4).await.unwrap();
     stream.trim_to(1).await.unwrap();
     stream.save_offset("billing", 3).await.unwrap();
     let trimmed = store.stream("trimmed").unwrap();
-    trimmed
-        .publish_batch(&[(None, 1), (None, 2)])
-        .await
-        .unwrap();
+    trimmed.clone().typed().each(&[1, 2]).send().await.unwrap();
     trimmed.trim_to(2).await.unwrap();
 
     store
@@ -124,6 +133,7 @@ pub(crate) async fn copy<E: Engine, F: Engine>(from: &Store<E>, to: &Store<F>) {
 }
 
 /// Every entry arrives as it was, and can also be written as JSON.
+// Guarantees: D1
 async fn a_copy_to_another_engine_and_back_changes_nothing<H: Harness>(h: &H) {
     let (store, other, back) = (h.open().await, reference(), H::new().await);
     fill(&store).await;
@@ -140,6 +150,7 @@ async fn a_copy_to_another_engine_and_back_changes_nothing<H: Harness>(h: &H) {
 }
 
 /// A database in any state that operations can lead to is copied completely.
+// Guarantees: D1
 async fn any_database_can_be_copied<H: Harness>(h: &H) {
     for _ in 0..3 {
         model::fill(h, 3).await;
@@ -155,6 +166,7 @@ async fn any_database_can_be_copied<H: Harness>(h: &H) {
 
 /// Ids, offsets and tokens that were used before a copy are not used again after it, even if the entries are
 /// gone.
+// Guarantees: D1
 async fn numbers_continue_after_a_copy<H: Harness>(h: &H) {
     let (first, store, last) = (reference(), h.open().await, reference());
     fill(&first).await;
@@ -187,9 +199,10 @@ async fn continues<E: Engine>(store: &Store<E>, id: i64, token: i64) {
 }
 
 /// A claim holds on the new database until its deadline, and counts as an attempt.
+// Guarantees: D1
 async fn a_copied_claim_lapses_and_its_job_runs_again<H: Harness>(h: &H) {
     let (store, target) = (reference(), h.open().await);
-    let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(100));
+    let opts = QueueOpts::default().lease(Duration::from_secs(100));
     let queue = store.queue("work", opts).unwrap();
     let id = queue.enqueue(&1, EnqueueOpts::default()).await.unwrap();
     queue.claim_one("w").await.unwrap().expect("a job is ready");
@@ -207,6 +220,7 @@ async fn a_copied_claim_lapses_and_its_job_runs_again<H: Harness>(h: &H) {
 }
 
 /// Nothing is written to a database that is in use.
+// Guarantees: D2
 async fn only_an_empty_database_is_a_target<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, reference());
     store.stream("s").unwrap().publish(&1).await.unwrap();
@@ -229,6 +243,7 @@ async fn only_an_empty_database_is_a_target<H: Harness>(h: &H) {
 
 /// A copy that was interrupted goes on under the same name. Entries that are gone from the source by then are
 /// not in the target.
+// Guarantees: D2
 async fn an_interrupted_copy_can_be_started_again<H: Harness>(h: &H) {
     let (store, target) = (h.open().await, H::new().await);
     fill(&store).await;
@@ -263,6 +278,7 @@ async fn an_interrupted_copy_can_be_started_again<H: Harness>(h: &H) {
 }
 
 /// Events are copied in advance, and later ones with the rest.
+// Guarantees: D2
 async fn events_are_copied_while_others_are_published<H: Harness>(h: &H) {
     let (store, target) = (h.open().await, reference());
     let stream = store.stream("s").unwrap();
@@ -283,6 +299,7 @@ async fn events_are_copied_while_others_are_published<H: Harness>(h: &H) {
 }
 
 /// An import that ends within a stream fails, and succeeds when it is repeated with all records.
+// Guarantees: D3
 async fn an_import_that_is_cut_off_does_not_finish<H: Harness>(h: &H) {
     let (source, target) = (reference(), h.open().await);
     fill(&source).await;
@@ -301,6 +318,7 @@ async fn an_import_that_is_cut_off_does_not_finish<H: Harness>(h: &H) {
 }
 
 /// Cron and paused schedules have a kind of record of their own. An engine without them refuses it.
+// Guarantees: CR15
 async fn cron_and_paused_schedules_are_copied_or_refused<H: Harness>(h: &H) {
     let (source, target) = (reference(), h.open().await);
     let queue = source
@@ -356,6 +374,7 @@ async fn cron_and_paused_schedules_are_copied_or_refused<H: Harness>(h: &H) {
 }
 
 /// A copy keeps the rules of a schedule, and its live job still holds it up. An engine without rules refuses them.
+// Guarantees: SB6
 async fn schedules_with_rules_are_copied_or_refused<H: Harness>(h: &H) {
     let (source, target) = (reference(), h.open().await);
     let queue = source.queue("q", QueueOpts::default()).unwrap().typed();
@@ -384,6 +403,7 @@ async fn schedules_with_rules_are_copied_or_refused<H: Harness>(h: &H) {
 }
 
 /// A copy keeps the notices and goes on leaving them, and its dead jobs leave no second one.
+// Guarantees: ND3
 async fn notices_of_deaths_are_copied_or_refused<H: Harness>(h: &H) {
     use crate::operate::deaths::{kill, take_notices, watched};
     let (source, target) = (reference(), h.open().await);

@@ -94,6 +94,7 @@ alkstore_macros::cases! {
 }
 
 /// Reads in a transaction return its own writes.
+// Guarantees: X4
 async fn a_transaction_reads_its_own_writes<H: Harness>(h: &H) {
     let store = h.open().await;
     store.stream("stream").unwrap().publish(&1).await.unwrap();
@@ -143,6 +144,7 @@ async fn a_transaction_reads_its_own_writes<H: Harness>(h: &H) {
 }
 
 /// Reads outside the transaction return nothing of it before the commit, in any process.
+// Guarantees: X4
 async fn others_see_nothing_before_the_commit<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut tx = store.begin_tx().await.unwrap();
@@ -168,6 +170,7 @@ async fn others_see_nothing_before_the_commit<H: Harness>(h: &H) {
 }
 
 /// Writes that a transaction has read back are gone after its rollback.
+// Guarantees: X4
 async fn writes_are_gone_after_the_rollback_even_if_they_were_read<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut tx = store.begin_tx().await.unwrap();
@@ -187,6 +190,7 @@ async fn writes_are_gone_after_the_rollback_even_if_they_were_read<H: Harness>(h
 }
 
 /// Limits, offsets and unknown consumers have the same meaning in a transaction as outside.
+// Guarantees: T5, X4
 async fn limits_and_offsets_work_alike_in_a_transaction<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut tx = store.begin_tx().await.unwrap();
@@ -225,6 +229,7 @@ async fn limits_and_offsets_work_alike_in_a_transaction<H: Harness>(h: &H) {
 
 /// A write outside the transaction that its task holds open succeeds, or fails with a transient
 /// error if the database has one writer. The transaction stays usable.
+// Guarantees: E3, X8
 async fn a_write_beside_an_open_transaction_does_not_hang<H: Harness>(h: &H) {
     let store = h.open_with_short_timeout().await;
     let mut tx = store.begin_tx().await.unwrap();
@@ -251,6 +256,7 @@ async fn a_write_beside_an_open_transaction_does_not_hang<H: Harness>(h: &H) {
 }
 
 /// A read outside the transaction that its task holds open returns at once.
+// Guarantees: X8
 async fn a_read_beside_an_open_transaction_returns_at_once<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use alkstore::worker::{Done, Outcome, Summary, Worker};
+use alkstore::worker::{Consumer, Done, Outcome, Summary, Worker};
 use alkstore::{
     Engine, EnqueueOpts, Error, Job, JobState, QueueOpts, Result, StopToken, Store, TypedQueue,
 };
@@ -187,13 +187,24 @@ fn jobs<E: Engine>(store: &Store<E>) -> TypedQueue<E, i64> {
     queue.typed()
 }
 
+/// Returns the consumer `billing` of the stream that `filled` creates.
+fn billing<E: Engine, T>(store: &Store<E>) -> Consumer<E, T> {
+    store.stream("stream").unwrap().typed().consumer("billing")
+}
+
+/// Returns `billing`, set to move an event to the queue `skipped` after `attempts` failures.
+fn skipping<E: Engine>(store: &Store<E>, attempts: u32) -> Consumer<E, i64> {
+    let skipped = store.queue("skipped", QueueOpts::default()).unwrap();
+    billing(store).skip_after(attempts, &skipped.typed())
+}
+
 /// Enqueues a job for each number.
 pub(crate) async fn put<E: Engine>(
     queue: &TypedQueue<E, i64>,
     numbers: impl IntoIterator<Item = i64>,
 ) -> Vec<i64> {
     let numbers: Vec<_> = numbers.into_iter().collect();
-    let ids = queue.enqueue_batch(&numbers, EnqueueOpts::default()).await;
+    let ids = queue.each(&numbers).send().await;
     ids.unwrap()
 }
 

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use alkstore::{Engine, EnqueueOpts, JobHandle, JobState, OnConflict, QueueOpts, Store};
+use alkstore::{Engine, JobHandle, JobState, OnConflict, QueueOpts, Store};
 use futures::future::{join_all, poll_immediate};
 use tokio::time::timeout;
 
@@ -12,6 +12,7 @@ use crate::run::current_thread;
 use crate::support::{DropPoint, drop_when_woken, eventually, on_thread, within};
 
 /// A claim that is dropped while it waits takes no job.
+// Guarantees: B2
 pub(super) async fn a_claim_dropped_while_it_waits_takes_no_job<H: Harness>(h: &H) {
     const CLAIMS: usize = 20;
     let store = h.open().await;
@@ -38,6 +39,7 @@ pub(super) async fn a_claim_dropped_while_it_waits_takes_no_job<H: Harness>(h: &
 
 /// A claim that is dropped at any point returns its job with the attempt, and concurrent claims
 /// succeed.
+// Guarantees: B2
 pub(super) async fn a_claim_dropped_midway_returns_its_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let points: Vec<_> = DropPoint::points().collect();
@@ -61,6 +63,7 @@ pub(super) async fn a_claim_dropped_midway_returns_its_job<H: Harness>(h: &H) {
 }
 
 /// Concurrent claims that run into a timeout of their callers hold no job.
+// Guarantees: B2
 pub(super) async fn claims_that_time_out_return_their_jobs<H: Harness>(h: &H) {
     const WORKERS: usize = 6;
     const CLAIMS: usize = 25;
@@ -116,6 +119,7 @@ async fn assert_held<H: Harness, E: Engine>(
 
 /// A waiting call that is not polled when its lane is free blocks no other call, of the same task
 /// or of another.
+// Guarantees: B3
 pub(super) async fn a_call_that_is_not_polled_blocks_no_other<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -146,6 +150,7 @@ pub(super) async fn a_call_that_is_not_polled_blocks_no_other<H: Harness>(h: &H)
 }
 
 /// A write that is not polled again after any of its round trips blocks no other write of the same row.
+// Guarantees: B3
 pub(super) async fn a_write_holds_no_row_between_its_polls<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let write = async |store: &Store<H::Engine>, kind| {
@@ -154,7 +159,11 @@ pub(super) async fn a_write_holds_no_row_between_its_polls<H: Harness>(h: &H) {
             0 => stream.publish(&1).await.map(drop),
             1 => store.try_lock("door", "owner", 60).await.map(drop),
             _ => queue
-                .enqueue_unique("key", &1, EnqueueOpts::default(), OnConflict::Replace)
+                .clone()
+                .typed()
+                .job(&1)
+                .unique("key", OnConflict::Replace)
+                .send()
                 .await
                 .map(drop),
         }
@@ -177,6 +186,7 @@ pub(super) async fn a_write_holds_no_row_between_its_polls<H: Harness>(h: &H) {
 
 /// Calls whose waker drops them block no other call, whether the lane or the close of the store
 /// wakes them. A stopped executor does this.
+// Guarantees: B3
 pub(super) async fn a_call_may_be_dropped_by_its_waker<H: Harness>(h: &H) {
     let store = h.open().await;
     for closes in [false, true] {

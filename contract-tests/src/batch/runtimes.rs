@@ -10,6 +10,7 @@ use crate::support::{offsets, on_thread, read_all, within};
 
 /// If the first waiting call belongs to a runtime that is dropped or no longer driven, the calls
 /// behind it and later ones still end.
+// Guarantees: B1
 pub(super) async fn a_stopped_runtime_blocks_no_other_call<H: Harness>(h: &H) {
     let store = h.open().await;
     for (round, end) in [End::NotDriven, End::Dropped, End::DroppedInCall]
@@ -70,6 +71,7 @@ enum End {
 
 /// Many short-lived runtimes share a store, and each ends with a call in progress. Calls on live
 /// runtimes neither fail nor hang.
+// Guarantees: B1
 pub(super) async fn calls_on_many_short_lived_runtimes_end<H: Harness>(h: &H) {
     const RUNTIMES: usize = 40;
     let store = h.open().await;
@@ -89,6 +91,7 @@ pub(super) async fn calls_on_many_short_lived_runtimes_end<H: Harness>(h: &H) {
 
 /// A runtime that is shut down in the background during its calls does not affect calls of other
 /// runtimes.
+// Guarantees: B1
 pub(super) async fn a_runtime_shut_down_in_the_background_does_not_affect_others<H: Harness>(
     h: &H,
 ) {
@@ -132,6 +135,7 @@ async fn enqueue_for_ever<E: Engine>(queue: Queue<E>) {
 
 /// A transaction releases its locks if it is dropped on a runtime that is no longer driven, or
 /// dropped with it.
+// Guarantees: B1
 pub(super) async fn a_transaction_dropped_on_a_stopped_runtime_releases_its_locks<H: Harness>(
     h: &H,
 ) {
@@ -161,6 +165,7 @@ async fn publish<E: Engine>(store: &Store<E>) -> i64 {
 
 /// A transaction that began on one runtime commits on another while the first is not driven, or
 /// fails and leaves nothing.
+// Guarantees: B1
 pub(super) async fn a_transaction_can_commit_on_another_runtime<H: Harness>(h: &H) {
     let store = h.open().await;
     let theirs = store.clone();

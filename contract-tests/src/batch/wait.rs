@@ -12,6 +12,7 @@ use crate::support::{error_of, is_store_closed, never, on_thread, within};
 
 /// A retry that waits for a transaction with an ack of the same claim blocks no other call of the
 /// queue. If the database has one writer, all of them wait for the transaction.
+// Guarantees: B3
 pub(super) async fn a_retry_that_waits_for_its_row_blocks_no_other_call<H: Harness>(h: &H) {
     let store = h.open().await;
     for commit in [true, false] {
@@ -56,6 +57,7 @@ async fn end<E: Engine>(tx: alkstore::Tx<E>, commit: bool) {
 }
 
 /// Concurrent calls with large payloads all succeed, and each returns the id of its own job.
+// Guarantees: B4
 pub(super) async fn concurrent_large_payloads_are_all_stored<H: Harness>(h: &H) {
     /// The number of concurrent calls, and the size of each payload.
     const SIZES: [(usize, usize); 2] = [(3, 300 << 10), (12, 120 << 10)];
@@ -77,6 +79,7 @@ pub(super) async fn concurrent_large_payloads_are_all_stored<H: Harness>(h: &H) 
 
 /// Calls that wait for the same transaction each end within their own timeout, counted from their
 /// start.
+// Guarantees: B5
 pub(super) async fn each_call_has_its_own_timeout<H: Harness>(h: &H) {
     let store = h.open_with_short_timeout().await;
     let mut tx = store.begin_tx().await.unwrap();
@@ -118,6 +121,7 @@ fn publish<E: Engine>(store: &Store<E>) -> JoinHandle<Duration> {
 }
 
 /// `close` ends waiting calls on every runtime at once.
+// Guarantees: B5
 pub(super) async fn close_ends_waiting_calls<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut tx = store.begin_tx().await.unwrap();

@@ -56,7 +56,7 @@ pub async fn work<H: Capture>(store: Store<H::Engine>) {
     let changes = store.stream("accounts").unwrap();
     let worker = store
         .worker("process", ())
-        .stream(&changes, "c", project::<H>);
+        .handle_tx(changes.clone().typed().consumer("c"), project::<H>);
     let ended = worker.run(StopToken::new()).await;
     panic!("a worker process ends: {ended:?}");
 }

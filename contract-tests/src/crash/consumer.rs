@@ -6,8 +6,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use alkstore::worker::{ConsumerOpts, Done, Failure, Received};
-use alkstore::{Engine, StopToken, Store, Stream, StreamEvent, Tx};
+use alkstore::worker::{Done, Failure, Received, ReceivedBatch};
+use alkstore::{Engine, StopToken, Store, Stream, Tx};
 use tokio::time::{Instant, sleep};
 
 use super::{DEFAULT_ROUNDS, Process, ROUNDS};
@@ -19,12 +19,13 @@ const PER_ROUND: i64 = 150;
 /// Adds one to the number of business rows. Some events fail twice in a row, after their effects.
 async fn count<H: Harness>(
     tx: &mut Tx<H::Engine>,
-    _: Received<()>,
+    event: Received<Store<H::Engine>>,
     n: i64,
 ) -> Result<Done, Failure> {
     static CALLS: AtomicI64 = AtomicI64::new(1);
     H::insert_row(tx.connection(), &fastrand::u128(..).to_string()).await?;
-    tx.append_tx("counted", None, &n).await?;
+    let counted = event.state.stream("counted")?.typed();
+    counted.event(&n).send_tx(tx).await?;
     if n % 211 == 0 && CALLS.fetch_add(1, Ordering::Relaxed) % 3 != 0 {
         return Err("not yet".into());
     }
@@ -33,8 +34,8 @@ async fn count<H: Harness>(
 
 async fn ignore<E: Engine>(
     _: &mut Tx<E>,
-    (): (),
-    _: Vec<(StreamEvent, i64)>,
+    _: ReceivedBatch<Store<E>>,
+    _: Vec<i64>,
 ) -> Result<Done, Failure> {
     Ok(Done)
 }
@@ -45,11 +46,11 @@ async fn ignore<E: Engine>(
 ///
 /// If the worker ends.
 pub async fn work<H: Harness>(store: Store<H::Engine>) {
-    let batch = |n| ConsumerOpts::default().batch(n);
+    let consumer = |name| store.stream(name).unwrap().typed().consumer("c");
     let worker = store
-        .worker("process", ())
-        .stream_with(&store.stream("events").unwrap(), "c", batch(20), count::<H>)
-        .stream_batch(&store.stream("backlog").unwrap(), "c", batch(500), ignore);
+        .worker("process", store.clone())
+        .handle_tx(consumer("events").per_commit(20), count::<H>)
+        .handle_tx(consumer("backlog").batches(500), ignore);
     let ended = worker.run(StopToken::new()).await;
     panic!("a worker process ends: {ended:?}");
 }
@@ -82,7 +83,10 @@ pub async fn run<H: Harness>(h: &H, command: impl Fn() -> Command) {
     let (store, last) = (h.open().await, (rounds + 1) * PER_ROUND);
     let events = store.stream("events").unwrap();
     events
-        .publish_batch(&Vec::from_iter((1..=last).map(|n| (None, n))))
+        .clone()
+        .typed()
+        .each(&Vec::from_iter(1..=last))
+        .send()
         .await
         .unwrap();
     let start = || Process(command().spawn().expect("a process starts"));
@@ -111,14 +115,11 @@ pub async fn compare_memory<H: Harness>(h: &H, command: impl Fn() -> Command) ->
     let large =
         std::env::var("ALKSTORE_BACKLOG").map_or(40_000_u32, |n| n.parse().expect("a number"));
     let (store, key, mut peaks) = (h.open().await, "k".repeat(100), [0; 2]);
-    let (stream, events) = (
-        store.stream("backlog").unwrap(),
-        vec![(Some(&*key), 0); 1000],
-    );
+    let stream = store.stream("backlog").unwrap().typed();
     for (backlog, peak) in [large / 10, large].into_iter().zip(&mut peaks) {
         let mut last = 0;
         for _ in 0..backlog.div_ceil(1000) {
-            last = stream.publish_batch(&events).await.unwrap()[999];
+            last = stream.each(&[0; 1000]).key(&key).send().await.unwrap()[999];
         }
         let process = Process(command().spawn().expect("a process starts"));
         reach(&stream, last, || *peak = memory(&process).max(*peak)).await;

@@ -26,7 +26,7 @@ fn sizes() -> (u32, u32, u32) {
 
 fn ledger<E: Engine>(store: &Store<E>) -> TypedQueue<E, u32> {
     let opts = QueueOpts::default()
-        .visibility_timeout(Duration::from_secs(1))
+        .lease(Duration::from_secs(1))
         .constant_backoff(Duration::ZERO)
         .max_attempts(1000);
     store.queue("ledger", opts).unwrap().typed()
@@ -60,8 +60,11 @@ async fn book<H: Capture>(
 /// If the worker ends.
 pub async fn work<H: Capture>(store: Store<H::Engine>) {
     let (stream, (_, _, backlog)) = (store.stream("payments").unwrap(), sizes());
-    let worker = store.worker("process", ()).max_backlog(backlog);
-    let worker = worker.stream_by_key_tx(&stream, &ledger(&store), 4, book::<H>);
+    let events = stream
+        .typed()
+        .by_key(ledger(&store).slots(4))
+        .max_backlog(backlog);
+    let worker = store.worker("process", ()).handle_tx(events, book::<H>);
     let ended = worker.run(StopToken::new()).await;
     panic!("a worker process ends: {ended:?}");
 }
@@ -83,6 +86,7 @@ pub async fn run<H: Capture>(h: &H, command: impl Fn() -> Command) {
         all.push((Some(&**account), n / keys));
     }
     for batch in all.chunks(1000) {
+        #[expect(deprecated, reason = "the builder derives keys from payloads")]
         stream.publish_batch(batch).await.unwrap();
     }
     let (events, mut processes) = (i64::from(events), Vec::new());

@@ -28,7 +28,7 @@ pub async fn work<E: Engine>(store: Store<E>) {
     let mut worker = store.worker("w", ()).schedules();
     for name in QUEUES {
         let queue = store.queue(name, QueueOpts::default()).unwrap().typed();
-        worker = worker.queue(&queue, 4, async |attempt, _: i64| {
+        worker = worker.handle(queue.slots(4), async |attempt, _: i64| {
             // A job that is enqueued by name has a long lease, for which a kill would take up the limit.
             if attempt.visibility_timeout_s == 1 {
                 sleep(Duration::from_millis(fastrand::u64(..200))).await;
@@ -136,9 +136,7 @@ async fn fill<H: Capture>(
     policy: Policy,
     seconds: u32,
 ) -> Result<()> {
-    let opts = QueueOpts::default()
-        .visibility_timeout(SECOND)
-        .max_attempts(1000);
+    let opts = QueueOpts::default().lease(SECOND).max_attempts(1000);
     let queue = store.queue(name, opts.clone())?;
     queue.set_policy(policy).await?;
     store
@@ -152,17 +150,14 @@ async fn fill<H: Capture>(
         .await?;
     let mut tx = store.begin_tx().await?;
     for round in 0..20 * seconds {
+        queue.clone().typed().job(&1).send_tx(&mut tx).await?;
         queue
-            .enqueue_tx(&mut tx, &1, EnqueueOpts::default())
-            .await?;
-        queue
-            .enqueue_tx(
-                &mut tx,
-                &1,
-                EnqueueOpts::default()
-                    .group((round % 9).to_string())
-                    .priority(1),
-            )
+            .clone()
+            .typed()
+            .job(&1)
+            .group(&(round % 9).to_string())
+            .priority(1)
+            .send_tx(&mut tx)
             .await?;
         H::call_sql(
             tx.connection(),

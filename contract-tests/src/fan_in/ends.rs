@@ -8,6 +8,7 @@ use futures::future::join_all;
 use super::*;
 
 /// In whatever way the last member ends, the follow-up is woken in another process, and knows of that end.
+// Guarantees: FI1
 pub(super) async fn each_way_to_end_tells_the_fan_in<H: Harness>(h: &H) {
     use MemberEnd::{Cancelled, Dead, Done, Expired};
     let Some(q) = open(h).await else { return };
@@ -99,6 +100,7 @@ pub(super) async fn each_way_to_end_tells_the_fan_in<H: Harness>(h: &H) {
 }
 
 /// A follow-up without members is pending from its commit on.
+// Guarantees: FI1
 pub(super) async fn a_fan_in_without_members_is_ready_at_once<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };
     let sent = q.send(0).await;
@@ -110,6 +112,7 @@ pub(super) async fn a_fan_in_without_members_is_ready_at_once<H: Harness>(h: &H)
 }
 
 /// A retry or a release is no end. After a death, neither a requeue nor a purge changes the counts or holds up the follow-up.
+// Guarantees: FI3
 pub(super) async fn the_first_end_of_a_member_is_final<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };
     let members = q.rows.each(&[0, 1, 2]).max_attempts(2).expires(HOUR);
@@ -131,6 +134,7 @@ pub(super) async fn the_first_end_of_a_member_is_final<H: Harness>(h: &H) {
 }
 
 /// The members of many fan-ins end side by side in two processes, alone and in batches. Each follow-up comes once.
+// Guarantees: FI1
 pub(super) async fn members_end_at_the_same_time<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };
     let other = Queues::of(h.open().await);
@@ -168,6 +172,7 @@ pub(super) async fn members_end_at_the_same_time<H: Harness>(h: &H) {
 
 /// The last two members end in transactions that are open together, and commit or roll back in either order. Neither waits for
 /// the other, and the follow-up for both.
+// Guarantees: FI4
 pub(super) async fn members_end_in_open_transactions<H: Harness>(h: &H) {
     let Some(q) = open(h).await.filter(|_| h.concurrent_writers()) else {
         return;

@@ -12,6 +12,7 @@ use crate::transfer::{copy, records, reference};
 
 /// The outputs of plain handlers, of those in a transaction and of batches reach the follow-up, without `keep_done`. It sends
 /// another fan-in.
+// Guarantees: FI3
 pub(super) async fn a_follow_up_reads_outputs_and_fans_out_again<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };
     for way in ["plain", "tx", "batch"] {
@@ -60,6 +61,7 @@ pub(super) async fn a_follow_up_reads_outputs_and_fans_out_again<H: Harness>(h: 
 }
 
 /// A page ends after 4 MiB.
+// Guarantees: FI3
 pub(super) async fn pages_of_members_are_bounded<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };
     let sent = q.send(4).await;
@@ -80,6 +82,7 @@ pub(super) async fn pages_of_members_are_bounded<H: Harness>(h: &H) {
 
 /// A follow-up expires while its members go on, and its queue knows when. Requeued, it waits for the rest and reads all. Its
 /// fan-in goes with the purge.
+// Guarantees: FI2
 pub(super) async fn a_follow_up_expires_and_is_requeued<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };
     let mut sent = Vec::new();
@@ -119,6 +122,7 @@ pub(super) async fn a_follow_up_expires_and_is_requeued<H: Harness>(h: &H) {
 }
 
 /// A cancel of the fan-in takes its live members along, also from a member's handler. One of the follow-up alone does not.
+// Guarantees: FI2
 pub(super) async fn a_fan_in_is_cancelled_with_its_members<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };
     let (cancelled, kept) = (q.send(3).await, q.send(1).await);
@@ -157,6 +161,7 @@ pub(super) async fn a_fan_in_is_cancelled_with_its_members<H: Harness>(h: &H) {
 }
 
 /// Two handlers cancel all members at the same time, their own too. One commits, and the follow-up reads all ends.
+// Guarantees: FI2
 pub(super) async fn members_cut_their_fan_in_short<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };
     let sent = q.send(5).await;
@@ -188,6 +193,7 @@ pub(super) async fn members_cut_their_fan_in_short<H: Harness>(h: &H) {
 }
 
 /// A member that another transaction cancels first has no effect, although its handler cancels the others.
+// Guarantees: FI2
 pub(super) async fn a_cancelled_member_cuts_nothing_short<H: Harness>(h: &H) {
     let Some(q) = open(h).await.filter(|_| h.concurrent_writers()) else {
         return;
@@ -220,6 +226,7 @@ pub(super) async fn a_cancelled_member_cuts_nothing_short<H: Harness>(h: &H) {
 }
 
 /// A follow-up that waits in its group, after its members, has the same place in a copy.
+// Guarantees: FI5
 pub(super) async fn a_copied_follow_up_keeps_its_place<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };
     q.sums
@@ -250,6 +257,7 @@ pub(super) async fn a_copied_follow_up_keeps_its_place<H: Harness>(h: &H) {
 }
 
 /// A follow-up joins its group after its members, which it does not hold up there, and not before its delay.
+// Guarantees: FI1
 pub(super) async fn members_and_follow_ups_have_groups_and_delays<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };
     q.rows
@@ -290,6 +298,7 @@ pub(super) async fn members_and_follow_ups_have_groups_and_delays<H: Harness>(h:
 }
 
 /// A drain runs a follow-up whose last member expires in a claim, and lets another expire on time.
+// Guarantees: FI1
 pub(super) async fn a_drain_follows_members_that_expire<H: Harness>(h: &H) {
     let Some(q) = open(h).await else { return };
     q.rows
@@ -322,6 +331,7 @@ pub(super) async fn a_drain_follows_members_that_expire<H: Harness>(h: &H) {
 }
 
 /// A rollback, a refused option and an engine without fan-ins leave nothing.
+// Guarantees: FI5
 pub(super) async fn a_fan_in_is_stored_wholly_or_not_at_all<H: Harness>(h: &H) {
     let q = Queues::of(h.open().await);
     let (members, follow_up) = (|| q.rows.each(&[0, 1]), || q.sums.job(&0));
@@ -356,6 +366,7 @@ pub(super) async fn a_fan_in_is_stored_wholly_or_not_at_all<H: Harness>(h: &H) {
 }
 
 /// A copy has the ends so far, and goes on: with live members, with none, and with a dead follow-up.
+// Guarantees: FI5
 pub(super) async fn fan_ins_are_copied_or_refused<H: Harness>(h: &H) {
     let (source, target) = (Queues::of(reference()), Queues::of(h.open().await));
     let (dead, due) = (source.send(1).await, source.send(1).await);

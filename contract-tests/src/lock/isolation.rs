@@ -4,6 +4,7 @@ use super::*;
 use crate::Harness;
 
 /// The commit or rollback of a transaction neither acquires nor releases a lock.
+// Guarantees: L5
 pub(super) async fn a_lock_is_not_part_of_a_transaction<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     for commit in [false, true] {
@@ -35,6 +36,7 @@ pub(super) async fn a_lock_is_not_part_of_a_transaction<H: Harness>(h: &H) {
 }
 
 /// Closing a store releases no lock, and its owner gets the same lock through another store.
+// Guarantees: L2
 pub(super) async fn a_lock_outlives_its_store<H: Harness>(h: &H) {
     let store = h.open().await;
     let token = held(&store, "a", 60).await.token();
@@ -47,6 +49,7 @@ pub(super) async fn a_lock_outlives_its_store<H: Harness>(h: &H) {
 }
 
 /// Locks are separate, however similar their names are.
+// Guarantees: L1
 pub(super) async fn locks_of_different_names_are_separate<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut locks = Vec::new();

@@ -4,6 +4,7 @@ use crate::Harness;
 use crate::support::{Clock, assert_invalid_argument, attempts, error_of};
 
 /// `try_lock` returns `None` while another owner holds the lock, and the lock after its release.
+// Guarantees: L1
 pub(super) async fn a_lock_has_one_owner_until_it_is_released<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let lock = held(&store, "a", 60).await;
@@ -17,6 +18,7 @@ pub(super) async fn a_lock_has_one_owner_until_it_is_released<H: Harness>(h: &H)
 }
 
 /// A lock is held up to and including the second of its deadline, and free one second later.
+// Guarantees: T2, L1
 pub(super) async fn a_lock_holds_through_its_deadline_and_lapses_after_it<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let clock = Clock::new(h, &store);
@@ -51,6 +53,7 @@ pub(super) async fn a_lock_holds_through_its_deadline_and_lapses_after_it<H: Har
 
 /// A renewal sets the deadline to the current time plus the time to live, be that later or sooner
 /// than before.
+// Guarantees: L1
 pub(super) async fn renew_counts_from_now<H: Harness>(h: &H) {
     let store = h.open().await;
     let lock = held(&store, "a", 1000).await;
@@ -67,6 +70,7 @@ pub(super) async fn renew_counts_from_now<H: Harness>(h: &H) {
 }
 
 /// After its deadline a lock cannot be renewed or released, even if it was not acquired again.
+// Guarantees: L1
 pub(super) async fn a_lapsed_lock_cannot_be_renewed_or_released<H: Harness>(h: &H) {
     let store = h.open().await;
     let lock = held(&store, "a", 60).await;
@@ -79,6 +83,7 @@ pub(super) async fn a_lapsed_lock_cannot_be_renewed_or_released<H: Harness>(h: &
 
 /// An owner that calls `try_lock` again while it holds the lock gets the same token and the same
 /// deadline.
+// Guarantees: L2
 pub(super) async fn an_owner_that_locks_again_gets_the_same_lock<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let lock = held(&store, "a", 1000).await;
@@ -101,6 +106,7 @@ pub(super) async fn an_owner_that_locks_again_gets_the_same_lock<H: Harness>(h: 
 }
 
 /// A time to live below one second is an invalid argument, and nothing changes.
+// Guarantees: T6
 pub(super) async fn a_ttl_below_one_second_is_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     for ttl in [0, -1, i64::MIN] {
@@ -117,6 +123,7 @@ pub(super) async fn a_ttl_below_one_second_is_refused<H: Harness>(h: &H) {
 }
 
 /// A time to live of `i64::MAX` saturates: the lock never lapses.
+// Guarantees: T4
 pub(super) async fn the_greatest_ttl_saturates<H: Harness>(h: &H) {
     const CENTURY: i64 = 100 * 365 * 86_400;
     let store = h.open().await;
@@ -131,6 +138,7 @@ pub(super) async fn the_greatest_ttl_saturates<H: Harness>(h: &H) {
 }
 
 /// After the clock is set back, a lock holds for its last `ttl` from the first call of another owner.
+// Guarantees: T7
 pub(super) async fn a_lock_of_a_clock_ahead_lapses_after_its_ttl<H: Harness>(h: &H) {
     if Extension::LeaseCorrection.skips(h) {
         return;

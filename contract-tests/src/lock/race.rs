@@ -7,6 +7,7 @@ use crate::Harness;
 use crate::support::within;
 
 /// Of many concurrent callers one gets the lock, and the others get `None`, not an error.
+// Guarantees: E1, L4
 pub(super) async fn one_of_many_concurrent_callers_gets_the_lock<H: Harness>(h: &H) {
     let stores = [h.open().await, h.open().await];
     for round in 0..5 {
@@ -25,6 +26,7 @@ pub(super) async fn one_of_many_concurrent_callers_gets_the_lock<H: Harness>(h: 
 }
 
 /// Owners in several processes never hold the lock at the same time, and tokens are never reused.
+// Guarantees: L1, L4
 pub(super) async fn holders_of_a_lock_never_overlap<H: Harness>(h: &H) {
     let stores = [h.open().await, h.open().await];
     let holders = Arc::new(AtomicUsize::new(0));

@@ -11,16 +11,23 @@ use crate::{Extension, Harness};
 const PAST_THE_LEASE: Duration = Duration::from_millis(2100);
 
 /// Each call is an owner of its own. The lock is free after a result, an error and a drop.
+// Guarantees: L7
 pub(super) async fn with_lock_runs_alone_and_releases_at_any_end<H: Harness>(h: &H) {
     let store = h.open().await;
-    let token = || store.with_lock("door", 60, async |lock| Ok::<_, Error>(lock.token()));
-    let nested = store.with_lock("door", 60, async |_| token().await);
+    let token = || {
+        store.run_locked("door", Duration::from_secs(60), async |lock| {
+            Ok::<_, Error>(lock.token())
+        })
+    };
+    let nested = store.run_locked("door", Duration::from_secs(60), async |_| token().await);
     assert_eq!(nested.await.unwrap(), Some(None));
-    let failed = store.with_lock("door", 60, async |_| Err::<(), _>(Error::Closed));
+    let failed = store.run_locked("door", Duration::from_secs(60), async |_| {
+        Err::<(), _>(Error::Closed)
+    });
     assert!(matches!(failed.await, Err(Error::Closed)));
 
     let started = Notify::new();
-    let endless = store.with_lock("door", 60, async |_| {
+    let endless = store.run_locked("door", Duration::from_secs(60), async |_| {
         started.notify_one();
         std::future::pending::<Result<(), Error>>().await
     });
@@ -32,9 +39,10 @@ pub(super) async fn with_lock_runs_alone_and_releases_at_any_end<H: Harness>(h: 
 }
 
 /// The lease is renewed although the body is not polled.
+// Guarantees: L7
 pub(super) async fn with_lock_renews_while_its_body_blocks<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
-    let kept = store.with_lock("door", 1, async |lock| {
+    let kept = store.run_locked("door", Duration::from_secs(1), async |lock| {
         std::thread::sleep(PAST_THE_LEASE);
         Ok::<_, Error>(refused(&other, "b").await && !lock.lost.is_cancelled())
     });
@@ -42,12 +50,13 @@ pub(super) async fn with_lock_renews_while_its_body_blocks<H: Harness>(h: &H) {
 }
 
 /// A transaction that asserts the lock and takes longer than the lease does not lose it.
+// Guarantees: L7
 pub(super) async fn with_lock_outlasts_a_transaction_of_its_body<H: Harness>(h: &H) {
     if Extension::Upkeep.skips(h) {
         return;
     }
     let store = h.open().await;
-    let kept = store.with_lock("door", 1, async |lock| {
+    let kept = store.run_locked("door", Duration::from_secs(1), async |lock| {
         let mut tx = store.begin_tx().await?;
         assert!(tx.assert_lock(lock).await?);
         tokio::time::sleep(PAST_THE_LEASE).await;
@@ -59,9 +68,10 @@ pub(super) async fn with_lock_outlasts_a_transaction_of_its_body<H: Harness>(h: 
 }
 
 /// The token is cancelled after another owner has taken over, whose lock the end of the body leaves alone.
+// Guarantees: L7
 pub(super) async fn with_lock_cancels_its_token_when_the_lock_is_lost<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
-    let ran = store.with_lock("door", 1, async |lock| {
+    let ran = store.run_locked("door", Duration::from_secs(1), async |lock| {
         while refused(&other, "b").await {
             h.advance(10);
         }

@@ -3,6 +3,7 @@ use crate::Harness;
 
 /// `renew` and `release` affect their own acquisition only, even if the same owner holds the lock
 /// again.
+// Guarantees: L3
 pub(super) async fn a_previous_holder_cannot_renew_or_release_the_lock<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     // The same owner after a restart also makes a new acquisition.
@@ -23,6 +24,7 @@ pub(super) async fn a_previous_holder_cannot_renew_or_release_the_lock<H: Harnes
 }
 
 /// After a release every handle of the acquisition is without effect.
+// Guarantees: L3
 pub(super) async fn a_released_lock_cannot_be_renewed_or_released_again<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let lock = held(&store, "a", 60).await;
@@ -37,6 +39,7 @@ pub(super) async fn a_released_lock_cannot_be_renewed_or_released_again<H: Harne
 }
 
 /// Each new acquisition has a greater token, after a release or a lapse and for any owner.
+// Guarantees: L3
 pub(super) async fn tokens_grow_with_each_acquisition<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut last = i64::MIN;
@@ -60,6 +63,7 @@ pub(super) async fn tokens_grow_with_each_acquisition<H: Harness>(h: &H) {
 }
 
 /// Tokens continue to grow after a restart, for held and free locks.
+// Guarantees: S3, L3
 pub(super) async fn tokens_grow_across_a_restart<H: Harness>(h: &H) {
     let mut last = i64::MIN;
     for released in [true, false, true, true] {
@@ -76,6 +80,7 @@ pub(super) async fn tokens_grow_across_a_restart<H: Harness>(h: &H) {
 }
 
 /// A paused holder has a lower token than the next one, so that its late writes can be refused.
+// Guarantees: L3
 pub(super) async fn a_paused_holder_has_a_lower_token_than_the_next<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let paused = held(&store, "a", 60).await;
@@ -91,6 +96,7 @@ pub(super) async fn a_paused_holder_has_a_lower_token_than_the_next<H: Harness>(
 }
 
 /// A transaction can check that a lock is held. The former owner of a lock cannot commit guarded writes.
+// Guarantees: L6
 pub(super) async fn a_transaction_can_rely_on_a_lock<H: Harness>(h: &H) {
     let store = h.open().await;
     let check = async |lock: &Lock<H::Engine>| {

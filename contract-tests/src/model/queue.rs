@@ -132,11 +132,19 @@ impl<H: Harness> EngineUnderTest<'_, H> {
             }
             Op::EnqueueBatch(queue, settings, opts, payloads) => {
                 let queue = self.stores[store].queue(QUEUES[*queue], settings.clone())?;
+                #[expect(
+                    deprecated,
+                    reason = "the builder rounds times up and rejects expired jobs"
+                )]
                 let ids = queue.enqueue_batch(payloads, opts.clone()).await?;
                 Ok(self.known.enqueued(&ids))
             }
             Op::EnqueueUnique(queue, settings, opts, (payload, key, on_conflict)) => {
                 let queue = self.stores[store].queue(QUEUES[*queue], settings.clone())?;
+                #[expect(
+                    deprecated,
+                    reason = "the builder rounds times up and rejects expired jobs"
+                )]
                 let job = queue.enqueue_unique(key, payload, opts.clone(), *on_conflict);
                 Ok(self.known.unique(job.await?))
             }

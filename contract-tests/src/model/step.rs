@@ -123,6 +123,10 @@ impl<H: Harness> Stepper<H> {
             }
             Step::EnqueueWith(queue, settings, opts, payload) => {
                 let queue = self.outside.queue(QUEUES[*queue], settings.clone())?;
+                #[expect(
+                    deprecated,
+                    reason = "the builder rounds times up and rejects expired jobs"
+                )]
                 let id = queue.enqueue_tx(tx, payload, opts.clone()).await?;
                 Ok(self.known.enqueued(&[id]))
             }

@@ -76,6 +76,10 @@ impl<H: Harness> EngineUnderTest<'_, H> {
                 let offset = stream(number)?.publish_with_key(*key, payload).await?;
                 Ok(Observation::Offsets(vec![offset]))
             }
+            #[expect(
+                deprecated,
+                reason = "only `publish_batch` mixes events with and without keys"
+            )]
             Op::PublishBatch(number, events) => Ok(Observation::Offsets(
                 stream(number)?.publish_batch(events).await?,
             )),

@@ -140,6 +140,7 @@ async fn refused_by_an_applications_transaction<H: Harness>(
 
 /// Every method that takes a shared name refuses one that is empty, blank or too long, or has a
 /// NUL, before it serializes the payload.
+// Guarantees: N1
 pub(super) async fn invalid_shared_names_are_refused_by_every_method<H: Harness>(h: &H) {
     let store = h.open().await;
     for name in invalid_names() {
@@ -148,6 +149,7 @@ pub(super) async fn invalid_shared_names_are_refused_by_every_method<H: Harness>
 }
 
 /// The methods of a transaction refuse the same names, and the transaction stays usable.
+// Guarantees: N1
 pub(super) async fn invalid_shared_names_are_refused_by_a_transaction<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut tx = store.begin_tx().await.unwrap();
@@ -160,6 +162,7 @@ pub(super) async fn invalid_shared_names_are_refused_by_a_transaction<H: Harness
 }
 
 /// The methods refuse the same names in a transaction that the application began.
+// Guarantees: N1
 pub(super) async fn invalid_shared_names_are_refused_by_an_applications_transaction<H: Harness>(
     h: &H,
 ) {
@@ -168,6 +171,7 @@ pub(super) async fn invalid_shared_names_are_refused_by_an_applications_transact
 
 /// Every method refuses a shared name that starts with the library's prefix, before it serializes
 /// the payload.
+// Guarantees: N2
 pub(super) async fn reserved_names_are_refused_by_every_method<H: Harness>(h: &H) {
     let store = h.open().await;
     for name in reserved_names() {
@@ -176,6 +180,7 @@ pub(super) async fn reserved_names_are_refused_by_every_method<H: Harness>(h: &H
 }
 
 /// The methods of a transaction refuse reserved names, and the transaction stays usable.
+// Guarantees: N2
 pub(super) async fn reserved_names_are_refused_by_a_transaction<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut tx = store.begin_tx().await.unwrap();
@@ -188,11 +193,13 @@ pub(super) async fn reserved_names_are_refused_by_a_transaction<H: Harness>(h: &
 }
 
 /// The methods refuse reserved names in a transaction that the application began.
+// Guarantees: N2
 pub(super) async fn reserved_names_are_refused_by_an_applications_transaction<H: Harness>(h: &H) {
     refused_by_an_applications_transaction(h, reserved_names(), assert_reserved).await;
 }
 
 /// Every method refuses an invalid name of a consumer, worker or owner, and changes nothing.
+// Guarantees: N3
 pub(super) async fn invalid_local_names_are_refused_by_every_method<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -231,6 +238,7 @@ pub(super) async fn invalid_local_names_are_refused_by_every_method<H: Harness>(
 }
 
 /// The methods of a transaction refuse invalid names of consumers.
+// Guarantees: N3
 pub(super) async fn invalid_local_names_are_refused_by_a_transaction<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut tx = store.begin_tx().await.unwrap();
@@ -251,14 +259,12 @@ pub(super) async fn invalid_local_names_are_refused_by_a_transaction<H: Harness>
 }
 
 /// Names of consumers, workers and owners may start with the library's prefix, and so may keys.
+// Guarantees: N3
 pub(super) async fn local_names_may_start_with_the_reserved_prefix<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
     let queue = store.queue("queue", QueueOpts::default()).unwrap();
-    queue
-        .enqueue_batch(&[1, 2], EnqueueOpts::default())
-        .await
-        .unwrap();
+    queue.clone().typed().each(&[1, 2]).send().await.unwrap();
     let outbox = store.outbox("outbox").unwrap();
     for name in &reserved_names()[..2] {
         stream.publish_with_key(Some(name), &0).await.unwrap();
@@ -278,6 +284,7 @@ pub(super) async fn local_names_may_start_with_the_reserved_prefix<H: Harness>(h
 
 /// A shared name may contain the prefix after its start, and may start with text that is only
 /// similar to it.
+// Guarantees: N2
 pub(super) async fn the_reserved_prefix_must_match_exactly_at_the_start<H: Harness>(h: &H) {
     let store = h.open().await;
     for name in [
@@ -297,6 +304,7 @@ pub(super) async fn the_reserved_prefix_must_match_exactly_at_the_start<H: Harne
 }
 
 /// No queue handle, transaction or schedule can use the queue behind an outbox.
+// Guarantees: N5
 pub(super) async fn the_queue_behind_an_outbox_cannot_be_used_directly<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = store.outbox("mail").unwrap();

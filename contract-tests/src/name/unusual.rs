@@ -31,6 +31,7 @@ fn unusual_names() -> Vec<String> {
 }
 
 /// Any valid name works for a stream, a consumer and a key, and is returned as it was given.
+// Guarantees: N4
 pub(super) async fn unusual_names_work_for_streams_and_consumers<H: Harness>(h: &H) {
     let store = h.open().await;
     let names = unusual_names();
@@ -60,6 +61,7 @@ pub(super) async fn unusual_names_work_for_streams_and_consumers<H: Harness>(h: 
 }
 
 /// Any valid name works for a queue and a worker.
+// Guarantees: N4
 pub(super) async fn unusual_names_work_for_queues_and_workers<H: Harness>(h: &H) {
     let store = h.open().await;
     let names = unusual_names();
@@ -84,6 +86,7 @@ pub(super) async fn unusual_names_work_for_queues_and_workers<H: Harness>(h: &H)
 }
 
 /// Any valid name works for an outbox, the longest too.
+// Guarantees: N4
 pub(super) async fn unusual_names_work_for_outboxes<H: Harness>(h: &H) {
     let store = h.open().await;
     let names = unusual_names();
@@ -112,6 +115,7 @@ pub(super) async fn unusual_names_work_for_outboxes<H: Harness>(h: &H) {
 }
 
 /// Any valid name works for a lock and an owner.
+// Guarantees: N4
 pub(super) async fn unusual_names_work_for_locks_and_owners<H: Harness>(h: &H) {
     let store = h.open().await;
     let names = unusual_names();
@@ -125,6 +129,7 @@ pub(super) async fn unusual_names_work_for_locks_and_owners<H: Harness>(h: &H) {
 }
 
 /// Any valid name works for a schedule.
+// Guarantees: N4
 pub(super) async fn unusual_names_work_for_schedules<H: Harness>(h: &H) {
     let store = h.open().await;
     let names = unusual_names();
@@ -142,6 +147,7 @@ pub(super) async fn unusual_names_work_for_schedules<H: Harness>(h: &H) {
 }
 
 /// Any valid name works for a channel, and the wake returns it as it was given.
+// Guarantees: N4
 pub(super) async fn unusual_names_work_for_channels<H: Harness>(h: &H) {
     let store = h.open().await;
     for name in unusual_names() {
@@ -155,6 +161,7 @@ pub(super) async fn unusual_names_work_for_channels<H: Harness>(h: &H) {
 }
 
 /// The methods of a transaction take every valid name.
+// Guarantees: N4
 pub(super) async fn unusual_names_work_in_a_transaction<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut tx = store.begin_tx().await.unwrap();
@@ -190,6 +197,7 @@ pub(super) async fn unusual_names_work_in_a_transaction<H: Harness>(h: &H) {
 }
 
 /// Two long names that differ only at their end are different names in every mechanism.
+// Guarantees: N4
 pub(super) async fn long_names_are_compared_to_their_end<H: Harness>(h: &H) {
     let same = "n".repeat(63);
     let longer = "n".repeat(254);
@@ -199,6 +207,7 @@ pub(super) async fn long_names_are_compared_to_their_end<H: Harness>(h: &H) {
 }
 
 /// Names are different if they differ in case, in trailing blanks or in the encoding of an accent.
+// Guarantees: N4
 pub(super) async fn names_are_compared_byte_by_byte<H: Harness>(h: &H) {
     two_names_are_two(h, "name", "Name").await;
     two_names_are_two(h, "blank", "blank ").await;

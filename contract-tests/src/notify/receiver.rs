@@ -14,6 +14,7 @@ use crate::support::{
 };
 
 /// A wake that arrives while no `recv` waits is returned by the next one.
+// Guarantees: W5
 pub(super) async fn a_wake_is_kept_until_it_is_received<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut wakes = store.listen("channel").await.unwrap();
@@ -25,6 +26,7 @@ pub(super) async fn a_wake_is_kept_until_it_is_received<H: Harness>(h: &H) {
 }
 
 /// A `recv` that is dropped while it waits loses no wake.
+// Guarantees: W5
 pub(super) async fn a_dropped_recv_loses_no_wake<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut wakes = store.listen("channel").await.unwrap();
@@ -38,6 +40,7 @@ pub(super) async fn a_dropped_recv_loses_no_wake<H: Harness>(h: &H) {
 }
 
 /// `try_recv` returns `None` without a wake, each wake once, and `Closed` from the close on.
+// Guarantees: W6
 pub(super) async fn try_recv_returns_none_a_wake_or_closed<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut wakes = store.listen("channel").await.unwrap();
@@ -53,6 +56,7 @@ pub(super) async fn try_recv_returns_none_a_wake_or_closed<H: Harness>(h: &H) {
 
 /// `recv_timeout` returns `None` after its timeout, a wake at once, and `Closed` from the close
 /// on.
+// Guarantees: W6
 pub(super) async fn recv_timeout_returns_none_a_wake_or_closed<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut wakes = store.listen("channel").await.unwrap();
@@ -73,6 +77,7 @@ pub(super) async fn recv_timeout_returns_none_a_wake_or_closed<H: Harness>(h: &H
 }
 
 /// `recv` returns a wake, and `None` once the store is closed, also if it waits then.
+// Guarantees: W6
 pub(super) async fn recv_returns_a_wake_or_none_once_closed<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut wakes = store.listen("channel").await.unwrap();
@@ -89,6 +94,7 @@ pub(super) async fn recv_returns_a_wake_or_none_once_closed<H: Harness>(h: &H) {
 }
 
 /// As a `futures::Stream` a receiver yields its wakes, and ends when it is closed.
+// Guarantees: W6
 pub(super) async fn a_receiver_is_a_stream_of_wakes<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut wakes = store.listen("channel").await.unwrap();
@@ -99,6 +105,7 @@ pub(super) async fn a_receiver_is_a_stream_of_wakes<H: Harness>(h: &H) {
 }
 
 /// A notify wakes all receivers of its channel, those of one store and those of others.
+// Guarantees: W5
 pub(super) async fn every_receiver_of_a_channel_is_woken<H: Harness>(h: &H) {
     let stores = [h.open().await, h.open().await];
     let mut receivers = Vec::new();
@@ -112,6 +119,7 @@ pub(super) async fn every_receiver_of_a_channel_is_woken<H: Harness>(h: &H) {
 }
 
 /// Dropping a receiver does not affect others, and a new one of the same channel works.
+// Guarantees: W5
 pub(super) async fn a_dropped_receiver_does_not_affect_others<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut kept = store.listen("channel").await.unwrap();
@@ -127,6 +135,7 @@ pub(super) async fn a_dropped_receiver_does_not_affect_others<H: Harness>(h: &H)
 }
 
 /// Closing a store closes the receivers of all its clones, and those of no other store.
+// Guarantees: S4, W7
 pub(super) async fn closing_a_store_closes_its_own_receivers_only<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let clone = store.clone();
@@ -151,6 +160,7 @@ pub(super) async fn closing_a_store_closes_its_own_receivers_only<H: Harness>(h:
 }
 
 /// A receiver works in whichever task it is.
+// Guarantees: W6
 pub(super) async fn a_receiver_can_move_between_tasks<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut wakes = store.listen("channel").await.unwrap();
@@ -166,6 +176,7 @@ pub(super) async fn a_receiver_can_move_between_tasks<H: Harness>(h: &H) {
 }
 
 /// A `listen` that is dropped midway does not affect a later one.
+// Guarantees: W5
 pub(super) async fn a_dropped_listen_does_not_affect_later_ones<H: Harness>(h: &H) {
     let store = h.open().await;
     for when in DropPoint::points() {
@@ -179,6 +190,7 @@ pub(super) async fn a_dropped_listen_does_not_affect_later_ones<H: Harness>(h: &
 
 /// If the engine can lose its database for good, the loss closes every receiver. On other engines
 /// they continue.
+// Guarantees: W7
 pub(super) async fn losing_the_database_closes_its_receivers<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut wakes = store.listen("channel").await.unwrap();
@@ -197,6 +209,7 @@ pub(super) async fn losing_the_database_closes_its_receivers<H: Harness>(h: &H) 
 
 /// A waker that drops its receiver blocks neither the notify nor other receivers. A stopped
 /// executor does this.
+// Guarantees: W5
 pub(super) async fn a_receiver_may_be_dropped_by_its_waker<H: Harness>(h: &H) {
     let store = h.open().await;
     for closes in [false, true] {

@@ -6,6 +6,7 @@ use crate::Harness;
 use crate::support::{error_of, never, read_all, refused, within};
 
 /// A notify in a transaction wakes the receivers of every process at the commit, and not before.
+// Guarantees: W3
 pub(super) async fn a_notify_in_a_transaction_wakes_at_the_commit<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut own = store.listen("channel").await.unwrap();
@@ -23,6 +24,7 @@ pub(super) async fn a_notify_in_a_transaction_wakes_at_the_commit<H: Harness>(h:
 
 /// A notify in a transaction that is rolled back or dropped never wakes a receiver, not even at
 /// the commit of another transaction.
+// Guarantees: W3
 pub(super) async fn a_rolled_back_notify_wakes_no_receiver<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut own = store.listen("channel").await.unwrap();
@@ -45,6 +47,7 @@ pub(super) async fn a_rolled_back_notify_wakes_no_receiver<H: Harness>(h: &H) {
 
 /// A notify that joins a transaction of the application wakes at the commit, and never after a
 /// rollback.
+// Guarantees: X3, W3
 pub(super) async fn a_notify_in_an_applications_transaction_wakes_at_the_commit<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     for commit in [false, true] {
@@ -72,6 +75,7 @@ pub(super) async fn a_notify_in_an_applications_transaction_wakes_at_the_commit<
 }
 
 /// A notify that returns an error wakes no receiver.
+// Guarantees: W5
 pub(super) async fn a_refused_notify_wakes_no_receiver<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut wakes = store.listen("channel").await.unwrap();
@@ -86,6 +90,7 @@ pub(super) async fn a_refused_notify_wakes_no_receiver<H: Harness>(h: &H) {
 
 /// If the engine has a limit for the payload of a notify, it is exactly the first encoded size
 /// that is refused. Other engines accept a large payload.
+// Guarantees: P5
 pub(super) async fn the_notify_limit_applies_to_the_encoded_payload<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut wakes = store.listen("channel").await.unwrap();
@@ -132,6 +137,7 @@ pub(super) async fn the_notify_limit_applies_to_the_encoded_payload<H: Harness>(
 }
 
 /// A payload that a notify refuses never reaches the database, and the transaction stays usable.
+// Guarantees: P5
 pub(super) async fn a_payload_that_is_too_large_leaves_the_transaction_usable<H: Harness>(h: &H) {
     let store = h.open().await;
     let large = "x".repeat(h.notify_limit().unwrap_or(100_000));

@@ -23,6 +23,7 @@ async fn record<E: Engine>(store: &Store<E>, worker: &str, queues: &[&str]) {
 }
 
 /// Other processes see the attempts of a worker by their end, under the name of the outbox.
+// Guarantees: AC1
 pub(super) async fn a_worker_records_its_activity_at_its_stop<H: Harness>(h: &H) {
     if Extension::Activity.skips(h) {
         return;
@@ -31,12 +32,15 @@ pub(super) async fn a_worker_records_its_activity_at_its_stop<H: Harness>(h: &H)
     let outbox = store.outbox("mail").unwrap();
     outbox
         .queue()
-        .enqueue_batch(&[0, 1, 2, 3, 4, 5, 6], EnqueueOpts::default())
+        .clone()
+        .typed()
+        .each(&[0, 1, 2, 3, 4, 5, 6])
+        .send()
         .await
         .unwrap();
-    let worker = store
-        .worker("w", stop.clone())
-        .outbox(&outbox, 1, async |attempt, n: i64| {
+    let worker = store.worker("w", stop.clone()).handle(
+        outbox.clone().typed().slots(1),
+        async |attempt, n: i64| {
             let (after, error) = (Duration::from_secs(600), "refused".to_owned());
             if n == 6 {
                 attempt.state.cancel();
@@ -47,7 +51,8 @@ pub(super) async fn a_worker_records_its_activity_at_its_stop<H: Harness>(h: &H)
                 3 => Outcome::Snooze(after),
                 _ => Outcome::Done,
             })
-        });
+        },
+    );
     within(h, worker.run(stop)).await.unwrap();
     let [mail] = &h.open().await.activity().await.unwrap()[..] else {
         panic!("one queue was active")
@@ -62,6 +67,7 @@ pub(super) async fn a_worker_records_its_activity_at_its_stop<H: Harness>(h: &H)
 }
 
 /// No record is lost, whatever the order of its queues.
+// Guarantees: AC1
 pub(super) async fn concurrent_records_of_activity_add_up<H: Harness>(h: &H) {
     if Extension::Activity.skips(h) {
         return;
@@ -85,6 +91,7 @@ pub(super) async fn concurrent_records_of_activity_add_up<H: Harness>(h: &H) {
 }
 
 /// Restarts displace the earliest workers of their queue, whose attempts still count.
+// Guarantees: AC2
 pub(super) async fn activity_keeps_the_latest_workers<H: Harness>(h: &H) {
     if Extension::Activity.skips(h) {
         return;
@@ -112,6 +119,7 @@ pub(super) async fn activity_keeps_the_latest_workers<H: Harness>(h: &H) {
 
 /// Minutes are kept for an hour and workers for a day. A record in any queue deletes older rows, and those of a
 /// clock that was ahead.
+// Guarantees: AC2
 pub(super) async fn old_activity_is_deleted<H: Harness>(h: &H) {
     if Extension::Activity.skips(h) {
         return;
@@ -144,6 +152,7 @@ pub(super) async fn old_activity_is_deleted<H: Harness>(h: &H) {
 }
 
 /// A database with nothing but activity is empty, and keeps its version.
+// Guarantees: AC3
 pub(super) async fn activity_is_not_copied_and_prevents_no_import<H: Harness>(h: &H) {
     if Extension::Activity.skips(h) {
         return;

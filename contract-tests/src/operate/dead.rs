@@ -8,11 +8,12 @@ use crate::support::within;
 
 /// The new job has everything that the dead one was enqueued with, and all of its attempts. The dead one is
 /// gone.
+// Guarantees: A4
 pub(super) async fn a_dead_job_runs_again_as_a_new_one<H: Harness>(h: &H) {
     let store = h.open().await;
     let opts = QueueOpts::default()
         .max_attempts(7)
-        .visibility_timeout(Duration::from_secs(11))
+        .lease(Duration::from_secs(11))
         .backoff_max(Duration::from_secs(99))
         .dead_letter_retention(Duration::from_secs(12_345));
     let queue = store.queue("work", opts).unwrap();
@@ -44,6 +45,7 @@ pub(super) async fn a_dead_job_runs_again_as_a_new_one<H: Harness>(h: &H) {
 }
 
 /// Only dead jobs of the queue can be requeued or purged.
+// Guarantees: A4
 pub(super) async fn a_live_job_is_not_requeued<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = queue(&store);
@@ -64,13 +66,18 @@ pub(super) async fn a_live_job_is_not_requeued<H: Harness>(h: &H) {
 
 /// A requeued job takes its unique key again. While another live job has the key, the dead one stays. A key that
 /// is taken only for a time after the end of the job does not prevent it.
+// Guarantees: A4
 pub(super) async fn a_requeued_job_keeps_its_key<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = queue(&store);
     let enqueue = async |payload: &str| {
-        let opts = EnqueueOpts::default().unique_for(Duration::from_secs(1000));
         queue
-            .enqueue_unique("k", payload, opts, OnConflict::Keep)
+            .clone()
+            .typed()
+            .job(&payload)
+            .unique("k", OnConflict::Keep)
+            .unique_for(Duration::from_secs(1000))
+            .send()
             .await
             .unwrap()
     };
@@ -107,6 +114,7 @@ pub(super) async fn a_requeued_job_keeps_its_key<H: Harness>(h: &H) {
 }
 
 /// A filter selects the jobs, in the order of their ids and up to the limit.
+// Guarantees: A4
 pub(super) async fn jobs_that_satisfy_a_filter_are_requeued<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = queue(&store);
@@ -130,6 +138,7 @@ pub(super) async fn jobs_that_satisfy_a_filter_are_requeued<H: Harness>(h: &H) {
 }
 
 /// A purge deletes the jobs that a filter selects, up to the limit.
+// Guarantees: A4
 pub(super) async fn jobs_that_satisfy_a_filter_are_purged<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = queue(&store);
@@ -153,6 +162,7 @@ pub(super) async fn jobs_that_satisfy_a_filter_are_purged<H: Harness>(h: &H) {
 }
 
 /// An outbox is operated through its queue, which has the name of the outbox.
+// Guarantees: A4
 pub(super) async fn dead_messages_of_an_outbox_are_requeued<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = store
@@ -177,13 +187,21 @@ pub(super) async fn dead_messages_of_an_outbox_are_requeued<H: Harness>(h: &H) {
 }
 
 /// A key that is taken after the end of a job stays taken when an older dead job with that key is purged.
+// Guarantees: A4
 pub(super) async fn a_purged_job_frees_no_key_of_a_later_one<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = queue(&store);
     let enqueue = async || {
-        let opts = EnqueueOpts::default().unique_for(Duration::from_secs(1000));
-        let enqueued = queue.enqueue_unique("delivery", &1, opts, OnConflict::Keep);
-        enqueued.await.unwrap().outcome
+        queue
+            .clone()
+            .typed()
+            .job(&1)
+            .unique("delivery", OnConflict::Keep)
+            .unique_for(Duration::from_secs(1000))
+            .send()
+            .await
+            .unwrap()
+            .outcome
     };
     assert_eq!(enqueue().await, EnqueueOutcome::New);
     let claim = queue.claim_one("w").await.unwrap().unwrap();

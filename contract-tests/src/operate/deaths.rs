@@ -1,7 +1,5 @@
 //! Notices of deaths.
 
-#![deny(deprecated)]
-
 use std::time::Duration;
 
 use alkstore::engine::{EXPIRED, MAX_ATTEMPTS_EXCEEDED};
@@ -42,6 +40,7 @@ pub(crate) async fn kill<E: Engine>(queue: &TypedQueue<E, i64>, error: &str) -> 
 }
 
 /// Each way to die leaves one notice, also of a job that is not kept. A job that is done or cancelled leaves none.
+// Guarantees: ND1
 pub(super) async fn each_death_leaves_one_notice<H: Harness>(h: &H) {
     if Extension::DeathNotices.skips(h) {
         return;
@@ -138,6 +137,7 @@ pub(super) async fn each_death_leaves_one_notice<H: Harness>(h: &H) {
 }
 
 /// A notice outlasts a purge, a requeue and a policy. Notices begin with the first worker and end with their deletion.
+// Guarantees: ND1
 pub(super) async fn notices_last_from_the_first_start_to_their_deletion<H: Harness>(h: &H) {
     if Extension::DeathNotices.skips(h) {
         return;
@@ -165,6 +165,7 @@ pub(super) async fn notices_last_from_the_first_start_to_their_deletion<H: Harne
 }
 
 /// A notice commits or rolls back with its death, and each of many deaths in one statement has its own.
+// Guarantees: ND1
 pub(super) async fn a_notice_shares_the_commit_of_its_death<H: Harness>(h: &H) {
     if Extension::DeathNotices.skips(h) {
         return;
@@ -197,6 +198,7 @@ pub(super) async fn a_notice_shares_the_commit_of_its_death<H: Harness>(h: &H) {
 }
 
 /// A waiting worker handles the deaths of its own process and of another once, also in an outbox. A dead notice leaves none.
+// Guarantees: ND2
 pub(super) async fn a_worker_handles_each_death_once<H: Harness>(h: &H) {
     if Extension::DeathNotices.skips(h) {
         return;
@@ -247,6 +249,7 @@ pub(super) async fn a_worker_handles_each_death_once<H: Harness>(h: &H) {
 }
 
 /// A drain handles the notice of a job that its own claim or sweep finds expired, also in a queue that it does not claim from.
+// Guarantees: ND2
 pub(super) async fn a_drain_handles_the_deaths_that_it_causes<H: Harness>(h: &H) {
     if Extension::DeathNotices.skips(h) {
         return;
@@ -269,6 +272,7 @@ pub(super) async fn a_drain_handles_the_deaths_that_it_causes<H: Harness>(h: &H)
 }
 
 /// A worker refuses deaths that cannot leave notices, and stores nothing.
+// Guarantees: ND2
 pub(super) async fn senseless_deaths_are_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     let run = async |name: &str, opts, slots| {

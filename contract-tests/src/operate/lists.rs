@@ -7,6 +7,7 @@ use crate::Harness;
 
 /// The pages of all pending jobs have each job once: those that were ready at their enqueue in the order
 /// of claims, then delayed ones by time, then those that expire.
+// Guarantees: A2
 pub(super) async fn pending_jobs_are_listed_once_in_pages_of_any_size<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = queue(&store);
@@ -37,6 +38,7 @@ pub(super) async fn pending_jobs_are_listed_once_in_pages_of_any_size<H: Harness
 }
 
 /// Claimed and dead jobs are in lists of their own.
+// Guarantees: A2
 pub(super) async fn claimed_and_dead_jobs_are_listed_by_state<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = queue(&store);
@@ -44,8 +46,13 @@ pub(super) async fn claimed_and_dead_jobs_are_listed_by_state<H: Harness>(h: &H)
     for n in 0..3 {
         dead.push(kill(&queue, &n.to_string(), EnqueueOpts::default(), "broken").await);
     }
-    let ids = queue.enqueue_batch(&[1, 2, 3, 4], EnqueueOpts::default());
-    let ids = ids.await.unwrap();
+    let ids = queue
+        .clone()
+        .typed()
+        .each(&[1, 2, 3, 4])
+        .send()
+        .await
+        .unwrap();
     let claims = queue.claim_batch("w", 3).await.unwrap();
     // The one that lapses last comes last.
     assert!(claims[0].heartbeat(10_000).await.unwrap());
@@ -61,6 +68,7 @@ pub(super) async fn claimed_and_dead_jobs_are_listed_by_state<H: Harness>(h: &H)
 }
 
 /// A page cannot follow one of another state, and a cursor that was changed is refused.
+// Guarantees: A2
 pub(super) async fn the_end_of_a_page_belongs_to_its_state<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = queue(&store);
@@ -90,12 +98,16 @@ pub(super) async fn the_end_of_a_page_belongs_to_its_state<H: Harness>(h: &H) {
 }
 
 /// Streams and consumers are listed by name, with their offsets.
+// Guarantees: A3
 pub(super) async fn streams_and_consumers_are_listed_in_pages<H: Harness>(h: &H) {
     let store = h.open().await;
     for name in ["b", "a", "é"] {
         let stream = store.stream(name).unwrap();
         stream
-            .publish_batch(&[(None, 1), (None, 2), (None, 3)])
+            .clone()
+            .typed()
+            .each(&[1, 2, 3])
+            .send()
             .await
             .unwrap();
         stream.save_offset("y", 2).await.unwrap();
@@ -129,6 +141,7 @@ pub(super) async fn streams_and_consumers_are_listed_in_pages<H: Harness>(h: &H)
 }
 
 /// Locks and schedules are listed by name.
+// Guarantees: A3
 pub(super) async fn locks_and_schedules_are_listed_in_pages<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut tokens = Vec::new();
@@ -191,6 +204,7 @@ pub(super) async fn locks_and_schedules_are_listed_in_pages<H: Harness>(h: &H) {
 }
 
 /// A consumer without a saved offset begins anew.
+// Guarantees: A3
 pub(super) async fn a_deleted_consumer_starts_at_the_first_event<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("s").unwrap();

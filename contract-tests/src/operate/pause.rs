@@ -8,6 +8,7 @@ use crate::Harness;
 use crate::support::within;
 
 /// No process claims a job of a paused queue, and everything else goes on.
+// Guarantees: A1
 pub(super) async fn a_paused_queue_hands_out_nothing<H: Harness>(h: &H) {
     let (one, two) = (h.open().await, h.open().await);
     let (ours, theirs) = (queue(&one), queue(&two));
@@ -39,6 +40,7 @@ pub(super) async fn a_paused_queue_hands_out_nothing<H: Harness>(h: &H) {
 }
 
 /// A worker of a paused queue waits until it is resumed.
+// Guarantees: A1
 pub(super) async fn a_paused_queue_has_no_next_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = queue(&store);
@@ -50,6 +52,7 @@ pub(super) async fn a_paused_queue_has_no_next_job<H: Harness>(h: &H) {
 }
 
 /// The receivers of a queue are woken in every process when it is resumed.
+// Guarantees: A1
 pub(super) async fn a_resumed_queue_wakes_its_workers<H: Harness>(h: &H) {
     let (one, two) = (h.open().await, h.open().await);
     queue(&one)

@@ -8,26 +8,29 @@ use crate::Harness;
 use crate::support::is_store_closed;
 
 /// Each job is counted once, in its state.
+// Guarantees: A5
 pub(super) async fn statistics_count_the_jobs_of_each_state<H: Harness>(h: &H) {
     let store = h.open().await;
     assert!(store.stats().await.unwrap().queues.is_empty());
-    let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(10));
+    let opts = QueueOpts::default().lease(Duration::from_secs(10));
     let queue = store.queue("work", opts).unwrap();
     kill(&queue, "", EnqueueOpts::default(), "broken").await;
-    queue
-        .enqueue_batch(&[1, 2, 3], EnqueueOpts::default())
-        .await
-        .unwrap();
+    queue.clone().typed().each(&[1, 2, 3]).send().await.unwrap();
     assert_eq!(queue.claim_batch("w", 2).await.unwrap().len(), 2);
     h.advance(100);
-    let late = EnqueueOpts::default().delay(Duration::from_secs(1000));
-    queue.enqueue_batch(&[4, 5, 6, 7], late).await.unwrap();
-    // Two of them can be claimed.
-    let expiring = EnqueueOpts::default().expires(Duration::from_secs(1000));
     queue
-        .enqueue_batch(&[8, 9], expiring.clone())
+        .clone()
+        .typed()
+        .each(&[4, 5, 6, 7])
+        .delay(Duration::from_secs(1000))
+        .send()
         .await
         .unwrap();
+    // Two of them can be claimed.
+    let expiring = EnqueueOpts::default().expires(Duration::from_secs(1000));
+    for n in [8, 9] {
+        queue.enqueue(&n, expiring.clone()).await.unwrap();
+    }
     let late = expiring.delay(Duration::from_secs(500));
     queue.enqueue(&10, late).await.unwrap();
     let outbox = store.outbox("mail").unwrap();
@@ -75,6 +78,7 @@ pub(super) async fn statistics_count_the_jobs_of_each_state<H: Harness>(h: &H) {
 }
 
 /// A queue has the age of its oldest ready job, of whatever kind that is.
+// Guarantees: A5
 pub(super) async fn every_ready_job_has_an_age<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = queue(&store);
@@ -97,14 +101,19 @@ pub(super) async fn every_ready_job_has_an_age<H: Harness>(h: &H) {
 }
 
 /// An engine counts no more jobs than it is asked to.
+// Guarantees: A5
 pub(super) async fn counts_end_at_their_limit<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = queue(&store);
-    for opts in [
-        EnqueueOpts::default(),
-        EnqueueOpts::default().delay(Duration::from_secs(99)),
-    ] {
-        queue.enqueue_batch(&[(); 30], opts).await.unwrap();
+    for delay in [Duration::ZERO, Duration::from_secs(99)] {
+        queue
+            .clone()
+            .typed()
+            .each(&[(); 30])
+            .delay(delay)
+            .send()
+            .await
+            .unwrap();
     }
     let counts = store
         .engine()
@@ -117,10 +126,11 @@ pub(super) async fn counts_end_at_their_limit<H: Harness>(h: &H) {
 }
 
 /// The lag of a consumer is the number of events after its saved offset.
+// Guarantees: A5
 pub(super) async fn statistics_have_the_lag_of_consumers<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("orders").unwrap();
-    stream.publish_batch(&[(None, 1); 5]).await.unwrap();
+    stream.clone().typed().each(&[1; 5]).send().await.unwrap();
     stream.save_offset("slow", 1).await.unwrap();
     stream.save_offset("ahead", 9).await.unwrap();
     stream.trim_to(2).await.unwrap();
@@ -141,6 +151,7 @@ pub(super) async fn statistics_have_the_lag_of_consumers<H: Harness>(h: &H) {
 }
 
 /// A closed store answers neither a ping nor a request for statistics.
+// Guarantees: A5
 pub(super) async fn a_closed_store_has_no_statistics<H: Harness>(h: &H) {
     let store = h.open().await;
     store.close().await;

@@ -10,6 +10,7 @@ use crate::Harness;
 use crate::support::{error_of, job_of, within};
 
 /// `run_once` returns `false` if no message is ready.
+// Guarantees: E1, O1
 pub(super) async fn an_empty_outbox_delivers_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = outbox(&store);
@@ -20,6 +21,7 @@ pub(super) async fn an_empty_outbox_delivers_nothing<H: Harness>(h: &H) {
 }
 
 /// A delivery gets the message, and `Ok` acks it.
+// Guarantees: O1
 pub(super) async fn a_successful_delivery_completes_the_message<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let id = outbox(&store)
@@ -56,6 +58,7 @@ pub(super) async fn a_successful_delivery_completes_the_message<H: Harness>(h: &
 }
 
 /// Messages are delivered by priority, `run_at` and id, one for each call.
+// Guarantees: O1
 pub(super) async fn messages_are_delivered_in_the_order_of_a_queue<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = outbox(&store);
@@ -79,6 +82,7 @@ pub(super) async fn messages_are_delivered_in_the_order_of_a_queue<H: Harness>(h
 }
 
 /// An invalid name of a worker is refused before a message is claimed.
+// Guarantees: N3, O1
 pub(super) async fn an_invalid_worker_name_is_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = outbox(&store);
@@ -94,6 +98,7 @@ pub(super) async fn an_invalid_worker_name_is_refused<H: Harness>(h: &H) {
 }
 
 /// Concurrent calls of `run_once` in several tasks and processes deliver each message once.
+// Guarantees: O1
 pub(super) async fn concurrent_runners_deliver_each_message_once<H: Harness>(h: &H) {
     let stores = [h.open().await, h.open().await];
     let mut expected = BTreeMap::new();

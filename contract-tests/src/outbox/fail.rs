@@ -9,6 +9,7 @@ use crate::support::{Clock, within};
 
 /// A message has the settings of an outbox. After an `Err` it waits for its back-off and has the
 /// text of the error.
+// Guarantees: O1
 pub(super) async fn a_failed_delivery_is_retried_later<H: Harness>(h: &H) {
     let store = h.open().await;
     let (outbox, clock) = (outbox(&store), Clock::new(h, &store));
@@ -41,6 +42,7 @@ pub(super) async fn a_failed_delivery_is_retried_later<H: Harness>(h: &H) {
 
 /// A delivery that panics, at its call or later, has failed, and the caller of `run_once`
 /// continues.
+// Guarantees: O1
 pub(super) async fn a_panic_is_a_failed_delivery<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = outbox(&store);
@@ -91,6 +93,7 @@ impl Drop for Unshowable {
 }
 
 /// A delivery has failed also if its error fails or panics when it is formatted or dropped.
+// Guarantees: O1
 pub(super) async fn an_error_that_fails_to_format_is_a_failed_delivery<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = outbox(&store);
@@ -121,6 +124,7 @@ impl Drop for Persistent {
 }
 
 /// A delivery has failed also if the payload of its panic panics when it is dropped.
+// Guarantees: O1
 pub(super) async fn a_panic_whose_payload_panics_is_a_failed_delivery<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = outbox(&store);
@@ -141,6 +145,7 @@ fn assert_failed(job: &Job, attempts: i64, text: &str) {
 }
 
 /// After the fifth failure a message is dead with its error.
+// Guarantees: O1
 pub(super) async fn a_message_is_dead_after_five_attempts<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = outbox(&store);

@@ -7,6 +7,7 @@ use crate::Harness;
 use crate::support::{error_of, within};
 
 /// A delivery with heartbeats keeps its message for longer than 60 seconds.
+// Guarantees: O2
 pub(super) async fn a_delivery_can_extend_its_claim<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = outbox(&store);
@@ -32,6 +33,7 @@ pub(super) async fn a_delivery_can_extend_its_claim<H: Harness>(h: &H) {
 
 /// A delivery that takes longer than its claim is repeated meanwhile, and its own result is
 /// ignored.
+// Guarantees: O2
 pub(super) async fn a_delivery_that_outlives_its_claim_is_repeated<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = outbox(&store);
@@ -59,6 +61,7 @@ pub(super) async fn a_delivery_that_outlives_its_claim_is_repeated<H: Harness>(h
 }
 
 /// If `run_once` is dropped midway, the message is delivered again after its lease.
+// Guarantees: O2
 pub(super) async fn a_dropped_delivery_is_repeated_after_its_lease<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = outbox(&store);

@@ -8,6 +8,7 @@ use crate::support::{error_of, never, within};
 
 /// A message that is enqueued in a transaction exists from the commit on, with the settings of an
 /// outbox and its own options, and never after a rollback.
+// Guarantees: X7, O3
 pub(super) async fn outbox_enqueue_tx_commits_with_the_transaction<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let (outbox, reader) = (outbox(&store), outbox(&other));
@@ -57,6 +58,7 @@ pub(super) async fn outbox_enqueue_tx_commits_with_the_transaction<H: Harness>(h
 }
 
 /// Outboxes share no messages with each other, nor with a queue of the same name.
+// Guarantees: N5, O3
 pub(super) async fn outboxes_and_queues_of_one_name_are_separate<H: Harness>(h: &H) {
     let store = h.open().await;
     let (outbox, other) = (outbox(&store), store.outbox("other").unwrap());
@@ -88,6 +90,7 @@ pub(super) async fn outboxes_and_queues_of_one_name_are_separate<H: Harness>(h: 
 }
 
 /// A message wakes the receivers of its outbox and no others; in a transaction, at the commit.
+// Guarantees: W4
 pub(super) async fn a_message_wakes_the_receivers_of_its_outbox<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut wakes = outbox(&other).listen().await.unwrap();
@@ -120,6 +123,7 @@ pub(super) async fn a_message_wakes_the_receivers_of_its_outbox<H: Harness>(h: &
 }
 
 /// A transaction reads the messages that it has enqueued, by the name of the outbox.
+// Guarantees: O3
 pub(super) async fn a_transaction_reads_its_own_messages<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut tx = store.begin_tx().await.unwrap();
@@ -150,6 +154,7 @@ pub(super) async fn a_transaction_reads_its_own_messages<H: Harness>(h: &H) {
 }
 
 /// Jobs, wakes and `Debug` texts show the name of the outbox, not that of the queue behind it.
+// Guarantees: N5
 pub(super) async fn an_outbox_shows_its_own_name<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = outbox(&store);

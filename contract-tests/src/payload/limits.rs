@@ -7,6 +7,7 @@ use crate::Harness;
 use crate::support::{read_all, refused};
 
 /// Every method refuses a payload that reaches the store's limit. One byte less is stored.
+// Guarantees: P7
 pub(super) async fn a_payload_at_the_limit_is_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     for limit in [10, 1000] {
@@ -17,12 +18,19 @@ pub(super) async fn a_payload_at_the_limit_is_refused<H: Harness>(h: &H) {
             assert!(is_named, "{entry} returned {error:?}");
         }
         let (stream, longest) = (store.stream("stream").unwrap(), "x".repeat(limit - 3));
-        stream.publish_batch(&[(None, &longest); 3]).await.unwrap();
+        stream
+            .clone()
+            .typed()
+            .each(&[&longest; 3])
+            .send()
+            .await
+            .unwrap();
     }
     assert_eq!(read_all(&store, "stream").await.len(), 6);
 }
 
 /// A store with a lower limit copies, claims and requeues a payload.
+// Guarantees: P7
 pub(super) async fn a_stored_payload_above_the_limit_stays_usable<H: Harness>(h: &H) {
     let (store, other, payload) = (h.open().await, H::new().await, "x".repeat(100));
     let queue = store.queue("work", QueueOpts::default()).unwrap();
@@ -41,6 +49,7 @@ pub(super) async fn a_stored_payload_above_the_limit_stays_usable<H: Harness>(h:
 }
 
 /// A long key or spec is refused, and a long error is truncated.
+// Guarantees: P7
 pub(super) async fn keys_specs_and_errors_have_limits<H: Harness>(h: &H) {
     let (store, long) = (h.open().await, "€".repeat(350_000));
     let error = refused(store.stream("s").unwrap().publish_with_key(Some(&long), &1));

@@ -71,12 +71,12 @@ pub(super) async fn entries<E: Engine, P: Serialize + Sync>(
         ),
         (
             "publish_batch",
-            refused(stream.publish_batch(&[(None, payload)])),
+            refused(stream.clone().typed().each(&[payload]).send()),
         ),
         ("enqueue", refused(queue.enqueue(payload, opts()))),
         (
             "enqueue_batch",
-            refused(queue.enqueue_batch(&[payload], opts())),
+            refused(queue.clone().typed().each(&[payload]).send()),
         ),
         ("outbox", refused(outbox.enqueue(payload, opts()))),
         ("notify", refused(store.notify("channel", payload))),
@@ -120,6 +120,7 @@ async fn assert_refused<H: Harness, P: Serialize + Sync>(h: &H, payload: &P) {
 }
 
 /// A payload with 127 levels of nesting is stored and read back.
+// Guarantees: P4
 pub(super) async fn payloads_with_127_levels_read_back<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -150,17 +151,20 @@ pub(super) async fn payloads_with_127_levels_read_back<H: Harness>(h: &H) {
 }
 
 /// Every method refuses a payload with 128 levels of nesting and stores nothing.
+// Guarantees: P4
 pub(super) async fn payloads_with_128_levels_are_refused<H: Harness>(h: &H) {
     assert_refused(h, &Deep(128)).await;
     assert_refused(h, &mixed(128)).await;
 }
 
 /// A payload with 100,000 levels is refused without a stack overflow.
+// Guarantees: P4
 pub(super) async fn very_deep_nesting_does_not_exhaust_the_stack<H: Harness>(h: &H) {
     assert_refused(h, &Deep(100_000)).await;
 }
 
 /// Serialization stops at the nesting limit, even if the value is endless.
+// Guarantees: P4
 pub(super) async fn serialization_stops_at_the_nesting_limit<H: Harness>(h: &H) {
     /// A value without an end: its serialization must be stopped.
     struct Endless;
@@ -177,6 +181,7 @@ pub(super) async fn serialization_stops_at_the_nesting_limit<H: Harness>(h: &H) 
 
 /// Raw JSON is stored as it is, and is refused if it could not be read back. Its own nesting and
 /// that of the value around it count together.
+// Guarantees: P4
 pub(super) async fn raw_json_that_cannot_be_read_back_is_refused<H: Harness>(h: &H) {
     let raw = |json: String| RawValue::from_string(json).unwrap();
     let deep = |depth: usize| raw("[".repeat(depth) + &"]".repeat(depth));
@@ -202,6 +207,7 @@ pub(super) async fn raw_json_that_cannot_be_read_back_is_refused<H: Harness>(h: 
 }
 
 /// A payload whose serialization fails midway is a `Codec` error, and nothing is stored.
+// Guarantees: P3
 pub(super) async fn a_payload_that_fails_to_serialize_stores_nothing<H: Harness>(h: &H) {
     assert_refused(h, &Failing).await;
     // One invalid payload refuses its whole batch.
@@ -214,20 +220,17 @@ pub(super) async fn a_payload_that_fails_to_serialize_stores_nothing<H: Harness>
     let store = h.open().await;
     let queue = store.queue("queue", QueueOpts::default()).unwrap();
     let batch = [Either::Good(1), Either::Bad(Failing)];
-    let error = error_of(queue.enqueue_batch(&batch, EnqueueOpts::default()).await);
+    let error = error_of(queue.clone().typed().each(&batch).send().await);
     assert!(matches!(error, Error::Codec(_)));
     assert!(queue.claim_one("worker").await.unwrap().is_none());
     let stream = store.stream("stream").unwrap();
-    let error = error_of(
-        stream
-            .publish_batch(&batch.map(|payload| (None, payload)))
-            .await,
-    );
+    let error = error_of(stream.clone().typed().each(&batch).send().await);
     assert!(matches!(error, Error::Codec(_)));
     assert!(read_all(&store, "stream").await.is_empty());
 }
 
 /// A map with keys that JSON cannot express is a `Codec` error, and nothing is stored.
+// Guarantees: P3
 pub(super) async fn maps_with_keys_that_are_not_strings_are_refused<H: Harness>(h: &H) {
     assert_refused(h, &BTreeMap::from([((1, 2), 3)])).await;
     assert_refused(
@@ -238,6 +241,7 @@ pub(super) async fn maps_with_keys_that_are_not_strings_are_refused<H: Harness>(
 }
 
 /// A refused payload does not affect the rest of its transaction.
+// Guarantees: P3
 pub(super) async fn a_refused_payload_leaves_the_transaction_usable<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut tx = store.begin_tx().await.unwrap();

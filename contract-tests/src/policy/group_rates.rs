@@ -15,6 +15,7 @@ async fn rated<H: Harness>(h: &H, policy: Policy) -> Option<(Store<H::Engine>, Q
 }
 
 /// A group that must wait delays no other, and no job without a group. Its state goes when it is idle.
+// Guarantees: GR1
 pub(super) async fn each_group_has_its_own_rate<H: Harness>(h: &H) {
     let Some((store, queue)) = rated(h, Policy::default().limit(4)).await else {
         return;
@@ -28,10 +29,7 @@ pub(super) async fn each_group_has_its_own_rate<H: Harness>(h: &H) {
     assert!((40 * SECOND..=MINUTE).contains(&next), "{next:?}");
     put(&queue, "b", [3, 4]).await;
     assert_eq!(run_all(&other).await, [3]);
-    queue
-        .enqueue_batch(&[5, 6], EnqueueOpts::default())
-        .await
-        .unwrap();
+    queue.clone().typed().each(&[5, 6]).send().await.unwrap();
     assert_eq!(run_all(&other).await, [5, 6]);
     h.advance(30);
     claim(&queue, []).await;
@@ -49,6 +47,7 @@ pub(super) async fn each_group_has_its_own_rate<H: Harness>(h: &H) {
 }
 
 /// Each attempt is a claim, and keeps its place. A pause saves up none, also if a job was opened before it.
+// Guarantees: GR1
 pub(super) async fn retries_and_late_claims_keep_the_rate_of_their_group<H: Harness>(h: &H) {
     let Some((_, queue)) = rated(h, Policy::default()).await else {
         return;
@@ -71,6 +70,7 @@ pub(super) async fn retries_and_late_claims_keep_the_rate_of_their_group<H: Harn
 }
 
 /// Neither many idle groups, nor many retries, nor many expired jobs keep a claim or a drain from a job that may run.
+// Guarantees: GR1
 pub(super) async fn many_rated_groups_and_jobs_hide_no_other<H: Harness>(h: &H) {
     let Some((store, queue)) = rated(h, Policy::default()).await else {
         return;
@@ -124,6 +124,7 @@ pub(super) async fn many_rated_groups_and_jobs_hide_no_other<H: Harness>(h: &H) 
 }
 
 /// A rate holds for jobs that were opened before it. A higher one, its removal and a clock that is set back need no long wait.
+// Guarantees: GR2
 pub(super) async fn a_changed_group_rate_strands_no_job<H: Harness>(h: &H) {
     let Some((_, queue)) = rated(h, Policy::default()).await else {
         return;
@@ -150,6 +151,7 @@ pub(super) async fn a_changed_group_rate_strands_no_job<H: Harness>(h: &H) {
 }
 
 /// A worker wakes for each claim of a group, within a second too, and uses all of them.
+// Guarantees: GR1
 pub(super) async fn workers_follow_the_rates_of_groups<H: Harness>(h: &H) {
     if Extension::GroupRates.skips(h) || Extension::StoppedClock.skips(h) {
         return;
@@ -185,6 +187,7 @@ pub(super) async fn workers_follow_the_rates_of_groups<H: Harness>(h: &H) {
 }
 
 /// A senseless rate is refused, and so is any by an engine without them. A copy has it.
+// Guarantees: GR2
 pub(super) async fn a_group_rate_is_stored_or_refused<H: Harness>(h: &H) {
     let (source, store) = (reference(), h.open().await);
     for (claims, period) in [

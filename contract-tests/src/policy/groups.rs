@@ -4,6 +4,7 @@ use futures::future::join_all;
 use super::*;
 
 /// Up to the limit of each group is open, in the order of the enqueues. Priority counts between open jobs only.
+// Guarantees: Y8
 pub(super) async fn a_group_opens_its_jobs_in_order<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, Policy::default().group_limit(2)).await else {
         return;
@@ -38,6 +39,7 @@ pub(super) async fn a_group_opens_its_jobs_in_order<H: Harness>(h: &H) {
 }
 
 /// No job overtakes one that waits for its retry or the end of its snooze, or whose claim has lapsed.
+// Guarantees: Y8
 pub(super) async fn a_retried_job_keeps_its_place<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, serial()).await else {
         return;
@@ -57,6 +59,7 @@ pub(super) async fn a_retried_job_keeps_its_place<H: Harness>(h: &H) {
 }
 
 /// A delayed job holds up nothing, and joins its group at the time when it is ready.
+// Guarantees: Y8
 pub(super) async fn a_delayed_job_joins_when_it_is_ready<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, serial()).await else {
         return;
@@ -74,6 +77,7 @@ pub(super) async fn a_delayed_job_joins_when_it_is_ready<H: Harness>(h: &H) {
 }
 
 /// A clock that is set back changes no order and strands no job.
+// Guarantees: Y8
 pub(super) async fn groups_survive_a_clock_that_is_set_back<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, serial()).await else {
         return;
@@ -92,13 +96,19 @@ pub(super) async fn groups_survive_a_clock_that_is_set_back<H: Harness>(h: &H) {
 }
 
 /// Waiting jobs expire, are cancelled and are replaced like pending ones, and a next run waits in its group.
+// Guarantees: Y8
 pub(super) async fn waiting_jobs_expire_and_are_cancelled_and_replaced<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, serial()).await else {
         return;
     };
     let unique = async |key, number: i64, on_conflict| {
         queue
-            .enqueue_unique(key, &number, of("a"), on_conflict)
+            .clone()
+            .typed()
+            .job(&number)
+            .unique(key, on_conflict)
+            .group("a")
+            .send()
             .await
             .unwrap()
             .outcome
@@ -131,6 +141,7 @@ pub(super) async fn waiting_jobs_expire_and_are_cancelled_and_replaced<H: Harnes
 }
 
 /// The next job opens after a death.
+// Guarantees: Y9
 pub(super) async fn a_dead_job_frees_its_group<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, serial()).await else {
         return;
@@ -143,6 +154,7 @@ pub(super) async fn a_dead_job_frees_its_group<H: Harness>(h: &H) {
 }
 
 /// With `hold_on_dead` the group waits, and only it, until the job is requeued in its place or purged.
+// Guarantees: Y9
 pub(super) async fn a_dead_job_can_hold_its_group<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, serial().hold_on_dead()).await else {
         return;
@@ -169,6 +181,7 @@ pub(super) async fn a_dead_job_can_hold_its_group<H: Harness>(h: &H) {
 }
 
 /// A group with many jobs has only its open ones ahead of another's first, within one second too.
+// Guarantees: Y10
 pub(super) async fn groups_take_turns<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, Policy::default().group_limit(2)).await else {
         return;
@@ -187,12 +200,20 @@ pub(super) async fn groups_take_turns<H: Harness>(h: &H) {
 
 /// An open transaction delays no enqueue into its group, and its job opens although the group was emptied before
 /// the commit. Nor does a cancel that is rolled back lose a job or its place.
+// Guarantees: Y11
 pub(super) async fn open_transactions_strand_no_job<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, serial()).await else {
         return;
     };
     let mut tx = store.begin_tx().await.unwrap();
-    queue.enqueue_tx(&mut tx, &1, of("a")).await.unwrap();
+    queue
+        .clone()
+        .typed()
+        .job(&1)
+        .group("a")
+        .send_tx(&mut tx)
+        .await
+        .unwrap();
     if h.concurrent_writers() {
         within(h, put(&queue, "a", [0])).await;
         assert_eq!(run_all(&queue).await, [0]);
@@ -204,7 +225,7 @@ pub(super) async fn open_transactions_strand_no_job<H: Harness>(h: &H) {
         let mut tx = store.begin_tx().await.unwrap();
         match commits {
             true => assert!(tx.ack_tx(&job).await.unwrap()),
-            false => assert!(tx.cancel_tx("work", ids[0]).await.unwrap()),
+            false => assert!(queue.cancel_tx(&mut tx, ids[0]).await.unwrap()),
         }
         if h.concurrent_writers() {
             claim(&queue, []).await;
@@ -220,6 +241,7 @@ pub(super) async fn open_transactions_strand_no_job<H: Harness>(h: &H) {
 }
 
 /// Workers of two stores run each job of concurrent producers, one at a time and in order for each group.
+// Guarantees: Y11
 pub(super) async fn concurrent_groups_run_in_order<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, serial()).await else {
         return;
@@ -227,9 +249,8 @@ pub(super) async fn concurrent_groups_run_in_order<H: Harness>(h: &H) {
     const JOBS: i64 = 15;
     let (seen, stop) = (Arc::new(Mutex::new([0; 4])), StopToken::new());
     let workers = [store, h.open().await].map(|store| {
-        let worker = store.worker("w", Arc::clone(&seen)).queue(
-            &work(&store).typed(),
-            4,
+        let worker = store.worker("w", Arc::clone(&seen)).handle(
+            work(&store).typed().slots(4),
             async |attempt: Attempt<Arc<Mutex<[i64; 4]>>>, (group, number): (usize, i64)| {
                 assert_eq!(attempt.state.lock().unwrap()[group], number);
                 tokio::task::yield_now().await;
@@ -260,6 +281,7 @@ pub(super) async fn concurrent_groups_run_in_order<H: Harness>(h: &H) {
 }
 
 /// Waiting jobs are found, listed and counted, and the lack of a worker shows.
+// Guarantees: Y12
 pub(super) async fn waiting_jobs_are_visible<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, serial()).await else {
         return;
@@ -282,6 +304,8 @@ pub(super) async fn waiting_jobs_are_visible<H: Harness>(h: &H) {
 }
 
 /// A batch with keys, a next run and a replaced job are in the order of their first enqueues.
+// Guarantees: Y8
+#[expect(deprecated, reason = "the builder derives keys from payloads")]
 pub(super) async fn unique_jobs_keep_the_order_of_their_enqueues<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, serial()).await else {
         return;
@@ -304,6 +328,7 @@ pub(super) async fn unique_jobs_keep_the_order_of_their_enqueues<H: Harness>(h: 
 }
 
 /// A replaced job and a next run stay behind a delayed job that was ready before them, also in a copy.
+// Guarantees: Y8
 pub(super) async fn no_use_of_a_key_passes_a_delayed_job_that_is_ready<H: Harness>(h: &H) {
     if Extension::JoinTimes.skips(h) {
         return;
@@ -312,8 +337,15 @@ pub(super) async fn no_use_of_a_key_passes_a_delayed_job_that_is_ready<H: Harnes
         return;
     };
     let unique = async |key, number: i64| {
-        let job = queue.enqueue_unique(key, &number, of("a"), OnConflict::RunAgain);
-        job.await.unwrap()
+        queue
+            .clone()
+            .typed()
+            .job(&number)
+            .unique(key, OnConflict::RunAgain)
+            .group("a")
+            .send()
+            .await
+            .unwrap()
     };
     unique("running", 0).await;
     let [running] = claim(&queue, [0]).await;
@@ -334,6 +366,11 @@ pub(super) async fn no_use_of_a_key_passes_a_delayed_job_that_is_ready<H: Harnes
 }
 
 /// A job that is replaced without a delay, or into another group, joins its group then, unless it had joined before.
+// Guarantees: Y8
+#[expect(
+    deprecated,
+    reason = "the builder rounds times up and rejects expired jobs"
+)]
 pub(super) async fn a_job_that_loses_its_delay_passes_none_that_has_joined<H: Harness>(h: &H) {
     if Extension::JoinTimes.skips(h) {
         return;
@@ -360,6 +397,11 @@ pub(super) async fn a_job_that_loses_its_delay_passes_none_that_has_joined<H: Ha
 }
 
 /// A job that a transaction replaces several times has its place from the call that takes its delay.
+// Guarantees: Y8
+#[expect(
+    deprecated,
+    reason = "the builder rounds times up and rejects expired jobs"
+)]
 pub(super) async fn replacements_in_a_transaction_keep_the_order_of_their_calls<H: Harness>(h: &H) {
     if Extension::JoinTimes.skips(h) {
         return;
@@ -400,13 +442,19 @@ pub(super) async fn replacements_in_a_transaction_keep_the_order_of_their_calls<
 }
 
 /// A dead job runs again without its key if a later job of its held group has taken that.
+// Guarantees: Y9
 pub(super) async fn a_held_job_is_requeued_although_its_key_is_taken<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, serial().hold_on_dead()).await else {
         return;
     };
     let unique = async |number: i64| {
         queue
-            .enqueue_unique("key", &number, of("a"), OnConflict::Keep)
+            .clone()
+            .typed()
+            .job(&number)
+            .unique("key", OnConflict::Keep)
+            .group("a")
+            .send()
             .await
             .unwrap()
             .id
@@ -420,18 +468,22 @@ pub(super) async fn a_held_job_is_requeued_although_its_key_is_taken<H: Harness>
 }
 
 /// Claims pass any number of jobs that a transaction is cancelling, and open those before them in a group.
+// Guarantees: Y11
 pub(super) async fn locked_jobs_hold_up_only_those_behind_them<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, Policy::default().limit(2)).await else {
         return;
     };
     let plain = queue
-        .enqueue_batch(&Vec::from_iter(1..=41), EnqueueOpts::default())
+        .clone()
+        .typed()
+        .each(&Vec::from_iter(1..=41))
+        .send()
         .await
         .unwrap();
     let grouped = put(&queue, "a", [42, 43]).await;
     let mut tx = store.begin_tx().await.unwrap();
     for id in plain[..40].iter().chain(&grouped[1..]) {
-        tx.cancel_tx("work", *id).await.unwrap();
+        queue.cancel_tx(&mut tx, *id).await.unwrap();
     }
     if !h.concurrent_writers() {
         tx.commit().await.unwrap();

@@ -3,15 +3,13 @@ use futures::future::join_all;
 use super::*;
 
 /// Concurrent claims of two stores share the limit. Each kind of end makes room, and wakes the queue.
+// Guarantees: Y6
 pub(super) async fn a_limit_holds_over_all_stores<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, Policy::default().limit(3)).await else {
         return;
     };
     let other = work(&h.open().await);
-    queue
-        .enqueue_batch(&[1; 20], EnqueueOpts::default())
-        .await
-        .unwrap();
+    queue.clone().typed().each(&[1; 20]).send().await.unwrap();
     let claims = join_all(
         [&queue, &other]
             .repeat(4)
@@ -37,15 +35,13 @@ pub(super) async fn a_limit_holds_over_all_stores<H: Harness>(h: &H) {
 }
 
 /// Claims of all stores are an interval apart, and a pause saves up no more than the burst.
+// Guarantees: Y7
 pub(super) async fn a_rate_spaces_claims_evenly<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, Policy::default().rate(2, 2 * MINUTE)).await else {
         return;
     };
     let other = work(&h.open().await);
-    queue
-        .enqueue_batch(&[1; 20], EnqueueOpts::default())
-        .await
-        .unwrap();
+    queue.clone().typed().each(&[1; 20]).send().await.unwrap();
     claim(&queue, [1]).await;
     h.advance(30);
     claim(&other, []).await;
@@ -68,19 +64,17 @@ pub(super) async fn a_rate_spaces_claims_evenly<H: Harness>(h: &H) {
 }
 
 /// A worker wakes for each claim of a rate that is finer than seconds.
+// Guarantees: Y7
 pub(super) async fn a_worker_follows_a_fast_rate<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, Policy::default().rate(1, Duration::from_millis(10))).await
     else {
         return;
     };
-    queue
-        .enqueue_batch(&[1; 12], EnqueueOpts::default())
-        .await
-        .unwrap();
+    queue.clone().typed().each(&[1; 12]).send().await.unwrap();
     let (stop, begun) = (StopToken::new(), std::time::Instant::now());
     let worker = store
         .worker("w", ())
-        .queue(&queue.clone().typed(), 8, async |_, _: i64| Ok(Done));
+        .handle(queue.clone().typed().slots(8), async |_, _: i64| Ok(Done));
     let running = tokio::spawn(worker.run(stop.clone()));
     eventually(h, || async {
         listed(&queue, JobState::Pending)
@@ -95,14 +89,13 @@ pub(super) async fn a_worker_follows_a_fast_rate<H: Harness>(h: &H) {
 }
 
 /// A worker holds no more claims of a limited queue than it has slots, and follows a change of the limit.
+#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
+// Guarantees: Y7
 pub(super) async fn a_limited_queue_is_not_prefetched<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, Policy::default().limit(10)).await else {
         return;
     };
-    queue
-        .enqueue_batch(&[1; 20], EnqueueOpts::default())
-        .await
-        .unwrap();
+    queue.clone().typed().each(&[1; 20]).send().await.unwrap();
     let (stop, (started, mut starts)) = (StopToken::new(), tokio::sync::mpsc::unbounded_channel());
     let start = |slots| {
         let worker = store

@@ -5,20 +5,28 @@ use futures::future::join_all;
 use super::*;
 
 /// Each kind of ack keeps its job, also of a claim from before the policy. Claims, counts and keys do not see it.
+// Guarantees: Y2
 pub(super) async fn acks_keep_done_jobs<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, Policy::default()).await else {
         return;
     };
     let unique = async |number: i64| {
         queue
-            .enqueue_unique("key", &number, EnqueueOpts::default(), OnConflict::Keep)
+            .clone()
+            .typed()
+            .job(&number)
+            .unique("key", OnConflict::Keep)
+            .send()
             .await
             .unwrap()
             .outcome
     };
     for _ in ["claimed before the policy", "claimed under it"] {
         queue
-            .enqueue_batch(&[1, 2, 3, 4, 5], EnqueueOpts::default())
+            .clone()
+            .typed()
+            .each(&[1, 2, 3, 4, 5])
+            .send()
             .await
             .unwrap();
         assert_eq!(unique(6).await, EnqueueOutcome::New);
@@ -52,6 +60,7 @@ pub(super) async fn acks_keep_done_jobs<H: Harness>(h: &H) {
 }
 
 /// The output of the attempt that succeeds commits with its ack, in a transaction too.
+// Guarantees: Y2
 pub(super) async fn a_handler_sets_the_output<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, keeping()).await else {
         return;
@@ -69,25 +78,29 @@ pub(super) async fn a_handler_sets_the_output<H: Harness>(h: &H) {
     let typed = queue.clone().typed();
     let plain = store
         .worker("w", ())
-        .queue(&typed, 4, async |attempt, number| double(&attempt, number));
+        .handle(typed.slots(4), async |attempt, number| {
+            double(&attempt, number)
+        });
     let in_tx = store
         .worker("w", ())
-        .queue_tx_fn(&typed, 4, async |_, attempt, number| {
+        .handle_tx(typed.slots(4), async |_, attempt, number| {
             double(&attempt, number)
         });
     for worker in [plain, in_tx] {
-        let mut ids = queue
-            .enqueue_batch(&[0, 1, 2], EnqueueOpts::default())
-            .await
-            .unwrap();
+        let mut ids = queue.clone().typed().each(&[0, 1, 2]).send().await.unwrap();
         ids.push(
             queue
-                .enqueue_unique("key", &3, of("a"), OnConflict::Keep)
+                .clone()
+                .typed()
+                .job(&3)
+                .unique("key", OnConflict::Keep)
+                .group("a")
+                .send()
                 .await
                 .unwrap()
                 .id,
         );
-        worker.drain_through(&h.clock(), MINUTE / 4).await.unwrap();
+        worker.drain_for(&h.clock(), MINUTE / 4).await.unwrap();
         for (id, output) in ids.into_iter().zip([None, Some(2), Some(4), Some(6)]) {
             let job = queue.get_job(id).await.unwrap().unwrap();
             assert_eq!(
@@ -99,13 +112,17 @@ pub(super) async fn a_handler_sets_the_output<H: Harness>(h: &H) {
 }
 
 /// Calls that wait learn of ends in another store, of their timeout, and of the close of their own store.
+// Guarantees: Y3
 pub(super) async fn wait_answers_with_the_end_of_a_job<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, keeping()).await else {
         return;
     };
     let other = work(&h.open().await);
     let ids = queue
-        .enqueue_batch(&[1, 2, 3, 4], EnqueueOpts::default())
+        .clone()
+        .typed()
+        .each(&[1, 2, 3, 4])
+        .send()
         .await
         .unwrap();
     let [done, dead, cancelled, live] = claim(&other, [1, 2, 3, 4]).await;
@@ -144,15 +161,15 @@ pub(super) async fn wait_answers_with_the_end_of_a_job<H: Harness>(h: &H) {
 }
 
 /// The latest progress becomes visible while the handler runs.
+// Guarantees: Y4
 pub(super) async fn progress_is_visible_during_the_attempt<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, Policy::default()).await else {
         return;
     };
     let id = queue.enqueue(&100, EnqueueOpts::default()).await.unwrap();
     let stop = StopToken::new();
-    let worker = store.worker("w", stop.clone()).queue(
-        &queue.clone().typed(),
-        1,
+    let worker = store.worker("w", stop.clone()).handle(
+        queue.clone().typed().slots(1),
         async |attempt, steps: i64| {
             (1..=steps).try_for_each(|step| attempt.progress(&step))?;
             assert!(matches!(
@@ -181,6 +198,7 @@ pub(super) async fn progress_is_visible_during_the_attempt<H: Harness>(h: &H) {
 }
 
 /// A done job is not returned after its retention. Later acks delete it, or a sweep does.
+// Guarantees: Y5
 pub(super) async fn done_jobs_end_with_their_retention<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, keeping()).await else {
         return;

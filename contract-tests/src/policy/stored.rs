@@ -4,6 +4,7 @@ use super::*;
 use crate::transfer::{copy, records, reference};
 
 /// Every store reads the last policy that was set, and a senseless one changes nothing.
+// Guarantees: Y1
 pub(super) async fn the_last_valid_policy_holds<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, keeping()).await else {
         return;
@@ -49,12 +50,17 @@ pub(super) async fn the_last_valid_policy_holds<H: Harness>(h: &H) {
 }
 
 /// A lower group limit applies to the jobs that were not claimed, and a higher one or none opens the rest.
+// Guarantees: Y1
 pub(super) async fn a_changed_policy_strands_no_job<H: Harness>(h: &H) {
     let Some((_, queue)) = open(h, Policy::default()).await else {
         return;
     };
     queue
-        .enqueue_batch(&Vec::from_iter(1..=300), of("a"))
+        .clone()
+        .typed()
+        .each(&Vec::from_iter(1..=300))
+        .group("a")
+        .send()
         .await
         .unwrap();
     let first = queue.claim_one("w").await.unwrap().unwrap();
@@ -73,6 +79,7 @@ pub(super) async fn a_changed_policy_strands_no_job<H: Harness>(h: &H) {
 }
 
 /// Policies, groups and done jobs arrive as they were, and the groups go on in order.
+// Guarantees: Y13
 pub(super) async fn a_copy_has_policies_groups_and_done_jobs<H: Harness>(h: &H) {
     let Some((store, queue)) = open(h, serial().hold_on_dead().keep_done(MINUTE)).await else {
         return;
@@ -82,7 +89,12 @@ pub(super) async fn a_copy_has_policies_groups_and_done_jobs<H: Harness>(h: &H) 
     done.ack_with("é").await.unwrap();
     let again = async |number: i64| {
         queue
-            .enqueue_unique("key", &number, of("b"), OnConflict::RunAgain)
+            .clone()
+            .typed()
+            .job(&number)
+            .unique("key", OnConflict::RunAgain)
+            .group("b")
+            .send()
             .await
             .unwrap()
     };
@@ -113,6 +125,7 @@ pub(super) async fn a_copy_has_policies_groups_and_done_jobs<H: Harness>(h: &H) 
 }
 
 /// An engine without policies says so, and does not store the job without its group.
+// Guarantees: Y1
 pub(super) async fn groups_and_policies_are_never_ignored<H: Harness>(h: &H) {
     let queue = work(&h.open().await);
     match queue.enqueue(&1, of("a")).await {

@@ -1,7 +1,5 @@
 //! The builder of jobs, and the cancels of handles.
 
-#![deny(deprecated)]
-
 use std::time::{Duration, SystemTime};
 
 use alkstore::EnqueueOutcome::{Kept, New, Replaced, WillRunAgain};
@@ -27,6 +25,7 @@ async fn ready<E: Engine>(queue: &TypedQueue<E, i64>) -> Vec<i64> {
 }
 
 /// A job of the builder has the options of its queue or outbox, in any kind of transaction and outside.
+// Guarantees: H1
 pub(super) async fn a_built_job_has_the_options_of_its_handle<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = store.outbox_with("work", QueueOpts::default().lease(DAY).max_attempts(7));
@@ -68,6 +67,7 @@ pub(super) async fn a_built_job_has_the_options_of_its_handle<H: Harness>(h: &H)
 }
 
 /// Each job of one call can have a key and a group of its own.
+// Guarantees: H1
 pub(super) async fn built_jobs_have_keys_and_groups_of_their_own<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -92,6 +92,7 @@ pub(super) async fn built_jobs_have_keys_and_groups_of_their_own<H: Harness>(h: 
 }
 
 /// No job of the builder is ready or expires before its time, by the clock that the store tells.
+// Guarantees: H2
 pub(super) async fn a_built_job_is_never_early<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = numbers(&store);
@@ -142,6 +143,7 @@ pub(super) async fn a_built_job_is_never_early<H: Harness>(h: &H) {
 }
 
 /// The builder refuses options that contradict each other, and stores nothing.
+// Guarantees: H2
 pub(super) async fn the_builder_refuses_senseless_options<H: Harness>(h: &H) {
     fn argument<T>(result: Result<T>) -> &'static str {
         match error_of(result) {
@@ -179,6 +181,7 @@ pub(super) async fn the_builder_refuses_senseless_options<H: Harness>(h: &H) {
 }
 
 /// A debounced job runs after a quiet time or at the latest time, with the last payload, and never twice at once.
+// Guarantees: H3
 pub(super) async fn a_debounced_job_waits_for_quiet_but_not_for_ever<H: Harness>(h: &H) {
     if Extension::Debounce.skips(h) {
         return;
@@ -224,6 +227,7 @@ pub(super) async fn a_debounced_job_waits_for_quiet_but_not_for_ever<H: Harness>
 }
 
 /// The handle of a queue or an outbox cancels by id and by key, also with the commit of a transaction.
+// Guarantees: H1
 pub(super) async fn a_handle_cancels_by_id_and_by_key<H: Harness>(h: &H) {
     if Extension::CancelInTx.skips(h) {
         return;
@@ -252,6 +256,7 @@ pub(super) async fn a_handle_cancels_by_id_and_by_key<H: Harness>(h: &H) {
 }
 
 /// A typed stream publishes events outside of a transaction, and appends them in one.
+// Guarantees: H1
 pub(super) async fn a_typed_stream_sends_events_as_a_queue_does_jobs<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("s").unwrap().typed::<i64>();

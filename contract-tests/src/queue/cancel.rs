@@ -4,6 +4,7 @@ use super::*;
 use crate::{Extension, Harness};
 
 /// `cancel` deletes a live job, pending or claimed, and leaves no dead job.
+// Guarantees: Q13
 pub(super) async fn cancel_deletes_pending_and_claimed_jobs<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let queue = plain(&store);
@@ -26,6 +27,7 @@ pub(super) async fn cancel_deletes_pending_and_claimed_jobs<H: Harness>(h: &H) {
 
 /// `cancel` returns `false` for an unknown id, a job of another queue and a dead job, and changes
 /// nothing.
+// Guarantees: Q13
 pub(super) async fn cancel_ignores_dead_jobs_and_other_queues<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, other) = (
@@ -45,6 +47,7 @@ pub(super) async fn cancel_ignores_dead_jobs_and_other_queues<H: Harness>(h: &H)
 }
 
 /// `get_job` returns live and dead jobs of its own queue only.
+// Guarantees: Q13
 pub(super) async fn get_job_returns_jobs_of_its_own_queue_only<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, other) = (
@@ -64,6 +67,7 @@ pub(super) async fn get_job_returns_jobs_of_its_own_queue_only<H: Harness>(h: &H
 }
 
 /// `cancel_tx` deletes a job of its queue with the commit, and not with a rollback.
+// Guarantees: Q21
 pub(super) async fn a_cancel_commits_with_its_transaction<H: Harness>(h: &H) {
     if Extension::CancelInTx.skips(h) {
         return;
@@ -73,9 +77,16 @@ pub(super) async fn a_cancel_commits_with_its_transaction<H: Harness>(h: &H) {
     let id = put(&queue, EnqueueOpts::default()).await;
     for commit in [false, true] {
         let mut tx = store.begin_tx().await.unwrap();
-        assert!(!tx.cancel_tx("other", id).await.unwrap());
-        assert!(tx.cancel_tx(queue.name(), id).await.unwrap());
-        assert!(!tx.cancel_tx(queue.name(), id).await.unwrap());
+        assert!(
+            !store
+                .queue("other", Default::default())
+                .unwrap()
+                .cancel_tx(&mut tx, id)
+                .await
+                .unwrap()
+        );
+        assert!(queue.cancel_tx(&mut tx, id).await.unwrap());
+        assert!(!queue.cancel_tx(&mut tx, id).await.unwrap());
         match commit {
             true => tx.commit().await.unwrap(),
             false => tx.rollback().await.unwrap(),
@@ -85,24 +96,53 @@ pub(super) async fn a_cancel_commits_with_its_transaction<H: Harness>(h: &H) {
 }
 
 /// `cancel_unique_tx` deletes the job of a key and its next run, in its own queue only.
+// Guarantees: Q21
 pub(super) async fn a_cancel_by_key_deletes_the_job_and_its_next_run<H: Harness>(h: &H) {
     if Extension::CancelInTx.skips(h) {
         return;
     }
     let store = h.open().await;
     let [other, queue] = ["a", "b"].map(|name| store.queue(name, QueueOpts::default()).unwrap());
-    let (opts, again) = (EnqueueOpts::default, OnConflict::RunAgain);
-    let kept = other.enqueue_unique("k", &0, opts(), again).await.unwrap();
-    queue.enqueue_unique("k", &1, opts(), again).await.unwrap();
+    let again = OnConflict::RunAgain;
+    let kept = other
+        .clone()
+        .typed()
+        .job(&0)
+        .unique("k", again)
+        .send()
+        .await
+        .unwrap();
+    queue
+        .clone()
+        .typed()
+        .job(&1)
+        .unique("k", again)
+        .send()
+        .await
+        .unwrap();
     let claim = take(&queue, "w").await;
-    queue.enqueue_unique("k", &2, opts(), again).await.unwrap();
+    queue
+        .clone()
+        .typed()
+        .job(&2)
+        .unique("k", again)
+        .send()
+        .await
+        .unwrap();
     let mut tx = store.begin_tx().await.unwrap();
-    assert!(tx.cancel_unique_tx("b", "k").await.unwrap());
-    assert!(!tx.cancel_unique_tx("b", "k").await.unwrap());
+    assert!(queue.cancel_unique_tx(&mut tx, "k").await.unwrap());
+    assert!(!queue.cancel_unique_tx(&mut tx, "k").await.unwrap());
     tx.commit().await.unwrap();
     assert!(!claim.ack().await.unwrap());
     none_ready(&queue).await;
     assert_eq!(job(&other, kept.id).await.state, JobState::Pending);
-    let next = queue.enqueue_unique("k", &3, opts(), again).await.unwrap();
+    let next = queue
+        .clone()
+        .typed()
+        .job(&3)
+        .unique("k", again)
+        .send()
+        .await
+        .unwrap();
     assert_eq!(next.outcome, alkstore::EnqueueOutcome::New);
 }

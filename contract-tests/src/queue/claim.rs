@@ -6,6 +6,7 @@ use crate::Harness;
 use crate::support::error_of;
 
 /// Claims return jobs by descending priority, then by `run_at`, then by id.
+// Guarantees: Q4
 pub(super) async fn claims_are_in_order_of_priority_run_at_and_id<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -41,6 +42,7 @@ pub(super) async fn claims_are_in_order_of_priority_run_at_and_id<H: Harness>(h:
 }
 
 /// A claim returns the ready jobs, at most as many as its limit.
+// Guarantees: Q4
 pub(super) async fn a_claim_returns_at_most_its_limit<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -61,6 +63,7 @@ pub(super) async fn a_claim_returns_at_most_its_limit<H: Harness>(h: &H) {
 }
 
 /// A claim with a limit below one returns nothing and changes nothing.
+// Guarantees: E1, T5
 pub(super) async fn a_limit_below_one_returns_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -73,6 +76,7 @@ pub(super) async fn a_limit_below_one_returns_nothing<H: Harness>(h: &H) {
 }
 
 /// A worker may have any local name. An invalid one is refused before a job is claimed.
+// Guarantees: N3
 pub(super) async fn worker_names_are_local_names<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = with_opts(&store, QueueOpts::default().max_attempts(9));
@@ -102,6 +106,7 @@ pub(super) async fn worker_names_are_local_names<H: Harness>(h: &H) {
 }
 
 /// A priority may be any `i64`, and is stored and compared exactly.
+// Guarantees: Q4
 pub(super) async fn a_priority_may_be_any_integer<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -126,6 +131,7 @@ pub(super) async fn a_priority_may_be_any_integer<H: Harness>(h: &H) {
 }
 
 /// Delayed, claimed, expired and dead jobs do not block a ready one, whatever their priority.
+// Guarantees: Q4
 pub(super) async fn jobs_that_are_not_ready_do_not_block_others<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -144,6 +150,7 @@ pub(super) async fn jobs_that_are_not_ready_do_not_block_others<H: Harness>(h: &
 }
 
 /// A claim never returns jobs of another queue, however similar the names are.
+// Guarantees: Q4
 pub(super) async fn a_claim_returns_jobs_of_its_own_queue_only<H: Harness>(h: &H) {
     let store = h.open().await;
     let names = ["work", "Work", "work ", "work%", "wor_", "wörk"];
@@ -161,6 +168,7 @@ pub(super) async fn a_claim_returns_jobs_of_its_own_queue_only<H: Harness>(h: &H
 }
 
 /// The end of one job does not affect others that were claimed with it.
+// Guarantees: Q9
 pub(super) async fn jobs_claimed_together_end_independently<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = with_opts(&store, visible_after(60));
@@ -198,6 +206,7 @@ pub(super) async fn jobs_claimed_together_end_independently<H: Harness>(h: &H) {
 
 /// An engine gives each request of a call its own result, as if the requests had been made one
 /// after another.
+// Guarantees: Q4
 pub(super) async fn an_engine_handles_many_requests_in_one_call<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, other) = (
@@ -282,6 +291,7 @@ pub(super) async fn an_engine_handles_many_requests_in_one_call<H: Harness>(h: &
 }
 
 /// A bounded claim ends with the job that reaches its bytes, however it finds its jobs, and bounds no other claim.
+// Guarantees: H5
 pub(super) async fn a_claim_stops_at_its_bytes<H: Harness>(h: &H) {
     if crate::Extension::BoundedClaims.skips(h) {
         return;

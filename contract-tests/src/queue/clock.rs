@@ -6,6 +6,7 @@ const AHEAD: i64 = 8 * 3600;
 
 /// A job that was ready at its enqueue stays ready after the clock is set back. Delays, and
 /// the delays of retries, count from the clock that is right.
+// Guarantees: T3
 pub(super) async fn a_job_enqueued_by_a_clock_ahead_is_ready_after_the_clock_is_set_back<
     H: Harness,
 >(
@@ -39,6 +40,7 @@ pub(super) async fn a_job_enqueued_by_a_clock_ahead_is_ready_after_the_clock_is_
 
 /// After the clock is set back, a sweep shortens a claim to its lease, unless a heartbeat has asked for
 /// another one.
+// Guarantees: T7
 pub(super) async fn a_sweep_shortens_a_claim_of_a_clock_ahead<H: Harness>(h: &H) {
     if Extension::LeaseCorrection.skips(h) {
         return;

@@ -5,6 +5,7 @@ use crate::Harness;
 use crate::support::{Clock, attempts};
 
 /// `fail` moves the job to dead at once, with the given error or "failed".
+// Guarantees: Q12
 pub(super) async fn a_failed_job_is_dead_at_once<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, clock) = (plain(&store), Clock::new(h, &store));
@@ -26,6 +27,7 @@ pub(super) async fn a_failed_job_is_dead_at_once<H: Harness>(h: &H) {
 }
 
 /// Dead jobs cannot be claimed or cancelled, and without a retention they are never deleted.
+// Guarantees: Q12
 pub(super) async fn dead_jobs_without_retention_are_kept_unchanged<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -40,6 +42,7 @@ pub(super) async fn dead_jobs_without_retention_are_kept_unchanged<H: Harness>(h
 }
 
 /// A sweep deletes a dead job once its retention has passed, and not a second earlier.
+// Guarantees: Q12
 pub(super) async fn a_dead_job_is_purged_after_its_retention<H: Harness>(h: &H) {
     let store = h.open().await;
     let keep = |seconds| QueueOpts::default().dead_letter_retention(Duration::from_secs(seconds));
@@ -72,6 +75,7 @@ pub(super) async fn a_dead_job_is_purged_after_its_retention<H: Harness>(h: &H) 
 }
 
 /// A retention of `i64::MAX` saturates: the job is never deleted.
+// Guarantees: T4, Q12
 pub(super) async fn the_greatest_retention_saturates<H: Harness>(h: &H) {
     let store = h.open().await;
     let opts = changed(|opts: &mut QueueOpts| opts.dead_letter_retention_s = Some(i64::MAX));
@@ -87,6 +91,7 @@ pub(super) async fn the_greatest_retention_saturates<H: Harness>(h: &H) {
 }
 
 /// A live job is never deleted for its age, whatever its retention.
+// Guarantees: Q12
 pub(super) async fn a_retention_does_not_affect_live_jobs<H: Harness>(h: &H) {
     let store = h.open().await;
     let forget = QueueOpts::default().dead_letter_retention(Duration::ZERO);
@@ -102,6 +107,7 @@ pub(super) async fn a_retention_does_not_affect_live_jobs<H: Harness>(h: &H) {
 }
 
 /// One sweep moves an expired job with a retention of zero to dead and deletes it.
+// Guarantees: Q12, Q14
 pub(super) async fn an_expired_job_with_zero_retention_is_deleted_by_one_sweep<H: Harness>(h: &H) {
     let store = h.open().await;
     let forget = QueueOpts::default().dead_letter_retention(Duration::ZERO);

@@ -7,6 +7,7 @@ use crate::Harness;
 use crate::support::{Clock, default_job, error_of, job_of};
 
 /// A job is pending until it is claimed, processing until it is acked, and then deleted.
+// Guarantees: T1, Q6
 pub(super) async fn a_job_is_pending_then_processing_then_deleted<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let (queue, clock) = (plain(&store), Clock::new(h, &store));
@@ -43,6 +44,7 @@ pub(super) async fn a_job_is_pending_then_processing_then_deleted<H: Harness>(h:
 }
 
 /// A later job has a greater id, also after earlier jobs were deleted and after a restart.
+// Guarantees: S3
 pub(super) async fn ids_grow_and_are_never_reused<H: Harness>(h: &H) {
     let store = h.open().await;
     let forget = QueueOpts::default().dead_letter_retention(Duration::ZERO);
@@ -70,6 +72,7 @@ pub(super) async fn ids_grow_and_are_never_reused<H: Harness>(h: &H) {
 
 /// The ids of a batch are in the order of its payloads, and all its jobs have the same times and
 /// settings.
+// Guarantees: T1, Q3
 pub(super) async fn a_batch_keeps_the_order_of_its_payloads<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -79,6 +82,7 @@ pub(super) async fn a_batch_keeps_the_order_of_its_payloads<H: Harness>(h: &H) {
         opts.priority = 4;
         opts.expires = Some(1000);
     });
+    #[expect(deprecated, reason = "covers the calls that take `EnqueueOpts`")]
     let ids = queue.enqueue_batch(&payloads, opts).await.unwrap();
     assert_eq!(ids.len(), 100);
     assert!(
@@ -103,12 +107,13 @@ pub(super) async fn a_batch_keeps_the_order_of_its_payloads<H: Harness>(h: &H) {
 }
 
 /// A batch with a payload that cannot be encoded enqueues no job.
+// Guarantees: Q3
 pub(super) async fn a_batch_is_enqueued_completely_or_not_at_all<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
     for bad in 0..3 {
         let batch: Vec<_> = (0..3).map(|n| Payload { encodes: n != bad }).collect();
-        let error = error_of(queue.enqueue_batch(&batch, EnqueueOpts::default()).await);
+        let error = error_of(queue.clone().typed().each(&batch).send().await);
         assert!(matches!(error, Error::Codec(_)), "{error:?}");
     }
     let bad = Payload { encodes: false };
@@ -131,19 +136,18 @@ impl Serialize for Payload {
 }
 
 /// A batch without payloads returns no ids and stores nothing.
+// Guarantees: Q3
 pub(super) async fn an_empty_batch_enqueues_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
     let nothing: [&str; 0] = [];
-    let ids = queue
-        .enqueue_batch(&nothing, EnqueueOpts::default())
-        .await
-        .unwrap();
+    let ids = queue.clone().typed().each(&nothing).send().await.unwrap();
     assert_eq!(ids, [0; 0]);
     none_ready(&queue).await;
 }
 
 /// Pending, claimed and dead jobs are the same after all stores were closed.
+// Guarantees: S3, Q1
 pub(super) async fn jobs_survive_a_restart<H: Harness>(h: &H) {
     let store = h.open().await;
     let opts = visible_after(50)
@@ -178,6 +182,7 @@ pub(super) async fn jobs_survive_a_restart<H: Harness>(h: &H) {
 
 /// `Tx::enqueue_tx` takes no queue handle, so the job has the default options of a queue and its
 /// own.
+// Guarantees: X7
 pub(super) async fn enqueue_tx_uses_the_default_queue_options<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = with_opts(&store, visible_after(7).max_attempts(9));
@@ -212,6 +217,7 @@ pub(super) async fn enqueue_tx_uses_the_default_queue_options<H: Harness>(h: &H)
 
 /// `Queue::enqueue_tx` gives the job the options of the queue handle. The job exists if the
 /// transaction commits.
+// Guarantees: X7
 pub(super) async fn enqueue_tx_of_a_queue_uses_its_options<H: Harness>(h: &H) {
     let store = h.open().await;
     let opts = visible_after(77)
@@ -219,12 +225,25 @@ pub(super) async fn enqueue_tx_of_a_queue_uses_its_options<H: Harness>(h: &H) {
         .backoff_base(Duration::from_secs(3));
     let queue = with_opts(&store, opts.dead_letter_retention(Duration::from_secs(8)));
     let mut tx = store.begin_tx().await.unwrap();
-    let own = EnqueueOpts::default().priority(4);
-    let dropped = queue.enqueue_tx(&mut tx, &"x", own.clone()).await.unwrap();
+    let dropped = queue
+        .clone()
+        .typed()
+        .job(&"x")
+        .priority(4)
+        .send_tx(&mut tx)
+        .await
+        .unwrap();
     tx.rollback().await.unwrap();
     assert_eq!(queue.get_job(dropped).await.unwrap(), None);
     let mut tx = store.begin_tx().await.unwrap();
-    let id = queue.enqueue_tx(&mut tx, &"x", own).await.unwrap();
+    let id = queue
+        .clone()
+        .typed()
+        .job(&"x")
+        .priority(4)
+        .send_tx(&mut tx)
+        .await
+        .unwrap();
     tx.commit().await.unwrap();
     let job = job(&queue, id).await;
     let settings = (

@@ -8,6 +8,7 @@ use crate::support::{Clock, attempts};
 const EXPIRED: &str = "expired";
 
 /// A job can be claimed until the second before `expires_at`, and has expired at that second.
+// Guarantees: T3, Q2
 pub(super) async fn a_job_expires_at_expires_at<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, clock) = (plain(&store), Clock::new(h, &store));
@@ -47,6 +48,7 @@ pub(super) async fn a_job_expires_at_expires_at<H: Harness>(h: &H) {
 }
 
 /// A claim moves expired jobs to dead, pending and claimed ones.
+// Guarantees: Q7
 pub(super) async fn a_claim_moves_expired_jobs_to_dead<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -67,6 +69,7 @@ pub(super) async fn a_claim_moves_expired_jobs_to_dead<H: Harness>(h: &H) {
 
 /// A sweep moves all expired jobs to dead, also claimed and delayed ones, and returns their
 /// number.
+// Guarantees: Q14
 pub(super) async fn a_sweep_moves_expired_jobs_to_dead_and_counts_them<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -91,6 +94,7 @@ pub(super) async fn a_sweep_moves_expired_jobs_to_dead_and_counts_them<H: Harnes
 }
 
 /// A sweep does not affect the jobs of other queues, live or dead.
+// Guarantees: Q14
 pub(super) async fn a_sweep_does_not_affect_other_queues<H: Harness>(h: &H) {
     let store = h.open().await;
     let forget = QueueOpts::default().dead_letter_retention(Duration::from_secs(10));
@@ -113,6 +117,7 @@ pub(super) async fn a_sweep_does_not_affect_other_queues<H: Harness>(h: &H) {
 
 /// The worker of a job that expires during its claim can still end it, until the next claim or
 /// sweep.
+// Guarantees: Q8
 pub(super) async fn an_expired_job_can_be_acked_until_it_is_swept<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -136,6 +141,7 @@ pub(super) async fn an_expired_job_can_be_acked_until_it_is_swept<H: Harness>(h:
 }
 
 /// A job whose claim has lapsed and that has expired is dead with the error "expired".
+// Guarantees: Q7
 pub(super) async fn a_lapsed_and_expired_job_dies_as_expired<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -150,6 +156,7 @@ pub(super) async fn a_lapsed_and_expired_job_dies_as_expired<H: Harness>(h: &H) 
 
 /// A claim that returns fewer jobs than its limit moves up to 200 expired jobs to dead, the most
 /// overdue first. It returns none of the others. An engine that is slow may move fewer.
+// Guarantees: Q7
 pub(super) async fn a_claim_below_its_limit_ends_up_to_200_expired_jobs<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -177,6 +184,7 @@ async fn count_both<E: Engine>(queue: &Queue<E>, early: &[i64], late: &[i64]) ->
 
 /// A claim that returns as many jobs as its limit moves the expired jobs to dead only if there are
 /// at most 16.
+// Guarantees: Q7
 pub(super) async fn a_claim_at_its_limit_ends_at_most_16_expired_jobs<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -192,6 +200,7 @@ pub(super) async fn a_claim_at_its_limit_ends_at_most_16_expired_jobs<H: Harness
 
 /// The order of claims is the same among expiring, delayed and other jobs, however many priorities
 /// and lifetimes they have.
+// Guarantees: Q4
 pub(super) async fn a_claim_finds_ready_jobs_among_many_others<H: Harness>(h: &H) {
     const LEVELS: i64 = 140;
     let store = h.open().await;
@@ -228,6 +237,7 @@ pub(super) async fn a_claim_finds_ready_jobs_among_many_others<H: Harness>(h: &H
 }
 
 /// One sweep moves all expired jobs to dead, and deletes all dead jobs whose retention has passed.
+// Guarantees: Q14
 pub(super) async fn one_sweep_handles_all_jobs<H: Harness>(h: &H) {
     let store = h.open().await;
     let forget = QueueOpts::default().dead_letter_retention(Duration::from_secs(1000));
@@ -243,6 +253,7 @@ pub(super) async fn one_sweep_handles_all_jobs<H: Harness>(h: &H) {
 
 /// A sweep commits in steps. Other writes can run between them, and a dropped sweep keeps its
 /// finished steps.
+// Guarantees: Q14
 pub(super) async fn a_sweep_commits_in_steps<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);

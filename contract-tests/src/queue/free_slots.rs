@@ -17,6 +17,7 @@ fn claim(queue: &str, free_slots: Option<i64>) -> BoundedClaim<'_> {
 
 /// A claim ends before the first last attempt that has no free slot, however it finds its jobs.
 /// That job stays untouched, no later job overtakes it, and other claims are not affected.
+// Guarantees: H5
 pub(super) async fn a_claim_stops_before_a_last_attempt_without_a_slot<H: Harness>(h: &H) {
     if Extension::FreeSlots.skips(h)
         || Extension::BoundedClaims.skips(h)
@@ -83,6 +84,7 @@ pub(super) async fn a_claim_stops_before_a_last_attempt_without_a_slot<H: Harnes
 }
 
 /// The final retry of a job is a last attempt too. A release uses no attempt.
+// Guarantees: H5
 pub(super) async fn a_final_retry_needs_a_free_slot<H: Harness>(h: &H) {
     if Extension::FreeSlots.skips(h) {
         return;

@@ -5,6 +5,7 @@ use crate::Harness;
 use crate::support::{Clock, assert_invalid_argument, attempts, error_of, job_of, never, within};
 
 /// After its deadline a claim cannot change its job, even if the job was not claimed again.
+// Guarantees: E1, Q8
 pub(super) async fn a_lapsed_claim_cannot_change_its_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -15,6 +16,7 @@ pub(super) async fn a_lapsed_claim_cannot_change_its_job<H: Harness>(h: &H) {
 }
 
 /// After a job was claimed again, its old claim cannot change it.
+// Guarantees: E1, Q8
 pub(super) async fn an_old_claim_cannot_change_a_job_claimed_again<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -26,6 +28,7 @@ pub(super) async fn an_old_claim_cannot_change_a_job_claimed_again<H: Harness>(h
 }
 
 /// After a worker has restarted and claimed its jobs again, its old claims cannot change them.
+// Guarantees: E1, Q8
 pub(super) async fn an_old_claim_of_the_same_worker_name_cannot_change_its_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -37,6 +40,7 @@ pub(super) async fn an_old_claim_of_the_same_worker_name_cannot_change_its_job<H
 }
 
 /// The claim of a cancelled job cannot change it or create it again.
+// Guarantees: E1, Q8
 pub(super) async fn a_claim_cannot_change_a_cancelled_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -48,6 +52,7 @@ pub(super) async fn a_claim_cannot_change_a_cancelled_job<H: Harness>(h: &H) {
 }
 
 /// A claim ends once.
+// Guarantees: E1, Q8
 pub(super) async fn a_claim_cannot_change_an_acked_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -57,6 +62,7 @@ pub(super) async fn a_claim_cannot_change_an_acked_job<H: Harness>(h: &H) {
 }
 
 /// A job that died while it was claimed stays dead, whatever its claim does.
+// Guarantees: E1, Q8
 pub(super) async fn a_claim_cannot_change_a_dead_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -100,6 +106,7 @@ async fn assert_refused<E: Engine>(
 
 /// A heartbeat sets the deadline to the current time plus its extension, be that later or sooner
 /// than before.
+// Guarantees: Q10
 pub(super) async fn a_heartbeat_counts_from_now<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, clock) = (
@@ -137,6 +144,7 @@ pub(super) async fn a_heartbeat_counts_from_now<H: Harness>(h: &H) {
 }
 
 /// An extension below one second is an invalid argument, and the claim stays as it is.
+// Guarantees: T6, Q10
 pub(super) async fn a_heartbeat_below_one_second_is_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -151,6 +159,7 @@ pub(super) async fn a_heartbeat_below_one_second_is_refused<H: Harness>(h: &H) {
 }
 
 /// An extension of `i64::MAX` saturates the deadline: the claim never lapses.
+// Guarantees: T4, Q10
 pub(super) async fn the_greatest_heartbeat_saturates<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -164,6 +173,7 @@ pub(super) async fn the_greatest_heartbeat_saturates<H: Harness>(h: &H) {
 }
 
 /// `ack_batch` acks the claims that still hold their jobs, and returns their number.
+// Guarantees: Q9
 pub(super) async fn ack_batch_handles_each_claim_separately<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = with_opts(&store, visible_after(60));
@@ -192,6 +202,7 @@ pub(super) async fn ack_batch_handles_each_claim_separately<H: Harness>(h: &H) {
 }
 
 /// `ack_batch` ignores claims of other queues.
+// Guarantees: Q9
 pub(super) async fn ack_batch_ignores_claims_of_other_queues<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, other) = (
@@ -208,6 +219,7 @@ pub(super) async fn ack_batch_ignores_claims_of_other_queues<H: Harness>(h: &H) 
 }
 
 /// `ack_batch` counts a claim once, even if it is given twice.
+// Guarantees: Q9
 pub(super) async fn ack_batch_counts_a_claim_once<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -219,6 +231,7 @@ pub(super) async fn ack_batch_counts_a_claim_once<H: Harness>(h: &H) {
 }
 
 /// While `ack_batch` waits for a transaction that holds one of its jobs, it has acked none.
+// Guarantees: Q9
 pub(super) async fn ack_batch_acks_all_claims_or_none<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);

@@ -5,6 +5,7 @@ use crate::Harness;
 use crate::support::{Clock, attempts, job_of};
 
 /// A claim holds up to and including the second of its deadline.
+// Guarantees: T2
 pub(super) async fn a_claim_holds_through_its_deadline<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let (queue, clock) = (with_opts(&store, visible_after(60)), Clock::new(h, &store));
@@ -35,6 +36,7 @@ pub(super) async fn a_claim_holds_through_its_deadline<H: Harness>(h: &H) {
 
 /// One second after its deadline a claim has lapsed, and the next claim gets the job with a new
 /// worker, time and deadline.
+// Guarantees: T2, Q6
 pub(super) async fn a_claim_lapses_after_its_deadline<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let (queue, clock) = (with_opts(&store, visible_after(60)), Clock::new(h, &store));
@@ -67,6 +69,7 @@ pub(super) async fn a_claim_lapses_after_its_deadline<H: Harness>(h: &H) {
 }
 
 /// The job of a lapsed claim stays as it is until the next claim on its queue.
+// Guarantees: Q7
 pub(super) async fn a_lapsed_claim_stays_until_the_next_claim<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -90,6 +93,7 @@ pub(super) async fn a_lapsed_claim_stays_until_the_next_claim<H: Harness>(h: &H)
 const EXCEEDED: &str = "max attempts exceeded";
 
 /// Each new claim uses an attempt. When the last one lapses, the job is dead.
+// Guarantees: Q6
 pub(super) async fn each_new_claim_uses_an_attempt<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, clock) = (plain(&store), Clock::new(h, &store));
@@ -116,6 +120,7 @@ pub(super) async fn each_new_claim_uses_an_attempt<H: Harness>(h: &H) {
 }
 
 /// A visibility timeout of `i64::MAX` saturates the deadline: the claim never lapses.
+// Guarantees: T4
 pub(super) async fn a_claim_with_the_greatest_timeout_never_lapses<H: Harness>(h: &H) {
     let store = h.open().await;
     let opts = changed(|opts: &mut QueueOpts| opts.visibility_timeout_s = i64::MAX);
@@ -130,6 +135,7 @@ pub(super) async fn a_claim_with_the_greatest_timeout_never_lapses<H: Harness>(h
 
 /// A claim ends at most 1000 lapsed claims, the most overdue first. The next claims end the
 /// others.
+// Guarantees: Q7
 pub(super) async fn a_claim_ends_1000_lapsed_claims_most_overdue_first<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = with_opts(&store, visible_after(1_000_000));
@@ -157,6 +163,7 @@ pub(super) async fn a_claim_ends_1000_lapsed_claims_most_overdue_first<H: Harnes
 
 /// A claim moves at most 1000 lapsed jobs without attempts left to dead, and they do not block
 /// others.
+// Guarantees: Q7
 pub(super) async fn a_claim_ends_1000_lapsed_claims_without_attempts_left<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);

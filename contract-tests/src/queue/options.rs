@@ -5,6 +5,7 @@ use crate::Harness;
 use crate::support::{Clock, assert_invalid_argument, attempts, error_of, job_of};
 
 /// A job keeps the options of the handle that enqueued it. Those of other handles have no effect.
+// Guarantees: Q1
 pub(super) async fn a_job_keeps_the_options_of_its_enqueue<H: Harness>(h: &H) {
     let store = h.open().await;
     let clock = Clock::new(h, &store);
@@ -59,6 +60,7 @@ pub(super) async fn a_job_keeps_the_options_of_its_enqueue<H: Harness>(h: &H) {
 }
 
 /// A job may have more or fewer attempts than its queue's options, and keeps the other options.
+// Guarantees: Q1
 pub(super) async fn max_attempts_can_be_set_for_one_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = with_opts(&store, visible_after(9).max_attempts(5));
@@ -85,6 +87,7 @@ pub(super) async fn max_attempts_can_be_set_for_one_job<H: Harness>(h: &H) {
 }
 
 /// Invalid options are refused when the handle is made.
+// Guarantees: T6
 pub(super) async fn invalid_queue_options_are_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     type Change = fn(&mut QueueOpts, i64);
@@ -133,6 +136,7 @@ pub(super) async fn invalid_queue_options_are_refused<H: Harness>(h: &H) {
 
 /// A job without any attempt is refused when it is enqueued, and so is its whole batch. A
 /// transaction stays usable.
+// Guarantees: T6
 pub(super) async fn invalid_job_options_are_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -140,7 +144,15 @@ pub(super) async fn invalid_job_options_are_refused<H: Harness>(h: &H) {
         let opts = EnqueueOpts::default().max_attempts(value);
         let error = error_of(queue.enqueue(&"one", opts.clone()).await);
         assert_invalid_argument(&error, "max_attempts", value);
-        let error = error_of(queue.enqueue_batch(&["one", "two"], opts.clone()).await);
+        let error = error_of(
+            queue
+                .clone()
+                .typed()
+                .each(&["one", "two"])
+                .max_attempts(value)
+                .send()
+                .await,
+        );
         assert_invalid_argument(&error, "max_attempts", value);
 
         let mut tx = store.begin_tx().await.unwrap();
@@ -159,6 +171,7 @@ pub(super) async fn invalid_job_options_are_refused<H: Harness>(h: &H) {
 }
 
 /// A job has the headers of its enqueue in every state, and the same in a batch or a transaction.
+// Guarantees: Q19
 pub(super) async fn headers_are_stored_with_their_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -168,7 +181,17 @@ pub(super) async fn headers_are_stored_with_their_job<H: Harness>(h: &H) {
     let mut all = vec![put(&queue, opts.clone()).await];
     all.extend(put_many(&queue, 2, opts.clone()).await);
     let mut tx = store.begin_tx().await.unwrap();
-    all.push(queue.enqueue_tx(&mut tx, &1, opts.clone()).await.unwrap());
+    all.push(
+        queue
+            .clone()
+            .typed()
+            .job(&1)
+            .header("tenant", "ä\0\"1\"")
+            .header("", "")
+            .send_tx(&mut tx)
+            .await
+            .unwrap(),
+    );
     tx.commit().await.unwrap();
     for claim in take_many(&queue, "w", 4).await {
         assert_eq!(claim.headers, opts.headers);
@@ -190,6 +213,7 @@ pub(super) async fn headers_are_stored_with_their_job<H: Harness>(h: &H) {
 }
 
 /// A queue can have another maximum of its retry delay than an hour, or a constant delay.
+// Guarantees: Q20
 pub(super) async fn a_retry_delay_can_have_another_maximum<H: Harness>(h: &H) {
     let store = h.open().await;
     let clock = Clock::new(h, &store);

@@ -10,6 +10,7 @@ use crate::Harness;
 use crate::support::within;
 
 /// Of many workers in several processes exactly one gets each job, while more jobs are enqueued.
+// Guarantees: Q5
 pub(super) async fn a_job_goes_to_one_worker<H: Harness>(h: &H) {
     let stores = [h.open().await, h.open().await];
     let mut all = put_many(&plain(&stores[0]), 40, EnqueueOpts::default()).await;
@@ -38,6 +39,7 @@ pub(super) async fn a_job_goes_to_one_worker<H: Harness>(h: &H) {
 }
 
 /// Of many workers exactly one gets the job of each lapsed claim.
+// Guarantees: Q5
 pub(super) async fn a_lapsed_claim_goes_to_one_worker<H: Harness>(h: &H) {
     let stores = [h.open().await, h.open().await];
     let queue = with_opts(&stores[0], visible_after(100_000));
@@ -92,6 +94,7 @@ async fn claim_until<E: Engine>(
 }
 
 /// Either the ack of a lapsing claim or a new claim succeeds, and never both.
+// Guarantees: Q8
 pub(super) async fn either_an_ack_or_a_new_claim_wins<H: Harness>(h: &H) {
     const JOBS: usize = 60;
     let (store, other) = (h.open().await, h.open().await);

@@ -9,6 +9,7 @@ use crate::support::{Clock, attempts, within};
 
 /// A released job is ready at once and in its old place, and neither the attempt nor the error of an
 /// earlier one changes. The number of claims never decreases.
+// Guarantees: Q15
 pub(super) async fn a_release_gives_the_attempt_back<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -43,6 +44,7 @@ async fn take_job<E: Engine>(queue: &Queue<E>, id: i64) -> JobHandle<E> {
 
 /// A job that is released for later is ready after the delay, also if it was enqueued by a clock
 /// that was ahead.
+// Guarantees: Q15
 pub(super) async fn a_snoozed_job_is_ready_after_its_delay<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, clock) = (plain(&store), Clock::new(h, &store));
@@ -67,6 +69,7 @@ pub(super) async fn a_snoozed_job_is_ready_after_its_delay<H: Harness>(h: &H) {
 
 /// An old claim of a released job cannot change it after the same worker has claimed it again: its
 /// number of attempts is the same, but not its number of claims.
+// Guarantees: Q15
 pub(super) async fn an_old_claim_cannot_change_a_released_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -90,6 +93,7 @@ fn claim_id<E: Engine>(claim: &JobHandle<E>) -> alkstore::engine::ClaimId<'_> {
 }
 
 /// A release wakes the receivers of its queue.
+// Guarantees: Q15
 pub(super) async fn a_release_wakes_its_queue<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let queue = plain(&store);
@@ -101,6 +105,7 @@ pub(super) async fn a_release_wakes_its_queue<H: Harness>(h: &H) {
 }
 
 /// One call extends many claims, and tells which of them still held.
+// Guarantees: Q16
 pub(super) async fn heartbeats_of_many_claims_are_one_call<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = with_opts(&store, visible_after(100_000));
@@ -118,6 +123,7 @@ pub(super) async fn heartbeats_of_many_claims_are_one_call<H: Harness>(h: &H) {
 }
 
 /// An engine knows when the next delayed job is ready, and when the next claim lapses.
+// Guarantees: Q16
 pub(super) async fn the_time_of_the_next_ready_job_is_known<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = with_opts(&store, visible_after(1000));

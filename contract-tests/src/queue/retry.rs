@@ -6,6 +6,7 @@ use crate::support::{Clock, attempts, job_of};
 
 /// A retry without a delay waits for a random number of seconds from half the cap, rounded up, to
 /// the cap.
+// Guarantees: Q11
 pub(super) async fn retry_delays_spread_over_the_whole_range<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, clock) = (plain(&store), Clock::new(h, &store));
@@ -34,6 +35,7 @@ pub(super) async fn retry_delays_spread_over_the_whole_range<H: Harness>(h: &H) 
 }
 
 /// The cap doubles with each attempt up to an hour, and stays there.
+// Guarantees: Q11
 pub(super) async fn retry_delays_double_up_to_an_hour<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, clock) = (plain(&store), Clock::new(h, &store));
@@ -66,6 +68,7 @@ pub(super) async fn retry_delays_double_up_to_an_hour<H: Harness>(h: &H) {
 }
 
 /// With a back-off base of zero a retry without a delay is ready at once.
+// Guarantees: Q11
 pub(super) async fn a_backoff_base_of_zero_retries_at_once<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = with_opts(&store, QueueOpts::default().backoff_base(Duration::ZERO));
@@ -78,6 +81,7 @@ pub(super) async fn a_backoff_base_of_zero_retries_at_once<H: Harness>(h: &H) {
 }
 
 /// A retry uses a given delay exactly, also if it is zero, negative or the greatest integer.
+// Guarantees: T4, Q11
 pub(super) async fn a_given_retry_delay_is_used_exactly<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, clock) = (plain(&store), Clock::new(h, &store));
@@ -104,6 +108,7 @@ pub(super) async fn a_given_retry_delay_is_used_exactly<H: Harness>(h: &H) {
 }
 
 /// A retried job is pending, has no worker, and keeps the error until the next one.
+// Guarantees: Q11
 pub(super) async fn a_retry_stores_its_error_and_releases_the_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -136,6 +141,7 @@ pub(super) async fn a_retry_stores_its_error_and_releases_the_job<H: Harness>(h:
 }
 
 /// A retry of the last attempt moves the job to dead with its error, whatever the delay.
+// Guarantees: Q11
 pub(super) async fn a_job_retried_without_attempts_left_is_dead<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -158,6 +164,7 @@ pub(super) async fn a_job_retried_without_attempts_left_is_dead<H: Harness>(h: &
 
 /// An error text may have any characters. A NUL is replaced, because not every database can store
 /// it.
+// Guarantees: Q11
 pub(super) async fn any_error_text_is_stored<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);

@@ -5,6 +5,7 @@ use crate::Harness;
 use crate::support::{Clock, attempts};
 
 /// A job is ready after `delay`, else at `run_at`, else at once.
+// Guarantees: Q2
 pub(super) async fn delay_overrides_run_at<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -38,6 +39,7 @@ pub(super) async fn delay_overrides_run_at<H: Harness>(h: &H) {
 
 /// Any `i64` is a valid `delay`, `run_at` and `expires`. Sums saturate, and other jobs can still
 /// be claimed.
+// Guarantees: T4
 pub(super) async fn enqueue_times_saturate<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -75,6 +77,7 @@ pub(super) async fn enqueue_times_saturate<H: Harness>(h: &H) {
 }
 
 /// A job is ready at `run_at`, and not a second earlier.
+// Guarantees: T3
 pub(super) async fn a_job_is_ready_from_run_at_on<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, clock) = (plain(&store), Clock::new(h, &store));

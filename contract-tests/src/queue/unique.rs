@@ -9,9 +9,14 @@ use OnConflict::{Keep, Replace, RunAgain};
 
 /// Enqueues a job with the key "k".
 async fn unique<E: Engine>(queue: &Queue<E>, payload: &str, on_conflict: OnConflict) -> Enqueued {
-    let opts = EnqueueOpts::default();
-    let enqueued = queue.enqueue_unique("k", payload, opts, on_conflict);
-    enqueued.await.unwrap()
+    queue
+        .clone()
+        .typed()
+        .job(&payload)
+        .unique("k", on_conflict)
+        .send()
+        .await
+        .unwrap()
 }
 
 async fn take_payload<E: Engine>(queue: &Queue<E>) -> (JobHandle<E>, String) {
@@ -21,6 +26,7 @@ async fn take_payload<E: Engine>(queue: &Queue<E>) -> (JobHandle<E>, String) {
 }
 
 /// While a job is pending or processing, its key is taken in its queue, and free elsewhere.
+// Guarantees: Q17
 pub(super) async fn a_key_has_one_live_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -33,8 +39,14 @@ pub(super) async fn a_key_has_one_live_job<H: Harness>(h: &H) {
     );
     let other = store.queue("other", QueueOpts::default()).unwrap();
     assert_eq!(unique(&other, "other", Keep).await.outcome, New);
-    let opts = EnqueueOpts::default();
-    let another_key = queue.enqueue_unique("K", "K", opts, Keep).await.unwrap();
+    let another_key = queue
+        .clone()
+        .typed()
+        .job(&"K")
+        .unique("K", Keep)
+        .send()
+        .await
+        .unwrap();
     assert_eq!(another_key.outcome, New);
     let (claim, payload) = take_payload(&queue).await;
     assert_eq!(payload, "first");
@@ -47,6 +59,7 @@ pub(super) async fn a_key_has_one_live_job<H: Harness>(h: &H) {
 }
 
 /// Every end of a job frees its key.
+// Guarantees: Q17
 pub(super) async fn the_end_of_a_job_frees_its_key<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = with_opts(&store, visible_after(10));
@@ -79,11 +92,16 @@ pub(super) async fn the_end_of_a_job_frees_its_key<H: Harness>(h: &H) {
 }
 
 /// An expired job does not block its key, whether it was swept or not.
+// Guarantees: Q17
 pub(super) async fn an_expired_job_does_not_block_its_key<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
     for swept in [false, true] {
         let opts = expiring(10);
+        #[expect(
+            deprecated,
+            reason = "the builder rounds times up and rejects expired jobs"
+        )]
         let expired = queue.enqueue_unique("k", "old", opts, Keep).await.unwrap();
         assert_eq!(expired.outcome, New);
         h.advance(11);
@@ -99,6 +117,7 @@ pub(super) async fn an_expired_job_does_not_block_its_key<H: Harness>(h: &H) {
 
 /// A pending job is replaced with all of its options, as if it was new. A job that is processing is
 /// kept.
+// Guarantees: Q18
 pub(super) async fn a_pending_job_can_be_replaced<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -110,11 +129,16 @@ pub(super) async fn a_pending_job_can_be_replaced<H: Harness>(h: &H) {
             .await
             .unwrap()
     );
-    let opts = EnqueueOpts::default()
+    let replaced = queue
+        .clone()
+        .typed()
+        .job(&"second")
+        .unique("k", Replace)
         .priority(7)
         .max_attempts(9)
-        .header("a", "b");
-    let replaced = queue.enqueue_unique("k", "second", opts, Replace).await;
+        .header("a", "b")
+        .send()
+        .await;
     assert_eq!(replaced.unwrap(), Enqueued::new(first.id, Replaced));
     let now = job(&queue, first.id).await;
     assert_eq!((now.priority, now.max_attempts, now.attempts), (7, 9, 0));
@@ -135,6 +159,7 @@ pub(super) async fn a_pending_job_can_be_replaced<H: Harness>(h: &H) {
 
 /// A job that was enqueued while the one of its key was processing runs after it has ended, with the
 /// last payload, and never at the same time.
+// Guarantees: Q18
 pub(super) async fn a_processing_job_runs_again<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = with_opts(&store, visible_after(10));
@@ -179,6 +204,7 @@ pub(super) async fn a_processing_job_runs_again<H: Harness>(h: &H) {
 }
 
 /// A job that became pending again is replaced together with the run that waits for its end.
+// Guarantees: Q18
 pub(super) async fn a_replaced_job_has_no_second_run<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -197,13 +223,20 @@ pub(super) async fn a_replaced_job_has_no_second_run<H: Harness>(h: &H) {
 }
 
 /// A key can stay taken for a time after its job has ended.
+// Guarantees: Q17
 pub(super) async fn a_key_can_stay_taken_after_the_end<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
     let deliver = async |on_conflict| {
-        let opts = EnqueueOpts::default().unique_for(Duration::from_secs(100));
-        let delivered = queue.enqueue_unique("k", "delivery", opts, on_conflict);
-        delivered.await.unwrap()
+        queue
+            .clone()
+            .typed()
+            .job(&"delivery")
+            .unique("k", on_conflict)
+            .unique_for(Duration::from_secs(100))
+            .send()
+            .await
+            .unwrap()
     };
     let first = deliver(Keep).await;
     h.advance(1000);
@@ -221,16 +254,29 @@ pub(super) async fn a_key_can_stay_taken_after_the_end<H: Harness>(h: &H) {
 }
 
 /// In a transaction a key is taken from its commit on, and a rollback leaves it free.
+// Guarantees: Q17
 pub(super) async fn a_key_is_taken_in_a_transaction<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
     let within_tx = async |commit: bool| -> Result<Enqueued> {
         let mut tx = store.begin_tx().await?;
-        let opts = EnqueueOpts::default();
-        let first = queue.enqueue_unique_tx(&mut tx, "k", "tx", opts.clone(), Keep);
-        let first = first.await?;
-        let again = queue.enqueue_unique_tx(&mut tx, "k", "again", opts, Keep);
-        assert_eq!(again.await?, Enqueued::new(first.id, Kept));
+        let first = queue
+            .clone()
+            .typed()
+            .job(&"tx")
+            .unique("k", Keep)
+            .send_tx(&mut tx)
+            .await?;
+        assert_eq!(
+            queue
+                .clone()
+                .typed()
+                .job(&"again")
+                .unique("k", Keep)
+                .send_tx(&mut tx)
+                .await?,
+            Enqueued::new(first.id, Kept)
+        );
         if commit {
             tx.commit().await?
         } else {
@@ -249,6 +295,8 @@ pub(super) async fn a_key_is_taken_in_a_transaction<H: Harness>(h: &H) {
 }
 
 /// A batch treats its jobs as if they were enqueued one after the other.
+// Guarantees: Q17
+#[expect(deprecated, reason = "covers `enqueue_unique_batch`")]
 pub(super) async fn a_batch_of_unique_jobs_is_in_order<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -267,6 +315,7 @@ pub(super) async fn a_batch_of_unique_jobs_is_in_order<H: Harness>(h: &H) {
 }
 
 /// Of concurrent enqueues in several processes one is new at a time, while the jobs are processed.
+// Guarantees: Q17
 pub(super) async fn concurrent_enqueues_of_a_key_never_make_two_jobs<H: Harness>(h: &H) {
     let stores = [h.open().await, h.open().await];
     let producers = (0..6).map(|n: usize| {
@@ -307,23 +356,25 @@ pub(super) async fn concurrent_enqueues_of_a_key_never_make_two_jobs<H: Harness>
 }
 
 /// A key is a local name, and only a job with a key can keep it.
+// Guarantees: Q17
 pub(super) async fn invalid_keys_and_their_options_are_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
-    let opts = EnqueueOpts::default();
     for key in ["", " ", "a\0b", &"k".repeat(256)] {
-        let error = refused(queue.enqueue_unique(key, "x", opts.clone(), Keep));
+        let error = refused(queue.clone().typed().job(&"x").unique(key, Keep).send());
         assert!(matches!(error, Error::InvalidName { .. }), "{error:?}");
     }
     let keeps = |seconds| changed(|opts: &mut EnqueueOpts| opts.unique_for = Some(seconds));
     let error = refused(queue.enqueue("x", keeps(5)));
     assert_invalid_argument(&error, "unique_for", 5);
+    #[expect(deprecated, reason = "covers the calls that take `EnqueueOpts`")]
     let error = error_of(queue.enqueue_unique("k", "x", keeps(-1), Keep).await);
     assert_invalid_argument(&error, "unique_for", -1);
     none_ready(&queue).await;
 }
 
 /// Unique jobs survive a restart with their keys and next runs.
+// Guarantees: Q17
 pub(super) async fn keys_and_next_runs_survive_a_restart<H: Harness>(h: &H) {
     let store: Store<_> = h.open().await;
     let queue = plain(&store);

@@ -6,6 +6,7 @@ use crate::support::{never, within};
 
 /// The receiver of a queue gets no wake of another queue, of a channel, stream or outbox of the
 /// same name, or of an earlier enqueue.
+// Guarantees: W2
 pub(super) async fn a_receiver_of_a_queue_ignores_other_topics<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = plain(&store);
@@ -31,6 +32,7 @@ pub(super) async fn a_receiver_of_a_queue_ignores_other_topics<H: Harness>(h: &H
 }
 
 /// An enqueue in a transaction wakes its queue at the commit, and never after a rollback.
+// Guarantees: W3
 pub(super) async fn enqueue_tx_wakes_at_the_commit<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut here = plain(&store).listen().await.unwrap();
@@ -55,6 +57,7 @@ pub(super) async fn enqueue_tx_wakes_at_the_commit<H: Harness>(h: &H) {
 }
 
 /// A retry without a delay wakes the receivers of its queue.
+// Guarantees: W4
 pub(super) async fn a_retry_wakes_its_queue<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let queue = plain(&store);

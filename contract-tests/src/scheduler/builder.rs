@@ -30,6 +30,7 @@ async fn fire_at<H: Harness>(h: &H, store: &Store<H::Engine>, time: i64) {
 }
 
 /// Both kinds give the jobs of an outbox the options of its handle and of the builder, and their boundary.
+// Guarantees: SB1
 pub(super) async fn built_schedules_have_the_options_of_their_job<H: Harness>(h: &H) {
     if Extension::ScheduleRules.skips(h) {
         return;
@@ -65,6 +66,7 @@ pub(super) async fn built_schedules_have_the_options_of_their_job<H: Harness>(h:
 }
 
 /// Nothing is stored for an option that a schedule would lose.
+// Guarantees: SB2
 pub(super) async fn options_that_a_schedule_cannot_store_are_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = queue(&store, "q").typed::<()>();
@@ -102,6 +104,7 @@ pub(super) async fn options_that_a_schedule_cannot_store_are_refused<H: Harness>
 }
 
 /// The first boundary is not early, and outlasts a reset and a registration with the same interval.
+// Guarantees: SB3
 pub(super) async fn an_interval_never_starts_early<H: Harness>(h: &H) {
     if Extension::ScheduleRules.skips(h) {
         return;
@@ -127,6 +130,7 @@ pub(super) async fn an_interval_never_starts_early<H: Harness>(h: &H) {
 }
 
 /// An interval schedule fires the latest of its missed boundaries unless it has another rule, and keeps its phase.
+// Guarantees: SB4
 pub(super) async fn missed_intervals_fire_by_the_rule_of_their_schedule<H: Harness>(h: &H) {
     if Extension::ScheduleRules.skips(h) {
         return;
@@ -161,6 +165,7 @@ pub(super) async fn missed_intervals_fire_by_the_rule_of_their_schedule<H: Harne
 }
 
 /// A schedule of `Store::schedule` has no rules, whichever it replaces.
+// Guarantees: SB4
 pub(super) async fn a_replaced_schedule_loses_its_rules<H: Harness>(h: &H) {
     if Extension::ScheduleRules.skips(h) {
         return;
@@ -179,6 +184,7 @@ pub(super) async fn a_replaced_schedule_loses_its_rules<H: Harness>(h: &H) {
 }
 
 /// No boundary and no run adds a job while the last one is pending, processing or requeued.
+// Guarantees: SB5
 pub(super) async fn a_boundary_is_skipped_while_the_last_job_is_live<H: Harness>(h: &H) {
     if Extension::ScheduleRules.skips(h) {
         return;
@@ -220,6 +226,7 @@ pub(super) async fn a_boundary_is_skipped_while_the_last_job_is_live<H: Harness>
 }
 
 /// An expired job holds up no boundary, and neither does that of another schedule with nearly the same name.
+// Guarantees: SB5
 pub(super) async fn only_a_live_job_of_its_own_holds_up_a_schedule<H: Harness>(h: &H) {
     if Extension::ScheduleRules.skips(h) {
         return;
@@ -240,6 +247,7 @@ pub(super) async fn only_a_live_job_of_its_own_holds_up_a_schedule<H: Harness>(h
 }
 
 /// A transaction that is ending the last job of a schedule, expired or not, holds up no other schedule.
+// Guarantees: SB5
 pub(super) async fn a_held_job_stops_only_its_own_schedule<H: Harness>(h: &H) {
     if Extension::ScheduleRules.skips(h) || !h.concurrent_writers() {
         return;

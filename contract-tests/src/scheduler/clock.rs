@@ -5,6 +5,7 @@ use crate::support::{Clock, attempts, eventually, never};
 
 /// `run_at` of a fired job is the boundary at which its schedule was due, not the later second in
 /// which the runner noticed it.
+// Guarantees: C8
 pub(super) async fn a_fired_job_is_ready_from_its_boundary<H: Harness>(h: &H) {
     let store = h.open().await;
     let boundary = schedule(&store, "tick", "@every 1h").await.next_at;
@@ -18,6 +19,7 @@ pub(super) async fn a_fired_job_is_ready_from_its_boundary<H: Harness>(h: &H) {
 }
 
 /// Registering a schedule again resets a boundary that was set by a clock far ahead.
+// Guarantees: C8
 pub(super) async fn registering_again_resets_a_boundary_too_far_ahead<H: Harness>(h: &H) {
     const YEARS: i64 = 3 * 365 * 86_400;
     let store = h.open().await;
@@ -37,6 +39,7 @@ pub(super) async fn registering_again_resets_a_boundary_too_far_ahead<H: Harness
 }
 
 /// A running leader also resets such a boundary.
+// Guarantees: C8
 pub(super) async fn a_leader_resets_a_boundary_too_far_ahead<H: Harness>(h: &H) {
     let store = h.open().await;
     h.advance(8 * 3600);
@@ -65,6 +68,7 @@ pub(super) async fn a_leader_resets_a_boundary_too_far_ahead<H: Harness>(h: &H) 
 
 /// After a clock has jumped ahead and back while a leader runs, the fired jobs can be claimed and
 /// the schedule continues.
+// Guarantees: C8
 pub(super) async fn a_schedule_continues_after_a_clock_jumps_ahead_and_back<H: Harness>(h: &H) {
     let store = h.open().await;
     let tick = queue(&store, "tick");
@@ -103,6 +107,7 @@ async fn drain<H: Harness>(h: &H, queue: &Queue<H::Engine>) {
 }
 
 /// A reset changes only boundaries that are more than one interval ahead.
+// Guarantees: C8
 pub(super) async fn a_reset_keeps_boundaries_within_one_interval<H: Harness>(h: &H) {
     let store = h.open().await;
     let near = schedule(&store, "near", "@every 1h").await.next_at;
@@ -141,6 +146,7 @@ pub(super) async fn a_reset_keeps_boundaries_within_one_interval<H: Harness>(h: 
 }
 
 /// The time of a snapshot is finer than a second, so that a leader can sleep until a boundary.
+// Guarantees: C5
 pub(super) async fn a_schedule_snapshot_has_parts_of_a_second<H: Harness>(h: &H) {
     let store = h.open().await;
     let instant = async || {
@@ -168,6 +174,7 @@ pub(super) async fn a_schedule_snapshot_has_parts_of_a_second<H: Harness>(h: &H)
 }
 
 /// The lease of a leader that died while the clock was ahead lapses one lease after a standby sees it.
+// Guarantees: T7
 pub(super) async fn a_standby_takes_over_a_lease_that_a_clock_ahead_has_set<H: Harness>(h: &H) {
     let store = h.open().await;
     // An imported lock has no stored lease, so the engine cannot correct it.

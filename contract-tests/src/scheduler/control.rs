@@ -19,6 +19,7 @@ async fn register<E: Engine>(store: &Store<E>) -> [i64; 2] {
 }
 
 /// A pause outlasts a registration. After it, missed boundaries fire and the phase stays.
+// Guarantees: CR11
 pub(super) async fn a_paused_schedule_fires_nothing_until_it_is_resumed<H: Harness>(h: &H) {
     if Extension::Cron.skips(h) {
         return;
@@ -41,6 +42,7 @@ pub(super) async fn a_paused_schedule_fires_nothing_until_it_is_resumed<H: Harne
 }
 
 /// A pause outlasts a change of the kind, and ends with the deletion of its schedule.
+// Guarantees: CR11
 pub(super) async fn a_replaced_schedule_stays_paused<H: Harness>(h: &H) {
     if Extension::Cron.skips(h) {
         return;
@@ -68,6 +70,7 @@ pub(super) async fn a_replaced_schedule_stays_paused<H: Harness>(h: &H) {
 }
 
 /// The runners of other processes learn of a new cron schedule and of a resume at once.
+// Guarantees: CR12
 pub(super) async fn a_cron_schedule_and_a_resume_wake_the_runners<H: Harness>(h: &H) {
     if Extension::Cron.skips(h) {
         return;
@@ -84,6 +87,7 @@ pub(super) async fn a_cron_schedule_and_a_resume_wake_the_runners<H: Harness>(h:
 }
 
 /// Running a schedule enqueues one job without a boundary, also during a pause.
+// Guarantees: CR13
 pub(super) async fn running_a_schedule_now_changes_no_boundary<H: Harness>(h: &H) {
     if Extension::Cron.skips(h) {
         return;
@@ -118,6 +122,7 @@ pub(super) async fn running_a_schedule_now_changes_no_boundary<H: Harness>(h: &H
 }
 
 /// A runner that knows only intervals neither fires nor changes cron and paused schedules.
+// Guarantees: CR14
 pub(super) async fn a_runner_of_intervals_leaves_other_schedules_alone<H: Harness>(h: &H) {
     if Extension::Cron.skips(h) {
         return;

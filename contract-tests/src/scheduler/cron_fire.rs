@@ -13,6 +13,7 @@ use crate::Extension;
 use crate::support::eventually;
 
 /// A job has the options of the queue's handle and of its schedule, and wakes its queue.
+// Guarantees: CR2
 pub(super) async fn a_cron_job_has_the_options_of_its_queue<H: Harness>(h: &H) {
     if Extension::Cron.skips(h) {
         return;
@@ -20,7 +21,7 @@ pub(super) async fn a_cron_job_has_the_options_of_its_queue<H: Harness>(h: &H) {
     let store = open_at(h, MONDAY + 10).await;
     let seconds = Duration::from_secs;
     let opts = QueueOpts::default()
-        .visibility_timeout(seconds(70))
+        .lease(seconds(70))
         .max_attempts(9)
         .backoff_base(seconds(11))
         .dead_letter_retention(seconds(80));
@@ -48,6 +49,7 @@ pub(super) async fn a_cron_job_has_the_options_of_its_queue<H: Harness>(h: &H) {
 }
 
 /// A drain stops at each boundary, and the handler reads it in each attempt.
+// Guarantees: CR6
 pub(super) async fn a_handler_reads_its_boundary_in_each_attempt<H: Harness>(h: &H) {
     if Extension::Cron.skips(h) {
         return;
@@ -56,9 +58,8 @@ pub(super) async fn a_handler_reads_its_boundary_in_each_attempt<H: Harness>(h: 
     let first = cron(&store, "s", "0 12 * * *", Skip).await;
     let seen = Arc::new(Mutex::new(Vec::new()));
     let worker = store.worker("w", Arc::clone(&seen)).schedules();
-    let worker = worker.queue(
-        &queue(&store, "s").typed::<String>(),
-        1,
+    let worker = worker.handle(
+        queue(&store, "s").typed::<String>().slots(1),
         async |attempt, _| {
             attempt.state.lock().unwrap().extend(attempt.boundary());
             match attempt.attempts {
@@ -69,7 +70,7 @@ pub(super) async fn a_handler_reads_its_boundary_in_each_attempt<H: Harness>(h: 
     );
     within(
         h,
-        worker.drain_through(&h.clock(), Duration::from_secs(2 * 86_400)),
+        worker.drain_for(&h.clock(), Duration::from_secs(2 * 86_400)),
     )
     .await
     .unwrap();
@@ -80,6 +81,7 @@ pub(super) async fn a_handler_reads_its_boundary_in_each_attempt<H: Harness>(h: 
 }
 
 /// Each day of a year has one job, also while the lead changes between two runners.
+// Guarantees: CR5
 pub(super) async fn two_runners_fire_each_cron_boundary_of_a_year_once<H: Harness>(h: &H) {
     if Extension::Cron.skips(h) {
         return;
@@ -125,6 +127,7 @@ pub(super) async fn two_runners_fire_each_cron_boundary_of_a_year_once<H: Harnes
 }
 
 /// A boundary fires once even if two processes act as leaders while a third call registers the schedule.
+// Guarantees: CR5
 pub(super) async fn two_leaders_fire_a_cron_boundary_once<H: Harness>(h: &H) {
     if Extension::Cron.skips(h) {
         return;
@@ -145,6 +148,7 @@ pub(super) async fn two_leaders_fire_a_cron_boundary_once<H: Harness>(h: &H) {
 }
 
 /// After a time without a runner, and after a pause, the rule of a schedule chooses the boundaries.
+// Guarantees: CR7
 pub(super) async fn missed_cron_boundaries_fire_by_the_rule_of_their_schedule<H: Harness>(h: &H) {
     if Extension::Cron.skips(h) {
         return;
@@ -179,6 +183,7 @@ pub(super) async fn missed_cron_boundaries_fire_by_the_rule_of_their_schedule<H:
 }
 
 /// A boundary that other zone data has set fires as it is. An unknown zone then pauses the schedule.
+// Guarantees: CR8
 pub(super) async fn a_stored_cron_boundary_fires_as_stored<H: Harness>(h: &H) {
     if Extension::Cron.skips(h) {
         return;
@@ -213,6 +218,7 @@ pub(super) async fn a_stored_cron_boundary_fires_as_stored<H: Harness>(h: &H) {
 }
 
 /// A small step back of the clock repeats no boundary. After a great one, the schedule continues.
+// Guarantees: CR9
 pub(super) async fn a_cron_schedule_outlasts_a_clock_that_goes_back<H: Harness>(h: &H) {
     if Extension::Cron.skips(h) {
         return;
@@ -233,6 +239,7 @@ pub(super) async fn a_cron_schedule_outlasts_a_clock_that_goes_back<H: Harness>(
 }
 
 /// A leader of an earlier release, or one without the feature `cron`, keeps the lead and leaves schedules overdue.
+// Guarantees: CR16
 pub(super) async fn a_standby_fires_cron_schedules_that_the_leader_leaves<H: Harness>(h: &H) {
     if Extension::Cron.skips(h) {
         return;

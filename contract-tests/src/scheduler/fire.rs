@@ -5,6 +5,7 @@ use crate::Extension;
 use crate::support::{Clock, attempts, default_job, job_of, never};
 
 /// Without a runner no schedule fires, however overdue it is.
+// Guarantees: C3
 pub(super) async fn nothing_fires_without_a_runner<H: Harness>(h: &H) {
     let store = h.open().await;
     schedule(&store, "tick", "@every 1s").await;
@@ -14,6 +15,7 @@ pub(super) async fn nothing_fires_without_a_runner<H: Harness>(h: &H) {
 }
 
 /// A schedule fires in the second of its boundary, and not earlier.
+// Guarantees: C3
 pub(super) async fn a_schedule_fires_in_the_second_of_its_boundary<H: Harness>(h: &H) {
     let store = h.open().await;
     let clock = Clock::new(h, &store);
@@ -43,6 +45,7 @@ pub(super) async fn a_schedule_fires_in_the_second_of_its_boundary<H: Harness>(h
 }
 
 /// Each boundary that has passed fires one job.
+// Guarantees: C3
 pub(super) async fn each_elapsed_boundary_fires_once<H: Harness>(h: &H) {
     let store = h.open().await;
     let first = schedule(&store, "tick", "@every 1h").await.next_at;
@@ -69,6 +72,7 @@ pub(super) async fn each_elapsed_boundary_fires_once<H: Harness>(h: &H) {
 
 /// Of more than 64 missed boundaries 64 fire and the others never do. The next boundary keeps its
 /// phase.
+// Guarantees: C3
 pub(super) async fn at_most_64_boundaries_are_caught_up_and_the_phase_stays<H: Harness>(h: &H) {
     let store = h.open().await;
     let first = schedule(&store, "tick", "@every 1h").await.next_at;
@@ -87,6 +91,7 @@ pub(super) async fn at_most_64_boundaries_are_caught_up_and_the_phase_stays<H: H
 }
 
 /// All of 64 missed boundaries fire.
+// Guarantees: C3
 pub(super) async fn exactly_64_boundaries_are_all_caught_up<H: Harness>(h: &H) {
     let store = h.open().await;
     let first = schedule(&store, "tick", "@every 1d").await.next_at;
@@ -101,6 +106,7 @@ pub(super) async fn exactly_64_boundaries_are_all_caught_up<H: Harness>(h: &H) {
 }
 
 /// Many schedules can be due at the same time, each with its own limit. Others do not fire.
+// Guarantees: C3
 pub(super) async fn schedules_fire_independently<H: Harness>(h: &H) {
     let store = h.open().await;
     schedule(&store, "hourly", "@every 1h").await;
@@ -128,6 +134,7 @@ pub(super) async fn schedules_fire_independently<H: Harness>(h: &H) {
 }
 
 /// A fired job has the default options of a queue, and `run_at` is its boundary.
+// Guarantees: C4
 pub(super) async fn a_fired_job_has_the_default_settings<H: Harness>(h: &H) {
     let store = h.open().await;
     let payload = serde_json::json!({"b": [1, null, "é"], "a": 1.0});
@@ -158,6 +165,7 @@ pub(super) async fn a_fired_job_has_the_default_settings<H: Harness>(h: &H) {
 }
 
 /// The options of a schedule override the defaults. The lifetime of a job starts when it is fired.
+// Guarantees: C4
 pub(super) async fn a_fired_job_has_the_options_of_its_schedule<H: Harness>(h: &H) {
     let store = h.open().await;
     let clock = Clock::new(h, &store);
@@ -180,6 +188,7 @@ pub(super) async fn a_fired_job_has_the_options_of_its_schedule<H: Harness>(h: &
 }
 
 /// A schedule that was replaced fires with its new values only.
+// Guarantees: C4
 pub(super) async fn a_replaced_schedule_fires_with_its_new_values<H: Harness>(h: &H) {
     let store = h.open().await;
     let opts = ScheduleOpts::default().priority(5).max_attempts(9);
@@ -206,6 +215,7 @@ pub(super) async fn a_replaced_schedule_fires_with_its_new_values<H: Harness>(h:
 }
 
 /// A deleted schedule does not fire, even if its boundary had passed.
+// Guarantees: C4
 pub(super) async fn a_deleted_schedule_does_not_fire<H: Harness>(h: &H) {
     let store = h.open().await;
     schedule(&store, "kept", "@every 1h").await;
@@ -223,6 +233,7 @@ pub(super) async fn a_deleted_schedule_does_not_fire<H: Harness>(h: &H) {
 }
 
 /// A fired job wakes the receivers of its queue in every process.
+// Guarantees: W4, C4
 pub(super) async fn a_fired_job_wakes_its_queue<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     schedule(&store, "tick", "@every 1h").await;
@@ -239,6 +250,7 @@ pub(super) async fn a_fired_job_wakes_its_queue<H: Harness>(h: &H) {
 }
 
 /// An idle runner notices at once that another process has registered a schedule.
+// Guarantees: C5
 pub(super) async fn a_new_schedule_is_noticed_at_once<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let clock = Clock::new(h, &store);
@@ -250,6 +262,7 @@ pub(super) async fn a_new_schedule_is_noticed_at_once<H: Harness>(h: &H) {
 }
 
 /// An idle runner notices at once that another process has changed a schedule.
+// Guarantees: C5
 pub(super) async fn a_changed_schedule_is_noticed_at_once<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let clock = Clock::new(h, &store);
@@ -281,6 +294,7 @@ async fn assert_looked_at_once<H: Harness>(h: &H, store: &Store<H::Engine>, now:
 }
 
 /// A schedule keeps all queue options, also when it is replaced or copied, and its jobs have them.
+// Guarantees: C9
 pub(super) async fn a_fired_job_has_the_queue_options_of_its_schedule<H: Harness>(h: &H) {
     if Extension::ScheduleBackoff.skips(h) {
         return;
@@ -288,7 +302,7 @@ pub(super) async fn a_fired_job_has_the_queue_options_of_its_schedule<H: Harness
     let (source, seconds) = (H::new().await, Duration::from_secs);
     let (first, store) = (source.open().await, h.open().await);
     let opts = QueueOpts::default()
-        .visibility_timeout(seconds(70))
+        .lease(seconds(70))
         .max_attempts(9)
         .backoff_base(seconds(3600))
         .backoff_max(seconds(7200))

@@ -6,6 +6,7 @@ use super::*;
 use crate::support::never;
 
 /// Many runners in several processes fire each boundary once.
+// Guarantees: C6
 pub(super) async fn several_runners_fire_each_boundary_once<H: Harness>(h: &H) {
     let stores = [h.open().await, h.open().await];
     schedule(&stores[0], "tick", "@every 8s").await;
@@ -33,6 +34,7 @@ pub(super) async fn several_runners_fire_each_boundary_once<H: Harness>(h: &H) {
 
 /// A standby waits while another runner leads. It can be stopped, which does not affect the
 /// leader.
+// Guarantees: C6
 pub(super) async fn a_runner_stands_by_while_another_leads<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let leader = lead(h, &store, "first").await;
@@ -47,6 +49,7 @@ pub(super) async fn a_runner_stands_by_while_another_leads<H: Harness>(h: &H) {
 }
 
 /// A stopped leader has released the lead, and the next runner leads at once.
+// Guarantees: C6
 pub(super) async fn a_stopped_leader_releases_the_lead_at_once<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let leader = lead(h, &store, "first").await;
@@ -60,6 +63,7 @@ pub(super) async fn a_stopped_leader_releases_the_lead_at_once<H: Harness>(h: &H
 }
 
 /// A standby leads as soon as the leader has stopped.
+// Guarantees: C6
 pub(super) async fn a_standby_takes_over_from_a_stopped_leader<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let leader = lead(h, &store, "first").await;
@@ -73,6 +77,7 @@ pub(super) async fn a_standby_takes_over_from_a_stopped_leader<H: Harness>(h: &H
 }
 
 /// A dead leader releases nothing. A standby takes over when its lease lapses.
+// Guarantees: C6
 pub(super) async fn a_standby_takes_over_when_the_lease_of_a_dead_leader_lapses<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let leader = lead(h, &store, "first").await;
@@ -86,6 +91,7 @@ pub(super) async fn a_standby_takes_over_when_the_lease_of_a_dead_leader_lapses<
 
 /// A leader that was replaced after its lease lapsed ends with `LeadershipLost`. Missed boundaries
 /// fire once.
+// Guarantees: C6
 pub(super) async fn a_replaced_leader_ends_with_leadership_lost<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let paused = lead(h, &store, "first").await;
@@ -105,6 +111,7 @@ pub(super) async fn a_replaced_leader_ends_with_leadership_lost<H: Harness>(h: &
 
 /// A leader that was replaced ends with `LeadershipLost` even if the other leader has stopped
 /// meanwhile.
+// Guarantees: C6
 pub(super) async fn a_leader_replaced_for_a_while_ends_with_leadership_lost<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let paused = lead(h, &store, "first").await;
@@ -124,6 +131,7 @@ pub(super) async fn a_leader_replaced_for_a_while_ends_with_leadership_lost<H: H
 
 /// An engine resumes a lapsed lock, unless it was released or acquired since. A leader renews its
 /// lease by this.
+// Guarantees: C6
 pub(super) async fn a_lapsed_lock_can_be_resumed_unless_it_was_acquired_since<H: Harness>(h: &H) {
     let store = h.open().await;
     let engine = store.engine();
@@ -147,6 +155,7 @@ pub(super) async fn a_lapsed_lock_can_be_resumed_unless_it_was_acquired_since<H:
 
 /// An engine advances a schedule only from its current boundary, so that two leaders cannot fire
 /// the same one.
+// Guarantees: C3
 pub(super) async fn a_schedule_advances_from_its_current_boundary_only<H: Harness>(h: &H) {
     let store = h.open().await;
     let from = schedule(&store, "tick", "@every 1h").await.next_at;
@@ -186,6 +195,7 @@ pub(super) async fn a_schedule_advances_from_its_current_boundary_only<H: Harnes
 
 /// A snapshot has the due schedules up to its limit, the most overdue first, and the earliest
 /// boundary of all.
+// Guarantees: C3
 pub(super) async fn a_schedule_snapshot_starts_with_the_most_overdue<H: Harness>(h: &H) {
     let store = h.open().await;
     let snapshot = async |limit| {

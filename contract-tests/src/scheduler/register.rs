@@ -4,6 +4,7 @@ use super::*;
 use crate::support::{Clock, assert_invalid_argument, attempts, error_of};
 
 /// A spec is `@every`, a space, a positive integer and one of s, m, h and d.
+// Guarantees: C1
 pub(super) async fn valid_specs_are_accepted<H: Harness>(h: &H) {
     let store = h.open().await;
     let table = [
@@ -33,6 +34,7 @@ pub(super) async fn valid_specs_are_accepted<H: Harness>(h: &H) {
 }
 
 /// Every other text, cron included, is `InvalidSpec`, and nothing is stored.
+// Guarantees: E2, C1
 pub(super) async fn invalid_specs_are_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     let bad = [
@@ -102,6 +104,7 @@ pub(super) async fn invalid_specs_are_refused<H: Harness>(h: &H) {
 }
 
 /// A schedule and its queue need valid names that are not reserved.
+// Guarantees: C1
 pub(super) async fn schedule_names_and_queues_are_shared_names<H: Harness>(h: &H) {
     let store = h.open().await;
     let spec = "@every 1s";
@@ -147,6 +150,7 @@ pub(super) async fn schedule_names_and_queues_are_shared_names<H: Harness>(h: &H
 }
 
 /// A maximum of attempts below one is refused, and nothing is stored.
+// Guarantees: T6
 pub(super) async fn invalid_schedule_options_are_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     for max_attempts in [0, -1, i64::MIN] {
@@ -158,6 +162,7 @@ pub(super) async fn invalid_schedule_options_are_refused<H: Harness>(h: &H) {
 }
 
 /// Priorities and lifetimes may be any `i64`. Sums saturate.
+// Guarantees: C4
 pub(super) async fn schedule_options_may_be_any_integer<H: Harness>(h: &H) {
     let store = h.open().await;
     for (name, expires) in [("min", i64::MIN), ("zero", 0), ("max", i64::MAX)] {
@@ -187,6 +192,7 @@ pub(super) async fn schedule_options_may_be_any_integer<H: Harness>(h: &H) {
 }
 
 /// A payload that cannot be encoded is refused when the schedule is registered.
+// Guarantees: P3
 pub(super) async fn a_payload_that_cannot_be_encoded_is_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     // The keys of a JSON object are strings.
@@ -202,6 +208,7 @@ pub(super) async fn a_payload_that_cannot_be_encoded_is_refused<H: Harness>(h: &
 }
 
 /// The first boundary of a new schedule is the current time plus its interval.
+// Guarantees: C2
 pub(super) async fn the_first_boundary_is_one_interval_away<H: Harness>(h: &H) {
     let store = h.open().await;
     let clock = Clock::new(h, &store);
@@ -218,6 +225,7 @@ pub(super) async fn the_first_boundary_is_one_interval_away<H: Harness>(h: &H) {
 
 /// Registering a schedule again with the same spec keeps its boundary, even an overdue one, and
 /// updates the other values.
+// Guarantees: C2
 pub(super) async fn the_same_spec_keeps_the_boundary<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let first = schedule(&store, "tick", "@every 1h").await;
@@ -234,6 +242,7 @@ pub(super) async fn the_same_spec_keeps_the_boundary<H: Harness>(h: &H) {
 
 /// Registering a schedule with another spec sets the boundary to the current time plus the new
 /// interval.
+// Guarantees: C2
 pub(super) async fn a_changed_spec_sets_a_new_boundary<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let clock = Clock::new(h, &store);
@@ -252,6 +261,7 @@ pub(super) async fn a_changed_spec_sets_a_new_boundary<H: Harness>(h: &H) {
 }
 
 /// A boundary that passes while no process runs is still overdue after a restart.
+// Guarantees: C2
 pub(super) async fn an_overdue_boundary_survives_a_restart<H: Harness>(h: &H) {
     let store = h.open().await;
     let first = schedule(&store, "tick", "@every 1h").await;
@@ -266,6 +276,7 @@ pub(super) async fn an_overdue_boundary_survives_a_restart<H: Harness>(h: &H) {
 }
 
 /// `unschedule` returns `true` once, and a schedule that is registered again starts anew.
+// Guarantees: C2
 pub(super) async fn unschedule_returns_whether_the_schedule_existed<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     assert!(!store.unschedule("tick").await.unwrap());

@@ -5,6 +5,7 @@ use super::*;
 use crate::support::never;
 
 /// A cancelled token ends a leader and a standby promptly, without an error.
+// Guarantees: C7
 pub(super) async fn a_runner_ends_when_its_token_is_cancelled<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let leader = Runner::start(&store);
@@ -26,6 +27,7 @@ pub(super) async fn a_runner_ends_when_its_token_is_cancelled<H: Harness>(h: &H)
 }
 
 /// A runner whose token is already cancelled fires nothing and does not lead.
+// Guarantees: C7
 pub(super) async fn a_runner_with_a_cancelled_token_ends_at_once<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     schedule(&store, "tick", "@every 1h").await;
@@ -42,6 +44,7 @@ pub(super) async fn a_runner_with_a_cancelled_token_ends_at_once<H: Harness>(h: 
 }
 
 /// Cancelling any clone of a token stops all its runners and ends all calls of `cancelled`.
+// Guarantees: C7
 pub(super) async fn any_clone_of_a_token_stops_all_its_runners<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let stop = StopToken::new();
@@ -64,6 +67,7 @@ pub(super) async fn any_clone_of_a_token_stops_all_its_runners<H: Harness>(h: &H
 }
 
 /// A stopped runner fires no more boundaries.
+// Guarantees: C7
 pub(super) async fn a_stopped_runner_fires_nothing_more<H: Harness>(h: &H) {
     let store = h.open().await;
     schedule(&store, "tick", "@every 1h").await;
@@ -77,6 +81,7 @@ pub(super) async fn a_stopped_runner_fires_nothing_more<H: Harness>(h: &H) {
 }
 
 /// Closing the store ends its runner, and a runner of another process continues after the lease.
+// Guarantees: C7
 pub(super) async fn a_closed_store_ends_its_runner<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     schedule(&store, "tick", "@every 1h").await;

@@ -49,7 +49,7 @@ pub(super) async fn listed<E: Engine>(store: &Store<E>, name: &str) -> ScheduleI
 
 /// Fires all that is due without an election, and removes and returns the jobs of a queue.
 pub(super) async fn fire_now<H: Harness>(h: &H, store: &Store<H::Engine>, name: &str) -> Vec<Job> {
-    within(h, store.worker("w", ()).schedules().drain())
+    within(h, store.worker("w", ()).schedules().drain_now())
         .await
         .unwrap();
     let queue = queue(store, name);

@@ -38,8 +38,8 @@ pub async fn run_client<E: Engine>(store: &Store<E>, mut client: Command) {
     let ((sender, mut handled), stop) = (unbounded_channel(), StopToken::new());
     let worker = store
         .worker("w", sender)
-        .queue(&mail.clone().typed(), 1, run_job)
-        .stream(&users, "c", consume);
+        .handle(mail.clone().typed().slots(1), run_job)
+        .handle_tx(users.clone().typed().consumer("c"), consume);
     let worker = tokio::spawn(worker.run(stop.clone()));
     let produce = async |name: &str| {
         mail.enqueue(name, EnqueueOpts::default()).await.unwrap();

@@ -75,6 +75,10 @@ impl<'c> Request<'c> {
 }
 
 /// Makes the call through the API, and commits it.
+#[expect(
+    deprecated,
+    reason = "the builder rounds times up and rejects expired jobs"
+)]
 pub(crate) async fn call_api<E: Engine>(store: &Store<E>, call: &SqlCall) -> Result<()> {
     let request = Request::parse(call)?;
     let (name, payload, opts) = (request.name, request.payload, request.opts);

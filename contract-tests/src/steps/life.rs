@@ -9,6 +9,7 @@ use crate::sql::SqlCall;
 use crate::transfer::{copy, records, reference};
 
 /// Steps, keys and signals outlast two requeues, also those of a run whose first step has never ended.
+// Guarantees: RU7
 pub(super) async fn a_requeue_keeps_the_run<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     let first = runs.queue.job(&1).max_attempts(1).send().await.unwrap();
@@ -61,6 +62,7 @@ pub(super) async fn a_requeue_keeps_the_run<H: Harness>(h: &H) {
 }
 
 /// For its key, a sleeper counts as processing: in the library, in SQL, and after a requeue. A signal alone begins no run.
+// Guarantees: RU7
 pub(super) async fn a_begun_run_keeps_its_payload<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     let send = async |payload, on_conflict| {
@@ -119,6 +121,7 @@ pub(super) async fn a_begun_run_keeps_its_payload<H: Harness>(h: &H) {
 }
 
 /// The next job of its group waits for the end of the run, and a job of another group takes its place in the limit.
+// Guarantees: RU7
 pub(super) async fn a_sleeper_keeps_its_group_and_frees_a_limit<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     runs.queue
@@ -144,6 +147,7 @@ pub(super) async fn a_sleeper_keeps_its_group_and_frees_a_limit<H: Harness>(h: &
 
 /// Steps, signals and joins stay with a dead or a kept job. They go with an ack, a cancel, a purge and a retention, also if the job
 /// has only had a signal.
+// Guarantees: RU8
 pub(super) async fn a_run_goes_with_the_last_trace_of_its_job<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     let children = runs.queue.clone();
@@ -206,6 +210,7 @@ pub(super) async fn a_run_goes_with_the_last_trace_of_its_job<H: Harness>(h: &H)
 }
 
 /// A run moves to this engine and back in the middle of its steps, and repeats none.
+// Guarantees: RU8
 pub(super) async fn runs_are_copied_or_refused<H: Harness>(h: &H) {
     fn worker<E: Engine>(runs: &Runs<E>, log: &Log) -> Worker<E, ()> {
         let (children, log) = (runs.queue.clone(), log.clone());

@@ -9,6 +9,7 @@ use crate::reference::Reference;
 
 /// A failure is not stored, a value is decoded the first time too, and keys are stable. Each step that ends gives the job its attempts
 /// back.
+// Guarantees: RU1, RU4
 pub(super) async fn a_step_that_has_ended_is_not_run_again<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     let id = runs.send(1).await;
@@ -57,6 +58,7 @@ pub(super) async fn a_step_that_has_ended_is_not_run_again<H: Harness>(h: &H) {
 }
 
 /// Rows, jobs and the step commit together or not at all. A step may cancel its own job.
+// Guarantees: RU2
 pub(super) async fn a_step_commits_with_its_effects<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     let labels = runs
@@ -134,6 +136,7 @@ async fn overtake<H: Harness>(
 }
 
 /// Of two workers on one run, the one whose claim has lapsed stores nothing, and its handler gets no error to act on.
+// Guarantees: RU2
 pub(super) async fn a_lost_claim_stores_no_step<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     for call in 0..4 {
@@ -171,6 +174,7 @@ pub(super) async fn a_lost_claim_stores_no_step<H: Harness>(h: &H) {
 }
 
 /// Steps share commits with those of other runs, or travel with their own. One of the runs is cancelled.
+// Guarantees: RU2
 pub(super) async fn steps_of_many_runs_stay_apart<H: Harness>(h: &H) {
     const NAMES: [&str; 6] = ["first", "b", "c", "it's", r"\'; --", "ü"];
     fn value(payload: i64, step: usize) -> serde_json::Value {
@@ -229,6 +233,7 @@ pub(super) async fn steps_of_many_runs_stay_apart<H: Harness>(h: &H) {
 }
 
 /// The steps of a run that has ended are gone. An attempt that finds none does not take that for the start.
+// Guarantees: RU1
 pub(super) async fn a_late_attempt_does_not_start_an_ended_run_again<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     let charge = async |mut run: Attempt<()>, _, log: Log| {
@@ -250,6 +255,7 @@ pub(super) async fn a_late_attempt_does_not_start_an_ended_run_again<H: Harness>
 }
 
 /// An attempt that was held up between two steps asks before the second, even if no heartbeat was due.
+// Guarantees: RU2
 pub(super) async fn a_late_attempt_asks_before_its_next_effect<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     runs.send(1).await;
@@ -267,6 +273,7 @@ pub(super) async fn a_late_attempt_asks_before_its_next_effect<H: Harness>(h: &H
 }
 
 /// A new version of a handler adds, removes, renames and reorders steps. What it cannot use fails with the step's name.
+// Guarantees: RU3
 pub(super) async fn steps_go_by_name<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     runs.send(1).await;
@@ -313,6 +320,7 @@ pub(super) async fn steps_go_by_name<H: Harness>(h: &H) {
 }
 
 /// A step that has failed or was dropped runs again after a restart. So a handler cannot make up for it, and then get both.
+// Guarantees: RU1
 pub(super) async fn no_step_builds_on_a_failure<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     runs.send(1).await;
@@ -350,6 +358,7 @@ pub(super) async fn no_step_builds_on_a_failure<H: Harness>(h: &H) {
 }
 
 /// A step that was refused after a failure has failed too, and waits for the first.
+// Guarantees: RU1
 pub(super) async fn failed_steps_are_called_again_in_their_order<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     runs.send(1).await;
@@ -369,6 +378,7 @@ pub(super) async fn failed_steps_are_called_again_in_their_order<H: Harness>(h: 
 }
 
 /// A call that is dropped before its body counts as failed too. One in a task of its own returns when the attempt is over.
+// Guarantees: RU1
 pub(super) async fn steps_outside_of_the_handlers_flow_do_no_harm<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     runs.send(1).await;
@@ -391,6 +401,7 @@ pub(super) async fn steps_outside_of_the_handlers_flow_do_no_harm<H: Harness>(h:
 }
 
 /// A step beyond a limit does not run, and those before it are read in pages.
+// Guarantees: RU3
 pub(super) async fn a_run_has_limits<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     let large = format!("{:?}", "x".repeat((1 << 20) - 3));
@@ -438,6 +449,7 @@ pub(super) async fn a_run_has_limits<H: Harness>(h: &H) {
 }
 
 /// In `handle_tx`, inside another step and with another engine a step fails, and does not hang. So it does if the engine lacks runs.
+// Guarantees: RU3
 pub(super) async fn steps_are_refused_where_they_cannot_work<H: Harness>(h: &H) {
     let runs = Runs::of(h.open().await, &h.clock());
     let id = runs.send(0).await;

@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 use super::*;
 
 /// The wait for the turn of a transaction is outside of the time limit. An attempt that is cancelled in it begins no step.
+// Guarantees: RU2
 pub(super) async fn a_step_waits_for_its_turn_as_a_transaction_does<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     let Some(connections) = runs.store.engine().max_transactions() else {
@@ -82,14 +83,17 @@ enum Meanwhile {
     StopsPolling,
 }
 
+// Guarantees: RU2
 pub(super) async fn a_blocked_thread_counts_as_the_wait_of_its_step<H: Harness>(h: &H) {
     assert_is_cancelled(h, Meanwhile::BlocksItsThread, false).await;
 }
 
+// Guarantees: RU2
 pub(super) async fn a_dropped_step_does_not_put_off_the_limit<H: Harness>(h: &H) {
     assert_is_cancelled(h, Meanwhile::DropsCalls, true).await;
 }
 
+// Guarantees: RU2
 pub(super) async fn a_step_that_is_not_polled_does_not_put_off_the_limit<H: Harness>(h: &H) {
     assert_is_cancelled(h, Meanwhile::StopsPolling, true).await;
 }

@@ -6,6 +6,7 @@ use futures::FutureExt as _;
 use super::*;
 
 /// A job with one attempt sleeps twice. Neither a handler that ignores the result nor a new time changes a sleep that has begun.
+// Guarantees: RU4
 pub(super) async fn a_sleep_costs_no_attempt_and_has_one_deadline<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     let id = runs.queue.job(&1).max_attempts(1).send().await.unwrap();
@@ -46,6 +47,7 @@ pub(super) async fn a_sleep_costs_no_attempt_and_has_one_deadline<H: Harness>(h:
 
 /// Signals come before the start, during the attempt, and after the suspension. Each attempt gets the same results, also for a
 /// timeout that a signal has followed.
+// Guarantees: RU5
 pub(super) async fn a_signal_is_consumed_once_whenever_it_comes<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     let job = runs.queue.job(&1).unique("order", OnConflict::Keep);
@@ -92,6 +94,7 @@ pub(super) async fn a_signal_is_consumed_once_whenever_it_comes<H: Harness>(h: &
 }
 
 /// An idle worker resumes a run at the commit of a signal, and at the end of a child, in another instance.
+// Guarantees: RU5
 pub(super) async fn a_signal_wakes_another_instance<H: Harness>(h: &H) {
     if Extension::Runs.skips(h) {
         return;
@@ -155,6 +158,7 @@ pub(super) async fn a_signal_wakes_another_instance<H: Harness>(h: &H) {
 }
 
 /// A job that waits for its retry, or for its delay, goes on waiting. The deadline of its wait stays.
+// Guarantees: RU5
 pub(super) async fn a_signal_shortens_no_backoff<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     let id = runs.queue.job(&1).delay(MINUTE).send().await.unwrap();
@@ -176,6 +180,7 @@ pub(super) async fn a_signal_shortens_no_backoff<H: Harness>(h: &H) {
 }
 
 /// While a transaction that has sent a signal is open, the run is suspended, times out or ends.
+// Guarantees: RU5
 pub(super) async fn a_signal_in_an_open_transaction_holds_up_nothing<H: Harness>(h: &H) {
     let Some(runs) = open(h).await.filter(|_| h.concurrent_writers()) else {
         return;
@@ -203,6 +208,7 @@ pub(super) async fn a_signal_in_an_open_transaction_holds_up_nothing<H: Harness>
 }
 
 /// Children start once. The counts of a join that has timed out stay, and so do its children.
+// Guarantees: RU6
 pub(super) async fn a_join_waits_for_its_children<H: Harness>(h: &H) {
     let Some(runs) = open(h).await else { return };
     let children = runs

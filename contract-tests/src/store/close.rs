@@ -11,6 +11,7 @@ use crate::support::{
 };
 
 /// A store may be closed twice, concurrently and through a clone.
+// Guarantees: S4
 pub(super) async fn close_is_idempotent<H: Harness>(h: &H) {
     let store = h.open().await;
     let clone = store.clone();
@@ -38,7 +39,10 @@ impl<E: Engine> Handles<E> {
         stream.publish(&1).await.unwrap();
         let queue = store.queue("queue", QueueOpts::default()).unwrap();
         queue
-            .enqueue_batch(&[1, 2, 3, 4, 5], EnqueueOpts::default())
+            .clone()
+            .typed()
+            .each(&[1, 2, 3, 4, 5])
+            .send()
             .await
             .unwrap();
         let jobs = queue.claim_batch("worker", 5).await.unwrap();
@@ -65,6 +69,7 @@ fn assert_closed(entries: Vec<(&'static str, Error)>) {
 }
 
 /// After `close` every operation fails with a database error whose source is `StoreClosed`.
+// Guarantees: E3, S4
 pub(super) async fn a_closed_store_refuses_every_operation<H: Harness>(h: &H) {
     let Handles {
         store,
@@ -107,7 +112,7 @@ pub(super) async fn a_closed_store_refuses_every_operation<H: Harness>(h: &H) {
         ),
         (
             "publish_batch",
-            error_of(stream.publish_batch(&[(None, 1)]).await),
+            error_of(stream.clone().typed().each(&[1]).send().await),
         ),
         ("read_since", error_of(stream.read_since(0, 1).await)),
         (
@@ -125,7 +130,7 @@ pub(super) async fn a_closed_store_refuses_every_operation<H: Harness>(h: &H) {
         ("enqueue", error_of(queue.enqueue(&1, opts()).await)),
         (
             "enqueue_batch",
-            error_of(queue.enqueue_batch(&[1], opts()).await),
+            error_of(queue.clone().typed().each(&[1]).send().await),
         ),
         ("claim_one", error_of(queue.claim_one("worker").await)),
         (
@@ -155,6 +160,7 @@ pub(super) async fn a_closed_store_refuses_every_operation<H: Harness>(h: &H) {
 
 /// After `close` every operation of a claim, lock or subscription fails, and its row stays as it
 /// is.
+// Guarantees: E3, S4
 pub(super) async fn handles_of_a_closed_store_refuse_every_operation<H: Harness>(h: &H) {
     let handles = Handles::closed(h.open().await).await;
     let Handles {
@@ -205,6 +211,7 @@ pub(super) async fn handles_of_a_closed_store_refuse_every_operation<H: Harness>
 }
 
 /// A closed store still makes handles and validates their names: that needs no database.
+// Guarantees: S4
 pub(super) async fn a_closed_store_still_validates_names<H: Harness>(h: &H) {
     let store = h.open().await;
     store.close().await;
@@ -218,6 +225,7 @@ pub(super) async fn a_closed_store_still_validates_names<H: Harness>(h: &H) {
 }
 
 /// A second store and its receivers continue when the first store is closed.
+// Guarantees: S4
 pub(super) async fn closing_a_store_does_not_affect_others<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut wakes = other.listen("channel").await.unwrap();
@@ -238,6 +246,7 @@ pub(super) async fn closing_a_store_does_not_affect_others<H: Harness>(h: &H) {
 }
 
 /// A transaction that is open when its store is closed commits completely or not at all.
+// Guarantees: S4
 pub(super) async fn a_transaction_open_at_close_commits_all_or_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut tx = store.begin_tx().await.unwrap();
@@ -255,6 +264,7 @@ pub(super) async fn a_transaction_open_at_close_commits_all_or_nothing<H: Harnes
 }
 
 /// An operation that waits when its store is closed ends, and its result is correct.
+// Guarantees: S4
 pub(super) async fn calls_that_wait_at_close_finish_or_fail<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut tx = store.begin_tx().await.unwrap();
@@ -272,6 +282,7 @@ pub(super) async fn calls_that_wait_at_close_finish_or_fail<H: Harness>(h: &H) {
 }
 
 /// Handles, transactions and receivers continue to work when the store itself is dropped.
+// Guarantees: S1, S4
 pub(super) async fn handles_keep_a_dropped_store_alive<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();

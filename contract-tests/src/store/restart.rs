@@ -8,16 +8,11 @@ use crate::support::{count_rows, find_job, numbers, offsets, read_all};
 /// Stores data of every kind, and jobs in every state.
 async fn fill<H: Harness>(store: &Store<H::Engine>) -> [i64; 3] {
     let stream = store.stream("stream").unwrap();
-    stream
-        .publish_batch(&[(None, 1), (Some("key"), 2)])
-        .await
-        .unwrap();
+    stream.publish(&1).await.unwrap();
+    stream.publish_with_key(Some("key"), &2).await.unwrap();
     stream.save_offset("consumer", 1).await.unwrap();
     let queue = store.queue("queue", QueueOpts::default()).unwrap();
-    let ids = queue
-        .enqueue_batch(&[1, 2, 3], EnqueueOpts::default())
-        .await
-        .unwrap();
+    let ids = queue.clone().typed().each(&[1, 2, 3]).send().await.unwrap();
     assert!(
         queue
             .claim_one("dead")
@@ -105,6 +100,7 @@ async fn assert_filled<H: Harness>(store: &Store<H::Engine>, ids: [i64; 3]) {
 
 /// Everything that was committed is there after the store was closed and the database opened
 /// again.
+// Guarantees: S3
 pub(super) async fn everything_survives_close_and_reopen<H: Harness>(h: &H) {
     let store = h.open().await;
     let ids = fill::<H>(&store).await;
@@ -113,6 +109,7 @@ pub(super) async fn everything_survives_close_and_reopen<H: Harness>(h: &H) {
 }
 
 /// Nothing is lost if a store is dropped without being closed.
+// Guarantees: S3
 pub(super) async fn everything_survives_dropping_the_store<H: Harness>(h: &H) {
     let store = h.open().await;
     let ids = fill::<H>(&store).await;
@@ -122,6 +119,7 @@ pub(super) async fn everything_survives_dropping_the_store<H: Harness>(h: &H) {
 
 /// The id of a job, the offset of an event and the token of a lock are never reused, not even if
 /// their rows are deleted and every process restarts.
+// Guarantees: S3
 pub(super) async fn ids_and_tokens_are_not_reused_after_a_restart<H: Harness>(h: &H) {
     let mut last = (0, 0, 0);
     for _ in 0..3 {

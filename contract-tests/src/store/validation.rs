@@ -9,6 +9,8 @@ use super::close::Handles;
 
 /// Every operation checks its names, then its other arguments, then its payload, and then whether
 /// the store is open.
+// Guarantees: E3
+#[expect(deprecated, reason = "covers the deprecated batch calls too")]
 pub(super) async fn invalid_arguments_are_reported_before_a_closed_store<H: Harness>(h: &H) {
     let Handles {
         store,
@@ -91,7 +93,7 @@ pub(super) async fn invalid_arguments_are_reported_before_a_closed_store<H: Harn
         ("publish", refused(stream.publish(&bad))),
         (
             "publish_batch",
-            refused(stream.publish_batch(&[(None, &bad)])),
+            refused(stream.clone().typed().each(&[&bad]).send()),
         ),
         (
             "enqueue",
@@ -99,7 +101,7 @@ pub(super) async fn invalid_arguments_are_reported_before_a_closed_store<H: Harn
         ),
         (
             "enqueue_batch",
-            refused(queue.enqueue_batch(&[&bad], EnqueueOpts::default())),
+            refused(queue.clone().typed().each(&[&bad]).send()),
         ),
         (
             "outbox",
@@ -111,6 +113,7 @@ pub(super) async fn invalid_arguments_are_reported_before_a_closed_store<H: Harn
 }
 
 /// The methods of a transaction check in the same order.
+// Guarantees: E3
 pub(super) async fn a_transaction_reports_invalid_arguments_before_a_closed_store<H>(h: &H)
 where
     H: Harness,

@@ -7,25 +7,40 @@ use crate::support::{number, within};
 
 async fn append<E: Engine>(store: &Store<E>, stream: &str, n: i64) {
     let mut tx = store.begin_tx().await.unwrap();
-    tx.append_tx(stream, None, &n).await.unwrap();
+    store
+        .stream(stream)
+        .unwrap()
+        .typed()
+        .event(&n)
+        .send_tx(&mut tx)
+        .await
+        .unwrap();
     tx.commit().await.unwrap();
 }
 
 /// An appended event has its key and headers, and reaches a subscriber. A rollback leaves no gap.
+// Guarantees: M10
 pub(super) async fn an_appended_event_is_published_by_its_commit<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut wakes = other.stream("s").unwrap().listen().await.unwrap();
     let mut tx = store.begin_tx().await.unwrap();
-    assert!(matches!(
-        refused(tx.append_tx("s", Some(""), &0)),
-        Error::InvalidName { .. }
-    ));
-    tx.append_tx("s", None, &0).await.unwrap();
+    #[expect(deprecated, reason = "covers `append_tx`")]
+    let error = refused(tx.append_tx("s", Some(""), &0));
+    assert!(matches!(error, Error::InvalidName { .. }));
+    store
+        .stream("s")
+        .unwrap()
+        .typed()
+        .event(&0)
+        .send_tx(&mut tx)
+        .await
+        .unwrap();
     tx.rollback().await.unwrap();
     let (mut tx, headers) = (
         store.begin_tx().await.unwrap(),
         Headers::from_iter([("a", "b")]),
     );
+    #[expect(deprecated, reason = "covers `append_with_headers_tx`")]
     tx.append_with_headers_tx("s", Some("k"), &headers, &7)
         .await
         .unwrap();
@@ -42,27 +57,50 @@ pub(super) async fn an_appended_event_is_published_by_its_commit<H: Harness>(h: 
 }
 
 /// Appends and publishes that follow each other keep their order, also within a transaction.
+// Guarantees: M10
 pub(super) async fn appends_and_publishes_keep_their_order<H: Harness>(h: &H) {
     let store = h.open().await;
     append(&store, "s", 1).await;
     assert_eq!(store.stream("s").unwrap().publish(&2).await.unwrap(), 2);
     append(&store, "s", 3).await;
     let mut tx = store.begin_tx().await.unwrap();
-    tx.append_tx("s", None, &4).await.unwrap();
+    store
+        .stream("s")
+        .unwrap()
+        .typed()
+        .event(&4)
+        .send_tx(&mut tx)
+        .await
+        .unwrap();
     assert_eq!(tx.publish_tx("s", &5).await.unwrap(), 5);
-    tx.append_tx("s", None, &6).await.unwrap();
+    store
+        .stream("s")
+        .unwrap()
+        .typed()
+        .event(&6)
+        .send_tx(&mut tx)
+        .await
+        .unwrap();
     assert_eq!(
         assert_published_tx(&mut tx, "s", |n: &i64| *n == 6)
             .await
             .offset,
         6
     );
-    tx.append_tx("s", None, &7).await.unwrap();
+    store
+        .stream("s")
+        .unwrap()
+        .typed()
+        .event(&7)
+        .send_tx(&mut tx)
+        .await
+        .unwrap();
     tx.commit().await.unwrap();
     assert_eq!(numbers(&read_all(&store, "s").await), [1, 2, 3, 4, 5, 6, 7]);
 }
 
 /// Statistics, copies, trims and reads in transactions see an event that nobody has read.
+// Guarantees: M10
 pub(super) async fn every_reader_sees_appended_events<H: Harness>(h: &H) {
     let target = H::new().await;
     let (store, copy) = (h.open().await, target.open().await);
@@ -95,17 +133,32 @@ pub(super) async fn every_reader_sees_appended_events<H: Harness>(h: &H) {
 }
 
 /// An open append holds up no append, publish or read, and is not lost behind many later events.
+// Guarantees: M11
 pub(super) async fn an_open_append_holds_up_nobody<H: Harness>(h: &H) {
     if Extension::StagedEvents.skips(h) || !h.concurrent_writers() {
         return;
     }
     let (store, other) = (h.open().await, h.open().await);
     let mut slow = store.begin_tx().await.unwrap();
-    slow.append_tx("s", None, &211).await.unwrap();
+    store
+        .stream("s")
+        .unwrap()
+        .typed()
+        .event(&211)
+        .send_tx(&mut slow)
+        .await
+        .unwrap();
     for last in [70, 140, 210] {
         let mut tx = other.begin_tx().await.unwrap();
         for n in last - 69..last {
-            tx.append_tx("s", None, &n).await.unwrap();
+            store
+                .stream("s")
+                .unwrap()
+                .typed()
+                .event(&n)
+                .send_tx(&mut tx)
+                .await
+                .unwrap();
         }
         tx.commit().await.unwrap();
         assert_eq!(
@@ -114,7 +167,14 @@ pub(super) async fn an_open_append_holds_up_nobody<H: Harness>(h: &H) {
         );
     }
     assert_eq!(read_all(&other, "s").await.len(), 210);
-    slow.append_tx("s", None, &212).await.unwrap();
+    store
+        .stream("s")
+        .unwrap()
+        .typed()
+        .event(&212)
+        .send_tx(&mut slow)
+        .await
+        .unwrap();
     slow.commit().await.unwrap();
     assert_eq!(
         numbers(&read_all(&other, "s").await),

@@ -8,6 +8,7 @@ use crate::support::{never, number, offsets, within};
 use super::subscribe::take;
 
 /// A consumer that is slower than its publishers gets every event once and in order.
+// Guarantees: M7
 pub(super) async fn a_slow_consumer_gets_every_event_in_order<H: Harness>(h: &H) {
     const BATCHES: i64 = 30;
     const EACH: i64 = 50;
@@ -21,8 +22,8 @@ pub(super) async fn a_slow_consumer_gets_every_event_in_order<H: Harness>(h: &H)
     let publisher = tokio::spawn(async move {
         let stream = other.stream("stream").unwrap();
         for batch in 0..BATCHES {
-            let batch: Vec<_> = (1..=EACH).map(|n| (None, batch * EACH + n)).collect();
-            stream.publish_batch(&batch).await.unwrap();
+            let batch: Vec<_> = (1..=EACH).map(|n| batch * EACH + n).collect();
+            stream.clone().typed().each(&batch).send().await.unwrap();
         }
     });
     for expected in 1..=BATCHES * EACH {
@@ -42,6 +43,7 @@ pub(super) async fn a_slow_consumer_gets_every_event_in_order<H: Harness>(h: &H)
 }
 
 /// Events of very different sizes arrive one by one, in order.
+// Guarantees: M7
 pub(super) async fn large_events_arrive_in_order<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -58,16 +60,23 @@ pub(super) async fn large_events_arrive_in_order<H: Harness>(h: &H) {
 
 /// A subscription buffers a bounded part of the stream, also if large events follow many small
 /// ones.
+// Guarantees: M7
 pub(super) async fn a_subscription_buffers_a_bounded_part_of_the_stream<H: Harness>(h: &H) {
     const SMALL: usize = 1200;
     const LARGE: usize = 150_000;
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
-    let batch: Vec<_> = (0..SMALL).map(|n| (None, n)).collect();
-    stream.publish_batch(&batch).await.unwrap();
+    let batch: Vec<_> = (0..SMALL).collect();
+    stream.clone().typed().each(&batch).send().await.unwrap();
     let large = "x".repeat(LARGE);
     for _ in 0..4 {
-        stream.publish_batch(&[(None, &large); 15]).await.unwrap();
+        stream
+            .clone()
+            .typed()
+            .each(&[&large; 15])
+            .send()
+            .await
+            .unwrap();
     }
     let mut events = stream.subscribe("consumer").await.unwrap();
     take(h, &mut events, SMALL).await;
@@ -81,13 +90,14 @@ pub(super) async fn a_subscription_buffers_a_bounded_part_of_the_stream<H: Harne
 
 /// A page ends with the event that reaches its size limit, and has at least one event if there is
 /// any.
+// Guarantees: M7
 pub(super) async fn a_page_is_bounded_in_events_and_bytes<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
     // The sizes include the quotes. Only the event before the last has a key.
     let payload = |size: usize| "x".repeat(size - 2);
-    let batch = [10, 20, 30, 10_000, 5].map(|size| (None, payload(size)));
-    stream.publish_batch(&batch).await.unwrap();
+    let batch = [10, 20, 30, 10_000, 5].map(payload);
+    stream.clone().typed().each(&batch).send().await.unwrap();
     let key = "k".repeat(100);
     stream
         .publish_with_key(Some(&key), &payload(10))

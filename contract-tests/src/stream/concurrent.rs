@@ -9,6 +9,7 @@ use crate::support::{filled, never, number, numbers, offsets, read_all, within};
 
 /// Concurrent publishes of several processes get each offset once, and those of one task are in
 /// its order.
+// Guarantees: M1
 pub(super) async fn concurrent_publishes_leave_no_gap<H: Harness>(h: &H) {
     const EACH: i64 = 20;
     let mut tasks = Vec::new();
@@ -76,6 +77,7 @@ fn publish_half<E: Engine>(
 }
 
 /// Publishes that are rolled back leave no gap between concurrent ones that commit.
+// Guarantees: M1
 pub(super) async fn rolled_back_publishes_leave_no_gap<H: Harness>(h: &H) {
     let mut tasks = Vec::new();
     for process in 0..3 {
@@ -103,6 +105,7 @@ pub(super) async fn rolled_back_publishes_leave_no_gap<H: Harness>(h: &H) {
 
 /// The events of one batch have consecutive offsets, however many batches are published at the
 /// same time.
+// Guarantees: M1
 pub(super) async fn concurrent_batches_are_not_mixed<H: Harness>(h: &H) {
     let mut tasks = Vec::new();
     for process in 0..3 {
@@ -112,7 +115,13 @@ pub(super) async fn concurrent_batches_are_not_mixed<H: Harness>(h: &H) {
             tasks.push(tokio::spawn(async move {
                 for round in 0..4 {
                     let payload = process * 100 + task * 10 + round;
-                    let given = stream.publish_batch(&[(None, payload); 5]).await.unwrap();
+                    let given = stream
+                        .clone()
+                        .typed()
+                        .each(&[payload; 5])
+                        .send()
+                        .await
+                        .unwrap();
                     assert!(
                         given.windows(2).all(|pair| pair[1] == pair[0] + 1),
                         "{given:?}"
@@ -136,6 +145,7 @@ pub(super) async fn concurrent_batches_are_not_mixed<H: Harness>(h: &H) {
 
 /// Of two concurrent transactions, one publishes first and commits last. A reader that continues
 /// from the greatest offset it has read gets both events.
+// Guarantees: M2
 pub(super) async fn an_event_that_commits_late_is_not_skipped<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let reader = h.open().await;
@@ -162,6 +172,7 @@ pub(super) async fn an_event_that_commits_late_is_not_skipped<H: Harness>(h: &H)
 
 /// A slow transaction that has published hides no event of others for good, whether it commits or
 /// rolls back.
+// Guarantees: M2
 pub(super) async fn a_slow_transaction_hides_no_other_event<H: Harness>(h: &H) {
     for commits in [true, false] {
         let name = format!("commits: {commits}");
@@ -206,6 +217,7 @@ pub(super) async fn a_slow_transaction_hides_no_other_event<H: Harness>(h: &H) {
 
 /// A reader that continues from offset to offset during publishes, commits and rollbacks gets each
 /// offset once, in order and without a gap.
+// Guarantees: M2
 pub(super) async fn a_concurrent_reader_skips_no_event<H: Harness>(h: &H) {
     let reader = h.open().await;
     let stream = reader.stream("stream").unwrap();
@@ -246,6 +258,7 @@ pub(super) async fn a_concurrent_reader_skips_no_event<H: Harness>(h: &H) {
 
 /// A subscription during publishes, commits and rollbacks gets each offset once, in order and
 /// without a gap.
+// Guarantees: M2
 pub(super) async fn a_concurrent_subscriber_skips_no_event<H: Harness>(h: &H) {
     let reader = h.open().await;
     let mut events = reader
@@ -271,6 +284,7 @@ pub(super) async fn a_concurrent_subscriber_skips_no_event<H: Harness>(h: &H) {
 
 /// Transactions that publish to the same streams in opposite order all end: they commit, or fail
 /// with a transient error and succeed when they are repeated.
+// Guarantees: M2
 pub(super) async fn transactions_on_several_streams_do_not_deadlock<H: Harness>(h: &H) {
     let mut tasks = Vec::new();
     for order in [["one", "two"], ["two", "one"]] {
@@ -299,6 +313,7 @@ pub(super) async fn transactions_on_several_streams_do_not_deadlock<H: Harness>(
 }
 
 /// Concurrent trims count each event once, and leave the events after their offsets.
+// Guarantees: M6
 pub(super) async fn concurrent_trims_count_each_event_once<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 30).await;

@@ -6,11 +6,15 @@ use crate::Harness;
 use crate::support::{numbers, offsets, within};
 
 /// `read_from_consumer` returns the events after the saved offset, and saves nothing.
+// Guarantees: M4, M5
 pub(super) async fn read_from_consumer_starts_after_the_saved_offset<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
     stream
-        .publish_batch(&[(None, 1), (None, 2), (None, 3)])
+        .clone()
+        .typed()
+        .each(&[1, 2, 3])
+        .send()
         .await
         .unwrap();
     for (saved, expected) in [(0, [1, 2].as_slice()), (1, &[2, 3]), (2, &[3]), (3, &[])] {
@@ -24,6 +28,7 @@ pub(super) async fn read_from_consumer_starts_after_the_saved_offset<H: Harness>
 }
 
 /// The offset of a consumer that has never saved one is 0.
+// Guarantees: M5
 pub(super) async fn the_offset_of_a_new_consumer_is_zero<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -34,6 +39,7 @@ pub(super) async fn the_offset_of_a_new_consumer_is_zero<H: Harness>(h: &H) {
 
 /// A save ignores an offset that is not greater than the saved one, and returns whether the offset
 /// has moved.
+// Guarantees: M5
 pub(super) async fn a_saved_offset_never_goes_back<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -59,6 +65,7 @@ pub(super) async fn a_saved_offset_never_goes_back<H: Harness>(h: &H) {
 }
 
 /// A save of an offset below one changes nothing, for a new consumer too.
+// Guarantees: M5
 pub(super) async fn saving_an_offset_below_one_changes_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -72,12 +79,16 @@ pub(super) async fn saving_an_offset_below_one_changes_nothing<H: Harness>(h: &H
 }
 
 /// An offset beyond the last event is saved as given: the consumer does not get events up to it.
+// Guarantees: M5
 pub(super) async fn an_offset_beyond_the_last_event_can_be_saved<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
     stream.save_offset("consumer", 2).await.unwrap();
     stream
-        .publish_batch(&[(None, 1), (None, 2), (None, 3)])
+        .clone()
+        .typed()
+        .each(&[1, 2, 3])
+        .send()
         .await
         .unwrap();
     assert_eq!(stream.get_offset("consumer").await.unwrap(), 2);
@@ -88,6 +99,7 @@ pub(super) async fn an_offset_beyond_the_last_event_can_be_saved<H: Harness>(h: 
 }
 
 /// Each consumer of each stream has its own offset, the same in every process.
+// Guarantees: M5
 pub(super) async fn consumers_do_not_share_offsets<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     store
@@ -120,6 +132,7 @@ pub(super) async fn consumers_do_not_share_offsets<H: Harness>(h: &H) {
 
 /// After concurrent saves the greatest offset is saved. A save that was rolled back does not
 /// count.
+// Guarantees: M5
 pub(super) async fn concurrent_saves_keep_the_greatest_offset<H: Harness>(h: &H) {
     let mut tasks = Vec::new();
     for process in 0..4_i64 {

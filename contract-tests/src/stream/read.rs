@@ -4,11 +4,15 @@ use crate::Harness;
 use crate::support::{filled, numbers, offsets, read_all};
 
 /// `read_since` returns the events with a greater offset in ascending order, at most `limit`.
+// Guarantees: M4
 pub(super) async fn read_since_returns_the_events_after_an_offset<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
     stream
-        .publish_batch(&[(None, 10), (None, 20), (None, 30)])
+        .clone()
+        .typed()
+        .each(&[10, 20, 30])
+        .send()
         .await
         .unwrap();
     let cases: [(i64, i64, &[i64]); 6] = [
@@ -30,6 +34,7 @@ pub(super) async fn read_since_returns_the_events_after_an_offset<H: Harness>(h:
 }
 
 /// A limit below one returns no events, and is no error.
+// Guarantees: T5, M4
 pub(super) async fn a_limit_below_one_returns_no_events<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -49,10 +54,11 @@ pub(super) async fn a_limit_below_one_returns_no_events<H: Harness>(h: &H) {
 }
 
 /// Offsets and limits have their normal meaning up to the ends of `i64`.
+// Guarantees: T5, M4
 pub(super) async fn offsets_and_limits_may_be_any_integer<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
-    stream.publish_batch(&[(None, 1), (None, 2)]).await.unwrap();
+    stream.clone().typed().each(&[1, 2]).send().await.unwrap();
     for offset in [i64::MIN, -1, 0] {
         let events = stream.read_since(offset, i64::MAX).await.unwrap();
         assert_eq!(offsets(&events), [1, 2], "since {offset}");
@@ -75,6 +81,7 @@ pub(super) async fn offsets_and_limits_may_be_any_integer<H: Harness>(h: &H) {
 }
 
 /// Consecutive pages return every event once.
+// Guarantees: M4
 pub(super) async fn a_long_stream_is_read_in_pages<H: Harness>(h: &H) {
     const EVENTS: i64 = 1300;
     let store = h.open().await;
@@ -93,6 +100,7 @@ pub(super) async fn a_long_stream_is_read_in_pages<H: Harness>(h: &H) {
 }
 
 /// A stream without any publish has no events, and a trim of it deletes nothing.
+// Guarantees: M4
 pub(super) async fn an_unknown_stream_is_empty<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -110,6 +118,7 @@ pub(super) async fn an_unknown_stream_is_empty<H: Harness>(h: &H) {
 }
 
 /// Every process reads the same events with the same offsets.
+// Guarantees: M4
 pub(super) async fn all_processes_read_the_same_events<H: Harness>(h: &H) {
     let stores = [h.open().await, h.open().await, h.open().await];
     for (payload, store) in std::iter::zip(1..=9, stores.iter().cycle()) {

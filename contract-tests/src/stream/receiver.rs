@@ -11,6 +11,7 @@ use crate::support::{
 use super::subscribe::take;
 
 /// Receiving events saves no offset: a consumer that does not save gets all events again.
+// Guarantees: M8
 pub(super) async fn receiving_an_event_saves_no_offset<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 3).await;
@@ -23,6 +24,7 @@ pub(super) async fn receiving_an_event_saves_no_offset<H: Harness>(h: &H) {
 }
 
 /// A save covers the events up to the last one received, not those that are only buffered.
+// Guarantees: M8
 pub(super) async fn a_save_covers_received_events_only<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 20).await;
@@ -40,6 +42,7 @@ pub(super) async fn a_save_covers_received_events_only<H: Harness>(h: &H) {
 }
 
 /// A save before the first received event changes nothing.
+// Guarantees: M8
 pub(super) async fn a_save_before_any_event_does_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 3).await;
@@ -55,6 +58,7 @@ pub(super) async fn a_save_before_any_event_does_nothing<H: Harness>(h: &H) {
 }
 
 /// A receiver that is behind the saved offset of its consumer does not move it back.
+// Guarantees: M8
 pub(super) async fn a_receiver_never_moves_the_saved_offset_back<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 3).await;
@@ -68,6 +72,7 @@ pub(super) async fn a_receiver_never_moves_the_saved_offset_back<H: Harness>(h: 
 }
 
 /// `offset()` is 0 before the first event, and then the offset of the last one received.
+// Guarantees: M8
 pub(super) async fn the_offset_of_a_receiver_is_that_of_its_last_event<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 3).await;
@@ -85,6 +90,7 @@ pub(super) async fn the_offset_of_a_receiver_is_that_of_its_last_event<H: Harnes
 }
 
 /// `try_recv` returns the next event, `None` after the last one, and `Closed` from the close on.
+// Guarantees: M8
 pub(super) async fn try_recv_returns_an_event_none_or_closed<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let stream = filled(&store, 2).await;
@@ -105,6 +111,7 @@ pub(super) async fn try_recv_returns_an_event_none_or_closed<H: Harness>(h: &H) 
 
 /// `recv` after `try_recv` misses no event: `try_recv` may use up a wake while it still has
 /// buffered events.
+// Guarantees: M8
 pub(super) async fn recv_after_try_recv_misses_no_event<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 2).await;
@@ -122,6 +129,7 @@ pub(super) async fn recv_after_try_recv_misses_no_event<H: Harness>(h: &H) {
 }
 
 /// A `recv` that is dropped loses no event, and none is received twice.
+// Guarantees: M8
 pub(super) async fn a_dropped_recv_loses_no_event<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 1).await;
@@ -141,6 +149,7 @@ pub(super) async fn a_dropped_recv_loses_no_event<H: Harness>(h: &H) {
 
 /// `recv` and `try_recv` that are dropped alternately lose no event: each completes the read that
 /// the other began.
+// Guarantees: M8
 pub(super) async fn alternating_dropped_recv_and_try_recv_lose_no_event<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 1).await;
@@ -173,6 +182,7 @@ pub(super) async fn alternating_dropped_recv_and_try_recv_lose_no_event<H: Harne
 }
 
 /// `read_since` of a receiver reads anywhere in the stream and does not move the receiver.
+// Guarantees: M8
 pub(super) async fn reading_earlier_events_does_not_move_the_receiver<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 4).await;
@@ -189,6 +199,7 @@ pub(super) async fn reading_earlier_events_does_not_move_the_receiver<H: Harness
 }
 
 /// As a `futures::Stream` a receiver yields the results of `recv`, and ends when it is closed.
+// Guarantees: M8
 pub(super) async fn a_receiver_is_a_stream_of_events<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 2).await;
@@ -207,6 +218,7 @@ pub(super) async fn a_receiver_is_a_stream_of_events<H: Harness>(h: &H) {
 
 /// Closing the store ends a subscription, with buffered events or waiting. A new one continues
 /// after the saved offset.
+// Guarantees: S4, M8
 pub(super) async fn a_new_subscription_continues_after_a_closed_one<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 5).await;
@@ -232,6 +244,7 @@ pub(super) async fn a_new_subscription_continues_after_a_closed_one<H: Harness>(
 }
 
 /// A subscription can be read in one task after another.
+// Guarantees: M8
 pub(super) async fn a_subscription_can_move_between_tasks<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 1).await;
@@ -248,6 +261,7 @@ pub(super) async fn a_subscription_can_move_between_tasks<H: Harness>(h: &H) {
 
 /// If the engine can lose its database for good, the loss ends a subscription, which returns only
 /// database errors before. On other engines it continues.
+// Guarantees: W7, M8
 pub(super) async fn losing_the_database_ends_its_subscriptions<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 1).await;

@@ -5,6 +5,7 @@ use crate::Extension;
 use crate::support::{assert_invalid_argument, filled, within};
 
 /// A rewind moves one consumer, never forwards, and leaves it listed. Saves stay monotone.
+// Guarantees: KC6
 pub(super) async fn a_rewind_moves_one_offset_back<H: Harness>(h: &H) {
     if Extension::Rewind.skips(h) {
         return;
@@ -36,6 +37,7 @@ pub(super) async fn a_rewind_moves_one_offset_back<H: Harness>(h: &H) {
 }
 
 /// Attempts from before a rewind count for no event, not even for the one that had them.
+// Guarantees: KC6
 pub(super) async fn a_rewind_resets_attempts<H: Harness>(h: &H) {
     if Extension::Rewind.skips(h) || Extension::ConsumerState.skips(h) {
         return;
@@ -54,6 +56,7 @@ pub(super) async fn a_rewind_resets_attempts<H: Harness>(h: &H) {
 }
 
 /// A rewind beside the transaction that saves the first offset of a consumer comes before or after it.
+// Guarantees: KC6
 pub(super) async fn a_rewind_meets_the_first_save<H: Harness>(h: &H) {
     if Extension::Rewind.skips(h) {
         return;

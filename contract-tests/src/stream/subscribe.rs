@@ -23,6 +23,7 @@ pub(super) async fn take<H: Harness>(
 }
 
 /// A consumer without a saved offset gets all existing events in order.
+// Guarantees: M7
 pub(super) async fn a_subscription_starts_with_the_existing_events<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 5).await;
@@ -34,6 +35,7 @@ pub(super) async fn a_subscription_starts_with_the_existing_events<H: Harness>(h
 }
 
 /// A subscription starts after the saved offset, even if that is beyond the last event.
+// Guarantees: M7
 pub(super) async fn a_subscription_starts_after_the_saved_offset<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 5).await;
@@ -50,6 +52,7 @@ pub(super) async fn a_subscription_starts_after_the_saved_offset<H: Harness>(h: 
 }
 
 /// After the last event a subscription waits for new ones, whichever method publishes them.
+// Guarantees: M7
 pub(super) async fn a_subscription_waits_for_new_events<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 1).await;
@@ -65,7 +68,15 @@ pub(super) async fn a_subscription_waits_for_new_events<H: Harness>(h: &H) {
                     .await
                     .unwrap(),
             ),
-            4 => drop(stream.publish_batch(&[(None, payload)]).await.unwrap()),
+            4 => drop(
+                stream
+                    .clone()
+                    .typed()
+                    .each(&[payload])
+                    .send()
+                    .await
+                    .unwrap(),
+            ),
             5 => drop(
                 store
                     .with_tx(async |tx| tx.publish_tx("stream", &5).await)
@@ -94,6 +105,7 @@ pub(super) async fn a_subscription_waits_for_new_events<H: Harness>(h: &H) {
 }
 
 /// Subscriptions in every process get the events of all processes in the same order.
+// Guarantees: M7
 pub(super) async fn a_subscription_gets_the_events_of_every_process<H: Harness>(h: &H) {
     let stores = [h.open().await, h.open().await, h.open().await];
     let mut receivers = Vec::new();
@@ -124,6 +136,7 @@ pub(super) async fn a_subscription_gets_the_events_of_every_process<H: Harness>(
 }
 
 /// Subscriptions that begin during publishes get every event.
+// Guarantees: M7
 pub(super) async fn subscribing_during_publishes_misses_no_event<H: Harness>(h: &H) {
     const EVENTS: usize = 40;
     let (store, other) = (h.open().await, h.open().await);
@@ -147,6 +160,7 @@ pub(super) async fn subscribing_during_publishes_misses_no_event<H: Harness>(h: 
 }
 
 /// Consumers of one stream do not slow each other down and do not move each other's offsets.
+// Guarantees: M7
 pub(super) async fn consumers_do_not_slow_each_other_down<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 3).await;
@@ -156,8 +170,8 @@ pub(super) async fn consumers_do_not_slow_each_other_down<H: Harness>(h: &H) {
     assert_eq!(numbers(&take(h, &mut fast, 3).await), [1, 2, 3]);
     fast.save_offset().await.unwrap();
     still.save_offset().await.unwrap();
-    let batch: Vec<_> = (4..=2000).map(|n| (None, n)).collect();
-    stream.publish_batch(&batch).await.unwrap();
+    let batch: Vec<_> = (4..=2000).collect();
+    stream.clone().typed().each(&batch).send().await.unwrap();
     assert_eq!(take(h, &mut fast, 1997).await.last().unwrap().offset, 2000);
     assert_eq!(stream.get_offset("fast").await.unwrap(), 3);
     assert_eq!(stream.get_offset("still").await.unwrap(), 1);
@@ -165,6 +179,7 @@ pub(super) async fn consumers_do_not_slow_each_other_down<H: Harness>(h: &H) {
 }
 
 /// A subscription continues after a trim: with the next event, or with the first that is left.
+// Guarantees: M7
 pub(super) async fn a_subscription_continues_after_a_trim<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 5).await;
@@ -182,6 +197,7 @@ pub(super) async fn a_subscription_continues_after_a_trim<H: Harness>(h: &H) {
 }
 
 /// A subscription whose next events were all trimmed continues with new ones.
+// Guarantees: M7
 pub(super) async fn a_subscription_continues_after_a_full_trim<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 3).await;
@@ -194,6 +210,7 @@ pub(super) async fn a_subscription_continues_after_a_full_trim<H: Harness>(h: &H
 }
 
 /// A subscription gets an event when its transaction commits, and never if it is rolled back.
+// Guarantees: M7
 pub(super) async fn a_subscription_gets_committed_events_only<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut events = other
@@ -216,6 +233,7 @@ pub(super) async fn a_subscription_gets_committed_events_only<H: Harness>(h: &H)
 }
 
 /// Dropping a subscription does not affect others, and the same consumer can subscribe again.
+// Guarantees: M7
 pub(super) async fn a_dropped_subscription_does_not_affect_others<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 2).await;
@@ -230,6 +248,7 @@ pub(super) async fn a_dropped_subscription_does_not_affect_others<H: Harness>(h:
 }
 
 /// A `subscribe` that is dropped midway does not affect a later one.
+// Guarantees: M7
 pub(super) async fn a_dropped_subscribe_does_not_affect_later_ones<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -248,6 +267,7 @@ pub(super) async fn a_dropped_subscribe_does_not_affect_later_ones<H: Harness>(h
 
 /// A receiver may be polled on another runtime than before, whether the first one was dropped or is no longer
 /// driven.
+// Guarantees: M7
 pub(super) async fn a_subscription_moves_between_runtimes<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -276,6 +296,7 @@ pub(super) async fn a_subscription_moves_between_runtimes<H: Harness>(h: &H) {
 }
 
 /// A page that ends because of its size is followed by the next one at once.
+// Guarantees: M7
 pub(super) async fn events_with_headers_are_read_without_pauses<H: Harness>(h: &H) {
     const EVENTS: i64 = 800;
     let store = h.open().await;
@@ -284,9 +305,9 @@ pub(super) async fn events_with_headers_are_read_without_pauses<H: Harness>(h: &
         (0..5).for_each(|n| headers.insert(n.to_string(), "value"));
     });
     let payload = "x".repeat(3000);
-    let batch = vec![(None, &payload); usize::try_from(EVENTS).unwrap()];
+    let batch = vec![&payload; usize::try_from(EVENTS).unwrap()];
     let tagged = tagged.stream("stream").unwrap();
-    tagged.publish_batch(&batch).await.unwrap();
+    tagged.clone().typed().each(&batch).send().await.unwrap();
     let mut events = stream.subscribe("c").await.unwrap();
     let read = async { while events.recv().await.unwrap().unwrap().offset < EVENTS {} };
     // A pause is as long as the re-read interval.

@@ -8,6 +8,7 @@ use crate::support::{filled, numbers, offsets, read_all};
 
 /// A trim deletes the events up to and including its offset and returns their number. Later events
 /// keep their offsets.
+// Guarantees: M6
 pub(super) async fn a_trim_deletes_events_up_to_and_including_its_offset<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 6).await;
@@ -25,6 +26,7 @@ pub(super) async fn a_trim_deletes_events_up_to_and_including_its_offset<H: Harn
 }
 
 /// A trim to an offset before the first event deletes nothing.
+// Guarantees: M6
 pub(super) async fn a_trim_before_the_first_event_deletes_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -36,10 +38,11 @@ pub(super) async fn a_trim_before_the_first_event_deletes_nothing<H: Harness>(h:
 }
 
 /// A trim to an offset beyond the last event deletes all existing events, and no later one.
+// Guarantees: M6
 pub(super) async fn a_trim_beyond_the_last_event_deletes_existing_events_only<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
-    stream.publish_batch(&[(None, 1), (None, 2)]).await.unwrap();
+    stream.clone().typed().each(&[1, 2]).send().await.unwrap();
     assert_eq!(stream.trim_to(i64::MAX).await.unwrap(), 2);
     assert!(read_all(&store, "stream").await.is_empty());
     assert_eq!(stream.publish(&3).await.unwrap(), 3);
@@ -48,6 +51,7 @@ pub(super) async fn a_trim_beyond_the_last_event_deletes_existing_events_only<H:
 
 /// A trim commits in steps. Other writes can run between them, a dropped trim keeps its finished
 /// steps, and a complete one returns the sum.
+// Guarantees: M6
 pub(super) async fn a_trim_commits_in_steps<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 2200).await;
@@ -73,13 +77,16 @@ pub(super) async fn a_trim_commits_in_steps<H: Harness>(h: &H) {
 }
 
 /// A trim does not affect other streams.
+// Guarantees: M6
 pub(super) async fn a_trim_does_not_affect_other_streams<H: Harness>(h: &H) {
     let store = h.open().await;
     for name in ["one", "other"] {
         store
             .stream(name)
             .unwrap()
-            .publish_batch(&[(None, 1), (None, 2)])
+            .typed()
+            .each(&[1, 2])
+            .send()
             .await
             .unwrap();
     }
@@ -88,11 +95,15 @@ pub(super) async fn a_trim_does_not_affect_other_streams<H: Harness>(h: &H) {
 }
 
 /// An offset is never reused, not even after all events were trimmed and the process restarted.
+// Guarantees: S3, M1, M6
 pub(super) async fn offsets_are_not_reused_after_a_full_trim<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
     stream
-        .publish_batch(&[(None, 1), (None, 2), (None, 3)])
+        .clone()
+        .typed()
+        .each(&[1, 2, 3])
+        .send()
         .await
         .unwrap();
     assert_eq!(stream.trim_to(3).await.unwrap(), 3);
@@ -110,6 +121,7 @@ pub(super) async fn offsets_are_not_reused_after_a_full_trim<H: Harness>(h: &H) 
 }
 
 /// A trim does not change saved offsets, and reads continue after them.
+// Guarantees: M6
 pub(super) async fn a_trim_keeps_saved_offsets<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 5).await;
@@ -131,10 +143,11 @@ pub(super) async fn a_trim_keeps_saved_offsets<H: Harness>(h: &H) {
 }
 
 /// A trim wakes no receiver in any process.
+// Guarantees: M6
 pub(super) async fn a_trim_wakes_no_receiver<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let stream = store.stream("stream").unwrap();
-    stream.publish_batch(&[(None, 1), (None, 2)]).await.unwrap();
+    stream.clone().typed().each(&[1, 2]).send().await.unwrap();
     let queue = store.queue("stream", QueueOpts::default()).unwrap();
     let mut receivers = [
         stream.listen().await.unwrap(),

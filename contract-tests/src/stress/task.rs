@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use alkstore::{Engine, EnqueueOpts, JobHandle, Queue, QueueOpts, Result, Store, Tx};
+use alkstore::{Engine, JobHandle, Queue, QueueOpts, Result, Store, Tx};
 use fastrand::Rng;
 
 use super::call::{End, run_randomly, run_to_end};
@@ -34,7 +34,7 @@ pub(super) enum Lifetime {
 /// Returns the queue of the test. No claim lapses, and no job runs out of attempts.
 pub(super) fn queue<E: Engine>(store: &Store<E>) -> Queue<E> {
     let endless = QueueOpts::default()
-        .visibility_timeout(Duration::MAX)
+        .lease(Duration::MAX)
         .max_attempts(i64::MAX);
     store.queue(NAME, endless).expect("the name is valid")
 }
@@ -71,10 +71,10 @@ impl<E: Engine> Task<E> {
         let keys = self.begin(event);
         let stored = if event {
             let stream = self.store.stream(NAME).expect("the name is valid");
-            let events: Vec<_> = keys.iter().map(|key| (None, *key)).collect();
-            run_randomly(&mut self.rng, stream.publish_batch(&events)).await
+            run_randomly(&mut self.rng, stream.typed().each(&keys).send()).await
         } else {
-            let call = self.queue.enqueue_batch(&keys, EnqueueOpts::default());
+            let queue = self.queue.clone().typed();
+            let call = queue.each(&keys).send();
             run_randomly(&mut self.rng, call).await
         };
         if let Some(numbers) = self.done(stored) {
@@ -170,10 +170,7 @@ impl<E: Engine> Task<E> {
         job: Option<&JobHandle<E>>,
     ) -> Result<()> {
         for key in jobs {
-            let id = self
-                .queue
-                .enqueue_tx(tx, key, EnqueueOpts::default())
-                .await?;
+            let id = self.queue.clone().typed().job(key).send_tx(tx).await?;
             self.ledger
                 .entries()
                 .note(false, *key, Stored::Unknown, Some(id));

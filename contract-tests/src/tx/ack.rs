@@ -6,6 +6,7 @@ use crate::Harness;
 use crate::support::{count_rows, find_job};
 
 /// The business writes of a job and its ack commit together.
+// Guarantees: X6
 pub(super) async fn an_ack_commits_with_the_business_writes<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let queue = store.queue("queue", QueueOpts::default()).unwrap();
@@ -26,6 +27,7 @@ pub(super) async fn an_ack_commits_with_the_business_writes<H: Harness>(h: &H) {
 }
 
 /// After an ack was rolled back, the same claim still holds the job.
+// Guarantees: X6
 pub(super) async fn an_ack_that_rolls_back_keeps_the_claim<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = store.queue("queue", QueueOpts::default()).unwrap();
@@ -47,6 +49,7 @@ pub(super) async fn an_ack_that_rolls_back_keeps_the_claim<H: Harness>(h: &H) {
 }
 
 /// A claim can be acked until its deadline. After it the ack returns `false` and changes nothing.
+// Guarantees: T2, X6
 pub(super) async fn an_ack_of_a_lapsed_claim_is_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut opts = QueueOpts::default();
@@ -67,6 +70,7 @@ pub(super) async fn an_ack_of_a_lapsed_claim_is_refused<H: Harness>(h: &H) {
 }
 
 /// An ack returns `false` once the job was claimed again, even by a worker of the same name.
+// Guarantees: X6
 pub(super) async fn an_ack_after_a_later_claim_is_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = store.queue("queue", QueueOpts::default()).unwrap();
@@ -83,13 +87,11 @@ pub(super) async fn an_ack_after_a_later_claim_is_refused<H: Harness>(h: &H) {
 }
 
 /// A second ack of one claim returns `false`, and so does an ack of a cancelled job.
+// Guarantees: X6
 pub(super) async fn a_claim_can_be_acked_once<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = store.queue("queue", QueueOpts::default()).unwrap();
-    queue
-        .enqueue_batch(&[1, 2], EnqueueOpts::default())
-        .await
-        .unwrap();
+    queue.clone().typed().each(&[1, 2]).send().await.unwrap();
     let jobs = queue.claim_batch("worker", 2).await.unwrap();
     assert!(queue.cancel(jobs[1].id).await.unwrap());
     let mut tx = store.begin_tx().await.unwrap();

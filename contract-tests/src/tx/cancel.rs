@@ -28,6 +28,7 @@ async fn assert_writes_land<H: Harness>(
 }
 
 /// A dropped `begin_tx` leaves no transaction open: later writes are committed.
+// Guarantees: X5
 pub(super) async fn a_dropped_begin_leaves_no_transaction_open<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     for when in DropPoint::points() {
@@ -60,6 +61,7 @@ async fn write<E: Engine>(tx: &mut Tx<E>, number: usize) -> Result<()> {
 }
 
 /// A transaction in which an operation was dropped commits completely or not at all.
+// Guarantees: X5
 pub(super) async fn a_dropped_operation_leaves_all_or_nothing<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut committed = 0;
@@ -99,6 +101,7 @@ pub(super) async fn a_dropped_operation_leaves_all_or_nothing<H: Harness>(h: &H)
 }
 
 /// A transaction in which a read or an ack was dropped commits completely or not at all.
+// Guarantees: X5
 pub(super) async fn a_dropped_read_or_ack_leaves_all_or_nothing<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let queue = store.queue("queue", QueueOpts::default()).unwrap();
@@ -133,6 +136,7 @@ pub(super) async fn a_dropped_read_or_ack_leaves_all_or_nothing<H: Harness>(h: &
 }
 
 /// A dropped commit has stored everything or nothing, and that does not change later.
+// Guarantees: X5
 pub(super) async fn a_dropped_commit_leaves_all_or_nothing<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut at_least = 0;
@@ -168,6 +172,7 @@ pub(super) async fn a_dropped_commit_leaves_all_or_nothing<H: Harness>(h: &H) {
 }
 
 /// A dropped rollback still rolls back.
+// Guarantees: X5
 pub(super) async fn a_dropped_rollback_rolls_back<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     for when in DropPoint::points() {
@@ -184,6 +189,7 @@ pub(super) async fn a_dropped_rollback_rolls_back<H: Harness>(h: &H) {
 }
 
 /// A dropped `with_tx` has stored everything or nothing.
+// Guarantees: X5
 pub(super) async fn a_dropped_with_tx_leaves_all_or_nothing<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let mut at_least = 0;
@@ -212,6 +218,7 @@ pub(super) async fn a_dropped_with_tx_leaves_all_or_nothing<H: Harness>(h: &H) {
 }
 
 /// An application that drops an operation midway and rolls back leaves nothing.
+// Guarantees: X5
 pub(super) async fn an_applications_rollback_is_complete_after_a_dropped_operation<H: Harness>(
     h: &H,
 ) {
@@ -236,14 +243,15 @@ pub(super) async fn an_applications_rollback_is_complete_after_a_dropped_operati
 }
 
 /// A dropped write is stored completely or not at all, and does not affect concurrent ones.
+// Guarantees: X5
 pub(super) async fn a_dropped_write_leaves_all_or_nothing<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
-    let stream = store.stream("stream").unwrap();
-    let queue = store.queue("queue", QueueOpts::default()).unwrap();
+    let stream = store.stream("stream").unwrap().typed();
+    let queue = store.queue("queue", QueueOpts::default()).unwrap().typed();
     for when in DropPoint::points() {
-        let batch = [(None, 1), (None, 2), (None, 3)];
-        let publish = when.run(stream.publish_batch(&batch));
-        let enqueue = when.run(queue.enqueue_batch(&[1, 2], EnqueueOpts::default()));
+        let batch = [1, 2, 3];
+        let publish = when.run(stream.each(&batch).send());
+        let enqueue = when.run(queue.each(&[1, 2]).send());
         let save = when.run(stream.save_offset("consumer", 1));
         let (published, ..) = tokio::join!(publish, enqueue, save);
         if let Some(offsets) = published {

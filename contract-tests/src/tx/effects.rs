@@ -7,6 +7,7 @@ use crate::{Conn, Harness};
 
 /// A consumer that saves its offset in the transaction of its effects applies each event once,
 /// however often it crashes.
+// Guarantees: M9
 pub(super) async fn effects_that_commit_with_the_offset_happen_once<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
@@ -44,6 +45,7 @@ pub(super) async fn effects_that_commit_with_the_offset_happen_once<H: Harness>(
 
 /// Two processes that work as one consumer apply each event once: the second business write fails
 /// and rolls back its offset.
+// Guarantees: M9
 pub(super) async fn competing_processes_apply_each_event_once<H: Harness>(h: &H) {
     const EVENTS: i64 = 12;
     let store = h.open().await;
@@ -87,6 +89,7 @@ pub(super) async fn competing_processes_apply_each_event_once<H: Harness>(h: &H)
 
 /// Instances of one consumer that read from its offset in a transaction apply each event once: one
 /// gets the events, and the others wait.
+// Guarantees: M9
 pub(super) async fn instances_that_read_in_a_transaction_apply_each_event_once<H: Harness>(h: &H) {
     const EVENTS: i64 = 20;
     let store = h.open().await;
@@ -123,6 +126,7 @@ pub(super) async fn instances_that_read_in_a_transaction_apply_each_event_once<H
 
 /// Instances of one consumer that subscribe apply each event once: each gets every event, and only
 /// one transaction moves the saved offset.
+// Guarantees: M9
 pub(super) async fn instances_that_subscribe_apply_each_event_once<H: Harness>(h: &H) {
     const EVENTS: i64 = 8;
     let store = h.open().await;
@@ -175,6 +179,7 @@ pub(super) async fn instances_that_subscribe_apply_each_event_once<H: Harness>(h
 
 /// A transaction that reads the offset of a consumer locks the consumer until it ends. Other
 /// transactions wait, and then read the new offset.
+// Guarantees: M9
 pub(super) async fn reading_an_offset_in_a_transaction_locks_the_consumer<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 5).await;

@@ -11,6 +11,7 @@ use super::observer::{Observer, write_everything};
 
 /// Operations that join a transaction of the application commit with it, and wake the receivers
 /// then.
+// Guarantees: X3
 pub(super) async fn an_applications_commit_keeps_everything<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut observer = Observer::new(h, &store).await;
@@ -32,6 +33,7 @@ pub(super) async fn an_applications_commit_keeps_everything<H: Harness>(h: &H) {
 }
 
 /// Operations that join a transaction of the application are rolled back with it.
+// Guarantees: X3
 pub(super) async fn an_applications_rollback_leaves_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut observer = Observer::new(h, &store).await;
@@ -52,6 +54,7 @@ pub(super) async fn an_applications_rollback_leaves_nothing<H: Harness>(h: &H) {
 
 /// If a write of the application fails, the operations that joined its transaction are rolled
 /// back.
+// Guarantees: X3
 pub(super) async fn an_applications_error_leaves_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut observer = Observer::new(h, &store).await;
@@ -74,6 +77,7 @@ pub(super) async fn an_applications_error_leaves_nothing<H: Harness>(h: &H) {
 
 /// Reads that join a transaction of the application return its writes, those of the application
 /// too.
+// Guarantees: X3
 pub(super) async fn an_applications_transaction_reads_its_own_writes<H: Harness>(h: &H) {
     let store = h.open().await;
     let joining = store.clone();
@@ -106,6 +110,7 @@ pub(super) async fn an_applications_transaction_reads_its_own_writes<H: Harness>
 }
 
 /// A claim that is acked in a transaction of the application ends only if that commits.
+// Guarantees: X3, X6
 pub(super) async fn an_applications_transaction_acks_a_claim<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = store.queue("queue", QueueOpts::default()).unwrap();
@@ -130,6 +135,7 @@ pub(super) async fn an_applications_transaction_acks_a_claim<H: Harness>(h: &H) 
 }
 
 /// An application may join its transaction, write itself and join again.
+// Guarantees: X3
 pub(super) async fn an_application_can_join_its_transaction_repeatedly<H: Harness>(h: &H) {
     let store = h.open().await;
     let joining = store.clone();
@@ -154,6 +160,7 @@ pub(super) async fn an_application_can_join_its_transaction_repeatedly<H: Harnes
 }
 
 /// A boxed store joins the transaction type of the driver, not only its connection.
+// Guarantees: X3
 pub(super) async fn a_boxed_store_joins_the_drivers_transaction<H: Harness>(h: &H) {
     let store = h.open().await.boxed();
     let joining = store.clone();
@@ -173,6 +180,7 @@ pub(super) async fn a_boxed_store_joins_the_drivers_transaction<H: Harness>(h: &
 }
 
 /// A boxed store returns an error for a value that is no connection of its driver.
+// Guarantees: X3
 pub(super) async fn a_foreign_connection_is_an_error<H: Harness>(h: &H) {
     let store = h.open().await.boxed();
     let mut foreign = String::from("no connection");

@@ -12,6 +12,7 @@ use super::observer::{Observer, write_everything};
 
 /// A commit stores everything, for every process, and wakes the receivers. Nothing is visible
 /// before.
+// Guarantees: X1, X2
 pub(super) async fn commit_keeps_everything<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut observer = Observer::new(h, &store).await;
@@ -23,6 +24,7 @@ pub(super) async fn commit_keeps_everything<H: Harness>(h: &H) {
 }
 
 /// A rollback leaves no job, message, event, wake, saved offset or business row.
+// Guarantees: X1, X2
 pub(super) async fn rollback_leaves_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut observer = Observer::new(h, &store).await;
@@ -33,6 +35,7 @@ pub(super) async fn rollback_leaves_nothing<H: Harness>(h: &H) {
 }
 
 /// Dropping a transaction rolls it back.
+// Guarantees: X1
 pub(super) async fn drop_leaves_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut observer = Observer::new(h, &store).await;
@@ -43,6 +46,7 @@ pub(super) async fn drop_leaves_nothing<H: Harness>(h: &H) {
 }
 
 /// Aborting the task that holds a transaction rolls it back.
+// Guarantees: X1
 pub(super) async fn an_aborted_task_leaves_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut observer = Observer::new(h, &store).await;
@@ -61,6 +65,7 @@ pub(super) async fn an_aborted_task_leaves_nothing<H: Harness>(h: &H) {
 }
 
 /// A panic in the task that holds a transaction rolls it back.
+// Guarantees: X1
 pub(super) async fn a_panic_leaves_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut observer = Observer::new(h, &store).await;
@@ -74,6 +79,7 @@ pub(super) async fn a_panic_leaves_nothing<H: Harness>(h: &H) {
 }
 
 /// `with_tx` commits if its body returns `Ok`, and returns the value.
+// Guarantees: X1
 pub(super) async fn with_tx_commits_if_its_body_returns_ok<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut observer = Observer::new(h, &store).await;
@@ -85,6 +91,7 @@ pub(super) async fn with_tx_commits_if_its_body_returns_ok<H: Harness>(h: &H) {
 }
 
 /// `with_tx` rolls back if its body returns an error, and returns the error.
+// Guarantees: X1
 pub(super) async fn with_tx_rolls_back_if_its_body_returns_an_error<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut observer = Observer::new(h, &store).await;
@@ -97,6 +104,7 @@ pub(super) async fn with_tx_rolls_back_if_its_body_returns_an_error<H: Harness>(
 }
 
 /// `with_tx` rolls back if its body panics.
+// Guarantees: X1
 pub(super) async fn with_tx_rolls_back_if_its_body_panics<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut observer = Observer::new(h, &store).await;
@@ -112,6 +120,7 @@ pub(super) async fn with_tx_rolls_back_if_its_body_panics<H: Harness>(h: &H) {
 }
 
 /// `with_tx` rolls back if its future is dropped before the body ends.
+// Guarantees: X1
 pub(super) async fn with_tx_rolls_back_if_it_is_dropped<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut observer = Observer::new(h, &store).await;
@@ -129,6 +138,7 @@ pub(super) async fn with_tx_rolls_back_if_it_is_dropped<H: Harness>(h: &H) {
 }
 
 /// The body of `with_tx` may return an error type of the caller.
+// Guarantees: X1
 pub(super) async fn with_tx_returns_the_callers_own_error<H: Harness>(h: &H) {
     #[derive(Debug)]
     enum Mine {
@@ -156,6 +166,7 @@ pub(super) async fn with_tx_returns_the_callers_own_error<H: Harness>(h: &H) {
 }
 
 /// A business write that fails rolls back everything else in its transaction.
+// Guarantees: X1, X2
 pub(super) async fn a_failed_business_write_rolls_back_everything<H: Harness>(h: &H) {
     let store = h.open().await;
     store
@@ -184,6 +195,7 @@ pub(super) async fn a_failed_business_write_rolls_back_everything<H: Harness>(h:
 
 /// A commit after a failed write returns `Ok` only if the other writes of the transaction are
 /// stored.
+// Guarantees: X1
 pub(super) async fn a_commit_after_a_failed_write_returns_the_outcome<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut expected = 0;
@@ -210,6 +222,7 @@ pub(super) async fn a_commit_after_a_failed_write_returns_the_outcome<H: Harness
 }
 
 /// A transaction without any operation can be committed, rolled back and dropped.
+// Guarantees: X1
 pub(super) async fn an_empty_transaction_can_commit_and_roll_back<H: Harness>(h: &H) {
     let store = h.open().await;
     store.begin_tx().await.unwrap().commit().await.unwrap();
@@ -223,6 +236,7 @@ pub(super) async fn an_empty_transaction_can_commit_and_roll_back<H: Harness>(h:
 }
 
 /// Transactions that are dropped or rolled back release their connections and locks.
+// Guarantees: X1
 pub(super) async fn abandoned_transactions_release_connections_and_locks<H: Harness>(h: &H) {
     let store = h.open().await;
     for round in 0..60 {
@@ -241,6 +255,7 @@ pub(super) async fn abandoned_transactions_release_connections_and_locks<H: Harn
 }
 
 /// A transaction can begin in one task, continue in a second and commit in a third.
+// Guarantees: X1
 pub(super) async fn a_transaction_can_move_between_tasks<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut tx = store.begin_tx().await.unwrap();
@@ -255,6 +270,7 @@ pub(super) async fn a_transaction_can_move_between_tasks<H: Harness>(h: &H) {
 }
 
 /// Concurrent transactions of several processes all commit, and none is mixed with another.
+// Guarantees: X1, X2
 pub(super) async fn concurrent_transactions_all_commit<H: Harness>(h: &H) {
     const EACH: usize = 8;
     let mut tasks = Vec::new();

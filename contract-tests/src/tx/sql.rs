@@ -38,6 +38,7 @@ async fn produce<H: Harness>(h: &H, commit: bool, payload: &'static str, wake: b
 }
 
 /// Jobs and events from SQL share the outcome of the business write, and wake only after a commit.
+// Guarantees: SQL2
 pub(super) async fn sql_commits_and_rolls_back_with_its_transaction<H: Harness>(h: &H) {
     if Extension::SqlProducers.skips(h) {
         return;
@@ -63,6 +64,7 @@ pub(super) async fn sql_commits_and_rolls_back_with_its_transaction<H: Harness>(
 }
 
 /// A new job, a replaced job and an event wake the receivers of this store and of others.
+// Guarantees: SQL3
 pub(super) async fn sql_wakes_queues_and_streams<H: Harness>(h: &H) {
     if Extension::SqlProducers.skips(h) {
         return;
@@ -99,6 +101,7 @@ pub(super) async fn sql_wakes_queues_and_streams<H: Harness>(h: &H) {
 }
 
 /// Without `wake`, the rows are stored and the producer sends no wake.
+// Guarantees: SQL3
 pub(super) async fn sql_can_leave_out_the_wake<H: Harness>(h: &H) {
     if Extension::SqlProducers.skips(h) {
         return;
@@ -121,6 +124,7 @@ pub(super) async fn sql_can_leave_out_the_wake<H: Harness>(h: &H) {
 }
 
 /// A worker fails the jobs whose JSON it cannot decode, and runs the others.
+// Guarantees: SQL4
 pub(super) async fn json_from_sql_that_cannot_be_decoded_fails_its_job_alone<H: Harness>(h: &H) {
     if Extension::SqlProducers.skips(h) {
         return;
@@ -135,7 +139,7 @@ pub(super) async fn json_from_sql_that_cannot_be_decoded_fails_its_job_alone<H: 
     }
     let worker = store
         .worker("w", ())
-        .queue(&queue.typed(), 8, async |_, _: String| Ok(Done));
+        .handle(queue.typed().slots(8), async |_, _: String| Ok(Done));
     let stop = StopToken::new();
     let worker = tokio::spawn(worker.run(stop.clone()));
     let jobs = |dead| store.engine().export_jobs(dead, 0, 9, i64::MAX);

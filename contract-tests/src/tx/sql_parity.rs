@@ -155,6 +155,7 @@ fn random_enqueue(queue: &str, rng: &mut Rng) -> SqlCall {
 }
 
 /// Random names, payloads and options are stored or refused alike.
+// Guarantees: SQL1
 pub(super) async fn sql_stores_the_same_rows_as_the_api<H: Harness>(h: &H) {
     if Extension::SqlProducers.skips(h) {
         return;
@@ -181,6 +182,7 @@ pub(super) async fn sql_stores_the_same_rows_as_the_api<H: Harness>(h: &H) {
 }
 
 /// Each policy acts alike on a key whose job is pending, claimed, retried, expired or done.
+// Guarantees: SQL1
 pub(super) async fn sql_resolves_unique_keys_like_the_api<H: Harness>(h: &H) {
     if Extension::SqlProducers.skips(h) {
         return;
@@ -219,6 +221,7 @@ pub(super) async fn sql_resolves_unique_keys_like_the_api<H: Harness>(h: &H) {
 }
 
 /// The expiry of a claimed job starts its next run, which may have expired as well.
+// Guarantees: SQL1
 pub(super) async fn sql_ends_an_expired_job_that_has_its_key<H: Harness>(h: &H) {
     if Extension::SqlProducers.skips(h) {
         return;
@@ -254,6 +257,7 @@ pub(super) async fn sql_ends_an_expired_job_that_has_its_key<H: Harness>(h: &H) 
 }
 
 /// Values on both sides of each limit have the same result, and a refused call stores nothing.
+// Guarantees: SQL4
 pub(super) async fn sql_refuses_the_same_arguments_as_the_api<H: Harness>(h: &H) {
     if Extension::SqlProducers.skips(h) {
         return;

@@ -41,6 +41,7 @@ impl Need {
 
 /// If one task opens two transactions that need the same row, the second fails in time with a
 /// transient error that names the cause, and the first commits.
+// Guarantees: X8
 pub(super) async fn two_transactions_in_one_task_do_not_deadlock<H: Harness>(h: &H) {
     let store = h.open_with_short_timeout().await;
     for need in Need::ALL {
@@ -65,6 +66,7 @@ pub(super) async fn two_transactions_in_one_task_do_not_deadlock<H: Harness>(h: 
 
 /// A transaction inside the body of another that needs the same row fails in time, and the outer
 /// one continues.
+// Guarantees: X8
 pub(super) async fn a_transaction_inside_another_does_not_deadlock<H: Harness>(h: &H) {
     let store = h.open_with_short_timeout().await;
     let outer = store.with_tx(async |tx| -> Result<Error> {
@@ -88,6 +90,7 @@ fn assert_names_the_transaction(error: &Error) {
 }
 
 /// A lease that begins or is extended after a wait counts from the end of the wait.
+// Guarantees: T2
 pub(super) async fn a_claim_does_not_lapse_while_it_waits<H: Harness>(h: &H) {
     let store = h.open().await;
     let (extended, lapsing) = (claimed(&store, 300).await, claimed(&store, 1).await);
@@ -112,6 +115,7 @@ pub(super) async fn a_claim_does_not_lapse_while_it_waits<H: Harness>(h: &H) {
 
 /// The time to live of a lock that is acquired or renewed after a wait counts from the end of the
 /// wait.
+// Guarantees: T2
 pub(super) async fn a_lock_does_not_lapse_while_it_waits<H: Harness>(h: &H) {
     let store = h.open().await;
     let renewed = store.try_lock("renewed", "a", 300).await.unwrap().unwrap();

@@ -6,6 +6,7 @@ use crate::Harness;
 use crate::support::{find_job, numbers, offsets, read_all};
 
 /// Per-job options have the same effect in a transaction as outside.
+// Guarantees: T4, X7
 pub(super) async fn job_options_apply_in_a_transaction<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut opts = EnqueueOpts::default()
@@ -38,6 +39,7 @@ pub(super) async fn job_options_apply_in_a_transaction<H: Harness>(h: &H) {
 }
 
 /// The offset of a publish that was rolled back is given to the next one.
+// Guarantees: M1
 pub(super) async fn rolled_back_transactions_leave_no_gap_in_the_offsets<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut kept = Vec::new();
@@ -70,6 +72,7 @@ pub(super) async fn rolled_back_transactions_leave_no_gap_in_the_offsets<H: Harn
 
 /// A save in a transaction ignores an offset that is not greater than the saved one, be that
 /// committed or saved by the same transaction.
+// Guarantees: M5
 pub(super) async fn saved_offsets_never_go_back_in_a_transaction<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();

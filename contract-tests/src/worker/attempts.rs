@@ -12,12 +12,13 @@ use crate::Harness;
 use crate::support::{assert_invalid_argument, error_of, eventually, within};
 
 /// A worker runs the jobs that are there, and wakes for later ones of another process.
+// Guarantees: K1
 pub(super) async fn a_worker_runs_all_jobs<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let first = put(&jobs(&store), 0..20).await;
     let sum = Arc::new(AtomicUsize::new(0));
     let worker = store.worker("w", Arc::clone(&sum));
-    let worker = worker.queue(&jobs(&store), 8, async |attempt, n| {
+    let worker = worker.handle(jobs(&store).slots(8), async |attempt, n| {
         assert!(attempt.worker_id.as_deref().unwrap().starts_with("w-"));
         attempt
             .state
@@ -33,11 +34,12 @@ pub(super) async fn a_worker_runs_all_jobs<H: Harness>(h: &H) {
 }
 
 /// Each result of a handler has its effect on the job.
+// Guarantees: K2
 pub(super) async fn a_handler_decides_about_its_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
     let ids = put(&queue, 0..6).await;
-    let worker = store.worker("w", ()).queue(&queue, 1, async |_, n| {
+    let worker = store.worker("w", ()).handle(queue.slots(1), async |_, n| {
         let hour = Duration::from_secs(3600);
         match n {
             0 => Ok(Outcome::Done),
@@ -83,6 +85,7 @@ pub(super) async fn a_handler_decides_about_its_job<H: Harness>(h: &H) {
 }
 
 /// A payload of another type fails its own job only.
+// Guarantees: K2
 pub(super) async fn a_failed_handler_does_not_affect_other_jobs<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
@@ -91,7 +94,7 @@ pub(super) async fn a_failed_handler_does_not_affect_other_jobs<H: Harness>(h: &
     let wrong = untyped.enqueue("no number", opts).await.unwrap();
     let good = put(&queue, [1]).await;
     let worker = store.worker("w", ());
-    let running = Running::start(worker.queue(&queue, 2, async |_, _: i64| Ok(Done)));
+    let running = Running::start(worker.handle(queue.slots(2), async |_, _: i64| Ok(Done)));
     all_ended(h, &queue, &[good[0], wrong]).await;
     running.stop(h).await;
     let error = job(&queue, wrong).await.last_error.unwrap();
@@ -100,6 +103,7 @@ pub(super) async fn a_failed_handler_does_not_affect_other_jobs<H: Harness>(h: &
 
 /// The handlers of a queue run at the same time, up to the number of slots, and those of another queue
 /// do not wait for them.
+// Guarantees: K1
 pub(super) async fn a_worker_uses_its_slots_and_no_more<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
@@ -109,13 +113,13 @@ pub(super) async fn a_worker_uses_its_slots_and_no_more<H: Harness>(h: &H) {
     let active = Arc::new(AtomicUsize::new(0));
     let worker = store.worker("w", (Arc::clone(&active), release.clone()));
     let worker = worker
-        .queue(&queue, 3, async |attempt, _| {
+        .handle(queue.slots(3), async |attempt, _| {
             let (active, release) = &attempt.state;
             active.fetch_add(1, Ordering::SeqCst);
             release.cancelled().await;
             Ok(Done)
         })
-        .queue(&other, 1, async |_, _: i64| Ok(Done));
+        .handle(other.slots(1), async |_, _: i64| Ok(Done));
     let running = Running::start(worker);
     let all_active = async || (active.load(Ordering::SeqCst) == 3).then_some(());
     eventually(h, all_active).await;
@@ -129,12 +133,13 @@ pub(super) async fn a_worker_uses_its_slots_and_no_more<H: Harness>(h: &H) {
 }
 
 /// An idle worker starts a delayed job and one whose claim has lapsed, without a wake.
+// Guarantees: K1
 pub(super) async fn a_delayed_job_starts_when_it_is_ready<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
     // The delay ends with the current second, which may be at once. So only the engine's times can show an early start.
     let worker = store.worker("w", ());
-    let running = Running::start(worker.queue(&queue, 2, async |attempt, delay: i64| {
+    let running = Running::start(worker.handle(queue.slots(2), async |attempt, delay: i64| {
         match delay > 0 && attempt.claimed_at < Some(attempt.created_at + delay) {
             true => Ok(Outcome::Fail {
                 error: "it started early".to_owned(),
@@ -144,13 +149,18 @@ pub(super) async fn a_delayed_job_starts_when_it_is_ready<H: Harness>(h: &H) {
     }));
     let first = put(&queue, [0]).await;
     all_ended(h, &queue, &first).await;
-    let opts = EnqueueOpts::default().delay(Duration::from_secs(1));
-    let delayed = queue.enqueue(&1, opts).await.unwrap();
+    let delayed = queue
+        .job(&1)
+        .delay(Duration::from_secs(1))
+        .send()
+        .await
+        .unwrap();
     all_ended(h, &queue, &[delayed]).await;
     assert_eq!(running.stop(h).await.done, 2);
 }
 
 /// The messages of an outbox are delivered by a worker as by `run_once`.
+// Guarantees: K1
 pub(super) async fn a_worker_delivers_the_messages_of_an_outbox<H: Harness>(h: &H) {
     let store = h.open().await;
     let outbox = store.outbox("letters").unwrap();
@@ -159,10 +169,13 @@ pub(super) async fn a_worker_delivers_the_messages_of_an_outbox<H: Harness>(h: &
         .await
         .unwrap();
     let worker = store.worker("w", ());
-    let worker = worker.outbox(&outbox, 1, async |message, text: String| {
-        assert_eq!((&*message.queue, &*text), ("letters", "hello"));
-        Ok(Done)
-    });
+    let worker = worker.handle(
+        outbox.clone().typed().slots(1),
+        async |message, text: String| {
+            assert_eq!((&*message.queue, &*text), ("letters", "hello"));
+            Ok(Done)
+        },
+    );
     let running = Running::start(worker);
     eventually(h, async || {
         outbox.get_job(id).await.unwrap().is_none().then_some(())
@@ -172,6 +185,7 @@ pub(super) async fn a_worker_delivers_the_messages_of_an_outbox<H: Harness>(h: &
 }
 
 /// A handler of batches gets several jobs at once and returns a result for each.
+// Guarantees: K1
 pub(super) async fn a_batch_has_a_result_for_each_job<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
@@ -179,15 +193,13 @@ pub(super) async fn a_batch_has_a_result_for_each_job<H: Harness>(h: &H) {
     let sizes = Arc::new(AtomicUsize::new(0));
     let worker = store.worker("w", ());
     let largest = Arc::clone(&sizes);
-    let worker = worker.batch(&queue, 5, move |jobs| {
-        largest.fetch_max(jobs.len(), Ordering::SeqCst);
-        async move {
-            let results = jobs.iter().map(|(_, n)| match n {
-                3 => Err("three".into()),
-                _ => Ok(Done),
-            });
-            results.collect()
-        }
+    let worker = worker.handle(queue.batches(5), async move |_, numbers| {
+        largest.fetch_max(numbers.len(), Ordering::SeqCst);
+        let results = numbers.iter().map(|n| match n {
+            3 => Err("three".into()),
+            _ => Ok(Done),
+        });
+        Ok(Vec::from_iter(results))
     });
     let running = Running::start(worker);
     let others: Vec<_> = ids.iter().copied().filter(|id| *id != ids[3]).collect();
@@ -202,6 +214,7 @@ pub(super) async fn a_batch_has_a_result_for_each_job<H: Harness>(h: &H) {
 }
 
 /// One worker can be the whole background life of a service.
+// Guarantees: K1
 pub(super) async fn a_worker_fires_schedules_and_sweeps<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
@@ -218,7 +231,7 @@ pub(super) async fn a_worker_fires_schedules_and_sweeps<H: Harness>(h: &H) {
     let seen = Arc::new(AtomicUsize::new(0));
     let worker = store.worker("w", Arc::clone(&seen));
     let worker = worker
-        .queue(&queue, 1, async |attempt, n: i64| {
+        .handle(queue.slots(1), async |attempt, n: i64| {
             attempt.state.store(usize::try_from(n)?, Ordering::SeqCst);
             Ok(Done)
         })
@@ -239,6 +252,7 @@ pub(super) async fn a_worker_fires_schedules_and_sweeps<H: Harness>(h: &H) {
 }
 
 /// The application's wrapper sees the job before an attempt, and its result after it.
+// Guarantees: K2
 pub(super) async fn each_attempt_can_be_wrapped<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
@@ -252,9 +266,9 @@ pub(super) async fn each_attempt_can_be_wrapped<H: Harness>(h: &H) {
         let count = Arc::clone(&seen);
         let worker = store.worker("w", ());
         let worker = match in_batch {
-            false => worker.queue(&queue, 1, move |_, n| async move { result(n) }),
-            true => worker.batch(&queue, 2, move |jobs| async move {
-                jobs.into_iter().map(|(_, n)| result(n)).collect()
+            false => worker.handle(queue.slots(1), move |_, n| async move { result(n) }),
+            true => worker.handle(queue.batches(2), async move |_, numbers| {
+                Ok(Vec::from_iter(numbers.into_iter().map(result)))
             }),
         };
         let worker = worker.around(move |job, attempt| {
@@ -275,30 +289,36 @@ pub(super) async fn each_attempt_can_be_wrapped<H: Harness>(h: &H) {
 }
 
 /// An attempt that does not end in time, and not after its token was cancelled, has failed.
+// Guarantees: K2
 pub(super) async fn an_attempt_over_its_limit_fails<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
     let ids = put(&queue, [1]).await;
-    let worker = store.worker("w", ()).queue(&queue, 1, async |attempt, _| {
-        attempt.cancel.cancelled().await;
-        std::future::pending::<()>().await;
-        Ok(Done)
-    });
     let short = Duration::from_millis(5);
-    let running = Running::start(worker.run_limit(short).abort_after(short));
+    let worker =
+        store
+            .worker("w", ())
+            .handle(queue.slots(1).run_limit(short), async |attempt, _| {
+                attempt.cancel.cancelled().await;
+                std::future::pending::<()>().await;
+                Ok(Done)
+            });
+
+    let running = Running::start(worker.abort_after(short));
     let error = eventually(h, async || job(&queue, ids[0]).await.last_error).await;
     assert_eq!(error, "timed out after 5ms");
     assert_eq!(running.stop(h).await.retried, 1);
 }
 
 /// `cancel_running` cancels the token of the attempt in another process.
+// Guarantees: K3
 pub(super) async fn a_cancelled_job_cancels_its_attempt<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, h.open().await);
     let queue = jobs(&store);
     let ids = put(&queue, [1]).await;
     let (started, ended) = (StopToken::new(), StopToken::new());
     let worker = store.worker("w", (started.clone(), ended.clone()));
-    let worker = worker.queue(&queue, 1, async |attempt, _| {
+    let worker = worker.handle(queue.slots(1), async |attempt, _| {
         attempt.state.0.cancel();
         attempt.cancel.cancelled().await;
         attempt.state.1.cancel();
@@ -313,13 +333,14 @@ pub(super) async fn a_cancelled_job_cancels_its_attempt<H: Harness>(h: &H) {
 }
 
 /// A worker with senseless options does not start.
+// Guarantees: K7
 pub(super) async fn invalid_workers_are_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
     let run = |slots, times, label: &str| {
         let mut worker = store.worker(label, ());
         for _ in 0..times {
-            worker = worker.queue(&queue, slots, async |_, _: i64| Ok(Done));
+            worker = worker.handle(queue.slots(slots), async |_, _: i64| Ok(Done));
         }
         worker.run(StopToken::new())
     };
@@ -338,13 +359,13 @@ pub(super) async fn invalid_workers_are_refused<H: Harness>(h: &H) {
     let error = error_of(run(1, 1, "").await);
     assert!(matches!(error, Error::InvalidName { .. }), "{error:?}");
     let worker = store.worker("w", ()).sweep(Duration::ZERO);
-    assert_invalid_argument(&error_of(worker.drain().await), "interval", 0);
+    assert_invalid_argument(&error_of(worker.drain_now().await), "interval", 0);
     let stop = StopToken::new();
     stop.cancel();
     put(&queue, [1]).await;
     let worker = store
         .worker("w", ())
-        .queue(&queue, 1, async |_, _: i64| Ok(Done));
+        .handle(queue.slots(1), async |_, _: i64| Ok(Done));
     let summary = within(h, worker.run(stop)).await.unwrap();
     assert_eq!(
         summary,

@@ -21,6 +21,7 @@ fn start_worker<E: Engine>(store: &Store<E>, name: &str, calls: &Calls) -> Runni
 }
 
 /// A batch starts as soon as it holds all the jobs that the queue's `limit` allows.
+// Guarantees: H6
 pub(super) async fn a_batch_starts_at_the_queue_limit<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -39,6 +40,7 @@ pub(super) async fn a_batch_starts_at_the_queue_limit<H: Harness>(h: &H) {
 }
 
 /// Batches also start at the queue's `limit` when other workers hold part of it.
+// Guarantees: H6
 pub(super) async fn a_batch_starts_at_a_limit_shared_with_other_workers<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -60,6 +62,7 @@ pub(super) async fn a_batch_starts_at_a_limit_shared_with_other_workers<H: Harne
 }
 
 /// A batch starts when all remaining jobs wait behind its own jobs under `group_limit`.
+// Guarantees: H6
 pub(super) async fn a_batch_starts_when_it_blocks_all_groups<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;

@@ -96,6 +96,7 @@ async fn starts_after<H: Harness>(h: &H, store: &Store<H::Engine>, cancel: Cance
 }
 
 /// A prefetched job doesn't start after the worker's own store has cancelled it, by any method.
+// Guarantees: K3
 pub(super) async fn a_prefetched_job_does_not_start_after_a_local_cancel<H: Harness>(h: &H) {
     let store = h.open().await;
     let mut methods = vec![Cancel::ById, Cancel::Running];
@@ -119,6 +120,7 @@ pub(super) async fn a_prefetched_job_does_not_start_after_a_local_cancel<H: Harn
     deprecated,
     reason = "only a fixed prefetch reliably keeps a job waiting that long"
 )]
+// Guarantees: K3
 pub(super) async fn a_prefetched_job_does_not_start_long_after_a_remote_cancel<H: Harness>(h: &H) {
     let store = h.open().await;
     let other_store = h.open().await;
@@ -150,6 +152,7 @@ pub(super) async fn a_prefetched_job_does_not_start_long_after_a_remote_cancel<H
 
 /// `cancel_running` of a pending job renews no lease, so its cost doesn't grow with the number of
 /// running jobs. It still interrupts a job that is running.
+// Guarantees: K3
 pub(super) async fn cancelling_pending_jobs_renews_no_lease<H: Harness>(h: &H) {
     let store = h.open().await;
     let other_store = h.open().await;

@@ -4,6 +4,7 @@ use super::*;
 use crate::support::DropPoint;
 
 /// The lock of a dropped `with_lock` is free after the close, wherever the call was.
+// Guarantees: S4
 pub(super) async fn close_waits_for_a_dropped_lock<H: Harness>(h: &H) {
     let other = h.open().await;
     for point in [
@@ -13,7 +14,7 @@ pub(super) async fn close_waits_for_a_dropped_lock<H: Harness>(h: &H) {
     ] {
         let (store, started) = (h.open().await, StopToken::new());
         store.ping().await.unwrap();
-        let endless = store.with_lock("door", 600, async |_| {
+        let endless = store.run_locked("door", Duration::from_secs(600), async |_| {
             started.cancel();
             std::future::pending::<Result<()>>().await
         });
@@ -28,6 +29,7 @@ pub(super) async fn close_waits_for_a_dropped_lock<H: Harness>(h: &H) {
 }
 
 /// The job of a dropped claim is pending after the close.
+// Guarantees: S4
 pub(super) async fn close_waits_for_a_dropped_claim<H: Harness>(h: &H) {
     let other = jobs(&h.open().await);
     for polls in 1..=3 {
@@ -54,6 +56,8 @@ pub(super) async fn close_waits_for_a_dropped_claim<H: Harness>(h: &H) {
 }
 
 /// The jobs of a dropped worker are pending after the close, whether their handlers watch the token or not.
+#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
+// Guarantees: S4
 pub(super) async fn close_waits_for_a_dropped_worker<H: Harness>(h: &H) {
     let (store, other) = (h.open().await, jobs(&h.open().await));
     let (ids, started) = (put(&other, 0..3).await, StopToken::new());

@@ -1,5 +1,5 @@
 use alkstore::Tx;
-use alkstore::worker::{ConsumerOpts, Failure, Received, SkippedEvent};
+use alkstore::worker::{Failure, Received, SkippedEvent};
 
 use super::*;
 use crate::Extension;
@@ -37,12 +37,16 @@ pub(super) async fn processed<H: Harness>(h: &H, store: &Store<H::Engine>, offse
 
 /// Two instances of a consumer process each event once. The business rows have unique keys, so a second
 /// effect would be an error.
+// Guarantees: K6
 pub(super) async fn a_consumer_processes_each_event_once<H: Harness>(h: &H) {
     let stores = [h.open().await, h.open().await];
     let stream = filled(&stores[0], 10).await;
     let running = stores.iter().map(|store| {
         let worker = store.worker("w", Arc::default());
-        Running::start(worker.stream(&store.stream("stream").unwrap(), "billing", project::<H>))
+        Running::start(worker.handle_tx(
+            store.stream("stream").unwrap().typed().consumer("billing"),
+            project::<H>,
+        ))
     });
     let running: Vec<_> = running.collect();
     processed(h, &stores[0], 10).await;
@@ -59,12 +63,14 @@ pub(super) async fn a_consumer_processes_each_event_once<H: Harness>(h: &H) {
 }
 
 /// An event that fails is tried again before any later one.
+// Guarantees: K6
 pub(super) async fn an_event_is_tried_again_in_its_place<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 5).await;
     let failures = Arc::new(AtomicUsize::new(1));
     let worker = store.worker("w", Arc::clone(&failures));
-    let running = Running::start(worker.stream(&stream, "billing", project::<H>));
+    let running =
+        Running::start(worker.handle_tx(stream.clone().typed().consumer("billing"), project::<H>));
     eventually(h, async || {
         (failures.load(Ordering::SeqCst) == 0).then_some(())
     })
@@ -76,12 +82,12 @@ pub(super) async fn an_event_is_tried_again_in_its_place<H: Harness>(h: &H) {
 }
 
 /// After its last attempt an event is skipped into a queue.
+// Guarantees: K6
 pub(super) async fn an_event_can_be_skipped<H: Harness>(h: &H) {
     let store = h.open().await;
-    let stream = filled(&store, 4).await;
-    let opts = ConsumerOpts::default().max_attempts(1).skip_to("skipped");
+    filled(&store, 4).await;
     let worker = store.worker("w", Arc::new(AtomicUsize::new(9)));
-    let worker = worker.stream_with(&stream, "billing", opts, project::<H>);
+    let worker = worker.handle_tx(skipping(&store, 1), project::<H>);
     let running = Running::start(worker);
     processed(h, &store, 4).await;
     let summary = running.stop(h).await;
@@ -96,23 +102,22 @@ pub(super) async fn an_event_can_be_skipped<H: Harness>(h: &H) {
 }
 
 /// The job has the payload, the key and the headers, whatever the store's limit for new payloads.
+// Guarantees: K6
 pub(super) async fn a_skipped_event_outlasts_a_trim<H: Harness>(h: &H) {
     let store = h.open().await;
-    let (stream, headers) = (store.stream("stream").unwrap(), [("tenant", "acme")]);
-    let (headers, mut tx) = (
-        headers.into_iter().collect(),
-        store.begin_tx().await.unwrap(),
-    );
-    let published = tx.publish_with_headers_tx("stream", Some("ada"), &headers, "no number");
-    published.await.unwrap();
-    tx.commit().await.unwrap();
-    let opts = ConsumerOpts::default().max_attempts(1).skip_to("skipped");
+    let stream = store.stream("stream").unwrap().typed();
+    let event = stream
+        .event(&"no number")
+        .key("ada")
+        .header("tenant", "acme");
+    event.send().await.unwrap();
+    let headers = [("tenant", "acme")].into_iter().collect();
     let worker = store
         .clone()
         .with_payload_limit(20)
         .worker("w", Seen::default());
-    let worker = worker.stream_with(&stream, "billing", opts, note);
-    assert_eq!(worker.drain().await.unwrap().dead, 1);
+    let worker = worker.handle_tx(skipping(&store, 1), note);
+    assert_eq!(worker.drain_now().await.unwrap().dead, 1);
     assert_eq!(stream.trim_to(1).await.unwrap(), 1);
     let queue = store.queue("skipped", QueueOpts::default()).unwrap();
     let job = queue.claim_one("w").await.unwrap().unwrap();
@@ -141,6 +146,7 @@ pub(super) async fn note<E: Engine>(
 }
 
 /// A consumer that has not got past its first event is listed, so that a trim can wait for it.
+// Guarantees: K9
 pub(super) async fn a_consumer_is_listed_from_its_start<H: Harness>(h: &H) {
     if Extension::ConsumerState.skips(h) {
         return;
@@ -149,7 +155,8 @@ pub(super) async fn a_consumer_is_listed_from_its_start<H: Harness>(h: &H) {
     let stream = store.stream("stream").unwrap();
     stream.publish("no number").await.unwrap();
     let worker = store.worker("w", Seen::default());
-    let running = Running::start(worker.stream(&stream, "billing", note));
+    let running =
+        Running::start(worker.handle_tx(stream.clone().typed().consumer("billing"), note));
     let listed = eventually(h, async || stream.consumers("", 9).await.unwrap().pop()).await;
     assert_eq!((&*listed.consumer, listed.offset), ("billing", 0));
     running.stop(h).await;
@@ -158,12 +165,12 @@ pub(super) async fn a_consumer_is_listed_from_its_start<H: Harness>(h: &H) {
 }
 
 /// A running consumer that is deleted starts at the first event, also if it would skip its next one.
+// Guarantees: K9
 pub(super) async fn a_consumer_that_is_deleted_while_it_runs_starts_again<H: Harness>(h: &H) {
     let store = h.open().await;
     let (stream, seen) = (filled(&store, 3).await, Seen::default());
-    let opts = ConsumerOpts::default().max_attempts(1).skip_to("skipped");
     let worker = store.worker("w", Arc::clone(&seen));
-    let running = Running::start(worker.stream_with(&stream, "billing", opts, note));
+    let running = Running::start(worker.handle_tx(skipping(&store, 1), note));
     processed(h, &store, 3).await;
     for payload in [serde_json::json!(4), serde_json::json!("no number")] {
         seen.lock().unwrap().clear();
@@ -175,18 +182,13 @@ pub(super) async fn a_consumer_that_is_deleted_while_it_runs_starts_again<H: Har
 }
 
 /// The summary counts a consumer that gives up. Its next start has all attempts again.
+// Guarantees: K9
 pub(super) async fn a_consumer_that_stops_at_an_event_is_counted<H: Harness>(h: &H) {
     let store = h.open().await;
-    let stream = filled(&store, 3).await;
+    filled(&store, 3).await;
     for done in [2, 0] {
         let worker = store.worker("w", Arc::new(AtomicUsize::new(9)));
-        let worker = if done > 0 {
-            let opts = ConsumerOpts::default().max_attempts(2);
-            worker.stream_with(&stream, "billing", opts, project::<H>)
-        } else {
-            let consumer = stream.clone().typed::<i64>().consumer("billing");
-            worker.handle_tx(consumer.stop_after(2), project::<H>)
-        };
+        let worker = worker.handle_tx(billing(&store).stop_after(2), project::<H>);
         let summary = within(h, worker.run(StopToken::new())).await.unwrap();
         assert_eq!(
             (summary.done, summary.retried, summary.stopped),
@@ -196,21 +198,17 @@ pub(super) async fn a_consumer_that_stops_at_an_event_is_counted<H: Harness>(h: 
 }
 
 /// The job of a skipped event has the queue options that the consumer names.
+// Guarantees: K9
 pub(super) async fn a_skipped_event_has_the_queue_options_of_its_consumer<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
     stream.publish("no number").await.unwrap();
-    let opts = ConsumerOpts::default()
-        .max_attempts(1)
-        .skip_opts(QueueOpts::default().max_attempts(20));
-    let worker = |opts| {
-        store
-            .worker("w", Seen::default())
-            .stream_with(&stream, "billing", opts, note)
-    };
-    let error = error_of(worker(opts.clone()).drain().await);
-    assert!(error.to_string().contains("skip_to"), "{error}");
-    assert_eq!(worker(opts.skip_to("work")).drain().await.unwrap().dead, 1);
+    let skipped = store
+        .queue("work", QueueOpts::default().max_attempts(20))
+        .unwrap();
+    let consumer = billing(&store).skip_after(1, &skipped.typed());
+    let worker = store.worker("w", Seen::default()).handle_tx(consumer, note);
+    assert_eq!(worker.drain_now().await.unwrap().dead, 1);
     let queue = store.queue("work", QueueOpts::default()).unwrap();
     assert_eq!(
         queue.claim_one("w").await.unwrap().unwrap().max_attempts,
@@ -220,6 +218,7 @@ pub(super) async fn a_skipped_event_has_the_queue_options_of_its_consumer<H: Har
 
 /// A rewind from another process replays without a further publish, once over all instances, also if
 /// they are at work.
+// Guarantees: KC7
 pub(super) async fn a_running_consumer_follows_a_rewind<H: Harness>(h: &H) {
     if Extension::Rewind.skips(h) {
         return;
@@ -227,12 +226,8 @@ pub(super) async fn a_running_consumer_follows_a_rewind<H: Harness>(h: &H) {
     let (store, seen) = (h.open().await, Seen::default());
     let stream = filled(&store, 30).await;
     let running = [(h.open().await, 1), (h.open().await, 4)].map(|(store, batch)| {
-        let (stream, opts) = (
-            store.stream("stream").unwrap(),
-            ConsumerOpts::default().batch(batch),
-        );
         let worker = store.worker("w", Arc::clone(&seen));
-        Running::start(worker.stream_with(&stream, "billing", opts, note))
+        Running::start(worker.handle_tx(billing(&store).per_commit(batch), note))
     });
     eventually(h, async || {
         stream.rewind("billing", 0).await.unwrap().then_some(())

@@ -1,5 +1,5 @@
-use alkstore::worker::{ConsumerOpts, Failure, Received};
-use alkstore::{StreamEvent, Tx};
+use alkstore::Tx;
+use alkstore::worker::{Failure, Received, ReceivedBatch};
 use serde::de::IgnoredAny;
 
 use super::*;
@@ -9,30 +9,28 @@ type Sizes = Arc<std::sync::Mutex<Vec<usize>>>;
 
 async fn note_size<E: Engine>(
     _: &mut Tx<E>,
-    sizes: Sizes,
-    events: Vec<(StreamEvent, IgnoredAny)>,
+    batch: ReceivedBatch<Sizes>,
+    events: Vec<IgnoredAny>,
 ) -> Result<Done, Failure> {
-    sizes.lock().unwrap().push(events.len());
+    batch.state.lock().unwrap().push(events.len());
     Ok(Done)
 }
 
 /// A batch is full where events are there, never waits to fill, and is bounded in bytes.
+// Guarantees: K14
 pub(super) async fn a_batch_takes_the_events_that_are_there<H: Harness>(h: &H) {
     let store = h.open().await;
     let (stream, sizes) = (filled(&store, 1203).await, Sizes::default());
     let worker = |n| {
-        store.worker("w", Arc::clone(&sizes)).stream_batch(
-            &stream,
-            "billing",
-            ConsumerOpts::default().batch(n),
-            note_size,
-        )
+        store
+            .worker("w", Arc::clone(&sizes))
+            .handle_tx(billing(&store).batches(n), note_size)
     };
-    assert_invalid_argument(&error_of(worker(0).drain().await), "batch", 0);
+    assert_invalid_argument(&error_of(worker(0).drain_now().await), "batch", 0);
     let running = Running::start(worker(600));
     processed(h, &store, 1203).await;
     let key = "k".repeat(1 << 20);
-    stream.publish_batch(&[(Some(&*key), 0); 5]).await.unwrap();
+    stream.typed().each(&[0; 5]).key(&key).send().await.unwrap();
     processed(h, &store, 1208).await;
     assert_eq!(running.stop(h).await.done, 1208);
     assert_eq!(*sizes.lock().unwrap(), [600, 600, 3, 4, 1]);
@@ -52,11 +50,12 @@ async fn slow_then_stuck<E: Engine>(
 }
 
 /// A batch commits after the slow event 2. The event 3 shares its transaction with one that never ends.
+// Guarantees: K14
 pub(super) async fn a_batch_of_events_is_bounded_in_time<H: Harness>(h: &H) {
     let store = h.open().await;
-    let (stream, opts) = (filled(&store, 4).await, ConsumerOpts::default().batch(9));
+    let stream = filled(&store, 4).await;
     let worker = store.worker("w", ()).grace(Duration::ZERO);
-    let running = Running::start(worker.stream_with(&stream, "billing", opts, slow_then_stuck));
+    let running = Running::start(worker.handle_tx(billing(&store).per_commit(9), slow_then_stuck));
     processed(h, &store, 2).await;
     tokio::time::sleep(h.quiet_period()).await;
     assert_eq!(stream.get_offset("billing").await.unwrap(), 2);
@@ -70,29 +69,25 @@ async fn insert<H: Harness, S>(tx: &mut Tx<H::Engine>, _: S, n: i64) -> Result<D
 
 async fn insert_all<H: Harness>(
     tx: &mut Tx<H::Engine>,
-    (): (),
-    events: Vec<(StreamEvent, i64)>,
+    _: ReceivedBatch<()>,
+    events: Vec<i64>,
 ) -> Result<Done, Failure> {
-    for (_, n) in events {
+    for n in events {
         insert::<H, ()>(tx, (), n).await?;
     }
     Ok(Done)
 }
 
 /// The neighbours of a bad event keep their only attempt.
+// Guarantees: K14
 pub(super) async fn only_the_bad_event_of_a_batch_counts_an_attempt<H: Harness>(h: &H) {
     let store = h.open().await;
-    let stream = filled(&store, 12).await;
-    let opts = ConsumerOpts::default()
-        .batch(4)
-        .max_attempts(1)
-        .skip_to("skipped");
-    let running = Running::start(store.worker("w", ()).stream_with(
-        &stream,
-        "billing",
-        opts,
-        insert::<H, _>,
-    ));
+    filled(&store, 12).await;
+    let running = Running::start(
+        store
+            .worker("w", ())
+            .handle_tx(skipping(&store, 1).per_commit(4), insert::<H, _>),
+    );
     processed(h, &store, 12).await;
     let summary = running.stop(h).await;
     assert_eq!((summary.done, summary.retried, summary.dead), (11, 0, 1));
@@ -100,17 +95,14 @@ pub(super) async fn only_the_bad_event_of_a_batch_counts_an_attempt<H: Harness>(
 }
 
 /// A handler of whole batches gets single events after a failure, also in a drain.
+// Guarantees: K14
 pub(super) async fn a_failed_set_of_events_is_split<H: Harness>(h: &H) {
     let store = h.open().await;
-    let stream = filled(&store, 12).await;
-    let opts = ConsumerOpts::default()
-        .batch(4)
-        .max_attempts(2)
-        .skip_to("skipped");
+    filled(&store, 12).await;
     let summary = store
         .worker("w", ())
-        .stream_batch(&stream, "billing", opts, insert_all::<H>)
-        .drain()
+        .handle_tx(skipping(&store, 2).batches(4), insert_all::<H>)
+        .drain_now()
         .await
         .unwrap();
     assert_eq!((summary.done, summary.retried, summary.dead), (11, 1, 1));

@@ -1,7 +1,5 @@
 //! Handlers that get several jobs at once.
 
-#![deny(deprecated)]
-
 use std::future::pending;
 use std::time::Duration;
 
@@ -15,6 +13,7 @@ use crate::support::{count_rows, eventually, never};
 use crate::{Extension, Harness};
 
 /// A batch starts when it is full, or its time after the first job. A stop releases one that still fills.
+// Guarantees: H6
 pub(super) async fn a_batch_waits_until_it_is_full_or_its_time_is_up<H: Harness>(h: &H) {
     let (store, calls) = (h.open().await, Calls::default());
     let (queue, brief) = (jobs(&store), Duration::from_millis(300));
@@ -44,6 +43,7 @@ pub(super) async fn a_batch_waits_until_it_is_full_or_its_time_is_up<H: Harness>
 }
 
 /// A claim lapses unnoticed while its batch fills, and the worker claims the job again. A last attempt is a call of its own.
+// Guarantees: H6
 pub(super) async fn a_batch_has_no_job_twice<H: Harness>(h: &H) {
     let store = h.open().await;
     for (max_attempts, in_tx) in [(2, false), (3, false), (2, true), (3, true)] {
@@ -76,6 +76,7 @@ pub(super) async fn a_batch_has_no_job_twice<H: Harness>(h: &H) {
 }
 
 /// A batch fills although a rate hands out its jobs one by one.
+// Guarantees: H6
 pub(super) async fn a_batch_fills_under_a_rate<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -100,6 +101,7 @@ pub(super) async fn a_batch_fills_under_a_rate<H: Harness>(h: &H) {
 }
 
 /// A job for which a batch fails, panics or hangs as a whole dies alone.
+// Guarantees: H6
 pub(super) async fn one_bad_job_kills_no_other_of_its_batch<H: Harness>(h: &H) {
     let (store, limit) = (h.open().await, Duration::from_millis(200));
     for (how, attempts) in [("fails", 1), ("panics", 1), ("hangs", 2)] {
@@ -123,6 +125,7 @@ pub(super) async fn one_bad_job_kills_no_other_of_its_batch<H: Harness>(h: &H) {
 }
 
 /// A batch in a transaction commits only the effects of jobs that are done and still claimed.
+// Guarantees: H4
 pub(super) async fn a_batch_in_a_transaction_commits_only_what_is_done<H: Harness>(h: &H) {
     if Extension::CancelInTx.skips(h) {
         return;
@@ -160,6 +163,7 @@ pub(super) async fn a_batch_in_a_transaction_commits_only_what_is_done<H: Harnes
 }
 
 /// A batch leaves out a job that was cancelled while it filled or that its wrapper refuses, and does not wait for an expiry.
+// Guarantees: H6
 pub(super) async fn a_batch_has_only_jobs_that_may_run<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -196,6 +200,7 @@ pub(super) async fn a_batch_has_only_jobs_that_may_run<H: Harness>(h: &H) {
 }
 
 /// A handler gets no call if the wrapper of attempts has ended all jobs of its batch.
+// Guarantees: H6
 pub(super) async fn no_batch_is_empty<H: Harness>(h: &H) {
     let (store, calls) = (h.open().await, Calls::default());
     let (queue, seen) = (with_attempts(&store, "work", 1), calls.clone());
@@ -214,6 +219,7 @@ pub(super) async fn no_batch_is_empty<H: Harness>(h: &H) {
 }
 
 /// The time of a batch is up although a transaction holds the only writer.
+// Guarantees: H6
 pub(super) async fn a_batch_starts_beside_an_open_transaction<H: Harness>(h: &H) {
     let (store, calls) = (h.open().await, Calls::default());
     let (queue, seen) = (jobs(&store), calls.clone());

@@ -29,6 +29,11 @@ async fn copy<E: Engine>(tx: &mut Tx<E>, attempt: Attempt<i64>, n: i64) -> Resul
 
 /// Four keys run at once on two stores with two slots each. Events without a key keep their order too,
 /// and a rewind forwards events again.
+#[expect(
+    deprecated,
+    reason = "only `publish_batch` mixes events with and without keys"
+)]
+// Guarantees: KC1
 pub(super) async fn keyed_events_run_side_by_side_and_in_order<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) || Extension::Rewind.skips(h) {
         return;
@@ -37,15 +42,16 @@ pub(super) async fn keyed_events_run_side_by_side_and_in_order<H: Harness>(h: &H
     let running = [h.open().await, h.open().await].map(|store| {
         let worker = store.worker("w", (Arc::clone(&seen), Arc::clone(&all_keys)));
         let stream = store.stream("stream").unwrap();
-        Running::start(
-            worker.stream_by_key(&stream, &jobs(&store), 2, async |attempt, n| {
+        Running::start(worker.handle(
+            stream.clone().typed().by_key(jobs(&store).slots(2)),
+            async |attempt, n| {
                 if n % 5 == 0 {
                     attempt.state.1.wait().await;
                 }
                 attempt.state.0.lock().unwrap().push(n);
                 Ok(Done)
-            }),
-        )
+            },
+        ))
     });
     let stream = h.open().await.stream("stream").unwrap();
     let keys = [Some("a"), Some("b"), Some(" "), None]
@@ -68,6 +74,7 @@ pub(super) async fn keyed_events_run_side_by_side_and_in_order<H: Harness>(h: &H
 }
 
 /// Payload bytes, key, offset and headers reach the handler at any valid size, also after a requeue.
+// Guarantees: KC2
 pub(super) async fn keyed_jobs_have_the_values_of_their_events<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -102,12 +109,15 @@ pub(super) async fn keyed_jobs_have_the_values_of_their_events<H: Harness>(h: &H
         Arc::<Mutex<Vec<Job>>>::default(),
     );
     let worker = store.worker("w", Arc::clone(&seen));
-    let worker = worker.stream_by_key(&stream, &queue, 8, async |attempt, _| {
-        attempt.state.lock().unwrap().push(attempt.job().clone());
-        Err::<Done, _>("a bad event".into())
-    });
+    let worker = worker.handle(
+        stream.clone().typed().by_key(queue.slots(8)),
+        async |attempt, _| {
+            attempt.state.lock().unwrap().push(attempt.job().clone());
+            Err::<Done, _>("a bad event".into())
+        },
+    );
     for _ in 0..2 {
-        assert_eq!(worker.drain().await.unwrap().dead, 5);
+        assert_eq!(worker.drain_now().await.unwrap().dead, 5);
         let mut seen = std::mem::take(&mut *seen.lock().unwrap());
         seen.sort_by_key(Job::event_offset);
         for ((job, key), offset) in seen.iter().zip(keys).zip(1..) {
@@ -136,6 +146,7 @@ pub(super) async fn keyed_jobs_have_the_values_of_their_events<H: Harness>(h: &H
 
 /// A dead event holds up its key and no other, even with more events behind it than the backlog has room
 /// for. The queue keeps its other rules.
+// Guarantees: KC3
 pub(super) async fn keyed_consumers_hold_up_only_the_bad_key<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -150,15 +161,22 @@ pub(super) async fn keyed_consumers_hold_up_only_the_bad_key<H: Harness>(h: &H) 
         Policy::default().limit(9).group_limit(5),
     );
     queue.set_policy(policy).await.unwrap();
-    let events = (1..=10).map(|n| (Some(if n <= 8 { "bad" } else { "good" }), n));
-    stream.publish_batch(&Vec::from_iter(events)).await.unwrap();
+    let key = |n: &i64| if *n <= 8 { "bad" } else { "good" };
+    stream
+        .clone()
+        .typed()
+        .each(&Vec::from_iter(1..=10))
+        .key_by(key)
+        .send()
+        .await
+        .unwrap();
     let failing_at = |n| {
-        store
-            .worker("w", n)
-            .stream_by_key_tx(&stream, &queue, 4, copy)
-            .max_backlog(3)
+        store.worker("w", n).handle_tx(
+            stream.clone().typed().by_key(queue.slots(4)).max_backlog(3),
+            copy,
+        )
     };
-    let summary = failing_at(2).drain().await.unwrap();
+    let summary = failing_at(2).drain_now().await.unwrap();
     assert_eq!((summary.done, summary.dead), (3, 1));
     assert_eq!(
         queue.policy().await.unwrap(),
@@ -167,7 +185,7 @@ pub(super) async fn keyed_consumers_hold_up_only_the_bad_key<H: Harness>(h: &H) 
     let held = queue.held_groups(9).await.unwrap().remove(0);
     assert_eq!((&*held.group, held.waiting), ("bad", 6));
     queue.requeue(held.dead_job).await.unwrap();
-    failing_at(0).drain().await.unwrap();
+    failing_at(0).drain_now().await.unwrap();
     assert_eq!(
         numbers(&read_all(&store, "effects").await),
         [1, 9, 10, 2, 3, 4, 5, 6, 7, 8]
@@ -183,31 +201,33 @@ fn noting<E: Engine>(
 ) -> Worker<E, (Seen, Arc<Semaphore>)> {
     let worker = store.worker("w", (Arc::clone(seen), Arc::clone(wait)));
     let stream = store.stream("stream").unwrap();
-    worker
-        .max_backlog(4)
-        .stream_by_key(&stream, &jobs(store), slots, async |attempt, n| {
-            if n == 0 {
-                return Ok(Outcome::Snooze(Duration::from_secs(3600)));
-            }
-            if n < 0 {
-                attempt.state.1.acquire().await.unwrap().forget();
-            }
-            attempt.state.0.lock().unwrap().push(n);
-            Ok(Outcome::Done)
-        })
+    let events = stream.typed().by_key(jobs(store).slots(slots));
+    worker.handle(events.max_backlog(4), async |attempt, n| {
+        if n == 0 {
+            return Ok(Outcome::Snooze(Duration::from_secs(3600)));
+        }
+        if n < 0 {
+            attempt.state.1.acquire().await.unwrap().forget();
+        }
+        attempt.state.0.lock().unwrap().push(n);
+        Ok(Outcome::Done)
+    })
 }
 
 async fn publish<E: Engine>(store: &Store<E>, key: &str, numbers: &[i64]) {
-    let events = Vec::from_iter(numbers.iter().map(|n| (Some(key), n)));
     store
         .stream("stream")
         .unwrap()
-        .publish_batch(&events)
+        .typed()
+        .each(numbers)
+        .key(key)
+        .send()
         .await
         .unwrap();
 }
 
 /// Keys whose first event is postponed or still running hold up no other, in a drain and in a run.
+// Guarantees: KC3
 pub(super) async fn keyed_consumers_pass_keys_that_wait<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -217,7 +237,7 @@ pub(super) async fn keyed_consumers_pass_keys_that_wait<H: Harness>(h: &H) {
         publish(&store, key, &[n; 5]).await;
     }
     publish(&store, "b", &[2]).await;
-    noting(&store, 2, &seen, &wait).drain().await.unwrap();
+    noting(&store, 2, &seen, &wait).drain_now().await.unwrap();
     assert_eq!(take(&mut *seen.lock().unwrap()), [1, 1, 1, 1, 1, 2]);
     publish(&store, "slow", &[-1; 20]).await;
     publish(&store, "b", &[3]).await;
@@ -228,6 +248,7 @@ pub(super) async fn keyed_consumers_pass_keys_that_wait<H: Harness>(h: &H) {
 }
 
 /// Keys that work off more than the backlog, as after a requeue, hold up no other even if they fill all slots.
+// Guarantees: KC3
 pub(super) async fn keyed_consumers_pass_keys_that_catch_up<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -235,11 +256,13 @@ pub(super) async fn keyed_consumers_pass_keys_that_catch_up<H: Harness>(h: &H) {
     let (store, seen, wait) = (h.open().await, Seen::default(), Arc::new(Semaphore::new(0)));
     let (queue, stream) = (jobs(&store), store.stream("stream").unwrap());
     for key in ["a", "b", "c"] {
-        let opts = EnqueueOpts::default().group(key);
         store
             .queue("work", QueueOpts::default())
             .unwrap()
-            .enqueue_batch(&[-1; 100], opts)
+            .typed()
+            .each(&[-1; 100])
+            .group(key)
+            .send()
             .await
             .unwrap();
     }
@@ -266,6 +289,7 @@ pub(super) async fn keyed_consumers_pass_keys_that_catch_up<H: Harness>(h: &H) {
 }
 
 /// Events stay in the stream while jobs wait for a slot.
+// Guarantees: KC4
 pub(super) async fn keyed_consumers_pause_while_their_slots_are_busy<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -286,6 +310,7 @@ pub(super) async fn keyed_consumers_pause_while_their_slots_are_busy<H: Harness>
 }
 
 /// No policy removes the order, in a copy either, until the consumer is deleted.
+// Guarantees: KC10
 pub(super) async fn keyed_order_outlasts_every_policy<H: Harness>(h: &H) {
     if Extension::ConsumerOrder.skips(h) {
         return;
@@ -298,7 +323,7 @@ pub(super) async fn keyed_order_outlasts_every_policy<H: Harness>(h: &H) {
         Policy::default(),
     );
     publish(&store, "a", &[0, 1]).await;
-    noting(&store, 2, &seen, &wait).drain().await.unwrap();
+    noting(&store, 2, &seen, &wait).drain_now().await.unwrap();
     crate::transfer::copy(&store, &copied).await;
     for store in [store, copied] {
         let (queue, stream) = (jobs(&store), store.stream("stream").unwrap());
@@ -328,6 +353,7 @@ pub(super) async fn keyed_order_outlasts_every_policy<H: Harness>(h: &H) {
 }
 
 /// A worker that finds jobs without their order claims none of them before it has stored the order.
+// Guarantees: KC10
 pub(super) async fn keyed_order_is_stored_before_the_first_claim<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -336,7 +362,11 @@ pub(super) async fn keyed_order_is_stored_before_the_first_claim<H: Harness>(h: 
     let queue = store.queue("work", QueueOpts::default()).unwrap();
     for (key, numbers) in [("a", &[0, 1][..]), ("b", &[2])] {
         queue
-            .enqueue_batch(numbers, EnqueueOpts::default().group(key))
+            .clone()
+            .typed()
+            .each(numbers)
+            .group(key)
+            .send()
             .await
             .unwrap();
     }
@@ -352,6 +382,7 @@ pub(super) async fn keyed_order_is_stored_before_the_first_claim<H: Harness>(h: 
 }
 
 /// All instances together forward no more than the backlog, and continue when it has room.
+// Guarantees: KC4
 pub(super) async fn keyed_consumers_pause_at_their_backlog<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -360,16 +391,14 @@ pub(super) async fn keyed_consumers_pause_at_their_backlog<H: Harness>(h: &H) {
     let stream = filled(&store, 8).await;
     jobs(&store).pause().await.unwrap();
     let worker = |store: &Store<H::Engine>| {
-        let (stream, worker) = (
-            store.stream("stream").unwrap(),
-            store.worker("w", 0).max_backlog(5),
-        );
-        worker.stream_by_key_tx(&stream, &jobs(store), 2, copy)
+        let stream = store.stream("stream").unwrap().typed();
+        let events = stream.by_key(jobs(store).slots(2)).max_backlog(5);
+        store.worker("w", 0).handle_tx(events, copy)
     };
     let running = [h.open().await, h.open().await].map(|store| Running::start(worker(&store)));
     forwarded(h, &stream, 5).await;
     never(h, forwarded(h, &stream, 6)).await;
-    worker(&store).drain().await.unwrap();
+    worker(&store).drain_now().await.unwrap();
     assert_eq!(stream.get_offset("work").await.unwrap(), 5);
     jobs(&store).resume().await.unwrap();
     eventually(h, async || {
@@ -386,23 +415,30 @@ pub(super) async fn keyed_consumers_pause_at_their_backlog<H: Harness>(h: &H) {
 }
 
 /// A worker without room, with two handlers for one offset or without groups forwards nothing.
+// Guarantees: KC5
 pub(super) async fn keyed_consumers_that_cannot_work_are_refused<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 1).await;
-    let worker = || {
+    let events = || stream.clone().typed().by_key(jobs(&store).slots(1));
+    let worker = |events: alkstore::worker::ByKey<H::Engine, i64>| {
         store
             .worker("w", Seen::default())
-            .stream_by_key(&stream, &jobs(&store), 1, async |_, _| Ok(Done))
+            .handle(events, async |_, _| Ok(Done))
     };
     assert_invalid_argument(
-        &error_of(worker().max_backlog(0).drain().await),
+        &error_of(worker(events().max_backlog(0)).drain_now().await),
         "max_backlog",
         0,
     );
-    let error = error_of(worker().stream(&stream, "work", note).drain().await);
+    let error = error_of(
+        worker(events())
+            .handle_tx(stream.clone().typed().consumer("work"), note)
+            .drain_now()
+            .await,
+    );
     assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
     if !store.engine().has_policies() {
-        let error = error_of(within(h, worker().run(StopToken::new())).await);
+        let error = error_of(within(h, worker(events()).run(StopToken::new())).await);
         assert!(format!("{error:#}").contains("lacks policies"), "{error}");
     }
     assert_eq!(stream.get_offset("work").await.unwrap(), 0);

@@ -11,6 +11,7 @@ use crate::support::filled;
 const MILLISECOND: Duration = Duration::from_millis(1);
 
 /// A drain returns each failed attempt at a job or an event, with its source and text.
+// Guarantees: K8
 pub(super) async fn a_drain_lists_its_failures<H: Harness>(h: &H) {
     let store = h.open().await;
     let (queue, stream) = (jobs(&store), filled(&store, 1).await.typed::<i64>());
@@ -38,6 +39,7 @@ pub(super) async fn a_drain_lists_its_failures<H: Harness>(h: &H) {
 }
 
 /// A drain refuses a clock that its store does not have, before it runs a job or moves that clock.
+// Guarantees: K8
 pub(super) async fn a_drain_refuses_a_clock_of_another_store<H: Harness>(h: &H) {
     let (own, others) = (Clock::stopped(), [Clock::stopped(), Clock::new()]);
     let refuses = async |store: Store<H::Engine>, own: Clock| {
@@ -71,6 +73,7 @@ pub(super) async fn a_drain_refuses_a_clock_of_another_store<H: Harness>(h: &H) 
 }
 
 /// A drain runs the job that a handler sends to a queue which was empty so far.
+// Guarantees: K8
 pub(super) async fn a_drain_finds_each_kind_of_job_in_an_empty_queue<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
@@ -112,6 +115,7 @@ pub(super) async fn a_drain_finds_each_kind_of_job_in_an_empty_queue<H: Harness>
 }
 
 /// A drain sends heartbeats for a handler that outlasts its lease.
+// Guarantees: K8
 pub(super) async fn a_drain_keeps_its_claims<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = store
@@ -140,6 +144,7 @@ pub(super) async fn a_drain_keeps_its_claims<H: Harness>(h: &H) {
 }
 
 /// On a stopped clock a delay and a snooze end exactly, and the store shows its time.
+// Guarantees: K8
 pub(super) async fn a_drain_on_a_stopped_clock_is_exact<H: Harness>(h: &H) {
     if Extension::StoppedClock.skips(h) {
         return;
@@ -179,6 +184,7 @@ pub(super) async fn a_drain_on_a_stopped_clock_is_exact<H: Harness>(h: &H) {
 
 /// A drain calls a consumer again when its snooze or its retry is over, and counts the attempts across them and across
 /// drains. The deprecated drain does not wait.
+// Guarantees: K8
 pub(super) async fn a_drain_waits_for_the_outcome_of_a_consumer<H: Harness>(h: &H) {
     if Extension::StoppedClock.skips(h) {
         return;
@@ -229,10 +235,13 @@ pub(super) async fn a_drain_waits_for_the_outcome_of_a_consumer<H: Harness>(h: &
         let (after, error) = (HOUR, "later".into());
         Ok(Outcome::Retry { after, error })
     });
-    assert_eq!(worker.drain().await.unwrap().dead, 2);
+    #[expect(deprecated, reason = "covers `drain`")]
+    let summary = worker.drain().await.unwrap();
+    assert_eq!(summary.dead, 2);
 }
 
 /// A rate follows the fractions of a stopped clock.
+// Guarantees: K8
 pub(super) async fn a_drain_on_a_stopped_clock_follows_a_rate<H: Harness>(h: &H) {
     if Extension::StoppedClock.skips(h) || Extension::Policies.skips(h) {
         return;
@@ -257,6 +266,7 @@ pub(super) async fn a_drain_on_a_stopped_clock_follows_a_rate<H: Harness>(h: &H)
 }
 
 /// While a clock stands, real time ends no lease and no job. A lease lapses when the clock has passed it.
+// Guarantees: K8
 pub(super) async fn a_drain_on_a_stopped_clock_loses_no_claim<H: Harness>(h: &H) {
     if Extension::StoppedClock.skips(h) {
         return;

@@ -11,6 +11,7 @@ use crate::{Extension, Harness};
 
 /// A last attempt is claimed only when it has a slot, even if the sender set `max_attempts`.
 /// Otherwise a worker crash would kill jobs that never started.
+// Guarantees: H5
 pub(super) async fn a_last_attempt_is_never_prefetched<H: Harness>(h: &H) {
     if Extension::FreeSlots.skips(h) || Extension::Policies.skips(h) {
         return;
@@ -62,6 +63,7 @@ pub(super) async fn a_last_attempt_is_never_prefetched<H: Harness>(h: &H) {
 
 /// When a batch exceeds `run_limit`, jobs on their last attempt are rerun alone, so only the job
 /// that hangs dies.
+// Guarantees: H6
 pub(super) async fn a_batch_timeout_kills_only_the_hanging_job<H: Harness>(h: &H) {
     const HANGING: i64 = 4;
     let work = async |numbers: Vec<i64>| {

@@ -22,13 +22,14 @@ async fn assert_last_panicked<H: Harness, S: Clone + Send + Sync + 'static>(
 }
 
 /// A panic in any code of the application fails the attempt at its job, with the text of the panic.
+// Guarantees: K2
 pub(super) async fn a_panic_fails_one_attempt<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
     let worker = || {
         store
             .worker("w", ())
-            .queue(&queue, 1, async |_, _: i64| Ok(Done))
+            .handle(queue.slots(1), async |_, _: i64| Ok(Done))
     };
     let wrapped = worker().around(|job, attempt: BoxFuture<'static, AttemptResult>| {
         assert_ne!(job.payload, b"2", "two");
@@ -52,12 +53,13 @@ impl<'de> Deserialize<'de> for Picky {
     }
 }
 
+// Guarantees: K1
 pub(super) async fn a_panic_of_a_payload_fails_one_job_of_a_batch<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = store.queue("work", QueueOpts::default()).unwrap();
     let worker = store.worker("w", ());
-    let worker = worker.batch(&queue.typed::<Picky>(), 3, async |batch| {
-        batch.iter().map(|_| Ok(Done)).collect()
+    let worker = worker.handle(queue.typed::<Picky>().batches(3), async |_, payloads| {
+        Ok(vec![Outcome::Done; payloads.len()])
     });
     assert_last_panicked(h, &jobs(&store), worker).await;
 }

@@ -4,6 +4,8 @@ use super::*;
 
 /// With a prefetch, further jobs are claimed but do not run before a slot is free. A stop releases them at
 /// once, and their attempts do not count.
+#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
+// Guarantees: K1
 pub(super) async fn prefetched_jobs_wait_for_a_slot<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
@@ -40,6 +42,8 @@ pub(super) async fn prefetched_jobs_wait_for_a_slot<H: Harness>(h: &H) {
 }
 
 /// A job that is cancelled while it waits for a slot does not start when one is free.
+#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
+// Guarantees: K1
 pub(super) async fn a_prefetched_job_that_is_cancelled_never_starts<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
@@ -82,6 +86,7 @@ pub(super) async fn a_prefetched_job_that_is_cancelled_never_starts<H: Harness>(
 
 /// A worker that decides by itself claims nothing ahead of slow handlers. Jobs that it has claimed ahead of
 /// quick ones go back without an attempt when a slow one holds them up.
+// Guarantees: K1
 pub(super) async fn jobs_claimed_ahead_go_back_when_handlers_become_slow<H: Harness>(h: &H) {
     let store = h.open().await;
     for quick in [0, 200] {
@@ -92,10 +97,8 @@ pub(super) async fn jobs_claimed_ahead_go_back_when_handlers_become_slow<H: Harn
         put(&queue, vec![0; quick]).await;
         let slow = put(&queue, [1; 3]).await;
         let (started, release) = (StopToken::new(), StopToken::new());
-        let worker = store
-            .worker("w", (started.clone(), release.clone()))
-            .prefetch_auto();
-        let running = Running::start(worker.queue(&queue, 1, async |attempt, is_slow| {
+        let worker = store.worker("w", (started.clone(), release.clone()));
+        let running = Running::start(worker.handle(queue.slots(1), async |attempt, is_slow| {
             if is_slow == 1 {
                 attempt.state.0.cancel();
                 attempt.state.1.cancelled().await;

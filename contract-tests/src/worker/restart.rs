@@ -1,5 +1,5 @@
 use alkstore::Tx;
-use alkstore::worker::{ConsumerOpts, Failure, Received, SkippedEvent};
+use alkstore::worker::{Failure, Received, SkippedEvent};
 
 use super::*;
 use crate::Extension;
@@ -24,17 +24,11 @@ async fn slow<E: Engine>(_: &mut Tx<E>, _: Received<()>, _: i64) -> Result<Done,
     Ok(Done)
 }
 
-fn skipping(attempts: u32) -> ConsumerOpts {
-    ConsumerOpts::default()
-        .max_attempts(attempts)
-        .skip_to("skipped")
-}
-
 /// Runs a consumer on a runtime that ends during the event 2, like a process.
-async fn die<E: Engine>(store: &Store<E>, opts: ConsumerOpts) {
-    let (stream, reached) = (store.stream("stream").unwrap(), StopToken::new());
+async fn die<E: Engine>(store: &Store<E>, consumer: Consumer<E, i64>) {
+    let reached = StopToken::new();
     let worker = store.worker("w", reached.clone());
-    let worker = worker.stream_with(&stream, "billing", opts, hang);
+    let worker = worker.handle_tx(consumer, hang);
     on_thread(move || {
         current_thread().block_on(async {
             tokio::spawn(worker.run(StopToken::new()));
@@ -50,6 +44,7 @@ async fn stored_attempts<E: Engine>(store: &Store<E>) -> i64 {
 
 /// The attempts at an event outlast the process and a copy. The first one is not stored, because it
 /// follows another event.
+// Guarantees: K10
 pub(super) async fn an_event_that_ends_the_process_is_skipped<H: Harness>(h: &H) {
     if Extension::ConsumerState.skips(h) {
         return;
@@ -58,7 +53,7 @@ pub(super) async fn an_event_that_ends_the_process_is_skipped<H: Harness>(h: &H)
     let (first, store) = (source.open().await, h.open().await);
     filled(&first, 3).await;
     for stored in 0..=3 {
-        within(h, die(&first, skipping(3))).await;
+        within(h, die(&first, skipping(&first, 3))).await;
         assert_eq!(stored_attempts(&first).await, stored);
     }
     first
@@ -68,9 +63,8 @@ pub(super) async fn an_event_that_ends_the_process_is_skipped<H: Harness>(h: &H)
         .finish(|_| ())
         .await
         .unwrap();
-    let stream = store.stream("stream").unwrap();
     let worker = store.worker("w", StopToken::new());
-    let running = Running::start(worker.stream_with(&stream, "billing", skipping(3), hang));
+    let running = Running::start(worker.handle_tx(skipping(&store, 3), hang));
     processed(h, &store, 3).await;
     let summary = running.stop(h).await;
     assert_eq!((summary.done, summary.dead), (1, 1));
@@ -83,24 +77,25 @@ pub(super) async fn an_event_that_ends_the_process_is_skipped<H: Harness>(h: &H)
 
 /// Stops in the middle of an event, a killed process and many instances that start together do not
 /// use up its only attempt.
+// Guarantees: K10
 pub(super) async fn restarts_do_not_skip_a_healthy_event<H: Harness>(h: &H) {
     if Extension::ConsumerState.skips(h) {
         return;
     }
     let store = h.open().await;
-    let stream = filled(&store, 2).await;
+    filled(&store, 2).await;
     for _ in 0..4 {
         let reached = StopToken::new();
         let worker = store.worker("w", reached.clone()).grace(Duration::ZERO);
-        let running = Running::start(worker.stream_with(&stream, "billing", skipping(1), hang));
+        let running = Running::start(worker.handle_tx(skipping(&store, 1), hang));
         within(h, reached.cancelled()).await;
         running.stop(h).await;
         assert_eq!(stored_attempts(&store).await, 0);
     }
-    within(h, die(&store, skipping(1))).await;
+    within(h, die(&store, skipping(&store, 1))).await;
     let instances = [(); 8].map(|()| {
         let worker = store.worker("w", ());
-        Running::start(worker.stream_with(&stream, "billing", skipping(1), slow))
+        Running::start(worker.handle_tx(skipping(&store, 1), slow))
     });
     processed(h, &store, 2).await;
     let mut done = 0;
@@ -111,24 +106,29 @@ pub(super) async fn restarts_do_not_skip_a_healthy_event<H: Harness>(h: &H) {
 }
 
 /// The first end of the process is in the middle of the second batch. Only its cause is skipped.
+// Guarantees: K14
 pub(super) async fn an_event_that_ends_the_process_in_a_batch_is_skipped_alone<H: Harness>(h: &H) {
     if Extension::ConsumerState.skips(h) {
         return;
     }
     let store = h.open().await;
-    let (stream, opts) = (store.stream("stream").unwrap(), skipping(1).batch(4));
+    let stream = store.stream("stream").unwrap();
+    let consumer = || skipping(&store, 1).per_commit(4);
     stream
-        .publish_batch(&[0, 0, 0, 0, 0, 0, 2, 0].map(|n| (None, n)))
+        .clone()
+        .typed()
+        .each(&[0, 0, 0, 0, 0, 0, 2, 0])
+        .send()
         .await
         .unwrap();
     for saved in [4, 6, 6, 6, 6] {
-        within(h, die(&store, opts.clone())).await;
+        within(h, die(&store, consumer())).await;
         assert_eq!(stream.get_offset("billing").await.unwrap(), saved);
     }
     let running = Running::start(
         store
             .worker("w", StopToken::new())
-            .stream_with(&stream, "billing", opts, hang),
+            .handle_tx(consumer(), hang),
     );
     processed(h, &store, 8).await;
     let summary = running.stop(h).await;

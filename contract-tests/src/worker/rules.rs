@@ -11,11 +11,17 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 /// The token is cancelled at the expiry, and the failure that follows is the job's death. A job that expires while it
 /// waits for a slot does not start.
+#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
+// Guarantees: K3
 pub(super) async fn an_expiry_cancels_its_attempt<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
-    let opts = EnqueueOpts::default().expires(Duration::from_secs(3));
-    let ids = queue.enqueue_batch(&[0, 1], opts).await.unwrap();
+    let ids = queue
+        .each(&[0, 1])
+        .expires(Duration::from_secs(3))
+        .send()
+        .await
+        .unwrap();
     let started = Arc::new(AtomicUsize::new(0));
     let worker = store.worker("w", Arc::clone(&started)).prefetch(1);
     let running = Running::start(worker.queue(&queue, 1, async |attempt, _| {
@@ -34,6 +40,7 @@ pub(super) async fn an_expiry_cancels_its_attempt<H: Harness>(h: &H) {
 }
 
 /// No job of a rate is claimed while other handlers have all turns, or requests all connections.
+// Guarantees: Y7
 pub(super) async fn a_rated_job_is_claimed_when_it_can_start<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -54,14 +61,14 @@ pub(super) async fn a_rated_job_is_claimed_when_it_can_start<H: Harness>(h: &H) 
         };
         put(&others, vec![0; turns]).await;
         let other = store.worker("other", (release.clone(), Arc::clone(&busy)));
-        let other =
-            Running::start(
-                other.queue_tx_fn(&others, connections, async |_, attempt, _| {
-                    attempt.state.1.fetch_add(1, Ordering::SeqCst);
-                    attempt.state.0.cancelled().await;
-                    Ok(Done)
-                }),
-            );
+        let other = Running::start(other.handle_tx(
+            others.slots(connections),
+            async |_, attempt, _| {
+                attempt.state.1.fetch_add(1, Ordering::SeqCst);
+                attempt.state.0.cancelled().await;
+                Ok(Done)
+            },
+        ));
         eventually(h, async || {
             (busy.load(Ordering::SeqCst) == turns).then_some(())
         })
@@ -72,7 +79,7 @@ pub(super) async fn a_rated_job_is_claimed_when_it_can_start<H: Harness>(h: &H) 
         }
         let worker = store.worker("w", ());
         let running =
-            Running::start(worker.queue_tx_fn(&jobs(&store), 8, async |_, _, _| Ok(Done)));
+            Running::start(worker.handle_tx(jobs(&store).slots(8), async |_, _, _| Ok(Done)));
         sleep(Duration::from_millis(500)).await;
         assert_eq!(job(&queue, ids[0]).await.claims, 0, "{by_handlers}");
         release.cancel();
@@ -84,6 +91,8 @@ pub(super) async fn a_rated_job_is_claimed_when_it_can_start<H: Harness>(h: &H) 
 }
 
 /// A worker that claims ahead runs a whole burst, whether the rate is set before its start or after it.
+#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
+// Guarantees: Y7
 pub(super) async fn a_prefetch_wastes_no_burst<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -108,6 +117,8 @@ pub(super) async fn a_prefetch_wastes_no_burst<H: Harness>(h: &H) {
 }
 
 /// Jobs that were claimed ahead go back without an attempt after a pause, and after a new rate.
+#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
+// Guarantees: K1
 pub(super) async fn prefetched_jobs_follow_a_pause_and_a_new_rate<H: Harness>(h: &H) {
     let store = h.open().await;
     for name in ["pause", "rate"] {
@@ -151,6 +162,7 @@ pub(super) async fn prefetched_jobs_follow_a_pause_and_a_new_rate<H: Harness>(h:
 }
 
 /// The last progress stays with a job that is retried, snoozed, dead, or released by a stop.
+// Guarantees: Y4
 pub(super) async fn the_last_progress_outlasts_its_attempt<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -162,7 +174,7 @@ pub(super) async fn the_last_progress_outlasts_its_attempt<H: Harness>(h: &H) {
     let worker = store.worker("w", stop.clone()).grace(Duration::ZERO);
     let worker = worker
         .abort_after(Duration::ZERO)
-        .queue(&queue, 1, async |attempt, n| {
+        .handle(queue.slots(1), async |attempt, n| {
             attempt.progress(&10)?;
             attempt.progress(&70)?;
             match n {
@@ -188,6 +200,7 @@ pub(super) async fn the_last_progress_outlasts_its_attempt<H: Harness>(h: &H) {
 }
 
 /// Without any worker, `wait` answers with the death of a job that expires before the call or during it.
+// Guarantees: Y3
 pub(super) async fn wait_answers_with_an_expiry<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) || Extension::ExpiryEndsWaits.skips(h) {
         return;
@@ -199,8 +212,7 @@ pub(super) async fn wait_answers_with_an_expiry<H: Harness>(h: &H) {
         .await
         .unwrap();
     for timeout in [Duration::ZERO, Duration::MAX] {
-        let id = queue
-            .enqueue(&1, EnqueueOpts::default().expires(HOUR))
+        let id = alkstore::Queue::enqueue(&queue, &1, EnqueueOpts::default().expires(HOUR))
             .await
             .unwrap();
         // A wait may have read the expiry of a job that was replaced since.
@@ -219,13 +231,16 @@ pub(super) async fn wait_answers_with_an_expiry<H: Harness>(h: &H) {
         );
     }
     // A wait does not take a job from its handler.
-    let id = queue
-        .enqueue(&1, EnqueueOpts::default().expires(Duration::from_secs(60)))
-        .await
-        .unwrap();
+    let id = alkstore::Queue::enqueue(
+        &queue,
+        &1,
+        EnqueueOpts::default().expires(Duration::from_secs(60)),
+    )
+    .await
+    .unwrap();
     let running = queue.claim_one("w").await.unwrap().unwrap();
     let opts = EnqueueOpts::default().expires(Duration::from_secs(60));
-    let beside = queue.enqueue(&2, opts).await.unwrap();
+    let beside = alkstore::Queue::enqueue(&queue, &2, opts).await.unwrap();
     h.advance(60);
     let answer = queue.wait(beside, Duration::ZERO).await.unwrap();
     assert!(matches!(answer, Waited::Dead(_)), "{answer:?}");
@@ -237,6 +252,7 @@ pub(super) async fn wait_answers_with_an_expiry<H: Harness>(h: &H) {
 }
 
 /// A drain through time uses all claims of a rate, although its clock moves by whole seconds.
+// Guarantees: K8
 pub(super) async fn a_drain_follows_a_rate<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) || Extension::RateShift.skips(h) {
         return;
@@ -253,9 +269,9 @@ pub(super) async fn a_drain_follows_a_rate<H: Harness>(h: &H) {
         put(&queue, 0..200).await;
         let worker = store
             .worker("w", ())
-            .queue(&queue, 4, async |_, _| Ok(Done));
+            .handle(queue.slots(4), async |_, _| Ok(Done));
         let (clock, begun) = (h.clock(), std::time::Instant::now());
-        let drained = worker.drain_through(&clock, Duration::from_secs(seconds));
+        let drained = worker.drain_for(&clock, Duration::from_secs(seconds));
         let done = drained.await.unwrap().done;
         // The clock also runs.
         let most = 51 + 5 * (begun.elapsed().as_secs() + 1);
@@ -269,6 +285,7 @@ pub(super) async fn a_drain_follows_a_rate<H: Harness>(h: &H) {
 }
 
 /// A drain goes on while its claims do nothing but end the expired jobs before one that can run.
+// Guarantees: K8
 pub(super) async fn a_drain_passes_expired_jobs<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -279,15 +296,18 @@ pub(super) async fn a_drain_passes_expired_jobs<H: Harness>(h: &H) {
         .set_policy(Policy::default().group_limit(1))
         .await
         .unwrap();
-    let opts = EnqueueOpts::default().group("a");
     queue
-        .enqueue_batch(&[0; 700], opts.clone().expires(HOUR))
+        .each(&[0; 700])
+        .group("a")
+        .expires(HOUR)
+        .send()
         .await
         .unwrap();
-    queue.enqueue(&1, opts).await.unwrap();
-    h.advance(3600);
+    queue.job(&1).group("a").send().await.unwrap();
+    // The builder rounds the expiry up by a second.
+    h.advance(3601);
     let worker = store
         .worker("w", ())
-        .queue(&queue, 1, async |_, _| Ok(Done));
-    assert_eq!(within(h, worker.drain()).await.unwrap().done, 1);
+        .handle(queue.slots(1), async |_, _| Ok(Done));
+    assert_eq!(within(h, worker.drain_now()).await.unwrap().done, 1);
 }

@@ -1,7 +1,5 @@
 //! The two registrations, with each source.
 
-#![deny(deprecated)]
-
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -50,6 +48,7 @@ pub(super) fn with_attempts<E: Engine>(
 }
 
 /// The effects of `handle_tx` happen once for each source, although a first call fails or snoozes after them.
+// Guarantees: H4
 pub(super) async fn each_source_has_its_effects_once_in_a_transaction<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
@@ -109,6 +108,7 @@ pub(super) async fn each_source_has_its_effects_once_in_a_transaction<H: Harness
 }
 
 /// Of several instances of a consumer without a transaction one works, and another takes over after its stop.
+// Guarantees: H4
 pub(super) async fn one_instance_handles_a_consumer_without_a_transaction<H: Harness>(h: &H) {
     let (store, calls) = (h.open().await, Calls::default());
     let stream = store.stream("s").unwrap().typed::<i64>();
@@ -137,6 +137,7 @@ pub(super) async fn one_instance_handles_a_consumer_without_a_transaction<H: Har
 }
 
 /// The time limit of one source ends its attempts, and not those of another.
+// Guarantees: H5
 pub(super) async fn a_time_limit_belongs_to_its_source<H: Harness>(h: &H) {
     let (store, limit) = (h.open().await, Duration::from_millis(20));
     let [limited, free, skipped] = ["a", "b", "c"].map(|name| with_attempts(&store, name, 1));
@@ -168,6 +169,7 @@ pub(super) async fn a_time_limit_belongs_to_its_source<H: Harness>(h: &H) {
 }
 
 /// A source claims ahead of quick handlers, unless it is told not to or its jobs have one attempt.
+// Guarantees: H5
 pub(super) async fn a_source_claims_ahead_unless_that_could_kill_a_job<H: Harness>(h: &H) {
     let store = h.open().await;
     for (name, attempts, is_ahead) in [("ahead", 2, true), ("once", 1, false), ("told", 2, false)] {
@@ -195,6 +197,7 @@ pub(super) async fn a_source_claims_ahead_unless_that_could_kill_a_job<H: Harnes
 }
 
 /// The bytes of the jobs that wait in a worker are bounded, for each way in which a claim finds jobs.
+// Guarantees: H5
 pub(super) async fn large_jobs_after_small_ones_are_not_claimed_far_ahead<H: Harness>(h: &H) {
     if Extension::BoundedClaims.skips(h) {
         return;
@@ -235,6 +238,7 @@ pub(super) async fn large_jobs_after_small_ones_are_not_claimed_far_ahead<H: Har
 }
 
 /// A snooze or a retry of a job or an event is not over before its time.
+// Guarantees: H2
 pub(super) async fn an_outcome_is_never_early<H: Harness>(h: &H) {
     let (store, calls) = (h.open().await, Calls::default());
     let (queue, stream) = (jobs(&store), store.stream("s").unwrap().typed::<i64>());
@@ -270,6 +274,7 @@ pub(super) async fn an_outcome_is_never_early<H: Harness>(h: &H) {
 }
 
 /// A consumer without a transaction leaves an event that fails when its offset is moved past it.
+// Guarantees: H4
 pub(super) async fn a_stuck_consumer_follows_its_saved_offset<H: Harness>(h: &H) {
     let (store, calls) = (h.open().await, Calls::default());
     let (stream, seen) = (store.stream("s").unwrap().typed::<i64>(), calls.clone());
@@ -294,6 +299,7 @@ pub(super) async fn a_stuck_consumer_follows_its_saved_offset<H: Harness>(h: &H)
 
 /// The order of a consumer by key is stored for a queue, so the source refuses an outbox. The deprecated registration takes it.
 #[expect(deprecated)]
+// Guarantees: H4
 pub(super) async fn only_the_former_consumer_by_key_takes_an_outbox<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;

@@ -9,6 +9,7 @@ use crate::{Extension, Harness};
 
 /// On shutdown the current step finishes, and the job is released before the next step starts.
 /// The next worker resumes there, in the same attempt.
+// Guarantees: K4
 pub(super) async fn shutdown_releases_a_workflow_between_steps<H: Harness>(h: &H) {
     if Extension::Runs.skips(h) {
         return;

@@ -7,7 +7,7 @@ fn waiting<E: Engine>(
     ends: bool,
 ) -> Worker<E, Arc<AtomicUsize>> {
     let worker = store.worker("w", Arc::clone(started));
-    worker.queue(&jobs(store), 10, move |attempt, _| async move {
+    worker.handle(jobs(store).slots(10), move |attempt, _| async move {
         attempt.state.fetch_add(1, Ordering::SeqCst);
         attempt.cancel.cancelled().await;
         if !ends {
@@ -39,6 +39,7 @@ async fn assert_released<E: Engine>(queue: &TypedQueue<E, i64>, ids: &[i64]) {
 }
 
 /// Jobs that run when the worker stops are ready again at once, and the attempts do not count.
+// Guarantees: K4
 pub(super) async fn a_stop_releases_running_jobs<H: Harness>(h: &H) {
     let store = h.open().await;
     let ids = put(&jobs(&store), 0..5).await;
@@ -51,13 +52,14 @@ pub(super) async fn a_stop_releases_running_jobs<H: Harness>(h: &H) {
 }
 
 /// A job that ends within the grace is done.
+// Guarantees: K4
 pub(super) async fn a_stop_lets_running_jobs_end<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
     let ids = put(&queue, 0..2).await;
     let (started, release) = (StopToken::new(), StopToken::new());
     let worker = store.worker("w", (started.clone(), release.clone()));
-    let worker = worker.queue(&queue, 1, async |attempt, _| {
+    let worker = worker.handle(queue.slots(1), async |attempt, _| {
         attempt.state.0.cancel();
         attempt.state.1.cancelled().await;
         assert!(!attempt.cancel.is_cancelled());
@@ -77,6 +79,7 @@ pub(super) async fn a_stop_lets_running_jobs_end<H: Harness>(h: &H) {
 }
 
 /// Dropping the run stops the worker, and its jobs are released.
+// Guarantees: K4
 pub(super) async fn a_dropped_run_releases_its_jobs<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
@@ -93,6 +96,7 @@ pub(super) async fn a_dropped_run_releases_its_jobs<H: Harness>(h: &H) {
 }
 
 /// A handler that does not end after its token was cancelled is dropped, and its job is released.
+// Guarantees: K4
 pub(super) async fn a_handler_that_ignores_its_token_is_dropped<H: Harness>(h: &H) {
     let store = h.open().await;
     let ids = put(&jobs(&store), 0..3).await;
@@ -108,6 +112,7 @@ pub(super) async fn a_handler_that_ignores_its_token_is_dropped<H: Harness>(h: &
 }
 
 /// A worker whose store is closed ends with an error, whatever its parts are.
+// Guarantees: K4
 pub(super) async fn a_worker_ends_with_its_store<H: Harness>(h: &H) {
     for has_schedules in [false, true] {
         let store = h.open().await;

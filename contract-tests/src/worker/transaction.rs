@@ -29,10 +29,11 @@ fn worker<H: Harness>(
     started: &StopToken,
 ) -> Worker<H::Engine, StopToken> {
     let worker = store.worker("w", started.clone());
-    worker.queue_tx(queue, 2, insert::<H>)
+    worker.handle_tx(queue.slots(2), insert::<H>)
 }
 
 /// The writes of a handler and the ack of its job commit together.
+// Guarantees: K5
 pub(super) async fn effects_and_acks_commit_together<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
@@ -44,6 +45,7 @@ pub(super) async fn effects_and_acks_commit_together<H: Harness>(h: &H) {
 }
 
 /// Every result but done rolls the writes back.
+// Guarantees: K5
 pub(super) async fn a_failed_transaction_leaves_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
@@ -60,6 +62,7 @@ pub(super) async fn a_failed_transaction_leaves_nothing<H: Harness>(h: &H) {
 }
 
 /// The effects of a worker that was suspended until its claim had lapsed never commit.
+// Guarantees: K5
 pub(super) async fn the_effects_of_a_lost_claim_are_rolled_back<H: Harness>(h: &H) {
     let store = h.open().await;
     let queue = jobs(&store);
@@ -76,6 +79,7 @@ pub(super) async fn the_effects_of_a_lost_claim_are_rolled_back<H: Harness>(h: &
 }
 
 /// A handler that ends after its claim has lapsed commits nothing, and the next attempt does.
+// Guarantees: K5
 pub(super) async fn a_handler_that_ends_after_its_lease_commits_nothing<H: Harness>(h: &H) {
     async fn late<H: Harness>(
         tx: &mut Tx<H::Engine>,
@@ -96,14 +100,15 @@ pub(super) async fn a_handler_that_ends_after_its_lease_commits_nothing<H: Harne
     put(&queue, [0]).await;
     let summary = store
         .worker("w", h.clock())
-        .queue_tx(&queue, 1, late::<H>)
-        .drain()
+        .handle_tx(queue.slots(1), late::<H>)
+        .drain_now()
         .await
         .unwrap();
     assert_eq!((summary.lost, summary.done), (2, 1));
     assert_eq!(count_rows::<H>(&store).await, 1);
 }
 
+#[expect(deprecated, reason = "covers the cancels of `Tx`")]
 async fn cancel_itself<H: Harness>(
     tx: &mut Tx<H::Engine>,
     attempt: Attempt<()>,
@@ -118,6 +123,7 @@ async fn cancel_itself<H: Harness>(
 }
 
 /// The cancel, by id or by key, takes the place of the ack.
+// Guarantees: K5
 pub(super) async fn a_handler_that_cancels_its_own_job_commits_once<H: Harness>(h: &H) {
     if crate::Extension::CancelInTx.skips(h) {
         return;
@@ -125,17 +131,15 @@ pub(super) async fn a_handler_that_cancels_its_own_job_commits_once<H: Harness>(
     let store = h.open().await;
     let queue = jobs(&store);
     put(&queue, [1]).await;
-    let keyed = queue.enqueue_unique(
-        "key",
-        &2,
-        EnqueueOpts::default(),
-        alkstore::OnConflict::Keep,
-    );
+    let keyed = queue
+        .job(&2)
+        .unique("key", alkstore::OnConflict::Keep)
+        .send();
     keyed.await.unwrap();
     let worker = store
         .worker("w", ())
-        .queue_tx(&queue, 1, cancel_itself::<H>);
-    let summary = worker.drain().await.unwrap();
+        .handle_tx(queue.slots(1), cancel_itself::<H>);
+    let summary = worker.drain_now().await.unwrap();
     assert_eq!((summary.done, summary.retried), (2, 0));
     assert_eq!(count_rows::<H>(&store).await, 2);
 }

@@ -14,20 +14,21 @@ async fn left<E: Engine>(store: &Store<E>, opts: TrimOpts) -> Vec<i64> {
     store
         .worker("w", ())
         .trim(&stream, opts)
-        .drain()
+        .drain_now()
         .await
         .unwrap();
     offsets(&read_all(store, "stream").await)
 }
 
 /// An event goes if it is beyond either limit. Appended events count, and those of other streams do not.
+// Guarantees: KC8
 pub(super) async fn a_worker_trims_by_age_or_number<H: Harness>(h: &H) {
     let (store, hour) = (h.open().await, Duration::from_secs(3600));
     store.stream("streak").unwrap().publish(&1).await.unwrap();
     assert!(left(&store, newest(0)).await.is_empty());
     let stream = filled(&store, 1500).await;
     h.advance(7200);
-    stream.publish_batch(&[(None, 0); 2]).await.unwrap();
+    stream.clone().typed().each(&[0; 2]).send().await.unwrap();
     assert_eq!(
         left(&store, newest(i64::MAX).max_age(Duration::MAX))
             .await
@@ -38,7 +39,14 @@ pub(super) async fn a_worker_trims_by_age_or_number<H: Harness>(h: &H) {
     assert_eq!(left(&store, newest(1300).max_age(hour)).await, [1501, 1502]);
     let mut tx = store.begin_tx().await.unwrap();
     for n in 0..2 {
-        tx.append_tx("stream", None, &n).await.unwrap();
+        store
+            .stream("stream")
+            .unwrap()
+            .typed()
+            .event(&n)
+            .send_tx(&mut tx)
+            .await
+            .unwrap();
     }
     tx.commit().await.unwrap();
     assert_eq!(left(&store, newest(1)).await, [1504]);
@@ -46,6 +54,7 @@ pub(super) async fn a_worker_trims_by_age_or_number<H: Harness>(h: &H) {
 }
 
 /// A trim waits for each listed consumer and for the worker's own, unless it is told otherwise.
+// Guarantees: KC9
 pub(super) async fn a_worker_trims_up_to_its_slowest_consumer<H: Harness>(h: &H) {
     let store = h.open().await;
     let (stream, mut tx) = (filled(&store, 5).await, store.begin_tx().await.unwrap());
@@ -60,8 +69,8 @@ pub(super) async fn a_worker_trims_up_to_its_slowest_consumer<H: Harness>(h: &H)
     let worker = store.worker("w", Seen::default()).trim(&stream, newest(0));
     assert_eq!(
         worker
-            .stream(&stream, "new", note)
-            .drain()
+            .handle_tx(stream.clone().typed().consumer("new"), note)
+            .drain_now()
             .await
             .unwrap()
             .done,
@@ -74,6 +83,7 @@ pub(super) async fn a_worker_trims_up_to_its_slowest_consumer<H: Harness>(h: &H)
 }
 
 /// A running worker trims again and again. It refuses options that cannot work.
+// Guarantees: KC8
 pub(super) async fn a_worker_trims_at_its_interval<H: Harness>(h: &H) {
     let store = h.open().await;
     let stream = filled(&store, 3).await;
@@ -83,7 +93,7 @@ pub(super) async fn a_worker_trims_at_its_interval<H: Harness>(h: &H) {
         newest(-1),
         newest(1).interval(Duration::ZERO),
     ] {
-        let error = error_of(worker(opts).drain().await);
+        let error = error_of(worker(opts).drain_now().await);
         assert!(matches!(error, Error::InvalidArgument { .. }), "{error}");
     }
     let running = Running::start(worker(newest(1).interval(Duration::from_millis(10))));

@@ -25,7 +25,7 @@ const OVER_THE_LEASE: Duration = Duration::from_millis(2100);
 type Runs = Arc<AtomicUsize>;
 
 fn leased<E: Engine>(store: &Store<E>, seconds: u64) -> TypedQueue<E, i64> {
-    let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(seconds));
+    let opts = QueueOpts::default().lease(Duration::from_secs(seconds));
     store.queue("work", opts).unwrap().typed()
 }
 
@@ -57,6 +57,7 @@ async fn repeated<T, F: Future<Output = alkstore::Result<T>>>(call: impl Fn() ->
 }
 
 /// A heartbeat, an ack and a renewal that are asked for in time succeed, however long transactions take.
+// Guarantees: K11
 pub(super) async fn leases_are_kept_while_transactions_hold_all_connections<H: Harness>(h: &H) {
     if Extension::Upkeep.skips(h) {
         return;
@@ -86,6 +87,7 @@ pub(super) async fn leases_are_kept_while_transactions_hold_all_connections<H: H
 }
 
 /// Transactions that outlast their lease and outnumber the connections run once, beside a rival worker.
+// Guarantees: K11
 pub(super) async fn transactions_longer_than_their_lease_run_once<H: Harness>(h: &H) {
     if Extension::Upkeep.skips(h) {
         return;
@@ -99,7 +101,7 @@ pub(super) async fn transactions_longer_than_their_lease_run_once<H: Harness>(h:
     .await;
     let start = |store: &Store<H::Engine>| {
         let worker = store.worker("w", Arc::clone(&runs));
-        Running::start(worker.queue_tx(&leased(store, 1), 10, slow::<H>))
+        Running::start(worker.handle_tx(leased(store, 1).slots(10), slow::<H>))
     };
     let first = start(&store);
     started(h, &runs).await;
@@ -115,6 +117,7 @@ pub(super) async fn transactions_longer_than_their_lease_run_once<H: Harness>(h:
 }
 
 /// Handlers that wait for a connection do not queue up ahead of the requests of any process.
+// Guarantees: K11
 pub(super) async fn a_request_waits_for_one_handler_at_most<H: Harness>(h: &H) {
     if Extension::Upkeep.skips(h) {
         return;
@@ -125,7 +128,7 @@ pub(super) async fn a_request_waits_for_one_handler_at_most<H: Harness>(h: &H) {
         .worker("w", Arc::clone(&runs))
         .grace(Duration::ZERO)
         .abort_after(Duration::ZERO);
-    let running = Running::start(worker.queue_tx(&leased(&store, 60), 50, slow::<H>));
+    let running = Running::start(worker.handle_tx(leased(&store, 60).slots(50), slow::<H>));
     started(h, &runs).await;
     let at_once = store.engine().max_transactions().unwrap_or(50);
     for requests in [&store, &other] {
@@ -138,6 +141,7 @@ pub(super) async fn a_request_waits_for_one_handler_at_most<H: Harness>(h: &H) {
 }
 
 /// Heartbeats do not depend on the application's runtime, and neither does their end at the time limit.
+// Guarantees: K12
 pub(super) async fn a_handler_that_blocks_its_thread_keeps_its_claim_up_to_its_limit<H: Harness>(
     h: &H,
 ) {
@@ -148,16 +152,17 @@ pub(super) async fn a_handler_that_blocks_its_thread_keeps_its_claim_up_to_its_l
     let queue = leased(&store, 1);
     let ids = put(&queue, [0]).await;
     let worker = store.worker("w", (Arc::clone(&runs), stop.clone()));
-    let worker = worker
-        .run_limit(OVER_THE_LEASE)
-        .abort_after(Duration::from_millis(300));
-    let worker = worker.queue(&queue, 1, async |attempt, _| {
-        attempt.state.0.fetch_add(1, Ordering::SeqCst);
-        while !(attempt.state.1.is_cancelled() && attempt.cancel.is_cancelled()) {
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        Ok(Done)
-    });
+    let worker = worker.abort_after(Duration::from_millis(300));
+    let worker = worker.handle(
+        queue.slots(1).run_limit(OVER_THE_LEASE),
+        async |attempt, _| {
+            attempt.state.0.fetch_add(1, Ordering::SeqCst);
+            while !(attempt.state.1.is_cancelled() && attempt.cancel.is_cancelled()) {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+            Ok(Done)
+        },
+    );
     let run = worker.run(stop.clone());
     let run = tokio::spawn(on_thread(move || current_thread().block_on(run)));
     started(h, &runs).await;
@@ -173,6 +178,7 @@ pub(super) async fn a_handler_that_blocks_its_thread_keeps_its_claim_up_to_its_l
 }
 
 /// A handler that ignores its token is dropped, whether its job was cancelled or its claim was lost.
+// Guarantees: K12
 pub(super) async fn a_cancelled_handler_that_ignores_its_token_frees_its_slot<H: Harness>(h: &H) {
     let store = h.open().await;
     for is_told in [true, false] {
@@ -181,7 +187,7 @@ pub(super) async fn a_cancelled_handler_that_ignores_its_token_frees_its_slot<H:
         let worker = store
             .worker("w", Arc::clone(&runs))
             .abort_after(Duration::from_millis(10));
-        let running = Running::start(worker.queue(&queue, 1, async |attempt, seconds| {
+        let running = Running::start(worker.handle(queue.slots(1), async |attempt, seconds| {
             attempt.state.fetch_add(1, Ordering::SeqCst);
             sleep(Duration::from_secs(seconds.unsigned_abs())).await;
             Ok(Done)

@@ -1,11 +1,8 @@
 //! The matrix and all other tests on the reference engine. As one program, they compile the library for it once.
-#![allow(
-    deprecated,
-    reason = "the deprecated calls must keep working, and take the same path as their successors"
-)]
 #![forbid(unsafe_code)]
 
 mod consumer;
+mod deprecated;
 mod model;
 mod mutants;
 mod scheduler;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use alkstore::worker::{Done, Failure, Received, Summary, Worker};
-use alkstore::{EnqueueOpts, QueueOpts, Result, StopToken, Store, TypedQueue};
+use alkstore::{EnqueueOpts, Policy, QueueOpts, Result, SECOND, StopToken, Store, TypedQueue};
 use alkstore_contract_tests::reference::{Connectivity, Database, Reference};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -23,7 +23,7 @@ fn process(database: &Arc<Database>) -> Store<Reference> {
 }
 
 fn queue(store: &Store<Reference>, name: &str) -> Queue {
-    let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(60));
+    let opts = QueueOpts::default().lease(Duration::from_secs(60));
     store.queue(name, opts).unwrap().typed()
 }
 
@@ -43,9 +43,13 @@ async fn an_idle_worker_makes_no_calls() {
     let mut worker = store.worker("w", ());
     for n in 0..20 {
         let queue = queue(&store, &format!("queue {n}"));
-        let opts = EnqueueOpts::default().delay(Duration::from_secs(3600));
-        queue.enqueue_batch(&[0; 50], opts).await.unwrap();
-        worker = worker.queue(&queue, 4, async |_, _| Ok(Done));
+        queue
+            .each(&[0; 50])
+            .delay(Duration::from_secs(3600))
+            .send()
+            .await
+            .unwrap();
+        worker = worker.handle(queue.slots(4), async |_, _| Ok(Done));
     }
     let (stop, run) = start(worker);
     sleep(Duration::from_secs(1)).await;
@@ -64,11 +68,9 @@ async fn activity_is_recorded_in_aggregate() {
         let store = process(&database);
         let jobs = queue(&store, "work");
         let worker = store.worker("w", ()).record_activity(records);
-        let (stop, run) = start(worker.queue(&jobs, 4, async |_, _| Ok(Done)));
+        let (stop, run) = start(worker.handle(jobs.slots(4), async |_, _| Ok(Done)));
         for round in 1..=2 {
-            jobs.enqueue_batch(&[0; 100], EnqueueOpts::default())
-                .await
-                .unwrap();
+            jobs.each(&[0; 100]).send().await.unwrap();
             sleep(Duration::from_secs(5)).await;
             let before = database.calls();
             sleep(Duration::from_secs(50)).await;
@@ -94,14 +96,18 @@ async fn a_failed_record_of_activity_harms_nothing() {
     let database = Database::on_tokio_time();
     let store = process(&database);
     let jobs = queue(&store, "work");
-    let (stop, run) = start(store.worker("w", ()).queue(&jobs, 1, async |_, _| Ok(Done)));
+    let (stop, run) = start(
+        store
+            .worker("w", ())
+            .handle(jobs.slots(1), async |_, _| Ok(Done)),
+    );
     for connectivity in [
         Connectivity::Failing { transient: false },
         Connectivity::Up,
         Connectivity::Silent,
     ] {
         database.set_connectivity(Connectivity::Up);
-        jobs.enqueue(&0, EnqueueOpts::default()).await.unwrap();
+        jobs.job(&0).send().await.unwrap();
         sleep(Duration::from_secs(5)).await;
         database.set_connectivity(connectivity);
         sleep(Duration::from_secs(10)).await;
@@ -120,7 +126,7 @@ async fn a_delayed_job_starts_on_time() {
     let store = process(&database);
     let jobs = queue(&store, "work");
     let worker = store.worker("w", Arc::clone(&database));
-    let worker = worker.queue(&jobs, 1, async |attempt, _| {
+    let worker = worker.handle(jobs.slots(1), async |attempt, _| {
         let due = Duration::from_secs(u64::try_from(attempt.run_at)?);
         let late = attempt.state.time() - due;
         assert!(late < Duration::from_millis(5), "{late:?} late");
@@ -130,7 +136,7 @@ async fn a_delayed_job_starts_on_time() {
     for delay in [100, 1, 3600, 7] {
         sleep(Duration::from_millis(1234)).await;
         let opts = EnqueueOpts::default().delay(Duration::from_secs(delay));
-        jobs.enqueue(&0, opts).await.unwrap();
+        alkstore::Queue::enqueue(&jobs, &0, opts).await.unwrap();
         sleep(Duration::from_secs(delay + 1)).await;
     }
     stop.cancel();
@@ -145,13 +151,13 @@ async fn heartbeats_do_not_grow_with_the_number_of_jobs() {
         let database = Database::on_tokio_time();
         let store = process(&database);
         let jobs = queue(&store, "work");
-        jobs.enqueue_batch(&vec![0; count], EnqueueOpts::default())
-            .await
-            .unwrap();
-        let worker = store.worker("w", ()).queue(&jobs, count, async |_, _| {
-            sleep(Duration::from_secs(3600)).await;
-            Ok(Done)
-        });
+        jobs.each(&vec![0; count]).send().await.unwrap();
+        let worker = store
+            .worker("w", ())
+            .handle(jobs.slots(count), async |_, _| {
+                sleep(Duration::from_secs(3600)).await;
+                Ok(Done)
+            });
         let (stop, run) = start(worker);
         sleep(Duration::from_secs(10)).await;
         let before = database.calls();
@@ -173,11 +179,9 @@ async fn a_worker_outlives_an_outage() {
         let store = process(&database);
         let jobs = queue(&store, "work");
         let runs = Arc::new(AtomicUsize::new(0));
-        jobs.enqueue_batch(&[0, 1], EnqueueOpts::default())
-            .await
-            .unwrap();
+        jobs.each(&[0, 1]).send().await.unwrap();
         let worker = store.worker("w", Arc::clone(&runs));
-        let worker = worker.queue(&jobs, 2, async |attempt, _| {
+        let worker = worker.handle(jobs.slots(2), async |attempt, _| {
             attempt.state.fetch_add(1, Ordering::SeqCst);
             sleep(Duration::from_secs(10)).await;
             Ok(Done)
@@ -187,7 +191,7 @@ async fn a_worker_outlives_an_outage() {
         database.set_connectivity(Connectivity::Failing { transient });
         sleep(Duration::from_secs(30)).await;
         database.set_connectivity(Connectivity::Up);
-        jobs.enqueue(&2, EnqueueOpts::default()).await.unwrap();
+        jobs.job(&2).send().await.unwrap();
         sleep(Duration::from_secs(200)).await;
         stop.cancel();
         let summary = run.await.unwrap().unwrap();
@@ -204,8 +208,8 @@ async fn a_worker_stops_though_the_database_is_silent() {
     let database = Database::on_tokio_time();
     let store = process(&database);
     let jobs = queue(&store, "work");
-    jobs.enqueue(&0, EnqueueOpts::default()).await.unwrap();
-    let worker = store.worker("w", ()).queue(&jobs, 1, async |_, _| {
+    jobs.job(&0).send().await.unwrap();
+    let worker = store.worker("w", ()).handle(jobs.slots(1), async |_, _| {
         sleep(Duration::from_secs(1)).await;
         Ok(Done)
     });
@@ -220,11 +224,12 @@ async fn a_worker_stops_though_the_database_is_silent() {
 
 /// A slot is free when its handler has ended. The next job does not wait for the completion.
 #[tokio::test(start_paused = true)]
+#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 async fn a_completion_does_not_occupy_the_slot() {
     let database = Database::on_tokio_time();
     let store = process(&database);
     let jobs = queue(&store, "work");
-    let enqueued = jobs.enqueue_batch(&[0; 3], EnqueueOpts::default());
+    let enqueued = jobs.each(&[0; 3]).send();
     enqueued.await.unwrap();
     let started = Arc::new(AtomicUsize::new(0));
     let worker = store.worker("w", Arc::clone(&started));
@@ -261,10 +266,10 @@ async fn a_panic_around_a_handler_does_not_end_the_worker() {
     let jobs = queue(&store, "work");
     let panics = Arc::new(AtomicBool::new(false));
     let worker = store.worker("w", Fragile(Arc::clone(&panics)));
-    let worker = worker.queue(&jobs, 1, async |_, _| Ok(Done));
+    let worker = worker.handle(jobs.slots(1), async |_, _| Ok(Done));
     panics.store(true, Ordering::SeqCst);
     let (stop, run) = start(worker);
-    let enqueued = jobs.enqueue_batch(&[0; 3], EnqueueOpts::default());
+    let enqueued = jobs.each(&[0; 3]).send();
     enqueued.await.unwrap();
     sleep(Duration::from_secs(30)).await;
     assert!(!panics.load(Ordering::SeqCst));
@@ -282,14 +287,14 @@ async fn an_attempt_is_cancelled_when_its_lease_ends_in_silence() {
     let mut worker = store.worker("w", ());
     let cancelled = Arc::new(AtomicUsize::new(0));
     for lease in [10, 1000] {
-        let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(lease));
+        let opts = QueueOpts::default().lease(Duration::from_secs(lease));
         let queue = store
             .queue(&lease.to_string(), opts)
             .unwrap()
             .typed::<i64>();
-        queue.enqueue(&0, EnqueueOpts::default()).await.unwrap();
+        queue.job(&0).send().await.unwrap();
         let cancelled = Arc::clone(&cancelled);
-        worker = worker.queue(&queue, 1, move |attempt, _| {
+        worker = worker.handle(queue.slots(1), move |attempt, _| {
             let cancelled = Arc::clone(&cancelled);
             async move {
                 attempt.cancel.cancelled().await;
@@ -314,7 +319,11 @@ async fn a_worker_that_cannot_listen_runs_its_jobs() {
     let store = process(&database);
     let jobs = queue(&store, "work");
     database.set_connectivity(Connectivity::Deaf);
-    let (stop, run) = start(store.worker("w", ()).queue(&jobs, 1, async |_, _| Ok(Done)));
+    let (stop, run) = start(
+        store
+            .worker("w", ())
+            .handle(jobs.slots(1), async |_, _| Ok(Done)),
+    );
     for _ in 0..3 {
         process(&database)
             .queue("work", QueueOpts::default())
@@ -335,7 +344,11 @@ async fn a_stop_ends_the_pause_of_a_consumer() {
     let database = Database::on_tokio_time();
     let store = process(&database);
     let stream = store.stream("events").unwrap();
-    let (stop, run) = start(store.worker("w", ()).stream(&stream, "c", project));
+    let (stop, run) = start(
+        store
+            .worker("w", ())
+            .handle_tx(stream.clone().typed().consumer("c"), project),
+    );
     database.set_connectivity(Connectivity::Failing { transient: true });
     sleep(Duration::from_secs(500)).await;
     let stopped = tokio::time::Instant::now();
@@ -351,7 +364,8 @@ async fn a_call_that_fails_after_the_stop_is_no_error() {
         let database = Database::on_tokio_time();
         let store = process(&database);
         let worker = store.worker("w", ()).sweep(Duration::from_secs(1));
-        let (stop, run) = start(worker.queue(&queue(&store, "work"), 1, async |_, _| Ok(Done)));
+        let (stop, run) =
+            start(worker.handle(queue(&store, "work").slots(1), async |_, _| Ok(Done)));
         sleep(Duration::from_millis(100)).await;
         database.set_connectivity(Connectivity::Silent);
         sleep(Duration::from_secs(2)).await;
@@ -371,7 +385,9 @@ async fn warnings_of_sweeps_do_not_grow_with_the_number_of_queues() {
     let store = process(&database);
     let mut worker = store.worker("w", ()).sweep(Duration::from_secs(1));
     for n in 0..10 {
-        worker = worker.queue(&queue(&store, &n.to_string()), 1, async |_, _| Ok(Done));
+        worker = worker.handle(queue(&store, &n.to_string()).slots(1), async |_, _| {
+            Ok(Done)
+        });
     }
     let (stop, run) = start(worker);
     sleep(Duration::from_millis(100)).await;
@@ -387,9 +403,18 @@ async fn warnings_of_sweeps_do_not_grow_with_the_number_of_queues() {
 async fn a_worker_that_is_stopped_at_once_lists_its_consumers() {
     let store = process(&Database::on_tokio_time());
     let stream = store.stream("events").unwrap();
-    let worker = store.worker("w", ()).stream(&stream, "c", project);
-    let (stop, run) =
-        start(worker.stream_by_key(&stream, &queue(&store, "work"), 1, async |_, _| Ok(Done)));
+    let worker = store
+        .worker("w", ())
+        .handle_tx(stream.clone().typed().consumer("c"), project);
+    let (stop, run) = start(
+        worker.handle(
+            stream
+                .clone()
+                .typed()
+                .by_key(queue(&store, "work").slots(1)),
+            async |_, _| Ok(Done),
+        ),
+    );
     stop.cancel();
     run.await.unwrap().unwrap();
     assert_eq!(stream.consumers("", 9).await.unwrap().len(), 2);
@@ -448,5 +473,193 @@ async fn a_handler_is_called_without_a_drain() {
     assert_eq!(
         (event.offset, event.headers.get("tenant")),
         (7, Some("ada"))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_queue_is_read_again_after_two_minutes() {
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let jobs = queue(&store, "work");
+    start(
+        store
+            .worker("w", ())
+            .handle(jobs.slots(1), async |_, _| Ok(Done)),
+    );
+    sleep(SECOND).await;
+    let before = database.calls();
+    sleep(118 * SECOND).await;
+    assert_eq!(database.calls(), before);
+    sleep(2 * SECOND).await;
+    assert!(database.calls() > before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queue_at_its_limit_is_read_every_second() {
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let jobs = queue(&store, "work");
+    jobs.set_policy(Policy::default().limit(1)).await.unwrap();
+    jobs.each(&[0, 1]).send().await.unwrap();
+    let _held = jobs.claim_one("other").await.unwrap().unwrap();
+    start(
+        store
+            .worker("w", ())
+            .handle(jobs.slots(1), async |_, _| Ok(Done)),
+    );
+    sleep(SECOND / 2).await;
+    for _ in 0..10 {
+        let before = database.calls();
+        sleep(SECOND).await;
+        let calls = database.calls() - before;
+        assert!((1..=3).contains(&calls), "{calls} calls in a second");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_continue_while_run_is_not_polled() {
+    let store = process(&Database::on_tokio_time());
+    let jobs = queue(&store, "work");
+    jobs.job(&0).send().await.unwrap();
+    let worker = store.worker("w", ()).handle(jobs.slots(1), async |_, _| {
+        sleep(600 * SECOND).await;
+        Ok(Done)
+    });
+    let stop = StopToken::new();
+    let mut run = std::pin::pin!(worker.run(stop.clone()));
+    assert!(tokio::time::timeout(SECOND, &mut run).await.is_err());
+    sleep(300 * SECOND).await;
+    assert!(jobs.claim_one("other").await.unwrap().is_none());
+    sleep(400 * SECOND).await;
+    stop.cancel();
+    assert_eq!(run.await.unwrap().done, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_jobs_share_claims_and_acks() {
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let jobs = queue(&store, "work");
+    jobs.each(&[0; 50]).send().await.unwrap();
+    let (stop, run) = start(store.worker("w", ()).handle(jobs.slots(50), async |_, _| {
+        sleep(SECOND).await;
+        Ok(Done)
+    }));
+    sleep(2 * SECOND).await;
+    assert!(database.calls() < 20, "{} calls", database.calls());
+    stop.cancel();
+    assert_eq!(run.await.unwrap().unwrap().done, 50);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queue_has_one_claim_in_flight() {
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let jobs = queue(&store, "work");
+    jobs.each(&[1, 2, 3, 4, 5]).send().await.unwrap();
+    start(store.worker("w", ()).handle(jobs.slots(4), async |_, n| {
+        sleep(u32::try_from(n)? * SECOND).await;
+        Ok(Done)
+    }));
+    sleep(SECOND / 2).await;
+    database.set_connectivity(Connectivity::Silent);
+    let before = database.calls();
+    // Four slots become free, one after another, while one claim and one ack hang.
+    sleep(4 * SECOND).await;
+    let calls = database.calls() - before;
+    assert!((1..=2).contains(&calls), "{calls} calls in flight");
+}
+
+#[tokio::test(start_paused = true)]
+#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
+async fn a_claim_that_reveals_a_new_limit_releases_the_surplus() {
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let worker = store.worker("w", ()).prefetch(3);
+    start(worker.queue(&queue(&store, "work"), 1, async |_, _| {
+        sleep(600 * SECOND).await;
+        Ok(Done)
+    }));
+    sleep(SECOND).await;
+    let jobs = queue(&process(&database), "work");
+    jobs.set_policy(Policy::default().limit(10)).await.unwrap();
+    jobs.each(&[0; 4]).send().await.unwrap();
+    sleep(SECOND / 10).await;
+    let rest = jobs.claim_batch("other", 10).await.unwrap();
+    assert_eq!(Vec::from_iter(rest.iter().map(|job| job.attempts)), [1; 3]);
+}
+
+/// The outage hits the first job's commit and the second job's `BEGIN`.
+#[tokio::test(start_paused = true)]
+#[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
+async fn an_outage_costs_an_attempt_only_if_the_handler_ran() {
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let jobs = queue(&store, "work");
+    jobs.each(&[0, 1]).send().await.unwrap();
+    let (sender, calls) = std::sync::mpsc::channel();
+    let worker = store.worker("w", sender).prefetch(1);
+    start(worker.queue_tx_fn(&jobs, 1, async |_, attempt, n| {
+        attempt.state.send((n, attempt.attempts))?;
+        sleep(SECOND / 10).await;
+        Ok(Done)
+    }));
+    sleep(SECOND / 20).await;
+    database.set_connectivity(Connectivity::Failing { transient: true });
+    sleep(SECOND).await;
+    database.set_connectivity(Connectivity::Up);
+    sleep(600 * SECOND).await;
+    let mut calls = Vec::from_iter(calls.try_iter());
+    calls.sort_unstable();
+    assert_eq!(calls, [(0, 1), (0, 2), (1, 1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_claim_cancels_one_attempt_and_shutdown_cancels_all() {
+    let store = process(&Database::on_tokio_time());
+    let jobs = queue(&store, "work");
+    let ids = jobs.each(&[0, 1, 2]).send().await.unwrap();
+    let (sender, cancelled) = std::sync::mpsc::channel();
+    let (stop, run) = start(
+        store
+            .worker("w", sender)
+            .handle(jobs.slots(3), async |attempt, n| {
+                attempt.cancel.cancelled().await;
+                attempt.state.send(n)?;
+                Ok(Done)
+            }),
+    );
+    sleep(SECOND).await;
+    assert!(jobs.cancel(ids[1]).await.unwrap());
+    sleep(60 * SECOND).await;
+    assert_eq!(Vec::from_iter(cancelled.try_iter()), [1]);
+    stop.cancel();
+    run.await.unwrap().unwrap();
+    assert_eq!(cancelled.try_iter().count(), 2);
+}
+
+/// Runs in real time, because automatic prefetch measures how long claims take.
+#[tokio::test]
+async fn prefetched_jobs_start_in_order_and_are_released_on_shutdown() {
+    let store = process(&Database::on_tokio_time());
+    let jobs = queue(&store, "work");
+    jobs.each(&Vec::from_iter(0..600)).send().await.unwrap();
+    let (sender, started) = std::sync::mpsc::channel();
+    let stop = StopToken::new();
+    let worker = store
+        .worker("w", stop.clone())
+        .handle(jobs.slots(1), async move |attempt, n| {
+            sender.send(n)?;
+            if n == 300 {
+                attempt.state.cancel();
+            }
+            Ok(Done)
+        });
+    worker.run(stop).await.unwrap();
+    assert_eq!(Vec::from_iter(started.try_iter()), Vec::from_iter(0..=300));
+    let rest = jobs.claim_batch("other", 600).await.unwrap();
+    assert_eq!(
+        Vec::from_iter(rest.iter().map(|job| job.attempts)),
+        [1; 299]
     );
 }

@@ -68,11 +68,7 @@ async fn a_refused_call_does_not_fail_others_of_its_batch() {
             } else {
                 good.clone()
             };
-            Box::pin(async move {
-                queue
-                    .enqueue_batch(&[n, n + 1], EnqueueOpts::default())
-                    .await
-            })
+            Box::pin(async move { queue.clone().typed().each(&[n, n + 1]).send().await })
         })
         .collect();
     for call in &mut calls {
@@ -165,7 +161,10 @@ async fn claims_of_one_batch_keep_their_worker_and_limit() {
     let database = database();
     let store = open(&database).await;
     let work = queue(&store, "work");
-    work.enqueue_batch(&vec![0; 400], EnqueueOpts::default())
+    work.clone()
+        .typed()
+        .each(&vec![0; 400])
+        .send()
         .await
         .unwrap();
     let claims = (1..=20).map(|n| {
@@ -193,12 +192,31 @@ async fn claims_of_one_batch_follow_the_order_of_priorities() {
         let database = database();
         let engine = PostgresOptions::new().open(&database.url()).await.unwrap();
         let work = queue(&Store::new(engine.clone()), "work");
-        let plain = EnqueueOpts::default;
-        let later = plain().priority(9).delay(Duration::from_secs(3600));
-        work.enqueue_batch(&vec![0; delayed], later).await.unwrap();
-        let low = work.enqueue_batch(&vec![0; 150], plain()).await.unwrap();
-        let high = work.enqueue_batch(&[0; 100], plain().priority(5));
-        let mut ids = high.await.unwrap().into_iter().chain(low);
+        work.clone()
+            .typed()
+            .each(&vec![0; delayed])
+            .priority(9)
+            .delay(Duration::from_secs(3600))
+            .send()
+            .await
+            .unwrap();
+        let low = work
+            .clone()
+            .typed()
+            .each(&vec![0; 150])
+            .send()
+            .await
+            .unwrap();
+        let mut ids = work
+            .clone()
+            .typed()
+            .each(&[0; 100])
+            .priority(5)
+            .send()
+            .await
+            .unwrap()
+            .into_iter()
+            .chain(low);
         let request = |(worker, limit)| ClaimRequest {
             queue: "work",
             worker,

@@ -102,9 +102,8 @@ async fn a_wake_that_is_lost_with_its_process_delays_a_job_by_the_reread_interva
     let (store, other) = (open(&database).await, open_with(&database, options).await);
     let mut wakes = queue(&other, "work").listen().await.unwrap();
     let stop = StopToken::new();
-    let worker = other.worker("w", stop.clone()).queue(
-        &queue(&other, "work").typed(),
-        1,
+    let worker = other.worker("w", stop.clone()).handle(
+        queue(&other, "work").typed().slots(1),
         async |attempt, ()| {
             attempt.state.cancel();
             Ok(Done)

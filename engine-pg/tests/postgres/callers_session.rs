@@ -56,12 +56,20 @@ struct Subject {
 impl Subject {
     async fn new(store: &Store<Postgres>, name: &str) -> Self {
         let (work, key) = (queue(store, "q"), format!("{name} claimed"));
-        let first = EnqueueOpts::default().priority(1);
-        let enqueued = work.enqueue_unique(&key, &1, first, OnConflict::Keep);
-        let id = enqueued.await.unwrap().id;
+        let id = work
+            .clone()
+            .typed()
+            .job(&1)
+            .unique(&key, OnConflict::Keep)
+            .priority(1)
+            .send()
+            .await
+            .unwrap()
+            .id;
         let claimed = work.claim_one("w").await.unwrap().unwrap();
         assert_eq!(claimed.id, id);
-        let pending = work.enqueue_unique(name, &1, EnqueueOpts::default(), OnConflict::Keep);
+        let work = work.typed();
+        let pending = work.job(&1).unique(name, OnConflict::Keep).send();
         store.stream(name).unwrap().publish(&1).await.unwrap();
         Self {
             name: name.to_owned(),
@@ -79,8 +87,13 @@ impl Subject {
         let mut tx = store.join_tx(on);
         let unique = async |tx: &mut JoinedTx<'_, Postgres>, key: &str, rule| {
             let work = queue(store, "q");
-            let enqueued = work.enqueue_unique_tx(tx, key, &1, EnqueueOpts::default(), rule);
-            enqueued.await.map(drop)
+            work.clone()
+                .typed()
+                .job(&1)
+                .unique(key, rule)
+                .send_tx(tx)
+                .await
+                .map(drop)
         };
         match call {
             "enqueue" => tx.enqueue_tx("q", opts, &1).await.map(drop),
@@ -93,9 +106,19 @@ impl Subject {
             }
             "ack" => tx.ack_tx(&self.claimed).await.map(|acked| assert!(acked)),
             "get a job" => tx.get_job_tx("q", self.pending).await.map(drop),
-            "cancel" => tx.cancel_tx("q", self.pending).await.map(drop),
-            "cancel a key" => tx.cancel_unique_tx("q", name).await.map(drop),
-            "append" => tx.append_tx(name, None, &1).await,
+            "cancel" => store
+                .queue("q", Default::default())
+                .unwrap()
+                .cancel_tx(&mut tx, self.pending)
+                .await
+                .map(drop),
+            "cancel a key" => store
+                .queue("q", Default::default())
+                .unwrap()
+                .cancel_unique_tx(&mut tx, name)
+                .await
+                .map(drop),
+            "append" => store.stream(name)?.typed().event(&1).send_tx(&mut tx).await,
             "publish" => tx.publish_tx(name, &1).await.map(drop),
             "read" => tx.read_from_consumer_tx(name, "c", 9).await.map(drop),
             "save an offset" => tx.save_offset_tx(name, "c", 1).await.map(drop),
@@ -240,9 +263,9 @@ async fn plans_from_empty_tables_read_no_rows_of_others() {
         "SELECT alkstore.enqueue('other', '1', unique_key => n::text, group_key => n::text),
             alkstore.append('other', '1') FROM generate_series(1, {OTHERS}) AS n"
     ));
-    let events = vec![(None, 1); usize::try_from(OTHERS).unwrap()];
+    let events = vec![1; usize::try_from(OTHERS).unwrap()];
     let published = store.stream("published").unwrap();
-    published.publish_batch(&events).await.unwrap();
+    published.typed().each(&events).send().await.unwrap();
     let mut failures = Vec::new();
     for call in calls() {
         let rows = rows_read(call).await;

@@ -42,8 +42,16 @@ async fn a_claim_takes_no_more_than_its_limit_under_any_plan() {
         let queue = queue(&Store::new(engine), &format!("work {seed}"));
         let mut ids = Vec::new();
         for priority in [1, 3, 2] {
-            let opts = EnqueueOpts::default().priority(priority);
-            ids.push(queue.enqueue_batch(&vec![0; 100], opts).await.unwrap());
+            ids.push(
+                queue
+                    .clone()
+                    .typed()
+                    .each(&vec![0; 100])
+                    .priority(priority)
+                    .send()
+                    .await
+                    .unwrap(),
+            );
         }
         let expected: Vec<_> = [1, 2, 0]
             .iter()
@@ -149,9 +157,7 @@ async fn a_handle_finds_its_job_without_scanning_claims() {
         alkstore_postgres::PostgresOptions::new().clock_offset(std::sync::Arc::new(1.into()));
     let store = crate::support::open_with(&database, options).await;
     let work = queue(&store, "work");
-    work.enqueue_batch(&[1; 200], EnqueueOpts::default())
-        .await
-        .unwrap();
+    work.clone().typed().each(&[1; 200]).send().await.unwrap();
     for _ in 0..ROUNDS {
         let jobs = work.claim_batch("w", 10).await.unwrap();
         assert!(jobs[0].heartbeat(60).await.unwrap());
@@ -187,11 +193,15 @@ async fn batches_on_the_same_jobs_do_not_deadlock() {
     let tasks = (0..8).map(|n| {
         let (store, payloads) = (store.clone(), payloads.clone());
         tokio::spawn(async move {
-            let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(1));
+            let opts = QueueOpts::default().lease(Duration::from_secs(1));
             let queue = store.queue("work", opts).unwrap();
             let mut random = fastrand::Rng::with_seed(n);
             for _ in 0..15 {
                 let expire = EnqueueOpts::default().expires(Duration::from_secs(random.u64(0..2)));
+                #[expect(
+                    deprecated,
+                    reason = "the builder rounds times up and rejects expired jobs"
+                )]
                 queue.enqueue_batch(&payloads[..50], expire).await.unwrap();
                 let mut jobs = queue.claim_batch("w", 60).await.unwrap();
                 random.shuffle(&mut jobs);
@@ -279,10 +289,13 @@ async fn checks_of_a_job_that_is_put_off_go_with_it() {
             on_conflict => 'replace')) FROM generate_series(1, 2) AS n",
     );
     for n in 0..20 {
-        let opts = EnqueueOpts::default()
+        work.clone()
+            .typed()
+            .job(&n)
+            .unique("1", alkstore::OnConflict::Replace)
             .group("1")
-            .delay(Duration::from_secs(1000 + n));
-        work.enqueue_unique("1", &n, opts, alkstore::OnConflict::Replace)
+            .delay(Duration::from_secs(1000 + n))
+            .send()
             .await
             .unwrap();
     }

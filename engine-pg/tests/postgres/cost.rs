@@ -99,10 +99,7 @@ async fn a_batch_draws_one_id_for_a_thousand_jobs() {
     let first = enqueue(&work, -1).await;
     let before = drawn();
     let numbers: Vec<_> = (0..2500).collect();
-    let ids = work
-        .enqueue_batch(&numbers, EnqueueOpts::default())
-        .await
-        .unwrap();
+    let ids = work.clone().typed().each(&numbers).send().await.unwrap();
     assert_eq!(drawn() - before, 3);
     assert!(first < ids[0] && ids.is_sorted_by(|a, b| a < b));
     let claimed = work.claim_batch("w", 9999).await.unwrap();
@@ -118,8 +115,7 @@ async fn a_batch_draws_one_id_for_a_thousand_jobs() {
             let mut ids = Vec::new();
             for size in [1, 2, 999, 1000, 1001, 1] {
                 let numbers = vec![0; size];
-                let batch = work.enqueue_batch(&numbers, EnqueueOpts::default());
-                ids.extend(batch.await.unwrap());
+                ids.extend(work.clone().typed().each(&numbers).send().await.unwrap());
                 ids.push(enqueue(&work, 0).await);
             }
             ids
@@ -216,7 +212,7 @@ async fn round(store: &Store<Postgres>, most: i64) {
     let work = queue(store, "work");
     if most > 0 {
         enqueue(&work, 1).await;
-        let batch = work.enqueue_batch(&[1; 20], EnqueueOpts::default()).await;
+        let batch = work.clone().typed().each(&[1; 20]).send().await;
         assert_eq!(batch.unwrap().len(), 20);
     }
     let jobs = work.claim_batch("w", most.max(1)).await.unwrap();
@@ -357,7 +353,7 @@ async fn blocks_after_much_work(with_snapshot: bool) -> i64 {
     };
     let (work, stream) = (queue(&store, "work"), store.stream("events").unwrap());
     for _ in 0..10 {
-        let batch = work.enqueue_batch(&[1; 1000], EnqueueOpts::default()).await;
+        let batch = work.clone().typed().each(&[1; 1000]).send().await;
         assert_eq!(batch.unwrap().len(), 1000);
         for _ in 0..10 {
             let jobs = work.claim_batch("w", 100).await.unwrap();
@@ -403,6 +399,7 @@ async fn single_claims_are_cheap_soon_after_batches_beside_an_old_snapshot() {
     // The jobs of the second round are late.
     for opts in [EnqueueOpts::default(), EnqueueOpts::default().run_at(1)] {
         for _ in 0..batches {
+            #[expect(deprecated, reason = "covers the calls that take `EnqueueOpts`")]
             work.enqueue_batch(&[1; 1000], opts.clone()).await.unwrap();
             let jobs = work.claim_batch("w", 1000).await.unwrap();
             assert_eq!(work.ack_batch(&jobs).await.unwrap(), 1000);
@@ -435,7 +432,7 @@ async fn blocks_beside_passed_deadlines(with_snapshot: bool) -> i64 {
     let work = queue(&store, "work");
     // The store notices the snapshot after some claims.
     process(&work, 300).await;
-    let batch = work.enqueue_batch(&[1; 5000], EnqueueOpts::default()).await;
+    let batch = work.clone().typed().each(&[1; 5000]).send().await;
     assert_eq!(batch.unwrap().len(), 5000);
     for _ in 0..50 {
         assert_eq!(work.claim_batch("w", 100).await.unwrap().len(), 100);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use alkstore::testing::Clock;
 use alkstore::worker::Done;
-use alkstore::{EnqueueOpts, Policy, SECOND, Store};
+use alkstore::{Policy, SECOND, Store};
 use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
 use alkstore_postgres::PostgresOptions;
 use rstest::rstest;
@@ -27,17 +27,14 @@ async fn a_drain_uses_the_whole_rate_beside_a_locked_job(
         work.set_policy(Policy::default().rate(rate, Duration::from_secs(1)))
             .await
             .unwrap();
-        let ids = work
-            .enqueue_batch(&vec![0; jobs], EnqueueOpts::default())
-            .await
-            .unwrap();
+        let ids = work.each(&vec![0; jobs]).send().await.unwrap();
         if let [id] = ids[..] {
-            tx.cancel_tx(name, id).await.unwrap();
+            work.cancel_tx(&mut tx, id).await.unwrap();
         }
-        worker = worker.queue(&work, 4, async |_, _| Ok(Done));
+        worker = worker.handle(work.slots(4), async |_, _| Ok(Done));
     }
     let summary = worker
-        .drain_through(&clock, Duration::from_secs(10))
+        .drain_for(&clock, Duration::from_secs(10))
         .await
         .unwrap();
     assert!(summary.done >= 10 * rate.unsigned_abs(), "{summary:?}");
@@ -66,7 +63,7 @@ async fn a_drain_uses_the_rate_of_a_group_beside_a_locked_job(
     }
     let id = jobs(locked).job(&0).group("a").send().await.unwrap();
     let mut tx = store.begin_tx().await.unwrap();
-    assert!(tx.cancel_tx(locked, id).await.unwrap());
+    assert!(jobs(locked).cancel_tx(&mut tx, id).await.unwrap());
     jobs("work").each(&[0; 25]).group("b").send().await.unwrap();
 
     let before = relay.round_trips();
@@ -85,7 +82,7 @@ async fn a_delayed_job_runs_at_its_time_beside_a_locked_one() {
     let id = work.job(&0).delay(SECOND).send().await.unwrap();
     work.job(&1).delay(2 * SECOND).send().await.unwrap();
     let mut tx = store.begin_tx().await.unwrap();
-    assert!(tx.cancel_tx("work", id).await.unwrap());
+    assert!(work.cancel_tx(&mut tx, id).await.unwrap());
     clock.advance(Duration::from_millis(1980));
     let worker = store.worker("w", store.clone());
     let worker = worker.handle(work.slots(1), async move |attempt, _| {

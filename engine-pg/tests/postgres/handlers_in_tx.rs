@@ -7,14 +7,14 @@ use std::time::Duration;
 use alkstore::engine::{ClaimId, Outcome, Queues as _, Scope, Settlement};
 use alkstore::testing::Clock;
 use alkstore::worker::{Attempt, Done, Failure};
-use alkstore::{Policy, Queue, Store, Tx};
+use alkstore::{Policy, Queue, StopToken, Store, Tx};
 use alkstore_postgres::{Postgres, PostgresOptions};
 use rstest::rstest;
 use sqlx::Executor as _;
 
 use crate::bouncer::Bouncer;
 use crate::progress::Running;
-use crate::support::{database, enqueue, eventually, open, open_with, queue};
+use crate::support::{database, enqueue, eventually, open, open_with, queue, soon};
 
 async fn count_start(
     _: &mut Tx<Postgres>,
@@ -38,7 +38,8 @@ async fn a_job_that_has_waited_for_a_connection_follows_new_rules(
     );
     let tx = store.begin_tx().await.unwrap();
     let worker = store.worker("w", Arc::clone(&started));
-    let running = Running::start(worker.queue_tx(&queue(&store, "work").typed(), 1, count_start));
+    let running =
+        Running::start(worker.handle_tx(queue(&store, "work").typed().slots(1), count_start));
     let id = enqueue(&other, 0).await;
     let attempts = async || other.get_job(id).await.unwrap().map(|job| job.attempts);
     eventually(async || attempts().await == Some(1)).await;
@@ -90,7 +91,8 @@ async fn a_job_follows_a_pause_without_a_second_connection() {
     first.connection().execute("COMMIT").await.unwrap();
     let worker = store.worker("w", Arc::clone(&started));
     let id = enqueue(&other, 0).await;
-    let running = Running::start(worker.queue_tx(&queue(&store, "work").typed(), 1, count_start));
+    let running =
+        Running::start(worker.handle_tx(queue(&store, "work").typed().slots(1), count_start));
     let attempts = async || other.get_job(id).await.unwrap().map(|job| job.attempts);
     eventually(async || attempts().await == Some(1)).await;
     other.pause().await.unwrap();
@@ -111,7 +113,7 @@ async fn undo_own_cancel(
     tx.connection()
         .execute("INSERT INTO effects VALUES (1); SAVEPOINT s")
         .await?;
-    assert!(tx.cancel_tx("work", attempt.id).await?);
+    assert!(attempt.state.cancel_tx(tx, attempt.id).await?);
     tx.connection().execute("ROLLBACK TO s").await?;
     assert!(attempt.state.cancel(attempt.id).await?);
     Ok(Done)
@@ -126,8 +128,8 @@ async fn the_cancel_of_a_request_does_not_pass_for_that_of_the_handler() {
     enqueue(&work, 0).await;
     let worker = store
         .worker("w", (*work).clone())
-        .queue_tx(&work, 1, undo_own_cancel);
-    assert_eq!(worker.drain().await.unwrap().lost, 1);
+        .handle_tx(work.slots(1), undo_own_cancel);
+    assert_eq!(worker.drain_now().await.unwrap().lost, 1);
     assert_eq!(database.sql("SELECT count(*) FROM effects"), "0");
 }
 
@@ -138,23 +140,22 @@ async fn a_handler_that_has_waited_can_set_its_isolation_level() {
     let other = queue(&open(&database).await, "work");
     let tx = store.begin_tx().await.unwrap();
     let work = queue(&store, "work").typed::<i64>();
-    let running = Running::start(
-        store
-            .worker("w", ())
-            .queue_tx_fn(&work, 1, async |tx, _, _| {
-                tx.connection()
-                    .execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
-                    .await?;
-                let timeout: String = sqlx::query_scalar("SHOW lock_timeout")
-                    .fetch_one(tx.connection())
-                    .await?;
-                assert!(
-                    !["0", "20ms"].contains(&&*timeout),
-                    "a transaction has its own limit"
-                );
-                Ok(Done)
-            }),
-    );
+    let running = Running::start(store.worker("w", ()).handle_tx(
+        work.slots(1),
+        async |tx, _, _| {
+            tx.connection()
+                .execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+                .await?;
+            let timeout: String = sqlx::query_scalar("SHOW lock_timeout")
+                .fetch_one(tx.connection())
+                .await?;
+            assert!(
+                !["0", "20ms"].contains(&&*timeout),
+                "a transaction has its own limit"
+            );
+            Ok(Done)
+        },
+    ));
     let id = enqueue(&other, 0).await;
     let state = async || {
         other
@@ -222,4 +223,47 @@ async fn the_ack_of_a_batch_tells_the_claims_of_one_job_apart() {
     let scope = Scope::InTx(tx.connection());
     let landed = store.engine().settle_claims(scope, &acks).await.unwrap();
     assert_eq!(landed[..], [false, true, false]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_claim_overlaps_with_the_commit() {
+    let database = database();
+    let store = open(&database).await;
+    // The deferred constraint makes the handler's commit wait for `blocker`.
+    database.sql("CREATE TABLE gate (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)");
+    let mut blocker = store.begin_tx().await.unwrap();
+    blocker
+        .connection()
+        .execute("INSERT INTO gate VALUES (1)")
+        .await
+        .unwrap();
+    let work = queue(&store, "work").typed();
+    let ids = work.each(&[true, false]).send().await.unwrap();
+    let second = StopToken::new();
+    // Without prefetch, only a free slot leads to a claim.
+    let source = work.slots(1).no_prefetch();
+    let worker =
+        store
+            .worker("w", second.clone())
+            .handle_tx(source, async |tx, attempt, is_first| {
+                if is_first {
+                    tx.connection()
+                        .execute("INSERT INTO gate VALUES (1)")
+                        .await?;
+                } else {
+                    attempt.state.cancel();
+                }
+                Ok(Done)
+            });
+    let stop = StopToken::new();
+    let run = tokio::spawn(worker.run(stop.clone()));
+    soon(second.cancelled()).await;
+    let first = work.get_job(ids[0]).await.unwrap().unwrap();
+    assert_eq!(
+        (first.state, first.claims),
+        (alkstore::JobState::Processing, 1)
+    );
+    blocker.rollback().await.unwrap();
+    stop.cancel();
+    assert_eq!(soon(run).await.unwrap().unwrap().done, 2);
 }

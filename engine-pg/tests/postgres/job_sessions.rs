@@ -41,13 +41,13 @@ async fn scanned(
     for how in [Keep, Replace, Replace] {
         ask(&mut tx, work, 2, how).await;
     }
-    assert!(tx.cancel_unique_tx("work", "k").await.unwrap());
+    assert!(work.cancel_unique_tx(&mut tx, "k").await.unwrap());
     let text = "SELECT alkstore.enqueue('work', 1, unique_key => 'k', group_key => 'g')";
     let id = sqlx::query_scalar(text)
         .fetch_one(tx.connection())
         .await
         .unwrap();
-    assert!(tx.cancel_tx("work", id).await.unwrap());
+    assert!(work.cancel_tx(&mut tx, id).await.unwrap());
     let after = rows(&mut tx).await;
     tx.connection().execute("COMMIT").await.unwrap();
     after - before

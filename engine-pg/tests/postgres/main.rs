@@ -1,8 +1,4 @@
 //! The contract suite on Postgres, and tests of what only this engine has.
-#![allow(
-    deprecated,
-    reason = "the deprecated calls must keep working, and take the same path as their successors"
-)]
 #![forbid(unsafe_code)]
 #![allow(
     clippy::unwrap_used,

@@ -119,9 +119,17 @@ async fn rights_survive_a_migration() {
     assert_works(&store).await;
     let work = queue(&store, "unique");
     for outcome in [EnqueueOutcome::New, EnqueueOutcome::WillRunAgain] {
-        let opts = EnqueueOpts::default();
-        let enqueued = work.enqueue_unique("k", &1, opts, OnConflict::RunAgain);
-        assert_eq!(enqueued.await.unwrap().outcome, outcome);
+        assert_eq!(
+            work.clone()
+                .typed()
+                .job(&1)
+                .unique("k", OnConflict::RunAgain)
+                .send()
+                .await
+                .unwrap()
+                .outcome,
+            outcome
+        );
         work.claim_one("w").await.unwrap();
     }
     work.sweep_expired().await.unwrap();
@@ -164,8 +172,13 @@ async fn functions_are_those_of_their_schema() {
         let store = open_with(&database, PostgresOptions::new().schema("renamed")).await;
         let work = queue(&store, "work");
         for _ in 0..2 {
-            let opts = EnqueueOpts::default();
-            let enqueued = work.enqueue_unique("k", &1, opts, OnConflict::Keep).await;
+            let enqueued = work
+                .clone()
+                .typed()
+                .job(&1)
+                .unique("k", OnConflict::Keep)
+                .send()
+                .await;
             assert_eq!(enqueued.unwrap().outcome, EnqueueOutcome::New);
             let job = work.claim_one("w").await.unwrap().unwrap();
             assert!(job.ack().await.unwrap());
@@ -190,9 +203,17 @@ async fn a_tool_can_run_the_migrations_for_a_store_that_only_checks() {
     }
     let store = Store::new(options().open(&database.url()).await.unwrap());
     let work = queue(&store, "work");
-    let opts = EnqueueOpts::default();
-    let enqueued = work.enqueue_unique("k", "1", opts, OnConflict::Keep);
-    assert_eq!(enqueued.await.unwrap().outcome, EnqueueOutcome::New);
+    assert_eq!(
+        work.clone()
+            .typed()
+            .job(&"1")
+            .unique("k", OnConflict::Keep)
+            .send()
+            .await
+            .unwrap()
+            .outcome,
+        EnqueueOutcome::New
+    );
     assert!(
         work.claim_one("w")
             .await

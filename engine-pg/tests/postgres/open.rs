@@ -329,7 +329,7 @@ async fn sequences_behind_their_tables_are_repaired() {
     let database = empty_database();
     let store = open(&database).await;
     let jobs = queue(&store, "jobs");
-    let last = jobs.enqueue_batch(&[1; 2500], EnqueueOpts::default()).await;
+    let last = jobs.clone().typed().each(&[1; 2500]).send().await;
     let last = last.unwrap().pop().unwrap();
     store.stream("stream").unwrap().publish(&1).await.unwrap();
     let held = store.try_lock("held", "me", 9).await.unwrap().unwrap();
@@ -349,7 +349,7 @@ async fn sequences_behind_their_tables_are_repaired() {
     );
     let store = open(&database).await;
     let jobs = queue(&store, "jobs");
-    let ids = jobs.enqueue_batch(&[1; 2500], EnqueueOpts::default()).await;
+    let ids = jobs.clone().typed().each(&[1; 2500]).send().await;
     assert!(ids.unwrap()[0] > last);
     assert_eq!(store.stream("new").unwrap().publish(&1).await.unwrap(), 1);
     let lock = store.try_lock("other", "me", 9).await.unwrap().unwrap();

@@ -57,10 +57,7 @@ async fn a_thousand_callers_wait_without_a_connection() -> alkstore::Result<()> 
     let work = queue(&store, "work");
     work.set_policy(Policy::default().keep_done(hour)).await?;
     let mut waits = Vec::new();
-    for id in work
-        .enqueue_batch(&[1; 1000], EnqueueOpts::default())
-        .await?
-    {
+    for id in work.clone().typed().each(&[1; 1000]).send().await? {
         let work = work.clone();
         waits.push(tokio::spawn(async move { work.wait(id, hour).await }));
         store.ping().await?;

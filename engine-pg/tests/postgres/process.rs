@@ -2,7 +2,7 @@
 
 use std::process::{Child, Command, Stdio};
 
-use alkstore::{EnqueueOpts, QueueOpts, Store};
+use alkstore::{QueueOpts, Store};
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::Postgres;
 
@@ -83,7 +83,9 @@ async fn processes_ack_each_job_once() {
     let store = open(&database).await;
     let payloads: Vec<_> = (0..JOBS).collect();
     queue(&store, "work")
-        .enqueue_batch(&payloads, EnqueueOpts::default())
+        .typed()
+        .each(&payloads)
+        .send()
         .await
         .unwrap();
     succeeded((0..4).map(|_| start("drain", &database)).collect());

@@ -38,13 +38,21 @@ pub(crate) async fn ask(
     n: i64,
     how: OnConflict,
 ) -> EnqueueOutcome {
-    let asked = work.enqueue_unique_tx(tx, "k", &n, EnqueueOpts::default(), how);
-    soon(asked).await.unwrap().outcome
+    soon(work.clone().typed().job(&n).unique("k", how).send_tx(tx))
+        .await
+        .unwrap()
+        .outcome
 }
 
 pub(crate) async fn put(work: &Queue<Postgres>) -> i64 {
-    let job = work.enqueue_unique("k", &0, EnqueueOpts::default(), Keep);
-    job.await.unwrap().id
+    work.clone()
+        .typed()
+        .job(&0)
+        .unique("k", Keep)
+        .send()
+        .await
+        .unwrap()
+        .id
 }
 
 /// The first transaction holds the job back. Once a claim has skipped it, no later one does.
@@ -65,10 +73,12 @@ async fn a_job_starts_and_ends_while_transactions_on_its_key_overlap(
     }
     let begin = async |n: i64| {
         let mut tx = store.begin_tx().await.unwrap();
+        #[expect(deprecated, reason = "covers the calls that take `EnqueueOpts`")]
         let asked = work.enqueue_unique_tx(&mut tx, "k", &n, opts.clone(), how);
         let outcome = soon(asked).await.unwrap().outcome;
         (tx, outcome)
     };
+    #[expect(deprecated, reason = "covers the calls that take `EnqueueOpts`")]
     let id = work
         .enqueue_unique("k", &0, opts.clone(), Keep)
         .await
@@ -98,8 +108,14 @@ async fn a_run_that_commits_after_the_end_of_its_job_wakes_the_queue() {
     let database = database();
     let (store, other) = (open(&database).await, open(&database).await);
     let work = queue(&store, "work");
-    let opts = EnqueueOpts::default().unique_for(Duration::from_secs(999));
-    work.enqueue_unique("k", &0, opts, Keep).await.unwrap();
+    work.clone()
+        .typed()
+        .job(&0)
+        .unique("k", Keep)
+        .unique_for(Duration::from_secs(999))
+        .send()
+        .await
+        .unwrap();
     let job = work.claim_one("w").await.unwrap().unwrap();
     let mut tx = store.begin_tx().await.unwrap();
     assert_eq!(ask(&mut tx, &work, 1, RunAgain).await, WillRunAgain);
@@ -137,7 +153,7 @@ async fn requests_that_lock_a_key_and_a_row_in_one_order_commit(
         let mut tx = store.begin_tx().await.unwrap();
         match call {
             Some(how) => _ = ask(&mut tx, &work, 2, how).await,
-            None => assert!(tx.cancel_unique_tx("work", "k").await.unwrap()),
+            None => assert!(work.cancel_unique_tx(&mut tx, "k").await.unwrap()),
         }
         tx.connection().execute(update).await.unwrap();
         tx.commit().await.unwrap();
@@ -201,7 +217,7 @@ async fn calls_on_one_key_never_deadlock(#[values(false, true)] is_claimed: bool
             for call in [first, second] {
                 match call {
                     Some(how) => _ = ask(&mut tx, &work, 1, how).await,
-                    None => _ = tx.cancel_unique_tx(work.name(), "k").await?,
+                    None => _ = work.cancel_unique_tx(&mut tx, "k").await?,
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -224,7 +240,7 @@ async fn an_open_cancel_holds_up_only_its_job() {
     let database = database();
     let store = open(&database).await;
     let leased = |name, seconds| {
-        let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(seconds));
+        let opts = QueueOpts::default().lease(Duration::from_secs(seconds));
         store.queue(name, opts).unwrap().typed::<i64>()
     };
     let (work, other) = (leased("work", 300), leased("other", 2));
@@ -246,18 +262,16 @@ async fn an_open_cancel_holds_up_only_its_job() {
             }
         }
     };
-    let worker = store.worker("w", ()).queue(&work, 8, wait_for(&go));
-    let running = Running::start(worker.queue(&other, 1, wait_for(&end)));
+    let worker = store.worker("w", ()).handle(work.slots(8), wait_for(&go));
+    let running = Running::start(worker.handle(other.slots(1), wait_for(&end)));
     eventually(async || started.load(SeqCst) == 2).await;
     let mut tx = store.begin_tx().await.unwrap();
-    assert!(tx.cancel_tx("work", held).await.unwrap());
+    assert!(work.cancel_tx(&mut tx, held).await.unwrap());
     go.cancel();
-    work.enqueue_batch(&[1; 200], EnqueueOpts::default())
-        .await
-        .unwrap();
+    work.each(&[1; 200]).send().await.unwrap();
     eventually(async || database.sql("SELECT count(*) FROM alkstore.jobs") == "2").await;
     // A cancel makes the worker send a heartbeat for the locked job. The lease of the other one passes meanwhile.
-    let delayed = work.enqueue(&1, EnqueueOpts::default().delay(Duration::from_secs(999)));
+    let delayed = work.job(&1).delay(Duration::from_secs(999)).send();
     work.cancel(delayed.await.unwrap()).await.unwrap();
     tokio::time::sleep(Duration::from_secs(4)).await;
     end.cancel();
@@ -299,10 +313,10 @@ async fn a_handler_gives_way_to_a_request(#[values(false, true)] has_key: bool) 
     };
     let (work, updated, go) = (work, StopToken::new(), StopToken::new());
     let worker = store.worker("w", (work.clone(), updated.clone(), go.clone()));
-    let running = Running::start(worker.queue_tx(&work.clone().typed(), 1, remind));
+    let running = Running::start(worker.handle_tx(work.clone().typed().slots(1), remind));
     soon(updated.cancelled()).await;
     let mut tx = store.begin_tx().await.unwrap();
-    assert!(tx.cancel_tx("work", id).await.unwrap());
+    assert!(work.cancel_tx(&mut tx, id).await.unwrap());
     let (deleted, ()) = tokio::join!(tx.connection().execute("DELETE FROM bookings"), async {
         eventually(async || database.sql(WAITS) == "1").await;
         go.cancel();
@@ -337,7 +351,7 @@ async fn a_handler_and_a_request_both_let_a_job_run_again() {
     let (work, asked, go) = (queue(&store, "work"), StopToken::new(), StopToken::new());
     put(&work).await;
     let worker = store.worker("w", (work.clone(), asked.clone(), go.clone()));
-    let running = Running::start(worker.queue_tx(&work.clone().typed(), 1, run_again));
+    let running = Running::start(worker.handle_tx(work.clone().typed().slots(1), run_again));
     soon(asked.cancelled()).await;
     let mut tx = store.begin_tx().await.unwrap();
     tokio::join!(ask(&mut tx, &work, 2, RunAgain), async {
@@ -410,7 +424,7 @@ async fn a_locked_job_makes_the_worker_of_a_rated_queue_pause() {
         .unwrap();
     let id = enqueue(&work, 0).await;
     let mut tx = store.begin_tx().await.unwrap();
-    tx.cancel_tx("work", id).await.unwrap();
+    work.cancel_tx(&mut tx, id).await.unwrap();
     assert!(work.claim_one("w").await.unwrap().is_none());
     let pause = store.engine().next_ready("work").await.unwrap().unwrap();
     assert!(pause >= Duration::from_millis(40), "{pause:?}");

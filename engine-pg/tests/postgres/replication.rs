@@ -19,7 +19,8 @@ async fn draw(store: &Store<Postgres>) -> (i64, i64) {
 }
 
 async fn append(store: &Store<Postgres>, number: i64) {
-    let appended = store.with_tx(async |tx| tx.append_tx("old", None, &number).await);
+    let old = store.stream("old").unwrap().typed();
+    let appended = store.with_tx(async |tx| old.event(&number).send_tx(tx).await);
     appended.await.unwrap();
 }
 

@@ -45,7 +45,10 @@ async fn an_operation_takes_one_round_trip() {
     }
     let plain = EnqueueOpts::default;
     one_round_trip!("enqueue", work.enqueue(&1, plain()));
-    one_round_trip!("enqueue_batch", work.enqueue_batch(&[1; 1500], plain()));
+    one_round_trip!(
+        "enqueue_batch",
+        work.clone().typed().each(&[1; 1500]).send()
+    );
     let (typed, mut tx) = (
         queue(&store, "typed").typed(),
         store.begin_tx().await.unwrap(),
@@ -78,7 +81,10 @@ async fn an_operation_takes_one_round_trip() {
     one_round_trip!("cancel", work.cancel(0));
     one_round_trip!("get_job", work.get_job(0));
     one_round_trip!("publish", stream.publish(&1));
-    one_round_trip!("publish_batch", stream.publish_batch(&[(None, 1); 1500]));
+    one_round_trip!(
+        "publish_batch",
+        stream.clone().typed().each(&[1; 1500]).send()
+    );
     one_round_trip!("read_since", stream.read_since(0, 1000));
     one_round_trip!("save_offset", stream.save_offset("c", 1));
     one_round_trip!("get_offset", stream.get_offset("c"));
@@ -120,6 +126,23 @@ async fn an_operation_takes_one_round_trip() {
     runs.job(&()).send().await.unwrap();
     let drained = worker.drain_now().await.unwrap();
     assert_eq!((drained.done, drained.failures), (1, vec![]));
+    // A plain job's ack travels with the commit, so `handle_tx` adds only `BEGIN` and `COMMIT`.
+    let acks = queue(&store, "acks").typed();
+    acks.each(&[(); 8]).send().await.unwrap();
+    let (sender, starts) = std::sync::mpsc::channel();
+    let worker = store.worker("w", Arc::clone(&relay.round_trips)).handle_tx(
+        acks.slots(8),
+        async move |_, attempt, ()| {
+            sender.send(attempt.state.load(Ordering::Acquire))?;
+            Ok(())
+        },
+    );
+    assert_eq!(worker.drain_now().await.unwrap().done, 8);
+    let starts = Vec::from_iter(starts.try_iter());
+    assert_eq!(
+        starts.windows(2).map(|pair| pair[1] - pair[0]).min(),
+        Some(2)
+    );
 }
 
 /// A port that relays to a server. Its sessions must not be encrypted.

@@ -347,9 +347,7 @@ async fn a_full_notify_queue_delays_only_wakes() {
     ];
     let stuck = fill_notify_queue(&server, &database).await;
     enqueue(&jobs, 1).await;
-    jobs.enqueue_batch(&[1; 5], EnqueueOpts::default())
-        .await
-        .unwrap();
+    jobs.clone().typed().each(&[1; 5]).send().await.unwrap();
     store.stream("stream").unwrap().publish(&1).await.unwrap();
     let spec = ScheduleOpts::default();
     store

@@ -15,7 +15,14 @@ const STAGED: &str = "SELECT count(*) FROM alkstore.staged_events";
 async fn append(store: &Store<Postgres>, stream: &str, events: i64) {
     let mut tx = store.begin_tx().await.unwrap();
     for n in 0..events {
-        tx.append_tx(stream, None, &n).await.unwrap();
+        store
+            .stream(stream)
+            .unwrap()
+            .typed()
+            .event(&n)
+            .send_tx(&mut tx)
+            .await
+            .unwrap();
     }
     tx.commit().await.unwrap();
 }
@@ -141,7 +148,14 @@ async fn cost(holds_snapshot: bool) -> (Duration, i64) {
     };
     let mut tx = store.begin_tx().await.unwrap();
     let before: i64 = passed().fetch_one(tx.connection()).await.unwrap();
-    tx.append_tx("s", None, &0).await.unwrap();
+    store
+        .stream("s")
+        .unwrap()
+        .typed()
+        .event(&0)
+        .send_tx(&mut tx)
+        .await
+        .unwrap();
     assert_eq!(tx.read_since_tx("s", events, 9).await.unwrap().len(), 1);
     let after: i64 = passed().fetch_one(tx.connection()).await.unwrap();
     (took, after - before)

@@ -39,7 +39,14 @@ async fn appender() {
             .await
             .unwrap();
         for n in 0..size {
-            tx.append_tx("s", None, &(id, n)).await.unwrap();
+            store
+                .stream("s")
+                .unwrap()
+                .typed()
+                .event(&(id, n))
+                .send_tx(&mut tx)
+                .await
+                .unwrap();
         }
         let longest = if fastrand::u8(..50) == 0 { 400 } else { 8 };
         sleep(Duration::from_millis(fastrand::u64(..longest))).await;

@@ -212,7 +212,14 @@ async fn an_own_append_does_not_hide_many_of_others() {
     let database = database();
     let store = open(&database).await;
     let mut tx = store.begin_tx().await.unwrap();
-    tx.append_tx("s", None, &0).await.unwrap();
+    store
+        .stream("s")
+        .unwrap()
+        .typed()
+        .event(&0)
+        .send_tx(&mut tx)
+        .await
+        .unwrap();
     append(&database, "s", 3000);
     tx.publish_tx("s", &0).await.unwrap();
     tx.rollback().await.unwrap();
@@ -259,7 +266,14 @@ async fn appends_that_nobody_reads_get_their_offsets_in_the_background() {
     let store = open(&database).await;
     let mut tx = store.begin_tx().await.unwrap();
     for n in 0..1000 {
-        tx.append_tx("s", None, &n).await.unwrap();
+        store
+            .stream("s")
+            .unwrap()
+            .typed()
+            .event(&n)
+            .send_tx(&mut tx)
+            .await
+            .unwrap();
     }
     tx.commit().await.unwrap();
     eventually(async || database.sql(STAGED) == "0").await;
@@ -278,7 +292,16 @@ async fn writes_in_a_transaction_need_no_second_connection() {
         store.begin_tx().await.unwrap(),
         store.begin_tx().await.unwrap(),
     );
-    soon(tx.append_tx("s", None, &1)).await.unwrap();
+    soon(
+        store
+            .stream("s")
+            .unwrap()
+            .typed()
+            .event(&1)
+            .send_tx(&mut tx),
+    )
+    .await
+    .unwrap();
     // Only another connection can give offsets that outlast a rollback.
     assert!(
         soon(tx.read_since_tx("read", 0, 9))
@@ -299,8 +322,11 @@ async fn first_uses_in_several_snapshots_all_commit() {
         let mut connections = [begin(&url, level).await, begin(&url, level).await];
         for connection in &mut connections {
             store
-                .join_tx(connection)
-                .append_tx("s", None, &1)
+                .stream("s")
+                .unwrap()
+                .typed()
+                .event(&1)
+                .send_tx(&mut store.join_tx(connection))
                 .await
                 .unwrap();
             run(connection, &format!("SELECT alkstore.{first_use}; COMMIT")).await;
@@ -326,9 +352,23 @@ async fn no_plan_in_a_transaction_scans_a_table() {
     for _ in 0..2 {
         tx.read_since_tx("s", 0, 9).await.unwrap();
         tx.publish_tx("s", &1).await.unwrap();
-        tx.append_tx("s", None, &1).await.unwrap();
+        store
+            .stream("s")
+            .unwrap()
+            .typed()
+            .event(&1)
+            .send_tx(&mut tx)
+            .await
+            .unwrap();
         tx.read_from_consumer_tx("s", "c", 9).await.unwrap();
-        tx.append_tx("s", None, &1).await.unwrap();
+        store
+            .stream("s")
+            .unwrap()
+            .typed()
+            .event(&1)
+            .send_tx(&mut tx)
+            .await
+            .unwrap();
         tx.publish_tx("s", &1).await.unwrap();
         tx.get_offset_tx("s", "c").await.unwrap();
         tx.save_offset_tx("s", "c", 1).await.unwrap();

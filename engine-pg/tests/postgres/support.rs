@@ -130,7 +130,10 @@ pub(crate) async fn assert_works(store: &Store<Postgres>) {
     assert!(wakes.recv().await.is_some());
     assert_eq!(
         queue
-            .enqueue_batch(&[1; 3], EnqueueOpts::default())
+            .clone()
+            .typed()
+            .each(&[1; 3])
+            .send()
             .await
             .unwrap()
             .len(),

@@ -18,9 +18,16 @@ use EnqueueOutcome::{Kept, New, WillRunAgain};
 use OnConflict::{Keep, Replace, RunAgain};
 
 async fn unique(queue: &Queue<Postgres>, payload: i64, on_conflict: OnConflict) -> Enqueued {
-    let opts = EnqueueOpts::default();
-    let enqueued = queue.enqueue_unique("k", &payload, opts, on_conflict);
-    soon(enqueued).await.unwrap()
+    soon(
+        queue
+            .clone()
+            .typed()
+            .job(&payload)
+            .unique("k", on_conflict)
+            .send(),
+    )
+    .await
+    .unwrap()
 }
 
 async fn claim(queue: &Queue<Postgres>) -> JobHandle<Postgres> {
@@ -52,8 +59,12 @@ async fn a_kept_job_is_claimed_after_the_commit() {
         store.begin_tx().await.unwrap(),
     ];
     for tx in [&mut first, &mut second] {
-        let kept = work.enqueue_unique_tx(tx, "k", &2, EnqueueOpts::default(), Keep);
-        assert_eq!(soon(kept).await.unwrap(), Enqueued::new(id, Kept));
+        assert_eq!(
+            soon(work.clone().typed().job(&2).unique("k", Keep).send_tx(tx))
+                .await
+                .unwrap(),
+            Enqueued::new(id, Kept)
+        );
     }
     assert_eq!(unique(&work, 3, Keep).await.outcome, Kept);
     let mut wakes = work.listen().await.unwrap();
@@ -73,9 +84,7 @@ async fn heartbeats_of_many_claims_do_not_wait_for_a_locked_one() {
     let database = database();
     let store = open(&database).await;
     let work = queue(&store, "work");
-    work.enqueue_batch(&[1; 3], EnqueueOpts::default())
-        .await
-        .unwrap();
+    work.clone().typed().each(&[1; 3]).send().await.unwrap();
     let jobs = work.claim_batch("w", 3).await.unwrap();
     let id = |job: &JobHandle<Postgres>| (job.id, job.claims);
     let ids: Vec<_> = jobs.iter().map(id).chain([(7, 7)]).collect();
@@ -123,11 +132,15 @@ async fn conflicts_under_repeatable_read_are_transient_errors() {
         let mut tx = store.join_tx(&mut connection);
         let error = match (&job, change) {
             (Some(job), "next run") => soon(tx.ack_tx(job)).await.map(drop),
-            _ => {
-                let opts = EnqueueOpts::default();
-                let replaced = work.enqueue_unique_tx(&mut tx, "k", &3, opts, RunAgain);
-                soon(replaced).await.map(drop)
-            }
+            _ => soon(
+                work.clone()
+                    .typed()
+                    .job(&3)
+                    .unique("k", RunAgain)
+                    .send_tx(&mut tx),
+            )
+            .await
+            .map(drop),
         };
         let error = error.expect_err(change);
         assert!(error.is_transient(), "{change}: {error}");
@@ -168,9 +181,15 @@ async fn a_sweep_deletes_keys_whose_time_is_over() {
     let store = open(&database).await;
     let work = queue(&store, "work");
     let keys: Vec<_> = (0..KEYS).map(|n| n.to_string()).collect();
-    let jobs: Vec<_> = keys.iter().map(|key| (key.as_str(), 1)).collect();
-    let opts = EnqueueOpts::default().unique_for(Duration::from_secs(1000));
-    let enqueued = work.enqueue_unique_batch(&jobs, opts, Keep).await.unwrap();
+    let enqueued = work
+        .clone()
+        .typed()
+        .each(&keys)
+        .unique_by(String::as_str, Keep)
+        .unique_for(Duration::from_secs(1000))
+        .send()
+        .await
+        .unwrap();
     assert!(enqueued.iter().all(|job| job.outcome == New));
     let claims = work.claim_batch("w", 9999).await.unwrap();
     assert_eq!(work.ack_batch(&claims).await.unwrap(), KEYS);
@@ -300,10 +319,14 @@ async fn no_interleaving_makes_two_live_jobs_of_a_key() {
 }
 
 fn random_queue(store: &Store<Postgres>) -> Queue<Postgres> {
-    let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(1));
+    let opts = QueueOpts::default().lease(Duration::from_secs(1));
     store.queue("work", opts.max_attempts(2)).unwrap()
 }
 
+#[expect(
+    deprecated,
+    reason = "the builder rounds times up and rejects expired jobs"
+)]
 fn random_enqueue(random: &mut fastrand::Rng) -> (EnqueueOpts, OnConflict) {
     let mut opts = EnqueueOpts::default().unique_for(Duration::from_secs(random.u64(0..2)));
     if random.bool() {
@@ -313,6 +336,10 @@ fn random_enqueue(random: &mut fastrand::Rng) -> (EnqueueOpts, OnConflict) {
     (opts, policies[random.usize(0..3)])
 }
 
+#[expect(
+    deprecated,
+    reason = "the builder rounds times up and rejects expired jobs"
+)]
 async fn enqueue_some(store: &Store<Postgres>, random: &mut fastrand::Rng) {
     let mut jobs = [("a", 1), ("b", 2), ("c", 3), ("a", 4), ("d", 5)];
     random.shuffle(&mut jobs);
@@ -323,6 +350,10 @@ async fn enqueue_some(store: &Store<Postgres>, random: &mut fastrand::Rng) {
     assert_eq!(enqueued.unwrap().len(), jobs.len());
 }
 
+#[expect(
+    deprecated,
+    reason = "the builder rounds times up and rejects expired jobs"
+)]
 async fn enqueue_in_tx(store: &Store<Postgres>, random: &mut fastrand::Rng) {
     let work = random_queue(store);
     let claimed = match random.bool() {
@@ -373,13 +404,19 @@ async fn one_call_acks_many_jobs_with_keys() {
     let store = open(&database).await;
     let (other, work) = (queue(&store, "other"), queue(&store, "work"));
     other
-        .enqueue_batch(&vec![1; 50_000], EnqueueOpts::default())
+        .clone()
+        .typed()
+        .each(&vec![1; 50_000])
+        .send()
         .await
         .unwrap();
     database.sql("ANALYZE");
     let keys = Vec::from_iter((0..KEYS).map(|n| n.to_string()));
-    let jobs = Vec::from_iter(keys.iter().map(|key| (key.as_str(), 1)));
-    work.enqueue_unique_batch(&jobs, EnqueueOpts::default(), Keep)
+    work.clone()
+        .typed()
+        .each(&keys)
+        .unique_by(String::as_str, Keep)
+        .send()
         .await
         .unwrap();
     let claims = work.claim_batch("w", i64::MAX).await.unwrap();

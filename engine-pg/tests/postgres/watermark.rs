@@ -57,7 +57,7 @@ impl Processes {
         let name = format!("work-{sequence}");
         let store = &self.stores[self.random.usize(..self.stores.len())];
         let options = QueueOpts::default().max_attempts(1000);
-        let options = options.visibility_timeout(Duration::from_secs(2));
+        let options = options.lease(Duration::from_secs(2));
         store.queue(&name, options).unwrap()
     }
 
@@ -70,6 +70,10 @@ impl Processes {
         }
     }
 
+    #[expect(
+        deprecated,
+        reason = "the builder rounds times up and rejects expired jobs"
+    )]
     async fn step(&mut self) {
         let (queue, options) = (self.queue(), self.options());
         match self.random.u8(..100) {

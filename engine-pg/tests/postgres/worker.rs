@@ -47,8 +47,8 @@ async fn a_transaction_that_the_server_ends_counts_as_an_attempt() {
     let id = enqueue(&work, 1).await;
     let summary = store
         .worker("w", ())
-        .queue_tx(&work, 1, idle)
-        .drain()
+        .handle_tx(work.slots(1), idle)
+        .drain_now()
         .await
         .unwrap();
     assert_eq!((summary.retried, summary.dead), (1, 1));
@@ -87,11 +87,11 @@ async fn failed_attempts_are_logged_without_payloads_and_without_a_flood() {
         .unwrap();
     let worker = store
         .worker("w", ())
-        .queue(&work.clone().typed(), 8, async |_, _: i64| {
+        .handle(work.clone().typed().slots(8), async |_, _: i64| {
             Err::<Done, _>("no route".into())
         });
     let id = enqueue(&work, 1).await;
-    worker.drain().await.unwrap();
+    worker.drain_now().await.unwrap();
     for (attempt, line) in [
         (1, "a job failed and is retried"),
         (2, "a job failed and is retried"),
@@ -102,10 +102,13 @@ async fn failed_attempts_are_logged_without_payloads_and_without_a_flood() {
             1
         );
     }
-    work.enqueue_batch(&["secret"; 100], EnqueueOpts::default())
+    work.clone()
+        .typed()
+        .each(&["secret"; 100])
+        .send()
         .await
         .unwrap();
-    assert_eq!(worker.drain().await.unwrap().dead, 100);
+    assert_eq!(worker.drain_now().await.unwrap().dead, 100);
     assert_eq!((log.count("not of the type"), log.count("secret")), (37, 0));
 }
 
@@ -133,7 +136,9 @@ async fn a_warning_has_the_causes_of_its_error() {
     database.sql("DROP TABLE alkstore.paused_queues");
     let worker = store
         .worker("w", ())
-        .queue(&queue(&store, "work").typed(), 1, async |_, ()| Ok(Done));
+        .handle(queue(&store, "work").typed().slots(1), async |_, ()| {
+            Ok(Done)
+        });
     tokio::select! {
         ended = worker.run(StopToken::new()) => panic!("{ended:?}"),
         () = eventually(async || log.count("claiming jobs failed") > 0) => {}
@@ -152,15 +157,13 @@ async fn jobs_that_are_claimed_for_a_blocked_runtime_keep_their_lease() {
          CREATE TRIGGER slowly BEFORE UPDATE OF attempts ON alkstore.jobs
             FOR EACH ROW WHEN (new.payload = '2') EXECUTE FUNCTION slowly()",
     );
-    let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(2));
+    let opts = QueueOpts::default().lease(Duration::from_secs(2));
     let work = store.queue("work", opts).unwrap().typed();
-    work.enqueue_batch(&[0, 1, 2], EnqueueOpts::default())
-        .await
-        .unwrap();
+    work.each(&[0, 1, 2]).send().await.unwrap();
     let stop = StopToken::new();
     let worker = store
         .worker("w", stop.clone())
-        .queue(&work, 2, async |attempt, n| {
+        .handle(work.slots(2), async |attempt, n| {
             if n == 1 {
                 tokio::time::sleep(Duration::from_millis(150)).await;
                 std::thread::sleep(Duration::from_secs(3));
@@ -235,6 +238,10 @@ async fn a_failed_delivery_and_a_sweep_are_logged() {
 }
 
 #[tokio::test]
+#[expect(
+    deprecated,
+    reason = "the builder rounds times up and rejects expired jobs"
+)]
 async fn a_claim_logs_the_jobs_that_have_expired() {
     let (database, log) = (database(), Warnings::capture());
     let work = queue(&open(&database).await, "work");

@@ -2,10 +2,6 @@
 //!
 //! `.ci/sqlite-versions` also runs it on the system's SQLite.
 
-#![allow(
-    deprecated,
-    reason = "the deprecated calls must keep working, and take the same path as their successors"
-)]
 #![cfg(target_os = "linux")]
 #![allow(
     clippy::expect_used,

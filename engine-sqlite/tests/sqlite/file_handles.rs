@@ -87,7 +87,7 @@ async fn run_one_job<E: Engine>(store: Store<E>) {
     enqueued.expect("enqueued");
     let stop = StopToken::new();
     let worker = store.worker("w", stop.clone()).schedules();
-    let worker = worker.queue(&queue.typed::<()>(), 1, async |attempt, ()| {
+    let worker = worker.handle(queue.typed::<()>().slots(1), async |attempt, ()| {
         attempt.state.cancel();
         Ok(Done)
     });

@@ -1,10 +1,6 @@
 //! The contract suite on SQLite, and tests of this engine's own promises.
 
 #![allow(
-    deprecated,
-    reason = "the deprecated calls must keep working, and take the same path as their successors"
-)]
-#![allow(
     clippy::expect_used,
     clippy::panic,
     reason = "a panic is how a test fails, in its helpers too"

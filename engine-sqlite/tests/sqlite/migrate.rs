@@ -97,8 +97,18 @@ async fn check(files: &Files) {
     }
     let next = engine.next_ready("q").await.expect("read");
     assert!(next.is_some_and(|next| next.as_secs() < 31), "{next:?}");
-    let unique = queue.enqueue_unique("k", "new", EnqueueOpts::default(), OnConflict::Keep);
-    assert_eq!(unique.await.expect("enqueued").id, 10);
+    assert_eq!(
+        queue
+            .clone()
+            .typed()
+            .job(&"new")
+            .unique("k", OnConflict::Keep)
+            .send()
+            .await
+            .expect("enqueued")
+            .id,
+        10
+    );
 
     let stream = store.stream("s").expect("a stream");
     assert_eq!(stream.publish("new").await.expect("published"), 3);
@@ -134,8 +144,14 @@ async fn a_tool_can_run_the_migrations_for_a_store_that_only_checks() {
     }
     let store = files.open_with(options()).await;
     let queue = store.queue("q", QueueOpts::default()).expect("a queue");
-    let enqueued = queue.enqueue_unique("k", "1", EnqueueOpts::default(), OnConflict::Keep);
-    enqueued.await.expect("enqueued");
+    queue
+        .clone()
+        .typed()
+        .job(&"1")
+        .unique("k", OnConflict::Keep)
+        .send()
+        .await
+        .expect("enqueued");
 }
 
 /// Earlier releases check only the version, and this one accepts later revisions.

@@ -361,7 +361,7 @@ async fn a_closed_database_is_one_file() {
         // Long enough for a checkpoint, which may still run.
         let payload = "x".repeat(100_000 + round * 1000);
         let batch = vec![&payload; 20];
-        let ids = queue.enqueue_batch(&batch, EnqueueOpts::default()).await;
+        let ids = queue.clone().typed().each(&batch).send().await;
         store.close().await;
         let copy = files.path("copy.db");
         std::fs::copy(files.database(), &copy).expect("a copy");

@@ -54,11 +54,14 @@ async fn checks_of_a_job_that_is_put_off_go_with_it() -> alkstore::Result<()> {
     );
     let mut id = 0;
     for n in 0..20 {
-        let opts = EnqueueOpts::default()
-            .group("a")
-            .delay(std::time::Duration::from_secs(1000 + n));
         id = work
-            .enqueue_unique("k", &n, opts, alkstore::OnConflict::Replace)
+            .clone()
+            .typed()
+            .job(&n)
+            .unique("k", alkstore::OnConflict::Replace)
+            .group("a")
+            .delay(std::time::Duration::from_secs(1000 + n))
+            .send()
             .await?
             .id;
     }

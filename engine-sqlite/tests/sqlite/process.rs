@@ -164,7 +164,10 @@ async fn each_job_goes_to_one_process() {
     let queue = store.queue("q", QueueOpts::default()).expect("a queue");
     let jobs = vec!["x"; 200];
     let mut ids = queue
-        .enqueue_batch(&jobs, EnqueueOpts::default())
+        .clone()
+        .typed()
+        .each(&jobs)
+        .send()
         .await
         .expect("enqueued");
     succeeded((0..4).map(|_| start("claim", &files.database())).collect());

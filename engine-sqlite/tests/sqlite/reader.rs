@@ -19,8 +19,13 @@ async fn a_write_in_memory_waits_for_a_reader_without_blocking_the_thread() {
     let engine = SqliteOptions::new().busy_timeout(limit).open(":memory:");
     let store = Store::new(engine.await.expect("it opens"));
     let queue = store.queue("q", QueueOpts::default()).expect("a queue");
-    let jobs = queue.enqueue_batch(&[0; JOBS], EnqueueOpts::default());
-    jobs.await.expect("enqueued");
+    queue
+        .clone()
+        .typed()
+        .each(&[0; JOBS])
+        .send()
+        .await
+        .expect("enqueued");
     let pool = store.engine().pool().clone();
     let mut rows = sqlx::query("SELECT * FROM __alkstore_jobs").fetch(&pool);
     rows.try_next().await.expect("read").expect("a row");

@@ -9,9 +9,15 @@ use sqlx::Executor as _;
 use crate::support::Files;
 
 async fn enqueue(queue: &Queue<Sqlite>, key: &str, payload: &str) -> EnqueueOutcome {
-    let opts = EnqueueOpts::default();
-    let enqueued = queue.enqueue_unique(key, payload, opts, OnConflict::RunAgain);
-    enqueued.await.expect("enqueued").outcome
+    queue
+        .clone()
+        .typed()
+        .job(&payload)
+        .unique(key, OnConflict::RunAgain)
+        .send()
+        .await
+        .expect("enqueued")
+        .outcome
 }
 
 /// A process of an earlier release can end unique jobs. It knows nothing of their keys.
@@ -53,6 +59,10 @@ async fn the_keys_of_jobs_that_an_earlier_release_ends_are_settled() {
 
 /// One statement that ends many jobs starts the next run of each, with ids that no job had.
 #[tokio::test]
+#[expect(
+    deprecated,
+    reason = "the builder rounds times up and rejects expired jobs"
+)]
 async fn the_next_runs_of_many_jobs_start_in_one_commit() {
     const JOBS: usize = 120;
     let (files, clock) = (Files::new(), Clock::stopped());

@@ -72,14 +72,10 @@ async fn a_query_over_the_run_limit_is_interrupted() {
         .queue("work", QueueOpts::default())
         .expect("a queue")
         .typed();
-    work.enqueue(&(), EnqueueOpts::default())
-        .await
-        .expect("enqueued");
-    let worker = store
-        .worker("w", ())
-        .run_limit(Duration::from_millis(100))
-        .abort_after(Duration::ZERO);
-    let drained = timeout(PATIENCE, worker.queue_tx(&work, 1, endless).drain()).await;
+    work.job(&()).send().await.expect("enqueued");
+    let worker = store.worker("w", ()).abort_after(Duration::ZERO);
+    let source = work.slots(1).run_limit(Duration::from_millis(100));
+    let drained = timeout(PATIENCE, worker.handle_tx(source, endless).drain_now()).await;
     assert_eq!(drained.expect("in time").expect("drained").retried, 1);
 }
 
@@ -88,22 +84,20 @@ async fn a_query_over_the_run_limit_is_interrupted() {
 async fn a_claim_outlasts_a_transaction_of_another_process() {
     let files = Files::new();
     let (store, rival) = (files.open_with(short_timeout()).await, files.open().await);
-    let opts = QueueOpts::default().visibility_timeout(Duration::from_secs(1));
+    let opts = QueueOpts::default().lease(Duration::from_secs(1));
     let [work, theirs] =
         [&store, &rival].map(|store| store.queue("work", opts.clone()).expect("a queue").typed());
-    work.enqueue(&(), EnqueueOpts::default())
-        .await
-        .expect("enqueued");
+    work.job(&()).send().await.expect("enqueued");
     let (started, stop) = (StopToken::new(), StopToken::new());
-    let worker =
-        store
-            .worker("w", (started.clone(), stop.clone()))
-            .queue(&work, 1, async |attempt, ()| {
-                attempt.state.0.cancel();
-                attempt.state.1.cancelled().await;
-                assert!(!attempt.cancel.is_cancelled());
-                Ok(Done)
-            });
+    let worker = store.worker("w", (started.clone(), stop.clone())).handle(
+        work.slots(1),
+        async |attempt, ()| {
+            attempt.state.0.cancel();
+            attempt.state.1.cancelled().await;
+            assert!(!attempt.cancel.is_cancelled());
+            Ok(Done)
+        },
+    );
     let run = tokio::spawn(worker.run(stop.clone()));
     started.cancelled().await;
     let tx = files
@@ -122,6 +116,10 @@ async fn a_claim_outlasts_a_transaction_of_another_process() {
 }
 
 #[tokio::test]
+#[expect(
+    deprecated,
+    reason = "the builder rounds times up and rejects expired jobs"
+)]
 async fn deaths_outside_of_workers_are_logged() {
     let files = Files::new();
     let errors = Arc::new(AtomicUsize::new(0));
@@ -187,4 +185,50 @@ async fn notices_of_deaths_are_refused_in_utf_16() {
     let error = worker.run(alkstore::StopToken::new()).await.unwrap_err();
     assert!(format!("{error:#}").contains("UTF-8"), "{error:#}");
     assert_eq!(store.death_notices().await.unwrap(), []);
+}
+
+/// Counts the commit frames in the WAL, which must not have been checkpointed yet.
+fn commits(files: &Files) -> usize {
+    let wal = std::fs::read(format!("{}-wal", files.database())).expect("a WAL");
+    let page_size = u32::from_be_bytes([wal[8], wal[9], wal[10], wal[11]]) as usize;
+    // Only the header of a commit frame has the size of the database.
+    wal[32..]
+        .chunks_exact(24 + page_size)
+        .filter(|frame| frame[4..8] != [0; 4])
+        .count()
+}
+
+#[rstest]
+#[tokio::test]
+async fn an_ack_and_the_next_claim_share_a_commit(
+    #[values(false, true)] grouped: bool,
+) -> alkstore::Result<()> {
+    let files = Files::new();
+    let store = files.open().await;
+    let work = store.queue("work", QueueOpts::default())?.typed();
+    let numbers = Vec::from_iter(1..=30);
+    let source = if grouped {
+        work.set_policy(alkstore::Policy::default().group_limit(1))
+            .await?;
+        work.each(&numbers).group("a").send().await?;
+        work.slots(1)
+    } else {
+        work.each(&numbers).send().await?;
+        // Jobs without a group share commits only without prefetch.
+        work.slots(1).no_prefetch()
+    };
+    let before = commits(&files);
+    let stop = StopToken::new();
+    let worker = store
+        .worker("w", stop.clone())
+        .handle(source, async |attempt, n: i64| {
+            if n == 30 {
+                attempt.state.cancel();
+            }
+            Ok(Done)
+        });
+    assert_eq!(worker.run(stop).await?.done, 30);
+    let commits = commits(&files) - before;
+    assert!((30..45).contains(&commits), "{commits} commits for 30 jobs");
+    Ok(())
 }

@@ -66,7 +66,15 @@ pub(super) async fn run_producer(round: &Round, mut rng: Rng) -> Result<()> {
         let mut tx = round.patiently(async || store.begin_tx().await).await?;
         match rng.u8(..3) {
             0 => drop(tx.publish_with_key_tx(STREAM, Some(key), &number).await?),
-            1 => tx.append_tx(STREAM, Some(key), &number).await?,
+            1 => {
+                store
+                    .stream(STREAM)?
+                    .typed()
+                    .event(&number)
+                    .key(key)
+                    .send_tx(&mut tx)
+                    .await?
+            }
             _ => {
                 let call = SqlCall::append(STREAM, &number.to_string()).with("key", key);
                 round.database.call_sql(tx.connection(), &call).await?;

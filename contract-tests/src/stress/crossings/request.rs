@@ -141,9 +141,14 @@ pub(super) async fn perform(
             enqueued = Some(job.enqueue(&queue, tx, key, number).await?);
         }
         (Step::Cancel(id), None) => has_cancelled = round.queue(QUEUE).cancel(id).await?,
-        (Step::Cancel(id), Some(tx)) => has_cancelled = tx.cancel_tx(QUEUE, id).await?,
+        (Step::Cancel(id), Some(tx)) => {
+            has_cancelled = round.queue(QUEUE).cancel_tx(tx, id).await?
+        }
         (Step::CancelKey, Some(tx)) => {
-            has_cancelled = tx.cancel_unique_tx(QUEUE, key.unwrap()).await?;
+            has_cancelled = round
+                .queue(QUEUE)
+                .cancel_unique_tx(tx, key.unwrap())
+                .await?;
         }
         // This read locks a row on every engine, as an update of the application would.
         (Step::LockRow, Some(tx)) => drop(tx.get_offset_tx("rows", key.unwrap()).await?),
@@ -183,6 +188,7 @@ impl NewJob {
             |id| Enqueued::new(id, EnqueueOutcome::New),
             self.on_conflict,
         );
+        #[expect(deprecated, reason = "covers the calls that take `EnqueueOpts`")]
         match (tx, key) {
             (None, None) => queue.enqueue(&number, opts).await.map(new),
             (Some(tx), None) => queue.enqueue_tx(tx, &number, opts).await.map(new),

@@ -107,7 +107,9 @@ pub(super) fn register(
             queue.batches(4).slots(2).wait(wait),
             async |batch, numbers| Ok(handle_each(None, batch, numbers).await),
         ),
+        #[expect(deprecated, reason = "covers `prefetch(n)`")]
         (Source::Ahead(jobs), true) => worker.prefetch(jobs).queue_tx(&queue, 3, in_tx),
+        #[expect(deprecated, reason = "covers `prefetch(n)`")]
         (Source::Ahead(jobs), false) => worker.prefetch(jobs).queue(&queue, 3, plain),
     })
 }

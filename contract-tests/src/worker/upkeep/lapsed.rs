@@ -5,6 +5,7 @@ use alkstore::JobState;
 use super::*;
 
 /// A job tells a lapse from a failure, in each state and after an earlier error.
+// Guarantees: K13
 pub(in crate::worker) async fn a_job_shows_that_its_lease_has_lapsed<H: Harness>(h: &H) {
     if Extension::Upkeep.skips(h) {
         return;
@@ -37,6 +38,7 @@ pub(in crate::worker) async fn a_job_shows_that_its_lease_has_lapsed<H: Harness>
 }
 
 /// The jobs that run beside one that ends its process each time are done, and only that one dies.
+// Guarantees: K13
 pub(in crate::worker) async fn a_job_that_kills_its_process_dies_alone<H: Harness>(h: &H) {
     if Extension::Upkeep.skips(h) {
         return;
@@ -44,16 +46,17 @@ pub(in crate::worker) async fn a_job_that_kills_its_process_dies_alone<H: Harnes
     let queue = leased(&h.open().await, 300);
     let ids = put(&queue, [0, 0, -1, 0]).await;
     let worker = |store: Store<H::Engine>, killed: &StopToken| {
-        store
-            .worker("w", killed.clone())
-            .queue(&leased(&store, 300), 4, async |attempt, n| {
+        store.worker("w", killed.clone()).handle(
+            leased(&store, 300).slots(4),
+            async |attempt, n| {
                 if n < 0 {
                     attempt.state.cancel();
                     pending::<()>().await;
                 }
                 sleep(Duration::from_millis(100)).await;
                 Ok(Done)
-            })
+            },
+        )
     };
     for _ in 0..3 {
         let killed = StopToken::new();

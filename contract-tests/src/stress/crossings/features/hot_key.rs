@@ -35,7 +35,13 @@ impl HotKey {
                 let call = with_key(SqlCall::enqueue(HOT, "0"), HOT, rule);
                 round.database.call_sql(tx.connection(), &call).await?;
             } else {
-                (queue.enqueue_unique_tx(&mut tx, HOT, &0, Default::default(), rule)).await?;
+                (queue
+                    .clone()
+                    .typed()
+                    .job(&0)
+                    .unique(HOT, rule)
+                    .send_tx(&mut tx))
+                .await?;
             }
             round.linger(rng.u64(20..50)).await;
             tx.commit().await?;
@@ -55,8 +61,8 @@ impl Feature for HotKey {
     fn worker(&self, store: &BoxedStore, worker: RoundWorker) -> Result<RoundWorker> {
         let queue = store.queue(HOT, QueueOpts::default())?.typed();
         Ok(match self.handler_in_tx {
-            true => worker.queue_tx_fn(&queue, 1, async |_, job, n| handle(job, n).await),
-            false => worker.queue(&queue, 1, handle),
+            true => worker.handle_tx(queue.slots(1), async |_, job, n| handle(job, n).await),
+            false => worker.handle(queue.slots(1), handle),
         })
     }
 

@@ -29,8 +29,8 @@ impl OpenTx {
         let mut tx = round.store().begin_tx().await?;
         match &self.0 {
             Step::Enqueue(job) => drop(job.enqueue(&queue, Some(&mut tx), Some(HELD), 0).await?),
-            Step::CancelKey => drop(tx.cancel_unique_tx(HELD, HELD).await?),
-            _ => drop(tx.cancel_tx(HELD, id).await?),
+            Step::CancelKey => drop(round.queue(HELD).cancel_unique_tx(&mut tx, HELD).await?),
+            _ => drop(round.queue(HELD).cancel_tx(&mut tx, id).await?),
         }
         touched.cancel();
         for _ in 0..3 {
@@ -50,7 +50,7 @@ impl OpenTx {
             .await?;
         // It may have a further run.
         let mut tx = round.store().begin_tx().await?;
-        tx.cancel_unique_tx(HELD, HELD).await?;
+        round.queue(HELD).cancel_unique_tx(&mut tx, HELD).await?;
         tx.commit().await
     }
 }
@@ -65,7 +65,7 @@ impl Feature for OpenTx {
             let (store, touched, stop) = (round.store(), StopToken::new(), StopToken::new());
             let queue = store.queue(HELD, QueueOpts::default())?.typed::<usize>();
             let worker = store.worker("holder", (Arc::clone(round), touched.clone()));
-            let worker = worker.queue(&queue, 8, async |attempt, number| {
+            let worker = worker.handle(queue.slots(8), async |attempt, number| {
                 let (round, touched) = &attempt.state;
                 round.attempts.begin(HELD, number, attempt.id, None);
                 touched.cancelled().await;

@@ -24,7 +24,10 @@ impl Feature for Reminders {
             }
             let store = round.store();
             let mut tx = round.patiently(async || store.begin_tx().await).await?;
-            tx.cancel_unique_tx(QUEUE, KEY).await?;
+            store
+                .queue(QUEUE, Default::default())?
+                .cancel_unique_tx(&mut tx, KEY)
+                .await?;
             tx.commit().await
         })
     }
