@@ -1,39 +1,74 @@
-//! Checks that `GUARANTEES.md` lists exactly the cases of the contract suite.
+//! Checks `GUARANTEES.md` against the `// Guarantees: Q3, Q7` comments on the contract cases.
+#![allow(clippy::unwrap_used, reason = "these are tests")]
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
 
 use alkstore_contract_tests::cases;
 
 const PAGE: &str = include_str!("../../../GUARANTEES.md");
 
-/// Returns the rows of all tables: the id of a guarantee, and its cases.
-fn rows() -> impl Iterator<Item = (&'static str, Vec<&'static str>)> {
-    PAGE.lines().filter_map(|line| {
-        let cells: Vec<_> = line.strip_prefix("| ")?.split(" | ").collect();
-        let id = cells
-            .first()
-            .filter(|id| id.starts_with(char::is_uppercase))?;
-        let cases = cells.get(2)?.split('`').filter(|word| word.contains("::"));
-        Some((*id, cases.collect()))
-    })
+/// Returns the ids in the first column of the page's tables.
+fn listed_ids() -> impl Iterator<Item = &'static str> {
+    PAGE.lines()
+        .filter_map(|line| line.strip_prefix("| ")?.split(" | ").next())
+        .filter(|cell| cell.ends_with(|c: char| c.is_ascii_digit()))
+}
+
+/// Returns the text of a file, or of all files under a directory.
+fn read_all(path: &Path) -> String {
+    if path.is_file() {
+        return fs::read_to_string(path).unwrap();
+    }
+    let entries = fs::read_dir(path).unwrap();
+    entries
+        .map(|entry| read_all(&entry.unwrap().path()))
+        .collect()
+}
+
+/// Returns a `(case, id)` pair for each id in a comment. A comment belongs to the next function.
+fn tags() -> Vec<(String, String)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../contract-tests/src");
+    let mut tags = Vec::new();
+    for entry in fs::read_dir(root).unwrap() {
+        let path = entry.unwrap().path();
+        let module = path.file_stem().unwrap().to_str().unwrap();
+        for tagged in read_all(&path).split("\n// Guarantees: ").skip(1) {
+            let (ids, rest) = tagged.split_once('\n').unwrap();
+            let (_, signature) = rest.split_once("async fn ").unwrap();
+            let (name, _) = signature.split_once(['<', '(']).unwrap();
+            for id in ids.split(',') {
+                tags.push((format!("{module}::{name}"), id.trim().to_owned()));
+            }
+        }
+    }
+    tags
 }
 
 #[test]
 fn each_guarantee_is_listed_once_and_has_a_case() {
+    let tested: BTreeSet<_> = tags().into_iter().map(|(_, id)| id).collect();
     let mut ids = BTreeSet::new();
-    for (id, cases) in rows() {
+    for id in listed_ids() {
         assert!(ids.insert(id), "{id} is listed twice");
-        assert!(!cases.is_empty(), "{id} has no case");
+        assert!(tested.contains(id), "{id} has no case");
     }
     assert!(!ids.is_empty());
 }
 
 #[test]
-fn the_page_lists_exactly_the_cases_of_the_suite() {
-    let listed: BTreeSet<_> = rows().flat_map(|(_, cases)| cases).collect();
-    let cases: BTreeSet<_> = cases().into_iter().collect();
-    let unknown: Vec<_> = listed.difference(&cases).collect();
-    let missing: Vec<_> = cases.difference(&listed).collect();
-    assert!(unknown.is_empty(), "not in the suite: {unknown:?}");
-    assert!(missing.is_empty(), "not on the page: {missing:?}");
+fn each_case_names_known_guarantees() {
+    let ids: BTreeSet<_> = listed_ids().collect();
+    let cases = cases();
+    let mut untagged = BTreeSet::from_iter(cases.iter().copied());
+    for (case, id) in tags() {
+        assert!(ids.contains(&*id), "{case} names the unknown id {id}");
+        assert!(cases.contains(&&*case), "{case} is not in the suite");
+        untagged.remove(&*case);
+    }
+    assert!(
+        untagged.is_empty(),
+        "add a `// Guarantees: <ids>` line above {untagged:?}"
+    );
 }
