@@ -239,31 +239,34 @@ async fn the_next_claim_overlaps_with_the_commit() {
         .unwrap();
     let work = queue(&store, "work").typed();
     let ids = work.each(&[true, false]).send().await.unwrap();
-    let second = StopToken::new();
     // Without prefetch, only a free slot leads to a claim.
     let source = work.slots(1).no_prefetch();
-    let worker =
-        store
-            .worker("w", second.clone())
-            .handle_tx(source, async |tx, attempt, is_first| {
-                if is_first {
-                    tx.connection()
-                        .execute("INSERT INTO gate VALUES (1)")
-                        .await?;
-                } else {
-                    attempt.state.cancel();
-                }
-                Ok(Done)
-            });
+    let worker = store
+        .worker("w", ())
+        .handle_tx(source, async |tx, _, is_first| {
+            if is_first {
+                tx.connection()
+                    .execute("INSERT INTO gate VALUES (1)")
+                    .await?;
+            }
+            Ok(Done)
+        });
     let stop = StopToken::new();
     let run = tokio::spawn(worker.run(stop.clone()));
-    soon(second.cancelled()).await;
+    eventually(async || {
+        work.get_job(ids[1])
+            .await
+            .unwrap()
+            .is_none_or(|job| job.claims > 0)
+    })
+    .await;
     let first = work.get_job(ids[0]).await.unwrap().unwrap();
     assert_eq!(
         (first.state, first.claims),
         (alkstore::JobState::Processing, 1)
     );
     blocker.rollback().await.unwrap();
+    eventually(async || work.get_job(ids[1]).await.unwrap().is_none()).await;
     stop.cancel();
     assert_eq!(soon(run).await.unwrap().unwrap().done, 2);
 }
