@@ -1,5 +1,6 @@
 //! The store: an open database.
 
+pub(crate) mod cancels;
 mod clock;
 mod points;
 pub(crate) mod turns;
@@ -17,6 +18,7 @@ use crate::engine::{Background, Engine, Open};
 use crate::error::{Error, Result};
 use crate::headers::Headers;
 use crate::seam::Seam;
+use cancels::Cancels;
 use turns::Turns;
 use waiters::Waiters;
 
@@ -56,6 +58,7 @@ struct Shared {
     turns: Turns,
     ends: EndLog,
     waiters: Waiters,
+    cancels: Cancels,
     seam: OnceLock<Arc<Seam>>,
 }
 
@@ -112,6 +115,7 @@ impl<E: Engine> Store<E> {
             background,
             ends: EndLog::default(),
             waiters: Waiters::default(),
+            cancels: Cancels::default(),
             seam: OnceLock::new(),
             turns: Turns::new(engine.max_transactions()),
         };
@@ -284,6 +288,10 @@ impl<E: Engine> Store<E> {
 
     pub(crate) fn waiters(&self) -> &Waiters {
         &self.shared.waiters
+    }
+
+    pub(crate) fn cancels(&self) -> &Cancels {
+        &self.shared.cancels
     }
 
     pub(crate) fn turns(&self) -> &Turns {

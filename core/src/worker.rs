@@ -46,27 +46,29 @@
 //! | a job kills the process each time | it becomes a dead letter; the jobs beside it run apart and survive |
 
 mod consumer;
+mod context;
 mod deprecated;
 mod drain;
 mod failure;
 mod handler;
 mod jobs;
 mod registration;
+mod report;
 mod retry;
 mod run;
+mod shared;
 mod source;
 mod steps;
 mod summary;
 mod upkeep;
 
 pub use consumer::SkippedEvent;
+pub use context::{Attempt, AttemptBatch, Received, ReceivedBatch};
 #[allow(deprecated, reason = "former names")]
 pub use deprecated::{ConsumerOpts, TxHandler};
 pub use drain::drained::{Drained, FailedAttempt};
 pub use failure::Failure;
-pub use handler::{
-    Attempt, AttemptBatch, AttemptResult, Done, Outcome, Outcomes, Received, ReceivedBatch, TxFn,
-};
+pub use handler::{AttemptResult, Done, Outcome, Outcomes, TxFn};
 pub use registration::Worker;
 #[cfg(feature = "tower")]
 #[allow(deprecated, reason = "a former name")]
@@ -78,8 +80,8 @@ pub use source::jobs::{Batches, Slots};
 pub use summary::Summary;
 pub use upkeep::trim::TrimOpts;
 
-pub(crate) use jobs::attempt::unwound;
-pub(crate) use upkeep::report::Reports;
+pub(crate) use failure::catch_panic;
+pub(crate) use report::Reports;
 
 use retry::caught;
-use run::Shared;
+use shared::Shared;

@@ -8,11 +8,15 @@ use crate::error::Result;
 use crate::name;
 use crate::options::QueueOpts;
 use crate::seam::Write;
+use crate::store::cancels::Cancel;
 use crate::tx::{HasConnection, Tx};
 
 impl<E: Engine> Queue<E> {
     /// Deletes a live job, claimed or not. Returns `false` if there is none with this id. A worker
     /// that holds the job is not interrupted; the operations of its handle return `false`.
+    ///
+    /// If one of this store's workers has prefetched the job, it won't start the job after this
+    /// call returns. Other workers can still start it for up to about half a second.
     ///
     /// # Errors
     ///
@@ -30,7 +34,11 @@ impl<E: Engine> Queue<E> {
     /// ```
     pub async fn cancel(&self, id: i64) -> Result<bool> {
         let call = pin!(self.store.live()?.cancel_job(&self.name, id));
-        self.store.at_point(Write::Cancel, call).await
+        let result = self.store.at_point(Write::Cancel, call).await;
+        // Even a cancel that failed may have committed.
+        let cancels = self.store.cancels();
+        cancels.announce(&self.name, &[id], Cancel::IfNotStarted);
+        result
     }
 
     /// Cancels a job as [`Queue::cancel`] does, and cancels the token of its attempt if a
@@ -54,6 +62,8 @@ impl<E: Engine> Queue<E> {
     pub async fn cancel_running(&self, id: i64) -> Result<bool> {
         let was_live = self.cancel(id).await?;
         if was_live {
+            let cancels = self.store.cancels();
+            cancels.announce(&self.name, &[id], Cancel::Interrupt);
             let channel = name::cancellations(&self.name);
             let engine = self.store.live()?;
             // The job is cancelled all the same: its worker learns it from the next heartbeat.
@@ -148,6 +158,9 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         let cancelled = cancelled.await?;
         if cancelled && holds {
             self.note_own_cancel(id).await?;
+        } else if cancelled {
+            let cancels = self.store.cancels();
+            cancels.announce(queue, &[id], Cancel::IfNotStarted);
         }
         if cancelled {
             // A next run of its key, or a job that has waited for its end, may follow.

@@ -5,6 +5,7 @@ pub(crate) mod send;
 use crate::engine::{EndedMember, Engine, FanIn, Scope, Topic};
 use crate::error::Result;
 use crate::store::Store;
+use crate::store::cancels::Cancel;
 use crate::tx::{HasConnection, Tx};
 
 /// Maximum number of entries in a page.
@@ -260,7 +261,11 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         self.wakes.add(Topic::queue(&fan_in.queue));
         let cancelled = self.run(async |engine, scope| engine.cancel_members(scope, fan_in).await);
         let cancelled = cancelled.await?;
-        for id in held.into_iter().filter(|id| cancelled.contains(id)) {
+        let (own, others): (Vec<i64>, Vec<i64>) =
+            cancelled.iter().partition(|id| held.contains(id));
+        let cancels = self.store.cancels();
+        cancels.announce(queue, &others, Cancel::IfNotStarted);
+        for id in own {
             self.note_own_cancel(id).await?;
         }
         Ok(!cancelled.is_empty())

@@ -15,7 +15,7 @@ use crate::engine::{Engine, locked};
 use crate::seam::{Crash, Seam, Strike};
 use crate::store::Store;
 use crate::times::{DAY, HOUR, MINUTE};
-use crate::worker::{FailedAttempt, Failure, Worker, unwound};
+use crate::worker::{FailedAttempt, Failure, Worker, catch_panic};
 
 /// Limit for one trial, in real time.
 const TIME_LIMIT: Duration = MINUTE;
@@ -154,7 +154,7 @@ impl Explorer {
                     time: self.time,
                     failures: &failures,
                 };
-                let checked = unwound(async {
+                let checked = catch_panic(async {
                     let points = processes.run(trial, &effects.seam).await?;
                     check(&store, &world).await.map(|()| points)
                 });
@@ -165,7 +165,7 @@ impl Explorer {
                 store.close().await;
                 checked
             };
-            let result = timeout(TIME_LIMIT, Box::pin(unwound(work))).await;
+            let result = timeout(TIME_LIMIT, Box::pin(catch_panic(work))).await;
             let result =
                 result.unwrap_or_else(|_| Err("the trial did not end within a minute".into()));
             result.map_err(|failure| Finding {

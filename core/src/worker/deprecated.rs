@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::consumer::Rules;
 use super::handler::Handler;
-use super::jobs::prefetch::Prefetch;
+use super::jobs::state::Prefetch;
 use super::{
     Attempt, AttemptBatch, Consumer, Failure, Outcome, Received, ReceivedBatch, Slots, Source,
     Summary, Worker,
@@ -83,7 +83,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         O: Into<Outcome> + Send + 'static,
     {
         let mut batches = queue.batches(n);
-        batches.claiming.prefetch = None;
+        batches.options.prefetch = None;
         let call = move |batch: AttemptBatch<S>, payloads: Vec<T>| {
             handler(batch.attempts.into_iter().zip(payloads).collect()).map(Ok)
         };
@@ -270,7 +270,7 @@ fn by_key<E: Engine, T>(
 
 fn slots_of<E: Engine, T>(queue: &TypedQueue<E, T>, slots: usize) -> Slots<E, T> {
     let mut slots = queue.slots(slots);
-    slots.claiming.prefetch = None;
+    slots.options.prefetch = None;
     slots
 }
 

@@ -9,8 +9,8 @@ mod time;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::run::Shared;
-use super::{Summary, Worker};
+use super::jobs::leases::Leases;
+use super::{Shared, Summary, Worker};
 use crate::clock::Clock;
 use crate::engine::Engine;
 use crate::error::Result;
@@ -90,8 +90,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         });
         shared.store_death_notices().await?;
         let _progress = shared.reporter.start(&shared.store)?;
-        let _expiries = shared.expiries.start(&shared.store)?;
-        let _heartbeats = shared.claims.send_heartbeats();
+        let leases = Leases::new(&shared);
+        let _heartbeats = leases.start();
         let mut time = Time::new(clock, time);
         let (mut summary, mut locked) = (Summary::default(), LockedJobs::default());
         loop {
@@ -103,9 +103,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
                 // No later turn would find a job that a short one has missed.
                 locked.empty_claims.clear();
             }
-            let step = Step::new(&shared, sweep, &mut locked.empty_claims);
+            let step = Step::new(&leases, sweep, &mut locked.empty_claims);
             let mut waits = step.run(&self.parts).await?;
-            let before = std::mem::replace(&mut summary, shared.claims.counters.summary());
+            let before = std::mem::replace(&mut summary, shared.counters.summary());
             if summary != before {
                 locked.note_work();
             }

@@ -1,7 +1,10 @@
 //! The error of a handler.
 
 use std::fmt::{self, Display};
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
+
+use futures::FutureExt as _;
 
 use crate::user_code;
 
@@ -135,4 +138,15 @@ impl From<Failure> for Box<dyn std::error::Error> {
     fn from(failure: Failure) -> Self {
         failure.error.into()
     }
+}
+
+/// Turns a panic in the application's code into a failure.
+pub(crate) async fn catch_panic<T>(
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let result = AssertUnwindSafe(work).catch_unwind().await;
+    result.unwrap_or_else(|panic| {
+        let text = user_code::panic_text(panic);
+        Err(format!("the handler panicked: {text}").into())
+    })
 }

@@ -1,114 +1,12 @@
-//! Handlers: their arguments and results.
+//! Type-erased handlers, and what they return.
 
-use std::ops::Deref;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 
 use super::failure::Failure;
-use super::steps::Steps;
-use super::upkeep::report::Reports;
-use crate::engine::{Engine, Job, StreamEvent};
-use crate::stop::StopToken;
+use crate::engine::Engine;
 use crate::tx::Tx;
-
-/// One attempt at a job, as a handler gets it. Dereferences to the [`Job`]. Its [steps](Attempt::step) outlast it.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct Attempt<S> {
-    /// The application's state, see [`Store::worker`](crate::Store::worker).
-    pub state: S,
-    /// Cancelled when the attempt should end: the worker stops, the claim is lost, the job was
-    /// cancelled or has expired, or the attempt has reached its time limit.
-    pub cancel: StopToken,
-    pub(crate) job: Arc<Job>,
-    pub(crate) reports: Arc<Reports>,
-    pub(crate) steps: Steps,
-}
-
-impl<S> Attempt<S> {
-    pub(crate) fn new(state: S, cancel: StopToken, job: Arc<Job>, reports: Arc<Reports>) -> Self {
-        Self {
-            state,
-            cancel,
-            job,
-            reports,
-            steps: Steps::default(),
-        }
-    }
-
-    /// Returns the job as it was claimed.
-    #[must_use]
-    pub fn job(&self) -> &Job {
-        &self.job
-    }
-}
-
-impl<S> Deref for Attempt<S> {
-    type Target = Job;
-
-    fn deref(&self) -> &Job {
-        &self.job
-    }
-}
-
-/// The attempts of a batch, in the order of their payloads. Dereferences to them.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct AttemptBatch<S> {
-    /// The application's state, see [`Store::worker`](crate::Store::worker).
-    pub state: S,
-    pub(crate) attempts: Vec<Attempt<S>>,
-}
-
-impl<S> Deref for AttemptBatch<S> {
-    type Target = [Attempt<S>];
-
-    fn deref(&self) -> &[Attempt<S>] {
-        &self.attempts
-    }
-}
-
-/// The events of a batch, in the order of their payloads. Dereferences to them.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct ReceivedBatch<S> {
-    /// The application's state, see [`Store::worker`](crate::Store::worker).
-    pub state: S,
-    pub(crate) events: Vec<StreamEvent>,
-}
-
-impl<S> Deref for ReceivedBatch<S> {
-    type Target = [StreamEvent];
-
-    fn deref(&self) -> &[StreamEvent] {
-        &self.events
-    }
-}
-
-/// An event, as a consumer's handler gets it. Dereferences to the [`StreamEvent`].
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct Received<S> {
-    /// The application's state, see [`Store::worker`](crate::Store::worker).
-    pub state: S,
-    pub(crate) event: StreamEvent,
-}
-
-impl<S> Received<S> {
-    pub(crate) fn new(state: S, event: StreamEvent) -> Self {
-        Self { state, event }
-    }
-}
-
-impl<S> Deref for Received<S> {
-    type Target = StreamEvent;
-
-    fn deref(&self) -> &StreamEvent {
-        &self.event
-    }
-}
 
 /// Outcome of an attempt that did not fail unexpectedly. In a transaction, all but `Done` roll it back.
 ///

@@ -12,12 +12,11 @@ use futures::future::BoxFuture;
 use tracing::Span;
 
 use super::handler::AttemptResult;
-use super::jobs::attempt::Around;
-use super::jobs::prefetch::Prefetch;
-use super::run::{Limits, Part, PrepareSpan, Shared, run};
-use super::summary::Summary;
+use super::jobs::state::Prefetch;
+use super::run::{Part, run};
+use super::shared::{Around, Limits, PrepareSpan, Shared};
+use super::summary::{Counters, Summary};
 use super::upkeep::activity::Unrecorded;
-use super::upkeep::claims::Claims;
 use crate::engine::{Engine, Job};
 use crate::error::Result;
 use crate::headers::Headers;
@@ -209,9 +208,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         name::check_local(&worker)?;
         Ok(Shared {
             activity: self.records_activity.then(Unrecorded::default),
-            reporter: super::upkeep::report::Reporter::new(&self.store),
-            expiries: Arc::default(),
-            claims: Arc::new(Claims::new(self.store.clone())?),
+            reporter: super::report::Reporter::new(&self.store),
+            background: self.store.background().spawner()?,
+            counters: Counters::default(),
             store: self.store.clone(),
             worker,
             stop: stop.child(),

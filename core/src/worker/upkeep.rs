@@ -1,10 +1,6 @@
-//! The work beside the handlers: heartbeats, expiries, progress, records of activity, trims, schedules and sweeps.
+//! Maintenance that a worker does besides running handlers: activity, trims, schedules and sweeps.
 
 pub(crate) mod activity;
-pub(crate) mod claims;
-pub(crate) mod expiry;
-pub(crate) mod report;
-pub(crate) mod stalled;
 pub(crate) mod trim;
 
 use std::time::Duration;

@@ -12,7 +12,7 @@ use super::step::{Processed, Step};
 use crate::engine::{Engine, StreamEvent};
 use crate::error::Result;
 use crate::stream::subscription::EventReceiver;
-use crate::worker::jobs::attempt::unwound;
+use crate::worker::failure::catch_panic;
 use crate::worker::summary::End;
 use crate::{payload, telemetry};
 
@@ -64,12 +64,12 @@ impl<E: Engine> Instance<'_, E> {
     pub(super) async fn handle_batch(&mut self, step: Step, pending: &mut Pending) -> Result<bool> {
         let (part, shared, begun) = (self.part, self.shared, Instant::now());
         let ((stream, consumer), offset, last) = (self.names(), step.event.offset, step.last());
-        match unwound(async { (part.process)(part, shared, step).await }).await {
+        match catch_panic(async { (part.process)(part, shared, step).await }).await {
             Ok(Processed::Committed { left }) => {
                 let saved = left.first().map_or(last, |next| next.offset - 1);
                 let done = u32::try_from(saved - offset + 1).unwrap_or(u32::MAX);
                 let each = begun.elapsed() / done;
-                shared.claims.counters.add(End::Done, done.into());
+                shared.counters.add(End::Done, done.into());
                 (0..done).for_each(|_| telemetry::ended(stream, End::Done.name(), each));
                 self.move_to(saved);
                 put_back(left, pending);

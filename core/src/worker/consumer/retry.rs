@@ -11,7 +11,7 @@ use super::{Instance, SkippedEvent};
 use crate::engine::{Engine, JobSettings};
 use crate::error::Result;
 use crate::options::EnqueueOpts;
-use crate::worker::jobs::attempt::unwound;
+use crate::worker::failure::catch_panic;
 use crate::worker::summary::End;
 use crate::{payload, telemetry};
 
@@ -75,7 +75,7 @@ impl<E: Engine> Instance<'_, E> {
             let process = (part.process)(part, shared, step.clone());
             process.instrument(span).await
         };
-        let end = match unwound(work).await {
+        let end = match catch_panic(work).await {
             Ok(Processed::Committed { .. }) => {
                 self.record(End::Done, begun);
                 return Ok(Some(Handled::Done));
@@ -201,7 +201,7 @@ impl<E: Engine> Instance<'_, E> {
     }
 
     fn record(&self, end: End, begun: Instant) {
-        self.shared.claims.counters.add(end, 1);
+        self.shared.counters.add(end, 1);
         telemetry::ended(self.part.stream.name(), end.name(), begun.elapsed());
     }
 }

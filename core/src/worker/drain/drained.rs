@@ -62,7 +62,7 @@ impl<E: Engine> Shared<E> {
     pub(super) fn drained(&self) -> Drained {
         let failures = self.failures.as_ref();
         Drained {
-            summary: self.claims.counters.summary(),
+            summary: self.counters.summary(),
             failures: failures.map_or_else(Vec::new, |all| std::mem::take(&mut *locked(all))),
         }
     }

@@ -1,17 +1,14 @@
 //! The jobs of one queue in a drain.
 
-use std::sync::Arc;
 use std::time::Duration;
-
-use tokio::sync::Semaphore;
 
 use super::AT_ONCE;
 use super::locked::EmptyClaims;
 use super::step::Turn;
 use crate::engine::Engine;
 use crate::error::Result;
-use crate::worker::Shared;
-use crate::worker::jobs::{Attempts, QueuePart};
+use crate::worker::jobs::QueuePart;
+use crate::worker::jobs::leases::Leases;
 
 /// Number of empty claims after which a drain checks that they have ended any job.
 const EMPTY_CLAIMS: usize = 100;
@@ -23,15 +20,15 @@ impl<E: Engine> QueuePart<E> {
     /// transaction has locked stays ready, and no claim gets it. Once its queue has had enough `empty` claims, its turns are short.
     pub(super) async fn drain<'p>(
         &'p self,
-        shared: &Arc<Shared<E>>,
+        leases: &Leases<E>,
         empty: &mut EmptyClaims<'p>,
     ) -> Result<Turn> {
-        let (engine, name) = (shared.store.live()?, &**self.queue.shared_name());
+        let (engine, name) = (leases.shared.store.live()?, &**self.queue.shared_name());
         let (mut dead, mut next) = (None, None);
         loop {
             let earlier = empty.get(name).copied().unwrap_or(0);
             for _ in 0..EMPTY_CLAIMS.saturating_sub(earlier).max(1) {
-                if self.run_one_claim(shared).await? {
+                if self.run_one_claim(leases).await? {
                     return Ok(Turn::Worked);
                 }
                 next = engine.next_ready(name).await?;
@@ -59,25 +56,5 @@ impl<E: Engine> QueuePart<E> {
                 None => {}
             }
         }
-    }
-
-    async fn run_one_claim(&self, shared: &Arc<Shared<E>>) -> Result<bool> {
-        let attempts = Attempts::new(self, shared);
-        let slots = match shared.store.seam() {
-            // An explorer needs the same order each time.
-            Some(_) => 1,
-            None => u32::try_from(self.slots).unwrap_or(u32::MAX),
-        };
-        let free = Arc::new(Semaphore::new(self.slots))
-            .acquire_many_owned(slots)
-            .await;
-        let Ok(free) = free else { return Ok(false) };
-        let (started, _) = self
-            .start_attempts(free, None, None, &attempts, shared)
-            .await?;
-        attempts.slots.ended().await;
-        attempts.done.close();
-        attempts.done.complete_all(shared).await;
-        Ok(started > 0)
     }
 }

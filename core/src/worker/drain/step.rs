@@ -11,10 +11,13 @@ use crate::engine::deaths::NOTICES;
 use crate::error::Result;
 use crate::queue::Queue;
 use crate::scheduler;
-use crate::worker::run::{Part, Shared};
+use crate::worker::Shared;
+use crate::worker::jobs::leases::Leases;
+use crate::worker::run::Part;
 
 pub(super) struct Step<'s, 'p, E: Engine> {
     shared: &'s Arc<Shared<E>>,
+    leases: &'s Leases<E>,
     empty_claims: &'s mut EmptyClaims<'p>,
     sweep: Sweep,
     /// The queues without live jobs, if they were read after the last work.
@@ -54,12 +57,13 @@ pub(super) type Wait<'p, E> = (Duration, Option<&'p Queue<E>>);
 
 impl<'s, 'p, E: Engine> Step<'s, 'p, E> {
     pub(super) fn new(
-        shared: &'s Arc<Shared<E>>,
+        leases: &'s Leases<E>,
         sweep: Sweep,
         empty_claims: &'s mut EmptyClaims<'p>,
     ) -> Self {
         Self {
-            shared,
+            shared: &leases.shared,
+            leases,
             empty_claims,
             sweep,
             empty: None,
@@ -111,7 +115,7 @@ impl<'s, 'p, E: Engine> Step<'s, 'p, E> {
             Part::Queue(part) if self.is_empty(&part.queue).await? => Turn::Idle(None),
             Part::Queue(part) => {
                 self.claims += 1;
-                Box::pin(part.drain(shared, self.empty_claims)).await?
+                Box::pin(part.drain(self.leases, self.empty_claims)).await?
             }
             Part::Consumer(consumer) => Box::pin(consumer.try_page(shared)).await?,
             Part::Forward(forward) => Turn::of(Box::pin(forward.drain(shared)).await?),

@@ -47,7 +47,7 @@ pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
 }
 
 fn check_queue<'p, E: Engine>(part: &'p QueuePart<E>, names: &mut HashSet<&'p str>) -> Result<()> {
-    if part.slots == 0 || part.claiming.jobs_per_slot == 0 {
+    if part.options.slots == 0 || part.options.batch_size == 0 {
         return Err(refused(
             "slots",
             0,

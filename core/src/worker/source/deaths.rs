@@ -110,7 +110,7 @@ where
         let watched = DeathNotices::new(self.queue.shared_name(), notices.settings);
         worker.death_notices.push(watched);
         let mut jobs: Slots<E, Death<T>> = notices.slots(self.slots);
-        jobs.claiming.run_limit = self.run_limit;
+        jobs.options.run_limit = self.run_limit;
         jobs.add_to(worker, handler);
     }
 }

@@ -8,23 +8,26 @@ use serde::de::DeserializeOwned;
 
 use super::Source;
 use crate::engine::Engine;
+use crate::payload;
 use crate::queue::Queue;
 use crate::queue::typed::TypedQueue;
 use crate::worker::handler::Handler;
-use crate::worker::jobs::batch::run_batch;
-use crate::worker::jobs::prefetch::Prefetch;
-use crate::worker::jobs::slots::Start;
-use crate::worker::jobs::{Claiming, QueuePart};
+use crate::worker::jobs::executor::batch::BatchExecutor;
+use crate::worker::jobs::executor::{Execute, transaction};
+use crate::worker::jobs::state::Prefetch;
+use crate::worker::jobs::{QueuePart, SourceOptions};
 use crate::worker::run::Part;
-use crate::worker::{Attempt, AttemptBatch, Outcome, Outcomes, Worker};
+use crate::worker::{Attempt, AttemptBatch, Outcome, Outcomes, Worker, steps};
 
 impl<E: Engine, T> TypedQueue<E, T> {
     /// Returns the jobs as a source, of which a worker runs up to `slots` at the same time. A worker refuses 0.
     ///
-    /// For quick handlers it claims ahead: by the number of jobs that the slots finish during a few claims, up to 200, and up
-    /// to 8 MiB of payloads. If the handlers become slow, jobs that have waited for 200 to 400 milliseconds
-    /// are released without an attempt. It does not in a queue with a limit or a rate, nor if this handle allows one attempt
-    /// only, which a crash would take from jobs that never ran.
+    /// For quick handlers the worker prefetches: it claims as many extra jobs as the slots finish
+    /// during a few claims, up to 200 jobs and 8 MiB of payloads. If the handlers slow down, jobs
+    /// that have waited for 200 to 400 milliseconds are released without using an attempt.
+    ///
+    /// A job on its last attempt is never prefetched, because a crash would kill it untried.
+    /// Prefetch is off if the queue has a limit or a rate, or this handle allows only one attempt.
     ///
     /// ```
     /// # use alkstore::{Engine, MINUTE, Store, TypedQueue};
@@ -33,10 +36,10 @@ impl<E: Engine, T> TypedQueue<E, T> {
     /// # }
     /// ```
     pub fn slots(&self, slots: usize) -> Slots<E, T> {
-        let (queue, claiming) = self.source(slots, 1);
+        let (queue, options) = self.source(slots, 1);
         Slots {
             queue,
-            claiming,
+            options,
             payload: PhantomData,
         }
     }
@@ -44,9 +47,12 @@ impl<E: Engine, T> TypedQueue<E, T> {
     /// Returns the jobs as a source whose handler gets up to `size` in one call. It claims ahead as [`TypedQueue::slots`]
     /// does. A worker refuses 0.
     ///
-    /// The handler answers for all jobs or for each, see [`Outcomes`]. If it fails or panics as a whole, it gets the same jobs
-    /// one by one, and only those that fail then use an attempt. The last attempt of a job that has failed before is a batch
-    /// of its own too. So one bad job kills no other.
+    /// The handler returns one result for all jobs or one for each; see [`Outcomes`]. If a call
+    /// fails or panics as a whole, its jobs are rerun one by one, and only those that fail again
+    /// use an attempt. If it exceeds the [run limit](Batches::run_limit), jobs on their last
+    /// attempt are rerun in the same way, and the others use an attempt. A job that has failed
+    /// before always makes its last attempt alone. If the process crashes, every job in the batch
+    /// uses an attempt.
     ///
     /// In a transaction, the effects commit only if all jobs are done. Otherwise the others end by their results, and the
     /// handler gets those that were done again.
@@ -61,27 +67,27 @@ impl<E: Engine, T> TypedQueue<E, T> {
     /// # }
     /// ```
     pub fn batches(&self, size: usize) -> Batches<E, T> {
-        let (queue, claiming) = self.source(1, size);
+        let (queue, options) = self.source(1, size);
         Batches {
             queue,
-            claiming,
+            options,
             payload: PhantomData,
         }
     }
 
-    fn source(&self, slots: usize, jobs_per_slot: usize) -> (Queue<E>, Claiming) {
+    fn source(&self, slots: usize, batch_size: usize) -> (Queue<E>, SourceOptions) {
         let prefetch = match self.settings.max_attempts {
             1 => Prefetch::Jobs(0),
             _ => Prefetch::Auto,
         };
-        let claiming = Claiming {
+        let options = SourceOptions {
             slots,
-            jobs_per_slot,
-            wait: Duration::ZERO,
+            batch_size,
+            batch_wait: Duration::ZERO,
             prefetch: Some(prefetch),
             run_limit: None,
         };
-        (Queue::clone(self), claiming)
+        (Queue::clone(self), options)
     }
 }
 
@@ -90,7 +96,7 @@ impl<E: Engine, T> TypedQueue<E, T> {
 #[must_use = "a source does nothing until a worker handles it"]
 pub struct Slots<E, T> {
     pub(crate) queue: Queue<E>,
-    pub(crate) claiming: Claiming,
+    pub(crate) options: SourceOptions,
     payload: PhantomData<fn() -> T>,
 }
 
@@ -99,13 +105,13 @@ impl<E, T> Slots<E, T> {
     /// failed if it does not end within [`Worker::abort_after`]. A handler that blocks its thread cannot be dropped: its
     /// lease is no longer renewed.
     pub fn run_limit(mut self, limit: Duration) -> Self {
-        self.claiming.run_limit = Some(limit);
+        self.options.run_limit = Some(limit);
         self
     }
 
     /// Claims jobs only for free slots, so that no job waits here while another worker could run it.
     pub fn no_prefetch(mut self) -> Self {
-        self.claiming.prefetch = Some(Prefetch::Jobs(0));
+        self.options.prefetch = Some(Prefetch::Jobs(0));
         self
     }
 }
@@ -121,21 +127,28 @@ where
     type Answer = Outcome;
 
     fn add_to(self, worker: &mut Worker<E, S>, handler: Handler<E, Attempt<S>, T, Outcome>) {
-        let (in_tx, state, handler) = (handler.is_in_tx(), worker.state.clone(), Arc::new(handler));
-        let start: Start<E> = Arc::new(move |jobs| match jobs.first() {
-            Some(job) if in_tx => {
-                Box::pin(Arc::clone(job).run_tx(state.clone(), Arc::clone(&handler)))
+        let in_tx = handler.is_in_tx();
+        let state = worker.state.clone();
+        let handler = Arc::new(handler);
+        let execute: Execute<E> = Arc::new(move |tracker, jobs| {
+            let job = &jobs[0];
+            let mut attempt = Attempt::of(state.clone(), job);
+            let handler = Arc::clone(&handler);
+            if in_tx {
+                return Box::pin(transaction::execute(tracker, job, attempt, handler));
             }
-            Some(job) => Box::pin(Arc::clone(job).run(state.clone(), Arc::clone(&handler))),
-            None => Box::pin(std::future::ready(None)),
+            Box::pin(steps::execute(tracker, job, |steps| async move {
+                attempt.steps = steps;
+                let payload = payload::decode(&attempt.payload)?;
+                handler.call(None, attempt, payload).await
+            }))
         });
-        let part = QueuePart::new(
-            self.queue,
-            self.claiming,
-            in_tx.then(|| worker.store.turns()),
-            start,
-        );
-        worker.parts.push(Part::Queue(part));
+        worker.parts.push(Part::Queue(QueuePart {
+            queue: self.queue,
+            options: self.options,
+            in_tx,
+            execute,
+        }));
     }
 }
 
@@ -144,37 +157,38 @@ where
 #[must_use = "a source does nothing until a worker handles it"]
 pub struct Batches<E, T> {
     queue: Queue<E>,
-    pub(crate) claiming: Claiming,
+    pub(crate) options: SourceOptions,
     payload: PhantomData<fn() -> T>,
 }
 
 impl<E, T> Batches<E, T> {
     /// Lets a batch fill for up to this time after the claim of its first job, also under a rate. By default the handler gets
     /// the jobs that are ready. A stop releases a batch that has not begun, and a drain does not wait. Nor does a job that
-    /// would use up half of the time until its expiry.
+    /// would use up half of the time until its expiry. A batch also starts early if it can't grow: the queue is at
+    /// its limit, or further jobs are waiting behind the batch's own jobs in their groups.
     ///
     /// The jobs are processing meanwhile, so [`OnConflict::Replace`](crate::OnConflict::Replace) leaves them as they are. One
     /// that is cancelled does not start.
     pub fn wait(mut self, time: Duration) -> Self {
-        self.claiming.wait = time;
+        self.options.batch_wait = time;
         self
     }
 
     /// Sets the number of batches that run at the same time. Default 1.
     pub fn slots(mut self, slots: usize) -> Self {
-        self.claiming.slots = slots;
+        self.options.slots = slots;
         self
     }
 
     /// Sets the time limit of an attempt, as [`Slots::run_limit`] does.
     pub fn run_limit(mut self, limit: Duration) -> Self {
-        self.claiming.run_limit = Some(limit);
+        self.options.run_limit = Some(limit);
         self
     }
 
     /// Claims jobs only for free slots, so that no job waits here while another worker could run it.
     pub fn no_prefetch(mut self) -> Self {
-        self.claiming.prefetch = Some(Prefetch::Jobs(0));
+        self.options.prefetch = Some(Prefetch::Jobs(0));
         self
     }
 }
@@ -194,21 +208,25 @@ where
         worker: &mut Worker<E, S>,
         handler: Handler<E, AttemptBatch<S>, Vec<T>, Outcomes>,
     ) {
-        let (in_tx, shared) = (
-            handler.is_in_tx(),
-            Arc::new((worker.state.clone(), handler)),
-        );
-        let fills = !self.claiming.wait.is_zero();
-        let start: Start<E> = Arc::new(move |jobs| {
-            let shared = Arc::clone(&shared);
-            Box::pin(async move { run_batch(jobs, fills, &shared.0, &shared.1).await })
+        let in_tx = handler.is_in_tx();
+        let state = worker.state.clone();
+        let executor = Arc::new(BatchExecutor {
+            handler,
+            context: Box::new(move |jobs| AttemptBatch {
+                state: state.clone(),
+                attempts: Vec::from_iter(jobs.iter().map(|job| Attempt::of(state.clone(), job))),
+            }),
+            waits_to_fill: !self.options.batch_wait.is_zero(),
         });
-        let part = QueuePart::new(
-            self.queue,
-            self.claiming,
-            in_tx.then(|| worker.store.turns()),
-            start,
-        );
-        worker.parts.push(Part::Queue(part));
+        let execute: Execute<E> = Arc::new(move |tracker, jobs| {
+            let executor = Arc::clone(&executor);
+            Box::pin(async move { executor.execute(tracker, jobs).await })
+        });
+        worker.parts.push(Part::Queue(QueuePart {
+            queue: self.queue,
+            options: self.options,
+            in_tx,
+            execute,
+        }));
     }
 }

@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
 
 use crate::engine::{Step, StepKind, locked};
 use crate::name;
 use crate::seam::Seam;
+use crate::worker::jobs::claimed::Verdict;
+use crate::worker::jobs::executor::transaction::NOT_RUN;
 use crate::worker::{AttemptResult, Failure, Outcome};
 
 /// Maximum number of steps and waits of a run. Each of its attempts reads all.
@@ -60,11 +61,13 @@ struct Name {
 pub(super) enum Halt {
     /// At the wait with this number, for about this time.
     Suspend(i64, Duration),
+    /// The worker is shutting down, so the job is released before its next step.
+    Shutdown,
     End(AttemptResult),
 }
 
 /// The reason why a step has no value.
-pub(super) enum Stop {
+pub(crate) enum Stop {
     /// The handler gets this.
     Failed(Failure),
     /// The handler is dropped.
@@ -77,13 +80,13 @@ impl<X: Into<Failure>> From<X> for Stop {
     }
 }
 
-pub(super) enum Found<'s> {
+pub(crate) enum Found<'s> {
     Ended(Option<Vec<u8>>),
     Open(Running<'s>),
 }
 
 /// The one step of an attempt that is running.
-pub(super) struct Running<'s> {
+pub(crate) struct Running<'s> {
     memory: &'s Memory,
     seam: Option<&'s Seam>,
     pub(super) name: &'s str,
@@ -99,7 +102,7 @@ pub(super) fn failure(name: &str, reason: &impl Display) -> Failure {
     in_step(name, format!("{reason:#}").into())
 }
 
-pub(super) fn in_step(name: &str, failure: Failure) -> Failure {
+pub(crate) fn in_step(name: &str, failure: Failure) -> Failure {
     let name = crate::error::truncated(name, name::MAX_NAME_BYTES);
     failure.after_text(&format!("step {name:?}: "))
 }
@@ -207,17 +210,23 @@ impl Memory {
         };
         match locked(&self.state).halt.clone() {
             Some(Halt::Suspend(_, time)) => Ok(Outcome::Snooze(time)),
+            Some(Halt::Shutdown) => NOT_RUN,
             Some(Halt::End(result)) => result,
             None => result.unwrap_or_else(|| Err("the attempt was halted".into())),
         }
     }
 
-    /// Returns the number of the wait that has halted the attempt.
-    pub(crate) fn suspension(&self) -> Option<i64> {
-        match locked(&self.state).halt {
-            Some(Halt::Suspend(number, _)) => Some(number),
-            _ => None,
+    /// Decides what to write for an attempt. The `around` wrapper sees a suspension or a shutdown
+    /// as a snooze, and overrides it by returning anything else.
+    pub(super) fn verdict(&self, result: AttemptResult) -> Verdict {
+        if let Ok(Outcome::Snooze(_)) = result {
+            match locked(&self.state).halt {
+                Some(Halt::Suspend(step, _)) => return Verdict::Suspended { step },
+                Some(Halt::Shutdown) => return Verdict::Released { delay_s: 0 },
+                _ => {}
+            }
         }
+        Verdict::Returned(result)
     }
 }
 

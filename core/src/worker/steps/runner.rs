@@ -5,22 +5,24 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::Instant;
 
 use super::memory::{Found, Halt, Memory, Running, Stop, failure};
 use crate::engine::run::lacks_runs;
-use crate::engine::{ClaimId, Engine, NewStep, Outcome as Ending, RunPage, SavedStep, StepKind};
+use crate::engine::{Engine, NewStep, RunPage, SavedStep, StepKind};
 use crate::error::{Error, Result};
 use crate::queue::builder::JobBuilder;
 use crate::seam::Write;
+use crate::store::Store;
 use crate::tx::{OwnClaim, Tx};
-use crate::worker::jobs::attempt::{CLAIM_LOST, Claimed};
-use crate::worker::jobs::transaction::commit;
+use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob};
+use crate::worker::jobs::executor::attempt::with_limit_paused;
+use crate::worker::jobs::executor::transaction::commit_one;
+use crate::worker::jobs::tracker::Tracker;
 use crate::worker::{Failure, Outcome};
 
 /// Time for which a write shows that the claim holds. Heartbeats may take much longer to notice a cancel or a lapse.
@@ -29,7 +31,7 @@ const CONFIRMED_FOR: Duration = Duration::from_secs(1);
 type Stepping<'s, T> = BoxFuture<'s, Result<T, Stop>>;
 
 /// The calls of a claim that need no engine's type.
-pub(super) trait Runner: Any + Send + Sync {
+pub(crate) trait Runner: Any + Send + Sync {
     /// Returns the value of a step that has ended, or lets it run.
     fn find<'s>(&'s self, name: &'s str, kind: StepKind) -> Stepping<'s, Found<'s>>;
 
@@ -51,22 +53,29 @@ pub(super) trait Runner: Any + Send + Sync {
     ) -> Stepping<'s, Option<Vec<u8>>>;
 }
 
-impl<E: Engine> Runner for Claimed<E> {
+/// The workflow side of one attempt.
+pub(crate) struct Workflow<E: Engine> {
+    tracker: Arc<Tracker<E>>,
+    claimed: Arc<ClaimedJob>,
+    memory: Memory,
+}
+
+impl<E: Engine> Runner for Workflow<E> {
     fn find<'s>(&'s self, name: &'s str, kind: StepKind) -> Stepping<'s, Found<'s>> {
         Box::pin(async move {
-            let store = &self.shared.store;
+            let store = self.store();
             if !store.engine().has_runs() {
                 return Err(failure(name, &lacks_runs()).into());
             }
             let running = self
-                .run
+                .memory
                 .start(name, kind, store.seam().map(|seam| &**seam))?;
-            if !self.run.is_loaded() {
-                let (steps, is_snapshot) = match self.job.run_id {
-                    Some(_) => self.persist(|| store.read_steps(&self.job)).await?,
+            if !self.memory.is_loaded() {
+                let (steps, is_snapshot) = match self.claimed.job.run_id {
+                    Some(_) => self.persist(|| store.read_steps(&self.claimed.job)).await?,
                     None => Default::default(),
                 };
-                self.run.load(steps, is_snapshot);
+                self.memory.load(steps, is_snapshot);
             }
             let found = running.find()?;
             if matches!(found, Found::Open(_)) {
@@ -80,11 +89,16 @@ impl<E: Engine> Runner for Claimed<E> {
 
     fn begin<'s>(&'s self, name: &'s str) -> Stepping<'s, ()> {
         Box::pin(async move {
-            let (store, claim) = (&self.shared.store, self.claim());
+            self.may_run_body(name)?;
+            let store = self.store();
+            let claim = self.claimed.claim_id();
             let confirm = || async { store.live()?.begin_run(&claim).await };
-            let confirmed_at = self.run.confirmed_at().unwrap_or(self.claimed);
-            let requested = self.shared.claims.now();
-            let holds = if !self.run.has_begun() {
+            let confirmed_at = self
+                .memory
+                .confirmed_at()
+                .unwrap_or(self.claimed.claimed_at);
+            let requested = self.tracker.shared.now();
+            let holds = if !self.memory.has_begun() {
                 self.persist(|| async { store.at_point(Write::Start, pin!(confirm())).await })
                     .await?
             } else if requested - confirmed_at > CONFIRMED_FOR {
@@ -97,16 +111,16 @@ impl<E: Engine> Runner for Claimed<E> {
                 return Err(self.end_with(CLAIM_LOST.into()));
             }
             self.note_write(requested);
-            self.unless_cancelled(name)
+            self.may_run_body(name)
         })
     }
 
     fn attempts(&self) -> i64 {
-        Claimed::attempts(self)
+        self.claimed.attempts()
     }
 
     fn memory(&self) -> &Memory {
-        &self.run
+        &self.memory
     }
 
     fn save<'s>(
@@ -124,9 +138,24 @@ impl<E: Engine> Runner for Claimed<E> {
     }
 }
 
-impl<E: Engine> Claimed<E> {
-    fn claim(&self) -> ClaimId<'_> {
-        self.settlement(Ending::Release { delay: 0 }).claim
+impl<E: Engine> Workflow<E> {
+    pub(super) fn new(tracker: &Arc<Tracker<E>>, claimed: &Arc<ClaimedJob>) -> Self {
+        Self {
+            tracker: Arc::clone(tracker),
+            claimed: Arc::clone(claimed),
+            memory: Memory::default(),
+        }
+    }
+
+    fn store(&self) -> &Store<E> {
+        &self.tracker.shared.store
+    }
+
+    /// A successful write proves that the claim held when the write was sent.
+    fn note_write(&self, sent_at: Instant) {
+        let key = self.claimed.key();
+        self.tracker.update(|state| state.step_saved(key, sent_at));
+        self.memory.note_write(sent_at);
     }
 
     fn new_step<'s>(
@@ -135,23 +164,23 @@ impl<E: Engine> Claimed<E> {
         value: Option<&'s [u8]>,
         timeout: Option<Duration>,
     ) -> NewStep<'s> {
-        let is_fresh = self.job.attempts == 1 && self.job.last_error.is_none();
+        let is_fresh = self.claimed.job.attempts == 1 && self.claimed.job.last_error.is_none();
         NewStep {
-            claim: self.claim(),
-            run_id: self.job.run_or_own_id(),
+            claim: self.claimed.claim_id(),
+            run_id: self.claimed.job.run_or_own_id(),
             number: step.number(),
             name: step.name,
             kind: step.kind,
             value,
-            timeout_s: timeout.map(|time| self.shared.store.seconds_for(time)),
+            timeout_s: timeout.map(|time| self.store().seconds_for(time)),
             fan_in: step.fan_in,
-            changes_job: !(self.run.has_progressed() || self.run.has_begun() && is_fresh),
+            changes_job: !(self.memory.has_progressed() || self.memory.has_begun() && is_fresh),
         }
     }
 
     async fn save_without_tx(&self, step: &NewStep<'_>) -> Result<SavedStep, Stop> {
-        let requested = self.shared.claims.now();
-        let saved = self.persist(|| self.shared.store.save_step(*step)).await?;
+        let requested = self.tracker.shared.now();
+        let saved = self.persist(|| self.store().save_step(*step)).await?;
         Ok(self.note_if_ended(saved, requested))
     }
 
@@ -173,52 +202,56 @@ impl<E: Engine> Claimed<E> {
         match saved {
             SavedStep::Ended(signal) => {
                 let bytes = given.or(signal.as_deref()).map_or(0, <[u8]>::len);
-                self.run.note_end(step.name, bytes);
-                match self.shared.store.seam() {
+                self.memory.note_end(step.name, bytes);
+                self.claimed.reset_attempts();
+                match self.store().seam() {
                     Some(seam) if seam.restarts() => Err(self
-                        .run
+                        .memory
                         .halt(Halt::End(Ok(Outcome::Snooze(Duration::ZERO))))),
                     _ => Ok(signal),
                 }
             }
             SavedStep::Waits(deadline) => {
-                let seconds = deadline.saturating_sub(self.job.claimed_at.unwrap_or(deadline));
+                let seconds =
+                    deadline.saturating_sub(self.claimed.job.claimed_at.unwrap_or(deadline));
                 let halt = Halt::Suspend(
                     step.number(),
                     Duration::from_secs(seconds.max(0).unsigned_abs()),
                 );
                 step.stay();
-                Err(self.run.halt(halt))
+                Err(self.memory.halt(halt))
             }
             SavedStep::ClaimLost | SavedStep::Joined => Err(self.end_with(CLAIM_LOST.into())),
         }
     }
 
     /// Begins the transaction of a step, when it has its turn. As for `handle_tx`, that wait is no time of the attempt.
-    pub(super) async fn begin_step(
+    pub(crate) async fn begin_step(
         &self,
         name: &str,
     ) -> Result<(Tx<E>, Option<OwnedSemaphorePermit>), Stop> {
-        let store = &self.shared.store;
-        let begin = self.outside_of_limit(async {
+        let store = self.store();
+        let token = self.claimed.token();
+        let begin = with_limit_paused(&self.tracker, &self.claimed, async {
             let turn = tokio::select! {
                 biased;
                 turn = store.turns().transaction() => turn,
-                () = self.cancel.cancelled() => None,
+                () = token.cancelled() => None,
+                () = self.tracker.shared.stop.cancelled() => None,
             };
-            self.unless_cancelled(name)?;
+            self.may_run_body(name)?;
             Ok::<_, Stop>((store.begin_tx().await, turn))
         });
         let (begun, turn) = begin.await?;
         let mut tx = begun.map_err(|error| self.end_with(Failure::interrupted(&error)))?;
-        self.unless_cancelled(name)?;
-        tx.own.push(OwnClaim::of(&self.job));
+        self.may_run_body(name)?;
+        tx.own.push(OwnClaim::of(&self.claimed.job));
         Ok((tx, turn))
     }
 
     /// Stores a step as the last write of its transaction, and commits.
-    pub(super) async fn commit_step(
-        self: &Arc<Self>,
+    pub(crate) async fn commit_step(
+        &self,
         tx: Tx<E>,
         mut step: Running<'_>,
         value: &[u8],
@@ -228,13 +261,9 @@ impl<E: Engine> Claimed<E> {
         self.follow(step, Some(value), saved).map(drop)
     }
 
-    async fn save_and_commit(
-        self: &Arc<Self>,
-        mut tx: Tx<E>,
-        step: &NewStep<'_>,
-    ) -> Result<SavedStep, Stop> {
+    async fn save_and_commit(&self, mut tx: Tx<E>, step: &NewStep<'_>) -> Result<SavedStep, Stop> {
         let failed = |error| self.fail(step.name, &error);
-        let requested = self.shared.claims.now();
+        let requested = self.tracker.shared.now();
         let saved = tx.save_step(step).await.map_err(failed)?;
         if saved != SavedStep::ClaimLost {
             match tx.commit().await {
@@ -248,12 +277,8 @@ impl<E: Engine> Claimed<E> {
             }
         } else if tx.has_own_cancel() {
             // The step has cancelled its own job.
-            let result = match commit(std::slice::from_ref(self), tx).await {
-                Ok(holds) if holds[..] == [true] => Ok(Outcome::Done),
-                Ok(_) => Err(CLAIM_LOST.into()),
-                Err(failure) => Err(failure),
-            };
-            return Err(self.run.halt(Halt::End(result)));
+            let result = commit_one(&self.tracker, &self.claimed, tx).await;
+            return Err(self.memory.halt(Halt::End(result)));
         } else {
             tx.rollback().await.ok();
         }
@@ -262,19 +287,19 @@ impl<E: Engine> Claimed<E> {
 
     /// Returns `true` if a commit without an answer has stored a step. The write waits for a commit that is under way.
     async fn is_stored(&self, step: &NewStep<'_>) -> bool {
-        let (store, mut page) = (&self.shared.store, RunPage::of(&self.job));
+        let (store, mut page) = (self.store(), RunPage::of(&self.claimed.job));
         (page.after.1, page.limit) = (step.number - 1, 1);
         let read = || async {
             store.live()?.begin_run(&step.claim).await?;
             store.live()?.list_steps(page).await
         };
-        let stored = self.while_held(read).await;
+        let stored = self.tracker.retry_while_leased(&self.claimed, read).await;
         stored.is_ok_and(|steps| !steps.is_empty())
     }
 
     /// Enqueues the children of a join unless it is stored, and returns their encoded counts when it is over.
-    pub(super) async fn join<T: Serialize + Sync>(
-        self: &Arc<Self>,
+    pub(crate) async fn join<T: Serialize + Sync>(
+        &self,
         mut step: Running<'_>,
         children: JobBuilder<'_, E, T, Vec<i64>>,
         timeout: Duration,
@@ -285,7 +310,7 @@ impl<E: Engine> Claimed<E> {
         } else {
             let (mut tx, _turn) = self.begin_step(step.name).await?;
             match children
-                .send_children(&mut tx, (self.claim().queue, &self.job))
+                .send_children(&mut tx, (self.claimed.claim_id().queue, &self.claimed.job))
                 .await
             {
                 Ok(id) => step.fan_in = Some(id),
@@ -303,7 +328,7 @@ impl<E: Engine> Claimed<E> {
                 .follow(step, None, saved)
                 .map(Option::unwrap_or_default);
         };
-        let Some(counts) = self.persist(|| self.shared.store.fan_in(id)).await? else {
+        let Some(counts) = self.persist(|| self.store().fan_in(id)).await? else {
             return Err(self.end_with(failure(step.name, &"its fan-in is gone")));
         };
         let counts = super::encode(step.name, &counts)?;
@@ -311,28 +336,30 @@ impl<E: Engine> Claimed<E> {
         Ok(counts)
     }
 
-    /// Ends the claim at the wait with this number.
-    pub(crate) async fn suspend(&self, number: i64) -> Result<bool> {
-        let (store, claim) = (&self.shared.store, self.claim());
-        let suspend = pin!(store.live()?.suspend_run(&claim, number));
-        store.at_point(Write::Suspend, suspend).await
-    }
-
     /// Repeats a call that is safe to repeat, and halts if it still fails.
     async fn persist<T, F>(&self, call: impl Fn() -> F) -> Result<T, Stop>
     where
         F: Future<Output = Result<T>>,
     {
-        let result = self.while_held(call).await;
+        let result = self.tracker.retry_while_leased(&self.claimed, call).await;
         result.map_err(|error| self.end_with(error.into()))
     }
 
-    /// Halts an attempt that is cancelled. Each wait before the body of a step is followed by this.
     fn unless_cancelled(&self, name: &str) -> Result<(), Stop> {
-        match self.cancel.is_cancelled() {
-            true => Err(self.end_with(failure(name, &"the attempt was cancelled before it"))),
-            false => Ok(()),
+        if self.claimed.token().is_cancelled() {
+            return Err(self.end_with(failure(name, &"the attempt was cancelled before it")));
         }
+        Ok(())
+    }
+
+    /// The check before a step's body, repeated after every wait. A step that began during
+    /// shutdown could be cut off, and the next worker would repeat its effects.
+    fn may_run_body(&self, name: &str) -> Result<(), Stop> {
+        self.unless_cancelled(name)?;
+        if self.tracker.shared.stop.is_cancelled() {
+            return Err(self.memory.halt(Halt::Shutdown));
+        }
+        Ok(())
     }
 
     fn fail(&self, name: &str, error: &Error) -> Stop {
@@ -343,7 +370,7 @@ impl<E: Engine> Claimed<E> {
     }
 
     fn end_with(&self, failure: Failure) -> Stop {
-        self.run.halt(Halt::End(Err(failure)))
+        self.memory.halt(Halt::End(Err(failure)))
     }
 }
 

@@ -15,7 +15,7 @@ use crate::engine::{Backoff, ClaimId, Engine, Job, Progress, locked};
 use crate::error::{Error, Result};
 use crate::payload;
 use crate::store::Store;
-use crate::worker::{Attempt, caught};
+use crate::worker::caught;
 
 /// Time in which the progress of a worker's attempts gathers for one commit.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -58,65 +58,33 @@ struct Claim {
     claims: i64,
 }
 
-impl<S> Attempt<S> {
-    /// Sets the result of the job, in place of an earlier one. It commits with the ack if this attempt succeeds and
-    /// the queue has [`Policy::keep_done`](crate::Policy::keep_done), or the job is a [member](crate::JobBuilder::then).
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Codec`](crate::Error::Codec) and [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) as for a
-    /// payload; [`Error::Database`](crate::Error::Database) if the engine lacks policies.
-    ///
-    /// ```
-    /// # use alkstore::worker::{Attempt, Done, Failure};
-    /// async fn add(attempt: Attempt<()>, (a, b): (i64, i64)) -> Result<Done, Failure> {
-    ///     attempt.output(&(a + b))?;
-    ///     Ok(Done)
-    /// }
-    /// ```
-    pub fn output<T: Serialize + ?Sized>(&self, value: &T) -> Result<()> {
-        let reporter = &self.reports.reporter;
-        let value = reporter.encode(value, reporter.output_limit)?;
-        *locked(&self.reports.output) = Some(value);
-        Ok(())
-    }
-
-    /// Reports progress, without waiting. Others see the latest value in [`Job::progress`](crate::Job::progress)
-    /// within a second, while the claim holds. On SQLite they do not while a transaction is open. The last value
-    /// stays with a job that runs again or is dead.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Attempt::output`], with a limit of 16 KiB.
-    ///
-    /// ```
-    /// # use alkstore::worker::{Attempt, Done, Failure};
-    /// async fn export(attempt: Attempt<()>, pages: u32) -> Result<Done, Failure> {
-    ///     for page in 0..pages {
-    ///         attempt.progress(&(100 * page / pages))?;
-    ///     }
-    ///     Ok(Done)
-    /// }
-    /// ```
-    pub fn progress<T: Serialize + ?Sized>(&self, value: &T) -> Result<()> {
-        let reporter = &self.reports.reporter;
-        let value = reporter.encode(value, PROGRESS_LIMIT)?;
-        locked(&reporter.unsaved).insert(self.reports.claim(&self.job), value);
-        self.reports.has_progress.store(true, Ordering::Release);
-        reporter.changed.notify_one();
-        Ok(())
-    }
-}
-
 impl Reports {
-    /// Creates reports that are never saved.
-    pub(crate) fn without_store(queue: &str) -> Self {
+    pub(crate) fn new(reporter: &Arc<Reporter>, queue: &Arc<str>) -> Self {
         Self {
-            reporter: Reporter::with(true, payload::DEFAULT_LIMIT),
-            queue: queue.into(),
+            reporter: Arc::clone(reporter),
+            queue: Arc::clone(queue),
             output: Mutex::default(),
             has_progress: AtomicBool::new(false),
         }
+    }
+
+    /// Creates reports that are never saved, for calling a handler directly in a test.
+    pub(crate) fn without_store(queue: &str) -> Self {
+        Self::new(&Reporter::with(true, payload::DEFAULT_LIMIT), &queue.into())
+    }
+
+    pub(crate) fn set_output<T: Serialize + ?Sized>(&self, value: &T) -> Result<()> {
+        let value = self.reporter.encode(value, self.reporter.output_limit)?;
+        *locked(&self.output) = Some(value);
+        Ok(())
+    }
+
+    pub(crate) fn set_progress<T: Serialize + ?Sized>(&self, job: &Job, value: &T) -> Result<()> {
+        let value = self.reporter.encode(value, PROGRESS_LIMIT)?;
+        locked(&self.reporter.unsaved).insert(self.claim(job), value);
+        self.has_progress.store(true, Ordering::Release);
+        self.reporter.changed.notify_one();
+        Ok(())
     }
 
     fn claim(&self, job: &Job) -> Claim {

@@ -1,0 +1,175 @@
+//! The data and resources of a claimed job. Its progress is tracked in [`state`](super::state).
+
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::run_limit::RunLimit;
+use super::state::{Arrival, Expiry, Key, Lease};
+use crate::engine::{ClaimId, Engine, Job, LONGEST_WAIT, Outcome, Settlement, locked};
+use crate::stop::StopToken;
+use crate::times::SECOND;
+use crate::worker::Shared;
+use crate::worker::handler::AttemptResult;
+use crate::worker::report::Reports;
+
+/// The error of an attempt whose claim no longer holds.
+pub(crate) const CLAIM_LOST: &str = "its lease lapsed, or the job was cancelled";
+
+/// What should be written for a job that the worker is finished with.
+#[derive(Debug)]
+pub(crate) enum Verdict {
+    /// The handler returned, panicked or was dropped.
+    Returned(AttemptResult),
+    /// A workflow is waiting at the step with this number.
+    Suspended { step: i64 },
+    /// The job goes back to the queue without using an attempt.
+    Released { delay_s: i64 },
+}
+
+pub(crate) struct ClaimedJob {
+    pub(crate) job: Arc<Job>,
+    /// When the claim was sent.
+    pub(crate) claimed_at: Instant,
+    pub(crate) reports: Arc<Reports>,
+    /// Cancelled when the job is lost or expires, or the shutdown grace period ends.
+    pub(super) interrupt: StopToken,
+    pub(super) run_limit: Option<RunLimit>,
+    /// A transaction permit, if the producer acquired one before claiming.
+    pub(super) permit: Mutex<Option<OwnedSemaphorePermit>>,
+    /// Keeps other jobs that may have crashed a worker from running; see `producer/suspects.rs`.
+    pub(super) suspect_guard: OnceLock<Box<dyn Send + Sync>>,
+    attempts: AtomicI64,
+    output: OnceLock<Option<Vec<u8>>>,
+}
+
+impl ClaimedJob {
+    pub(super) fn new<E: Engine>(
+        shared: &Shared<E>,
+        queue: &Arc<str>,
+        job: Job,
+        claimed_at: Instant,
+        run_limit: Option<Duration>,
+    ) -> Self {
+        let interrupt = shared.cancel.child();
+        Self {
+            attempts: AtomicI64::new(job.attempts),
+            job: Arc::new(job),
+            claimed_at,
+            reports: Arc::new(Reports::new(&shared.reporter, queue)),
+            run_limit: run_limit.map(|limit| RunLimit::new(limit, &interrupt)),
+            interrupt,
+            permit: Mutex::default(),
+            suspect_guard: OnceLock::new(),
+            output: OnceLock::new(),
+        }
+    }
+
+    /// Describes the job to the state machine. The claim's reply came at `replied_at`.
+    pub(super) fn arrival(self: &Arc<Self>, replied_at: Instant) -> Arrival<Arc<Self>> {
+        let job = &self.job;
+        let expiry = job.expires_at.zip(job.claimed_at).map(|(second, now)| {
+            let remaining = seconds(second.saturating_sub(now));
+            Expiry {
+                second,
+                earliest: self.claimed_at + remaining.saturating_sub(SECOND),
+                latest: replied_at + remaining,
+            }
+        });
+        let lease = seconds(job.visibility_timeout_s);
+        Arrival {
+            key: self.key(),
+            job: Arc::clone(self),
+            lease: Lease::new(lease, self.claimed_at, fastrand::f64()),
+            expiry,
+            payload_bytes: job.payload.len(),
+            is_last_attempt: self.is_last_attempt(),
+            is_limited: job.is_limited,
+        }
+    }
+
+    pub(crate) fn key(&self) -> Key {
+        key_of(&self.job)
+    }
+
+    pub(crate) fn claim_id(&self) -> ClaimId<'_> {
+        claim_id(&self.reports.queue, self.key())
+    }
+
+    /// Returns the handler's cancellation token.
+    pub(crate) fn token(&self) -> StopToken {
+        match &self.run_limit {
+            Some(limit) => limit.token(),
+            None => self.interrupt.clone(),
+        }
+    }
+
+    /// Returns the number of the current attempt, starting at 1.
+    pub(crate) fn attempts(&self) -> i64 {
+        self.attempts.load(Ordering::Relaxed)
+    }
+
+    /// Mirrors the database, where each completed workflow step restores the job's attempts.
+    pub(crate) fn reset_attempts(&self) {
+        self.attempts.store(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_last_attempt(&self) -> bool {
+        self.attempts() >= self.job.max_attempts
+    }
+
+    /// Returns the handler's output. The first call freezes it, so a retried ack writes the same.
+    pub(super) fn output(&self) -> Option<&[u8]> {
+        let reported = || locked(&self.reports.output).take();
+        self.output.get_or_init(reported).as_deref()
+    }
+
+    pub(super) fn settlement<'a>(&'a self, outcome: Outcome<'a>) -> Settlement<'a> {
+        // `job.queue` won't do here: for an outbox it holds the name that users see.
+        let mut settlement = Settlement::of(&self.reports.queue, &self.job, outcome);
+        if outcome == Outcome::Done {
+            settlement.output = self.output();
+        }
+        settlement
+    }
+}
+
+pub(super) fn key_of(job: &Job) -> Key {
+    Key {
+        id: job.id,
+        claims: job.claims,
+    }
+}
+
+pub(super) fn claim_id(queue: &str, Key { id, claims }: Key) -> ClaimId<'_> {
+    ClaimId { queue, id, claims }
+}
+
+/// Converts seconds from the database to a duration that is safe to add to an instant.
+pub(super) fn seconds(seconds: i64) -> Duration {
+    Duration::from_secs(seconds.max(0).unsigned_abs()).min(LONGEST_WAIT)
+}
+
+/// Returns how long a job was ready before it was claimed. Both times come from the database,
+/// whose clock may differ from the host's.
+pub(super) fn queue_time(job: &Job) -> Duration {
+    seconds(job.claimed_at.map_or(0, |at| at.saturating_sub(job.run_at)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queue_time_does_not_depend_on_the_hosts_clock() {
+        // The database's clock is far behind the host's, then far ahead.
+        for run_at in [1_000_000_000, 8_000_000_000] {
+            let mut job = Job::new(1, "queue", Vec::new());
+            job.run_at = run_at;
+            job.claimed_at = Some(run_at + 7);
+            assert_eq!(queue_time(&job), Duration::from_secs(7));
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Writes the outcome of every attempt that didn't commit in a handler's transaction.
+//!
+//! Acks are the common case, so all that are queued go out in one statement. That statement never
+//! waits for a row lock: a locked job is written on its own instead, as are retries and snoozes.
+//! One blocked job therefore delays no other.
+//!
+//! This runs on the producer's task. On SQLite, competing with claims for the writer from another
+//! thread would cost more than the writes themselves.
+
+use std::iter::zip;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+
+use super::claimed::{ClaimedJob, Verdict};
+use super::state::Revoked;
+use super::tracker::{State, Tracker, Verdicts};
+use crate::engine::log::Report;
+use crate::engine::{self, EXPIRED, Engine, Settlement, only};
+use crate::error::Result;
+use crate::queue::handle::{after_failure, storable};
+use crate::seam::Write;
+use crate::worker::caught;
+use crate::worker::handler::{AttemptResult, Outcome};
+use crate::worker::summary::End;
+
+/// Delay for a job whose transaction couldn't begin, or backed off from a lock. Without it, the
+/// job would spin for as long as the problem lasts.
+const INTERRUPTED_DELAY_S: i64 = 1;
+
+/// Writes queued acks in batches. Never returns.
+pub(super) async fn write_acks<E: Engine>(tracker: &Tracker<E>) {
+    loop {
+        let take = |state: &mut State| Some(state.take_acks()).filter(|jobs| !jobs.is_empty());
+        let mut jobs = tracker.wait_for(take).await;
+        write_ack_batch(tracker, &mut jobs).await;
+    }
+}
+
+/// Acks the jobs in one statement. They stay in `jobs` if this future is dropped.
+pub(super) async fn write_ack_batch<E: Engine>(
+    tracker: &Tracker<E>,
+    jobs: &mut Vec<Arc<ClaimedJob>>,
+) {
+    if jobs.is_empty() {
+        return;
+    }
+    let results = try_write(tracker, &acks(jobs)).await;
+    for (job, written) in zip(jobs.drain(..), results) {
+        match written {
+            Some(written) => tracker.remove(&job, End::Done, Ok(written)),
+            None => tracker.write_alone(job, Verdict::Returned(Ok(Outcome::Done))),
+        }
+    }
+}
+
+pub(super) fn acks(jobs: &[Arc<ClaimedJob>]) -> Vec<Settlement<'_>> {
+    let acks = jobs.iter().map(|job| job.settlement(engine::Outcome::Done));
+    acks.collect()
+}
+
+/// Returns whether each write took effect, or `None` if it must be repeated on its own.
+pub(super) async fn try_write<E: Engine>(
+    tracker: &Tracker<E>,
+    settlements: &[Settlement<'_>],
+) -> Vec<Option<bool>> {
+    match caught(tracker.shared.store.try_settle_claims(settlements)).await {
+        Ok(results) => results.into_vec(),
+        // A single job may have caused the error.
+        Err(_) => vec![None; settlements.len()],
+    }
+}
+
+/// Writes individual outcomes concurrently. Never returns.
+pub(super) async fn write_verdicts<E: Engine>(tracker: &Tracker<E>, mut inbox: Verdicts) {
+    futures::stream::poll_fn(|cx| inbox.poll_recv(cx))
+        .for_each_concurrent(None, |(job, verdict)| write_verdict(tracker, job, verdict))
+        .await;
+}
+
+async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, verdict: Verdict) {
+    let store = &tracker.shared.store;
+    if !matches!(verdict, Verdict::Returned(Ok(Outcome::Done))) {
+        // Progress can only be saved while the claim holds.
+        job.reports.save_last(&job.job, store).await;
+    }
+    match verdict {
+        Verdict::Returned(result) => write_result(tracker, &job, &result).await,
+        Verdict::Released { delay_s: delay } => {
+            let written = settle(tracker, &job, engine::Outcome::Release { delay }).await;
+            tracker.remove(&job, End::Released, written);
+        }
+        Verdict::Suspended { step } => {
+            let claim = job.claim_id();
+            let suspend = || async {
+                let call = pin!(store.live()?.suspend_run(&claim, step));
+                store.at_point(Write::Suspend, call).await
+            };
+            let written = Box::pin(tracker.retry_while_leased(&job, suspend)).await;
+            tracker.remove(&job, End::Snoozed, written);
+        }
+    }
+}
+
+async fn write_result<E: Engine>(
+    tracker: &Tracker<E>,
+    claimed: &ClaimedJob,
+    result: &AttemptResult,
+) {
+    use engine::Outcome::{Dead, Done, Release};
+
+    let shared = &tracker.shared;
+    let job = &claimed.job;
+    let attempts = claimed.attempts();
+    let has_expired = tracker.read(|state| state.revoked(claimed.key())) == Some(Revoked::Expired);
+    let error = &*storable(match result {
+        Ok(Outcome::Retry { .. }) | Err(_) if has_expired => EXPIRED,
+        Ok(Outcome::Retry { error, .. } | Outcome::Fail { error }) => error,
+        Ok(_) => "",
+        Err(failure) => failure.message(),
+    });
+
+    let dead = (Dead { error }, End::Dead, Some(Report::Dead));
+    let retry = |delay| match after_failure(job, attempts, error, delay) {
+        Dead { .. } => dead,
+        _ if has_expired => dead,
+        retry => (retry, End::Retried, Some(Report::Retried)),
+    };
+    let (outcome, end, failure) = match result {
+        Ok(Outcome::Done) => (Done, End::Done, None),
+        Ok(Outcome::Snooze(after)) => {
+            let delay = shared.store.seconds_for(*after);
+            (Release { delay }, End::Snoozed, None)
+        }
+        Ok(Outcome::Retry { after, .. }) => retry(Some(shared.store.seconds_for(*after))),
+        Ok(Outcome::Fail { .. }) => dead,
+        Err(failure) if failure.is_interrupted() => {
+            let delay = INTERRUPTED_DELAY_S;
+            (Release { delay }, End::Released, Some(Report::Interrupted))
+        }
+        // Shutdown cancelled the handler's token, so the failure isn't the job's fault.
+        Err(_) if shared.cancel.is_cancelled() => (Release { delay: 0 }, End::Released, None),
+        Err(_) => retry(None),
+    };
+
+    if failure.is_some() {
+        shared.list_failure(&job.queue, job.id, attempts, error);
+    }
+    let written = settle(tracker, claimed, outcome).await;
+    if let (Ok(true), Some(report)) = (&written, failure) {
+        shared.store.ends().log(report, job, attempts, error);
+    }
+    tracker.remove(claimed, end, written);
+}
+
+async fn settle<E: Engine>(
+    tracker: &Tracker<E>,
+    job: &ClaimedJob,
+    outcome: engine::Outcome<'_>,
+) -> Result<bool> {
+    let settlement = [job.settlement(outcome)];
+    let call = || tracker.shared.store.settle_claims(&settlement);
+    only(tracker.retry_while_leased(job, call).await?)
+}

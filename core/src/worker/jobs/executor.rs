@@ -1,0 +1,79 @@
+//! The slots: tasks that call the handler.
+//!
+//! A slot's task keeps taking jobs until none is waiting, because spawning a task per job costs
+//! more than a quick handler. Each job passes the [`gate`], runs as an [`attempt`], and goes to the
+//! completer. The slot doesn't wait for that write. [`transaction`] and [`batch`] build on the same
+//! three steps.
+
+pub(crate) mod attempt;
+pub(crate) mod batch;
+pub(crate) mod gate;
+pub(crate) mod transaction;
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::task::yield_now;
+use tokio::time::Instant;
+
+use super::claimed::{ClaimedJob, Verdict};
+use super::tracker::Tracker;
+use crate::engine::Engine;
+use crate::worker::failure::catch_panic;
+
+/// Handlers that never await would starve the other tasks on their thread, so a slot yields after
+/// this long. Yielding after every job would cost more than such a handler does.
+const TIME_SLICE: Duration = Duration::from_micros(200);
+
+/// Runs a source's handler on a non-empty batch. By the time it returns, every job must have been
+/// refused at the gate, committed, or passed to [`Tracker::finish`].
+pub(crate) type Execute<E> = Arc<
+    dyn for<'a> Fn(&'a Arc<Tracker<E>>, &'a [Arc<ClaimedJob>]) -> BoxFuture<'a, ()> + Send + Sync,
+>;
+
+pub(super) async fn run_slot<E: Engine>(tracker: Arc<Tracker<E>>, execute: Execute<E>) {
+    let mut previous = None;
+    let mut slice_started_at = Instant::now();
+    while let Some(jobs) = tracker.update(|state| state.take_batch(previous)) {
+        let started_at = Instant::now();
+        let mut has_yielded = false;
+        {
+            let mut work = pin!(execute_or_fail(&tracker, &execute, jobs));
+            poll_fn(|cx| {
+                let poll = work.as_mut().poll(cx);
+                has_yielded |= poll.is_pending();
+                poll
+            })
+            .await;
+        }
+        let now = Instant::now();
+        previous = Some(now - started_at);
+
+        if has_yielded {
+            slice_started_at = now;
+        } else if now - slice_started_at > TIME_SLICE {
+            yield_now().await;
+            slice_started_at = Instant::now();
+        }
+    }
+}
+
+async fn execute_or_fail<E: Engine>(
+    tracker: &Arc<Tracker<E>>,
+    execute: &Execute<E>,
+    jobs: Vec<Arc<ClaimedJob>>,
+) {
+    // Attempts catch their own panics. This catches the rest, such as one in the state's `Clone`.
+    let result = catch_panic(async {
+        execute(tracker, &jobs).await;
+        Ok(())
+    });
+    if let Err(failure) = result.await {
+        for job in &jobs {
+            tracker.finish(job, Verdict::Returned(Err(failure.clone())));
+        }
+    }
+}

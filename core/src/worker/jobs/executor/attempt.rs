@@ -1,0 +1,123 @@
+//! One attempt at one job: its span, the `around` wrapper, panics, cancellation and the run limit.
+
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::OptionFuture;
+use tokio::time::timeout;
+use tracing::Instrument as _;
+
+use crate::engine::{Engine, LONGEST_WAIT};
+use crate::worker::failure::catch_panic;
+use crate::worker::handler::AttemptResult;
+use crate::worker::jobs::claimed::ClaimedJob;
+use crate::worker::jobs::run_limit::RunLimit;
+use crate::worker::jobs::tracker::Tracker;
+
+/// A paused run limit is pushed back in steps of this size. If the handler stops polling the wait,
+/// the limit resumes by itself.
+const PAUSE_STEP: Duration = Duration::from_millis(100);
+
+/// While the limit is paused, the background thread tolerates a blocked runtime for this long.
+/// This handler is only waiting, so some other task must be the one that blocks.
+const PAUSE_TOLERANCE: Duration = Duration::from_secs(30);
+
+/// Runs `handler` as an attempt at `job`, which must have passed the gate.
+pub(crate) async fn run<E: Engine>(
+    tracker: &Tracker<E>,
+    claimed: &ClaimedJob,
+    handler: impl Future<Output = AttemptResult> + Send + 'static,
+) -> AttemptResult {
+    let shared = Arc::clone(&tracker.shared);
+    let job = Arc::clone(&claimed.job);
+    let work = catch_panic(async move {
+        let span = shared.process_span(&job.queue, job.id, job.attempts, &job.headers);
+        handler.instrument(span).await
+    });
+    let Some(around) = &tracker.shared.around else {
+        return supervise(tracker, claimed, work).await;
+    };
+    let work = Box::pin(work);
+    let wrapped = async { around(Arc::clone(&claimed.job), work).await };
+    supervise(tracker, claimed, catch_panic(wrapped)).await
+}
+
+/// Once the token is cancelled, the handler has `abort_after` to return, and a result returned in
+/// that time counts as usual. After that its future is dropped, which rolls back its transaction.
+async fn supervise<E: Engine>(
+    tracker: &Tracker<E>,
+    job: &ClaimedJob,
+    work: impl Future<Output = AttemptResult>,
+) -> AttemptResult {
+    let limit = job.run_limit.as_ref();
+    let _clear_limit = limit.map(|limit| {
+        limit.set_remaining(limit.duration);
+        set_background_limit(tracker, job, Some(limit.duration));
+        OnDrop(|| set_background_limit(tracker, job, None))
+    });
+    let mut work = pin!(work);
+    tokio::select! {
+        biased;
+        result = &mut work => return result,
+        () = async { job.token().cancelled().await } => {}
+        Some(()) = OptionFuture::from(limit.map(RunLimit::reached)) => job.token().cancel(),
+    }
+    if let Ok(result) = timeout(tracker.shared.limits.abort, work).await {
+        return result;
+    }
+    if tracker.shared.cancel.is_cancelled() {
+        // The producer is about to abort all slots, and releases their jobs in one statement.
+        return pending().await;
+    }
+    match limit.filter(|limit| limit.remaining().is_zero()) {
+        Some(limit) => Err(format!("timed out after {:?}", limit.duration).into()),
+        None => Err("the attempt was cancelled".into()),
+    }
+}
+
+/// Awaits something that shouldn't count against the run limit, such as a transaction permit.
+pub(crate) async fn with_limit_paused<E: Engine, T>(
+    tracker: &Tracker<E>,
+    job: &ClaimedJob,
+    wait: impl Future<Output = T>,
+) -> T {
+    let mut wait = pin!(wait);
+    let Some(limit) = &job.run_limit else {
+        return wait.await;
+    };
+    let remaining = limit.remaining();
+    // Takes back the time granted in advance, even if the handler drops this future.
+    let _resume = OnDrop(|| {
+        let remaining = remaining.min(limit.remaining());
+        limit.set_remaining(remaining);
+        set_background_limit(tracker, job, Some(remaining));
+    });
+    loop {
+        limit.set_remaining(remaining + 2 * PAUSE_STEP);
+        set_background_limit(tracker, job, Some(remaining + PAUSE_TOLERANCE));
+        if let Ok(value) = timeout(PAUSE_STEP, &mut wait).await {
+            limit.set_remaining(remaining);
+            return value;
+        }
+    }
+}
+
+fn set_background_limit<E: Engine>(
+    tracker: &Tracker<E>,
+    job: &ClaimedJob,
+    remaining: Option<Duration>,
+) {
+    let at = remaining.map(|remaining| tracker.shared.now() + remaining);
+    let abort_after = tracker.shared.limits.abort.min(LONGEST_WAIT);
+    tracker.update(|state| state.set_run_limit(job.key(), at, abort_after));
+}
+
+struct OnDrop<F: Fn()>(F);
+
+impl<F: Fn()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        (self.0)();
+    }
+}

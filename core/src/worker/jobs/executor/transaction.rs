@@ -1,0 +1,140 @@
+//! Attempts whose writes commit together with the ack (`handle_tx`).
+//!
+//! The ack is the transaction's last statement, and only succeeds while the claim holds. Otherwise
+//! everything rolls back, which is what makes the handler's writes happen exactly once.
+//!
+//! If the job expires before the handler starts, the gate refuses it. If it expires later, the
+//! handler's token is cancelled. A handler that then fails or is dropped rolls back, and the job
+//! dies as expired. One that still succeeds commits, unless a claim or a sweep has moved the
+//! expired job to the dead jobs first, in which case the ack fails.
+
+use std::slice::from_ref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{attempt, gate};
+use crate::engine::{self, Engine, Results, Settlement, locked};
+use crate::payload;
+use crate::tx::{OwnClaim, Tx};
+use crate::worker::Failure;
+use crate::worker::handler::{AttemptResult, Handler, Outcome};
+use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob, Verdict};
+use crate::worker::jobs::state::Revoked;
+use crate::worker::jobs::tracker::Tracker;
+use crate::worker::summary::End;
+
+/// What the `around` wrapper sees for a job that will run later without having used an attempt.
+pub(crate) const NOT_RUN: AttemptResult = Ok(Outcome::Snooze(Duration::ZERO));
+
+pub(crate) async fn execute<E, C, T>(
+    tracker: &Arc<Tracker<E>>,
+    job: &Arc<ClaimedJob>,
+    context: C,
+    handler: Arc<Handler<E, C, T, Outcome>>,
+) where
+    E: Engine,
+    C: Send + 'static,
+    T: DeserializeOwned + Send + 'static,
+{
+    let _permit = acquire_permit(tracker, job).await;
+    if gate::pass(tracker, job).await {
+        let call = call(Arc::clone(tracker), Arc::clone(job), context, handler);
+        let result = attempt::run(tracker, job, call).await;
+        tracker.finish(job, Verdict::Returned(result));
+    }
+}
+
+async fn call<E: Engine, C, T: DeserializeOwned>(
+    tracker: Arc<Tracker<E>>,
+    job: Arc<ClaimedJob>,
+    context: C,
+    handler: Arc<Handler<E, C, T, Outcome>>,
+) -> AttemptResult {
+    let payload = payload::decode(&job.job.payload)?;
+    let Some(mut tx) = begin(&tracker, from_ref(&job)).await? else {
+        return NOT_RUN;
+    };
+    let outcome = handler.call(Some(&mut tx), context, payload).await?;
+    if outcome != Outcome::Done {
+        tx.rollback().await.ok();
+        return Ok(outcome);
+    }
+    tracker.update(|state| state.committing(job.key()));
+    commit_one(&tracker, &job, tx).await
+}
+
+/// Waits for one of the store's transaction permits, which keep handlers from taking the whole
+/// pool. If shutdown or an interrupt ends the wait, the job is revoked so that the gate refuses it.
+pub(super) async fn acquire_permit<E: Engine>(
+    tracker: &Tracker<E>,
+    job: &ClaimedJob,
+) -> Option<OwnedSemaphorePermit> {
+    if let Some(permit) = locked(&job.permit).take() {
+        return Some(permit);
+    }
+    tokio::select! {
+        biased;
+        permit = tracker.shared.store.turns().transaction() => return permit,
+        () = tracker.shared.stop.cancelled() => {}
+        () = job.interrupt.cancelled() => {}
+    }
+    tracker.update(|state| state.revoke(job.key(), Revoked::Withdrawn));
+    None
+}
+
+/// Begins the transaction. Returns `None` if the gate refused any job after the wait for a
+/// connection. A failure here doesn't use an attempt, because the handler hasn't run.
+pub(super) async fn begin<E: Engine>(
+    tracker: &Tracker<E>,
+    jobs: &[Arc<ClaimedJob>],
+) -> Result<Option<Tx<E>>, Failure> {
+    let interrupted = |error| Failure::interrupted(&error);
+    let mut tx = tracker.shared.store.begin_tx().await.map_err(interrupted)?;
+    let may_start = gate::pass_in_tx(tracker, jobs, &mut tx).await;
+    if !may_start.map_err(interrupted)? {
+        tx.rollback().await.ok();
+        return Ok(None);
+    }
+    tx.own = jobs.iter().map(|job| OwnClaim::of(&job.job)).collect();
+    Ok(Some(tx))
+}
+
+pub(crate) async fn commit_one<E: Engine>(
+    tracker: &Tracker<E>,
+    job: &Arc<ClaimedJob>,
+    tx: Tx<E>,
+) -> AttemptResult {
+    match commit(tracker, from_ref(job), tx).await?[..] {
+        [true] => Ok(Outcome::Done),
+        _ => Err(CLAIM_LOST.into()),
+    }
+}
+
+/// Acks the jobs and returns whether each claim still held. Commits only if all did.
+pub(super) async fn commit<E: Engine>(
+    tracker: &Tracker<E>,
+    jobs: &[Arc<ClaimedJob>],
+    tx: Tx<E>,
+) -> Result<Results<bool>, Failure> {
+    let acks = Results::from_iter(jobs.iter().map(|job| Settlement {
+        // Whoever has locked the job may be waiting for the handler's rows. Back off, so that the
+        // database doesn't pick a deadlock victim.
+        gives_way: true,
+        ..job.settlement(engine::Outcome::Done)
+    }));
+    let held = match tx.ack_and_commit(&acks).await {
+        Ok(held) => held,
+        Err(error) if error.is_locked() => return Err(Failure::interrupted(&error)),
+        // Any other failure uses an attempt, because the handler may cause it every time.
+        Err(error) => return Err(error.into()),
+    };
+    if !held.contains(&false) {
+        for job in jobs {
+            tracker.remove(job, End::Done, Ok(true));
+        }
+    }
+    Ok(held)
+}

@@ -1,0 +1,286 @@
+//! The task that owns a queue: it claims jobs, starts slots, releases jobs and shuts down.
+//!
+//! The [claim loop](claim_loop) shares this task with several small loops that never return, such
+//! as the completer's. They are polled concurrently, so a slow claim delays no ack or release.
+//!
+//! # Shutdown
+//!
+//! 1. Claiming stops, and prefetched jobs are released at once. A claim in flight gets a bounded
+//!    time to return, so that its jobs can be released instead of staying leased.
+//! 2. Running handlers get the grace period. Then their tokens are cancelled, and `abort_after`
+//!    later their futures are dropped.
+//! 3. The remaining acks are written.
+//! 4. Once all of the worker's queues have got this far, [`settle_leftovers`] acks or releases
+//!    whatever is left.
+//!
+//! Every step has a time limit, so shutdown finishes even if the database doesn't answer.
+
+mod batches;
+mod cancels;
+mod claim;
+mod claim_loop;
+mod recovery;
+mod release;
+mod suspects;
+mod wakes;
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::completer;
+use super::executor::{Execute, run_slot};
+use super::leases::Leases;
+use super::state::{Capacity, Prefetch, Window};
+use super::tracker::{State, Tracker, Verdicts};
+use crate::engine::{Engine, LONGEST_WAIT, locked};
+use crate::error::Result;
+use crate::queue::Queue;
+use claim_loop::ClaimLoop;
+use recovery::Recovery;
+pub(crate) use release::{FINAL_RELEASE_TIMEOUT, settle_leftovers};
+
+/// On SQLite no transaction can run during a claim, so each claim should bring at least this much
+/// work for `handle_tx`. Holding those jobs harms nobody, since no other worker could write either.
+const SINGLE_WRITER_MIN_WORK: Duration = Duration::from_millis(25);
+
+/// Shutdown waits for a claim in flight as long as the grace period, within these bounds. Even with
+/// no grace period, a short wait beats leaving the claim's jobs leased for minutes.
+const MIN_LAST_CLAIM_WAIT: Duration = Duration::from_millis(500);
+const MAX_LAST_CLAIM_WAIT: Duration = Duration::from_secs(10);
+
+/// How long shutdown waits for aborted slots. A handler that blocks its thread can't be dropped.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long step 3 of shutdown waits for acks. Step 4 tries them once more.
+const LAST_ACKS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The options of a job source. `None` means that the worker's option applies.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SourceOptions {
+    pub(crate) slots: usize,
+    pub(crate) batch_size: usize,
+    pub(crate) batch_wait: Duration,
+    pub(crate) prefetch: Option<Prefetch>,
+    pub(crate) run_limit: Option<Duration>,
+}
+
+/// A queue and its handler, as registered with a worker.
+pub(crate) struct QueuePart<E: Engine> {
+    pub(crate) queue: Queue<E>,
+    pub(crate) options: SourceOptions,
+    /// Whether the handler runs in a transaction.
+    pub(crate) in_tx: bool,
+    pub(crate) execute: Execute<E>,
+}
+
+impl<E: Engine> QueuePart<E> {
+    /// Runs the queue's jobs until the worker has shut down.
+    pub(crate) async fn run(&self, leases: &Leases<E>) -> Result<()> {
+        let prefetch = self.options.prefetch.unwrap_or(leases.shared.prefetch);
+        let (producer, verdicts) = Producer::new(self, leases, prefetch);
+        let tracker = &*producer.tracker;
+        tokio::select! {
+            // Claims come first, so that they can take the queued acks along.
+            biased;
+            result = producer.run() => result,
+            () = producer.spawn_slots() => Ok(()),
+            () = completer::write_acks(tracker) => Ok(()),
+            () = completer::write_verdicts(tracker, verdicts) => Ok(()),
+            () = release::release_unstarted(tracker) => Ok(()),
+            () = cancels::check_when_notified(tracker) => Ok(()),
+            () = batches::start_when_blocked(tracker, &producer.short_claim) => Ok(()),
+            () = tracker.run_timer() => Ok(()),
+        }
+    }
+
+    /// Claims once and runs those jobs to completion, for `Worker::drain_now` and similar calls.
+    /// Returns whether there were any jobs.
+    pub(crate) async fn run_one_claim(&self, leases: &Leases<E>) -> Result<bool> {
+        let (producer, verdicts) = Producer::new(self, leases, Prefetch::Jobs(0));
+        let tracker = &*producer.tracker;
+        // A seam is the test kit's fault injection hook. It needs the same order of writes on
+        // every run, so only one slot is used.
+        let max_jobs = match tracker.shared.store.seam() {
+            Some(_) => self.options.batch_size,
+            None => usize::MAX,
+        };
+        let jobs = producer.claim(max_jobs, None).await;
+        if jobs.is_err() {
+            Box::pin(Recovery::default().search(tracker)).await;
+        }
+        if jobs?.is_empty() {
+            return Ok(false);
+        }
+        tracker.update(|state| state.admit(false, tracker.uptime()));
+        let finished = async {
+            producer.slots_exited().await;
+            tracker.update(State::shut_down);
+            tracker.wait_until(State::has_only_acks).await;
+            tokio::select! {
+                biased;
+                () = completer::write_acks(tracker) => {}
+                () = tracker.wait_until(|state| !state.has_acks()) => {}
+            }
+        };
+        tokio::select! {
+            // The slots must be spawned before we wait for them to exit.
+            biased;
+            () = producer.spawn_slots() => {}
+            () = completer::write_verdicts(tracker, verdicts) => {}
+            () = release::release_unstarted(tracker) => {}
+            () = finished => {}
+        }
+        Ok(true)
+    }
+}
+
+/// What the loops on the producer's task share. Dropping it aborts the slots.
+struct Producer<'a, E: Engine> {
+    part: &'a QueuePart<E>,
+    tracker: Arc<Tracker<E>>,
+    capacity: Capacity,
+    prefetch: Prefetch,
+    slots: Mutex<JoinSet<()>>,
+    /// Notified when a claim returned too few jobs to fill a batch.
+    short_claim: Notify,
+}
+
+impl<'a, E: Engine> Producer<'a, E> {
+    fn new(part: &'a QueuePart<E>, leases: &Leases<E>, prefetch: Prefetch) -> (Self, Verdicts) {
+        let store = &leases.shared.store;
+        let options = part.options;
+        let mut capacity = Capacity {
+            slots: options.slots,
+            reserve: 0,
+            batch_size: options.batch_size,
+            batch_wait: options.batch_wait.min(LONGEST_WAIT),
+        };
+        let mut min_work = Duration::ZERO;
+        if part.in_tx {
+            let permits = store.turns().max_transactions();
+            let may_prefetch = options.prefetch != Some(Prefetch::Jobs(0));
+            capacity = capacity.with_permits(permits, may_prefetch);
+            if permits == 1 && store.engine().batching().inline {
+                min_work = SINGLE_WRITER_MIN_WORK;
+            }
+        }
+        let window = Window::new(prefetch, options.batch_size, min_work);
+        let (tracker, verdicts) = leases.track(&part.queue, State::new(capacity, window));
+        let producer = Self {
+            part,
+            tracker,
+            capacity,
+            prefetch,
+            slots: Mutex::default(),
+            short_claim: Notify::new(),
+        };
+        (producer, verdicts)
+    }
+
+    /// Claims until the worker stops, then goes through steps 1 to 3 of shutdown.
+    async fn run(&self) -> Result<()> {
+        let tracker = &*self.tracker;
+        let is_listening = Notify::new();
+        let claiming = async {
+            let mut claim_loop = ClaimLoop::new(self);
+            let result = self.until_stopped(claim_loop.run(&is_listening)).await;
+            claim_loop.recovery.finish(tracker).await;
+            result
+        };
+        let mut work = pin!(async {
+            let (result, ()) = tokio::join!(claiming, self.finish_handlers());
+            let acks_written = tracker.wait_until(|state| !state.has_acks());
+            timeout(LAST_ACKS_TIMEOUT, acks_written).await.ok();
+            result
+        });
+        tokio::select! {
+            biased;
+            result = &mut work => result,
+            error = cancels::listen(tracker, &is_listening) => {
+                // The store was closed. That is only an error if nobody had stopped the worker.
+                let was_stopped = tracker.shared.stop.is_cancelled();
+                tracker.shared.stop.cancel();
+                work.await.and(if was_stopped { Ok(()) } else { Err(error) })
+            }
+        }
+    }
+
+    /// Runs the claim loop until the worker stops, then lets a claim in flight finish.
+    async fn until_stopped(&self, claim_loop: impl Future<Output = Result<()>>) -> Result<()> {
+        let tracker = &*self.tracker;
+        let shared = &tracker.shared;
+        let mut claim_loop = Box::pin(claim_loop);
+        let returned = tokio::select! {
+            biased;
+            () = shared.stop.cancelled() => None,
+            result = &mut claim_loop => Some(result),
+        };
+        // A fatal error in the claim loop stops the whole worker.
+        shared.stop.cancel();
+        tracker.update(State::shut_down);
+
+        // SQLite runs a claim within one poll, so a pending claim is only waiting for the writer
+        // and can be dropped. The exception is one that carries acks: another writer may already
+        // have committed those, and only the reply tells us.
+        let is_inline = shared.store.engine().batching().inline;
+        let must_wait =
+            |state: &State| state.is_claim_in_flight() && (!is_inline || state.has_acks());
+        let must_wait = returned.is_none() && tracker.read(must_wait);
+        let released = async {
+            if must_wait {
+                claim_loop.await.ok();
+            } else {
+                drop(claim_loop);
+            }
+            tracker.wait_until(|state| !state.is_releasing()).await;
+        };
+        let grace = timeout(MAX_LAST_CLAIM_WAIT, shared.grace_is_over());
+        tokio::select! {
+            () = released => {}
+            _ = futures::future::join(sleep(MIN_LAST_CLAIM_WAIT), grace) => {}
+        }
+        returned.unwrap_or(Ok(()))
+    }
+
+    /// Step 2 of shutdown.
+    async fn finish_handlers(&self) {
+        let shared = &self.tracker.shared;
+        shared.stop.cancelled().await;
+        self.tracker.update(State::shut_down);
+        let finished = || self.tracker.wait_until(State::has_only_acks);
+        tokio::select! {
+            biased;
+            () = finished() => return,
+            () = shared.grace_is_over() => shared.cancel.cancel(),
+        }
+        if timeout(shared.limits.abort, finished()).await.is_err() {
+            locked(&self.slots).abort_all();
+            timeout(ABORT_TIMEOUT, self.slots_exited()).await.ok();
+        }
+    }
+
+    /// Spawns slot tasks when the state asks for them. Never returns.
+    async fn spawn_slots(&self) {
+        loop {
+            let take = |state: &mut State| Some(state.take_unspawned_tasks()).filter(|n| *n > 0);
+            let count = self.tracker.wait_for(take).await;
+            let mut slots = locked(&self.slots);
+            while slots.try_join_next().is_some() {}
+            for _ in 0..count {
+                let execute = Arc::clone(&self.part.execute);
+                slots.spawn(run_slot(Arc::clone(&self.tracker), execute));
+            }
+        }
+    }
+
+    async fn slots_exited(&self) {
+        let next = || poll_fn(|cx| locked(&self.slots).poll_join_next(cx));
+        while next().await.is_some() {}
+    }
+}

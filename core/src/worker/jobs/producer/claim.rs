@@ -1,0 +1,138 @@
+//! One claim: sending it, and handing its reply to the state.
+
+use std::iter::zip;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::Producer;
+use crate::engine::{BoundedClaim, Engine, Job};
+use crate::error::Result;
+use crate::telemetry;
+use crate::worker::caught;
+use crate::worker::jobs::claimed::{ClaimedJob, queue_time};
+use crate::worker::jobs::completer;
+use crate::worker::jobs::state::ClaimPlan;
+use crate::worker::jobs::tracker::{State, Tracker};
+use crate::worker::summary::End;
+
+/// How often a pending claim reports that it is being polled, well within `STALLED_AFTER`. This is
+/// how the background thread tells a slow database from a blocked runtime.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl<E: Engine> Producer<'_, E> {
+    /// Claims up to `max_jobs` jobs, which the caller must then admit.
+    pub(super) async fn claim(
+        &self,
+        max_jobs: usize,
+        acks: Option<CarriedAcks<'_, E>>,
+    ) -> Result<Vec<Arc<ClaimedJob>>> {
+        let tracker = &*self.tracker;
+        let shared = &tracker.shared;
+        let now = shared.now();
+        let plan = tracker.update_checking_stop(|state| state.begin_claim(max_jobs, now));
+        let Some(plan) = plan else {
+            return Ok(Vec::new());
+        };
+
+        let request = self.request(&plan);
+        let mut reply = pin!(async {
+            match acks {
+                Some(acks) => acks.commit_with(request).await,
+                None => caught(shared.store.claim_jobs(request)).await,
+            }
+        });
+        loop {
+            match timeout(POLL_INTERVAL, &mut reply).await {
+                Ok(Ok(jobs)) => return Ok(self.receive(jobs, &plan)),
+                Ok(Err(error)) => {
+                    tracker.update(State::claim_in_doubt);
+                    return Err(error);
+                }
+                Err(_) => tracker.update(|state| state.claim_polled(shared.now())),
+            }
+        }
+    }
+
+    fn request(&self, plan: &ClaimPlan) -> BoundedClaim<'_> {
+        let count = |jobs| i64::try_from(jobs).unwrap_or(i64::MAX);
+        let worker = &self.tracker.shared.worker;
+        let mut request = self.part.queue.request(worker, count(plan.jobs));
+        request.max_bytes = plan.max_bytes;
+        request.can_recover = true;
+        if plan.jobs_with_a_slot < plan.jobs {
+            request.free_slots = Some(count(plan.jobs_with_a_slot));
+        }
+        request
+    }
+
+    /// There is no `await` between the reply and this call, so the jobs can't be dropped unseen.
+    fn receive(&self, jobs: Vec<Job>, plan: &ClaimPlan) -> Vec<Arc<ClaimedJob>> {
+        let shared = &self.tracker.shared;
+        let queue = &self.part.queue;
+        let now = shared.now();
+        let database_time = jobs.first().and_then(|job| job.claimed_at);
+        let run_limit = self.part.options.run_limit.or(shared.limits.attempt);
+        let jobs = Vec::from_iter(jobs.into_iter().map(|job| {
+            let job = queue.named(job);
+            telemetry::started(&job.queue, queue_time(&job));
+            if let Some(seam) = shared.store.seam() {
+                seam.set_work(Some(("job", job.id, &job.queue)));
+            }
+            let name = queue.shared_name();
+            Arc::new(ClaimedJob::new(shared, name, job, plan.sent_at, run_limit))
+        }));
+        let arrivals = jobs.iter().map(|job| job.arrival(now)).collect();
+        self.tracker.update(|state| {
+            // A new job may have taken an expired one's place in a limit or a group. Interrupt
+            // the expired job before the new one starts.
+            if let Some(second) = database_time {
+                state.database_time_reached(second);
+            }
+            state.claim_returned(arrivals, now);
+        });
+        jobs
+    }
+}
+
+/// Acks that will share a claim's commit. On drop, unwritten ones go back to the completer.
+pub(super) struct CarriedAcks<'a, E: Engine> {
+    tracker: &'a Tracker<E>,
+    jobs: Vec<Arc<ClaimedJob>>,
+}
+
+impl<'a, E: Engine> CarriedAcks<'a, E> {
+    pub(super) fn take(tracker: &'a Tracker<E>) -> Self {
+        let jobs = tracker.update(State::take_acks);
+        Self { tracker, jobs }
+    }
+
+    async fn commit_with(mut self, claim: BoundedClaim<'_>) -> Result<Vec<Job>> {
+        let tracker = self.tracker;
+        let store = &tracker.shared.store;
+        self.jobs.extend(tracker.update(State::take_acks));
+        let acks = completer::acks(&self.jobs);
+        // A shared commit can't carry outputs. If it fails, one of the acks may be the cause.
+        if !acks.is_empty()
+            && acks.iter().all(|ack| ack.output.is_none())
+            && let Ok((results, jobs)) = caught(store.complete_and_claim(&acks, claim)).await
+        {
+            for (job, written) in zip(self.jobs.drain(..), results) {
+                tracker.remove(&job, End::Done, Ok(written));
+            }
+            return Ok(jobs);
+        }
+        // The acks go first, because they may make the next jobs of their groups claimable.
+        completer::write_ack_batch(tracker, &mut self.jobs).await;
+        caught(store.claim_jobs(claim)).await
+    }
+}
+
+impl<E: Engine> Drop for CarriedAcks<'_, E> {
+    fn drop(&mut self) {
+        let jobs = std::mem::take(&mut self.jobs);
+        self.tracker.update(|state| state.return_acks(jobs));
+    }
+}

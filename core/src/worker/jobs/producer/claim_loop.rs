@@ -1,0 +1,198 @@
+//! The loop that waits until the state wants jobs, claims them, and admits them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout};
+
+use super::claim::CarriedAcks;
+use super::recovery::Recovery;
+use super::suspects::Suspects;
+use super::wakes::{self, Wakes};
+use super::{Producer, batches};
+use crate::engine::{Engine, locked};
+use crate::error::Result;
+use crate::telemetry;
+use crate::worker::caught;
+use crate::worker::jobs::claimed::ClaimedJob;
+use crate::worker::jobs::reads;
+use crate::worker::jobs::state::{Next, Prefetch};
+use crate::worker::jobs::tracker::{State, Tracker};
+
+/// How long the first claim waits for each subscription. A worker that can't listen polls instead.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// With more jobs than this per claim, sharing its commit with the acks gains little, and the slots
+/// would sit idle while the acks are written.
+const MAX_JOBS_FOR_SHARED_COMMIT: usize = 8;
+
+pub(super) struct ClaimLoop<'a, E: Engine> {
+    producer: &'a Producer<'a, E>,
+    tracker: &'a Tracker<E>,
+    wakes: Wakes<'a, E>,
+    suspects: Suspects,
+    pub(super) recovery: Recovery,
+    /// Whether most jobs of the previous claim were in groups.
+    is_mostly_grouped: bool,
+}
+
+impl<'a, E: Engine> ClaimLoop<'a, E> {
+    pub(super) fn new(producer: &'a Producer<'a, E>) -> Self {
+        Self {
+            producer,
+            tracker: &producer.tracker,
+            wakes: Wakes::new(&producer.tracker),
+            suspects: Suspects::default(),
+            recovery: Recovery::default(),
+            is_mostly_grouped: false,
+        }
+    }
+
+    /// Runs until the worker stops or the store is closed.
+    ///
+    /// Unless a claim is in flight, this can be dropped at any point: the state owns all jobs.
+    pub(super) async fn run(&mut self, hears_cancels: &Notify) -> Result<()> {
+        let tracker = self.tracker;
+        // Subscribe before the first claim, so that no cancel or enqueue slips in between.
+        timeout(LISTEN_TIMEOUT, hears_cancels.notified()).await.ok();
+        if let Ok(subscribed) = timeout(LISTEN_TIMEOUT, self.wakes.recv()).await {
+            subscribed?;
+        }
+        // We normally learn of a limit from a claim's reply. These sources can claim more than they
+        // can start even in their first claim, so they need to know beforehand.
+        if self.producer.part.in_tx || matches!(self.producer.prefetch, Prefetch::Jobs(1..)) {
+            let is_limited = reads::policy(tracker).await.is_limited();
+            tracker.update(|state| state.set_limited(is_limited));
+        }
+
+        let queue = tracker.queue.name();
+        let warn = |error: &str| tracing::warn!(%error, queue, "claiming jobs failed");
+        let mut backoff = wakes::backoff();
+        while !tracker.shared.stop.is_cancelled() {
+            let result = self.claim_and_wait().await;
+            tracker.shared.or_pause(result, &mut backoff, warn).await?;
+        }
+        Ok(())
+    }
+
+    /// Claims if the state wants jobs, then waits until it wants more.
+    async fn claim_and_wait(&mut self) -> Result<()> {
+        let tracker = self.tracker;
+        if tracker.read(State::next) == Next::FindOrphans || self.recovery.is_due() {
+            Box::pin(self.recovery.search(tracker)).await;
+        }
+        if tracker.read(State::next) == Next::Claim {
+            self.claim().await?;
+        }
+        loop {
+            let next = tracker.read(State::next);
+            if matches!(next, Next::Claim | Next::FindOrphans | Next::Stop) {
+                return Ok(());
+            }
+            let changed = tracker.wait_until(|state| state.next() != next);
+            let woken = async {
+                match next {
+                    Next::AwaitJobs => self.wakes.idle().await,
+                    Next::AwaitCapacityOrWake => self.wakes.recv().await,
+                    _ => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = self.recovery.due() => return Ok(()),
+                () = changed => {}
+                result = woken => {
+                    // After an error we know nothing about the queue, so claim in that case too.
+                    tracker.update(State::woken);
+                    result?;
+                }
+            }
+        }
+    }
+
+    async fn claim(&mut self) -> Result<()> {
+        let tracker = self.tracker;
+        let permits = self.reserve_transactions().await?;
+        let max_jobs = permits.as_ref().map_or(usize::MAX, |all| all.num_permits());
+
+        let acks = self.shares_commit().then(|| CarriedAcks::take(tracker));
+        let capacity = self.producer.capacity;
+        let free_slots = tracker.read(State::room_in_slots) / capacity.batch_size;
+        if free_slots < capacity.slots {
+            // Give handlers that are about to return a chance, so that one claim serves them all.
+            yield_now().await;
+        }
+
+        let started_at = Instant::now();
+        let jobs = self.producer.claim(max_jobs, acks).await;
+        let jobs = jobs.inspect_err(|_| self.recovery.claim_failed())?;
+        let since_wake = self.wakes.woken_at.take().map(|at| at.elapsed());
+        telemetry::claimed(tracker.queue.name(), started_at.elapsed(), since_wake);
+        if tracker.shared.stop.is_cancelled() {
+            tracker.update(State::shut_down);
+            return Ok(());
+        }
+
+        if let Some(mut permits) = permits {
+            for job in &jobs {
+                *locked(&job.permit) = permits.split(1);
+            }
+        }
+        let grouped = jobs.iter().filter(|job| job.job.group.is_some()).count();
+        self.is_mostly_grouped = grouped > jobs.len() / 2;
+        self.admit(jobs).await;
+        self.suspects.pause_claims(tracker).await;
+        Ok(())
+    }
+
+    async fn admit(&mut self, mut jobs: Vec<Arc<ClaimedJob>>) {
+        let tracker = self.tracker;
+        let surplus = tracker.read(State::surplus);
+        // Under a rate we keep the surplus, because a release wouldn't refund what it has used.
+        if !surplus.is_empty() && !reads::policy(tracker).await.has_rate() {
+            tracker.update(|state| surplus.iter().for_each(|key| state.reject(*key, 0)));
+            let surplus = BTreeSet::from_iter(surplus);
+            jobs.retain(|job| !surplus.contains(&job.key()));
+        }
+        self.suspects.screen(tracker, &jobs).await;
+
+        let wait = self.producer.capacity.batch_wait;
+        let may_wait = !wait.is_zero() && jobs.iter().all(|job| batches::can_wait(&job.job, wait));
+        tracker.update(|state| state.admit(may_wait, tracker.uptime()));
+        if may_wait && tracker.read(State::next) == Next::AwaitJobs {
+            self.producer.short_claim.notify_one();
+        }
+    }
+
+    /// Under a limit or rate, `handle_tx` only claims jobs that can begin a transaction at once.
+    /// Otherwise they would pile up waiting for permits or connections, and then start in a burst.
+    async fn reserve_transactions(&mut self) -> Result<Option<OwnedSemaphorePermit>> {
+        let tracker = self.tracker;
+        let is_per_job = self.producer.part.in_tx && self.producer.capacity.batch_size == 1;
+        if !is_per_job || !tracker.read(State::is_limited) {
+            return Ok(None);
+        }
+        let store = &tracker.shared.store;
+        let free_slots = tracker.read(State::room_in_slots);
+        let permits = store.turns().transactions(free_slots).await;
+        // The ping waits for a free connection.
+        caught(store.ping()).await?;
+        Ok(permits)
+    }
+
+    /// Whether the claim should commit together with the queued acks, which only SQLite can do.
+    fn shares_commit(&self) -> bool {
+        let capacity = self.producer.capacity;
+        let pays_off = match self.producer.prefetch {
+            Prefetch::Jobs(jobs) => {
+                jobs.saturating_add(capacity.slots + capacity.reserve) <= MAX_JOBS_FOR_SHARED_COMMIT
+            }
+            // Acking a grouped job and claiming its successor write the same pages.
+            Prefetch::Auto => self.is_mostly_grouped,
+        };
+        pays_off && self.tracker.shared.store.engine().batching().inline
+    }
+}

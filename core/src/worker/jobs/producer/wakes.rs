@@ -1,0 +1,114 @@
+//! Sleeping until the queue may have a ready job.
+//!
+//! An idle worker doesn't poll. It asks the engine once when the next job is due or the next lease
+//! expires, and sleeps until then or until a wake arrives.
+
+use std::future::pending;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::time::{Instant, timeout_at};
+
+use crate::backoff::Backoff;
+use crate::engine::{Engine, Topic};
+use crate::error::{Error, Result};
+use crate::wake::WakeReceiver;
+use crate::worker::caught;
+use crate::worker::jobs::tracker::Tracker;
+
+/// Even with reliable wakes we look again after this long, in case the database's clock has jumped.
+const MAX_SLEEP: Duration = Duration::from_secs(120);
+
+/// A busy queue is woken again within this time, which saves asking when its next job is due.
+const BUSY_WINDOW: Duration = Duration::from_millis(5);
+
+/// The back-off after a failure to claim or subscribe: quick for a dropped connection, and gentle
+/// on a database that is starting up.
+pub(super) fn backoff() -> Backoff {
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(10))
+}
+
+pub(super) struct Wakes<'a, E: Engine> {
+    tracker: &'a Tracker<E>,
+    subscription: Subscription<'a>,
+    /// When a wake ended the last idle period, for the latency metric.
+    pub(super) woken_at: Option<Instant>,
+}
+
+enum Subscription<'a> {
+    Connecting(BoxFuture<'a, Result<WakeReceiver>>),
+    Active(WakeReceiver),
+}
+
+impl<'a, E: Engine> Wakes<'a, E> {
+    pub(super) fn new(tracker: &'a Tracker<E>) -> Self {
+        let topic = Topic::queue(tracker.queue.shared_name());
+        Self {
+            tracker,
+            subscription: Subscription::Connecting(Box::pin(subscribe(tracker, topic))),
+            woken_at: None,
+        }
+    }
+
+    /// Waits for a wake. Subscribing counts as one, because earlier wakes were missed.
+    ///
+    /// Cancel safe. A wake that arrives while nobody waits is kept for the next call.
+    pub(super) async fn recv(&mut self) -> Result<()> {
+        match &mut self.subscription {
+            Subscription::Active(receiver) => receiver.recv().await.map(drop).ok_or(Error::Closed),
+            Subscription::Connecting(connecting) => {
+                self.subscription = Subscription::Active(connecting.await?);
+                Ok(())
+            }
+        }
+    }
+
+    /// Waits for a wake, or until the next job is due.
+    pub(super) async fn idle(&mut self) -> Result<()> {
+        if self.is_woken_by(Instant::now() + BUSY_WINDOW).await? {
+            return Ok(());
+        }
+        let queue = &self.tracker.queue;
+        let engine = queue.live()?;
+        // Counting from the request makes the next claim reach the database just as the job is due.
+        let asked_at = Instant::now();
+        let due_in = caught(engine.next_ready(queue.shared_name())).await?;
+        let due_at = asked_at + due_in.unwrap_or(MAX_SLEEP).min(MAX_SLEEP);
+        loop {
+            let poll_at = Instant::now() + engine.reread_interval();
+            let is_woken = self.is_woken_by(due_at.min(poll_at)).await?;
+            let is_subscribed = matches!(self.subscription, Subscription::Active(_));
+            let must_poll = !is_subscribed || !engine.hears_all_wakes();
+            if is_woken || must_poll || Instant::now() >= due_at {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn is_woken_by(&mut self, deadline: Instant) -> Result<bool> {
+        let Ok(wake) = timeout_at(deadline, self.recv()).await else {
+            return Ok(false);
+        };
+        self.woken_at = Some(Instant::now());
+        wake.map(|()| true)
+    }
+}
+
+/// Subscribes to a topic, retrying until it succeeds or the store is closed.
+pub(super) async fn subscribe<E: Engine>(
+    tracker: &Tracker<E>,
+    topic: Topic<'_>,
+) -> Result<WakeReceiver> {
+    let shared = &tracker.shared;
+    let queue = tracker.queue.name();
+    let warn = |error: &str| tracing::warn!(%error, queue, "listening failed");
+    let mut backoff = backoff();
+    while !shared.stop.is_cancelled() {
+        let result = caught(async { shared.store.live()?.listen(topic).await }).await;
+        if let Some(receiver) = shared.or_pause(result, &mut backoff, warn).await? {
+            return Ok(receiver);
+        }
+    }
+    // Shutdown drops this future.
+    pending().await
+}
