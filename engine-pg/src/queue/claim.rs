@@ -1,8 +1,23 @@
-//! Claims, plain and gated.
+//! Claiming jobs.
 //!
-//! A claim starts with the short statement [`claim_top`], which serves most queues and names the next [`Step`]: ending
-//! what is overdue, [`claim`] for any jobs, or the function `claim_bounded`. That one serves a queue with a limit, a rate
-//! or groups, one claim at a time. A process that has found a queue gated starts there.
+//! A claim has to handle priorities, delays, expiry, limits and groups. A query that covers all of
+//! them is slow to start, and most queues use none, so there are three statements:
+//!
+//! - [`claim_top`] is the fast path. It takes immediately ready jobs from the highest priority, and
+//!   returns a [`Step`] saying whether more work is needed.
+//! - [`claim`] is the general query, which searches all the pending indexes.
+//! - The SQL function `claim_bounded` serves *gated* queues: those with a limit, a rate, groups or
+//!   unprocessed checks. It serializes their claims with an advisory lock. Claims on other, *plain*
+//!   queues run concurrently.
+//!
+//! A process remembers which queues are gated and goes straight to `claim_bounded` for them. That
+//! is only a hint, since each statement reads the policy itself. See `docs/decisions/claims.md`.
+//!
+//! # Invariants
+//!
+//! - A claim skips locked jobs instead of waiting for them.
+//! - Each statement commits separately. If a later one fails, the jobs already claimed are
+//!   returned, unless the callers can recover them (see [`Wanted::handle_partial_failure`]).
 
 pub(super) mod candidates;
 mod next_ready;
@@ -24,18 +39,18 @@ use crate::sql::get;
 use crate::statement::{Arguments, Statement, arguments};
 use statements::{claim, claim_top};
 
-/// Maximum number of jobs of several requests in [`claim_top`], which searches an array once for
-/// each of them.
+/// Maximum number of jobs that [`claim_top`] divides among several workers. It finds each job's
+/// worker with a linear search of the picked ids, so the cost is quadratic.
 const MAX_SEARCHED: i64 = 128;
 
-/// The next step after a statement of a claim. The numbers are those of the function `claim_bounded`.
+/// What to do after a claim statement. The numbers must match those in `claim_bounded`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     /// Nothing is left to do, or the queue is paused.
     Finished = 0,
     /// A statement for plain queues may find more.
     Plain = 1,
-    /// Lapsed claims or expired jobs must be ended first. Nothing was claimed.
+    /// Expired leases or expired jobs must be cleaned up first. Nothing was claimed.
     Overdue = 2,
     /// The queue is gated. Nothing was claimed.
     Gated = 3,
@@ -53,10 +68,10 @@ impl Step {
 
 #[derive(Debug)]
 pub(super) struct Claims {
-    /// [`claim_top`] and [`claim`]: from the beginning of the indexes, and from watermarks.
+    /// [`claim_top`] and [`claim`], indexed by whether they use watermarks.
     plain: [(Statement, Statement); 2],
     gated: Statement,
-    /// For a plain queue and for a gated one: from the beginning of the indexes, and from watermarks.
+    /// Indexed by whether the queue is gated, then by whether the statement uses watermarks.
     next_ready: [[Statement; 2]; 2],
 }
 
@@ -79,7 +94,7 @@ fn claim_order(job: &Job) -> (Reverse<i64>, i64, i64) {
     (Reverse(job.priority), job.run_at, job.id)
 }
 
-/// Reads the claimed jobs, in the order of claims.
+/// Returns the claimed jobs in claim order, skipping rows that only carry a status.
 fn jobs_of(rows: &[PgRow]) -> Result<Vec<Job>> {
     let mut jobs = Vec::with_capacity(rows.len());
     for row in rows {
@@ -91,7 +106,7 @@ fn jobs_of(rows: &[PgRow]) -> Result<Vec<Job>> {
     Ok(jobs)
 }
 
-/// Logs the jobs that [`claim`] has found expired. Returns `true` if their end must wake the queue.
+/// Logs the expired jobs that [`claim`] moved to `dead_jobs`. Returns whether to wake the queue.
 fn log_expired(queue: &str, rows: &[PgRow]) -> Result<bool> {
     for row in rows {
         if let Some(ids) = get::<Option<Vec<i64>>>(row, "dead")? {
@@ -106,11 +121,11 @@ fn log_expired(queue: &str, rows: &[PgRow]) -> Result<bool> {
     Ok(false)
 }
 
-/// The claims that one statement serves.
+/// Claim requests for one queue, combined so that one statement can serve them all.
 struct Wanted<'a> {
     queue: &'a str,
     workers: Vec<&'a str>,
-    /// The running total of their limits.
+    /// Running totals of the workers' limits. Limits of 2 and 3 give `[2, 5]`.
     totals: Vec<i64>,
     max_bytes: Option<i64>,
     free_slots: Option<i64>,
@@ -135,7 +150,7 @@ impl<'a> Wanted<'a> {
         }
     }
 
-    /// Returns what is still wanted when the workers have these jobs, in their order.
+    /// Returns what is still wanted after handing out `jobs`, starting with the first worker.
     fn without(&self, jobs: &[Job]) -> Self {
         let missing = |wanted: i64, got| wanted.saturating_sub_unsigned(got as u64).max(0);
         let bytes = jobs.iter().map(|job| job.payload.len()).sum();
@@ -161,7 +176,7 @@ impl<'a> Wanted<'a> {
         Ok(())
     }
 
-    /// Adds `$2` to `$6`, for the first workers.
+    /// Binds `$2` to `$6`, including only the first `workers` requests.
     fn add_to(&self, arguments: Arguments, workers: usize) -> Arguments {
         let (totals, workers) = (&self.totals[..workers], &self.workers[..workers]);
         arguments![arguments; self.queue, workers, totals, self.max_bytes, self.free_slots]
@@ -178,7 +193,7 @@ impl Postgres {
             if served[first] {
                 continue;
             }
-            // One statement serves all claims for a queue, in their order.
+            // Combine this request with the later ones that can share its statement.
             let same =
                 (first..claims.len()).filter(|at| *at == first || claims[*at].shares_with(claim));
             let same: Vec<_> = same.inspect(|at| served[*at] = true).collect();
@@ -222,8 +237,9 @@ impl Postgres {
             known.note(queue, true);
             return Ok(gated(Step::Plain).await?.unwrap_or_default());
         };
-        // A job that was enqueued between two statements can come before the earlier ones of its worker.
-        // The jobs for free slots are sorted separately, so that no last attempt loses its slot.
+        // A job enqueued between the two statements can outrank jobs from the first, so sort each
+        // worker's share again. Jobs for free slots are sorted separately, so that a job on its
+        // last attempt can't lose its slot.
         let mut start = 0;
         for total in wanted.free_slots.iter().chain(&wanted.totals) {
             let end = usize::try_from(*total)
@@ -235,7 +251,10 @@ impl Postgres {
         Ok(jobs)
     }
 
-    /// Claims jobs of a gated queue. Returns `None` if it is not gated, unless [`Step::Plain`] is already `done`.
+    /// Claims through `claim_bounded`. Returns `None` if the queue turns out not to be gated.
+    ///
+    /// `done` is the last step already taken, which the function won't ask for again. Pass
+    /// [`Step::Plain`] to claim even if the queue isn't gated.
     async fn claim_gated(
         &self,
         wanted: &Wanted<'_>,
@@ -270,7 +289,10 @@ impl Postgres {
         }
     }
 
-    /// Returns `None` if the queue is gated, or if only the claim for such queues looks past its locked jobs.
+    /// Tries the fast path, then the general query if necessary.
+    ///
+    /// Returns `None` if the caller must use `claim_bounded`: either the queue is gated, or all
+    /// candidates were locked and only that function searches further.
     async fn claim_ungated(
         &self,
         wanted: &Wanted<'_>,
@@ -301,6 +323,8 @@ impl Postgres {
             Step::Finished | Step::Plain => {}
         }
         let claimed = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
+        // Continue if the fast path may have missed jobs, or if it satisfied the first workers and
+        // `MAX_SEARCHED` excluded the rest.
         if (step != Step::Finished || first < totals.len() && claimed >= totals[first - 1])
             && let rest = wanted.without(&jobs)
             && rest.max_bytes != Some(0)
@@ -311,7 +335,7 @@ impl Postgres {
                     let before = jobs.len();
                     jobs.extend(jobs_of(&rows)?);
                     if rows.len() > jobs.len() - before {
-                        // The further row may tell of jobs that have died.
+                        // There is a status row, so expired jobs may have died and left notices.
                         self.wake_notices(queue);
                     }
                     if log_expired(queue, &rows)? {

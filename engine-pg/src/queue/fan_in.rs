@@ -1,4 +1,4 @@
-//! Reading fan-ins. `schema/functions.sql` has their algorithm.
+//! Reading fan-ins. The logic that completes them is in `schema/functions.sql`.
 
 use alkstore::engine::EXPORT_PAGE_BYTES;
 use alkstore::{EndedMember, FanIn, MemberEnd, Result};
@@ -19,7 +19,7 @@ pub(super) struct FanIns {
 
 impl FanIns {
     pub(super) fn new(schema: &str) -> Self {
-        // The others wait for their deletion.
+        // Hide fan-ins that have no workflow or follow-up left, and are waiting to be deleted.
         let kept = format!(
             "{schema}.fan_ins WHERE coalesce(nullif(run_id IS NOT NULL, false),
                 (SELECT true FROM {schema}.jobs WHERE id = fan_ins.job),

@@ -1,4 +1,6 @@
-//! The values of the placeholders that `schema/functions.sql` has for queues.
+//! SQL fragments for the queue placeholders in `schema/functions.sql`.
+//!
+//! These become part of the stored function bodies, so changing one requires a migration.
 
 use super::claim::candidates;
 use super::watermark::{Line, Origin, Scans, Start};
@@ -6,11 +8,13 @@ use super::{end, policy, row};
 use crate::old_snapshot::{AGE, HOLDERS};
 use crate::sql::replacing;
 
-/// A condition that a commit can apply notes: it sees the latest rows, and its triggers fire.
+/// True if this transaction can defer unique job changes as notes. Applying them at commit requires
+/// seeing the latest rows and having triggers enabled.
 const TAKES_NOTES: &str = "current_setting('transaction_isolation') = 'read committed' \
     AND current_setting('session_replication_role') <> 'replica'";
 
-/// Selects the open jobs of the group `name`: those from the place `start` on, and the earlier ones that its bookmark has `listed`.
+/// Selects the open (pending or claimed) jobs of group `name`. It scans from position `start`, and
+/// looks up earlier jobs by the ids `listed` in the group's bookmark.
 const OPEN_JOBS: &str = "SELECT id, turn, coalesce(place, id) AS place FROM {schema}.jobs
                 WHERE queue = of_queue AND group_key = name AND joins_at IS NULL AND coalesce(place, id) >= start
                 UNION ALL

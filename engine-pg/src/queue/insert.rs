@@ -1,10 +1,15 @@
-//! All that adds jobs.
+//! Enqueueing jobs.
 //!
-//! An enqueue is one statement, the shortest that fits its jobs: [`one`], [`alike`] or [`any`], each in the least
-//! [`Width`] that has their values. A grouped job is parked, and leaves a check for the next claim. Jobs with keys go
-//! through the function `put_keyed`, since the right answer needs the latest commits after each wait. A [`fan_in`] is one statement too.
+//! Every enqueue is a single statement. To send as little as possible, we choose the simplest of
+//! [`one`], [`alike`] and [`any`], with the narrowest [`Width`] that covers the jobs' options.
+//! Fan-ins use [`fan_in`]. See `docs/decisions/postgres-enqueue.md`.
 //!
-//! All statements take the clock offset `$1`, the wakes `$2`, the payloads `$3`, and the values of [`Width::add`].
+//! A grouped job is inserted parked, together with a check that tells the next claim to examine its
+//! group. Unique jobs go through the SQL function `put_keyed`, because it can see the latest
+//! commits after waiting for a lock, and a plain statement can't.
+//!
+//! In every statement, `$1` is the clock offset, `$2` the wakes and `$3` the payloads. The values
+//! from [`Width::add`] follow.
 
 use alkstore::engine::{Enqueue, KeyedEnqueue, NewFanIn, OnConflict, Results, RunAt, Topic};
 use alkstore::{EnqueueOutcome, Enqueued, Result};
@@ -19,19 +24,19 @@ use crate::statement::{Scope, Statement, arguments};
 
 const ENQUEUEING: &str = "enqueueing";
 
-/// Number of ids that one draw reserves: the increment of the identity column.
+/// How many ids one `nextval` reserves. Must match the job id sequence's increment.
 pub(crate) const IDS_PER_DRAW: usize = 1000;
 
-/// Limit for durations whose sums cannot overflow: 34 thousand years.
+/// Durations up to this size, about 34,000 years, can be added without checking for overflow.
 const MAX_PLAIN_S: i64 = 1 << 40;
 
 /// The columns that an insert computes.
 const TIMES: &str = "run_at, created_at, expires_at";
 
-/// A condition on new jobs that claims may have passed.
+/// Matches new jobs that may sort before a watermark.
 const IS_LATE: &str = "run_at < created_at OR expires_at <= created_at";
 
-/// The statements, by their [`Width`].
+/// The insert statements. The arrays are indexed by [`Width`].
 #[derive(Debug)]
 pub(super) struct Inserts {
     one: [Statement; 2],
@@ -148,7 +153,7 @@ impl Postgres {
     }
 }
 
-/// Returns `true` if the sums of [`shared_values`] are safe for a job.
+/// Returns whether the non-saturating additions in [`shared_values`] are safe for this job.
 fn cannot_overflow(job: &Enqueue<'_>, offset: i64) -> bool {
     let plain = |seconds: i64| (-MAX_PLAIN_S..=MAX_PLAIN_S).contains(&seconds);
     let is_far = matches!(job.run_at, RunAt::After(delay) if !plain(delay));
@@ -165,7 +170,7 @@ fn enqueued(row: &PgRow) -> Result<Enqueued> {
     Ok(Enqueued::new(get(row, "id")?, outcome))
 }
 
-/// The values of [`TIMES`] and of the copied columns, for jobs that are alike.
+/// Values for [`TIMES`] and the `copied` columns, when all jobs share them.
 fn shared_values(now: &str, copied: &str) -> String {
     let copied = parameters(7, copied);
     format!("CASE WHEN $4 THEN {now} + $5 ELSE $5 END, {now}, {now} + $6, {copied}")
@@ -187,7 +192,7 @@ fn one(schema: &str, channel: &str, copied: &str) -> Statement {
 /// One id is drawn for each block, and all other values are sent once. `unnest` in the select list
 /// streams the payloads in their order.
 fn alike(schema: &str, channel: &str, copied: &str) -> Statement {
-    // A subquery is evaluated once.
+    // The subquery makes the server compute the time once instead of for every row.
     let values = shared_values(&format!("(SELECT {NOW})"), copied);
     let notify = notify_one(channel, "$2");
     let sequence = literal(&format!("{schema}.jobs_id_seq"));
@@ -212,7 +217,8 @@ fn alike(schema: &str, channel: &str, copied: &str) -> Statement {
     Statement::new(ENQUEUEING, text)
 }
 
-/// The rows of the arrays from `$3` on, with their [`TIMES`] and their `ordinal`.
+/// A subquery that unpacks the array arguments into one row per job, adding [`TIMES`] and the job's
+/// one-based `ordinal`.
 fn given(columns: &str) -> String {
     let (run_at, arrays) = (saturating_add("now", "run_at"), parameters(7, columns));
     let expires_at = saturating_add("now", "expires");
@@ -224,7 +230,7 @@ fn given(columns: &str) -> String {
     )
 }
 
-/// A further subquery, which leaves the checks of those of the `inserted` jobs that have joined a group.
+/// A CTE that inserts group checks for the `inserted` jobs that match `has_joined`.
 fn checks(schema: &str, has_joined: &str) -> String {
     format!(
         ", checks AS (
@@ -235,7 +241,7 @@ fn checks(schema: &str, has_joined: &str) -> String {
     )
 }
 
-/// Inserts any jobs. Those with a group wait there, as after the function `insert_run`.
+/// Inserts jobs with differing options. Parks grouped jobs as the SQL function `insert_run` does.
 fn any(schema: &str, channel: &str, width: Width) -> Statement {
     let (copied, given) = (width.copied(), given(width.copied()));
     let (notify, late) = (notify_all(channel, "$2"), count_late(schema, IS_LATE));
@@ -264,8 +270,14 @@ fn any(schema: &str, channel: &str, width: Width) -> Statement {
     Statement::new(ENQUEUEING, text)
 }
 
-/// Inserts a follow-up, which is the first of the given jobs, and its members. The last arguments are the queue of those,
-/// the fan-in of a follow-up that is requeued, whose dead one has left a check, and the run that takes the place of the follow-up.
+/// Inserts a fan-in. The first job is the follow-up and the rest are its members.
+///
+/// There are three extra arguments:
+///
+/// 1. The members' queue.
+/// 2. The existing fan-in's id, when requeueing a dead follow-up. Deleting the dead job has already
+///    inserted the necessary check.
+/// 3. The workflow's id, for a join. No follow-up is inserted in that case.
 fn fan_in(schema: &str, channel: &str) -> Statement {
     let (copied, given) = (Width::Grouped.copied(), given(Width::Grouped.copied()));
     let (notify, late) = (notify_all(channel, "$2"), count_late(schema, IS_LATE));
@@ -277,7 +289,7 @@ fn fan_in(schema: &str, channel: &str) -> Statement {
     let run_id = format!("${}::bigint", last + 2);
     let waits = format!("ordinal = 1 AND (cardinality($3) > 1 OR {requeued} IS NOT NULL)");
     let checks = checks(schema, &format!("joins_at < {NEVER}"));
-    // The filter on `head` makes it draw the first id, also when it becomes no job.
+    // Filtering on `head` forces its id to be drawn first, even if no follow-up is inserted.
     let text = format!(
         "WITH head AS MATERIALIZED (
             SELECT job, coalesce({requeued}, job) AS id FROM (SELECT nextval({sequence}) AS job) AS drawn
@@ -302,7 +314,7 @@ fn fan_in(schema: &str, channel: &str) -> Statement {
     Statement::new(ENQUEUEING, text)
 }
 
-/// Inserts jobs with keys.
+/// Inserts unique jobs by calling `put_keyed` for each. See `schema/functions.sql` for the modes.
 fn keyed(schema: &str, channel: &str) -> Statement {
     let columns = format!(
         "{}, key, unique_for_s, policy, longest_s",
@@ -312,8 +324,9 @@ fn keyed(schema: &str, channel: &str) -> Statement {
     let (given, wait) = (given(&columns), set_lock_timeout(in_tx + 1));
     let changed = "EXISTS (SELECT FROM inserted WHERE (result).wakes)";
     let notify = notify_if(channel, changed, "$2");
-    // All batches lock their keys in one order, so that they do not deadlock. Grouped jobs must get their ids in
-    // the given order instead: a deadlock of two such batches ends with a lock timeout, and is retried.
+    // Lock keys in sorted order so that batches can't deadlock. Grouped jobs are the exception,
+    // because their ids must follow the caller's order. If two such batches deadlock, one hits the
+    // lock timeout and is retried.
     let text = format!(
         "WITH sorted AS MATERIALIZED (
             SELECT * FROM {given} WHERE {wait}

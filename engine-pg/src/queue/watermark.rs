@@ -1,18 +1,29 @@
-//! Watermarks: positions in the indexes of jobs and checks before which nothing is live.
+//! Skipping dead index entries when claiming.
 //!
-//! The server keeps deleted rows and their index entries while an old snapshot may see them, for example
-//! during a backup. A scan from the beginning of an index would pass all of them. So a claim starts its
-//! scans at the first position that was live some jobs ago.
+//! Postgres keeps deleted rows and their index entries while any snapshot might see them, for
+//! example during a backup. A claim that scanned from the start of an index would step over every
+//! job finished since. Each process therefore remembers *watermarks*, index positions before which
+//! nothing is live, and starts its scans there.
 //!
-//! A new job is behind all older ones of its priority, so it cannot be before such a position, with two
-//! exceptions:
+//! Every so often, a claim runs a [`Survey`]. This statement reads the first live position in each
+//! index, and a *mark*: the current time and the next job id. New jobs normally sort after the
+//! mark, so a watermark is the lower of the first live position and an earlier survey's mark.
 //!
-//! - A transaction that wrote jobs before can commit later. So a mark, which is a time and an id, counts
-//!   only after all transactions have ended that held a lock on the table when it was read.
-//! - A job can become pending at an earlier position, for example after its claim lapsed. The database counts
-//!   these late jobs, and a claim uses the positions only if their number has not changed.
+//! # Invariants
 //!
-//! A [`Survey`] reads all of this in one statement after some claims. Positions are known after the third.
+//! Claims can't see a job that is before a watermark. There are two ways for one to get there:
+//!
+//! - An earlier insert commits after the survey. To prevent this, a mark isn't used until every
+//!   transaction that had a write lock on the jobs or checks at the time has ended. Writers must
+//!   take that lock before drawing an id.
+//! - A job becomes pending at an earlier position, for example when its lease expires. Every write
+//!   that creates such a *late job* must increment a sequence. Claims ignore their watermarks if
+//!   the sequence has changed.
+//!
+//! If the server's clock moves backwards, a job can still be hidden until the next full survey.
+//!
+//! [`progress`] schedules surveys and computes the watermarks, and [`scans`] builds the SQL that
+//! uses them. See `docs/decisions/postgres-watermarks.md`.
 
 mod progress;
 mod scans;
@@ -35,10 +46,10 @@ pub(super) use scans::{Line, Origin, Scans, Start};
 pub(crate) use statements::{TOOK_LONG, late_jobs};
 pub(super) use statements::{count_late, survey};
 
-/// Maximum number of queues whose positions are kept.
+/// Maximum number of queues to track. The least recently surveyed queue is evicted.
 const MAX_QUEUES: usize = 1000;
 
-/// Positions of live jobs in the queues that this process claims from.
+/// Watermarks for the queues that this process claims from.
 #[derive(Debug, Default)]
 pub(crate) struct Watermarks(Mutex<HashMap<String, Progress>>);
 
@@ -47,7 +58,7 @@ impl Watermarks {
         locked(&self.0)
     }
 
-    /// Records the jobs of a claim, and the time that it took.
+    /// Records a claim's jobs and duration, which determine when the next survey is due.
     pub(super) fn record(&self, queue: &str, jobs: &[Job], took: Duration) {
         let mut queues = self.progress();
         if !queues.contains_key(queue) {
@@ -65,11 +76,10 @@ impl Watermarks {
 }
 
 impl Postgres {
-    /// Returns the positions that a claim starts its scans from. There are none if it should scan from the
-    /// beginning.
+    /// Returns the watermarks for a claim, or `None` to scan from the start. Runs a survey if due.
     pub(super) async fn scan_starts(&self, queue: &str) -> Option<Arc<Starts>> {
         let inner = self.inner();
-        // Late jobs are recognized by the server's clock.
+        // Late jobs are detected with the server's clock, so a test clock disables watermarks.
         if inner.clock_offset() != 0 {
             return None;
         }
@@ -78,7 +88,7 @@ impl Postgres {
             Some(progress) if !progress.is_survey_due() => return progress.starts(),
             Some(progress) => progress.begin_survey(),
         };
-        // A claim does not wait for a full survey. Its own positions stay right.
+        // A full survey can be slow, so don't wait for it. The current watermarks remain valid.
         match Handle::try_current() {
             Ok(runtime) if begun.is_full => {
                 let (engine, queue) = (self.clone(), queue.to_owned());
@@ -89,13 +99,13 @@ impl Postgres {
         inner.watermarks.progress().get(queue)?.starts()
     }
 
-    /// Returns `true` if the last survey of a queue has found an old snapshot.
+    /// Returns whether the queue's last survey found that an old snapshot is held.
     pub(super) fn is_held(&self, queue: &str) -> bool {
         let queues = self.inner().watermarks.progress();
         queues.get(queue).is_some_and(|progress| progress.is_held)
     }
 
-    /// Returns the known positions of such a queue.
+    /// Returns the queue's watermarks, but only while an old snapshot is held. Never runs a survey.
     pub(super) fn held_starts(&self, queue: &str) -> Option<Arc<Starts>> {
         let queues = self.inner().watermarks.progress();
         let is_useful = |progress: &&Progress| progress.is_held && self.inner().clock_offset() == 0;

@@ -1,26 +1,34 @@
-//! The jobs that can be claimed, in the order of claims.
+//! Finding claimable jobs in claim order: by priority, then `run_at`, then id.
 //!
-//! Pending jobs are in separate indexes: those that were ready at their enqueue and delayed ones,
-//! each without and with an expiry. The order of claims begins with
-//! the priority. A scan in that order may pass many priorities without a ready job. After
-//! [`MAX_SCANNED`] of them, an index by time finds the ready jobs, which are then sorted.
+//! With a single index, a claim would have to step over delayed and expired jobs. Pending jobs are
+//! therefore indexed in four categories: immediately ready or delayed, each with or without an
+//! expiry. [`candidates`] merges the first jobs of each category, without locking them.
+//!
+//! - Immediately ready jobs are read one priority at a time.
+//! - Delayed jobs are read from an index by time and sorted, if at most [`MAX_SCANNED`] are due.
+//!   Otherwise we walk that many priorities, and sort all due jobs only if that finds too few.
+//! - Both categories with an expiry are searched by [`expiring`].
+//!
+//! See `docs/decisions/claims.md`.
 
 use crate::queue::row::{DELAYED, DELAYED_EXPIRING, NEAR_QUEUE, READY, READY_EXPIRING};
 use crate::queue::watermark::{Line, Scans, Start};
 use crate::sql::{MIN, NOW};
 
-/// Maximum number of priorities, or jobs, that are scanned in the order of claims.
+/// How many due jobs, priorities or lifetimes a search reads before switching strategy.
 const MAX_SCANNED: i64 = 256;
 /// Number of candidates beyond the wanted ones, in case other claims lock some of them.
 pub(super) const SPARE: i64 = 64;
-/// Smallest start of a lifetime, as the indexes of expiring jobs have it.
+/// The lower bound to which [`LIFETIME`] clamps timestamps.
 const EARLIEST: &str = "(-2305843009213693952)";
-/// Time from `run_at` to the expiry, as the indexes of expiring jobs have it.
+/// Seconds from `run_at` to expiry, clamped to avoid overflow. Must match the index expression.
 const LIFETIME: &str = "(least(greatest(expires_at, -2305843009213693952), 2305843009213693952) \
      - least(greatest(run_at, -2305843009213693952), 2305843009213693952))";
 
-/// A condition on ready jobs. The clock may have been ahead at the enqueue, so a job that was ready
-/// then stays ready until a retry sets its `run_at`.
+/// Matches jobs that are ready to run.
+///
+/// A job enqueued without a delay stays ready even if the clock has since moved backwards, until a
+/// retry changes its `run_at`.
 pub(in crate::queue) fn is_ready() -> String {
     format!("(run_at <= {NOW} OR run_at <= created_at AND last_error IS NULL)")
 }
@@ -29,25 +37,24 @@ fn pending(schema: &str, condition: &str) -> String {
     format!("{schema}.jobs WHERE {NEAR_QUEUE} AND {condition}")
 }
 
-/// The jobs that were ready at their enqueue and do not expire, for a `FROM`. They are of the queue
-/// `$2` and of queues with the same hash.
+/// A table and `WHERE` clause for immediately ready jobs without an expiry. It matches queue `$2`
+/// and any other queue with the same hash.
 pub(in crate::queue) fn ready(schema: &str) -> String {
     pending(schema, READY)
 }
 
-/// The delayed jobs that do not expire, as [`ready`] has the ready ones.
+/// Like [`ready`], for delayed jobs without an expiry.
 pub(in crate::queue) fn delayed(schema: &str) -> String {
     pending(schema, DELAYED)
 }
 
-/// Those of them whose time has come.
+/// Like [`delayed`], restricted to jobs that are due.
 pub(in crate::queue) fn due(scans: Scans<'_>) -> String {
     let from_start = scans.start_bound("run_at", Start::Due);
     format!("{} AND run_at <= {NOW} {from_start}", delayed(scans.schema))
 }
 
-/// Selects columns of the jobs that expire, ready at their enqueue or delayed, in the order of their
-/// index.
+/// Two queries for pending jobs with an expiry, in index order: immediately ready, then delayed.
 pub(in crate::queue) fn in_order_of_lifetimes(schema: &str, columns: &str) -> [String; 2] {
     [READY_EXPIRING, DELAYED_EXPIRING].map(|jobs| {
         let jobs = pending(schema, jobs);
@@ -68,8 +75,8 @@ pub(in crate::queue) fn has_others(scans: Scans<'_>) -> String {
     )
 }
 
-/// The subqueries of a recursive `WITH` that end in `candidates (priority, run_at, id)`: the
-/// claimable jobs in the order of claims, with [`SPARE`] more than `wanted`.
+/// CTEs for a `WITH RECURSIVE`. The last is `candidates (priority, run_at, id)`, which lists
+/// claimable jobs in claim order. Each search looks for `wanted` plus [`SPARE`] jobs.
 pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
     let (schema, from_start) = (scans.schema, scans.start_bound("run_at", Start::Due));
     let (ready, delayed) = (pending(schema, READY), pending(schema, DELAYED));
@@ -112,7 +119,7 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
         &first_delayed(&format!("(SELECT count(*) FROM due) > {MAX_SCANNED}")),
         &first_delayed("priority < delayed_priorities.priority"),
     );
-    // The scan starts at the first job of the priority.
+    // Start at the priority's first live job, to skip the dead index entries before it.
     let from_first =
         format!("{is_ready} AND (run_at, id) >= (ready_priorities.run_at, ready_priorities.id)");
     let (ready_top, delayed_top) = (
@@ -162,9 +169,12 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
     )
 }
 
-/// The subqueries that end in `from_{kind}_expiring (priority, run_at, id)`: up to `limit` claimable
-/// jobs of each group of `jobs`, the pending jobs of one index of expiring jobs. A group has one
-/// priority and one lifetime.
+/// CTEs that search one index of expiring jobs. The last is
+/// `from_{kind}_expiring (priority, run_at, id)`.
+///
+/// Here a *group* means the jobs with the same priority and [`LIFETIME`]. A group's expired jobs
+/// sort first, so one seek skips them all. We take up to `limit` jobs from each group, or sort all
+/// unexpired jobs if there are more than [`MAX_SCANNED`] groups.
 fn expiring(kind: &str, jobs: &str, is_ready: &str, limit: &str) -> String {
     let key = "priority, run_at, id";
     let (groups, first) = (format!("{kind}_groups"), format!("first_{kind}_groups"));
@@ -181,7 +191,7 @@ fn expiring(kind: &str, jobs: &str, is_ready: &str, limit: &str) -> String {
         )),
         group(&format!("priority < {groups}.priority")),
     );
-    // Jobs of the group that were ready at this time or before have expired. The bounds prevent an
+    // The group's jobs have expired if `run_at` is at or before this time. Clamping avoids
     // overflow.
     let expired = format!(
         "(greatest(least({NOW}, 4611686018427387903), -4611686018427387904) - {first}.lifetime)"

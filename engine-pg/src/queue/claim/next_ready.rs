@@ -1,4 +1,4 @@
-//! The time of the next claim.
+//! How long an idle worker can sleep before claiming again.
 
 use std::time::Duration;
 
@@ -13,24 +13,26 @@ use crate::queue::watermark::{Line, Origin, Scans, Start};
 use crate::sql::{EXACT_CLOCK, NOW, get};
 use crate::statement::{Scope, Statement};
 
-/// Maximum number of delayed jobs with an expiry that are searched for the next one. They have no
-/// index by time.
+/// How many delayed jobs with an expiry to search for the earliest, since they aren't indexed by
+/// `run_at`. If there are more, the worker asks again within a second.
 const MAX_SEARCHED: i64 = 1000;
 
-/// Pause in seconds before the next claim if another transaction may have locked a job that is ready.
+/// Polling interval in seconds while another transaction may have a ready job locked.
 const LOCKED_PAUSE_S: &str = "0.05";
 
-/// Returns the seconds until the next delayed job of the queue `$2` is ready or its next claim lapses, unless
-/// the queue is paused.
+/// Selects the seconds until a delayed job in queue `$2` is due or a lease expires. The result is
+/// null if the queue is paused or there is nothing to wait for.
 ///
-/// Claims skip a locked job, and no wake follows if its transaction rolls back. The caller has claimed
-/// all other jobs that were ready at their enqueue, so one that is left was locked. Other rows have an
-/// `xmax` if they were.
+/// Locked jobs need polling, because claims skip them and a rollback sends no wake. The caller has
+/// just claimed what it could, so we assume that any remaining immediately ready job was locked.
+/// For other jobs, a nonzero `xmax` indicates a possible lock.
 ///
-/// The statement for a gated queue also knows groups, the limit and the rate. The other one may answer too early
-/// for such a queue, which the next claim then finds gated. It knows the expiry of a follow-up that waits, if that is among the next.
+/// The gated variant also accounts for groups, limits and rates. If the plain variant is used on a
+/// gated queue, the worker may wake early, and its claim then discovers that the queue is gated.
+/// The plain variant also wakes for a waiting follow-up's expiry, if it is among the next 16.
 ///
-/// From watermarks it looks one second ahead, and answers with that at the latest: ended jobs have left entries for later times too.
+/// With watermarks, the statement looks only one second ahead and has the worker ask again then.
+/// Finished jobs leave dead index entries at future times too, which watermarks can't skip.
 pub(super) fn next_ready(scans: Scans<'_>, is_gated: bool) -> Statement {
     let (schema, starts) = (scans.schema, scans.subqueries());
     let is_short = scans.origin != Origin::Beginning;
@@ -98,7 +100,8 @@ pub(super) fn next_ready(scans: Scans<'_>, is_gated: bool) -> Statement {
     Statement::reading("reading the time of the next job", text)
 }
 
-/// Returns further times of a gated queue, and the shortest wait in seconds. An expiry may free a group.
+/// Returns SQL for a gated queue's additional wake-up times, and for the minimum wait in seconds
+/// that its policy imposes. Job expiries are included because they may unblock a group.
 fn gated(scans: Scans<'_>, expiring: &str) -> (String, String) {
     let (schema, opened) = (scans.schema, scans.first(Line::Opened, "", "true", "1"));
     let checks = scans.checks("due_at", NEAR_QUEUE, "NULL", "1");
@@ -111,7 +114,8 @@ fn gated(scans: Scans<'_>, expiring: &str) -> (String, String) {
             AND next_claim_us >= coalesce((SELECT rated_from FROM ({bookmark}) AS bookmark), {AT_ONCE}) ORDER BY next_claim_us LIMIT 1)"
     );
     let (claims, full) = (claims(schema, "known"), POLICY_REREAD.as_secs_f64());
-    // Under a rate, jobs are left over without being locked, unless it has allowed a claim for a while.
+    // A rate limit also leaves ready jobs unclaimed. Only assume that they are locked once the rate
+    // has allowed a claim for 0.1 seconds.
     let pause = format!(
         "coalesce((
             SELECT greatest(

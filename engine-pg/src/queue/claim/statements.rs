@@ -1,4 +1,4 @@
-//! The SQL of claims.
+//! The claim statements. The parent module explains when each is used.
 
 use alkstore::engine::{MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM};
 
@@ -13,7 +13,7 @@ use crate::statement::Statement;
 
 const CLAIMING: &str = "claiming";
 
-/// A condition on policies under which only `claim_bounded` claims.
+/// Matches policies that gate their queue, so that only `claim_bounded` may claim from it.
 const GATES: &str = "coalesce(claim_limit, interval_us, group_limit) IS NOT NULL";
 
 /// The last element of `$4`: the number of wanted jobs.
@@ -27,7 +27,7 @@ fn fit(schema: &str, ids: &str) -> String {
     )
 }
 
-/// The update that claims jobs for a worker.
+/// The start of an `UPDATE` that leases jobs. `worker` is an SQL expression for the worker's name.
 fn update(schema: &str, worker: &str) -> String {
     let now = format!("(SELECT {NOW})");
     let deadline = add_duration(&now, "visibility_timeout_s");
@@ -37,8 +37,10 @@ fn update(schema: &str, worker: &str) -> String {
     )
 }
 
-/// A condition that is true if more than [`SPARE`] candidates were all locked. If the first is not among the `picked` ids, it
-/// marks the keys of skipped jobs, so that a series of transactions cannot keep those from starting.
+/// An expression that marks the unique keys of skipped jobs if the `first` candidate wasn't picked.
+/// Without the marks, overlapping transactions could keep those jobs locked forever.
+///
+/// It evaluates to true if there were more than [`SPARE`] candidates and all were locked.
 fn mark_skipped(schema: &str, first: &str, candidates: &str, picked: &str) -> String {
     format!(
         "CASE WHEN ({first}) <> coalesce({picked}[1], 0)
@@ -46,17 +48,20 @@ fn mark_skipped(schema: &str, first: &str, candidates: &str, picked: &str) -> St
     )
 }
 
-/// Claims jobs of the queue `$2` that were ready at their enqueue, from the highest priority only.
-/// The workers `$3` share them: `$4` has the running total of their limits, and `$5` and `$6`
-/// are the bounds of [`fit`]. If a bound cuts the claim short, no second statement follows.
+/// The fast path: claims immediately ready jobs from the highest priority only.
 ///
-/// It claims nothing if a delayed or an expiring job is ready. Each row has the next [`Step`] and `has_policy`; where no
-/// job was claimed, a row without a job carries them.
+/// - `$1` is the clock offset and `$2` the queue.
+/// - `$3` lists the workers, and `$4` the running totals of their limits.
+/// - `$5` and `$6` are the bounds for [`fit`]. If one cuts the claim short, the claim is finished.
+/// - `$7` and `$8` are the watermarks, if `scans` uses them.
 ///
-/// The ids are picked into an array once. The planner could run a subquery once for each row, and
-/// lock more each time. The scan starts at the first job of the priority, past index entries of
-/// jobs that were claimed or deleted. The scans may have the arguments `$7`
-/// and `$8`.
+/// Nothing is claimed if a delayed or expiring job may be ready, because it could come first. Every
+/// row includes the next [`Step`] and `has_policy`. If no job was claimed, they come in a status
+/// row with a null id, which is omitted if there is nothing to report.
+///
+/// The ids are collected in an array because the planner could rerun a subquery for each row,
+/// locking more jobs each time. That scan starts at the job found by `top`, so that it doesn't read
+/// the dead index entries a second time.
 pub(super) fn claim_top(scans: Scans<'_>) -> Statement {
     let schema = scans.schema;
     let (ready, others) = (candidates::ready(schema), candidates::has_others(scans));
@@ -145,12 +150,17 @@ pub(super) fn claim_top(scans: Scans<'_>) -> Statement {
     Statement::new(CLAIMING, text).upkeep()
 }
 
-/// Claims any jobs, with the arguments of [`claim_top`]. If fewer are found than wanted, it moves
-/// expired jobs to dead storage. A row without a job has the `dead` ones, their attempts, and whether their end `wakes`
-/// the queue, and whether it `needs_gate`: it has got a policy, or locked jobs have crowded out all others.
+/// The general query: claims from all pending indexes, with the same arguments as [`claim_top`]. If
+/// it finds too few jobs, it also moves expired jobs to `dead_jobs`.
+///
+/// An extra status row with a null id is returned if there is any of this to report:
+///
+/// - `dead` and `dead_attempts`: the expired jobs' ids and attempt counts.
+/// - `wakes`: removing those jobs requires waking the queue.
+/// - `needs_gate`: the queue is now gated, or locked jobs filled the whole candidate list.
 pub(super) fn claim(scans: Scans<'_>) -> Statement {
     let schema = scans.schema;
-    // The queue may have got a policy since the first statement.
+    // A policy may have been set since the fast path ran.
     let is_gated = format!("EXISTS (SELECT FROM {schema}.policies WHERE queue = $2 AND {GATES})");
     let is_stopped = format!("({} OR {is_gated})", is_paused(schema));
     let is_ready = candidates::is_ready();
@@ -201,7 +211,7 @@ pub(super) fn claim(scans: Scans<'_>) -> Statement {
     Statement::new(CLAIMING, text).upkeep()
 }
 
-/// Claims jobs of a gated queue, by the function `claim_bounded`.
+/// Claims from a gated queue by calling `claim_bounded`.
 pub(super) fn gated(schema: &str) -> Statement {
     // `fit_jobs` reads `free_slots` from a setting. Setting it inside an argument guarantees that
     // this happens before the call. `claim_bounded` skips `fit_jobs` if `max_bytes` is NULL.

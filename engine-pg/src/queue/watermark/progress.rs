@@ -1,4 +1,15 @@
-//! The surveys of one queue, and the positions that follow from them.
+//! Scheduling one queue's surveys, and turning their results into watermarks.
+//!
+//! It takes at least three surveys to make a [`Mark`] safe to use:
+//!
+//! 1. One survey reads the mark (`last`).
+//! 2. The next lists the open writing transactions, which could still commit jobs before the mark
+//!    (`waiting`). The mark is `settled` as soon as a survey finds none of them open.
+//! 3. The survey after that sees everything they committed. Its first live positions, capped at the
+//!    mark, become the watermarks ([`Starts`]).
+//!
+//! These stages overlap, since each survey reads a new mark. A late job or a server restart
+//! discards all marks and watermarks.
 
 use std::cmp::min;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -13,72 +24,82 @@ use crate::old_snapshot::MIN_AGE;
 use crate::sql::get;
 use crate::statement::Arguments;
 
-/// Product of the claims and of the jobs between two surveys, at first and later. It is proportional to the
-/// entries that the claims pass, which then cost as much as a survey. In debug builds surveys are frequent, so
-/// that all tests use them.
+/// Initial and maximum survey thresholds. The threshold doubles with each survey.
+///
+/// A survey is due when `claims * jobs` since the last one reaches the threshold. Each claim steps
+/// over the entries left by earlier claims, so this product tracks the wasted work, which by then
+/// costs about as much as a survey. Debug builds use low values so that all tests run surveys.
 const INTERVALS: [u64; 2] = match cfg!(debug_assertions) {
     true => [1 << 4, 1 << 6],
     false => [1 << 8, 1 << 14],
 };
-/// Minimum number of claims between two surveys.
+/// Minimum number of claims between regular surveys.
 const MIN_CLAIMS: u64 = 4;
-/// Number of surveys that are also due when claims have taken [`SLOW`] since the last one. Beside a million
-/// deleted rows, a process would otherwise need many slow claims until it knows its first positions.
+/// The first this many surveys are also due as soon as claims have taken [`SLOW`] in total.
+/// Otherwise a new process facing a million dead tuples would make many slow claims before it had
+/// any watermarks.
 const FIRST_SURVEYS: u64 = 8;
+/// Total claim time since the last survey that can trigger an early one.
 const SLOW: Duration = Duration::from_millis(50);
-/// Time after which slow claims lead to a survey, although the last one gave them no positions.
+/// How long before slow claims can trigger another survey if the last produced no watermarks.
 const RECHECK: Duration = Duration::from_secs(1);
-/// Number of jobs between two surveys from which the positions lag: they follow from an earlier survey's mark.
+/// After this many jobs between surveys, the watermarks need to catch up. One survey isn't enough,
+/// because its watermarks are capped at an earlier survey's mark.
 const LAGGING_JOBS: u32 = 1000;
-/// Number of surveys that bring positions up to date. One is due after each small claim.
+/// Number of extra surveys that bring the watermarks up to date, one after each small claim.
 const CATCH_UP: u8 = 4;
-/// Maximum number of jobs of a small claim. In a larger one, the lag costs little for each job.
+/// The largest claim that triggers a catch-up survey. Larger claims spread the cost of stale
+/// watermarks over many jobs.
 const SMALL_CLAIM: usize = 16;
-/// Number of deleted rows from which the positions matter, also without an old snapshot. Two are left of each job.
+/// Dead tuple count above which watermarks are used even without an old snapshot. Each finished job
+/// leaves two.
 const MIN_DELETED: i64 = if cfg!(debug_assertions) { 1000 } else { 40_000 };
-/// Maximum number of priorities whose positions are kept.
+/// Maximum number of priorities with their own watermarks.
 pub(super) const MAX_LEVELS: usize = 32;
-/// Shortest time between two full surveys. In debug builds they are frequent, so that all tests use them.
+/// Minimum time between full surveys. It is short in debug builds so that all tests run them.
 const FULL_INTERVAL: Duration = match cfg!(debug_assertions) {
     true => Duration::from_millis(50),
     false => Duration::from_secs(60),
 };
-/// Time after which a full survey without a result counts as lost: the runtime of its task has stopped.
+/// When to give up on a full survey, whose task is lost if its runtime shuts down.
 const FULL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Minimum ratio of the time between full surveys to the time that one takes.
+/// Full surveys are at least this many times their duration apart, so they run 1% of the time.
 const FULL_RATIO: u32 = 100;
 
-/// Position in the order of claims within a priority: time and id.
+/// A job's `(run_at, id)`, which is the claim order within a priority.
 type Position = (i64, i64);
 
-/// A moment: each job that becomes pending later has a later position, or is counted as late.
+/// A point in time. Any job that becomes pending afterwards either sorts at or after `position`, or
+/// is counted as late.
 #[derive(Debug, Clone, Copy)]
 struct Mark {
     position: Position,
-    /// Number of late jobs.
+    /// The value of the late job counter.
     late: i64,
-    /// Start of the server, in milliseconds.
+    /// The server's start time in Unix milliseconds, for detecting restarts.
     server: i64,
 }
 
-/// Positions of live jobs at one moment, without those that can only be after the mark.
+/// The first live position in each of a queue's indexes. Future times are left out, because they
+/// can't be before the mark.
 #[derive(Debug)]
 pub(super) struct Survey {
     mark: Mark,
-    /// Transactions that may write jobs.
+    /// Virtual ids of the transactions with a write lock on the jobs or checks.
     writers: HashSet<String>,
-    /// First time of a delayed job, a claim's deadline and an expiry.
+    /// The earliest `run_at` of a delayed job, lease deadline and job expiry, in that order.
     firsts: [Option<i64>; 3],
-    /// Number of the first check that was due from its insert.
+    /// The lowest number among the checks that were due as soon as they were inserted.
     check: Option<i64>,
-    /// First position of a ready job of each priority, and first turn of an opened one.
+    /// The first immediately ready job of each priority.
     heads: BTreeMap<i64, Position>,
+    /// The round-robin position of the first opened job of each priority.
     turns: BTreeMap<i64, i64>,
-    /// The trigger that counts late jobs exists.
+    /// Whether the trigger that counts late jobs is enabled. Watermarks are unsafe without it.
     counts_late: bool,
-    /// Number of transactions since the oldest snapshot that keeps deleted rows.
+    /// The age of the oldest snapshot, in transactions.
     oldest_snapshot: i64,
-    /// Number of rows that were deleted or replaced since the last vacuum.
+    /// The server's estimate of dead tuples in the jobs table.
     deleted: i64,
 }
 
@@ -113,17 +134,20 @@ impl Survey {
     }
 }
 
-/// Arguments of [`Scans`](super::Scans): limits for all scans, and six numbers for each priority.
+/// A queue's watermarks, encoded as the two array arguments that [`Scans`](super::Scans) reads.
+/// Both are empty if there are no watermarks.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Starts {
+    /// The mark's late job count, server start and time, then each [`Start`](super::Start).
     limits: Vec<i64>,
+    /// Six values per priority, highest first. See `LEVEL` in `scans.rs`.
     levels: Vec<Option<i64>>,
 }
 
 impl Starts {
     fn new(mark: Mark, survey: &Survey, priorities: &BTreeSet<i64>) -> Self {
         let (time, next_id) = mark.position;
-        // Checks and turns draw their numbers from the ids of jobs.
+        // Checks and round-robin positions use the job id sequence, so the mark caps them too.
         let drawn = |first: Option<i64>| first.map_or(next_id, |first| min(first, next_id));
         let mut limits = vec![mark.late, mark.server, time];
         limits.extend(
@@ -134,7 +158,7 @@ impl Starts {
         limits.push(drawn(survey.check).max(0));
         let mut levels = Vec::with_capacity(6 * (priorities.len() + 1));
         let mut highest = Some(i64::MAX);
-        // The last range is below all priorities.
+        // A final level covers everything below the lowest known priority.
         for priority in priorities.iter().rev().copied().map(Some).chain([None]) {
             let lowest = priority.map_or(Some(i64::MIN), |priority| priority.checked_add(1));
             let (lowest, highest_there) = lowest.zip(highest).unwrap_or((i64::MAX, i64::MIN));
@@ -157,23 +181,23 @@ impl Starts {
         Self { limits, levels }
     }
 
-    /// Adds the two arguments.
     pub(in crate::queue) fn add_to(&self, arguments: Arguments) -> Arguments {
         arguments.add(&self.limits[..]).add(&self.levels[..])
     }
 }
 
-/// A survey that begins.
+/// A survey in progress.
 #[derive(Debug)]
 pub(super) struct Begun {
     pub(super) number: u64,
-    /// The positions that it starts from.
+    /// The watermarks for the survey's own scans.
     pub(super) from: Arc<Starts>,
-    /// It scans from the beginning of the indexes, which takes long if many deleted rows are kept.
+    /// Whether it scans from the start of the indexes, which is slow with many dead tuples.
     pub(super) is_full: bool,
 }
 
-/// The last full survey. It finds jobs that became pending while the server's clock was set back.
+/// The latest full survey. Full surveys ignore the watermarks, to find jobs that ended up before
+/// them because the server's clock moved backwards.
 #[derive(Debug)]
 struct Full {
     number: u64,
@@ -181,42 +205,42 @@ struct Full {
     took: Option<Duration>,
 }
 
-/// Progress of the surveys of one queue.
+/// One queue's watermarks and survey schedule.
 #[derive(Debug)]
 pub(super) struct Progress {
     starts: Arc<Starts>,
-    /// There are many deleted rows. With few, scans from the beginning cost less.
+    /// Whether there are enough dead tuples to use watermarks. With few, a plain scan is cheaper.
     has_deleted: bool,
-    /// An old snapshot keeps them.
+    /// Whether an old snapshot is preventing vacuum from removing dead tuples.
     pub(super) is_held: bool,
-    /// Priorities of jobs that were seen.
+    /// The priorities seen so far, up to [`MAX_LEVELS`].
     priorities: BTreeSet<i64>,
     /// Claims and jobs since the last survey.
     since_survey: [u64; 2],
-    /// Time that these claims took.
+    /// Total time spent claiming since the last survey.
     claiming: Duration,
-    /// Product of the two at which the next survey is due.
+    /// The current threshold for `claims * jobs`. See [`INTERVALS`].
     interval: u64,
-    /// Number of surveys.
+    /// Number of surveys started, which also identifies the latest.
     surveys: u64,
-    /// Beginning of the last survey.
+    /// When the latest survey started.
     pub(super) surveyed: Instant,
-    /// The last survey has not ended.
+    /// Whether the latest survey is still running.
     is_surveying: bool,
-    /// Remaining surveys of [`CATCH_UP`].
+    /// How many [`CATCH_UP`] surveys remain.
     catch_up: u8,
     /// The last claim was small, and came after the last survey.
     after_small_claim: bool,
-    /// Number of surveys in a row that left no positions, without those that catch up.
+    /// Consecutive surveys that produced no watermarks, not counting catch-up surveys.
     misses: u64,
-    /// Number of deleted rows at the last survey.
+    /// The dead tuple count at the last survey.
     deleted: i64,
     full: Option<Full>,
     /// The mark of the last survey.
     last: Option<Mark>,
-    /// A mark, and the transactions that were open after it.
+    /// A mark, and the transactions that must end before it can be used.
     waiting: Option<(Mark, HashSet<String>)>,
-    /// A mark whose transactions have ended.
+    /// A mark whose transactions have all ended. The next survey turns it into watermarks.
     settled: Option<Mark>,
 }
 
@@ -244,14 +268,14 @@ impl Progress {
         }
     }
 
-    /// Returns the positions for a claim. There are none if it should scan from the beginning.
+    /// Returns the watermarks for a claim, or `None` to scan from the start.
     pub(super) fn starts(&self) -> Option<Arc<Starts>> {
         let is_useful = self.has_deleted && !self.starts.limits.is_empty();
         is_useful.then(|| Arc::clone(&self.starts))
     }
 
-    /// Returns `true` after enough claims. During a full survey no other one is due, whose result would
-    /// replace its own.
+    /// Returns whether the next claim should run a survey. None is due during a full survey,
+    /// because starting another would discard the full survey's result.
     pub(super) fn is_survey_due(&self) -> bool {
         let [claims, jobs] = self.since_survey;
         let is_full_running =
@@ -309,10 +333,12 @@ impl Progress {
             (self.last, self.waiting, self.settled) = (None, None, None);
             self.starts = Arc::default();
         }
-        // Its transactions had ended before the snapshot of this survey.
+        // Only use a mark that an earlier survey settled. Its writers ended before this survey took
+        // its snapshot, so this survey has seen all their jobs.
         if let Some(settled) = self.settled.take() {
             self.note_priorities(survey.heads.keys().chain(survey.turns.keys()).copied());
-            // With more priorities the survey may lack the first job of one that is known.
+            // With too many priorities the survey is truncated. A priority that it left out would
+            // look empty, and its watermark would skip live jobs.
             self.starts = match survey.heads.len().max(survey.turns.len()) <= MAX_LEVELS {
                 true => Arc::new(Starts::new(settled, &survey, &self.priorities)),
                 false => Arc::default(),
@@ -324,7 +350,7 @@ impl Progress {
             self.settled = Some(*waiting);
             self.waiting = None;
         }
-        // These transactions were read after the last mark.
+        // Pair these writers with the previous mark, which was certainly read before them.
         if self.waiting.is_none()
             && let Some(last) = self.last
         {
@@ -336,7 +362,7 @@ impl Progress {
         self.last = survey.counts_late.then_some(mark);
     }
 
-    /// Records the jobs of a claim, and the time that it took.
+    /// Counts a claim towards the next survey.
     pub(super) fn record(&mut self, jobs: &[Job], took: Duration) {
         self.claiming = self.claiming.saturating_add(took);
         let [claims, total] = &mut self.since_survey;
@@ -346,14 +372,14 @@ impl Progress {
         self.note_priorities(jobs.iter().map(|job| job.priority));
     }
 
-    /// Ends a survey, also one that failed.
+    /// Records a survey's result, which is `None` if it failed.
     pub(super) fn end_survey(&mut self, number: u64, survey: Option<Survey>) {
         if let Some(full) = &mut self.full
             && full.number == number
         {
             full.took = Some(full.begun.elapsed());
         }
-        // Results of surveys that run at the same time have no order.
+        // Overlapping surveys may have read the database in either order. Use only the latest.
         if number != self.surveys {
             return;
         }
@@ -361,7 +387,7 @@ impl Progress {
         let was_catching_up = self.catch_up > 0;
         self.catch_up = self.catch_up.saturating_sub(1);
         let Some(survey) = survey else { return };
-        // This includes the jobs of other processes.
+        // Unlike `since_survey`, this also reflects other processes' claims.
         let newly_deleted = survey.deleted - self.deleted;
         self.deleted = survey.deleted;
         self.apply(survey);
@@ -371,7 +397,7 @@ impl Progress {
                 self.catch_up = CATCH_UP;
             }
         } else if !was_catching_up {
-            // Attempts become rarer while late jobs or an open transaction defeat them.
+            // Back off exponentially while late jobs or an open transaction prevent watermarks.
             self.misses += 1;
             if self.misses.is_power_of_two() {
                 self.catch_up = CATCH_UP;

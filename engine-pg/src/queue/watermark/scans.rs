@@ -1,32 +1,39 @@
-//! Scans that begin at watermarks.
+//! SQL fragments for index scans that start at watermarks.
+//!
+//! Watermarks may have become invalid since the survey, so every statement validates them on the
+//! server and falls back to scanning from the start.
 
 use super::statements::{SERVER, late, late_jobs};
 use crate::queue::claim::candidates;
 use crate::queue::row::HAS_TURN;
 use crate::sql::{MAX, MIN, NOW};
 
-/// The columns of a level. The levels partition the priorities, in the order of claims. Each has a range of priorities, and
-/// one priority below it with the first positions that may be live.
+/// The columns of a *level*. Together the levels cover every possible priority, highest first.
+///
+/// `lowest..=highest` is a range of priorities without watermarks, which is scanned in full.
+/// `priority` is the known priority just below that range. Its watermarks are `(run_at, id)` for
+/// ready jobs and `turn` for opened jobs.
 const LEVEL: [&str; 6] = ["lowest", "highest", "priority", "run_at", "id", "turn"];
 
-/// The id of a check with this number. Checks draw their numbers from the ids of jobs.
+/// Converts a check's number, which comes from the job id sequence, to its UUID.
 pub(super) fn check_id(number: &str) -> String {
     format!("lpad(to_hex(({number})::bigint), 32, '0')::uuid")
 }
 
-/// The source of the positions.
+/// Where a statement gets its watermarks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::queue) enum Origin {
-    /// There are none: the scans begin with the first entry.
+    /// No watermarks. Scans start at the first index entry.
     Beginning,
-    /// The two arguments that [`Starts`](super::Starts) adds, the first with this number. The statement begins with
-    /// [`Scans::subqueries`].
+    /// From this parameter number and the next, bound by [`Starts`](super::Starts). The statement
+    /// must begin with [`Scans::subqueries`].
     Arguments(usize),
-    /// The variables `starts`, `levels` and `first_check` of a function that has done [`Scans::validation`].
+    /// From a function's `starts`, `levels` and `first_check` variables. The function must run
+    /// [`Scans::validation`] first.
     Variables,
 }
 
-/// A position that is the same for all priorities, by its index in the first argument.
+/// A watermark shared by all priorities. The value is its one-based index in the `starts` array.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::queue) enum Start {
     Due = 4,
@@ -35,16 +42,16 @@ pub(in crate::queue) enum Start {
     Check = 7,
 }
 
-/// Jobs that have an index in the order of claims.
+/// An index in claim order, with a watermark for each priority.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::queue) enum Line {
-    /// Those of [`candidates::ready`].
+    /// Immediately ready jobs without an expiry. See [`candidates::ready`].
     Ready,
-    /// Those that their groups have opened.
+    /// Jobs admitted by their groups, in round-robin order.
     Opened,
 }
 
-/// Scans of the indexes of the queue `$2`.
+/// Builds index scans for queue `$2`.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::queue) struct Scans<'s> {
     pub(in crate::queue) schema: &'s str,
@@ -56,7 +63,8 @@ impl<'s> Scans<'s> {
         Self { schema, origin }
     }
 
-    /// A condition that there was no late job since these starts, and that the server has not restarted.
+    /// A condition that the watermarks are still valid: there has been no late job or server
+    /// restart, and the clock isn't behind the mark.
     fn holds(starts: &str, sequence: &str) -> String {
         let late = late(sequence);
         format!(
@@ -64,7 +72,8 @@ impl<'s> Scans<'s> {
         )
     }
 
-    /// The subquery `valid`, for the beginning of a `WITH`. It has the arguments, or nulls if they do not hold.
+    /// The `valid` and `levels` CTEs, for the start of a `WITH`. If the watermarks are invalid,
+    /// `valid` is empty and reading from it gives null.
     pub(in crate::queue) fn subqueries(self) -> String {
         let Origin::Arguments(starts) = self.origin else {
             return String::new();
@@ -78,7 +87,7 @@ impl<'s> Scans<'s> {
         )
     }
 
-    /// The statement of a function that drops positions which do not hold.
+    /// PL/pgSQL that clears invalid watermarks and sets `first_check`.
     pub(in crate::queue) fn validation() -> String {
         format!(
             "IF NOT {} THEN
@@ -91,7 +100,7 @@ impl<'s> Scans<'s> {
         )
     }
 
-    /// Selects the levels of an array. Without one, there is a range of all priorities.
+    /// Unpacks an array into [`LEVEL`] rows. A null array gives one range covering all priorities.
     fn levels_of(array: &str) -> String {
         let width = LEVEL.len();
         let columns =
@@ -102,7 +111,7 @@ impl<'s> Scans<'s> {
         )
     }
 
-    /// The first value that may be live.
+    /// An expression for a watermark, or for the lowest possible value if there is none.
     pub(in crate::queue) fn start(self, start: Start) -> String {
         let (at, is_check) = (start as u8, matches!(start, Start::Check));
         let value = match self.origin {
@@ -117,7 +126,7 @@ impl<'s> Scans<'s> {
         }
     }
 
-    /// A further condition on a column of times: that it is not before its start.
+    /// An `AND` clause that starts a scan of a timestamp column at its watermark.
     pub(in crate::queue) fn start_bound(self, column: &str, start: Start) -> String {
         match self.origin {
             Origin::Beginning => String::new(),
@@ -125,7 +134,7 @@ impl<'s> Scans<'s> {
         }
     }
 
-    /// Selects columns of the first jobs of a line that satisfy a condition on their priority, in the order of claims.
+    /// Selects the first `limit` jobs whose priority satisfies `condition`, in claim order.
     pub(in crate::queue) fn first(
         self,
         line: Line,
@@ -164,8 +173,11 @@ impl<'s> Scans<'s> {
         )
     }
 
-    /// Selects columns of checks that are due `until` a time, in the order of their indexes, and up to `limit` from each of
-    /// three ranges. A range begins at `first_due`, one of the times that checks have if they are due from their insert.
+    /// Selects the checks due by `until` in index order. An `until` of `NULL` means no time limit.
+    ///
+    /// Immediately due checks have one of three constant `due_at` values: `i64::MIN`, 0 or 1. Dead
+    /// entries pile up at each, so we scan three ranges and apply the watermark at the start of
+    /// each one. `limit` applies per range.
     pub(in crate::queue) fn checks(
         self,
         columns: &str,

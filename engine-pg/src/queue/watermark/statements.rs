@@ -1,4 +1,4 @@
-//! The SQL that counts late jobs, and that of a survey.
+//! SQL for counting late jobs and for surveys.
 
 use crate::old_snapshot::{AGE, HOLDERS};
 use crate::queue::claim::candidates;
@@ -15,18 +15,21 @@ pub(crate) fn late_jobs(schema: &str) -> String {
     literal(&format!("{schema}.late_jobs_seq"))
 }
 
-/// A condition that is true in an insert that took long: its jobs may be before a mark. Few statements pass
-/// the end of a second within this time.
+/// True if an insert was slow enough that its jobs' timestamps may be before a mark.
+///
+/// That means running at least 20 ms past the end of the second in which it started. Few statements
+/// do.
 pub(crate) const TOOK_LONG: &str = "floor(date_part('epoch', clock_timestamp() - interval '20 ms')) \
      > floor(date_part('epoch', statement_timestamp()))";
 
-/// A column of an insert, which counts late jobs if a condition is true.
+/// An output column for an insert. It increments the late job counter if `condition` is true or the
+/// insert [took too long](TOOK_LONG).
 pub(in crate::queue) fn count_late(schema: &str, condition: &str) -> String {
     let sequence = late_jobs(schema);
     format!("CASE WHEN {TOOK_LONG} OR {condition} THEN nextval({sequence}) END AS late")
 }
 
-/// Number of late jobs, from their sequence.
+/// Reads the late job counter. Sequences are visible regardless of the statement's snapshot.
 pub(super) fn late(sequence: &str) -> String {
     format!("coalesce(pg_sequence_last_value({sequence}::regclass), 0)")
 }
@@ -34,8 +37,8 @@ pub(super) fn late(sequence: &str) -> String {
 /// Time at which the server started, in milliseconds.
 pub(super) const SERVER: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000)::bigint";
 
-/// Reads the next mark, the transactions that may write jobs, and the first live positions of the
-/// queue `$2` in each index.
+/// Reads a new mark, the open writing transactions, and queue `$2`'s first live position in each
+/// index. `$3` and `$4` are the current watermarks.
 pub(in crate::queue) fn survey(schema: &str) -> Statement {
     let scans = Scans::new(schema, Origin::Arguments(3));
     let (starts, late) = (scans.subqueries(), late(&late_jobs(schema)));
@@ -53,7 +56,7 @@ pub(in crate::queue) fn survey(schema: &str) -> Statement {
     );
     let [due, deadline, expiry] =
         [Start::Due, Start::Deadline, Start::Expiry].map(|start| scans.start(start));
-    // The ids of checks from before a migration are random.
+    // Ignore checks created under an older schema, which have random UUIDs instead of numbers.
     let is_numbered = format!("{NEAR_QUEUE} AND id <= {}", check_id(MAX));
     let checks = scans.checks("id", &is_numbered, "first_due", "1");
     let delayed = candidates::delayed(schema);
