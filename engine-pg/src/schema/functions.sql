@@ -1,18 +1,42 @@
--- The functions of the newest revision. The migrations create the same ones, which a test checks: to change a
--- function, or a part that it shares with the engine's statements, add a migration with its new text.
-
--- The functions of unique jobs. In READ COMMITTED each of their statements sees the latest commits. They run with the
--- rights of the caller, but not with its planner settings: a plan from when a table was empty would read all of it.
--- Releases before groups call those of migration 4 instead.
+-- The current definitions of the schema's functions. A test checks that the migrations produce the
+-- same ones. To change a function, or an SQL fragment that it shares with the engine, add a
+-- migration with the new text. This includes comments inside a function body.
 --
--- A job that is not stored yet is a row of `next_runs`, and the time of its call is its `created_at`.
+-- Names in braces are placeholders, filled in by `functions.rs` and `Schema::text`.
 
--- Takes the turn of a key until the end of the transaction, and returns whether it has it. Calls take it before the rows of
--- the job and the key, so a commit that applies a note waits for no other request. Workers do not take it.
+-- Unique jobs (see docs/decisions/locking.md)
 --
--- The server has room for few such locks. A transaction that has 32 gets null for further keys. It only waits for their
--- turn, and only once: afterwards it may hold rows for which the owner of the turn waits. The same goes for a turn that it
--- has missed although it holds the rows, which a null `waits` says. 64 settings list those keys.
+-- A key has at most one live job, recorded in `unique_keys`, and at most one rerun, which waits in
+-- `next_runs` for that job to finish. Application transactions can hold these rows for a long time,
+-- and must not deadlock with workers or starve them. To that end:
+--
+-- - Locks are taken in a fixed order: the key's advisory lock (its "turn" in the code), the job's
+--   row, then the key's and rerun's rows.
+-- - A transaction can defer a change until commit by writing a "note" to `key_notes`, which locks
+--   no rows. Notes never outlive their transaction.
+-- - A claim that skips a locked job marks its key, so that later calls stop locking the job.
+--
+-- These are functions so that, under READ COMMITTED, each statement sees the latest commits. They
+-- use the caller's privileges but override its planner settings, because a plan cached for an empty
+-- table would scan the whole table. Releases that predate groups call migration 4's functions.
+--
+-- In this section, a `run` argument is a job that hasn't been stored yet, and its `created_at` is
+-- the time of the enqueue call. `taken_s` is how long the key stays reserved after the job
+-- finishes. Raising and catching AK001 rolls back a block, which releases the locks taken in it.
+
+-- Takes a key's advisory lock until the end of the transaction. Callers take it before the job's
+-- and key's rows, so a commit that applies a note never waits for another application transaction.
+-- Workers don't take it.
+--
+-- Returns true if the lock is held, false if it is busy and `waits` is false, and null if the
+-- transaction must rely on row locks instead. That happens in two cases:
+--
+-- - The transaction already holds 32 keys, a limit that protects the server's small lock table. If
+--   `waits` is true, we wait for the lock but release it immediately.
+-- - The lock is busy and `waits` is null, which means that the caller already holds the rows.
+--
+-- After returning null we never wait for that key again, because the lock's owner may be waiting
+-- for our rows. Such keys are remembered in 64 transaction-local settings, used as hash buckets.
 CREATE OR REPLACE FUNCTION {schema}.lock_key(of_queue text, of_key text, waits boolean) RETURNS boolean
 LANGUAGE plpgsql AS {quote}
 DECLARE
@@ -45,7 +69,7 @@ BEGIN
 END
 {quote};
 
--- Stores a job.
+-- Inserts `run` as a live job with the id `job`. A grouped job is parked and gets a check.
 CREATE OR REPLACE FUNCTION {schema}.insert_run(now bigint, job bigint, run {schema}.next_runs, joined bigint)
 RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN
@@ -66,7 +90,8 @@ BEGIN
 END
 {quote};
 
--- Lets a debounced run count from the call for the one that it replaces, if there is one.
+-- Caps a debounced job's delay at `longest_s` after the first call. `first_call` is the
+-- `created_at` of the job being replaced, or null if there is none.
 CREATE OR REPLACE FUNCTION {schema}.debounce(run {schema}.next_runs, first_call bigint, longest_s bigint)
 RETURNS {schema}.next_runs LANGUAGE plpgsql AS {quote}
 BEGIN
@@ -76,7 +101,7 @@ BEGIN
 END
 {quote};
 
--- Lets a run follow the end of a job. Returns false if that job no longer has the key.
+-- Stores `run` as the rerun that follows `of_job`. Returns false if that job no longer has the key.
 CREATE OR REPLACE FUNCTION {schema}.set_next_run(of_job bigint, run {schema}.next_runs, taken_s bigint, longest_s bigint)
 RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
@@ -111,7 +136,7 @@ BEGIN
 END
 {quote};
 
--- Does what this transaction has noted for a key.
+-- Applies this transaction's latest note for a key, if there is one.
 CREATE OR REPLACE FUNCTION {schema}.apply_note(of_queue text, of_key text) RETURNS void LANGUAGE plpgsql AS {quote}
 DECLARE
     note {schema}.key_notes := {schema}.take_note(of_queue, of_key);
@@ -130,7 +155,8 @@ BEGIN
 END
 {quote};
 
--- Does the same for all keys, in one order. Replacements need no further lock.
+-- Applies this transaction's notes in key order, so that all commits lock rows in the same order.
+-- With `only_replacements` it takes no new locks, since the transaction already holds those jobs.
 CREATE OR REPLACE FUNCTION {schema}.apply_notes(only_replacements boolean) RETURNS void LANGUAGE plpgsql
 {planner} AS {quote}
 DECLARE
@@ -145,7 +171,8 @@ BEGIN
 END
 {quote};
 
--- The first note of a commit applies all. A producer has no rights on tables.
+-- Deferred trigger that applies notes at commit. The first call applies them all, and later calls
+-- find their note gone. It is SECURITY DEFINER because SQL producers have no table privileges.
 CREATE OR REPLACE FUNCTION {schema}.commit_notes() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp {planner} AS {quote}
 BEGIN
@@ -164,8 +191,8 @@ EXCEPTION WHEN duplicate_object THEN
 END
 {quote};
 
--- Ends the key of a job that the caller has deleted from the live jobs. Returns whether the key's next
--- run has become a live job.
+-- Updates a key after the caller has deleted its live job: frees the key, reserves it for
+-- `unique_for_s`, or enqueues its rerun. Returns whether a rerun was enqueued.
 CREATE OR REPLACE FUNCTION {schema}.end_key(now bigint, queue text, key text, job bigint)
 RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
 #variable_conflict use_column
@@ -204,8 +231,8 @@ BEGIN
 END
 {quote};
 
--- Gives an unclaimed job the values of a run, and drops the run that waits for its end. Returns false if the job has
--- been claimed, or has begun its run, ended or left `its_group`.
+-- Overwrites an unclaimed job with `run`, and discards any waiting rerun. Returns false if the job
+-- has meanwhile been claimed, started a workflow, finished or left `its_group`.
 CREATE OR REPLACE FUNCTION {schema}.replace_job(
     of_job bigint, its_group text, run {schema}.next_runs, taken_s bigint, longest_s bigint
 ) RETURNS boolean LANGUAGE plpgsql AS {quote}
@@ -257,11 +284,13 @@ BEGIN
 END
 {quote};
 
--- Holds an unclaimed job back until the end of the transaction, so that its handler sees the changes. It leaves that
--- to another transaction that has the key's turn. Returns false if the job has been claimed or has ended.
+-- Locks an unclaimed job until the transaction ends, so that its handler will see the transaction's
+-- changes. Leaves the job unlocked if another transaction has the key's advisory lock. Returns
+-- false if the job has been claimed or has finished.
 --
--- A claim may lock the job for a moment and leave it, and a transaction without the turn for long. So it polls, until it has
--- once done that in vain.
+-- The row may already be locked, either briefly by a claim that won't take it, or for a long time
+-- by a transaction without the advisory lock. We poll for 250 ms to outlast a claim. After one
+-- timeout, this transaction doesn't poll again for any job.
 CREATE OR REPLACE FUNCTION {schema}.hold_job(job bigint, of_queue text, of_key text) RETURNS boolean
 LANGUAGE plpgsql AS {quote}
 DECLARE
@@ -292,11 +321,15 @@ BEGIN
 END
 {quote};
 
--- Marks the keys of up to 256 jobs that a claim has skipped: first those without a mark, then the oldest marks. Later calls
--- on such a key treat the job as processing and leave its row alone, so that a claim gets it. `picked` has the order of
--- `candidates`. Returns whether the claim has skipped all, and so many that it may have missed other jobs.
+-- Marks the keys of locked jobs that a claim skipped, to prevent starvation. Later enqueues treat a
+-- marked job as running and don't lock it, so a claim eventually gets it.
 --
--- A claim that has got all it wanted tries one job. It has mostly skipped those of other claims, and more claims follow.
+-- Marks up to 256 keys, starting with unmarked ones and then the oldest marks. A claim that got all
+-- the jobs it wanted tries just one at random: those it skipped were probably locked by other
+-- claims, and more claims will follow.
+--
+-- `picked` must be in the same order as `candidates`. Returns true if there were more than 64
+-- candidates and all were skipped, in which case there may be claimable jobs beyond them.
 CREATE OR REPLACE FUNCTION {schema}.mark_skipped(now bigint, candidates bigint[], picked bigint[], wanted bigint)
 RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
 DECLARE
@@ -328,12 +361,23 @@ BEGIN
 END
 {quote};
 
--- Inserts a job unless its key is taken. Returns the job of the key, what happened, and whether the queue has a job that
--- its receivers must be woken for. The policy `hold` is `keep` with `hold_job`, and `try` is `keep` that waits for no turn
--- and no job.
+-- Enqueues a unique job. Returns the id of the key's job, the outcome (`new`, `kept`, `replaced` or
+-- `will_run_again`), and whether to wake the queue.
 --
--- Two kinds of calls only leave a note, which the commit applies. A further run must not hold up the end of the
--- running job. A repeated replacement would leave versions of the row that each later one has to pass.
+-- `policy` says what to do if the key already has a live job:
+--
+-- - `keep` leaves the job alone.
+-- - `hold` is `keep` inside a transaction. It also locks a pending job with `hold_job`.
+-- - `try` is `keep` without waiting for the advisory lock or the job's row. If it backs off and can
+--   see no unexpired job, it returns the id 0.
+-- - `replace` overwrites a pending job, and keeps a running one.
+-- - `run_again` overwrites a pending job, and stores a rerun for a running one.
+-- - `noted replace` and `noted run` are used by `apply_note` to carry out a deferred call.
+--
+-- With `may_note`, two kinds of call only write a note for the commit to apply. One is a rerun
+-- request, whose row locks would stop the running job from finishing. The other is a repeated
+-- replacement in one transaction, where each new row version would slow the later calls. `may_wake`
+-- says whether applying the note may send a wake. `longest_s` is passed to `debounce`.
 CREATE OR REPLACE FUNCTION {schema}.put_keyed(
     run {schema}.next_runs, policy text, taken_s bigint, may_note boolean, may_wake boolean, longest_s bigint = NULL,
     OUT id bigint, OUT outcome text, OUT wakes boolean
@@ -499,7 +543,7 @@ BEGIN
 END
 {quote};
 
--- Does `put_keyed` for release 2176618, whose reads would not apply notes.
+-- The entry point for version 0.1.2. It disables notes, which that version's reads wouldn't apply.
 CREATE OR REPLACE FUNCTION {schema}.insert_keyed(
     now bigint, policy text, queue text, key text, unique_for_s bigint, payload bytea, run_at bigint,
     priority bigint, expires_at bigint, visibility_timeout_s bigint, max_attempts bigint,
@@ -515,11 +559,15 @@ BEGIN
 END
 {quote};
 
--- Ends one job as `done`, `cancelled` or `expired`. Returns whether it has, and whether its queue must be woken. An ack
--- has the number of its claim, and deletes up to `purges` done jobs past their retention.
+-- Finishes one job, where `how` is `done`, `cancelled` or `expired`. Returns whether the job was
+-- removed and whether to wake its queue. An ack passes the claim count in `claims`, and also
+-- deletes up to `purges` done jobs past their retention. Keep this in sync with `end` in
+-- queue/end.rs.
 --
--- One that gives way fails if the job stays locked. It waits in no lock's queue, so that the server finds no deadlock
--- with the transaction that has the job, which it might end. Any other end in an open transaction takes the key's turn.
+-- A handler's ack sets `gives_way`, which polls a locked job for 500 ms and then fails. If it
+-- waited for the lock instead, Postgres could detect a deadlock and abort the application's
+-- transaction. Other acks and cancels in a transaction set `takes_turn`, to take the key's advisory
+-- lock first.
 CREATE OR REPLACE FUNCTION {schema}.end_job(
     now bigint, of_queue text, job bigint, how text, claims bigint = NULL, result bytea = NULL, purges bigint = 0,
     gives_way boolean = false, takes_turn boolean = false, OUT has_ended boolean, OUT wakes boolean
@@ -585,8 +633,8 @@ BEGIN
 END
 {quote};
 
--- Acks those of the claims whose jobs are not locked and whose ends concern nothing but their rows. Returns their positions:
--- a batch may have two claims of one job.
+-- Acks the unlocked jobs that need only a DELETE: those without a key, group, fan-in or policy.
+-- Returns positions in `ids` rather than ids, because a batch can contain two claims of one job.
 CREATE OR REPLACE FUNCTION {schema}.ack_plain(now bigint, of_queue text, ids bigint[], numbers bigint[])
 RETURNS SETOF bigint LANGUAGE plpgsql {generic_planner} AS {quote}
 BEGIN
@@ -604,7 +652,7 @@ BEGIN
 END
 {quote};
 
--- Reads a job in a transaction, with the replacements that it has noted.
+-- Reads a job inside a transaction, first applying any replacement that the transaction deferred.
 CREATE OR REPLACE FUNCTION {schema}.find_job(
     job bigint, OUT live {schema}.jobs, OUT dead {schema}.dead_jobs, OUT done {schema}.done_jobs
 ) LANGUAGE plpgsql {planner} AS {quote}
@@ -621,7 +669,8 @@ BEGIN
 END
 {quote};
 
--- Returns the live job of a key in a transaction. A run that it has noted may have outlasted that job.
+-- Returns a key's live job. If this transaction deferred a rerun and the original job has since
+-- finished, the rerun is enqueued now and its id is returned.
 CREATE OR REPLACE FUNCTION {schema}.find_key(of_queue text, of_key text) RETURNS bigint LANGUAGE plpgsql
 {planner} AS {quote}
 DECLARE
@@ -641,7 +690,7 @@ BEGIN
 END
 {quote};
 
--- The default rights of the database may exclude other roles.
+-- Grant explicitly, because the database's default privileges may exclude other roles.
 GRANT EXECUTE ON FUNCTION {schema}.lock_key(text, text, boolean), {schema}.debounce({schema}.next_runs, bigint, bigint),
     {schema}.insert_run(bigint, bigint, {schema}.next_runs, bigint),
     {schema}.set_next_run(bigint, {schema}.next_runs, bigint, bigint), {schema}.take_note(text, text),
@@ -653,14 +702,19 @@ GRANT EXECUTE ON FUNCTION {schema}.lock_key(text, text, boolean), {schema}.debou
     {schema}.end_job(bigint, text, bigint, text, bigint, bytea, bigint, boolean, boolean),
     {schema}.ack_plain(bigint, text, bigint[], bigint[]), {schema}.find_job(bigint), {schema}.find_key(text, text) TO PUBLIC;
 
--- The functions of groups. Each change to a group inserts a check in its own transaction. A claim deletes the
--- checks that it sees, and reads their groups in the same snapshot, so it misses no change.
+-- Groups (see docs/decisions/groups.md)
 --
--- Beside an old snapshot a group may have a bookmark. It lists the open jobs before its place. Any other job that is open or waits
--- without a delay is not before that place, or not before the `first_place` of a check.
+-- A grouped job waits until a claim "opens" it by giving it a round-robin position (`turn`). Any
+-- transaction that changes a group also inserts a "check", a row that asks the next claim to
+-- re-examine the group. A claim deletes checks and reads their groups in the same snapshot, so a
+-- change that it can't see keeps its check.
+--
+-- While an old snapshot is held, a group may have a bookmark that lets scans skip dead tuples. It
+-- stores a position (`place`) and lists the open jobs before it. Every other job that is open, or
+-- waiting without a delay, must be at or after either that position or some check's `first_place`.
 
--- Raises the version for the first grouped or done job. A check without a queue has a deferred trigger do it, so
--- that the row of the version is locked only during the commit.
+-- Raises the schema version when the first grouped or done job is stored. It inserts a dummy check
+-- with an empty queue name to fire a deferred trigger, so the version row is only locked at commit.
 CREATE OR REPLACE FUNCTION {schema}.require_policies() RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
     IF EXISTS (SELECT FROM {schema}.schema_version WHERE version < 10) THEN
@@ -692,7 +746,7 @@ EXCEPTION WHEN duplicate_object THEN
 END
 {quote};
 
--- Makes a stored job wait in a group.
+-- Parks an existing job in a group, and inserts a check.
 CREATE OR REPLACE FUNCTION {schema}.join_group(job bigint, name text, first_id bigint)
 RETURNS void LANGUAGE plpgsql {planner} AS {quote}
 BEGIN
@@ -706,7 +760,8 @@ BEGIN
 END
 {quote};
 
--- Moves the bookmarks of groups to their first waiting jobs, past up to 100 open ones. It searches from the given places.
+-- Moves each group's bookmark to its first waiting job, passing at most 100 open jobs. `starts`
+-- maps group names to the positions to search from.
 CREATE OR REPLACE FUNCTION {schema}.mark_groups(of_queue text, starts jsonb) RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN
     WITH given AS MATERIALIZED (
@@ -727,8 +782,9 @@ BEGIN
 END
 {quote};
 
--- Opens jobs in the groups whose checks are due, oldest first. The caller holds the lock of the queue. A round
--- has up to 128 groups, and opens up to 128 jobs of each.
+-- Opens jobs in the groups with due checks, oldest check first. Each round covers up to 128 groups
+-- and 128 jobs per group. `most` is the policy's `group_limit`, and `holds` is its `hold_on_dead`.
+-- The caller must hold the queue's advisory lock.
 CREATE OR REPLACE FUNCTION {schema}.open_groups(
     now bigint, of_queue text, most bigint, holds boolean, wanted bigint, first_check uuid, has_bookmarks boolean
 ) RETURNS void LANGUAGE plpgsql AS {quote}
@@ -838,7 +894,7 @@ BEGIN
 END
 {quote};
 
--- Has a group checked that a dead job may have held up.
+-- Inserts a check when a dead job is deleted, since the job may have been blocking its group.
 CREATE OR REPLACE FUNCTION {schema}.free_group() RETURNS trigger LANGUAGE plpgsql AS {quote}
 BEGIN
     INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
@@ -852,12 +908,18 @@ CREATE OR REPLACE TRIGGER grouped_dead_job_gone AFTER DELETE ON {schema}.dead_jo
 GRANT EXECUTE ON FUNCTION {schema}.require_policies(), {schema}.join_group(bigint, text, bigint), {schema}.mark_groups(text, jsonb),
     {schema}.open_groups(bigint, text, bigint, boolean, bigint, uuid, boolean) TO PUBLIC;
 
--- The functions of fan-ins. A check without a group is for a fan-in or a run, and the next claim of its queue works it off.
+-- Fan-ins (see docs/decisions/fan-ins.md)
 --
--- An end needs no check while a member is *untouched*: live, and not being deleted. That member ends later, and then looks for
--- itself. So the end that comes last leaves a check. It may commit before an earlier one, and then its check stays.
+-- Members that finish concurrently each see the other as live, so they can't tell when the fan-in
+-- is complete. They insert a check instead, and the next claim on the follow-up's queue decides.
+-- Checks for fan-ins and workflows have an empty `group_key`.
+--
+-- A member can skip the check if another is "untouched", meaning live and not being deleted. That
+-- member will make the same test later, so the last to finish always inserts a check. If it commits
+-- before an earlier member does, the claim finds that member locked and keeps the check.
 
--- Looks at the members that were sent last, which mostly end last. A claim leaves the id of its transaction in `xmax`.
+-- Looks for an untouched member among the eight newest, which usually finish last. `xmax = xmin`
+-- counts as untouched because a claim leaves its own transaction id in `xmax`.
 CREATE OR REPLACE FUNCTION {schema}.has_untouched_member(of_fan_in bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
     RETURN EXISTS (
@@ -868,8 +930,9 @@ BEGIN
 END
 {quote};
 
--- Returns the checks to insert for fan-ins of which the caller has deleted members. A serializable transaction does not look
--- at the other members, because that could make it fail.
+-- Returns the checks that the caller must insert after deleting members of the fan-ins `ids`, and
+-- wakes their queues. A serializable transaction never skips a check, because reading the other
+-- members could cause a serialization failure.
 CREATE OR REPLACE FUNCTION {schema}.check_members(now bigint, ids bigint[])
 RETURNS SETOF {schema}.group_checks LANGUAGE plpgsql STRICT {generic_planner} AS {quote}
 DECLARE
@@ -890,10 +953,12 @@ BEGIN
 END
 {quote};
 
--- Works off checks of fan-ins: if no member is live, it lets the follow-up run, or deletes a fan-in whose follow-up is gone.
--- It waits for no transaction, and deletes up to 1000 ended members. The checks of runs, and the joins that are over, go
--- to `follow_run`. The caller holds the lock of the queue.
--- Returns whether more follow-ups may be due than it has looked at.
+-- Processes up to 1024 fan-in and workflow checks. Returns true if more follow-ups may be due. The
+-- caller must hold the queue's advisory lock.
+--
+-- Once a fan-in has no live members, its follow-up is allowed to run. If the follow-up is gone, the
+-- fan-in is deleted, at most 1000 member results per call. Workflow checks and completed joins are
+-- passed to `follow_run`. If a job is locked, we insert its check again instead of waiting.
 CREATE OR REPLACE FUNCTION {schema}.follow_fan_ins(now bigint, of_queue text, first_check uuid, is_held boolean) RETURNS boolean
 LANGUAGE plpgsql AS {quote}
 DECLARE
@@ -975,11 +1040,17 @@ CREATE OR REPLACE TRIGGER dead_follow_up_gone AFTER DELETE ON {schema}.dead_jobs
 GRANT EXECUTE ON FUNCTION {schema}.has_untouched_member(bigint), {schema}.check_members(bigint, bigint[]),
     {schema}.follow_fan_ins(bigint, text, uuid, boolean) TO PUBLIC;
 
--- The functions of runs. Whoever changes a run holds the row of its job, except for the sender of a signal, who leaves a check.
--- A claim works that off under the same lock. So either it finds the job suspended, or the suspension finds the signal.
+-- Workflows, called "runs" in this section (see docs/decisions/workflows.md)
+--
+-- Changing a workflow requires the lock on its job's row. The exception is sending a signal, which
+-- inserts a check for a claim to process under that lock. So a signal can't be missed: either the
+-- claim finds the job suspended, or the suspending workflow finds the signal.
 
--- Locks the job of a claim and lets it begin its run. Returns the id of that, or null if the claim does not hold. It gives way as
--- `end_job` does. Heartbeats skip a locked job, and may never meet one with many steps free: so it renews a lease that is half over.
+-- Locks a claimed job and marks it as a workflow. Returns the workflow's id, or null if the claim
+-- was lost. Like `end_job`, it polls a locked job for 500 ms and then fails.
+--
+-- It also renews a lease that is half over. Heartbeats skip locked jobs, and could miss a job with
+-- many steps every time.
 CREATE OR REPLACE FUNCTION {schema}.hold_run(now bigint, of_queue text, job bigint, claims bigint)
 RETURNS bigint LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
@@ -1009,8 +1080,12 @@ BEGIN
 END
 {quote};
 
--- Stores a step, and ends a wait that is over. The `state` is `lost`, `ended` with the value of a signal, `joined`, or `waits`
--- with the deadline.
+-- Saves a step, or completes a wait that is over. The returned `state` is one of:
+--
+-- - `lost`: the claim is no longer valid.
+-- - `ended`: the step is complete. For a signal, `result` is its value.
+-- - `joined`: the join's members have all finished, or its deadline has passed.
+-- - `waits`: the workflow must wait, and `until` is the deadline.
 CREATE OR REPLACE FUNCTION {schema}.save_step(
     now bigint, of_queue text, job bigint, claims bigint, nth bigint, its_name text, its_kind text, given bytea, timeout_s bigint,
     its_fan_in bigint, changes_job boolean, OUT state text, OUT result bytea, OUT until bigint
@@ -1074,10 +1149,12 @@ BEGIN
 END
 {quote};
 
--- Makes a locked job ready if the wait that suspends it is over.
+-- Makes a suspended job ready if its signal has arrived or its join is complete. The caller must
+-- have locked the job.
 --
--- It counts as a delayed job that is due now, even in the second of its enqueue. So it is behind the position from which claims
--- scan those, like a new one, and the trigger `late_job` leaves it out.
+-- The job becomes a delayed job that is due now, which means moving `created_at` back if it was
+-- enqueued this second. It then sorts after the watermark for delayed jobs, so the `late_job`
+-- trigger doesn't have to invalidate the watermarks.
 CREATE OR REPLACE FUNCTION {schema}.wake_run(now bigint, this bigint, job bigint) RETURNS void LANGUAGE plpgsql AS {quote}
 DECLARE
     suspension bigint := (
@@ -1098,7 +1175,7 @@ BEGIN
 END
 {quote};
 
--- Releases a claim until the end of a wait. Returns whether the claim has held.
+-- Releases a job until the wait in step `nth` is over. Returns false if the claim was lost.
 CREATE OR REPLACE FUNCTION {schema}.suspend_run(now bigint, of_queue text, job bigint, claims bigint, nth bigint)
 RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
@@ -1117,7 +1194,7 @@ BEGIN
 END
 {quote};
 
--- Stores a signal for a job, or for the run of that id. Returns whether the job is live.
+-- Stores a signal. `address` is a job id or a workflow id. Returns false if the job isn't live.
 CREATE OR REPLACE FUNCTION {schema}.send_signal(now bigint, of_queue text, address bigint, its_name text, given bytea)
 RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
@@ -1136,7 +1213,8 @@ BEGIN
 END
 {quote};
 
--- Deletes a run, and gives up the fan-ins of its joins. Returns false, and leaves it, if its job is live, dead or done.
+-- Deletes a workflow's steps and signals, and detaches its joins' fan-ins for later deletion. Does
+-- nothing and returns false if the job still exists, whether live, dead or done.
 CREATE OR REPLACE FUNCTION {schema}.forget_run(now bigint, this bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
 DECLARE
     joins bigint[];
@@ -1161,8 +1239,9 @@ BEGIN
 END
 {quote};
 
--- Works off the check of a run: it wakes the job, or tells it of its run, so that its deletion deletes the signals. Returns false
--- if a transaction has the job.
+-- Processes a workflow's check, resuming the job if its wait is over. If the job has no `run_id`
+-- yet, sets it so that deleting the job will delete the signals. If the job is gone, deletes the
+-- workflow. Returns false if the job is locked.
 CREATE OR REPLACE FUNCTION {schema}.follow_run(now bigint, this bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
 DECLARE
     its_job bigint := coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = this), this);
@@ -1188,8 +1267,12 @@ BEGIN
 END
 {quote};
 
--- Follows the deletion of a run's job in the commit, when a death or a requeue has stored its next row. A transaction with an older
--- snapshot may not see all signals. A producer whose enqueue finds the job expired has no rights on tables.
+-- Cleans up a workflow after its job is deleted. The trigger is deferred so that it sees the job's
+-- new row if the job died or was requeued. Above READ COMMITTED the snapshot may miss signals, so
+-- the cleanup is left to a claim.
+--
+-- It is SECURITY DEFINER because an SQL producer, which has no table privileges, can fire it by
+-- enqueueing with an expired job's key.
 CREATE OR REPLACE FUNCTION {schema}.leave_run() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp {generic_planner} AS {quote}
 DECLARE
@@ -1223,10 +1306,12 @@ GRANT EXECUTE ON FUNCTION {schema}.hold_run(bigint, text, bigint, bigint),
     {schema}.suspend_run(bigint, text, bigint, bigint, bigint), {schema}.send_signal(bigint, text, bigint, text, bytea),
     {schema}.forget_run(bigint, bigint), {schema}.follow_run(bigint, bigint) TO PUBLIC;
 
--- The functions of policies. The claims of a gated queue take turns under an advisory lock, and in READ
--- COMMITTED each statement after it sees all earlier claims.
+-- Policies (see docs/decisions/groups.md)
+--
+-- An advisory lock serializes a gated queue's claims. Under READ COMMITTED, every statement after
+-- taking the lock sees all earlier claims.
 
--- Has the next claims decide again about all grouped jobs that no claim has taken.
+-- Parks all opened jobs again and inserts a check for every group, so that a new policy applies.
 CREATE OR REPLACE FUNCTION {schema}.check_groups(now bigint, of_queue text) RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN
     UPDATE {schema}.jobs SET claim_expires_at = {waiting}, turn = NULL, joins_at = {joins_at}
@@ -1236,8 +1321,9 @@ BEGIN
 END
 {quote};
 
--- Stores the rate of a queue's groups, or deletes it if it has no claims. It follows `set_queue_policy`, whose type of row
--- earlier releases depend on. A policy with either rate has an `interval_us`.
+-- Stores a queue's per-group rate, or deletes it if `claims` is null. Call `set_queue_policy`
+-- first, with `interval_us` set if the queue has either kind of rate. The two are separate because
+-- older releases depend on the row type of `policies`.
 CREATE OR REPLACE FUNCTION {schema}.set_group_rate(now bigint, given {schema}.group_rates)
 RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
 DECLARE
@@ -1253,7 +1339,7 @@ BEGIN
 END
 {quote};
 
--- Stores a policy, or deletes it if it has no rule. A consumer by key adds its order.
+-- Stores a policy, or deletes it if it is empty. A `by_key` consumer's queue always stays ordered.
 CREATE OR REPLACE FUNCTION {schema}.set_queue_policy(now bigint, given {schema}.policies)
 RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
 DECLARE
@@ -1281,7 +1367,8 @@ BEGIN
 END
 {quote};
 
--- Registers a consumer by key, and orders the queue of its name. Returns whether that has changed the policy.
+-- Registers a `by_key` consumer and enables group ordering on the queue with the same name. Returns
+-- whether the policy changed.
 CREATE OR REPLACE FUNCTION {schema}.register_by_key(now bigint, of_stream text, name text)
 RETURNS boolean LANGUAGE plpgsql AS {quote}
 DECLARE
@@ -1304,7 +1391,8 @@ END
 
 GRANT EXECUTE ON FUNCTION {schema}.register_by_key(bigint, text, text) TO PUBLIC;
 
--- Follows the deletion of a live job that has a group or a policy. Returns whether its queue must be woken.
+-- Called after deleting a live job with a group or policy. Inserts the group's check, and stores a
+-- done job if the policy keeps them. Always returns true, meaning that the queue must be woken.
 CREATE OR REPLACE FUNCTION {schema}.end_gated(now bigint, job {schema}.jobs, is_done boolean)
 RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
 BEGIN
@@ -1360,10 +1448,14 @@ BEGIN
 END
 {quote};
 
--- The rates of groups. A group opens only as many jobs as its rate allows, and each claim of one stores the time of the next.
--- When that has come, a claim checks the group and deletes the row. The steps are those of `Pace` in the library.
+-- Per-group rates
+--
+-- A group opens only as many jobs as its rate allows. Claiming one stores the group's next allowed
+-- time in `rated_groups`. After that time, a claim re-examines the group, and either charges it
+-- again or deletes the row. The arithmetic must match `Pace` in core.
 
--- Allows claims to the first groups whose time has come, leaves their checks, and returns them. No time is before `rated_from`.
+-- Computes the allowance of up to 4096 due groups, inserts their checks and returns their names.
+-- The scan starts at `rated_from`, before which no group is due.
 CREATE OR REPLACE FUNCTION {schema}.check_rated_groups(now_us numeric, rate {schema}.group_rates, rated_from numeric)
 RETURNS text[] LANGUAGE plpgsql AS {quote}
 DECLARE
@@ -1392,7 +1484,8 @@ BEGIN
 END
 {quote};
 
--- Lets the grouped ones of some pending jobs wait again, in their former places. Returns whether there were any.
+-- Parks the ready, grouped jobs among `ids` at their original positions, so that retries obey the
+-- group's rate too. Returns whether there were any.
 CREATE OR REPLACE FUNCTION {schema}.park_retries(now bigint, ids bigint[]) RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
     WITH parked AS (
@@ -1411,7 +1504,7 @@ BEGIN
 END
 {quote};
 
--- Counts claimed jobs against the rates of their groups, and forgets the other groups that were due.
+-- Charges the claimed jobs to their groups' rates, and deletes the rows of the other `due` groups.
 CREATE OR REPLACE FUNCTION {schema}.charge_groups(now_us numeric, rate {schema}.group_rates, claimed bigint[], due text[])
 RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN
@@ -1428,7 +1521,8 @@ BEGIN
 END
 {quote};
 
--- Deletes the bookmarks of a queue unless a snapshot is still old, and gives the time of its rate back to its policy.
+-- Deletes a queue's bookmarks and writes the next allowed claim time back to its policy. Does
+-- nothing and returns false if an old snapshot is still held.
 CREATE OR REPLACE FUNCTION {schema}.drop_bookmarks(bookmark {schema}.bookmarks) RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
     IF {snapshot_age} >= 100 THEN
@@ -1440,15 +1534,23 @@ BEGIN
 END
 {quote};
 
--- Claims jobs within the queue's policy, grouped ones included, and returns them in the order of claims. The
--- workers share them by the running totals of their limits.
+-- Claims jobs from a gated queue, enforcing its limit, rates and groups. Returns the jobs in claim
+-- order, divided among `workers` according to `totals`, the running totals of their limits.
 --
--- It claims nothing, and returns the next step in a row without a job, if the queue is not gated (1), or if
--- lapsed claims or expired jobs must be ended first (2). Steps up to `done` are not returned.
+-- It may instead return one row with no job and a `step` (see `Step` in queue/claim.rs):
 --
--- Its scans begin at the caller's watermarks, if those hold. A caller whose survey has found an old snapshot gives the queue a
--- bookmark, which all claims then keep up. It has the time of the rate in place of the policy, whose versions all readers would
--- pass. It also lists the claims that a limit counts, for as long as the row of the policy is the same.
+-- - 1: the queue isn't gated, so the caller should use the plain statements.
+-- - 2: the caller should clean up expired leases and expired jobs, then call again.
+--
+-- `done` is the last step that the caller took. Only higher steps are returned.
+--
+-- `starts` and `levels` are the caller's watermarks, which are ignored if no longer valid.
+-- `is_held` means that the caller has detected an old snapshot. The queue then gets a bookmark,
+-- which all claims maintain (see docs/decisions/postgres-watermarks.md). It holds:
+--
+-- - The next claim time that the rate allows. Updating this in the policy row would leave dead
+--   versions for every reader to step over.
+-- - The claimed jobs that count towards the limit. The list is valid until the policy row changes.
 CREATE OR REPLACE FUNCTION {schema}.claim_bounded(
     clock_offset bigint, of_queue text, workers text[], totals bigint[], max_bytes bigint, done int,
     starts bigint[], levels bigint[], is_held boolean
@@ -1639,7 +1741,7 @@ BEGIN
 END
 {quote};
 
--- The same for earlier releases.
+-- The entry point to `claim_bounded` for older releases.
 CREATE OR REPLACE FUNCTION {schema}.claim_gated(
     clock_offset bigint, of_queue text, workers text[], totals bigint[], done int
 ) RETURNS TABLE (job {schema}.jobs, step int, has_policy boolean, is_limited boolean) LANGUAGE plpgsql AS {quote}
@@ -1656,7 +1758,7 @@ GRANT EXECUTE ON FUNCTION {schema}.check_groups(bigint, text), {schema}.set_grou
     {schema}.check_rated_groups(numeric, {schema}.group_rates, numeric), {schema}.park_retries(bigint, bigint[]),
     {schema}.charge_groups(numeric, {schema}.group_rates, bigint[], text[]), {schema}.drop_bookmarks({schema}.bookmarks) TO PUBLIC;
 
--- Enqueues the notice of a death. A trigger also serves earlier releases.
+-- Enqueues a dead job notice. As a trigger, it also covers jobs that die under older releases.
 CREATE OR REPLACE FUNCTION {schema}.leave_notice() RETURNS trigger LANGUAGE plpgsql {planner} AS {quote}
 DECLARE
     notices record;
@@ -1688,7 +1790,7 @@ END
 CREATE OR REPLACE TRIGGER death_leaves_notice AFTER INSERT ON {schema}.dead_jobs
     FOR EACH ROW EXECUTE FUNCTION {schema}.leave_notice();
 
--- The library's rules for arguments, for callers of `enqueue` and `append`.
+-- Argument validation for `enqueue` and `append`. The rules must match those in core.
 
 CREATE OR REPLACE FUNCTION {schema}.refuse_argument(argument text, reason text) RETURNS void
 LANGUAGE plpgsql AS {quote}
@@ -1697,8 +1799,9 @@ BEGIN
 END
 {quote};
 
--- Refuses a caller whom only the server's default allows to call a function. That default is back after a
--- restore without grants, until the owner opens the store. The functions tell so by a private one.
+-- Rejects a caller whose only permission is the default EXECUTE grant to PUBLIC. We revoke that
+-- grant, but a restore without privileges brings it back until the owner next opens the store.
+-- `enqueue` and `append` detect this by testing whether PUBLIC can execute a private function.
 CREATE OR REPLACE FUNCTION {schema}.check_producer(called name) RETURNS void LANGUAGE plpgsql AS {quote}
 DECLARE
     caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
@@ -1749,15 +1852,18 @@ BEGIN
 END
 {quote};
 
--- Enqueue and append for any client. Both have the rights of their owner, so a producer needs none on tables.
+-- SQL producers
 --
--- A payload can be text, json or jsonb. `concat` makes it text: a cast could run a function of the caller's
--- own type with the owner's rights. Arguments bring their collation along, hence each COLLATE.
+-- `enqueue` and `append` are SECURITY DEFINER, so producers need no table privileges.
 --
--- The server sets up each expression that it reaches once in a transaction, so cheap conditions guard the
--- checks that most calls do not need.
+-- A payload can be text, json or jsonb. We convert it with `concat`, because a cast from a custom
+-- type could run the caller's code with the owner's privileges. The COLLATE clauses override the
+-- collation that arguments inherit from the caller.
+--
+-- PL/pgSQL initializes each expression the first time a transaction reaches it, so validation that
+-- most calls don't need is guarded by cheap conditions.
 
--- Returns the id of the new job, or of the job that has the key. A null option has its default.
+-- Returns the id of the new job, or of the job that has the unique key. Null options use defaults.
 CREATE OR REPLACE FUNCTION {schema}.enqueue(
     queue text, payload anycompatible, delay_s bigint = NULL, run_at bigint = NULL,
     priority bigint = NULL, expires_s bigint = NULL, max_attempts bigint = NULL,
@@ -1899,8 +2005,8 @@ BEGIN
 END
 {quote};
 
--- Earlier releases do not know staged events. The trigger is deferred, so that the row of the version is
--- locked only during the commit.
+-- Raises the schema version on the first append, because older releases would miss staged events.
+-- The trigger is deferred so that the version row is only locked at commit.
 CREATE OR REPLACE FUNCTION {schema}.require_staged_events() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
 BEGIN
@@ -1922,7 +2028,7 @@ EXCEPTION WHEN duplicate_object THEN
 END
 {quote};
 
--- With their types, because the application may have functions of these names in the same schema.
+-- Give full signatures, because the application may have functions with these names in the schema.
 REVOKE ALL ON FUNCTION
     {schema}.enqueue(text, anycompatible, bigint, bigint, bigint, bigint, bigint, bigint, bigint, bigint,
         bigint, jsonb, text, text, bigint, boolean, text, timestamptz, interval, interval),
@@ -1930,8 +2036,8 @@ REVOKE ALL ON FUNCTION
     {schema}.require_staged_events()
 FROM PUBLIC;
 
--- Locks the row of a stream, which it creates if necessary, and returns its address. Returns null if
--- another transaction holds the row, unless it waits.
+-- Locks a stream's row, creating it if necessary, and returns its ctid. If `waits` is false and
+-- another transaction holds the row, returns null.
 CREATE OR REPLACE FUNCTION {schema}.lock_stream(wanted text, waits boolean) RETURNS tid
 LANGUAGE plpgsql AS {quote}
 DECLARE
@@ -1973,8 +2079,9 @@ BEGIN
 END
 {quote};
 
--- Moves the first staged events of a stream to its end. Returns whether it has reached a limit, or null
--- if another transaction holds the stream.
+-- Moves a stream's oldest staged events into `events`, assigning their offsets. Returns whether it
+-- reached `max_rows` or `max_bytes`, or null if the stream is locked and `waits` is false. See
+-- docs/decisions/postgres-offsets.md.
 CREATE OR REPLACE FUNCTION {schema}.move_staged(wanted text, waits boolean, max_rows bigint, max_bytes bigint)
 RETURNS boolean LANGUAGE plpgsql
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
@@ -2054,8 +2161,9 @@ END
 
 GRANT EXECUTE ON FUNCTION {schema}.lock_stream(text, boolean), {schema}.move_staged(text, boolean, bigint, bigint) TO PUBLIC;
 
--- The statements of streams that search a table in the caller's transaction. As plain statements they could keep a
--- plan that was made for an empty table, and scans it.
+-- Stream queries that run in the application's transaction. They are functions so that they can
+-- override its planner settings. Otherwise a plan cached for an empty table could keep using a
+-- sequential scan.
 
 -- Returns events after an offset, and a row with the offset 0 if the stream has staged events.
 CREATE OR REPLACE FUNCTION {schema}.read_events(wanted text, after bigint, max_rows bigint)
@@ -2067,8 +2175,8 @@ BEGIN
 END
 {quote};
 
--- Returns the transactions of the first staged events of a stream, or of all with a null limit. With `of_writer` it
--- returns only that one.
+-- Returns the transaction ids that wrote a stream's first `max_rows` staged events. A null
+-- `max_rows` means no limit. A non-null `of_writer` restricts the search to that transaction.
 CREATE OR REPLACE FUNCTION {schema}.staged_writers(wanted text, of_writer xid8, max_rows bigint)
 RETURNS SETOF xid8 LANGUAGE plpgsql
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS {quote}
@@ -2082,8 +2190,9 @@ BEGIN
 END
 {quote};
 
--- Returns false if a stream has no staged events. A snapshot lacks those that have committed since, but the server
--- counts their entries in the index.
+-- Returns false only if the stream certainly has no staged events. Above READ COMMITTED, events
+-- committed after the snapshot are invisible. We detect them through the server's count of scanned
+-- index entries, which includes invisible ones.
 CREATE OR REPLACE FUNCTION {schema}.may_have_staged(wanted text) RETURNS boolean LANGUAGE plpgsql AS {quote}
 DECLARE
     staging regclass;
@@ -2101,9 +2210,11 @@ BEGIN
 END
 {quote};
 
--- Takes offsets from the row of a stream, and returns the last one. Returns no row if the stream has none, or if it is
--- guarded and may have staged events. `by_newest` passes no row that is kept for an old snapshot, and finds none if the
--- row gets a new generation meanwhile.
+-- Allocates offsets for `events` events, and returns the stream's id and the last offset. Returns
+-- no row if the stream doesn't exist, or if `guarded` is set and there may be staged events.
+--
+-- `by_newest` finds the stream's row by its latest generation, skipping the dead versions that an
+-- old snapshot keeps. It also returns no row if the generation changes concurrently.
 CREATE OR REPLACE FUNCTION {schema}.take_offsets(wanted text, events bigint, guarded boolean, by_newest boolean)
 RETURNS TABLE (id bigint, head bigint) LANGUAGE plpgsql
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS {quote}
@@ -2133,8 +2244,8 @@ BEGIN
 END
 {quote};
 
--- Returns the offset of a consumer, whose row it locks and creates if it is missing. After a wait for the lock it has the
--- offset that the other transaction saved.
+-- Locks a consumer's row, creating it if necessary, and returns its offset. If it had to wait for
+-- another transaction, it returns the offset which that transaction saved.
 CREATE OR REPLACE FUNCTION {schema}.hold_offset(of_stream text, name text) RETURNS bigint LANGUAGE plpgsql
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS {quote}
 DECLARE
@@ -2150,7 +2261,7 @@ BEGIN
 END
 {quote};
 
--- Returns the attempts at the next event of a consumer.
+-- Returns how many attempts a consumer has made at its next event.
 CREATE OR REPLACE FUNCTION {schema}.find_attempts(of_stream text, name text) RETURNS bigint LANGUAGE plpgsql
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS {quote}
 BEGIN
@@ -2164,8 +2275,8 @@ GRANT EXECUTE ON FUNCTION {schema}.read_events(text, bigint, bigint), {schema}.s
     {schema}.may_have_staged(text), {schema}.take_offsets(text, bigint, boolean, boolean),
     {schema}.hold_offset(text, text), {schema}.find_attempts(text, text) TO PUBLIC;
 
--- Advances each sequence past the numbers that other databases have reserved, and renews the
--- reservations of this one. It has the rights of its owner, because other roles may not set a sequence.
+-- Advances each sequence past other databases' reservations, and renews this database's own. It is
+-- SECURITY DEFINER because other roles can't call `setval`. See docs/decisions/postgres-enqueue.md.
 CREATE OR REPLACE FUNCTION {schema}.reserve_ids() RETURNS void LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS {quote}
 DECLARE
