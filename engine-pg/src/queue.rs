@@ -1,4 +1,7 @@
-//! Queues in SQL, with a file for each stage of a job.
+//! Job queues on Postgres, with one module for each stage of a job's life.
+//!
+//! Start with `row.rs`, which explains how jobs and their states are stored. The logic for unique
+//! jobs, groups, fan-ins and workflows is mostly in `schema/functions.sql`.
 
 mod claim;
 mod end;
@@ -29,10 +32,10 @@ pub(crate) use functions::complete_functions;
 pub(crate) use insert::IDS_PER_DRAW;
 pub(crate) use policy::KnownQueues;
 
-/// Maximum number of payload bytes in one step of a sweep or a trim. A step has at least one row.
+/// Payload byte budget for one step of a sweep or trim. A step always takes at least one row.
 pub(crate) const MAX_BYTES_PER_STEP: i64 = 8 << 20;
 
-/// The statements of this mechanism.
+/// All queue statements for one schema.
 #[derive(Debug)]
 pub(crate) struct Statements {
     inserts: insert::Inserts,

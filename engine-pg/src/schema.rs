@@ -1,4 +1,4 @@
-//! The schema's name, and the statements on its tables.
+//! The Postgres schema that holds a store's tables: its name, migrations and statements.
 
 mod functions;
 mod inspect;
@@ -14,10 +14,10 @@ use crate::{lock, notify, old_snapshot, operate, queue, scheduler, sql, stream, 
 
 pub(crate) use migrations::{NEWEST, STAGED_EVENTS};
 
-/// Length in bytes to which the server truncates names.
+/// Postgres truncates identifiers to this many bytes.
 pub(crate) const MAX_NAME: usize = 63;
 
-/// The statements of all mechanisms.
+/// Every feature's statements, built for one schema.
 #[derive(Debug)]
 pub(crate) struct Statements {
     pub(crate) queue: queue::Statements,
@@ -62,9 +62,9 @@ impl Schema {
         sql::identifier(&self.name)
     }
 
-    /// Returns a hash of the name. Processes of all versions must agree on it.
+    /// Returns a hash of the name, which must stay the same across releases.
     pub(crate) fn hash(&self) -> u64 {
-        // FNV-1a. The hashes of the standard library differ between its versions.
+        // FNV-1a, because the standard library's hash can change between Rust versions.
         self.name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
         })

@@ -1,14 +1,19 @@
-//! All that removes live jobs.
+//! Finishing jobs: acks, failures, cancels and expiry.
 //!
-//! A statement selects the jobs that end, and [`end`] does the rest, for all of them at once:
+//! However a job finishes, its unique key, group and fan-in must be updated in the same commit.
+//! Statements therefore only choose the jobs, and share the SQL from [`end`], which:
 //!
-//! 1. It deletes them from the live jobs, and ends their keys. The next run of a key becomes a live job.
-//! 2. It leaves a check for each of their groups, stores the ends of members, and leaves the checks of their fan-ins.
-//! 3. It stores the dead ones, and the done ones that their policy keeps. A trigger leaves the notices of deaths.
-//! 4. It tells whether their queue must be woken.
+//! 1. Deletes the live jobs, and frees or reserves their unique keys or enqueues their reruns.
+//! 2. Records the outcomes of fan-in members, and inserts checks for groups and fan-ins.
+//! 3. Stores dead jobs, and done jobs if the policy keeps them. A trigger enqueues dead job
+//!    notices.
+//! 4. Reports whether the queue must be woken.
 //!
-//! The function `end_job` of `schema/functions.sql` has the same steps for one job, by `end_key` and `end_gated`. It serves
-//! cancels, acks in a transaction, and an enqueue that finds the job of its key expired.
+//! `end_job` in `schema/functions.sql` does the same for a single job, and the two must stay in
+//! sync. It handles cancels, acks in a transaction, and enqueues that find their key's job expired.
+//! Acks that need none of these effects use [`short_ack`].
+//!
+//! See `docs/decisions/locking.md` for the lock order.
 
 mod purge;
 
@@ -28,24 +33,27 @@ use crate::sql::{
 use crate::statement::{Arguments, Scope, Statement, arguments};
 pub(super) use purge::purge_done;
 
-/// The way in which jobs end. The fields are expressions on a job.
+/// How the jobs finish. The fields are SQL expressions evaluated for each job.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum End<'s> {
-    /// Done, with the outputs `$5` of the [`GIVEN`] claims. `ended` has the `ordinal` of each.
+    /// Done. `$5` holds an output for each [`GIVEN`] claim, and `ended` gains an `ordinal` column.
     Done,
-    /// Dead, and stored if the condition is true.
+    /// Dead. The job is only written to `dead_jobs` if `is_stored` is true.
     Dead { error: &'s str, is_stored: &'s str },
-    /// Dead with an error, and done without one.
+    /// Done if `error` is null, and dead otherwise.
     DoneOrDead { error: &'s str },
     /// Cancelled.
     Cancelled,
 }
 
-/// A condition after [`end`]: another job may be able to run, or a caller may wait for an end.
+/// True if the queue must be woken after [`end`], because another job may now be able to run or a
+/// caller may be waiting for a result.
 pub(super) const WAKES: &str = "EXISTS (SELECT FROM ended WHERE wakes)";
 
-/// The subqueries that end jobs, for a statement that has [`READ_NOW`]. `which` is the rest of a `DELETE`. The subquery
-/// `ended` has the columns [`KEPT`], `error` and `wakes` of each job.
+/// CTEs that finish the jobs matching the `WHERE` clause `which`. Requires [`READ_NOW`].
+///
+/// The rest of the statement can read each job's [`KEPT`] columns, `error` and `wakes` from
+/// `ended`.
 pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
     let (error, is_stored) = match how {
         End::Dead { error, is_stored } => (error, is_stored),
@@ -61,7 +69,8 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
     } else {
         "done"
     };
-    // The server evaluates `wakes` for every row, even if nothing reads it. `OR` could skip the function.
+    // `end_key` must run for every unique job. Postgres evaluates `wakes` even if nothing reads it,
+    // and `greatest`, unlike `OR`, can't short-circuit the call.
     let mut text = format!(
         "ended AS (
             DELETE FROM {schema}.jobs {which}
@@ -109,7 +118,8 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
     text
 }
 
-/// Selects and locks up to `limit` expired jobs of the queue `$2`, most overdue first. `more` continues the condition.
+/// Selects and locks up to `limit` expired jobs in queue `$2`, earliest expiry first. `more` is
+/// appended to the `WHERE` clause.
 pub(super) fn expired(schema: &str, columns: &str, more: &str, limit: i64) -> String {
     format!(
         "SELECT {columns} FROM {schema}.jobs WHERE {IN_QUEUE} AND {EXPIRED_AT} {SAME_NOW} {more}
@@ -117,13 +127,14 @@ pub(super) fn expired(schema: &str, columns: &str, more: &str, limit: i64) -> St
     )
 }
 
-/// Does [`end`] for the expired jobs whose ids a query selects.
+/// Like [`end`], for the expired jobs that the query `ids` selects.
 pub(super) fn expire(schema: &str, ids: &str, is_stored: &str) -> String {
     let (which, error) = (format!("WHERE id = ANY (ARRAY({ids}))"), &literal(EXPIRED));
     end(schema, &which, End::Dead { error, is_stored })
 }
 
-/// The column `wakes` for [`Postgres::run_waking`], and the `NOTIFY` of the argument with this number.
+/// Output columns for [`Postgres::run_waking`] that report `condition` and send a `NOTIFY` if it is
+/// true. `wakes` is the number of the parameter that holds the notification payloads.
 pub(crate) fn waking(channel: &str, condition: &str, wakes: usize) -> String {
     let notify = notify_if(channel, condition, &format!("${wakes}::text[]"));
     format!("{condition} AS wakes, {notify}")
@@ -175,11 +186,11 @@ impl Ends {
     }
 }
 
-/// Acks jobs of the queue `$3` with the number of claims `$4`, whose end had no effects at their claim. The queue may
-/// have got a policy since.
+/// The fast path for acks, for jobs in queue `$3` with claim count `$4` that only needed deleting
+/// when they were claimed. It still looks for a policy, since one may have been set since.
 ///
-/// No ack locks its rows in order first. A deadlock with another end of the same claims fails one of the two, which is
-/// retried.
+/// Acks don't lock their rows in id order. If one deadlocks with another statement settling the
+/// same claims, one of the two fails and is retried.
 fn short_ack(schema: &str, jobs: &str) -> Statement {
     let (holds, wait) = (claim_holds(&format!("(SELECT {NOW})")), set_lock_timeout(5));
     let text = format!(
@@ -190,7 +201,8 @@ fn short_ack(schema: &str, jobs: &str) -> Statement {
     Statement::waiting(SETTLING, text).upkeep().replanned()
 }
 
-/// Acks any claims, with the outputs `$5`.
+/// The general ack statement. `$2` to `$4` are the claims, `$5` the outputs, `$6` the purge quota,
+/// `$7` the wakes and `$8` the lock timeout.
 fn ack(schema: &str, channel: &str, purge: &str) -> Statement {
     let which = format!("WHERE {} AND {}", held(), set_lock_timeout(8));
     let end = end(schema, &which, End::Done);
@@ -199,8 +211,8 @@ fn ack(schema: &str, channel: &str, purge: &str) -> Statement {
     Statement::waiting(SETTLING, text).upkeep().replanned()
 }
 
-/// Ends the job `$2` of the queue `$3` by the function `end_job`. `how` has its further arguments, which those with the
-/// wakes and the lock timeout follow.
+/// Finishes job `$2` in queue `$3` by calling `end_job`, with `how` as its remaining arguments.
+/// `wakes` is the parameter number of the wakes, and the lock timeout comes next.
 fn end_one(
     operation: &'static str,
     schema: &str,
@@ -215,7 +227,7 @@ fn end_one(
     Statement::waiting(operation, text)
 }
 
-/// Cancels the members of the fan-in `$2`. Two such statements lock them in the same order.
+/// Cancels the members of fan-in `$2`, locking them in id order so that two cancels can't deadlock.
 fn cancel_members(schema: &str, channel: &str) -> Statement {
     let which = format!(
         "WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = $2 AND {} ORDER BY id + 0 FOR UPDATE))",
@@ -229,8 +241,9 @@ fn cancel_members(schema: &str, channel: &str) -> Statement {
     Statement::waiting("cancelling a job", text).replanned()
 }
 
-/// Acks the claims of a handler's batch: the plain jobs together, and then the others by `end_job`, each of which gives way. The
-/// arguments are those of [`ack`].
+/// Acks a batch in a handler's transaction, with the same arguments as [`ack`]. Unlocked jobs that
+/// only need deleting are acked together. The rest go through `end_job`, which backs off if a job
+/// stays locked.
 fn acks_in_tx(schema: &str, channel: &str) -> Statement {
     let (waking, wait) = (waking(channel, "wakes", 7), set_lock_timeout(8));
     let text = format!(
@@ -250,7 +263,7 @@ fn acks_in_tx(schema: &str, channel: &str) -> Statement {
 }
 
 impl Postgres {
-    /// Acks claims. Of a claim that is given twice, the first ack counts.
+    /// Acks claims. If a claim appears twice, only the first ack succeeds.
     pub(super) async fn ack(
         &self,
         scope: Scope<'_>,
@@ -303,7 +316,7 @@ impl Postgres {
         } else {
             &ends.ack
         };
-        // The server finds an element by passing those before it.
+        // Omit trailing null outputs, because Postgres takes linear time to index this array.
         let outputs = acks
             .iter()
             .rposition(|ack| ack.output.is_some())
@@ -342,12 +355,13 @@ impl Postgres {
         rows.iter().map(|row| get(row, "id")).collect()
     }
 
-    /// Wakes this process for the notices of jobs that may have died. The trigger's `NOTIFY` reaches only a store that listens.
+    /// Wakes this process's workers for the queue's dead job notices. The trigger also sends a
+    /// `NOTIFY`, but that only reaches stores that are listening.
     pub(super) fn wake_notices(&self, queue: &str) {
         self.inner().hub().wake(Topic::queue(&notices_queue(queue)));
     }
 
-    /// Runs a statement with the columns of [`waking`], and adds its last argument: the wakes of these queues.
+    /// Runs a statement that uses [`waking`], appending the wakes for `queues` to its arguments.
     pub(crate) async fn run_waking(
         &self,
         scope: Scope<'_>,

@@ -1,7 +1,10 @@
-//! The life of a claim: heartbeats, progress, and the way back to pending.
+//! Leases: heartbeats, progress, retries, releases and lease expiry.
 //!
-//! A claim is its job's id and number of claims, and holds up to its deadline. Its worker settles it with an outcome.
-//! If it lapses instead, the next claim of the queue finds it. Either way the job is pending again, or goes to [`end`].
+//! A claim is identified by the job's id and claim count (`attempts + released`). A worker's write
+//! only takes effect if both match and the lease hasn't expired. See `docs/decisions/claims.md`.
+//!
+//! Normally the worker *settles* the claim with an outcome. If the lease expires first, the next
+//! claim on the queue cleans it up. Either way, the job returns to pending or finishes in [`end`].
 
 use std::iter::zip;
 use std::time::Duration;
@@ -27,7 +30,7 @@ use crate::statement::{Arguments, Scope, Statement, arguments};
 pub(super) const SETTLING: &str = "ending a claim";
 const EXTENDING: &str = "extending a claim";
 
-/// Longest wait for a row in a statement that has the claims of many jobs.
+/// Lock timeout when settling a batch. It is short because one locked job delays all the others.
 const SHARED_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
@@ -90,7 +93,10 @@ impl Postgres {
         extended.await.map(Results::from_vec)
     }
 
-    /// Ends claims as usual, which mostly meets no lock. If it does, it leaves out the jobs that are locked.
+    /// Settles claims without letting a locked job block the rest. Returns `None` for each claim
+    /// that had to be skipped.
+    ///
+    /// Locks are rare, so we try the whole batch first and only look for them if that is blocked.
     pub(super) async fn try_settle(
         &self,
         ends: &[Settlement<'_>],
@@ -191,7 +197,7 @@ impl Postgres {
     }
 }
 
-/// Adds the identities of claims.
+/// Binds the claims as three arrays: job ids, queues and claim counts.
 pub(super) fn add_claims<'t, I>(
     arguments: Arguments,
     items: &'t [I],
@@ -203,11 +209,11 @@ pub(super) fn add_claims<'t, I>(
         .add_column(items, |item| claim(item).claims)
 }
 
-/// The rows of the claims of [`add_claims`].
+/// Unpacks the arrays from [`add_claims`] into one row per claim.
 const CLAIMS: &str = "unnest($2, $3, $4) WITH ORDINALITY AS given (job, of_queue, claims, ordinal)";
 
-/// The subqueries for [`held`] and [`ORDINAL`]. A map takes the place of a join, for which the planner may compare each
-/// job with each claim.
+/// The CTEs that [`held`] and [`ORDINAL`] require. Claims are looked up in a `jsonb` map, because
+/// the planner might run a join by comparing every job with every claim.
 pub(super) const GIVEN: &str = formatcp!(
     "{READ_NOW}, given AS MATERIALIZED (
         SELECT jsonb_object_agg(concat_ws(' ', job, claims, of_queue), ordinal ORDER BY ordinal DESC) AS ordinals
@@ -215,11 +221,11 @@ pub(super) const GIVEN: &str = formatcp!(
     )"
 );
 
-/// The first position of a job's claim among the given ones.
+/// The one-based position where a job's current claim first appears in the arguments, or null.
 pub(super) const ORDINAL: &str =
     "((SELECT ordinals FROM given) -> concat_ws(' ', id, attempts + released, queue))::bigint";
 
-/// A condition on the jobs that the given claims hold.
+/// Matches jobs whose current claim is among the arguments and whose lease hasn't expired.
 pub(super) fn held() -> String {
     format!(
         "id = ANY ($2) AND {ORDINAL} IS NOT NULL AND {}",
@@ -227,7 +233,7 @@ pub(super) fn held() -> String {
     )
 }
 
-/// Sets the deadline of a claim to `$5` seconds after the wait for its row.
+/// Sets one lease to expire in `$5` seconds. The clock is read after waiting for the row lock.
 fn extend(schema: &str) -> Statement {
     let holds = claim_holds("clock.now");
     let deadline = saturating_add("clock.now", "$5");
@@ -245,11 +251,11 @@ fn extend(schema: &str) -> Statement {
     Statement::waiting(EXTENDING, text)
 }
 
-/// Sets the deadlines of the claims by id `$2`, queue `$3` and number `$4` to `$5` seconds from now.
-/// Returns for each claim whether it has, or null if the claim holds and its job is locked.
+/// Sets the given claims' leases to expire in `$5` seconds. For each claim, returns true if it was
+/// extended, false if it was lost, and null if it is valid but the job is locked.
 ///
-/// It does not wait for a locked job, which would hold up the heartbeats of the others until their
-/// claims lapse. No one else can claim the job meanwhile, and the next heartbeat extends its claim.
+/// Waiting for a locked job could let the other leases in the batch expire, so it is left for the
+/// next heartbeat. Nobody else can claim it while it is locked.
 fn extend_all(schema: &str) -> Statement {
     let (held, holds, deadline) = (
         held(),
@@ -269,7 +275,7 @@ fn extend_all(schema: &str) -> Statement {
     Statement::new(EXTENDING, text)
 }
 
-/// Returns the positions of those of the jobs `$1` that another transaction has locked.
+/// Returns the positions in `$1` of the jobs that another transaction has locked.
 fn locked(schema: &str) -> Statement {
     let job = format!("SELECT true FROM {schema}.jobs WHERE id = job");
     let text = format!(
@@ -279,7 +285,8 @@ fn locked(schema: &str) -> Statement {
     Statement::new(SETTLING, text)
 }
 
-/// Shortens the claims of the queue `$2` that a clock ahead has made, and then sends the wakes `$3`.
+/// Repairs leases in queue `$2` after the clock moves backwards. A lease that starts in the future
+/// and hasn't been extended is restarted from now. Sends the wakes `$3` if any changed.
 fn shorten(schema: &str, channel: &str) -> Statement {
     let waking = waking(channel, "true", 3);
     let text = format!(
@@ -295,7 +302,7 @@ fn shorten(schema: &str, channel: &str) -> Statement {
     Statement::new("sweeping", text)
 }
 
-/// Stores progress, and returns the positions of the claims whose rows were locked.
+/// Stores progress, skipping locked jobs. Returns the positions of the skipped claims.
 fn progress(schema: &str) -> Statement {
     let held = held();
     let text = format!(
@@ -308,8 +315,14 @@ fn progress(schema: &str) -> Statement {
     Statement::new("saving progress", text)
 }
 
-/// Ends claims with the delays `$5` and the errors `$6`. A job with a delay is pending again, and its attempt counts if
-/// it has an error. Returns the position of each claim that has ended; of one that is given twice, the first.
+/// Settles claims. Each outcome is encoded as a delay in `$5` and an error in `$6`:
+///
+/// | | error | no error |
+/// |---|---|---|
+/// | delay | retry | release, refunding the attempt |
+/// | no delay | dead | done |
+///
+/// Returns the positions of the settled claims. A duplicate claim only counts the first time.
 fn settle(schema: &str, channel: &str) -> Statement {
     let (held, wait) = (held(), set_lock_timeout(8));
     let (delay, error) = (&format!("$5[{ORDINAL}]"), &format!("$6[{ORDINAL}]"));
@@ -321,8 +334,11 @@ fn settle(schema: &str, channel: &str) -> Statement {
         &format!("EXISTS (SELECT FROM settled WHERE stays_live) OR {WAKES}"),
         7,
     );
-    // Rows are locked in the order of their ids, so that two batches do not deadlock. A release without a delay keeps
-    // the job's place. With one, the job must not count as ready at its enqueue, by a clock that was ahead.
+    // Rows are locked in id order so that two batches can't deadlock.
+    //
+    // A release with zero delay keeps `run_at`, and so the job's place in the queue. A delayed
+    // release caps `created_at` at now. Otherwise, if the clock had moved backwards, the job could
+    // have `run_at <= created_at` and count as immediately ready.
     let text = format!(
         "WITH {GIVEN}, settled AS MATERIALIZED (
             SELECT id, {ORDINAL} AS ordinal, {delay} IS NOT NULL AS stays_live FROM {schema}.jobs WHERE {held} AND {wait}
@@ -341,9 +357,11 @@ fn settle(schema: &str, channel: &str) -> Statement {
     Statement::waiting(SETTLING, text)
 }
 
-/// Ends lapsed claims of the queue `$2`, most overdue first, and moves expired jobs to dead storage
-/// if they are few, or if the queue is gated: there they may hold up others.
-/// It skips locked jobs: another operation is changing them. Returns the jobs that died.
+/// Cleans up expired leases in queue `$2`, oldest first, and returns the jobs that died.
+///
+/// It also moves expired jobs to `dead_jobs` if there are only a few, or if the queue is gated,
+/// where they could block other jobs. Locked jobs are skipped, since another operation is changing
+/// them.
 fn overdue(schema: &str, channel: &str, is_gated: bool) -> Statement {
     let most = match is_gated {
         true => MAX_EXPIRED_PER_CLAIM,

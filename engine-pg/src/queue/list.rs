@@ -1,7 +1,8 @@
-//! Reading jobs: one by one, in lists, and their numbers.
+//! Finding, listing and counting jobs.
 //!
-//! A list is one range of an index. Its statement takes the clock offset `$1`, the queue `$2`, the position `$3`, `$4`,
-//! `$5` after which the page starts, and the limits of `$6` jobs and `$7` bytes.
+//! Lists use keyset pagination over an index. In each list statement, `$1` is the clock offset,
+//! `$2` the queue, and `$3` to `$5` the exclusive cursor. A page is limited to `$6` jobs and `$7`
+//! bytes.
 
 mod count;
 
@@ -54,7 +55,7 @@ impl Lists {
         let found = find(
             ["live", "dead", "done"].map(|job| format!("(SELECT ({job}).* FROM found) AS job")),
         );
-        // The tables are named so that a change of their columns ends the plan.
+        // Mention the tables so that changing their columns invalidates the cached plan.
         let find_in_tx = format!(
             "WITH found AS MATERIALIZED (
                 SELECT * FROM {schema}.find_job($2)
@@ -79,7 +80,7 @@ impl Lists {
         );
         let by_deadline = |jobs| format!("{live} AND {jobs} AND (claim_expires_at, id) > ($4, $5)");
         let processing = [CLAIMED, CLAIMED_FOR_EVER].map(by_deadline);
-        // With a range instead of an equality, the primary key does not fit the order.
+        // With `=` instead of `<=`, the planner could scan the primary key to get this order.
         let parked = by_deadline("claim_expires_at <= $4");
         let dead = format!("SELECT {DEAD} FROM {schema}.dead_jobs WHERE id > $5");
         let done = format!(
@@ -115,7 +116,7 @@ impl Lists {
     }
 }
 
-/// Selects a page of the jobs in some ranges of an index.
+/// Selects one page of jobs from the union of the index `ranges`.
 fn page(ranges: &[String], order: &str, size: &str) -> Statement {
     let first = |jobs: &String| format!("({jobs} ORDER BY {order} LIMIT $6)");
     let jobs = match ranges {
@@ -125,7 +126,7 @@ fn page(ranges: &[String], order: &str, size: &str) -> Statement {
     Statement::reading("listing jobs", within_bytes(&jobs, order, size, "$7"))
 }
 
-/// A request for a page: the queue, the position, and the limits of jobs and bytes.
+/// A page request: queue, cursor, maximum jobs and maximum bytes.
 type Page<'q> = (&'q str, JobPosition, i64, i64);
 
 impl Postgres {

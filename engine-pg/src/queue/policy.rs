@@ -1,4 +1,6 @@
-//! Policies and pauses, and the conditions by which claims notice them.
+//! Storing queue policies, and the SQL that claims use to detect policies, groups and pauses.
+//!
+//! The SQL function `claim_bounded` enforces the limits. See `docs/decisions/groups.md`.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -15,12 +17,13 @@ use crate::Postgres;
 use crate::sql::{NOW, get, set_lock_timeout};
 use crate::statement::{Scope, Statement, arguments};
 
-/// Maximum number of queues that are remembered.
+/// [`KnownQueues`] is cleared when it grows beyond this size.
 const MAX_QUEUES: usize = 10_000;
 
-/// Time between two acks of a queue that delete done jobs. Their scan passes the rows deleted since the last vacuum.
+/// How often a queue's acks also purge done jobs. Purges are spaced out because each one has to
+/// step over all the rows deleted since the last vacuum.
 const PURGE_INTERVAL: Duration = Duration::from_millis(200);
-/// The same beside an old snapshot, for which no vacuum removes these rows.
+/// The purge interval while an old snapshot stops vacuum from removing those rows.
 const HELD_PURGE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -59,7 +62,7 @@ impl Policies {
     }
 }
 
-/// The policies with the columns for [`policy`].
+/// A subquery that joins policies with their per-group rates, as [`policy`] expects.
 pub(super) fn policies(schema: &str) -> String {
     format!(
         "(SELECT policies.*, claims AS group_rate, group_rates.period_ms AS group_period_ms
@@ -72,7 +75,7 @@ pub(super) fn is_paused(schema: &str) -> String {
     format!("EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = $2)")
 }
 
-/// A condition that the queue `$2` has opened jobs, or checks of groups or fan-ins.
+/// True if queue `$2` has opened jobs, or checks for groups, fan-ins or workflows.
 pub(super) fn has_groups(scans: Scans<'_>) -> String {
     let checks = match scans.origin {
         Origin::Beginning => format!("SELECT FROM {}.group_checks WHERE queue = $2", scans.schema),
@@ -82,15 +85,17 @@ pub(super) fn has_groups(scans: Scans<'_>) -> String {
     format!("EXISTS ({checks}) OR EXISTS ({opened})")
 }
 
-/// Selects the bookmark of the queue `$2`, which has a state of its policy while an old snapshot is held.
+/// Selects queue `$2`'s bookmark, which tracks its limit and rates while an old snapshot is held.
 pub(super) fn bookmark(schema: &str) -> String {
     format!(
         "SELECT * FROM {schema}.bookmarks WHERE queue = $2 AND group_key = '' ORDER BY number DESC LIMIT 1"
     )
 }
 
-/// An array of the claimed jobs of the queue `$2`. They are among the `known` ids, unless that is null. A lapsed claim counts
-/// until it is ended, since its heartbeat may be about to commit.
+/// An array of the claimed job ids in queue `$2`. If the bookmark's list `known` isn't null, only
+/// those ids are examined.
+///
+/// An expired lease counts until it is cleaned up, because a heartbeat may be about to commit.
 pub(super) fn claims(schema: &str, known: &str) -> String {
     let ids = format!("SELECT id FROM {schema}.jobs WHERE");
     format!(
@@ -100,7 +105,7 @@ pub(super) fn claims(schema: &str, known: &str) -> String {
     )
 }
 
-/// Reads the columns of a policy, which are null without one.
+/// Decodes a policy. The columns are all null if the queue has none.
 pub(super) fn policy(row: &PgRow) -> Result<Policy> {
     let mut policy = Policy::default();
     policy.keep_done_s = get(row, "keep_done_s")?;
@@ -115,16 +120,19 @@ pub(super) fn policy(row: &PgRow) -> Result<Policy> {
     Ok(policy)
 }
 
-/// The queues in which claims of this process have met a policy or groups, or to which it has sent a signal. They choose
-/// the statement that is tried first, and each statement checks for itself.
+/// Queues where this process has seen a policy or groups, or has sent a signal.
+///
+/// This is a hint for which statement to try first. Stale entries are harmless, because each
+/// statement checks the queue's real state.
 #[derive(Debug, Default)]
 pub(crate) struct KnownQueues(Mutex<HashMap<String, Known>>);
 
 #[derive(Debug, Default)]
 struct Known {
     is_gated: bool,
-    /// Last deletion of done jobs, and the number of acks since.
+    /// When an ack last purged done jobs.
     purged: Option<Instant>,
+    /// Acks since that purge.
     acks: i64,
 }
 
@@ -145,7 +153,8 @@ impl KnownQueues {
 }
 
 impl Postgres {
-    /// Counts acks, and returns the number of done jobs that they may delete: more than were added.
+    /// Records acks and returns how many done jobs they may purge, or 0 if no purge is due. The
+    /// quota is twice the acks since the last purge, so that purging outpaces new done jobs.
     pub(super) fn purge_quota(&self, queue: &str, acks: usize) -> i64 {
         let interval = match self.is_held(queue) {
             true => HELD_PURGE_INTERVAL,

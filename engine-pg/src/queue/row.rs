@@ -1,8 +1,16 @@
-//! The columns of jobs, and their states in SQL.
+//! How jobs are stored: column lists, state predicates and row decoding.
 //!
-//! A job is a row of `jobs`, `dead_jobs` or `done_jobs`. The column `claim_expires_at` has the state of a live one:
-//! null while it is pending, [`WAITING`] or [`OPENED`] while it is parked in its group or for its members, and otherwise
-//! the deadline of its claim.
+//! A job is a row in `jobs`, `dead_jobs` or `done_jobs`. A live job's state is encoded in
+//! `claim_expires_at`:
+//!
+//! | value | state |
+//! |---|---|
+//! | null | pending |
+//! | [`WAITING`] | waiting for room in its group, or for its fan-in's members |
+//! | [`OPENED`] | admitted by its group, and reported as pending |
+//! | anything else | claimed, with this lease deadline |
+//!
+//! Waiting and opened jobs are *parked*: the sentinel keeps them out of the pending indexes.
 
 use alkstore::engine::{Enqueue, JobSettings, RunAt};
 use alkstore::{Headers, Job, JobState, Result};
@@ -12,12 +20,12 @@ use sqlx::postgres::PgRow;
 use crate::sql::{Columns, MAX, MIN, get};
 use crate::statement::{Arguments, arguments};
 
-/// The columns that a job has in all three tables, but for `last_error`.
+/// The columns copied unchanged when a job moves to `dead_jobs` or `done_jobs`.
 pub(crate) const KEPT: &str = "id, queue, payload, priority, run_at, attempts, released, max_attempts, worker_id, \
     claimed_at, created_at, expires_at, visibility_timeout_s, backoff_base_s, backoff_max_s, \
     dead_letter_retention_s, headers, unique_key, group_key, place, run_id";
 
-/// The columns of a live job, and of a dead one, for [`job`].
+/// The select lists that [`job`] expects for live and dead jobs.
 pub(crate) const LIVE: &str = formatcp!(
     "{KEPT}, last_error, claim_expires_at, NULL::bigint AS died_at, progress, joined_at, member_of, fan_in"
 );
@@ -30,43 +38,46 @@ pub(super) const DEAD: &str = formatcp!(
 pub(super) const DONE: &str = formatcp!("{KEPT}, last_error, NULL::bigint AS claim_expires_at, NULL::bigint AS died_at, NULL::bytea AS progress,
     NULL::bigint AS joined_at, NULL::bigint AS member_of, NULL::bigint AS fan_in, output, done_at, kept_until");
 
-/// The columns of [`JobSettings`], which schedules have too. Those that most jobs lack come last.
+/// The [`JobSettings`] columns, shared by jobs and schedules. Rarely used ones come last.
 const COMMON_SETTINGS: &str =
     "visibility_timeout_s, max_attempts, backoff_base_s, dead_letter_retention_s";
 pub(crate) const SETTINGS: &str = formatcp!("{COMMON_SETTINGS}, backoff_max_s");
 
-/// The columns that a replacement by key sets as they are given.
+/// The columns overwritten with the caller's values when a unique job is replaced.
 pub(super) const REPLACED: &str =
     formatcp!("payload, priority, run_at, created_at, expires_at, {SETTINGS}, headers");
 
-/// The columns that the next run of a key shares with its job, and values for the others of [`LIVE`].
+/// The columns that a unique job's rerun in `next_runs` has in common with `jobs`.
 pub(crate) const NEXT_RUN: &str = formatcp!("queue, {REPLACED}, group_key, place");
+/// Filler for the remaining [`LIVE`] columns, so that a rerun can be read as a job.
 pub(crate) const NOT_IN_NEXT_RUN: &str = "0::bigint AS id, 0::bigint AS attempts, 0::bigint AS released,
     NULL::text AS worker_id, NULL::bigint AS claimed_at, NULL::text AS unique_key, NULL::text AS last_error,
     NULL::bigint AS claim_expires_at, NULL::bytea AS progress, NULL::bigint AS joined_at,
     NULL::bigint AS member_of, NULL::bigint AS fan_in, NULL::bigint AS run_id";
 
-/// The `claim_expires_at` of a parked job. A lease that saturates ends after both.
+/// Sentinels in `claim_expires_at` for parked jobs. `i64::MAX` is left for leases that saturate.
 pub(crate) const WAITING: i64 = i64::MAX - 1;
 pub(super) const OPENED: i64 = i64::MAX - 2;
 
-/// The `joins_at` of a job that is not delayed, and the `due_at` of its check. No clock can be set back before it.
+/// The `joins_at` of a grouped job without a delay, and the `due_at` of its check. Using the
+/// minimum keeps them due however far the clock moves backwards.
 pub(crate) const AT_ONCE: &str = MIN;
 pub(crate) const JOINS_AT: &str =
     formatcp!("CASE WHEN run_at > created_at THEN run_at ELSE {AT_ONCE} END");
 
-/// The `joins_at` of a follow-up with a group, which it joins after the ends of its members.
+/// The `joins_at` of a grouped follow-up, which only joins its group once its members finish.
 pub(crate) const NEVER: i64 = i64::MAX;
 
-/// The `first_place` of a check that follows no arrival in its group. A null stands for any place.
+/// A check's `first_place` when no job was added to the group. In contrast, null means that a job
+/// may have been added at any position.
 pub(super) const NO_PLACE: &str = MAX;
 
-/// A condition on follow-ups whose members may be live.
+/// Matches follow-ups that are still waiting for their members.
 pub(super) const AWAITS_MEMBERS: &str =
     formatcp!("claim_expires_at = {WAITING} AND coalesce(joins_at, {NEVER}) = {NEVER}");
 
-/// Conditions on pending jobs, as their indexes have them: ready at their enqueue or delayed, each without and with
-/// an expiry.
+/// Predicates for pending jobs: immediately ready or delayed, each with or without an expiry. They
+/// must match the partial indexes' predicates.
 pub(super) const PENDING: &str = "claim_expires_at IS NULL";
 pub(super) const READY: &str =
     formatcp!("{PENDING} AND expires_at IS NULL AND run_at <= created_at");
@@ -80,50 +91,51 @@ pub(super) const DELAYED_EXPIRING: &str =
 /// A condition on claimed and parked jobs, which share an index.
 pub(super) const NOT_PENDING: &str = "claim_expires_at IS NOT NULL";
 
-/// Conditions on claimed jobs, one for each of their ranges in that index. Parked jobs lie between the two.
+/// Claimed jobs occupy two ranges of the lease deadline index, on either side of the parked jobs.
 pub(super) const CLAIMED: &str = formatcp!("claim_expires_at < {OPENED}");
 pub(super) const CLAIMED_FOR_EVER: &str = formatcp!("claim_expires_at > {WAITING}");
 
-/// A condition on pending and parked jobs that have not begun a run. The others count as processing for their keys.
+/// Matches pending and parked jobs that haven't started a workflow. Unique enqueues treat all other
+/// live jobs as running.
 pub(super) const REPLACEABLE: &str =
     formatcp!("coalesce(NOT has_begun, claim_expires_at IN ({OPENED}, {WAITING}), true)");
 
-/// A condition on opened jobs, as the index of turns has it.
+/// Matches opened jobs. This is the predicate of the round-robin index, `jobs_turns`.
 pub(super) const HAS_TURN: &str = "turn IS NOT NULL";
 
-/// Conditions on jobs whose claim has lapsed, and on those that have expired. The time follows.
+/// Incomplete predicates for expired leases and expired jobs. Append the current time.
 pub(super) const LAPSED_AT: &str = formatcp!("{NOT_PENDING} AND claim_expires_at <");
 pub(super) const EXPIRED_AT: &str = "expires_at IS NOT NULL AND expires_at <=";
 
 /// The assignments that make a claimed job pending.
 pub(super) const TO_PENDING: &str = "worker_id = NULL, claim_expires_at = NULL";
 
-/// A condition on jobs whose queue has the same hash as the queue `$2`. Most indexes begin with this
-/// hash, which is compared and moved faster than a name.
+/// Matches jobs whose queue name has the same hash as `$2`. Most indexes start with this hash,
+/// which is cheaper to compare and copy than the name.
 ///
-/// Two queues can share a hash. [`IN_QUEUE`] compares the name too. It does not fit where only the
-/// first row is read: the planner takes the two conditions for independent, expects hardly any row,
-/// and may sort the whole queue.
+/// Hashes can collide, so [`IN_QUEUE`] compares the name too. Avoid that when reading only the
+/// first row: the planner treats the two conditions as independent, expects almost no rows, and may
+/// sort the whole queue.
 pub(super) const NEAR_QUEUE: &str =
     "hashtextextended(queue, 0) = hashtextextended($2::text COLLATE \"C\", 0)";
 
 /// A condition on jobs of the queue `$2`.
 pub(super) const IN_QUEUE: &str = formatcp!("{NEAR_QUEUE} AND queue = $2");
 
-/// A condition on jobs whose claim holds at `now`.
+/// Matches claimed jobs whose lease is still valid at `now`.
 ///
-/// No index fits it, so that the planner finds the job by its primary key. The plain comparison
-/// fits the index of claim deadlines, and a plan from when that was empty would read every claim.
+/// The `coalesce` makes the planner use the primary key. A plain comparison would match the lease
+/// deadline index, and a plan cached while that index was empty would scan every claimed job.
 pub(super) fn claim_holds(now: &str) -> String {
     format!("coalesce(claim_expires_at, {MIN}) >= {now} AND worker_id IS NOT NULL")
 }
 
-/// The values that an insert sends. With fewer it is faster.
+/// Which columns an insert sends. Narrower inserts are faster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Width {
-    /// Those that every job has.
+    /// The columns that every job needs.
     Common,
-    /// Also the options that most jobs lack.
+    /// Also `backoff_max_s` and `headers`.
     Rare,
     /// Also the group.
     Grouped,
@@ -147,8 +159,8 @@ impl Width {
         }
     }
 
-    /// Adds `is_relative`, `run_at`, `expires` and the [copied](Self::copied) values: as arrays, or once for jobs
-    /// that are alike.
+    /// Binds `is_relative`, `run_at`, `expires` and the [copied](Self::copied) columns as arrays.
+    /// With `once`, binds only the first job's values, as scalars.
     pub(super) fn add(self, mut all: Arguments, jobs: &[Enqueue<'_>], once: bool) -> Arguments {
         macro_rules! add {
             ($job:ident => $($value:expr),*) => {$(
@@ -188,7 +200,7 @@ pub(crate) fn settings(row: &PgRow) -> Result<JobSettings> {
     })
 }
 
-/// Reads a job from the columns [`LIVE`] or [`DEAD`], in their order.
+/// Decodes a job. The row must start with the [`LIVE`] or [`DEAD`] columns, in order.
 pub(crate) fn job(row: &PgRow) -> Result<Job> {
     let mut columns = Columns::new(row);
     let (id, queue) = (columns.get("id")?, columns.get::<String>("queue")?);

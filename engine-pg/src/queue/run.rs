@@ -1,4 +1,6 @@
-//! The statements of runs. `schema/functions.sql` has their algorithm.
+//! Statements for workflows, which the code calls *runs*.
+//!
+//! Most of the logic is in `schema/functions.sql`. See `docs/decisions/workflows.md`.
 
 use alkstore::engine::{
     ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, Results, RunPage, SavedStep,
@@ -73,8 +75,9 @@ impl Runs {
     }
 }
 
-/// Stores the steps with the numbers `$5`, the names `$6` and the values `$7`, and returns their positions. It leaves to
-/// `save_step` those whose job is locked or whose lease is half over.
+/// Saves a batch of steps with numbers `$5`, names `$6` and values `$7`, and returns the positions
+/// of those saved. Jobs that are locked or halfway through their lease are skipped, and must go
+/// through `save_step` individually.
 fn save_all(schema: &str) -> Statement {
     let held = held();
     let text = format!(
@@ -154,7 +157,8 @@ impl Postgres {
         scope: Scope<'_>,
         signal: &NewSignal<'_>,
     ) -> Result<bool> {
-        // Its check gates the queue, so a claim of this store can spare the statement that finds that out.
+        // The signal's check will gate the queue. Remembering that saves our next claim a round
+        // trip.
         self.inner().known_queues.note(signal.queue, true);
         let arguments = || arguments![self.inner().arguments(); signal.queue, signal.id, signal.name, signal.value];
         let rows = self

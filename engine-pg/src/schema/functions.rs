@@ -1,7 +1,9 @@
-//! The functions of `functions.sql`, and their repair.
+//! Verifying the installed functions against `functions.sql`.
 //!
-//! Functions contain the name of their schema, which may change, and a copy of the tables may lack them. An earlier
-//! release that mends either puts its own back. So an open compares the bodies.
+//! The schema's revision doesn't prove that its functions are right. Their bodies contain the
+//! schema's name, so a rename breaks them, and a copy of the tables may not include them. An older
+//! release that repairs either problem installs its own versions. We therefore compare the bodies
+//! whenever a store is opened. See `docs/decisions/compatibility.md`.
 
 use std::sync::LazyLock;
 
@@ -18,7 +20,8 @@ use crate::{queue, stream};
 
 const CREATE: &str = "CREATE OR REPLACE FUNCTION {schema}.";
 
-/// All functions with their triggers and grants, in the form of a migration.
+/// SQL that creates all functions, triggers and grants. Like a migration, it still contains the
+/// placeholders for [`Schema::text`].
 pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
     let wake = |topic| literal(&encode(NO_SENDER, topic));
     let functions = queue::complete_functions(include_str!("functions.sql"));
@@ -37,12 +40,12 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     functions.filter_map(|function| function.split('(').next())
 }
 
-/// The functions of a database that are not those of this release.
+/// How the installed functions differ from this release's.
 #[derive(Debug, Default)]
 pub(super) struct Functions {
-    /// Names of those that are missing, or are from when the schema had another name.
+    /// Functions that don't exist, or that still use the schema's previous name.
     pub(super) missing: Vec<&'static str>,
-    /// Statements that replace those with other bodies. They leave tables and grants alone.
+    /// SQL that replaces the functions whose bodies differ, without touching tables or grants.
     pub(super) replacements: String,
 }
 
@@ -58,7 +61,7 @@ impl Schema {
             bodies.push(self.text(body));
             statements.push([CREATE, head, "{quote}", body, "{quote};"].concat());
         }
-        // The application may have functions of the same names.
+        // The application may have overloads with the same names, so any matching body is enough.
         let text = "SELECT (
                 SELECT bool_or(prosrc = body) FROM pg_proc
                 WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = $3) AND proname = name::name

@@ -1,4 +1,7 @@
-//! Inspection of the database before a migration.
+//! Inspecting the database before a migration.
+//!
+//! The application may share the schema, so a familiar name doesn't prove that a table is ours. If
+//! one of our names is taken, we refuse to open the store and leave the relation alone.
 
 use alkstore::{Error, Result};
 use sqlx::postgres::PgRow;
@@ -13,11 +16,11 @@ use crate::error::failed;
 /// Oldest supported server.
 const OLDEST_SERVER: u32 = 140_000;
 
-/// The table of the schema's version. Its comment marks it as the library's own.
+/// The table that stores the schema version. The table comment [`MARK`] identifies it as ours.
 pub(super) const VERSION_TABLE: &str = "schema_version";
 pub(super) const MARK: &str = "alkstore";
 
-/// The other tables of every version.
+/// The other tables that exist in every schema version.
 const TABLES: [&str; 7] = [
     "jobs",
     "dead_jobs",
@@ -27,20 +30,20 @@ const TABLES: [&str; 7] = [
     "locks",
     "schedules",
 ];
-/// The relations that later versions added.
+/// Relations added later, with the version that introduced each.
 const LATER_RELATIONS: [(i64, &str); 4] = [
     (2, "unique_keys"),
     (2, "next_runs"),
     (3, "paused_queues"),
     (4, LATE_JOBS),
 ];
-/// A sequence that no table owns.
+/// No table owns this sequence, so it survives dropping all the tables.
 const LATE_JOBS: &str = "late_jobs_seq";
 
 /// Indexes of pending jobs that older releases made.
 const OLD_PENDING_INDEXES: [&str; 2] = ["jobs_pending", "jobs_lifetime"];
 const TOKEN_SEQUENCE: &str = "locks_token_seq";
-/// The sequences of the tables. Another relation with such a name would change the sequence's.
+/// The tables' own sequences. If one of these names were taken, Postgres would choose another.
 const SEQUENCES: [&str; 3] = ["jobs_id_seq", "streams_id_seq", TOKEN_SEQUENCE];
 
 /// State of a schema.
@@ -50,19 +53,19 @@ pub(super) struct Found {
     pub(super) revision: i64,
     /// The version table lacks its primary key, and this role may add it.
     pub(super) lacks_key: bool,
-    /// The function that reserves ids exists, and is that of this schema.
+    /// `reserve_ids` exists and uses the schema's current name.
     pub(super) can_reserve: bool,
-    /// The indexes or the lock tokens are those of the earliest releases.
+    /// The pending indexes or lock tokens still have their earliest layout, and need repair.
     pub(super) is_early: bool,
-    /// All tables were dropped, and have left sequences and functions.
+    /// All tables were dropped, but sequences and functions remain.
     pub(super) has_remains: bool,
-    /// The functions that it is up to this role and this release to repair.
+    /// Functions to repair. Empty unless this role owns the tables and the revision is [`NEWEST`].
     pub(super) functions: Functions,
-    /// The statements that this role must run so that not every role can call them.
+    /// SQL to revoke default `PUBLIC` grants on functions. Empty unless this role owns the tables.
     pub(super) revocations: String,
 }
 
-/// A relation that has the name of one of the library's.
+/// A relation with one of the names we use. It may belong to the application.
 #[derive(Debug)]
 struct Relation {
     name: String,
@@ -97,7 +100,8 @@ impl Schema {
         };
         let (version, revision) = match self.stored_version(connection).await.map_err(fail)? {
             Some(stored) => stored,
-            // The tables were emptied. Any feature may have been used since.
+            // The tables were truncated. Any feature may have been used since, so assume that the
+            // version equals the revision.
             None if complete => {
                 let added = LATER_RELATIONS.iter().filter(|(_, name)| exists(name));
                 let base = added.map(|(version, _)| *version).max().unwrap_or(1);
@@ -143,7 +147,7 @@ impl Schema {
         })
     }
 
-    /// Tells whether the function of [`LATE_JOBS`] exists, which shows that the library made the sequence.
+    /// Returns whether `count_late_job` exists, which shows that [`LATE_JOBS`] is our sequence.
     async fn counts_late_jobs(&self, connection: &mut PgConnection) -> sqlx::Result<bool> {
         let text = "SELECT EXISTS (SELECT FROM pg_proc JOIN pg_namespace ON pg_namespace.oid = pronamespace
              WHERE nspname = $1 AND proname = 'count_late_job')";
@@ -156,7 +160,7 @@ impl Schema {
         &self,
         connection: &mut PgConnection,
     ) -> sqlx::Result<Option<(i64, i64)>> {
-        // The column of the revision is missing before the first additive migration.
+        // Use `to_jsonb` because `revision` doesn't exist before the first additive migration.
         let text = format!(
             "SELECT version, coalesce((to_jsonb(stored) ->> 'revision')::bigint, version)
              FROM {}.{VERSION_TABLE} AS stored ORDER BY version DESC",
@@ -166,7 +170,7 @@ impl Schema {
         stored.fetch_optional(connection).await
     }
 
-    /// Reads the revision from the default of its column.
+    /// Reads the revision from its column's default, which survives truncation.
     async fn default_revision(&self, connection: &mut PgConnection) -> sqlx::Result<Option<i64>> {
         let text = "SELECT pg_get_expr(adbin, adrelid)::bigint FROM pg_attrdef
              JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum
@@ -176,9 +180,9 @@ impl Schema {
         revision.fetch_optional(connection).await
     }
 
-    /// Reads the relations of the schema that have names of the library's.
+    /// Lists the schema's relations that have one of the names we use.
     async fn relations(&self, connection: &mut PgConnection) -> sqlx::Result<Vec<Relation>> {
-        // The catalog's functions may not see the latest commits; its tables do.
+        // Query the catalog tables directly, because lookup functions may miss recent commits.
         let text = "SELECT relname::text AS name, coalesce(description, '') AS comment,
                  relkind = 'r' AND pg_has_role(relowner, 'USAGE')
                      AND current_setting('transaction_read_only') = 'off' AS owned,
@@ -248,7 +252,7 @@ pub(super) fn check_server(version: Option<u32>) -> Result<()> {
     }
 }
 
-/// Fails if the encoding cannot hold every text. `SQL_ASCII` stores bytes unchanged.
+/// Fails unless the database can store any Unicode text. `SQL_ASCII` can, as it keeps bytes as is.
 pub(super) async fn check_encoding(connection: &mut PgConnection) -> Result<()> {
     let encoding = sqlx::query_scalar::<_, String>("SELECT current_setting('server_encoding')")
         .persistent(false)

@@ -1,4 +1,8 @@
-//! Migration of the schema.
+//! Migrating and repairing the schema when a store is opened.
+//!
+//! We first inspect the schema without a lock. To migrate, replace functions or revoke grants, we
+//! take an advisory lock and inspect it again, since another process may have done the work
+//! meanwhile. See `docs/decisions/compatibility.md`.
 
 use std::time::Duration;
 
@@ -19,11 +23,12 @@ const KEY_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
 pub(super) const MIGRATING: &str = "migrating the schema";
 
 impl Schema {
-    /// Migrates the schema to the newest revision, or checks that it has it. Several processes may do so
-    /// at once.
+    /// Migrates the schema to the newest revision, or only verifies it under [`Migrate::Check`].
+    /// Several processes can call this concurrently.
     ///
-    /// Every statement runs in a transaction and has no name, so a pooler keeps its messages on one
-    /// server session. Only a dropped call leaves a transaction open.
+    /// To work through a connection pooler, all statements are unnamed and run in transactions,
+    /// which keeps their messages on one server session. A transaction is only left open if the
+    /// future is dropped.
     pub(crate) async fn migrate(
         &self,
         connection: &mut PgConnection,
@@ -37,7 +42,7 @@ impl Schema {
             Err(error) => Err(error),
         };
         let found = end(connection, found).await?;
-        // First, so that a schema that is refused or cannot be migrated is safe too.
+        // Revoke first, so that the schema is protected even if the check or migration fails.
         if !found.revocations.is_empty() {
             begin(connection).await?;
             let revoked = self.revoke_defaults(connection, limit).await;
@@ -48,7 +53,7 @@ impl Schema {
         if migrate == Migrate::Check && !is_current {
             return Err(not_migrated(found.revision, NEWEST));
         }
-        // Before the migration, which updates the row of the version.
+        // Add the key before migrating, because migrations update the version row.
         if found.lacks_key && migrate != Migrate::Check {
             self.add_key(connection).await?;
         }
@@ -67,7 +72,7 @@ impl Schema {
         if !replacements.is_empty() && migrate == Migrate::Apply {
             begin(connection).await?;
             let replaced = self.replace_functions(connection, limit).await;
-            // The schema has worked with its functions, and this role may not own them.
+            // Not fatal: the existing functions have worked so far, and this role may not own them.
             if let Err(error) = end(connection, replaced).await {
                 tracing::warn!(schema = self.name, error = %format_args!("{error:#}"), "the functions were not replaced");
             }
@@ -78,15 +83,15 @@ impl Schema {
         Ok(())
     }
 
-    /// Inspects the schema, and makes other processes wait for the end of the open transaction.
+    /// Takes the migration lock until the transaction ends, then inspects the schema.
     async fn lock(&self, connection: &mut PgConnection, limit: Duration) -> Result<Found> {
         let fail = |error| failed(MIGRATING, error);
-        // Released with the transaction, which a pooler supports.
+        // Unlike session locks, transaction locks work through a pooler.
         let lock = sqlx::query("SELECT pg_advisory_xact_lock($1)")
             .persistent(false)
             .bind(self.lock_key());
         lock.execute(&mut *connection).await.map_err(fail)?;
-        // The server stops when the caller does.
+        // Don't let the server keep working after the caller has timed out.
         let limit = i32::try_from(limit.as_millis()).unwrap_or(i32::MAX);
         let limits = format!("SET LOCAL statement_timeout = {limit}");
         let limited = connection.execute(AssertSqlSafe(limits)).await;
@@ -94,7 +99,8 @@ impl Schema {
         self.inspect(connection).await
     }
 
-    /// Migrates, and creates missing functions. Returns the replacements of those that still differ.
+    /// Applies migrations and recreates missing functions under the migration lock. Returns SQL to
+    /// replace any functions that still differ.
     async fn migrate_alone(
         &self,
         connection: &mut PgConnection,
@@ -155,8 +161,9 @@ impl Schema {
             .map_err(|error| failed(MIGRATING, error))
     }
 
-    /// Adds the primary key that the version table of early schemas lacks. In a publication of all
-    /// tables, rows of a table without a key cannot be updated. The schema works without it.
+    /// Adds the version table's primary key, which early schemas lack. Without one, Postgres
+    /// rejects updates to the table if it is published for logical replication. The key isn't
+    /// otherwise needed, so a failure is only logged.
     async fn add_key(&self, connection: &mut PgConnection) -> Result<()> {
         let table = format!("{}.{VERSION_TABLE}", self.quoted());
         let text = format!(
@@ -175,7 +182,8 @@ impl Schema {
     }
 }
 
-/// Prepends the statement that locks all tables that `sql` alters. Each migration locks only its own.
+/// Prepends a statement that locks every table that `sql` alters. `sql` may combine several
+/// migrations, each of which only locks the tables it needs.
 fn with_locks(sql: &str) -> String {
     let altered = ["ALTER TABLE {schema}.", " ON {schema}."].into_iter();
     let mut tables: Vec<_> = altered

@@ -10,7 +10,7 @@ use crate::notify::internal_channel;
 use crate::queue::watermark::late_jobs;
 use crate::sql::literal;
 
-/// The migrations, numbered from 1. They are literal but for the placeholders of [`Schema::text`].
+/// The migrations, numbered from 1. They are plain SQL with placeholders for [`Schema::text`].
 pub(super) const MIGRATIONS: &[&str] = &[
     include_str!("migrations/01_tables.sql"),
     include_str!("migrations/02_unique_jobs.sql"),
@@ -40,7 +40,7 @@ pub(super) const MIGRATIONS: &[&str] = &[
 /// Version of a new schema. The migrations after it are additive.
 const BASE: i64 = 4;
 
-/// Revision that has added staged events.
+/// The revision that added staged events.
 pub(crate) const STAGED_EVENTS: i64 = 8;
 
 /// Revision that this crate needs, and the greatest version that it opens.
@@ -56,7 +56,7 @@ impl Schema {
         (1..).zip(MIGRATIONS).map(migration).collect()
     }
 
-    /// Fills in the placeholders that follow from the name of the schema.
+    /// Fills in the placeholders that depend on the schema's name.
     pub(super) fn text(&self, sql: &str) -> String {
         let schema = self.quoted();
         sql.replace("{schema}", &schema)
@@ -73,13 +73,14 @@ impl Schema {
     }
 }
 
-/// Returns the part of migration 5 that completes the indexes and the lock tokens of the earliest releases.
+/// Returns the block of migration 5 that upgrades the earliest schemas' indexes and lock tokens.
 pub(super) fn early_repairs() -> &'static str {
     let mut blocks = MIGRATIONS[4].split_inclusive("{quote};");
     blocks.nth(1).unwrap_or_default()
 }
 
-/// Returns the part of migration 4 with the functions that only releases of that version call.
+/// Returns migration 4's functions, which are only called by releases built for that schema
+/// version.
 pub(super) fn early_functions() -> &'static str {
     let parts = MIGRATIONS[3].split_once("SET version = 4;");
     parts.unwrap_or_default().1

@@ -1,4 +1,7 @@
-//! Reservations of ids, which keep a copy of the tables from giving out an id again.
+//! Reserving id ranges, so that a copy of the database never reuses an id.
+//!
+//! Logical replication copies tables but not sequences. Each database therefore records the range
+//! it may use in a table, and a copy skips past it. See `docs/decisions/postgres-enqueue.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -12,10 +15,11 @@ use crate::statement::{Arguments, Scope, Statement};
 
 const RESERVING: &str = "reserving ids";
 
-/// Size of a reservation. Ids stay exact as floats for 900 moves.
+/// Ids per reservation. Each move to a new database skips this many, so ids remain exactly
+/// representable as `f64` for 900 moves.
 pub(super) const RESERVED_IDS: i64 = 10_000_000_000_000;
 
-/// Advances the sequences of a copy and renews the reservations, in one message.
+/// Advances the sequences if this database is a copy, and renews its reservations.
 pub(super) async fn at_open(connection: &mut PgConnection, schema: &str) -> Result<()> {
     let text =
         format!("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SELECT {schema}.reserve_ids()");
@@ -23,7 +27,7 @@ pub(super) async fn at_open(connection: &mut PgConnection, schema: &str) -> Resu
     reserved.map(drop).map_err(|error| failed(RESERVING, error))
 }
 
-/// Renewal of the reservations by a process that stays open.
+/// Renews the reservations in a long-running process.
 #[derive(Debug)]
 pub(crate) struct Renewal {
     statement: Statement,
@@ -39,8 +43,8 @@ impl Renewal {
         }
     }
 
-    /// Renews the reservations if jobs have used a tenth of theirs. The next call repeats a failed
-    /// renewal.
+    /// Renews once job ids have advanced by a tenth of a reservation. The next call retries a
+    /// failure.
     pub(crate) async fn run_if_due(&self, inner: &Arc<Inner>, job_id: i64) {
         if job_id.saturating_sub(self.renewed_at.load(Ordering::Relaxed)) < RESERVED_IDS / 10 {
             return;

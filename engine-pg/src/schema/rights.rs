@@ -1,15 +1,18 @@
-//! The right to call functions that run with their owner's rights.
+//! Restricting who can call the `SECURITY DEFINER` functions.
 //!
-//! The server lets every role call a new function, so the migrations revoke that. A restore without
-//! grants brings it back.
+//! Postgres grants `EXECUTE` on new functions to `PUBLIC`, so the migrations revoke it. Restoring a
+//! dump without privileges brings that default back, and we revoke it again when the owner opens
+//! the store.
 
 use sqlx::PgConnection;
 
 use super::Schema;
 use super::functions::{FUNCTIONS, names};
 
-/// Selects the statements that revoke the server's default. `PUBLIC` is first in a list of grants
-/// only by that default: an administrator's own grant follows the owner's.
+/// Generates `REVOKE` statements for functions that still have the default grant.
+///
+/// The default puts `PUBLIC` first in the ACL. An administrator's deliberate grant to `PUBLIC`
+/// comes after the owner's entry, and is left alone.
 const REVOCATIONS: &str = "SELECT coalesce(string_agg(format('REVOKE ALL ON FUNCTION %I.%I(%s) FROM PUBLIC;',
         nspname, proname, pg_get_function_identity_arguments(pg_proc.oid)), ''), '')
     FROM pg_proc JOIN pg_namespace ON pg_namespace.oid = pronamespace
@@ -19,9 +22,9 @@ const REVOCATIONS: &str = "SELECT coalesce(string_agg(format('REVOKE ALL ON FUNC
         AND 'search_path=pg_catalog, pg_temp' = ANY (proconfig) AND strpos(prosrc, $3) > 0";
 
 impl Schema {
-    /// Returns the statements that take from `PUBLIC` what only the server's default has granted.
+    /// Returns SQL that revokes the default `PUBLIC` grant from our private functions.
     pub(super) async fn revocations(&self, connection: &mut PgConnection) -> sqlx::Result<String> {
-        // A migration leaves the last one if the application depends on it.
+        // A migration keeps `former_enqueue` if the application's objects depend on it.
         let private = Vec::from_iter(
             names()
                 .filter(|name| !is_public(name))

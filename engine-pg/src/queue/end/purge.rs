@@ -1,4 +1,4 @@
-//! Sweeps, and all that removes dead and done jobs.
+//! Sweeping expired jobs, and deleting dead and done jobs.
 
 use alkstore::engine::{EXPIRED, MAX_PER_STEP, SweepStep, Topic, log_deaths};
 use alkstore::{Job, Result, Swept};
@@ -12,14 +12,19 @@ use crate::queue::row::{AT_ONCE, AWAITS_MEMBERS, DEAD, NEAR_QUEUE, WAITING, job}
 use crate::sql::{READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Scope, Statement, arguments};
 
-/// Runs one step of a sweep of the queue `$2`: moves expired jobs to dead storage, and deletes dead
-/// and done ones past their retention. Returns both numbers, and whether more may be left. It also deletes keys
-/// that have become free some time after the end of their jobs. And among the oldest waiting jobs it leaves checks for
-/// follow-ups whose last members an earlier release has ended.
+/// One bounded step of a sweep of queue `$2`. The statement:
 ///
-/// A job without retention is deleted at once. The statement could not delete it from dead storage,
-/// since it does not see the rows that it inserts. One that must leave a notice is stored for the next step, and so
-/// is a follow-up.
+/// - Moves expired jobs to `dead_jobs`.
+/// - Deletes dead and done jobs past their retention.
+/// - Deletes unique keys whose reservation has run out.
+/// - Looks among the oldest waiting jobs for follow-ups with no live members, and inserts their
+///   checks. An older release may have finished the last member without inserting one.
+///
+/// It returns the `expired` and `purged` counts, and whether there may be `more` to do.
+///
+/// An expired job with zero retention is deleted outright, because a statement can't see or purge
+/// rows that it inserts. Follow-ups and jobs that need a notice are still stored, so that the
+/// triggers on `dead_jobs` fire, and the next step purges them.
 pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
     let size = "pg_column_size(payload)::bigint AS size";
     let expired = expired(
@@ -90,7 +95,7 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
     Statement::new("sweeping", text)
 }
 
-/// The first of `rows (id, at, size)`, up to [`MAX_BYTES_PER_STEP`].
+/// Selects the earliest ids from `rows (id, at, size)` until they reach [`MAX_BYTES_PER_STEP`].
 fn within_step(rows: &str) -> String {
     format!(
         "SELECT id FROM (
@@ -100,8 +105,8 @@ fn within_step(rows: &str) -> String {
     )
 }
 
-/// Deletes up to `limit` done jobs past their retention, for an ack. At a higher isolation, two transactions that chose
-/// the same ones would fail.
+/// Deletes up to `limit` done jobs past their retention, as part of an ack. Does nothing above
+/// `READ COMMITTED`, where choosing the same rows as another transaction would fail the ack.
 pub(in crate::queue) fn purge_done(schema: &str, queue: &str, now: &str, limit: &str) -> String {
     format!(
         "DELETE FROM {schema}.done_jobs WHERE ctid = ANY (ARRAY(
@@ -112,8 +117,11 @@ pub(in crate::queue) fn purge_done(schema: &str, queue: &str, now: &str, limit: 
     )
 }
 
-/// Deletes the dead jobs `$2` of the queue `$1` and returns them. Frees the keys that they
-/// still take after their end. With `$3` it first takes the turns of their keys. No claim may have told a job of its signals yet.
+/// Deletes and returns the dead jobs `$2` in queue `$1`, freeing any unique keys they still
+/// reserve. If `$3` is true, it takes the keys' advisory locks first.
+///
+/// `signalled` gives the workflow id of a job that has signals. The job's own `run_id` may still be
+/// null if no claim has processed the signal's check yet.
 pub(super) fn take_dead(schema: &str) -> Statement {
     let text = format!(
         "WITH turns AS MATERIALIZED (
@@ -134,7 +142,7 @@ pub(super) fn take_dead(schema: &str) -> Statement {
     Statement::new("deleting dead jobs", text).replanned()
 }
 
-/// Moves the job `$3` of the queue `$2` to dead storage if it has expired and is not locked.
+/// Moves job `$3` in queue `$2` to `dead_jobs` if it has expired and isn't locked.
 pub(super) fn expire_one(schema: &str, channel: &str) -> Statement {
     let end = expire(schema, &expired(schema, "id", "AND id = $3", 1), "true");
     let waking = waking(channel, WAKES, 4);
@@ -182,7 +190,7 @@ impl Postgres {
         ids: &[i64],
     ) -> Result<Vec<Job>> {
         let (inner, take) = (self.inner(), &self.sql().ends.take_dead);
-        // A transaction requeues them, which wakes the queue.
+        // In a transaction this is part of a requeue, whose enqueue will wake the queue.
         let is_purge = matches!(scope, Scope::AutoCommit);
         let read = |row: &PgRow| {
             let mut job = job(row)?;

@@ -1,4 +1,4 @@
-//! Numbers of jobs, and names of queues and groups. Each count stops at a limit.
+//! Counting jobs up to a limit, and listing queues and blocked groups.
 
 use alkstore::engine::Scope::AutoCommit;
 use alkstore::engine::{JobCounts, PolicyCounts};
@@ -14,7 +14,7 @@ use crate::queue::row::{
 use crate::sql::{NOW, get};
 use crate::statement::{Statement, arguments};
 
-/// Maximum number of priorities whose first job is considered for the oldest one.
+/// How many priorities to search for the oldest ready job.
 const MAX_PRIORITIES: i64 = 100;
 
 #[derive(Debug)]
@@ -46,10 +46,10 @@ impl Counts {
     }
 }
 
-/// Counts the jobs of the queues `$2`, each kind up to `$3`.
+/// Counts the jobs in each of the queues `$2`, stopping at `$3` per category.
 ///
-/// Two queues can share a hash, and then their numbers. To compare the names too, the server would choose a
-/// plan that reads all jobs.
+/// Queues whose hashes collide are counted together. Comparing names too would make the planner
+/// read all the jobs.
 fn count(schema: &str) -> Statement {
     let near = "hashtextextended(queue, 0) = hash";
     let up_to =
@@ -126,8 +126,8 @@ fn count_policy_jobs(schema: &str) -> Statement {
     Statement::reading("counting jobs", text)
 }
 
-/// Returns the names of up to `$1` queues that have jobs, a policy or a pause. The indexes of live jobs begin with the
-/// hash of the queue, so each step finds the next hash.
+/// Lists up to `$1` queues that have jobs or a policy, or are paused. The recursive CTEs skip
+/// through each index from one queue's hash or name to the next, instead of reading every job.
 fn queues(schema: &str) -> Statement {
     let hash = "hashtextextended(queue, 0)";
     let walk = |name: &str, condition: &str| {
