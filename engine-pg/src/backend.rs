@@ -1,4 +1,4 @@
-//! The engine's transactions and connections as core sees them.
+//! The [`Backend`] implementation: transactions, connection types and shutdown.
 
 use std::any::Any;
 use std::sync::atomic::Ordering;
@@ -14,7 +14,7 @@ use crate::Postgres;
 use crate::database::Inner;
 use crate::tx::PostgresTx;
 
-/// Time limit for [`Backend::close`] to end the connections.
+/// How long [`Backend::close`] waits for connections to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Backend for Postgres {
@@ -26,7 +26,7 @@ impl Backend for Postgres {
     }
 
     fn downcast(connection: &mut (dyn Any + Send)) -> Option<&mut PgConnection> {
-        // The types are tested first: a failed `downcast_mut` would keep the borrow.
+        // Check the type first, because even a failed `downcast_mut` would keep the borrow.
         if connection.is::<PgConnection>() {
             connection.downcast_mut::<PgConnection>()
         } else if connection.is::<PgTransaction<'static>>() {
@@ -73,7 +73,8 @@ impl Backend for Postgres {
     }
 }
 
-/// Closes the engine and its receivers when it is dropped, also by a caller that does not wait.
+/// Closes the engine and its receivers on drop, so that this happens even if `close` is cancelled
+/// while flushing wakes.
 struct Closing<'i>(&'i Inner);
 
 impl Drop for Closing<'_> {

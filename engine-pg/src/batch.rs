@@ -1,8 +1,14 @@
-//! Batches: concurrent calls of one kind become one statement.
+//! Group commit: combining concurrent calls of the same kind into one statement.
 //!
-//! Enqueues share one lane, and steps another. The publishes to a stream have a lane of their own, because they can
-//! wait for a transaction that publishes to it. The claims and completions of a queue also share a
-//! lane: workers that complete together then claim together, which keeps the batches large.
+//! Core queues calls in *lanes* and forms the batches. This module assigns the lanes and executes
+//! each batch:
+//!
+//! - All enqueues share one lane, and all workflow steps share another.
+//! - Each stream has its own lane, because an open transaction can block publishing to it.
+//! - Each queue has one lane for both claims and completions. Workers that finish together then
+//!   claim together, which keeps batches large.
+//!
+//! See `docs/decisions/batching.md`.
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::time::Duration;
@@ -17,13 +23,14 @@ use crate::Postgres;
 use crate::error;
 use crate::execute::single_attempt;
 
-/// Lock timeout of a batch.
+/// How long a batch waits for a lock. The rest of its lane is waiting too.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// Bit of the lanes whose statements take the reserved connection while transactions hold the pool.
+/// Set in a lane's number if it may use the reserved connection when transactions fill the pool.
 const UPKEEP: u64 = 1;
 
-/// Lane of the steps. It lacks [`UPKEEP`], so that they leave the reserved connection to acks and heartbeats.
+/// The lane for workflow steps. [`UPKEEP`] is unset to keep the reserved connection free for acks
+/// and heartbeats.
 const STEPS: u64 = 2;
 
 impl Batches for Postgres {
@@ -69,7 +76,7 @@ impl Batches for Postgres {
 }
 
 impl Postgres {
-    /// Runs writes of one kind.
+    /// Executes a batch whose writes are all of the same kind.
     async fn write(&self, writes: &Writes<'_>) -> Result<Vec<Written>, BatchError> {
         let scope = Scope::AutoCommit;
         if !writes.jobs.is_empty() {
@@ -84,7 +91,7 @@ impl Postgres {
         if !writes.settlements.is_empty() {
             let completed = self.settle_claims(scope, &writes.settlements).await;
             return written(completed, Written::Completed).map_err(|error| match error {
-                // One locked job does not hold up the other calls of the lane.
+                // Split the batch, so that one locked job doesn't block the lane's other calls.
                 BatchError::Blocked(error) => BatchError::Contended(error),
                 error => error,
             });
@@ -93,7 +100,8 @@ impl Postgres {
             return written(self.store_steps(&writes.steps).await, Written::Completed);
         }
         written(self.claim(&writes.claims).await, Written::Claimed).map_err(|error| match error {
-            // Retrying each call alone would hide from the callers that they may hold jobs.
+            // `Refused` would make core silently retry each call. Callers need to see this error,
+            // because the claim may have leased jobs to them.
             BatchError::Refused(error) if error::may_have_committed(&error) => {
                 BatchError::Failed(error)
             }
@@ -102,16 +110,15 @@ impl Postgres {
     }
 }
 
-/// Returns the number of the lane for `name`. Two names with the same number share a lane, which is
-/// harmless.
+/// Hashes a queue or stream name to a lane number. A collision just makes two names share a lane.
 fn lane_of(name: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     name.hash(&mut hasher);
     hasher.finish()
 }
 
-/// Wraps the results of a batch. After an error that leaves the outcome open, only the callers may
-/// retry.
+/// Converts a batch's result for core. Transient errors other than lock conflicts go to the callers
+/// without a retry, because the batch may have committed.
 fn written<T>(
     results: Result<impl IntoIterator<Item = T>>,
     wrap: impl Fn(T) -> Written,

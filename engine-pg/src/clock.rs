@@ -1,7 +1,8 @@
-//! The clock of a test in statements.
+//! Making SQL statements follow a test clock.
 //!
-//! `$1` is the offset of a running clock in seconds. For a stopped clock it is the unix microsecond, and the expressions
-//! that read the server's clock are replaced. The statements of other stores stay as they are.
+//! Statements that read the time normally add `$1`, an offset in seconds, to the server's clock.
+//! With a stopped clock, `$1` is instead the Unix time in microseconds, and the SQL is rewritten
+//! not to read the server's clock. Stores with a running clock use the SQL unchanged.
 
 use std::sync::Arc;
 
@@ -11,20 +12,20 @@ use crate::sql::{CLOCK, EXACT_CLOCK, MAX_CLOCK_OFFSET, NOW, SUBSEC_US};
 
 const STOPPED_NOW: &str = "($1::bigint / 1000000)";
 
-/// The expressions that read the server's clock, each with its form for a stopped clock.
+/// Each expression that reads the server's clock, and its replacement for a stopped clock.
 const STOPPED: [(&str, &str); 5] = [
     (NOW, STOPPED_NOW),
     (CLOCK, STOPPED_NOW),
     (EXACT_CLOCK, "$1::bigint * 0.000001"),
     (SUBSEC_US, "$1::bigint % 1000000"),
-    // The function takes an offset this low for a stopped clock.
+    // `claim_bounded` interprets a hugely negative offset as a stopped clock.
     (
         ".claim_bounded($1,",
         ".claim_bounded($1::bigint - 9223372036854775807,",
     ),
 ];
 
-/// Greatest microsecond of a stopped clock that `claim_bounded` tells from an offset.
+/// The latest stopped time, in microseconds, that `claim_bounded` can distinguish from an offset.
 const MAX_STOPPED_US: i64 = (1 << 62) - 2;
 
 /// Returns the argument `$1`.
@@ -38,7 +39,7 @@ pub(crate) fn argument(clock: &Clock) -> i64 {
         .clamp(1, MAX_STOPPED_US)
 }
 
-/// Returns the text of a statement for this clock.
+/// Rewrites a statement's SQL if the clock is stopped.
 pub(crate) fn text(clock: &Clock, text: Arc<str>) -> Arc<str> {
     if clock.stands_at().is_none() {
         return text;

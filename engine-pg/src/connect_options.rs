@@ -14,13 +14,13 @@ use crate::error;
 
 const REFRESHING: &str = "refreshing the connect options";
 
-/// An error of the application's refresh function.
+/// An error returned by the application's refresh callback.
 pub(crate) type RefreshError = Box<dyn std::error::Error + Send + Sync>;
 
 pub(crate) type Refreshed = BoxFuture<'static, Result<PgConnectOptions, RefreshError>>;
 type RefreshFn = dyn Fn(PgConnectOptions) -> Refreshed + Send + Sync;
 
-/// The function of [`PostgresOptions::connect_options`](crate::PostgresOptions::connect_options).
+/// The callback given to [`connect_options`](crate::PostgresOptions::connect_options).
 #[derive(Clone)]
 pub(crate) struct Refresh(pub(crate) Arc<RefreshFn>);
 
@@ -30,18 +30,18 @@ impl fmt::Debug for Refresh {
     }
 }
 
-/// Source of the options for each new connection. They are read anew each time, since a password
-/// or a certificate can change.
+/// Where connect options come from. They are fetched for every new connection, because passwords
+/// and certificates can be rotated.
 #[derive(Clone)]
 pub(crate) enum ConnectTarget {
-    /// The options of a URL, and the function that refreshes them.
+    /// Options parsed from a URL, with an optional refresh callback.
     Url(Box<PgConnectOptions>, Option<Refresh>),
     /// The current options of the application's pool.
     Pool(PgPool),
 }
 
 impl fmt::Debug for ConnectTarget {
-    /// Leaves out the password, which the driver's options show.
+    /// Omits the password, which sqlx's `Debug` implementation would print.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self::Url(options, _) = self else {
             return f.write_str("Pool");
@@ -71,8 +71,8 @@ impl ConnectTarget {
     }
 }
 
-/// Returns a copy that reads the files of certificates and keys again. The driver's clones share what the first
-/// connection has read, until a TLS option is set.
+/// Returns a copy of `options` that reloads certificate and key files. In sqlx, clones share the
+/// files cached by the first connection until a TLS option is set.
 pub(crate) fn uncached(options: &PgConnectOptions) -> PgConnectOptions {
     options.clone().ssl_mode(options.get_ssl_mode())
 }

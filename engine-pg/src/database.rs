@@ -32,7 +32,7 @@ pub(crate) struct Inner {
     pub(crate) closed: AtomicBool,
 }
 
-/// Options that are read after opening.
+/// Settings derived on open from the options and the server.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) reread_interval: Duration,
@@ -40,19 +40,22 @@ pub(crate) struct Settings {
     pub(crate) sessions: Sessions,
     /// SQL that begins a transaction.
     pub(crate) begin: Arc<str>,
-    /// See [`last_writes`](crate::tx::last_writes). Only on sessions that are the engine's own.
+    /// SQL that prepares the [`last_writes`](crate::tx::last_writes) statements. `None` with an
+    /// application's pool or a transaction pooler.
     pub(crate) prepare_last_writes: Option<String>,
-    /// SQL that begins a transaction for a single statement. `None` if a statement by itself runs at the
-    /// isolation that the engine needs, and in one session.
+    /// SQL that begins an explicit transaction around a single statement. `None` if auto-commit is
+    /// safe, meaning that it uses `READ COMMITTED` and stays in one server session.
     pub(crate) begin_statement: Option<Arc<str>>,
-    /// Single statements run with the engine's planner settings. Otherwise they have those of the application's pool.
+    /// Whether standalone statements use the engine's planner settings, as opposed to those of the
+    /// application's pool.
     pub(crate) sets_planner: bool,
-    /// The clock of a test, or else one that shows the server's time.
+    /// Follows the server's time unless a test has replaced it.
     pub(crate) clock: Clock,
 }
 
 impl Inner {
-    /// Returns `true` if a statement needs a function with planner settings of its own, which is slower than plain SQL.
+    /// Returns whether `scope` lacks the engine's planner settings. Statements must then call a SQL
+    /// function that sets them, which is slower than plain SQL.
     pub(crate) fn needs_function(&self, scope: &Scope<'_>) -> bool {
         matches!(scope, Scope::InTx(_)) || !self.settings.sets_planner
     }
@@ -70,12 +73,13 @@ impl Inner {
         self.listener.hub()
     }
 
-    /// Returns the seconds that are added to the server's clock, or the time of a [stopped one](crate::clock).
+    /// Returns the offset from the server's clock in seconds, or the time in microseconds if the
+    /// clock is [stopped](crate::clock).
     pub(crate) fn clock_offset(&self) -> i64 {
         crate::clock::argument(&self.settings.clock)
     }
 
-    /// Creates the arguments of a statement that reads the clock; `$1` is the clock offset.
+    /// Starts an argument list with the clock offset as `$1`.
     pub(crate) fn arguments(&self) -> Arguments {
         Arguments::default().add(self.clock_offset())
     }

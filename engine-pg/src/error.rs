@@ -1,4 +1,7 @@
-//! Conversion of the driver's errors into [`Error`], and their classification.
+//! Classifying sqlx errors and converting them to [`Error`].
+//!
+//! Callers use these predicates to decide whether a statement may have taken effect, whether to
+//! retry it, and whether its connection is still usable. The constants are SQLSTATE codes.
 
 use std::time::Duration;
 
@@ -12,23 +15,23 @@ const QUERY_CANCELED: &str = "57014";
 const READ_ONLY_TRANSACTION: &str = "25006";
 const NO_TRANSACTION: &str = "25P01";
 const FAILED_TRANSACTION: &str = "25P02";
-/// Sessions that the server ended because they idled in a transaction, or for too long a one.
+/// `idle_in_transaction_session_timeout` and `transaction_timeout`, which both end the session.
 const TRANSACTION_TIMEOUTS: [&str; 2] = ["25P03", "25P04"];
 const IDLE_SESSION_TIMEOUT: &str = "57P05";
 const TOO_MANY_CONNECTIONS: &str = "53300";
 /// Invalid authorization, and a wrong password.
 const LOGIN_REFUSED: [&str; 2] = ["28000", "28P01"];
-/// Ends the sessions of a database that an operator has closed to connections, but also stands for
-/// lasting errors.
+/// Transient only if fatal, as when an operator has disallowed connections to the database. The
+/// code is also used for permanent errors.
 const OBJECT_NOT_READY: &str = "55000";
-/// Connection exceptions, insufficient resources, and operator interventions: a cancel, or a server
-/// that starts or stops.
+/// Connection exceptions, insufficient resources, and operator intervention (a cancelled query, or
+/// a server starting or stopping).
 const TRANSIENT_CLASSES: [&str; 3] = ["08", "53", "57"];
 
 pub(crate) const NOTIFY_QUEUE_FULL: &str = "the server's NOTIFY queue is full: end the session \
      that listens and stays in a transaction, which blocks the queue";
 
-/// Creates the error of a failed operation.
+/// Classifies a sqlx error, adding the operation's name and a hint if there is one.
 pub(crate) fn failed(operation: &str, error: sqlx::Error) -> Error {
     let context = match hint(&error) {
         Some(hint) => format!("{operation} failed, {hint}"),
@@ -43,17 +46,17 @@ pub(crate) fn failed(operation: &str, error: sqlx::Error) -> Error {
     }
 }
 
-/// Creates the error of an operation that the server did not answer in time.
+/// The error for a timeout while waiting for the server.
 pub(crate) fn timed_out(operation: &str, limit: Duration) -> Error {
     Error::transient(format!("{operation} timed out"), NoAnswer(limit))
 }
 
-/// Creates the error of an operation in a transaction that the server did not answer in time.
+/// Like [`timed_out`], but tells the caller to roll back the transaction.
 pub(crate) fn timed_out_in_tx(operation: &str, limit: Duration) -> Error {
     Error::transient(format!("{operation} timed out"), NoAnswerInTx(limit))
 }
 
-/// Creates the error of an operation that found all connections in use.
+/// The error for a timeout while waiting for a free connection.
 pub(crate) fn no_free_connection(operation: &str, limit: Duration) -> Error {
     Error::transient(format!("{operation} timed out"), NoFreeConnection(limit))
 }
@@ -98,14 +101,14 @@ pub(crate) fn is_no_transaction(error: &sqlx::Error) -> bool {
 pub(crate) fn is_stale(error: &sqlx::Error) -> bool {
     server_error(error).is_some_and(|server| match server.code() {
         "26000" => true,
-        // The code has other causes too, and the message depends on the server's language.
+        // `0A000` has other causes and messages are localized, so check the routine.
         "0A000" => server.routine() == Some("RevalidateCachedQuery"),
         _ => false,
     })
 }
 
-/// Returns whether the state of the session is the reason. The statement changed nothing, and may
-/// work on another connection.
+/// Returns whether the session's state caused the error. The statement changed nothing and may
+/// succeed on another connection.
 pub(crate) fn is_of_session(error: &sqlx::Error) -> bool {
     let codes = [FAILED_TRANSACTION, IDLE_SESSION_TIMEOUT];
     is_stale(error) || is_read_only(error) || code(error).is_some_and(|code| codes.contains(&code))
@@ -121,21 +124,21 @@ pub(crate) fn is_login_refused(error: &sqlx::Error) -> bool {
     code(error).is_some_and(|code| LOGIN_REFUSED.contains(&code))
 }
 
-/// Returns whether a pooler refused the settings that a session starts with.
+/// Returns whether a pooler rejected a startup parameter.
 pub(crate) fn is_startup_refused(error: &sqlx::Error) -> bool {
     server_error(error).is_some_and(|server| {
         server.code() == "08P01" && server.message().contains("startup parameter")
     })
 }
 
-/// Returns whether a connection may have been refused for the settings that it starts with.
+/// Returns whether startup parameters could be the reason that connecting failed.
 pub(crate) fn may_refuse_settings(error: &sqlx::Error) -> bool {
     let is_unavailable = |code: &str| code.starts_with("53") || code.starts_with("57");
     !is_login_refused(error) && code(error).is_some_and(|code| !is_unavailable(code))
 }
 
-/// Returns whether either side refused the other's certificate. The driver passes the errors of rustls
-/// on as I/O errors, and does not export their type.
+/// Returns whether either side rejected the other's certificate. This matches on the message,
+/// because sqlx wraps rustls errors in I/O errors and doesn't export their type.
 fn is_certificate_refused(error: &sqlx::Error) -> bool {
     let sqlx::Error::Io(error) = error else {
         return false;
@@ -152,7 +155,7 @@ pub(crate) fn is_lost(error: &sqlx::Error) -> bool {
             let fatal = [PgSeverity::Fatal, PgSeverity::Panic];
             server_error(error).is_none_or(|server| fatal.contains(&server.severity()))
         }
-        // The driver refused the arguments, or could not decode a complete answer.
+        // These are client-side errors that leave no response half read.
         sqlx::Error::Encode(_)
         | sqlx::Error::Decode(_)
         | sqlx::Error::ColumnDecode { .. }
@@ -186,7 +189,7 @@ pub(crate) fn is_transient(error: &sqlx::Error) -> bool {
 /// Returns whether a commit was rolled back because the `NOTIFY` queue, which all databases of the
 /// server share, was full.
 fn is_notify_queue_full(server: &PgDatabaseError) -> bool {
-    // The code stands for every limit, and the message depends on the server's language.
+    // `54000` covers other limits too and messages are localized, so check the routine.
     server.code() == "54000" && server.routine() == Some("PreCommit_Notify")
 }
 
@@ -210,8 +213,8 @@ pub(crate) fn found_notify_queue_full(error: &Error) -> bool {
     server_error_in(error).is_some_and(is_notify_queue_full)
 }
 
-/// Returns the server's error in the source chain. The chain leaves out errors that add no text of
-/// their own, so each form of the server's error is tried.
+/// Finds the Postgres error in the source chain. The chain skips wrappers that add no text, so the
+/// error can appear as any of three types.
 fn server_error_in(error: &Error) -> Option<&PgDatabaseError> {
     let mut source = std::error::Error::source(error);
     while let Some(error) = source {

@@ -1,4 +1,18 @@
-//! Execution of statements: on a connection of the pool with retries, or in an open transaction.
+//! Executing statements, with timeouts and retries.
+//!
+//! Inside a transaction, a statement runs once and any error goes to the caller. In auto-commit
+//! mode, it passes through three layers that share one deadline:
+//!
+//! - [`Inner::run_auto_commit`] retries lock timeouts and conflicts. It backs off without holding a
+//!   connection, so that calls waiting for one locked row can't exhaust the pool.
+//! - [`Inner::run_once`] picks the runtime, and retries errors caused by a bad session.
+//! - [`Inner::attempt`] checks out a connection, sends the statement, and decides whether the
+//!   connection can be reused.
+//!
+//! A write is retried only if the error proves that it had no effect. In particular, only reads are
+//! retried when the connection drops, because a write may have committed.
+//!
+//! See `docs/decisions/postgres-connections.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +31,12 @@ use crate::pool::{Checkout, Process, Route};
 use crate::statement::{Arguments, Scope, Statement};
 use crate::tx;
 
-/// Maximum number of retries on other connections, after errors of the session.
+/// Maximum number of retries for errors caused by a session's state.
 const MAX_RETRIES: u32 = 10;
 /// Maximum pause before a read whose connection was lost is retried.
 const MAX_READ_PAUSE_MS: u64 = 20;
-/// Lock timeout of a first attempt, and of later ones.
+/// Lock timeouts for the first attempt and for retries. Both are short, because a waiting statement
+/// occupies a connection.
 const FIRST_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 const LATER_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 /// Shortest and longest pause between attempts that hit their lock timeout.
@@ -30,25 +45,25 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(
 const DEALLOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 tokio::task_local! {
-    /// Lock timeout of the task's statements, which are then attempted only once.
+    /// The lock timeout set by [`single_attempt`].
     static SINGLE_ATTEMPT: Duration;
 }
 
-/// Runs `work` with a lock timeout for its statements, and without retries after it. Such an error
-/// satisfies [`error::was_blocked`].
+/// Runs `work` with the given lock timeout for its auto-commit statements, and doesn't retry them
+/// if they are blocked. Use [`error::was_blocked`] to detect that case.
 pub(crate) async fn single_attempt<T>(lock_timeout: Duration, work: impl Future<Output = T>) -> T {
     SINGLE_ATTEMPT.scope(lock_timeout, work).await
 }
 
-/// The server's answer to one attempt; `None` if upkeep found no connection in the pool.
+/// The result of one attempt. `None` means that a lease operation stopped waiting for the pool and
+/// should use the reserved connection.
 type Answer = Result<Option<sqlx::Result<Vec<PgRow>>>>;
 
 impl Inner {
     /// Runs a statement and returns its rows.
     ///
-    /// In [`Scope::AutoCommit`] it is retried until the operation timeout if the failed attempt
-    /// changed nothing. A statement that waits for a lock gives its connection back between short
-    /// attempts; otherwise waiting statements would use up the pool.
+    /// In [`Scope::AutoCommit`], failures that changed nothing may be retried until the operation
+    /// timeout. `arguments` is called for each attempt.
     pub(crate) async fn run(
         self: &Arc<Self>,
         scope: Scope<'_>,
@@ -92,12 +107,14 @@ impl Inner {
         statement: &Statement,
         arguments: Arguments,
     ) -> Result<Vec<PgRow>> {
-        // The transaction's own lock timeout is shorter where the engine began it, and its error
-        // names the cause.
+        // If the engine began the transaction, its slightly shorter `lock_timeout` fires before
+        // this limit and gives a more specific error.
         let limit = self.settings.operation_timeout;
         let attempt = async {
             let rows = self.fetch(connection, statement, arguments, None).await;
             match rows {
+                // This may be `tx::GUARD` rejecting a write after the application's SQL ended the
+                // transaction. If so, report that cause instead.
                 Err(error) if error::is_read_only(&error) => {
                     Err(tx::ended(connection).await.unwrap_or(error))
                 }
@@ -139,8 +156,8 @@ impl Inner {
         }
     }
 
-    /// Runs a statement once. An error of the session, which has changed nothing, is retried on
-    /// another connection, and a cancel once.
+    /// Runs a statement without retrying lock timeouts. It does retry session errors, reads that
+    /// lost their connection, and the first cancellation.
     async fn run_once(
         self: &Arc<Self>,
         statement: &Statement,
@@ -152,8 +169,8 @@ impl Inner {
         let mut route = self.pool.route(statement.operation, statement.is_upkeep)?;
         loop {
             let arguments = arguments();
-            // An explicit transaction holds its rows, and a pooler's session, over several round trips. Its
-            // commit must not depend on the caller's next poll.
+            // An explicit transaction holds row locks and a pooler's session across several round
+            // trips. Give it a task, so that it commits even if the caller stops polling.
             let answer = if route.runtime.is_current() && self.settings.begin_statement.is_none() {
                 self.attempt(&route, statement, arguments, lock_timeout, deadline)
                     .await?
@@ -173,13 +190,13 @@ impl Inner {
             let lost_read =
                 statement.reads_only && error::is_lost(&error) && error::is_transient(&error);
             retries += u32::from(!lost_read);
-            // After the first read-only error the pool checks its sessions: a second one is final.
+            // The first read-only error makes the pool check its sessions, so a second is final.
             let max = match error::is_read_only(&error) {
                 true => 1,
                 false => MAX_RETRIES,
             };
-            // A lock timeout counts as a cancel if the statement already waits for its next lock when
-            // the server notices it.
+            // If a lock is granted just as its timeout fires and the statement then waits for
+            // another, Postgres reports a cancellation instead of a lock timeout.
             let repeat = error::is_cancel(&error) && std::mem::take(&mut repeats_cancelled);
             let retry = lost_read || repeat || error::is_of_session(&error) && retries <= max;
             if !retry || Instant::now() >= deadline {
@@ -239,7 +256,8 @@ impl Inner {
         match &rows {
             Ok(_) => checkout.finish(),
             Err(error) if error::is_lost(error) => checkout.note_error(error),
-            // The explicit transaction was rolled back, or the connection is closed.
+            // Not calling `finish` closes the connection, which may be in a failed transaction.
+            // `fetch_and_commit` has already called it if it rolled back.
             Err(_) if self.settings.begin_statement.is_some() => {}
             Err(error) if error::is_of_session(error) && !error::is_stale(error) => {}
             Err(_) => checkout.finish(),
@@ -270,8 +288,8 @@ impl Inner {
         let rows = rows.await;
         match &rows {
             Ok(_) => connection.execute("COMMIT").await.map(drop)?,
-            // Rolled back and reused: the attempt is repeated soon, and a new connection for each
-            // would overload the server.
+            // Roll back to keep the connection. Lock timeouts are retried quickly, and reconnecting
+            // each time would overload the server.
             Err(error) if error::is_lock_timeout(error) => {
                 connection.execute("ROLLBACK").await?;
                 checkout.finish();
@@ -289,11 +307,12 @@ impl Inner {
         lock_timeout: Option<Duration>,
     ) -> sqlx::Result<Vec<PgRow>> {
         if statement.waits {
-            // 0 leaves the transaction's own lock timeout.
+            // Passing 0 keeps the transaction's current lock timeout.
             let millis = |limit: Duration| i64::try_from(limit.as_millis()).unwrap_or(i64::MAX);
             arguments = arguments.add(lock_timeout.map_or(0, |limit| millis(limit).max(1)));
         }
-        // Only a transaction has no lock timeout of ours. The driver finds a prepared statement by its text.
+        // `lock_timeout` is `None` only in the caller's transaction. sqlx caches prepared
+        // statements by their text, so a leading space bypasses the cached one.
         let is_replanned = statement.is_replanned && lock_timeout.is_none();
         let text = match is_replanned {
             true => format!(" {}", statement.text).into(),
@@ -305,15 +324,14 @@ impl Inner {
             .fetch_all(&mut *connection)
             .await;
         if rows.as_ref().is_err_and(error::is_stale) {
-            // A statement that was prepared before a change of the schema fails until it is
-            // prepared again.
+            // After a schema change, a stale statement keeps failing until it is prepared again.
             let cleared = connection.clear_cached_statements();
             timeout(DEALLOCATE_TIMEOUT, Box::pin(cleared)).await.ok();
         }
         rows
     }
 
-    /// Has the pool check its sessions if the error shows that they may be unusable.
+    /// Tells the pool to check its sessions if the server may have become read-only.
     fn learn(&self, error: &sqlx::Error) {
         if error::is_read_only(error) {
             self.pool.suspect_read_only();

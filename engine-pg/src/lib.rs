@@ -1,4 +1,4 @@
-//! The Postgres engine of `alkstore`, for services on many hosts.
+//! The Postgres engine for `alkstore`, for services that run on multiple hosts.
 //!
 //! ```no_run
 //! use alkstore::{EnqueueOpts, QueueOpts, Store};
@@ -13,16 +13,26 @@
 //! # Ok(()) }
 //! ```
 //!
-//! # Server and rights
+//! Use [`PostgresOptions`] to choose the schema, pool size and timeouts, or to share your
+//! application's connection pool.
 //!
-//! The engine supports PostgreSQL 14 to 18 and databases with the encoding `UTF8` or `SQL_ASCII`.
-//! All tables are in one schema. A role that owns this schema needs no other right:
+//! # Cargo features
+//!
+//! - `tls` (enabled by default): encrypted connections, using rustls with the system's root
+//!   certificates. It uses `ring`, which needs a C compiler to build.
+//!
+//! This crate doesn't enable any features of `alkstore`. Choose those in your own dependency on it.
+//!
+//! # Server requirements and privileges
+//!
+//! The engine supports PostgreSQL 14 to 18, and the database encoding must be `UTF8` or
+//! `SQL_ASCII`. All tables live in one schema, whose owner needs no other privileges:
 //!
 //! ```sql
 //! CREATE SCHEMA alkstore AUTHORIZATION app;
 //! ```
 //!
-//! Another role can use the schema after its owner has opened it once:
+//! To use a different role, open the store once as the owner and then grant access:
 //!
 //! ```sql
 //! GRANT USAGE ON SCHEMA alkstore TO app;
@@ -30,61 +40,68 @@
 //! GRANT USAGE ON ALL SEQUENCES IN SCHEMA alkstore TO app;
 //! ```
 //!
-//! After a move by logical replication or a dump, the first open advances job ids and fencing tokens
-//! past all those of the source.
+//! If you move the database with logical replication or a dump, the first open advances job ids and
+//! fencing tokens past any that the old database issued.
 //!
-//! The engine finds out whether it is behind a pooler in transaction mode, and then leaves nothing in the
-//! server's sessions. It cannot listen there, and polls unless a [`PostgresOptions::listener_url`] bypasses
-//! the pooler.
+//! The engine detects poolers in transaction mode, such as PgBouncer, and then keeps no state in
+//! server sessions. `LISTEN` doesn't work through such a pooler, so the store polls unless you set
+//! a [`PostgresOptions::listener_url`] that bypasses it.
 //!
 //! # Transactions
 //!
-//! - A [`Tx`](alkstore::Tx) has the isolation level `READ COMMITTED`. [`Store::join_tx`] accepts
-//!   any level. Above `READ COMMITTED`, operations can fail with a transient error; then retry the
+//! - A [`Tx`](alkstore::Tx) uses `READ COMMITTED`, while [`Store::join_tx`] accepts any isolation
+//!   level. At stricter levels, operations can fail with a transient error. If one does, retry the
 //!   whole transaction.
-//! - Two transactions that publish to one stream run one after the other. A wait that exceeds
-//!   [`PostgresOptions::operation_timeout`] ends in a transient error, and so does a deadlock
-//!   between transactions that publish to several streams in different orders.
-//! - A transaction that enqueues a unique job holds its key until the end. Other enqueues with the key
-//!   wait for that, and so does the end of a job that will run again. A pending job that was kept is
-//!   claimed after the commit.
-//! - End a `Tx` by its methods, not by SQL. If SQL has ended it, the commit fails, and so do later
-//!   writes on its connection. Over an application's pool or behind a transaction pooler, such
-//!   writes commit by themselves.
-//! - The end of a `Tx` resets the settings and the role that it changed, even without `LOCAL`. Over
-//!   an application's pool the session is left as it is. Session locks and temporary tables remain
+//! - Publishing locks the stream until the transaction ends, so other publishers wait. You get a
+//!   transient error if the wait exceeds [`PostgresOptions::operation_timeout`], or if transactions
+//!   deadlock by publishing to several streams in different orders.
+//! - Enqueuing a unique job locks its key until the transaction ends, and other enqueues with that
+//!   key wait. Requesting a rerun can also block the running job's completion, for example above
+//!   `READ COMMITTED`. If the enqueue keeps an existing pending job, that job is normally not
+//!   claimed until after the commit.
+//! - End a `Tx` with its `commit` or `rollback` method. If you end it with SQL, `commit` fails, as
+//!   do later writes on its connection. With an application's pool or a transaction pooler, those
+//!   writes auto-commit instead.
+//! - When a `Tx` ends, any changes to settings or the role are reset, even if made without `LOCAL`.
+//!   Sessions from an application's pool aren't reset. Session locks and temporary tables survive
 //!   in either case.
-//! - A `Tx` that began on a multi-thread runtime works only as long as that runtime. After its shutdown
-//!   the transaction is rolled back, and a commit on another runtime fails with a transient error.
+//! - A `Tx` begun on a multi-thread runtime can't outlive that runtime. Shutting the runtime down
+//!   rolls the transaction back, and committing it from another runtime fails with a transient
+//!   error.
 //!
 //! # Differences from other engines
 //!
-//! - Times are those of the server's clock.
-//! - Ids of jobs that are enqueued one by one increase by 1000. Those of a batch without keys or
-//!   groups are consecutive.
-//! - The encoded payload of a notify must be shorter than 8000 bytes. Any Postgres client can
-//!   `LISTEN` to a channel whose name has at most 63 bytes.
-//! - If the server's `NOTIFY` queue is full, commits still succeed, and their wakes follow once the
-//!   queue has room. A plain `notify` fails with a transient error.
-//! - Receivers survive a lost connection and a restart of the server. Afterwards each gets the wake
+//! - All times come from the server's clock.
+//! - Job ids increase by 1000 when jobs are enqueued one at a time. Within a batch that has no
+//!   unique keys or groups, they are consecutive.
+//! - A `notify` payload must be under 8000 bytes when encoded. Any Postgres client can `LISTEN` on
+//!   the channel, provided that its name is at most 63 bytes long.
+//! - If the server's `NOTIFY` queue is full, commits still succeed, and their wakes (the
+//!   notifications to workers and subscribers) are sent once there is room. A `notify` outside a
+//!   transaction fails with a transient error.
+//! - Receivers survive lost connections and server restarts. After reconnecting, each one receives
 //!   [`LISTENER_RECONNECTED`](alkstore::LISTENER_RECONNECTED).
 //!
-//! # Facts
+//! # Statistics
 //!
-//! [`Stats::facts`](alkstore::Stats) has:
+//! The engine reports these values in [`Stats::facts`](alkstore::Stats):
 //!
-//! | name | meaning |
+//! | Name | Meaning |
 //! |---|---|
-//! | `oldest_snapshot_s` | seconds since the oldest transaction began that keeps dead rows; those of other roles need the right `pg_read_all_stats` |
-//! | `oldest_snapshot_xids` | age in transactions of the oldest session of any role, prepared transaction, replica or replication slot that keeps dead rows |
-//! | `dead_tuples` | dead rows of the library's tables |
-//! | `schema_bytes` | size of these tables with their indexes |
-//! | `schema_version` | last migration that a release must know to open the database |
-//! | `schema_revision` | last migration that was applied |
+//! | `oldest_snapshot_s` | age in seconds of the oldest transaction holding back vacuum |
+//! | `oldest_snapshot_xids` | age in transactions of the oldest snapshot holding back vacuum |
+//! | `dead_tuples` | dead rows in alkstore's tables |
+//! | `schema_bytes` | size of those tables, including indexes |
+//! | `schema_version` | latest migration that a release must know to open the database |
+//! | `schema_revision` | latest migration applied |
 //! | `clock_ahead_s` | seconds by which the server's clock is ahead of this host's |
 //! | `notify_queue_percent` | how full the server's `NOTIFY` queue is |
-//! | `listening` | 1 while this process has a listening session |
-//! | `connections_in_use`, `max_connections` | connections of this process |
+//! | `listening` | 1 while this process's listener is connected |
+//! | `connections_in_use`, `max_connections` | this process's pool usage and limit |
+//!
+//! `oldest_snapshot_s` includes other roles' sessions only if your role has `pg_read_all_stats`.
+//! `oldest_snapshot_xids` covers the sessions of all roles, as well as prepared transactions,
+//! replicas and replication slots.
 //!
 //! [`Store::join_tx`]: alkstore::Store::join_tx
 
@@ -124,7 +141,7 @@ use crate::database::Inner;
 
 pub use crate::options::PostgresOptions;
 pub use crate::tx::PostgresTx;
-/// The driver, for business SQL.
+/// The database driver, re-exported for your own queries.
 pub use sqlx;
 
 /// An open Postgres database. Clones share its connections.

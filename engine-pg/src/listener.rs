@@ -1,4 +1,11 @@
-//! The session that listens for the whole process, beside the pool.
+//! Receiving notifications with `LISTEN`.
+//!
+//! One connection outside the pool listens on behalf of all the store's receivers, and forwards
+//! notifications to the [`WakeHub`]. A background [`task`] owns that connection and starts on the
+//! first call to [`Listener::listen`]. If listening is disabled or a transaction pooler prevents
+//! it, a timer wakes every receiver instead.
+//!
+//! See [`crate::notify`] for the sending side, and `docs/decisions/wakes.md` for the design.
 
 mod session;
 mod task;
@@ -19,24 +26,24 @@ use crate::notify::{REMINDER_INTERVAL, notify_channel};
 
 const LISTENING: &str = "listening";
 
-/// Options of the listening session.
+/// Settings and state shared with the listening task.
 #[derive(Debug, Clone)]
 pub(crate) struct Config {
-    /// Target of the session. Without one, receivers are woken at the re-read interval.
+    /// Where to connect. If `None`, receivers are woken at the re-read interval instead.
     pub(crate) target: Option<ConnectTarget>,
-    /// A pooler is the reason why there is no target.
+    /// Whether `target` is `None` because a transaction pooler was detected.
     pub(crate) is_behind_pooler: bool,
     pub(crate) probe_interval: Duration,
     pub(crate) reread_interval: Duration,
-    /// Time limit of [`Listener::listen`].
+    /// Timeout for [`Listener::listen`].
     pub(crate) listen_timeout: Duration,
     /// The internal channel, see [`internal_channel`](crate::notify::internal_channel).
     pub(crate) channel: String,
-    /// Sender whose wakes are ignored, since they have woken this process already.
+    /// This engine's sender id. Wakes that carry it were already delivered locally and are ignored.
     pub(crate) sender: u32,
-    /// There is a listening session.
+    /// Whether the listening session is currently connected.
     pub(crate) connected: Arc<AtomicBool>,
-    /// Time of the last notification of another sender on the internal channel.
+    /// When a notification with any other sender last arrived on the internal channel.
     pub(crate) last_wake: Arc<Mutex<Option<std::time::Instant>>>,
     pub(crate) background: Background,
 }
@@ -75,31 +82,31 @@ impl Listener {
         &self.hub
     }
 
-    /// Returns the internal channel.
     pub(crate) fn channel(&self) -> &str {
         &self.config.channel
     }
 
-    /// Returns whether there is a listening session.
     pub(crate) fn is_connected(&self) -> bool {
         self.config.connected.load(Ordering::Relaxed)
     }
 
-    /// Returns `true` if no wake can be missed. A busy process sends its wakes after their commits, and may
-    /// die in between. It has notified shortly before, so workers read again for one interval after that.
+    /// Returns whether workers can rely on wakes alone, without polling.
+    ///
+    /// A busy process sends wakes after committing, and could crash in between. However, it will
+    /// have sent some other notification shortly before. So this returns `false` after each
+    /// notification, for long enough that workers poll at least once.
     pub(crate) fn hears_all(&self) -> bool {
         let in_doubt = self.config.reread_interval + 2 * REMINDER_INTERVAL;
         self.is_connected()
             && locked(&self.config.last_wake).is_none_or(|at| at.elapsed() > in_doubt)
     }
 
-    /// Returns whether there is a listening session, or one can be made.
+    /// Returns whether the store uses `LISTEN`, even if it isn't connected right now.
     pub(crate) fn is_enabled(&self) -> bool {
         self.config.target.is_some()
     }
 
-    /// Listens to a topic. After it returns, wakes of later commits arrive, and none of earlier
-    /// ones.
+    /// Starts listening to a topic. Once this returns, wakes arrive for later commits only.
     pub(crate) async fn listen(&self, topic: Topic<'_>) -> Result<()> {
         let channel = notify_channel(&topic).unwrap_or(&self.config.channel);
         let (sender, listening) = oneshot::channel();
@@ -119,7 +126,7 @@ impl Listener {
         }
     }
 
-    /// Sends a request to the task, and starts the task unless it runs.
+    /// Sends a request to the task, starting the task if necessary.
     fn request(&self, request: Request) -> Result<()> {
         let mut task = locked(&self.task);
         let request = match &*task {
@@ -138,7 +145,8 @@ impl Listener {
                 "a transaction pooler cannot listen, so the store polls: set a `listener_url` that bypasses it"
             );
         }
-        // If the engine is dropped instead of closed, it runs until the last receiver is dropped.
+        // If the engine is dropped without being closed, the task runs until the last receiver is
+        // dropped too.
         let handle = self.config.background.spawner()?.spawn(async move {
             match config.target.clone() {
                 Some(target) => task::listen(config, target, hub, receiver).await,
@@ -159,7 +167,7 @@ impl Listener {
     }
 }
 
-/// Wakes all receivers at the interval, since there is no listening session.
+/// The polling fallback: wakes every receiver once per `interval`.
 async fn wake_at_intervals(
     interval: Duration,
     hub: WakeHub,
@@ -167,7 +175,7 @@ async fn wake_at_intervals(
 ) {
     loop {
         let next = Instant::now() + interval;
-        // The requests need no answer, and end when the engine is dropped.
+        // Nobody awaits replies in this mode. The channel closes when the engine is dropped.
         let engine_dropped = async { while requests.recv().await.is_some() {} };
         if timeout_at(next, engine_dropped).await.is_ok() {
             if !hub.is_attached() {

@@ -1,4 +1,8 @@
-//! Locks in SQL.
+//! Named locks with leases and fencing tokens.
+//!
+//! Each lock is a row in `locks`, holding its owner, token and expiry. A transaction-level advisory
+//! lock per name keeps tokens in commit order (see [`acquire`]), and lets a transaction prevent a
+//! takeover without blocking renewals (see [`check`]).
 
 use alkstore::Result;
 use alkstore::engine::Locks;
@@ -7,12 +11,11 @@ use crate::Postgres;
 use crate::sql::{CLOCK, NOW, get, saturating_add, set_lock_timeout};
 use crate::statement::{Scope, Statement};
 
-/// Time after its lapse at which the row of a lock may be deleted.
+/// How long an expired lock's row is kept before it may be deleted.
 const KEEP_LAPSED_S: i64 = 24 * 3600;
-/// Maximum number of lapsed rows that one acquisition deletes.
+/// Maximum number of expired rows that one acquisition cleans up.
 const MAX_DELETED: i64 = 8;
 
-/// The statements of this mechanism.
 #[derive(Debug)]
 pub(crate) struct Statements {
     acquire: Statement,
@@ -40,13 +43,13 @@ impl Statements {
     }
 }
 
-/// The key of the advisory lock that orders the acquisitions of the lock `$2`.
+/// The advisory lock key that serializes acquisitions of lock `$2`.
 fn order_key(seed: i64) -> String {
     format!("hashtextextended($2::text, {seed})")
 }
 
-/// Returns a row if the acquisition `$3` of the lock `$2` holds. Other owners cannot acquire the lock before the
-/// end of the transaction; its own lease can be renewed.
+/// Returns a row if lock `$2` is still held with token `$3`. Until the transaction ends, nobody
+/// else can acquire the lock, but the holder can still renew it.
 fn check(schema: &str, seed: i64) -> Statement {
     let (key, wait) = (order_key(seed), set_lock_timeout(4));
     let text = format!(
@@ -58,14 +61,19 @@ fn check(schema: &str, seed: i64) -> Statement {
     Statement::waiting("checking a lock", text).replanned()
 }
 
-/// Acquires the lock `$2` for the owner `$3` and `$4` seconds, and deletes some long lapsed rows.
-/// Corrects the deadline of another owner that is further away than its lease.
+/// Acquires lock `$2` for owner `$3`, with a lease of `$4` seconds. The lease starts after any wait
+/// for the row.
 ///
-/// The advisory lock orders the acquisitions of a name from the draw of their token to their
-/// commit. Without it the greater token could be handed out first. An owner that comes too late does not wait
-/// for it. The deadline counts from the end
-/// of the wait for the row. A process of an older version counts up the row's token and leaves rows
-/// without a deadline.
+/// The advisory lock is held from drawing the token until commit. Without it, two callers could
+/// acquire the lock in the opposite order to their tokens. A caller that sees another owner's valid
+/// lease gives up without waiting.
+///
+/// The statement also does some maintenance. It deletes a few long-expired rows, and shortens
+/// another owner's lease if it ends more than one lease period from now, as happens after the clock
+/// ran ahead.
+///
+/// Older code increments the row's token instead of using the sequence, and leaves rows with a null
+/// expiry. The conflict clause allows for both.
 fn acquire(schema: &str, seed: i64) -> Statement {
     let is_own = "known.owner = excluded.owner AND known.expires_at >= clock.now";
     let deadline = saturating_add("clock.now", "$4");
@@ -115,8 +123,8 @@ fn acquire(schema: &str, seed: i64) -> Statement {
     Statement::waiting("acquiring a lock", text)
 }
 
-/// Sets the deadline of the lock `$2` with the token `$3` to `$4` seconds after the wait for its
-/// row.
+/// Sets lock `$2` to expire in `$4` seconds, if its token is `$3` and `condition` holds. The clock
+/// is read after locking the row, so waiting doesn't shorten the lease.
 fn extend(schema: &str, operation: &'static str, condition: &str) -> Statement {
     let deadline = saturating_add("clock.now", "$4");
     let wait = set_lock_timeout(5);

@@ -1,8 +1,18 @@
-//! Wakes and `NOTIFY`.
+//! Sending wakes with `NOTIFY`.
 //!
-//! The server serializes commits that have a `NOTIFY`. So a wake is part of its commit only while that delays
-//! no other: the first for a topic in each debounce interval, and those of one transaction at a time. The
-//! others are marked, and one sender notifies them after their commits.
+//! A *wake* tells a topic's receivers to read again. Postgres serializes commits that contain a
+//! `NOTIFY`, so notifying on every write would serialize all writers. Only these wakes are sent as
+//! part of the write:
+//!
+//! - In auto-commit mode, the first wake for a topic in each debounce interval.
+//! - In transactions, the first few after a quiet period, and then those of whichever transaction
+//!   holds a schema-wide advisory lock.
+//!
+//! The background [`sender`] sends all others after their commits. It also takes over when the
+//! server's notification queue is nearly full, so that the write can still commit. A statement
+//! reports that it skipped its `NOTIFY` by returning its transaction id in the `unsent` column.
+//!
+//! See `docs/decisions/wakes.md`.
 
 mod operation;
 mod sender;
@@ -20,11 +30,10 @@ use crate::statement::{Arguments, Scope, Statement};
 pub(crate) use operation::OperationWakes;
 pub(crate) use sender::{Notifier, REMINDER_INTERVAL, wake_deferred};
 
-/// Smallest payload in bytes that the server refuses.
+/// Postgres rejects payloads of this many bytes or more.
 const PAYLOAD_LIMIT: usize = 8000;
 const NOTIFYING: &str = "notifying";
 
-/// The statements of this mechanism.
 #[derive(Debug)]
 pub(crate) struct Statements {
     notify: Statement,
@@ -44,18 +53,18 @@ impl Statements {
     }
 }
 
-/// A condition that the server's `NOTIFY` queue has room. If it is full, a commit with a `NOTIFY`
-/// fails.
+/// A SQL condition that is true if the server's notification queue has room. Committing a `NOTIFY`
+/// fails when the queue is full.
 pub(crate) const HAS_ROOM: &str = "pg_notification_queue_usage() < 0.9";
 
-/// A condition that is always true, and lets the commit wait for the lock of the `NOTIFY` queue. The lock
-/// timeout of the engine's sessions is shorter than a few slow commits of other clients.
+/// An always-true SQL condition that raises `lock_timeout`, so that the commit can wait for the
+/// notification lock. A few slow commits by other clients would exceed our usual timeout.
 const WAITS_FOR_QUEUE: &str = "set_config('lock_timeout', '5s', true) IS NOT NULL";
 
 /// The id of the current transaction.
 const TRANSACTION: &str = "pg_current_xact_id()::text";
 
-/// A condition that a wake is sent with its commit, which depends on its sender.
+/// A SQL condition that decides, from the sender id in `wake`, whether to notify in this commit.
 fn is_sent(channel: &str, wake: &str) -> String {
     format!(
         "CASE left({wake}, 8)
@@ -65,8 +74,8 @@ fn is_sent(channel: &str, wake: &str) -> String {
     )
 }
 
-/// The column `unsent`, which notifies the internal channel of each wake in an array. If they are not
-/// sent, it has the id of the transaction.
+/// Builds the `unsent` column, which sends each wake in the array `wakes` on the internal channel.
+/// Its value is the transaction id if sending was skipped, and null otherwise.
 pub(crate) fn notify_all(channel: &str, wakes: &str) -> String {
     let is_sent = is_sent(channel, "wakes[1]");
     format!(
@@ -76,7 +85,7 @@ pub(crate) fn notify_all(channel: &str, wakes: &str) -> String {
     )
 }
 
-/// The column of [`notify_all`] for the wakes in an array, if a condition is true.
+/// Like [`notify_all`], but only if `condition` is true.
 pub(crate) fn notify_if(channel: &str, condition: &str, wakes: &str) -> String {
     notify_all(
         channel,
@@ -84,7 +93,7 @@ pub(crate) fn notify_if(channel: &str, condition: &str, wakes: &str) -> String {
     )
 }
 
-/// The column of [`notify_all`] for one wake. An empty one is not sent.
+/// Like [`notify_all`], for a single wake. An empty string sends nothing.
 pub(crate) fn notify_one(channel: &str, wake: &str) -> String {
     let is_sent = is_sent(channel, wake);
     format!(
@@ -94,7 +103,8 @@ pub(crate) fn notify_one(channel: &str, wake: &str) -> String {
     )
 }
 
-/// Reads the column `unsent`. A row that has nothing to wake for has a null there too.
+/// Returns the transaction id if the statement skipped its wakes. Every row must be checked,
+/// because `unsent` is also null in rows that had nothing to send.
 fn unsent(rows: &[PgRow]) -> Option<i64> {
     let column = rows.first()?.try_column("unsent").ok()?.ordinal();
     let unsent = |row| PgRow::try_get::<Option<&str>, _>(row, column).ok()?;
@@ -111,8 +121,8 @@ pub(crate) fn internal_channel(schema: &Schema) -> String {
     format!("__alkstore_{:016x}", schema.hash())
 }
 
-/// Returns the channel of the server that carries only this topic: a user's channel has one if the
-/// server does not truncate its name.
+/// Returns the topic's dedicated Postgres channel. Only user channels have one, and only if the
+/// name is short enough not to be truncated.
 pub(crate) fn notify_channel<'a>(topic: &Topic<'a>) -> Option<&'a str> {
     let has_own = topic.kind == TopicKind::Channel && topic.name.len() <= MAX_NAME;
     has_own.then_some(topic.name)
@@ -140,7 +150,7 @@ impl Notify for Postgres {
         };
         match unsent(&inner.run(scope, &statements.notify, arguments).await?) {
             Some(_) if auto_commit => return Err(queue_full()),
-            // The transaction still commits, and the wake follows it.
+            // The notification queue is full. Let the transaction commit, and send a wake later.
             Some(transaction) => inner.wake_after(transaction, [wake]),
             None => {}
         }
@@ -155,7 +165,8 @@ impl Notify for Postgres {
         inner.live()?;
         // The new receiver must not be woken for earlier changes.
         inner.flush_wakes().await;
-        // Attached during the LISTEN: the session unlistens channels without a receiver.
+        // Attach a temporary receiver, or the listener could drop the channel as unused. The real
+        // one is attached afterwards, so that it sees no earlier wakes.
         let attached = inner.hub().attach(topic);
         inner.listener.listen(topic).await?;
         inner.live()?;
@@ -169,14 +180,15 @@ impl Notify for Postgres {
     }
 }
 
-/// The sender of wakes for every process, the sending one included.
+/// The sender id for wakes that every process should deliver, including the one that sent them.
 pub(crate) const NO_SENDER: u32 = 0;
 
-/// Like [`NO_SENDER`], for a wake that gives way if another open transaction has one.
+/// Like [`NO_SENDER`], but the wake is deferred if another open transaction holds the advisory lock
+/// for notifying.
 const GIVES_WAY: u32 = u32::MAX;
 
-/// Encodes a wake for the internal channel. The sender's process ignores it, since it has woken its
-/// own receivers.
+/// Encodes a wake for the internal channel. The engine with the id `sender` ignores the
+/// notification, because it wakes its own receivers directly.
 pub(crate) fn encode(sender: u32, topic: Topic<'_>) -> String {
     let kind = match topic.kind {
         TopicKind::Channel => 'c',

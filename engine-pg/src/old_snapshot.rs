@@ -1,7 +1,8 @@
-//! Detection of old snapshots, for which the server keeps deleted rows.
+//! Detecting old snapshots that hold back vacuum.
 //!
-//! While there is one, some statements have a form that does not pass these rows. Otherwise that form is the
-//! slower one.
+//! While such a snapshot exists, dead row versions pile up and slow down lookups. Some statements
+//! have a variant that avoids scanning them. That variant is normally slower, so it is only used
+//! when needed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,9 +11,11 @@ use crate::database::Inner;
 use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement};
 
-/// Everything that keeps deleted rows of this database, for a `FROM`: its `pid`, its `age` in transactions,
-/// and the time `since` which it does, if the server shows that. Replicas report their snapshots in sessions
-/// without a database or in their slots. The snapshot of a vacuum keeps nothing.
+/// A `FROM` item listing everything that holds back vacuum in this database. The columns are `pid`,
+/// `age` in transactions, and the start time `since`, where the server reveals them.
+///
+/// Replicas appear as sessions without a database or as replication slots. Running vacuums are
+/// excluded, because their snapshots don't retain dead rows.
 pub(crate) const HOLDERS: &str = "(
          SELECT pid, greatest(age(backend_xmin), age(backend_xid)), xact_start FROM pg_stat_activity
          WHERE coalesce(datname = current_database(), true)
@@ -24,16 +27,16 @@ pub(crate) const HOLDERS: &str = "(
          SELECT NULL, age(transaction), prepared FROM pg_prepared_xacts WHERE database = current_database()
      ) AS holders (pid, age, since)";
 
-/// Number of transactions since the oldest of [`HOLDERS`].
+/// The age, in transactions, of the oldest of the [`HOLDERS`].
 pub(crate) const AGE: &str = "coalesce(max(age), 0)::bigint";
 
-/// Age from which the rows that a snapshot keeps matter.
+/// The age, in transactions, above which a snapshot counts as old.
 pub(crate) const MIN_AGE: i64 = if cfg!(debug_assertions) { 100 } else { 1000 };
 
 /// Number of publishes between two checks.
 const PUBLISHES: u64 = if cfg!(debug_assertions) { 50 } else { 1000 };
 
-/// Result of the last check by a publish.
+/// The cached result for [`Inner::has_old_snapshot`].
 #[derive(Debug, Default)]
 pub(crate) struct OldSnapshot {
     publishes: AtomicU64,
@@ -46,14 +49,15 @@ pub(crate) fn statement() -> Statement {
 }
 
 impl Inner {
-    /// Counts a publish, and returns `true` if there was an old snapshot some publishes ago. A publish in a
-    /// transaction looks on its own connection: waiting for a second one could deadlock.
+    /// Returns whether the latest check found an old snapshot, rechecking every [`PUBLISHES`]
+    /// calls. A transaction checks on its own connection, because waiting for a second could
+    /// deadlock.
     pub(crate) async fn has_old_snapshot(self: &Arc<Self>, scope: Scope<'_>) -> bool {
         let state = &self.old_snapshot;
         if state.publishes.fetch_add(1, Ordering::Relaxed) % PUBLISHES == PUBLISHES - 1 {
             let statement = &self.statements.old_snapshot;
             let rows = self.run(scope, statement, Arguments::default);
-            // After an error, the publish reports it or succeeds.
+            // Ignore errors. If the problem persists, the publish itself will report it.
             if let Ok(rows) = rows.await {
                 let age = rows.first().map_or(Ok(0), |row| get(row, "age"));
                 let exists = age.is_ok_and(|age: i64| age > MIN_AGE);

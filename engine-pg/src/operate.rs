@@ -1,4 +1,4 @@
-//! Lists, paused queues and facts in SQL.
+//! Administration: listings, pausing queues and database statistics.
 
 mod activity;
 mod deaths;
@@ -21,14 +21,14 @@ use crate::schema::NEWEST;
 use crate::sql::{get, literal};
 use crate::statement::{Arguments, Scope, Statement, reborrow};
 
-/// The statements of this mechanism.
 #[derive(Debug)]
 pub(crate) struct Statements {
     activity: activity::Statements,
     deaths: deaths::Statements,
     ping: Statement,
     facts: Statement,
-    /// It returns a row if a claimed job must not start.
+    /// Returns a row if a claimed job must not start, because its queue is paused or has a limit or
+    /// rate that the claim wasn't checked against.
     is_stopped: Statement,
     pause: Statement,
     resume: Statement,
@@ -93,8 +93,8 @@ impl Statements {
     }
 }
 
-/// Selects `$2` streams after the name `$1`. Staged events count as if they had their offsets, so a role
-/// that may only read sees them too.
+/// Lists up to `$2` streams whose names sort after `$1`. Staged events are counted as published
+/// without being moved, so this works for read-only roles too.
 fn streams(schema: &str) -> String {
     let next = |after: &str| {
         format!(
@@ -122,7 +122,7 @@ fn streams(schema: &str) -> String {
     )
 }
 
-/// Reads facts about the server and the tables of the schema `name`.
+/// Reads statistics about the server and the tables in schema `name`.
 fn facts(schema: &str, name: &str) -> Statement {
     let name = literal(name);
     let text = format!(
@@ -279,7 +279,8 @@ impl Operate for Postgres {
             )
             .await?;
         if let Scope::InTx(connection) = scope {
-            // The handler may set its isolation level, which only a first statement can.
+            // The handler may set the isolation level, which Postgres only allows before a
+            // transaction's first query.
             crate::tx::restart(connection, &inner.settings).await?;
         }
         Ok(!is_stopped)
@@ -327,7 +328,8 @@ impl Operate for Postgres {
         let arguments = || Arguments::default().add(stream).add(consumer);
         let delete = &statements.delete_consumer;
         let rows = inner.run(Scope::AutoCommit, delete, arguments).await?;
-        // A transaction that has read the offset leaves a row without one.
+        // Reading an offset in a transaction leaves a placeholder row, which doesn't count as an
+        // existing consumer.
         rows.first().map_or(Ok(false), |row| get(row, "existed"))
     }
 

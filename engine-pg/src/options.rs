@@ -1,4 +1,4 @@
-//! Options of the engine.
+//! The [`PostgresOptions`] builder.
 
 mod open;
 pub(crate) mod url;
@@ -17,11 +17,11 @@ use alkstore::{Migrate, Migration, Result};
 use crate::connect_options::{Refresh, RefreshError, Refreshed};
 use crate::schema::Schema;
 
-/// Shortest intervals. Shorter ones would keep the process busy.
+/// Lower bounds that keep polling from becoming a busy loop.
 const MIN_REREAD_INTERVAL: Duration = Duration::from_millis(5);
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A URL that debug output shows without its password.
+/// A URL whose `Debug` output hides the password.
 #[derive(Clone)]
 struct ListenerUrl(String);
 
@@ -31,7 +31,7 @@ impl fmt::Debug for ListenerUrl {
     }
 }
 
-/// Options to open a [`Postgres`](crate::Postgres) engine.
+/// Options for opening a [`Postgres`](crate::Postgres) engine.
 ///
 /// Durations are capped at thirty years, so [`Duration::MAX`] means no limit.
 ///
@@ -94,8 +94,10 @@ impl PostgresOptions {
         Self::default()
     }
 
-    /// Sets the schema that holds all tables; the default is `alkstore`. A missing schema is
-    /// created. The name may have any characters except NUL, and up to 63 bytes.
+    /// Sets the schema that holds alkstore's tables. The default is `alkstore`.
+    ///
+    /// The schema is created if it is missing. Its name can be up to 63 bytes long and contain any
+    /// character except NUL.
     pub fn schema(mut self, name: &str) -> Self {
         self.schema = name.to_owned();
         self
@@ -107,12 +109,15 @@ impl PostgresOptions {
         self
     }
 
-    /// Returns the migrations as SQL, for a migration tool. Each runs in one transaction. Opening with
-    /// [`Migrate::Apply`] runs the same statements.
+    /// Returns the migrations as SQL, for use with your own migration tool.
+    ///
+    /// Run each migration in one transaction. These are the same statements that [`Migrate::Apply`]
+    /// runs on open.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`](alkstore::Error::InvalidArgument) for the name of the schema.
+    /// Returns [`Error::InvalidArgument`](alkstore::Error::InvalidArgument) if the schema name is
+    /// invalid.
     ///
     /// ```
     /// use alkstore_postgres::PostgresOptions;
@@ -127,79 +132,92 @@ impl PostgresOptions {
         Schema::new(&self.schema).map(|schema| schema.migrations())
     }
 
-    /// Sets the maximum number of connections for operations and transactions; the default is 10,
-    /// the minimum 1.
+    /// Sets the maximum size of the connection pool. The default is 10 and the minimum is 1.
     ///
-    /// Up to two come on top: the listening session, and one that is reserved for heartbeats, the scheduler
-    /// and wakes. Handlers of workers keep a fifth of the pool free for other calls. The option has no effect on
-    /// an application's pool.
+    /// The engine opens up to two more connections: one for `LISTEN`, and one reserved for
+    /// heartbeats, the scheduler and sending notifications. Worker handlers leave a fifth of the
+    /// pool free for other calls.
+    ///
+    /// This has no effect with [`PostgresOptions::over_pool`].
+    #[doc(alias = "max_connections", alias = "pool_size")]
     pub fn pool(mut self, max_connections: u32) -> Self {
         self.pool = max_connections.max(1);
         self
     }
 
-    /// Sets the time limit to get a connection from the pool, to connect, and to start listening;
-    /// the default is 10 seconds. Afterwards the operation fails with a transient error.
+    /// Sets the timeout for acquiring a pooled connection, connecting, and starting to listen. The
+    /// default is 10 seconds. A timeout is reported as a transient error.
     ///
-    /// It also limits each answer to the listening session. That limit follows the time it took to
-    /// connect and is at least 1.5 seconds.
+    /// This also caps the listener's response timeout, which adapts to how long connecting took but
+    /// is never less than 1.5 seconds.
+    #[doc(alias = "connect_timeout")]
     pub fn acquire_timeout(mut self, timeout: Duration) -> Self {
         self.acquire_timeout = timeout.min(LONGEST_WAIT);
         self
     }
 
-    /// Sets the time limit for an operation, and for the begin and the end of a transaction; the
-    /// default is 30 seconds. Afterwards it fails with a transient error, and the server is asked
-    /// to cancel its statement. The operation may still have taken effect.
+    /// Sets the timeout for each operation, including beginning and ending a transaction. The
+    /// default is 30 seconds.
     ///
-    /// In a [`Tx`](alkstore::Tx) it also sets `lock_timeout`, a little shorter, which applies to
-    /// business SQL too. If an operation times out in a transaction that the application began,
-    /// roll the transaction back.
+    /// On timeout, the call returns a transient error and the engine asks the server to cancel the
+    /// statement. The operation may still have taken effect. If it was part of a transaction that
+    /// you began, roll that transaction back.
+    ///
+    /// A [`Tx`](alkstore::Tx) also gets a slightly shorter `lock_timeout`, which applies to your
+    /// own queries too.
     pub fn operation_timeout(mut self, timeout: Duration) -> Self {
         self.operation_timeout = timeout.min(LONGEST_WAIT);
         self
     }
 
-    /// Sets the interval at which subscriptions read again in case a wake was lost; the default is
-    /// 5 seconds, the minimum 5 milliseconds. Without a listening session, it is the interval at
-    /// which all receivers are woken. If a pooler prevents listening, the default is 250 milliseconds.
+    /// Sets how often subscriptions poll in case a notification was lost.
+    ///
+    /// The default is 5 seconds, or 250 milliseconds if a pooler prevents listening. The minimum is
+    /// 5 milliseconds. When the store doesn't use `LISTEN`, all receivers are woken at this
+    /// interval.
+    #[doc(alias = "poll_interval")]
     pub fn reread_interval(mut self, interval: Duration) -> Self {
         self.reread_interval = Some(interval.clamp(MIN_REREAD_INTERVAL, LONGEST_WAIT));
         self
     }
 
-    /// Sets the interval at which the listening session is checked; the default is 5 seconds, the
-    /// minimum 50 milliseconds. A connection that is lost without a notice is detected within this
-    /// time plus the limit for an answer, see [`PostgresOptions::acquire_timeout`].
+    /// Sets how often the listener checks its connection. The default is 5 seconds and the minimum
+    /// is 50 milliseconds.
+    ///
+    /// A silently dropped connection is detected within this interval plus the response timeout
+    /// described under [`PostgresOptions::acquire_timeout`].
+    #[doc(alias = "keepalive")]
     pub fn probe_interval(mut self, interval: Duration) -> Self {
         self.probe_interval = interval.clamp(MIN_PROBE_INTERVAL, LONGEST_WAIT);
         self
     }
 
-    /// Sets the shortest time between two `NOTIFY` of this process for the same queue, stream or
-    /// schedules, outside of transactions; the default is 5 milliseconds. Receivers of this process
-    /// are woken without this delay.
+    /// Sets the minimum time between this process's notifications about the same queue or stream,
+    /// or about schedule changes. The default is 5 milliseconds.
+    ///
+    /// This only applies outside transactions, and doesn't delay receivers in the same process.
     pub fn wake_debounce(mut self, interval: Duration) -> Self {
         self.wake_debounce = interval.min(LONGEST_WAIT);
         self
     }
 
-    /// Sets a URL for the listening session only. Use it if the other URL leads to a pooler that
-    /// does not support `LISTEN`.
+    /// Sets a separate URL for the `LISTEN` connection. Use this if the main URL points to a pooler
+    /// that doesn't support `LISTEN`.
     pub fn listener_url(mut self, url: &str) -> Self {
         self.listener_url = Some(ListenerUrl(url.to_owned()));
         self
     }
 
-    /// Sets a function that refreshes the connect options before each new connection, for passwords
-    /// that change or expire while the process runs.
+    /// Sets a callback that updates the connect options before each new connection. Use this for
+    /// passwords that rotate or expire while the process runs.
     ///
-    /// `refresh` gets the options of the URL and returns them with its changes. It has the time of
-    /// [`PostgresOptions::acquire_timeout`]. If it fails, so does the operation, with a transient
-    /// error; the listening session retries.
+    /// `refresh` receives the options parsed from the URL and returns the ones to use. If it fails
+    /// or exceeds [`PostgresOptions::acquire_timeout`], the operation that needed the connection
+    /// fails with a transient error. The listener keeps retrying.
     ///
-    /// It has no effect over an application's pool. There the listening session uses the current
-    /// options of the pool, see [`sqlx::Pool::set_connect_options`].
+    /// With [`PostgresOptions::over_pool`], use [`sqlx::Pool::set_connect_options`] instead. The
+    /// listener then follows the pool's current options, and `refresh` is only used for a
+    /// [`PostgresOptions::listener_url`].
     ///
     /// ```no_run
     /// use alkstore_postgres::PostgresOptions;
@@ -224,29 +242,32 @@ impl PostgresOptions {
         self
     }
 
-    /// Enables the listening session; it is enabled by default. Without it, wakes of other
-    /// processes and of transactions that the application began arrive at the [re-read
-    /// interval](PostgresOptions::reread_interval).
+    /// Sets whether the engine opens a connection for `LISTEN`. The default is `true`.
+    ///
+    /// Without it, changes made by other processes, or in transactions begun outside the store, are
+    /// only noticed at the next [poll](PostgresOptions::reread_interval).
     pub fn listen(mut self, listen: bool) -> Self {
         self.listen = listen;
         self
     }
 
-    /// Enables prepared statements and other state that sessions keep. By default they are used unless the
-    /// engine finds a pooler in transaction mode. Disable them for one that it does not recognize. Each
-    /// operation then takes more round trips.
+    /// Sets whether the engine may use prepared statements and other session state.
+    ///
+    /// By default it does, unless it detects a pooler in transaction mode. Pass `false` if your
+    /// pooler isn't detected. Each operation then takes more round trips.
     pub fn statement_cache(mut self, keep: bool) -> Self {
         self.statement_cache = keep;
         self
     }
 
-    /// Sets the clock of a test, stopped or running, in place of the server's.
+    /// Replaces the server's clock with a test clock, which can be stopped or running.
     pub fn clock(mut self, clock: &Clock) -> Self {
         self.clock = clock.clone();
         self
     }
 
-    /// Adds seconds to the server's clock, for tests. It replaces [`PostgresOptions::clock`].
+    /// Adds an offset in seconds to the server's clock, for tests. This overrides an earlier call
+    /// to [`PostgresOptions::clock`].
     pub fn clock_offset(mut self, seconds: Arc<AtomicI64>) -> Self {
         self.clock = Clock::from_offset(seconds);
         self

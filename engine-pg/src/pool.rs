@@ -1,8 +1,18 @@
-//! The connections that statements run on.
+//! The connection pool.
 //!
-//! The driver's pool pings a connection each time it is returned, which costs a round trip. This
-//! pool tracks the state of each connection instead, and closes one whose last statement did not
-//! finish. See [`Checkout`].
+//! sqlx's pool pings every returned connection, which costs a round trip. This pool avoids the ping
+//! by tracking whether each connection's last statement finished. It can also wrap an application's
+//! sqlx pool. In both cases, one extra *reserved* connection keeps heartbeats flowing when
+//! transactions occupy all the others.
+//!
+//! # Invariants
+//!
+//! - A connection with an unfinished statement or transaction is never reused; see [`Checkout`].
+//! - An abandoned statement keeps its pool slot until it ends or cleanup times out; see [`cancel`].
+//! - The engine's connections are reused on the runtime that created them; see [`route`]. The one
+//!   exception is [`Pool::borrow_idle`], which first checks that the connection responds.
+//!
+//! See `docs/decisions/postgres-connections.md`.
 
 mod acquire;
 mod cancel;
@@ -33,7 +43,6 @@ pub(crate) use session::Connector;
 /// Time limit for closing a connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A bounded number of connections.
 #[derive(Debug)]
 pub(crate) struct Pool {
     source: Source,
@@ -44,19 +53,20 @@ pub(crate) struct Pool {
     /// Notified when a connection is returned.
     returned: Notify,
     pub(crate) background: Background,
-    /// One more connection, for the background runtime. `None` in the reserve itself.
+    /// A nested pool that holds the reserved connection. `None` in that nested pool.
     reserve: Option<Arc<Self>>,
     /// Number of running statements that may wait for a lock.
     lock_waits: AtomicUsize,
-    /// Each connection that runs a single statement holds a reference to the first, each `Tx` to the second.
+    /// Counts running auto-commit statements, each of which holds a clone.
     pub(crate) statements: Arc<()>,
+    /// Counts open `Tx`s in the same way.
     pub(crate) transactions: Arc<()>,
 }
 
 /// Source of the pool's connections.
 #[derive(Debug)]
 pub(crate) enum Source {
-    /// Made by the engine, with the maximum number of them.
+    /// The engine opens its own connections, up to the given number.
     Own(Arc<Connector>, usize),
     /// The application's pool.
     Shared(PgPool),
@@ -70,7 +80,7 @@ impl Pool {
     ) -> Arc<Self> {
         let reserved = match &source {
             Source::Own(connector, _) => Source::Own(Arc::clone(connector), 1),
-            // The copy has the hooks with which the application sets up its sessions.
+            // Cloning the options preserves the application's session setup hooks.
             Source::Shared(pool) => {
                 let options = pool.options().clone().min_connections(0).max_connections(1);
                 Source::Shared(options.connect_lazy_with(pool.connect_options().as_ref().clone()))
@@ -108,8 +118,8 @@ impl Pool {
         })
     }
 
-    /// Returns SQL that follows the end of a transaction in the same message and resets the
-    /// session. The sessions of an application's pool are left alone.
+    /// Returns SQL to append to `COMMIT` or `ROLLBACK` to reset the session. It is empty for an
+    /// application's pool.
     pub(crate) fn reset(&self) -> Cow<'static, str> {
         match &self.source {
             Source::Own(connector, _) => connector.reset(),
@@ -131,15 +141,15 @@ impl Pool {
         }
     }
 
-    /// Counts a statement that may wait for a lock. Returns `None` if three quarters of the pool
-    /// already do: then the statement must give up soon and leave its connection to others.
+    /// Registers a statement that may wait for a lock. Returns `None` if such statements already
+    /// fill three quarters of the pool, in which case the caller must use a short lock timeout.
     pub(crate) fn count_lock_wait(self: &Arc<Self>) -> Option<LockWait> {
         let max = self.max_connections - self.max_connections.div_ceil(4);
         let counted = LockWait(Arc::clone(self));
         (self.lock_waits.fetch_add(1, Ordering::AcqRel) < max).then_some(counted)
     }
 
-    /// Returns the numbers of connections.
+    /// Returns the pool's usage and limit, for statistics.
     pub(crate) fn facts(&self) -> BTreeMap<&'static str, i64> {
         let number = |connections| i64::try_from(connections).unwrap_or(i64::MAX);
         [
@@ -149,7 +159,7 @@ impl Pool {
         .into()
     }
 
-    /// Has the pool check the sessions that were made before a server was found read-only.
+    /// Records a read-only error, so that existing sessions are checked before they are reused.
     pub(crate) fn suspect_read_only(&self) {
         locked(&self.idle).suspect_read_only();
         self.reserve

@@ -1,8 +1,14 @@
-//! Detection of a pooler between the engine and the server.
+//! Detecting a connection pooler such as PgBouncer.
 //!
-//! Until it is known what is there, each statement is a single message or part of a transaction. The driver
-//! sends Parse and Bind apart, and a pooler may pass them to different sessions. The Bind would then execute
-//! the statement of another client.
+//! Behind a transaction pooler, `LISTEN` doesn't work and every statement needs an explicit
+//! transaction with local settings. That costs extra round trips, so we detect poolers on open
+//! instead of always assuming one.
+//!
+//! Until detection has finished, every statement must be a single protocol message or run inside a
+//! transaction. sqlx sends Parse and Bind separately. If a pooler routed them to different
+//! sessions, the Bind could execute another client's statement.
+//!
+//! See "Poolers" in `docs/decisions/postgres-connections.md`.
 
 use std::time::Duration;
 
@@ -11,30 +17,31 @@ use tokio::time::timeout;
 
 use crate::pool::Connector;
 
-/// Time limit for finding out whether sessions are shared. Without an answer they count as shared.
+/// If the second connection doesn't respond within this time, sessions are assumed to be shared.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The connections that ask for their server process, in order. Whichever free process a pooler picks, the
-/// newest or the oldest, some of the answers differ from those of two sessions.
+/// The order in which two connections query their backend pid. The pattern exposes sharing whether
+/// the pooler picks its newest or its oldest free backend.
 const PROBES: [usize; 12] = [0, 0, 1, 1, 0, 1, 0, 0, 0, 1, 1, 0];
 
-/// Maximum number of the application's types that a connection learns in advance.
+/// Maximum number of application types that [`learn_types`] preloads.
 const MAX_TYPES: usize = 500;
 
-/// The relation of connections to the server's sessions.
+/// How client connections map to server sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sessions {
     /// Each connection has a session of its own, directly or through a pooler.
     Own,
-    /// Each transaction may run in another session, between those of other clients.
+    /// Each transaction may run in a different session, which other clients use too.
     Shared {
-        /// The pooler prepares a client's statements in each session, as PgBouncer can from 1.21 on.
+        /// Whether the pooler supports prepared statements, as PgBouncer 1.21 and later can.
         keeps_statements: bool,
     },
 }
 
 impl Sessions {
-    /// Finds out what a connection leads to. `others` makes a second one if there is a pooler.
+    /// Detects whether `connection` shares its session. Unless it is a direct connection, this
+    /// opens a second one with `others`.
     pub(crate) async fn detect(
         connection: &mut PgConnection,
         others: &Connector,
@@ -57,14 +64,15 @@ impl Sessions {
     }
 }
 
-/// Returns `true` if the server got the driver's own startup message. A pooler sends these settings by `SET`.
+/// Returns whether the server received sqlx's startup message directly. A pooler applies these
+/// settings with `SET`, which changes their `source`.
 async fn is_direct(connection: &mut PgConnection) -> sqlx::Result<bool> {
     let text = "SELECT bool_and(source = 'client') FROM pg_settings
         WHERE name IN ('DateStyle', 'client_encoding', 'application_name') AND setting <> ''";
     sqlx::raw_sql(text).fetch_one(connection).await?.try_get(0)
 }
 
-/// Returns `true` if two connections each stay in one session, in which no other client runs anything.
+/// Returns whether two connections each keep their own backend, with no other client using it.
 async fn has_own_session(first: &mut PgConnection, others: &Connector) -> sqlx::Result<bool> {
     let Ok(mut second) = others.connect(PROBE_TIMEOUT).await else {
         return Ok(false);
@@ -91,12 +99,13 @@ async fn has_own_session(first: &mut PgConnection, others: &Connector) -> sqlx::
     Ok(true)
 }
 
-/// Returns `true` if the pooler gives prepared statements names of its own. It leaves none of the driver's.
+/// Returns whether the pooler manages prepared statements, which shows in it renaming them. The
+/// test statement is deallocated afterwards.
 async fn keeps_statements(connection: &mut PgConnection) -> sqlx::Result<bool> {
     let text = "SELECT EXISTS (SELECT FROM pg_prepared_statements
         WHERE statement = current_query() AND name NOT LIKE 'sqlx%')";
     connection.execute("BEGIN").await?;
-    // It fails if another client has left a statement of the same name.
+    // This fails if another client left a prepared statement with the same name in the session.
     let renames = sqlx::query_scalar(text)
         .fetch_one(&mut *connection)
         .await
@@ -106,8 +115,10 @@ async fn keeps_statements(connection: &mut PgConnection) -> sqlx::Result<bool> {
     Ok(renames)
 }
 
-/// Has the driver look up the application's enums, domains and other types. Without a statement cache, the
-/// lookup at their first use would replace the statement that needs them.
+/// Preloads the application's enums, domains and other custom types into sqlx's type cache.
+///
+/// Without a statement cache, queries use the unnamed prepared statement. Looking a type up on
+/// first use would overwrite the very query that needs it.
 pub(crate) async fn learn_types(connection: &mut PgConnection) -> sqlx::Result<()> {
     let text = format!(
         "BEGIN;
@@ -123,7 +134,7 @@ pub(crate) async fn learn_types(connection: &mut PgConnection) -> sqlx::Result<(
         .fetch_one(&mut *connection)
         .await?;
     if let Some(text) = row.try_get::<Option<String>, _>(0)? {
-        // A type that the driver cannot describe is of no use to the application either.
+        // Ignore errors: the application can't use a type that sqlx can't describe anyway.
         sqlx::query(AssertSqlSafe(text))
             .persistent(false)
             .execute(&mut *connection)

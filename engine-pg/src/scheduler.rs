@@ -1,4 +1,6 @@
-//! Schedules in SQL.
+//! Storing schedules and advancing their ticks, which identifiers call *boundaries*.
+//!
+//! The scheduler loop is in core. See `docs/decisions/scheduler.md`.
 
 pub(crate) mod row;
 
@@ -21,7 +23,6 @@ use crate::sql::{
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 use row::{COLUMNS, FIRED};
 
-/// The statements of this mechanism.
 #[derive(Debug)]
 pub(crate) struct Statements {
     upsert: Statement,
@@ -57,8 +58,8 @@ impl Statements {
     }
 }
 
-/// Inserts or replaces the schedule `$2` with the interval `$3` and the spec `$4`. The next
-/// boundary is kept if the spec is the same and the boundary is at most one interval away.
+/// Inserts or replaces schedule `$2`, with interval `$3` and spec `$4`. Keeps the next tick if the
+/// spec is unchanged and the tick is at most one interval away.
 fn upsert(schema: &str, channel: &str) -> Statement {
     let next_at = saturating_add(SAME_NOW, "$3");
     let notify = notify_all(channel, "$5::text[]");
@@ -86,8 +87,8 @@ fn upsert(schema: &str, channel: &str) -> Statement {
     Statement::waiting("storing a schedule", text)
 }
 
-/// Reads the server's time, the earliest boundary and up to `$2` due schedules. Without a due one
-/// it returns one row.
+/// Reads the server's time, the earliest tick and up to `$2` due interval schedules. If none is
+/// due, it still returns one row with the times.
 fn snapshot(schema: &str, lock: &str) -> String {
     format!(
         "WITH clock AS MATERIALIZED (SELECT {NOW} AS now, {SUBSEC_US} AS subsec_us),
@@ -105,7 +106,7 @@ fn snapshot(schema: &str, lock: &str) -> String {
     )
 }
 
-/// Reads the server's time and the earliest boundary of each kind.
+/// Reads the server's time and the earliest interval and cron ticks.
 fn outlook(schema: &str) -> String {
     let cron = row::cron_outlook(schema);
     format!(
@@ -115,8 +116,8 @@ fn outlook(schema: &str) -> String {
     )
 }
 
-/// Resets boundaries that are more than one interval away, as a clock that ran ahead leaves them.
-/// It skips locked schedules: another operation is setting their boundary.
+/// Resets ticks that are more than one interval away, as happens after the clock ran ahead. Skips
+/// locked schedules, because another operation is already setting their next tick.
 fn reset(schema: &str) -> Statement {
     let one_away = add_duration("clock.now", "schedules.interval_s");
     let text = format!(
@@ -134,8 +135,8 @@ fn reset(schema: &str) -> Statement {
     Statement::new("resetting distant boundaries", text)
 }
 
-/// Moves the schedules `$1` from the boundaries `$2` to `$3`. Returns the position of each moved
-/// one.
+/// Advances each schedule in `$1` to its tick in `$3`, provided that its stored tick still matches
+/// `$2`. This keeps a tick from firing twice. Returns the 1-based positions of those advanced.
 fn advance(schema: &str) -> Statement {
     let wait = set_lock_timeout(4);
     let text = format!(
@@ -292,7 +293,7 @@ impl Schedules for Postgres {
 }
 
 impl Postgres {
-    /// Returns the times of a snapshot, and its due schedules.
+    /// Returns the due interval schedules, and a snapshot with only its times filled in.
     async fn read_due(
         &self,
         scope: Scope<'_>,

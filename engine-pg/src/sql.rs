@@ -1,4 +1,4 @@
-//! SQL expressions that statements share, and functions that read their rows.
+//! Shared SQL fragments and helpers for decoding rows.
 
 use alkstore::Result;
 use alkstore::engine::Results;
@@ -10,33 +10,33 @@ use crate::error::failed;
 
 const READING: &str = "reading the server's answer";
 
-/// The greatest and the least `bigint`.
+/// The bounds of `bigint`.
 pub(crate) const MAX: &str = "9223372036854775807";
 pub(crate) const MIN: &str = "(-9223372036854775808)::bigint";
 
-/// Maximum clock offset: its sum with the time does not overflow, so statements need not check it.
+/// Caps the clock offset, so that statements can add it to the time without checking for overflow.
 pub(crate) const MAX_CLOCK_OFFSET: i64 = i64::MAX - (1 << 40);
 
 /// The server's time in unix seconds at the start of the statement, plus the clock offset `$1`.
 pub(crate) const NOW: &str = "(floor(date_part('epoch', statement_timestamp()))::bigint \
      + $1::bigint)";
 
-/// The server's time at evaluation, plus the clock offset `$1`. For use after a wait for a lock.
+/// Like [`NOW`], but read when the expression is evaluated. Use this after waiting for a lock.
 pub(crate) const CLOCK: &str = "(floor(date_part('epoch', clock_timestamp()))::bigint \
      + $1::bigint)";
 
-/// The same with its fraction.
+/// Like [`CLOCK`], with fractional seconds.
 pub(crate) const EXACT_CLOCK: &str = "extract(epoch FROM clock_timestamp()) + $1::bigint";
 
-/// Microseconds since the second of [`NOW`] began.
+/// The fraction of a second that [`NOW`] drops, in microseconds.
 pub(crate) const SUBSEC_US: &str =
     "date_part('microseconds', statement_timestamp())::bigint % 1000000";
 
-/// A subquery that computes [`NOW`] once, and its value.
+/// A CTE that evaluates [`NOW`] once. [`SAME_NOW`] reads its value.
 pub(crate) const READ_NOW: &str = formatcp!("clock AS MATERIALIZED (SELECT {NOW} AS now)");
 pub(crate) const SAME_NOW: &str = "(SELECT now FROM clock)";
 
-/// The sum of two numbers. It saturates.
+/// SQL for saturating `bigint` addition.
 pub(crate) fn saturating_add(a: &str, b: &str) -> String {
     format!(
         "CASE WHEN {b} > 0 AND {a} > {MAX} - {b} THEN {MAX} \
@@ -44,8 +44,8 @@ pub(crate) fn saturating_add(a: &str, b: &str) -> String {
     )
 }
 
-/// Selects `rows` up to the one at which the sum of `size` reaches `bytes`. The server knows the lengths of
-/// values without fetching them.
+/// Selects `rows` up to and including the one at which the running total of `size` reaches `bytes`.
+/// Postgres can get a value's length without fetching the value.
 pub(crate) fn within_bytes(rows: &str, order: &str, size: &str, bytes: &str) -> String {
     format!(
         "SELECT * FROM (
@@ -57,17 +57,17 @@ pub(crate) fn within_bytes(rows: &str, order: &str, size: &str, bytes: &str) -> 
     )
 }
 
-/// The sum of a time and a duration that is not negative. It saturates, and is shorter than
-/// [`saturating_add`].
+/// A shorter form of [`saturating_add`] that requires a non-negative `duration`.
 pub(crate) fn add_duration(time: &str, duration: &str) -> String {
     format!("({time} + least({duration}, {MAX} - greatest({time}, 0)))")
 }
 
-/// A condition that is always true and sets `lock_timeout` for the transaction, to the argument's
-/// milliseconds unless that is 0.
+/// An always-true SQL condition that sets the transaction's `lock_timeout` without an extra round
+/// trip. `argument` is the number of the parameter that holds the timeout in milliseconds. A
+/// timeout of 0 keeps the current setting.
 ///
-/// It takes effect only if it is evaluated before a row is locked, as a condition on the rows to
-/// lock or insert is.
+/// It must be evaluated before any row is locked, so put it in the `WHERE` clause that selects the
+/// rows to lock or insert.
 pub(crate) fn set_lock_timeout(argument: usize) -> String {
     format!(
         "(SELECT CASE WHEN ${argument}::bigint > 0 \
@@ -75,29 +75,29 @@ pub(crate) fn set_lock_timeout(argument: usize) -> String {
     )
 }
 
-/// Returns the names in a list of columns.
+/// Splits a comma-separated list of columns.
 pub(crate) fn names(columns: &str) -> impl Iterator<Item = &str> {
     columns.split(',').map(str::trim)
 }
 
-/// Returns one parameter for each of the columns, from the number `first` on.
+/// Returns one placeholder per column, numbered from `first`.
 pub(crate) fn parameters(first: usize, columns: &str) -> String {
     let parameters = (first..).zip(names(columns)).map(|(n, _)| format!("${n}"));
     Vec::from_iter(parameters).join(", ")
 }
 
-/// Returns the assignments of an upsert that replace the columns.
+/// Returns `column = excluded.column` for each column, for use in an upsert.
 pub(crate) fn replacing(columns: &str) -> String {
     let assignments = names(columns).map(|name| format!("{name} = excluded.{name}"));
     Vec::from_iter(assignments).join(", ")
 }
 
-/// Quotes a name.
+/// Quotes an identifier.
 pub(crate) fn identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// Quotes a text. The result is right under any `standard_conforming_strings`.
+/// Quotes a string literal, correctly for either value of `standard_conforming_strings`.
 pub(crate) fn literal(text: &str) -> String {
     let text = text.replace('\'', "''");
     if text.contains('\\') {
@@ -116,8 +116,7 @@ where
     value.map_err(|error| failed(READING, error))
 }
 
-/// Reads the columns of a row by their names. In the order of the statement, each column is found
-/// without a search.
+/// Reads a row's columns by name, avoiding the name lookup when they are read in order.
 pub(crate) struct Columns<'r> {
     row: &'r PgRow,
     next: usize,
@@ -143,12 +142,11 @@ impl<'r> Columns<'r> {
     }
 }
 
-/// Reads a count.
 pub(crate) fn count(row: &PgRow, column: &str) -> Result<u64> {
     get(row, column).map(|count: i64| u64::try_from(count).unwrap_or(0))
 }
 
-/// Reads which of `len` items a statement changed, from the positions in the column `ordinal`.
+/// Returns which of `len` items a statement changed, given their 1-based positions in `ordinal`.
 pub(crate) fn changed(rows: &[PgRow], len: usize) -> Result<Results<bool>> {
     let mut changed = Results::from_elem(false, len);
     for row in rows {

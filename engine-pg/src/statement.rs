@@ -1,4 +1,4 @@
-//! Statements of the engine, and their arguments.
+//! SQL statements, their execution flags and their arguments.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use sqlx::error::BoxDynError;
 use sqlx::postgres::PgArguments;
 use sqlx::{PgConnection, Type};
 
-/// The transaction that a statement runs in.
+/// Whether a statement auto-commits or runs in the caller's transaction.
 pub(crate) type Scope<'c> = alkstore::engine::Scope<'c, PgConnection>;
 
-/// Returns the same scope for one of several statements.
+/// Reborrows a scope so that it can be used for several statements.
 pub(crate) fn reborrow<'c>(scope: &'c mut Scope<'_>) -> Scope<'c> {
     match scope {
         Scope::AutoCommit => Scope::AutoCommit,
@@ -19,21 +19,21 @@ pub(crate) fn reborrow<'c>(scope: &'c mut Scope<'_>) -> Scope<'c> {
     }
 }
 
-/// A statement, with the schema's name in its text.
+/// A statement's SQL, with the schema name filled in, and flags for how to execute it.
 #[derive(Clone)]
 pub(crate) struct Statement {
     pub(crate) text: Arc<str>,
     /// Name of the operation for error messages, such as `claiming`.
     pub(crate) operation: &'static str,
     pub(crate) reads_only: bool,
-    /// The last argument is that of [`set_lock_timeout`](crate::sql::set_lock_timeout).
+    /// Whether the last parameter is for [`set_lock_timeout`](crate::sql::set_lock_timeout).
     pub(crate) waits: bool,
     pub(crate) is_upkeep: bool,
     pub(crate) is_replanned: bool,
 }
 
 impl Statement {
-    /// Creates a statement that writes and waits for no row.
+    /// Creates a write statement that doesn't set its own lock timeout.
     pub(crate) fn new(operation: &'static str, text: String) -> Self {
         Self {
             text: text.into(),
@@ -45,7 +45,8 @@ impl Statement {
         }
     }
 
-    /// Marks the statement as upkeep of leases, which never waits behind transactions for a connection.
+    /// Lets the statement use the reserved connection when transactions fill the pool, as lease
+    /// operations must.
     pub(crate) fn upkeep(self) -> Self {
         Self {
             is_upkeep: true,
@@ -53,8 +54,11 @@ impl Statement {
         }
     }
 
-    /// Has a transaction plan the statement at each call, which costs a round trip. It has the application's planner
-    /// settings, so a plan from when a table was empty would read all of it. Frequent statements are functions instead.
+    /// Plans the statement on every call inside a transaction, at the cost of a round trip.
+    ///
+    /// Transactions use the application's planner settings, under which a plan cached for an empty
+    /// table could later scan all of it. Frequent statements avoid the cost by calling a SQL
+    /// function with its own settings instead.
     pub(crate) fn replanned(self) -> Self {
         Self {
             is_replanned: true,
@@ -70,8 +74,8 @@ impl Statement {
         }
     }
 
-    /// Creates a statement that may wait for a row lock. The caller leaves out its last argument,
-    /// the lock timeout.
+    /// Creates a statement that may wait for a row lock. Its last parameter must be the lock
+    /// timeout, which is bound automatically.
     pub(crate) fn waiting(operation: &'static str, text: String) -> Self {
         Self {
             waits: true,
@@ -86,7 +90,7 @@ impl fmt::Debug for Statement {
     }
 }
 
-/// Builds [`Arguments`]. Others may stand before a semicolon, such as those with the clock offset.
+/// Builds [`Arguments`] from a list of values. `arguments![existing; a, b]` appends to `existing`.
 macro_rules! arguments {
     ($before:expr; $($value:expr),* $(,)?) => { $before$(.add($value))* };
     ($($value:expr),* $(,)?) => { $crate::statement::Arguments::default()$(.add($value))* };

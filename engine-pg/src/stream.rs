@@ -1,4 +1,10 @@
-//! Streams in SQL.
+//! Event streams and consumer offsets.
+//!
+//! There are two ways to write an event. A *publish* locks the stream and assigns an offset
+//! immediately; despite the name, it is implemented in [`append`]. The public API's *append* takes
+//! no lock and gets its offset later; see [`staged`].
+//!
+//! See `docs/decisions/postgres-offsets.md`.
 
 mod append;
 mod consumer;
@@ -16,7 +22,6 @@ use append::Appends;
 use read::{Range, Reads};
 use staged::{Moved, Staging, may_have_staged};
 
-/// The statements of this mechanism.
 #[derive(Debug)]
 pub(crate) struct Statements {
     appends: Appends,
@@ -50,7 +55,7 @@ impl Statements {
     }
 }
 
-/// Fills in the parts that `schema/functions.sql` shares with the statements of streams.
+/// Fills in the placeholders in `schema/functions.sql` for SQL shared with this module.
 pub(crate) fn complete_functions(sql: &str) -> String {
     let read = read::select("{schema}", "wanted", "after", "max_rows");
     let take = append::take_offsets("{schema}", "wanted", "events", "guarded");
@@ -58,8 +63,10 @@ pub(crate) fn complete_functions(sql: &str) -> String {
         .replace("{take_offsets}", &take)
 }
 
-/// Selects a column of a stream. It finds the current version of the row first, before those that are kept
-/// for old snapshots.
+/// Selects a column from a stream's row.
+///
+/// Every publish updates that row, so dead versions pile up while an old snapshot is held.
+/// Searching by descending `generation` finds the current version without visiting them all.
 fn newest(schema: &str, column: &str, name: &str) -> String {
     format!(
         "SELECT {column} FROM {schema}.streams
@@ -81,9 +88,11 @@ fn save(schema: &str) -> Statement {
     Statement::waiting("saving an offset", text)
 }
 
-/// Runs one step of a trim of the stream `$1`: deletes events after the offset `$2`, up to and
-/// including `$3`. Returns their number, the last offset, and whether more may be left. With `$4` it
-/// does nothing and returns no row if the trim reaches staged events.
+/// Deletes one chunk of events from stream `$1`, with offsets above `$2` and at most `$3`. Returns
+/// the count, the last offset and whether more may remain.
+///
+/// If `$4` is true and the range reaches staged events, it deletes nothing and returns no row, so
+/// that the caller can move them first.
 fn trim(schema: &str) -> Statement {
     let id = newest(schema, "id", "$1");
     let (head, staged) = (newest(schema, "head", "$1"), may_have_staged(schema, "$1"));

@@ -1,4 +1,4 @@
-//! Reading and writing everything that is stored, in SQL.
+//! Exporting and importing a store's contents.
 
 mod entry;
 mod statements;
@@ -55,7 +55,7 @@ impl Transfer for Postgres {
     }
 
     fn imports(&self, _: &Record) -> bool {
-        // The import fails for a kind that it does not know.
+        // Unknown kinds of record are rejected by `import` itself.
         true
     }
 
@@ -76,7 +76,7 @@ impl Transfer for Postgres {
     }
 }
 
-/// Returns the entries of the records of one kind.
+/// Collects the contents of all records of the given variant.
 macro_rules! entries {
     ($records:ident, $kind:ident) => {{
         let entry = |record| match record {
@@ -164,7 +164,7 @@ impl Postgres {
             }
             [Record::Signal(_), ..] => {
                 let mut signals = Vec::from_iter(entries!(records, Signal).into_iter().cloned());
-                // New signals draw their numbers from the ids of jobs.
+                // Signal numbers come from the job id sequence, so advance it past them.
                 let last = signals.iter().map(|signal| signal.number).max();
                 self.pass_ids(scope, last.unwrap_or(0), 0).await?;
                 let values = Vec::from_iter(
@@ -241,14 +241,14 @@ impl Postgres {
         }
     }
 
-    /// Makes new job ids and lock tokens greater than these.
+    /// Ensures that future job ids and lock tokens are greater than the given values.
     async fn pass_ids(&self, scope: &mut Scope<'_>, job: i64, lock_token: i64) -> Result<()> {
         let set = &self.inner().statements.transfer.set_last_ids;
         let ids = [LastIds { job, lock_token }];
         self.import_entries(scope, set, &ids, &[]).await
     }
 
-    /// Runs a statement on entries, which the server reads as JSON, and their payloads.
+    /// Runs an import statement with `entries` as JSON in `$1` and `payloads` in `$2`.
     async fn import_entries(
         &self,
         scope: &mut Scope<'_>,
@@ -264,7 +264,7 @@ impl Postgres {
     }
 }
 
-/// Returns the state that stands for the table of a job.
+/// Identifies the table that a job belongs in. `Pending` stands for all live jobs.
 fn table_of(record: &Record) -> Option<JobState> {
     job_of(record).map(|job| match job.state {
         JobState::Dead | JobState::Done => job.state,

@@ -1,4 +1,14 @@
-//! Transactions that the engine begins.
+//! Transactions begun by the engine.
+//!
+//! The application runs its own SQL in these transactions and can drop them at any point. That must
+//! neither lose writes silently nor affect the connection's next user:
+//!
+//! - Commit fails if the transaction was aborted or ended by SQL; see [`CHECK_OPEN`] and [`GUARD`].
+//! - Once started, a begin, commit or rollback runs to completion even if its future is dropped.
+//! - A dropped transaction is rolled back in the background. If that fails, its connection is
+//!   closed.
+//!
+//! See `docs/decisions/postgres-connections.md`.
 
 pub(crate) mod last_writes;
 
@@ -18,40 +28,44 @@ use crate::error::{self, failed, is_lost};
 use crate::pool::{CANCEL_AFTER, Checkout, MAX_PENDING_ERRORS, Process, Route, drained};
 use crate::pooler::Sessions;
 
-/// Begins a transaction at the isolation that the engine needs: each statement sees what was
-/// committed before it, and a row as it is once it is locked. The server's default may differ.
+/// Sets the isolation level explicitly, because the server's default may differ. The engine needs
+/// each statement to see all earlier commits, and the latest version of any row that it locks.
 pub(crate) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 
-/// Follows [`BEGIN`] on the engine's own sessions. The session is read-only until its reset, except
-/// for the transaction that this begins. If SQL of the application ends the transaction, later
-/// writes on the connection fail instead of committing by themselves.
+/// Appended to [`BEGIN`] on the engine's dedicated sessions. If the application's SQL ends the
+/// transaction, this makes later writes fail instead of auto-committing.
+///
+/// It commits a read-only default, which lasts until the session is reset, and chains a new
+/// transaction that is still writable.
 pub(crate) const GUARD: &str = "; SET default_transaction_read_only = on; COMMIT AND CHAIN";
 
-/// Fails outside of a transaction and in a failed one. A `COMMIT` returns no error in either case.
+/// Fails if the transaction has ended or was aborted. `COMMIT` reports no error in either case.
 const CHECK_OPEN: &str = "SAVEPOINT alkstore_commit";
 
 const BEGINNING: &str = "beginning a transaction";
 const COMMITTING: &str = "committing a transaction";
 const ROLLING_BACK: &str = "rolling back a transaction";
 
-/// Time limit for the rollback of a dropped transaction. After it the connection is closed.
+/// Timeout for rolling back a dropped transaction, after which its connection is closed.
 const DROP_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Manager = <sqlx::Postgres as sqlx::Database>::TransactionManager;
 
-/// Returns the error that says so if no transaction is open on the connection.
+/// Returns the server's "no active transaction" error if the transaction has ended.
 pub(crate) async fn ended(connection: &mut PgConnection) -> Option<sqlx::Error> {
     let checked = connection.execute(CHECK_OPEN).await;
     checked.err().filter(error::is_no_transaction)
 }
 
-/// Makes a transaction of [`PostgresTx::begin`] as new.
+/// Rolls back and restarts a transaction from [`PostgresTx::begin`], so that it has run no queries
+/// and its isolation level can still be set.
 pub(crate) async fn restart(connection: &mut PgConnection, settings: &Settings) -> Result<()> {
     let set = settings
         .begin
         .find("; SET LOCAL")
         .map_or("", |at| &settings.begin[at..]);
-    // Then it has had a query anyway, and a cancel knows it by its start.
+    // Behind a pooler, beginning always runs a query, so restarting wouldn't help. It would also
+    // change the start time that identifies the transaction for cancellation.
     if set.ends_with(Process::SELECT) {
         return Ok(());
     }
@@ -63,11 +77,11 @@ pub(crate) async fn restart(connection: &mut PgConnection, settings: &Settings) 
         .map_err(|error| failed(BEGINNING, error))
 }
 
-/// An open transaction, see [`Tx`](alkstore::Tx). Dropping it rolls it back and returns its
+/// The Postgres transaction behind a [`Tx`](alkstore::Tx). Dropping it rolls back and returns the
 /// connection to the pool.
 pub struct PostgresTx {
     checkout: Option<Checkout>,
-    /// The runtime of the connection.
+    /// The runtime that drives the connection.
     runtime: Spawner,
     inner: Arc<Inner>,
     /// SQL that is sent with the commit.
@@ -101,7 +115,8 @@ impl PostgresTx {
             let mut checkout = inner.pool.acquire(&route, false).await?;
             inner.live()?;
             let (inner, runtime) = (Arc::clone(&inner), route.runtime.clone());
-            // A dropped begin still ends, and is rolled back: that keeps the connection.
+            // If the caller is dropped, finish beginning and then roll back. Stopping halfway would
+            // force us to close the connection.
             let beginning = route.runtime.run_to_end(timeout(limit, async move {
                 let begun = begin(&mut checkout, &inner.settings).await;
                 begun.inspect_err(|error| checkout.note_error(error))?;
@@ -127,14 +142,16 @@ impl PostgresTx {
         }
     }
 
-    /// Adds a write to the message of the commit, if the session can have its statement.
+    /// Queues a write to be sent with `COMMIT`. Returns `false` if the session or the write doesn't
+    /// support that.
     fn with_commit(&mut self, write: impl FnOnce(i64) -> Option<String>) -> bool {
         let prepare = self.inner.settings.prepare_last_writes.as_ref();
         let write = prepare.and_then(|_| write(self.inner.clock_offset()));
         write.map(|write| self.last_writes += &write).is_some()
     }
 
-    /// Returns the runtime that ends the transaction: that of the connection, unless it may not be driven.
+    /// Returns the runtime to commit or roll back on. This is the connection's runtime, unless that
+    /// is another current-thread runtime, which might no longer be driven.
     fn ending_runtime(&self) -> Result<Spawner> {
         let is_driven = self.runtime.handle().runtime_flavor() != RuntimeFlavor::CurrentThread;
         match is_driven || self.runtime.is_current() {
@@ -148,7 +165,7 @@ impl Transaction for PostgresTx {
     type Conn = PgConnection;
 
     fn conn(&mut self) -> &mut PgConnection {
-        // Only `commit`, `rollback` and `drop` take it, and they consume the transaction.
+        // Only `commit`, `rollback` and `drop` take the checkout, and they all consume `self`.
         #[allow(clippy::expect_used)]
         let checkout = self.checkout.as_mut().expect("the transaction is open");
         checkout.connection()
@@ -182,7 +199,7 @@ impl Transaction for PostgresTx {
                 if !checkout.lost {
                     roll_back(&mut checkout, limit).await.ok();
                 }
-                // The session may lack the statements.
+                // Discard the connection if its `last_writes` statements may not be prepared.
                 checkout.lost |= !prepare.is_empty() || error::is_stale(&error);
                 return Err(match last_writes::is_claim_lost(&error) {
                     true => Error::database(
@@ -193,7 +210,7 @@ impl Transaction for PostgresTx {
                 });
             }
             checkout.finish();
-            // Otherwise the listening session receives a notification of the commit.
+            // With a listener, local receivers are woken by the server's notification instead.
             if !inner.listener.is_enabled() {
                 wakes.iter().for_each(|topic| inner.hub().wake(topic));
             }
@@ -226,7 +243,8 @@ impl Drop for PostgresTx {
         let runtime = self.runtime.clone();
         self.inner.pool.background.clean_up(async move {
             if roll_back(&mut checkout, DROP_TIMEOUT).await.is_ok() && checkout.is_shared() {
-                // The application's pool gets the connection back only if its runtime is still driven.
+                // Drop it on its own runtime, so that the connection only returns to the
+                // application's pool if that runtime is still being driven.
                 runtime.spawn(async { drop(checkout) });
             }
         });
@@ -241,8 +259,9 @@ async fn begin(checkout: &mut Checkout, settings: &Settings) -> sqlx::Result<()>
         .take_if(|_| settings.sessions != Sessions::Own);
     let (is_shared, knows_pid) = (checkout.is_shared(), checkout.process.is_some());
     let connection = checkout.start();
-    // The driver turns nested transactions of the application into savepoints if it counts this one. On a
-    // connection of the engine's own the count stays at one.
+    // sqlx must know about this transaction in order to turn the application's nested ones into
+    // savepoints. On the engine's own connections we end transactions with raw SQL, so sqlx's depth
+    // stays at one and only the first begin has to go through it.
     if is_shared || !connection.is_in_transaction() {
         Manager::begin(connection, Some(begin.into_sql_str())).await?;
         if !is_shared && !knows_pid {
@@ -265,7 +284,7 @@ async fn commit(checkout: &mut Checkout, [prepare, writes]: [&str; 2]) -> sqlx::
         }
         return Ok(());
     }
-    // One message, so one round trip.
+    // Send everything as one message, so that it takes one round trip.
     let text = [
         prepare,
         writes,
@@ -281,7 +300,7 @@ async fn commit(checkout: &mut Checkout, [prepare, writes]: [&str; 2]) -> sqlx::
         .map(drop)
 }
 
-/// Rolls back. If an earlier statement holds that up, it is cancelled.
+/// Rolls back, cancelling any earlier statement that delays the rollback.
 async fn roll_back(checkout: &mut Checkout, limit: Duration) -> Result<()> {
     let (pool, process) = (Arc::clone(&checkout.pool), checkout.process);
     let mut rollback = Box::pin(send_rollback(checkout));
@@ -304,7 +323,7 @@ async fn roll_back(checkout: &mut Checkout, limit: Duration) -> Result<()> {
 async fn send_rollback(checkout: &mut Checkout) -> sqlx::Result<()> {
     if checkout.is_shared() {
         let connection = checkout.connection();
-        // The driver's rollback fails if an earlier statement still has an answer.
+        // sqlx's rollback fails if an earlier statement's response is still unread.
         drained(connection).await;
         while connection.is_in_transaction() {
             Manager::rollback(connection).await?;
@@ -320,7 +339,7 @@ async fn send_rollback(checkout: &mut Checkout) -> sqlx::Result<()> {
             .execute(AssertSqlSafe(Arc::clone(&text)))
             .await
         {
-            // The error of an earlier statement.
+            // The error belongs to an earlier, abandoned statement, so try again.
             Err(error) if !is_lost(&error) && attempts < MAX_PENDING_ERRORS => {}
             result => return result.map(drop),
         }

@@ -1,4 +1,13 @@
-//! The listening session on the driver's listener.
+//! A wrapper around sqlx's [`PgListener`] that copes with heavy notification traffic.
+//!
+//! While sqlx waits for a statement's response, it buffers all preceding notifications without
+//! yielding. That would stall the background runtime, which also sends heartbeats. The session
+//! therefore tracks two levels of load:
+//!
+//! - A *burst* is a high rate of notifications. No statement may be sent during one.
+//! - A *flood* means that notifications arrive faster than we can read them.
+//!
+//! See "Notification floods" in `docs/decisions/wakes.md`.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -14,28 +23,27 @@ use super::LISTENING;
 use crate::error::{self, failed};
 use crate::sql::identifier;
 
-/// Maximum number of channels in one statement. The server takes longer for each channel the more
-/// it listens to, and the statement has a time limit.
+/// Maximum number of channels per statement, so that it finishes within the timeout. `LISTEN` gets
+/// slower as a session listens to more channels.
 pub(super) const MAX_CHANNELS: usize = 500;
 
-/// Shortest and longest time limit for an answer.
+/// Lower and upper bounds for the response timeout.
 const ANSWER_LIMITS: [Duration; 2] = [Duration::from_millis(1500), Duration::from_secs(60)];
-/// Time limit for an answer, as a multiple of the time to connect, which takes several round trips.
+/// The response timeout as a multiple of the connect time, which is itself several round trips.
 const ANSWER_FACTOR: u32 = 3;
 
-/// Time after which other tasks may run, and the number of notifications between two looks at the
-/// clock.
+/// How long to process notifications before yielding to other tasks.
 const TIME_SLICE: Duration = Duration::from_millis(1);
+/// Number of notifications between checks of [`TIME_SLICE`].
 const CLOCK_EVERY: usize = 64;
-/// Number of notifications without a pause that is a flood.
+/// Reading this many notifications without catching up counts as a flood.
 const FLOOD: usize = 50_000;
-/// Number of notifications within this time that begins a burst.
+/// A burst starts when more than this many notifications arrive within this window.
 const BURST: (u32, Duration) = (300, Duration::from_millis(100));
-/// Time without a notification that ends a burst.
+/// A burst ends after this long without a notification.
 const BURST_END: Duration = Duration::from_millis(20);
 
-/// Time limit for answers of the server, by its distance. A session without an answer in time
-/// counts as lost.
+/// A response timeout that adapts to network latency. A session that exceeds it is treated as lost.
 #[derive(Debug)]
 pub(super) struct AnswerLimit {
     current: Duration,
@@ -43,7 +51,7 @@ pub(super) struct AnswerLimit {
 }
 
 impl AnswerLimit {
-    /// Starts at `max`, until a connection shows how far away the server is.
+    /// Starts at `max`, until the first connection gives a latency measurement.
     pub(super) fn new(max: Duration) -> Self {
         let max = max.clamp(ANSWER_LIMITS[0], ANSWER_LIMITS[1]);
         Self { current: max, max }
@@ -58,7 +66,7 @@ impl AnswerLimit {
         match timeout(limit, answer).await {
             Ok(answer) => answer.map_err(|error| failed(LISTENING, error)),
             Err(_) => {
-                // The server may be farther away than before.
+                // Latency may have increased, so allow longer next time.
                 self.current = (limit * 2).min(self.max);
                 Err(error::timed_out(LISTENING, limit))
             }
@@ -66,21 +74,20 @@ impl AnswerLimit {
     }
 }
 
-/// End of [`Session::receive`].
+/// Why [`Session::receive`] returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Received {
-    /// All notifications that have arrived were received.
+    /// No more notifications are ready.
     All,
-    /// More notifications arrive all the time.
+    /// It read [`FLOOD`] notifications without catching up.
     Flood,
 }
 
-/// A listening session. It must not be asked anything during a burst: while the driver waits for an
-/// answer, it buffers all notifications before it without yielding to other tasks.
+/// A listening connection. Check [`Session::burst_until`] before sending a statement.
 pub(super) struct Session {
     driver: PgListener,
     channels: HashSet<String>,
-    /// Start and number of notifications of the current count.
+    /// The start of the current [`BURST`] window, and the notifications counted in it.
     count: (Instant, u32),
     burst_until: Instant,
 }
@@ -101,7 +108,7 @@ impl Session {
             let pool = pool.connect_with(options).await?;
             let mut driver = PgListener::connect_with(&pool).await?;
             driver.ignore_pool_close_event(true);
-            // Receivers must learn of each reconnect, and the driver does not report its own.
+            // Receivers must be told about every reconnect, but sqlx would reconnect silently.
             driver.eager_reconnect(false);
             Ok(driver)
         };
@@ -121,8 +128,8 @@ impl Session {
         (self.burst_until > Instant::now()).then_some(self.burst_until)
     }
 
-    /// Closes the session after the current burst. The driver reads all notifications when it
-    /// closes a connection, without yielding to other tasks.
+    /// Closes the session once the current burst is over. When sqlx closes a connection, it reads
+    /// all pending notifications without yielding.
     pub(super) fn close_in_background(mut self) {
         tokio::spawn(async move {
             while let Ok(received) = self.receive(|_| ()).await {
@@ -135,7 +142,7 @@ impl Session {
         });
     }
 
-    /// Returns the channels that the session does not listen to yet, each once.
+    /// Returns the distinct `channels` that the session isn't listening to yet.
     pub(super) fn not_listened_to<'c>(
         &self,
         channels: impl Iterator<Item = &'c str>,
@@ -146,7 +153,7 @@ impl Session {
         new.into_iter().map(str::to_owned).collect()
     }
 
-    /// Listens to at most [`MAX_CHANNELS`] channels. Makes a round trip even for none.
+    /// Runs `LISTEN` for up to [`MAX_CHANNELS`] channels. Makes a round trip even if given none.
     pub(super) async fn listen(
         &mut self,
         channels: &[String],
@@ -162,8 +169,8 @@ impl Session {
         Ok(())
     }
 
-    /// Makes a round trip, and unlistens up to [`MAX_CHANNELS`] channels that are not wanted.
-    /// Returns `true` if more may be left.
+    /// Runs `UNLISTEN` for up to [`MAX_CHANNELS`] channels that aren't in `wanted`, and returns
+    /// whether more may remain. Always makes a round trip.
     pub(super) async fn unlisten_some(
         &mut self,
         wanted: &HashSet<String>,
@@ -191,7 +198,7 @@ impl Session {
         notification.ok_or_else(|| fail(sqlx::Error::Io(closed.into())))
     }
 
-    /// Receives the notifications that have arrived, up to a flood of them.
+    /// Passes up to [`FLOOD`] notifications to `receive`, without waiting for new ones.
     pub(super) async fn receive(
         &mut self,
         mut receive: impl FnMut(&PgNotification),
@@ -208,7 +215,7 @@ impl Session {
         Ok(Received::Flood)
     }
 
-    /// Receives the notifications that arrived before an answer.
+    /// Drains the notifications that sqlx buffered while waiting for a response.
     pub(super) async fn receive_buffered(&mut self, mut receive: impl FnMut(&PgNotification)) {
         let mut slice = TimeSlice::begin();
         while let Some(notification) = self.driver.next_buffered() {
@@ -234,13 +241,13 @@ impl Session {
             if next.is_some() || coop::has_budget_remaining() {
                 return next;
             }
-            // The socket was not read, because the task has used up its budget.
+            // The task ran out of Tokio's cooperative budget, so the socket may still have data.
             yield_now().await;
         }
     }
 }
 
-/// The time for which a task runs before it yields.
+/// Makes a busy loop yield about once per [`TIME_SLICE`].
 struct TimeSlice {
     began: Instant,
     count: usize,

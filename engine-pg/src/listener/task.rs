@@ -1,4 +1,7 @@
-//! The task that keeps a session listening, and connects again after a loss.
+//! The background task that owns the listening session and reconnects it.
+//!
+//! Notifications sent while the session is disconnected are lost. After reconnecting, the task
+//! first listens to all channels again and only then tells every receiver to re-read.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -17,27 +20,27 @@ use super::{Config, Request};
 use crate::connect_options::ConnectTarget;
 use crate::notify::{decode, notify_channel};
 
-/// Pause before a new session, at first and at most.
+/// Initial and maximum backoff before reconnecting.
 const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(1200)];
 
-/// Time that a request waits for the end of a burst of notifications. Then a new session replaces
-/// the busy one.
+/// How long a listen request waits for a burst to end. After that, we open a new session, which
+/// skips the backlog.
 const MAX_BURST_WAIT: Duration = Duration::from_millis(500);
 
 struct Task {
     config: Config,
     hub: WakeHub,
     requests: mpsc::UnboundedReceiver<Request>,
-    /// Requests without an answer.
+    /// Requests that haven't been answered yet.
     waiting: Vec<Request>,
-    /// The engine was dropped. Its receivers may still be there.
+    /// Whether the engine was dropped. Receivers can outlive it.
     engine_dropped: bool,
     limit: AnswerLimit,
 }
 
-/// Reason for the end of a session that was not lost.
+/// Why a working session was closed.
 enum SessionEnd {
-    /// Notifications arrive faster than the session can be asked anything.
+    /// Heavy notification traffic kept a listen request from being served.
     Flooded,
     /// The engine and all receivers were dropped.
     Unused,
@@ -68,7 +71,7 @@ impl Task {
         loop {
             let error = match self.connect(&target).await {
                 Ok(session) => {
-                    // The session listens already, so receivers that read now miss nothing.
+                    // `LISTEN` has already run, so receivers that re-read now miss nothing.
                     if was_connected {
                         tracing::info!("the listening session is connected again");
                         self.hub.reconnected();
@@ -113,7 +116,7 @@ impl Task {
         let options = target.options(self.config.listen_timeout).await?;
         let mut session = Session::connect(options, &mut self.limit).await?;
         let channels: Vec<_> = self.wanted().into_iter().collect();
-        // In parts, since the time limit is for one statement.
+        // The timeout applies per statement, so split up long lists.
         for part in channels.chunks(MAX_CHANNELS) {
             session.listen(part, &mut self.limit).await?;
             session.receive_buffered(|n| self.wake(n)).await;
@@ -145,7 +148,7 @@ impl Task {
             if received == Received::Flood {
                 continue;
             }
-            // During a burst, the notifications show that the session works.
+            // No probe is needed during a burst, because the session is evidently alive.
             if burst_until.is_none() && probe_at <= Instant::now() {
                 self.probe(&mut session).await?;
                 probe_at = Instant::now() + self.config.probe_interval;
@@ -161,8 +164,10 @@ impl Task {
         }
     }
 
-    /// Listens to the requested channels. A channel that is already listened to costs a round trip
-    /// as well: notifications of earlier commits arrive before the answer.
+    /// Listens to the requested channels and replies to the callers.
+    ///
+    /// The round trip is needed even if no channel is new. It flushes out notifications from
+    /// earlier commits, which would otherwise wake the new receivers.
     async fn answer(&mut self, session: &mut Session) -> Result<()> {
         let requested = self.waiting.iter().map(|request| request.channel.as_str());
         let new = session.not_listened_to(requested);
@@ -195,7 +200,7 @@ impl Task {
         }
     }
 
-    /// Returns the internal channel, and those of the attached topics.
+    /// Returns the channels to listen to: the internal one, and user channels with a receiver.
     fn wanted(&self) -> HashSet<String> {
         let own = |(kind, name): (TopicKind, Arc<str>)| {
             notify_channel(&Topic { kind, name: &name }).map(str::to_owned)
@@ -204,7 +209,7 @@ impl Task {
         own.chain([self.config.channel.clone()]).collect()
     }
 
-    /// Takes requests until `max` of them wait.
+    /// Moves queued requests into `waiting` until it holds `max`.
     fn take_requests(&mut self, max: usize) {
         while self.waiting.len() < max
             && let Ok(request) = self.requests.try_recv()

@@ -1,4 +1,4 @@
-//! The wakes of one operation.
+//! Running a write and waking the topics that it changes.
 
 use std::sync::Arc;
 
@@ -12,15 +12,18 @@ use crate::database::Inner;
 use crate::error;
 use crate::statement::{Arguments, Scope, Statement, reborrow};
 
-/// The topics that an operation changes. Dropping it wakes those that are left, since the commit may
-/// still take effect.
+/// The wakes that one operation needs to send.
+///
+/// Any topics that remain on drop are woken locally and passed to the background sender. This
+/// covers debounced wakes, and cancelled calls whose statement may still commit.
 pub(crate) struct OperationWakes<'a> {
     inner: &'a Arc<Inner>,
-    /// Empty in a transaction, whose commit wakes every process through the server.
+    /// Topics to wake on drop. Empty in a transaction, where even local receivers are woken through
+    /// the server after the commit.
     topics: Vec<Topic<'a>>,
-    /// The wakes that the statement itself sends: of all topics, or none.
+    /// Encoded wakes for the statement to send. Covers all topics, or is empty if debounced.
     in_statement: Vec<String>,
-    /// Column that is `true` in some row if the operation has changed the topics.
+    /// The column set by [`Self::if_any`].
     changed: Option<&'static str>,
 }
 
@@ -51,15 +54,15 @@ impl<'a> OperationWakes<'a> {
         }
     }
 
-    /// Wakes the topics only if a row has `true` in this column, on which the statement's `NOTIFY`
-    /// depends too, see [`notify_if`](super::notify_if).
+    /// Wakes the topics only if `column` is true in some row. The statement's `NOTIFY` must use the
+    /// same condition; see [`notify_if`](super::notify_if).
     pub(crate) fn if_any(mut self, column: &'static str) -> Self {
         self.changed = Some(column);
         self
     }
 
-    /// Runs the first of `statements` that returns a row, and wakes the topics. `arguments` gets
-    /// the wakes that the statement sends.
+    /// Tries `statements` in order until one returns a row, then wakes the topics. `arguments`
+    /// receives the wakes that the statement should send.
     pub(crate) async fn run(
         mut self,
         mut scope: Scope<'_>,
@@ -74,7 +77,8 @@ impl<'a> OperationWakes<'a> {
                 .run(reborrow(&mut scope), statement, || arguments(&wakes))
                 .await;
             match &rows {
-                // The `NOTIFY` queue filled up after the statement had found room.
+                // The notification queue filled up between the check and the commit. Retry without
+                // the `NOTIFY`.
                 Err(error)
                     if auto_commit
                         && !wakes.is_empty()
@@ -95,7 +99,7 @@ impl<'a> OperationWakes<'a> {
                     .for_each(|topic| inner.hub().wake(topic)),
                 _ => {}
             },
-            // The commit may have taken effect.
+            // The write may have committed, so leave the topics for `drop` to wake.
             Err(error) if error.is_transient() && !error::was_blocked(error) => {}
             _ => {
                 self.topics.clear();

@@ -1,8 +1,14 @@
-//! The sender of wakes that are not part of their commits.
+//! The background sender for wakes that weren't sent with their commit.
 //!
-//! It is one task of the background runtime, which runs while any wake is marked. The wake of a transaction
-//! is marked with the transaction's id, and the server tells whether that has committed. So it does not matter
-//! who commits, or whether the commit is polled to its end.
+//! Deferred wakes are *marked*, meaning added to a pending set. One task on the background runtime
+//! sends them, and exits when the set is empty.
+//!
+//! A transaction's wake must not be sent before its changes are visible, or receivers would find
+//! nothing and go back to sleep. So the wake is stored with the transaction id, and the sender
+//! polls the server for that transaction's status. This works even if the application commits the
+//! transaction itself or drops the commit future. A rollback discards the wake.
+//!
+//! See `docs/decisions/wakes.md`.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
@@ -18,41 +24,43 @@ use crate::database::Inner;
 use crate::sql::get;
 use crate::statement::{Arguments, Statement};
 
-/// Interval at which other processes are told that a wake is still to come. The reminder wakes no receiver.
+/// How often to tell other processes that a wake is pending. Reminders wake no receivers, but keep
+/// workers polling in case this process crashes before sending the wake.
 pub(crate) const REMINDER_INTERVAL: Duration = Duration::from_secs(1);
 const REMINDER: &str = "pending";
 
-/// Number of wakes in transactions that never give way, after a quiet time. A script may exit right after them.
+/// After a quiet period, this many transactional wakes are sent with their commits regardless of
+/// contention. A short script might exit before the background sender runs.
 const FIRST_WAKES: u32 = 4;
 
-/// Shortest and longest time between two checks of open transactions.
+/// Minimum and maximum interval for polling the status of open transactions.
 const CHECKS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(100)];
 
-/// Time between two checks while at least this many transactions wait for each. Those between them that carry
-/// their own `NOTIFY` keep the receivers awake.
+/// A slower polling interval, and the number of pending transactional wakes at which it applies.
+/// Under such load, the transactions that do send their own `NOTIFY` keep receivers awake.
 const BUSY_CHECKS: (Duration, usize) = (Duration::from_millis(25), 3);
 
-/// Pause before a failed `NOTIFY` is retried, at first and at most.
+/// Initial and maximum backoff after a failed `NOTIFY`.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 
-/// Time limit for [`Inner::flush_wakes`], which other operations wait for.
+/// Timeout for [`Inner::flush_wakes`], which delays `listen` and `close`.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Number of topics after which quiet ones are forgotten.
+/// Expired debounce intervals are pruned once this many topics are tracked.
 const MAX_TOPICS: usize = 1024;
 
-/// Stands for the transaction of a change that has committed.
+/// A placeholder transaction id for a write that has already committed.
 const COMMITTED: i64 = 0;
 
-/// The wakes that this engine has sent and still has to send.
+/// An engine's debounce state and pending wakes.
 #[derive(Debug)]
 pub(crate) struct Notifier {
-    /// Identifies the wakes of this engine, which ignores them when they return.
+    /// A random id that lets the listener ignore this engine's own wakes.
     pub(crate) sender: u32,
     debounce: Duration,
     state: Mutex<State>,
     changed: Notify,
-    /// Held during a statement, so that a flush waits for the wakes that are on their way.
+    /// Held while sending, so that a flush also waits for wakes that are in flight.
     sending: tokio::sync::Mutex<()>,
 }
 
@@ -60,14 +68,14 @@ pub(crate) struct Notifier {
 struct State {
     /// End of the debounce interval of each wake.
     intervals: HashMap<String, Instant>,
-    /// Wakes, each with the transaction that it waits for.
+    /// Pending wakes, each with the id of the transaction that must commit first.
     marked: HashSet<(String, i64)>,
     due: Option<Instant>,
     is_running: bool,
     reminded: Option<Instant>,
-    /// Earliest time of the next check of transactions.
+    /// The earliest time to poll transactions again; see [`BUSY_CHECKS`].
     next_check: Option<Instant>,
-    /// Time of the last wake in a transaction, and their number since a quiet time.
+    /// The time of the latest transactional wake, and the count since the last quiet period.
     in_transactions: Option<(Instant, u32)>,
 }
 
@@ -82,7 +90,8 @@ impl Notifier {
         }
     }
 
-    /// Begins the debounce interval of wakes. Returns `false` if all are within one, or marked already.
+    /// Starts a debounce interval for `wakes`, and returns whether the caller should send them.
+    /// Does nothing and returns `false` if each is already debounced or pending.
     pub(super) fn begin_interval(&self, wakes: &[String]) -> bool {
         let (mut state, now) = (locked(&self.state), Instant::now());
         let is_busy = |wake: &String| {
@@ -101,14 +110,14 @@ impl Notifier {
         true
     }
 
-    /// Ends the interval of wakes whose statement has changed nothing.
+    /// Cancels the debounce interval after a statement that changed nothing.
     pub(super) fn end_interval(&self, wakes: &[String]) {
         for wake in wakes {
             locked(&self.state).intervals.remove(wake);
         }
     }
 
-    /// Returns the sender for a wake in a transaction.
+    /// Counts a transactional wake and returns the sender id to encode it with.
     pub(super) fn sender_in_transaction(&self) -> u32 {
         let mut state = locked(&self.state);
         let recent = state
@@ -130,7 +139,8 @@ impl Notifier {
             .map_or(at, |earliest| earliest.max(at))
     }
 
-    /// Takes the wakes to send, and returns the time since the last one in a transaction.
+    /// Takes the pending wakes, adding a reminder if one is due. Also returns the time since the
+    /// latest transactional wake.
     fn take_marked(&self) -> (Vec<(String, i64)>, Duration) {
         let (mut state, now) = (locked(&self.state), Instant::now());
         state.due = None;
@@ -157,14 +167,14 @@ impl Notifier {
         )
     }
 
-    /// Wakes the sender, which ends if the store is closed.
+    /// Makes the sender task recheck its deadline, and exit if the store is closed.
     pub(crate) fn look_again(&self) {
         self.changed.notify_one();
     }
 }
 
-/// Wakes the receivers of a topic after a commit without a `NOTIFY`: those of this process at once,
-/// others at the end of the debounce interval.
+/// Wakes a topic after a commit that had no `NOTIFY`. Local receivers are woken immediately, and
+/// other processes when the debounce interval ends.
 pub(crate) fn wake_deferred(inner: &Arc<Inner>, topic: Topic<'_>) {
     inner.hub().wake(topic);
     let wake = encode(inner.notifier.sender, topic);
@@ -172,9 +182,11 @@ pub(crate) fn wake_deferred(inner: &Arc<Inner>, topic: Topic<'_>) {
     inner.mark([(wake, COMMITTED)], end.unwrap_or_else(Instant::now));
 }
 
-/// Notifies those of the wakes `$1` whose transactions `$2` have committed, and returns the open ones.
+/// Sends each wake in `$1` whose transaction in `$2` has committed, and returns the ids of the
+/// transactions that are still open.
 pub(super) fn statement(channel: &str) -> Statement {
-    // The snapshot tells whether others see the commit, and the status fails for an id of a lost server.
+    // Check the snapshot first. It shows whether other sessions can see the commit yet, and
+    // `pg_xact_status` can fail for an id issued by a server that has since been lost.
     let text = format!(
         "WITH given AS MATERIALIZED (
             SELECT wake, id, CASE WHEN id = {COMMITTED} THEN 'committed'
@@ -190,7 +202,7 @@ pub(super) fn statement(channel: &str) -> Statement {
 }
 
 impl Inner {
-    /// Sends wakes if a transaction commits.
+    /// Schedules `wakes` to be sent once `transaction` commits.
     pub(super) fn wake_after(
         self: &Arc<Self>,
         transaction: i64,
@@ -202,7 +214,7 @@ impl Inner {
         );
     }
 
-    /// Sends the marked wakes without waiting for the end of their intervals.
+    /// Sends pending wakes without waiting for their debounce intervals to end.
     pub(crate) async fn flush_wakes(self: &Arc<Self>) {
         let is_running = locked(&self.notifier.state).is_running;
         if is_running && let Ok(background) = self.pool.background.spawner() {
@@ -263,7 +275,8 @@ impl Inner {
         }
     }
 
-    /// Sends the marked wakes. Those of open transactions stay marked, and all after an error.
+    /// Sends pending wakes, keeping those whose transaction is still open. On error, keeps them
+    /// all.
     async fn send_marked(self: &Arc<Self>) -> Result<()> {
         let _sending = self.notifier.sending.lock().await;
         let (mut wakes, quiet) = self.notifier.take_marked();

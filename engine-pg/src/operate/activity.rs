@@ -1,4 +1,4 @@
-//! Attempts of workers, by minute and by worker.
+//! Counters of each queue's job attempts, per minute and per worker.
 
 use alkstore::Result;
 use alkstore::engine::{ActivityRow, AttemptCounts};
@@ -32,7 +32,8 @@ impl Statements {
     }
 }
 
-/// Adds the attempts of the worker `$2`. All workers lock the rows of a minute in the same order.
+/// Adds worker `$2`'s attempts to the counters. Rows are locked in queue name order, so that
+/// workers can't deadlock.
 fn add(schema: &str) -> Statement {
     let lock_timeout = set_lock_timeout(7);
     let sums = "done = stored.done + excluded.done, retried = stored.retried + excluded.retried,
@@ -55,8 +56,8 @@ fn add(schema: &str) -> Statement {
     Statement::waiting(RECORDING, text)
 }
 
-/// Deletes old rows, and the surplus workers of the queues `$3`. It waits for no row and has a commit of its
-/// own, so it cannot deadlock with [`add`].
+/// Deletes old rows, and workers beyond the per-queue limit for the queues in `$3`. It skips locked
+/// rows and commits separately, so it can't deadlock with [`add`].
 fn trim(schema: &str) -> Statement {
     let (ahead, most) = (ActivityRow::MAX_AHEAD_S, ActivityRow::MAX_WORKERS);
     let outside = |time, kept_s| format!("{time} <= {NOW} - {kept_s} OR {time} > {NOW} + {ahead}");

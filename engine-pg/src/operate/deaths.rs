@@ -1,4 +1,5 @@
-//! The queues whose deaths leave notices. The trigger function `leave_notice` inserts those.
+//! Configuring which queues enqueue a notice when a job dies. The notices themselves are inserted
+//! by the `leave_notice` trigger function.
 
 use alkstore::Result;
 use alkstore::engine::DeathNotices;

@@ -1,4 +1,4 @@
-//! Opening of the engine.
+//! Opening the engine: migrating the schema, detecting poolers and choosing session settings.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -27,10 +27,11 @@ use crate::tx::{BEGIN, GUARD, last_writes};
 
 const OPENING: &str = "opening the database";
 
-/// Planner settings of the engine's own sessions. They make the planner use the engine's indexes,
-/// whatever size the tables had when a statement was planned. By default, a plan from when a queue
-/// was empty would read all of a full one, or sort rows that an index has in order. JIT compilation
-/// takes longer than these statements run.
+/// Planner settings that force index scans, however small the tables were at planning time.
+///
+/// Otherwise, a plan cached while a queue was empty could later scan the whole table, or sort rows
+/// that an index already has in order. JIT is off because compiling these statements takes longer
+/// than running them.
 const PLANNER: [(&str, &str); 4] = [
     ("plan_cache_mode", "force_generic_plan"),
     ("enable_seqscan", "off"),
@@ -38,34 +39,42 @@ const PLANNER: [(&str, &str); 4] = [
     ("jit", "off"),
 ];
 
-/// Lock timeout for statements that set none themselves. It applies to the locks of
-/// tables, which are taken before a statement can set one. The statement is retried.
+/// The default lock timeout, after which a statement is retried. Even statements that set their own
+/// use this for table locks, which are taken before execution starts.
 const LOCK_TIMEOUT: (&str, &str) = ("lock_timeout", "20ms");
 
-/// Default re-read interval, and the one where a pooler prevents listening.
+/// The default re-read interval.
 const REREAD_INTERVAL: Duration = Duration::from_secs(5);
+/// The default re-read interval when a pooler prevents listening.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time limit for finding out whether the URL of the listener leads to a pooler.
+/// Timeout for detecting whether the listener URL points to a transaction pooler.
 const LISTENER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl PostgresOptions {
-    /// Connects and migrates the schema. The URL's `sslmode` decides on encryption. Certificates
-    /// are checked against those of the system, or of `sslrootcert`.
+    /// Connects to the database and migrates the schema.
+    ///
+    /// The URL's `sslmode` controls encryption. Certificates are verified against the system's root
+    /// certificates or those in `sslrootcert`.
     ///
     /// # Errors
     ///
-    /// - [`Error::InvalidArgument`] for an invalid URL or schema name, or a timeout of zero.
-    /// - [`Error::Database`] outside of a Tokio runtime; if the connection or the login fails; if
-    ///   the role lacks rights; if the server is older than version 14, or read-only and the schema
-    ///   needs a migration; if the encoding is neither UTF8 nor SQL_ASCII; if the schema is newer
-    ///   than this library, or has relations of the same names that the library did not make.
+    /// Returns [`Error::InvalidArgument`] if the URL or schema name is invalid, or a timeout is
+    /// zero. Returns [`Error::Database`] if:
+    ///
+    /// - there is no Tokio runtime;
+    /// - connecting or authenticating fails, or the role lacks privileges;
+    /// - the server is older than version 14;
+    /// - the server is read-only and the schema needs a migration;
+    /// - the database encoding is neither `UTF8` nor `SQL_ASCII`;
+    /// - the schema is too new for this library; or
+    /// - the schema contains other relations whose names clash with alkstore's.
     ///
     /// The database is unchanged after an error.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have migrated the schema.
+    /// If the future is dropped, the schema may still have been migrated.
     ///
     /// ```no_run
     /// use alkstore::Store;
@@ -104,19 +113,25 @@ impl PostgresOptions {
             .await
     }
 
-    /// Uses the connections of an application's pool. The listening session and a connection that is
-    /// reserved for heartbeats are made beside it, with the pool's options. Close the store before the pool.
+    /// Opens the engine on your application's connection pool.
     ///
-    /// The engine's own connections are faster: the driver's pool pings a connection each time it
-    /// is returned, and the engine checks before each write that the application left no
-    /// transaction open. `test_before_acquire` is therefore not needed. With several runtimes,
-    /// prefer the engine's own connections too. The driver's pool hands a connection to any
-    /// runtime, although it works only while the runtime that made it runs.
+    /// The engine uses the pool's options to open up to two more connections: one for `LISTEN` and
+    /// one reserved for heartbeats. Close the store before closing the pool.
     ///
-    /// The engine does not change the settings of the pool's sessions. For long queues, set
-    /// `plan_cache_mode` to `force_generic_plan`, and `enable_seqscan`, `enable_bitmapscan` and
-    /// `jit` to `off`, as the engine does on its own connections. Otherwise the server may use a
-    /// plan from when a queue was empty, which reads all of a full one.
+    /// Prefer [`PostgresOptions::open`] if you use several Tokio runtimes. sqlx's pool gives a
+    /// connection to any runtime, but the connection only works while the runtime that created it
+    /// is running.
+    ///
+    /// # Performance
+    ///
+    /// Sharing a pool is slower than letting the engine manage connections. sqlx pings every
+    /// returned connection, and before each write the engine checks that no transaction was left
+    /// open. That check makes the pool's `test_before_acquire` unnecessary.
+    ///
+    /// The engine doesn't change your sessions' settings. If queues can grow long, set
+    /// `plan_cache_mode` to `force_generic_plan`, and turn off `enable_seqscan`,
+    /// `enable_bitmapscan` and `jit`, as the engine does on its own connections. Otherwise, a plan
+    /// cached while a queue was empty may later scan the whole queue.
     ///
     /// # Errors
     ///
@@ -124,7 +139,7 @@ impl PostgresOptions {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have migrated the schema.
+    /// If the future is dropped, the schema may still have been migrated.
     ///
     /// ```no_run
     /// use alkstore::Store;
@@ -136,6 +151,7 @@ impl PostgresOptions {
     /// let store = Store::new(PostgresOptions::new().over_pool(pool.clone()).await?);
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "from_pool", alias = "with_pool")]
     pub async fn over_pool(self, pool: PgPool) -> Result<Postgres> {
         let schema = self.check()?;
         let target = ConnectTarget::Pool(pool.clone());
@@ -162,7 +178,7 @@ impl PostgresOptions {
         ConnectTarget::Url(Box::new(options), self.refresh.clone())
     }
 
-    /// Migrates the schema. Returns the settings for this server, and whether its connections can listen.
+    /// Migrates the schema and detects poolers. Returns the settings and whether `LISTEN` works.
     async fn prepare(
         &self,
         connection: &mut PgConnection,
@@ -231,7 +247,7 @@ impl PostgresOptions {
         })
     }
 
-    /// Returns the target of the listener's own URL, unless it turns out to share its sessions.
+    /// Resolves the listener URL. Returns `None` if it points to a transaction pooler.
     async fn listener_target(&self, url: &str) -> Result<Option<ConnectTarget>> {
         let target = self.target(parse(url)?);
         let connector = Connector::pooled(target.clone());
@@ -241,7 +257,7 @@ impl PostgresOptions {
                 .await
                 .ok()
         };
-        // One that is unreachable now is tried again when a receiver needs it.
+        // Keep an unreachable target. The listener tries it again when a receiver needs it.
         let is_shared = self.listen
             && matches!(
                 timeout(LISTENER_TIMEOUT, detected).await,
@@ -318,9 +334,9 @@ impl PostgresOptions {
     }
 }
 
-/// Returns SQL that begins a transaction and sets its lock timeout: a little less than the
-/// operation timeout, so that the server's error arrives first and names the cause. A shorter one
-/// of the role or the database is kept.
+/// Appends a lock timeout to the `begin` SQL. It is slightly below the operation timeout, so that
+/// the server's more specific error arrives first. If the role or database already has a shorter
+/// lock timeout, that value is used.
 async fn begin(
     connection: &mut PgConnection,
     begin: &str,
@@ -345,8 +361,8 @@ async fn begin(
     Ok(format!("{begin}; SET LOCAL lock_timeout = {timeout}"))
 }
 
-/// Returns SQL that begins a transaction on the engine's own sessions. It resets the planner
-/// settings for business SQL.
+/// Returns SQL that begins a transaction on the engine's dedicated sessions. It undoes [`PLANNER`]
+/// for the transaction, so that the application's queries are planned normally.
 async fn begin_dedicated(
     connection: &mut PgConnection,
     operation_timeout: Duration,

@@ -25,7 +25,7 @@ pub(crate) fn parse(url: &str) -> Result<PgConnectOptions> {
         return Err(refused(format!("it must be like `{EXAMPLE}`")));
     }
     let invalid = |reason: String| match url.split_once(['?', '#']) {
-        // The reason may contain a part of the password.
+        // Hide the original reason, which may quote part of the password.
         Some((_, rest)) if rest.contains('@') => {
             refused("a `?`, `#` or `@` in the password must be percent-encoded".to_owned())
         }
@@ -35,7 +35,8 @@ pub(crate) fn parse(url: &str) -> Result<PgConnectOptions> {
         |error: &dyn std::error::Error| invalid(format!("it must be like `{EXAMPLE}`: {error}"));
     let mut parsed = Url::parse(url).map_err(|error| malformed(&error))?;
     let parameters = Parameters::of(&parsed).map_err(invalid)?;
-    // The driver would log the others with their values, which can be secrets.
+    // Pass on only the parameters that sqlx knows. It logs unknown ones with their values, which
+    // could be secrets.
     parsed
         .query_pairs_mut()
         .clear()

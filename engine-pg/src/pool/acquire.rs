@@ -1,4 +1,4 @@
-//! Acquisition of connections.
+//! Acquiring a connection and checking its health.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use super::session::{self, Connector, Session};
 use super::{Checkout, Pool, Source, cancel, locked};
 use crate::error::{self, failed};
 
-/// Time limit for a check of a session that was idle or that the application used.
+/// Timeout for a connection's health check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of unusable sessions of the application's pool that one call replaces.
+/// How many unusable connections from the application's pool a call replaces before failing.
 const MAX_REPLACED: u32 = 10;
-/// Shortest and longest pause between attempts to connect to a server without free connections.
+/// Initial and maximum backoff when the server has reached its connection limit.
 const SERVER_FULL_PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
 
 const ACQUIRING: &str = "acquiring a connection";
@@ -58,11 +58,11 @@ impl Pool {
         if let Some((session, true)) = self.take_idle() {
             return Ok(Checkout::own(self, session, permit));
         }
-        // Boxed because it is rare and large: the futures of all operations contain this one.
+        // Box the rare slow path, whose large future would otherwise inflate every operation's.
         Box::pin(self.find_or_connect(connector, permit)).await
     }
 
-    /// Returns an idle connection that answers, or a new one.
+    /// Returns a healthy idle connection, or opens a new one.
     async fn find_or_connect(
         self: &Arc<Self>,
         connector: &Connector,
@@ -80,7 +80,7 @@ impl Pool {
             locked(&self.idle).truncate(self.permits.available());
             match connector.connect(self.acquire_timeout).await {
                 Ok(session) => return Ok(Checkout::own(self, session, permit)),
-                // A connection of this pool may be returned first.
+                // The server is full. Back off, but retry early if a connection is returned to us.
                 Err(error) if error.server_full && Instant::now() + pause < deadline => {
                     timeout(pause, returned).await.ok();
                     pause = pause.mul_f32(1.0 + fastrand::f32());
@@ -91,7 +91,7 @@ impl Pool {
         }
     }
 
-    /// Returns an idle connection that answers, whichever runtime made it.
+    /// Returns a healthy idle connection from any runtime, to stand in for the reserved one.
     pub(super) async fn borrow_idle(self: &Arc<Self>) -> Option<Checkout> {
         if let Source::Shared(pool) = &self.source {
             let mut connection = pool.try_acquire()?;
@@ -110,7 +110,8 @@ impl Pool {
             .then(|| Checkout::own(self, session, permit))
     }
 
-    /// Takes an idle session, and unlocks the list before the caller waits.
+    /// Takes an idle session. This is a separate function so that the mutex guard is dropped before
+    /// the caller awaits.
     fn take_idle(&self) -> Option<(Session, bool)> {
         locked(&self.idle).take()
     }
@@ -131,8 +132,8 @@ impl Pool {
         usable
     }
 
-    /// Returns a connection of the application's pool. Before a write, a session that is still in a
-    /// transaction of the application is closed and replaced.
+    /// Acquires a connection from the application's pool. For a write, any connection left inside a
+    /// transaction is closed and replaced, because a later rollback would undo the write.
     async fn acquire_shared(self: &Arc<Self>, pool: &PgPool, reads_only: bool) -> Result<Checkout> {
         let deadline = Instant::now() + self.acquire_timeout;
         let mut replaced = 0;
@@ -161,7 +162,7 @@ impl Pool {
         }
     }
 
-    /// Returns the id of the session's server process, or an error if the session is unusable.
+    /// Returns the session's backend pid, or an error if the session is unusable.
     async fn check_shared(&self, connection: &mut PoolConnection<sqlx::Postgres>) -> Result<i32> {
         let state = timeout(CHECK_TIMEOUT, session::state(connection)).await;
         let state = state

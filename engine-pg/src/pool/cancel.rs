@@ -1,7 +1,10 @@
-//! Cancellation of abandoned statements.
+//! Cancelling abandoned statements.
 //!
-//! A statement whose caller gave up still runs in the server and holds its locks. The server is
-//! asked to cancel it. Its connection counts against the pool until the statement has ended.
+//! Dropping a future doesn't stop its statement, which keeps running and holding locks on the
+//! server. We give the statement a moment to finish, then call `pg_cancel_backend` from the
+//! reserved connection. The pool slot stays occupied until the statement ends or we time out.
+//!
+//! See "Dropped operations" in `docs/decisions/postgres-connections.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,27 +18,28 @@ use super::checkout::Connection;
 use super::{CLOSE_TIMEOUT, Pool};
 use crate::error::{failed, is_lost};
 
-/// Time that an abandoned statement has to end before it is cancelled. Most need no cancel, since
-/// their lock timeout is shorter.
+/// Grace period before an abandoned statement is cancelled. Most statements have a shorter lock
+/// timeout, so they end by themselves.
 pub(crate) const CANCEL_AFTER: Duration = Duration::from_millis(150);
-/// Time limit for a request to cancel.
+/// Timeout for sending the cancel request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time limit for a cancelled statement to end.
 const CANCELLED_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of errors of abandoned statements that a connection returns.
+/// Maximum number of errors from abandoned statements to read before giving up on a connection.
 pub(crate) const MAX_PENDING_ERRORS: u32 = 4;
 
-/// The server process of a connection.
+/// Identifies the Postgres backend to cancel.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Process {
     pid: i32,
-    /// Begin of the transaction in microseconds, if the process serves other clients after it.
+    /// The transaction's start time in Unix microseconds. Behind a pooler, this keeps us from
+    /// cancelling another client that has since been given the same backend.
     transaction: Option<i64>,
 }
 
 impl Process {
-    /// Selects the process of the current transaction.
+    /// A SQL suffix that selects the backend pid and the transaction's start time.
     pub(crate) const SELECT: &str =
         "; SELECT pg_backend_pid(), (extract(epoch FROM now()) * 1e6)::bigint";
 
@@ -71,8 +75,8 @@ impl Process {
 }
 
 impl Pool {
-    /// Cancels the statement of a server process, on the reserved connection. The connection of that process
-    /// must not be used again: a late cancel would hit the statement of another caller.
+    /// Cancels a backend's statement, using the reserved connection. The target connection must not
+    /// be reused, because a late cancel could hit the next caller's statement.
     pub(crate) async fn cancel(self: &Arc<Self>, process: Option<Process>) {
         let (Some(process), Some(_), Ok(route)) = (process, &self.reserve, self.reserved_route())
         else {
@@ -91,14 +95,15 @@ impl Pool {
         }
     }
 
-    /// Ends the abandoned statement of a connection, then closes the connection.
+    /// Waits for or cancels a connection's abandoned statement, then closes the connection.
     pub(super) fn close_in_background(
         self: &Arc<Self>,
         mut connection: Connection,
         process: Option<Process>,
         permit: Option<Permit>,
     ) {
-        // Heartbeats must not wait for the reserved connection. The server notices the closed socket.
+        // If this is the reserved connection, drop it at once so that heartbeats don't wait for
+        // cleanup. The server will notice the closed socket.
         let (Some(_), Ok(_)) = (&self.reserve, self.background.spawner()) else {
             return drop(connection.detach());
         };
@@ -124,13 +129,13 @@ impl Pool {
     }
 }
 
-/// Closes a connection of the application's pool, which counts it until then.
+/// Closes a connection from the application's pool, keeping its slot until it is closed.
 pub(super) async fn close(mut connection: PoolConnection<sqlx::Postgres>) {
     connection.close_on_drop();
     timeout(CLOSE_TIMEOUT, connection.close()).await.ok();
 }
 
-/// Reads the answers to earlier statements. Returns whether the connection still works.
+/// Discards pending responses to earlier statements. Returns whether the connection still works.
 pub(crate) async fn drained(connection: &mut PgConnection) -> bool {
     for _ in 0..MAX_PENDING_ERRORS {
         match connection.ping().await {

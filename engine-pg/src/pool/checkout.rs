@@ -1,4 +1,4 @@
-//! Connections in use.
+//! The guard for a checked-out connection.
 
 use std::sync::Arc;
 
@@ -12,15 +12,17 @@ use super::{Pool, Process, locked};
 
 use crate::error::is_lost;
 
-/// A connection that an operation uses. Dropping it returns it to the pool, or closes it if a
-/// statement began and did not finish: the server may still send an answer to that statement.
+/// A connection checked out of the pool, and returned on drop.
+///
+/// If dropped between [`Checkout::start`] and [`Checkout::finish`], the connection is closed
+/// instead, because it may have a pending response or an open transaction.
 #[derive(Debug)]
 pub(crate) struct Checkout {
     connection: Option<Connection>,
     busy: bool,
     /// The connection must not be used again.
     pub(crate) lost: bool,
-    /// The server process, if it is known.
+    /// The backend to cancel if the statement is abandoned, if known.
     pub(crate) process: Option<Process>,
     pub(crate) pool: Arc<Pool>,
     permit: Option<Permit>,
@@ -83,7 +85,8 @@ impl Checkout {
         self.busy = false;
     }
 
-    /// Closes the connection if the error shows that it is lost, and has the pool check the others.
+    /// If `error` means that the connection is lost, marks it for closing and tells the pool to
+    /// check its idle connections too.
     pub(crate) fn note_error(&mut self, error: &sqlx::Error) {
         if is_lost(error) {
             self.lost = true;
@@ -91,7 +94,8 @@ impl Checkout {
         }
     }
 
-    /// Returns `true` at the first call for a session of the engine's own.
+    /// Returns whether the caller must prepare the [`last_writes`](crate::tx::last_writes)
+    /// statements. This is `true` only on the first call for each of the engine's own sessions.
     pub(crate) fn lacks_last_writes(&mut self) -> bool {
         match &mut self.connection {
             Some(Connection::Own(session)) => {
@@ -101,14 +105,14 @@ impl Checkout {
         }
     }
 
-    /// Returns `true` if the connection is of an application's pool.
+    /// Returns whether the connection belongs to the application's pool.
     pub(crate) fn is_shared(&self) -> bool {
         matches!(self.connection, Some(Connection::Shared(_)))
     }
 
     /// Returns the connection without marking it busy.
     pub(crate) fn connection(&mut self) -> &mut PgConnection {
-        // Only `drop` takes it.
+        // Only `drop` sets this to `None`.
         #[allow(clippy::expect_used)]
         let connection = self.connection.as_mut().expect("the connection is there");
         connection.get()

@@ -11,24 +11,23 @@ use super::session::Session;
 const CHECK_AFTER: Duration = Duration::from_secs(1);
 /// Idle time after which a connection is closed.
 const MAX_IDLE: Duration = Duration::from_secs(600);
-/// Time for which sessions are checked after a server was found read-only.
+/// How long after a read-only error we reject read-only sessions from the application's pool.
 const READ_ONLY_CHECKS: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct IdleSessions {
     closed: bool,
-    /// The idle sessions with the time of their return, which they are ordered by.
+    /// Idle sessions and when they were returned, oldest first.
     sessions: Vec<(Session, Instant)>,
-    /// Time at which a lost connection was last found. Sessions that were idle then may be lost
-    /// too.
+    /// When a connection was last found broken. Sessions that were idle then may be broken too.
     lost: Option<Instant>,
-    /// Time at which a server was last found read-only. Older sessions may lead to such a server.
+    /// When the latest read-only error occurred. Older sessions may be connected to that server.
     read_only: Option<Instant>,
 }
 
 impl IdleSessions {
-    /// Takes the session that was returned last, and whether it can be used without a check.
-    /// Sessions of other runtimes are passed over: they answer only while that runtime runs.
+    /// Takes the most recently used session, and says whether it can skip the health check. Ignores
+    /// sessions created by other runtimes, which only respond while their runtime is running.
     pub(super) fn take(&mut self) -> Option<(Session, bool)> {
         let runtime = Handle::try_current().ok()?.id();
         let is_here = |(session, _): &(Session, Instant)| session.runtime == runtime;

@@ -1,13 +1,19 @@
-//! The choice of the runtime and the connection for an operation.
+//! Choosing the runtime and connection for an operation.
 //!
-//! A connection works only while the runtime that made it is driven.
+//! A connection only works while the runtime that created it is being driven. A multi-thread
+//! runtime is driven until it shuts down, but a current-thread runtime can stop at any time, so its
+//! operations move to the store's background runtime. That isn't possible with an application's
+//! pool, whose connections outlive the store.
 //!
-//! | caller | runs on | connection |
+//! | Caller | Runs on | Connection |
 //! |---|---|---|
-//! | a multi-thread runtime, which is driven until it ends | the caller | of the pool |
-//! | a current-thread runtime, which may stop at any time | the background runtime | of the pool |
-//! | the same over an application's pool, whose connections outlive the store | the caller | of the pool |
-//! | the background runtime, or upkeep while transactions hold the pool | the background runtime | the reserved one |
+//! | multi-thread runtime | caller | pooled |
+//! | current-thread runtime, engine's pool | background runtime | pooled |
+//! | current-thread runtime, application's pool | caller | pooled |
+//! | background runtime | background runtime | reserved |
+//! | lease operation while transactions fill the pool | background runtime | reserved |
+//!
+//! See `docs/decisions/postgres-connections.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +26,13 @@ use tokio::time::sleep;
 use super::{Checkout, Pool, Source};
 use crate::connect_options::uncached;
 
-/// Time without the reserved connection after which an idle one of the pool is taken.
+/// How long to wait for the reserved connection before borrowing an idle pooled one.
 const BORROW_AFTER: Duration = Duration::from_millis(200);
 
-/// Interval at which upkeep that waits for the pool checks who holds it.
+/// How often a lease operation waiting for the pool checks whether transactions have filled it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The runtime of an operation, and the source of its connection.
+/// Which runtime an operation runs on, and whether it uses the reserved connection.
 #[derive(Debug, Clone)]
 pub(crate) struct Route {
     pub(crate) runtime: Spawner,
@@ -52,8 +58,10 @@ impl Pool {
         })
     }
 
-    /// Returns `true` if no connection is free or about to be. A pool that is merely busy with statements is
-    /// waited for: its load would hold up the heartbeats on the reserved connection.
+    /// Returns whether transactions occupy every connection, so that none may be free soon.
+    ///
+    /// A pool that is merely busy with statements doesn't count. Diverting that load to the
+    /// reserved connection would delay heartbeats.
     fn is_held_by_transactions(&self) -> bool {
         match self.source {
             Source::Own(..) => Arc::strong_count(&self.transactions) > self.max_connections,
@@ -63,7 +71,8 @@ impl Pool {
         }
     }
 
-    /// Waits until upkeep should give up its wait for the pool.
+    /// Completes once transactions fill the pool, so a waiting lease operation can switch to the
+    /// reserved connection.
     pub(crate) async fn held_by_transactions(&self) {
         sleep(CHECK_INTERVAL).await;
         while !self.is_held_by_transactions() {
@@ -78,7 +87,7 @@ impl Pool {
         })
     }
 
-    /// Returns a connection for one operation, which runs on the route's runtime.
+    /// Acquires a connection for one operation. Must be called on the route's runtime.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         route: &Route,
@@ -99,7 +108,7 @@ impl Pool {
             // The password or a certificate may have changed.
             copy.set_connect_options(uncached(&pool.connect_options()));
         }
-        // The server may have no room for the reserved connection, or it may hang.
+        // Fall back to the pool in case the server is full or the reserved connection hangs.
         let borrowed = async {
             loop {
                 sleep(BORROW_AFTER).await;

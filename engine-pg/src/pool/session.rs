@@ -1,4 +1,4 @@
-//! Sessions of the engine's own connections.
+//! Opening and configuring the engine's own connections.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,30 +17,30 @@ use crate::pooler;
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) connection: PgConnection,
-    /// Id of the server process, if the session has one of its own.
+    /// The backend pid, unless a pooler shares backends between connections.
     pub(super) pid: Option<i32>,
-    /// The runtime that made the connection. The connection works on this runtime only.
+    /// The runtime that created the connection, and must be running for it to respond.
     pub(super) runtime: Id,
     /// Time of the last check that the server accepts writes.
     pub(super) checked: Instant,
-    /// The session has the statements of [`last_writes`](crate::tx::last_writes).
+    /// Whether the [`last_writes`](crate::tx::last_writes) statements have been prepared.
     pub(super) has_last_writes: bool,
 }
 
-/// Resets the settings and the role that a transaction changed without `LOCAL`. The settings that
-/// the session started with, the engine's own included, are kept.
+/// Undoes settings and role changes that a transaction made without `LOCAL`. Startup parameters,
+/// including the engine's settings, are preserved.
 const RESET: &str = "; RESET ALL; RESET ROLE";
 
-/// Makes sessions.
+/// Opens new sessions.
 #[derive(Debug)]
 pub(crate) struct Connector {
     target: ConnectTarget,
     settings: Vec<(&'static str, &'static str)>,
-    /// Each session has a server process of its own.
+    /// Whether each connection keeps the same backend.
     dedicated: bool,
-    /// Connections have no statement cache, see [`pooler::learn_types`].
+    /// Whether to call [`pooler::learn_types`], which is needed without a statement cache.
     pub(crate) learns_types: bool,
-    /// Settings are made by `SET`, because a pooler refuses or ignores them at the start of a session.
+    /// Whether to apply settings with `SET`, because a pooler rejected or ignored them at startup.
     set_later: AtomicBool,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct ConnectError {
 }
 
 impl Connector {
-    /// Makes sessions that each have a server process of their own, with these settings.
+    /// A connector for sessions that keep their backend, and can therefore keep `settings`.
     pub(crate) fn dedicated(
         target: ConnectTarget,
         settings: Vec<(&'static str, &'static str)>,
@@ -64,7 +64,7 @@ impl Connector {
         }
     }
 
-    /// Makes sessions whose transactions may run on different server processes.
+    /// A connector for sessions that may get a different backend for each transaction.
     pub(crate) fn pooled(target: ConnectTarget) -> Self {
         Self {
             target,
@@ -107,7 +107,8 @@ impl Connector {
         })
     }
 
-    /// Connects with the settings, or without them if that is refused. Each proxy has its own words for that.
+    /// Connects with the settings as startup parameters, and retries without them if they may have
+    /// been rejected. Proxies have no common error for that.
     async fn log_in(&self, options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
         if !self.settings.is_empty() && !self.set_later.load(Ordering::Acquire) {
             let with_settings = options.clone().options(self.settings.iter().copied());
@@ -119,7 +120,7 @@ impl Connector {
         PgConnection::connect_with(options).await
     }
 
-    /// Reads the settings back, and sets them unless the session has started with them. Returns its process.
+    /// Verifies the settings, and applies them with `SET` if necessary. Returns the backend pid.
     async fn apply_settings(&self, connection: &mut PgConnection) -> sqlx::Result<i32> {
         let has =
             |(name, value): &(&str, &str)| format!(" AND current_setting('{name}') = '{value}'");
@@ -133,7 +134,7 @@ impl Connector {
         row.try_get(0)
     }
 
-    /// Returns SQL that follows the end of a transaction and restores the session's settings.
+    /// Returns SQL to append to `COMMIT` or `ROLLBACK` to restore the session's settings.
     pub(super) fn reset(&self) -> Cow<'static, str> {
         match (self.dedicated, self.set_later.load(Ordering::Acquire)) {
             (false, _) => "".into(),
@@ -156,7 +157,7 @@ pub(super) struct State {
     pub(super) is_read_only: bool,
 }
 
-/// Reads the state of a session. Fails in a failed transaction.
+/// Queries a session's state. Fails if the session is in an aborted transaction.
 pub(super) async fn state(connection: &mut PgConnection) -> sqlx::Result<State> {
     // In the simple protocol, a statement outside of a transaction starts at the same time as its
     // implicit transaction.
@@ -173,7 +174,7 @@ pub(super) async fn state(connection: &mut PgConnection) -> sqlx::Result<State> 
     })
 }
 
-/// Creates the error of a connection that was not made.
+/// Converts a connection failure to an error that names the server and role.
 pub(super) fn connect_failed(options: &PgConnectOptions, error: sqlx::Error) -> Error {
     if error::is_login_refused(&error) {
         let (role, address) = (options.get_username(), address(options));

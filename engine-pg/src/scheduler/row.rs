@@ -1,5 +1,14 @@
-//! Whole rows of schedules. Those of cron and paused schedules are masked, see `schema/migrations/11_cron.sql`.
-//! Some are also shifted, see [`ScheduleInfo::stored_times`].
+//! Reading and writing rows of the `schedules` table.
+//!
+//! Older releases must not fire schedules that they don't understand, so some rows are stored in a
+//! way that never looks due:
+//!
+//! - Cron and paused schedules are *masked*. `next_at` and `interval_s` hold `i64::MAX`, and the
+//!   real values are in the `masked_*` columns (`schema/migrations/11_cron.sql`).
+//! - Cron schedules that 0.1.2 can't run are also *shifted* into the far future; see
+//!   [`ScheduleInfo::stored_times`].
+//!
+//! See `docs/decisions/scheduler.md`.
 
 use alkstore::Result;
 use alkstore::engine::{CatchUp, ScheduleInfo};
@@ -11,7 +20,7 @@ use crate::queue::row::{SETTINGS, add_settings, settings};
 use crate::sql::{get, names, parameters, replacing, set_lock_timeout};
 use crate::statement::{Arguments, Statement, arguments};
 
-/// The columns of the jobs that a schedule fires.
+/// The columns that describe the job to enqueue on each tick.
 pub(super) const FIRED: &str = formatcp!("queue, payload, priority, expires, {SETTINGS}");
 
 /// All columns, in the order of [`arguments()`].
@@ -20,12 +29,12 @@ pub(crate) const COLUMNS: &str = formatcp!(
     zone, catch_up, planned_at, is_paused, skips_while_live, {FIRED}"
 );
 
-/// Condition of the indexes of cron schedules.
+/// The predicate of the partial indexes on cron schedules.
 const IS_ACTIVE_CRON: &str = "zone IS NOT NULL AND NOT is_paused";
 const SHIFT: i64 = ScheduleInfo::SHIFT;
 const IS_SHIFTED: &str = formatcp!("masked_next_at >= {}", SHIFT / 2);
 
-/// Returns the columns `cron_next_at` and `cron_planned_at` of the outlook.
+/// Builds the `cron_next_at` and `cron_planned_at` columns, covering shifted and unshifted rows.
 pub(super) fn cron_outlook(schema: &str) -> String {
     let (from, half) = (
         format!("FROM {schema}.schedules WHERE {IS_ACTIVE_CRON}"),
@@ -47,8 +56,10 @@ pub(super) fn lock(schema: &str) -> Statement {
     Statement::waiting("locking a schedule", text)
 }
 
-/// Locks up to `$3` cron schedules that are due by `$1` or were planned after `$2`. Each statement comes with the
-/// shift of its rows.
+/// Locks up to `$3` cron schedules that are due by `$1` or whose next tick was computed after `$2`.
+///
+/// There is one statement for unshifted rows and one for shifted rows. Each is paired with the
+/// shift that the caller must apply to the time arguments.
 pub(super) fn lock_cron(schema: &str) -> [(Statement, i64); 2] {
     let wait = set_lock_timeout(4);
     [("true", 0), (IS_SHIFTED, SHIFT)].map(|(rows, shift)| {
@@ -62,7 +73,7 @@ pub(super) fn lock_cron(schema: &str) -> [(Statement, i64); 2] {
     })
 }
 
-/// Stores a schedule from [`arguments()`]. Returns no row if it keeps an existing one.
+/// Stores a schedule from [`arguments()`]. Returns no row if it exists and `replace` is false.
 pub(crate) fn put(schema: &str, channel: &str) -> Statement {
     let (values, replace) = (parameters(3, COLUMNS), replacing(COLUMNS));
     let wait = set_lock_timeout(3 + names(COLUMNS).count());
@@ -102,7 +113,7 @@ pub(crate) fn arguments(schedule: &ScheduleInfo, replace: bool, wakes: &[String]
     add_settings(arguments, settings)
 }
 
-/// Reads a schedule with its real boundary and interval.
+/// Decodes a schedule, undoing any masking and shifting.
 pub(crate) fn read(row: &PgRow) -> Result<ScheduleInfo> {
     let mut schedule = ScheduleInfo::new(get::<String>(row, "name")?, settings(row)?);
     schedule.spec = get(row, "spec")?;

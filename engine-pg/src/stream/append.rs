@@ -1,7 +1,14 @@
-//! Publishes.
+//! Publishing events.
 //!
-//! The row of a stream hands out its offsets and stays locked until the commit. So offsets have no
-//! gaps and are in commit order, and no reader can pass an event that commits later.
+//! Readers resume after the last offset they saw, so events must become visible in offset order. A
+//! sequence can't guarantee that. Instead, a publish increments `head` in the stream's row and
+//! holds the row lock until commit, which makes offsets gapless and ordered by commit.
+//!
+//! Staged events that committed earlier must get their offsets first. The first attempt is
+//! therefore *guarded*: it does nothing if there are any. We then move them and publish again
+//! without the guard.
+//!
+//! See `docs/decisions/postgres-offsets.md`.
 
 use std::collections::BTreeSet;
 
@@ -19,9 +26,9 @@ const PUBLISHING: &str = "publishing";
 /// The statements that append events.
 #[derive(Debug)]
 pub(super) struct Appends {
-    /// For events without headers. They are faster.
+    /// Faster variants for events without headers.
     plain: Forms,
-    /// The headers are the argument `$6`.
+    /// Variants that take the headers as `$6`.
     with_headers: Forms,
 }
 
@@ -31,7 +38,8 @@ impl Appends {
         Self::new(schema, channel, true)
     }
 
-    /// Creates statements that pass staged events: those have committed during the publish.
+    /// Creates statements that ignore staged events. Any that remain after the move committed
+    /// concurrently with this publish, so they may come after it.
     pub(super) fn after_move(schema: &str, channel: &str) -> Self {
         Self::new(schema, channel, false)
     }
@@ -46,10 +54,15 @@ impl Appends {
 
 #[derive(Debug)]
 struct Forms {
+    /// For one existing stream.
     known: Statement,
+    /// Like `known`, for when the engine's planner settings aren't in effect.
     known_by_function: Statement,
+    /// Like `known`, for when an old snapshot is keeping dead versions of the stream's row.
     known_by_newest: Statement,
+    /// For one stream that may not exist yet.
     new: Statement,
+    /// For a batch that spans several streams.
     any: Statement,
 }
 
@@ -77,18 +90,18 @@ impl Forms {
     }
 }
 
-/// Sets the lock timeout by the argument after the headers.
+/// Sets the lock timeout from the last parameter, whose number depends on `headers`.
 fn wait(headers: bool) -> String {
     set_lock_timeout(if headers { 7 } else { 6 })
 }
 
-/// The generation of a stream's row with a new head.
+/// Computes the `generation` column, which increases every 256 events. See [`super::newest`].
 fn generation(head: &str) -> String {
     format!("({head}) >> 8")
 }
 
-/// Takes offsets from the row of the stream `wanted`, unless it is `guarded` and has staged events. This is also a part of the
-/// function `take_offsets`.
+/// Reserves `events` offsets in stream `wanted`. If `guarded`, does nothing when the stream has
+/// staged events. The SQL function `take_offsets` embeds this too.
 pub(super) fn take_offsets(schema: &str, wanted: &str, events: &str, guarded: &str) -> String {
     format!(
         "UPDATE {schema}.streams SET head = head + {events}, generation = (head + {events}) >> 8
@@ -98,8 +111,8 @@ pub(super) fn take_offsets(schema: &str, wanted: &str, events: &str, guarded: &s
     )
 }
 
-/// Appends events with the keys `$3` and payloads `$4` to the stream `$2`, and returns the offset of the last.
-/// Returns no row if the stream does not exist; then [`append_to_new`] follows.
+/// Appends events with keys `$3` and payloads `$4` to stream `$2`, and returns the last offset. If
+/// the stream doesn't exist, it returns no row and the caller tries [`append_to_new`].
 fn append_to_known(schema: &str, channel: &str, headers: bool, guarded: bool) -> Statement {
     let take = take_offsets(
         schema,
@@ -111,7 +124,7 @@ fn append_to_known(schema: &str, channel: &str, headers: bool, guarded: bool) ->
     append_after(schema, channel, &head, headers)
 }
 
-/// Appends as [`append_to_known`] does, through the function.
+/// Like [`append_to_known`], but calls the SQL function `take_offsets`.
 fn call_for_known(
     schema: &str,
     channel: &str,
@@ -127,8 +140,8 @@ fn call_for_known(
     append_after(schema, channel, &head, headers)
 }
 
-/// Appends as [`append_to_known`] does, and creates the stream if it does not exist. The insert
-/// draws an id in either case.
+/// Like [`append_to_known`], but creates the stream if necessary. This uses up a stream id even if
+/// the stream exists.
 fn append_to_new(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement {
     let (wait, generation) = (wait(headers), generation("known.head + excluded.head"));
     let head = format!(
@@ -166,8 +179,8 @@ fn append_after(schema: &str, channel: &str, head: &str, headers: bool) -> State
     Statement::waiting(PUBLISHING, text)
 }
 
-/// Appends events with the keys `$3` and payloads `$4` to the streams `$2`, and returns their
-/// offsets. It locks the streams in the order of their names, so that two batches do not deadlock.
+/// Appends events with keys `$3` and payloads `$4` to the streams in `$2`, and returns their
+/// offsets. Streams are locked in name order, so that two batches can't deadlock.
 fn append(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement {
     let notify = notify_all(channel, "$5::text[]");
     let (wait, generation) = (wait(headers), generation("known.head + excluded.head"));
@@ -231,7 +244,7 @@ impl Postgres {
             .await
     }
 
-    /// Returns the offsets of the events, or none if staged events come first.
+    /// Returns the events' offsets, or an empty list if staged events must be moved first.
     async fn append_by(
         &self,
         appends: &Appends,

@@ -1,4 +1,5 @@
-//! Statements for the consumers of workers. `$1` is the stream and `$2` the consumer.
+//! Statements for workers' stream consumers. Unless noted otherwise, `$1` is the stream and `$2` is
+//! the consumer.
 
 use crate::queue::waking;
 use crate::sql::{NOW, set_lock_timeout};
@@ -32,7 +33,7 @@ impl Statements {
     }
 }
 
-/// Moves the offset from `$3` to `$4`.
+/// Sets the offset to `$4` if it is still `$3`.
 fn advance(schema: &str) -> Statement {
     let text = update(schema, "= $3", "\"offset\" = $4", 5);
     Statement::waiting(SAVING, text)
@@ -50,7 +51,8 @@ fn advance_first(schema: &str) -> Statement {
     Statement::waiting(SAVING, text)
 }
 
-/// Moves the offset back to `$3`. Only a registered consumer is listed at 0.
+/// Moves the offset back to `$3`. Also registers the consumer, which would otherwise disappear from
+/// listings at offset 0.
 fn rewind(schema: &str) -> Statement {
     let text = update(
         schema,
@@ -61,8 +63,8 @@ fn rewind(schema: &str) -> Statement {
     Statement::waiting("rewinding a consumer", text)
 }
 
-/// Locks a consumer, and updates it if its offset satisfies a comparison. Unlike an `UPDATE`, the conflict finds the
-/// row by its index in every plan.
+/// Locks a consumer's row and updates it if its offset satisfies `comparison`. This is an upsert
+/// because `ON CONFLICT` always uses the index, whereas an `UPDATE` might be planned as a scan.
 fn update(schema: &str, comparison: &str, changes: &str, lock_timeout: usize) -> String {
     let wait = set_lock_timeout(lock_timeout);
     format!(
@@ -73,7 +75,7 @@ fn update(schema: &str, comparison: &str, changes: &str, lock_timeout: usize) ->
     )
 }
 
-/// Registers a consumer. It does not wait for the transaction of one that is registered.
+/// Registers a consumer. If it is already registered, this doesn't wait for its row lock.
 fn register(schema: &str) -> Statement {
     let wait = set_lock_timeout(3);
     let text = format!(
@@ -86,7 +88,7 @@ fn register(schema: &str) -> Statement {
     Statement::waiting("registering a consumer", text)
 }
 
-/// Registers the consumer `$3` of the stream `$2` as one by key, and wakes its queue after a change.
+/// Registers `$3` as a `by_key` consumer of stream `$2`, and wakes its queue if anything changed.
 fn register_by_key(schema: &str, channel: &str) -> Statement {
     let (waking, wait) = (waking(channel, "has_changed", 4), set_lock_timeout(5));
     let text = format!(

@@ -1,4 +1,5 @@
-//! Reads of events. A read that reaches the end of its stream continues with the staged events.
+//! Reading events. If a read reaches the end of the stream and finds staged events, it moves them
+//! into the stream and continues.
 
 use std::sync::Arc;
 
@@ -13,14 +14,14 @@ use crate::statement::{Arguments, Scope, Statement, reborrow};
 
 const READING: &str = "reading a stream";
 
-/// Offset of a row that is no event, and says that the stream has staged events.
+/// The offset of a sentinel row that signals staged events. Real offsets start at 1.
 const STAGED: i64 = 0;
 
 /// The statements that read up to `$3` events of the stream `$1`.
 #[derive(Debug)]
 pub(super) struct Reads {
     plain: Forms,
-    /// The function stores its rows before it returns them, which doubles the server's time.
+    /// Used only when necessary: the function materializes its rows, which doubles server time.
     by_function: Forms,
     after_held: Statement,
 }
@@ -55,8 +56,8 @@ impl Forms {
     }
 }
 
-/// Selects events of the stream `wanted`, then a row with the offset [`STAGED`] if it has staged ones. This is also the body of
-/// the function `read_events`.
+/// Selects events from stream `wanted`, followed by a [`STAGED`] sentinel if it has staged events.
+/// This is also the body of the SQL function `read_events`.
 pub(super) fn select(schema: &str, wanted: &str, after: &str, max_rows: &str) -> String {
     format!(
         "WITH known AS MATERIALIZED (
@@ -72,19 +73,19 @@ pub(super) fn select(schema: &str, wanted: &str, after: &str, max_rows: &str) ->
     )
 }
 
-/// The first of `events`, up to `$4` bytes. Headers do not count: they are stored with more bytes than their size, so a
-/// page would end before the reader expects it.
+/// Limits `events` to a page of `$4` bytes. Headers aren't counted, because their stored form is
+/// larger than the size the reader computes, and the page would end earlier than it expects.
 fn page(events: &str) -> String {
     let size = "octet_length(payload) + coalesce(octet_length(key), 0)";
     within_bytes(events, "\"offset\"", size, "$4")
 }
 
-/// The rest of a read.
+/// The part of a read that remains to be fetched.
 #[derive(Clone, Copy)]
 pub(super) struct Range<'a> {
     pub(super) after: After<'a>,
     pub(super) limit: i64,
-    /// Size of a page, which starts after an offset.
+    /// The remaining byte budget for a page. Only valid with [`After::Offset`].
     pub(super) bytes: Option<i64>,
 }
 

@@ -1,7 +1,14 @@
-//! Staged events, which get their offsets after their commit.
+//! Staged events, which get their offsets after they commit.
 //!
-//! Each read, publish and trim looks for them in its own statement. If there are any, it calls the
-//! function `move_staged` of the schema. [`in_tx`] chooses the connection for that in a transaction.
+//! Publishing locks a stream until commit, so a long transaction blocks other publishers. An append
+//! avoids the lock by inserting into `staged_events` without an offset.
+//!
+//! Every read, publish and trim checks for staged events as part of its statement. If there are
+//! any, it *moves* them with the SQL function `move_staged`, which locks the stream and assigns
+//! offsets in chunks. If a writer holds that lock, publishers wait, while readers return what they
+//! have and are woken later to retry. [`in_tx`] handles callers inside a transaction.
+//!
+//! See "Staged events" in `docs/decisions/postgres-offsets.md`.
 
 mod in_tx;
 
@@ -25,43 +32,45 @@ pub(super) use in_tx::stale_snapshot;
 const APPENDING: &str = "appending an event";
 const MOVING: &str = "giving offsets to appended events";
 
-/// Pause until readers try again to move events. The transaction that holds their stream may roll back,
-/// which wakes nobody.
+/// Delay before readers retry a move on a locked stream. They can't rely on a wake, because the
+/// lock holder sends none if it rolls back.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The same for readers that cannot write. The move by another process wakes nobody either.
+/// The retry delay for read-only sessions. They depend on another process to move the events, which
+/// sends no wake either.
 const READ_ONLY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Number of staged events that are worth a commit of their own.
+/// The number of staged events that justifies moving them in a separate commit.
 const MANY: i64 = 1000;
-/// Pauses before the moves that follow many appends, whose transaction may still be open.
+/// Delays before each attempt at a background move. There are several attempts because the
+/// appending transaction may still be open.
 const BACKGROUND_PAUSES_MS: [u64; 3] = [100, 1000, 10_000];
 /// Maximum number of streams whose appends are counted.
 const MAX_COUNTED: usize = 10_000;
 
-/// Result of a move for a reader.
+/// The outcome of a reader's attempt to move staged events.
 #[derive(Debug, PartialEq)]
 pub(super) enum Moved {
     /// Another call may move more.
     Some,
-    /// No event is left that could be moved now.
+    /// No more events can be moved right now.
     Last,
-    /// The reader's snapshot lacks the offsets of the events, or no connection was free to give them.
+    /// The reader's snapshot can't see the move, or no connection was available to perform it.
     Unseen,
 }
 
-/// The statements for staged events, and the state of their use by this store.
+/// The statements and per-store state for staged events.
 #[derive(Debug)]
 pub(super) struct Staging {
     insert: Statement,
     move_waiting: Statement,
-    /// It returns no row in a session that cannot write.
+    /// Moves events unless the stream is locked. Returns no row if the session can't write.
     try_move: Statement,
-    /// The same as a short step that may use the reserved connection.
+    /// Like `try_move`, but moves a smaller chunk and may use the reserved connection.
     try_move_beside: Statement,
-    /// It returns no row without staged events.
+    /// For background moves. Returns no row if nothing is staged.
     try_move_unread: Statement,
     in_tx: in_tx::Statements,
-    /// Streams whose readers are woken after a pause.
+    /// Streams that already have a retry wake scheduled.
     retries: Mutex<HashSet<String>>,
     /// Number of appends to each stream.
     appends: Mutex<HashMap<String, i64>>,
@@ -72,7 +81,8 @@ pub(super) struct Staging {
 impl Staging {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
         let notify = notify_one(channel, "$6");
-        // A deferred trigger raises the version, so that its row is locked only during the commit.
+        // The first append raises the schema version. A deferred trigger does that, so that the
+        // version row is locked only during the commit.
         let insert = format!(
             "INSERT INTO {schema}.staged_events (created_at, stream, key, headers, payload, raises_version)
              VALUES ({NOW}, $2, $3, $4, $5,
@@ -97,7 +107,7 @@ impl Staging {
         }
     }
 
-    /// Counts an append, and returns `true` once in [`MANY`].
+    /// Counts an append, and returns `true` after every [`MANY`] appends to the stream.
     fn count_append(&self, stream: &str) -> bool {
         let mut appends = locked(&self.appends);
         if let Some(count) = appends.get_mut(stream) {
@@ -112,19 +122,19 @@ impl Staging {
     }
 }
 
-/// Moves some staged events of the stream `$1` under a condition.
+/// Moves one chunk of stream `$1`'s staged events, if `condition` holds.
 fn step(schema: &str, waits: bool, rows: i64, condition: &str) -> String {
     format!(
         "SELECT {schema}.move_staged($1, {waits}, {rows}, {MAX_BYTES_PER_STEP}) AS more WHERE {condition}"
     )
 }
 
-/// Returns whether a step has reached a limit, or `None` if it has not locked the stream.
+/// Returns whether a move hit its row or byte limit, or `None` if it didn't lock the stream.
 fn has_more(rows: &[PgRow]) -> Result<Option<bool>> {
     rows.first().map_or(Ok(None), |row| get(row, "more"))
 }
 
-/// A condition that the session may move events.
+/// A SQL condition that is true if the session is allowed to move events.
 fn may_write(schema: &str) -> String {
     let rights = [
         ("staged_events", "DELETE"),
@@ -166,7 +176,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// Keeps the staged events of a stream that nobody reads from piling up before its next publish.
+    /// Schedules a move, so that a stream with no readers doesn't build up a backlog for its next
+    /// publish.
     fn move_in_background(&self, stream: &str) {
         let (inner, stream) = (Arc::downgrade(self.inner()), stream.to_owned());
         self.inner().pool.background.spawn(async move {
@@ -176,9 +187,10 @@ impl Postgres {
                     return;
                 };
                 let staging = engine.staging();
-                // One step at a time is ahead of the heartbeats on their connection.
+                // Moves share the reserved connection with heartbeats. Run one at a time, so that a
+                // heartbeat waits for at most one chunk.
                 let _turn = staging.background.lock().await;
-                // After an error the next read or publish moves them.
+                // Errors can be ignored, because the next read or publish moves the events.
                 while let Ok(Some(true)) = engine
                     .move_step(Scope::AutoCommit, &staging.try_move_unread, &stream)
                     .await
@@ -187,7 +199,7 @@ impl Postgres {
         });
     }
 
-    /// Moves all staged events of a stream in steps. It waits for the stream's row.
+    /// Moves all of a stream's staged events in chunks, waiting for the stream's lock.
     pub(super) async fn move_all(&self, mut scope: Scope<'_>, stream: &str) -> Result<()> {
         let step = &self.staging().move_waiting;
         while self.move_step(reborrow(&mut scope), step, stream).await? == Some(true) {}
@@ -222,7 +234,7 @@ impl Postgres {
         Ok(self.moved(has_more(&rows)?, stream))
     }
 
-    /// Converts the result of a reader's step, and has the readers try again if it has not locked the stream.
+    /// Interprets a reader's move, and schedules a retry wake if it couldn't lock the stream.
     fn moved(&self, more: Option<bool>, stream: &str) -> Moved {
         match more {
             Some(true) => return Moved::Some,

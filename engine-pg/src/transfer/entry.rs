@@ -1,4 +1,4 @@
-//! Entries as the server reads them: as JSON without their payloads, which are sent as bytes.
+//! The JSON form of imported records. Payloads are left out and sent separately as bytes.
 
 use std::mem::take;
 
@@ -6,7 +6,7 @@ use alkstore::engine::KeyInfo;
 use alkstore::{Job, Result, StreamEvent};
 use serde::Serialize;
 
-/// An entry with its headers as a text, because the server refuses JSON that has a NUL character.
+/// A record whose headers are already encoded, because Postgres rejects JSON containing NUL.
 #[derive(Serialize)]
 pub(super) struct Entry<T> {
     #[serde(flatten)]
@@ -49,7 +49,7 @@ pub(super) fn event(event: &StreamEvent) -> Result<Entry<StreamEvent>> {
     })
 }
 
-/// Keeps only the presence of the next run, which is an entry of its own.
+/// Replaces the key's rerun with a placeholder. The rerun itself is imported separately.
 pub(super) fn key(key: &KeyInfo) -> KeyInfo {
     let mut fields = key.clone();
     fields.next_run = fields.next_run.map(|_| Job::new(0, "", Vec::new()));

@@ -1,4 +1,4 @@
-//! The statements of a transfer. Each import takes its entries as JSON, so that the server converts them.
+//! Export and import statements. Imports take a JSON array, which the server converts to rows.
 
 use alkstore::engine::EXPORT_PAGE_BYTES;
 
@@ -10,7 +10,7 @@ use crate::queue::watermark::late_jobs;
 use crate::sql::{literal, names, replacing, saturating_add, within_bytes};
 use crate::statement::Statement;
 
-/// The fields of a job, and of a run that follows the end of one, without its settings.
+/// The JSON fields of a job or a unique job's rerun, excluding the settings.
 const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims bigint, attempts bigint,
     worker_id text, claimed_at bigint, claim_expires_at bigint, created_at bigint, expires_at bigint,
     stored_headers text, unique_key text, last_error text, died_at bigint,
@@ -20,7 +20,6 @@ const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims
 /// The sequences of job ids and of fencing tokens.
 const SEQUENCES: [&str; 2] = ["jobs_id_seq", "locks_token_seq"];
 
-/// The statements of this mechanism.
 #[derive(Debug)]
 pub(crate) struct Statements {
     pub(super) last_ids: Statement,
@@ -53,16 +52,16 @@ struct Table<'t> {
     key: &'t str,
     /// All columns, in the order of `values`.
     columns: &'t str,
-    /// Expressions on the fields of an entry.
+    /// A SQL expression for each column, in terms of `fields`.
     values: &'t str,
-    /// The fields with their types.
+    /// An entry's JSON fields and their SQL types.
     fields: &'t str,
-    /// The entries have a payload each.
+    /// Whether each entry has a payload in `$2`.
     payloads: bool,
 }
 
 impl Table<'_> {
-    /// Writes entries, and replaces those that exist.
+    /// Builds the upsert for this table.
     fn import(&self, schema: &str) -> Statement {
         let Self {
             name,
@@ -185,7 +184,8 @@ impl Statements {
             name: "ended_members",
             key: "fan_in, job",
             columns: "fan_in, job, how, error, output, payload",
-            // The bytes are the output or the payload, and neither is empty.
+            // `payload` carries a done member's output, or any other member's payload. Neither can
+            // be empty, so empty bytes stand for null.
             values: "fan_in, id, \"end\", error, CASE WHEN \"end\" = 'done' THEN nullif(payload, '') END,
                 CASE WHEN \"end\" <> 'done' THEN nullif(payload, '') END",
             fields: "fan_in bigint, id bigint, \"end\" text, error text",
@@ -238,7 +238,9 @@ impl Statements {
     }
 }
 
-/// Counts imported jobs as late: they keep their ids and times, so claims may have passed their positions.
+/// Extends a job import to bump the late-job counter and add checks for waiting groups. Imported
+/// jobs keep their ids and times, so they may lie behind the watermarks where claims start
+/// scanning.
 fn count_late(schema: &str, import: &Statement) -> Statement {
     let (text, sequence) = (&import.text, late_jobs(schema));
     importing(format!(
@@ -250,8 +252,10 @@ fn count_late(schema: &str, import: &Statement) -> Statement {
     ))
 }
 
-/// Has the next claims look at imported fan-ins, whose members may all have ended, or at the runs of imported signals. Their
-/// column `id` is the column `checked` of a check.
+/// Extends an import to add checks, which make the next claim re-examine a fan-in or workflow. An
+/// imported fan-in may already be complete, and an imported signal may resume its workflow.
+///
+/// The imported column `id` is copied to the column `checked` in `group_checks`.
 fn with_checks(schema: &str, import: &Statement, id: &str, checked: &str) -> Statement {
     let text = &import.text;
     importing(format!(
@@ -261,7 +265,8 @@ fn with_checks(schema: &str, import: &Statement, id: &str, checked: &str) -> Sta
     ))
 }
 
-/// Keeps imported dead jobs from leaving notices. Their trigger runs after the statement.
+/// Suppresses death notices for imported dead jobs. Setting the flag in `RETURNING` is early
+/// enough, because the trigger runs after the statement.
 fn without_notices(import: &Statement) -> Statement {
     let text = &import.text;
     importing(format!(
@@ -269,7 +274,7 @@ fn without_notices(import: &Statement) -> Statement {
     ))
 }
 
-/// The last number of a sequence, or null. Unlike a read of the sequence, it needs only `USAGE`.
+/// A sequence's last value, or null. Unlike selecting from the sequence, this needs only `USAGE`.
 fn last_value(schema: &str, sequence: &str) -> String {
     let name = literal(&format!("{schema}.{sequence}"));
     format!("pg_sequence_last_value({name}::regclass)")
@@ -283,10 +288,10 @@ fn last_ids(schema: &str) -> Statement {
     Statement::reading("reading the last ids", text)
 }
 
-/// Advances the sequences of jobs and of locks, so that they give out greater numbers than the given ones.
+/// Advances the job id and lock token sequences past the given values.
 ///
-/// Only the owner may set a sequence. So the numbers are stored as those of another database, which
-/// `reserve_ids` passes.
+/// Only the owner may set the sequences. So we record the values in `reserved_ids` as if another
+/// database had issued them, and call `reserve_ids` to skip past them.
 fn set_last_ids(schema: &str) -> Statement {
     let entries = entries("job bigint, lock_token bigint", false);
     let [jobs, tokens] = SEQUENCES;
@@ -342,7 +347,7 @@ fn clear(schema: &str) -> Statement {
     Statement::new("deleting all entries", text)
 }
 
-/// Creates streams, or advances the last offset of those that exist. `heads` selects names and offsets.
+/// Creates streams or raises their last offsets. `heads` is a query for names and offsets.
 fn set_heads(schema: &str, heads: &str) -> String {
     format!(
         "INSERT INTO {schema}.streams AS known (name, head) {heads}
@@ -375,7 +380,7 @@ fn events(schema: &str) -> Statement {
     ))
 }
 
-/// Deletes the events before the first one of each stream, or all events if there is none.
+/// Deletes each imported stream's events before offset `first`, or all of them if `first` is null.
 fn trim(schema: &str) -> Statement {
     let entries = entries("name text, first bigint", false);
     importing(format!(

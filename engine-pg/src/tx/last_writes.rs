@@ -1,7 +1,11 @@
-//! Writes in the message of a commit, which saves their round trip.
+//! Sending an ack or workflow step in the same message as `COMMIT`, to save a round trip.
 //!
-//! Such a message has no parameters, so the statements are prepared in SQL. Only an error keeps the rest of it from committing, and
-//! plain SQL cannot raise one: for a lost claim, each casts a text to a number.
+//! A multi-statement message can't have bind parameters, so the writes use SQL's `PREPARE` and
+//! `EXECUTE` with literal arguments.
+//!
+//! If the job's claim was lost, the transaction must not commit. Only an error stops the rest of
+//! the message, and plain SQL has no `RAISE`. So each statement forces an error by casting [`LOST`]
+//! to an integer, which [`is_claim_lost`] then recognizes.
 
 use alkstore::StepKind;
 use alkstore::engine::{ClaimId, NewStep};
@@ -24,13 +28,15 @@ pub(crate) fn prepare(schema: &str, clock: &Clock) -> String {
     crate::clock::text(clock, prepare.into()).to_string()
 }
 
-/// Returns SQL that acks a claim or fails.
+/// Returns SQL that acks a job, or raises an error if the claim was lost.
 pub(super) fn ack(clock_offset: i64, claim: &ClaimId<'_>) -> String {
     format!("EXECUTE alkstore_ack ({}); ", of_claim(clock_offset, claim))
 }
 
-/// Returns SQL that stores a step or fails, if its value is null, a boolean or a number. The text of a statement may be
-/// logged, so any other value must be a parameter.
+/// Returns SQL that saves a step, or raises an error if the claim was lost.
+///
+/// Returns `None` unless this is an ordinary step whose value is null, a boolean or a number. SQL
+/// text may be logged, so other values must be sent as bind parameters.
 pub(super) fn step(clock_offset: i64, step: &NewStep<'_>) -> Option<String> {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
     let value = step.value.filter(|value| value.iter().all(is_plain))?;
@@ -45,7 +51,7 @@ pub(super) fn step(clock_offset: i64, step: &NewStep<'_>) -> Option<String> {
     })
 }
 
-/// Returns `true` if one of these statements has failed a commit, because its claim does not hold.
+/// Returns whether a commit failed because one of these statements found its claim lost.
 pub(super) fn is_claim_lost(error: &sqlx::Error) -> bool {
     let error = error.as_database_error();
     error.is_some_and(|error| {

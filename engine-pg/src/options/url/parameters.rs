@@ -1,4 +1,4 @@
-//! Parameters of a URL: honoured, ignored with a warning, or misspelt.
+//! Validating URL query parameters. Unsupported ones produce a warning, and likely typos an error.
 
 use sqlx_core::Url;
 
@@ -27,7 +27,7 @@ const ENGINE: &[&str] = &[
     "ssl",
 ];
 
-/// Parameters of libpq and of other clients that have no effect, and are no typing errors.
+/// Valid parameters for libpq or other clients. They have no effect here, but aren't typos.
 const IGNORED: &str = "channel_binding client_encoding connect_timeout connectTimeout connection_limit \
      gssdelegation gssencmode gsslib keepalives keepalives_count keepalives_idle keepalives_interval \
      krbsrvname load_balance_hosts passfile pool pool_timeout require_auth requirepeer schema service \
@@ -35,13 +35,14 @@ const IGNORED: &str = "channel_binding client_encoding connect_timeout connectTi
      sslcrldir sslfactory sslidentity sslkeylogfile sslnegotiation sslpassword sslsni \
      statement_cache_size target_session_attrs tcp_user_timeout ApplicationName";
 
-/// Decoded names and values, in the order of the URL.
+/// Decoded names and values, in URL order.
 pub(super) struct Parameters(Vec<(String, String)>);
 
 impl Parameters {
-    /// Reads the parameters. Refuses typing errors: a misspelt `sslmode` could disable encryption.
+    /// Parses the parameters. Rejects likely typos, because a misspelt `sslmode` could disable
+    /// encryption.
     pub(super) fn of(url: &Url) -> Result<Self, String> {
-        // The query may be the rest of a password, which no warning must show.
+        // An unescaped `?` turns the rest of a password into the query, which must not be logged.
         let may_be_secret =
             url.password().is_none() && url.query().is_some_and(|query| query.contains('@'));
         let mut parameters = Vec::new();
@@ -111,7 +112,7 @@ fn known() -> impl Iterator<Item = &'static str> {
         .chain(IGNORED.split(' '))
 }
 
-/// Returns the parameter that an unknown name probably stands for.
+/// Returns the parameter that `name` is probably a misspelling of.
 fn similar(name: &str) -> Option<&'static str> {
     let name = name.split('[').next()?.to_ascii_lowercase();
     let nearest = known().min_by_key(|known| distance(&name, known))?;

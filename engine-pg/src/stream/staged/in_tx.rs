@@ -1,8 +1,14 @@
-//! Moves for a call in a transaction.
+//! Moving staged events when the caller is inside a transaction.
 //!
-//! A move on another connection leaves the stream unlocked and outlasts a rollback, but a snapshot does not see it. Only
-//! a transaction that writes to the stream moves events itself: its rollback takes their offsets back, which a reader
-//! must never see.
+//! Moving them in that transaction would lock the stream until it ends, and a rollback would revoke
+//! offsets that the caller had already read. So readers move events on another connection. Only a
+//! transaction that publishes, or reads its own appends, moves them itself.
+//!
+//! Above `READ COMMITTED`, the transaction's snapshot hides both that move and newer appends. A
+//! read then fails with a transient error rather than returning nothing, and a publish fails rather
+//! than overtaking an append that it can't see.
+//!
+//! See "Inside a transaction" in `docs/decisions/postgres-offsets.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +24,13 @@ use crate::execute::single_attempt;
 use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement, reborrow};
 
-/// Time for which a transaction waits for a statement on another connection.
+/// How long a transaction waits for a statement on another connection.
 const BESIDE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Statements {
     view: Statement,
-    /// Returns a row if the snapshot `$2` lacks a staged event.
+    /// Returns a row if any staged event is invisible to snapshot `$2`.
     find_unseen: Statement,
     /// Held during [`Postgres::move_slowly`].
     slow_move: Arc<tokio::sync::Mutex<()>>,
@@ -55,14 +61,15 @@ impl Statements {
 /// The staged events of a stream, as a transaction sees them.
 #[derive(Default)]
 struct View {
-    /// The transaction has appended one of them.
+    /// Whether this transaction appended any of the events.
     has_own: bool,
+    /// Whether there are at least [`MANY`], of which most come from other transactions.
     has_many: bool,
     /// `None` in READ COMMITTED.
     snapshot: Option<String>,
 }
 
-/// Creates the error of a call that does not see the offsets that it needs.
+/// The transient error for a transaction that can't see the offsets of staged events.
 pub(crate) fn stale_snapshot(operation: &str) -> Error {
     Error::transient(
         format!("{operation} failed, it conflicted with another transaction"),
@@ -100,8 +107,10 @@ impl Postgres {
         })
     }
 
-    /// Prepares a transaction to give offsets to its own events. Fails if they could pass an event that its snapshot
-    /// lacks. Many events are moved on another connection, so that a rollback does not undo the work.
+    /// Prepares for the transaction to assign offsets to its own events.
+    ///
+    /// Fails if they could overtake an event that its snapshot can't see. A large backlog is moved
+    /// on another connection first, so that a rollback doesn't undo the work.
     async fn prepare_own_offsets(&self, view: &View, stream: &str) -> Result<()> {
         let mut is_stale = false;
         if let Some(snapshot) = &view.snapshot {
@@ -154,8 +163,11 @@ impl Postgres {
         Ok(rows)
     }
 
-    /// Moves some events without a caller, since a slow move would be cancelled in each retry of a transaction. It waits for a
-    /// connection of the pool, to leave the reserved one to heartbeats, and for the stream, to come before those retries.
+    /// Moves one chunk on a detached task. Otherwise, a move that takes longer than
+    /// [`BESIDE_TIMEOUT`] would be cancelled on every retry of the transaction and never finish.
+    ///
+    /// The task uses a pooled connection, leaving the reserved one for heartbeats. It queues for
+    /// the stream's lock so that it gets ahead of further retries.
     fn move_slowly(&self, stream: &str) {
         let turn = Arc::clone(&self.staging().in_tx.slow_move).try_lock_owned();
         let (Ok(turn), Ok(runtime)) = (turn, Handle::try_current()) else {
@@ -165,15 +177,15 @@ impl Postgres {
         runtime.spawn(async move {
             let step = &engine.staging().move_waiting;
             let step = engine.move_step(Scope::AutoCommit, step, &stream);
-            // One attempt keeps its place in the lock's queue until a retry's move is cancelled. After an error, the
-            // next retry starts another.
+            // One long attempt keeps our place in the lock queue until a competing retry's move is
+            // cancelled. If it fails, the next retry spawns a new task.
             single_attempt(2 * BESIDE_TIMEOUT, step).await.ok();
             drop(turn);
         });
     }
 }
 
-/// Waits for a statement on another connection. Returns `None` if that takes long, or fails for the moment.
+/// Awaits a statement on another connection. Returns `None` on a timeout or transient error.
 async fn briefly(rows: impl Future<Output = Result<Vec<PgRow>>>) -> Result<Option<Vec<PgRow>>> {
     match timeout(BESIDE_TIMEOUT, rows).await {
         Ok(Err(error)) if !error.is_transient() => Err(error),
