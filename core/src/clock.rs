@@ -1,4 +1,4 @@
-//! The clock of a test.
+//! The test clock.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,19 +11,22 @@ use crate::times::SECOND;
 
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
-/// A clock that tests move by hand, for the `clock` of an engine's options. Its clones show the same time.
+/// A clock that tests can advance manually. Pass it to `clock` in the engine's options. Clones
+/// share the same time.
 #[derive(Debug, Clone, Default)]
 pub struct Clock(Parts);
 
 #[derive(Debug, Clone, Default)]
 struct Parts {
     offset: Arc<AtomicI64>,
-    /// The time of a stopped clock without the offset: its first unix second, and less than a further one.
+    /// For a stopped clock, the Unix second at which it was created and the current fraction of a
+    /// second. Whole seconds advanced since then are in `offset`.
     stopped: Option<Arc<Mutex<(i64, Duration)>>>,
 }
 
 impl Clock {
-    /// Creates a clock that stands at the begin of the current second until it is moved.
+    /// Creates a clock that is frozen at the start of the current second, and only moves when
+    /// advanced.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -31,6 +34,7 @@ impl Clock {
     /// clock.advance(Duration::from_millis(1500));
     /// assert_eq!(clock.stands_at().unwrap().1, Duration::from_millis(500));
     /// ```
+    #[doc(alias = "frozen")]
     #[must_use]
     pub fn stopped() -> Self {
         let host = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
@@ -41,13 +45,13 @@ impl Clock {
         })
     }
 
-    /// Creates a clock that runs, and shows the real time until it is moved.
+    /// Creates a running clock, which follows real time plus however far it has been advanced.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Creates a running clock from the offset that an engine uses already.
+    /// Creates a running clock that shares an engine's existing offset, in seconds.
     #[must_use]
     pub fn from_offset(seconds: Arc<AtomicI64>) -> Self {
         Self(Parts {
@@ -56,7 +60,8 @@ impl Clock {
         })
     }
 
-    /// Moves the clock forward: a stopped one by exactly this time, a running one by whole seconds, rounded up.
+    /// Moves the clock forward. A stopped clock moves by exactly `time`, while a running clock
+    /// rounds it up to whole seconds.
     ///
     /// ```
     /// let clock = alkstore::testing::Clock::new();
@@ -69,20 +74,22 @@ impl Clock {
         });
     }
 
-    /// Returns the whole seconds by which the clock was moved, for the `clock_offset` of an engine's options.
+    /// Returns the shared count of whole seconds that the clock has been advanced, for use as
+    /// `clock_offset` in an engine's options.
     #[must_use]
     pub fn offset(&self) -> Arc<AtomicI64> {
         Arc::clone(&self.0.offset)
     }
 
-    /// Returns the present value of [`Clock::offset`], which an engine adds to its own time unless the clock is stopped.
+    /// Returns the current value of [`Clock::offset`]. Engines add this to their own time, unless
+    /// the clock is stopped.
     #[must_use]
     pub fn offset_seconds(&self) -> i64 {
         self.0.offset.load(Ordering::SeqCst)
     }
 
-    /// Returns the unix second of a stopped clock and the time since it began, which an engine uses in place of its own
-    /// time. Returns `None` for a running clock.
+    /// Returns a stopped clock's time as Unix seconds and a fraction of a second, or `None` for a
+    /// running clock. Engines use a stopped clock's time instead of their own.
     #[must_use]
     pub fn stands_at(&self) -> Option<(i64, Duration)> {
         let time = locked(self.0.stopped.as_ref()?);
@@ -106,10 +113,11 @@ impl Clock {
             .ok();
     }
 
-    /// Fails unless the engine has this clock.
+    /// Returns an error unless the engine uses this clock.
     ///
-    /// Two clocks may show the same time, so this one is moved during a reading. Nothing becomes due by that: a stopped
-    /// clock stays within its second, and a running one goes back.
+    /// Two different clocks may show the same time, so we move this one briefly and see whether the
+    /// engine follows. The move can't make anything due: a stopped clock stays within the same
+    /// second, and a running clock moves backwards.
     pub(crate) async fn check_is_of<E: Engine>(&self, engine: &E) -> Result<()> {
         let read = async || {
             let clock = engine.read_schedules(Scope::AutoCommit, 0).await?;
@@ -127,7 +135,8 @@ impl Clock {
                     let (begun, before) = (Instant::now(), read().await?);
                     let _moved = Moved::by(self, -i128::from(back_s) * NANOS_PER_SECOND);
                     let went_back = read().await? < before;
-                    // Slow readings hide the step.
+                    // If the reads were slow, elapsed time may have cancelled out the backward
+                    // move. Retry with a larger one in that case.
                     if went_back || begun.elapsed().as_secs() + 1 < back_s {
                         break went_back;
                     }
@@ -153,7 +162,7 @@ impl Clock {
     }
 }
 
-/// A step of a clock in nanoseconds, which is taken back when it is dropped.
+/// A temporary clock shift in nanoseconds, undone on drop.
 struct Moved<'c>(&'c Clock, i128);
 
 impl<'c> Moved<'c> {

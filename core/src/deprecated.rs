@@ -1,4 +1,4 @@
-//! Former names of public items. Those of queues, streams and workers are in the `deprecated.rs` of their modules.
+//! Deprecated public items. Queues, streams and workers each have their own `deprecated.rs`.
 
 #![allow(deprecated, reason = "this module defines the deprecated names")]
 
@@ -64,7 +64,7 @@ impl QueueOpts {
 }
 
 impl EnqueueOpts {
-    /// Keeps the key of a unique job taken for this time after its end, rounded up to whole seconds.
+    /// Keeps a unique key reserved for `time` after the job finishes, rounded up to whole seconds.
     #[deprecated(note = "use `JobBuilder::unique_for`")]
     #[must_use]
     pub fn unique_for(mut self, time: Duration) -> Self {

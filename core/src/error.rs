@@ -1,4 +1,4 @@
-//! The one error type of the contract.
+//! The library's error type.
 
 use std::borrow::Cow;
 use std::error::Error as StdError;
@@ -10,17 +10,17 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 type Source = Arc<dyn StdError + Send + Sync>;
 
-/// An error of the library. There is one variant for each kind that a caller can act on.
+/// An error returned by alkstore.
 ///
-/// No work, a lost race, a refused handle operation and a lost lock are values
-/// (`None`, `false`, an empty list), never errors.
+/// Expected outcomes, such as an empty queue, a lost race, an expired lease or a lost lock, aren't
+/// errors. They are reported as `None`, `false` or an empty list.
 ///
-/// Every operation validates its names first, then its other arguments, then encodes its payload,
-/// and then checks that the store is open. So an invalid call gives the same error on a closed
-/// store. Messages escape control characters in text that came from the caller.
+/// Operations validate names first, then other arguments, then encode the payload, and only then
+/// check that the store is open. An invalid call therefore fails in the same way on a closed store.
 ///
-/// `{}` shows the failure. `{:#}` adds its causes on the same line, which suits logs. Crates that
-/// print a chain of sources, such as anyhow, show each text once.
+/// Format with `{}` for the message alone, or with `{:#}` to append the causes on the same line,
+/// which suits logs. Crates that print the source chain, such as anyhow, show each message only
+/// once. Control characters in caller-supplied text are escaped.
 ///
 /// ```
 /// use alkstore::Error;
@@ -37,55 +37,58 @@ type Source = Arc<dyn StdError + Send + Sync>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The encoded payload or output is not below the [limit of the store](crate::Store::with_payload_limit),
-    /// or below the engine's limit for a notify. Progress must be below 16 KiB.
+    /// An encoded value is too large.
+    ///
+    /// Payloads and outputs must be smaller than the [store's
+    /// limit](crate::Store::with_payload_limit), and notification payloads must also be smaller
+    /// than the engine's limit. Progress values must be smaller than 16 KiB.
     #[error("the encoded payload must be shorter than {limit} bytes")]
     PayloadTooLarge {
-        /// The first size in bytes that is refused.
+        /// The exclusive limit in bytes.
         limit: usize,
     },
-    /// The name starts with the prefix that the library keeps for itself.
+    /// The name starts with `__alkstore_`, which is reserved for internal use.
     #[error("the name {} is reserved: it starts with `__alkstore_`", Shown(name))]
     ReservedName {
         /// The name as it was given.
         name: String,
     },
-    /// The name breaks a rule that all engines share.
+    /// The name is invalid. The rules are the same for every engine.
     #[error("the name {} is invalid: {reason}", Shown(name))]
     InvalidName {
-        /// The name as it was given, up to 16 MiB of it.
+        /// The rejected name, truncated to 16 MiB.
         name: String,
-        /// The rule that it breaks.
+        /// Why the name was rejected.
         reason: &'static str,
     },
     /// The interval, cron expression or time zone of a schedule is invalid.
     #[error("the schedule spec {} is invalid: {reason}", Shown(spec))]
     InvalidSpec {
-        /// The spec or time zone as it was given, up to 16 MiB of it.
+        /// The rejected spec or time zone, truncated to 16 MiB.
         spec: String,
-        /// Rule that it breaks.
+        /// Why the spec was rejected.
         reason: &'static str,
     },
-    /// An argument is outside what the operation accepts; nothing was done.
+    /// An argument is invalid. The operation had no effect.
     #[error("the argument `{argument}` is {}: {reason}", Shown(value))]
     InvalidArgument {
         /// The argument's name.
         argument: &'static str,
         /// The value as it was given.
         value: String,
-        /// Values that are accepted.
+        /// Why the value was rejected, or which values are accepted.
         reason: Cow<'static, str>,
     },
-    /// `run_schedules` led and another runner took over.
+    /// This `run_schedules` call was the scheduler's leader, but another instance has taken over.
     #[error("the scheduler's leadership was lost to another runner")]
     LeadershipLost,
-    /// The receiver is closed for good: its store was closed or its database is gone.
+    /// The receiver is permanently closed, because the store was closed or the database is gone.
     #[error("the receiver is closed")]
     Closed,
-    /// A payload cannot be encoded, or stored bytes cannot be decoded as asked.
+    /// A payload can't be encoded, or stored bytes can't be decoded as the requested type.
     #[error(transparent)]
     Codec(CodecError),
-    /// The database refused or could not be reached; the source chain has the details.
+    /// The database returned an error or couldn't be reached. The source chain has the details.
     #[error(transparent)]
     Database(DatabaseError),
 }
@@ -129,8 +132,10 @@ impl Error {
         })
     }
 
-    /// Creates a transient error of an operation that changed nothing because another transaction held a lock, for
-    /// engines. A worker's handler whose ack or commit fails with it loses no attempt.
+    /// Creates a transient error for an operation that had no effect because another transaction
+    /// held a lock. Intended for engine implementations.
+    ///
+    /// If a handler's ack or commit fails with this error, the worker doesn't count the attempt.
     ///
     /// ```
     /// assert!(alkstore::Error::locked("ending a claim failed", "lock timeout").is_transient());
@@ -151,7 +156,7 @@ impl Error {
         matches!(self, Self::Database(error) if error.is_locked)
     }
 
-    /// Creates the error of an operation that starts after the store was closed.
+    /// Creates the error returned by operations on a closed store.
     #[must_use]
     pub fn store_closed() -> Self {
         Self::database(
@@ -169,7 +174,7 @@ impl Error {
         matches!(self, Self::Database(error) if error.transient)
     }
 
-    /// Creates the error of an operation whose task did not finish.
+    /// Creates the error for an operation whose task was stopped by a runtime shutdown.
     pub(crate) fn runtime_shut_down() -> Self {
         Self::transient(
             "the outcome of the operation is unknown",
@@ -177,7 +182,7 @@ impl Error {
         )
     }
 
-    /// Returns the same failure for another call of the same batch.
+    /// Copies the error, so that every caller in a failed batch can receive it.
     pub(crate) fn share(&self) -> Self {
         match self {
             Self::Database(error) => Self::Database(DatabaseError {
@@ -199,7 +204,7 @@ impl Error {
     }
 }
 
-/// Source of the error of an operation on a closed store.
+/// The source of the [`Error::Database`] returned by operations on a closed store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("`Store::close` was called before")]
 pub struct StoreClosed;
@@ -221,7 +226,8 @@ impl fmt::Display for DatabaseError {
 }
 
 impl StdError for DatabaseError {
-    /// Returns the driver's error, or its source if the driver's error only repeats that text.
+    /// Returns the driver's error, skipping wrappers whose message includes their source's message,
+    /// so that a printed chain doesn't repeat itself.
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
         let mut cause: &(dyn StdError + 'static) = self.source.as_deref()?;
         while let Some(inner) = cause.source()
@@ -263,7 +269,8 @@ impl StdError for CodecError {
     }
 }
 
-/// Creates an [`Error::InvalidArgument`]. Its message quotes the value, so a text is given by `format_args!`.
+/// Creates an [`Error::InvalidArgument`]. Pass strings through `format_args!`, or they will be
+/// quoted twice.
 pub(crate) fn refused(
     argument: &'static str,
     value: impl fmt::Debug,
@@ -276,12 +283,12 @@ pub(crate) fn refused(
     }
 }
 
-/// Copies refused input for its error, without doubling a huge one.
+/// Copies rejected input for an error, with a size cap so that huge input isn't duplicated.
 pub(crate) fn excerpt(input: &str) -> String {
     truncated(input, 16 << 20).to_owned()
 }
 
-/// Returns the whole characters within the first `bytes` bytes.
+/// Truncates `text` to at most `bytes` bytes, on a character boundary.
 pub(crate) fn truncated(text: &str, bytes: usize) -> &str {
     (0..=bytes.min(text.len()))
         .rev()
@@ -289,7 +296,7 @@ pub(crate) fn truncated(text: &str, bytes: usize) -> &str {
         .unwrap_or_default()
 }
 
-/// Text of a caller in quotes, escaped and truncated, so that a log line stays one line.
+/// Displays caller-supplied text quoted, escaped and truncated, so that it fits on one log line.
 struct Shown<'a>(&'a str);
 
 impl fmt::Display for Shown<'_> {
@@ -339,7 +346,7 @@ mod tests {
         assert!(cause.downcast_ref::<StoreClosed>().is_some());
     }
 
-    /// A driver's error that shows its cause and gives it again.
+    /// A driver error that both prints its cause and returns it from `source`.
     #[derive(Debug, thiserror::Error)]
     #[error("the driver says: {0}")]
     struct Repeating(#[source] StoreClosed);

@@ -9,12 +9,12 @@ use crate::error::{Error, Result};
 /// Maximum size of encoded headers in bytes.
 const MAX_BYTES: usize = 16 << 10;
 
-/// Headers with the offset and the key of the event that a job was made from.
+/// Headers in which a `by_key` consumer's job records the original event's offset and key.
 pub(crate) const EVENT_OFFSET: &str = "alkstore-offset";
 pub(crate) const EVENT_KEY: &str = "alkstore-key";
 
-/// Small texts by name that travel with a job, a message or an event, apart from the payload: a
-/// tenant, a content type, the context of a trace.
+/// String key-value pairs stored alongside the payload of a job, outbox message or event. Use them
+/// for small metadata such as a tenant, content type or trace context.
 ///
 /// ```
 /// use alkstore::Headers;
@@ -23,6 +23,7 @@ pub(crate) const EVENT_KEY: &str = "alkstore-key";
 /// headers.insert("tenant", "acme");
 /// assert_eq!(headers.get("tenant"), Some("acme"));
 /// ```
+#[doc(alias = "metadata")]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Headers(BTreeMap<String, String>);
@@ -68,7 +69,7 @@ impl Headers {
         pairs.map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    /// Returns `true` without headers.
+    /// Returns `true` if there are no headers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -81,16 +82,18 @@ impl Headers {
             .sum()
     }
 
-    /// Encodes the headers of an event for its job. It cannot fail, so no event holds up its stream.
+    /// Encodes the headers for a job created from an event, adding the event's offset and key.
+    /// Skips the size check, because an event that can't be forwarded would block its stream.
     pub(crate) fn encode_with_origin(mut self, offset: i64, key: Option<String>) -> String {
         self.insert(EVENT_OFFSET, offset.to_string());
-        // The publisher may have passed on the headers of another such job.
+        // The publisher may have copied its headers from another forwarded job, key included.
         self.0.remove(EVENT_KEY);
         self.0.extend(key.map(|key| (EVENT_KEY.to_owned(), key)));
         self.to_json()
     }
 
-    /// Returns the other headers, if these have a valid offset and key of an event.
+    /// Returns a copy without the event offset and key, or `None` if the offset is missing or
+    /// either is invalid.
     fn without_origin(&self) -> Option<Self> {
         self.get(EVENT_OFFSET)?.parse::<i64>().ok()?;
         self.get(EVENT_KEY)
@@ -104,7 +107,7 @@ impl Headers {
     }
 
     fn to_json(&self) -> String {
-        // A map of texts can always be encoded.
+        // Encoding a map of strings can't fail.
         serde_json::to_string(&self.0).unwrap_or_default()
     }
 
@@ -112,8 +115,8 @@ impl Headers {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`] if they are larger than 16 KiB, without the offset and key that
-    /// [`TypedStream::by_key`](crate::TypedStream::by_key) adds.
+    /// [`Error::InvalidArgument`] if the JSON is larger than 16 KiB. The offset and key added by
+    /// [`TypedStream::by_key`](crate::TypedStream::by_key) don't count towards the limit.
     ///
     /// ```
     /// let headers: alkstore::Headers = [("tenant", "acme")].into_iter().collect();
@@ -141,8 +144,9 @@ impl Headers {
         Ok(Some(text))
     }
 
-    /// Decodes the text that an engine stored, for engines. A text that is not a JSON object of texts
-    /// gives no headers.
+    /// Decodes stored headers. Intended for engine implementations.
+    ///
+    /// Returns empty headers unless `text` is a JSON object with string values.
     ///
     /// ```
     /// let headers = alkstore::Headers::decode(Some(r#"{"tenant":"acme"}"#));

@@ -1,24 +1,28 @@
-//! Queues, streams, wake-ups, locks and timers in the database that a service already has.
+//! Background jobs, workflows, event streams, locks and schedules, stored in your application's
+//! SQLite or Postgres database.
 //!
-//! These usually come from a second system, which commits at another moment than the business data,
-//! so that every crash between the two commits is a bug. Here they are rows of the same database,
-//! written in the same transaction.
+//! A separate broker can't commit together with your data, so a crash between the two commits
+//! leaves them inconsistent. alkstore keeps jobs and events in your database, where you can write
+//! them in the same transaction as everything else.
 //!
-//! | mechanism | start at | promise |
+//! | Feature | Start at | What you get |
 //! |---|---|---|
-//! | queue | [`Store::queue`] | at least once, one holder at a time while its claim lasts |
-//! | worker | [`Store::worker`] | runs queues, outboxes, consumers and schedules, with retries, heartbeats and one stop |
-//! | policy | [`Queue::set_policy`] | limits, rates, order by key and results, over all processes |
-//! | run | [`Attempt::step`](worker::Attempt::step) | steps that are remembered, sleeps and signals, across crashes |
-//! | outbox | [`Store::outbox`] | as a queue: what was committed is delivered |
-//! | stream | [`Store::stream`] | every committed event to every consumer, in order; effects exactly once when the offset commits with them |
-//! | notify | [`Store::listen`] | best effort, nothing stored |
-//! | lock | [`Store::run_locked`] | mutual exclusion within its time, fencing tokens for the rest |
-//! | schedule | [`JobBuilder::every`], `JobBuilder::cron` | one job for each boundary; missed ones by [`CatchUp`] |
-//! | transaction | [`Store::begin_tx`], [`Store::join_tx`] | all of these and the business writes, or none |
+//! | Queues | [`Store::queue`] | At-least-once jobs, each leased to one worker at a time |
+//! | Workers | [`Store::worker`] | Handlers with retries, lease renewal and graceful shutdown |
+//! | Policies | [`Queue::set_policy`] | Limits, rates, ordering and results across processes |
+//! | Workflows | [`Attempt::step`](worker::Attempt::step) | Durable steps, sleeps and signals |
+//! | Outboxes | [`Store::outbox`] | At-least-once delivery of committed messages |
+//! | Streams | [`Store::stream`] | Every committed event, in order, for every consumer |
+//! | Notifications | [`Store::listen`] | Best-effort wake-ups that aren't stored |
+//! | Locks | [`Store::run_locked`] | Mutual exclusion with leases and fencing tokens |
+//! | Schedules | [`JobBuilder::every`], `JobBuilder::cron` | One job per tick; see [`CatchUp`] |
+//! | Transactions | [`Store::begin_tx`], [`Store::join_tx`] | One commit for jobs and your data |
 //!
-//! This crate names no database. Add an engine, `alkstore-sqlite` for one host with nothing to install
-//! or `alkstore-postgres` for many hosts. The code below is the same on both:
+//! # Example
+//!
+//! This crate is database-independent, so you also need an *engine*: `alkstore-sqlite` for a single
+//! host with no server to install, or `alkstore-postgres` for several hosts. Open a store with
+//! [`Store::open`]. From there on, the code is the same for both:
 //!
 //! ```
 //! use alkstore::{Engine, MINUTE, QueueOpts, Result, StopToken, Store};
@@ -34,8 +38,8 @@
 //!     let invoices = store.queue("invoices", QueueOpts::default())?.typed::<User>();
 //!     let signups = store.stream("signups")?.typed::<User>();
 //!
-//!     // Business writes and what follows from them commit together. `Store::join_tx` does the same in a
-//!     // transaction that the application has begun with sqlx.
+//!     // Your own writes, the job and the event commit together. To use a transaction that
+//!     // you began with sqlx, call `Store::join_tx` instead.
 //!     let (ada, mut tx) = (User { name: "ada".into() }, store.begin_tx().await?);
 //!     // sqlx::query("INSERT INTO users …").execute(tx.connection()).await?;
 //!     mail.job(&ada).delay(MINUTE).send_tx(&mut tx).await?;
@@ -60,23 +64,34 @@
 //! }
 //! ```
 //!
-//! `Store<Sqlite>` dispatches statically, without an allocation or a virtual call of its own.
-//! [`BoxedStore`] is the same type for code that does not name an engine.
+//! `Store<Sqlite>` and `Store<Postgres>` use static dispatch, which adds no allocations or virtual
+//! calls. Use [`BoxedStore`] to avoid the type parameter or to choose the engine at run time.
+//!
+//! # Cargo features
+//!
+//! | Feature | Default | Enables |
+//! |---|---|---|
+//! | `cron` | yes | Cron schedules (`JobBuilder::cron`). Compiles in the IANA time zone database. |
+//! | `metrics` | no | Worker metrics, reported through the `metrics` crate. |
+//! | `tower` | no | Using a Tower `Service` as a handler. |
 //!
 //! # Conventions
 //!
-//! - Services use typed handles: [`TypedQueue`] and [`TypedStream`] send by a builder, and name the sources for
-//!   [`Worker::handle`](worker::Worker::handle) and [`Worker::handle_tx`](worker::Worker::handle_tx). Their times are
-//!   [`Duration`] and `SystemTime`.
-//! - Below them is the contract that each engine fulfils: calls by name, such as [`Queue::enqueue`], [`Queue::claim_one`]
-//!   and [`Tx::enqueue_tx`]. Their times are unix seconds of the engine's clock, and their durations are seconds, both
-//!   `i64`. Sums saturate: `i64::MAX` means never.
-//! - A method of a [`Tx`] or named `…_tx` runs in a transaction. Other methods commit before they return.
-//! - Payloads are JSON. A finite float is read back with the same bits. NaN and infinity are stored
-//!   as `null`, which does not decode as a float.
-//! - Lost races are values (`None`, `false`), never errors.
+//! - Most applications only need the typed handles, [`TypedQueue`] and [`TypedStream`]. They have
+//!   builders for sending, and create the sources that you pass to
+//!   [`Worker::handle`](worker::Worker::handle) and
+//!   [`Worker::handle_tx`](worker::Worker::handle_tx). They take times as [`Duration`] and
+//!   `SystemTime`.
+//! - The low-level API, such as [`Queue::enqueue`], [`Queue::claim_one`] and [`Tx::enqueue_tx`], is
+//!   untyped. It uses `i64` seconds for durations and for Unix timestamps, which follow the
+//!   engine's clock. Time arithmetic saturates, and `i64::MAX` means never.
+//! - Methods on [`Tx`], and methods whose names end in `_tx`, run in a transaction. All other
+//!   methods commit before they return.
+//! - Payloads are JSON. Finite floats round-trip exactly. NaN and infinity are stored as `null`,
+//!   which can't be decoded as a float.
+//! - Losing a race, for example for a job or a lock, returns `None` or `false`, never an error.
 //!
-//! To write an engine, see [`engine`].
+//! To support another database, see [`engine`].
 //!
 //! [`Duration`]: std::time::Duration
 
@@ -168,8 +183,8 @@ pub use transfer::{
 pub use tx::{HasConnection, Joined, JoinedTx, Tx};
 pub use wake::{Wake, WakeReceiver};
 
-/// Types that can get fields and variants in a minor release: code outside cannot create them by
-/// literal, or match states without a wildcard.
+/// Checks that types which may grow in a minor release are non-exhaustive, so that other crates
+/// can't build them with a literal or match them without a wildcard.
 ///
 /// ```compile_fail,E0639
 /// let swept = alkstore::Swept { expired: 1, purged: 0 };
@@ -200,7 +215,7 @@ pub use wake::{Wake, WakeReceiver};
 #[cfg(doctest)]
 pub struct OpenTypes;
 
-/// Every future can move to another thread, for an engine that is not known as well.
+/// Checks at compile time that futures are `Send`, even in code that is generic over the engine.
 #[cfg(test)]
 mod spawnable {
     use super::*;

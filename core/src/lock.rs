@@ -12,25 +12,28 @@ use crate::store::Store;
 use crate::tx::{HasConnection, Tx};
 
 impl<E: Engine> Store<E> {
-    /// Acquires the lock for `ttl` seconds if it is free. Returns `None` if another owner holds it.
-    /// [`Store::run_locked`] also renews and releases it.
+    /// Tries to acquire a lock for `ttl` seconds. Returns `None` if another owner holds it.
     ///
-    /// A lock is never part of a transaction. An owner that already holds the lock gets a handle on
-    /// that acquisition, and its lease stays as it is. The lock lapses silently after `ttl` seconds:
-    /// extend it with [`Lock::renew`], and fence off writes of a former owner with [`Lock::token`].
+    /// The lease expires without warning unless you call [`Lock::renew`]. Use [`Lock::token`] to
+    /// reject writes from a previous owner. For a lock that is renewed and released automatically,
+    /// use [`Store::run_locked`].
     ///
-    /// Two tasks or processes with the same `owner` both get the lock, so give each a name of its own.
+    /// Give every task or process a different `owner`. If `owner` already holds the lock, this
+    /// returns another handle to the same acquisition, without extending the lease.
+    ///
+    /// Acquiring a lock is never part of a transaction.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName) for the name or the owner,
-    /// [`Error::ReservedName`](crate::Error::ReservedName);
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for a `ttl` below 1;
-    /// [`Error::Database`](crate::Error::Database).
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) if `name` or `owner` is invalid.
+    /// - [`Error::ReservedName`](crate::Error::ReservedName) if `name` is reserved.
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if `ttl` is less than 1.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have acquired the lock. It lapses, or the owner acquires it again.
+    /// If the future is dropped, the lock may have been acquired. Call again with the same `owner`
+    /// to get a handle, or let the lease expire.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -46,7 +49,7 @@ impl<E: Engine> Store<E> {
         self.lock_any(name, owner, ttl).await
     }
 
-    /// Does the same as [`Store::try_lock`], for reserved names as well.
+    /// Like [`Store::try_lock`], but allows reserved names.
     pub(crate) async fn lock_any(
         &self,
         name: &str,
@@ -66,11 +69,13 @@ impl<E: Engine> Store<E> {
 }
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
-    /// Returns `true` if the lock is held by this acquisition. It then cannot pass to another owner before
-    /// the end of the transaction, so the writes of a former owner never commit. If `false`, roll back.
+    /// Checks that `lock` is still held, and prevents anyone else from acquiring it until this
+    /// transaction ends.
     ///
-    /// Keep the rest of the transaction short: owners that try to acquire the lock after its deadline wait
-    /// for it.
+    /// Roll back if this returns `false`. That way, an owner that has lost the lock never commits.
+    ///
+    /// Keep the rest of the transaction short. Once the lease expires, anyone trying to acquire the
+    /// lock has to wait for the transaction.
     ///
     /// # Errors
     ///
@@ -78,7 +83,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Lock, Result, Store};
@@ -98,7 +103,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     }
 }
 
-/// An acquisition of a lock. Dropping it does not release the lock, which then lapses.
+/// An acquired lock. Dropping this doesn't release the lock, which is held until the lease expires.
 #[derive(Debug)]
 pub struct Lock<E> {
     store: Store<E>,
@@ -113,25 +118,26 @@ impl<E: Engine> Lock<E> {
         &self.name
     }
 
-    /// Returns the fencing token, which is greater than that of every earlier acquisition of this
-    /// name, across releases and restarts. Store it with the guarded data, and refuse writes with a
-    /// lower token.
+    /// Returns the fencing token.
+    ///
+    /// Each acquisition of a lock gets a higher token than all earlier ones, even across releases
+    /// and restarts. Store the token with the protected data and reject writes with a lower one.
     #[must_use]
     pub fn token(&self) -> i64 {
         self.token
     }
 
-    /// Sets the deadline to now plus `ttl` seconds. Returns `false` if this acquisition has lapsed or
-    /// ended; acquire the lock again in that case.
+    /// Sets the lease's deadline to `ttl` seconds from now. Returns `false` if the lock has expired
+    /// or been released, in which case you must acquire it again.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for a `ttl` below 1;
-    /// [`Error::Database`](crate::Error::Database).
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if `ttl` is less than 1.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has moved the deadline or has not.
+    /// If the future is dropped, the deadline may or may not have been moved.
     ///
     /// ```
     /// # use alkstore::{Engine, Lock, Result};
@@ -145,14 +151,14 @@ impl<E: Engine> Lock<E> {
         engine.renew_lock(&self.name, self.token, ttl).await
     }
 
-    /// Does the same as [`Lock::renew`], also for a lapsed acquisition if the lock was not acquired
+    /// Like [`Lock::renew`], but also revives an expired lease if nobody has acquired the lock
     /// since.
     pub(crate) async fn resume(&self, ttl: i64) -> Result<bool> {
         let engine = self.store.live()?;
         engine.resume_lock(&self.name, self.token, ttl).await
     }
 
-    /// Releases the lock. Returns `false` if this acquisition has lapsed or ended already.
+    /// Releases the lock. Returns `false` if it had already expired or been released.
     ///
     /// # Errors
     ///
@@ -160,7 +166,7 @@ impl<E: Engine> Lock<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has released the lock or has not. If not, the lock lapses.
+    /// If the future is dropped, the lock may stay held until the lease expires.
     ///
     /// ```
     /// # use alkstore::{Engine, Lock, Result};

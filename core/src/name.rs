@@ -10,17 +10,18 @@ pub const MAX_NAME_BYTES: usize = 255;
 /// Maximum length of an event's key in bytes.
 const MAX_KEY_BYTES: usize = 1 << 20;
 
-/// Prefix of the library's own names. No other shared name may start with it.
+/// Prefix reserved for internal use. The names of your channels, streams, queues, outboxes, locks
+/// and schedules can't start with it.
 pub const RESERVED_PREFIX: &str = "__alkstore_";
 
-/// Channel of the wake that every receiver gets after the engine's listening connection was lost
-/// and re-established.
+/// The channel name in the wake that every receiver gets when the engine's listener reconnects.
 pub const LISTENER_RECONNECTED: &str = "__alkstore_listener_reconnected__";
 
-/// Name of the lock that the leader of the schedulers holds.
+/// Name of the lock held by the scheduler's leader.
 pub const SCHEDULER_LOCK: &str = "__alkstore_scheduler";
 
-/// The queue of the jobs that prove to a handler's transaction that it has cancelled its own job. None is committed.
+/// Queue for the marker jobs that record a handler cancelling its own job (see `queue/cancel.rs`).
+/// Markers are never committed.
 pub(crate) const OWN_CANCELS: &str = "__alkstore_own_cancels";
 
 /// Prefix of the queues behind outboxes.
@@ -31,12 +32,12 @@ pub(crate) fn outbox_queue(outbox: &str) -> String {
     format!("{OUTBOX_PREFIX}{outbox}")
 }
 
-/// Returns the name of the outbox that a queue is behind.
+/// Returns the outbox's name if `queue` backs an outbox.
 pub(crate) fn outbox_of(queue: &str) -> Option<&str> {
     queue.strip_prefix(OUTBOX_PREFIX)
 }
 
-/// Returns the channel that wakes when a job of the queue is cancelled while it may run.
+/// Returns the channel that tells a queue's workers that a running job may have been cancelled.
 pub(crate) fn cancellations(queue: &str) -> String {
     format!("{RESERVED_PREFIX}cancelled:{queue}")
 }
@@ -50,7 +51,8 @@ pub(crate) fn schedule_key(schedule: &str) -> String {
     format!("{RESERVED_PREFIX}schedule#{:016x}", stable_hash(schedule))
 }
 
-/// Hashes a text that is too long for a name, by FNV-1a. The result is stored, so no release may change it.
+/// Hashes text that is too long for a name, using FNV-1a. The hashes are stored in the database, so
+/// the algorithm must never change.
 pub(crate) fn stable_hash(text: impl AsRef<[u8]>) -> u64 {
     text.as_ref()
         .iter()
@@ -59,8 +61,7 @@ pub(crate) fn stable_hash(text: impl AsRef<[u8]>) -> u64 {
         })
 }
 
-/// Validates a name that all users of a database share: of a channel, stream, queue, outbox, lock
-/// or schedule.
+/// Validates a database-wide name: a channel, stream, queue, outbox, lock or schedule.
 pub(crate) fn check_shared(name: &str) -> Result<()> {
     check_local(name)?;
     if name.starts_with(RESERVED_PREFIX) {
@@ -71,8 +72,8 @@ pub(crate) fn check_shared(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Validates the key of an event: any text of up to 1 MiB, but not empty and without NUL. A key is
-/// stored with its event; nothing is looked up by it.
+/// Validates an event key. Keys can be much longer than names, because they are only stored with
+/// the event and never used for lookups.
 pub(crate) fn check_key(key: &str) -> Result<()> {
     let reason = if key.is_empty() {
         "an empty key is none; publish without a key"
@@ -89,7 +90,7 @@ pub(crate) fn check_key(key: &str) -> Result<()> {
     })
 }
 
-/// Returns the lock of the instance that runs a consumer without a transaction.
+/// Returns the name of the lock that an instance holds to run a non-transactional consumer.
 pub(crate) fn consumer_lock(stream: &str, consumer: &str) -> String {
     format!(
         "{RESERVED_PREFIX}consumer:{}:{stream}:{consumer}",
@@ -97,10 +98,10 @@ pub(crate) fn consumer_lock(stream: &str, consumer: &str) -> String {
     )
 }
 
-/// The keys or groups of the items of one call.
+/// The keys or group names for the jobs or events sent in one call.
 #[derive(Debug, Clone)]
 pub(crate) enum Names<'a> {
-    /// All have this one, or none.
+    /// The same value for every item.
     Same(Option<&'a str>),
     Each(Vec<Option<Cow<'a, str>>>),
 }
@@ -137,8 +138,8 @@ impl<'a> Names<'a> {
 
 const CONTAINS_NUL: &str = "it contains a NUL character";
 
-/// Validates a name that is local to a shared one: of a stream's consumer, a lock's owner or a
-/// worker.
+/// Validates a name that is scoped to something else, such as a consumer, lock owner, worker, group
+/// or unique key. These may use the reserved prefix.
 #[inline]
 pub(crate) fn check_local(name: &str) -> Result<()> {
     // A name that starts with a visible ASCII character is not blank: no need to trim it.

@@ -1,4 +1,4 @@
-//! Wake-ups: hints that something changed, for those who listen at that moment.
+//! Best-effort notifications that tell current listeners that something has changed.
 
 use serde::Serialize;
 
@@ -10,20 +10,23 @@ use crate::wake::WakeReceiver;
 use crate::{name, payload};
 
 impl<E: Engine> Store<E> {
-    /// Wakes the present receivers of `channel`. Nothing is stored.
+    /// Wakes everyone currently listening on `channel`. The notification isn't stored.
     ///
-    /// The payload is for listeners outside this library: on Postgres it is the payload of the
-    /// `NOTIFY`. A [`Wake`](crate::Wake) does not carry it.
+    /// A [`Wake`](crate::Wake) doesn't include the payload. It is only for listeners outside this
+    /// library, which on Postgres receive it as the `NOTIFY` payload.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Codec`](crate::Error::Codec);
-    /// [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) on Postgres from 8000 encoded bytes on;
-    /// [`Error::Database`](crate::Error::Database).
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) or
+    ///   [`Error::ReservedName`](crate::Error::ReservedName) if the name isn't allowed.
+    /// - [`Error::Codec`](crate::Error::Codec) if the payload can't be encoded.
+    /// - [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) on Postgres if the encoded
+    ///   payload is 8000 bytes or more.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has notified or has not.
+    /// If the future is dropped, the notification may or may not have been sent.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -44,15 +47,17 @@ impl<E: Engine> Store<E> {
             .await
     }
 
-    /// Returns a receiver of the wakes of `channel` that commit after this call.
+    /// Subscribes to `channel`. The receiver is woken by notifications committed after this call.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Database`](crate::Error::Database).
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) or
+    ///   [`Error::ReservedName`](crate::Error::ReservedName) if the name isn't allowed.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call leaves nothing behind.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -69,7 +74,7 @@ impl<E: Engine> Store<E> {
     }
 }
 
-/// Validates the arguments of a notify and encodes its payload.
+/// Validates the channel name and encodes the notification's payload.
 pub(crate) fn encode<E: Engine, P>(store: &Store<E>, channel: &str, payload: &P) -> Result<Vec<u8>>
 where
     P: Serialize + ?Sized,
@@ -80,15 +85,15 @@ where
 }
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
-    /// Wakes the receivers of `channel` at the commit.
+    /// Wakes everyone listening on `channel` when this transaction commits.
     ///
     /// # Errors
     ///
-    /// As for [`Store::notify`](crate::Store::notify).
+    /// Same as [`Store::notify`](crate::Store::notify).
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Tx};

@@ -10,23 +10,23 @@ use crate::headers::Headers;
 /// Validated queue options, copied onto each job when it is enqueued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobSettings {
-    /// Lease of a claim in seconds.
+    /// Lease duration in seconds.
     pub visibility_timeout_s: i64,
     /// Maximum number of attempts.
     pub max_attempts: i64,
-    /// Base of the retry delay in seconds.
+    /// Initial retry backoff in seconds.
     pub backoff_base_s: i64,
-    /// Maximum of the retry delay in seconds; `None` is an hour.
+    /// Maximum retry delay in seconds. `None` means one hour.
     pub backoff_max_s: Option<i64>,
-    /// Seconds for which a dead job is kept; `None` is for ever.
+    /// How long a dead job is kept, in seconds. `None` means forever.
     pub dead_letter_retention_s: Option<i64>,
 }
 
-/// Options of a queue.
+/// Options for jobs sent through a queue handle.
 ///
-/// A queue is a name, and only its [`Policy`](crate::Policy) and its pause are stored. Its options are copied
-/// onto each job at the enqueue, and every later step uses the job's own copy: jobs that are already there
-/// keep theirs.
+/// These options are copied into each job when it is enqueued, so changing them doesn't affect
+/// existing jobs. They aren't stored for the queue as a whole, unlike its [`Policy`](crate::Policy)
+/// and whether it is paused.
 ///
 /// ```
 /// use std::time::Duration;
@@ -39,17 +39,18 @@ pub struct JobSettings {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueOpts {
-    /// Lease of a claim in seconds; at least 1. Default 300.
+    /// Lease duration in seconds. Must be at least 1. Defaults to 300.
     pub visibility_timeout_s: i64,
-    /// Maximum number of attempts of a job; at least 1. Default 3.
+    /// Maximum number of attempts per job. Must be at least 1. Defaults to 3.
     pub max_attempts: i64,
-    /// Base of the retry delay in seconds; 0 retries at once. Default 5. It doubles with each
-    /// attempt, and the delay is random between half of that and the whole.
+    /// Initial retry backoff in seconds. Defaults to 5, and 0 retries immediately.
+    ///
+    /// The backoff doubles with each attempt, and the actual delay is a random 50% to 100% of it.
     pub backoff_base_s: i64,
-    /// Maximum of the retry delay in seconds. `None`, the default, is an hour. A maximum equal to the
-    /// base is a constant delay.
+    /// Maximum retry delay in seconds. The default, `None`, means one hour. Setting this equal to
+    /// `backoff_base_s` gives a constant delay without jitter.
     pub backoff_max_s: Option<i64>,
-    /// Seconds for which a dead job is kept; `None`, the default, is for ever.
+    /// How long a dead job is kept, in seconds. The default, `None`, means forever.
     pub dead_letter_retention_s: Option<i64>,
 }
 
@@ -66,7 +67,7 @@ impl Default for QueueOpts {
 }
 
 impl QueueOpts {
-    /// Returns the options of an outbox: a lease of 60 s and 5 attempts.
+    /// Returns the default options for an outbox: a 60-second lease and 5 attempts.
     #[must_use]
     pub fn outbox() -> Self {
         Self {
@@ -76,8 +77,10 @@ impl QueueOpts {
         }
     }
 
-    /// Sets the lease of a claim, rounded up to whole seconds: the time after which the job of a worker that has died runs
-    /// elsewhere. A worker that is alive renews it.
+    /// Sets the lease duration, rounded up to whole seconds.
+    ///
+    /// If a worker crashes, other workers can claim its jobs after this long. A running worker
+    /// renews its leases, so handlers can take longer.
     #[must_use]
     pub fn lease(mut self, lease: Duration) -> Self {
         self.visibility_timeout_s = whole_seconds(lease);
@@ -91,14 +94,14 @@ impl QueueOpts {
         self
     }
 
-    /// Sets the base of the retry delay, rounded up to whole seconds.
+    /// Sets the initial retry backoff, rounded up to whole seconds.
     #[must_use]
     pub fn backoff_base(mut self, base: Duration) -> Self {
         self.backoff_base_s = whole_seconds(base);
         self
     }
 
-    /// Sets the maximum of the retry delay, rounded up to whole seconds.
+    /// Sets the maximum retry delay, rounded up to whole seconds.
     ///
     /// ```
     /// use std::time::Duration;
@@ -129,7 +132,7 @@ impl QueueOpts {
         self.backoff_base(delay).backoff_max(delay)
     }
 
-    /// Sets the retention of dead jobs, rounded up to whole seconds.
+    /// Sets how long dead jobs are kept, rounded up to whole seconds.
     #[must_use]
     pub fn dead_letter_retention(mut self, retention: Duration) -> Self {
         self.dead_letter_retention_s = Some(whole_seconds(retention));
@@ -157,10 +160,11 @@ impl QueueOpts {
     }
 }
 
-/// Options of a job in the contract's calls. Services use a [`JobBuilder`](crate::JobBuilder).
+/// Job options for the low-level API. Most applications should use
+/// [`JobBuilder`](crate::JobBuilder).
 ///
-/// Seconds are added to the engine's current second, of which a part has passed. So a delay or an expiry ends up to a
-/// second before that many have elapsed.
+/// Durations are added to the engine's current time truncated to a whole second, so a job may
+/// become ready or expire up to a second early.
 ///
 /// ```
 /// use std::time::Duration;
@@ -174,19 +178,19 @@ impl QueueOpts {
 pub struct EnqueueOpts {
     /// Seconds from the enqueue until the job is ready. Takes precedence over `run_at`.
     pub delay: Option<i64>,
-    /// Unix second at which the job is ready.
+    /// Unix time in seconds at which the job becomes ready.
     pub run_at: Option<i64>,
     /// Priority; higher is claimed first. Default 0.
     pub priority: i64,
-    /// Maximum number of attempts of this job instead of its queue's; at least 1.
+    /// Overrides the queue's maximum number of attempts. Must be at least 1.
     pub max_attempts: Option<i64>,
-    /// Seconds from the enqueue until the job expires. An expired job that was not acked becomes a
-    /// dead letter. `None` is never.
+    /// Seconds from the enqueue until the job expires, or `None` for no expiry. A job that expires
+    /// without being acked becomes dead.
     pub expires: Option<i64>,
     /// Headers of the job.
     pub headers: Headers,
-    /// Seconds for which the key of a unique job stays taken after the job has ended. Only for the deprecated
-    /// calls that take a key.
+    /// How long a unique key stays reserved after the job finishes, in seconds. Only valid with the
+    /// deprecated methods that take a key.
     pub unique_for: Option<i64>,
     /// Group of the job within its queue.
     pub group: Option<String>,
@@ -200,7 +204,7 @@ impl EnqueueOpts {
         self
     }
 
-    /// Makes the job ready at a unix second.
+    /// Makes the job ready at the given Unix time in seconds.
     #[must_use]
     pub fn run_at(mut self, unix_s: i64) -> Self {
         self.run_at = Some(unix_s);
@@ -242,10 +246,11 @@ impl EnqueueOpts {
         self
     }
 
-    /// Puts the job into a group, such as a tenant or an account. A name has up to 255 bytes.
+    /// Puts the job in a group, such as a tenant or an account. The name can be up to 255 bytes.
     ///
-    /// The job is [waiting](crate::JobState::Waiting) until a claim finds room for it in its group. Without a
-    /// [`Policy::group_limit`](crate::Policy::group_limit()) there always is.
+    /// The job is [waiting](crate::JobState::Waiting) until a claim finds that the group has room
+    /// for it. Without a [`Policy::group_limit`](crate::Policy::group_limit()), there is always
+    /// room.
     #[must_use]
     pub fn group(mut self, group: impl Into<String>) -> Self {
         self.group = Some(group.into());
@@ -265,7 +270,7 @@ impl EnqueueOpts {
         check_attempts(self.max_attempts)
     }
 
-    /// Validates the options of a job with a key, and returns the time for which the key stays taken.
+    /// Validates the options of a unique job, and returns `unique_for` in seconds.
     pub(crate) fn check_unique(&self) -> Result<i64> {
         let time = self.unique_for.unwrap_or(0);
         at_least("unique_for", time, 0)?;
@@ -279,7 +284,7 @@ impl EnqueueOpts {
     }
 }
 
-/// Options of the jobs that a schedule fires.
+/// Options for the jobs that a schedule enqueues.
 ///
 /// ```
 /// use alkstore::ScheduleOpts;
@@ -291,17 +296,19 @@ impl EnqueueOpts {
 pub struct ScheduleOpts {
     /// Priority of the jobs. Default 0.
     pub priority: i64,
-    /// Maximum number of attempts of a job; at least 1. Default: that of `queue_opts`.
+    /// Overrides the maximum number of attempts in `queue_opts`. Must be at least 1.
     pub max_attempts: Option<i64>,
-    /// Seconds from the fire until the job expires; `None` is never.
+    /// Seconds from when the schedule fires until the job expires, or `None` for no expiry.
     pub expires: Option<i64>,
-    /// Queue options of the jobs. Default: those of [`QueueOpts::default`].
+    /// Queue options for the jobs. Defaults to [`QueueOpts::default`].
     pub queue_opts: QueueOpts,
 }
 
 impl ScheduleOpts {
-    /// Sets the queue options of the jobs. No queue handle enqueues them, so they do not get the
-    /// options of one. [`ScheduleOpts::max_attempts`] takes precedence.
+    /// Sets the queue options for the jobs. [`ScheduleOpts::max_attempts`] takes precedence.
+    ///
+    /// The scheduler doesn't enqueue through a queue handle, so options set on a handle don't
+    /// apply.
     ///
     /// ```
     /// use std::time::Duration;

@@ -23,8 +23,10 @@ use crate::wake::WakeReceiver;
 use crate::{name, user_code};
 
 impl<E: Engine> Store<E> {
-    /// Returns a handle on an outbox. It creates nothing: an outbox is a name. Its messages are jobs
-    /// in a queue that only the outbox can access.
+    /// Returns a handle to the named outbox.
+    ///
+    /// Outboxes don't need to be created, so this doesn't access the database. Messages are stored
+    /// as jobs in a queue that is only accessible through the outbox.
     ///
     /// # Errors
     ///
@@ -42,13 +44,14 @@ impl<E: Engine> Store<E> {
         self.outbox_with(name, QueueOpts::outbox())
     }
 
-    /// Returns a handle on an outbox whose messages have other options than [`QueueOpts::outbox`].
-    /// Enqueue them by this handle: [`Tx::outbox_enqueue_tx`](crate::Tx::outbox_enqueue_tx) uses the
-    /// default options.
+    /// Like [`Store::outbox`], but uses `opts` instead of [`QueueOpts::outbox`].
+    ///
+    /// The options only apply to messages sent through this handle.
+    /// [`Tx::outbox_enqueue_tx`](crate::Tx::outbox_enqueue_tx) always uses the defaults.
     ///
     /// # Errors
     ///
-    /// As for [`Store::outbox`] and [`Store::queue`].
+    /// Same as [`Store::outbox`] and [`Store::queue`].
     ///
     /// ```
     /// # use std::time::Duration;
@@ -72,7 +75,7 @@ impl<E: Engine> Store<E> {
     }
 }
 
-/// A handle on an outbox. Cheap to clone.
+/// A handle to a transactional outbox, which holds messages for other systems. Cheap to clone.
 pub struct Outbox<E> {
     queue: Queue<E>,
     name: Arc<str>,
@@ -94,7 +97,7 @@ impl<E: Engine> Clone for Outbox<E> {
 }
 
 impl<E: Engine> Outbox<E> {
-    /// Sets the payload type of the messages. They are then sent and handled like the jobs of any queue.
+    /// Sets the payload type, so that messages can be sent and handled like jobs on any queue.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store, Tx};
@@ -114,7 +117,7 @@ impl<E: Engine> Outbox<E> {
         &self.name
     }
 
-    /// Returns the queue of the messages, to list and requeue them, to pause the outbox, or to set its
+    /// Returns the underlying queue. Use it to list or requeue messages, pause the outbox or set a
     /// policy.
     ///
     /// ```
@@ -128,16 +131,16 @@ impl<E: Engine> Outbox<E> {
         &self.queue
     }
 
-    /// Enqueues a message in a commit of its own and returns the id of its job. To commit it with a
-    /// business write, use [`Outbox::typed`].
+    /// Enqueues a message, commits, and returns its job id. To send a message in the same
+    /// transaction as your own writes, use [`Outbox::typed`].
     ///
     /// # Errors
     ///
-    /// As for [`Queue::enqueue`].
+    /// Same as [`Queue::enqueue`].
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has enqueued the message or has not.
+    /// If the future is dropped, the message may or may not have been enqueued.
     ///
     /// ```
     /// # use alkstore::{Engine, EnqueueOpts, Outbox, Result};
@@ -152,25 +155,26 @@ impl<E: Engine> Outbox<E> {
         self.queue.enqueue(payload, opts).await
     }
 
-    /// Claims one message and delivers it. Returns `false` if no message is ready.
+    /// Claims one message and passes it to `delivery`. Returns `false` if no message is ready.
     ///
-    /// `Ok` acks the message. `Err` and a panic fail the attempt: the message is delivered again
-    /// after a back-off, until its attempts are used up. An error whose `Display` fails or panics is
-    /// a failed delivery as well.
+    /// If `delivery` returns `Ok`, the message is acked. If it returns `Err` or panics, the message
+    /// is retried with backoff until it runs out of attempts. This holds even if the error's
+    /// `Display` implementation fails or panics.
     ///
-    /// The lease is 60 seconds by default. A delivery that takes longer must call [`Delivery::heartbeat`], or
-    /// another runner delivers the message again. Deliveries are at least once, so make them
+    /// The lease lasts 60 seconds by default. A slower delivery must call [`Delivery::heartbeat`],
+    /// or another worker may deliver the message again. Delivery is at least once, so make it
     /// idempotent.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName) for the worker;
-    /// [`Error::Database`](crate::Error::Database); in that case the message is delivered again after
-    /// its claim has lapsed.
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) if `worker` is not a valid name.
+    /// - [`Error::Database`](crate::Error::Database) if a database call fails. A claimed message is
+    ///   delivered again after its lease expires.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call drops the delivery. The message is delivered again after its claim has lapsed.
+    /// Dropping the future also drops the delivery in progress. The message is delivered again
+    /// after its lease expires.
     ///
     /// ```
     /// # use alkstore::{Engine, Outbox, Result};
@@ -222,8 +226,9 @@ impl<E: Engine> Outbox<E> {
         Ok(true)
     }
 
-    /// Returns the current state of a message's job, live, dead or kept as done, with the outbox as its
-    /// queue. In a transaction, use [`Tx::outbox_get_job_tx`](crate::Tx::outbox_get_job_tx).
+    /// Looks up a message, like [`Queue::get_job`]. The job's `queue` field is the outbox's name.
+    ///
+    /// In a transaction, use [`Tx::outbox_get_job_tx`](crate::Tx::outbox_get_job_tx).
     ///
     /// # Errors
     ///
@@ -231,7 +236,7 @@ impl<E: Engine> Outbox<E> {
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Outbox, Result};
@@ -251,7 +256,7 @@ impl<E: Engine> Outbox<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has completed some of its steps.
+    /// If the future is dropped, the sweep may be only partly done.
     ///
     /// ```
     /// # use alkstore::{Engine, Outbox, Result};
@@ -263,7 +268,7 @@ impl<E: Engine> Outbox<E> {
         self.queue.sweep_expired().await
     }
 
-    /// Returns a receiver of this outbox's wakes, as [`Queue::listen`] does. The wakes carry the
+    /// Subscribes to this outbox's wakes, like [`Queue::listen`]. Each wake's channel is the
     /// outbox's name.
     ///
     /// # Errors
@@ -272,7 +277,7 @@ impl<E: Engine> Outbox<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call leaves nothing behind.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Outbox, Result};
@@ -286,7 +291,7 @@ impl<E: Engine> Outbox<E> {
     }
 }
 
-/// A message in delivery. Dereferences to its [`Job`], with the outbox as its queue.
+/// A message being delivered. Dereferences to a [`Job`] whose `queue` field is the outbox's name.
 pub struct Delivery<E>(Arc<JobHandle<E>>);
 
 impl<E> fmt::Debug for Delivery<E> {
@@ -304,15 +309,15 @@ impl<E> Deref for Delivery<E> {
 }
 
 impl<E: Engine> Delivery<E> {
-    /// Sets the claim's deadline to now plus `extend` seconds, as [`JobHandle::heartbeat`] does.
+    /// Sets the lease's deadline to `extend` seconds from now. See [`JobHandle::heartbeat`].
     ///
     /// # Errors
     ///
-    /// As for [`JobHandle::heartbeat`].
+    /// Same as [`JobHandle::heartbeat`].
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has moved the deadline or has not.
+    /// If the future is dropped, the deadline may or may not have been moved.
     ///
     /// ```
     /// # use alkstore::{Delivery, Engine, Result};

@@ -1,4 +1,7 @@
-//! Encoding and decoding of payloads.
+//! Encoding and decoding JSON payloads.
+//!
+//! `serde_json` can write values that it can't read back, such as very deeply nested ones. The
+//! encoder rejects these so that they are never stored. See `docs/decisions/payload-depth.md`.
 
 mod buffer;
 pub(crate) mod text;
@@ -16,13 +19,13 @@ use crate::error::CodecError;
 use crate::error::{Error, Result};
 use buffer::Buffer;
 
-/// The deepest nesting of arrays and objects that can be read back.
+/// The deepest nesting of arrays and objects that `serde_json` can decode.
 const MAX_DEPTH: usize = 127;
 
-/// First size of an encoded payload that a store refuses by default.
+/// Default exclusive limit on the size of an encoded payload, in bytes.
 pub(crate) const DEFAULT_LIMIT: usize = 256 << 20;
-/// Maximum size of the payloads of one call, unless the limit of a payload is higher. Postgres takes
-/// less than 1 GiB in a statement.
+/// Maximum total size of one call's payloads, unless the per-payload limit is higher. Postgres
+/// limits a statement to less than 1 GiB.
 const MAX_BATCH_BYTES: usize = 512 << 20;
 
 /// Encodes a payload to exactly the bytes of `serde_json::to_vec`.
@@ -95,8 +98,8 @@ impl Encoded {
 
 const WRONG_TYPE: &str = "the payload is not of the type that was asked for";
 
-/// Returns the text of an error for a log: without the cause of an error of [`decode`], which quotes
-/// the payload.
+/// Prepares an error message for logging by removing the cause of a [`decode`] error, which may
+/// quote the payload.
 pub(crate) fn redacted(error: &str) -> &str {
     let start = error.find(WRONG_TYPE);
     start.map_or(error, |start| &error[..start + WRONG_TYPE.len()])
@@ -107,11 +110,13 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     serde_json::from_slice(bytes).map_err(|error| codec(WRONG_TYPE, error))
 }
 
-/// Checks that a text is JSON that a handler can decode. It keeps no value, so it needs little memory.
+/// Checks that `text` is JSON that a handler could decode. This doesn't build the value, so it uses
+/// little memory.
 ///
 /// # Errors
 ///
-/// [`Error::Codec`], also for a number that is out of range, and for more than 127 levels.
+/// [`Error::Codec`] if the JSON is malformed, contains an out-of-range number, or is nested more
+/// than 127 levels deep.
 ///
 /// ```
 /// assert!(alkstore::engine::check_payload("[1,]").is_err());
@@ -130,7 +135,7 @@ fn codec(context: &'static str, source: serde_json::Error) -> Error {
     Error::Codec(CodecError { context, source })
 }
 
-/// Returns the depth within one more array or object.
+/// Returns the depth after entering an array or object, or an error if that is too deep.
 fn enter(depth: usize) -> io::Result<usize> {
     if depth == MAX_DEPTH {
         let reason = "it nests deeper than 127 arrays and objects";

@@ -1,4 +1,4 @@
-//! Policies: rules that hold for every job of a queue, over all processes.
+//! Policies: rules that apply to a whole queue, across all processes.
 
 pub(crate) mod wait;
 
@@ -8,20 +8,25 @@ use crate::error::{Error, Result};
 use crate::queue::Queue;
 
 impl<E: Engine> Queue<E> {
-    /// Stores the queue's policy in place of the last one, and wakes its workers. [`Policy::default`] removes it.
+    /// Replaces the queue's policy and wakes its workers. Pass [`Policy::default`] to remove the
+    /// policy.
     ///
-    /// No change strands a job. Claims that are over a new limit run to their end, and jobs that have been claimed
-    /// before stay open. The queue of a [consumer by key](crate::TypedStream::by_key) keeps its group limit
-    /// of 1 and `hold_on_dead`.
+    /// Changing the policy never leaves a job stuck. If you lower a limit, running jobs are allowed
+    /// to finish, and grouped jobs that have already been attempted stay admitted to their group.
+    ///
+    /// The queue behind a [`by_key` consumer](crate::TypedStream::by_key) always keeps
+    /// `hold_on_dead` and a group limit of 1.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`] for a number below 1, a burst without a rate, or `hold_on_dead` without a group
-    /// limit; [`Error::Database`], also if the engine lacks policies or one of the rules.
+    /// - [`Error::InvalidArgument`] if a number is less than 1, a burst is set without a rate, or
+    ///   `hold_on_dead` is set without a group limit.
+    /// - [`Error::Database`] if the database call fails, or the engine doesn't support policies or
+    ///   one of the rules.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has stored the policy or has not.
+    /// If the future is dropped, the policy may or may not have been stored.
     ///
     /// ```
     /// # use alkstore::{Engine, Policy, Queue, Result};
@@ -46,7 +51,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call changes nothing.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -58,7 +63,8 @@ impl<E: Engine> Queue<E> {
         self.live()?.read_policy(self.shared_name()).await
     }
 
-    /// Returns up to `limit` groups that a dead job holds up, by name. See [`Policy::hold_on_dead()`].
+    /// Lists up to `limit` groups that are blocked by a dead job, ordered by name. See
+    /// [`Policy::hold_on_dead()`].
     ///
     /// # Errors
     ///
@@ -66,7 +72,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call changes nothing.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};

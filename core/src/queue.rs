@@ -31,14 +31,15 @@ use crate::store::Store;
 use crate::wake::WakeReceiver;
 
 impl<E: Engine> Store<E> {
-    /// Returns a handle on a queue. It creates nothing: a queue is a name.
+    /// Returns a handle to the named queue. Queues don't need to be created, so this doesn't access
+    /// the database.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName),
-    /// [`Error::ReservedName`](crate::Error::ReservedName);
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for a visibility timeout or
-    /// maximum number of attempts below 1, and for a negative backoff base or retention.
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) or
+    ///   [`Error::ReservedName`](crate::Error::ReservedName) if the name isn't allowed.
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the lease or `max_attempts`
+    ///   is less than 1, or a backoff or retention setting is negative.
     ///
     /// ```
     /// # use alkstore::{Engine, QueueOpts, Result, Store};
@@ -53,7 +54,9 @@ impl<E: Engine> Store<E> {
     }
 }
 
-/// A handle on a queue. Cheap to clone.
+/// An untyped handle to a queue. Cheap to clone.
+///
+/// Call [`Queue::typed`] to get a handle for sending jobs and registering handlers.
 #[derive(Debug)]
 pub struct Queue<E> {
     store: Store<E>,
@@ -80,24 +83,27 @@ impl<E: Engine> Queue<E> {
         }
     }
 
-    /// Returns the queue's name; that of the outbox for the queue of an outbox.
+    /// Returns the queue's name, or the outbox's name if this queue backs an outbox.
     #[must_use]
     pub fn name(&self) -> &str {
         name::outbox_of(&self.name).unwrap_or(&self.name)
     }
 
-    /// Enqueues a job in a commit of its own and returns its id. This is the contract's call, in seconds: services use
+    /// Enqueues a job, commits, and returns the job's id.
+    ///
+    /// This is the low-level API. Most applications should use
     /// [`TypedQueue::job`](crate::TypedQueue::job).
     ///
     /// # Errors
     ///
-    /// [`Error::Codec`](crate::Error::Codec);
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for `max_attempts` below 1;
-    /// [`Error::Database`](crate::Error::Database).
+    /// - [`Error::Codec`](crate::Error::Codec) if the payload can't be encoded.
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if `max_attempts` is less than
+    ///   1.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has enqueued the job or has not.
+    /// If the future is dropped, the job may or may not have been enqueued.
     ///
     /// ```
     /// # use alkstore::{Engine, EnqueueOpts, Queue, Result};
@@ -115,16 +121,16 @@ impl<E: Engine> Queue<E> {
         Sent::of(jobs.send(&self.store).await?)
     }
 
-    /// Claims the next job, if one is ready, as [`Queue::claim_batch`] does.
+    /// Claims the next job, or returns `None` if no job is ready. See [`Queue::claim_batch`].
     ///
     /// # Errors
     ///
-    /// As for [`Queue::claim_batch`].
+    /// Same as [`Queue::claim_batch`].
     ///
     /// # Cancel safety
     ///
-    /// If a dropped call has claimed the job, the library releases it. If the runtime ends before
-    /// that, the claim lapses.
+    /// If the future is dropped after claiming a job, the job is released automatically. If the
+    /// runtime shuts down first, the job stays claimed until the lease expires.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -134,6 +140,7 @@ impl<E: Engine> Queue<E> {
     /// }
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "dequeue")]
     pub async fn claim_one(&self, worker: &str) -> Result<Option<JobHandle<E>>> {
         name::check_local(worker)?;
         let request = self.request(worker, 1);
@@ -149,22 +156,23 @@ impl<E: Engine> Queue<E> {
         })
     }
 
-    /// Claims up to `n` jobs, by priority from high to low, then `run_at`, then id. The queue's
-    /// [`Policy`](crate::Policy) may allow fewer, and its groups take turns.
+    /// Claims up to `n` ready jobs. Claims nothing if `n` is zero or negative.
     ///
-    /// A claim is exclusive until its deadline, `visibility_timeout_s` from now; after that the job
-    /// can be claimed again. Each claim adds one to the job's attempts. Zero or a negative `n` claims
-    /// nothing.
+    /// Jobs are ordered by priority (highest first), then `run_at`, then id. Groups are served
+    /// round-robin, and the queue's [`Policy`](crate::Policy) may allow fewer than `n` jobs.
+    ///
+    /// Claiming a job uses one attempt and takes an exclusive lease for `visibility_timeout_s`
+    /// seconds. Once the lease expires, the job can be claimed again.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName) for the worker;
-    /// [`Error::Database`](crate::Error::Database).
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) if `worker` is not a valid name.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// If a dropped call has claimed jobs, the library releases them. If the runtime ends before
-    /// that, the claims lapse.
+    /// If the future is dropped after claiming jobs, they are released automatically. If the
+    /// runtime shuts down first, they stay claimed until their leases expire.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -184,16 +192,18 @@ impl<E: Engine> Queue<E> {
         Ok(claimed.into_iter().map(handle).collect())
     }
 
-    /// Acks claims in one commit and returns the number of jobs that were acked. Each claim is checked by
-    /// itself, as [`JobHandle::ack`] does.
+    /// Acks several of this queue's jobs in one commit, and returns how many were acked.
+    ///
+    /// Each claim is checked separately, as in [`JobHandle::ack`], so one expired lease doesn't
+    /// affect the other jobs.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database); then no job was acked.
+    /// [`Error::Database`](crate::Error::Database), in which case no job was acked.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has acked all valid claims or none.
+    /// If the future is dropped, either all of the valid claims are acked or none are.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -220,7 +230,7 @@ impl<E: Engine> Queue<E> {
         Ok(landed.into_iter().filter(|landed| *landed).count())
     }
 
-    /// Returns the current state of a job, live, dead or kept as done.
+    /// Looks up a job by id. Finds live jobs, dead jobs, and done jobs if the queue keeps them.
     ///
     /// # Errors
     ///
@@ -228,7 +238,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, JobState, Queue, Result};
@@ -243,21 +253,23 @@ impl<E: Engine> Queue<E> {
         Ok(found.await?.map(|job| self.named(job)))
     }
 
-    /// Moves expired live jobs to dead storage and deletes dead and done jobs after their retention. Dead
-    /// jobs are not deleted by themselves after it: call this from time to time, or use
-    /// [`Worker::sweep`](crate::worker::Worker::sweep).
+    /// Marks expired jobs as dead, and deletes dead and done jobs that are past their retention.
     ///
-    /// The sweep works in bounded steps with a commit each, so that other writers are not held up.
-    /// After the clock was set back, it also shortens claims without a heartbeat to one lease.
+    /// Setting a retention doesn't delete dead jobs by itself. Call this method periodically, or
+    /// use [`Worker::sweep`](crate::worker::Worker::sweep). The sweep commits in bounded batches so
+    /// that it doesn't block other writers for long.
+    ///
+    /// If the clock has been set back, existing leases would last too long. The sweep shortens
+    /// those that have had no heartbeat to one lease period from now.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database). Completed steps stay done, and another call
-    /// continues.
+    /// [`Error::Database`](crate::Error::Database). Earlier batches stay committed, so call again
+    /// to continue.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has completed some of its steps.
+    /// If the future is dropped, the sweep may be only partly done.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -266,6 +278,7 @@ impl<E: Engine> Queue<E> {
     /// println!("{} expired, {} purged", swept.expired, swept.purged);
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "prune")]
     pub async fn sweep_expired(&self) -> Result<Swept> {
         self.store.live()?.shorten_claims(&self.name).await?;
         let mut sweep = Sweep::new(self);
@@ -275,11 +288,11 @@ impl<E: Engine> Queue<E> {
         Ok(sweep.swept)
     }
 
-    /// Returns a receiver of this queue's wakes. Each enqueue and retry wakes it, and under a policy each end
-    /// of a job.
+    /// Subscribes to this queue's *wakes*: notifications that there may be jobs to claim.
     ///
-    /// A delayed job wakes it at the enqueue, not when the job is ready, and a lapsed claim does not
-    /// wake it. So wait with a timeout: [`recv_timeout`](WakeReceiver::recv_timeout).
+    /// Every enqueue and retry sends a wake. If the queue has a policy, so does every job that
+    /// finishes. No wake is sent when a delayed job becomes ready or a lease expires, so wait with
+    /// [`recv_timeout`](WakeReceiver::recv_timeout).
     ///
     /// # Errors
     ///
@@ -287,7 +300,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call leaves nothing behind.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -315,7 +328,7 @@ impl<E: Engine> Queue<E> {
         engine.read_jobs(scope, &self.name, after, limit).await
     }
 
-    /// Returns the queue's name in the database.
+    /// Returns the name as stored in the database, including the prefix of an outbox's queue.
     pub(crate) fn shared_name(&self) -> &Arc<str> {
         &self.name
     }

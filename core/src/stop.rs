@@ -2,10 +2,10 @@
 
 use tokio_util::sync::CancellationToken;
 
-/// Cancels the calls that run with any clone of it, such as
-/// [`Store::run_schedules`](crate::Store::run_schedules).
+/// A token for shutting down long-running calls, such as
+/// [`Store::run_schedules`](crate::Store::run_schedules). Cancelling one clone cancels them all.
 ///
-/// It wraps the `CancellationToken` of tokio-util, and converts from and into one.
+/// This wraps tokio-util's `CancellationToken`, and converts to and from it with `From`.
 ///
 /// ```
 /// use alkstore::StopToken;
@@ -15,6 +15,8 @@ use tokio_util::sync::CancellationToken;
 /// stop.cancel();
 /// assert!(other.is_cancelled());
 /// ```
+#[doc(alias = "CancellationToken")]
+#[doc(alias = "shutdown")]
 #[derive(Debug, Clone, Default)]
 pub struct StopToken(CancellationToken);
 
@@ -25,7 +27,7 @@ impl StopToken {
         Self::default()
     }
 
-    /// Creates a token that is cancelled with this one, or by itself.
+    /// Creates a token that is cancelled when this one is. Cancelling it doesn't affect this one.
     pub(crate) fn child(&self) -> Self {
         Self(self.0.child_token())
     }
@@ -45,7 +47,7 @@ impl StopToken {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call changes nothing.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::StopToken;

@@ -24,10 +24,10 @@ use waiters::Waiters;
 
 /// An open database. Cheap to clone.
 ///
-/// `Store<Sqlite>` and `Store<Postgres>` dispatch statically. [`BoxedStore`] is the same type for
-/// code that does not name an engine.
+/// `Store<Sqlite>` and `Store<Postgres>` use static dispatch. Use [`BoxedStore`] to avoid the type
+/// parameter or to choose the engine at run time.
 ///
-/// | mechanism | methods |
+/// | Feature | Methods |
 /// |---|---|
 /// | open and close | [`open`](Store::open), [`new`](Store::new), [`boxed`](Store::boxed), [`close`](Store::close) |
 /// | transaction | [`begin_tx`](Store::begin_tx), [`with_tx`](Store::with_tx), [`join_tx`](Store::join_tx) |
@@ -40,7 +40,8 @@ use waiters::Waiters;
 /// | worker | [`worker`](Store::worker) |
 /// | operating | [`stats`](Store::stats), [`ping`](Store::ping), [`copy_to`](Store::copy_to), [`export`](Store::export), [`import`](Store::import) |
 ///
-/// Dropping the last clone, handles and receivers included, stops the engine's background work.
+/// The engine's background work stops when the last clone is dropped. Handles and receivers count
+/// as clones.
 #[derive(Debug)]
 pub struct Store<E> {
     engine: E,
@@ -72,7 +73,7 @@ impl fmt::Debug for Context {
     }
 }
 
-/// A store over a type-erased engine, for code that does not name one. Created by [`Store::boxed`].
+/// A store with a type-erased engine, created by [`Store::boxed`].
 ///
 /// It has every method of a [`Store`]. A call costs one more allocation and one virtual call.
 ///
@@ -99,7 +100,7 @@ impl<E: Engine> Clone for Store<E> {
 }
 
 impl<E: Engine> Store<E> {
-    /// Creates a store over an engine that was opened with its own options.
+    /// Creates a store from an open engine. Use this to set engine-specific options.
     ///
     /// ```
     /// # use alkstore::{Engine, Store};
@@ -127,18 +128,18 @@ impl<E: Engine> Store<E> {
         }
     }
 
-    /// Opens a database by its URL or path and migrates its schema. Many processes may do so at
-    /// once.
+    /// Opens a database by URL or path and migrates alkstore's schema. Several processes can safely
+    /// do this concurrently.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`] if the database cannot be opened, or if its schema is newer than this
-    /// library, which then changes nothing. [`Error::InvalidArgument`] for a target that the engine
-    /// does not support.
+    /// - [`Error::Database`] if the database can't be opened, or its schema is too new for this
+    ///   version of the library. A schema that is too new is left unchanged.
+    /// - [`Error::InvalidArgument`] if the engine doesn't support `target`.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have migrated the schema.
+    /// If the future is dropped, the schema may already have been migrated.
     ///
     /// ```
     /// # use alkstore::{Open, Result, Store};
@@ -146,6 +147,7 @@ impl<E: Engine> Store<E> {
     /// let store = Store::<Sqlite>::open("app.db").await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "connect")]
     pub async fn open(target: &str) -> Result<Self>
     where
         E: Open,
@@ -159,7 +161,8 @@ impl<E: Engine> Store<E> {
         &self.engine
     }
 
-    /// Erases the engine's type. Closing either store closes both.
+    /// Erases the engine's type. The result still shares its state with existing clones, so closing
+    /// one closes them all.
     ///
     /// ```
     /// # use alkstore::{BoxedStore, Engine, Store};
@@ -177,9 +180,11 @@ impl<E: Engine> Store<E> {
         }
     }
 
-    /// Returns the store with a function that adds headers to each job, message and event that it
-    /// enqueues or publishes, such as the context of the current trace. Headers that the call itself
-    /// gives are there already, and can be changed. Clones made before stay as they are.
+    /// Sets a function that adds headers, such as the current trace context, to every job, outbox
+    /// message and event sent through this store.
+    ///
+    /// The function receives the headers set by the sender and may change them. Existing clones of
+    /// the store aren't affected.
     ///
     /// ```
     /// # use alkstore::{Engine, Store};
@@ -196,12 +201,13 @@ impl<E: Engine> Store<E> {
         self
     }
 
-    /// Returns the store with another limit for new payloads: an encoded payload of `bytes` bytes or more
-    /// is refused with [`Error::PayloadTooLarge`]. The default is 256 MiB. SQLite and Postgres store
-    /// less than 1 GB in a row.
+    /// Sets the size limit for new payloads. The default is 256 MiB.
     ///
-    /// Stored payloads of any size are still read, requeued and copied. Clones and handles made before
-    /// keep their limit.
+    /// A payload whose encoded size is `bytes` or more is rejected with [`Error::PayloadTooLarge`].
+    /// Whatever the limit, SQLite and Postgres can only store less than 1 GB per row.
+    ///
+    /// Payloads that are already stored can still be read, requeued and copied at any size.
+    /// Existing clones and handles keep their previous limit.
     ///
     /// ```
     /// # use alkstore::{Engine, Store};
@@ -219,7 +225,7 @@ impl<E: Engine> Store<E> {
         self.payload_limit
     }
 
-    /// Encodes the headers of a call, with those that the store adds.
+    /// Encodes `given` after applying the [`Store::with_headers`] function, if any.
     #[inline]
     pub(crate) fn headers(&self, given: &Headers) -> Result<Option<String>> {
         match &self.context {
@@ -234,15 +240,17 @@ impl<E: Engine> Store<E> {
 
     /// Closes the store and all its clones. Idempotent.
     ///
-    /// It first waits for the cleanup after dropped calls, which release their locks and jobs: for up to five seconds,
-    /// and for a dropped worker also for its [`abort_after`](crate::worker::Worker::abort_after).
+    /// First waits for the background cleanup that releases the locks and jobs of dropped futures.
+    /// This wait is limited to five seconds, plus
+    /// [`abort_after`](crate::worker::Worker::abort_after) for a dropped worker.
     ///
-    /// Then receivers end, and waiting operations finish or fail. Later operations return
-    /// [`Error::Database`] with [`StoreClosed`](crate::StoreClosed) as its source.
+    /// Receivers are then closed, and pending operations finish or fail. Later operations return
+    /// [`Error::Database`] with [`StoreClosed`](crate::StoreClosed) as the source.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has closed the store; connections may still be closing.
+    /// If the future is dropped, the store is still closed, but its connections may not have
+    /// finished closing.
     ///
     /// ```
     /// # use alkstore::{Engine, Store};
@@ -268,7 +276,7 @@ impl<E: Engine> Store<E> {
         self.shared.lanes.close();
     }
 
-    /// Returns `true` after a call of [`Store::close`].
+    /// Returns `true` if [`Store::close`] has closed the store.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.shared.closed.load(Ordering::Acquire)
@@ -298,7 +306,7 @@ impl<E: Engine> Store<E> {
         &self.shared.turns
     }
 
-    /// Returns the engine, or an error if the store is closed. Every operation gets it here.
+    /// Returns the engine, or an error if the store is closed. Every operation goes through this.
     #[inline]
     pub(crate) fn live(&self) -> Result<&E> {
         if self.is_closed() {
@@ -309,7 +317,7 @@ impl<E: Engine> Store<E> {
     }
 }
 
-/// Closes a store whose close is dropped while it waits for cleanups.
+/// Finishes closing the store if the [`Store::close`] future is dropped while waiting for cleanup.
 struct CloseOnDrop<'s, E: Engine>(Option<&'s Store<E>>);
 
 impl<E: Engine> Drop for CloseOnDrop<'_, E> {

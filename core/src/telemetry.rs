@@ -1,7 +1,7 @@
 //! Spans and metrics. `docs/telemetry.md` lists their names and fields.
 //!
-//! Their names are those of OpenTelemetry's conventions for messaging. Without a subscriber a span is
-//! nothing, and without the feature `metrics` neither is a metric.
+//! Naming follows OpenTelemetry's messaging conventions. Spans are no-ops without a subscriber, and
+//! metrics are no-ops without the `metrics` feature.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use tracing::{Level, Span};
 use crate::headers::Headers;
 use crate::name;
 
-/// Creates a span of an operation. Without a subscriber, `tracing` would still format its fields for the
-/// `log` crate, if any crate of the program has enabled that.
+/// Creates a debug span if that level is enabled. Without the explicit check, `tracing` would
+/// format the fields even with no subscriber, whenever any crate enables its `log` feature.
 macro_rules! operation_span {
     ($($fields:tt)*) => {
         if LevelFilter::current() >= Level::DEBUG {
@@ -23,12 +23,12 @@ macro_rules! operation_span {
     };
 }
 
-/// Returns the name that the application knows: that of the outbox, if the queue is behind one.
+/// Returns the user-facing name, without the internal prefix of an outbox's queue.
 pub(crate) fn shown(destination: &str) -> &str {
     name::outbox_of(destination).unwrap_or(destination)
 }
 
-/// Creates the span of a write of jobs or events.
+/// Creates the span for enqueueing jobs or publishing events.
 #[inline]
 pub(crate) fn send(operation: &'static str, destination: &str, messages: usize) -> Span {
     operation_span!(
@@ -53,7 +53,7 @@ pub(crate) fn receive(queue: &str) -> Span {
     )
 }
 
-/// Creates the span of the end of claims.
+/// Creates the span for recording the outcomes of claims.
 #[inline]
 pub(crate) fn settle(queue: &str, messages: usize) -> Span {
     operation_span!(
@@ -80,7 +80,7 @@ pub(crate) fn process(destination: &str, id: i64, attempt: i64, headers: &Header
     )
 }
 
-/// Records the time of a claim, and the time since the wake that led to it.
+/// Records how long a claim took, and the latency since the wake that triggered it.
 pub(crate) fn claimed(queue: &str, took: Duration, since_wake: Option<Duration>) {
     record("alkstore_claim_seconds", queue, took);
     if let Some(since_wake) = since_wake {
@@ -88,12 +88,12 @@ pub(crate) fn claimed(queue: &str, took: Duration, since_wake: Option<Duration>)
     }
 }
 
-/// Records the time from which a job was ready until it was claimed.
+/// Records how long a job waited between becoming ready and being claimed.
 pub(crate) fn started(queue: &str, waited: Duration) {
     record("alkstore_job_wait_seconds", queue, waited);
 }
 
-/// Records the time and the outcome of an attempt.
+/// Records an attempt's duration and outcome.
 pub(crate) fn ended(destination: &str, outcome: &'static str, took: Duration) {
     record("alkstore_attempt_seconds", destination, took);
     #[cfg(feature = "metrics")]

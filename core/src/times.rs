@@ -1,4 +1,4 @@
-//! Durations, and unix seconds as times of the standard library.
+//! Duration constants, and conversions between Unix timestamps and `SystemTime`.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,10 +14,10 @@ pub const SECOND: Duration = Duration::from_secs(1);
 pub const MINUTE: Duration = Duration::from_secs(60);
 /// Sixty minutes.
 pub const HOUR: Duration = Duration::from_secs(3600);
-/// Twenty-four hours, also across a change of the clocks.
+/// Exactly 24 hours, regardless of daylight saving time.
 pub const DAY: Duration = Duration::from_secs(86_400);
 
-/// Returns the first unix second that is not before a time.
+/// Converts to a Unix timestamp, rounding up to a whole second.
 pub(crate) fn second_from(time: SystemTime) -> i64 {
     match time.duration_since(SystemTime::UNIX_EPOCH) {
         Ok(since) => crate::options::whole_seconds(since),
@@ -25,7 +25,7 @@ pub(crate) fn second_from(time: SystemTime) -> i64 {
     }
 }
 
-/// Converts a unix second. One that the platform cannot represent becomes the epoch.
+/// Converts from a Unix timestamp. Returns the epoch if the platform can't represent the time.
 pub(crate) fn system_time(second: i64) -> SystemTime {
     let distance = Duration::from_secs(second.unsigned_abs());
     let time = match second {
@@ -35,7 +35,8 @@ pub(crate) fn system_time(second: i64) -> SystemTime {
     time.unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
-/// The times as [`SystemTime`]. One that the platform cannot represent is the epoch.
+/// The job's timestamps as [`SystemTime`]. A time that the platform can't represent is returned as
+/// the Unix epoch.
 ///
 /// ```
 /// use std::time::{Duration, SystemTime};
@@ -46,7 +47,7 @@ pub(crate) fn system_time(second: i64) -> SystemTime {
 /// assert_eq!(job.death_time(), None);
 /// ```
 impl Job {
-    /// Returns the time of the enqueue.
+    /// Returns the time at which the job was enqueued.
     #[must_use]
     pub fn creation_time(&self) -> SystemTime {
         system_time(self.created_at)
@@ -70,7 +71,7 @@ impl Job {
         self.claimed_at.map(system_time)
     }
 
-    /// Returns the deadline of the claim.
+    /// Returns the time at which the lease expires.
     #[must_use]
     pub fn claim_expiry_time(&self) -> Option<SystemTime> {
         self.claim_expires_at.map(system_time)
@@ -84,7 +85,8 @@ impl Job {
 }
 
 impl StreamEvent {
-    /// Returns the time of the publish. One that the platform cannot represent is the epoch.
+    /// Returns the time at which the event was published, or the Unix epoch if the platform can't
+    /// represent that time.
     ///
     /// ```
     /// let event = alkstore::StreamEvent::new("orders", 1, Vec::new(), 0);

@@ -1,4 +1,8 @@
-//! Transactions: jobs, events and business writes that commit together.
+//! Transactions that commit jobs and events together with the application's own writes.
+//!
+//! An operation may take several statements, so dropping its future can leave it half applied.
+//! [`Tx::run`] sets a flag for the duration of each operation. If the flag is still set afterwards,
+//! further operations fail and [`Tx::commit`] rolls back.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,20 +19,21 @@ use crate::store::Store;
 use crate::telemetry;
 
 impl<E: Engine> Store<E> {
-    /// Begins a transaction that may write.
+    /// Begins a read-write transaction.
     ///
-    /// SQLite has one writer at a time: until the transaction ends, every other write to the
-    /// database waits. An auto-commit method that the same task calls while it holds the `Tx`
-    /// returns a transient error after the busy timeout. Futures that are joined in one task stall each
-    /// other in the same way, so spawn them.
+    /// SQLite allows one writer at a time, so all other writes wait until the transaction ends. If
+    /// the task that holds the `Tx` awaits a write outside the transaction, that write fails with a
+    /// transient error after the busy timeout. Futures joined within one task can block each other
+    /// in the same way, so spawn them as separate tasks.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`], transient if the writer or a connection is not free in time.
+    /// [`Error::Database`]. The error is transient if waiting for the write lock or a connection
+    /// timed out.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call leaves no transaction open.
+    /// Dropping the future leaves no transaction open.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store, TypedQueue};
@@ -46,20 +51,23 @@ impl<E: Engine> Store<E> {
         Ok(Tx::new(self.clone(), tx))
     }
 
-    /// Runs `body` in a transaction. `Ok` commits; `Err`, a panic and a dropped future roll back.
+    /// Runs `body` in a transaction and commits if it returns `Ok`. Rolls back if `body` returns
+    /// `Err`, panics or is dropped.
     ///
     /// # Errors
     ///
-    /// The error of `body`, or [`Error::Database`] of the begin or the commit, converted to the
-    /// body's error type.
+    /// Returns any error from `body`. If beginning or committing fails, returns [`Error::Database`]
+    /// converted to the body's error type.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has committed everything or nothing.
+    /// If the future is dropped, the transaction either commits in full or rolls back.
     ///
-    /// The body is an async closure, `async |tx| …`: one that returns a future, `|tx| async move …`,
-    /// cannot borrow `tx`. Where the compiler cannot infer the error type, name it in the last
-    /// expression:
+    /// # Examples
+    ///
+    /// Write the body as an async closure, `async |tx| …`, because the future returned by
+    /// `|tx| async move …` can't borrow `tx`. If the compiler can't infer the error type, specify
+    /// it in the last expression:
     ///
     /// ```
     /// # use alkstore::{Engine, Store, TypedQueue};
@@ -73,6 +81,7 @@ impl<E: Engine> Store<E> {
     ///     .await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "transaction")]
     pub async fn with_tx<T, X, F>(&self, body: F) -> Result<T, X>
     where
         F: AsyncFnOnce(&mut Tx<E>) -> Result<T, X>,
@@ -85,22 +94,22 @@ impl<E: Engine> Store<E> {
                 Ok(value)
             }
             Err(error) => {
-                // The body's error says more than a rollback that failed as well.
+                // If the rollback fails too, the body's error is still the more useful one.
                 tx.rollback().await.ok();
                 Err(error)
             }
         }
     }
 
-    /// Joins a transaction that the application began with its own driver. The methods of [`Tx`] run
-    /// in it; the application commits or rolls back.
+    /// Wraps a transaction that you began with the database driver, so that you can use it as a
+    /// [`Tx`]. You remain responsible for committing or rolling back.
     ///
-    /// `connection` is the driver's connection in that transaction. A boxed store also takes the
-    /// driver's transaction or pooled connection itself. If an operation fails or its future is
-    /// dropped before it is ready, roll the transaction back.
+    /// `connection` is the connection on which the transaction is open. A boxed store also accepts
+    /// the driver's transaction or pooled connection directly. Roll back if an operation fails or
+    /// its future is dropped before completing.
     ///
-    /// On SQLite the watcher notices the application's commit, as it does for another process, so
-    /// its wakes arrive a little later than those of a [`Tx`].
+    /// On SQLite, the commit is detected by the file watcher, like a commit from another process.
+    /// Listeners are therefore woken slightly later than with [`Store::begin_tx`].
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store, TypedQueue};
@@ -115,29 +124,29 @@ impl<E: Engine> Store<E> {
 
 /// An open transaction, begun by [`Store::begin_tx`] or joined by [`Store::join_tx`].
 ///
-/// Dropping one that the library began rolls it back. After the future of an operation was dropped
-/// before it was ready, the transaction can only be rolled back.
+/// A transaction that alkstore began is rolled back on drop. If an operation's future is dropped
+/// before it completes, the transaction can only be rolled back.
 #[derive(Debug)]
 pub struct Tx<E: Engine, T = <E as Backend>::Tx> {
     pub(crate) store: Store<E>,
     inner: T,
     /// The topics to wake after the commit.
     pub(crate) wakes: TopicSet,
-    /// The claims of the handler that runs in it.
+    /// The claims held by the handler that is running in this transaction, if any.
     pub(crate) own: Results<OwnClaim>,
-    /// An operation has begun and its future has not finished.
+    /// Set during each operation, and left set if the operation's future is dropped.
     in_doubt: bool,
-    /// Tells an explorer that the transaction is open.
+    /// Tells the crash explorer that the transaction is open.
     _open: Option<Arc<()>>,
 }
 
-/// The claim of a handler, for a cancel of its own job.
+/// A handler's claim, tracked so that the handler can cancel its own job. See `queue/cancel.rs`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OwnClaim {
     pub(crate) id: i64,
     pub(crate) claims: i64,
-    /// The transaction has cancelled the job while this claim had it, and then enqueued this job into
-    /// [`OWN_CANCELS`]. A rollback to a savepoint undoes both.
+    /// Id of the marker job inserted into [`OWN_CANCELS`] when the handler cancelled its own job.
+    /// Rolling back to a savepoint undoes both the cancel and the marker.
     pub(crate) cancel: Option<i64>,
 }
 
@@ -158,7 +167,8 @@ pub type JoinedTx<'c, E> = Tx<E, Joined<'c, <E as Backend>::Conn>>;
 #[derive(Debug)]
 pub struct Joined<'c, C: ?Sized>(&'c mut C);
 
-/// The inner transaction of a [`Tx`], which has a connection of the driver.
+/// Gives a [`Tx`] access to the driver's connection. Use this bound to accept transactions from
+/// both [`Store::begin_tx`] and [`Store::join_tx`].
 pub trait HasConnection<C: ?Sized>: Send {
     /// Returns the driver's connection.
     fn connection(&mut self) -> &mut C;
@@ -197,8 +207,8 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         }
     }
 
-    /// Runs an operation in the transaction. Until it has finished, the transaction can only be
-    /// rolled back.
+    /// Runs an operation in the transaction. Dropping the future midway poisons the transaction, so
+    /// that it can only be rolled back.
     pub(crate) async fn run<R>(
         &mut self,
         operation: impl AsyncFnOnce(&E, Scope<'_, E::Conn>) -> Result<R>,
@@ -214,11 +224,11 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         result
     }
 
-    /// Returns the driver's connection, for business writes. A boxed store returns a `dyn Any` to
-    /// downcast to the driver's connection type.
+    /// Returns the driver's connection, for running your own queries. With a boxed store this is a
+    /// `dyn Any`, which you downcast to the driver's connection type.
     ///
-    /// Commit and roll back through the `Tx`, not by SQL. Once SQL or the database itself has ended
-    /// the transaction, every later operation and the commit return an error.
+    /// Don't run `COMMIT` or `ROLLBACK` on the connection; use the methods of `Tx`. If your SQL or
+    /// the database itself ends the transaction, all later operations fail, including the commit.
     ///
     /// ```
     /// # use alkstore::{BoxedStore, Result};
@@ -245,17 +255,19 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
 }
 
 impl<E: Engine> Tx<E> {
-    /// Commits, then wakes the receivers of all changed topics.
+    /// Commits, then wakes listeners on the affected queues, streams and channels.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`]; then nothing was committed, unless the connection was lost during the
-    /// commit: in that case, as with every database, the outcome is unknown. A transaction in which
-    /// the future of an operation was dropped is rolled back, with a transient error.
+    /// [`Error::Database`] if the commit fails. Nothing was committed, unless the connection was
+    /// lost during the commit, in which case the outcome is unknown.
+    ///
+    /// If an earlier operation's future was dropped before completing, this rolls back and returns
+    /// a transient error.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has committed everything or nothing.
+    /// If the future is dropped, the transaction either commits in full or rolls back.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Tx};
@@ -277,7 +289,8 @@ impl<E: Engine> Tx<E> {
         self.own.iter().any(|own| own.cancel.is_some())
     }
 
-    /// Stores a step as the last write. If it travels with the commit, a lost claim fails that.
+    /// Saves a workflow step as the transaction's last write. The engine may defer the write to the
+    /// commit, in which case a lost claim makes the commit fail.
     pub(crate) async fn save_step(&mut self, step: &NewStep<'_>) -> Result<SavedStep> {
         if step.value.is_some() && !self.has_own_cancel() && self.inner.step_with_commit(step) {
             return Ok(SavedStep::Ended(None));
@@ -286,8 +299,11 @@ impl<E: Engine> Tx<E> {
             .await
     }
 
-    /// Acks the claims of [`Tx::own`], in their order, and commits. Returns whether each holds. Unless all do, it rolls back.
-    /// A single one that does not may also be an error.
+    /// Acks the handler's jobs and commits, or rolls back if any claim was lost.
+    ///
+    /// `acks` must be in the same order as [`Tx::own`]. Returns whether each claim was still valid.
+    /// A single ack may be sent with the commit to save a round trip, and a lost claim is then
+    /// reported as an error.
     pub(crate) async fn ack_and_commit(mut self, acks: &[Settlement<'_>]) -> Result<Results<bool>> {
         let own = std::mem::take(&mut self.own);
         if let ([ack], [OwnClaim { cancel: None, .. }]) = (acks, &own[..])
@@ -301,7 +317,8 @@ impl<E: Engine> Tx<E> {
         let mut have_ended = self.settle(acks).await?;
         for (own, has_ended) in std::iter::zip(own, &mut have_ended) {
             if let (Some(id), false) = (own.cancel, *has_ended) {
-                // The cancel takes the place of the ack, if it stands.
+                // The handler cancelled this job, so there was nothing to ack. That counts as
+                // success if the marker still exists, which proves the cancel wasn't rolled back.
                 let stands = self
                     .run(async |engine, scope| engine.cancel_job_in(scope, OWN_CANCELS, id).await);
                 *has_ended = Box::pin(stands).await?;
@@ -318,11 +335,11 @@ impl<E: Engine> Tx<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::Database`]; nothing of the transaction remains in that case either.
+    /// [`Error::Database`]. The transaction's writes are discarded even then.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call rolls back as well.
+    /// The transaction is rolled back even if the future is dropped.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Tx};

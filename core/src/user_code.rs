@@ -4,11 +4,11 @@ use std::any::Any;
 use std::fmt::{Display, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Formats and drops an error of the application. Its `Display` may fail or panic, and so may its
-/// `Drop`.
+/// Formats and drops an application error, even if its `Display` fails or panics, or its `Drop`
+/// panics.
 pub(crate) fn error_text(error: impl Display) -> String {
     let mut text = String::new();
-    // A panic may leave part of the text, which is kept.
+    // If formatting panics, keep whatever it has written so far.
     let formatted = catch_unwind(AssertUnwindSafe(|| write!(text, "{error:#}")));
     drop_quietly(error);
     let reason = match formatted {
@@ -32,10 +32,10 @@ pub(crate) fn panic_text(panic: Box<dyn Any + Send>) -> String {
     text
 }
 
-/// Drops a value of the application, whose `Drop` may panic.
+/// Drops an application value, catching any panic from its `Drop`.
 fn drop_quietly<T>(value: T) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop(value))) {
-        // Its drop could panic as well, and so on, so it is leaked.
+        // Leak the panic payload, because dropping it could panic again.
         std::mem::forget(panic);
     }
 }

@@ -1,4 +1,8 @@
-//! Locks that renew themselves.
+//! Locks that are renewed and released automatically.
+//!
+//! The caller may block its thread, panic or be dropped, so a task on the store's background
+//! runtime manages the lock (see `docs/decisions/background.md`). The task renews the lease after
+//! every third of its duration, and releases the lock once the caller's [`Holding`] is gone.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -18,17 +22,18 @@ use crate::options::whole_seconds;
 use crate::stop::StopToken;
 use crate::store::Store;
 
-/// Pause after a renewal that failed.
+/// Delay before retrying a failed renewal.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Shortest time for the answer to a renewal.
+/// Minimum timeout for a renewal, however little of the lease remains.
 const MIN_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A lock during the body of [`Store::run_locked`]. Dereferences to the [`Lock`].
+/// The lock passed to the body of [`Store::run_locked`]. Dereferences to [`Lock`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct HeldLock<E> {
-    /// Cancelled when another owner has the lock, or may have it because no renewal succeeded for a whole lease.
+    /// Cancelled when another owner has taken the lock, or could have because renewals failed for a
+    /// whole lease period.
     pub lost: StopToken,
     lock: Lock<E>,
 }
@@ -42,20 +47,24 @@ impl<E> Deref for HeldLock<E> {
 }
 
 impl<E: Engine> Store<E> {
-    /// Runs `body` under a lock, and releases the lock at its end. Returns `None` at once if the lock is taken.
+    /// Runs `body` while holding a lock, then releases the lock. If the lock is already held,
+    /// returns `None` immediately.
     ///
-    /// Each call is an owner of its own. The lease, rounded up to whole seconds, is renewed in the background, also while the body
-    /// blocks its thread. A body whose lock is lost is not dropped: it should watch [`HeldLock::lost`], and guard
-    /// its writes with [`Tx::assert_lock`](crate::Tx::assert_lock).
+    /// Every call counts as a different owner, so the lock isn't reentrant. `lease` is rounded up
+    /// to whole seconds and renewed in the background, even if `body` blocks its thread.
+    ///
+    /// `body` keeps running if the lock is lost. It should watch [`HeldLock::lost`] and protect its
+    /// writes with [`Tx::assert_lock`](crate::Tx::assert_lock).
     ///
     /// # Errors
     ///
-    /// Those of [`Store::try_lock`], and that of the body. A release that fails is no error: the lock lapses.
+    /// Same as [`Store::try_lock`], plus any error from `body`. A failure to release the lock is
+    /// ignored, because the lease will expire.
     ///
     /// # Cancel safety
     ///
-    /// The lock is released in the background if the call is dropped or the body panics. [`Store::close`] waits for
-    /// that.
+    /// If the future is dropped or `body` panics, the lock is released in the background.
+    /// [`Store::close`] waits for the release.
     ///
     /// ```
     /// # use alkstore::{Engine, Error, Result, SECOND, Store};
@@ -66,6 +75,7 @@ impl<E: Engine> Store<E> {
     /// }
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "mutex")]
     pub async fn run_locked<T, X, F>(
         &self,
         name: &str,
@@ -98,7 +108,7 @@ impl<E: Engine> Store<E> {
         result.map(Some)
     }
 
-    /// Acquires a lock of any name, and renews it until the result is released or dropped.
+    /// Acquires a lock and renews it until the guard is released or dropped. Allows reserved names.
     pub(crate) async fn hold_lock(&self, name: &str, ttl: i64) -> Result<Option<Holding<E>>> {
         let background = self.background().spawner()?;
         let cleanup = self.background().cleanups().prepare();
@@ -106,7 +116,8 @@ impl<E: Engine> Store<E> {
         let (running, ended) = oneshot::channel();
         let (store, name) = (self.clone(), name.to_owned());
         let here = Handle::try_current().map_or_else(|_| background.clone(), Spawner::from);
-        // It goes on after a drop: the statement may have acquired the lock, and only its answer has the token.
+        // Keep going even if the caller is dropped. The statement may already have acquired the
+        // lock, and we need the token from its response to release it.
         let acquiring = here.run_to_end(async move {
             let owner = format!("{}-{:032x}", std::process::id(), fastrand::u128(..));
             let asked = std::time::Instant::now().into();
@@ -128,7 +139,7 @@ impl<E: Engine> Store<E> {
     }
 }
 
-/// A lock that is renewed. After a drop it is released in the background.
+/// A guard that keeps a lock renewed. Dropping it releases the lock in the background.
 pub(crate) struct Holding<E> {
     pub(crate) lock: Arc<HeldLock<E>>,
     _dropped: BeginOnDrop,
@@ -164,7 +175,8 @@ impl<E: Engine> HeldLock<E> {
         }
     }
 
-    /// Renews the lease, which counts from the request of the last renewal.
+    /// Renews the lease, and returns once the lock may have been lost. The lease is measured from
+    /// when the last successful renewal was sent, not from when the response arrived.
     async fn renew_until_lost(&self, ttl: i64, mut renewed: Instant) {
         let lease = Duration::from_secs(ttl.unsigned_abs()).min(LONGEST_WAIT);
         let mut next = renewed + lease / 3;
@@ -178,7 +190,8 @@ impl<E: Engine> HeldLock<E> {
                 }
                 Ok(Ok(false)) => return,
                 _ if self.store.is_closed() => return,
-                // While a transaction holds the only writer, no other owner can acquire the lock either.
+                // A transaction holds the database's only write lock. That blocks our renewal, but
+                // it also stops anyone else from taking over.
                 _ if self.store.engine().leases_are_paused() => asked + RETRY,
                 _ if Instant::now() + MIN_TIMEOUT < ends => asked + RETRY,
                 _ => return,

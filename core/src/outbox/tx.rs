@@ -1,4 +1,4 @@
-//! The outbox in a transaction.
+//! Outbox operations on [`Tx`].
 
 use serde::Serialize;
 
@@ -10,15 +10,16 @@ use crate::options::{EnqueueOpts, QueueOpts};
 use crate::tx::{HasConnection, Tx};
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
-    /// Enqueues a message and returns the id of its job. The commit wakes the outbox's receivers.
+    /// Enqueues a message as part of this transaction and returns its job id. The outbox's
+    /// listeners are woken on commit.
     ///
     /// # Errors
     ///
-    /// As for [`Tx::enqueue_tx`].
+    /// Same as [`Tx::enqueue_tx`].
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, EnqueueOpts, Result, Tx};
@@ -41,16 +42,17 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             .await
     }
 
-    /// Returns the job of a message, live, dead or kept as done, as this transaction sees it, with the outbox
-    /// as its queue.
+    /// Like [`Outbox::get_job`](crate::Outbox::get_job), but reads within this transaction.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Database`](crate::Error::Database).
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) or
+    ///   [`Error::ReservedName`](crate::Error::ReservedName) if the name isn't allowed.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, EnqueueOpts, Result, Tx};

@@ -6,7 +6,8 @@ use std::io;
 /// as those of a `Vec`.
 pub(super) struct Buffer {
     pub(super) bytes: Vec<u8>,
-    /// First length that is refused; 0 after a refused write.
+    /// Exclusive limit on `bytes.len()`. A rejected write sets this to 0, so that
+    /// `has_reached_limit` reports it.
     end: usize,
 }
 
@@ -19,7 +20,7 @@ impl Buffer {
         }
     }
 
-    /// Sets the first size of the next payload that is refused.
+    /// Requires the next payload to be smaller than `limit` bytes.
     #[inline]
     pub(super) fn limit_next(&mut self, limit: usize) {
         self.end = self.bytes.len().saturating_add(limit);
@@ -37,7 +38,7 @@ impl Buffer {
             self.end = 0;
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        // Doubling a large buffer would take far more than the limit.
+        // Cap the growth, because doubling a large buffer could allocate far more than the limit.
         let step = length.min(64 << 20).max(bytes.len());
         self.bytes.try_reserve_exact(step)?;
         self.bytes.extend_from_slice(bytes);

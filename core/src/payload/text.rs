@@ -1,4 +1,4 @@
-//! Payloads within serialized values: as text, or as an array of bytes if they are not UTF-8.
+//! Serde adapter that writes payload bytes as a string, or as a byte array if they aren't UTF-8.
 
 use std::fmt;
 
@@ -17,7 +17,8 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
     deserializer.deserialize_any(TextOrBytes)
 }
 
-/// Reads either form. An untagged enum would first build a tree, with 32 bytes for each byte.
+/// Accepts either form. An untagged enum would buffer the input first, using 32 bytes of memory per
+/// array element.
 struct TextOrBytes;
 
 impl<'de> Visitor<'de> for TextOrBytes {
@@ -40,7 +41,7 @@ impl<'de> Visitor<'de> for TextOrBytes {
     }
 }
 
-/// The same for a value that may be missing.
+/// The same adapter for an optional payload.
 pub(crate) mod optional {
     use serde::{Deserialize, Deserializer, Serializer};
 

@@ -1,6 +1,12 @@
-//! Waiting for the end of a job.
+//! Waiting for a job to finish.
 //!
-//! The waiting calls of a queue share one task, which asks for all their jobs in one statement after a wake.
+//! A wake doesn't say which job changed. To avoid one query per caller for every wake, all callers
+//! waiting on a queue share a watcher task on the store's background runtime. The watcher checks
+//! all of their jobs in one query, and wakes only the callers whose jobs have finished or expired.
+//! It also polls, because a job can finish without sending a wake.
+//!
+//! A queue has an entry in the store's `Waiters` for as long as its watcher runs. Registering a
+//! caller and removing the entry take the same lock, so a caller is never left without a watcher.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,41 +20,46 @@ use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::store::waiters::Waiter;
 
-/// Shortest time between two reads of a busy queue.
+/// Minimum interval between the watcher's queries on a busy queue.
 const MIN_PAUSE: Duration = Duration::from_millis(2);
 
-/// Pause between the reads of an expired job that is live, because a transaction has locked it or a handler runs.
+/// Polling interval for an expired job that can't be marked dead yet, because a transaction has
+/// locked it or a handler is still running.
 const LOCKED_PAUSE: Duration = Duration::from_millis(250);
 
-/// The answer of [`Queue::wait`].
+/// The result of [`Queue::wait`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Waited {
     /// The job is done. [`Job::output_as`] decodes its result.
     Done(Job),
-    /// The job is dead, with its [`Job::last_error`].
+    /// The job is dead. [`Job::last_error`] says why.
     Dead(Job),
-    /// The time is up. The job has its [`Job::progress`].
+    /// The wait timed out before the job finished. [`Job::progress`] has the latest progress.
     Live(Job),
     /// The queue has no such job: it was cancelled, requeued or never committed, or is past its retention.
     Unknown,
 }
 
 impl<E: Engine> Queue<E> {
-    /// Waits up to `timeout` for the end of a job, in any process. It holds no connection meanwhile. If the job
-    /// expires, the call moves it to dead storage, so it needs no worker to learn of that end.
+    /// Waits up to `timeout` for a job to finish, whichever process runs it.
     ///
-    /// After [`EnqueueOutcome::WillRunAgain`](crate::EnqueueOutcome::WillRunAgain) the id is that of the running job,
-    /// so the answer is for the earlier payload. The next run has an id of its own.
+    /// No connection is held while waiting. If the job expires, this method marks it as dead, even
+    /// if no worker is running.
+    ///
+    /// The id returned with [`EnqueueOutcome::WillRunAgain`](crate::EnqueueOutcome::WillRunAgain)
+    /// belongs to the job that is already running, so waiting on it gives the result for the
+    /// earlier payload. The rerun gets a new id.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`], at once, for a queue without [`Policy::keep_done`](crate::Policy::keep_done);
-    /// [`Error::Database`].
+    /// - [`Error::InvalidArgument`], immediately, if the queue's policy doesn't have
+    ///   [`Policy::keep_done`](crate::Policy::keep_done).
+    /// - [`Error::Database`] if a database call fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has at most ended an expired job.
+    /// This method is cancel safe. Its only side effect is marking an expired job as dead.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -71,7 +82,7 @@ impl<E: Engine> Queue<E> {
         }
         let mut has_tried = false;
         loop {
-            // Before the read, so that no end is missed between them.
+            // Register before reading, so that we don't miss a job finishing in between.
             let ended = (Instant::now() < deadline)
                 .then(|| self.add_waiter(id))
                 .transpose()?;
@@ -91,7 +102,7 @@ impl<E: Engine> Queue<E> {
                         timeout_at(deadline, sleep(LOCKED_PAUSE)).await.ok();
                     }
                     if !runs {
-                        // A job that cannot be ended now is live.
+                        // If this fails or times out, the next read just finds the job still live.
                         let limit = deadline.max(Instant::now() + POLICY_REREAD);
                         timeout_at(limit, self.live()?.expire_job(self.shared_name(), id))
                             .await
@@ -107,7 +118,8 @@ impl<E: Engine> Queue<E> {
         }
     }
 
-    /// Returns `None` unless the job has expired, and otherwise whether it still runs. Then it can be acked.
+    /// Returns `None` if the job hasn't expired. Otherwise returns whether it still has a valid
+    /// lease, in which case the handler may yet ack it.
     async fn runs_past_expiry(&self, job: &Job) -> Result<Option<bool>> {
         let Some(expires_at) = job.expires_at else {
             return Ok(None);
@@ -130,7 +142,8 @@ impl<E: Engine> Queue<E> {
         Ok(woken)
     }
 
-    /// Wakes the calls whose jobs have ended or expired, until none waits. After an error it reads again.
+    /// The watcher task. Wakes callers whose jobs have finished or expired, and exits when no
+    /// callers remain. A failed query is retried in the next round.
     async fn watch_ends(self) {
         let (engine, name) = (self.store().engine(), self.shared_name());
         let mut wakes = None;
@@ -149,7 +162,8 @@ impl<E: Engine> Queue<E> {
                 let ended: HashSet<_> = ended.into_iter().collect();
                 waiters.retain(|waiter| !ended.contains(&waiter.job));
             }
-            // Heartbeats share the thread and the connection.
+            // Pause in proportion to the query's duration, to leave time for the heartbeats that
+            // share this thread and connection.
             sleep((4 * begun.elapsed()).clamp(MIN_PAUSE, POLICY_REREAD)).await;
             let reread = engine.reread_interval().min(POLICY_REREAD);
             match &mut wakes {
@@ -163,7 +177,8 @@ impl<E: Engine> Queue<E> {
         }
     }
 
-    /// Returns the jobs that calls wait for. Without any, it removes the queue's entry.
+    /// Returns the ids still being waited for. If there are none or the store is closed, removes
+    /// the queue's entry and returns `None`, and the watcher must exit.
     fn awaited_jobs(&self) -> Option<Vec<i64>> {
         let mut queues = locked(&self.store().waiters().0);
         let waiters = queues.get_mut(self.shared_name())?;

@@ -1,12 +1,13 @@
-//! Exponential back-off with jitter.
+//! Exponential backoff with jitter.
 
-/// Maximum delay of a retry in seconds, unless the job has one of its own.
+/// Default for a job's `backoff_max_s`.
 const MAX_DELAY_S: i64 = 3600;
 
-/// Returns the delay of a job's retry in seconds, uniform over the whole seconds from half the cap,
-/// rounded up, to the cap. The cap is `base`, doubled for each attempt after the first, and at most
-/// `max` or an hour. The random half spreads the retries of jobs that failed together. A `max` that
-/// `base` reaches at once is a constant delay.
+/// Returns the retry delay in seconds.
+///
+/// The cap starts at `base` and doubles with each further attempt, up to `max`. The delay is chosen
+/// uniformly between half the cap (rounded up) and the cap, so that jobs that failed together don't
+/// retry together. If `max` is set and `base >= max`, the delay is always `max`.
 pub(crate) fn delay(base: i64, max: Option<i64>, attempts: i64) -> i64 {
     if let Some(max) = max
         && base >= max

@@ -1,4 +1,8 @@
-//! The builder of jobs.
+//! The job builder.
+//!
+//! Callers give precise times, but engines store whole seconds and add durations to the current
+//! second, part of which has already passed. [`JobBuilder::prepare`] rounds up to compensate, so
+//! that a job never starts or expires early.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -20,7 +24,7 @@ use crate::times::{SECOND, second_from, system_time};
 use crate::tx::{HasConnection, Tx};
 
 impl<E: Engine, T> TypedQueue<E, T> {
-    /// Starts a job with this handle's options.
+    /// Returns a builder for one job, starting from this handle's options.
     ///
     /// ```
     /// # use alkstore::{Engine, HOUR, Result, Tx, TypedQueue};
@@ -32,7 +36,7 @@ impl<E: Engine, T> TypedQueue<E, T> {
         JobBuilder::new(self, SmallVec::from_buf([payload]))
     }
 
-    /// Starts a job for each payload. One call enqueues all or none, in this order.
+    /// Returns a builder for one job per payload. The jobs are enqueued atomically and in order.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, TypedQueue};
@@ -41,6 +45,7 @@ impl<E: Engine, T> TypedQueue<E, T> {
     /// let ids = mail.each(&letters).group_by(|letter| &letter.to).send().await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "bulk")]
     pub fn each<'a>(
         &'a self,
         payloads: impl IntoIterator<Item = &'a T>,
@@ -49,10 +54,12 @@ impl<E: Engine, T> TypedQueue<E, T> {
     }
 }
 
-/// Jobs that are not sent yet, see [`TypedQueue::job`] and [`TypedQueue::each`]. `R` is the result of sending them.
+/// A builder for one or more jobs, created by [`TypedQueue::job`] or [`TypedQueue::each`]. `R` is
+/// the type that sending returns.
 ///
-/// Durations count from the call that sends, by the clock of the database. It stores whole seconds, so a job starts or
-/// expires up to a second late, and never early. On Postgres a duration with a fraction of a second is rounded up first.
+/// Durations are measured from when the job is sent, using the database's clock. Times are stored
+/// as whole seconds, so a job may become ready or expire up to a second late, but never early. On
+/// Postgres, fractional durations are first rounded up to whole seconds.
 #[derive(Debug)]
 #[must_use = "a job is not enqueued until `send` or `send_tx` is awaited"]
 pub struct JobBuilder<'a, E, T, R = i64> {
@@ -62,7 +69,7 @@ pub struct JobBuilder<'a, E, T, R = i64> {
     result: PhantomData<fn() -> R>,
 }
 
-/// The options of a builder, as they were given.
+/// A builder's options before validation and rounding.
 #[derive(Debug)]
 pub(crate) struct Options<'a> {
     pub(crate) delay: Option<Duration>,
@@ -74,7 +81,7 @@ pub(crate) struct Options<'a> {
     pub(crate) groups: Names<'a>,
     pub(crate) unique_for: Option<Duration>,
     keys: Option<(Names<'a>, OnConflict)>,
-    /// The quiet time, and the longest.
+    /// `(quiet, longest)`, as passed to [`JobBuilder::debounce`].
     debounce: Option<(Duration, Duration)>,
 }
 
@@ -100,7 +107,7 @@ impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, R> {
         }
     }
 
-    /// Makes the job ready after this time.
+    /// Makes the job ready once `delay` has passed.
     pub fn delay(mut self, delay: Duration) -> Self {
         self.options.delay = Some(delay);
         self
@@ -112,8 +119,11 @@ impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, R> {
         self
     }
 
-    /// Makes the job a dead letter unless it is done within this time. Together with [`run_at`](Self::run_at), it takes a
-    /// further round trip to read the clock.
+    /// Sets how long after sending the job expires. A job that isn't done by then becomes dead.
+    ///
+    /// Combining this with [`run_at`](Self::run_at) costs an extra round trip to read the
+    /// database's clock.
+    #[doc(alias = "ttl")]
     pub fn expires(mut self, time: Duration) -> Self {
         self.options.expires = Some(time);
         self
@@ -125,7 +135,7 @@ impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, R> {
         self
     }
 
-    /// Sets the maximum number of attempts, in place of the handle's.
+    /// Overrides the handle's maximum number of attempts for this job.
     pub fn max_attempts(mut self, attempts: i64) -> Self {
         self.options.settings.max_attempts = attempts;
         self
@@ -137,16 +147,18 @@ impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, R> {
         self
     }
 
-    /// Puts the job into a group, such as a tenant or an account. A name has up to 255 bytes.
+    /// Puts the job in a group, such as a tenant or an account. The name can be up to 255 bytes.
     ///
-    /// The job is [waiting](crate::JobState::Waiting) until a claim finds room for it in its group. Without a
-    /// [`Policy::group_limit`](crate::Policy::group_limit()) there always is.
+    /// The job is [waiting](crate::JobState::Waiting) until a claim finds that the group has room
+    /// for it. Without a [`Policy::group_limit`](crate::Policy::group_limit()), there is always
+    /// room.
     pub fn group(mut self, group: &'a str) -> Self {
         self.options.groups = Names::Same(Some(group));
         self
     }
 
-    /// Keeps the key taken for this time after the job has ended, so that a delivery that arrives twice is processed once.
+    /// Keeps the unique key reserved for `time` after the job finishes, so that a duplicate that
+    /// arrives late isn't processed again.
     pub fn unique_for(mut self, time: Duration) -> Self {
         self.options.unique_for = Some(time);
         self
@@ -164,11 +176,14 @@ impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, R> {
 }
 
 impl<'a, E: Engine, T> JobBuilder<'a, E, T> {
-    /// Gives the job a key, of which the queue has at most one live job: waiting, pending or processing. `on_conflict` says
-    /// what happens if the key is taken.
+    /// Gives the job a unique key of up to 255 bytes.
     ///
-    /// A key has up to 255 bytes. An open transaction that has enqueued the same key is waited for. Two that enqueue two keys
-    /// in opposite order end in a transient error of one of them.
+    /// A queue has at most one live (waiting, pending or processing) job per key. `on_conflict`
+    /// decides what happens if the key is already in use.
+    ///
+    /// If another open transaction has enqueued the same key, sending waits for that transaction.
+    /// If two transactions enqueue the same keys in opposite orders and deadlock, one of them fails
+    /// with a transient error.
     ///
     /// ```
     /// # use alkstore::{Engine, EnqueueOutcome, OnConflict, Result, TypedQueue};
@@ -179,14 +194,22 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T> {
     /// }
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "deduplicate")]
     pub fn unique(self, key: &'a str, on_conflict: OnConflict) -> JobBuilder<'a, E, T, Enqueued> {
         self.keyed(Names::Same(Some(key)), on_conflict)
     }
 
-    /// Runs the job of a key after `quiet` without a further call, and at the latest `longest` after the first. It has the
-    /// payload and the options of the last call. A call while it runs leads to another run, after its end. A call while it
-    /// waits for a retry replaces it, and is a first one again. Jobs become ready at whole seconds, and the first call gets
-    /// all of `quiet`: if `longest` is less than a second more, it counts as a second more.
+    /// Collapses a burst of sends with the same key into one job, which has the payload and options
+    /// of the latest send.
+    ///
+    /// The job becomes ready once nothing has been sent for `quiet`, or `longest` after the first
+    /// send, whichever comes first.
+    ///
+    /// Sending while the job is running schedules a rerun for after it finishes. Sending while the
+    /// job is waiting for a retry replaces the job and starts a new burst.
+    ///
+    /// Jobs become ready on whole seconds, and the first send always waits for all of `quiet`.
+    /// `longest` is therefore raised, if necessary, to one second more than `quiet`.
     ///
     /// ```
     /// # use alkstore::{Engine, MINUTE, Result, SECOND, TypedQueue};
@@ -206,7 +229,7 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T> {
 }
 
 impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, Vec<R>> {
-    /// Puts each job into a [group](Self::group) of its own.
+    /// Computes each job's [group](Self::group) from its payload.
     pub fn group_by<K: Into<Cow<'a, str>>>(mut self, group: impl FnMut(&'a T) -> K) -> Self {
         self.options.groups = Names::of(&self.payloads, group);
         self
@@ -214,7 +237,7 @@ impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, Vec<R>> {
 }
 
 impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
-    /// Gives each job a key of its own, as [`JobBuilder::unique`] does.
+    /// Like [`JobBuilder::unique`], but computes each job's key from its payload.
     ///
     /// ```
     /// # use alkstore::{Engine, OnConflict, Result, TypedQueue};
@@ -231,7 +254,7 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
         self.keyed(keys, on_conflict)
     }
 
-    /// Debounces each job by a key of its own, as [`JobBuilder::debounce`] does.
+    /// Like [`JobBuilder::debounce`], but computes each job's key from its payload.
     pub fn debounce_by<K: Into<Cow<'a, str>>>(
         mut self,
         key: impl FnMut(&'a T) -> K,
@@ -244,19 +267,29 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
 }
 
 impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
-    /// Enqueues the jobs in a commit of their own.
+    /// Enqueues the jobs and commits.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for a job that would expire before it is ready, for more than
-    /// one of `delay`, `run_at` and `debounce`, for `unique_for` without a key or with `debounce`, for a `longest` below `quiet`
-    /// and for `max_attempts` below 1; [`Error::InvalidName`](crate::Error::InvalidName) for a key or a group;
-    /// [`Error::Codec`](crate::Error::Codec), [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge);
-    /// [`Error::Database`](crate::Error::Database), also if the engine lacks groups or debouncing.
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) if a key or group name is invalid.
+    /// - [`Error::Codec`](crate::Error::Codec) or
+    ///   [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) if a payload can't be encoded or
+    ///   is too large.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails, or the job uses
+    ///   groups or debouncing and the engine doesn't support that.
+    ///
+    /// Returns [`Error::InvalidArgument`](crate::Error::InvalidArgument) if:
+    ///
+    /// - the job would expire before it is ready;
+    /// - more than one of `delay`, `run_at` and `debounce` is set;
+    /// - `unique_for` is used without a key, or with `debounce`;
+    /// - `longest` is shorter than `quiet`;
+    /// - `max_attempts` is less than 1.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has enqueued all jobs or none.
+    /// If the future is dropped, either all of the jobs are enqueued or none are.
+    #[doc(alias = "enqueue")]
     pub async fn send(mut self) -> Result<R> {
         let store = self.queue.store();
         let now = match self.options.needs_clock() {
@@ -266,23 +299,25 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
         R::of(self.prepare(store, now)?.send(store).await?)
     }
 
-    /// Enqueues the jobs with the commit of a transaction: one of [`Store::begin_tx`], of a handler, or of the application
-    /// by [`Store::join_tx`].
+    /// Enqueues the jobs as part of a transaction.
+    ///
+    /// `tx` can come from [`Store::begin_tx`], [`Store::join_tx`] or a transactional handler.
     ///
     /// # Errors
     ///
-    /// As for [`JobBuilder::send`].
+    /// Same as [`JobBuilder::send`].
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     pub async fn send_tx<C: HasConnection<E::Conn>>(mut self, tx: &mut Tx<E, C>) -> Result<R> {
         let now = self.options.clock_in(tx).await?;
         let jobs = self.prepare(&tx.store, now)?;
         R::of(jobs.send_tx(tx).await?)
     }
 
-    /// Converts the times to seconds, and encodes the jobs. `now` is the engine's second, if the options need it.
+    /// Validates the options, converts times to whole seconds and encodes the jobs. `now` is the
+    /// engine's Unix time, required only if [`Options::needs_clock`].
     pub(super) fn prepare(&mut self, store: &Store<E>, now: Option<i64>) -> Result<Prepared<'_>> {
         let options = &mut self.options;
         let delay = options.checked_delay()?;
@@ -306,11 +341,12 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
                 time,
                 "the job would expire before it is ready",
             )),
-            // Both may have been rounded to the same second.
+            // Rounding may have put the ready time and the expiry in the same second.
             seconds => Ok(seconds.max(ready_in_s.saturating_add(1))),
         });
         let longest = |(quiet, longest): (_, Duration)| {
-            // It counts from the beginning of the first call's second, and must leave that call its quiet time.
+            // `longest` is measured from the start of the second of the first send, so it needs a
+            // margin to avoid cutting that send's quiet period short.
             i64::try_from(longest.as_secs())
                 .unwrap_or(i64::MAX)
                 .max(seconds_from_any_time(quiet))
@@ -318,7 +354,7 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
         let unique = options.keys.take().map(|(keys, on_conflict)| Unique {
             keys,
             on_conflict,
-            // It counts from the second of the job's end, which may be nearly over.
+            // Measured from the second in which the job finishes, which may be nearly over.
             unique_for_s: options.unique_for.map_or(0, seconds_from_any_time),
             longest_s: options.debounce.map(longest),
         });
@@ -341,7 +377,7 @@ impl Options<'_> {
         self.run_at.is_some() && self.expires.is_some()
     }
 
-    /// Reads the engine's second in a transaction, if the options need it.
+    /// Reads the engine's Unix time in `tx`, if the options need it.
     pub(super) async fn clock_in<E: Engine, C: HasConnection<E::Conn>>(
         &self,
         tx: &mut Tx<E, C>,
@@ -382,7 +418,8 @@ impl Options<'_> {
     }
 }
 
-/// Returns the seconds to add to a second of which any part has passed, so that at least `time` passes.
+/// Converts `time` to seconds for adding to a truncated timestamp. Rounds up and, unless `time` is
+/// zero, adds a second so that at least `time` really passes.
 pub(crate) fn seconds_from_any_time(time: Duration) -> i64 {
     crate::options::whole_seconds(time).saturating_add((!time.is_zero()).into())
 }

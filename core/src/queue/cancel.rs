@@ -1,4 +1,11 @@
-//! Cancelling jobs, by id or by key.
+//! Cancelling jobs by id or by unique key.
+//!
+//! Cancelling deletes the job, which makes a later ack fail. That is a problem when a transactional
+//! handler cancels its own job, because the failed ack would roll back the cancel. Remembering the
+//! cancel in memory isn't enough, since the handler could undo it by rolling back to a savepoint.
+//!
+//! The cancel therefore also inserts a marker job into [`name::OWN_CANCELS`]. When the ack fails,
+//! [`Tx::ack_and_commit`] deletes the marker, and commits only if the marker was still there.
 
 use std::pin::pin;
 
@@ -12,8 +19,10 @@ use crate::store::cancels::Cancel;
 use crate::tx::{HasConnection, Tx};
 
 impl<E: Engine> Queue<E> {
-    /// Deletes a live job, claimed or not. Returns `false` if there is none with this id. A worker
-    /// that holds the job is not interrupted; the operations of its handle return `false`.
+    /// Deletes a live job, even if it is claimed. Returns `false` if no live job has this id.
+    ///
+    /// A worker that is running the job isn't interrupted, but operations on its job handle return
+    /// `false`. To interrupt the handler, use [`Queue::cancel_running`].
     ///
     /// If one of this store's workers has prefetched the job, it won't start the job after this
     /// call returns. Other workers can still start it for up to about half a second.
@@ -24,7 +33,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has cancelled the job or has not.
+    /// If the future is dropped, the job may or may not have been cancelled.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -41,9 +50,11 @@ impl<E: Engine> Queue<E> {
         result
     }
 
-    /// Cancels a job as [`Queue::cancel`] does, and cancels the token of its attempt if a
-    /// [`Worker`](crate::worker::Worker) runs it: at once where wakes arrive, otherwise at the next
-    /// heartbeat.
+    /// Like [`Queue::cancel`], but also cancels the attempt's token if a
+    /// [`Worker`](crate::worker::Worker) is running the job.
+    ///
+    /// A worker that receives notifications reacts immediately. Other workers find out at their
+    /// next heartbeat.
     ///
     /// # Errors
     ///
@@ -51,7 +62,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has cancelled the job or has not.
+    /// If the future is dropped, the job may or may not have been cancelled.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -66,7 +77,8 @@ impl<E: Engine> Queue<E> {
             cancels.announce(&self.name, &[id], Cancel::Interrupt);
             let channel = name::cancellations(&self.name);
             let engine = self.store.live()?;
-            // The job is cancelled all the same: its worker learns it from the next heartbeat.
+            // The job is already deleted, so a failed notification isn't an error. The worker will
+            // find out at its next heartbeat.
             if let Err(error) = engine
                 .send_notify(Scope::AutoCommit, &channel, b"null")
                 .await
@@ -77,16 +89,20 @@ impl<E: Engine> Queue<E> {
         Ok(was_live)
     }
 
-    /// Deletes a live job with the commit of a transaction. Returns `false` if the queue has none with this id. A handler
-    /// that is running is not interrupted at once, but its ack fails. A handler may cancel its own job, and then commits.
+    /// Deletes a live job as part of a transaction. Returns `false` if the queue has no live job
+    /// with this id.
+    ///
+    /// A running handler isn't interrupted immediately, but its ack will fail. The exception is a
+    /// handler that cancels its own job in its own transaction, which still commits.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database), also if the engine cannot cancel in a transaction.
+    /// [`Error::Database`](crate::Error::Database) if the database call fails or the engine doesn't
+    /// support cancelling in a transaction.
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result, Tx};
@@ -102,16 +118,20 @@ impl<E: Engine> Queue<E> {
         tx.cancel(&self.name, id).await
     }
 
-    /// Deletes the live job of a unique key, and the run that would follow it. Returns `false` if the key has no live
-    /// job. [`JobBuilder::unique_for`](crate::JobBuilder::unique_for) keeps the key taken, as after every end of a job.
+    /// Deletes the live job with this unique key, along with any pending rerun. Returns `false` if
+    /// no live job has the key.
+    ///
+    /// If the job was sent with [`JobBuilder::unique_for`](crate::JobBuilder::unique_for), the key
+    /// stays reserved for that period, just as if the job had finished.
     ///
     /// # Errors
     ///
-    /// As for [`Queue::cancel_tx`]; [`Error::InvalidName`](crate::Error::InvalidName) for the key.
+    /// Same as [`Queue::cancel_tx`], plus [`Error::InvalidName`](crate::Error::InvalidName) if the
+    /// key is invalid.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has cancelled both or neither.
+    /// If the future is dropped, either both the job and its rerun are cancelled or neither is.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -125,15 +145,15 @@ impl<E: Engine> Queue<E> {
         tx.commit().await.map(|()| was_live)
     }
 
-    /// Does the same as [`Queue::cancel_unique`] with the commit of a transaction.
+    /// Like [`Queue::cancel_unique`], but as part of a transaction.
     ///
     /// # Errors
     ///
-    /// As for [`Queue::cancel_unique`].
+    /// Same as [`Queue::cancel_unique`].
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result, Tx};
@@ -163,13 +183,13 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             cancels.announce(queue, &[id], Cancel::IfNotStarted);
         }
         if cancelled {
-            // A next run of its key, or a job that has waited for its end, may follow.
+            // Removing the job may enqueue a rerun, or unblock a job that was waiting for it.
             self.wakes.add(Topic::queue(queue));
         }
         Ok(cancelled)
     }
 
-    /// Returns a job if the handler of this transaction holds it.
+    /// Returns the job if the handler running in this transaction still holds the claim on it.
     pub(super) async fn own_job(&mut self, queue: &str, id: i64) -> Result<Option<Job>> {
         let Some(own) = self.own.iter().copied().find(|own| own.id == id) else {
             return Ok(None);
@@ -180,7 +200,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             .filter(|job| (job.state, job.claims) == (JobState::Processing, own.claims)))
     }
 
-    /// Lets the cancel of such a job take the place of its ack.
+    /// Inserts the marker that lets a handler commit after cancelling its own job.
     pub(super) async fn note_own_cancel(&mut self, id: i64) -> Result<()> {
         let proof = [Enqueue::new(
             name::OWN_CANCELS,
@@ -197,7 +217,8 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     pub(super) async fn cancel_key(&mut self, queue: &str, key: &str) -> Result<bool> {
         name::check_local(key)?;
         let (mut cancelled, mut last) = (false, None);
-        // The end of a job, here or in another transaction, gives the key to its next run.
+        // When the job is cancelled here, or finishes in another transaction, a pending rerun takes
+        // over the key with a new id. Repeat until no new job appears.
         loop {
             let found = self.run(async |engine, scope| engine.find_unique(scope, queue, key).await);
             let Some(id) = found.await?.filter(|id| Some(*id) != last) else {

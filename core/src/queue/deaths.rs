@@ -1,4 +1,4 @@
-//! The notices that the deaths in a queue leave.
+//! Death notices: jobs that report that another job has died. See `docs/decisions/deaths.md`.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,22 +9,25 @@ use crate::error::{Error, Result, excerpt};
 use crate::name;
 use crate::store::Store;
 
-/// The payload of a notice: a job that has died. See [`TypedQueue::deaths`](crate::TypedQueue::deaths).
+/// Describes a job that has died. This is the payload that a
+/// [`TypedQueue::deaths`](crate::TypedQueue::deaths) handler receives.
+#[doc(alias = "dead_letter")]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Death<T> {
-    /// Id of the job. By now it may have been purged or requeued.
+    /// The dead job's id. The job may have been purged or requeued since.
     pub id: i64,
-    /// Number of its attempts; 0 if it has expired before the first.
+    /// Number of attempts used, or 0 if the job expired before the first one.
     pub attempts: i64,
-    /// Its last error, or `expired`, or `max attempts exceeded` after a lapse.
+    /// The job's last error. This is `expired` if the job expired, or `max attempts exceeded` if
+    /// the lease expired on the last attempt.
     pub error: String,
-    /// Its payload.
+    /// The dead job's payload.
     pub payload: T,
 }
 
 impl<T> Death<T> {
-    /// Creates the death of job 1 in its first attempt, for a test that calls one handler.
+    /// Creates a value for unit-testing a handler, with `id` and `attempts` set to 1.
     ///
     /// ```
     /// assert_eq!(alkstore::Death::new(7, "declined").error, "declined");
@@ -40,8 +43,10 @@ impl<T> Death<T> {
 }
 
 impl<E: Engine> Queue<E> {
-    /// Lets later deaths in this queue leave no notice, until a worker with its [`deaths`](crate::TypedQueue::deaths) starts again.
-    /// Notices that are there stay. Returns `false` if its deaths left none.
+    /// Turns off death notices for this queue. Returns `false` if they were already off.
+    ///
+    /// Notices that are already enqueued are kept. Starting a worker that handles this queue's
+    /// [`deaths`](crate::TypedQueue::deaths) turns notices back on.
     ///
     /// # Errors
     ///
@@ -49,7 +54,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has taken effect or has not.
+    /// If the future is dropped, the call may or may not have taken effect.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -61,14 +66,14 @@ impl<E: Engine> Queue<E> {
         self.live()?.delete_death_notices(self.shared_name()).await
     }
 
-    /// Returns a handle on the queue of this one's notices.
+    /// Returns a handle to the queue that receives this queue's death notices.
     pub(crate) fn notices(&self, settings: crate::options::JobSettings) -> Self {
         Self::new(self.store.clone(), &notices_queue(&self.name), settings)
     }
 }
 
 impl<E: Engine> Store<E> {
-    /// Returns the queues whose deaths leave notices, by name.
+    /// Lists the queues that have death notices turned on, ordered by name.
     ///
     /// # Errors
     ///
@@ -76,7 +81,7 @@ impl<E: Engine> Store<E> {
     ///
     /// # Cancel safety
     ///
-    /// It only reads.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -91,7 +96,7 @@ impl<E: Engine> Store<E> {
     }
 }
 
-/// Refuses a queue of notices, a name that leaves no room for that of its notices, and settings with which none would run.
+/// Checks that death notices can be turned on for this queue with these settings.
 pub(crate) fn check(DeathNotices { queue, settings }: &DeathNotices) -> Result<()> {
     let queue = name::outbox_of(queue).unwrap_or(queue);
     name::check_shared(queue)?;

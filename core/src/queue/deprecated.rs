@@ -1,5 +1,5 @@
-//! Former ways to enqueue and cancel. Each has the errors and the cancel safety of its successor, and counts its times
-//! as [`EnqueueOpts`] does.
+//! Deprecated enqueue and cancel methods. Each has the same errors and cancel safety as its
+//! replacement, but rounds times as described on [`EnqueueOpts`].
 
 #![allow(deprecated, reason = "this module defines the deprecated names")]
 
@@ -168,14 +168,14 @@ impl<E: Engine, T: Serialize + Sync> TypedQueue<E, T> {
 }
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
-    /// Deletes a live job with the commit.
+    /// Deletes a live job as part of this transaction.
     #[deprecated(note = "use `Queue::cancel_tx`")]
     pub async fn cancel_tx(&mut self, queue: &str, id: i64) -> Result<bool> {
         name::check_shared(queue)?;
         self.cancel(queue, id).await
     }
 
-    /// Deletes the live job of a unique key with the commit.
+    /// Deletes the live job with this unique key as part of this transaction.
     #[deprecated(note = "use `Queue::cancel_unique_tx`")]
     pub async fn cancel_unique_tx(&mut self, queue: &str, key: &str) -> Result<bool> {
         name::check_shared(queue)?;

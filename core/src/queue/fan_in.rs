@@ -1,4 +1,7 @@
-//! Fan-ins: reading and cancelling them.
+//! Reading and cancelling fan-ins.
+//!
+//! A fan-in runs a *follow-up* job once all of its *member* jobs have finished. The engines detect
+//! completion; see `docs/decisions/fan-ins.md`.
 
 pub(crate) mod send;
 
@@ -18,8 +21,12 @@ fn page(limit: usize) -> i64 {
 }
 
 impl<E: Engine> Store<E> {
-    /// Returns a [fan-in](crate::JobBuilder::then) with its counts. `id` is its own or that of its follow-up, so a handler passes
-    /// `attempt.id`. Returns `None` once the follow-up is done, cancelled or purged. The call reads a row for each ended member.
+    /// Looks up a [fan-in](crate::JobBuilder::then) and counts its members by outcome.
+    ///
+    /// `id` identifies either the fan-in or its follow-up job, so the follow-up's handler can pass
+    /// `attempt.id`. Returns `None` once the follow-up is done, cancelled or purged.
+    ///
+    /// Counting reads one row per finished member.
     ///
     /// # Errors
     ///
@@ -27,7 +34,7 @@ impl<E: Engine> Store<E> {
     ///
     /// # Cancel safety
     ///
-    /// It only reads.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -41,7 +48,8 @@ impl<E: Engine> Store<E> {
         self.live()?.find_fan_in(Scope::AutoCommit, id).await
     }
 
-    /// Returns up to `limit` fan-ins, at most 1000, with ids greater than `after`. Start with 0.
+    /// Lists up to `limit` fan-ins (at most 1000) with ids greater than `after`. Pass 0 as `after`
+    /// for the first page.
     ///
     /// # Errors
     ///
@@ -49,7 +57,7 @@ impl<E: Engine> Store<E> {
     ///
     /// # Cancel safety
     ///
-    /// It only reads.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -61,11 +69,13 @@ impl<E: Engine> Store<E> {
         self.live()?.list_fan_ins(after, page(limit)).await
     }
 
-    /// Returns a page of the members that have ended, with ids greater than `after`, in the order in which they were sent. Start
-    /// with 0. `id` is as for [`Store::fan_in`].
+    /// Returns a page of a fan-in's finished members, in the order they were sent.
     ///
-    /// A page has up to `limit` members, at most 1000, and ends after 4 MiB of outputs, payloads and errors. So only an empty page is
-    /// the last one.
+    /// `id` is the same as for [`Store::fan_in`]. Only members with ids greater than `after` are
+    /// returned, so pass 0 for the first page.
+    ///
+    /// A page holds up to `limit` members (at most 1000), but is cut short after 4 MiB of outputs,
+    /// payloads and errors. Keep reading until you get an empty page.
     ///
     /// # Errors
     ///
@@ -73,7 +83,7 @@ impl<E: Engine> Store<E> {
     ///
     /// # Cancel safety
     ///
-    /// It only reads.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -99,8 +109,10 @@ impl<E: Engine> Store<E> {
             .await
     }
 
-    /// Cancels the follow-up of a fan-in and its live members in one commit. A dead follow-up stays. Returns `false` if none of them
-    /// is live, or if [`Store::fan_in`] finds nothing for `id`. Handlers that run are not interrupted at once, but their acks fail.
+    /// Atomically cancels a fan-in's follow-up and live members. A dead follow-up is kept.
+    ///
+    /// Returns `false` if none of these jobs is live, or if [`Store::fan_in`] doesn't find `id`.
+    /// Running handlers aren't interrupted immediately, but their acks will fail.
     ///
     /// # Errors
     ///
@@ -108,7 +120,7 @@ impl<E: Engine> Store<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has cancelled all or none.
+    /// If the future is dropped, either all of the jobs are cancelled or none are.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -122,8 +134,10 @@ impl<E: Engine> Store<E> {
         tx.commit().await.map(|()| was_live)
     }
 
-    /// Cancels the live members of a fan-in, so that its follow-up runs now and reads which these were. Returns `false` if it has
-    /// none, or if [`Store::fan_in`] finds nothing for `id`.
+    /// Cancels a fan-in's live members so that the follow-up can run now. The follow-up sees those
+    /// members as cancelled.
+    ///
+    /// Returns `false` if no member is live, or if [`Store::fan_in`] doesn't find `id`.
     ///
     /// # Errors
     ///
@@ -131,7 +145,7 @@ impl<E: Engine> Store<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has cancelled all or none.
+    /// If the future is dropped, either all of the jobs are cancelled or none are.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -147,7 +161,7 @@ impl<E: Engine> Store<E> {
 }
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
-    /// Does [`Store::fan_in`] in this transaction.
+    /// Like [`Store::fan_in`], but reads within this transaction.
     ///
     /// # Errors
     ///
@@ -155,7 +169,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Store, TypedQueue};
@@ -172,7 +186,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             .await
     }
 
-    /// Does [`Store::ended_members`] in this transaction.
+    /// Like [`Store::ended_members`], but reads within this transaction.
     ///
     /// # Errors
     ///
@@ -180,7 +194,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Tx};
@@ -202,8 +216,10 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         .await
     }
 
-    /// Does [`Store::cancel_fan_in`] with the commit of this transaction. The handler of a member or of the follow-up may cancel
-    /// its own fan-in, and then commits.
+    /// Like [`Store::cancel_fan_in`], but as part of this transaction.
+    ///
+    /// A member's or follow-up's handler can cancel its own fan-in, and the handler's transaction
+    /// still commits.
     ///
     /// # Errors
     ///
@@ -211,7 +227,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Tx};
@@ -227,8 +243,10 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         Ok(self.cancel_live_members(&fan_in).await? || was_live)
     }
 
-    /// Does [`Store::cancel_members`] with the commit of this transaction. The handler of a member may cancel itself along with the
-    /// others, and then commits.
+    /// Like [`Store::cancel_members`], but as part of this transaction.
+    ///
+    /// If a member's handler calls this, that member is cancelled too, and the handler's
+    /// transaction still commits.
     ///
     /// # Errors
     ///
@@ -236,7 +254,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Tx};
@@ -251,7 +269,8 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         }
     }
 
-    /// One statement takes all rows, also the handler's own, so that two such calls do not deadlock.
+    /// Cancels all members in one statement, including the handler's own job. Cancelling that job
+    /// separately could deadlock with another member doing the same.
     async fn cancel_live_members(&mut self, fan_in: &FanIn) -> Result<bool> {
         let (queue, mut held) = (&fan_in.member_queue, Vec::new());
         for own in self.own.clone() {

@@ -1,4 +1,4 @@
-//! Claims: the handle that acts on a claimed job.
+//! The handle for completing, retrying or releasing a manually claimed job.
 
 use std::fmt;
 use std::ops::Deref;
@@ -10,20 +10,19 @@ use crate::error::Result;
 use crate::options::at_least;
 use crate::store::Store;
 
-/// Last error of a job that failed without a text.
+/// Stored as `last_error` when the caller gives no message.
 const FAILED: &str = "failed";
 
-/// A claim of one job.
+/// A claimed job. Dereferences to the [`Job`] as it was when claimed.
 ///
-/// Its operations take effect only while this claim holds the job and its deadline has not passed.
-/// Otherwise they return `false` and change nothing. Dropping the handle does nothing: the job can
-/// be claimed again after the deadline.
+/// The methods only take effect while this claim still holds the job and the lease hasn't expired.
+/// Otherwise they change nothing and return `false`.
 ///
-/// The handle dereferences to the [`Job`] as it was claimed.
+/// Dropping the handle doesn't release the job. It can be claimed again once the lease expires.
 pub struct JobHandle<E> {
     store: Store<E>,
     job: Job,
-    /// Queue in the database, if `job.queue` is the name of an outbox.
+    /// The stored queue name, if `job.queue` has been replaced with an outbox's name.
     backing: Option<String>,
 }
 
@@ -79,7 +78,7 @@ impl<E: Engine> JobHandle<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has acked the job or has not.
+    /// If the future is dropped, the job may or may not have been acked.
     ///
     /// ```
     /// # use alkstore::{Engine, JobHandle, Result};
@@ -93,16 +92,20 @@ impl<E: Engine> JobHandle<E> {
         self.end_ack().await
     }
 
-    /// Acks the job with a result, which a queue with [`Policy::keep_done`](crate::Policy::keep_done) keeps.
+    /// Acks the job with an output, which is stored if the queue's policy has
+    /// [`Policy::keep_done`](crate::Policy::keep_done).
     ///
     /// # Errors
     ///
-    /// [`Error::Codec`](crate::Error::Codec) and [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge), which leave
-    /// the claim as it is; [`Error::Database`](crate::Error::Database), also if the engine lacks policies.
+    /// - [`Error::Codec`](crate::Error::Codec) or
+    ///   [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) if the output can't be encoded
+    ///   or is too large. The job stays claimed.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails or the engine
+    ///   doesn't support policies.
     ///
     /// # Cancel safety
     ///
-    /// As for [`JobHandle::ack`].
+    /// Same as [`JobHandle::ack`].
     ///
     /// ```
     /// # use alkstore::{Engine, JobHandle, Result};
@@ -117,11 +120,12 @@ impl<E: Engine> JobHandle<E> {
         only(self.store.settle_claims(&[ack]).await?)
     }
 
-    /// Fails the attempt with `error`. The job is ready again after `delay` seconds; without attempts
-    /// left it becomes a dead letter.
+    /// Fails this attempt with `error` and schedules a retry in `delay` seconds. If the job has no
+    /// attempts left, it becomes dead instead.
     ///
-    /// The default delay is exponential with jitter: `backoff_base_s` doubles with each attempt up to
-    /// `backoff_max_s`, an hour by default, and the delay is random between half of that and the whole.
+    /// If `delay` is `None`, exponential backoff with jitter applies. The backoff starts at
+    /// `backoff_base_s` and doubles with each attempt, up to `backoff_max_s` (one hour by default).
+    /// The delay is a random 50% to 100% of that value.
     ///
     /// # Errors
     ///
@@ -129,7 +133,8 @@ impl<E: Engine> JobHandle<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has taken effect or has not. If not, the claim lapses.
+    /// If the future is dropped, the call may or may not have taken effect. If it has not, the job
+    /// stays claimed until the lease expires.
     ///
     /// ```
     /// # use alkstore::{Engine, JobHandle, Result};
@@ -137,13 +142,15 @@ impl<E: Engine> JobHandle<E> {
     /// job.retry("the mail server is down", None).await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "nack")]
     pub async fn retry(self, error: &str, delay: Option<i64>) -> Result<bool> {
         let error = &storable(error);
         self.end_and_log(after_failure(&self.job, self.job.attempts, error, delay))
             .await
     }
 
-    /// Fails the job for good: it becomes a dead letter, with `error` or "failed" as its last error.
+    /// Marks the job as dead without further retries. Stores `error` as the job's last error, or
+    /// `"failed"` if it is `None`.
     ///
     /// # Errors
     ///
@@ -151,7 +158,8 @@ impl<E: Engine> JobHandle<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has taken effect or has not. If not, the claim lapses.
+    /// If the future is dropped, the call may or may not have taken effect. If it has not, the job
+    /// stays claimed until the lease expires.
     ///
     /// ```
     /// # use alkstore::{Engine, JobHandle, Result};
@@ -164,7 +172,7 @@ impl<E: Engine> JobHandle<E> {
         self.end_and_log(Outcome::Dead { error }).await
     }
 
-    /// Releases the job: it is ready again at once, and the attempt does not count.
+    /// Returns the job to the queue, ready immediately. The attempt doesn't count.
     ///
     /// # Errors
     ///
@@ -172,7 +180,8 @@ impl<E: Engine> JobHandle<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has taken effect or has not. If not, the claim lapses.
+    /// If the future is dropped, the call may or may not have taken effect. If it has not, the job
+    /// stays claimed until the lease expires.
     ///
     /// ```
     /// # use alkstore::{Engine, JobHandle, Result};
@@ -184,8 +193,7 @@ impl<E: Engine> JobHandle<E> {
         self.snooze(0).await
     }
 
-    /// Releases the job for later: it is ready again after `delay` seconds, and the attempt does not
-    /// count.
+    /// Returns the job to the queue, ready in `delay` seconds. The attempt doesn't count.
     ///
     /// # Errors
     ///
@@ -193,7 +201,8 @@ impl<E: Engine> JobHandle<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has taken effect or has not. If not, the claim lapses.
+    /// If the future is dropped, the call may or may not have taken effect. If it has not, the job
+    /// stays claimed until the lease expires.
     ///
     /// ```
     /// # use alkstore::{Engine, JobHandle, Result};
@@ -206,16 +215,16 @@ impl<E: Engine> JobHandle<E> {
         self.end(Outcome::Release { delay }).await
     }
 
-    /// Sets the claim's deadline to now plus `extend` seconds, which may also shorten it.
+    /// Sets the lease's deadline to `extend` seconds from now. This can also shorten the lease.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for `extend` below 1;
-    /// [`Error::Database`](crate::Error::Database).
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if `extend` is less than 1.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has moved the deadline or has not.
+    /// If the future is dropped, the deadline may or may not have been moved.
     ///
     /// ```
     /// # use alkstore::{Engine, JobHandle, Result};
@@ -223,6 +232,7 @@ impl<E: Engine> JobHandle<E> {
     /// assert!(job.heartbeat(60).await?, "the claim has lapsed: stop working");
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "extend_lease")]
     pub async fn heartbeat(&self, extend: i64) -> Result<bool> {
         at_least("extend", extend, 1)?;
         let engine = self.store.live()?;
@@ -239,7 +249,6 @@ impl<E: Engine> JobHandle<E> {
             .await
     }
 
-    /// Ends the claim, and logs the job if it has died.
     async fn end_and_log(&self, outcome: Outcome<'_>) -> Result<bool> {
         let landed = self.end(outcome).await?;
         if let (true, Outcome::Dead { error }) = (landed, outcome) {
@@ -263,8 +272,7 @@ impl<E: Engine> JobHandle<E> {
     }
 }
 
-/// Returns the outcome of a failed attempt: a retry after `delay` or the job's back-off, if it has
-/// attempts left.
+/// Decides whether a failed job is retried or dies. `delay` overrides the job's backoff.
 pub(crate) fn after_failure<'e>(
     job: &Job,
     attempts: i64,
@@ -279,9 +287,9 @@ pub(crate) fn after_failure<'e>(
     Outcome::Retry { delay, error }
 }
 
-/// Replaces NUL characters, which text columns of Postgres cannot hold.
+/// Truncates an error message and replaces NUL characters, which Postgres can't store in text.
 pub(crate) fn storable(error: &str) -> String {
-    // Refusing a longer text would lose the end of the attempt.
+    // Truncate, because rejecting a long message would leave the attempt's outcome unrecorded.
     const MAX_BYTES: usize = 1 << 20;
     crate::error::truncated(error, MAX_BYTES).replace('\0', "\u{fffd}")
 }

@@ -1,4 +1,7 @@
-//! The one path of an enqueue: for any number of jobs, with keys or without, in a transaction or not.
+//! The enqueue path shared by the builders, the low-level API and the deprecated methods.
+//!
+//! Each builds a [`Request`]. Validating it and encoding the payloads gives a [`Prepared`], which
+//! can be sent inside or outside a transaction.
 
 use std::pin::pin;
 
@@ -19,9 +22,9 @@ use crate::store::Store;
 use crate::telemetry;
 use crate::tx::{HasConnection, Tx};
 
-/// The jobs of one call without their payloads, in the seconds of the engine.
+/// Everything about an enqueue call except the payloads. Times are in whole seconds.
 pub(crate) struct Request<'a> {
-    /// Name in the database.
+    /// The queue's name as stored in the database.
     pub(crate) queue: &'a str,
     pub(crate) settings: JobSettings,
     pub(crate) run_at: RunAt,
@@ -32,7 +35,7 @@ pub(crate) struct Request<'a> {
     pub(crate) unique: Option<Unique<'a>>,
 }
 
-/// The keys of a request, and the fields of [`KeyedEnqueue`] that they share.
+/// A request's unique keys, and the [`KeyedEnqueue`] fields common to all of its jobs.
 pub(crate) struct Unique<'a> {
     pub(crate) keys: Names<'a>,
     pub(crate) on_conflict: OnConflict,
@@ -41,7 +44,7 @@ pub(crate) struct Unique<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// Creates the request for valid options of the contract.
+    /// Builds a request from low-level options, which the caller must have validated.
     #[inline]
     pub(crate) fn of(queue: &'a str, settings: JobSettings, opts: &'a EnqueueOpts) -> Self {
         Self {
@@ -60,7 +63,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Validates the request, and encodes the payloads and the headers by the rules of a store.
+    /// Validates keys and groups, and encodes the payloads and headers using the store's settings.
     pub(crate) fn prepare<'p, E: Engine, P: serde::Serialize + ?Sized + 'p>(
         self,
         store: &Store<E>,
@@ -171,14 +174,16 @@ fn as_new(ids: Results<i64>) -> Enqueues {
     )
 }
 
-/// The result of [`JobBuilder::send`](crate::JobBuilder::send): the id of a job, or an [`Enqueued`] if it has a key. For
-/// several jobs it is a `Vec` of these, in their order.
+/// A type that [`JobBuilder::send`](crate::JobBuilder::send) can return.
+///
+/// One job gives its id, or an [`Enqueued`] if it has a unique key. Several jobs give a `Vec` of
+/// those, in the same order as the payloads. This trait is sealed.
 pub trait Sent: Sized {
     #[doc(hidden)]
     fn of(enqueued: Enqueues) -> Result<Self>;
 }
 
-/// The results of a request. Only this crate can name it, and so implement [`Sent`].
+/// The results of a request. Other crates can't name this type, which seals [`Sent`].
 #[derive(Debug)]
 pub struct Enqueues(pub(crate) Results<Enqueued>);
 

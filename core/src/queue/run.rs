@@ -1,4 +1,6 @@
-//! Runs from outside of their handlers: sending signals, and reading steps.
+//! Sending signals to workflows and inspecting their steps.
+//!
+//! Identifiers call a workflow a *run*. See `docs/decisions/workflows.md`.
 
 use std::pin::pin;
 
@@ -15,7 +17,7 @@ use crate::store::Store;
 use crate::tx::{HasConnection, Tx};
 use crate::{name, payload};
 
-/// Size from which the encoded value of a step or a signal is refused.
+/// Exclusive limit on the encoded size of a step's or signal's value, in bytes.
 pub(crate) const VALUE_LIMIT: usize = 1 << 20;
 
 /// The job that a signal is for.
@@ -26,21 +28,27 @@ enum Address<'a> {
 }
 
 impl<E: Engine> Queue<E> {
-    /// Sends a signal to a job, whose handler gets it from [`Attempt::signal`](crate::worker::Attempt::signal): now if it
-    /// waits for this name, and otherwise when it does. `id` is that of the job, or of its [run](Job::run_id). Returns `false`, and
-    /// stores nothing, if the queue has no such live job.
+    /// Sends a signal to a workflow, whose handler receives it from
+    /// [`Attempt::signal`](crate::worker::Attempt::signal).
     ///
-    /// Each call is a signal of its own. One that no wait consumes goes with its job.
+    /// `id` is the job's id or its [workflow id](Job::run_id). If the queue has no such live job,
+    /// this stores nothing and returns `false`.
+    ///
+    /// If the handler isn't waiting for `name` yet, the signal is kept until it does. Every call
+    /// sends a separate signal. Unconsumed signals are deleted with the job.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName); [`Error::Codec`](crate::Error::Codec);
-    /// [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) from 1 MiB on; [`Error::Database`](crate::Error::Database), also if the
-    /// engine lacks runs.
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) if `name` is invalid.
+    /// - [`Error::Codec`](crate::Error::Codec) if the value can't be encoded.
+    /// - [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) if the encoded value is 1 MiB or
+    ///   more.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails or the engine
+    ///   doesn't support workflows.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has sent the signal or has not.
+    /// If the future is dropped, the signal may or may not have been sent.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -56,15 +64,15 @@ impl<E: Engine> Queue<E> {
             .await
     }
 
-    /// Does [`Queue::signal`] for the live job of a unique key.
+    /// Like [`Queue::signal`], but finds the live job by its unique key.
     ///
     /// # Errors
     ///
-    /// As for [`Queue::signal`].
+    /// Same as [`Queue::signal`].
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has sent the signal or has not.
+    /// If the future is dropped, the signal may or may not have been sent.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -81,15 +89,17 @@ impl<E: Engine> Queue<E> {
             .await
     }
 
-    /// Does [`Queue::signal`] with the commit of a transaction. That holds no lock on the job, which may end meanwhile.
+    /// Like [`Queue::signal`], but as part of a transaction.
+    ///
+    /// This doesn't lock the job, so the job may finish before the transaction commits.
     ///
     /// # Errors
     ///
-    /// As for [`Queue::signal`].
+    /// Same as [`Queue::signal`].
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result, Tx};
@@ -112,15 +122,15 @@ impl<E: Engine> Queue<E> {
             .await
     }
 
-    /// Does [`Queue::signal_unique`] with the commit of a transaction.
+    /// Like [`Queue::signal_unique`], but as part of a transaction.
     ///
     /// # Errors
     ///
-    /// As for [`Queue::signal`].
+    /// Same as [`Queue::signal`].
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result, Tx};
@@ -173,7 +183,8 @@ impl<E: Engine> Queue<E> {
             return Err(lacks_runs());
         }
         let (queue, mut tried) = (&*self.name, None);
-        // The end of a job gives its key to the next run.
+        // The job may finish between the lookup and the send, passing its key to a rerun. In that
+        // case, look the key up again and signal the new job.
         loop {
             let found = match to {
                 Address::Id(id) => Some(id),
@@ -202,7 +213,7 @@ fn encode<V: Serialize + ?Sized>(name: &str, value: &V) -> Result<Vec<u8>> {
 }
 
 impl<E: Engine> Store<E> {
-    /// Returns the steps of a job's run in their order, with the waits that have begun.
+    /// Returns a workflow's recorded steps in order, including waits that are still in progress.
     ///
     /// # Errors
     ///
@@ -210,7 +221,7 @@ impl<E: Engine> Store<E> {
     ///
     /// # Cancel safety
     ///
-    /// It only reads.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Job, Result, Store};
@@ -222,7 +233,7 @@ impl<E: Engine> Store<E> {
         Ok(self.read_steps(job).await?.0)
     }
 
-    /// Also returns whether they are from one snapshot.
+    /// Reads all steps. The flag is `true` if that took one query, so they are from one snapshot.
     pub(crate) async fn read_steps(&self, job: &Job) -> Result<(Vec<Step>, bool)> {
         let (mut page, mut steps) = (RunPage::of(job), Vec::new());
         loop {
@@ -238,7 +249,8 @@ impl<E: Engine> Store<E> {
         }
     }
 
-    /// Returns the oldest signals for a job that no wait has consumed: up to 1000, and ending after 4 MiB of values.
+    /// Returns a workflow's oldest unconsumed signals. The list stops after 1000 signals or 4 MiB
+    /// of values.
     ///
     /// # Errors
     ///
@@ -246,7 +258,7 @@ impl<E: Engine> Store<E> {
     ///
     /// # Cancel safety
     ///
-    /// It only reads.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Job, Result, Store};

@@ -1,10 +1,11 @@
-//! The steps of a sweep, and their line in the log.
+//! Sweeping a queue in batches.
 
 use crate::engine::{Engine, Swept};
 use crate::error::Result;
 use crate::queue::Queue;
 
-/// A sweep of a queue. It logs the jobs that have died when it is dropped, so also after a failed step.
+/// A sweep in progress. Logs the number of expired jobs on drop, so that they are reported even if
+/// a later batch fails.
 pub(crate) struct Sweep<'q, E: Engine> {
     queue: &'q Queue<E>,
     pub(crate) swept: Swept,
@@ -16,7 +17,7 @@ impl<'q, E: Engine> Sweep<'q, E> {
         Self { queue, swept }
     }
 
-    /// Commits one step, and returns `true` if there may be more to sweep.
+    /// Commits one batch, and returns `true` if there may be more to sweep.
     pub(crate) async fn step(&mut self) -> Result<bool> {
         let step = self
             .queue

@@ -1,4 +1,4 @@
-//! Queues in a transaction.
+//! Queue operations on [`Tx`].
 
 use std::iter::once;
 
@@ -14,18 +14,24 @@ use crate::tx::{HasConnection, Tx};
 use crate::{name, telemetry};
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
-    /// Enqueues a job with the default options of a queue and returns its id. The commit wakes the
-    /// queue's receivers. This is the contract's call, which knows no handle's options: services use
-    /// [`JobBuilder::send_tx`](crate::JobBuilder::send_tx).
+    /// Enqueues a job as part of this transaction and returns its id. The queue's listeners are
+    /// woken on commit.
+    ///
+    /// This low-level method always uses the default [`QueueOpts`]. Most applications should use
+    /// [`JobBuilder::send_tx`](crate::JobBuilder::send_tx), which applies the handle's options.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Codec`](crate::Error::Codec);
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for `max_attempts` below 1; [`Error::Database`](crate::Error::Database).
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) or
+    ///   [`Error::ReservedName`](crate::Error::ReservedName) if the name isn't allowed.
+    /// - [`Error::Codec`](crate::Error::Codec) if the payload can't be encoded.
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if `max_attempts` is less than
+    ///   1.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, EnqueueOpts, Result, Tx};
@@ -62,8 +68,10 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         Sent::of(jobs.send_tx(self).await?)
     }
 
-    /// Acks a claim in this transaction, so that the job's effects and its ack commit together.
-    /// Returns `false` if the claim has lapsed; another worker may run the job, so roll back.
+    /// Acks a job in this transaction, so that the job's writes and the ack commit together.
+    ///
+    /// Returns `false` if the lease has expired. Roll back in that case, because another worker may
+    /// run the job.
     ///
     /// # Errors
     ///
@@ -71,7 +79,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, JobHandle, Result, Store};
@@ -85,11 +93,11 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         only(self.settle(&[job.settlement(Outcome::Done)]).await?)
     }
 
-    /// Ends claims of one queue.
+    /// Records the outcomes of claims, which must all be from the same queue.
     pub(crate) async fn settle(&mut self, ends: &[Settlement<'_>]) -> Result<Results<bool>> {
         let queue = ends.first().map_or("", |end| end.claim.queue);
         if ends.iter().any(|end| end.has_effects) {
-            // A next run of a key, or a job that has waited for an end, may follow.
+            // Finishing a job may enqueue a rerun, or unblock a job that was waiting for it.
             self.wakes.add(Topic::queue(queue));
         }
         let landed = self.run(async |engine, scope| engine.settle_claims(scope, ends).await);
@@ -98,15 +106,17 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
             .await
     }
 
-    /// Returns a job, live, dead or kept as done, as this transaction sees it.
+    /// Like [`Queue::get_job`](crate::Queue::get_job), but reads within this transaction.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Database`](crate::Error::Database).
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) or
+    ///   [`Error::ReservedName`](crate::Error::ReservedName) if the name isn't allowed.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Tx};

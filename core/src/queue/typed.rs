@@ -8,8 +8,9 @@ use crate::queue::Queue;
 
 /// A queue or an outbox whose jobs all have payloads of type `T`. Cheap to clone.
 ///
-/// [`TypedQueue::job`] and [`TypedQueue::each`] send jobs, and [`TypedQueue::slots`] and [`TypedQueue::batches`] give them
-/// to a worker. It dereferences to the [`Queue`], which cancels, lists and pauses them.
+/// Send jobs with [`TypedQueue::job`] or [`TypedQueue::each`]. To process them, pass
+/// [`TypedQueue::slots`] or [`TypedQueue::batches`] to a worker. The handle dereferences to
+/// [`Queue`], which has methods for cancelling, listing and pausing.
 ///
 /// ```
 /// use alkstore::{Engine, QueueOpts, Result, Store};

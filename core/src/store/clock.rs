@@ -9,7 +9,7 @@ use crate::store::Store;
 use crate::times::{SECOND, system_time};
 
 impl<E: Engine> Store<E> {
-    /// Returns the time of the database, which decides about delays, expiries, leases and schedules.
+    /// Returns the database's current time, which governs delays, expiry, leases and schedules.
     ///
     /// # Errors
     ///
@@ -17,7 +17,7 @@ impl<E: Engine> Store<E> {
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, HOUR, Result, Store};
@@ -31,7 +31,9 @@ impl<E: Engine> Store<E> {
         Ok(second.checked_add(clock.subsec).unwrap_or(second))
     }
 
-    /// Returns the seconds to add to the engine's current second, so that at least `time` passes from now.
+    /// Converts `time` to an offset from the engine's current whole second, such that at least
+    /// `time` passes from now. If the engine doesn't know how much of that second has passed, this
+    /// assumes all of it.
     pub(crate) fn seconds_for(&self, time: Duration) -> i64 {
         if time.is_zero() {
             return 0;

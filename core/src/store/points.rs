@@ -1,4 +1,4 @@
-//! The side of a store that the crash explorer uses.
+//! Fault injection hooks for the crash explorer.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,12 +14,14 @@ impl<E: Engine> Store<E> {
         self.shared.seam.get()
     }
 
-    /// Lets the writes of this store and its clones pass a seam. Returns `false` if they pass another.
+    /// Installs a fault injector on this store and its clones. Returns `false` if there already is
+    /// one.
     pub(crate) fn set_seam(&self, seam: &Arc<Seam>) -> bool {
         self.shared.seam.set(Arc::clone(seam)).is_ok()
     }
 
-    /// Returns a store that shares only the engine and the seam with this one, as that of another process would.
+    /// Simulates another process: returns a store with the same engine, settings and fault
+    /// injector, but fresh in-memory state.
     pub(crate) fn as_another_process(&self) -> Self {
         let store = Self {
             context: self.context.clone(),
@@ -30,7 +32,7 @@ impl<E: Engine> Store<E> {
         store
     }
 
-    /// Runs a write, at which an explorer may strike.
+    /// Runs a write as a fault injection point, where the crash explorer may simulate a failure.
     #[inline]
     pub(crate) async fn at_point<T>(
         &self,

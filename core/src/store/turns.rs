@@ -1,4 +1,4 @@
-//! Turns that the handlers of all workers of a store take.
+//! Concurrency limits shared by all of a store's workers.
 
 use std::sync::Arc;
 
@@ -9,13 +9,15 @@ use tokio::sync::{OwnedSemaphorePermit, RwLock, Semaphore};
 pub(crate) struct Turns {
     max_transactions: usize,
     transactions: Arc<Semaphore>,
-    /// Held by the attempts at jobs whose lease has lapsed before.
+    /// Isolates jobs whose previous lease expired. See `worker/jobs/producer/suspects.rs`.
     pub(crate) lapsed: Arc<RwLock<()>>,
 }
 
 impl Turns {
-    /// Leaves a fifth of the engine's connections to requests. With a single one, a request waits for one
-    /// transaction at most: the other handlers wait here, not for the connection.
+    /// Keeps a fifth of the connections free of handler transactions, for the application's use.
+    ///
+    /// A single connection has to be shared. Handlers then queue on the semaphore instead of the
+    /// connection, so the application waits for at most one of them.
     pub(super) fn new(connections: Option<usize>) -> Self {
         let connections = connections.unwrap_or(usize::MAX);
         let max_transactions =
@@ -32,13 +34,13 @@ impl Turns {
         self.max_transactions
     }
 
-    /// Waits until a handler may begin a transaction. Its turn lasts until the result is dropped.
+    /// Waits for a permit to begin a handler transaction.
     pub(crate) async fn transaction(&self) -> Option<OwnedSemaphorePermit> {
         // The semaphore is never closed.
         Arc::clone(&self.transactions).acquire_owned().await.ok()
     }
 
-    /// Waits for one turn, and adds those that are free, up to `most` in all.
+    /// Waits for one permit, then takes any others that are free, up to `most` in total.
     pub(crate) async fn transactions(&self, most: usize) -> Option<OwnedSemaphorePermit> {
         let mut turns = self.transaction().await?;
         let free = (1..most).map_while(|_| Arc::clone(&self.transactions).try_acquire_owned().ok());

@@ -1,15 +1,15 @@
-//! The calls that wait for the end of a job.
+//! The registry of pending `Queue::wait` calls. See `policy/wait.rs`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
 
-/// The waiting calls of a store. A queue has an entry for as long as its task runs.
+/// Pending calls by queue name. A queue has an entry for as long as its watcher task runs.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters(pub(crate) Mutex<HashMap<Arc<str>, Vec<Waiter>>>);
 
-/// A waiting call, which reads its job again when this is dropped.
+/// One pending call. Dropping this wakes the call, which then rereads its job.
 #[derive(Debug)]
 pub(crate) struct Waiter {
     pub(crate) job: i64,

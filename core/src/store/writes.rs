@@ -1,4 +1,8 @@
-//! Auto-commit writes of the handles, which may share batches.
+//! Writes made outside a transaction.
+//!
+//! Concurrent calls can share a commit. Most methods give [`batched`] both a description of the
+//! write, for joining a batch, and a future that performs it alone. See
+//! `docs/decisions/batching.md`.
 
 use std::pin::pin;
 
@@ -42,7 +46,8 @@ impl<E: Engine> Store<E> {
             .await
     }
 
-    /// Ends claims and commits. Those with outputs share no batch.
+    /// Records the outcomes of claims and commits. Batches can't carry outputs, so a call with any
+    /// output runs alone.
     pub(crate) async fn settle_claims(&self, ends: &[Settlement<'_>]) -> Result<Results<bool>> {
         let engine = self.live()?;
         let alone = pin!(engine.settle_claims(Scope::AutoCommit, ends));
@@ -57,8 +62,10 @@ impl<E: Engine> Store<E> {
         self.at_point(Write::End, pin!(call.instrument(span))).await
     }
 
-    /// Ends the claims whose jobs are not locked, for a caller that has gathered them itself. It does not wait for a
-    /// claim from the same queue.
+    /// Settles claims without waiting for locks, returning `None` for each job that is locked.
+    ///
+    /// This is for callers that do their own batching. It bypasses the shared batches, so it
+    /// doesn't wait behind a claim on the same queue.
     pub(crate) async fn try_settle_claims(
         &self,
         ends: &[Settlement<'_>],
@@ -68,8 +75,10 @@ impl<E: Engine> Store<E> {
         self.at_point(Write::End, call).await
     }
 
-    /// Stores a step and commits. A wait shares no batch, and neither does a step that changes its job. One that its batch
-    /// has left out is saved alone.
+    /// Saves a workflow step and commits.
+    ///
+    /// Waits, and steps that update the job's row, are never batched. If a batch skips the step, it
+    /// is retried alone.
     pub(crate) async fn save_step(&self, step: NewStep<'_>) -> Result<SavedStep> {
         let engine = self.live()?;
         let alone = || engine.save_step(Scope::AutoCommit, &step);
@@ -109,8 +118,8 @@ impl<E: Engine> Store<E> {
             .await
     }
 
-    /// Ends claims, then claims jobs, in one commit. Only for an engine whose batches end within a poll and
-    /// may have writes of both kinds.
+    /// Settles claims and then claims more jobs, in one commit. The engine's batches must finish
+    /// within a single poll and allow both kinds of write.
     pub(crate) async fn complete_and_claim(
         &self,
         ends: &[Settlement<'_>],

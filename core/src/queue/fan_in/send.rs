@@ -15,13 +15,20 @@ use crate::telemetry;
 use crate::tx::{HasConnection, Tx};
 
 impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
-    /// Makes these jobs the *members* of a fan-in, whose *follow-up* becomes ready once, when each of them has ended: done, dead,
-    /// expired or cancelled. Without members it is ready at once. Its handler reads the [counts](Store::fan_in) and the
-    /// [ends and outputs](Store::ended_members), whatever the retention of the members.
+    /// Creates a fan-in, which runs `follow_up` after all of these jobs have finished.
     ///
-    /// A member's first end is final: a requeue makes it an ordinary job. Neither members nor the follow-up have unique keys.
-    /// The follow-up's [delay](Self::delay) and [expiry](Self::expires) count from the call that sends. If it expires or is
-    /// cancelled, the members go on, unless [`Store::cancel_fan_in`] cancels them too.
+    /// These jobs are the fan-in's *members*. The follow-up becomes ready when every member is
+    /// done, dead, expired or cancelled, or immediately if there are no members. Its handler can
+    /// read the [counts](Store::fan_in) and each member's [outcome and
+    /// output](Store::ended_members), regardless of the members' retention.
+    ///
+    /// - The follow-up is triggered only once, and a member's first outcome is final. Requeueing a
+    ///   dead member creates an ordinary job.
+    /// - Neither the members nor the follow-up can have unique keys.
+    /// - The follow-up's [delay](Self::delay) and [expiry](Self::expires) are measured from when
+    ///   the fan-in is sent.
+    /// - If the follow-up expires or is cancelled, the members keep running. Use
+    ///   [`Store::cancel_fan_in`] to cancel them too.
     ///
     /// ```
     /// # use alkstore::{Engine, HOUR, Result, Tx, TypedQueue};
@@ -30,6 +37,7 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
     /// println!("job {} follows {} rows", import.id, import.members.len());
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "fan_out")]
     pub fn then<F>(self, follow_up: JobBuilder<'a, E, F>) -> FanInBuilder<'a, E, T, F> {
         FanInBuilder {
             members: self,
@@ -39,7 +47,8 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
 }
 
 impl<E: Engine, T: Serialize + Sync> JobBuilder<'_, E, T, Vec<i64>> {
-    /// Enqueues these jobs as the members of a fan-in that the run of `parent` joins, and returns its id.
+    /// Enqueues these jobs as children of the workflow `parent`, and returns the id of the fan-in
+    /// that tracks them.
     pub(crate) async fn send_children(
         mut self,
         tx: &mut Tx<E>,
@@ -70,7 +79,7 @@ impl<E: Engine, T: Serialize + Sync> JobBuilder<'_, E, T, Vec<i64>> {
     }
 }
 
-/// A fan-in that is not sent yet, see [`JobBuilder::then`].
+/// A builder for a fan-in, created by [`JobBuilder::then`].
 #[derive(Debug)]
 #[must_use = "a fan-in is not enqueued until `send` or `send_tx` is awaited"]
 pub struct FanInBuilder<'a, E, T, F> {
@@ -82,37 +91,39 @@ pub struct FanInBuilder<'a, E, T, F> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SentFanIn {
-    /// Id of the fan-in, and of its follow-up.
+    /// The fan-in's id, which is also the follow-up job's id.
     pub id: i64,
-    /// Ids of the members, in their order.
+    /// The members' ids, in the same order as the payloads.
     pub members: Vec<i64>,
 }
 
 impl<E: Engine, T: Serialize + Sync, F: Serialize + Sync> FanInBuilder<'_, E, T, F> {
-    /// Enqueues all jobs in a commit of their own, in the database of the members' queue.
+    /// Enqueues the members and the follow-up, and commits. All jobs are written to the store that
+    /// the members' queue belongs to.
     ///
     /// # Errors
     ///
-    /// As for [`JobBuilder::send`], also if the engine lacks fan-ins. Nothing is stored then.
+    /// Same as [`JobBuilder::send`]. Also fails if the engine doesn't support fan-ins. Nothing is
+    /// stored on failure.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has enqueued all jobs or none.
+    /// If the future is dropped, either all of the jobs are enqueued or none are.
     pub async fn send(self) -> Result<SentFanIn> {
         let store = self.members.queue.store();
         let send = pin!(self.send_in(store, Scope::AutoCommit));
         store.at_point(Write::Enqueue, send).await
     }
 
-    /// Enqueues all jobs with the commit of a transaction.
+    /// Enqueues the members and the follow-up as part of a transaction.
     ///
     /// # Errors
     ///
-    /// As for [`FanInBuilder::send`].
+    /// Same as [`FanInBuilder::send`].
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped before it completes, the transaction can only be rolled back.
     pub async fn send_tx<C: HasConnection<E::Conn>>(self, tx: &mut Tx<E, C>) -> Result<SentFanIn> {
         for queue in [self.members.queue, self.follow_up.queue] {
             tx.wakes.add(Topic::queue(queue.shared_name()));
