@@ -12,7 +12,7 @@ impl<E: Engine> Queue<E> {
     /// policy.
     ///
     /// Changing the policy never leaves a job stuck. If you lower a limit, running jobs are allowed
-    /// to finish, and grouped jobs that have already been attempted stay admitted to their group.
+    /// to finish, and grouped jobs that have been claimed before stay admitted to their group.
     ///
     /// The queue behind a [`by_key` consumer](crate::TypedStream::by_key) always keeps
     /// `hold_on_dead` and a group limit of 1.

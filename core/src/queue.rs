@@ -97,8 +97,7 @@ impl<E: Engine> Queue<E> {
     /// # Errors
     ///
     /// - [`Error::Codec`](crate::Error::Codec) if the payload can't be encoded.
-    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if `max_attempts` is less than
-    ///   1.
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if `max_attempts` is below 1.
     /// - [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety

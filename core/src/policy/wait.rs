@@ -37,7 +37,8 @@ pub enum Waited {
     Dead(Job),
     /// The wait timed out before the job finished. [`Job::progress`] has the latest progress.
     Live(Job),
-    /// The queue has no such job: it was cancelled, requeued or never committed, or is past its retention.
+    /// The queue has no such job. It was cancelled, requeued or never committed, or is past its
+    /// retention.
     Unknown,
 }
 

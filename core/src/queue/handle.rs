@@ -69,8 +69,10 @@ impl<E: Engine> JobHandle<E> {
         }
     }
 
-    /// Completes the job and deletes it, unless [`Policy::keep_done`](crate::Policy::keep_done) keeps it. To
-    /// commit the ack with business writes, use [`Tx::ack_tx`](crate::Tx::ack_tx).
+    /// Completes the job. It is deleted unless the queue's policy has
+    /// [`Policy::keep_done`](crate::Policy::keep_done).
+    ///
+    /// To commit the ack together with your own writes, use [`Tx::ack_tx`](crate::Tx::ack_tx).
     ///
     /// # Errors
     ///

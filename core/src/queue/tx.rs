@@ -25,8 +25,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// - [`Error::InvalidName`](crate::Error::InvalidName) or
     ///   [`Error::ReservedName`](crate::Error::ReservedName) if the name isn't allowed.
     /// - [`Error::Codec`](crate::Error::Codec) if the payload can't be encoded.
-    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if `max_attempts` is less than
-    ///   1.
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if `max_attempts` is below 1.
     /// - [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
