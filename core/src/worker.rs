@@ -1,8 +1,8 @@
-//! Workers: run a service's background work until it stops.
+//! Running job handlers and other background work.
 //!
-//! A [`Worker`] claims jobs, runs their handlers, keeps the claims alive, and completes the jobs by the
-//! results. It also delivers the messages of outboxes, processes and trims streams, fires schedules and
-//! sweeps, so that a service has one call to start and one token to stop.
+//! A [`Worker`] claims jobs, calls their handlers, renews their leases and records the outcomes. It
+//! can also deliver outbox messages, consume and trim streams, fire schedules and sweep expired
+//! jobs. One call starts all of this, and one token shuts it down.
 //!
 //! ```
 //! use std::time::Duration;
@@ -32,18 +32,18 @@
 //! }
 //! ```
 //!
-//! # What happens when
+//! # Failures and shutdown
 //!
-//! | event | effect |
+//! | Situation | Result |
 //! |---|---|
-//! | a handler returns an error or panics | the job is retried after its back-off, then a dead letter |
-//! | a payload does not decode | the same, for that job only |
-//! | a handler ignores its token | its future is dropped after [`Worker::abort_after`] |
-//! | a handler blocks its thread | its claim and all others are kept; its own up to [`Slots::run_limit`] |
-//! | the database is away | calls are repeated; claims that lapse meanwhile run again elsewhere |
-//! | the worker stops | no new claims; jobs that do not end in time are ready again at once |
-//! | the process dies | its jobs are ready again after their lease |
-//! | a job kills the process each time | it becomes a dead letter; the jobs beside it run apart and survive |
+//! | A handler fails or panics | The job is retried with backoff, and dies when out of attempts. |
+//! | A payload doesn't decode | That job fails in the same way. Others are unaffected. |
+//! | A handler ignores cancellation | Its future is dropped after [`Worker::abort_after`]. |
+//! | A handler blocks its thread | Leases are still renewed, its own up to [`Slots::run_limit`]. |
+//! | The database is unreachable | Calls are retried. Jobs whose leases expire run again. |
+//! | The worker shuts down | Claiming stops. Jobs that don't finish in time are released. |
+//! | The process crashes | Its jobs become ready when their leases expire. |
+//! | A job always crashes the process | It is isolated and dies. Jobs that ran with it survive. |
 
 mod consumer;
 mod context;

@@ -1,7 +1,19 @@
-//! The loop that follows a stream for one consumer.
+//! Running a stream consumer.
 //!
-//! It reads events and makes a [`Step`] of each, or of a [`batch`]. [`step`] has the transaction of a
-//! step, [`retry`] decides after a failure, and [`count`] stores attempts. [`drain`] takes the loop's place in tests.
+//! A consumer must process events in order, although every process may run an [`Instance`] of it.
+//! Each instance reads from the saved offset and forms a [`Step`], which is the event or batch that
+//! one commit covers (unrelated to workflow steps). The commit advances the offset with a
+//! compare-and-set. An instance that loses this race reads again from the new offset.
+//!
+//! [`step`] calls the handler and commits, [`batch`] groups events, [`retry`] handles failures and
+//! [`count`] persists attempt counts. [`drain`] replaces the main loop in tests, and [`forward`]
+//! implements `by_key` consumers. See "Stream consumers" in `docs/decisions/workers.md`.
+//!
+//! # Invariants
+//!
+//! - A step commits only if the saved offset is still the one it started from.
+//! - A `handle_tx` handler runs with the offset locked, and its writes commit with the offset.
+//! - A `handle` handler runs only in the instance that holds the consumer's named lock.
 
 mod batch;
 mod count;
@@ -33,12 +45,13 @@ pub(crate) use options::Rules;
 pub use options::SkippedEvent;
 pub(crate) use step::{Process, process, process_set};
 
-/// First and longest pause after a failure.
+/// Initial and maximum backoff after a failure.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
-/// Time limit for taking back an attempt when the worker stops.
+/// How long shutdown waits to refund an interrupted attempt, and then to release the lock.
 const TAKE_BACK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Lease of the instance that works without a transaction, and the pause between the tries of the others.
+/// Lease on the lock that elects the active instance of a non-transactional consumer.
 const LEASE_S: i64 = 15;
+/// How often standby instances try to take the lock.
 const STAND_BY: Duration = Duration::from_millis(900);
 
 /// A consumer with its handler.
@@ -46,21 +59,22 @@ pub(crate) struct ConsumerPart<E: Engine> {
     pub(crate) stream: Stream<E>,
     pub(crate) consumer: String,
     pub(crate) rules: Rules,
-    /// The handler runs in the transaction that moves the offset.
+    /// Whether the handler runs inside the transaction that advances the offset.
     pub(crate) in_tx: bool,
     pub(crate) process: Process<E>,
-    /// The event that the handler has put off in a drain.
+    /// Set while a drain is waiting out a delay that the handler requested.
     pub(crate) put_off: Mutex<Option<drain::PutOff>>,
 }
 
 impl<E: Engine> ConsumerPart<E> {
-    /// Processes events until the worker stops. The transaction of an event that does not end in time
-    /// is rolled back, and its attempt does not count.
+    /// Processes events until shutdown. If a handler outlasts the grace period, its transaction is
+    /// rolled back and the attempt is refunded.
     pub(crate) async fn run(&self, shared: &Arc<Shared<E>>) -> Result<()> {
         if self.in_tx {
             return self.run_until(&StopToken::new(), shared).await;
         }
-        // No row of the offset is locked while the handler runs, so every instance would handle every event.
+        // Without a transaction, nothing locks the offset while the handler runs. Elect one
+        // instance, or all of them would handle every event.
         let (stream, consumer) = (self.stream.name(), &*self.consumer);
         let (name, mut pauses) = (
             name::consumer_lock(stream, consumer),
@@ -93,7 +107,7 @@ impl<E: Engine> ConsumerPart<E> {
             () = shared.grace_is_over() => Ok(()),
             () = lost.cancelled() => Ok(()),
         };
-        // If this fails, the attempt counts like one of a process that was killed.
+        // If the refund fails, the attempt counts as though the process had crashed.
         timeout(TAKE_BACK_TIMEOUT, caught(instance.take_back()))
             .await
             .ok();
@@ -105,20 +119,20 @@ impl<E: Engine> ConsumerPart<E> {
 struct Instance<'w, E: Engine> {
     part: &'w ConsumerPart<E>,
     shared: &'w Arc<Shared<E>>,
-    /// The saved offset, as this instance has last read or written it.
+    /// The saved offset that this instance last read or wrote.
     offset: i64,
-    /// The next attempt is the first since the start, or follows a failure.
+    /// Whether to persist the next attempt before making it. True at startup and after a failure.
     stores_attempt: bool,
-    /// Offset up to which events are processed one by one.
+    /// Batching is off up to this offset, to isolate an event that may have caused a failure.
     single_up_to: i64,
     /// Attempts at the event after `offset`.
     count: Count,
-    /// Error of the last attempt at that event, until the consumer has skipped it or stopped.
+    /// The error from that event's last attempt, kept until the skip or stop has succeeded.
     final_error: Option<String>,
-    /// Failures at this offset, of the handler or of the database.
+    /// Number of handler and database failures at this offset, used to throttle warnings.
     failures: u64,
     pauses: Backoff,
-    /// Time that the handler has asked to pass before its next call.
+    /// Delay that the handler requested with `Snooze` or `Retry`.
     put_off: Duration,
 }
 
@@ -147,7 +161,8 @@ impl<'w, E: Engine> Instance<'w, E> {
         let (shared, (stream, consumer), mut rewinds) = (self.shared, self.names(), None);
         loop {
             let result = caught(self.follow(&mut rewinds)).await;
-            // These count together with the failures of the handler, which decides about the warning.
+            // Warn here instead of in `or_pause`, so that read errors and handler failures share
+            // one log throttle.
             if let Err(error) = &result
                 && !shared.is_final(error)
                 && self.note_failure()
@@ -162,8 +177,8 @@ impl<'w, E: Engine> Instance<'w, E> {
         }
     }
 
-    /// Follows the stream from the saved offset, until that is changed elsewhere. Returns `false` if
-    /// the consumer stops.
+    /// Processes events from the saved offset. Returns `true` if the caller should resubscribe,
+    /// because the offset was changed elsewhere or a batch failed, and `false` to stop.
     async fn follow(&mut self, rewinds: &mut Option<WakeReceiver>) -> Result<bool> {
         let rewinds = match rewinds {
             Some(rewinds) => rewinds,
@@ -206,7 +221,7 @@ impl<'w, E: Engine> Instance<'w, E> {
         }
     }
 
-    /// Starts at a saved offset. A consumer without one is registered, so that trims consider it.
+    /// Starts from a saved offset. Registers a new consumer, so that trims keep its unread events.
     async fn start_after(&mut self, offset: i64) -> Result<()> {
         self.move_to(offset);
         if offset > 0 {
@@ -217,7 +232,7 @@ impl<'w, E: Engine> Instance<'w, E> {
         engine.register_consumer(stream, consumer).await
     }
 
-    /// Notes the saved offset, and forgets the failures at another one.
+    /// Updates the cached offset and, if it changed, resets the per-event retry state.
     fn move_to(&mut self, offset: i64) {
         if offset != self.offset {
             *self = Self {
@@ -233,11 +248,11 @@ impl<'w, E: Engine> Instance<'w, E> {
         }
     }
 
-    /// Returns the step to an event, and warns if unread events before it were trimmed.
+    /// Creates the step for an event, and warns if unread events before it were trimmed.
     async fn step_to(&self, event: StreamEvent) -> Result<Step> {
         let ((stream, consumer), after) = (self.names(), self.offset);
         let missed = event.offset - after - 1;
-        // Another instance may have processed them.
+        // If the saved offset has moved, another instance may have processed the missing events.
         if missed > 0 && self.part.stream.get_offset(consumer).await? == after {
             warn_trimmed(stream, consumer, after, missed);
         }
@@ -248,7 +263,7 @@ impl<'w, E: Engine> Instance<'w, E> {
         })
     }
 
-    /// Counts a failure, and returns `true` if it is to be logged: the first, second, fourth, eighth …
+    /// Counts a failure and returns whether to log it.
     fn note_failure(&mut self) -> bool {
         self.failures += 1;
         self.failures.is_power_of_two()

@@ -14,14 +14,16 @@ use crate::engine::{Job, StreamEvent, locked};
 use crate::error::Result;
 use crate::stop::StopToken;
 
-/// One attempt at a job, as a handler gets it. Dereferences to the [`Job`]. Its [steps](Attempt::step) outlast it.
+/// The context that a handler receives for one attempt at a job.
+///
+/// Dereferences to the [`Job`]. Use [steps](Attempt::step) to keep results across attempts.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Attempt<S> {
-    /// The application's state, see [`Store::worker`](crate::Store::worker).
+    /// The application state passed to [`Store::worker`](crate::Store::worker).
     pub state: S,
-    /// Cancelled when the attempt should end: the worker stops, the claim is lost, the job was
-    /// cancelled or has expired, or the attempt has reached its time limit.
+    /// Cancelled when the handler should stop: the shutdown grace period is over, the claim was
+    /// lost, the job was cancelled or has expired, or the attempt has reached its run limit.
     pub cancel: StopToken,
     pub(crate) job: Arc<Job>,
     pub(crate) reports: Arc<Reports>,
@@ -52,13 +54,18 @@ impl<S> Attempt<S> {
         &self.job
     }
 
-    /// Sets the result of the job, in place of an earlier one. It commits with the ack if this attempt succeeds and
-    /// the queue has [`Policy::keep_done`](crate::Policy::keep_done), or the job is a [member](crate::JobBuilder::then).
+    /// Sets the job's result, replacing any earlier value.
+    ///
+    /// If this attempt succeeds, the result is committed with the ack. It is only stored if the
+    /// queue has [`Policy::keep_done`](crate::Policy::keep_done) or the job is a member of a
+    /// [fan-in](crate::JobBuilder::then).
     ///
     /// # Errors
     ///
-    /// [`Error::Codec`](crate::Error::Codec) and [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) as for a
-    /// payload; [`Error::Database`](crate::Error::Database) if the engine lacks policies.
+    /// Returns [`Error::Codec`](crate::Error::Codec) or
+    /// [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) under the same rules as for
+    /// payloads, and [`Error::Database`](crate::Error::Database) if the engine doesn't support
+    /// policies.
     ///
     /// ```
     /// # use alkstore::worker::{Attempt, Done, Failure};
@@ -71,13 +78,15 @@ impl<S> Attempt<S> {
         self.reports.set_output(value)
     }
 
-    /// Reports progress, without waiting. Others see the latest value in [`Job::progress`](crate::Job::progress)
-    /// within a second, while the claim holds. On SQLite they do not while a transaction is open. The last value
-    /// stays with a job that runs again or is dead.
+    /// Reports the job's progress, without waiting for it to be saved.
+    ///
+    /// While the claim is valid, the latest value appears in
+    /// [`Job::progress`](crate::Job::progress) within a second. On SQLite, it can't be saved while
+    /// a transaction is open. The job keeps the last value if it runs again or dies.
     ///
     /// # Errors
     ///
-    /// As for [`Attempt::output`], with a limit of 16 KiB.
+    /// Same as for [`Attempt::output`], with a limit of 16 KiB.
     ///
     /// ```
     /// # use alkstore::worker::{Attempt, Done, Failure};
@@ -101,11 +110,11 @@ impl<S> Deref for Attempt<S> {
     }
 }
 
-/// The attempts of a batch, in the order of their payloads. Dereferences to them.
+/// The context for a batch of jobs. Dereferences to a slice of [`Attempt`]s, in payload order.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct AttemptBatch<S> {
-    /// The application's state, see [`Store::worker`](crate::Store::worker).
+    /// The application state passed to [`Store::worker`](crate::Store::worker).
     pub state: S,
     pub(crate) attempts: Vec<Attempt<S>>,
 }
@@ -118,11 +127,11 @@ impl<S> Deref for AttemptBatch<S> {
     }
 }
 
-/// The events of a batch, in the order of their payloads. Dereferences to them.
+/// The context for a batch of events. Dereferences to a slice of events, in payload order.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ReceivedBatch<S> {
-    /// The application's state, see [`Store::worker`](crate::Store::worker).
+    /// The application state passed to [`Store::worker`](crate::Store::worker).
     pub state: S,
     pub(crate) events: Vec<StreamEvent>,
 }
@@ -135,11 +144,11 @@ impl<S> Deref for ReceivedBatch<S> {
     }
 }
 
-/// An event, as a consumer's handler gets it. Dereferences to the [`StreamEvent`].
+/// The context that a consumer's handler receives. Dereferences to the [`StreamEvent`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Received<S> {
-    /// The application's state, see [`Store::worker`](crate::Store::worker).
+    /// The application state passed to [`Store::worker`](crate::Store::worker).
     pub state: S,
     pub(crate) event: StreamEvent,
 }

@@ -1,4 +1,6 @@
-//! Former ways to drain a worker and to register handlers. These claim ahead only as far as the worker is told to.
+//! Deprecated methods for registering handlers and draining a worker.
+//!
+//! Queues registered this way only prefetch if `prefetch` or `prefetch_auto` is set on the worker.
 
 #![allow(deprecated, reason = "this module defines the deprecated names")]
 
@@ -62,7 +64,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         })
     }
 
-    /// Does the same as [`Worker::queue_tx`], for a closure without types.
+    /// Like [`Worker::queue_tx`], but infers a closure's argument types.
     #[deprecated(note = "use `handle_tx(queue.slots(n), handler)`")]
     pub fn queue_tx_fn<T, H, O>(self, queue: &TypedQueue<E, T>, slots: usize, handler: H) -> Self
     where
@@ -100,7 +102,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         self.stream_with(stream, consumer, ConsumerOpts::default(), handler)
     }
 
-    /// Does the same as [`Worker::stream`], for a closure that names only the type of its payload.
+    /// Like [`Worker::stream`], but a closure only needs to annotate its payload type.
     #[deprecated(note = "use `handle_tx(stream.consumer(name), handler)`")]
     pub fn stream_fn<T, H, O>(self, stream: &Stream<E>, consumer: &str, handler: H) -> Self
     where
@@ -111,7 +113,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         self.stream(stream, consumer, handler)
     }
 
-    /// Does the same as [`Worker::stream`], with options.
+    /// Like [`Worker::stream`], with options.
     #[deprecated(
         note = "use `handle_tx(stream.consumer(name), handler)`, with the settings of `Consumer`"
     )]
@@ -130,7 +132,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         self.in_tx(consumer, handler, |event, payload| (event, payload))
     }
 
-    /// Does the same as [`Worker::stream_with`], with one call of the handler for each batch.
+    /// Like [`Worker::stream_with`], but calls the handler once per batch.
     #[deprecated(note = "use `handle_tx(stream.consumer(name).batches(n), handler)`")]
     pub fn stream_batch<T, H>(
         mut self,
@@ -156,7 +158,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         )
     }
 
-    /// Processes the events of a stream side by side, and those of each key in order.
+    /// Processes a stream's events concurrently, keeping each key's events in order.
     #[deprecated(note = "use `handle(stream.by_key(queue.slots(n)), handler)`")]
     pub fn stream_by_key<T, F, Fut, O>(
         self,
@@ -174,7 +176,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         self.handle(by_key(stream, queue, slots), shared(handler))
     }
 
-    /// Does the same as [`Worker::stream_by_key`] in transactions.
+    /// Like [`Worker::stream_by_key`], but runs the handler in a transaction.
     #[deprecated(note = "use `handle_tx(stream.by_key(queue.slots(n)), handler)`")]
     pub fn stream_by_key_tx<T, H>(
         self,
@@ -191,35 +193,36 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         self.in_tx(events, handler, |attempt, payload| (attempt, payload))
     }
 
-    /// Sets the backlog of each consumer by key that has none of its own.
+    /// Sets the backlog limit for by-key consumers that don't set their own.
     #[deprecated(note = "use `ByKey::max_backlog`")]
     pub fn max_backlog(mut self, jobs: u32) -> Self {
         self.max_backlog = jobs;
         self
     }
 
-    /// Sets the time limit of an attempt at a job, for each source that has none of its own.
+    /// Sets the timeout for job attempts, for sources that don't set their own.
     #[deprecated(note = "use `run_limit` of the source, as in `queue.slots(n).run_limit(limit)`")]
     pub fn run_limit(mut self, limit: Duration) -> Self {
         self.limits.attempt = Some(limit);
         self
     }
 
-    /// Claims up to this number of further jobs of each queue that was registered by a deprecated method. Default 0.
+    /// Prefetches up to this many jobs per queue registered with a deprecated method. Default 0.
     #[deprecated(note = "sources claim ahead by themselves")]
     pub fn prefetch(mut self, jobs: usize) -> Self {
         self.prefetch = Prefetch::Jobs(jobs);
         self
     }
 
-    /// Lets the queues that were registered by a deprecated method claim ahead as [`TypedQueue::slots`] does.
+    /// Enables adaptive prefetch, as in [`TypedQueue::slots`], for queues registered with a
+    /// deprecated method.
     #[deprecated(note = "sources claim ahead by themselves")]
     pub fn prefetch_auto(mut self) -> Self {
         self.prefetch = Prefetch::Auto;
         self
     }
 
-    /// Registers a [`TxHandler`], whose arguments `convert` makes of those of the source.
+    /// Registers a [`TxHandler`]. `convert` maps the source's arguments to the handler's.
     fn in_tx<W, H, A, T>(
         mut self,
         source: W,
@@ -274,7 +277,7 @@ fn slots_of<E: Engine, T>(queue: &TypedQueue<E, T>, slots: usize) -> Slots<E, T>
     slots
 }
 
-/// Makes a handler that cannot be cloned one that can.
+/// Makes a handler cloneable.
 fn shared<C, I, R>(handler: impl Fn(C, I) -> R) -> impl Fn(C, I) -> R + Clone {
     let handler = Arc::new(handler);
     move |context, input| handler(context, input)
@@ -285,9 +288,10 @@ fn shared<C, I, R>(handler: impl Fn(C, I) -> R) -> impl Fn(C, I) -> R + Clone {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumerOpts {
-    /// Maximum number of attempts at an event; `None`, the default, is without a limit.
+    /// Maximum number of attempts per event. The default, `None`, means unlimited.
     pub max_attempts: Option<u32>,
-    /// Queue that gets a [`SkippedEvent`](super::SkippedEvent) after the last attempt. Without it the consumer stops.
+    /// Queue that gets a [`SkippedEvent`](super::SkippedEvent) after the last attempt. Without it
+    /// the consumer stops.
     pub skip_to: Option<String>,
     /// Queue options of the jobs in `skip_to`. Default: those of [`QueueOpts::default`].
     pub skip_opts: QueueOpts,
@@ -296,7 +300,7 @@ pub struct ConsumerOpts {
 }
 
 impl ConsumerOpts {
-    /// Lets up to `n` events that are already there share a transaction. A worker refuses 0.
+    /// Processes up to `n` available events per transaction. [`Worker::run`] fails if `n` is 0.
     #[must_use]
     pub fn batch(mut self, n: usize) -> Self {
         self.batch = Some(n);
@@ -310,22 +314,22 @@ impl ConsumerOpts {
         self
     }
 
-    /// Skips an event after the last attempt, and enqueues it as a [`SkippedEvent`](super::SkippedEvent) in this queue.
+    /// Skips an event after the last attempt, and enqueues it as a
+    /// [`SkippedEvent`](super::SkippedEvent) in this queue.
     #[must_use]
     pub fn skip_to(mut self, queue: &str) -> Self {
         self.skip_to = Some(queue.to_owned());
         self
     }
 
-    /// Sets the queue options of the jobs of skipped events. A worker refuses them without
-    /// [`skip_to`](Self::skip_to()).
+    /// Sets the queue options for skipped events' jobs. [`Worker::run`] fails if you change these
+    /// without setting [`skip_to`](Self::skip_to()).
     #[must_use]
     pub fn skip_opts(mut self, opts: QueueOpts) -> Self {
         self.skip_opts = opts;
         self
     }
 
-    /// Validates the options of skips.
     fn check_skips(&self) -> Result<()> {
         match &self.skip_to {
             None if self.skip_opts != QueueOpts::default() => {
@@ -379,30 +383,33 @@ where
 }
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
-    /// Runs everything that is ready, and returns the counts. A consumer does not wait for the time in an `Outcome`.
+    /// Runs everything that is ready, and returns the counts. Stream consumers ignore any delay in
+    /// an `Outcome`.
     ///
     /// # Errors
     ///
-    /// As for [`Worker::drain_now`].
+    /// Same as for [`Worker::drain_now`].
     ///
     /// # Cancel safety
     ///
-    /// As for [`Worker::drain_now`].
+    /// Same as for [`Worker::drain_now`].
     #[deprecated(note = "use `drain_now`")]
     pub async fn drain(&self) -> Result<Summary> {
         self.drain_through(&Clock::new(), Duration::ZERO).await
     }
 
-    /// Runs everything that becomes ready within `time`, and returns the counts. It moves any clock. A consumer
-    /// does not wait for the time in an `Outcome`.
+    /// Runs everything that becomes ready within `time`, and returns the counts.
+    ///
+    /// Advances `clock` without checking that the store uses it. Stream consumers ignore any delay
+    /// in an `Outcome`.
     ///
     /// # Errors
     ///
-    /// As for [`Worker::drain_now`].
+    /// Same as for [`Worker::drain_now`].
     ///
     /// # Cancel safety
     ///
-    /// As for [`Worker::drain_for`].
+    /// Same as for [`Worker::drain_for`].
     #[deprecated(note = "use `drain_for`")]
     pub async fn drain_through(&self, clock: &Clock, time: Duration) -> Result<Summary> {
         Ok(self.drain_with(clock, time, false).await?.summary)

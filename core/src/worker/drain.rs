@@ -1,4 +1,7 @@
-//! Running a worker until nothing is left, for tests.
+//! Draining: running a worker in a test until no work is left.
+//!
+//! Tests shouldn't have to sleep through delays and backoffs. A drain runs everything that is ready
+//! ([`step`]), advances the test clock to the next due time ([`time`]), and repeats.
 
 pub(super) mod drained;
 mod jobs;
@@ -21,22 +24,24 @@ pub(crate) use step::Turn;
 use step::{Step, Sweep};
 use time::Time;
 
-/// Longest time until the next job after which an empty claim is repeated. Without a rate, that is an
-/// engine's pause for a job that may be locked.
+/// An empty claim may be retried immediately if the next job is due within this time. Unless the
+/// queue has a rate limit, such a short wait is the engine's retry delay for a possibly locked job.
 const AT_ONCE: Duration = Duration::from_millis(50);
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
-    /// Runs everything that is ready, with the worker's own handlers, and returns the counts and failures when nothing
-    /// is left. An event that fails is tried as often as its [`Consumer`](super::Consumer) allows, or once. If the
-    /// handler asks for time to pass, this worker remembers that and the attempts for its later drains.
+    /// Runs the worker's handlers until nothing is ready, and returns the counts and failures.
+    ///
+    /// A failing event is tried up to its [`Consumer`](super::Consumer)'s attempt limit, or once if
+    /// there is no limit. If an event's handler requests a delay, this worker remembers the delay
+    /// and the attempt count for later drains.
     ///
     /// # Errors
     ///
-    /// Those of [`Worker::run`], and the first error of the database.
+    /// Same as for [`Worker::run`], but also returns the first database error.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call drops its attempts, whose claims lapse.
+    /// Dropping the future drops the running handlers and leaves their leases to expire.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store, TypedQueue};
@@ -49,20 +54,23 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         self.drain_with(&Clock::new(), Duration::ZERO, true).await
     }
 
-    /// Runs everything that becomes ready within `time`: delayed jobs, retries, lapsed claims, the claims of
-    /// rates, and schedules. The clock moves from one to the next, and in total as by [`Clock::advance`].
+    /// Advances `clock` by `time`, running everything that becomes ready along the way.
     ///
-    /// While an open transaction locks a ready job, the clock moves in steps of a second at most, and of 50 ms or less if the
-    /// job's queue has a group rate. So end that transaction before a long drain.
+    /// This covers delayed jobs, retries, expired leases, rate-limited jobs and schedules. The
+    /// clock jumps from one due time to the next, and ends where [`Clock::advance`] would leave it.
+    ///
+    /// Finish open transactions before a long drain. While one locks a ready job, the clock
+    /// advances by at most a second at a time, or 50 ms if the job's queue has a per-group rate.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument), before anything runs, if the store does not have this
-    /// clock. To find that out, the clock is moved a little for one reading. Otherwise as for [`Worker::drain_now`].
+    /// Returns [`Error::InvalidArgument`](crate::Error::InvalidArgument) before running anything if
+    /// the store doesn't use `clock`. This check briefly shifts the clock by a small amount. Other
+    /// errors are the same as for [`Worker::drain_now`].
     ///
     /// # Cancel safety
     ///
-    /// As for [`Worker::drain_now`]; the clock may have moved.
+    /// Same as for [`Worker::drain_now`]; the clock may have moved.
     ///
     /// ```
     /// # use alkstore::testing::Clock;
@@ -100,7 +108,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
                 false => Sweep::WithJobs,
             };
             if time.left().is_zero() {
-                // No later turn would find a job that a short one has missed.
+                // This is the last chance to find a job, so allow the full number of claims again.
                 locked.empty_claims.clear();
             }
             let step = Step::new(&leases, sweep, &mut locked.empty_claims);
@@ -118,7 +126,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
                 if locked.can_skip(*next, *queue).await? {
                     *next = time.until_next_second();
                 } else if *next <= AT_ONCE {
-                    // A pause may hide a job that is due at the whole second.
+                    // The engine's retry delay may mask a job that is due at the next whole second.
                     *next = time.until_next_second().min(*next);
                 }
                 step = step.min(*next);

@@ -1,4 +1,4 @@
-//! The error of a handler.
+//! The error type that handlers return.
 
 use std::fmt::{self, Display};
 use std::panic::AssertUnwindSafe;
@@ -8,12 +8,14 @@ use futures::FutureExt as _;
 
 use crate::user_code;
 
-/// Failure of an attempt. Every error converts to it, so that `?` works in a handler. The job is
-/// retried after its back-off, with the text of `{:#}` as its last error. That has the causes of this
-/// library's errors and of those of anyhow and eyre. [`Failure::with_causes`] adds those of any other.
+/// The error that a handler returns. Any error converts into it, so `?` works in handlers.
 ///
-/// That conversion forbids it to implement `Error` or `Display`. But a reference displays its text, and so does `Debug`. It
-/// converts to a `String` and to a boxed error.
+/// The job is retried with backoff, and the error's `{:#}` output is stored as its last error. For
+/// alkstore, anyhow and eyre errors, that output includes the chain of causes. Use
+/// [`Failure::with_causes`] to include the causes of other errors.
+///
+/// The blanket conversion prevents `Failure` from implementing `Error` or `Display`. To print the
+/// message, format a `&Failure` or use `Debug`. It also converts into a `String` or a boxed error.
 ///
 /// ```
 /// # use alkstore::worker::Failure;
@@ -27,7 +29,7 @@ pub struct Failure {
     error: String,
     /// The attempt was interrupted by the worker or the database, not by the handler.
     interrupted: bool,
-    /// Time that the handler of an event has asked to pass before the next attempt.
+    /// The retry delay that an event's handler requested.
     pub(crate) after: Duration,
 }
 
@@ -49,7 +51,7 @@ impl Failure {
     ) -> Self {
         let error = error.into();
         let mut text = user_code::error_text(&error);
-        // The limit ends a chain that leads back to itself.
+        // Bounded, in case the chain of sources has a cycle.
         for cause in std::iter::successors(error.source(), |cause| cause.source()).take(32) {
             let cause = user_code::error_text(cause);
             // Many errors repeat the text of their source.
@@ -60,7 +62,7 @@ impl Failure {
         text.into()
     }
 
-    /// Creates the failure of an attempt that does not count.
+    /// Creates a failure that doesn't use up an attempt.
     pub(crate) fn interrupted(error: &impl Display) -> Self {
         Self {
             error: format!("{error:#}"),
@@ -69,7 +71,7 @@ impl Failure {
         }
     }
 
-    /// Puts a text before that of the error.
+    /// Prepends `text` to the message.
     pub(crate) fn after_text(mut self, text: &str) -> Self {
         self.error.insert_str(0, text);
         self
@@ -83,13 +85,13 @@ impl Failure {
         self.interrupted
     }
 
-    /// Returns the text of the error.
+    /// Returns the error message.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.error
     }
 
-    /// Returns a copy of the text.
+    /// Returns a copy of the error message.
     #[must_use]
     #[allow(
         clippy::inherent_to_string,

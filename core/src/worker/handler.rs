@@ -8,10 +8,13 @@ use super::failure::Failure;
 use crate::engine::Engine;
 use crate::tx::Tx;
 
-/// Outcome of an attempt that did not fail unexpectedly. In a transaction, all but `Done` roll it back.
+/// What a handler wants to happen to its job or event.
 ///
-/// Times are minimums: the job may run up to a second later, or two for a fraction of a second on Postgres. The consumer of
-/// an event waits as long within its instance, and takes `Fail` for a failure like any other.
+/// In a transaction, every outcome except `Done` rolls back.
+///
+/// Delays are minimums. The job may run up to a second later, or up to two on Postgres if the delay
+/// isn't a whole number of seconds. A stream consumer observes a delay only in the instance that
+/// requested it, and treats `Fail` like any other failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcome {
@@ -26,7 +29,7 @@ pub enum Outcome {
         /// The job's last error.
         error: String,
     },
-    /// The job has failed for good and becomes a dead letter.
+    /// The job has failed permanently, and is marked as dead without further retries.
     Fail {
         /// The job's last error.
         error: String,
@@ -53,14 +56,16 @@ impl From<Done> for Outcome {
 /// Result of an attempt, see [`Worker::around`](super::Worker::around).
 pub type AttemptResult = Result<Outcome, Failure>;
 
-/// The answer of a handler for a batch of jobs. It converts from `()`, [`Done`] and an [`Outcome`] for all jobs, and from a
-/// `Vec` with an outcome or a result for each.
+/// What a handler returns for a batch of jobs.
+///
+/// Return `()`, [`Done`] or an [`Outcome`] to treat all jobs alike, or a `Vec` with one outcome or
+/// result per job. Each of these converts into `Outcomes`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcomes {
-    /// The outcome of all jobs.
+    /// The same outcome for every job.
     All(Outcome),
-    /// The result of each job, in their order. A job without one has failed.
+    /// One result per job, in batch order. If the list is too short, the remaining jobs fail.
     Each(Vec<AttemptResult>),
 }
 
@@ -99,12 +104,12 @@ impl<O: Into<Outcome>> From<Vec<Result<O, Failure>>> for Outcomes {
     }
 }
 
-/// A handler with a context `C`, an input `I` and an answer `A`, type-erased. Only this crate can name it.
+/// A type-erased handler with context `C`, input `I` and output `A`. Only this crate can name it.
 #[allow(missing_debug_implementations, reason = "it is no part of the API")]
 pub enum Handler<E: Engine, C, I, A> {
-    /// It runs at least once.
+    /// Registered with `handle`.
     Plain(Box<dyn Fn(C, I) -> Answering<'static, A> + Send + Sync>),
-    /// It runs in a transaction.
+    /// Registered with `handle_tx`.
     InTx(Box<TxCall<E, C, I, A>>),
 }
 
@@ -116,7 +121,7 @@ impl<E: Engine, C, I, A> Handler<E, C, I, A> {
         matches!(self, Self::InTx(_))
     }
 
-    /// Calls the handler. The caller has a transaction if it runs in one.
+    /// Calls the handler. `tx` must be `Some` for a transactional handler.
     pub(crate) fn call<'t>(
         &self,
         tx: Option<&'t mut Tx<E>>,
@@ -136,14 +141,17 @@ impl<E: Engine, C, I, A> Handler<E, C, I, A> {
     }
 }
 
-/// A function or an async closure that takes a transaction, a context and an input. It names the future, which must be `Send`.
+/// A function or async closure that takes a transaction, a context and an input.
+///
+/// This trait is implemented automatically. It names the returned future, so that the worker can
+/// require it to be `Send`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a handler for a transaction",
     label = "write `async move |tx, context, input| {{ …; Ok(()) }}`",
     note = "a function takes `&mut Tx<_>`, `{C}` and `{I}`, and returns `Result<(), alkstore::worker::Failure>`"
 )]
 pub trait TxFn<'t, E: Engine, C, I, O> {
-    /// Future of a call, which may borrow the transaction.
+    /// The handler's future, which may borrow the transaction.
     type Future: Future<Output = Result<O, Failure>> + Send + 't;
 
     /// Calls the handler.

@@ -27,11 +27,10 @@ use crate::store::Store;
 use check::check;
 
 impl<E: Engine> Store<E> {
-    /// Creates a worker. Its handlers share `state`, a cheap clone for each attempt, as in a web
-    /// framework.
+    /// Creates a worker. Each attempt receives a clone of `state`, so it should be cheap to clone.
     ///
-    /// `label` shows who works on a job: jobs are claimed by the label and a random part, which is new
-    /// for each run.
+    /// `label` identifies the worker on the jobs it claims. A new random suffix is added each time
+    /// a worker starts.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, StopToken, Store};
@@ -61,7 +60,7 @@ impl<E: Engine> Store<E> {
     }
 }
 
-/// The background work of a service, see [`Store::worker`].
+/// Runs a service's handlers and other background work. Created by [`Store::worker`].
 #[must_use = "a worker does nothing until it runs"]
 pub struct Worker<E: Engine, S> {
     pub(crate) store: Store<E>,
@@ -69,12 +68,12 @@ pub struct Worker<E: Engine, S> {
     pub(crate) state: S,
     pub(crate) parts: Vec<Part<E>>,
     pub(crate) limits: Limits,
-    /// For the sources that have no such setting of their own.
+    /// Default for sources that don't set their own prefetch.
     pub(crate) prefetch: Prefetch,
     pub(crate) max_backlog: u32,
-    /// Returns the error of an argument that no source could hold.
+    /// Produces the error for an invalid source. Registration can't fail, so `check` reports it.
     pub(crate) refusal: Option<Box<dyn Fn() -> Result<()> + Send + Sync>>,
-    /// The queues whose deaths it handles.
+    /// The queues whose dead job notices this worker handles.
     pub(crate) death_notices: Vec<crate::engine::DeathNotices>,
     pub(crate) records_activity: bool,
     around: Option<Around>,
@@ -92,36 +91,40 @@ impl<E: Engine, S> fmt::Debug for Worker<E, S> {
 }
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
-    /// Fires the schedules as well, see [`Store::run_schedules`].
+    /// Runs the scheduler as part of this worker. See [`Store::run_schedules`].
     pub fn schedules(mut self) -> Self {
         self.parts.push(Part::Schedules);
         self
     }
 
-    /// Sweeps the queues and outboxes whose jobs or deaths the worker handles, at about this interval, see
-    /// [`Queue::sweep_expired`](crate::Queue::sweep_expired).
+    /// Calls [`Queue::sweep_expired`](crate::Queue::sweep_expired) at roughly this interval, on
+    /// every queue and outbox whose jobs or dead job notices this worker handles.
     pub fn sweep(mut self, interval: Duration) -> Self {
         self.parts.push(Part::Sweep(interval));
         self
     }
 
-    /// Sets the time that running attempts have to end after a stop. Default 20 seconds. After it their
-    /// tokens are cancelled.
+    /// Sets how long running attempts have to finish on shutdown before their tokens are cancelled.
+    /// Defaults to 20 seconds.
+    #[doc(alias = "shutdown_timeout")]
     pub fn grace(mut self, grace: Duration) -> Self {
         self.limits.grace = grace;
         self
     }
 
-    /// Sets the time that cancelled attempts have to end before their futures are dropped. Default 5
+    /// Sets how long a cancelled attempt has to return before its future is dropped. Defaults to 5
     /// seconds.
     pub fn abort_after(mut self, time: Duration) -> Self {
         self.limits.abort = time;
         self
     }
 
-    /// Wraps each attempt at a job, to carry the context of a tenant, to report errors or to measure.
-    /// A panic of the handler arrives as an error. A batch does not wait for the wrappers of its jobs, and leaves out only
-    /// those that return at once.
+    /// Wraps every job attempt in middleware, for example to set a tenant's context, report errors
+    /// or record metrics.
+    ///
+    /// The wrapper sees a handler's panic as an error. In a batch, each job is wrapped separately,
+    /// but the handler starts without waiting for the wrappers. A wrapper can only exclude its job
+    /// from the batch by returning immediately.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, StopToken, Store};
@@ -136,6 +139,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// worker.run(StopToken::new()).await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "middleware")]
     pub fn around<F, Fut>(mut self, wrapper: F) -> Self
     where
         F: Fn(Arc<Job>, BoxFuture<'static, AttemptResult>) -> Fut + Send + Sync + 'static,
@@ -147,8 +151,10 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         self
     }
 
-    /// Calls a function with the span of each attempt before it is entered, and with the headers of the job or
-    /// event and the number of the attempt. There it can be linked to the trace that the headers name.
+    /// Sets a callback that runs before each attempt's span is entered.
+    ///
+    /// The callback receives the span, the job's or event's headers and the attempt number. Use it
+    /// to link the span to a trace propagated in the headers.
     ///
     /// ```
     /// # use alkstore::{Engine, Headers, Result, StopToken, Store};
@@ -170,26 +176,30 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         self
     }
 
-    /// Works until `stop` is cancelled, and returns the number of attempts by their end.
+    /// Runs the worker until `stop` is cancelled, and returns attempt counts by outcome.
     ///
-    /// After a stop the worker claims no more jobs. Attempts that do not end in time are dropped, and
-    /// their jobs are released in one call: they are ready at once on other workers, and the attempts do
-    /// not count. The work runs on tasks of its own.
+    /// The worker spawns its own tasks. On shutdown, it stops claiming and drops any attempts that
+    /// outlast [`Worker::grace`] and [`Worker::abort_after`]. Their jobs are released in one call,
+    /// without using an attempt, and other workers can claim them immediately.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for zero slots, attempts, batch size, backlog or time
-    /// between sweeps, for a trim without a limit,
-    /// and for a queue that was added twice; [`Error::InvalidName`](crate::Error::InvalidName) and
-    /// [`Error::ReservedName`](crate::Error::ReservedName) for the label and the names of consumers;
-    /// [`Error::Database`](crate::Error::Database) if the store is closed or without a Tokio runtime;
-    /// [`Error::Closed`](crate::Error::Closed) if the database is gone. The worker repeats calls that fail for
-    /// other reasons.
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if a slot count, attempt limit,
+    ///   batch size, backlog or sweep interval is zero, a trim has no limit, or a queue was added
+    ///   twice.
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) or
+    ///   [`Error::ReservedName`](crate::Error::ReservedName) for a bad label or consumer name.
+    /// - [`Error::Database`](crate::Error::Database) if the store is closed or there is no Tokio
+    ///   runtime.
+    /// - [`Error::Closed`](crate::Error::Closed) if the database is gone.
+    ///
+    /// The worker retries calls that fail for any other reason.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call stops without a grace: attempts have the time of [`Worker::abort_after`], and
-    /// their jobs are released. [`Store::close`] waits for that.
+    /// Dropping the future starts a shutdown with no grace period. Attempts have
+    /// [`Worker::abort_after`] to return, and then their jobs are released. [`Store::close`] waits
+    /// for this to finish.
     pub async fn run(self, stop: impl Into<StopToken>) -> Result<Summary> {
         let stop = stop.into();
         let background = self.store.background();
@@ -200,7 +210,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         run(Arc::new(shared), self.parts).await
     }
 
-    /// Validates the worker, and returns the state of a run.
+    /// Validates the configuration and creates the state that the worker's tasks share.
     pub(crate) fn shared(&self, stop: &StopToken) -> Result<Shared<E>> {
         check(self)?;
         name::check_local(&self.label)?;
@@ -230,7 +240,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         })
     }
 
-    /// Returns the queues whose jobs or deaths it handles.
+    /// Returns the queues whose jobs or dead job notices this worker handles.
     fn queues(&self) -> Vec<Queue<E>> {
         let mut queues = Vec::from_iter(queues(&self.parts).cloned());
         for notices in &self.death_notices {

@@ -1,4 +1,7 @@
-//! The output and the progress that a handler reports.
+//! Buffering the output and progress that handlers report.
+//!
+//! Reporting never waits for the database. An output is held until the ack. For progress, we keep
+//! the latest value per claim, and a background task saves all of them in one commit.
 
 use std::collections::HashMap;
 use std::panic::RefUnwindSafe;
@@ -17,38 +20,39 @@ use crate::payload;
 use crate::store::Store;
 use crate::worker::caught;
 
-/// Time in which the progress of a worker's attempts gathers for one commit.
+/// How long progress updates accumulate before they are saved together.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time limits for saving the last progress before the end of a claim, and before the release of all.
+/// Timeout for saving an attempt's final progress before its outcome is written.
 const LAST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for saving the remaining progress on shutdown, before the jobs are released.
 const REST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Size from which an encoded progress is refused.
+/// An encoded progress value must be smaller than this.
 const PROGRESS_LIMIT: usize = 16 << 10;
 
 /// The reports of one attempt.
 #[derive(Debug)]
 pub(crate) struct Reports {
     pub(crate) reporter: Arc<Reporter>,
-    /// Queue in the database.
+    /// The queue's name as stored in the database.
     pub(crate) queue: Arc<str>,
     pub(crate) output: Mutex<Option<Vec<u8>>>,
     pub(crate) has_progress: AtomicBool,
 }
 
-/// The part that the attempts of a worker share.
+/// The progress buffer that all of a worker's attempts share.
 #[derive(Debug)]
 pub(crate) struct Reporter {
     has_policies: bool,
     output_limit: usize,
     unsaved: Mutex<HashMap<Claim, Vec<u8>>>,
     changed: Notify,
-    /// Locked for writing while the values of all attempts are on their way.
+    /// Write-locked during a bulk save, so that `save_last` waits for any value already in flight.
     saving: RwLock<()>,
 }
 
-// An `Attempt` is unwind safe. Tokio's lock is not, but this one guards no data.
+// Keeps `Attempt` unwind safe. Tokio's `RwLock` isn't, but this one guards no data.
 impl RefUnwindSafe for Reporter {}
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -100,7 +104,8 @@ impl Reports {
         locked(&self.reporter.unsaved).get(&claim).cloned()
     }
 
-    /// Saves the last progress of an attempt that has ended. After the end of its claim it would be refused.
+    /// Saves a finished attempt's final progress. Call this before writing the outcome, because the
+    /// engine only accepts progress while the claim is valid.
     pub(crate) async fn save_last<E: Engine>(&self, job: &Job, store: &Store<E>) {
         if !self.has_progress.load(Ordering::Acquire) {
             return;
@@ -147,7 +152,7 @@ impl Reporter {
         }
     }
 
-    /// Saves progress on the background runtime until the result is dropped.
+    /// Saves progress on the background runtime until the returned guard is dropped.
     pub(crate) fn start<E: Engine>(
         self: &Arc<Self>,
         store: &Store<E>,
@@ -173,7 +178,7 @@ impl Reporter {
         }
     }
 
-    /// Saves the progress of the attempts that a stop has dropped.
+    /// Saves the progress of attempts that were dropped during shutdown.
     pub(crate) async fn save_rest<E: Engine>(&self, store: &Store<E>) {
         timeout(REST_TIMEOUT, self.save_unsaved(store)).await.ok();
     }
@@ -184,7 +189,9 @@ impl Reporter {
         self.save(unsaved, store).await
     }
 
-    /// Saves values, and returns `false` if one was put off. Those that can be saved later are unsaved again.
+    /// Saves progress values, and returns `false` if the engine skipped a locked row. Skipped
+    /// values, and all values after a transient error, are buffered again unless a newer one
+    /// exists.
     async fn save<E: Engine>(
         &self,
         values: Vec<(Claim, Vec<u8>)>,

@@ -1,8 +1,8 @@
-//! The rule of a worker's loops for calls that fail.
+//! How the worker's loops handle failed engine calls.
 //!
-//! A panic of the engine is a failure like any other. A loop fails only if the store is closed or its database is
-//! gone, and never after the stop of its worker. Otherwise it warns, ever more rarely, and tries again after a pause. A
-//! success resets the pauses.
+//! A loop returns an error only if the store is closed or the database is gone, and never once
+//! shutdown has begun. It retries all other errors, including engine panics, with backoff and
+//! increasingly rare warnings. A success resets the backoff.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use crate::error::{Error, Result};
 use crate::user_code;
 
 impl<E: Engine> Shared<E> {
-    /// Returns `true` for an error after which the worker cannot go on.
+    /// Returns whether an error is fatal to the worker.
     pub(crate) fn is_final(&self, error: &Error) -> bool {
         matches!(error, Error::Closed) || self.store.is_closed()
     }
 
-    /// Returns the value of a call, or its error if the worker cannot go on. After any other error it returns `None`,
-    /// when the pause is over or the worker stops.
+    /// Passes on a success or a fatal error. For other errors, sleeps until the backoff ends or
+    /// shutdown begins, and returns `None` so that the caller can retry.
     pub(crate) async fn or_pause<T>(
         &self,
         result: Result<T>,
@@ -41,7 +41,7 @@ impl<E: Engine> Shared<E> {
         Ok(result.ok())
     }
 
-    /// Makes a call for each item at about this interval. A stop of the worker drops the call.
+    /// Runs `call` for each item at roughly this interval. Shutdown drops a call in progress.
     pub(crate) async fn every<'i, I, T, F: Future<Output = Result<T>>>(
         &self,
         interval: Duration,
@@ -49,7 +49,7 @@ impl<E: Engine> Shared<E> {
         call: impl Fn(&'i I) -> F,
         warn: impl Fn(&I, &str),
     ) -> Result<()> {
-        // The interval is pause enough.
+        // The interval already spaces out retries, so this only throttles warnings.
         let mut pauses = Backoff::new(Duration::ZERO, Duration::ZERO);
         while !self.stops_within(about(interval)).await {
             let mut have_worked = true;
@@ -72,7 +72,7 @@ impl<E: Engine> Shared<E> {
     }
 }
 
-/// Converts a panic of the engine to a transient error, so that the worker goes on.
+/// Converts an engine panic into a transient error, so that the worker keeps running.
 pub(crate) async fn caught<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
     let caught = AssertUnwindSafe(call).catch_unwind().await;
     caught.unwrap_or_else(|panic| {
@@ -81,7 +81,7 @@ pub(crate) async fn caught<T>(call: impl Future<Output = Result<T>>) -> Result<T
     })
 }
 
-/// Varies an interval by up to a quarter, which spreads the work of many processes.
+/// Adds up to 25% of jitter in either direction, so that processes don't all act at once.
 pub(crate) fn about(interval: Duration) -> Duration {
     interval
         .min(LONGEST_WAIT)

@@ -1,4 +1,4 @@
-//! The run of a worker: its parts, and their end.
+//! Spawning and supervising a worker's tasks.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::engine::Engine;
 use crate::error::{Error, Result};
 use crate::stop::StopToken;
 
-/// A part of a worker's work.
+/// One of a worker's loops. Each runs on its own task.
 pub(crate) enum Part<E: Engine> {
     Queue(QueuePart<E>),
     Consumer(ConsumerPart<E>),
@@ -41,7 +41,8 @@ impl<E: Engine> Part<E> {
         Some((stream.name().to_owned(), consumer.to_owned()))
     }
 
-    /// Returns the part among `parts` that must store its order before this one claims.
+    /// If this is a `by_key` queue, returns its forwarder. The queue must not claim jobs until the
+    /// forwarder has stored the ordering policy.
     fn ordered_by(&self, parts: &[Self]) -> Option<ForwardPart<E>> {
         parts.iter().find_map(|part| match (self, part) {
             (Self::Queue(jobs), Self::Forward(forward))
@@ -71,8 +72,8 @@ impl<E: Engine> Part<E> {
     }
 }
 
-/// Runs all parts on tasks of their own, so that they do not depend on the polls of the caller. If the
-/// caller drops the call, the parts stop without a grace.
+/// Runs the parts on spawned tasks, so that they continue even if the caller stops polling.
+/// Dropping the future shuts them down without a grace period.
 pub(crate) async fn run<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Result<Summary> {
     let runtime = Handle::try_current()
         .map_err(|error| Error::database("a worker needs a Tokio runtime", error))?;
@@ -89,7 +90,7 @@ pub(crate) async fn run<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) 
 }
 
 async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Result<Summary> {
-    // Before any job can die here.
+    // Enable dead job notices first, so that no job can die in this worker without one.
     tokio::select! {
         biased;
         stored = shared.await_death_notices() => stored?,
@@ -114,7 +115,7 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
                 ))
             });
             if let Err(error) = ended {
-                // The others end as well.
+                // One failed part shuts down the whole worker.
                 shared.stop.cancel();
                 result = result.and(Err(error));
             }
@@ -141,7 +142,6 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
     result.map(|()| shared.counters.summary())
 }
 
-/// Cancels a token when it is dropped.
 struct CancelOnDrop(StopToken);
 
 impl Drop for CancelOnDrop {

@@ -22,27 +22,27 @@ use crate::telemetry;
 /// Time limits of a worker.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
-    /// Time limit of an attempt.
+    /// Default run limit, for sources that don't set their own.
     pub(crate) attempt: Option<Duration>,
-    /// Time that attempts have after a stop, before their tokens are cancelled.
+    /// How long attempts may continue after shutdown begins, before their tokens are cancelled.
     pub(crate) grace: Duration,
-    /// Time that a cancelled attempt has to end, before its future is dropped.
+    /// How long a cancelled attempt has to return before its future is dropped.
     pub(crate) abort: Duration,
 }
 
-/// State that the parts and attempts of one run share.
+/// State shared by all tasks of one `Worker::run` call or drain.
 pub(crate) struct Shared<E: Engine> {
     pub(crate) store: Store<E>,
-    /// Name that the jobs are claimed by.
+    /// The worker name stored on claimed jobs.
     pub(crate) worker: String,
     pub(crate) background: Spawner,
     pub(crate) counters: Counters,
     pub(crate) reporter: Arc<Reporter>,
     /// `None` if the worker records no activity.
     pub(crate) activity: Option<Unrecorded>,
-    /// Cancelled when no more jobs are to be claimed.
+    /// Cancelled when shutdown begins.
     pub(crate) stop: StopToken,
-    /// Cancelled when the caller has dropped the run.
+    /// Cancelled to skip the grace period, when `Worker::run` is dropped or heartbeats have ended.
     pub(crate) dropped: StopToken,
     /// Parent of the tokens of all attempts.
     pub(crate) cancel: StopToken,
@@ -50,23 +50,23 @@ pub(crate) struct Shared<E: Engine> {
     pub(crate) prefetch: Prefetch,
     /// Number of live jobs at which the forwarding of a stream pauses.
     pub(crate) max_backlog: u32,
-    /// The stream and name of each consumer of the worker, for its trims.
+    /// The worker's `(stream, consumer)` pairs, whose unread events trims must keep.
     pub(crate) consumers: Vec<(String, String)>,
     pub(crate) around: Option<Around>,
     pub(crate) prepare_span: Option<PrepareSpan>,
-    /// The queues of the worker, for its sweeps.
+    /// The queues to sweep.
     pub(crate) queues: Vec<Queue<E>>,
-    /// Held during an attempt at an event that may have ended a process.
+    /// Held while rerunning an event that may have crashed a process.
     pub(crate) suspect_event: tokio::sync::Mutex<()>,
-    /// `None` unless the run is a drain.
+    /// Failed attempts, collected only during a drain.
     pub(crate) failures: Option<std::sync::Mutex<Vec<super::FailedAttempt>>>,
-    /// Consumers wait for the time in an `Outcome`. In the deprecated drains they do not.
+    /// Whether consumers honour the delay in an `Outcome`. False only in the deprecated drains.
     pub(crate) keeps_pauses: bool,
-    /// The queues whose deaths it handles.
+    /// The queues whose dead job notices this worker handles.
     pub(crate) death_notices: Vec<crate::engine::DeathNotices>,
 }
 
-/// A function of the application that sees the span of an attempt before it is entered.
+/// The callback passed to `Worker::prepare_span`.
 pub(crate) type PrepareSpan = Arc<dyn Fn(&Span, &Headers, i64) + Send + Sync>;
 
 /// The application's wrapper around each attempt.
@@ -102,12 +102,12 @@ impl<E: Engine> Shared<E> {
         span
     }
 
-    /// Waits for this time. Returns `true` at once when the worker stops.
+    /// Sleeps for `time`, but returns `true` as soon as shutdown begins.
     pub(crate) async fn stops_within(&self, time: Duration) -> bool {
         timeout(time, self.stop.cancelled()).await.is_ok()
     }
 
-    /// Waits for the stop and the time that running attempts have after it.
+    /// Waits until shutdown has begun and the grace period is over.
     pub(crate) async fn grace_is_over(&self) {
         self.stop.cancelled().await;
         timeout(self.limits.grace, self.dropped.cancelled())

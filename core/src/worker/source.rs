@@ -1,4 +1,4 @@
-//! Sources of work, and the two ways to give one a handler.
+//! The [`Source`] trait, and handler registration.
 
 pub(crate) mod deaths;
 pub(crate) mod events;
@@ -11,7 +11,9 @@ use super::{Failure, Worker};
 use crate::engine::Engine;
 use crate::tx::Tx;
 
-/// Jobs or events with the settings of their handler, for a worker with the state `S`.
+/// A supply of jobs or events for a handler, with settings such as concurrency.
+///
+/// `S` is the worker's state type. The source determines the handler's signature:
 ///
 /// | source | context | input | the handler returns `Ok` of |
 /// |---|---|---|---|
@@ -28,11 +30,11 @@ use crate::tx::Tx;
     note = "a handle gets these methods by `.typed::<T>()`"
 )]
 pub trait Source<E: Engine, S>: Sized {
-    /// The handler's argument that has the state, and tells about the job or event.
+    /// The handler's context argument, which holds the state and the job's or event's metadata.
     type Context: Send + 'static;
-    /// The handler's argument with the decoded payload.
+    /// The handler's payload argument, already decoded.
     type Input: Send + 'static;
-    /// The type to which the handler's result converts.
+    /// The type that the handler's `Ok` value must convert into.
     type Answer: Send + 'static;
 
     #[doc(hidden)]
@@ -46,10 +48,11 @@ pub trait Source<E: Engine, S>: Sized {
 impl<E: Engine, S> Worker<E, S> {
     /// Runs a handler **at least once** for each job or event of a [`Source`].
     ///
-    /// It runs again if its process dies or loses its lease before the end is stored. So make it idempotent, or use
-    /// [`Worker::handle_tx`]. An error or a panic is retried after a back-off.
+    /// The handler runs again if the process crashes or loses its lease before the outcome is
+    /// stored, so make it idempotent or use [`Worker::handle_tx`]. Errors and panics are retried
+    /// with backoff.
     ///
-    /// Each call gets a clone of the handler, with clones of all that it has captured.
+    /// The handler is cloned for each call, along with everything it captures.
     ///
     /// ```
     /// # use alkstore::worker::Outcome;
@@ -79,16 +82,18 @@ impl<E: Engine, S> Worker<E, S> {
         self
     }
 
-    /// Runs a handler in a transaction, whose effects happen **exactly once** for each job or event of a [`Source`].
+    /// Runs a handler in a transaction, so that its writes happen **exactly once** for each job or
+    /// event of a [`Source`].
     ///
-    /// They commit together with the ack or the consumer's offset, and only if no other worker has taken over. Every result
-    /// but `Done` rolls back, also [`Outcome::Fail`](super::Outcome::Fail) and [`Outcome::Snooze`](super::Outcome::Snooze).
-    /// On SQLite a transaction holds the only writer: do slow work, such as requests to other services, in
-    /// [`Worker::handle`].
+    /// The writes commit together with the job's ack or the consumer's offset, and only if no other
+    /// worker has taken over. Any result other than `Done` rolls them back, including
+    /// [`Outcome::Fail`](super::Outcome::Fail) and [`Outcome::Snooze`](super::Outcome::Snooze). On
+    /// SQLite the transaction blocks all other writers, so use [`Worker::handle`] for slow work
+    /// such as calling other services.
     ///
-    /// No transaction is open while the worker waits for work. The handlers of a store's workers use up to four fifths of its
-    /// connections, and take turns beyond that. A job keeps its claim while it waits, and the wait does not count against its
-    /// `run_limit`.
+    /// An idle worker has no transaction open. Across all of a store's workers, handlers use at
+    /// most four fifths of the store's connections, and any further handlers wait. A waiting job
+    /// keeps its lease, and the wait doesn't count towards its `run_limit`.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, StopToken, Store, TypedQueue};

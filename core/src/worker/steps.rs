@@ -1,8 +1,19 @@
-//! Runs: steps that are remembered, sleeps, signals and joins.
+//! Durable workflows (*runs* in the code): steps, sleeps, signals and joins.
 //!
-//! A run is a job whose handler starts from the top at each claim. Its first step loads the run's [`memory`]. A step that has ended
-//! returns its value from there. Any other runs, and the [`runner`] stores it while the claim holds. A wait that is not over
-//! *halts* the attempt: the call stays pending, and the worker drops the handler and suspends the job.
+//! A workflow must survive crashes and wait for days without occupying a slot. It is an ordinary
+//! job whose handler is replayed from the top on every claim. The first step loads the stored steps
+//! into [`memory`]. Completed steps return their stored values, while new steps execute and are
+//! saved by the [`runner`].
+//!
+//! When the workflow has to wait, or a save fails, the step *halts* the attempt: its future stays
+//! pending and the worker drops the handler. Returning an error would let the handler swallow a
+//! suspension, or mistake an outage for a business failure. See `docs/decisions/workflows.md`.
+//!
+//! # Invariants
+//!
+//! - A step is saved only while the claim is valid.
+//! - Steps run one at a time, and a failed step can't be skipped.
+//! - Once the attempt has halted, no step starts and the handler's result is ignored.
 
 mod memory;
 mod runner;
@@ -52,7 +63,7 @@ pub(crate) async fn execute<E: Engine, F>(
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Steps(Option<Weak<dyn Runner>>);
 
-// An `Attempt` is unwind safe. A panic ends the attempt, and its memory with it.
+// Keeps `Attempt` unwind safe. A panic ends the attempt and discards its workflow state.
 impl UnwindSafe for Steps {}
 impl RefUnwindSafe for Steps {}
 
@@ -73,7 +84,8 @@ impl Steps {
         Err(failure(name, &reason))
     }
 
-    /// Stays pending after a halt, without the claim. Only a task that has outlived its handler sees the end of that.
+    /// Awaits a step. If the step halts, stays pending until the attempt is over, without keeping
+    /// the claim alive. Only a task that outlives the handler sees the resulting error.
     pub(crate) async fn unless_halted<T>(
         &self,
         step: impl Future<Output = Result<T, Stop>>,

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Number of attempts of a worker by their end.
+/// A worker's attempt counts, by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Summary {
@@ -10,21 +10,21 @@ pub struct Summary {
     pub done: u64,
     /// Attempts that snoozed their job or event.
     pub snoozed: u64,
-    /// Attempts that failed, and whose job or event is tried again.
+    /// Attempts that failed and will be retried.
     pub retried: u64,
-    /// Attempts whose failure made their job a dead letter, and events that were skipped. A job that dies without an
-    /// attempt of this worker, by its expiry or a lapse, is logged and not counted.
+    /// Jobs that died from a failed attempt, and events that were skipped. Jobs that die without an
+    /// attempt by this worker, because the job or its lease expired, are logged but not counted.
     pub dead: u64,
-    /// Jobs that were released because the worker stopped, or because the database failed before the
-    /// handler ran.
+    /// Jobs that were released because the worker stopped, or because the database failed before
+    /// the handler ran.
     pub released: u64,
-    /// Attempts whose claim was lost before their end.
+    /// Attempts that lost their claim before finishing.
     pub lost: u64,
-    /// Consumers that stopped after the last attempt at an event, which stays unprocessed.
+    /// Consumers that stopped because an event ran out of attempts. The event remains unprocessed.
     pub stopped: u64,
 }
 
-/// End of an attempt.
+/// How an attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
     Done,

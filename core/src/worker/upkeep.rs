@@ -10,7 +10,7 @@ use crate::engine::{Backoff, Engine};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 
-/// Runs the schedules, and stands by again after the leadership was lost.
+/// Runs the scheduler, restarting it as a standby whenever it loses leadership.
 pub(crate) async fn run_schedules<E: Engine>(shared: &Shared<E>) -> Result<()> {
     let mut pauses = Backoff::new(Duration::from_secs(1), Duration::from_secs(1));
     let warn = |error: &str| tracing::warn!(%error, "the scheduler ended and starts again");

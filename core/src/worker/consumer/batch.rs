@@ -1,7 +1,7 @@
-//! Batches: events that share a transaction.
+//! Processing several events in one commit.
 //!
-//! The handler gets the events themselves, not copies. After a failure the consumer reads them again
-//! and processes them one by one, so only single events have attempts.
+//! Events are moved into the handler rather than cloned. If a batch fails, the consumer reads its
+//! events again and processes them one by one. Only those individual calls count as attempts.
 
 use std::collections::VecDeque;
 
@@ -16,14 +16,14 @@ use crate::worker::failure::catch_panic;
 use crate::worker::summary::End;
 use crate::{payload, telemetry};
 
-/// Size of a batch in bytes: it ends with the event that reaches this size.
+/// Soft limit on a batch's size. The event that reaches the limit is still included.
 const MAX_BYTES: usize = 4 << 20;
 
-/// Events that were read and are in no step yet.
+/// Events that have been read but not yet assigned to a step.
 pub(super) type Pending = VecDeque<StreamEvent>;
 
 impl<E: Engine> Instance<'_, E> {
-    /// Adds the events that are already there to a step: the pending ones, then those of the receiver.
+    /// Extends a step from `pending` and then from the receiver, without waiting for new events.
     pub(super) async fn fill(
         &self,
         step: &mut Step,
@@ -40,7 +40,7 @@ impl<E: Engine> Instance<'_, E> {
                 (next, _) => next,
             };
             let Some(event) = next else { break };
-            // The next step reports the events that were trimmed.
+            // A gap means that events were trimmed. End the batch, so that `step_to` logs the gap.
             if event.offset != step.last() + 1 {
                 pending.push_front(event);
                 break;
@@ -51,8 +51,9 @@ impl<E: Engine> Instance<'_, E> {
         Ok(())
     }
 
-    /// Splits the first batch of a consumer that limits attempts. If one of its events has ended the
-    /// process, that event is then the first after the next start, and its attempts are stored.
+    /// Splits the first batch after startup into single events, if the consumer limits attempts.
+    /// The batch may have crashed the previous process. If it crashes this one too, the culprit
+    /// will come first after the restart, so its attempts will be persisted.
     pub(super) fn split_if_suspect(&mut self, step: &mut Step, pending: &mut Pending) {
         if step.is_batch() && self.stores_attempt && self.part.rules.max_attempts.is_some() {
             self.single_up_to = step.last();

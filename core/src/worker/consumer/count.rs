@@ -1,12 +1,15 @@
-//! Stored attempts, which limit an event that ends the process.
+//! Persisted attempt counts, which stop an event from crashing the process forever.
 //!
-//! An attempt is stored in a commit before its transaction, if it is the first since the start or
-//! follows a failure. Other events cost no statement: one that ends the process is the first after
-//! the restart.
+//! A crash loses an in-memory count and rolls back the handler's transaction, so an attempt must be
+//! committed before it starts. To avoid an extra commit per event, we only do that for the first
+//! event after startup and after a failure. That is enough, because an event that crashes the
+//! process comes first after the restart.
 //!
-//! The count is read under the lock of the offset, so no handler is running then. But another
-//! instance may be about to begin an attempt that it has stored, or to take one back. So a count
-//! that this instance has not written is trusted only if it is the same after a pause.
+//! The count is read with the offset locked, so no transactional handler is running at that moment.
+//! However, another instance may have stored an attempt that it is about to start or refund. We
+//! therefore trust another instance's count only if it is unchanged after a pause.
+//!
+//! See "Stream consumers" in `docs/decisions/workers.md`.
 
 use std::time::Duration;
 
@@ -15,20 +18,20 @@ use crate::engine::Engine;
 use crate::error::Result;
 use crate::tx::Tx;
 
-/// Minimum number of stored attempts for giving up without a failure. A process may be killed during
-/// a healthy event.
+/// Minimum number of attempts before we give up on an event because of a crash. The process may
+/// have been killed for an unrelated reason.
 const MIN_UNFINISHED: i64 = 3;
-/// Pause for each stored attempt before the count of another instance is trusted, and its maximum.
+/// How long to wait before trusting another instance's count: per stored attempt, and at most.
 const SETTLE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
 
 /// The attempts at one event.
 #[derive(Debug, Default)]
 pub(super) struct Count {
-    /// Attempts that have failed or ended their process.
+    /// Number of attempts that failed or crashed.
     pub(super) ended: i64,
-    /// The stored number, as this instance has last read or written it.
+    /// The stored count that this instance last read or wrote.
     seen: i64,
-    /// `seen` includes an attempt of this instance that has not ended.
+    /// Whether `seen` includes an unfinished attempt by this instance.
     is_open: bool,
 }
 
@@ -39,7 +42,7 @@ impl Count {
         self.is_open = false;
     }
 
-    /// Returns the stored number without the open attempt of this instance.
+    /// Returns the stored count, excluding this instance's unfinished attempt.
     fn without_open(&self, stored: i64) -> i64 {
         stored - i64::from(self.is_open && stored >= self.seen)
     }
@@ -49,7 +52,7 @@ impl Count {
 pub(super) enum Counted {
     /// The attempt may begin.
     Begin,
-    /// Another instance has stored attempts. The caller asks again after this pause.
+    /// The count was written by another instance. Check it again after this delay.
     Wait(Duration),
     /// No attempt is left.
     Exhausted,
@@ -58,7 +61,7 @@ pub(super) enum Counted {
 }
 
 impl<E: Engine> Instance<'_, E> {
-    /// Stores the next attempt, if the consumer has a limit and the attempt needs it.
+    /// Persists the next attempt, if the consumer limits attempts and `stores_attempt` is set.
     pub(super) async fn store_attempt(&mut self) -> Result<Counted> {
         let Some(max) = self.part.rules.max_attempts.filter(|_| self.stores_attempt) else {
             return Ok(Counted::Begin);
@@ -80,7 +83,8 @@ impl<E: Engine> Instance<'_, E> {
             }
             Some(stored) => {
                 let ended = self.count.ended.max(stored);
-                // Noted first: a commit that fails or is dropped may have happened.
+                // Record this before committing. A commit that fails or is dropped may still take
+                // effect, and `take_back` must then refund the attempt.
                 self.count = Count {
                     ended,
                     seen: ended + 1,
@@ -93,7 +97,7 @@ impl<E: Engine> Instance<'_, E> {
         tx.rollback().await.map(|()| counted)
     }
 
-    /// Takes back a stored attempt that has neither failed nor committed.
+    /// Refunds a stored attempt that neither failed nor succeeded, as after a snooze or shutdown.
     pub(super) async fn take_back(&mut self) -> Result<()> {
         if self.count.is_open
             && let Some((tx, Some(stored))) = self.lock_count().await?

@@ -1,4 +1,6 @@
-//! A consumer in a drain: it stores no attempts, and pauses only if its handler asks for that.
+//! Running a consumer in a test drain.
+//!
+//! Attempts aren't persisted, and retries are immediate unless the handler requests a delay.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -16,9 +18,9 @@ use crate::worker::drain::Turn;
 /// Number of events that a drain reads at a time.
 const PAGE: i64 = 100;
 
-/// The state of a consumer that waits for the time which its handler has asked for. It outlasts a drain.
+/// A consumer's state during a delay that its handler requested. Kept between drains.
 pub(crate) struct PutOff {
-    /// The time of the store at the handler's answer, and the time to pass.
+    /// When the delay began, by the store's clock.
     since: SystemTime,
     time: Duration,
     offset: i64,
@@ -27,7 +29,7 @@ pub(crate) struct PutOff {
 }
 
 impl<E: Engine> ConsumerPart<E> {
-    /// Processes a page of events, with one attempt at each if there is no limit.
+    /// Processes a page of events. Without an attempt limit, each event is tried once.
     pub(crate) async fn try_page(&self, shared: &Arc<Shared<E>>) -> Result<Turn> {
         let mut instance = Instance::new(self, shared);
         let start = self.stream.get_offset(&self.consumer).await?;
@@ -53,7 +55,8 @@ impl<E: Engine> ConsumerPart<E> {
             if step.is_batch() {
                 let (after, last) = (step.after, step.last());
                 if !instance.handle_batch(step, &mut pending).await? {
-                    // If the offset has moved, the first single event finds that out.
+                    // If the batch stopped because the offset moved, the first individual event
+                    // will detect that.
                     instance.single_up_to = last;
                     if instance.pauses() {
                         return instance.put_off().await;
@@ -74,7 +77,7 @@ impl<E: Engine> ConsumerPart<E> {
 }
 
 impl<E: Engine> Instance<'_, E> {
-    /// Returns `None` if the handler has put the event off.
+    /// Processes a step, retrying without backoff. Returns `None` if the handler requests a delay.
     async fn handle_at_once(&mut self, step: &Step) -> Result<Option<Handled>> {
         for _ in 0..self.part.rules.max_attempts.unwrap_or(1) {
             let handled = self.attempt(step).await?;

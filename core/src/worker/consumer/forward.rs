@@ -1,7 +1,14 @@
-//! The loop that makes a job of each event of a stream.
+//! Forwarding a stream's events to a queue, for `by_key` consumers.
 //!
-//! Every process runs it. A batch of jobs commits with the consumer's offset, which is moved first, so
-//! batches neither repeat nor overlap.
+//! A single offset can't track events that finish out of order. To process different keys
+//! concurrently, we turn each event into a job whose group is the event's key. The queue's policy
+//! then runs one job per group at a time (see `docs/decisions/groups.md`).
+//!
+//! # Invariants
+//!
+//! - Each event is forwarded once, in order, although every process runs this loop. A transaction
+//!   first advances the consumer's offset, which locks it, and then inserts the jobs.
+//! - The ordering policy is stored before this worker forwards or claims any of the queue's jobs.
 
 mod backlog;
 mod group;
@@ -24,9 +31,9 @@ use backlog::Backlog;
 pub(crate) const DEFAULT_BACKLOG: u32 = 10_000;
 /// Maximum number of events in a batch.
 const BATCH: i64 = 500;
-/// Size of a batch in bytes: it ends with the event that reaches this size.
+/// Soft limit on a batch's size. The event that reaches the limit is still included.
 const BATCH_BYTES: i64 = 4 << 20;
-/// First and longest pause after a failure.
+/// Initial and maximum backoff after a failure.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 /// A stream and the queue that gets its events.
@@ -47,14 +54,14 @@ impl<E: Engine> Clone for ForwardPart<E> {
     }
 }
 
-/// Result of a step.
+/// Result of trying to forward one batch.
 #[derive(PartialEq)]
 enum Forwarded {
-    /// The offset has moved, here or in another process.
+    /// The offset was moved, by this process or another.
     Batch,
-    /// No event is left.
+    /// The consumer has caught up with the stream.
     All,
-    /// The backlog has no room. The caller tries again after this pause.
+    /// The backlog is full. Try again after this delay.
     Paused(Duration),
 }
 
@@ -80,7 +87,7 @@ impl<E: Engine> ForwardPart<E> {
         }
     }
 
-    /// Waits until the order is stored. Returns `false` if the worker stops first.
+    /// Stores the ordering policy, retrying on errors. Returns `false` if shutdown begins first.
     pub(crate) async fn is_prepared(&self, shared: &Shared<E>) -> Result<bool> {
         let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
         loop {
@@ -89,7 +96,7 @@ impl<E: Engine> ForwardPart<E> {
                 () = shared.stop.cancelled() => return Ok(false),
                 result = caught(self.prepare()) => result,
             };
-            // The loop of `run` has the same failures, and logs them.
+            // Don't log here: `run` also calls `prepare`, and logs the same errors.
             if shared
                 .or_pause(result, &mut pauses, |_| {})
                 .await?
@@ -100,7 +107,7 @@ impl<E: Engine> ForwardPart<E> {
         }
     }
 
-    /// Forwards a batch. Returns `false` without events or room.
+    /// Forwards one batch. Returns `false` if there are no new events or the backlog is full.
     pub(crate) async fn drain(&self, shared: &Shared<E>) -> Result<bool> {
         self.prepare().await?;
         let mut backlog = Backlog::of_drain(self.max_backlog.unwrap_or(shared.max_backlog).into());
@@ -128,10 +135,11 @@ impl<E: Engine> ForwardPart<E> {
         Ok(())
     }
 
-    /// Stores the rules that keep the order, and lists the consumer, so that trims consider it.
+    /// Stores the ordering policy, and registers the consumer so that trims keep its unread events.
     async fn prepare(&self) -> Result<()> {
         let (engine, stream) = (self.stream.live()?, self.stream.name());
-        // The engine orders the queue that has the consumer's name, which an outbox shares with another queue.
+        // The engine applies ordering to the queue named after the consumer. An outbox is stored
+        // under a different name, so for an outbox that would be the wrong queue.
         if self.consumer() == &**self.queue.shared_name()
             && engine
                 .register_consumer_by_key(stream, self.consumer())
@@ -162,7 +170,7 @@ impl<E: Engine> ForwardPart<E> {
             return Ok(Forwarded::All);
         };
         if after == 0 {
-            // The consumer may have been deleted, and its order with it.
+            // Offset 0 may mean that the consumer was deleted, which also removes the ordering.
             self.prepare().await?;
         }
         if self.commit(shared, after, events).await? && missed > 0 {
@@ -171,7 +179,7 @@ impl<E: Engine> ForwardPart<E> {
         Ok(Forwarded::Batch)
     }
 
-    /// Enqueues the jobs of events. Returns `false` if the saved offset is no longer `after`.
+    /// Enqueues a job for each event. Returns `false` if the saved offset is no longer `after`.
     async fn commit(
         &self,
         shared: &Shared<E>,
@@ -202,7 +210,7 @@ impl<E: Engine> ForwardPart<E> {
     }
 }
 
-/// Moves the key and the headers of an event into the group and the headers of its job.
+/// Returns the group and encoded headers for an event's job, taking the event's key and headers.
 fn group_and_headers(event: &mut StreamEvent) -> (String, String) {
     let group = group::of_key(event.key.as_deref());
     let headers = take(&mut event.headers).encode_with_origin(event.offset, event.key.take());

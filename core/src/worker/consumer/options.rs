@@ -1,4 +1,4 @@
-//! The settings of a consumer, and the payload of an event that it skips.
+//! Consumer settings, and the job payload for skipped events.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::engine::{JobSettings, StreamEvent};
 pub(crate) struct Rules {
     /// Maximum number of attempts at an event.
     pub(crate) max_attempts: Option<u32>,
-    /// The queue that gets a [`SkippedEvent`] after the last attempt. Without it the consumer stops.
+    /// The queue that gets a [`SkippedEvent`] after the last attempt. Without it the consumer
+    /// stops.
     pub(crate) skip_to: Option<(String, JobSettings)>,
     /// Maximum number of events in a commit; `None` is one.
     pub(crate) batch: Option<usize>,
@@ -22,15 +23,16 @@ pub(crate) struct Rules {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SkippedEvent {
-    /// The stream.
+    /// Name of the stream.
     pub stream: String,
-    /// The consumer.
+    /// Name of the consumer.
     pub consumer: String,
     /// Offset of the event.
     pub offset: i64,
     /// Error of the last attempt.
     pub error: String,
-    /// A copy of the event, which a trim may have deleted from the stream. `None` in the jobs of earlier releases.
+    /// A copy of the event, since the original may have been trimmed. `None` in jobs enqueued by
+    /// 0.1.2 or earlier.
     #[serde(default)]
     pub event: Option<StreamEvent>,
 }

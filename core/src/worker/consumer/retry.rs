@@ -1,4 +1,4 @@
-//! The attempts at a step: retries, and the skip or stop after the last one.
+//! Retrying a failed event, and skipping it or stopping once it runs out of attempts.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::worker::failure::catch_panic;
 use crate::worker::summary::End;
 use crate::{payload, telemetry};
 
-/// Error of an event whose stored attempts are used up.
+/// The error reported for an event whose last attempt crashed.
 const UNFINISHED: &str = "max attempts exceeded: the process ended during the last attempt";
-/// Longest wait for the attempt at a suspect event of another consumer, whose handler may hang.
+/// Bounds the wait for the `suspect_event` lock, because the handler that holds it may hang.
 const SUSPECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// End of a step for this instance of the consumer.
+/// Final result of a step, after any retries.
 pub(super) enum Handled {
     /// The event was processed or skipped.
     Done,
@@ -53,8 +53,8 @@ impl<E: Engine> Instance<'_, E> {
             if shared.stops_within(pause).await {
                 return Ok(Handled::Stopped);
             }
-            // The events that were running when a process ended run one at a time, so that only the
-            // cause uses up its attempts.
+            // This event may have been running during a crash. The worker's consumers rerun such
+            // events one at a time, so that only the culprit uses up its attempts.
             if is_suspect {
                 alone = tokio::select! {
                     biased;
@@ -65,7 +65,7 @@ impl<E: Engine> Instance<'_, E> {
         }
     }
 
-    /// Makes an attempt. Returns `None` if the step is to be tried again.
+    /// Makes one attempt. Returns `None` if the step should be retried.
     pub(super) async fn attempt(&mut self, step: &Step) -> Result<Option<Handled>> {
         let (part, shared, begun) = (self.part, self.shared, Instant::now());
         let (offset, attempt) = (step.event.offset, self.count.ended + 1);
@@ -109,7 +109,7 @@ impl<E: Engine> Instance<'_, E> {
         self.take_back().await.map(|()| None)
     }
 
-    /// Returns the time that the handler has asked for, or else the back-off.
+    /// Returns the delay that the handler requested, or else the next backoff.
     fn next_pause(&mut self) -> Duration {
         match std::mem::take(&mut self.put_off) {
             Duration::ZERO => self.pauses.pause(),
@@ -131,15 +131,15 @@ impl<E: Engine> Instance<'_, E> {
         }
     }
 
-    /// Skips an event into its queue, or stops. If the database fails, the next call of
-    /// [`Instance::handle`] repeats this without a further attempt.
+    /// Skips the event or stops the consumer, as configured. After a database error, the next call
+    /// to [`Instance::handle`] resumes here without running the handler again.
     async fn give_up(&mut self, step: &Step, error: String, begun: Instant) -> Result<Handled> {
         self.final_error = Some(error.clone());
         let skip_to = self.part.rules.skip_to.as_ref();
         let queue = skip_to.map(|(queue, _)| &**queue);
         let is_next = match skip_to {
             Some((queue, settings)) => self.skip(step, queue, *settings, &error).await?,
-            // The next start tries again, perhaps with a corrected handler.
+            // Give the event fresh attempts after a restart, when the handler may have been fixed.
             None => self.reset_count().await?,
         };
         self.final_error = None;
@@ -173,7 +173,8 @@ impl<E: Engine> Instance<'_, E> {
         Ok(Handled::Done)
     }
 
-    /// Saves the offset of an event and enqueues its job. Returns `false` if the offset has changed.
+    /// Advances past the event and enqueues a [`SkippedEvent`] in one transaction. Returns `false`
+    /// if the offset was changed elsewhere.
     async fn skip(
         &self,
         step: &Step,
@@ -193,7 +194,7 @@ impl<E: Engine> Instance<'_, E> {
         else {
             return Ok(false);
         };
-        // The limit is for the payloads of the application: a consumer must be able to skip.
+        // Lift the payload limit, or a large event could never be skipped.
         tx.store = tx.store.clone().with_payload_limit(usize::MAX);
         tx.insert(queue, settings, &EnqueueOpts::default(), &skipped)
             .await?;

@@ -1,4 +1,4 @@
-//! The commit of a step: the consumer's offset, with the effects of a handler that runs in its transaction.
+//! Calling a consumer's handler and committing the new offset.
 
 use std::iter::once;
 use std::sync::Arc;
@@ -18,21 +18,21 @@ use crate::tx::Tx;
 use crate::worker::handler::Handler;
 use crate::worker::{Failure, Outcome, Received, ReceivedBatch, Shared};
 
-/// Time after which a transaction takes no further event.
+/// After this long, a `per_commit` batch commits instead of starting another event.
 const MAX_TIME: Duration = Duration::from_millis(200);
 
-/// The work of one transaction of a consumer.
+/// The events that a consumer processes in one commit.
 #[derive(Clone)]
 pub(crate) struct Step {
-    /// The saved offset that the step follows.
+    /// The saved offset that this step expects to find.
     pub(super) after: i64,
     pub(super) event: StreamEvent,
-    /// The further events of a batch, with consecutive offsets.
+    /// The remaining events of a batch. Their offsets are consecutive.
     pub(super) rest: Vec<StreamEvent>,
 }
 
 impl Step {
-    /// Returns the saved offset after the step.
+    /// Returns the offset of the step's last event.
     pub(super) fn last(&self) -> i64 {
         self.rest.last().unwrap_or(&self.event).offset
     }
@@ -42,7 +42,8 @@ impl Step {
     }
 }
 
-/// Begins a transaction that moves a consumer's offset. Returns `None` if that is no longer `from`.
+/// Begins a transaction and advances the consumer's offset in it. Returns `None` if the saved
+/// offset is no longer `from`.
 pub(super) async fn advance<E: Engine>(
     shared: &Shared<E>,
     (stream, consumer): (&str, &str),
@@ -62,17 +63,17 @@ pub(super) async fn advance<E: Engine>(
     Ok(None)
 }
 
-/// End of a step that is not a failed attempt.
+/// The results of a step that don't count as a failed attempt.
 pub(crate) enum Processed {
     Committed {
-        /// The events of a batch for which no time was left.
+        /// Events left unprocessed because the batch ran out of time or shutdown began.
         left: Vec<StreamEvent>,
     },
     /// Another instance has moved the saved offset, or the consumer was rewound or deleted.
     Moved,
-    /// The handler has postponed the event by at least this time.
+    /// The handler snoozed the event for at least this long.
     Postponed(Duration),
-    /// The database failed, and not because of the handler.
+    /// A database error that the handler can't have caused.
     NotBegun(Error),
 }
 
@@ -87,8 +88,10 @@ pub(crate) type Process<E> = Box<
         + Sync,
 >;
 
-/// Processes a step with a call of the handler for each event. Every failure of a single event counts as
-/// an attempt, also a transient one of its transaction's commit: the handler may cause it each time.
+/// Processes a step, calling the handler once per event.
+///
+/// For a single event, every `Err` counts as an attempt. That includes a transient error from
+/// committing the handler's transaction, because the handler may cause it every time.
 pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
     part: &ConsumerPart<E>,
     shared: &Shared<E>,
@@ -96,9 +99,10 @@ pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
     state: S,
     handler: Arc<Handler<E, Received<S>, T, Outcome>>,
 ) -> Result<Processed, Failure> {
-    // A payload of another type fails only if the event is still the consumer's next one.
+    // Hold back a decoding error until we know that the event is still the consumer's next one.
     let mut payload = payload::decode(&step.event.payload);
-    // A save never moves back, and the time may end after the first event.
+    // Advance past the first event only. The batch may end early, and a later save can't move the
+    // offset back.
     let mut commit = match Commit::begin(part, shared, step.after, step.event.offset).await {
         Ok(commit) => commit,
         Err(processed) => return Ok(processed),
@@ -127,7 +131,7 @@ pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
     }
 }
 
-/// Processes a step as [`process`] does, with one call of the handler for all events.
+/// Like [`process`], but passes all events to the handler in one call.
 pub(crate) async fn process_set<E: Engine, S, T: DeserializeOwned>(
     part: &ConsumerPart<E>,
     shared: &Shared<E>,
@@ -166,7 +170,7 @@ async fn within_limit<E: Engine>(
     }
 }
 
-/// Returns the span of a call of the handler. A single event already runs in that of its attempt.
+/// Returns a span for a handler call in a batch. A single event already has its attempt's span.
 fn span_in_batch<E: Engine>(shared: &Shared<E>, event: &StreamEvent, is_batch: bool) -> Span {
     match is_batch {
         true => shared.process_span(&event.stream, event.offset, 1, &event.headers),
@@ -174,7 +178,8 @@ fn span_in_batch<E: Engine>(shared: &Shared<E>, event: &StreamEvent, is_batch: b
     }
 }
 
-/// The move of a consumer's offset. Its transaction begins before the handler if that runs in it, and otherwise after it.
+/// A pending update of the consumer's offset. The transaction begins before a `handle_tx` handler
+/// runs, or after a `handle` handler returns.
 struct Commit<'p, E: Engine> {
     part: &'p ConsumerPart<E>,
     shared: &'p Shared<E>,
@@ -227,7 +232,7 @@ impl<'p, E: Engine> Commit<'p, E> {
             .ok_or(Processed::Moved)
     }
 
-    /// Commits the offset `last`, or rolls back, by the outcome of the handler.
+    /// Commits `last` as the new offset if the handler succeeded, and otherwise rolls back.
     async fn end(
         mut self,
         outcome: Outcome,

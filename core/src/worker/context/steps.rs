@@ -14,32 +14,40 @@ use crate::worker::Failure;
 use crate::worker::steps::{Found, Runner as _, Steps, Stop, decode, encode, in_step};
 
 impl<S> Attempt<S> {
-    /// Runs `body` **at least once**, and remembers its value: in later attempts the call returns that at once. Give other
-    /// systems the [key](Attempt::step_key), because the process may die before the value is stored.
+    /// Runs `body` **at least once** as a durable workflow step, and stores its result.
     ///
-    /// The job is then a *run*, whose handler starts from the top after each failure, crash and wait. So do in steps all that has
-    /// an effect, or may differ the next time. Steps go by name: a new one runs, and one that is no longer called is ignored. Each
-    /// step that ends gives the job all its attempts again.
+    /// Later attempts get the stored value without running `body`. The process can crash before the
+    /// value is stored, so pass an [idempotency key](Attempt::step_key) to external services.
     ///
-    /// The value is decoded from its JSON, also the first time. That must be below 1 MiB. A run has up to 10,000 steps and waits,
-    /// and begins none once their values have 16 MiB. Only the handlers of [`Worker::handle`](crate::worker::Worker::handle) for single jobs
-    /// have steps.
+    /// A job that uses steps is a workflow (a *run* in the API). Its handler restarts from the top
+    /// after every failure, crash or wait, so put all side effects and non-deterministic code in
+    /// steps. Steps are identified by name: a new name runs, and a stored step that is no longer
+    /// called is ignored. Each completed step resets the job's attempt count.
+    ///
+    /// The value is always decoded from its JSON encoding, even the first time, and that JSON must
+    /// be smaller than 1 MiB. A workflow can have up to 10,000 steps and waits, and can't start
+    /// another once their values total 16 MiB. Steps are only available in
+    /// [`Worker::handle`](crate::worker::Worker::handle) handlers that take one job at a time.
     ///
     /// # Errors
     ///
-    /// The failure of `body`, which is not stored. The step may be called again, and no other begins in this attempt until it has ended:
-    /// after a restart it would run again, and the handler take another way. So return a refusal as a value.
+    /// Returns the error from `body`. You can call a failed step again, but no other step can start
+    /// in this attempt until it succeeds. Failures aren't stored, so the step might succeed on
+    /// replay and send the handler down a different path. Return expected failures, such as a
+    /// declined card, as values.
     ///
-    /// A failure if the name is invalid or has ended in this attempt, another step is running, a limit is reached, or the value is
-    /// not a `T`. Each failure has the step's name.
+    /// Also fails if the name is invalid or was already completed in this attempt, another step is
+    /// running, a limit is reached, or the value doesn't decode as `T`. Every error includes the
+    /// step's name.
     ///
-    /// If the database fails, the claim is lost or the attempt is [cancelled](Attempt::cancel), the call does not return: the worker
-    /// drops the handler, and the job runs again.
+    /// If the database fails, the claim is lost or the attempt is [cancelled](Attempt::cancel), the
+    /// call never returns. The worker drops the handler, and the job runs again.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has stored the value or has not, and counts as failed. If `body` had ended, the name is used for this attempt.
-    /// Put a timeout inside the body.
+    /// If the future is dropped, the step counts as failed, although its value may have been
+    /// stored. If `body` had already finished, the name can't be reused in this attempt. Put
+    /// timeouts inside `body` rather than around the step.
     ///
     /// ```
     /// # use alkstore::worker::{Attempt, Failure};
@@ -49,6 +57,7 @@ impl<S> Attempt<S> {
     ///     Ok(())
     /// }
     /// ```
+    #[doc(alias = "workflow")]
     pub async fn step<T, F>(&self, name: &str, body: F) -> Result<T, Failure>
     where
         T: Serialize + DeserializeOwned,
@@ -71,21 +80,28 @@ impl<S> Attempt<S> {
         self.steps.unless_halted(step).await
     }
 
-    /// Runs `body` in a transaction, whose writes happen **exactly once**: they commit with the step, and only while the claim holds.
-    /// The body itself may run again. Otherwise it is a [step](Attempt::step). The transaction takes turns with those of
-    /// [`Worker::handle_tx`](crate::worker::Worker::handle_tx).
+    /// Runs a workflow step in a transaction, so that its writes happen **exactly once**.
     ///
-    /// An `Attempt` does not name its engine. Where `body` does not tell it, write `|tx: &mut Tx<Sqlite>|`.
+    /// `body` may run more than once, but its writes commit together with the step, and only while
+    /// the claim is valid. The transaction counts towards the same connection limit as
+    /// [`Worker::handle_tx`](crate::worker::Worker::handle_tx). In other respects, this works like
+    /// [`Attempt::step`].
+    ///
+    /// `Attempt` isn't generic over the engine. If `E` can't be inferred from `body`, annotate the
+    /// argument, as in `|tx: &mut Tx<Sqlite>|`.
     ///
     /// # Errors
     ///
-    /// As for [`Attempt::step`], after a rollback. A failure if `E` is not the engine of the worker's store.
+    /// Rolls back and fails in the same cases as [`Attempt::step`]. Also fails if `E` isn't the
+    /// engine of the worker's store.
     ///
-    /// If the commit fails, its outcome may be unknown. The call then does not return, and the next attempt finds the step or runs it.
+    /// If the commit fails, the call never returns, because the outcome may be unknown. The next
+    /// attempt either finds the stored step or runs it again.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has committed the effects and the step, or neither.
+    /// If the future is dropped, the writes and the step are either both committed or both
+    /// discarded.
     ///
     /// ```
     /// # use alkstore::{Engine, Store, TypedQueue};
@@ -133,8 +149,10 @@ impl<S> Attempt<S> {
         self.steps.unless_halted(step).await
     }
 
-    /// Returns the number of attempts that follow if this one fails now. It counts the steps that have ended, whereas
-    /// [`Job::attempts`](crate::Job::attempts) is the number at the claim.
+    /// Returns how many attempts would remain if this one failed now.
+    ///
+    /// This accounts for completed steps, which reset the attempt count.
+    /// [`Job::attempts`](crate::Job::attempts) keeps the value it had when the job was claimed.
     ///
     /// ```
     /// # fn example(run: alkstore::worker::Attempt<()>) {
@@ -147,13 +165,17 @@ impl<S> Attempt<S> {
         self.max_attempts.saturating_sub(attempts).max(0)
     }
 
-    /// Returns a key for another system's idempotency. It is the same in each attempt of a run, also after a requeue or a copy, and
-    /// differs between steps. It has the id of the run and a hash of its queue, its payload and `name`: up to 36 letters, digits and hyphens.
+    /// Returns an idempotency key for the step `name`, to pass to an external service.
+    ///
+    /// The key differs between steps and is the same on every attempt, even after the job is
+    /// requeued or the database is copied. It consists of the workflow's id and a hash of the
+    /// queue, the payload and `name`, and has at most 36 letters, digits and hyphens.
     ///
     /// ```
     /// let run = alkstore::testing::attempt(());
     /// assert_ne!(run.step_key("charge"), run.step_key("refund"));
     /// ```
+    #[doc(alias = "idempotency_key")]
     #[must_use]
     pub fn step_key(&self, name: &str) -> String {
         let parts = [self.queue.as_bytes(), name.as_bytes(), &self.payload];
@@ -161,16 +183,19 @@ impl<S> Attempt<S> {
         format!("{run_id}-{:016x}", stable_hash(parts.join(&0)))
     }
 
-    /// Waits for `time` from the first call with this name, and up to a second more. The job holds no slot and uses no attempt
-    /// meanwhile: the call stays pending, the worker drops the handler, and a later attempt passes the call.
+    /// Suspends the workflow until `time` has passed since the first call with this name.
+    ///
+    /// The sleep can last up to a second longer. It occupies no slot and uses no attempt: the
+    /// worker drops the handler and replays it after the deadline, when this call returns.
     ///
     /// # Errors
     ///
-    /// As for [`Attempt::step`].
+    /// Same as for [`Attempt::step`].
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have stored its deadline, and may have suspended the job. It is no branch for `select!`.
+    /// Not cancel safe, so don't use it in `select!`. A dropped future may already have stored the
+    /// deadline and suspended the job.
     ///
     /// ```
     /// # use alkstore::DAY;
@@ -187,19 +212,25 @@ impl<S> Attempt<S> {
         Ok(())
     }
 
-    /// Returns the oldest [signal](crate::Queue::signal) of this name, which no other call gets. Without one it waits as
-    /// [`Attempt::sleep`] does, and returns `None` after `timeout`. Later attempts get the same result. A loop may wait for
-    /// the same name again.
+    /// Waits for a [signal](crate::Queue::signal) with this name, or returns `None` after
+    /// `timeout`.
     ///
-    /// A signal that is stored when the handler looks wins, even after the timeout.
+    /// Each call consumes the oldest matching signal, and returns the same result on replay. If
+    /// there is no signal yet, the workflow is suspended as in [`Attempt::sleep`]. You can wait for
+    /// the same name repeatedly, for example in a loop.
+    ///
+    /// A signal that arrives after the timeout is still returned if it is stored by the time the
+    /// handler checks.
     ///
     /// # Errors
     ///
-    /// As for [`Attempt::step`]. A signal that is not a `T` is consumed all the same, and fails this call in each attempt.
+    /// Same as for [`Attempt::step`]. A signal that doesn't decode as `T` is still consumed, so the
+    /// call fails on every attempt.
     ///
     /// # Cancel safety
     ///
-    /// As for [`Attempt::sleep`]. It may have consumed a signal, which this call returns in later attempts.
+    /// Same as for [`Attempt::sleep`]. A dropped future may have consumed a signal, which the call
+    /// then returns on replay.
     ///
     /// ```
     /// # use alkstore::DAY;
@@ -227,19 +258,25 @@ impl<S> Attempt<S> {
         steps.unless_halted(signal).await
     }
 
-    /// Enqueues jobs once, as the members of a [fan-in](JobBuilder::then), and waits as [`Attempt::sleep`] does until all have
-    /// ended or `timeout` has passed. Returns the counts of that moment, also in later attempts.
+    /// Enqueues child jobs and waits until they have all finished or `timeout` has passed.
     ///
-    /// [`Store::ended_members`](crate::Store::ended_members) has the ends and outputs for as long as the run is kept. The jobs go on after the
-    /// timeout and after the end of the run, unless [`Store::cancel_members`](crate::Store::cancel_members) cancels them.
+    /// The children are enqueued once, as members of a [fan-in](JobBuilder::then), and the workflow
+    /// is suspended as in [`Attempt::sleep`]. Returns the fan-in's counts at the end of the wait.
+    /// Replays get the same counts.
+    ///
+    /// [`Store::ended_members`](crate::Store::ended_members) returns the children's final states
+    /// and outputs for as long as the workflow is kept. Children keep running after the timeout,
+    /// and after the workflow finishes, unless you call
+    /// [`Store::cancel_members`](crate::Store::cancel_members).
     ///
     /// # Errors
     ///
-    /// As for [`Attempt::step_tx`] and [`JobBuilder::send`], also for a job in the run's own queue and group.
+    /// Same as for [`Attempt::step_tx`] and [`JobBuilder::send`]. Also fails if a child has the
+    /// same queue and group as the workflow, because it would wait behind its parent.
     ///
     /// # Cancel safety
     ///
-    /// As for [`Attempt::sleep`]. It has enqueued all jobs or none.
+    /// Same as for [`Attempt::sleep`]. Either all children are enqueued or none are.
     ///
     /// ```
     /// # use alkstore::{Engine, HOUR, Store, TypedQueue};

@@ -10,10 +10,10 @@ use crate::worker::{Shared, Summary};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Drained {
-    /// Number of attempts by their end.
+    /// Attempt counts by outcome.
     pub summary: Summary,
-    /// The attempts that failed, in the order of their ends. The events of a batch that fails are tried one by one, and
-    /// only those attempts are listed.
+    /// The failed attempts, in the order they finished. A failed batch of events isn't listed
+    /// itself. Its events are retried one by one, and those failures are listed.
     pub failures: Vec<FailedAttempt>,
 }
 
@@ -33,7 +33,7 @@ pub struct FailedAttempt {
     pub queue: String,
     /// Id of the job, or offset of the event.
     pub id: i64,
-    /// Number of the attempt, from 1.
+    /// The attempt number, starting at 1.
     pub attempt: i64,
     /// Text of the error or panic.
     pub error: String,
@@ -47,7 +47,7 @@ impl fmt::Display for FailedAttempt {
 }
 
 impl<E: Engine> Shared<E> {
-    /// Lists a failed attempt, if this is a drain.
+    /// Records a failed attempt. Does nothing outside a drain.
     pub(crate) fn list_failure(&self, queue: &str, id: i64, attempt: i64, error: &str) {
         if let Some(failures) = &self.failures {
             locked(failures).push(FailedAttempt {

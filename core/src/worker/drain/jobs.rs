@@ -1,4 +1,4 @@
-//! The jobs of one queue in a drain.
+//! Draining one queue.
 
 use std::time::Duration;
 
@@ -10,14 +10,16 @@ use crate::error::Result;
 use crate::worker::jobs::QueuePart;
 use crate::worker::jobs::leases::Leases;
 
-/// Number of empty claims after which a drain checks that they have ended any job.
+/// After this many empty claims, the drain checks whether they are still marking jobs as dead.
 const EMPTY_CLAIMS: usize = 100;
 
 impl<E: Engine> QueuePart<E> {
     /// Runs some jobs, if any can run.
     ///
-    /// A claim ends a bounded number of overdue jobs, so it may be empty although a later one is not. But a job that a
-    /// transaction has locked stays ready, and no claim gets it. Once its queue has had enough `empty` claims, its turns are short.
+    /// An empty claim doesn't prove that the queue is idle. Each claim only clears a bounded number
+    /// of overdue jobs, so a later one may find work. We can't retry forever either, because a job
+    /// locked by a transaction looks ready but is never claimed. So we stop once the number of dead
+    /// jobs stops changing. `empty` carries the count between calls, so later calls give up sooner.
     pub(super) async fn drain<'p>(
         &'p self,
         leases: &Leases<E>,

@@ -1,7 +1,8 @@
-//! A drain's knowledge of jobs that transactions have locked.
+//! Keeping a drain fast while an open transaction locks a ready job.
 //!
-//! An engine asks for short pauses as long as such a job is ready, and no claim gets it. A drain that took each pause, with all
-//! of its claims, would be slow. But a rate has short waits too, which a drain must not skip.
+//! The job can't be claimed, so the engine keeps asking us to retry shortly. Advancing the clock in
+//! such small steps would be slow, but rate limits also cause short waits, which must not be
+//! skipped. We assume a lock once several waits in a row have produced no work.
 
 use std::time::Duration;
 
@@ -12,17 +13,19 @@ use crate::engine::Engine;
 use crate::error::Result;
 use crate::queue::Queue;
 
-/// Number of waits of a queue that may end without work.
+/// Number of fruitless waits allowed before we assume that a job is locked.
 const PATIENCE: u32 = 3;
 
-/// The number of each queue's claims that got no job although one was ready, since its last long wait. Work does not reset it: on a
-/// running clock, a rate would allow the next claim before the count is reached.
+/// Per queue, how many claims came back empty despite a ready job since the last long wait.
+///
+/// Running a job doesn't reset the count. Otherwise, on a running clock, a rate limit would allow
+/// the next claim before the count reached its threshold.
 pub(super) type EmptyClaims<'q> = FxHashMap<&'q str, usize>;
 
 #[derive(Default)]
 pub(super) struct LockedJobs<'q> {
     pub(super) empty_claims: EmptyClaims<'q>,
-    /// The number of each queue's waits that have ended since the last work. `None` stands for all other parts.
+    /// Per queue, the number of waits since any work was done. `None` covers all non-queue parts.
     vain_waits: FxHashMap<Option<&'q str>, u32>,
 }
 
@@ -31,13 +34,14 @@ impl<'q> LockedJobs<'q> {
         self.vain_waits.clear();
     }
 
-    /// Counts a wait that ends with the next step.
+    /// Counts a wait that the next clock advance will complete.
     pub(super) fn note_wait<E: Engine>(&mut self, queue: Option<&'q Queue<E>>) {
         let waits = self.vain_waits.entry(queue.map(name)).or_default();
         *waits = waits.saturating_add(1);
     }
 
-    /// Returns `true` if a wait is the pause for a locked job, and hides no claim of another group's rate.
+    /// Returns whether a wait appears to be caused by a locked job and is safe to skip. Under a
+    /// per-group rate it isn't safe, because another group may become claimable in the meantime.
     pub(super) async fn can_skip<E: Engine>(
         &self,
         wait: Duration,

@@ -1,6 +1,7 @@
-//! The work of a drain at one time of its clock.
+//! Running everything that is ready at one instant of a drain.
 //!
-//! A long drain has thousands of steps, in each of which few queues have a job. One call finds the others.
+//! A long drain has thousands of these steps, and most queues are empty in each. One engine call
+//! finds the empty queues, so that we needn't claim from each of them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,26 +21,26 @@ pub(super) struct Step<'s, 'p, E: Engine> {
     leases: &'s Leases<E>,
     empty_claims: &'s mut EmptyClaims<'p>,
     sweep: Sweep,
-    /// The queues without live jobs, if they were read after the last work.
+    /// Cached names of the queues without live jobs. Cleared whenever work is done.
     empty: Option<Vec<String>>,
     /// Number of queues that this round has claimed from.
     claims: usize,
 }
 
-/// The queues that a step sweeps, if the worker does.
+/// Which queues to sweep, if the worker has sweeps enabled.
 #[derive(PartialEq, Eq)]
 pub(super) enum Sweep {
     All,
-    /// In the others a sweep lets nothing run.
+    /// Only queues with live jobs, since sweeping the others can't make anything runnable.
     WithJobs,
 }
 
-/// The result of a part's turn.
+/// The result of running one of the worker's parts once.
 pub(crate) enum Turn {
     Worked,
     /// There is nothing to do before this time has passed.
     Idle(Option<Duration>),
-    /// An event has failed, or was put off for this time. That stops its consumer for this step.
+    /// An event failed, or was delayed for this long. Its consumer sits out the rest of the step.
     Stopped(Option<Duration>),
 }
 
@@ -71,10 +72,11 @@ impl<'s, 'p, E: Engine> Step<'s, 'p, E> {
         }
     }
 
-    /// Gives the parts turns until all are idle, and returns what they wait for.
+    /// Runs the parts round-robin until all are idle, and returns when each will next have work.
     pub(super) async fn run(mut self, parts: &'p [Part<E>]) -> Result<Vec<Wait<'p, E>>> {
         let mut parts = Vec::from_iter(parts);
-        // The jobs of schedules then run in the same round, and so do notices.
+        // Run schedules first and dead job notices last, so that new jobs of both kinds are handled
+        // in the same round.
         parts.sort_by_key(|part| (!matches!(part, Part::Schedules), self.has_notices(part)));
         let (mut put_off, mut was_idle) = (Vec::new(), false);
         loop {
@@ -94,7 +96,8 @@ impl<'s, 'p, E: Engine> Step<'s, 'p, E> {
                     _ => going.push(part),
                 }
             }
-            // A claim that got no job may have ended the last member that an earlier queue waits for.
+            // Even an empty claim can mark a fan-in's last member as dead, unblocking a queue that
+            // we already visited. With several queues, we therefore need two idle rounds.
             let is_sure = std::mem::take(&mut self.claims) < 2 || was_idle;
             was_idle = is_idle;
             if is_idle && is_sure {
@@ -108,7 +111,7 @@ impl<'s, 'p, E: Engine> Step<'s, 'p, E> {
         let shared = self.shared;
         shared.store.seam().inspect(|seam| seam.set_work(None));
         if self.has_notices(part) {
-            // A claim that got no job may have ended some.
+            // Even an empty claim can mark jobs as dead and enqueue notices, so drop the cache.
             self.empty = None;
         }
         Ok(match part {

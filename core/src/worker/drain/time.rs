@@ -1,7 +1,8 @@
-//! The time that passes in a drain.
+//! Advancing the test clock during a drain.
 //!
-//! A running clock moves by whole seconds, and a rate spaces its claims more finely. So the rates run ahead of such a
-//! clock by a part of a second, which they give back when the clock moves.
+//! A stopped clock can advance by any amount, but a running clock only advances by whole seconds.
+//! Rate limits need finer steps, so we shift their stored times by the fractional part, and undo
+//! the shift when the clock advances to the next second.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::options::whole_seconds;
 use crate::queue::Queue;
 use crate::times::SECOND;
 
-/// Shortest step of a running clock, and the step for a job which no claim gets, so that it does not stop the time.
+/// Minimum step for a running clock. Also replaces a zero step, so that a job that is ready but
+/// can't be claimed doesn't stall the drain.
 const MIN_STEP: Duration = Duration::from_millis(1);
 
 pub(super) struct Time<'c> {
@@ -40,7 +42,7 @@ impl<'c> Time<'c> {
         self.total - self.passed
     }
 
-    /// Returns `true` before any time has passed, and after all.
+    /// Returns whether the drain is at the very start or end of its time span.
     pub(super) fn is_at_an_end(&self) -> bool {
         self.passed.is_zero() || self.left().is_zero()
     }
@@ -52,7 +54,7 @@ impl<'c> Time<'c> {
         }
     }
 
-    /// Returns the step to the next work of a queue or of the schedules.
+    /// Returns how far to advance to reach work that is due in `next`.
     pub(super) async fn until<E: Engine>(
         &self,
         next: Duration,
@@ -61,13 +63,13 @@ impl<'c> Time<'c> {
         Ok(match queue {
             _ if self.is_stopped => next,
             Some(queue) if queue.policy().await?.has_rate() => next,
-            // All else happens at whole seconds.
+            // Only rate limits need sub-second precision.
             None if next.subsec_nanos() == 0 && !next.is_zero() => next,
             _ => Duration::from_secs(next.as_secs().saturating_add(1)),
         })
     }
 
-    /// Lets time pass for the clock and for the rates of these queues.
+    /// Advances the clock and these queues' rate limits.
     pub(super) async fn pass<E: Engine>(
         &mut self,
         step: Duration,

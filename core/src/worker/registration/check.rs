@@ -1,4 +1,4 @@
-//! Validation of a worker's parts.
+//! Validates a worker's configuration before it starts.
 
 use std::collections::HashSet;
 
@@ -12,7 +12,6 @@ use crate::worker::consumer::forward::ForwardPart;
 use crate::worker::jobs::QueuePart;
 use crate::worker::run::Part;
 
-/// Returns an error if a part has options that cannot work.
 pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
     let backlogs = worker.parts.iter().filter_map(|part| match part {
         Part::Forward(part) => part.max_backlog,

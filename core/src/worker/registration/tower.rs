@@ -1,4 +1,4 @@
-//! Services of tower as handlers.
+//! Using tower services as handlers.
 
 use std::fmt::Display;
 use std::future::poll_fn;
@@ -8,8 +8,8 @@ use tower_service::Service;
 
 use crate::worker::{Attempt, Failure, Outcome};
 
-/// Creates a handler from a service of tower, so that its layers, such as timeouts and rate limits, can
-/// be used for jobs. Each attempt gets a clone of the service and waits until it is ready.
+/// Turns a tower service into a handler, so that jobs can use layers such as timeouts and rate
+/// limits. Each attempt clones the service and waits for it to be ready.
 ///
 /// ```
 /// # use std::convert::Infallible;
@@ -64,7 +64,7 @@ where
     }
 }
 
-/// Does the same as [`service_handler`], with a result that cannot be cloned.
+/// Like [`service_handler`], but the returned handler isn't `Clone`.
 #[deprecated(note = "use `service_handler`, whose result `Worker::handle` takes")]
 pub fn service<S, T, V>(
     service: V,

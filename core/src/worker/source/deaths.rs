@@ -1,4 +1,4 @@
-//! The deaths in a queue as a source.
+//! The source that delivers dead job notices. See `docs/decisions/deaths.md`.
 
 use std::time::Duration;
 
@@ -16,19 +16,27 @@ use crate::queue::typed::TypedQueue;
 use crate::worker::handler::Handler;
 use crate::worker::{Attempt, Outcome, Shared, Worker, caught};
 
-/// First and longest pause after a failure.
+/// Initial and maximum backoff after a failure.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 impl<E: Engine, T> TypedQueue<E, T> {
-    /// Returns the deaths in this queue as a source: by failure, lapse or expiry, in any process. A cancel is no death.
+    /// Returns a source that delivers a notice for each job that dies in this queue.
     ///
-    /// From the first start of a worker with it until [`Queue::delete_death_notices`], each death leaves one notice in its own
-    /// commit, also while no such worker runs. A purge or a requeue of the job does not take that back.
+    /// This covers jobs that die in any process, whether from a failure, an expired lease or the
+    /// job's own expiry. Cancelled jobs produce no notice.
     ///
-    /// Notices are ordinary jobs of the queue `NAME:deaths`, with the headers of the dead job. Their own deaths leave none. A
-    /// notice whose payload is no `T` fails as its job did; a handle of [`serde_json::Value`] takes other types.
+    /// Notices are enabled when a worker with this source first starts. They stay enabled until you
+    /// call [`Queue::delete_death_notices`], even while no worker is running. Each notice is
+    /// enqueued in the commit that marks the job as dead, and remains if the job is later purged or
+    /// requeued.
     ///
-    /// [`Worker::run`] fails for a queue of notices, for a name of more than 248 bytes, and if the database cannot store notices.
+    /// Notices are ordinary jobs in the queue `NAME:deaths`, and carry the dead job's headers. A
+    /// notice that dies produces no further notice. If the dead job's payload doesn't decode as
+    /// `T`, the notice fails too. Use a handle typed as [`serde_json::Value`] to accept other
+    /// types.
+    ///
+    /// [`Worker::run`] fails if this queue is itself a notice queue, its name is longer than 248
+    /// bytes, or the database can't store notices.
     ///
     /// ```
     /// # use alkstore::{Engine, Store, TypedQueue};
@@ -40,6 +48,7 @@ impl<E: Engine, T> TypedQueue<E, T> {
     /// });
     /// # }
     /// ```
+    #[doc(alias = "dead_letter")]
     pub fn deaths(&self) -> Deaths<E, T> {
         Deaths {
             queue: self.clone(),
@@ -50,7 +59,7 @@ impl<E: Engine, T> TypedQueue<E, T> {
     }
 }
 
-/// The deaths in a queue, see [`TypedQueue::deaths`].
+/// A source of dead job notices. Created by [`TypedQueue::deaths`].
 #[derive(Debug)]
 #[must_use = "a source does nothing until a worker handles it"]
 pub struct Deaths<E, T> {
@@ -61,8 +70,8 @@ pub struct Deaths<E, T> {
 }
 
 impl<E: Engine, T> Deaths<E, T> {
-    /// Sets the options of the notices, which are the default ones and not those of the queue. Each start of a worker stores
-    /// them for later notices.
+    /// Sets the notices' queue options. Defaults to [`QueueOpts::default`], not the original
+    /// queue's options. They are stored whenever a worker starts, and apply to later notices.
     pub fn opts(mut self, opts: QueueOpts) -> Self {
         self.opts = opts;
         self
@@ -74,17 +83,19 @@ impl<E: Engine, T> Deaths<E, T> {
         self
     }
 
-    /// Sets the time limit of an attempt, as [`Slots::run_limit`] does.
+    /// Sets a timeout for each attempt. See [`Slots::run_limit`].
     pub fn run_limit(mut self, limit: Duration) -> Self {
         self.run_limit = Some(limit);
         self
     }
 
-    /// Returns a handle on the queue of the notices, for example to requeue dead ones or to assert about them.
+    /// Returns a handle to the notice queue, for example to requeue dead notices or inspect them in
+    /// a test.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for the options, or for a queue that cannot have notices.
+    /// Returns [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the options are invalid
+    /// or the queue can't have notices.
     pub fn notices(&self) -> Result<TypedQueue<E, Death<T>>> {
         let settings = self.opts.settings()?;
         crate::queue::deaths::check(&DeathNotices::new(self.queue.shared_name(), settings))?;
@@ -116,7 +127,7 @@ where
 }
 
 impl<E: Engine> Shared<E> {
-    /// Stores the queues whose deaths the worker handles. It writes only what is not there.
+    /// Enables notices for the queues that this worker watches. Writes only new or changed entries.
     pub(crate) async fn store_death_notices(&self) -> Result<()> {
         if self.death_notices.is_empty() {
             return Ok(());
@@ -133,7 +144,7 @@ impl<E: Engine> Shared<E> {
         Ok(())
     }
 
-    /// Does the same again after each transient error, unless the worker stops.
+    /// Calls [`Self::store_death_notices`], retrying transient errors until shutdown.
     pub(crate) async fn await_death_notices(&self) -> Result<()> {
         let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
         let warn = |error: &str| tracing::warn!(error, "storing notices of deaths failed");

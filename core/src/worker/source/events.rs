@@ -1,4 +1,4 @@
-//! The events of a stream as a source.
+//! Sources that deliver a stream's events.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -21,11 +21,15 @@ use crate::worker::run::Part;
 use crate::worker::{Attempt, Outcome, Received, ReceivedBatch, SkippedEvent, Worker};
 
 impl<E: Engine, T> TypedStream<E, T> {
-    /// Returns the events as a source: one after another, from the saved offset of the consumer with this name.
+    /// Returns a source that delivers events in order, starting after the named consumer's saved
+    /// offset.
     ///
-    /// Any number of instances may handle it. Without a transaction one of them works, and the others stand by: they take over
-    /// within a second after its stop, and within 17 seconds after its death. An event that fails is tried again after a pause,
-    /// for as long as it takes, unless [`Consumer::skip_after`] or [`Consumer::stop_after`] sets a limit.
+    /// Any number of instances can run the same consumer. With [`Worker::handle`], one is active
+    /// and the others stand by. A standby takes over within a second of a shutdown, or within 17
+    /// seconds of a crash.
+    ///
+    /// A failing event is retried with backoff indefinitely, unless you set a limit with
+    /// [`Consumer::skip_after`] or [`Consumer::stop_after`].
     ///
     /// ```
     /// # use alkstore::{Engine, Store, TypedStream};
@@ -46,16 +50,18 @@ impl<E: Engine, T> TypedStream<E, T> {
         }
     }
 
-    /// Returns the events as a source that runs side by side over all processes, with those of each key in order. Events
-    /// without a key are treated as if they shared one.
+    /// Returns a source that processes events concurrently across all processes, while keeping each
+    /// key's events in order. Events without a key are treated as sharing one key.
     ///
-    /// Each event becomes one job in the queue of `jobs`, with that handle's options. The consumer has the name of the queue.
-    /// Until it is [deleted](Stream::delete_consumer), it adds a [group limit](crate::Policy::group_limit()) of 1 and
-    /// [`hold_on_dead`](crate::Policy::hold_on_dead()) to every policy of the queue, so a dead job holds up its key until it
-    /// is requeued or purged.
+    /// Each event becomes a job in the queue that `jobs` was created from, with that handle's
+    /// options. The consumer is named after the queue. Until the consumer is
+    /// [deleted](Stream::delete_consumer), any policy on the queue also gets a
+    /// [group limit](crate::Policy::group_limit()) of 1 and
+    /// [`hold_on_dead`](crate::Policy::hold_on_dead()). A dead job therefore blocks its key until
+    /// you requeue or purge it.
     ///
-    /// [`Worker::run`] fails for an outbox, if the engine lacks policies, or if the worker has another consumer of the stream with the
-    /// queue's name.
+    /// [`Worker::run`] fails if `jobs` comes from an outbox, the engine doesn't support policies,
+    /// or the worker has another consumer with the same name on this stream.
     ///
     /// ```
     /// # use alkstore::{Engine, Store, TypedQueue, TypedStream};
@@ -66,6 +72,7 @@ impl<E: Engine, T> TypedStream<E, T> {
     /// });
     /// # }
     /// ```
+    #[doc(alias = "partition")]
     pub fn by_key(&self, jobs: Slots<E, T>) -> ByKey<E, T> {
         ByKey {
             stream: Stream::clone(self),
@@ -76,7 +83,9 @@ impl<E: Engine, T> TypedStream<E, T> {
     }
 }
 
-/// The events of a stream in their order, see [`TypedStream::consumer`]. `M` says how many a call of the handler gets.
+/// A source that delivers a stream's events in order. Created by [`TypedStream::consumer`].
+///
+/// `M` is [`OneByOne`] or [`InBatches`], depending on what the handler receives.
 #[derive(Debug)]
 #[must_use = "a source does nothing until a worker handles it"]
 pub struct Consumer<E, T, M = OneByOne> {
@@ -97,11 +106,15 @@ pub struct OneByOne;
 pub struct InBatches;
 
 impl<E: Engine, T> Consumer<E, T> {
-    /// Gives the handler up to `size` events in one call, so that it can use set-based SQL. A worker refuses 0.
+    /// Passes up to `size` events to each handler call, which allows set-based SQL. [`Worker::run`]
+    /// fails if `size` is 0.
     ///
-    /// A batch has the events that are already there, and never waits to fill. It ends with the event that reaches 4 MiB. If it
-    /// fails or is postponed, it uses no attempt, and the handler gets its events one by one. With a limit of attempts so it
-    /// does those of the first batch after a start, because one of them may have ended the process.
+    /// A batch takes the available events and never waits for more. It ends early with the event
+    /// that brings its size to 4 MiB.
+    ///
+    /// If a batch fails or is snoozed, no attempt is used and its events are redelivered one by
+    /// one. A consumer with an attempt limit also splits up its first batch after startup, because
+    /// one of those events may have crashed the previous process.
     ///
     /// ```
     /// # use alkstore::{Engine, Store, TypedStream};
@@ -128,8 +141,10 @@ impl<E: Engine, T> Consumer<E, T> {
         }
     }
 
-    /// Lets up to `events` calls of the handler share a commit, by the rules of [`Consumer::batches`]. Default 1. A commit also
-    /// follows the call that ends after 200 milliseconds, or after a stop.
+    /// Shares one commit among up to `events` handler calls. Defaults to 1.
+    ///
+    /// The rules of [`Consumer::batches`] apply. Once 200 milliseconds have passed or shutdown has
+    /// begun, the consumer commits as soon as the current call returns.
     pub fn per_commit(mut self, events: usize) -> Self {
         self.rules.batch = Some(events);
         self
@@ -137,9 +152,10 @@ impl<E: Engine, T> Consumer<E, T> {
 }
 
 impl<E: Engine, T, M> Consumer<E, T, M> {
-    /// Skips an event after this number of attempts, and enqueues a copy of it in a queue, with that handle's options.
+    /// Skips an event after this many attempts, and enqueues a copy in `queue` with that handle's
+    /// options.
     ///
-    /// Attempts count as for [`Consumer::stop_after`].
+    /// See [`Consumer::stop_after`] for how attempts are counted.
     ///
     /// ```
     /// # use alkstore::{Engine, QueueOpts, Result, Store, TypedStream};
@@ -148,23 +164,27 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
     /// let invoices = orders.consumer("invoices").skip_after(10, &skipped);
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "dead_letter")]
     pub fn skip_after(mut self, attempts: u32, queue: &TypedQueue<E, SkippedEvent>) -> Self {
         self.rules.max_attempts = Some(attempts);
         self.rules.skip_to = Some((queue.shared_name().to_string(), queue.settings));
         self
     }
 
-    /// Stops the consumer at an event after this number of attempts, until the worker's next start. A worker refuses 0.
+    /// Stops the consumer once an event has used this many attempts. It tries the event again when
+    /// the worker restarts. [`Worker::run`] fails if `attempts` is 0.
     ///
-    /// The attempts are stored, so the limit also holds for an event that ends the process. Such an event gets at least 3
-    /// attempts, and may get one more than the limit from each instance. An attempt that is postponed, or cut off by a stop of
-    /// the worker, does not count.
+    /// Attempts are persisted, so the limit also applies to an event that crashes the process. Such
+    /// an event gets at least 3 attempts, and may exceed the limit by one attempt per instance.
+    /// Attempts that are snoozed or interrupted by shutdown don't count.
     pub fn stop_after(mut self, attempts: u32) -> Self {
         (self.rules.max_attempts, self.rules.skip_to) = (Some(attempts), None);
         self
     }
 
-    /// Sets the time limit of a call of the handler; none by default. Over it the call is dropped, and has failed.
+    /// Sets a timeout for each handler call. There is none by default. A call that times out is
+    /// dropped and counts as a failure.
+    #[doc(alias = "timeout")]
     pub fn run_limit(mut self, limit: Duration) -> Self {
         self.rules.run_limit = Some(limit);
         self
@@ -242,20 +262,23 @@ where
     }
 }
 
-/// The events of a stream, in order for each key, see [`TypedStream::by_key`].
+/// A source that delivers each key's events in order. Created by [`TypedStream::by_key`].
 #[derive(Debug)]
 #[must_use = "a source does nothing until a worker handles it"]
 pub struct ByKey<E, T> {
     stream: Stream<E>,
     jobs: Slots<E, T>,
     max_backlog: Option<u32>,
-    /// The deprecated registrations do. A new policy then ends the order until the next start.
+    /// Set by the deprecated registration methods. Setting a new policy on an outbox disables
+    /// ordering until the worker restarts.
     pub(crate) allows_outbox: bool,
 }
 
 impl<E, T> ByKey<E, T> {
-    /// Sets the number of live jobs in the queue at which further events stay in their stream, as long as a job waits for a
-    /// slot. So no key holds up the others. Default 10,000; a worker refuses 0.
+    /// Pauses turning events into jobs once the queue has this many live jobs.
+    ///
+    /// The limit only applies while jobs are waiting for a slot or the queue is paused, so a stuck
+    /// key can't block other keys. Defaults to 10,000. [`Worker::run`] fails if `jobs` is 0.
     pub fn max_backlog(mut self, jobs: u32) -> Self {
         self.max_backlog = Some(jobs);
         self
@@ -294,13 +317,13 @@ where
 }
 
 impl Job {
-    /// Returns the offset of the event, for a job of [`TypedStream::by_key`].
+    /// Returns the event's offset, if this job was created by [`TypedStream::by_key`].
     #[must_use]
     pub fn event_offset(&self) -> Option<i64> {
         self.headers.get(EVENT_OFFSET)?.parse().ok()
     }
 
-    /// Returns the key of the event as it was published, for a job of [`TypedStream::by_key`].
+    /// Returns the event's original key, if this job was created by [`TypedStream::by_key`].
     #[must_use]
     pub fn event_key(&self) -> Option<&str> {
         self.headers.get(EVENT_KEY)

@@ -1,4 +1,4 @@
-//! The jobs of a queue as a source.
+//! Sources that deliver a queue's jobs, singly or in batches.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::worker::run::Part;
 use crate::worker::{Attempt, AttemptBatch, Outcome, Outcomes, Worker, steps};
 
 impl<E: Engine, T> TypedQueue<E, T> {
-    /// Returns the jobs as a source, of which a worker runs up to `slots` at the same time. A worker refuses 0.
+    /// Returns a source that runs up to `slots` of this queue's jobs concurrently. [`Worker::run`]
+    /// fails if `slots` is 0.
     ///
     /// For quick handlers the worker prefetches: it claims as many extra jobs as the slots finish
     /// during a few claims, up to 200 jobs and 8 MiB of payloads. If the handlers slow down, jobs
@@ -35,6 +36,7 @@ impl<E: Engine, T> TypedQueue<E, T> {
     /// let worker = store.worker("counter", ()).handle(clicks.slots(8).run_limit(MINUTE), async |_, _click| Ok(()));
     /// # }
     /// ```
+    #[doc(alias = "concurrency")]
     pub fn slots(&self, slots: usize) -> Slots<E, T> {
         let (queue, options) = self.source(slots, 1);
         Slots {
@@ -44,8 +46,9 @@ impl<E: Engine, T> TypedQueue<E, T> {
         }
     }
 
-    /// Returns the jobs as a source whose handler gets up to `size` in one call. It claims ahead as [`TypedQueue::slots`]
-    /// does. A worker refuses 0.
+    /// Returns a source that passes up to `size` jobs to each handler call.
+    ///
+    /// It prefetches like [`TypedQueue::slots`]. [`Worker::run`] fails if `size` is 0.
     ///
     /// The handler returns one result for all jobs or one for each; see [`Outcomes`]. If a call
     /// fails or panics as a whole, its jobs are rerun one by one, and only those that fail again
@@ -54,8 +57,9 @@ impl<E: Engine, T> TypedQueue<E, T> {
     /// before always makes its last attempt alone. If the process crashes, every job in the batch
     /// uses an attempt.
     ///
-    /// In a transaction, the effects commit only if all jobs are done. Otherwise the others end by their results, and the
-    /// handler gets those that were done again.
+    /// With [`Worker::handle_tx`], the transaction commits only if every job succeeds. Otherwise it
+    /// rolls back, the unsuccessful jobs' results are recorded, and the handler is called again
+    /// with the jobs that had succeeded.
     ///
     /// ```
     /// # use alkstore::{Engine, SECOND, Store, TypedQueue};
@@ -91,7 +95,7 @@ impl<E: Engine, T> TypedQueue<E, T> {
     }
 }
 
-/// The jobs of a queue, one for each call of a handler, see [`TypedQueue::slots`].
+/// A source that passes one job to each handler call. Created by [`TypedQueue::slots`].
 #[derive(Debug)]
 #[must_use = "a source does nothing until a worker handles it"]
 pub struct Slots<E, T> {
@@ -101,15 +105,19 @@ pub struct Slots<E, T> {
 }
 
 impl<E, T> Slots<E, T> {
-    /// Sets the time limit of an attempt; none by default. Over it the attempt's token is cancelled, and the attempt has
-    /// failed if it does not end within [`Worker::abort_after`]. A handler that blocks its thread cannot be dropped: its
-    /// lease is no longer renewed.
+    /// Sets a timeout for each attempt. There is none by default.
+    ///
+    /// On timeout, the attempt's token is cancelled. The attempt fails unless the handler returns
+    /// within [`Worker::abort_after`]. A handler that blocks its thread can't be dropped, so the
+    /// worker stops renewing its lease instead.
+    #[doc(alias = "timeout")]
     pub fn run_limit(mut self, limit: Duration) -> Self {
         self.options.run_limit = Some(limit);
         self
     }
 
-    /// Claims jobs only for free slots, so that no job waits here while another worker could run it.
+    /// Claims jobs only for free slots, so that this worker never holds a waiting job that another
+    /// worker could run.
     pub fn no_prefetch(mut self) -> Self {
         self.options.prefetch = Some(Prefetch::Jobs(0));
         self
@@ -152,7 +160,7 @@ where
     }
 }
 
-/// The jobs of a queue, several for each call of a handler, see [`TypedQueue::batches`].
+/// A source that passes several jobs to each handler call. Created by [`TypedQueue::batches`].
 #[derive(Debug)]
 #[must_use = "a source does nothing until a worker handles it"]
 pub struct Batches<E, T> {
@@ -162,13 +170,19 @@ pub struct Batches<E, T> {
 }
 
 impl<E, T> Batches<E, T> {
-    /// Lets a batch fill for up to this time after the claim of its first job, also under a rate. By default the handler gets
-    /// the jobs that are ready. A stop releases a batch that has not begun, and a drain does not wait. Nor does a job that
-    /// would use up half of the time until its expiry. A batch also starts early if it can't grow: the queue is at
-    /// its limit, or further jobs are waiting behind the batch's own jobs in their groups.
+    /// Waits up to `time` for a batch to fill, measured from when its first job was claimed.
     ///
-    /// The jobs are processing meanwhile, so [`OnConflict::Replace`](crate::OnConflict::Replace) leaves them as they are. One
-    /// that is cancelled does not start.
+    /// By default, the handler gets whichever jobs are ready. The wait also applies to rate-limited
+    /// queues, but not in test drains. Shutdown releases a batch that hasn't started.
+    ///
+    /// A batch starts early if waiting would use half of the time left before a job expires. It
+    /// also starts early if it can't grow, because the queue is at its limit or further jobs are
+    /// waiting behind the batch's own jobs in their groups.
+    ///
+    /// Jobs in a waiting batch are in the processing state, so
+    /// [`OnConflict::Replace`](crate::OnConflict::Replace) doesn't change them. A job that is
+    /// cancelled during the wait doesn't start.
+    #[doc(alias = "linger")]
     pub fn wait(mut self, time: Duration) -> Self {
         self.options.batch_wait = time;
         self
@@ -180,13 +194,15 @@ impl<E, T> Batches<E, T> {
         self
     }
 
-    /// Sets the time limit of an attempt, as [`Slots::run_limit`] does.
+    /// Sets a timeout for each attempt. See [`Slots::run_limit`].
+    #[doc(alias = "timeout")]
     pub fn run_limit(mut self, limit: Duration) -> Self {
         self.options.run_limit = Some(limit);
         self
     }
 
-    /// Claims jobs only for free slots, so that no job waits here while another worker could run it.
+    /// Claims jobs only for free slots, so that this worker never holds a waiting job that another
+    /// worker could run.
     pub fn no_prefetch(mut self) -> Self {
         self.options.prefetch = Some(Prefetch::Jobs(0));
         self

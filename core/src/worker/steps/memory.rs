@@ -1,4 +1,4 @@
-//! An attempt's knowledge of its run, and the rules for names and limits.
+//! A workflow's in-memory state during one attempt, and the checks on step names and limits.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
@@ -15,12 +15,12 @@ use crate::worker::jobs::claimed::Verdict;
 use crate::worker::jobs::executor::transaction::NOT_RUN;
 use crate::worker::{AttemptResult, Failure, Outcome};
 
-/// Maximum number of steps and waits of a run. Each of its attempts reads all.
+/// Limits a workflow's steps and waits, because every attempt loads all of them.
 const MAX_STEPS: i64 = 10_000;
-/// Size of its values from which a run begins no further step.
+/// No new step starts once the workflow's stored values reach this total size.
 const MAX_BYTES: usize = 16 << 20;
 
-/// The run of a claim.
+/// The workflow state for one claim.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     state: Mutex<State>,
@@ -31,44 +31,44 @@ pub(crate) struct Memory {
 #[derive(Debug, Default)]
 struct State {
     is_loaded: bool,
-    /// The job is known to have begun its run.
+    /// Whether the job is known to be marked as a workflow in the database.
     has_begun: bool,
-    /// A step has ended in this attempt, so that the job has one attempt.
+    /// Whether a step completed during this attempt, which resets the job's attempt count to 1.
     has_progressed: bool,
-    /// Time of the request of the last write, which has shown that the claim holds.
+    /// When the last successful write was sent. The claim was still valid at that time.
     confirmed_at: Option<Instant>,
     names: BTreeMap<String, Name>,
-    /// The steps that were called and have not ended. They would run after a restart, so no other may build on their failure: only
-    /// the first may run.
+    /// Steps that were called but haven't completed. Only the first may run. Failures aren't
+    /// stored, so that step might succeed on replay, and no other step may depend on its failure.
     unfinished: Vec<String>,
     last_number: i64,
     bytes: usize,
     halt: Option<Halt>,
-    /// Closes with the claim.
+    /// Dropped when the attempt ends, which wakes any task still waiting in a halted step.
     alive: Option<watch::Sender<()>>,
 }
 
 #[derive(Debug)]
 struct Name {
     kind: StepKind,
-    /// The steps that the handler has not passed. Only the waits for a signal can be several.
+    /// Stored steps with this name that haven't been replayed yet. Only signal waits can repeat.
     stored: VecDeque<Step>,
     is_used: bool,
 }
 
-/// The end of an attempt by one of its steps.
+/// Why a step ended the attempt.
 #[derive(Debug, Clone)]
 pub(super) enum Halt {
-    /// At the wait with this number, for about this time.
+    /// Suspend the job at the wait with this step number, for roughly this long.
     Suspend(i64, Duration),
     /// The worker is shutting down, so the job is released before its next step.
     Shutdown,
     End(AttemptResult),
 }
 
-/// The reason why a step has no value.
+/// Why a step returned no value.
 pub(crate) enum Stop {
-    /// The handler gets this.
+    /// The failure is returned to the handler.
     Failed(Failure),
     /// The handler is dropped.
     Halted,
@@ -85,15 +85,15 @@ pub(crate) enum Found<'s> {
     Open(Running<'s>),
 }
 
-/// The one step of an attempt that is running.
+/// A guard for the step in progress. An attempt has at most one.
 pub(crate) struct Running<'s> {
     memory: &'s Memory,
     seam: Option<&'s Seam>,
     pub(super) name: &'s str,
     pub(super) kind: StepKind,
-    /// No earlier call has left it unfinished.
+    /// False if an earlier call with this name was left unfinished.
     is_first_call: bool,
-    /// The fan-in of a join that is stored.
+    /// The fan-in's id, if this is a join whose children have been enqueued.
     pub(super) fan_in: Option<i64>,
     number: Option<i64>,
 }
@@ -151,8 +151,11 @@ impl Memory {
         locked(&self.state).is_loaded
     }
 
-    /// Takes the stored steps. Unless they are some, and from one snapshot, the run may have ended elsewhere and lost them: then a
-    /// write must show that the claim holds before a step runs.
+    /// Loads the stored steps.
+    ///
+    /// If the list is empty or wasn't read in one snapshot, another worker may have finished the
+    /// workflow and deleted its steps. `has_begun` then stays false, which forces a write to verify
+    /// the claim before any step runs.
     pub(super) fn load(&self, steps: Vec<Step>, is_snapshot: bool) {
         let state = &mut *locked(&self.state);
         (state.is_loaded, state.has_begun) = (true, is_snapshot && !steps.is_empty());
@@ -188,7 +191,7 @@ impl Memory {
         locked(&self.state).has_progressed
     }
 
-    /// Has the worker drop the handler.
+    /// Tells the worker to drop the handler. The first halt wins.
     pub(super) fn halt(&self, halt: Halt) -> Stop {
         locked(&self.state).halt.get_or_insert(halt);
         self.halted.notify_one();
@@ -201,7 +204,7 @@ impl Memory {
         alive.get_or_insert_default().subscribe()
     }
 
-    /// Runs a handler until it ends or a step halts it. It cannot turn a halt into another result.
+    /// Runs a handler until it returns or a step halts it. A halt overrides the handler's result.
     pub(crate) async fn run(&self, handler: impl Future<Output = AttemptResult>) -> AttemptResult {
         let result = tokio::select! {
             biased;
@@ -245,7 +248,7 @@ impl<'s> Running<'s> {
     pub(super) fn find(self) -> Result<Found<'s>, Failure> {
         let (memory, name, is_first_call) = (self.memory, self.name, self.is_first_call);
         let found = self.look_up();
-        // A refusal here is the same after a restart.
+        // A rejected lookup would be rejected on replay too, so it needn't block later steps.
         if matches!(
             (&found, is_first_call),
             (Ok(Found::Ended(_)), _) | (Err(_), true)
@@ -290,7 +293,8 @@ impl<'s> Running<'s> {
         Ok(Found::Open(self))
     }
 
-    /// Returns the number of the step. From now on it may be stored, so its name is used.
+    /// Returns the step's number, assigning one if needed. The step may be saved from this point
+    /// on, so its name is marked as used.
     pub(super) fn number(&mut self) -> i64 {
         *self.number.get_or_insert_with(|| {
             let state = &mut *locked(&self.memory.state);
@@ -300,7 +304,7 @@ impl<'s> Running<'s> {
         })
     }
 
-    /// Keeps the step in the name of the points that follow.
+    /// Drops the guard, but keeps the step's name on subsequent fault injection points.
     pub(super) fn stay(mut self) {
         self.seam = None;
     }

@@ -1,4 +1,7 @@
-//! The reads and writes of a run. One that fails halts the attempt, so that no handler takes it for a failure of its step.
+//! A workflow's database reads and writes.
+//!
+//! Database errors halt the attempt instead of being returned, so that the handler can't mistake an
+//! outage for a failed step.
 
 use std::any::Any;
 use std::future::poll_fn;
@@ -25,26 +28,29 @@ use crate::worker::jobs::executor::transaction::commit_one;
 use crate::worker::jobs::tracker::Tracker;
 use crate::worker::{Failure, Outcome};
 
-/// Time for which a write shows that the claim holds. Heartbeats may take much longer to notice a cancel or a lapse.
+/// How long after a successful write a step may start without rechecking the claim. We can't rely
+/// on heartbeats, which may take much longer to notice a cancel or an expired lease.
 const CONFIRMED_FOR: Duration = Duration::from_secs(1);
 
 type Stepping<'s, T> = BoxFuture<'s, Result<T, Stop>>;
 
-/// The calls of a claim that need no engine's type.
+/// A type-erased [`Workflow`], so that `Attempt` needn't be generic over the engine.
 pub(crate) trait Runner: Any + Send + Sync {
-    /// Returns the value of a step that has ended, or lets it run.
+    /// Returns a completed step's stored value, or a guard for running the step.
     fn find<'s>(&'s self, name: &'s str, kind: StepKind) -> Stepping<'s, Found<'s>>;
 
-    /// Begins the run before an outside effect, so that its key and its payload stay, and confirms the claim unless a write has just
-    /// done so.
+    /// Prepares for a step with external side effects. Marks the job as a workflow, so that a
+    /// requeue or replacement can't change the idempotency key or payload. Also verifies the claim,
+    /// unless a recent write did.
     fn begin<'s>(&'s self, name: &'s str) -> Stepping<'s, ()>;
 
-    /// Returns the number of the attempt as the job has it now.
+    /// Returns the job's current attempt number, which each completed step resets.
     fn attempts(&self) -> i64;
 
     fn memory(&self) -> &Memory;
 
-    /// Ends a step with its value, or waits. Returns the value of a signal.
+    /// Saves a step's value or a wait, and halts if the wait isn't over. Returns the signal's
+    /// payload if one was consumed.
     fn save<'s>(
         &'s self,
         step: Running<'s>,
@@ -79,7 +85,8 @@ impl<E: Engine> Runner for Workflow<E> {
             }
             let found = running.find()?;
             if matches!(found, Found::Open(_)) {
-                // A step may end in one poll. This way one beside it fails on each engine.
+                // A step may complete in a single poll. Yield, so that concurrent steps overlap and
+                // are rejected consistently on every engine.
                 give_way().await;
                 self.unless_cancelled(name)?;
             }
@@ -102,7 +109,8 @@ impl<E: Engine> Runner for Workflow<E> {
                 self.persist(|| async { store.at_point(Write::Start, pin!(confirm())).await })
                     .await?
             } else if requested - confirmed_at > CONFIRMED_FOR {
-                // This is no point of an exploration, since it depends on the real time.
+                // Not a fault injection point: this call depends on real time, so the crash
+                // explorer couldn't reproduce it.
                 self.persist(confirm).await?
             } else {
                 return Ok(());
@@ -184,7 +192,7 @@ impl<E: Engine> Workflow<E> {
         Ok(self.note_if_ended(saved, requested))
     }
 
-    /// A step that has ended shows that the claim held at the time of its request.
+    /// Records a completed step as proof that the claim was valid when the save was sent.
     fn note_if_ended(&self, saved: SavedStep, requested: Instant) -> SavedStep {
         if matches!(saved, SavedStep::Ended(_)) {
             self.note_write(requested);
@@ -192,7 +200,7 @@ impl<E: Engine> Workflow<E> {
         saved
     }
 
-    /// Returns the value of a signal if a step has ended, and otherwise halts.
+    /// Acts on a save's result. Returns any signal payload if the step completed, or else halts.
     fn follow(
         &self,
         mut step: Running<'_>,
@@ -225,7 +233,8 @@ impl<E: Engine> Workflow<E> {
         }
     }
 
-    /// Begins the transaction of a step, when it has its turn. As for `handle_tx`, that wait is no time of the attempt.
+    /// Waits for a transaction permit and begins the step's transaction. As with `handle_tx`, the
+    /// wait doesn't count towards the run limit.
     pub(crate) async fn begin_step(
         &self,
         name: &str,
@@ -267,7 +276,7 @@ impl<E: Engine> Workflow<E> {
         let saved = tx.save_step(step).await.map_err(failed)?;
         if saved != SavedStep::ClaimLost {
             match tx.commit().await {
-                // The attempt ends, but does not count.
+                // The commit succeeded but its reply was lost. End the attempt without counting it.
                 Err(error)
                     if error.is_transient() && !error.is_locked() && self.is_stored(step).await =>
                 {
@@ -285,7 +294,8 @@ impl<E: Engine> Workflow<E> {
         Ok(self.note_if_ended(saved, requested))
     }
 
-    /// Returns `true` if a commit without an answer has stored a step. The write waits for a commit that is under way.
+    /// Checks whether a commit whose reply was lost saved the step. That commit may still be in
+    /// progress, so we first call `begin_run`, whose write waits for it.
     async fn is_stored(&self, step: &NewStep<'_>) -> bool {
         let (store, mut page) = (self.store(), RunPage::of(&self.claimed.job));
         (page.after.1, page.limit) = (step.number - 1, 1);
@@ -297,7 +307,8 @@ impl<E: Engine> Workflow<E> {
         stored.is_ok_and(|steps| !steps.is_empty())
     }
 
-    /// Enqueues the children of a join unless it is stored, and returns their encoded counts when it is over.
+    /// Enqueues a join's children, unless an earlier attempt did. Returns the encoded fan-in counts
+    /// if the join has finished or timed out, and otherwise halts.
     pub(crate) async fn join<T: Serialize + Sync>(
         &self,
         mut step: Running<'_>,
@@ -336,7 +347,7 @@ impl<E: Engine> Workflow<E> {
         Ok(counts)
     }
 
-    /// Repeats a call that is safe to repeat, and halts if it still fails.
+    /// Retries an idempotent call while the lease lasts, and halts if it still fails.
     async fn persist<T, F>(&self, call: impl Fn() -> F) -> Result<T, Stop>
     where
         F: Future<Output = Result<T>>,
@@ -374,7 +385,7 @@ impl<E: Engine> Workflow<E> {
     }
 }
 
-/// Is pending once, and ready to go on at once.
+/// Returns `Pending` once and wakes the task immediately.
 async fn give_way() {
     let mut has_waited = false;
     poll_fn(|context| match std::mem::replace(&mut has_waited, true) {

@@ -1,4 +1,4 @@
-//! Records of a worker's attempts, for operators.
+//! Recording attempt counts for `Store::activity`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -14,17 +14,19 @@ use crate::worker::retry::about;
 use crate::worker::summary::End;
 use crate::worker::{Shared, Worker, caught};
 
-/// Mean time in which attempts gather for one record.
+/// Average time for which counts accumulate before they are written.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// Time limit for the last record.
+/// Timeout for the final write on shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<E: Engine, S> Worker<E, S> {
-    /// Switches the records for [`Store::activity`](crate::Store::activity) on or off. The default is on.
+    /// Sets whether to record attempt counts for [`Store::activity`](crate::Store::activity).
+    /// Enabled by default.
     ///
-    /// While attempts at jobs end, [`Worker::run`] stores their numbers about every ten seconds, and at its stop
-    /// within two seconds. An idle worker writes nothing, and neither does [`Worker::drain`]. A record that
-    /// fails is dropped and affects no job.
+    /// [`Worker::run`] writes the counts of finished job attempts about every ten seconds, and
+    /// spends up to two seconds on a final write at shutdown. Idle workers and
+    /// [test drains](Worker::drain_now) write nothing. If a write fails, its counts are lost but no
+    /// job is affected.
     ///
     /// ```
     /// # use alkstore::{Engine, Store};
@@ -38,7 +40,7 @@ impl<E: Engine, S> Worker<E, S> {
     }
 }
 
-/// Attempts since the last record.
+/// Attempt counts that haven't been written yet.
 #[derive(Debug, Default)]
 pub(crate) struct Unrecorded {
     queues: Mutex<BTreeMap<Arc<str>, AttemptCounts>>,
@@ -61,8 +63,8 @@ impl Unrecorded {
     }
 }
 
-/// The task that writes the records. It is not on the store's background runtime, where a slow record would
-/// take the connection of the heartbeats.
+/// The task that writes the counts. It stays off the store's background runtime, where a slow write
+/// would tie up the connection that heartbeats need.
 pub(crate) struct Recorder {
     task: JoinSet<()>,
     stop: StopToken,
@@ -75,7 +77,7 @@ impl Recorder {
         Self { task, stop }
     }
 
-    /// Writes the last record.
+    /// Flushes the remaining counts and stops the task.
     pub(crate) async fn finish(mut self) {
         self.stop.cancel();
         timeout(STOP_TIMEOUT, self.task.join_next()).await.ok();
@@ -105,7 +107,7 @@ async fn record_all<E: Engine>(shared: Arc<Shared<E>>, stop: StopToken) {
             return;
         }
         let queues = Vec::from_iter(queues.iter().map(|(queue, counts)| (&**queue, *counts)));
-        // A failed record may have committed, so a repetition could count twice.
+        // Don't retry. A failed write may have committed, and would then be counted twice.
         let recorded = caught(engine.record_activity(&shared.worker, &queues)).await;
         if !recorded.as_ref().is_err_and(|error| error.is_transient()) {
             failures.note(

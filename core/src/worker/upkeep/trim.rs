@@ -12,16 +12,16 @@ pub use options::TrimOpts;
 
 /// Number of streams or consumers that are listed at a time.
 const PAGE: u8 = 100;
-/// Size in bytes of the events that are read at a time for their age.
+/// How many bytes of events to read at a time when checking their age.
 const PAGE_BYTES: i64 = 1 << 20;
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
-    /// Deletes the old events of a stream at an interval, by their age or number. Any number of processes
-    /// may do so.
+    /// Periodically deletes a stream's old events, by age or count. Any number of processes can
+    /// trim the same stream.
     ///
-    /// An event stays until the consumers of this worker and all of [`Stream::consumers`] have processed it,
-    /// unless [`TrimOpts::past_consumers()`] is set. [`Worker::run`] refuses options without a limit, with a
-    /// negative one, or with an interval of zero.
+    /// Unless [`TrimOpts::past_consumers()`] is set, an event is kept until it has been processed
+    /// by this worker's consumers and by every consumer in [`Stream::consumers`]. [`Worker::run`]
+    /// fails if the options have no limit, a negative limit or a zero interval.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -31,6 +31,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// store.worker("upkeep", ()).trim(&orders, week).run(StopToken::new()).await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "retention")]
     pub fn trim(mut self, stream: &Stream<E>, opts: TrimOpts) -> Self {
         let stream = stream.clone();
         self.parts.push(Part::Trim(TrimPart { stream, opts }));
@@ -54,7 +55,7 @@ impl<E: Engine> TrimPart<E> {
             .await
     }
 
-    /// Trims in steps. Each reads the consumers again, because one may be new or rewound.
+    /// Trims in chunks. Rereads the offsets for each, in case a consumer was added or rewound.
     pub(crate) async fn trim(&self, shared: &Shared<E>) -> Result<()> {
         let Some(StreamInfo {
             head,
@@ -87,10 +88,10 @@ impl<E: Engine> TrimPart<E> {
         Ok(())
     }
 
-    /// Finds the stream in the list of streams, which begins after a name.
+    /// Looks up the stream by listing streams, starting just before its name.
     async fn info(&self) -> Result<Option<StreamInfo>> {
         let (engine, name) = (self.stream.live()?, self.stream.name());
-        // The list counts appended events, which a step of a trim need not reach without their offsets.
+        // The listing counts staged events, but a trim may not see them until they have offsets.
         engine.publish_staged(name).await?;
         let mut after = name.to_owned();
         after.pop();
@@ -103,8 +104,9 @@ impl<E: Engine> TrimPart<E> {
         }
     }
 
-    /// Returns the offset up to which the next page of events is too old. Times need not ascend with
-    /// offsets, so a binary search could delete a young event.
+    /// Reads the next page and returns the offset up to which all events exceed the maximum age.
+    /// Timestamps don't always increase with offsets, so a binary search could delete a recent
+    /// event.
     async fn last_old(&self, after: i64) -> Result<i64> {
         let Some(age) = self.opts.max_age_s else {
             return Ok(after);
@@ -120,7 +122,7 @@ impl<E: Engine> TrimPart<E> {
         Ok(old.last().map_or(after, |event| event.offset))
     }
 
-    /// Returns the smallest saved offset. The worker's own consumers count before they are listed.
+    /// Returns the lowest saved offset. Includes this worker's consumers even before they register.
     async fn slowest(&self, shared: &Shared<E>) -> Result<i64> {
         let (mut slowest, mut after) = (i64::MAX, String::new());
         for (stream, consumer) in &shared.consumers {

@@ -1,10 +1,15 @@
-//! The bound on the jobs that are forwarded ahead of their handlers.
+//! Backpressure for `by_key` consumers, so that forwarding doesn't run far ahead of the handlers.
 //!
-//! A count gives room up to an offset. All processes share the offset, so together they stay within that
-//! room, and none counts again before it is used up.
+//! We count the queue's live jobs and express the spare capacity as a range of stream offsets, the
+//! *room*. All processes share the consumer's offset, so they use up the same room rather than each
+//! adding their own. A process doesn't count again until the offset leaves that range.
 //!
-//! A few keys can fill the backlog, and the events of all others lie behind theirs. So the bound gives way while no job
-//! waits for a slot, and a backlog that is over its bound still takes events, fewer than jobs end.
+//! A hard limit would let a few slow keys fill the backlog and block all other keys, whose events
+//! come later in the stream. The limit is therefore soft:
+//!
+//! - Jobs held behind a dead job don't count.
+//! - Forwarding continues while no job is waiting for a slot, unless the queue is paused.
+//! - A backlog above the limit still accepts about one event for every two jobs that finish.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -16,16 +21,18 @@ use crate::engine::Engine;
 use crate::error::Result;
 use crate::queue::Queue;
 
-/// Pause after the count of a backlog that is more than half full, as a multiple of the count's time.
+/// When the backlog is over half full, the next count waits this many times as long as the last one
+/// took. This limits the share of time spent counting.
 const PAUSE_FACTOR: u32 = 30;
-/// Shortest and longest such pause.
+/// Minimum and maximum of that wait.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
 pub(super) struct Backlog {
     max: i64,
-    /// A claim follows each count, so a group that no claim has looked at does not show that the slots are busy.
+    /// Set in a test drain. Forwarding and claiming alternate there, so a group that is waiting for
+    /// a claim doesn't mean that the slots are busy.
     is_drained: bool,
-    /// Saved offsets after which there is room.
+    /// Forwarding can continue without a recount while the saved offset is in this range.
     room: Range<i64>,
     /// The saved offset and the number of live jobs at the last count.
     counted: Option<(i64, i64)>,
@@ -35,7 +42,7 @@ pub(super) struct Backlog {
 /// The live jobs of a queue.
 struct Count {
     live: i64,
-    /// Number of those that a dead job holds up.
+    /// Number of live jobs blocked behind a dead job in their group.
     held: i64,
     /// The queue is paused, or a job is ready.
     has_ready: bool,
@@ -68,7 +75,7 @@ impl Backlog {
         queue: &Queue<E>,
     ) -> Result<i64> {
         if self.room.contains(&offset) {
-            // A rewind must not give the same room again.
+            // Shrink the range, so that a rewind can't reuse capacity that is already spent.
             self.room.start = offset;
         } else if self.pause().is_zero() {
             let begun = Instant::now();
@@ -98,7 +105,8 @@ impl Backlog {
             Some((before, live)) if jobs > self.max && offset >= before => {
                 let forwarded = offset - before;
                 let ended = forwarded.saturating_add(live - count.live);
-                // Other processes may have used this room already.
+                // Subtract what was forwarded since the last count, because other processes may
+                // already have used this allowance.
                 (ended - ended / 2 - forwarded).clamp(0, self.max)
             }
             _ => 0,
@@ -112,13 +120,14 @@ impl Backlog {
 }
 
 impl Count {
-    /// Counts with a limit that is just high enough, because the engine counts done jobs too.
+    /// Counts the live jobs. The engine also counts done jobs up to the limit we pass, so we start
+    /// with a low limit and double it as needed.
     async fn of<E: Engine>(queue: &Queue<E>, expected: i64) -> Result<Self> {
         let (engine, names) = (queue.live()?, [&**queue.shared_name()]);
         let held = queue.held_groups(usize::MAX).await?;
         let held: i64 = held.iter().map(|group| group.waiting).sum();
         let mut limit = expected.max(held);
-        // In this order, a job that is claimed meanwhile is not missed.
+        // Count grouped jobs first, so that a job claimed between the two reads isn't missed.
         let grouped = loop {
             limit = limit.saturating_mul(2);
             let counts = engine.count_policy_jobs(&names, limit).await?;

@@ -1,9 +1,9 @@
-//! The group of an event's key. Groups are stored, so no release may change this mapping.
+//! Maps event keys to job groups. Group names are stored, so this mapping must never change.
 
 use crate::name::{self, RESERVED_PREFIX};
 
-/// Returns the key itself if it is a valid name, and otherwise a reserved name. Keys whose hashes collide share a
-/// group, which still keeps the order of each.
+/// Returns the key if it is a valid group name, and otherwise a reserved name. If two keys' hashes
+/// collide, they share a group, which still preserves each key's order.
 pub(super) fn of_key(key: Option<&str>) -> String {
     match key {
         None => format!("{RESERVED_PREFIX}no_key"),

@@ -1,12 +1,13 @@
-//! Options of a worker's trims.
+//! Stream retention options.
 
 use std::time::Duration;
 
 use crate::error::{Error, Result, refused};
 use crate::options::{at_least, whole_seconds};
 
-/// Limits for the events of a stream, see [`Worker::trim`](crate::worker::Worker::trim). At least one must
-/// be set. An event is deleted if it is beyond either.
+/// Retention limits for [`Worker::trim`](crate::worker::Worker::trim).
+///
+/// Set a maximum age, a maximum number of events or both. Events beyond either limit are deleted.
 ///
 /// ```
 /// let opts = alkstore::worker::TrimOpts::default().max_events(1_000_000);
@@ -14,11 +15,11 @@ use crate::options::{at_least, whole_seconds};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TrimOpts {
-    /// Seconds from its publish for which an event is kept.
+    /// How long to keep an event after it is published, in seconds.
     pub max_age_s: Option<i64>,
-    /// Number of the newest events that are kept.
+    /// How many of the newest events to keep.
     pub max_events: Option<i64>,
-    /// Events are deleted even if a listed consumer has not processed them.
+    /// Whether to delete events that a registered consumer hasn't processed yet.
     pub past_consumers: bool,
     /// Approximate time between trims. Default one minute.
     pub interval: Duration,
@@ -36,22 +37,22 @@ impl Default for TrimOpts {
 }
 
 impl TrimOpts {
-    /// Deletes events that are older than this by the engine's clock, up to the first one that is not. The
-    /// age is rounded up to whole seconds.
+    /// Deletes events older than `age` by the engine's clock, stopping at the first event that
+    /// isn't. The age is rounded up to whole seconds.
     #[must_use]
     pub fn max_age(mut self, age: Duration) -> Self {
         self.max_age_s = Some(whole_seconds(age));
         self
     }
 
-    /// Deletes all but this number of the newest events.
+    /// Keeps only this many of the newest events.
     #[must_use]
     pub fn max_events(mut self, events: i64) -> Self {
         self.max_events = Some(events);
         self
     }
 
-    /// Applies the limits to events that consumers have not processed, too. They miss those events.
+    /// Also deletes events that consumers haven't processed yet. Those consumers will miss them.
     #[must_use]
     pub fn past_consumers(mut self) -> Self {
         self.past_consumers = true;
