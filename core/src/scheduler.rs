@@ -1,4 +1,9 @@
-//! The scheduler: enqueues jobs at fixed intervals or by cron, each boundary once.
+//! Enqueueing jobs at fixed intervals or on a cron schedule.
+//!
+//! Any number of processes can run the scheduler, but each tick (a *boundary* in the code) must
+//! fire only once. So a tick's job is enqueued in the same transaction that advances the schedule
+//! ([`fire`]). Leader election ([`runner`]) only avoids duplicate work, and correctness doesn't
+//! depend on it. See `docs/decisions/scheduler.md`.
 
 mod boundaries;
 pub(crate) mod builder;
@@ -28,30 +33,35 @@ use crate::stop::StopToken;
 use crate::store::Store;
 use crate::{name, payload};
 
-/// Time after the cancellation at which a runner ends even if the database does not answer.
+/// How long shutdown waits for an unresponsive database.
 const STOPPING: Duration = Duration::from_secs(2);
 
 impl<E: Engine> Store<E> {
-    /// Inserts or replaces the schedule `name`. At each interval it enqueues a job with `payload` into
-    /// `queue`, with the options `opts`.
+    /// Creates or replaces the schedule `name`, which enqueues `payload` into `queue` at a fixed
+    /// interval, with the options `opts`.
     ///
-    /// `spec` is `@every <n><unit>`, with `s`, `m`, `h` or `d` as the unit. The first boundary is one
-    /// interval from now: `@every 1d` counts from the registration, not from midnight.
-    /// A schedule that is replaced with the same spec keeps its next boundary,
-    /// unless a clock that jumped has set it further ahead than one interval. A changed spec sets a
-    /// new boundary. A paused schedule stays paused. Schedules fire only while [`Store::run_schedules`] runs.
-    /// Services use [`JobBuilder::every`](crate::JobBuilder::every), or `JobBuilder::cron` for times of the day.
+    /// Most applications should use [`JobBuilder::every`](crate::JobBuilder::every) instead, or
+    /// `JobBuilder::cron` for times of day. Schedules only fire while [`Store::run_schedules`] is
+    /// running.
+    ///
+    /// `spec` is `@every <n><unit>`, where the unit is `s`, `m`, `h` or `d`. The first tick is one
+    /// interval from now, so `@every 1d` counts from registration rather than from midnight.
+    ///
+    /// Registering the same spec again keeps the next tick, unless a clock jump has left it more
+    /// than one interval away. A different spec resets the next tick. A paused schedule stays
+    /// paused.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`], [`Error::ReservedName`] for the name or the queue;
-    /// [`Error::InvalidSpec`]; [`Error::InvalidArgument`] for an option
-    /// that is out of range, or that the engine cannot store;
-    /// [`Error::Codec`]; [`Error::Database`].
+    /// - [`Error::InvalidName`] or [`Error::ReservedName`] for a bad schedule or queue name.
+    /// - [`Error::InvalidSpec`] if `spec` is invalid.
+    /// - [`Error::InvalidArgument`] if an option is out of range or the engine can't store it.
+    /// - [`Error::Codec`] if the payload can't be encoded.
+    /// - [`Error::Database`] if the write fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has stored the schedule or has not.
+    /// If the future is dropped, the call may or may not have stored the schedule.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, ScheduleOpts, Store};
@@ -98,7 +108,8 @@ impl<E: Engine> Store<E> {
         })
     }
 
-    /// Deletes a schedule of either kind. Returns `false` if there is none of this name. Jobs that it fired stay.
+    /// Deletes an interval or cron schedule, and returns `false` if it doesn't exist. Jobs that it
+    /// has already enqueued are unaffected.
     ///
     /// # Errors
     ///
@@ -106,7 +117,7 @@ impl<E: Engine> Store<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has deleted the schedule or has not.
+    /// If the future is dropped, the call may or may not have deleted the schedule.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -119,36 +130,39 @@ impl<E: Engine> Store<E> {
         self.live()?.delete_schedule(name).await
     }
 
-    /// Fires the schedules until `stop` is cancelled.
+    /// Runs the scheduler until `stop` is cancelled.
     ///
-    /// Any number of processes may run this. One of them leads; the others stand by and take over
-    /// when it stops, or after its lease of 15 seconds when it dies. Each boundary enqueues one job in
-    /// the transaction that advances the boundary, so it fires once even if two runners believe that
-    /// they lead. After a time without a runner, the latest 64 boundaries of a schedule fire; older
-    /// ones are skipped, and the next boundary keeps its phase. A schedule of the builder follows its
-    /// [`CatchUp`](crate::CatchUp) instead. A standby fires a cron schedule that the leader leaves overdue.
+    /// Any number of processes can call this. One becomes the leader, and a standby takes over when
+    /// the leader shuts down or, after a crash, when its 15-second lease expires. Standbys also
+    /// fire cron schedules that the leader leaves overdue. Each tick's job is enqueued in the
+    /// transaction that advances the schedule, so a tick fires once even if two processes both
+    /// believe they are the leader.
     ///
-    /// The leader sleeps until the next boundary by the engine's clock, and renews its lease every 5
-    /// seconds. A new or changed schedule wakes it. A fired job is ready from the boundary at which
-    /// its schedule was due. A boundary further ahead than one interval, left by a clock that jumped,
-    /// is corrected within 5 seconds, and so is a lease that such a clock has set.
+    /// After downtime, a schedule created with the job builder follows its
+    /// [`CatchUp`](crate::CatchUp) rule. One created with [`Store::schedule`] fires the latest 64
+    /// missed ticks and skips older ones. Downtime doesn't shift future ticks.
     ///
-    /// While the database is unreachable, the runner retries with a growing back-off, and logs a
-    /// warning for the first, second, fourth, eighth … failed attempt.
+    /// The leader sleeps until the next tick by the engine's clock, or until a schedule is added or
+    /// changed. It renews its lease every 5 seconds. A job counts as ready from the time its
+    /// schedule was due. If a clock jump leaves a tick more than one interval away, or the lease
+    /// too far in the future, this is corrected within 5 seconds.
+    ///
+    /// While the database is unreachable, the scheduler retries with increasing backoff. It logs a
+    /// warning on the first, second, fourth and eighth failure, and so on.
     ///
     /// # Errors
     ///
-    /// [`Error::LeadershipLost`] if another runner has taken over from
-    /// this one; [`Error::Closed`] if the database is gone;
-    /// [`Error::Database`] if the store is closed, or if every attempt of a
-    /// leader has failed for as long as its lease, with the last failure as the source. A standby
-    /// retries transient failures without a limit.
+    /// - [`Error::LeadershipLost`] if another scheduler has taken over from this one.
+    /// - [`Error::Closed`] if the database is gone.
+    /// - [`Error::Database`] if the store is closed, or if the leader's calls keep failing for the
+    ///   length of its lease. The last failure is the error's source. A standby retries transient
+    ///   errors indefinitely.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call stops at once, and its leadership lapses after the lease. Cancel `stop` instead,
-    /// and the next runner takes over at once; the call then returns within 2 seconds, even if the
-    /// database does not answer.
+    /// Dropping the future stops the scheduler immediately, but standbys must wait for its lease to
+    /// expire. Cancel `stop` instead to hand over promptly. The call then returns within 2 seconds,
+    /// even if the database is unresponsive.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, StopToken, Store};
@@ -174,13 +188,13 @@ impl<E: Engine> Store<E> {
         tokio::select! {
             biased;
             ended = runner => ended?,
-            // The database does not answer; the lease lapses by itself.
+            // The database is unresponsive, so leave the lease to expire.
             () = overdue => Ok(()),
         }
     }
 }
 
-/// Refuses a schedule of which the engine would drop a part.
+/// Rejects a schedule that the engine can't store in full.
 pub(crate) fn check_storable<E: Engine>(engine: &E, schedule: &ScheduleInfo) -> Result<()> {
     if schedule.has_rules() && !engine.schedules_keep_rules() {
         let reason = "the engine lacks `Schedules::schedules_keep_rules`, which `every` and `skip_while_live` need";
@@ -193,7 +207,7 @@ pub(crate) fn check_storable<E: Engine>(engine: &E, schedule: &ScheduleInfo) -> 
     check_settings(engine, schedule.settings)
 }
 
-/// Refuses settings that the engine would drop from a schedule.
+/// Rejects job settings that the engine can't store with a schedule.
 fn check_settings<E: Engine>(engine: &E, settings: JobSettings) -> Result<()> {
     match settings.backoff_max_s {
         Some(max) if !engine.schedules_keep_backoff_max() => Err(Error::InvalidArgument {
@@ -205,7 +219,7 @@ fn check_settings<E: Engine>(engine: &E, settings: JobSettings) -> Result<()> {
     }
 }
 
-/// Fires some due schedules, and returns zero if there were any, or else the time until the next boundary.
+/// Fires a batch of due schedules. Returns zero if any were due, or else the time to the next tick.
 pub(crate) async fn fire_due<E: Engine>(store: &Store<E>) -> Result<Option<Duration>> {
     let outlook = store.live()?.schedule_outlook().await?;
     fire::due(store, &outlook).await?;
@@ -218,18 +232,18 @@ pub(crate) async fn fire_due<E: Engine>(store: &Store<E>) -> Result<Option<Durat
 pub struct Schedule {
     /// Name of the schedule.
     pub name: String,
-    /// Spec as it was given.
+    /// The interval spec or cron expression, as it was given.
     pub spec: String,
-    /// Queue of the fired jobs.
+    /// The queue that receives the jobs.
     pub queue: String,
     /// Interval of the spec in seconds; 0 for a cron schedule.
     pub interval_s: i64,
-    /// Next boundary, a unix second.
+    /// The next scheduled time, in Unix seconds.
     pub next_at: i64,
 }
 
 impl Schedule {
-    /// Returns the next boundary. One that the platform cannot represent is the epoch.
+    /// Returns the next scheduled time, or the Unix epoch if the platform can't represent it.
     ///
     /// ```
     /// # fn example(schedule: alkstore::Schedule) {

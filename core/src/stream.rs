@@ -22,7 +22,7 @@ use crate::wake::WakeReceiver;
 use events::Events;
 
 impl<E: Engine> Store<E> {
-    /// Returns a handle on a stream. It creates nothing: a stream is a name.
+    /// Returns a handle to a stream. Streams needn't be created, so this writes nothing.
     ///
     /// # Errors
     ///
@@ -77,8 +77,8 @@ impl<E: Engine> Stream<E> {
         self.store.live()
     }
 
-    /// Publishes an event in a commit of its own and returns its offset. Offsets are 1, 2, 3 … in
-    /// commit order and are never reused.
+    /// Publishes an event immediately and returns its offset. Offsets count up from 1 in commit
+    /// order and are never reused.
     ///
     /// # Errors
     ///
@@ -86,7 +86,7 @@ impl<E: Engine> Stream<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has published the event or has not.
+    /// If the future is dropped, the call may or may not have published the event.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Stream};
@@ -101,8 +101,8 @@ impl<E: Engine> Stream<E> {
         self.publish_with_key(None, payload).await
     }
 
-    /// Publishes an event with a key. The key is stored with the event and does not affect its offset.
-    /// [`TypedStream::by_key`](crate::TypedStream::by_key) runs different keys side by side.
+    /// Publishes an event with a key, which is stored with the event and doesn't affect its offset.
+    /// [`TypedStream::by_key`](crate::TypedStream::by_key) processes different keys concurrently.
     ///
     /// # Errors
     ///
@@ -111,7 +111,7 @@ impl<E: Engine> Stream<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has published the event or has not.
+    /// If the future is dropped, the call may or may not have published the event.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Stream};
@@ -130,7 +130,8 @@ impl<E: Engine> Stream<E> {
     /// Returns up to `limit` events with an offset greater than `offset`, ascending. Zero or a
     /// negative limit reads nothing.
     ///
-    /// The events are in memory at once. [`Stream::subscribe`] reads pages of bounded size instead.
+    /// All returned events are loaded into memory. Use [`Stream::subscribe`] to read in pages of
+    /// bounded size.
     ///
     /// # Errors
     ///
@@ -138,7 +139,7 @@ impl<E: Engine> Stream<E> {
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method is cancel safe, because it only reads.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Stream};
@@ -170,7 +171,7 @@ impl<E: Engine> Stream<E> {
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method is cancel safe, because it only reads.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Stream};
@@ -190,8 +191,10 @@ impl<E: Engine> Stream<E> {
         .await
     }
 
-    /// Saves the offset of `consumer`. Unlike [`Stream::rewind`], it never moves backwards: returns `false`,
-    /// and changes nothing, if this offset or a greater one is saved already, or if `offset` is below 1.
+    /// Saves a consumer's offset.
+    ///
+    /// Returns `false` and changes nothing if `offset` is below 1 or isn't greater than the saved
+    /// offset. Use [`Stream::rewind`] to move backwards.
     ///
     /// # Errors
     ///
@@ -200,7 +203,7 @@ impl<E: Engine> Stream<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has saved the offset or has not.
+    /// If the future is dropped, the call may or may not have saved the offset.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Stream};
@@ -224,7 +227,7 @@ impl<E: Engine> Stream<E> {
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method is cancel safe, because it only reads.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Stream};
@@ -240,19 +243,20 @@ impl<E: Engine> Stream<E> {
             .await
     }
 
-    /// Deletes the events up to and including `up_to` and returns their number. Other events keep
-    /// their offsets, saved offsets stay, and no offset is reused.
+    /// Deletes events up to and including offset `up_to`, and returns how many were deleted.
+    /// Remaining events and consumers keep their offsets, and offsets are never reused.
     ///
-    /// The trim works in bounded steps with a commit each, so that other writers are not held up.
+    /// Events are deleted in bounded chunks, each in its own commit, to avoid blocking other
+    /// writers.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database). Completed steps stay done, and another call
-    /// continues.
+    /// [`Error::Database`](crate::Error::Database). Chunks that have committed stay deleted. Call
+    /// again to delete the rest.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has completed some of its steps.
+    /// If the future is dropped, only some of the events may have been deleted.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Stream};
@@ -275,8 +279,8 @@ impl<E: Engine> Stream<E> {
         }
     }
 
-    /// Returns a receiver of this stream's wakes. Each publish wakes it. To read the events as well,
-    /// use [`Stream::subscribe`].
+    /// Returns a receiver that is woken whenever an event is published. To receive the events
+    /// themselves, use [`Stream::subscribe`].
     ///
     /// # Errors
     ///
@@ -284,7 +288,7 @@ impl<E: Engine> Stream<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call leaves nothing behind.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Stream};

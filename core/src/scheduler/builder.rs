@@ -1,4 +1,4 @@
-//! The builder of schedules, and their registration.
+//! Building and registering schedules.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -15,9 +15,10 @@ use crate::store::Store;
 use crate::{name, payload};
 
 impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
-    /// Enqueues the job at each interval, by the schedule `name`. The interval is rounded up to whole seconds.
+    /// Creates a schedule called `name` that enqueues this job at a fixed interval.
     ///
-    /// The first boundary is one interval from now. The same interval again keeps the next boundary.
+    /// The interval is rounded up to whole seconds, and the first tick is one interval from now.
+    /// Registering the schedule again with the same interval keeps its next tick.
     ///
     /// ```
     /// # use alkstore::{Engine, MINUTE, Result, TypedQueue};
@@ -25,6 +26,7 @@ impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
     /// sweeps.job(&()).priority(5).every("sweep", 10 * MINUTE).await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "periodic")]
     pub fn every(self, name: &str, interval: Duration) -> ScheduleBuilder<'a, E> {
         self.schedule(name, |new| {
             if interval.is_zero() {
@@ -36,18 +38,21 @@ impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
         })
     }
 
-    /// Enqueues the job whenever the wall clock of `zone` matches `spec`, by the schedule `name`. Needs the default
-    /// feature `cron`.
+    /// Creates a schedule called `name` that enqueues this job whenever the local time in `zone`
+    /// matches `spec`. Requires the `cron` feature, which is enabled by default.
     ///
-    /// `spec` is `@hourly`, `@daily`, `@weekly`, `@monthly`, `@yearly`, or five fields: minute, hour, day of
-    /// month, month and day of week, with names, lists, ranges, steps, and days such as `L`, `15W`, `mon#1` and
-    /// `friL`. If neither field of days is `*`, `*/1` or `?`, a day must match one of them. `zone` is an IANA name;
-    /// the zone data is compiled in.
+    /// `spec` is `@hourly`, `@daily`, `@weekly`, `@monthly`, `@yearly`, or five fields: minute,
+    /// hour, day of month, month and day of week. Fields accept names, lists, ranges, steps and
+    /// special days such as `L`, `15W`, `mon#1` and `friL`. If both day fields are restricted (not
+    /// `*`, `*/1` or `?`), a date only has to match one of them.
     ///
-    /// A time that a clock change skips fires at the end of the gap, and one that occurs twice fires the first
-    /// time. If the minute or the hour begins with `*`, the schedule fires at each instant that matches instead.
+    /// `zone` is an IANA name. The time zone data is compiled in.
     ///
-    /// The same spec and zone again keep the next boundary.
+    /// When the clocks change, a skipped time fires at the end of the gap, and a repeated time
+    /// fires on its first occurrence. If the minute or hour starts with `*`, no such adjustment is
+    /// made, and the schedule fires whenever the local time matches.
+    ///
+    /// Registering the schedule again with the same spec and zone keeps its next tick.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, TypedQueue};
@@ -70,7 +75,7 @@ impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
             check_options(options)?;
             set_spec(&mut new)?;
             (new.priority, new.settings) = (options.priority, options.settings);
-            // It counts from the second of the fire, which may be nearly over.
+            // Expiry is measured from the second in which the job fires, which may be nearly over.
             new.expires = options.expires.map(seconds_from_any_time);
             Ok(new)
         });
@@ -78,25 +83,36 @@ impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
     }
 }
 
-/// A schedule that is not stored yet, see [`JobBuilder::every`] and `JobBuilder::cron`. Awaiting it inserts the schedule, or
-/// replaces the one of its name. A paused schedule stays paused.
+/// A builder for a schedule, created by [`JobBuilder::every`] or `JobBuilder::cron`.
 ///
-/// Schedules fire only while [`Store::run_schedules`] runs. Their jobs have the options of the handle, the builder's
-/// `priority`, `max_attempts` and `expires`, and a [boundary](crate::Job::boundary_time). The first schedule can raise the
-/// schema's version: earlier releases then refuse the database.
+/// Await it to store the schedule, replacing any with the same name. A paused schedule stays
+/// paused.
+///
+/// Schedules only fire while [`Store::run_schedules`] is running. Each job gets the queue handle's
+/// options, the job builder's `priority`, `max_attempts` and `expires`, and its
+/// [scheduled time](crate::Job::boundary_time).
+///
+/// Storing a schedule can raise the schema version. Opening the database then requires at least
+/// 0.1.2 for `cron`, or 0.1.3 for `every` and `skip_while_live`.
 ///
 /// # Errors
 ///
-/// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName);
-/// [`Error::InvalidSpec`](crate::Error::InvalidSpec), also for an unknown zone and a date that never occurs;
-/// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for `delay`, `run_at`, `header`, `group` and `unique_for`, for an
-/// interval, `expires` or `max_attempts` of zero, and for what the engine cannot store; [`Error::Codec`](crate::Error::Codec),
-/// [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge); [`Error::Database`](crate::Error::Database), also if the engine
-/// lacks cron schedules.
+/// - [`Error::InvalidName`](crate::Error::InvalidName) or
+///   [`Error::ReservedName`](crate::Error::ReservedName) for a bad name.
+/// - [`Error::InvalidSpec`](crate::Error::InvalidSpec) for an invalid spec, an unknown zone or a
+///   date that never occurs.
+/// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the job uses `delay`, `run_at`,
+///   `header`, `group` or `unique_for`, if the interval, `expires` or `max_attempts` is zero, or if
+///   the engine can't store an option.
+/// - [`Error::Codec`](crate::Error::Codec) or
+///   [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) if the payload can't be encoded or
+///   is too large.
+/// - [`Error::Database`](crate::Error::Database) if the write fails or the engine doesn't support
+///   cron schedules.
 ///
 /// # Cancel safety
 ///
-/// A dropped call has stored the schedule or has not.
+/// If the future is dropped, the call may or may not have stored the schedule.
 ///
 /// ```
 /// # use alkstore::{CatchUp, Engine, HOUR, Result, TypedQueue};
@@ -112,7 +128,7 @@ pub struct ScheduleBuilder<'a, E> {
 }
 
 impl<E> ScheduleBuilder<'_, E> {
-    /// Sets the rule for missed boundaries. The default is [`CatchUp::Latest`].
+    /// Sets how to handle missed ticks. Defaults to [`CatchUp::Latest`].
     pub fn catch_up(mut self, rule: CatchUp) -> Self {
         if let Ok(new) = &mut self.new {
             new.catch_up = Some(rule);
@@ -120,11 +136,13 @@ impl<E> ScheduleBuilder<'_, E> {
         self
     }
 
-    /// Skips a boundary while the schedule's last job is live: pending, processing or awaiting a retry. Of several
-    /// boundaries that are caught up at once, only the oldest fires.
+    /// Skips ticks while the schedule's previous job is pending, processing or waiting for a retry.
+    /// When catching up on several ticks at once, only the oldest fires.
     ///
-    /// The jobs share a [unique key](JobBuilder::unique). So a job from before this option, or in the schedule's former
-    /// queue, does not count.
+    /// This works by giving the jobs a shared [unique key](JobBuilder::unique). It therefore
+    /// ignores jobs enqueued before the option was set, and jobs in a queue that the schedule no
+    /// longer uses.
+    #[doc(alias = "no_overlap")]
     pub fn skip_while_live(mut self) -> Self {
         if let Ok(new) = &mut self.new {
             new.skips_while_live = true;
@@ -142,7 +160,7 @@ impl<'a, E: Engine> IntoFuture for ScheduleBuilder<'a, E> {
     }
 }
 
-/// Refuses the options that a schedule cannot store, and those out of range.
+/// Rejects options that are out of range or that schedules don't support.
 fn check_options(options: &Options<'_>) -> Result<()> {
     let unstored = [
         ("delay", options.delay.is_some()),
@@ -169,7 +187,7 @@ fn check_options(options: &Options<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Creates a schedule with the options of a handle, and without a spec.
+/// Creates a schedule with the queue handle's options. The caller sets the spec.
 pub(super) fn draft<E: Engine, P: Serialize + ?Sized>(
     store: &Store<E>,
     name: &str,
@@ -201,8 +219,10 @@ pub(super) async fn register<E: Engine>(
     })
 }
 
-/// Stores a schedule with the state of the one that it replaces. Returns `false` if another call has
-/// inserted one meanwhile, whose boundary may already have fired.
+/// Stores a schedule, carrying over the state of the one it replaces.
+///
+/// Returns `false` if a concurrent call inserted the schedule first. That schedule may already have
+/// fired, so the caller must retry to pick up its state.
 async fn try_register<E: Engine>(store: &Store<E>, new: &mut ScheduleInfo) -> Result<bool> {
     let mut tx = store.begin_tx().await?;
     let (engine, conn, wakes) = tx.parts();

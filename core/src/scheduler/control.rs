@@ -1,4 +1,4 @@
-//! Pausing, resuming and running schedules of both kinds.
+//! Pausing, resuming and manually triggering schedules.
 
 use super::{fire, rules};
 use crate::engine::{Engine, RunAt, Scope, Topic, only};
@@ -6,23 +6,25 @@ use crate::error::{Error, Result};
 use crate::name;
 use crate::store::Store;
 
-/// Pause until a run tries the key of its schedule again.
+/// Retry delay for `run_schedule` while another transaction holds the schedule's unique key.
 const KEY_PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
 
 impl<E: Engine> Store<E> {
-    /// Pauses a schedule. It fires nothing until it is resumed, even if it is registered again. Returns
-    /// `false` if there is none of this name. Idempotent.
+    /// Pauses a schedule, and returns `false` if it doesn't exist. Idempotent.
     ///
-    /// The first pause raises the schema's version: earlier releases then refuse the database.
+    /// The schedule stays paused until you resume it, even if it is registered again.
+    ///
+    /// The first pause raises the schema version, after which releases before 0.1.2 can't open the
+    /// database.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`], [`Error::ReservedName`];
-    /// [`Error::Database`], also if the engine lacks the operation.
+    /// Returns [`Error::InvalidName`] or [`Error::ReservedName`] for a bad name, and
+    /// [`Error::Database`] if the write fails or the engine doesn't support this operation.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has paused the schedule or has not.
+    /// If the future is dropped, the call may or may not have paused the schedule.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -34,19 +36,20 @@ impl<E: Engine> Store<E> {
         self.set_schedule_paused(name, true).await
     }
 
-    /// Resumes a schedule. Returns `false` if there is none of this name. Idempotent.
+    /// Resumes a schedule, and returns `false` if it doesn't exist. Idempotent.
     ///
-    /// Missed boundaries fire as after a time without a runner: by the schedule's [`CatchUp`](crate::CatchUp), or
-    /// up to 64 for one of [`Store::schedule`].
+    /// Ticks missed during the pause are handled as after downtime, according to the schedule's
+    /// [`CatchUp`](crate::CatchUp) rule. A schedule created with [`Store::schedule`] fires up to 64
+    /// of them.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`], [`Error::ReservedName`];
-    /// [`Error::Database`], also if the engine lacks the operation.
+    /// Returns [`Error::InvalidName`] or [`Error::ReservedName`] for a bad name, and
+    /// [`Error::Database`] if the write fails or the engine doesn't support this operation.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has resumed the schedule or has not.
+    /// If the future is dropped, the call may or may not have resumed the schedule.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -58,19 +61,25 @@ impl<E: Engine> Store<E> {
         self.set_schedule_paused(name, false).await
     }
 
-    /// Enqueues one job of a schedule now, and returns its id; `None` if there is no schedule of this name.
-    /// It needs no runner, works during a pause, and changes no boundary. A schedule that
-    /// [skips while its job is live](crate::ScheduleBuilder::skip_while_live) returns that job instead, if it has one.
+    /// Enqueues a schedule's job now. Returns the job's id, or `None` if the schedule doesn't
+    /// exist.
+    ///
+    /// This works even if the schedule is paused or no scheduler is running, and doesn't affect the
+    /// next tick. If the schedule uses [`skip_while_live`](crate::ScheduleBuilder::skip_while_live)
+    /// and already has a live job, that job's id is returned instead.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`], [`Error::ReservedName`];
-    /// [`Error::Database`], also if the engine lacks the operation. It is transient if another transaction is
-    /// requeueing the last job, or holds it expired, for longer than the engine lets a write wait.
+    /// Returns [`Error::InvalidName`] or [`Error::ReservedName`] for a bad name, and
+    /// [`Error::Database`] if the write fails or the engine doesn't support this operation.
+    ///
+    /// The call waits while another transaction is requeueing the schedule's previous job, or holds
+    /// a lock on that job after it has expired. If this outlasts the engine's write timeout, it
+    /// returns a transient [`Error::Database`].
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has enqueued the job or has not.
+    /// If the future is dropped, the call may or may not have enqueued the job.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -78,6 +87,7 @@ impl<E: Engine> Store<E> {
     /// let job_id = store.run_schedule("report").await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "trigger")]
     pub async fn run_schedule(&self, name: &str) -> Result<Option<i64>> {
         name::check_shared(name)?;
         let (began, limit) = (tokio::time::Instant::now(), self.live()?.batching().timeout);
@@ -87,8 +97,9 @@ impl<E: Engine> Store<E> {
                     let reason = "another transaction is changing its last job";
                     return Err(Error::transient("running a schedule timed out", reason));
                 }
-                // A transaction is requeueing its job, or holds an expired one. A wait in the database would keep the row
-                // that runners need.
+                // Id 0 means that another transaction is requeueing the previous job, or has locked
+                // an expired one. Poll, because waiting in the database would keep the schedule's
+                // row locked against the scheduler.
                 Some(0) => tokio::time::sleep(KEY_PAUSE).await,
                 id => return Ok(id),
             }

@@ -1,4 +1,4 @@
-//! Cron schedules: their specs and their boundaries.
+//! Validating, advancing and firing cron schedules.
 
 mod calendar;
 mod expression;
@@ -11,7 +11,7 @@ use crate::store::Store;
 
 pub(super) use calendar::Calendar;
 
-/// Gives a schedule a spec and a zone, if they are valid.
+/// Validates and sets a schedule's cron expression and time zone.
 pub(super) fn set_spec(schedule: &mut ScheduleInfo, spec: &str, zone: &str) -> Result<()> {
     let calendar = Calendar::new(spec, zone)?;
     if calendar.expression.has_ambiguous_days() {
@@ -27,7 +27,8 @@ pub(super) fn set_spec(schedule: &mut ScheduleInfo, spec: &str, zone: &str) -> R
     Ok(())
 }
 
-/// Sets the first boundary of a schedule that replaces `old`.
+/// Sets a schedule's first tick. Keeps the next tick of `old` if the expression and zone are
+/// unchanged, unless the clock has since jumped far back.
 pub(super) fn start(new: &mut ScheduleInfo, old: Option<&ScheduleInfo>, now: i64) -> Result<()> {
     let is_same = |old: &&ScheduleInfo| old.spec == new.spec && old.zone == new.zone;
     match old.filter(is_same) {
@@ -39,7 +40,7 @@ pub(super) fn start(new: &mut ScheduleInfo, old: Option<&ScheduleInfo>, now: i64
     Ok(())
 }
 
-/// Fires the most overdue cron schedules. They stay locked until their jobs and next boundaries commit.
+/// Fires the most overdue cron schedules, locking them until their jobs and next ticks commit.
 pub(super) async fn fire<E: Engine>(store: &Store<E>) -> Result<()> {
     let mut tx = store.begin_tx().await?;
     let (engine, conn, _) = tx.parts();
@@ -53,7 +54,7 @@ pub(super) async fn fire<E: Engine>(store: &Store<E>) -> Result<()> {
 
 /// The [`rules::Step`] of a cron schedule.
 fn advance(schedule: &mut ScheduleInfo, now: i64, most: usize) -> Vec<i64> {
-    // The stored boundary counts even if this build's zone data would put it elsewhere.
+    // Honour the stored tick, even if this build's time zone data would give a different one.
     let mut passed = vec![schedule.next_at];
     match Calendar::of(schedule) {
         Ok(calendar) => {
@@ -65,18 +66,19 @@ fn advance(schedule: &mut ScheduleInfo, now: i64, most: usize) -> Vec<i64> {
             schedule.is_paused = true;
         }
     }
-    // A schedule that was paused above is still at the boundary that it has fired.
+    // A schedule paused above doesn't advance. Check `fired_at`, so that resuming it doesn't fire
+    // the same tick again.
     passed.retain(|at| *at <= now && Some(*at) != schedule.fired_at);
     passed
 }
 
-/// Moves a schedule to its first boundary after `now`.
+/// Advances a schedule to its first tick after `now`.
 fn plan(schedule: &mut ScheduleInfo, calendar: &Calendar, now: i64) {
     schedule.next_at = calendar.after(now).unwrap_or(i64::MAX);
     schedule.planned_at = Some(now);
 }
 
-/// Returns the boundary of a cron or interval spec that follows `time`, for `benches/fuzz`.
+/// Returns a cron or interval spec's first tick after `time`. Used by `benches/fuzz`.
 #[cfg(fuzzing)]
 pub fn fuzz_spec(spec: &str, zone: &str, time: i64) -> Result<Option<i64>> {
     match super::spec::interval(spec) {

@@ -1,4 +1,4 @@
-//! The former way to register a cron schedule.
+//! The deprecated API for registering cron schedules.
 
 #![allow(deprecated, reason = "this module defines the deprecated names")]
 
@@ -41,16 +41,16 @@ impl<E: Engine> Store<E> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CronOpts {
-    /// Rule for missed boundaries. Default [`CatchUp::Latest`].
+    /// How to handle missed ticks. Defaults to [`CatchUp::Latest`].
     pub catch_up: CatchUp,
     /// Priority of the jobs. Default 0.
     pub priority: i64,
-    /// Seconds from the fire until the job expires; `None` is never.
+    /// Seconds after being enqueued that a job expires. `None` means never.
     pub expires: Option<i64>,
 }
 
 impl CronOpts {
-    /// Sets the rule for missed boundaries.
+    /// Sets how to handle missed ticks.
     #[must_use]
     pub fn catch_up(mut self, rule: CatchUp) -> Self {
         self.catch_up = rule;

@@ -1,4 +1,7 @@
-//! Firing: advances boundaries and enqueues their jobs in one transaction.
+//! Firing due schedules: advancing them and enqueueing their jobs in one transaction.
+//!
+//! Schedules created with `Store::schedule` advance with a compare-and-set, and only enqueue jobs
+//! if it succeeds. Those created with the job builder go through [`rules`].
 
 use std::iter::successors;
 use std::time::Duration;
@@ -8,15 +11,15 @@ use crate::engine::{Advance, Engine, Enqueue, RunAt, ScheduleInfo, ScheduleOutlo
 use crate::error::Result;
 use crate::store::Store;
 
-/// Maximum number of missed boundaries of a schedule that fire.
+/// Maximum number of missed ticks that a schedule catches up on.
 pub(super) const MAX_CATCH_UP: u8 = 64;
 /// Maximum number of schedules that fire in one transaction.
 pub(super) const MAX_DUE: i64 = 16;
 
-/// Maximum number of payload bytes in one statement. Each missed boundary has a copy of its payload.
+/// Limits the payload bytes per statement, since every missed tick adds a copy of the payload.
 const MAX_BYTES: usize = 16 << 20;
 
-/// Fires the most overdue schedules of each kind that has any.
+/// Fires one batch of interval schedules and one of cron schedules, most overdue first.
 pub(super) async fn due<E: Engine>(store: &Store<E>, outlook: &ScheduleOutlook) -> Result<()> {
     if outlook.intervals.until_next() == Some(Duration::ZERO) {
         intervals(store).await?;
@@ -59,7 +62,8 @@ async fn intervals<E: Engine>(store: &Store<E>) -> Result<()> {
             );
         }
         wakes.add(Topic::queue(&due.queue));
-        // Ready from the due boundary, so that a job fired by a clock that was ahead does not wait for that time.
+        // Use the tick rather than `now` as the ready time. If the clock is ahead and is later
+        // corrected, the job would otherwise have to wait for that future time.
         let run_at = RunAt::At(due.next_at.min(now));
         jobs.extend((0..step.fires).map(|_| job_of(due, run_at, None)));
     }
@@ -110,7 +114,7 @@ pub(super) fn job_of<'s>(
     }
 }
 
-/// Returns the number of jobs, at least one, whose payloads have up to [`MAX_BYTES`].
+/// Returns how many leading jobs fit in [`MAX_BYTES`], but always at least one.
 fn within_limit(jobs: &[Enqueue<'_>]) -> usize {
     let mut bytes = 0_usize;
     let within = jobs.iter().take_while(|job| {
@@ -127,7 +131,7 @@ struct Elapsed {
     next_at: i64,
 }
 
-/// Returns the elapsed boundaries of a due schedule and the next one.
+/// Computes how many elapsed ticks to fire and to skip, and when the next one is due.
 fn catch_up(due: &ScheduleInfo, now: i64) -> Elapsed {
     let late = now.saturating_sub(due.next_at).max(0);
     let passed = (late / due.interval_s.max(1)).saturating_add(1);

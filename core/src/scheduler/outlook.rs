@@ -1,24 +1,25 @@
-//! The time until a runner has work.
+//! Deciding when the scheduler next has work.
 
 use std::time::Duration;
 
 use crate::engine::{ScheduleOutlook, ScheduleSnapshot};
 
-/// Seconds by which the clock may go back while cron schedules keep their boundaries, so that none fires
-/// twice. After a greater step they continue from the new time: they could be silent for years otherwise.
+/// Cron schedules keep their next tick if the clock jumps back by up to this much, so that no tick
+/// fires twice. After a larger jump the tick is recomputed, because it could be years away.
 const MAX_STEP_BACK_S: i64 = 3 * 3600;
 
-/// Seconds after which a boundary counts as left by the leader.
+/// How overdue a cron tick must be before a standby assumes that the leader won't fire it.
 #[cfg(feature = "cron")]
 const LEFT_AFTER_S: i64 = 3;
 
-/// Returns the latest `planned_at` at which the boundary of a cron schedule is kept.
+/// Returns the latest acceptable `planned_at`. A later value means that the clock has jumped too
+/// far back since the tick was computed.
 pub(super) fn latest_plan(now: i64) -> i64 {
     now.saturating_add(MAX_STEP_BACK_S)
 }
 
 impl ScheduleOutlook {
-    /// Returns the time until a schedule is due that this build can fire; `None` without any.
+    /// Returns the time until the next tick that this build can fire, if there is one.
     pub(crate) fn until_next(&self) -> Option<Duration> {
         let cron_at = self.cron_due_at().filter(|_| cfg!(feature = "cron"));
         let next_at = self.intervals.next_at.into_iter().chain(cron_at).min();
@@ -30,13 +31,14 @@ impl ScheduleOutlook {
         .until_next()
     }
 
-    /// Returns `true` if a cron schedule must fire, or needs a new boundary.
+    /// Returns whether a cron schedule is due or needs its next tick recomputed.
     pub(super) fn is_cron_due(&self) -> bool {
         self.cron_due_at()
             .is_some_and(|at| at <= self.intervals.now)
     }
 
-    /// Returns `true` if a cron schedule has been due for so long that the leader cannot be firing it.
+    /// Returns whether a standby should handle a cron schedule, because the leader has left it
+    /// overdue or its next tick needs recomputing.
     #[cfg(feature = "cron")]
     pub(super) fn is_cron_left(&self) -> bool {
         let left_by = self.intervals.now.saturating_sub(LEFT_AFTER_S);

@@ -1,4 +1,4 @@
-//! Firing the schedules of the builder: the choice among missed boundaries, and the skip while a job is live.
+//! Firing schedules created with the job builder, applying `catch_up` and `skip_while_live`.
 
 use super::boundaries::HEADER;
 use super::fire::{MAX_CATCH_UP, insert, job_of};
@@ -11,10 +11,11 @@ use crate::headers::Headers;
 use crate::name;
 use crate::tx::Tx;
 
-/// Seconds for which a boundary still fires under [`CatchUp::Skip`].
+/// How late a tick can be and still fire under [`CatchUp::Skip`].
 const MAX_LATE_S: i64 = 60;
 
-/// Moves a schedule past a time. Returns the first boundary that has passed and a number of the latest, ascending.
+/// A function `(schedule, now, most)` that advances the schedule past `now`. It returns the first
+/// elapsed tick followed by up to `most` of the latest ones, oldest first.
 pub(super) type Step = fn(&mut ScheduleInfo, i64, usize) -> Vec<i64>;
 
 /// Fires and stores due schedules that the transaction has locked.
@@ -65,8 +66,10 @@ pub(super) async fn fire<E: Engine>(
     insert(engine, conn, &jobs).await
 }
 
-/// Enqueues a job with the key of its schedule, or returns the live job that has it. A key that a
-/// transaction is changing counts as taken: other schedules would wait too.
+/// Enqueues a job under the schedule's unique key, or returns the live job that holds the key.
+///
+/// A key that another transaction is changing counts as taken, because waiting for it would delay
+/// other schedules.
 pub(super) async fn unless_live<E: Engine>(
     engine: &E,
     conn: &mut E::Conn,
@@ -86,7 +89,7 @@ pub(super) async fn unless_live<E: Engine>(
     only(engine.enqueue_keyed(Scope::InTx(conn), &jobs).await?)
 }
 
-/// Moves a schedule past `now`, and returns the boundaries that its [`CatchUp`] fires.
+/// Advances a schedule past `now`, and returns the ticks to fire under its [`CatchUp`] rule.
 fn choose(schedule: &mut ScheduleInfo, now: i64, step: Step) -> Vec<i64> {
     let (most, earliest) = match schedule.catch_up.unwrap_or_default() {
         CatchUp::Latest => (1, i64::MIN),

@@ -1,4 +1,11 @@
-//! The loop of a scheduler's runner: waits for the leadership, then fires schedules.
+//! Leader election and the scheduler's main loop.
+//!
+//! A runner stands by until it acquires the scheduler lock. As leader, it sleeps until the next
+//! tick, lease renewal or schedule change. Standbys also check on the leader, which may be unable
+//! to fire some cron schedules or may have left an overlong lease.
+//!
+//! A process can be paused between checking the lock and writing, so firing must remain safe with
+//! two leaders. See `docs/decisions/scheduler.md`.
 
 use std::time::Duration;
 
@@ -14,26 +21,26 @@ use crate::stop::StopToken;
 use crate::store::Store;
 use crate::wake::WakeReceiver;
 
-/// Lease of the leadership in seconds.
+/// The leader's lease, which bounds how long schedules stall after it crashes.
 const LEASE_S: i64 = 15;
 const LEASE: Duration = Duration::from_secs(LEASE_S.unsigned_abs());
 /// Longest time between two renewals.
 const RENEW: Duration = Duration::from_secs(5);
-/// Lead time of a renewal that would otherwise coincide with a boundary.
+/// A renewal that would coincide with a tick is moved this far ahead of it.
 const AHEAD: Duration = Duration::from_millis(250);
 /// Interval at which a standby tries to take over.
 const STAND_BY: Duration = Duration::from_secs(1);
-/// First and longest pause after a failed attempt.
+/// Initial and maximum backoff after a failure.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(4));
-/// Longest sleep until a boundary.
+/// Maximum sleep while waiting for a tick.
 const FAR: Duration = Duration::from_secs(3600);
 
-/// Waits for the leadership and leads until `stop` is cancelled.
+/// Waits to become the leader, then fires schedules until `stop` is cancelled.
 pub(super) async fn run<E: Engine>(store: &Store<E>, stop: &StopToken) -> Result<()> {
     let Some(wakes) = listen(store, stop).await? else {
         return Ok(());
     };
-    // An identity of this run: a host or process name would be shared after a restart.
+    // Use a random owner, because a host or process name could be reused after a restart.
     let owner = format!("{:032x}", fastrand::u128(..));
     let mut runner = Runner {
         store,
@@ -47,7 +54,7 @@ pub(super) async fn run<E: Engine>(store: &Store<E>, stop: &StopToken) -> Result
     }
 }
 
-/// Returns a receiver of the schedules' wakes, or `None` if `stop` is cancelled before.
+/// Listens for schedule changes. Returns `None` if `stop` is cancelled first.
 async fn listen<E: Engine>(store: &Store<E>, stop: &StopToken) -> Result<Option<WakeReceiver>> {
     let mut failing = Failing::new();
     while !stop.is_cancelled() {
@@ -61,7 +68,7 @@ async fn listen<E: Engine>(store: &Store<E>, stop: &StopToken) -> Result<Option<
     Ok(None)
 }
 
-/// Reason for the end of a wait.
+/// Why a wait ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
     Stop,
@@ -77,7 +84,7 @@ struct Runner<'s, E: Engine> {
 }
 
 impl<E: Engine> Runner<'_, E> {
-    /// Waits for the leadership. Returns `None` if `stop` is cancelled before.
+    /// Waits to become the leader. Returns `None` if `stop` is cancelled first.
     async fn stand_by(&mut self) -> Result<Option<Leadership<E>>> {
         let mut failing = Failing::new();
         let mut check_at = Instant::now();
@@ -102,7 +109,7 @@ impl<E: Engine> Runner<'_, E> {
         Ok(None)
     }
 
-    /// Tries to acquire the leadership. If another runner has it, checks its work from `check_at` on.
+    /// Tries to become the leader. Failing that, checks on the leader if `check_at` has passed.
     async fn try_to_lead(&mut self, check_at: &mut Instant) -> Result<Option<Lock<E>>> {
         let lock = self.store.lock_any(SCHEDULER_LOCK, &self.owner, LEASE_S);
         let lock = lock.await?;
@@ -113,8 +120,8 @@ impl<E: Engine> Runner<'_, E> {
         Ok(lock)
     }
 
-    /// Corrects the leader's lease, and fires the cron schedules that it leaves: it may be of an earlier release,
-    /// or lack the feature `cron`. Their rows are locked, so no boundary fires twice.
+    /// Shortens an overlong lease, and fires cron schedules that the leader has left overdue. The
+    /// leader may be an older release or lack the `cron` feature. Row locks prevent double firing.
     async fn check_leader(&self) -> Result<()> {
         let engine = self.store.live()?;
         shorten_lease(engine).await?;
@@ -138,7 +145,7 @@ impl<E: Engine> Runner<'_, E> {
                 Err(Error::LeadershipLost) => return Err(Error::LeadershipLost),
                 Err(error) if self.store.is_closed() => return Err(error),
                 Err(error) => {
-                    // One more attempt is made when the lease ends.
+                    // Cap the backoff, so that we make one last attempt as the lease expires.
                     let last = leadership.ends_at.min(failing.since() + LEASE);
                     if Instant::now() >= last {
                         return Err(given_up(error));
@@ -153,7 +160,7 @@ impl<E: Engine> Runner<'_, E> {
                 Next::Time => {}
             }
         }
-        // Not released, it lapses by itself: stopping has worked all the same.
+        // If the release fails, the lease will expire anyway, so shutdown still succeeds.
         leadership.lock.release().await.ok();
         Ok(())
     }
@@ -183,11 +190,14 @@ impl<E: Engine> Runner<'_, E> {
     }
 }
 
-/// Moves the leader's deadline to one lease from now if it is later, as a clock that was ahead leaves
-/// it. A leader that is alive renews in time. The runner knows the length of the lease, so this also
-/// works where the engine has not stored it.
+/// Caps the leader's lease at [`LEASE_S`] from now.
+///
+/// A clock that was ahead can leave a deadline far in the future, which would block failover. A
+/// live leader is unaffected, because it renews in time. The runner knows the lease's length, so
+/// this works even if the engine hasn't stored it.
 async fn shorten_lease<E: Engine>(engine: &E) -> Result<()> {
-    // Only reserved names lie between this prefix and the name.
+    // The listing starts after the given name. Only reserved names sort between this prefix and the
+    // scheduler lock, so no application lock can come first.
     let before = &SCHEDULER_LOCK[..SCHEDULER_LOCK.len() - 1];
     let locks = engine.list_locks(before, 1).await?;
     let Some(lock) = locks.first().filter(|lock| lock.name == SCHEDULER_LOCK) else {
@@ -202,15 +212,15 @@ async fn shorten_lease<E: Engine>(engine: &E) -> Result<()> {
     Ok(())
 }
 
-/// The leadership of a runner.
+/// A runner's state while it is the leader.
 struct Leadership<E> {
     lock: Lock<E>,
     /// End of the lease, unless it is renewed.
     ends_at: Instant,
     renew_at: Instant,
-    /// Latest second of the engine's clock that was seen.
+    /// The last reading of the engine's clock in Unix seconds, used to detect backward jumps.
     clock: i64,
-    /// Overdue cron schedules that this build cannot fire were reported.
+    /// Whether we have already logged that this build can't fire cron schedules.
     has_reported_cron: bool,
 }
 
@@ -225,8 +235,7 @@ impl<E: Engine> Leadership<E> {
         }
     }
 
-    /// Renews the leadership if that is due, fires due schedules, and returns the time of the next
-    /// check.
+    /// Renews the lease if needed, fires due schedules, and returns when to check again.
     async fn work(&mut self, store: &Store<E>) -> Result<Instant> {
         let mut asked = Instant::now();
         if asked >= self.renew_at {
@@ -252,14 +261,14 @@ impl<E: Engine> Leadership<E> {
                 fire::due(store, &outlook).await?;
                 Ok(asked)
             }
-            // Counted from the request: a request sent that much later reaches the database when
-            // its clock shows the boundary.
+            // Measure from when the request was sent. This cancels out the latency, so the next
+            // request reaches the database just as the tick is due.
             Some(ahead) => Ok(self.next_look(asked + ahead.min(FAR))),
         }
     }
 
-    /// Renews the lease, and corrects boundaries that a clock that jumped has left. A lapsed lease,
-    /// for example after the host was suspended, is resumed unless another runner has led since.
+    /// Renews the lease, and corrects ticks displaced by a clock jump. An expired lease, for
+    /// example after the host was suspended, is resumed unless another runner has led since.
     async fn renew(&mut self, store: &Store<E>, asked: Instant) -> Result<()> {
         if !self.lock.resume(LEASE_S).await? {
             return Err(Error::LeadershipLost);
@@ -270,7 +279,8 @@ impl<E: Engine> Leadership<E> {
         Ok(())
     }
 
-    /// Returns the time of the next check before the boundary at `next`. A renewal never delays a fire.
+    /// Returns when to wake up, given a tick at `next`. Brings the renewal forward if it would
+    /// otherwise delay that tick.
     fn next_look(&mut self, next: Instant) -> Instant {
         if next < self.renew_at {
             return next;
@@ -302,8 +312,8 @@ impl Failing {
         *self.first.get_or_insert_with(Instant::now)
     }
 
-    /// Records a failure and returns the pause after it. Warnings become rarer, so that a long outage
-    /// does not flood the log.
+    /// Records a failure and returns the pause after it. Warnings become rarer, so that a long
+    /// outage does not flood the log.
     fn pause(&mut self, error: &Error) -> Duration {
         self.since();
         self.attempts += 1;

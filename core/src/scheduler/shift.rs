@@ -1,17 +1,23 @@
-//! The stored times of cron schedules that release 2176618 cannot read.
+//! Hiding newer cron schedules from 0.1.2.
 //!
-//! Its runner would fire such a schedule once and pause it. So engines store the boundary in the far future, and the
-//! time of its computation in the far past. That release keeps both numbers when it pauses, resumes or exports the row.
+//! A 0.1.2 scheduler that finds an expression it can't parse fires the schedule once and pauses it.
+//! So that such schedules never look due, engines store `next_at` far in the future and
+//! `planned_at` (when the tick was computed) far in the past. 0.1.2 preserves both values when it
+//! pauses, resumes or exports a schedule. See `docs/decisions/scheduler.md`.
 
 use super::syntax::Expression;
 use crate::engine::ScheduleInfo;
 
 impl ScheduleInfo {
-    /// Seconds by which [`ScheduleInfo::stored_times`] moves times. No real time reaches half of it.
+    /// The offset in seconds that [`ScheduleInfo::stored_times`] applies. Real timestamps are
+    /// always less than half of this, so shifted ones can be recognized.
     pub const SHIFT: i64 = 1 << 62;
 
-    /// Returns `next_at` and `planned_at` for an engine whose database release 2176618 may share. For a cron schedule
-    /// with a spec or a rule that it lacks, they are [`ScheduleInfo::SHIFT`] later and earlier, so that its runner never finds them due.
+    /// Returns the `next_at` and `planned_at` that an engine should store if its database may be
+    /// shared with 0.1.2.
+    ///
+    /// If a cron schedule uses syntax or a rule that 0.1.2 lacks, [`ScheduleInfo::SHIFT`] is added
+    /// to `next_at` and subtracted from `planned_at`, so that 0.1.2 never considers it due.
     ///
     /// ```
     /// # fn example(schedule: alkstore::ScheduleInfo) {
@@ -26,7 +32,7 @@ impl ScheduleInfo {
             self.skips_while_live
                 || Expression::parse(&self.spec).is_ok_and(|spec| spec.is_extended())
         };
-        // An export of that release has times that are shifted already.
+        // Times exported by 0.1.2 are already shifted, and must not be shifted twice.
         if self.zone.is_none() || self.next_at >= Self::SHIFT / 2 || !is_extended() {
             return (self.next_at, self.planned_at);
         }
@@ -34,7 +40,7 @@ impl ScheduleInfo {
         (self.next_at + Self::SHIFT, planned_at)
     }
 
-    /// Returns the schedule with its real times, after it was read with those of [`ScheduleInfo::stored_times`].
+    /// Reverses [`ScheduleInfo::stored_times`] on a schedule that was read from the database.
     ///
     /// ```
     /// # fn example(read: alkstore::ScheduleInfo) {

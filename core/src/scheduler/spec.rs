@@ -1,9 +1,9 @@
-//! Specs of schedules.
+//! Parsing and formatting `@every` interval specs.
 
 use crate::error::{Error, Result, excerpt};
 use crate::name::MAX_NAME_BYTES;
 
-/// The seconds of a spec.
+/// Parses a spec into an interval in seconds.
 pub(super) fn interval(spec: &str) -> Result<i64> {
     let invalid = |reason| Error::InvalidSpec {
         spec: excerpt(spec),
@@ -35,7 +35,7 @@ pub(super) fn interval(spec: &str) -> Result<i64> {
     }
 }
 
-/// Returns the spec of an interval, in the greatest unit that divides it.
+/// Formats an interval as a spec, using the largest unit that divides it evenly.
 pub(super) fn of_interval(seconds: i64) -> String {
     let mut units = [(86_400, 'd'), (3600, 'h'), (60, 'm')].into_iter();
     let (unit, letter) = units

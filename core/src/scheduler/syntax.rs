@@ -1,11 +1,15 @@
-//! The syntax of cron specs. Builds without the feature `cron` need it too, to store a schedule [shifted](super::shift).
+//! The cron expression parser.
+//!
+//! We parse expressions ourselves so that a dependency update can't change what a stored schedule
+//! means (see `docs/decisions/scheduler.md`). Builds without the `cron` feature also need the
+//! parser, to decide whether a schedule must be stored [shifted](super::shift).
 
 #![cfg_attr(not(feature = "cron"), allow(dead_code, reason = "nothing fires"))]
 
 use crate::name::MAX_NAME_BYTES;
 
 const NICKNAMES: [(&str, &str); 8] = [
-    // The `?` makes it extended.
+    // 0.1.2 doesn't know this nickname. Using `?` instead of `*` marks it as extended syntax.
     ("@every_minute", "? * * * *"),
     ("@hourly", "0 * * * *"),
     ("@daily", "0 0 * * *"),
@@ -37,15 +41,15 @@ pub(super) struct Expression {
     pub(super) weekdays: Field,
 }
 
-/// The values that a field lists.
+/// The values that one field matches.
 #[derive(Default)]
 pub(super) struct Field {
     /// One bit for each value.
     values: u64,
     pub(super) special_days: Vec<SpecialDay>,
-    /// The step of the `*` with which the field begins.
+    /// `Some(n)` if the field starts with `*/n`. A bare `*` has step 1, and `?` counts as `*`.
     pub(super) star_step: Option<i8>,
-    /// The field has a form that release 2176618 refuses.
+    /// Whether the field uses syntax that 0.1.2 rejects.
     is_extended: bool,
 }
 
@@ -72,7 +76,7 @@ pub(super) enum DayOfMonth {
 struct Domain {
     first: i8,
     last: i8,
-    /// Number of different values.
+    /// Number of distinct values. For weekdays this is 7, since both 0 and 7 mean Sunday.
     period: i8,
     /// Names of the values from `first` on.
     names: &'static str,
@@ -97,7 +101,7 @@ const WEEKDAYS: Domain = Domain {
 };
 
 impl Expression {
-    /// Parses a spec, or returns the rule that it breaks.
+    /// Parses a cron expression, or returns the reason it is invalid.
     pub(super) fn parse(spec: &str) -> Result<Self, &'static str> {
         if spec.len() > MAX_NAME_BYTES {
             return Err("it is longer than 255 bytes");
@@ -122,7 +126,7 @@ impl Expression {
         }
     }
 
-    /// Returns `true` if release 2176618 refuses the spec.
+    /// Returns whether the expression uses syntax that 0.1.2 rejects.
     pub(super) fn is_extended(&self) -> bool {
         let times = [&self.minutes, &self.hours];
         let dates = [&self.days, &self.months, &self.weekdays];

@@ -1,4 +1,4 @@
-//! Former ways to add events. Each has the errors and the cancel safety of its successor.
+//! Deprecated publishing methods. Each has the same errors and cancel safety as its replacement.
 
 #![allow(deprecated, reason = "this module defines the deprecated names")]
 

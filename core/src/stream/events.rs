@@ -1,4 +1,4 @@
-//! The one path of new events: any number of them, published or appended.
+//! Validating, encoding and writing new events. Every publishing method goes through here.
 
 use std::iter::once;
 
@@ -72,7 +72,7 @@ impl<'a> Events<'a> {
             .await
     }
 
-    /// Appends the events in a transaction. They get their offsets after its commit.
+    /// Stages the events in a transaction. Their offsets are assigned after it commits.
     pub(super) async fn append_tx<E: Engine, C: HasConnection<E::Conn>>(
         &self,
         tx: &mut Tx<E, C>,

@@ -8,22 +8,25 @@ use crate::options::at_least;
 use crate::wake::WakeReceiver;
 
 impl<E: Engine> Stream<E> {
-    /// Moves the saved offset of `consumer` back, so that it gets the events after `offset` again; 0
-    /// replays all that were not trimmed. Returns `false`, and changes nothing, unless the consumer has
-    /// saved a greater offset.
+    /// Moves a consumer's saved offset back, so that it receives the events after `offset` again.
     ///
-    /// Running workers follow, and the effects of their handlers happen again. A receiver of
-    /// [`Stream::subscribe`] keeps its position, and its next save undoes the rewind: drop it first.
+    /// Pass 0 to replay every event that hasn't been trimmed. Returns `false` and changes nothing
+    /// unless the saved offset is greater than `offset`.
+    ///
+    /// Running workers pick up the new offset, and their handlers' effects are repeated. Drop any
+    /// receiver from [`Stream::subscribe`] first: it keeps its position, so its next save would
+    /// undo the rewind.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName) for the consumer;
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for a negative offset;
-    /// [`Error::Database`](crate::Error::Database), also if the engine lacks rewinds.
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) if the consumer name is invalid.
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if `offset` is negative.
+    /// - [`Error::Database`](crate::Error::Database) if the write fails or the engine doesn't
+    ///   support rewinds.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has moved the offset or has not.
+    /// If the future is dropped, the call may or may not have moved the offset.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Stream};
@@ -31,6 +34,7 @@ impl<E: Engine> Stream<E> {
     /// let moved = orders.rewind("search index", 0).await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "replay")]
     pub async fn rewind(&self, consumer: &str, offset: i64) -> Result<bool> {
         name::check_local(consumer)?;
         at_least("offset", offset, 0)?;
@@ -47,13 +51,13 @@ impl<E: Engine> Stream<E> {
         tx.commit().await.map(|()| true)
     }
 
-    /// Returns a receiver that the rewind of any consumer of this stream wakes.
+    /// Returns a receiver that is woken when any of this stream's consumers is rewound.
     pub(crate) async fn listen_to_rewinds(&self) -> Result<WakeReceiver> {
         self.live()?.listen(Topic::channel(&self.rewinds())).await
     }
 
-    /// Returns the name of the channel of rewinds. With the stream's own topic, a consumer would have to
-    /// read its offset after each publish.
+    /// Returns the channel that announces rewinds. If they shared the stream's topic, consumers
+    /// would have to reread their offset after every publish.
     fn rewinds(&self) -> String {
         format!("{RESERVED_PREFIX}rewound:{}", self.name)
     }

@@ -1,4 +1,9 @@
-//! The subscription to a stream: reads in pages, and waits for wakes at the end.
+//! Stream subscriptions.
+//!
+//! A receiver reads pages of events until it has caught up, and then waits for a wake. Wakes can be
+//! lost, so it also polls at the engine's re-read interval. Every read continues from the last
+//! offset fetched, so a lost wake or connection can delay events but never skip them. See
+//! `docs/decisions/wakes.md`.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -18,20 +23,20 @@ use crate::name;
 use crate::runtime::LONGEST_WAIT;
 use crate::wake::WakeReceiver;
 
-/// Size of a page in bytes: it ends with the event that reaches this size.
+/// Soft limit on a page's size. The event that reaches the limit is still included.
 const PAGE_BYTES: usize = 1 << 20;
 const FIRST_PAGE: usize = 32;
 const LARGEST_PAGE: usize = 512;
 
-/// Pause after a failed read. A wake ends it.
+/// Delay before retrying a failed read, unless a wake arrives first.
 const AFTER_ERROR: Duration = Duration::from_millis(100);
 
 impl<E: Engine> Stream<E> {
     /// Follows the stream from the saved offset of `consumer`: first the stored events, then new
     /// ones as they commit.
     ///
-    /// Each instance of a consumer gets all events. For effects that happen once, see
-    /// [`Tx::save_offset_tx`](crate::Tx::save_offset_tx).
+    /// Every subscriber receives all events, even if several use the same consumer name. For
+    /// exactly-once processing, see [`Tx::save_offset_tx`](crate::Tx::save_offset_tx).
     ///
     /// # Errors
     ///
@@ -40,7 +45,7 @@ impl<E: Engine> Stream<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call leaves nothing behind.
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Stream};
@@ -50,7 +55,7 @@ impl<E: Engine> Stream<E> {
     /// ```
     pub async fn subscribe(&self, consumer: &str) -> Result<EventReceiver<E>> {
         name::check_local(consumer)?;
-        // The receiver is attached before the first read, so that no commit is missed between them.
+        // Listen before the first read, or we would miss the wake for a commit between the two.
         let wakes = self.listen().await?;
         let start = self.get_offset(consumer).await?;
         Ok(EventReceiver::new(self.clone(), consumer, start, wakes))
@@ -59,10 +64,12 @@ impl<E: Engine> Stream<E> {
 
 /// Receiver of a stream's events, created by [`Stream::subscribe`](crate::Stream::subscribe).
 ///
-/// It saves no offset by itself, see [`EventReceiver::save_offset`]. It holds at most one page of
-/// events in memory: 512 events, or 1 MiB and the event that exceeds it. A slow consumer therefore
-/// delays only itself. A lost wake delays an event by at most the engine's re-read interval. The
-/// receiver outlives lost connections and misses no event.
+/// The offset isn't saved automatically. Call [`EventReceiver::save_offset`] to save it.
+///
+/// The receiver buffers at most one page: 512 events, or 1 MiB plus the event that crosses that
+/// limit. A slow consumer therefore delays only itself. The receiver survives lost connections
+/// without missing events, and a lost notification delays an event by at most the engine's re-read
+/// interval.
 ///
 /// As a [`futures::Stream`] it yields the results of [`EventReceiver::recv`].
 #[pin_project]
@@ -84,7 +91,7 @@ pub struct EventReceiver<E: Engine> {
     yielded: i64,
     /// The last read reached the end of the stream.
     caught_up: bool,
-    /// Runtime of `read` and `pause`, which work on no other one.
+    /// The runtime that `read` and `pause` were created on. They only work on that runtime.
     runtime: Option<runtime::Id>,
 }
 
@@ -115,12 +122,12 @@ impl<E: Engine> EventReceiver<E> {
         }
     }
 
-    /// Returns the offset after which the next page is read. At first it is the saved one.
+    /// Returns the last offset fetched, or the consumer's saved offset before the first read.
     pub(crate) fn fetched(&self) -> i64 {
         self.fetched
     }
 
-    /// Returns the next event as [`Self::try_recv`] does, but does not read again at the end of the stream.
+    /// Like [`Self::try_recv`], but doesn't query the database once the receiver has caught up.
     pub(crate) async fn next_of_backlog(&mut self) -> Result<Option<StreamEvent>> {
         if self.page.len() == 0 && !self.caught_up {
             return self.try_recv().await;
@@ -140,7 +147,7 @@ impl<E: Engine> EventReceiver<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call loses no event.
+    /// This method is cancel safe: dropping the future loses no event.
     ///
     /// ```
     /// # use alkstore::{Engine, EventReceiver, Result};
@@ -164,7 +171,7 @@ impl<E: Engine> EventReceiver<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call loses no event.
+    /// This method is cancel safe: dropping the future loses no event.
     ///
     /// ```
     /// # use alkstore::{Engine, EventReceiver, Result};
@@ -182,8 +189,8 @@ impl<E: Engine> EventReceiver<E> {
             self.caught_up = false;
         }
         if self.page.len() == 0 {
-            // A read that a dropped call has left behind may be older than the last commit. Until a
-            // new read ends there may be more events, also for a call after this one is dropped.
+            // Discard any read left by a dropped call, because it may predate the latest commit.
+            // Clear `caught_up` now, so that the next call still reads if this one is dropped.
             self.read = None;
             self.caught_up = false;
             poll_fn(|cx| Pin::new(&mut *self).poll_page(cx)).await?;
@@ -203,7 +210,7 @@ impl<E: Engine> EventReceiver<E> {
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method is cancel safe, because it only reads.
     ///
     /// ```
     /// # use alkstore::{Engine, EventReceiver, Result};
@@ -221,8 +228,8 @@ impl<E: Engine> EventReceiver<E> {
     }
 
     /// Saves the offset of the last event that was yielded. Returns `false` if nothing changed: no
-    /// event was yielded yet, or another instance of the consumer has saved this offset or a greater
-    /// one.
+    /// event was yielded yet, or another instance of the consumer has saved this offset or a
+    /// greater one.
     ///
     /// # Errors
     ///
@@ -230,7 +237,7 @@ impl<E: Engine> EventReceiver<E> {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has saved the offset or has not.
+    /// If the future is dropped, the call may or may not have saved the offset.
     ///
     /// ```
     /// # use alkstore::{Engine, EventReceiver, Result};
@@ -278,7 +285,7 @@ impl<E: Engine> EventReceiver<E> {
         }
     }
 
-    /// Drops what belongs to another runtime than that of the caller.
+    /// Discards the pending read and timer if the receiver has moved to another runtime.
     fn enter_runtime(self: Pin<&mut Self>) {
         let mut this = self.project();
         let current = Handle::try_current().ok().map(|runtime| runtime.id());
@@ -289,7 +296,7 @@ impl<E: Engine> EventReceiver<E> {
         }
     }
 
-    /// Reads the next page; the present one must be empty.
+    /// Reads the next page. The current page must be empty.
     fn poll_page(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         self.as_mut().enter_runtime();
         let mut this = self.project();
@@ -352,8 +359,8 @@ impl<E: Engine> EventReceiver<E> {
     }
 }
 
-/// Completes a read on a task if it does not end at once. The receiver may not be polled again for a
-/// long time, and would keep a connection of the pool meanwhile.
+/// Moves a read to a spawned task unless it finishes immediately. Otherwise a receiver that stops
+/// being polled would hold on to a pooled connection.
 async fn completed<T: Send + 'static>(
     read: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {

@@ -11,16 +11,21 @@ use crate::name;
 use crate::tx::{HasConnection, Tx};
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
-    /// Publishes an event and returns its offset. Other publishers of the stream wait until this
-    /// transaction ends, which [`EventBuilder::send_tx`](crate::EventBuilder::send_tx) avoids. The commit wakes the stream's receivers.
+    /// Publishes an event in this transaction and returns its offset. Subscribers are woken on
+    /// commit.
+    ///
+    /// This blocks the stream's other publishers until the transaction ends. Use
+    /// [`EventBuilder::send_tx`](crate::EventBuilder::send_tx) to avoid that.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Codec`](crate::Error::Codec); [`Error::Database`](crate::Error::Database).
+    /// [`Error::InvalidName`](crate::Error::InvalidName),
+    /// [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Codec`](crate::Error::Codec);
+    /// [`Error::Database`](crate::Error::Database).
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Tx};
@@ -39,12 +44,12 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ///
     /// # Errors
     ///
-    /// As for [`Tx::publish_tx`]; also [`Error::InvalidName`](crate::Error::InvalidName) for a key
-    /// that is empty or contains NUL.
+    /// Same as for [`Tx::publish_tx`]; also [`Error::InvalidName`](crate::Error::InvalidName) for a
+    /// key that is empty or contains NUL.
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Tx};
@@ -67,20 +72,22 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
 
     /// Saves the offset of a consumer, and locks it until the transaction ends.
     ///
-    /// Returns `false`, and changes nothing, if this offset or a greater one is saved already, or if
-    /// `offset` is below 1. In that case another instance of the consumer has processed the event:
-    /// roll back.
+    /// Returns `false` and changes nothing if `offset` is below 1 or isn't greater than the saved
+    /// offset. The latter means that another instance has processed the event, so you should roll
+    /// back.
     ///
-    /// The effects in a transaction happen exactly once, with any number of instances, if it commits
-    /// only after a save that returned `true`.
+    /// If you commit only when this returns `true`, the transaction's writes happen exactly once,
+    /// however many instances are running.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Database`](crate::Error::Database).
+    /// [`Error::InvalidName`](crate::Error::InvalidName),
+    /// [`Error::ReservedName`](crate::Error::ReservedName);
+    /// [`Error::Database`](crate::Error::Database).
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store, StreamEvent};
@@ -111,11 +118,13 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Database`](crate::Error::Database).
+    /// [`Error::InvalidName`](crate::Error::InvalidName),
+    /// [`Error::ReservedName`](crate::Error::ReservedName);
+    /// [`Error::Database`](crate::Error::Database).
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Tx};
@@ -135,11 +144,13 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Database`](crate::Error::Database).
+    /// [`Error::InvalidName`](crate::Error::InvalidName),
+    /// [`Error::ReservedName`](crate::Error::ReservedName);
+    /// [`Error::Database`](crate::Error::Database).
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Tx};
@@ -163,11 +174,13 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::ReservedName`](crate::Error::ReservedName); [`Error::Database`](crate::Error::Database).
+    /// [`Error::InvalidName`](crate::Error::InvalidName),
+    /// [`Error::ReservedName`](crate::Error::ReservedName);
+    /// [`Error::Database`](crate::Error::Database).
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped, the transaction can only be rolled back.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Tx};

@@ -1,4 +1,4 @@
-//! Streams with one payload type, and the builder of their events.
+//! Typed streams and the event builder.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -18,8 +18,9 @@ use crate::tx::{HasConnection, Tx};
 
 /// A stream whose events all have payloads of type `T`. Cheap to clone.
 ///
-/// [`TypedStream::event`] and [`TypedStream::each`] send events, and [`TypedStream::consumer`] and [`TypedStream::by_key`]
-/// give them to a worker. It dereferences to the [`Stream`], which reads, rewinds and trims.
+/// Publish events with [`TypedStream::event`] or [`TypedStream::each`], and process them in a
+/// worker with [`TypedStream::consumer`] or [`TypedStream::by_key`]. Dereferences to [`Stream`] for
+/// reading, rewinding and trimming.
 ///
 /// ```
 /// # use alkstore::{Engine, Result, Store, Tx};
@@ -60,12 +61,12 @@ impl<E: Engine> Stream<E> {
 }
 
 impl<E: Engine, T> TypedStream<E, T> {
-    /// Starts an event.
+    /// Returns a builder for one event.
     pub fn event<'a>(&'a self, payload: &'a T) -> EventBuilder<'a, E, T> {
         EventBuilder::new(self, SmallVec::from_buf([payload]))
     }
 
-    /// Starts an event for each payload. One call sends all or none, in this order.
+    /// Returns a builder with one event per payload. The events are sent atomically and in order.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, TypedStream};
@@ -82,7 +83,8 @@ impl<E: Engine, T> TypedStream<E, T> {
     }
 }
 
-/// Events that are not sent yet, see [`TypedStream::event`] and [`TypedStream::each`]. `R` is the result of `send`.
+/// A builder for one or more events, created by [`TypedStream::event`] or [`TypedStream::each`].
+/// `R` is the type that `send` returns.
 #[derive(Debug)]
 #[must_use = "an event is not added until `send` or `send_tx` is awaited"]
 pub struct EventBuilder<'a, E, T, R = i64> {
@@ -118,20 +120,23 @@ impl<'a, E: Engine, T, R> EventBuilder<'a, E, T, R> {
 }
 
 impl<E: Engine, T: Serialize + Sync, R> EventBuilder<'_, E, T, R> {
-    /// Appends the events with the commit of a transaction, with a statement for each. They get their offsets after it, so
-    /// on Postgres transactions on one stream do not wait for each other.
+    /// Publishes the events when `tx` commits, using one statement per event.
     ///
-    /// An event follows all that were committed before this call, and precedes all that are sent after its commit. The events
-    /// of one transaction keep their order, but those of concurrent ones may lie between them. A transaction that reads its
-    /// own events locks the stream as [`Tx::publish_tx`] does.
+    /// Offsets are assigned after the commit, so on Postgres, transactions that publish to the same
+    /// stream don't block each other.
+    ///
+    /// These events are ordered after any that committed before this call, and before any sent
+    /// after `tx` commits. A transaction's events stay in order, but may be interleaved with those
+    /// of concurrent transactions. If a transaction reads its own events, it locks the stream as
+    /// [`Tx::publish_tx`] does.
     ///
     /// # Errors
     ///
-    /// As for [`EventBuilder::send`].
+    /// Same as for [`EventBuilder::send`].
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the transaction can only be rolled back.
+    /// If the future is dropped, the transaction can only be rolled back.
     pub async fn send_tx<C: HasConnection<E::Conn>>(mut self, tx: &mut Tx<E, C>) -> Result<()> {
         let events = self.prepare(&tx.store)?;
         events.append_tx(tx).await
@@ -150,18 +155,20 @@ impl<E: Engine, T: Serialize + Sync, R> EventBuilder<'_, E, T, R> {
 }
 
 impl<E: Engine, T: Serialize + Sync> EventBuilder<'_, E, T> {
-    /// Publishes the event in a commit of its own, and returns its offset.
+    /// Publishes the event immediately and returns its offset.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName) for a key that is empty or contains NUL;
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) for headers of more than 16 KiB;
-    /// [`Error::Codec`](crate::Error::Codec), [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge);
-    /// [`Error::Database`](crate::Error::Database).
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) if the key is empty or contains NUL.
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the headers exceed 16 KiB.
+    /// - [`Error::Codec`](crate::Error::Codec) or
+    ///   [`Error::PayloadTooLarge`](crate::Error::PayloadTooLarge) if the payload can't be encoded
+    ///   or is too large.
+    /// - [`Error::Database`](crate::Error::Database) if the write fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has published the event or has not.
+    /// If the future is dropped, the call may or may not have published the event.
     pub async fn send(mut self) -> Result<i64> {
         let store = self.stream.store();
         only(self.prepare(store)?.publish(store).await?)
@@ -169,7 +176,7 @@ impl<E: Engine, T: Serialize + Sync> EventBuilder<'_, E, T> {
 }
 
 impl<'a, E: Engine, T: Serialize + Sync> EventBuilder<'a, E, T, Vec<i64>> {
-    /// Gives each event a [key](Self::key) of its own.
+    /// Computes each event's [key](Self::key) from its payload.
     pub fn key_by<K: Into<Cow<'a, str>>>(mut self, key: impl FnMut(&'a T) -> K) -> Self {
         self.keys = Names::of(&self.payloads, key);
         self
@@ -179,11 +186,11 @@ impl<'a, E: Engine, T: Serialize + Sync> EventBuilder<'a, E, T, Vec<i64>> {
     ///
     /// # Errors
     ///
-    /// As for a single event.
+    /// Same as for sending a single event.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has published all events or none.
+    /// If the future is dropped, either all events are published or none are.
     pub async fn send(mut self) -> Result<Vec<i64>> {
         let store = self.stream.store();
         Ok(self.prepare(store)?.publish(store).await?.into_vec())

@@ -1,4 +1,13 @@
-//! The boundaries of a cron expression in a time zone, across its clock changes.
+//! Computing a cron expression's ticks in a time zone.
+//!
+//! Daylight saving changes skip or repeat wall-clock times, which we handle in one of two ways:
+//!
+//! - A fixed time, such as `30 2 * * *`, fires once. If the time is skipped, it fires at the end of
+//!   the gap. If it is repeated, it fires on the first occurrence.
+//! - If the minute or hour starts with `*`, the schedule fires whenever the wall clock matches. It
+//!   therefore fires in both passes through a repeated hour, and doesn't make up for a skipped one.
+//!
+//! See `docs/decisions/scheduler.md`.
 
 use std::iter::successors;
 
@@ -46,7 +55,7 @@ impl Calendar {
         self.zone.iana_name()
     }
 
-    /// Returns the first boundary after `time`; `None` outside of the years -9999 to 9999.
+    /// Returns the first tick after `time`, or `None` outside the years -9999 to 9999.
     pub(in crate::scheduler) fn after(&self, time: i64) -> Option<i64> {
         let time = Timestamp::from_second(time).ok()?;
         let next = match self.expression.follows_elapsed_time() {
@@ -56,8 +65,8 @@ impl Calendar {
         next.map(Timestamp::as_second)
     }
 
-    /// Returns the latest `count` boundaries after `after` and up to `until`, ascending. It searches backwards
-    /// in growing spans, so that years of missed boundaries are not visited.
+    /// Returns the last `count` ticks in `(after, until]`, oldest first. Searches backwards in
+    /// doubling windows, to avoid iterating over years of missed ticks.
     pub(super) fn latest(&self, after: i64, until: i64, count: usize) -> Vec<i64> {
         let (mut found, mut end, mut span) = (Vec::new(), until, 60_i64);
         while end > after && found.len() < count {
@@ -104,7 +113,7 @@ impl Calendar {
     }
 }
 
-/// Finds a zone in the data that is compiled in. The host's data is never read.
+/// Looks up a zone in the bundled time zone database. The host's database is never used.
 fn find_zone(name: &str) -> Option<TimeZone> {
     if name.len() > MAX_NAME_BYTES {
         return None;

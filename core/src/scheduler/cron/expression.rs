@@ -4,7 +4,8 @@ use jiff::civil::{Date, DateTime, Weekday};
 
 use crate::scheduler::syntax::{DayOfMonth, Expression, Field, SpecialDay};
 
-/// Number of days that a search visits. The rarest date, such as a fifth Monday of February, recurs within 40 years.
+/// How far ahead to search. Even the rarest dates, such as a fifth Monday in February, recur within
+/// 40 years.
 const MAX_DAYS: usize = 41 * 366;
 
 impl Expression {
@@ -22,17 +23,19 @@ impl Expression {
         })
     }
 
-    /// Returns `true` if the schedule fires at each instant that matches, whatever the clock skips or repeats.
+    /// Returns whether the schedule fires whenever the wall clock matches, with no adjustment for
+    /// skipped or repeated times.
     pub(super) fn follows_elapsed_time(&self) -> bool {
         self.minutes.star_step.is_some() || self.hours.star_step.is_some()
     }
 
-    /// Returns `true` for a spec such as `0 0 */2 * mon`. Debian's cron needs both fields of days to match then.
+    /// Detects expressions such as `0 0 */2 * mon`, where we accept a match on either day field but
+    /// Debian's cron requires both.
     pub(super) fn has_ambiguous_days(&self) -> bool {
         self.has_either_day() && self.days.star_step.or(self.weekdays.star_step).is_some()
     }
 
-    /// Returns `true` if one of the two fields of days is enough.
+    /// Returns whether it is enough to match either the day of month or the day of week.
     fn has_either_day(&self) -> bool {
         self.days.star_step != Some(1) && self.weekdays.star_step != Some(1)
     }
@@ -68,7 +71,8 @@ impl SpecialDay {
     }
 }
 
-/// Returns the day from Monday to Friday that is nearest to `day` within the month; `None` if that has no such day.
+/// Returns the workday (Monday to Friday) nearest to `day` in the same month, or `None` if the
+/// month doesn't have that day.
 fn nearest_workday(month: Date, day: i8) -> Option<i8> {
     let date = Date::new(month.year(), month.month(), day).ok()?;
     Some(match date.weekday() {
@@ -89,7 +93,7 @@ mod tests {
 
     use super::*;
 
-    /// Parses as release 2176618 does: with `croner`, and without its extensions.
+    /// Parses as 0.1.2 does, using `croner` without its extensions.
     fn of_2176618(fields: [&str; 5]) -> Option<Cron> {
         let is_standard = |value: &str| {
             let is_name = value.len() == 3 && value.bytes().all(|byte| byte.is_ascii_alphabetic());
@@ -118,7 +122,7 @@ mod tests {
             let is_plain = new.as_ref().is_ok_and(|new| !new.is_extended());
             assert_eq!(old.is_some(), is_plain, "{fields:?}");
             counts[usize::from(is_plain)] += usize::from(new.is_ok());
-            // `*/1` is corrected.
+            // The meaning of `*/1` deliberately changed after 0.1.2.
             if let (Some(old), Ok(new), false) = (old, new, text.starts_with("*/1")) {
                 let start = Some(date(2024, 1, 25).at(0, 0, 0, 0));
                 let old = successors(start, |at| old.find_next_occurrence(at, false).ok());

@@ -1,4 +1,4 @@
-//! The calendar against a brute force that reads the wall clock in each minute of a year.
+//! Compares the calendar with a brute-force search over every minute of a year.
 
 use jiff::tz::Offset;
 use rstest::rstest;
@@ -24,7 +24,7 @@ impl Wall {
         (self.hour, self.minute) == (hour, minute)
     }
 
-    /// Tells whether no other day from Monday to Friday of this month is as near to `target`.
+    /// Returns whether this is the month's nearest workday to `target`.
     fn is_nearest_workday(&self, target: i8) -> bool {
         let is_workday = |day: &i8| matches!((self.weekday + day - self.day).rem_euclid(7), 1..=5);
         let workdays = (1..=self.last).filter(is_workday);
@@ -33,7 +33,7 @@ impl Wall {
     }
 }
 
-/// A spec, and its meaning without the parser.
+/// A cron expression and an equivalent predicate that doesn't use the parser.
 type Rule = (&'static str, fn(&Wall) -> bool);
 
 #[rustfmt::skip]
@@ -81,7 +81,7 @@ fn instant(minute: i64) -> Timestamp {
     Timestamp::from_second(minute * 60).unwrap()
 }
 
-/// Returns each minute of the days from `first_day` on, which counts from 1970.
+/// Iterates over every minute from `first_day`, given in days since the Unix epoch.
 fn walls(first_day: i64) -> impl Iterator<Item = Wall> {
     (first_day..).flat_map(|day| {
         let date = Offset::UTC.to_datetime(instant(day * DAY));
