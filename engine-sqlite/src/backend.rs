@@ -1,4 +1,4 @@
-//! Transactions and the connections of the driver.
+//! The `Backend` implementation, which begins transactions on a sqlx connection.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::session::Session;
 use crate::tx::SqliteTx;
 use crate::writer_lock::{GRACE, WriterGuard};
 
-/// Minimum time for opening a connection, whatever the busy timeout.
+/// Time allowed for opening a connection, even if the busy timeout is shorter.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Backend for Sqlite {
@@ -67,8 +67,8 @@ impl Backend for Sqlite {
                     });
                 }
                 Some(Ok(None)) => {
-                    // Each attempt takes a hop to another thread, so all begins of this process pause. Other
-                    // writers may try meanwhile.
+                    // SQLite's write lock is taken. Each retry costs a round trip to sqlx's thread,
+                    // so delay all of this store's transactions. Short writes can still try.
                     database
                         .writer_lock
                         .leave_gap(Duration::from_millis(fastrand::u64(2..=7)));
@@ -77,7 +77,8 @@ impl Backend for Sqlite {
                     backoff.wait(OPERATION, Busy::OtherProcess).await?;
                 }
                 Some(Err(failure)) => return Err(failure.into_error(OPERATION)),
-                // On a busy runtime a future may be polled late each time.
+                // We were polled too late and lost the lock. Allow more time, or a busy runtime
+                // could make every attempt fail this way.
                 None => grace = grace.saturating_mul(2),
             }
         }
@@ -133,14 +134,14 @@ async fn begin(database: Arc<Database>) -> Begun {
             Ok(()) => return Ok(Some(session)),
             Err(failure) if failure.is_busy() => return Ok(None),
             Err(failure) if is_new => return Err(failure),
-            // The transaction before may have broken the connection.
+            // The previous transaction may have broken the connection, so try a new one.
             Err(_) => session.discard(),
         }
     }
 }
 
-/// Opens the connection that transactions run on. An application's pool sets its connections up,
-/// so the connection is taken out of that pool for good.
+/// Opens the connection for transactions. If the application supplied a pool, the connection is
+/// detached from that pool so that it has the application's setup.
 async fn connect(database: &Database) -> SqlResult<Session> {
     let mut connection = if database.owns_pool {
         let connected = database.pool.connect_options().connect().await;
@@ -154,7 +155,8 @@ async fn connect(database: &Database) -> SqlResult<Session> {
     Session::new(connection, database.settings.busy_timeout).await
 }
 
-/// Leaves a log of fewer pages to the checkpoint thread. Automatic checkpoints that are off stay off.
+/// Raises the automatic checkpoint threshold to `pages`, so that the checkpoint thread acts first.
+/// Does nothing if automatic checkpoints are disabled.
 async fn raise_autocheckpoint(connection: &mut SqliteConnection, pages: i64) -> SqlResult<()> {
     const PRAGMA: &str = "PRAGMA wal_autocheckpoint";
     let present: i64 = sqlx::query_scalar(PRAGMA)
@@ -167,7 +169,7 @@ async fn raise_autocheckpoint(connection: &mut SqliteConnection, pages: i64) -> 
     Ok(())
 }
 
-/// Returns the reason why a begin timed out.
+/// Works out whether a timed-out begin was waiting for SQLite's write lock or for the pool.
 fn timeout_reason(guard: &WriterGuard) -> Busy {
     match &guard.writer().connection {
         Some(connection) if is_locked(connection) => Busy::OtherProcess,

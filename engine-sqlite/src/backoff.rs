@@ -1,4 +1,4 @@
-//! Pauses between attempts on a busy database.
+//! Asynchronous backoff for a busy database. SQLite's own busy handler would block the thread.
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +7,13 @@ use alkstore::engine::current_runtime;
 
 use crate::error::Busy;
 
-/// Pauses between attempts, until a deadline.
+/// The retry state and deadline of one operation.
 #[derive(Debug)]
 pub(crate) struct Backoff {
-    /// `None` is never.
+    /// `None` means no deadline.
     deadline: Option<Instant>,
     attempts: u32,
-    /// The operation extends a lease, and goes before all others.
+    /// Set for lease renewals, which go ahead of other writers.
     pub(crate) is_upkeep: bool,
 }
 
@@ -35,10 +35,11 @@ impl Backoff {
 
     /// Pauses before the next attempt. Past the deadline it fails with `reason`.
     pub(crate) async fn wait(&mut self, operation: &str, reason: Busy) -> Result<()> {
-        /// Attempts before each pause. A process that writes all the time releases the lock between two writes
-        /// for some microseconds only, which a single attempt would often miss.
+        /// Quick retries before each sleep. A process that writes continuously frees the lock for
+        /// only microseconds at a time, which a single attempt would often miss.
         const YIELDS: u32 = 7;
-        /// Longest pause in milliseconds: writers that come later overtake for this long at most.
+        /// The longest sleep, in milliseconds. Newer writers can overtake us while we sleep, but
+        /// shorter sleeps cost throughput (see `docs/decisions/sqlite.md`).
         const MAX_PAUSE: u64 = 4;
         let left = self.left();
         if left.is_zero() {

@@ -1,6 +1,7 @@
 //! Batches: concurrent calls that share one write transaction.
 //!
-//! There is one writer, so there is one lane, and any writes can share a batch.
+//! SQLite has a single writer, so all calls queue in one lane and any kinds of write can share a
+//! batch. See `docs/decisions/batching.md`.
 
 use alkstore::Error;
 use alkstore::Result;
@@ -24,7 +25,7 @@ use crate::stream::append;
 #[cfg(test)]
 mod tests;
 
-/// Name of a batch in errors.
+/// The operation name in a batch's error messages.
 const OPERATION: &str = "writing";
 
 impl Batches for Sqlite {
@@ -51,12 +52,12 @@ impl Batches for Sqlite {
     async fn write_batch(&self, mut batch: Batch<'_>) -> Result<Vec<Written>, BatchError> {
         consume_budget().await;
         let database = self.database();
-        // Each call of the batch has a timeout of its own.
+        // No deadline is needed here, because each call in the batch has its own timeout.
         let mut backoff = Backoff::new(std::time::Duration::MAX);
         let statements = Statements::Several;
         let guard = database.begin_write(OPERATION, statements, &mut backoff);
         let guard = guard.await.map_err(BatchError::Failed)?;
-        // Nothing is awaited from here on.
+        // Don't await from here on, or the future could stall while it holds the writer lock.
         let writes = batch.take(Sharing::AnyKinds);
         let run = async |x: &mut Executor<'_>, now| run(x, database.time(now), &writes).await;
         let changed = |(_, wakes): &(_, TopicSet), wake: &mut dyn FnMut(Topic<'_>)| {
@@ -79,8 +80,8 @@ impl Batches for Sqlite {
     }
 }
 
-/// Runs all writes, and returns their results and further queues to wake. Claims follow enqueues and ends, so that they find
-/// their jobs.
+/// Runs a batch, and returns the results and any additional queues to wake. Claims run after
+/// enqueues and settlements so that they can take the jobs those made ready.
 async fn run(
     x: &mut Executor<'_>,
     time: Time,

@@ -1,8 +1,12 @@
-//! The begin of a transaction, which other writers can abandon.
+//! Beginning a transaction in a way that other writers can cancel.
 //!
-//! A begin needs several polls and holds the writer lock between them, and then SQLite's write
-//! lock. If its caller no longer polls it, a waiting writer drops what has begun, which rolls it
-//! back. The caller's next poll then begins anew.
+//! `BEGIN` runs on sqlx's thread and takes several polls. Between polls the caller holds the writer
+//! lock, and eventually SQLite's write lock, so a caller that stopped polling would block all
+//! writes.
+//!
+//! The future therefore lives in a [`PendingBegin`] that is shared with the writer lock. If the
+//! caller is woken and doesn't poll in time, a waiting writer drops the future, which rolls the
+//! transaction back. The caller starts over on its next poll. See `docs/decisions/sqlite.md`.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -14,21 +18,21 @@ use crate::error::SqlResult;
 use crate::session::SessionLease;
 use alkstore::engine::locked;
 
-/// Result of a begin: `None` if another process holds SQLite's write lock.
+/// The session with the new transaction, or `None` if another connection holds SQLite's write lock.
 pub(crate) type Begun = SqlResult<Option<SessionLease>>;
 
 type Begin = Pin<Box<dyn Future<Output = Begun> + Send>>;
 
-/// A begin that is shared between its caller, which polls it, and the writers that wait for it.
+/// An in-flight `BEGIN`. The caller polls it, and waiting writers may cancel it.
 pub(crate) struct PendingBegin {
-    /// Empty once the begin has ended or was abandoned.
+    /// `None` once the future has completed or been cancelled.
     begin: Mutex<Option<Begin>>,
     polls: Arc<Polls>,
-    /// Time that the caller has for a poll after it was woken.
+    /// How long the caller may take to poll after being woken.
     grace: Duration,
 }
 
-/// Passes wakes on to the caller, and notes since when it has not reacted.
+/// A waker that forwards to the caller and records the time of the first wake since the last poll.
 #[derive(Default)]
 struct Polls(Mutex<(Option<Instant>, Option<Waker>)>);
 
@@ -44,7 +48,7 @@ impl PendingBegin {
         }
     }
 
-    /// Waits for the begin; `None` if another writer abandoned it.
+    /// Drives the future to completion. Returns `None` if another writer cancelled it.
     pub(crate) async fn wait(&self) -> Option<Begun> {
         poll_fn(|cx| self.poll(cx)).await
     }
@@ -63,13 +67,13 @@ impl PendingBegin {
         begun.map(Some)
     }
 
-    /// Drops the begin if its caller was woken and has not polled it in time; `false` if not.
+    /// Cancels the future if the caller is late polling it. Returns `true` if it was cancelled.
     pub(crate) fn abandon_if_unpolled(&self) -> bool {
         let woken = locked(&self.polls.0).0;
         if woken.is_none_or(|at| at.elapsed() <= self.grace) {
             return false;
         }
-        // A begin that is locked is being polled right now.
+        // If the mutex is taken, the caller is polling right now.
         let begin = self.begin.try_lock();
         begin.is_ok_and(|mut begin| begin.take().is_some())
     }

@@ -1,8 +1,10 @@
-//! Checkpoints: copying the write-ahead log into the database.
+//! Background checkpoints, which copy the write-ahead log (WAL) into the database file.
 //!
-//! SQLite itself would do this within a commit, which would block an executor thread on the disk.
-//! Here writers only report that the log has grown, and a thread runs the [`Checkpointer`].
-//! Lengths are in bytes.
+//! SQLite's automatic checkpoints run inside a commit, where they would block an executor thread on
+//! disk I/O. Instead, writers report the WAL's length and a dedicated thread runs the
+//! [`Checkpointer`]. If that thread falls behind, writers are throttled.
+//!
+//! Lengths are in bytes. `docs/decisions/sqlite.md` has the measurements behind the thresholds.
 
 mod checkpointer;
 mod hook;
@@ -23,21 +25,20 @@ use self::checkpointer::Checkpointer;
 use self::statement::Mode;
 use crate::database::Database;
 
-/// Growth of the log after which a checkpoint runs. Others write slowly while the kernel flushes these
-/// pages, so there are few.
+/// WAL growth between passive checkpoints. Kept small because large flushes slow writers down.
 const INTERVAL: i64 = 250 * 4096;
 
-/// Length from which writers are paused to restart the log.
+/// The length at which writers are paused so that the WAL can be restarted.
 const MAX_LENGTH: i64 = 4000 * 4096;
 
-/// Shortest time between two measurements of the log for writes in transactions.
+/// Limits how often writes through sqlx check the WAL's file size.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Starts checkpoints when the log has grown.
+/// The writers' handle to the checkpoint thread.
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
     page_size: i64,
-    /// Length at the last request for a checkpoint.
+    /// The WAL's length when a checkpoint was last requested.
     requested: AtomicI64,
     measured: Mutex<Option<Instant>>,
     shared: Arc<Shared>,
@@ -48,11 +49,11 @@ pub(crate) struct Checkpoints {
 /// State that the writers share with the thread.
 #[derive(Debug, Default)]
 struct Shared {
-    /// Length that a commit has reported and the thread has not yet taken, or 0.
+    /// The latest length reported by a commit. The thread resets it to 0 when reading it.
     reported: AtomicI64,
-    /// Length beyond [`MAX_LENGTH`] that is tolerated, because a restart has failed.
+    /// How far beyond [`MAX_LENGTH`] the WAL may grow before a failed restart is retried.
     tolerated: AtomicI64,
-    /// The log grows faster than the disk takes it.
+    /// Whether the WAL is growing faster than checkpoints can copy it.
     is_behind: AtomicBool,
     is_restarting: AtomicBool,
 }
@@ -78,18 +79,18 @@ impl Checkpoints {
         }
     }
 
-    /// Returns the number of pages from which the commit of a `Tx` runs a checkpoint itself. That serves
-    /// attached databases, and processes that end before their thread has run.
+    /// Returns the automatic checkpoint threshold for the `Tx` connection, in pages. This fallback
+    /// covers attached databases, and processes that exit before the checkpoint thread runs.
     pub(crate) fn fallback_pages(&self) -> i64 {
         3 * MAX_LENGTH / self.page_size
     }
 
-    /// Tells whether the thread is pausing the writers.
+    /// Returns whether the thread is pausing the writers.
     pub(crate) fn is_restarting(&self) -> bool {
         self.shared.is_restarting.load(Relaxed)
     }
 
-    /// Tells whether a restart is overdue, because an earlier checkpoint still waits for the disk.
+    /// Returns whether a restart is overdue because a checkpoint is still waiting for the disk.
     pub(crate) fn is_behind(&self) -> bool {
         self.shared.is_behind.load(Relaxed)
     }
@@ -102,14 +103,15 @@ impl Checkpoints {
         }
     }
 
-    /// Stops the thread. Returns a receiver that is closed when its connection is.
+    /// Stops the thread. The returned channel closes once the thread has closed its connection.
     pub(crate) fn stop(&self) -> Option<oneshot::Receiver<()>> {
         locked(&self.thread).take().map(|thread| thread.ended)
     }
 }
 
 impl Database {
-    /// Checks the length of the log after a commit by this thread on the connection that writes.
+    /// Requests a checkpoint if the WAL has grown enough. Must run on the thread that has just
+    /// committed on the write connection, because the hook stores the length in a thread-local.
     pub(crate) fn check_log_after_commit(&self, connection: &Connection) {
         let Checkpoints {
             page_size,
@@ -135,7 +137,7 @@ impl Database {
         }
     }
 
-    /// Checks the length of the log for a write on a connection of sqlx, which does not report it.
+    /// Requests a checkpoint based on file size, since sqlx doesn't report the WAL's length.
     pub(crate) fn check_log_for_tx(&self) {
         let mut measured = locked(&self.checkpoints.measured);
         if measured.is_some_and(|at| at.elapsed() < MEASURE_INTERVAL) {
@@ -148,14 +150,14 @@ impl Database {
         }
     }
 
-    /// Wakes the thread; `false` if it cannot start.
+    /// Wakes the thread, starting it if necessary. Returns `false` if it can't be started.
     fn signal_checkpointer(&self) -> bool {
         let mut thread = locked(&self.checkpoints.thread);
         if thread.is_none() && !self.is_closed() {
             *thread = Checkpointer::new(self).and_then(start);
         }
         if let Some(thread) = &*thread {
-            // A signal that finds another one waiting adds nothing.
+            // If the channel is full, the thread is already due to run.
             thread.signals.try_send(()).ok();
         }
         thread.is_some()

@@ -25,10 +25,10 @@ use crate::write::Writer;
 use crate::writer_lock::{WriterGuard, WriterLock};
 use crate::{lock, notify};
 
-/// Longest time limit for each step of closing.
+/// Caps the timeout for each stage of [`Database::close`].
 const MAX_CLOSE_TIME: Duration = Duration::from_secs(5);
 
-/// Longest delay of a write while the log grows faster than the disk takes it.
+/// The longest that a write is delayed to let checkpoints catch up.
 const MAX_THROTTLE: Duration = Duration::from_millis(200);
 
 /// An open database, shared by all clones of a store.
@@ -50,16 +50,19 @@ pub(crate) struct Database {
     closed: AtomicBool,
 }
 
-/// The unix second of an operation, and the one by which it judges leases, see [`LeaseClock`].
+/// The clock readings for one operation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Time {
+    /// Unix time in seconds.
     pub(crate) now: i64,
+    /// The time to compare lease deadlines with. It lags behind `now` when a long transaction has
+    /// blocked heartbeats; see [`LeaseClock`].
     pub(crate) leases: i64,
-    /// The unix microsecond, for rates.
+    /// Unix time in microseconds, for rate limits.
     pub(crate) now_us: i64,
 }
 
-/// Settings that outlive the opening.
+/// The options that are still needed after the database is open.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     pub(crate) busy_timeout: Duration,
@@ -132,7 +135,7 @@ impl Database {
             now_us: second
                 .saturating_mul(1_000_000)
                 .saturating_add(subsec.subsec_micros().into()),
-            // No time passes on a stopped clock while the writer is held.
+            // A stopped test clock doesn't advance during a transaction, so leases need no pause.
             leases: match self.settings.clock.stands_at() {
                 Some(_) => now,
                 None => self.leases.time(now),
@@ -146,13 +149,13 @@ impl Database {
         self.check(operation, self.location.identity.check())
     }
 
-    /// Does the same as [`Database::check_files`], unless the write before has just done it.
+    /// Like [`Database::check_files`], but skips the files if another write has just checked them.
     pub(crate) fn check_files_before_write(&self, operation: &str) -> Result<()> {
         self.check(operation, self.location.identity.check_before_write())
     }
 
     fn check(&self, operation: &str, files: SqlResult<()>) -> Result<()> {
-        // The last connection that is closed removes the log, which is no fault.
+        // Closing the last connection deletes the WAL. Don't report that as a missing file.
         if self.is_closed() {
             return Err(Error::store_closed());
         }
@@ -182,8 +185,8 @@ impl Database {
             .map_err(|_| self.lock_timeout_reason().into_error(operation))?
     }
 
-    /// Returns the reason why the writer lock was not free in time. A write holds it for
-    /// microseconds only, unless it waits for another process.
+    /// Explains a timeout on the writer lock. Ordinary writes hold it for only microseconds, so the
+    /// cause is either a `Tx` or another connection that blocks those writes.
     pub(crate) fn lock_timeout_reason(&self) -> Busy {
         if self.writer_lock.is_held_by_tx() {
             Busy::OwnTransaction
@@ -192,7 +195,7 @@ impl Database {
         }
     }
 
-    /// Returns the reason why SQLite was busy for the holder of the writer lock.
+    /// Explains a `SQLITE_BUSY` received while holding the writer lock.
     pub(crate) fn busy_reason(&self) -> Busy {
         if self.location.memory {
             Busy::OwnReader
@@ -201,10 +204,10 @@ impl Database {
         }
     }
 
-    /// Closes all connections, each after its present operation or the busy timeout. The last one that is
-    /// closed copies the log into the database file.
+    /// Closes all connections, waiting a bounded time for operations in progress. SQLite
+    /// checkpoints the WAL when the last connection closes.
     pub(crate) async fn close(&self) {
-        // A transaction that the caller still holds would block this for ever.
+        // Without a limit, this would deadlock if the caller still held a transaction.
         let limit = self.settings.busy_timeout.min(MAX_CLOSE_TIME);
         self.closed.store(true, Ordering::SeqCst);
         self.wake_versions.hub().close();

@@ -1,4 +1,4 @@
-//! Conversion of the drivers' errors. No other file of this crate converts them.
+//! Converting rusqlite and sqlx errors into the store's errors. All such conversions belong here.
 
 use std::error::Error as StdError;
 
@@ -7,26 +7,25 @@ use rusqlite::ffi;
 
 type Source = Box<dyn StdError + Send + Sync>;
 
-/// Failure of a statement or connection, before it is decided whether to try again.
+/// An error from a statement or connection, which the engine may still decide to retry.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// SQLite's extended result code, where SQLite was reached.
+    /// The extended result code, if the error came from SQLite.
     code: Option<i32>,
-    /// The connections of a pool or the file handles are used up.
+    /// Whether we ran out of pool connections or file descriptors.
     pub(crate) is_exhausted: bool,
-    /// Reason beyond the result code.
+    /// A more specific explanation than the result code gives.
     pub(crate) reason: Option<String>,
-    /// SQLite has rolled back the whole transaction of the operation.
+    /// Whether SQLite rolled back the caller's whole transaction.
     pub(crate) rolled_back_tx: bool,
     source: Source,
 }
 
-/// Reason of a failure after the transaction of a `Tx` has ended before its commit.
+/// The message for using a `Tx` whose transaction has already been rolled back.
 pub(crate) const TRANSACTION_GONE: &str = "the transaction has ended already and nothing of it \
      remains: SQLite rolled it back (a full disk, RAISE(ROLLBACK), ON CONFLICT ROLLBACK), or SQL \
      of the application ended it; begin a new one";
 
-/// Result of a statement or of an operation's SQL.
 pub(crate) type SqlResult<T> = Result<T, Failure>;
 
 /// Reason why an operation on a busy database timed out.
@@ -44,13 +43,13 @@ pub(crate) enum Busy {
          lock"
     )]
     OtherProcess,
-    /// A statement that reads this database in memory.
+    /// An unfinished read, which blocks commits to an in-memory database.
     #[error("a statement that reads this database in memory has not ended")]
     OwnReader,
-    /// The application uses all connections of the pool.
+    /// All of the pool's connections are in use.
     #[error("no connection of the pool is free")]
     Pool,
-    /// All connections that read are in use.
+    /// All read connections are in use.
     #[error("all read connections are in use")]
     Readers,
 }
@@ -63,7 +62,7 @@ impl Busy {
 }
 
 impl Failure {
-    /// Creates a failure that was found by this crate, not by SQLite.
+    /// Creates a failure without a SQLite result code.
     pub(crate) fn new(source: impl Into<Source>) -> Self {
         Self {
             code: None,
@@ -74,22 +73,22 @@ impl Failure {
         }
     }
 
-    /// Tells whether SQLite could not open a file.
+    /// Returns whether SQLite could not open a file.
     pub(crate) fn is_cannot_open(&self) -> bool {
         self.primary() == Some(ffi::SQLITE_CANTOPEN)
     }
 
-    /// Tells whether the connection cannot write.
+    /// Returns whether the connection cannot write.
     pub(crate) fn is_read_only(&self) -> bool {
         self.primary() == Some(ffi::SQLITE_READONLY)
     }
 
-    /// Tells whether another connection was in the way.
+    /// Returns whether another connection held a conflicting lock.
     pub(crate) fn is_busy(&self) -> bool {
         matches!(self.primary(), Some(ffi::SQLITE_BUSY | ffi::SQLITE_LOCKED))
     }
 
-    /// Returns the error of an operation in a transaction of its own.
+    /// Converts the failure of an operation that ran in its own transaction.
     pub(crate) fn into_error(self, operation: &str) -> Error {
         let context = match (self.hint(), &self.reason) {
             (Some(hint), Some(reason)) => format!("{operation} failed, {hint}: {reason}"),
@@ -103,7 +102,7 @@ impl Failure {
         }
     }
 
-    /// Returns the error of an operation in the caller's transaction.
+    /// Converts the failure of an operation that ran in the caller's transaction.
     pub(crate) fn into_joined_error(self, operation: &str) -> Error {
         if self.code == Some(ffi::SQLITE_CONSTRAINT_COMMITHOOK) {
             return Error::database(format!("{operation} failed"), TRANSACTION_GONE);
@@ -131,7 +130,7 @@ impl Failure {
     }
 
     fn is_transient(&self) -> bool {
-        /// Errors of locking and unlocking files.
+        /// File locking errors.
         const LOCKS: [i32; 7] = [
             ffi::SQLITE_IOERR_LOCK,
             ffi::SQLITE_IOERR_UNLOCK,
@@ -165,8 +164,8 @@ impl From<rusqlite::Error> for Failure {
     fn from(error: rusqlite::Error) -> Self {
         let code = match &error {
             rusqlite::Error::SqliteFailure(failure, _) => Some(failure.extended_code),
-            // Older libraries of a system do not say where in the SQL an error is. The message would quote the
-            // SQL, which may be a whole migration.
+            // Drop the SQL text from the message, because it may be a whole migration. Older system
+            // libraries don't report error positions, hence the feature gate.
             #[cfg(feature = "bundled")]
             rusqlite::Error::SqlInputError { error, msg, .. } => {
                 return rusqlite::Error::SqliteFailure(*error, Some(msg.clone())).into();

@@ -1,8 +1,11 @@
-//! Statements on a connection of either driver.
+//! A common interface to rusqlite and sqlx connections.
 //!
-//! An operation is one async closure over an [`Executor`], and serves both drivers. On a rusqlite
-//! connection a statement runs on the caller's thread and never pends, so [`complete`] finishes the
-//! whole operation in one poll. On a sqlx connection a statement runs on the connection's thread.
+//! Operations in the application's transaction must use its sqlx connection, which sends each
+//! statement to another thread. The rest use rusqlite on the calling thread, which is several times
+//! faster. Each operation is written once, as an async closure over an [`Executor`].
+//!
+//! Such a closure must await nothing but its statements. On rusqlite those never return `Pending`,
+//! so [`complete`] can run the whole operation in one poll. See `docs/decisions/sqlite.md`.
 
 use std::future::Future;
 use std::pin::pin;
@@ -68,7 +71,7 @@ macro_rules! values {
 }
 pub(crate) use values;
 
-/// Builds a reader of the columns at these positions, as a tuple.
+/// Builds a closure that reads the columns at the given positions into a tuple.
 macro_rules! tuple {
     ($($column:literal),*) => { |row: &$crate::executor::Row<'_>| Ok(($(row.get($column)?),*)) };
 }
@@ -77,7 +80,7 @@ pub(crate) use tuple;
 /// The effect of a statement that returns no rows.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Done {
-    /// Number of changed rows, without those that triggers changed.
+    /// The number of rows changed, excluding changes made by triggers.
     pub(crate) changes: u64,
     /// Row id of the last insert on this connection.
     pub(crate) last_id: i64,
@@ -91,7 +94,7 @@ pub(crate) enum Row<'a> {
 }
 
 impl Row<'_> {
-    /// Returns a column if it is a text.
+    /// Returns the column's value if it is text.
     pub(crate) fn text(&self, column: usize) -> Option<&str> {
         match self {
             Self::Sync(row) => row.get_ref(column).ok()?.as_str().ok(),
@@ -147,7 +150,7 @@ impl Executor<'_> {
         }
     }
 
-    /// Runs a statement that returns no rows, and tells whether it changed any.
+    /// Runs a statement that returns no rows. Returns `true` if it changed any.
     pub(crate) async fn update(
         &mut self,
         sql: &'static str,
@@ -190,8 +193,8 @@ impl Executor<'_> {
         Ok(rows.into_iter().next())
     }
 
-    /// Reads rows until `read` returns `None`. On a rusqlite connection the rows after that are
-    /// never loaded, so the statement must only read.
+    /// Reads rows until `read` returns `None`. rusqlite doesn't run the rest of the statement, so
+    /// only stop early on read-only statements.
     pub(crate) async fn rows_while<T>(
         &mut self,
         sql: &'static str,
@@ -207,8 +210,8 @@ impl Executor<'_> {
                     && let Some(row) = read(&Row::Sync(row))?
                 {
                     if all.len() == all.capacity() {
-                        // Most reads have one row, and a job is large. Those of many rows copy them
-                        // less often than with the usual factor of two.
+                        // Start at one, because most reads return one row and jobs are large. Then
+                        // quadruple, so that long results are copied less often than with doubling.
                         all.reserve_exact((3 * all.len()).max(1));
                     }
                     all.push(row);
@@ -216,8 +219,8 @@ impl Executor<'_> {
                 Ok(all)
             }
             Self::Async(connection) => {
-                // Never `fetch_one` or `fetch_optional`: they stop before the end of the statement
-                // and report success where its commit then fails.
+                // Don't use `fetch_one` or `fetch_optional`. They return before the statement
+                // finishes, so they report success even if its commit then fails.
                 let query = sqlx::query_with(sql, arguments(sql, values)?);
                 let rows = (&mut **connection).fetch_all(query).await?;
                 let read = rows.iter().map(|row| read(&Row::Async(row)).transpose());
@@ -227,7 +230,8 @@ impl Executor<'_> {
     }
 }
 
-/// Returns a reader for [`Executor::rows_while`] that ends after the entry whose `size` uses up `bytes`.
+/// Adds a byte budget to a reader for [`Executor::rows_while`]. The entry that exhausts the budget
+/// is the last one returned.
 pub(crate) fn within_bytes<T>(
     mut bytes: i64,
     read: impl Fn(&Row<'_>) -> SqlResult<T>,
@@ -244,7 +248,7 @@ pub(crate) fn within_bytes<T>(
 }
 
 fn arguments(sql: &str, values: &[Value<'_>]) -> SqlResult<SqliteArguments> {
-    // sqlx counts `?` apart from `?1`, unlike SQLite, so a statement must not have both kinds.
+    // Unlike SQLite, sqlx numbers `?` independently of `?1`, so a statement must not mix the two.
     let is_numbered = |rest: &str| rest.starts_with(|next: char| next.is_ascii_digit());
     debug_assert!(!sql.contains("?1") || sql.split('?').skip(1).all(is_numbered));
     let mut arguments = SqliteArguments::default();
@@ -260,7 +264,7 @@ fn arguments(sql: &str, values: &[Value<'_>]) -> SqlResult<SqliteArguments> {
     Ok(arguments)
 }
 
-/// Finishes an operation on a rusqlite connection, which never pends.
+/// Runs an operation on a rusqlite connection in a single poll. Fails if it returns `Pending`.
 pub(crate) fn complete<T>(operation: impl Future<Output = SqlResult<T>>) -> SqlResult<T> {
     match pin!(operation).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
@@ -268,8 +272,8 @@ pub(crate) fn complete<T>(operation: impl Future<Output = SqlResult<T>>) -> SqlR
     }
 }
 
-/// Runs `operation` in a savepoint, so that all of its statements take effect or none. A failure
-/// leaves the caller's transaction usable.
+/// Runs `operation` atomically in a savepoint. After a failure the caller's transaction is still
+/// usable, unless SQLite itself rolled it back.
 pub(crate) async fn in_savepoint<T>(
     connection: &mut SqliteConnection,
     operation: impl AsyncFnOnce(&mut Executor<'_>) -> SqlResult<T>,
@@ -277,7 +281,7 @@ pub(crate) async fn in_savepoint<T>(
     let mut x = Executor::Async(connection);
     x.execute("SAVEPOINT __alkstore", &[]).await?;
     let result = operation(&mut x).await;
-    // After SQLite has rolled back the whole transaction by itself the savepoint is gone, too.
+    // If SQLite has rolled back the whole transaction, the savepoint is gone and this fails.
     let undone = match &result {
         Ok(_) => true,
         Err(_) => x.execute("ROLLBACK TO __alkstore", &[]).await.is_ok(),
@@ -292,8 +296,8 @@ pub(crate) async fn in_savepoint<T>(
     }
 }
 
-/// Numbers of rows of a statement for several, largest first. A batch of up to eight concurrent calls takes
-/// one statement, and a larger one few. There are not too many to keep them prepared.
+/// The row counts for which multi-row statements are built, largest first. Up to eight rows need
+/// one statement and larger batches only a few, yet all variants fit in the statement cache.
 pub(crate) const CHUNKS: [usize; 11] = [64, 32, 16, 8, 7, 6, 5, 4, 3, 2, 1];
 
 /// Builds one statement for each of [`CHUNKS`]: `head`, then `row` for each row, then `tail`.

@@ -1,7 +1,11 @@
-//! Identity of the process that opened a store, and of the database's files.
+//! Detecting a forked process, or database files that were deleted or replaced.
 //!
-//! In a forked child the connections cannot be used. Writes to a file that was removed or replaced
-//! would be lost.
+//! SQLite connections can't be used after a fork, and writes to a deleted file would be silently
+//! lost. We record the process id and the files' identities on open, and compare them around
+//! writes.
+//!
+//! This module must never open the files in the ordinary way, because closing the descriptor would
+//! drop SQLite's locks. See `docs/decisions/sqlite.md`.
 
 #[cfg(target_os = "linux")]
 use std::fs::File;
@@ -12,10 +16,10 @@ use std::time::{Duration, Instant};
 
 use crate::error::{Failure, SqlResult};
 
-/// Age up to which a check is valid for the next write. Each write is also checked before it is
-/// acknowledged.
+/// How long a successful check lets later writes skip theirs. Every write is still checked after it
+/// commits, before success is reported.
 const VALID: Duration = Duration::from_millis(2);
-/// Interval at which continuous writes also check the log.
+/// The check after a commit includes the WAL if the last full check is older than this.
 const LOG_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The process and the files that a store was opened with.
@@ -29,13 +33,12 @@ pub(crate) struct Identity {
     database: Option<PathBuf>,
     /// The database and its log.
     files: Vec<(PathBuf, FileId)>,
-    /// Handle of the database's file.
+    /// An `O_PATH` descriptor for the database file.
     #[cfg(target_os = "linux")]
     handle: Option<Arc<File>>,
 }
 
-/// Opens a handle that only names the file. Unlike any other handle it can be closed without dropping the
-/// locks that SQLite holds on the file.
+/// Opens an `O_PATH` descriptor. Unlike other descriptors, closing it doesn't drop SQLite's locks.
 #[cfg(target_os = "linux")]
 fn open_handle(database: &Path) -> Option<Arc<File>> {
     use std::os::unix::fs::OpenOptionsExt as _;
@@ -83,13 +86,13 @@ impl Identity {
         )))
     }
 
-    /// Fails if a file was removed or replaced. Costs two calls of `stat`, some microseconds.
+    /// Fails after a fork, or if a file was deleted or replaced. Costs two `stat` calls.
     pub(crate) fn check(&self) -> SqlResult<()> {
         self.check_process()?;
         check_files(&self.files)
     }
 
-    /// Checks the same before a write. The files are not checked if the write before has just done it.
+    /// Like [`Self::check`], but skips the files if they were checked within [`VALID`].
     pub(crate) fn check_before_write(&self) -> SqlResult<()> {
         self.check_process()?;
         if self.since_check() < VALID {
@@ -101,8 +104,8 @@ impl Identity {
         Ok(())
     }
 
-    /// Checks the files before a write is acknowledged: usually only whether the database still has a name,
-    /// and the rest at intervals.
+    /// Checks that a commit didn't go to a deleted file. This usually covers only the database
+    /// file; see [`LOG_INTERVAL`].
     pub(crate) fn check_after_write(&self) -> SqlResult<()> {
         if self.since_check() > LOG_INTERVAL {
             return self.check_before_write();
@@ -113,8 +116,8 @@ impl Identity {
         check_files(self.files.first())
     }
 
-    /// Returns `true` if the database's file has not been removed, or replaced by another one. A third of the
-    /// cost of `stat` with a path.
+    /// Returns whether the database file still has a hard link. This costs a third as much as
+    /// calling `stat` on the path.
     #[cfg(target_os = "linux")]
     fn has_name(&self) -> bool {
         use std::os::unix::fs::MetadataExt as _;
@@ -135,7 +138,7 @@ impl Identity {
         self.opened.elapsed().saturating_sub(checked)
     }
 
-    /// Tells whether no file was removed or replaced.
+    /// Returns whether the original files are still in place.
     pub(crate) fn is_intact(&self) -> bool {
         check_files(&self.files).is_ok()
     }
@@ -146,7 +149,7 @@ impl Identity {
         self.process += 1;
     }
 
-    /// Returns the size of the log's file; 0 if there is none.
+    /// Returns the WAL's file size, or 0 if there is no WAL.
     pub(crate) fn log_bytes(&self) -> i64 {
         let log = self
             .database()

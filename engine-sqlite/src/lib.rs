@@ -1,4 +1,5 @@
-//! SQLite engine of `alkstore`: one file, shared by the processes of one host.
+//! The SQLite engine for `alkstore`. It stores everything in one database file, which processes on
+//! the same host can share.
 //!
 //! ```
 //! use alkstore::{EnqueueOpts, QueueOpts, Store};
@@ -18,51 +19,65 @@
 //! # Ok(()) }
 //! ```
 //!
+//! Use [`SqliteOptions`] to change settings or to open the store over an existing sqlx pool.
+//!
+//! # Cargo features
+//!
+//! - `bundled` (default): compiles SQLite from source and links it statically. Without this
+//!   feature, the system's SQLite is used, which must be version 3.36 or newer.
+//!
+//! This crate doesn't enable any of `alkstore`'s features. Choose those on your own `alkstore`
+//! dependency.
+//!
 //! # How it works
 //!
-//! Operations outside of a transaction run on the caller's thread, on rusqlite connections of this
-//! crate: a statement takes microseconds, and a hop to another thread many times that. They never
-//! block that thread to wait. Transactions and business SQL run on sqlx connections, which have
-//! threads of their own. Both drivers link the same SQLite.
+//! Operations outside a transaction run directly on the calling thread through rusqlite, because a
+//! statement takes microseconds and switching threads would take many times longer. Waiting for a
+//! lock is asynchronous. Transactions and your own SQL use sqlx, which runs each connection on its
+//! own thread. Both drivers link the same copy of SQLite.
 //!
-//! SQLite has one writer at a time. The writers of this process take turns in a fair order, and wait
-//! for those of other processes. After the busy timeout an operation fails with a transient error
-//! that names the reason.
+//! SQLite allows one writer at a time. A store's writers queue fairly, and wait while another
+//! process is writing. An operation that waits longer than the [busy
+//! timeout](SqliteOptions::busy_timeout) fails with a transient error that explains why.
 //!
-//! # What differs from other engines
+//! # Differences from other engines
 //!
-//! - The clock is the host's.
-//! - A [`Tx`](alkstore::Tx) holds the writer lock until it ends. If the task that holds it calls an
-//!   operation outside of it, that operation fails with a transient error after the busy timeout.
-//! - Begin the application's own transactions with `BEGIN IMMEDIATE`. After a plain `BEGIN` and a
-//!   read, a write fails if another connection has committed since. The error is transient, and the
-//!   whole transaction has to be tried again.
-//! - A `COMMIT` by SQL on the connection of a [`Tx`](alkstore::Tx) fails and rolls back.
-//! - If the database file or its log is removed or replaced, receivers close and writes fail. In a
-//!   forked process every operation fails.
-//! - A notify has no size limit. Its payload is not delivered.
-//! - A stream has at most 2^40 - 1 events and a database at most 2^23 - 1 streams. A further publish
-//!   fails with [`Error::Database`](alkstore::Error::Database).
-//! - A database in memory has one lock for readers and the writer. Reads wait for an open `Tx`, and
-//!   fail with a transient error after the busy timeout.
+//! - Time comes from the host's clock.
+//! - A [`Tx`](alkstore::Tx) holds the write lock until it ends. If a task holds a `Tx` and awaits a
+//!   write outside it, that write fails with a transient error after the busy timeout.
+//! - Start your own transactions with `BEGIN IMMEDIATE`. After a plain `BEGIN`, a write fails if
+//!   another connection has committed since the transaction's first read. The error is transient,
+//!   but you must retry the whole transaction.
+//! - Executing a `COMMIT` statement on a [`Tx`](alkstore::Tx)'s connection fails and rolls the
+//!   transaction back.
+//! - If the database file or its write-ahead log (WAL) is deleted or replaced, receivers close and
+//!   writes fail.
+//! - Every operation fails on a store inherited through `fork`.
+//! - `notify` accepts a payload of any size, but doesn't deliver it.
+//! - A stream can have at most 2^40 - 2 events, and a database at most 2^23 - 1 streams. Publishing
+//!   beyond these limits fails with [`Error::Database`](alkstore::Error::Database).
+//! - In an in-memory database, readers and the writer share one lock. Reads wait for an open `Tx`,
+//!   and fail with a transient error after the busy timeout.
 //!
 //! # Facts
 //!
-//! [`Stats::facts`](alkstore::Stats) has:
+//! [`Stats::facts`](alkstore::Stats) contains these statistics:
 //!
 //! | name | meaning |
 //! |---|---|
 //! | `database_bytes` | size of the database |
-//! | `free_bytes` | part of it that is empty; `VACUUM` gives it back to the disk |
-//! | `schema_version` | last migration that a release must know to open the database |
-//! | `schema_revision` | last migration that was applied |
-//! | `wal_bytes` | size of the write-ahead log |
-//! | `wal_pages_to_copy` | pages of the log that no checkpoint has copied; a long read prevents it. Missing before SQLite 3.51 |
+//! | `free_bytes` | unused space in the database, which `VACUUM` reclaims |
+//! | `schema_version` | last migration that a release must understand to open the database |
+//! | `schema_revision` | last migration applied |
+//! | `wal_bytes` | size of the WAL |
+//! | `wal_pages_to_copy` | WAL pages that haven't been checkpointed yet |
 //!
-//! # The file
+//! `wal_pages_to_copy` grows while a long read blocks checkpoints. It is absent before SQLite 3.51.
 //!
-//! A process that has the database open must not open or copy the file by other means than SQLite:
-//! closing any handle of the file drops SQLite's locks on it.
+//! # Accessing the database file
+//!
+//! While a process has the database open, it must not open or copy the file except through SQLite.
+//! Closing any handle to the file drops all of that process's SQLite locks on it.
 
 #![deny(missing_docs)]
 
@@ -107,7 +122,7 @@ use crate::database::Database;
 
 pub use crate::options::{SqliteOptions, Synchronous};
 pub use crate::tx::SqliteTx;
-/// Driver of the business SQL.
+/// The version of sqlx that this engine uses, for running your own SQL.
 pub use sqlx;
 
 /// An open SQLite database. Cheap to clone; dropping the last clone closes it.
@@ -118,10 +133,11 @@ pub use sqlx;
 pub struct Sqlite(Arc<Database>);
 
 impl Sqlite {
-    /// Returns the pool for business reads: the application's own if the engine was opened over it.
+    /// Returns a pool for your own read queries. If the engine was opened with
+    /// [`SqliteOptions::over_pool`], this is the pool you passed in.
     ///
-    /// Business writes belong in a [`Tx`](alkstore::Tx). Through the pool they compete with the engine
-    /// for SQLite's write lock.
+    /// Use a [`Tx`](alkstore::Tx) for writes. Writes through the pool compete with the engine for
+    /// SQLite's write lock.
     ///
     /// ```
     /// use alkstore::engine::Open as _;

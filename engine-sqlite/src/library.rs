@@ -5,12 +5,13 @@ use std::sync::Once;
 /// Reports the length of the log and copies nothing. It needs [`has_noop_checkpoint`].
 pub(crate) const NOOP_CHECKPOINT: &str = "PRAGMA wal_checkpoint(NOOP)";
 
-/// Tells whether SQLite knows [`NOOP_CHECKPOINT`]. Older versions run a real checkpoint for it.
+/// Returns whether SQLite supports [`NOOP_CHECKPOINT`]. Older versions run a real checkpoint.
 pub(crate) fn has_noop_checkpoint() -> bool {
     rusqlite::version_number() >= 3_051_000
 }
 
-/// Tells whether a checkpoint can lose commits if another connection restarts the log at the same time.
+/// Returns whether this SQLite version has the WAL-reset bug, in which a checkpoint can lose
+/// commits if another connection restarts the WAL concurrently.
 pub(crate) fn has_wal_reset_bug() -> bool {
     !matches!(
         rusqlite::version_number(),
@@ -18,7 +19,7 @@ pub(crate) fn has_wal_reset_bug() -> bool {
     )
 }
 
-/// Warns once in each process: the checkpoints of the application's connections are exposed to the bug.
+/// Warns once per process, because checkpoints on the application's connections can hit the bug.
 pub(crate) fn warn_about_wal_reset_bug() {
     static WARNED: Once = Once::new();
     if has_wal_reset_bug() {

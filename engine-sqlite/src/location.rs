@@ -1,4 +1,4 @@
-//! Location of a database, and the connections that are opened to it.
+//! Where a database is, and how to open connections to it.
 
 mod diagnosis;
 mod pool;
@@ -15,14 +15,14 @@ use sqlx::sqlite::SqliteConnectOptions;
 use crate::error::{Failure, SqlResult};
 use crate::identity::Identity;
 
-/// Number of prepared statements that a connection keeps; more than this crate has.
+/// Statement cache capacity, large enough for all of this crate's statements.
 const STATEMENTS: usize = 256;
 
 /// Size to which SQLite truncates the log after a checkpoint.
 const MAX_WAL_BYTES: i64 = 48 << 20;
 
-/// Maximum size of the writer's page cache. A claim from many groups changes several pages for each job. If those do not fit,
-/// SQLite writes them to the log early, and then again.
+/// The write connection's page cache size. A claim across many groups changes several pages per
+/// job. If they don't fit, SQLite spills them to the WAL early and has to write them twice.
 const WRITER_CACHE_KIB: i64 = 16 << 10;
 
 /// Location of a database.
@@ -35,7 +35,7 @@ pub(crate) struct Location {
     pub(crate) memory: bool,
     pub(crate) create: bool,
     read_only: bool,
-    /// Without files until the database is open.
+    /// The files are only recorded once [`Location::set_opened`] has been called.
     pub(crate) identity: Identity,
 }
 
@@ -70,8 +70,8 @@ impl Location {
         }
     }
 
-    /// Stores the absolute path of the file that the first connection has opened. So each later
-    /// connection opens the same file, even after a change of the working directory or of links.
+    /// Records the absolute path that the first connection opened, so that later connections open
+    /// the same file even if the working directory or a symlink changes.
     pub(crate) fn set_opened(&mut self, writer: &Connection) -> SqlResult<()> {
         let path = match writer.path() {
             _ if self.memory => None,
@@ -90,10 +90,10 @@ impl Location {
     /// Opens a connection that fails at once if the database is busy.
     pub(crate) fn connect(&self, role: Role) -> SqlResult<Connection> {
         self.identity.check_process()?;
-        // sqlx allows URIs, too, so that both drivers open the same file.
+        // Allow URIs as sqlx does, so that both drivers resolve the name to the same file.
         let mut flags = OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-        // Readers are kept from writing by a pragma only. The last connection that is closed has to
-        // copy the log into the database and remove it, whatever its role.
+        // Readers are opened read-write and restricted by `query_only`, because whichever
+        // connection closes last has to checkpoint and delete the WAL.
         flags |= match role {
             Role::Writer if self.read_only => OpenFlags::SQLITE_OPEN_READ_ONLY,
             Role::Writer if self.create => {
@@ -106,20 +106,20 @@ impl Location {
             None => Connection::open_with_flags(&self.name, flags),
         };
         let connection = connection.map_err(|error| self.add_open_reason(error.into()))?;
-        // There may be another file at this path by now.
+        // The file may have been replaced since the store was opened.
         self.identity.check()?;
-        // The method of the newest rusqlite does not link with an older library of the system.
+        // The newest rusqlite's `busy_timeout` method doesn't link against older system libraries.
         connection.query_row("PRAGMA busy_timeout = 0", [], |_| Ok(()))?;
         connection.set_prepared_statement_cache_capacity(STATEMENTS);
-        // Without this SQLite prepares a statement again whenever certain bound values change, such
-        // as a limit. That costs more than the statement.
+        // Without the query planner stability guarantee, SQLite re-prepares a statement when
+        // certain parameters change, such as a limit. That costs more than running it.
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
         if role == Role::Writer {
             connection.pragma_update(None, "journal_size_limit", MAX_WAL_BYTES)?;
             connection.pragma_update(None, "cache_size", -WRITER_CACHE_KIB)?;
         } else {
             connection.pragma_update(None, "query_only", true)?;
-            // The first read opens the log, which fails here rather than in an operation.
+            // The first read opens the WAL. Do it now, so that a failure is reported on connect.
             let read = connection.query_row("PRAGMA data_version", [], |_| Ok(()));
             if let Err(error) = read {
                 let failure = self.add_open_reason(error.into());
@@ -144,8 +144,8 @@ impl Location {
         }
     }
 
-    /// Fails if a connection of a pool is to another database: after a change of the working
-    /// directory a relative path leads to another file.
+    /// Fails if a sqlx connection opened a different database. This happens if the pool has a
+    /// relative path and the working directory has changed.
     pub(crate) async fn check_connection(
         &self,
         connection: &mut SqliteConnection,

@@ -10,11 +10,11 @@ use crate::executor::{Executor, Row, values};
 use crate::scope::Scope;
 use crate::stale_rows::{KEPT_S, Statements};
 
-/// Selects the token of a held lock, or null if its owner is not `?3`, and whether [`SHORTEN`] applies.
+/// For a held lock, selects the token (null unless `?3` owns it) and whether [`SHORTEN`] applies.
 const HELD: &str = "SELECT CASE owner WHEN ?3 THEN token END,
          (owner <> ?3 AND lease_end = expires_at AND expires_at - lease_s > ?2) IS TRUE
      FROM __alkstore_locks WHERE name = ?1 AND expires_at >= ?2";
-/// Corrects a deadline that is further away than its lease, as a clock that was ahead leaves it.
+/// Caps the deadline at one lease from now, in case it was set while the clock was ahead.
 const SHORTEN: &str =
     "UPDATE __alkstore_locks SET expires_at = ?2 + lease_s, lease_end = ?2 + lease_s
      WHERE name = ?1 AND lease_end = expires_at AND expires_at - lease_s > ?2";
@@ -31,7 +31,7 @@ const RELEASE: &str =
 const CHECK: &str =
     "SELECT 1 FROM __alkstore_locks WHERE name = ?1 AND token = ?2 AND expires_at >= ?3";
 
-/// Deletes lapsed locks. Their tokens are never used again.
+/// Deletes expired locks. Their tokens are never reused.
 pub(crate) const LAPSED: Statements = Statements {
     next: "SELECT name FROM __alkstore_locks WHERE name > ?1 ORDER BY name LIMIT 1 OFFSET 63",
     delete: "DELETE FROM __alkstore_locks WHERE name > ?1 AND name <= ?2 AND expires_at < ?3",
@@ -42,7 +42,7 @@ impl Locks for Sqlite {
         const OPERATION: &str = "acquiring a lock";
         let database = self.database();
         let held = async |x: &mut Executor<'_>, now| held(x, now, name, owner).await;
-        // An owner that comes too late only reads, and waits for no writer.
+        // Read first, so that finding the lock taken doesn't require the writer lock.
         if let Some(held) = database.read(OPERATION, held).await?
             && !held.is_distant
         {
@@ -54,7 +54,8 @@ impl Locks for Sqlite {
             acquire(x, database.time(now), name, owner, ttl).await
         };
         match database.write(OPERATION, acquire).await {
-            // The writer was busy for too long. Another owner may have got the lock meanwhile.
+            // If someone acquired the lock while we waited to write, report that instead of a
+            // timeout.
             Err(error) if error.is_transient() => {
                 let held = database.read(OPERATION, held).await?;
                 held.map(|held| held.token).ok_or(error)
@@ -93,7 +94,7 @@ impl Locks for Sqlite {
     }
 
     async fn check_lock(&self, scope: Scope<'_>, name: &str, token: i64) -> Result<bool> {
-        // In a transaction that writes, no other one can acquire the lock.
+        // A read is enough: nobody can acquire the lock during the caller's write transaction.
         let check = async |x: &mut Executor<'_>, now: i64| {
             let now = self.database().leases.time(now);
             let held = x.first::<i64>(CHECK, &values![name, token, now]).await?;
@@ -109,7 +110,7 @@ impl Locks for Sqlite {
 struct Held {
     /// The token, if the caller is the owner.
     token: Option<i64>,
-    /// The deadline of another owner is further away than its lease.
+    /// Whether another owner's deadline is more than one lease away. See [`SHORTEN`].
     is_distant: bool,
 }
 

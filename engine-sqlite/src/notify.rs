@@ -1,4 +1,7 @@
-//! Notifies and receivers, and the versions of topics that other processes compare.
+//! Sending notifications and listening for them.
+//!
+//! SQLite has no `NOTIFY`. Instead, a sender increases the topic's version in `__alkstore_topics`,
+//! and listeners compare it with the last version they saw. See `docs/decisions/wakes.md`.
 
 use std::time::SystemTime;
 
@@ -14,7 +17,7 @@ use crate::stale_rows::{self, KEPT_S};
 const MARK_CHANGED: &str = "INSERT INTO __alkstore_topics (kind, name, version) VALUES (?1, ?2, ?3)
      ON CONFLICT (kind, name) DO UPDATE SET version = max(version + 1, excluded.version)";
 
-/// Deletes the versions of channels that are no longer notified.
+/// Deletes the version rows of channels that haven't been notified recently.
 pub(crate) const OLD_CHANNELS: stale_rows::Statements = stale_rows::Statements {
     next: "SELECT name FROM __alkstore_topics WHERE kind = 1 AND name > ?1
          ORDER BY name LIMIT 1 OFFSET 63",
@@ -27,7 +30,7 @@ impl Notify for Sqlite {
         let topic = Topic::channel(channel);
         let database = self.database();
         let send = async |x: &mut Executor<'_>, _| {
-            // First, so that a failure leaves nothing of the notify.
+            // Clean up first. There is no savepoint, so a later failure couldn't undo the notify.
             let old = oldest_version_in_use();
             database.old_channels.delete_some(x, old).await?;
             mark_changed(x, topic).await
@@ -62,7 +65,7 @@ pub(crate) async fn mark_changed(x: &mut Executor<'_>, topic: Topic<'_>) -> SqlR
     x.execute(MARK_CHANGED, &values).await.map(|_| ())
 }
 
-/// Marks a queue as changed for other processes, and adds it to the wakes of this one.
+/// Wakes a queue after the commit: through its version for other processes, and `wakes` for ours.
 pub(crate) async fn wake_queue(
     x: &mut Executor<'_>,
     queue: &str,
@@ -72,13 +75,13 @@ pub(crate) async fn wake_queue(
     mark_changed(x, Topic::queue(queue)).await
 }
 
-/// Returns the version below which a topic is no longer in use. A topic that changes again later
-/// gets a greater version than it had, because versions follow the clock.
+/// Returns the version below which a topic's row can be deleted. Versions are timestamps, so a
+/// recreated row still gets a higher version than the deleted one.
 pub(crate) fn oldest_version_in_use() -> i64 {
     micros().saturating_sub(KEPT_S * 1_000_000)
 }
 
-/// Returns the number of a kind in the database.
+/// Returns the stored representation of a topic kind.
 pub(crate) fn kind_id(kind: TopicKind) -> i64 {
     match kind {
         TopicKind::Channel => 1,
@@ -88,7 +91,7 @@ pub(crate) fn kind_id(kind: TopicKind) -> i64 {
     }
 }
 
-/// Returns the host's clock in microseconds. The offset for tests does not apply to versions.
+/// Returns the host's Unix time in microseconds. Versions ignore the test clock.
 fn micros() -> i64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     since.map_or(0, |since| {

@@ -24,19 +24,19 @@ use crate::{library, stale_rows};
 /// Longest busy timeout that SQLite takes: 31 bits of milliseconds.
 const MAX_BUSY_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
 
-/// Minimum time for opening a connection, whatever the busy timeout.
+/// Time allowed for opening a connection, even if the busy timeout is shorter.
 const MIN_ACQUIRE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Durability of a commit when the machine loses power.
+/// Whether commits survive a power failure. Corresponds to SQLite's `PRAGMA synchronous`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Synchronous {
-    /// A commit is on the disk after the next checkpoint at the latest. A loss of power can lose the
-    /// last commits, but never a part of a commit or an earlier one alone. A crash of the process
-    /// loses nothing.
+    /// Commits reach the disk by the next checkpoint. A power failure can lose the most recent
+    /// commits, but never part of a commit, or an earlier commit while keeping a later one. A
+    /// process crash loses nothing.
     #[default]
     Normal,
-    /// A commit is on the disk before it returns. A loss of power loses no commit.
+    /// Each commit is flushed to disk before it returns, so it survives a power failure.
     Full,
 }
 
@@ -98,8 +98,10 @@ impl SqliteOptions {
         Self::default()
     }
 
-    /// Sets the durability of commits; [`Synchronous::Normal`] by default. The connections of an
-    /// application's pool keep the setting of the pool.
+    /// Sets the durability of commits. Defaults to [`Synchronous::Normal`].
+    ///
+    /// With [`SqliteOptions::over_pool`], the pool's connections keep their own setting. That
+    /// includes the connection used for transactions.
     pub fn synchronous(mut self, synchronous: Synchronous) -> Self {
         self.synchronous = synchronous;
         self
@@ -111,8 +113,8 @@ impl SqliteOptions {
         self
     }
 
-    /// Returns the migrations as SQL, for a migration tool. Each runs in one transaction. Opening with
-    /// [`Migrate::Apply`] runs the same statements.
+    /// Returns the migrations as SQL, for use with your own migration tool. Run each in a single
+    /// transaction. Opening with [`Migrate::Apply`] runs the same statements.
     ///
     /// ```
     /// use alkstore_sqlite::SqliteOptions;
@@ -126,43 +128,51 @@ impl SqliteOptions {
         schema::migrations().collect()
     }
 
-    /// Sets the longest wait for another writer or for a connection; 5 seconds by default. It also
-    /// limits how long opening waits. With zero, operations do not wait. The connections of the pool
-    /// wait for at most 24 days.
+    /// Sets how long an operation waits for another writer or for a free connection. Defaults to 5
+    /// seconds.
+    ///
+    /// The timeout also applies to opening the database. Zero disables waiting. For connections in
+    /// the engine's sqlx pool, it is capped at SQLite's maximum of about 24 days.
     pub fn busy_timeout(mut self, timeout: Duration) -> Self {
         self.settings.busy_timeout = timeout;
         self
     }
 
-    /// Sets the maximum number of concurrent reads; 4 by default, at least 1. Each has a connection
-    /// of its own, which is opened on demand.
+    /// Sets the maximum number of concurrent reads. The default is 4 and the minimum is 1. Each
+    /// read uses its own connection, opened on demand.
     pub fn readers(mut self, readers: usize) -> Self {
         self.settings.readers = readers;
         self
     }
 
-    /// Sets the longest delay that a lost wake can cause; 5 seconds by default, at least 1
-    /// millisecond. If the file cannot be watched, the database is checked for changes at this
+    /// Sets the fallback polling interval, which bounds the delay after a missed notification. The
+    /// default is 5 seconds and the minimum is 1 millisecond.
+    ///
+    /// If the database file can't be watched, other processes' commits are detected at this
     /// interval.
+    #[doc(alias = "poll_interval")]
     pub fn reread_interval(mut self, interval: Duration) -> Self {
         self.settings.reread_interval = interval.max(Duration::from_millis(1));
         self
     }
 
-    /// Sets the debounce interval for commits of other processes; 1 millisecond by default, at most
-    /// the re-read interval. The first commit of a burst wakes at once, later ones together.
+    /// Sets the debounce interval for other processes' commits. Defaults to 1 millisecond, and is
+    /// capped at [`SqliteOptions::reread_interval`].
+    ///
+    /// The first commit in a burst wakes listeners immediately. Later ones are reported together.
     pub fn wake_debounce(mut self, debounce: Duration) -> Self {
         self.settings.wake_debounce = debounce;
         self
     }
 
-    /// Sets the clock of a test, stopped or running, in place of the host's.
+    /// Uses a test clock, stopped or running, instead of the host's clock.
     pub fn clock(mut self, clock: &Clock) -> Self {
         self.settings.clock = clock.clone();
         self
     }
 
-    /// Adds seconds to the host's clock, for tests. It replaces [`SqliteOptions::clock`].
+    /// Shifts the host's clock by `offset` seconds, for tests. Replaces any clock set with
+    /// [`SqliteOptions::clock`].
     pub fn clock_offset(mut self, offset: Arc<AtomicI64>) -> Self {
         self.settings.clock = Clock::from_offset(offset);
         self
@@ -170,20 +180,22 @@ impl SqliteOptions {
 
     /// Opens a database and migrates its schema.
     ///
-    /// `target` is a path, or a URL: `sqlite://app.db?mode=rwc`, with the parameters `mode` and
-    /// `vfs`. A missing file is created, unless the URL has `mode=rw`; a missing folder is not.
-    /// `:memory:` and `sqlite::memory:` create a database in memory for this engine and its clones.
+    /// `target` is a path or a URL such as `sqlite://app.db?mode=rwc`. URLs support the `mode` and
+    /// `vfs` parameters. A missing file is created unless you use `mode=rw` or [`Migrate::Check`],
+    /// but its directory must exist. `:memory:` and `sqlite::memory:` create an in-memory database
+    /// that is private to this engine and its clones.
     ///
-    /// The store keeps the file that this call finds, even after a change of the working directory
-    /// or of symbolic links. On Linux it logs a warning with `tracing` if the database is on a
-    /// network file system, because WAL mode needs a local one.
+    /// The path is resolved once, so later changes to the working directory or to symlinks have no
+    /// effect. WAL mode needs a local file system. On Linux, opening a database on a network file
+    /// system logs a `tracing` warning.
     ///
     /// # Errors
     ///
-    /// - [`Error::Database`] if the database cannot be opened or written, or if its schema is newer
-    ///   than this crate, which then changes nothing.
-    /// - [`Error::Database`] outside of a Tokio runtime, or in one without a time driver.
-    /// - [`Error::InvalidArgument`] if `target` is neither a path nor a URL of SQLite, or has other
+    /// - [`Error::Database`] if the database can't be opened or written.
+    /// - [`Error::Database`] if the schema is too new for this release. The database is left
+    ///   unchanged.
+    /// - [`Error::Database`] outside a Tokio runtime, or in one without a time driver.
+    /// - [`Error::InvalidArgument`] if `target` isn't a path or a SQLite URL, or has unsupported
     ///   parameters.
     ///
     /// # Cancel safety
@@ -200,13 +212,13 @@ impl SqliteOptions {
         check_runtime()?;
         let mut location = Location::parse(target)?;
         let writer = self.prepare(&mut location).await?;
-        // The driver panics with a longer one.
+        // sqlx panics on a longer timeout.
         let busy_timeout = self.settings.busy_timeout.min(MAX_BUSY_TIMEOUT);
         let options = location
             .connect_options()
             .busy_timeout(busy_timeout)
             .pragma("synchronous", self.synchronous.pragma());
-        // An idle connection to a file does not break.
+        // Idle connections to a local file don't break, so skip the health check.
         let pool = SqlitePoolOptions::new()
             .test_before_acquire(false)
             .acquire_timeout(busy_timeout.max(MIN_ACQUIRE_TIMEOUT))
@@ -215,22 +227,23 @@ impl SqliteOptions {
         Ok(Sqlite(Arc::new(database)))
     }
 
-    /// Opens the database of an application's pool and migrates its schema.
+    /// Opens the database behind an existing sqlx pool, switches it to WAL mode and migrates its
+    /// schema.
     ///
-    /// Transactions run on one connection, which the first of them takes out of the pool, so that it
-    /// is set up like the others; the pool may replace it. The engine sets SQLite's commit and
-    /// rollback hooks and its progress handler on that connection, and raises its `wal_autocheckpoint`.
-    /// The application closes the pool.
+    /// All transactions run on one connection. The first transaction permanently takes it from the
+    /// pool, so it has the same setup as your other connections, and the pool may open a
+    /// replacement. On that connection, the engine installs commit and rollback hooks and a
+    /// progress handler, and raises `wal_autocheckpoint`.
     ///
-    /// The database is switched to WAL mode.
+    /// Closing the store doesn't close the pool.
     ///
     /// # Errors
     ///
-    /// Those of [`SqliteOptions::open`], and [`Error::InvalidArgument`] in these cases:
+    /// Returns the same errors as [`SqliteOptions::open`], and [`Error::InvalidArgument`] if:
     ///
-    /// - The database is in memory and cannot be shared. Its filename must be
+    /// - The pool uses an in-memory database that can't be shared. Use a filename of the form
     ///   `file:/name?vfs=memdb`.
-    /// - The connections of the pool cannot write, or lock the database exclusively.
+    /// - The pool's connections are read-only or lock the database exclusively.
     ///
     /// # Cancel safety
     ///
@@ -246,6 +259,7 @@ impl SqliteOptions {
     /// let engine = alkstore_sqlite::SqliteOptions::new().over_pool(pool).await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "from_pool")]
     pub async fn over_pool(self, pool: SqlitePool) -> Result<Sqlite> {
         check_runtime()?;
         let mut location = Location::of_pool(&pool.connect_options())?;
@@ -255,16 +269,17 @@ impl SqliteOptions {
         Ok(Sqlite(Arc::new(database)))
     }
 
-    /// Opens the connection that writes, and prepares the database.
+    /// Opens the write connection, enables WAL mode, and migrates or checks the schema.
     async fn prepare(&self, location: &mut Location) -> Result<Connection> {
         if self.migrate == Migrate::Check && !location.memory {
-            // A check changes nothing.
+            // Checking the schema must not create a database.
             location.create = false;
         }
         let operation = format!("opening the database {:?}", location.display_name());
         let mut backoff = Backoff::new(self.settings.busy_timeout);
         loop {
-            // Another process may be preparing the same database, so each attempt begins anew.
+            // Another process may be preparing the same database, so each retry starts from
+            // scratch.
             match self.try_prepare(location) {
                 Err(failure) if failure.is_busy() => {
                     backoff.wait(&operation, Busy::OtherProcess).await?;
@@ -294,7 +309,7 @@ impl SqliteOptions {
             _ => check_writable(&connection)?,
         }
         schema::restore_rows(&mut connection)?;
-        // Fails if another process is writing. Later writes delete stale rows, too.
+        // Best effort: this fails if another process is writing, and later writes also clean up.
         stale_rows::delete_at_open(&mut connection, self.settings.instant().0).ok();
         location.set_opened(&connection)?;
         location.warn_about_network();
@@ -323,7 +338,7 @@ fn set_wal(connection: &Connection) -> SqlResult<()> {
     Err(Failure::new("the database cannot be switched to WAL mode"))
 }
 
-/// Fails if the database cannot be written. If another connection holds the write lock, it can be.
+/// Fails if the database is read-only. A busy database counts as writable.
 fn check_writable(connection: &Connection) -> SqlResult<()> {
     match try_lock(connection) {
         Err(failure) if !failure.is_busy() => Err(failure),
@@ -331,7 +346,7 @@ fn check_writable(connection: &Connection) -> SqlResult<()> {
     }
 }
 
-/// Tells whether another connection holds the write lock.
+/// Returns whether another connection holds the write lock.
 pub(crate) fn is_locked(connection: &Connection) -> bool {
     try_lock(connection).is_err_and(|failure| failure.is_busy())
 }

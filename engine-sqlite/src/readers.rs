@@ -1,4 +1,4 @@
-//! The connections that read.
+//! The pool of rusqlite connections for reads outside a transaction.
 
 use std::sync::Mutex;
 
@@ -14,7 +14,7 @@ use crate::error::{Busy, Failure, SqlResult};
 use crate::executor::{Executor, complete};
 use crate::location::Role;
 
-/// Connections that only read, opened on demand.
+/// Read-only connections, opened on demand.
 #[derive(Debug)]
 pub(crate) struct Readers {
     permits: Permits,
@@ -47,7 +47,7 @@ impl Readers {
 }
 
 impl Database {
-    /// Runs a read on a connection that only reads.
+    /// Runs `run` on a read connection, retrying while the database is busy.
     pub(crate) async fn read<T>(
         &self,
         operation: &'static str,

@@ -1,7 +1,7 @@
 //! The schema and its migrations.
 //!
-//! The *revision* of a schema is its last migration. Its *version* is the last migration that a
-//! release must know to open it.
+//! A schema's *revision* is the last migration applied. Its *version* is the last migration that a
+//! release must understand to open it. See `docs/decisions/compatibility.md`.
 
 mod restore;
 
@@ -11,10 +11,11 @@ use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior};
 pub(crate) use self::restore::restore_rows;
 use crate::error::SqlResult;
 
-/// The migrations, numbered from 1. A released one never changes; `schema/current.sql` shows their result.
+/// The migrations, numbered from 1. Never edit a released one. `schema/current.sql` shows the
+/// resulting schema.
 ///
-/// Each stores its number in a table of this crate: SQLite's `user_version` and `application_id`
-/// belong to the application.
+/// Each migration records its number in `__alkstore_meta`, because SQLite's `user_version` and
+/// `application_id` belong to the application.
 const MIGRATIONS: &[&str] = &[
     include_str!("schema/migrations/01_tables.sql"),
     include_str!("schema/migrations/02_unique_jobs.sql"),
@@ -45,11 +46,11 @@ pub(crate) const NEWEST: i64 = MIGRATIONS.len() as i64;
 /// State of a database's schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Schema {
-    /// The one that this crate uses, or one with later additive migrations.
+    /// Up to date, possibly with additive migrations from a later release.
     Current,
-    /// An older one of this revision, or none (0).
+    /// Needs migrating from the given revision, which is 0 if there is no schema yet.
     Older(i64),
-    /// Of this version, which is newer than this crate.
+    /// Has the given version, which is too new for this release.
     Newer(i64),
 }
 
@@ -94,7 +95,7 @@ pub(crate) fn migrate(connection: &mut Connection) -> SqlResult<Schema> {
     Ok(Schema::Current)
 }
 
-/// Reads the version of the schema; 0 if the database has none of this crate, `None` if its row was deleted.
+/// Reads the schema version. Returns 0 if there is no schema yet, or `None` if the row was deleted.
 fn version(connection: &Connection) -> SqlResult<Option<i64>> {
     let known: i64 = connection.query_row(
         "SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name = '__alkstore_meta'",

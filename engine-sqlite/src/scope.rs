@@ -1,4 +1,4 @@
-//! Operations that run in a transaction of their own or in the caller's.
+//! Running an operation in its own transaction or in the caller's.
 
 use alkstore::Result;
 use alkstore::engine::{Topic, TopicSet};
@@ -11,8 +11,8 @@ use crate::executor::{Executor, in_savepoint};
 /// The transaction that an operation runs in.
 pub(crate) type Scope<'c> = alkstore::engine::Scope<'c, SqliteConnection>;
 
-/// Number of statements with which an operation writes. So that all of them take effect or none, several
-/// need a transaction, or a savepoint in the caller's one.
+/// How many write statements an operation runs. One is atomic by itself. Several need a
+/// transaction, or a savepoint inside the caller's transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Statements {
     One,
@@ -20,15 +20,15 @@ pub(crate) enum Statements {
 }
 
 impl Statements {
-    /// Returns the number for an operation that writes each item with one statement.
+    /// Classifies an operation that runs one statement per item.
     pub(crate) fn for_items(items: usize) -> Self {
         if items > 1 { Self::Several } else { Self::One }
     }
 }
 
 impl Database {
-    /// Runs a write in `scope`. Outside of the caller's transaction it wakes the topics that
-    /// `changed` names; there, the caller's commit does.
+    /// Runs a write in `scope`. In auto-commit mode, it then wakes the topics reported by
+    /// `changed`. In the caller's transaction, waking is left to the caller's commit.
     pub(crate) async fn write_in<T>(
         &self,
         scope: Scope<'_>,
@@ -56,7 +56,7 @@ impl Database {
         }
     }
 
-    /// Runs a write as [`Database::write_in`] does, which collects the topics to wake itself.
+    /// Like [`Database::write_in`], but `run` collects the topics to wake as it goes.
     pub(crate) async fn change<T>(
         &self,
         scope: Scope<'_>,

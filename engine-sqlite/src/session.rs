@@ -1,8 +1,12 @@
-//! The connection that transactions run on.
+//! The sqlx connection that every `Tx` runs on.
 //!
-//! There is one at a time, because each `Tx` holds the writer lock. It is not returned to a pool:
-//! a sqlx pool needs a runtime, its connection does not. Hooks on the connection observe every
-//! end of a transaction, so that only a `Tx` can commit there.
+//! One connection is enough, because a `Tx` holds the writer lock. We keep it here between
+//! transactions, since returning it to a sqlx pool would need a runtime.
+//!
+//! The application can run any SQL on this connection, and SQLite can roll back on its own, for
+//! example when the disk is full. Later statements would then auto-commit individually. To keep a
+//! `Tx` atomic, commit and rollback hooks track its [`Phase`] and reject any commit that the `Tx`
+//! didn't request. See `docs/decisions/sqlite.md`.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,29 +22,29 @@ use crate::error::{Failure, SqlResult, TRANSACTION_GONE};
 
 type Manager = <Sqlite as Database>::TransactionManager;
 
-/// Number of SQLite's instructions between two checks for an interrupt. A begin and a rollback have fewer.
+/// SQLite VM instructions between interrupt checks. `BEGIN` and `ROLLBACK` take fewer than this.
 const INTERRUPT_STEPS: i32 = 10_000;
 
-/// Tells that a transaction waits for nothing after its begin. In memory and in attached databases, a commit
-/// may wait for readers.
+/// Selects whether the connection has just one database, in WAL mode, so that only `BEGIN` can be
+/// blocked. With an in-memory or attached database, a commit may have to wait for readers.
 const HAS_ONLY_WAL: &str = "SELECT journal_mode = 'wal' AND NOT EXISTS (
     SELECT 1 FROM pragma_database_list WHERE seq > 1) FROM pragma_journal_mode";
 
-/// Progress of a session's transaction.
+/// The transaction's state, shared with the hooks on the connection's thread.
 #[derive(Debug, Default)]
 struct Phase(AtomicU8);
 
 impl Phase {
     /// No transaction. The driver may commit its own statements.
     const IDLE: u8 = 0;
-    /// A transaction that only its owner may commit.
+    /// A transaction is open, and commits are rejected.
     const OPEN: u8 = 1;
-    /// Its owner is committing it.
+    /// The `Tx` has requested a commit.
     const COMMITTING: u8 = 2;
     const COMMITTED: u8 = 3;
-    /// Its owner is rolling it back.
+    /// The `Tx` has requested a rollback, or was dropped.
     const ROLLING_BACK: u8 = 4;
-    /// SQLite or the application's SQL ended it.
+    /// SQLite or the application's SQL ended the transaction early.
     const GONE: u8 = 5;
     const ROLLED_BACK: u8 = 6;
 
@@ -52,21 +56,21 @@ impl Phase {
         self.0.load(Ordering::Acquire) == phase
     }
 
-    /// Changes the phase `from` to `to`; `false` if it is another one.
+    /// Moves from `from` to `to`. Returns `false` if the current phase isn't `from`.
     fn change(&self, from: u8, to: u8) -> bool {
         let order = (Ordering::AcqRel, Ordering::Acquire);
         let changed = self.0.compare_exchange(from, to, order.0, order.1);
         changed.is_ok()
     }
 
-    /// Allows or refuses a commit; after a refusal SQLite rolls back and the statement fails. So
-    /// a `COMMIT` by the application cannot end the transaction, and statements after its end
-    /// cannot commit one by one.
+    /// The commit hook. Returning `false` makes SQLite roll back and fail the statement. This
+    /// rejects the application's own `COMMIT`, and auto-commits after an early rollback.
     fn may_commit(&self) -> bool {
         self.is(Self::IDLE) || self.change(Self::COMMITTING, Self::COMMITTED)
     }
 
-    /// Returns `false` to interrupt a statement that holds up a rollback: its caller has dropped it.
+    /// The progress handler. Returns `false` to interrupt a statement whose future was dropped and
+    /// which is now delaying the rollback.
     fn may_continue(&self) -> bool {
         !self.is(Self::ROLLING_BACK)
     }
@@ -77,7 +81,7 @@ impl Phase {
     }
 }
 
-/// A connection for one transaction after another.
+/// A connection that is reused for successive transactions.
 #[derive(Debug)]
 pub(crate) struct Session {
     connection: SqliteConnection,
@@ -86,13 +90,14 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Prepares a connection that is used for nothing else.
+    /// Installs the hooks on a connection, which must not be used for anything else.
     pub(crate) async fn new(
         mut connection: SqliteConnection,
         busy_timeout: Duration,
     ) -> SqlResult<Self> {
         let limit = busy_timeout.as_millis().min(i32::MAX.unsigned_abs().into());
-        // A begin that slept in SQLite would keep the writer lock from heartbeats, and miss short gaps.
+        // `BEGIN` must fail immediately if the database is busy. Sleeping in SQLite would block
+        // heartbeats on the writer lock, and miss short gaps between other processes' writes.
 
         let begin = match sqlx::query_scalar(HAS_ONLY_WAL)
             .fetch_one(&mut connection)
@@ -125,8 +130,7 @@ impl Session {
         &mut self.connection
     }
 
-    /// Begins a transaction that may write. [`Session::abandon`] rolls back a begin that was
-    /// dropped.
+    /// Begins a write transaction. If this future is dropped, [`Session::abandon`] rolls back.
     pub(crate) async fn begin(&mut self) -> SqlResult<()> {
         let begin = Some(AssertSqlSafe(Arc::clone(&self.begin)).into_sql_str());
         Manager::begin(&mut self.connection, begin).await?;
@@ -140,7 +144,7 @@ impl Session {
             return Err(Failure::new(TRANSACTION_GONE));
         }
         Manager::commit(&mut self.connection).await?;
-        // All commands before the commit have ended, so the depth is exact.
+        // sqlx has finished all earlier commands by now, so the depth is up to date.
         if Manager::get_transaction_depth(&self.connection) > 0 {
             return Err(Failure::new(
                 "a nested transaction was neither committed nor rolled back",
@@ -163,9 +167,8 @@ impl Session {
         Ok(())
     }
 
-    /// Starts to roll back an uncommitted transaction, without waiting for it: the connection's
-    /// thread does it before any later command. Returns `None` if the connection cannot be used
-    /// again.
+    /// Queues a rollback without waiting for it. The connection's thread runs it before any later
+    /// command. Returns `None` if the connection can't be reused.
     fn abandon(mut self) -> Option<Self> {
         if self.phase.is(Phase::GONE) {
             return None;
@@ -194,7 +197,7 @@ impl Sessions {
         session.map(|session| self.lease(session))
     }
 
-    /// Lends a new session out.
+    /// Wraps a session in a guard that returns it here after use.
     pub(crate) fn lease(self: &Arc<Self>, session: Session) -> SessionLease {
         SessionLease {
             session: Some(session),
@@ -209,8 +212,8 @@ impl Sessions {
         }
     }
 
-    /// Closes the idle connection, and waits for that up to `limit`. A session in use is closed
-    /// when its lease ends.
+    /// Closes the idle connection, waiting up to `limit`. A session that is in use closes when its
+    /// transaction ends.
     pub(crate) async fn close(&self, limit: Duration) {
         let idle = {
             let mut idle = locked(&self.0);
@@ -223,8 +226,7 @@ impl Sessions {
     }
 }
 
-/// A session in use. Dropping it rolls its transaction back, without waiting for that, and keeps
-/// the session for the next transaction.
+/// A session in use. Dropping it queues a rollback and keeps the session for the next transaction.
 #[derive(Debug)]
 pub(crate) struct SessionLease {
     /// Empty once the transaction has ended.
@@ -257,13 +259,13 @@ impl SessionLease {
     pub(crate) async fn rollback(&mut self) -> SqlResult<()> {
         let session = self.get_mut()?;
         let rolled_back = session.rollback().await;
-        // An interrupted write rolls back by itself, and leaves nothing to the rollback after it.
+        // Interrupting a write already rolls back, in which case our `ROLLBACK` fails harmlessly.
         let is_done = session.phase.is(Phase::ROLLED_BACK);
         self.finish(rolled_back)
             .or_else(|failure| if is_done { Ok(()) } else { Err(failure) })
     }
 
-    /// Gives the session back, or closes its connection after a failure, which rolls back.
+    /// Keeps the session for reuse on success. On failure, closes the connection to roll back.
     fn finish(&mut self, ended: SqlResult<()>) -> SqlResult<()> {
         let session = self.session.take();
         ended?;

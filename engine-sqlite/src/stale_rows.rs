@@ -1,7 +1,7 @@
-//! Deletes stale rows: those of lapsed locks and of channels that are no longer notified.
+//! Incremental cleanup of expired locks and unused notification channels.
 //!
-//! The writes that create such rows also delete some old ones. They walk the table in the order of
-//! its names, which needs no index of its own.
+//! The writes that create these rows occasionally delete some old ones. They scan the table in name
+//! order, a few rows at a time, so no extra index is needed.
 
 use std::sync::Mutex;
 
@@ -12,12 +12,10 @@ use crate::error::SqlResult;
 use crate::executor::{Executor, Value, values};
 use crate::notify;
 
-/// Seconds for which a row is kept after its last use. A lapsed lock is resumed much earlier, or
-/// never.
+/// Seconds to keep a row after its last use. An expired lock is resumed much sooner, if at all.
 pub(crate) const KEPT_S: i64 = 24 * 60 * 60;
 
-/// Number of writes for each cleanup. It checks four times as many rows, so that stale rows become
-/// fewer.
+/// Writes per cleanup. Each cleanup examines four times as many rows, so it outpaces new ones.
 const EVERY: u32 = 16;
 
 /// Statements that delete stale rows of one table.
@@ -29,7 +27,7 @@ pub(crate) struct Statements {
     pub(crate) delete: &'static str,
 }
 
-/// Walk through the rows of one table, which begins again at its end.
+/// A cleanup cursor over one table. It wraps around at the end.
 #[derive(Debug)]
 pub(crate) struct StaleRows {
     statements: Statements,
@@ -44,8 +42,8 @@ struct Position {
     name: String,
 }
 
-/// Deletes a bounded number of stale rows, whatever their names: a short-lived process may never
-/// reach the last names.
+/// Deletes a bounded number of stale rows from anywhere in the tables, because a short-lived
+/// process may exit before its cursor gets far.
 pub(crate) fn delete_at_open(connection: &mut Connection, now: i64) -> SqlResult<()> {
     const TABLES: [(&str, &str); 2] = [
         (
@@ -61,7 +59,7 @@ pub(crate) fn delete_at_open(connection: &mut Connection, now: i64) -> SqlResult
     ];
     let limits = [now.saturating_sub(KEPT_S), notify::oldest_version_in_use()];
     for ((any, delete), limit) in TABLES.into_iter().zip(limits) {
-        // Without stale rows this does not wait for the write lock.
+        // Read first, to avoid taking the write lock when there is nothing to delete.
         if connection.prepare(any)?.exists([limit])? {
             connection.execute(delete, [limit])?;
         }
@@ -77,15 +75,15 @@ impl StaleRows {
         }
     }
 
-    /// Deletes the next rows whose last use was before `before`, in one of [`EVERY`] calls. After a
-    /// rollback the next walk finds them again.
+    /// Once per [`EVERY`] calls, advances the cursor and deletes rows last used before `before`. If
+    /// the transaction rolls back, the next pass finds those rows again.
     pub(crate) async fn delete_some(&self, x: &mut Executor<'_>, before: i64) -> SqlResult<()> {
         let Some(after) = self.due() else {
             return Ok(());
         };
         let after = after.as_str();
         let next: Option<String> = x.first(self.statements.next, &values![after]).await?;
-        // In SQLite every blob is greater than all texts.
+        // Blobs sort after all text in SQLite, so an empty blob means "no upper bound".
         let last = next.as_deref().map_or(Value::Blob(&[]), Value::Text);
         let range = [Value::Text(after), last, Value::Int(before)];
         x.execute(self.statements.delete, &range).await?;
@@ -109,7 +107,7 @@ mod tests {
     use crate::location::{Location, Role};
     use crate::{lock, schema};
 
-    /// Last uses before this are old.
+    /// Rows last used before this time are stale.
     const LIMIT: i64 = 100;
     const USED: i64 = 200;
     const OLD: i64 = 5000;

@@ -1,7 +1,7 @@
-//! Steps of a long operation.
+//! Splitting bulk operations, such as sweeps and trims, into steps (unrelated to workflow steps).
 //!
-//! Each step is a commit of its own. It is short, because it runs within one poll of the caller's
-//! future and holds the writer lock.
+//! Each step commits separately. It must be short, because it blocks the executor thread and holds
+//! the writer lock.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 const MAX_ROWS: i64 = 50;
 /// Maximum number of payload bytes in one step, unless its first row alone has more.
 const MAX_BYTES: i64 = 1 << 20;
-/// Time after which a step runs no further statement. The commit takes about as long again.
+/// A step starts no more statements after this long. Committing takes about as long again.
 const MAX_TIME: Duration = Duration::from_millis(3);
 
-/// Remaining limits of one step.
+/// One step's remaining budget of rows, bytes and time.
 #[derive(Debug)]
 pub(crate) struct Step {
     begun: Instant,
@@ -41,8 +41,8 @@ impl Step {
         (!self.is_over).then(|| self.rows.min(MAX_ROWS))
     }
 
-    /// Takes the rows with these sizes that fit into the step, and returns their number. If not all
-    /// of them fit the step is over. Its first row always fits.
+    /// Charges rows of the given sizes to the budget, and returns how many fit. A row that doesn't
+    /// fit ends the step. The step's first row always fits, which guarantees progress.
     pub(crate) fn take(&mut self, sizes: &[i64]) -> i64 {
         let mut taken = 0;
         for size in sizes {
@@ -58,14 +58,14 @@ impl Step {
         taken
     }
 
-    /// Tells whether a limit ended the step, so that more rows may be left.
+    /// Returns whether a limit ended the step, so that more rows may be left.
     pub(crate) fn is_over(&self) -> bool {
         self.is_over
     }
 }
 
-/// Pauses for as long as the step took. Another process that waits for SQLite's write lock retries
-/// at intervals, and so finds it free half of the time.
+/// Sleeps about as long as the step took. Other processes poll for SQLite's write lock, and this
+/// lets them find it free half the time.
 pub(crate) async fn let_others_write(begun: Instant) {
     let (min, max) = (Duration::from_millis(1), Duration::from_millis(20));
     tokio::time::sleep(begun.elapsed().clamp(min, max)).await;

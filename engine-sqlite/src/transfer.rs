@@ -1,4 +1,4 @@
-//! Reading and writing everything that is stored.
+//! Exporting, importing and clearing a store's contents.
 
 use alkstore::engine::{KeyInfo, LastIds, Record, Transfer};
 use alkstore::{Job, Result, StreamEvent, StreamInfo};
@@ -34,8 +34,8 @@ const PAUSED: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)
 /// Greatest offset plus one.
 const END: i64 = 1 << 40;
 
-/// The deletes of [`Transfer::clear`]. That of jobs notes the keys that have ended, so these come later. Consumers
-/// keep policies, so they come earlier.
+/// The statements for [`Transfer::clear`]. Triggers make the order matter: deleting jobs adds rows
+/// to `__alkstore_ended_keys`, and a `by_key` consumer preserves its queue's policy.
 const CLEAR: [&str; 19] = [
     "DELETE FROM __alkstore_steps",
     "DELETE FROM __alkstore_signals",
@@ -101,7 +101,7 @@ impl Transfer for Sqlite {
     }
 
     fn imports(&self, _: &Record) -> bool {
-        // The import fails for a kind that it does not know.
+        // `import` itself rejects unknown kinds of record.
         true
     }
 
@@ -174,7 +174,7 @@ async fn import(x: &mut Executor<'_>, now: i64, record: &Record) -> SqlResult<()
 
 async fn import_event(x: &mut Executor<'_>, event: &StreamEvent) -> SqlResult<()> {
     if !(1..END).contains(&event.offset) {
-        // It would be stored in another stream.
+        // The offset would spill into another stream's key range.
         return Err(Failure::new(format!(
             "the offset {} is not between 1 and 2^40 - 1",
             event.offset

@@ -1,4 +1,4 @@
-//! Transactions of the engine's own.
+//! Transactions started by the store.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use crate::error::Busy;
 use crate::session::SessionLease;
 use crate::writer_lock::WriterGuard;
 
-/// Time from which a transaction is followed by a gap, in which other processes write.
+/// After a transaction this long, the next one is delayed so that other processes can write.
 const LONG: Duration = Duration::from_millis(100);
 
-/// Shortest and longest gap. A write that waits tries at least twice within the shortest.
+/// The shortest such delay. A waiting writer retries at least twice in this time.
 pub(crate) const MIN_GAP: Duration = Duration::from_millis(10);
 const MAX_GAP: Duration = Duration::from_millis(50);
 
@@ -35,8 +35,8 @@ const MAX_GAP: Duration = Duration::from_millis(50);
 /// # Ok(()) }
 /// ```
 pub struct SqliteTx {
-    // Dropped first: the next writer may find SQLite's lock held until the rollback is done, and
-    // tries again.
+    // Declared before `guard` so that the rollback is queued before the writer lock is released.
+    // The next writer retries if the rollback hasn't finished yet.
     pub(crate) session: SessionLease,
     pub(crate) guard: WriterGuard,
     pub(crate) database: Arc<Database>,
@@ -46,7 +46,7 @@ pub struct SqliteTx {
 impl Drop for SqliteTx {
     fn drop(&mut self) {
         let (database, held) = (&self.database, self.begun.elapsed());
-        // Another writer has gone ahead if the end was not polled in time.
+        // Another writer may have revoked the lock during a slow or unpolled commit or rollback.
         if self.guard.is_held() {
             database.leases.writer_is_free(database.now());
         }
@@ -79,16 +79,16 @@ impl Transaction for SqliteTx {
         open.map_err(|failure| failure.into_error("an operation in a transaction"))
     }
 
-    // Needs no runtime: it waits for the connection's thread only.
+    // This works without a runtime, because it only waits for the connection's thread.
     async fn commit(mut self, wakes: TopicSet) -> Result<()> {
         const OPERATION: &str = "committing";
         self.guard.set_ending();
         let committed = self.session.commit().await;
         let location = &self.database.location;
-        // A commit to a file that was removed must not be acknowledged.
+        // Don't report success for a commit to a deleted file.
         let committed = committed.and_then(|()| location.identity.check());
         committed.map_err(|failure| {
-            // In memory a reader can block a commit.
+            // Readers can block a commit to an in-memory database.
             if location.memory && failure.is_busy() {
                 Busy::OwnReader.into_error(OPERATION)
             } else {
@@ -109,7 +109,7 @@ impl Transaction for SqliteTx {
 
     async fn rollback(mut self) -> Result<()> {
         self.guard.set_ending();
-        // A transaction that has ended already is rolled back.
+        // If the transaction ended early, it has already been rolled back.
         if self.session.check_open().is_err() {
             return Ok(());
         }

@@ -1,8 +1,10 @@
-//! Versions of the topics that receivers of this process listen to.
+//! Working out which receivers to wake after a commit.
 //!
-//! A topic has changed when its version in the database differs from the last one seen here. The
-//! commit itself and the watcher both compare, and the first to see a new version wakes the
-//! receivers, so that a change wakes them once.
+//! SQLite can tell us that something was committed, but not what. To avoid waking every receiver,
+//! we remember a [`Version`] for each subscribed topic and compare it with the database.
+//!
+//! Both local commits and the watcher thread do this. They update the remembered version under one
+//! mutex, so only the first to see a change wakes the receivers. See `docs/decisions/wakes.md`.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
@@ -20,20 +22,20 @@ use crate::stream::LAST_OFFSET;
 const VERSION: &str = "SELECT version FROM __alkstore_topics WHERE kind = ?1 AND name = ?2";
 /// Selects the id of the newest job of all queues.
 const NEWEST_JOB: &str = "SELECT coalesce(max(id), 0) FROM __alkstore_jobs";
-/// Selects the greatest id that any job ever had.
+/// Selects the highest job id ever assigned.
 const LAST_JOB_ID: &str = "SELECT max((SELECT coalesce(max(id), 0) FROM __alkstore_jobs),
      (SELECT coalesce(max(id), 0) FROM __alkstore_last_job))";
 const JOBS_AFTER: &str = "SELECT id, queue FROM __alkstore_jobs WHERE id > ?1 ORDER BY id LIMIT ?2";
 /// Number of new jobs that one statement reads.
 const JOBS_PER_READ: i64 = 1000;
 
-/// State of a topic, which has changed if the numbers differ.
+/// The values that are compared to detect a change to a topic.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Version {
-    /// Number that grows with each commit that changes the topic, 0 before the first. For a queue
-    /// only commits that return a job to it count.
+    /// A stream's last offset, or the version in `__alkstore_topics` for other topics. Starts at 0.
+    /// Inserting a job doesn't change it.
     number: i64,
-    /// For a queue, its newest job. So an enqueue writes nothing but its job.
+    /// For a queue, the highest job id seen. Detecting new jobs by id saves each enqueue a write.
     newest_job: i64,
 }
 
@@ -47,8 +49,8 @@ impl Version {
         Ok(Self { number, newest_job })
     }
 
-    /// Stores the version that was read, and tells whether it is a change. A lower number is one,
-    /// too: the database was restored to an earlier state, or the clock was set back.
+    /// Updates to `read`, and returns whether the topic changed. A lower `number` also counts,
+    /// since the database may have been restored or the clock set back.
     fn advance(&mut self, read: Self) -> bool {
         let changed = read.number != self.number || read.newest_job > self.newest_job;
         self.number = read.number;
@@ -57,8 +59,8 @@ impl Version {
     }
 }
 
-/// Reads the number of a topic's [`Version`]. Returns `known` if the topic has none: the rows of
-/// topics that have not changed for long are deleted, which is no change.
+/// Reads a topic's [`Version::number`]. Returns `known` if the version row is missing, so that
+/// cleaning up an idle topic's row doesn't look like a change.
 fn number(connection: &mut Connection, topic: Topic<'_>, known: i64) -> SqlResult<i64> {
     if topic.kind == TopicKind::Stream {
         let offset = first(connection, LAST_OFFSET, &values![topic.name])?;
@@ -90,7 +92,7 @@ pub(crate) struct WakeVersions {
 #[derive(Debug, Default)]
 struct SeenVersions {
     versions: HashMap<TopicKind, HashMap<Arc<str>, Version>>,
-    /// Newest job that was checked, of all queues.
+    /// The highest job id checked so far, across all queues.
     newest_job: i64,
     /// Number of topics at which those without receivers are removed.
     cleanup_at: usize,
@@ -101,7 +103,7 @@ impl WakeVersions {
         &self.hub
     }
 
-    /// Creates a receiver of the commits from now on.
+    /// Creates a receiver that is woken by later commits to `topic`.
     pub(crate) fn attach(
         &self,
         connection: &mut Connection,
@@ -110,8 +112,8 @@ impl WakeVersions {
         if topic.kind == TopicKind::Queue {
             while self.check_new_jobs(connection)? {}
         }
-        // No receiver is woken while this is locked. So each commit is either in the version that
-        // is read here, or wakes the new receiver.
+        // Hold the mutex from reading the version until the receiver is attached. Otherwise the
+        // wake for a commit in between could be sent before the receiver exists.
         let mut seen = locked(&self.seen);
         if seen.get_mut(topic).is_some() {
             self.check_topic(&mut seen, connection, topic)?;
@@ -135,13 +137,13 @@ impl WakeVersions {
         }
     }
 
-    /// Checks each topic that has receivers, and wakes those of changed topics. The lock is
-    /// released between topics, so that it delays no commit of this process for long.
+    /// Wakes the receivers of every topic that has changed. Releases the mutex between topics to
+    /// avoid delaying local commits.
     pub(crate) fn check(&self, connection: &mut Connection) -> SqlResult<()> {
         for (kind, name, known) in self.known() {
             let topic = Topic { kind, name: &name };
             if number(connection, topic, known.number)? != known.number {
-                // Reads the number again: a commit of this process may have woken for it meanwhile.
+                // Reread under the mutex, because a local commit may have sent this wake already.
                 self.check_topic(&mut locked(&self.seen), connection, topic)?;
             }
         }
@@ -175,8 +177,9 @@ impl WakeVersions {
         Ok(())
     }
 
-    /// Marks all jobs up to the newest as checked if `all_woken` then tells that their queues were
-    /// woken for them. Returns its result.
+    /// Marks all current jobs as checked if `all_woken` confirms that their queues were already
+    /// woken, and returns its answer. The newest id is read first, so that a job committed after
+    /// the confirmation isn't skipped.
     pub(crate) fn skip_jobs(
         &self,
         connection: &mut Connection,
@@ -191,8 +194,7 @@ impl WakeVersions {
         Ok(all_woken)
     }
 
-    /// Wakes the queues of some jobs that are newer than the last check; `false` if there are no
-    /// more.
+    /// Reads a page of new jobs and wakes their queues. Returns `true` if there may be more.
     fn check_new_jobs(&self, connection: &mut Connection) -> SqlResult<bool> {
         let Some(newest) = self.newest_job() else {
             return Ok(false);
@@ -219,8 +221,8 @@ impl WakeVersions {
         Ok(i64::try_from(jobs.len()) == Ok(JOBS_PER_READ))
     }
 
-    /// Wakes all queues if job ids have gone down, because the database was restored to an earlier
-    /// state: any queue may have new jobs below the newest one that was checked.
+    /// Wakes all queues if job ids have gone backwards, as after restoring a backup. Any queue
+    /// could then have new jobs with ids that we consider checked.
     fn check_restored_jobs(&self, connection: &mut Connection) -> SqlResult<()> {
         let last_id = |connection: &mut _| first(connection, LAST_JOB_ID, &[]);
         let newest = self.newest_job();
@@ -264,12 +266,12 @@ impl SeenVersions {
             for (kind, names) in &mut self.versions {
                 names.retain(|name, _| in_use.contains(&(*kind, Arc::clone(name))));
             }
-            // So the cost of a cleanup is shared by as many inserts as it checks topics.
+            // Doubling the threshold keeps the amortized cost per insert constant.
             self.cleanup_at = self.len().saturating_mul(2);
         }
         let names = self.versions.entry(topic.kind).or_default();
         if topic.kind == TopicKind::Queue && names.is_empty() {
-            // Without receivers, older jobs were not checked.
+            // Jobs aren't tracked until a queue has a receiver, so start from the newest one.
             self.newest_job = version.newest_job;
         }
         names.insert(topic.name.into(), version);

@@ -1,10 +1,12 @@
-//! Detection of commits by other processes.
+//! The thread that detects commits by other processes and connections.
 //!
-//! A file watcher reports writes to the database and its log. `PRAGMA data_version` then tells
-//! whether there was a commit, and each topic with receivers is checked once. Commits of this
-//! process wake its receivers themselves, so without other commits no topic is checked. Between
-//! events the thread sleeps. If there is no file watcher, or it reports nothing, the thread checks at
-//! the re-read interval.
+//! SQLite has no notifications, and frequent polling wastes CPU. This thread sleeps until a file
+//! watcher reports a write to the database or its WAL. If `PRAGMA data_version` confirms a commit,
+//! [`WakeVersions`] finds the topics that changed. That step is skipped if all commits came from
+//! our own write connection, which wakes receivers directly.
+//!
+//! The thread also polls at the re-read interval, in case file events are lost or unavailable. See
+//! `docs/decisions/wakes.md`.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,10 +28,11 @@ use crate::location::{Location, Role};
 use crate::wake_versions::WakeVersions;
 use crate::writer_lock::WriterLock;
 
-/// Returns the pause before a check, by the number of checks since the last event.
+/// Returns the delay before the next check, given the number of checks since the last file event.
 ///
-/// SQLite writes a commit to the log before the index that makes it visible, which causes no event.
-/// Usually microseconds lie between the two, but with `synchronous=FULL` a flush to the disk does.
+/// The event arrives before the commit is visible: SQLite writes the WAL first and then updates the
+/// WAL index, which raises no event. The gap is usually microseconds, but includes a disk flush
+/// with `synchronous=FULL`, so we keep checking for several seconds.
 fn recheck_pause(checks: u32) -> Option<Duration> {
     Some(match checks {
         0 => Duration::from_micros(100),
@@ -44,8 +47,8 @@ fn recheck_pause(checks: u32) -> Option<Duration> {
     })
 }
 
-/// Interval at which a database in memory is checked, which has no file to watch. Only commits of
-/// the application's own transactions need this.
+/// The polling interval for in-memory databases, which have no file to watch. It only matters for
+/// transactions that the application commits itself.
 const MEMORY_POLL: Duration = Duration::from_millis(25);
 
 /// Pause between events of a burst.
@@ -55,8 +58,8 @@ const EVENT_PAUSE: Duration = Duration::from_millis(1);
 const MAX_SLEEP: Duration = Duration::from_millis(50);
 
 impl Database {
-    /// Starts the watch unless it runs. Fails without a connection or a thread. Without a file watcher
-    /// the thread polls, and tries again to start one.
+    /// Starts the watcher thread if it isn't running. Fails if the connection or thread can't be
+    /// created. If only the file watcher fails, the thread polls and keeps trying to create one.
     pub(crate) fn start_watching(&self) -> Result<()> {
         let mut watch = locked(&self.watch);
         if watch.is_some() || self.is_closed() {
@@ -70,7 +73,7 @@ impl Database {
     }
 }
 
-/// The thread that watches. Dropping this stops it.
+/// A handle to the watcher thread. Dropping it stops the thread.
 #[derive(Debug)]
 pub(crate) struct Watch {
     signals: SyncSender<()>,
@@ -80,7 +83,7 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Stops the thread. Returns a receiver that is closed when its connection is.
+    /// Stops the thread. The returned channel closes once the thread has closed its connection.
     pub(crate) fn stop(mut self) -> Option<oneshot::Receiver<()>> {
         self.ended.take()
     }
@@ -98,7 +101,7 @@ impl Drop for Watch {
 enum FileWatcher {
     /// The database has no file, or the system cannot watch it.
     Unsupported,
-    /// The system has no watcher left.
+    /// Not started yet, or failed to start, for example at the system's watch limit. Retried later.
     Missing,
     Running {
         _watcher: RecommendedWatcher,
@@ -110,26 +113,26 @@ fn watch_file(path: &Path, signals: SyncSender<()>) -> notify::Result<FileWatche
     let watched = identity::files(path);
     let files = watched.clone();
     let on_event = move |event: notify::Result<notify::Event>| {
-        // An unknown event may be a commit.
+        // Treat an error as a write, because it may hide a commit.
         let is_write = event.map_or(true, |event| {
             let ours = |path: &PathBuf| files.iter().any(|own| own.file_name() == path.file_name());
             !matches!(event.kind, EventKind::Access(_))
                 && (event.need_rescan() || event.paths.iter().any(ours))
         });
         if is_write && signals.try_send(()).is_err() {
-            // The thread is busy and will check again. The system combines the events of this time, of which
-            // there are several for each commit.
+            // A check is already pending. Each commit raises several events, so sleep to let the
+            // operating system coalesce them.
             thread::sleep(EVENT_PAUSE);
         }
     };
     let targets: &[PathBuf] = match RecommendedWatcher::kind() {
-        // Only the two files, so that other writes in their folder cost nothing. The watch reports
-        // the removal of an open file, too.
+        // Watch just the two files, so that other writes in the directory cost nothing. inotify
+        // still reports when an open file is deleted.
         WatcherKind::Inotify => &watched,
         WatcherKind::Fsevent | WatcherKind::ReadDirectoryChangesWatcher => {
             &[path.parent().unwrap_or(path).to_owned()]
         }
-        // Others only poll, or open and close the files, which would drop SQLite's locks on them.
+        // Other backends either poll, or open and close the files, which drops SQLite's locks.
         _ => return Ok(FileWatcher::Unsupported),
     };
     let mut watcher = notify::recommended_watcher(on_event)?;
@@ -139,15 +142,15 @@ fn watch_file(path: &Path, signals: SyncSender<()>) -> notify::Result<FileWatche
     Ok(FileWatcher::Running { _watcher: watcher })
 }
 
-/// The state of the thread that watches.
+/// The watcher thread's state.
 struct Watcher {
-    /// Never in a transaction, in which its data version would not change.
+    /// Must stay outside transactions, because they freeze `data_version`.
     connection: Connection,
     location: Location,
     wake_versions: Arc<WakeVersions>,
     writer_lock: Weak<WriterLock>,
     files: FileWatcher,
-    /// Sender of the file watcher.
+    /// The sending half of `signals`, for the file watcher.
     events: SyncSender<()>,
     signals: Receiver<()>,
     stopped: Arc<AtomicBool>,
@@ -155,7 +158,7 @@ struct Watcher {
     debounce: Duration,
     /// Data version at the last call of [`Watcher::has_commits`].
     version: Option<i64>,
-    /// Data version of the connection that writes, before the last check of the topics.
+    /// The write connection's `data_version` just before topics were last checked.
     writer_version: Option<i64>,
 }
 
@@ -167,7 +170,7 @@ impl Watcher {
         }
         let connection = database.location.connect(Role::Reader);
         let connection = connection.map_err(|failure| failure.into_error("listening"))?;
-        // An event that finds another one waiting adds nothing.
+        // One pending signal is enough to trigger a check.
         let (events, signals) = sync_channel(1);
         Ok(Self {
             connection,
@@ -192,7 +195,8 @@ impl Watcher {
             stopped: Arc::clone(&self.stopped),
             ended: Some(ended),
         };
-        // Read before any receiver attaches. The read also creates the log, which is then watched.
+        // Take a baseline before any receiver attaches. Reading also creates the WAL, which must
+        // exist before we can watch it.
         self.has_commits().ok();
         self.start_file_watcher(true);
         thread::Builder::new()
@@ -205,7 +209,7 @@ impl Watcher {
     }
 
     fn run(mut self) {
-        // The start counts as an event: a commit may be waiting for the disk.
+        // Start as if an event had just arrived, because a commit may already be flushing.
         let mut checks = 0;
         loop {
             let pause = recheck_pause(checks).unwrap_or(self.poll).min(self.poll);
@@ -222,13 +226,13 @@ impl Watcher {
                 return;
             }
             if pause == self.poll {
-                // The check below detects the commits that were missed until now.
+                // The check below catches any commits made before the file watcher started.
                 self.start_file_watcher(false);
             }
             let started = Instant::now();
             if self.wake_changed() {
-                // The first commit of a burst wakes at once, later ones together. With so many topics
-                // that a check takes long, the thread still sleeps for most of the time.
+                // Debounce the rest of the burst. Scaling with the check's duration keeps the
+                // thread mostly asleep even when there are many topics.
                 self.sleep(self.debounce.max(started.elapsed() * 4));
             }
         }
@@ -277,16 +281,16 @@ impl Watcher {
             && !self.all_woken_by_writer()
             && self.wake_versions.check(&mut self.connection).is_err()
         {
-            // The next call checks again.
+            // Forget the versions so that the next call retries the failed check.
             (self.version, self.writer_version) = (None, None);
         }
         has_commits
     }
 
-    /// Tells whether all commits since the last check were made by the connection that writes, which
-    /// wakes the receivers itself.
+    /// Returns whether all commits since the last check came from our write connection, which wakes
+    /// receivers directly.
     ///
-    /// The data version of a connection changes only when another connection has committed.
+    /// This works because a connection's `data_version` only changes when another one commits.
     fn all_woken_by_writer(&mut self) -> bool {
         let Some(lock) = self.writer_lock.upgrade() else {
             return false;
@@ -295,7 +299,7 @@ impl Watcher {
         let connection = writer
             .as_mut()
             .and_then(|writer| writer.connection.as_mut());
-        // In a transaction the data version does not change.
+        // `data_version` is frozen inside a transaction, so it would prove nothing.
         let Some(connection) = connection.filter(|connection| connection.is_autocommit()) else {
             return false;
         };
@@ -307,7 +311,7 @@ impl Watcher {
         woken.unwrap_or(false)
     }
 
-    /// Tells whether another connection has committed since the last call.
+    /// Returns whether another connection has committed since the last call.
     fn has_commits(&mut self) -> SqlResult<bool> {
         let version = data_version(&self.connection)?;
         Ok(self.version.replace(version) != Some(version))

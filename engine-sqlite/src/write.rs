@@ -1,4 +1,8 @@
-//! Write transactions on the connection that writes.
+//! Auto-commit writes on the rusqlite write connection.
+//!
+//! A write waits asynchronously for the writer lock, then begins, runs and commits within a single
+//! poll. Dropping its future therefore can't leave a transaction open. If SQLite is busy, the write
+//! releases the writer lock, backs off and starts again. See `docs/decisions/sqlite.md`.
 
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
@@ -16,7 +20,7 @@ use crate::scope::Statements;
 use crate::tx::MIN_GAP;
 use crate::writer_lock::WriterGuard;
 
-/// The connection that writes; empty once the database is closed.
+/// The write connection, or `None` once the database is closed.
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
     pub(crate) connection: Option<Connection>,
@@ -26,7 +30,7 @@ pub(crate) struct Writer {
 #[derive(Debug)]
 pub(crate) struct RolledBack {
     failure: Failure,
-    /// The commit failed. After a crash it may turn out to have been written.
+    /// The failure came during or after the commit, so the write may have reached the disk.
     in_doubt: bool,
 }
 
@@ -40,7 +44,7 @@ impl From<Failure> for RolledBack {
 }
 
 impl Database {
-    /// Runs a write in a transaction of its own and commits it.
+    /// Runs a write in its own transaction.
     pub(crate) fn write<T>(
         &self,
         operation: &'static str,
@@ -49,8 +53,7 @@ impl Database {
         self.write_and_wake(operation, run, |_, _| {})
     }
 
-    /// Runs a write in a transaction of its own and commits it, then wakes the topics that
-    /// `changed` names.
+    /// Runs a write in its own transaction, then wakes the topics reported by `changed`.
     pub(crate) fn write_and_wake<T>(
         &self,
         operation: &'static str,
@@ -60,7 +63,7 @@ impl Database {
         self.commit_and_wake(Statements::Several, false, operation, run, changed)
     }
 
-    /// Extends leases, as the next writer of this process.
+    /// Runs a lease renewal, ahead of this store's other waiting writers.
     pub(crate) fn upkeep<T>(
         &self,
         operation: &'static str,
@@ -69,7 +72,8 @@ impl Database {
         self.commit_and_wake(Statements::Several, true, operation, run, |_, _| {})
     }
 
-    /// Pauses after another connection was in the way.
+    /// Backs off after `SQLITE_BUSY`. A lease renewal also delays new transactions, so that they
+    /// don't take the lock before it retries.
     async fn wait_for_other(&self, operation: &str, backoff: &mut Backoff) -> Result<()> {
         self.leases.writer_is_held();
         if backoff.is_upkeep {
@@ -78,10 +82,10 @@ impl Database {
         backoff.wait(operation, self.busy_reason()).await
     }
 
-    /// Does the same as [`Database::write_and_wake`]. A single statement begins and commits by itself,
-    /// which costs less.
+    /// Like [`Database::write_and_wake`], but [`Statements::One`] saves the explicit `BEGIN` and
+    /// `COMMIT`.
     ///
-    /// Nothing is awaited between begin and commit, so a dropped future has done all or nothing.
+    /// Nothing is awaited during the transaction, so a dropped future has written all or nothing.
     pub(crate) async fn commit_and_wake<T>(
         &self,
         statements: Statements,
@@ -90,7 +94,7 @@ impl Database {
         run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T> + Copy + Send,
         changed: impl Fn(&T, &mut dyn FnMut(Topic<'_>)) + Send,
     ) -> Result<T> {
-        // In memory a commit may have to be repeated, see `commit`.
+        // In-memory databases need an explicit `COMMIT` that can be retried; see `commit`.
         let statements = match self.location.memory {
             true => Statements::Several,
             false => statements,
@@ -104,7 +108,7 @@ impl Database {
                 .begin_write(operation, statements, &mut backoff)
                 .await?;
             let result = self.finish_write(&guard, statements, run, &changed);
-            // Other writers may try during a pause.
+            // Let other writers try while we back off.
             drop(guard);
             match result {
                 Ok(value) => return Ok(value),
@@ -116,8 +120,8 @@ impl Database {
         }
     }
 
-    /// Takes the writer lock and begins a write transaction, unless a single statement will do that. The
-    /// caller finishes it with [`Database::finish_write`] before it awaits anything.
+    /// Takes the writer lock and, for [`Statements::Several`], begins a transaction. The caller
+    /// must call [`Database::finish_write`] before awaiting anything.
     pub(crate) async fn begin_write(
         &self,
         operation: &str,
@@ -136,13 +140,13 @@ impl Database {
                 Err(failure) if failure.is_busy() => {}
                 Err(failure) => return Err(failure.into_error(operation)),
             }
-            // Other writers may try during the pause.
+            // Let other writers try while we back off.
             drop(guard);
             self.wait_for_other(operation, backoff).await?;
         }
     }
 
-    /// Runs `run` in the transaction that has begun, commits, and wakes the changed topics.
+    /// Completes a [`Database::begin_write`]: calls `run`, commits and wakes the changed topics.
     pub(crate) fn finish_write<T>(
         &self,
         guard: &WriterGuard,
@@ -154,7 +158,7 @@ impl Database {
         let Some(connection) = &mut writer.connection else {
             return Err(Failure::new("the connection that writes is closed").into());
         };
-        // The clock is read after the wait for the lock, which must not shorten a lease.
+        // Read the clock only now, so that time spent waiting for the lock doesn't shorten a lease.
         let now = self.now();
         let run = || complete(run(&mut Executor::Sync(connection), now));
         let result = match statements {
@@ -162,7 +166,7 @@ impl Database {
             Statements::Several => run(),
         };
         let result = result.map_err(RolledBack::from).and_then(|value| {
-            // A write to a file that was removed must not be acknowledged.
+            // Commit, but don't report success if the file has been deleted.
             let committed = match statements {
                 Statements::One => Ok(()),
                 Statements::Several => charge_task(|| self.commit(connection)),
@@ -174,7 +178,7 @@ impl Database {
             })
         });
         if result.is_err() && !connection.is_autocommit() {
-            // The next begin tries again if this fails.
+            // If the rollback fails, the next write retries it.
             connection.execute_batch("ROLLBACK").ok();
         }
         let value = result?;
@@ -189,14 +193,14 @@ impl Database {
     }
 
     fn commit(&self, connection: &Connection) -> SqlResult<()> {
-        /// Longer than a read by this crate.
+        /// Long enough for one of the engine's own reads to finish.
         const SPIN: Duration = Duration::from_micros(100);
         let mut begun = None;
         loop {
             let result = connection.prepare_cached("COMMIT")?.execute([]);
             match result.map_err(Failure::from) {
-                // In memory a statement that reads blocks a commit until it ends. After a longer
-                // wait the whole write is tried again. In WAL mode readers block no commit.
+                // In-memory databases have no WAL, so readers block commits. Spin briefly before
+                // giving up, after which the whole write is retried.
                 Err(failure)
                     if self.location.memory
                         && failure.is_busy()
@@ -223,8 +227,9 @@ impl Database {
     }
 }
 
-/// Runs a commit, and charges a slow one to the task's budget, so that the task yields before its next
-/// operation. A yield within this one would let the caller drop the result of a committed write.
+/// Runs a commit and, if it was slow, charges it to Tokio's cooperative budget so that the task
+/// yields before its next operation. Yielding now would let the caller drop the future and lose the
+/// result of a committed write.
 fn charge_task<T>(commit: impl FnOnce() -> T) -> T {
     /// Longer than a commit that does not wait for the disk.
     const SLOW: Duration = Duration::from_micros(250);

@@ -1,9 +1,23 @@
-//! The lock on the connection that writes: one writer at a time in this process.
+//! The in-process lock that lets one writer at a time use the database.
 //!
-//! The lock is never handed to a waiting future, which may not be polled again. When the lock
-//! becomes free the longest waiter is woken and has [`GRACE`] to take it. After that any writer may
-//! take it, until the waiter is polled again. So a future that is not polled delays others by some
-//! milliseconds only. The same holds for a transaction that is begun or ended by such a future.
+//! SQLite allows only one writer, so a store's writers queue here before they ask for SQLite's own
+//! write lock. An ordinary fair mutex hands ownership to the next waiter. But the application can
+//! keep a future alive without polling it, and such a future would then block every other writer.
+//!
+//! This lock is never handed over. Releasing it wakes the first waiter and reserves the lock for
+//! [`GRACE`]. If the waiter doesn't take it in that time, any writer may. The waiter keeps its
+//! place in the queue, but is skipped until it is polled again.
+//!
+//! Beginning or ending a transaction takes several polls, so a future can also stall while it holds
+//! the lock. Other writers can revoke the lock in those two phases; see [`Purpose`].
+//!
+//! # Invariants
+//!
+//! - A waiter only acquires the lock while it is being polled.
+//! - The lock is never revoked from a synchronous write or an open transaction.
+//! - Each acquisition has a unique number, so a revoked guard can't release a later holder's lock.
+//!
+//! See `docs/decisions/sqlite.md`.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -22,12 +36,12 @@ use crate::write::Writer;
 #[cfg(test)]
 mod tests;
 
-/// Time that a woken future has for its next poll before others go ahead.
+/// How long an unpolled future may delay other writers before they go ahead of it.
 pub(crate) const GRACE: Duration = Duration::from_millis(5);
-/// Interval at which a waiter checks the lock without being woken.
+/// How often waiters check the lock themselves, because nothing wakes them when [`GRACE`] runs out.
 const RECHECK: Duration = Duration::from_millis(10);
 
-/// The connection that writes, its lock, and the waiters.
+/// The write connection and the queue of writers waiting for it.
 pub(crate) struct WriterLock {
     state: Mutex<State>,
     writer: Mutex<Writer>,
@@ -38,12 +52,12 @@ struct State {
     holder: Option<Holder>,
     /// The store is closing: only [`WriterLock::close`] can still take the lock.
     closed: bool,
-    /// Number of the waiter that was woken to take the lock, and the time of that.
+    /// The waiter that the lock is reserved for, and when it was woken.
     woken: Option<(u64, Instant)>,
     waiters: VecDeque<Waiter>,
-    /// Time until which no transaction begins.
+    /// New transactions wait until this time. See [`WriterLock::leave_gap`].
     gap_until: Option<Instant>,
-    /// Last number that was given to a waiter or holder.
+    /// The last number assigned to a waiter or holder.
     last: u64,
 }
 
@@ -52,23 +66,23 @@ struct Holder {
     purpose: Purpose,
 }
 
-/// Purpose for which the lock is held.
+/// What the holder is doing, which determines whether the lock can be revoked.
 enum Purpose {
-    /// A write that ends within the poll in which it began.
+    /// A synchronous write or checkpoint. It never awaits, so it is never revoked.
     Write,
-    /// A begin of a transaction, which other writers can abandon.
+    /// Beginning a transaction. Revoked if the caller stops polling.
     Begin(Arc<PendingBegin>),
-    /// An open transaction.
+    /// An open transaction. Never revoked.
     Transaction,
-    /// The end of a transaction since this time. It needs no more polls; should it take long,
-    /// SQLite's own lock keeps other writers waiting.
+    /// Committing or rolling back since the given time. Revoked after [`GRACE`]: sqlx's thread
+    /// finishes without further polls, and SQLite's own lock excludes other writers until it does.
     End(Instant),
 }
 
 struct Waiter {
     number: u64,
     waker: Option<Waker>,
-    /// It was woken and has not been polled since.
+    /// Set from when the waiter is woken until its next poll. Other writers skip it meanwhile.
     unpolled: bool,
 }
 
@@ -80,14 +94,15 @@ impl WriterLock {
         }
     }
 
-    /// Takes the lock if it is free and no polled future waits for it.
+    /// Takes the lock if it is free and doing so only overtakes unpolled waiters.
     pub(crate) fn try_lock(self: &Arc<Self>) -> Option<WriterGuard> {
         let mut state = self.state();
         let first = state.waiters.iter().all(|waiter| waiter.unpolled);
         (first && !state.closed && state.is_free()).then(|| state.take(self))
     }
 
-    /// Waits for the lock, with `goes_first` before all others. Fails once the store is closed.
+    /// Waits for the lock, and fails once the store is closed. Lease renewals set `goes_first` to
+    /// join the front of the queue.
     pub(crate) async fn lock(self: &Arc<Self>, goes_first: bool) -> Result<WriterGuard> {
         match self.try_lock() {
             Some(guard) => Ok(guard),
@@ -95,7 +110,7 @@ impl WriterLock {
         }
     }
 
-    /// Ends all waiting with an error, and takes the lock as the last holder.
+    /// Fails all current and future waiters, then takes the lock for the last time.
     pub(crate) async fn close(self: &Arc<Self>) -> Result<WriterGuard> {
         let acquire = Acquire::new(self, true, false);
         let wakers: Vec<_> = {
@@ -120,30 +135,31 @@ impl WriterLock {
         }
     }
 
-    /// Keeps transactions of this process from beginning for a time, in which short writes go first.
+    /// Delays this store's next transaction by `time`, so that short writes and other processes can
+    /// get SQLite's write lock. `Backend::begin` enforces the delay.
     pub(crate) fn leave_gap(&self, time: Duration) {
         let mut state = self.state();
         state.gap_until = state.gap_until.max(Some(Instant::now() + time));
     }
 
-    /// Returns the rest of the time of [`WriterLock::leave_gap`].
+    /// Returns what remains of the delay requested by [`WriterLock::leave_gap`].
     pub(crate) fn gap(&self) -> Option<Duration> {
         self.state()
             .gap_until?
             .checked_duration_since(Instant::now())
     }
 
-    /// Tells whether a transaction of this process holds the lock.
+    /// Returns whether the holder is a transaction, including one that is beginning or ending.
     pub(crate) fn is_held_by_tx(&self) -> bool {
         let state = self.state();
         let holder = state.holder.as_ref();
         holder.is_some_and(|holder| !matches!(holder.purpose, Purpose::Write))
     }
 
-    /// Returns the connection that writes between two writes, without the lock; `None` if it is
-    /// busy all the time.
+    /// Borrows the write connection between two writes, without queueing for the lock. Blocks
+    /// briefly, and returns `None` if the connection stays busy.
     pub(crate) fn inspect(&self) -> Option<MutexGuard<'_, Writer>> {
-        /// Makes the wait many times as long as a usual write.
+        /// Adds up to at least 1 ms, which is many times as long as a typical write.
         const TRIES: u32 = 20;
         for _ in 0..TRIES {
             match self.writer.try_lock() {
@@ -161,12 +177,12 @@ impl WriterLock {
 }
 
 impl State {
-    /// Tells whether any writer may take the lock.
+    /// Returns whether the lock is neither held nor reserved for a woken waiter.
     fn is_free(&mut self) -> bool {
         !self.is_held() && self.woken.is_none_or(|(_, at)| at.elapsed() > GRACE)
     }
 
-    /// Tells whether the lock is held. Ends the hold of a future that is no longer polled.
+    /// Returns whether the lock is held, after revoking it from a holder that has stalled.
     fn is_held(&mut self) -> bool {
         let held = match self.holder.as_ref().map(|holder| &holder.purpose) {
             None => false,
@@ -193,7 +209,7 @@ impl State {
         }
     }
 
-    /// Chooses the longest waiter that is polled, if the lock is free, and returns its waker.
+    /// If the lock isn't held, reserves it for the first responsive waiter and returns the waker.
     fn next_waker(&mut self) -> Option<Waker> {
         if self.is_held() {
             return None;
@@ -205,7 +221,7 @@ impl State {
     }
 }
 
-/// An attempt to take the lock, with its entry among the waiters.
+/// A place in the queue of waiters. Dropping it leaves the queue and passes on any reservation.
 struct Acquire<'l> {
     lock: &'l Arc<WriterLock>,
     number: u64,
@@ -272,19 +288,20 @@ impl Drop for Acquire<'_> {
     }
 }
 
-/// The held lock. Dropping it wakes the next waiter.
+/// Holds the writer lock, unless it has been revoked. Dropping the guard wakes the next waiter.
 pub(crate) struct WriterGuard {
     lock: Arc<WriterLock>,
     number: u64,
 }
 
 impl WriterGuard {
-    /// Returns the connection that writes. It must not be held across an await.
+    /// Borrows the write connection. Don't hold the result across an await.
     pub(crate) fn writer(&self) -> MutexGuard<'_, Writer> {
-        // The next begin rolls back a transaction that a panic has left open.
+        // Poisoning is harmless: the next write rolls back any transaction left open by a panic.
         locked(&self.lock.writer)
     }
 
+    /// Returns `false` if another writer has revoked this guard.
     pub(crate) fn is_held(&self) -> bool {
         self.lock
             .state()
@@ -293,17 +310,17 @@ impl WriterGuard {
             .is_some_and(|holder| holder.number == self.number)
     }
 
-    /// Marks the lock as held for a transaction that is being begun.
+    /// Lets other writers revoke the lock if `begin` stops being polled.
     pub(crate) fn set_beginning(&self, begin: Arc<PendingBegin>) {
         self.set(Purpose::Begin(begin));
     }
 
-    /// Marks the lock as held for an open transaction.
+    /// Marks the transaction as open, so that the lock can't be revoked.
     pub(crate) fn set_open(&self) {
         self.set(Purpose::Transaction);
     }
 
-    /// Marks the lock as held for a transaction that is being ended.
+    /// Marks the start of a commit or rollback. The lock can be revoked after [`GRACE`].
     pub(crate) fn set_ending(&self) {
         self.set(Purpose::End(Instant::now()));
     }
@@ -328,7 +345,7 @@ impl Drop for WriterGuard {
     }
 }
 
-/// Wakes the next waiter after the state is unlocked.
+/// Unlocks the state, then wakes the next waiter.
 fn wake_next(mut state: MutexGuard<'_, State>) {
     let next = state.next_waker();
     drop(state);

@@ -1,4 +1,4 @@
-//! Concurrent calls have the same results as calls one by one, with fewer commits.
+//! Tests that batched calls give the same results as sequential calls, with fewer commits.
 #![allow(deprecated, reason = "these calls take a batch of any payloads")]
 
 use std::cell::Cell;
@@ -43,7 +43,7 @@ impl TestStore {
         guard.expect("the writer lock")
     }
 
-    /// Runs `body` on the connection that writes.
+    /// Runs `body` on the write connection.
     async fn on_writer<T>(&self, body: impl FnOnce(&mut Connection) -> T) -> T {
         let guard = self.lock_writer().await;
         let writer = &mut *guard.writer();
@@ -86,7 +86,7 @@ impl TestStore {
         ids.await.expect("enqueued");
     }
 
-    /// Lets inserts into the queue `refused` fail at once, and those into `owing` at the commit.
+    /// Makes inserts into the queue `refused` fail immediately, and those into `owing` at commit.
     async fn add_triggers(&self) {
         let refuse = "CREATE TABLE known (id INTEGER PRIMARY KEY);
              CREATE TABLE owed (
@@ -101,7 +101,7 @@ impl TestStore {
             .expect("triggers");
     }
 
-    /// Enqueues into these queues in a batch, and tells which calls succeed.
+    /// Enqueues one job per entry concurrently, and returns which calls succeeded.
     async fn enqueue_batched(&self, queues: [&str; 5]) -> Vec<bool> {
         let calls = queues
             .map(|queue| self.enqueue(queue))
@@ -123,7 +123,7 @@ fn queue(store: &Store<Sqlite>, name: &str) -> Queue<Sqlite> {
     store.queue(name, QueueOpts::default()).expect("a queue")
 }
 
-/// The first call may have a commit of its own.
+/// Allows two commits, because the first call may commit alone.
 fn at_most_two(commits: &AtomicUsize) {
     let commits = commits.swap(0, Ordering::SeqCst);
     assert!((1..=2).contains(&commits), "{commits} commits");
@@ -221,7 +221,7 @@ async fn claims_acks_and_enqueues_share_a_commit() {
     assert_eq!(commits.load(Ordering::SeqCst), 2);
     first.expect("enqueued");
     assert!(acked.expect("acked") && failed.expect("failed"));
-    // The claim finds the job of the same batch.
+    // The claim sees the job that was enqueued in the same batch.
     let claimed: Vec<_> = claimed.expect("claimed").iter().map(|job| job.id).collect();
     assert_eq!(claimed.len(), 3);
     assert_eq!(claimed[2], enqueued.expect("enqueued"));
@@ -252,7 +252,7 @@ async fn a_release_and_a_next_run_in_a_batch_wake_their_queues() {
 }
 
 thread_local! {
-    /// Length of the log after the last commit, in pages.
+    /// The WAL's length after the last commit, in pages.
     static LOG: Cell<i32> = const { Cell::new(0) };
 }
 

@@ -1,8 +1,9 @@
-//! The work of the checkpoint thread: copying the log, and restarting it.
+//! The checkpoint thread, which copies the WAL into the database and restarts it.
 //!
-//! SQLite restarts the log only when all of it is copied and no reader uses it. Under steady reads and
-//! writes that moment never comes, so the thread pauses the writers of all processes. Reads that begin
-//! after the copy do not use the log, so the pause lasts for about two reads.
+//! SQLite only restarts the WAL from the beginning when it is fully copied and has no readers. That
+//! never happens under steady reads and writes, so the thread pauses writers in all processes. It
+//! waits for current reads in order to finish copying, then for reads that started meanwhile. Later
+//! reads don't use the WAL, so the pause lasts about two reads.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -18,11 +19,11 @@ use crate::library::{has_noop_checkpoint, has_wal_reset_bug};
 use crate::location::Role;
 use crate::writer_lock::WriterLock;
 
-/// Longest wait of a restart for other connections.
+/// How long a restart may wait for other connections.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 
-/// Longest wait of one attempt. SQLite keeps waiting for a reader's slot even after newer readers have
-/// taken it over, and only the next attempt notices that.
+/// The wait is split into attempts of this length. SQLite keeps waiting for a reader's slot even
+/// after newer readers have taken it over, and only a new attempt notices the change.
 const ATTEMPT: Duration = Duration::from_millis(25);
 
 /// State of the checkpoint thread.
@@ -36,13 +37,13 @@ pub(super) struct Checkpointer {
     blocked: Option<Blocked>,
 }
 
-/// The last restart, which has timed out.
+/// The WAL's state when the last restart timed out.
 #[derive(Clone, Copy)]
 struct Blocked {
     length: i64,
     /// Number of copied pages. It stays the same until the oldest read ends.
     copied: i64,
-    /// Number of timeouts in a row before this one.
+    /// The number of consecutive timeouts before this one.
     repeats: u32,
 }
 
@@ -70,7 +71,8 @@ impl Checkpointer {
         let (length, mode) = match self.measure() {
             Some(length) => (length, Mode::Restart),
             None if reported > 0 => (reported, Mode::Restart),
-            // The size of the file tells the length only if each restart empties it.
+            // Fall back on the file size, which only tracks the length if restarts truncate the
+            // file.
             None => (self.identity.log_bytes(), Mode::Truncate),
         };
         if self.blocked.is_some_and(|blocked| length < blocked.length) {
@@ -83,14 +85,14 @@ impl Checkpointer {
         self.shared.is_behind.store(false, Relaxed);
     }
 
-    /// Returns the length of the log, if SQLite can tell it.
+    /// Returns the WAL's length, if this SQLite version can report it.
     fn measure(&self) -> Option<i64> {
         let run = || statement::run(&self.connection, Mode::Noop, Duration::ZERO);
         Some(has_noop_checkpoint().then(run)??.pages * self.page_size)
     }
 
-    /// Restarts the log, unless the read that prevented the last restart is still open. Returns the length
-    /// at which the next restart is due.
+    /// Restarts the WAL, unless the read that blocked the last restart is still open. Returns the
+    /// length at which the next restart is due.
     fn restart(&mut self, length: i64, mode: Mode) -> i64 {
         const STEP: i64 = MAX_LENGTH / 2;
         if let Some(blocked) = self.blocked {
@@ -116,7 +118,8 @@ impl Checkpointer {
                     wal_bytes = length,
                     "a long read or transaction prevents checkpoints: the write-ahead log grows until it ends",
                 );
-                // A series of long reads pauses the writers less and less often.
+                // Back off exponentially, so that a series of long reads doesn't keep pausing
+                // writers.
                 length + (STEP << repeats.min(7))
             }
             Some(_) => {
@@ -127,7 +130,8 @@ impl Checkpointer {
         }
     }
 
-    /// Runs a checkpoint once no other connection runs one; `None` if it fails or is no longer needed.
+    /// Runs a checkpoint, first waiting for any that another connection is running. Returns `None`
+    /// if it fails, that wait times out, or the WAL no longer needs a restart.
     fn after_other_checkpoints(&self, mode: Mode, wait: Duration) -> Option<Log> {
         let begun = Instant::now();
         loop {
@@ -145,7 +149,8 @@ impl Checkpointer {
         }
     }
 
-    /// Repeats a checkpoint until it succeeds or has waited for `wait`, not counting the time of the disk.
+    /// Holds the writer lock and retries a checkpoint until it succeeds or has spent `wait` waiting
+    /// for other connections. Disk I/O doesn't count towards `wait`.
     fn with_writers_paused(&self, mode: Mode, mut wait: Duration) -> Option<Log> {
         let _guard = self.writer_lock.upgrade()?.lock_blocking().ok()?;
         self.shared.is_restarting.store(true, Relaxed);

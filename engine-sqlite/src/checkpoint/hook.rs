@@ -1,4 +1,4 @@
-//! The hook by which SQLite reports the length of the log after a commit.
+//! The hook through which SQLite reports the WAL's length after a commit.
 
 use std::cell::Cell;
 use std::ffi::{c_char, c_int, c_void};
@@ -24,11 +24,12 @@ pub(super) fn set(connection: &Connection) {
         LENGTH.set(pages);
         ffi::SQLITE_OK
     }
-    // SAFETY: the connection is open and no other thread uses it. The hook reads none of its pointers.
+    // SAFETY: the connection is open and no other thread uses it. The hook never dereferences its
+    // pointer arguments.
     unsafe { ffi::sqlite3_wal_hook(connection.handle(), Some(store), std::ptr::null_mut()) };
 }
 
-/// Takes the length in pages after the last commit on this thread; 0 if it has written nothing.
+/// Takes the WAL's length in pages after this thread's last commit, or 0 if that wrote nothing.
 pub(super) fn take_length() -> i64 {
     LENGTH.take().into()
 }

@@ -1,4 +1,4 @@
-//! One checkpoint, with a time limit for its waits.
+//! Running `PRAGMA wal_checkpoint` with a limit on how long it waits for locks.
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
@@ -8,8 +8,8 @@ use rusqlite::{Connection, ffi};
 
 use crate::library::NOOP_CHECKPOINT;
 
-/// Pause between two attempts at a lock. SQLite's own pauses grow to 100 ms, and miss the gaps between
-/// the writes of another process.
+/// The sleep between attempts to get a lock. SQLite's default sleeps grow to 100 ms, and so miss
+/// the gaps between another process's writes.
 pub(super) const PAUSE: Duration = Duration::from_micros(200);
 
 thread_local! {
@@ -19,33 +19,33 @@ thread_local! {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Only measures.
+    /// Reports the WAL's length without copying anything.
     Noop,
-    /// Copies the pages that no reader holds back, while others write.
+    /// Copies as many pages as open reads allow, without blocking writers.
     Passive,
     /// Takes SQLite's write lock, copies all pages, and waits until no reader uses the log.
     Restart,
-    /// Also empties the file.
+    /// Like `Restart`, but also truncates the file.
     Truncate,
 }
 
 /// State of the log after a checkpoint.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Log {
-    /// Another connection was in the way.
+    /// Whether another connection prevented the checkpoint from finishing.
     pub(super) is_busy: bool,
     pub(super) pages: i64,
     pub(super) copied: i64,
 }
 
 impl Log {
-    /// Tells whether nothing was done, because another connection is running a checkpoint.
+    /// Returns whether nothing was done, because another connection is running a checkpoint.
     pub(super) fn is_contended(self) -> bool {
         self.is_busy && self.pages < 0
     }
 }
 
-/// Lets the checkpoints of a connection wait for locks.
+/// Installs the busy handler that enforces the `wait` passed to [`run`].
 #[allow(
     unsafe_code,
     reason = "the wrapper of the newest rusqlite does not link with an older SQLite"
@@ -57,11 +57,12 @@ pub(super) fn allow_waits(connection: &Connection) {
         LEFT.set(left.saturating_sub(begun.elapsed()));
         c_int::from(!left.is_zero())
     }
-    // SAFETY: the connection is open and no other thread uses it. The handler does not read its pointer.
+    // SAFETY: the connection is open and no other thread uses it. The handler never dereferences
+    // its pointer argument.
     unsafe { ffi::sqlite3_busy_handler(connection.handle(), Some(pause), std::ptr::null_mut()) };
 }
 
-/// Runs a checkpoint; `None` if it fails. A failure loses nothing: the log stays for the next one.
+/// Runs a checkpoint, returning `None` on failure. Uncopied pages stay in the WAL for the next one.
 pub(super) fn run(connection: &Connection, mode: Mode, wait: Duration) -> Option<Log> {
     LEFT.set(wait);
     let pragma = connection.prepare_cached(match mode {

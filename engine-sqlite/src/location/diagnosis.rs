@@ -35,8 +35,8 @@ impl Location {
         }
     }
 
-    /// Logs a warning if the database is on a network file system: the locks and the shared memory of
-    /// WAL mode do not work between hosts.
+    /// Warns if the database is on a network file system, because WAL mode's locks and shared
+    /// memory don't work across hosts.
     pub(crate) fn warn_about_network(&self) {
         if let Some(path) = self.identity.database()
             && let Ok(mounts) = std::fs::read_to_string("/proc/self/mountinfo")
@@ -52,17 +52,17 @@ impl Location {
     }
 }
 
-/// Tells whether the process or the system cannot open another file.
+/// Returns whether the process or the system has run out of file descriptors.
 fn has_no_file_handles() -> bool {
     const SYSTEM: i32 = 23;
     const PROCESS: i32 = 24;
-    // Not the database's file: closing it would drop the locks on it.
+    // Don't probe with the database file, because closing it would drop SQLite's locks.
     let opened = std::fs::File::open("/");
     cfg!(unix) && opened.is_err_and(|error| matches!(error.raw_os_error(), Some(SYSTEM | PROCESS)))
 }
 
-/// Returns the type of the network file system that holds a path, if it is on one. `mounts` has the
-/// format of Linux; other systems are not checked.
+/// Returns the file system type if `path` is on a network or FUSE mount. `mounts` is the content of
+/// Linux's `/proc/self/mountinfo`; other systems aren't checked.
 fn network_file_system<'m>(mounts: &'m str, path: &Path) -> Option<&'m str> {
     const NETWORK: [&str; 15] = [
         "nfs",
@@ -89,7 +89,7 @@ fn network_file_system<'m>(mounts: &'m str, path: &Path) -> Option<&'m str> {
         let point = point.replace("\\040", " ");
         path.starts_with(&point).then_some((point.len(), kind))
     };
-    // Of several mounts on one point the last one is visible.
+    // The last mount on a mount point hides earlier ones, and `max_by_key` returns the last tie.
     let (_, kind) = mounts
         .lines()
         .filter_map(mount)

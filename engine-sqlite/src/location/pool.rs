@@ -1,4 +1,4 @@
-//! Checks of an application's pool.
+//! Validating a pool supplied by the application.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use super::target::invalid_pool;
 use crate::backoff::Backoff;
 use crate::error::{Busy, Failure, SqlResult};
 
-/// Time after which a busy database is attributed to the options of the pool.
+/// If the database stays busy for this long, we assume that the pool's options are the cause.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Location {
-    /// Opens a connection with the pool's options. Fails if it cannot write or locks the database
-    /// for itself, which would later fail transactions without a clear reason.
+    /// Tests a connection with the pool's options. Rejects read-only and exclusively locking
+    /// connections, which would otherwise cause confusing transaction errors later.
     pub(crate) async fn check_pool(&self, options: &SqliteConnectOptions) -> Result<()> {
         let mut backoff = Backoff::new(TIMEOUT);
         let options = options.clone().busy_timeout(Duration::ZERO);

@@ -1,4 +1,4 @@
-//! Parsing of targets, and of the options of an application's pool.
+//! Deriving a database's location from a path, a URL or a pool's options.
 
 use std::path::Path;
 use std::str::FromStr as _;
@@ -159,9 +159,9 @@ impl Location {
     }
 }
 
-/// Returns two options of sqlx that can be read only through their URL.
+/// Returns the `mode` and `vfs` options, which sqlx only exposes through a URL.
 fn mode_and_vfs(options: &SqliteConnectOptions) -> (String, Option<String>) {
-    // The driver panics for some filenames.
+    // `to_url_lossy` panics on some filenames, so substitute a safe one.
     let url = options.clone().filename("/name").to_url_lossy();
     let value = |name| {
         let mut pairs = url.query_pairs();

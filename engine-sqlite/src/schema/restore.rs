@@ -7,9 +7,11 @@ use rusqlite::{Connection, TransactionBehavior};
 use super::{BASE, NEWEST, meta, migrations};
 use crate::error::{Failure, SqlResult};
 
-/// Drops the views that have outlasted the tables, with their triggers. Fails if only some tables are gone.
+/// Drops the views, and their triggers, left behind after our tables were dropped. Fails if some of
+/// the tables still exist.
 pub(super) fn drop_views(connection: &Connection) -> SqlResult<()> {
-    // Each view has a trigger, whose name tells it from the application's.
+    // Each of our views has an `__alkstore_` trigger, which distinguishes it from the
+    // application's.
     let mut statement = connection.prepare(
         "SELECT type, name FROM sqlite_schema WHERE type IN ('table', 'view')
              AND name IN (SELECT tbl_name FROM sqlite_schema WHERE name GLOB '__alkstore_*')
@@ -57,7 +59,7 @@ fn objects(connection: &Connection) -> SqlResult<BTreeSet<(String, Option<String
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
-/// Inserts the missing rows of an up-to-date schema. Takes the write lock only if there are any.
+/// Restores deleted bookkeeping rows. Only takes the write lock if some are missing.
 pub(crate) fn restore_rows(connection: &mut Connection) -> SqlResult<()> {
     let has_last_job = connection
         .prepare("SELECT 1 FROM __alkstore_last_job")?
@@ -66,7 +68,7 @@ pub(crate) fn restore_rows(connection: &mut Connection) -> SqlResult<()> {
         return Ok(());
     }
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-    // The update lets the triggers raise the version for the rows that were kept.
+    // The no-op update fires the triggers that raise the version for any remaining schedules.
     transaction.execute_batch(&format!(
         "INSERT OR IGNORE INTO __alkstore_meta
              VALUES ('schema_version', {BASE}), ('schema_revision', {NEWEST});

@@ -1,4 +1,4 @@
-//! Order and limits of the waits for the writer lock.
+//! Tests that the writer lock is fair and that unpolled futures can't block it.
 
 use std::cell::RefCell;
 
@@ -6,7 +6,7 @@ use futures::future::{join_all, poll_immediate};
 
 use super::*;
 
-/// Upper limit for a wait of some milliseconds on a busy machine.
+/// A generous bound for waits of a few milliseconds, to allow for a busy machine.
 const SOON: Duration = Duration::from_millis(500);
 
 fn new_lock() -> Arc<WriterLock> {
@@ -35,7 +35,7 @@ async fn a_waiter_that_is_not_polled_delays_others_only_once() {
 
 #[tokio::test]
 async fn the_longest_waiter_is_first() {
-    // On a busy machine a waiter may be polled too late once, but not three times.
+    // On a busy machine a waiter can miss its reservation, so allow three tries.
     let mut orders = Vec::new();
     for _ in 0..3 {
         orders.push(order().await);
