@@ -1,4 +1,4 @@
-//! Lists, dead jobs, paused queues and facts.
+//! Administration: listings, statistics, dead jobs and pausing queues.
 
 mod activity;
 pub(crate) mod deaths;

@@ -1,4 +1,5 @@
-//! Queues of jobs, with a file for each stage of a job.
+//! The `Queues` implementation. Submodules hold the SQL for each stage of a job's life. Start with
+//! [`row`], which explains how jobs are stored.
 
 mod claim;
 mod end;
@@ -51,7 +52,7 @@ impl Queues for Sqlite {
             let runs = jobs.chunk_by(|one, next| one.queue == next.queue);
             runs.for_each(|run| wake(Topic::queue(run[0].queue)));
         };
-        // A grouped job also writes a check.
+        // A grouped job needs an extra statement to insert its group check.
         let statements = Statements::for_items(jobs.len() + usize::from(jobs[0].group.is_some()));
         self.database()
             .write_in(scope, statements, "enqueueing", insert, changed)

@@ -1,4 +1,4 @@
-//! Schedules.
+//! Storage for interval and cron schedules. See `docs/decisions/scheduler.md`.
 
 pub(crate) mod row;
 
@@ -20,7 +20,8 @@ use crate::scope::{Scope, Statements};
 const DELETE: &str = "DELETE FROM __alkstore_schedules WHERE name = ?1";
 const NEXT: &str = "SELECT min(next_at) FROM __alkstore_schedules WHERE masked_next_at IS NULL";
 const OUTLOOK: &str = formatcp!("SELECT ({NEXT}), {}", row::CRON_OUTLOOK);
-// A sum beyond the largest integer would be a float.
+// Pulls back ticks that were set while the clock was ahead. The bound on `interval_s` prevents an
+// overflow, which SQLite would turn into a float.
 const RESET: &str = "UPDATE __alkstore_schedules SET next_at = ?1 + interval_s
      WHERE next_at > ?1 AND interval_s <= 9223372036854775807 - max(?1, 0)
          AND next_at - (catch_up IS NOT NULL) > ?1 + interval_s";
@@ -185,7 +186,7 @@ async fn read(
 ) -> SqlResult<ScheduleSnapshot> {
     let due = x.rows(row::DUE, &values![now, limit], row::read).await?;
     let due = Vec::from_iter(due.into_iter().map(DueSchedule::from));
-    // The first due schedule has the earliest boundary of all.
+    // `due` is sorted by time, so its first entry has the earliest tick of all.
     let next_at = match due.first() {
         Some(earliest) => Some(earliest.next_at),
         None => x.first(NEXT, &[]).await?.flatten(),

@@ -1,4 +1,7 @@
-//! Streams of events.
+//! Event streams and consumer offsets.
+//!
+//! An event's primary key, `place`, is `(stream id << 40) + offset`. Each stream is thus one key
+//! range and needs no second index. In the SQL, 1099511627775 is the offset mask, 2^40 - 1.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,13 +19,13 @@ use crate::step::let_others_write;
 #[cfg(test)]
 mod tests;
 
-// The place below the first event of the stream `?1`; `schema/migrations/01_tables.sql` describes places.
+// The `place` of offset 0 in stream `?1`, just below its first event.
 macro_rules! base {
     () => {
         "(SELECT id << 40 FROM __alkstore_streams WHERE name = ?1)"
     };
 }
-// The last offset of the stream `s`: that of its last event, or `head` if that was trimmed.
+// The last offset of stream `s`, taken from its newest event, or from `head` if that was trimmed.
 macro_rules! last_offset {
     () => {
         "max(s.head, coalesce((SELECT max(e.place) FROM __alkstore_events e
@@ -88,7 +91,7 @@ impl Streams for Sqlite {
         if events.is_empty() {
             return Ok(Results::new());
         }
-        // A stream that was created for an event that then fails is harmless.
+        // One event needs no transaction. At worst, a failure leaves an empty stream behind.
         let statements = Statements::for_items(events.len());
         let append = async |x: &mut Executor<'_>, now| append(x, now, events).await;
         self.database()

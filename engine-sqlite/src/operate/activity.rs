@@ -1,4 +1,4 @@
-//! Attempts of workers, by minute and by worker.
+//! Counts of each queue's attempts, per minute and per worker.
 
 use alkstore::engine::{ActivityRow, AttemptCounts};
 

@@ -1,4 +1,5 @@
-//! The queues whose deaths leave notices. A trigger on the dead jobs inserts those.
+//! The list of queues that want dead job notices. A trigger on the dead jobs table enqueues the
+//! notices themselves. See `docs/decisions/deaths.md`.
 
 use alkstore::engine::DeathNotices;
 use const_format::formatcp;

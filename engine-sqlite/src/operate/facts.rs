@@ -1,4 +1,4 @@
-//! Facts about the database's files.
+//! File size and schema statistics for `Stats::facts`.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ async fn facts(x: &mut Executor<'_>) -> SqlResult<BTreeMap<&'static str, i64>> {
         ),
     ]);
     if has_noop_checkpoint() {
-        // Without a log, as in memory, both numbers are -1.
+        // Both numbers are -1 if there is no WAL, as in an in-memory database.
         let read = |row: &Row<'_>| Ok((row.get::<i64>(1)?, row.get::<i64>(2)?));
         let log = x.rows(NOOP_CHECKPOINT, &[], read).await?.pop();
         let (length, copied) = log.unwrap_or_default();

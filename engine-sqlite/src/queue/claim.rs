@@ -1,9 +1,17 @@
-//! Claims, plain and gated.
+//! Claiming jobs.
 //!
-//! A claim reads an [`OVERVIEW`] of its queue, ends lapsed claims, picks jobs, saves their claims, and ends some expired
-//! jobs. Most queues have only jobs that were ready at their enqueue, which one statement picks; the others need a search
-//! for [`candidates`]. A queue with a policy or [`groups`] is gated: it also opens jobs, and takes only as many as its
-//! limit and its [`rates`] allow.
+//! A claim must stay fast however many jobs are delayed, running or expired. It reads an
+//! [`OVERVIEW`] of the queue to see which work it can skip, recovers expired leases, picks and
+//! leases jobs, and marks a bounded number of expired jobs as dead. All of this is one write
+//! transaction, so nobody else can take a job between the read and the update.
+//!
+//! Most queues have only jobs without a delay or expiry, which one statement can pick. Other queues
+//! need the search in [`candidates`].
+//!
+//! A queue with a policy or grouped jobs is *gated*. Its claims also admit jobs from their
+//! [`groups`], and enforce the concurrency limit, the queue's rate and per-group [`rates`].
+//!
+//! See `docs/decisions/claims.md`.
 
 pub(super) mod candidates;
 pub(super) mod groups;
@@ -30,8 +38,8 @@ use crate::step::Step;
 use candidates::{READY, Search, is_ready};
 use rates::GroupRates;
 
-/// Selects the last expiry of the queue's jobs, and tells whether claims have lapsed, whether delayed
-/// jobs are due, whether the queue is paused, whether it is gated, and whether any fan-in has a check.
+/// Selects the latest job expiry in the queue, followed by five flags: a lease has expired, a
+/// delayed job is due, the queue is paused, the queue is gated, and some fan-in needs checking.
 pub(super) const OVERVIEW: &str = formatcp!(
     "SELECT (SELECT expires_at FROM __alkstore_jobs
              WHERE queue = ?1 AND expires_at IS NOT NULL ORDER BY expires_at DESC LIMIT 1),
@@ -41,14 +49,15 @@ pub(super) const OVERVIEW: &str = formatcp!(
 pub(super) const MANY_EXPIRED: &str = "SELECT 1 FROM __alkstore_jobs
      WHERE queue = ?1 AND expires_at <= ?2 LIMIT 1 OFFSET ?3";
 pub(super) const JOB: &str = formatcp!("SELECT {LIVE} FROM __alkstore_jobs WHERE id = ?1");
-/// Claims jobs until the same deadline.
+/// Leases several jobs to one worker with the same deadline.
 pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
     let head = "UPDATE __alkstore_jobs SET attempts = attempts + 1, worker_id = ?1, claimed_at = ?2, \
                 claim_expires_at = ?3, turn = NULL WHERE id IN (";
     chunked(head, |row| format!("?{}", row + 4), ")")
 });
 
-/// A claim that meets a retry under a rate of groups parks the next ones too: in these portions, up to this number of times.
+/// Under a per-group rate, retried jobs must wait in their groups again. A claim that finds one
+/// parks the following ones too, in up to [`MAX_PARKING_ROUNDS`] batches of this size.
 const PARKING_ROUND: Wanted = Wanted {
     jobs: 128,
     bytes: 1 << 20,
@@ -56,7 +65,7 @@ const PARKING_ROUND: Wanted = Wanted {
 };
 const MAX_PARKING_ROUNDS: usize = 64;
 
-/// The most that a claim takes.
+/// How much more a claim may take.
 #[derive(Debug, Clone, Copy)]
 struct Wanted {
     jobs: i64,
@@ -82,7 +91,7 @@ impl Wanted {
         }
     }
 
-    /// Drops the last attempt at which [`Self::count`] stopped the search, if there is one.
+    /// Removes the last job if [`Self::count`] stopped there to avoid prefetching a final attempt.
     fn cut(self, jobs: &mut Vec<Job>) {
         if jobs.len() > count(self.free_slots) {
             jobs.pop_if(|job| has_one_attempt_left(job));
@@ -100,7 +109,7 @@ fn has_one_attempt_left(job: &Job) -> bool {
     job.attempts.saturating_add(1) >= job.max_attempts
 }
 
-/// Serves claims in their order. Those for one queue are served together.
+/// Serves claims in order. Compatible claims on the same queue share one search.
 pub(crate) async fn claim(
     x: &mut Executor<'_>,
     time: Time,
@@ -126,7 +135,7 @@ pub(crate) async fn claim(
     Ok(claimed)
 }
 
-/// Claims jobs of one queue, and ends its lapsed claims and expired jobs.
+/// Claims jobs from one queue, and cleans up its expired leases and expired jobs.
 async fn claim_from(
     x: &mut Executor<'_>,
     time @ Time { now, leases, .. }: Time,
@@ -149,7 +158,7 @@ async fn claim_from(
     let any_died = any_lapsed && Box::pin(end_lapsed(x, time, queue, wakes)).await?;
     let only_ready = !any_lapsed && !any_due && last_expiry.is_none_or(|last| last <= now);
     let mut jobs = if is_gated {
-        // First, because an expired job may hold up its group, or count against the limit.
+        // Remove expired jobs first, because they may block a group or count against the limit.
         let any_expired = last_expiry.is_some() && end_expired(x, time, queue, wakes).await?;
         let only_ready = only_ready && !any_expired;
         Box::pin(pick_gated(x, queue, time, wanted, only_ready)).await?
@@ -171,7 +180,7 @@ async fn claim_from(
     for (request, claimed) in requests {
         **claimed = jobs.by_ref().take(count(request.limit)).collect();
     }
-    // The next run of a job that has died may have expired.
+    // A unique job that just died may have enqueued an expired rerun, which the overview missed.
     let any_expiry = last_expiry.is_some() || any_died;
     if any_expiry && !is_gated && (too_few || !has_many_expired(x, queue, now).await?) {
         end_expired(x, time, queue, wakes).await?;
@@ -179,7 +188,7 @@ async fn claim_from(
     Ok(())
 }
 
-/// Moves a bounded number of expired jobs to dead storage. Returns `true` if there were any.
+/// Marks a bounded number of expired jobs as dead. Returns `true` if there were any.
 async fn end_expired(
     x: &mut Executor<'_>,
     time: Time,
@@ -190,7 +199,7 @@ async fn end_expired(
     Ok(Box::pin(end(x, time, queue, Which::Overdue(step), wakes)).await? > 0)
 }
 
-/// Does the same as [`pick`] within the queue's policy, and with grouped jobs.
+/// Like [`pick`], but includes grouped jobs and enforces the queue's policy.
 async fn pick_gated(
     x: &mut Executor<'_>,
     queue: &str,
@@ -233,8 +242,8 @@ async fn pick_gated(
     Ok(jobs)
 }
 
-/// Selects the jobs to claim, in the order of claims. `only_ready` tells that no other jobs can be
-/// claimed than those that were ready at their enqueue.
+/// Selects jobs in claim order. `only_ready` enables the fast path, and means that no delayed or
+/// expiring job is claimable.
 async fn pick(
     x: &mut Executor<'_>,
     queue: &str,
@@ -269,7 +278,7 @@ async fn pick(
     Ok(jobs)
 }
 
-/// Claims jobs for the worker, in memory.
+/// Updates the in-memory jobs to their claimed state. [`save_claims`] stores the change.
 fn assign(now: i64, worker: &str, jobs: &mut [Job]) {
     for job in jobs {
         job.state = JobState::Processing;
@@ -281,7 +290,7 @@ fn assign(now: i64, worker: &str, jobs: &mut [Job]) {
     }
 }
 
-/// Writes the claims to the database. Neighbours with the same worker and deadline share a statement.
+/// Stores the claims. Adjacent jobs with the same worker and deadline share a statement.
 async fn save_claims(x: &mut Executor<'_>, jobs: &[Job]) -> SqlResult<()> {
     let is_same_claim = |one: &Job, next: &Job| {
         one.claim_expires_at == next.claim_expires_at && one.worker_id == next.worker_id
@@ -301,12 +310,11 @@ async fn save_claims(x: &mut Executor<'_>, jobs: &[Job]) -> SqlResult<()> {
     Ok(())
 }
 
-/// Returns a limit as a number of items in memory.
 fn count(limit: i64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
-/// Tells whether more jobs have expired than a claim that got all its jobs may end.
+/// Returns whether too many jobs have expired for a fully satisfied claim to clean them up.
 async fn has_many_expired(x: &mut Executor<'_>, queue: &str, now: i64) -> SqlResult<bool> {
     let many = values![queue, now, MAX_EXPIRED_PER_FULL_CLAIM];
     Ok(x.first::<i64>(MANY_EXPIRED, &many).await?.is_some())

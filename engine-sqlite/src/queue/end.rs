@@ -1,11 +1,17 @@
-//! All that removes live jobs.
+//! Finishing live jobs: acks, failures, expiry and cancellation.
 //!
-//! 1. One statement of [`end`] or [`ack`] deletes the jobs, or copies them to the dead or the done jobs, whose trigger
-//!    deletes them. That of the dead jobs also copies their progress, and another leaves their notices.
-//! 2. Triggers on the live jobs note the key of each, leave a check for its group, and tell its fan-in. So no end is
-//!    missed, whether of an enqueue from SQL or of an earlier release.
-//! 3. [`follow_ends`] does what needs the engine's clock or a wake: it starts the next run of each noted key, or frees
-//!    the key, or keeps it taken for a time, and it lets the follow-ups of fan-ins run.
+//! A finished job can affect its unique key, group and fan-in. SQL producers and older releases
+//! also remove jobs, so triggers record these effects. But triggers can't read the engine's clock
+//! or wake receivers, so the work has three stages:
+//!
+//! 1. [`end`] or [`ack`] deletes the job, or copies it to the dead or done table, where a trigger
+//!    deletes the live row. For a dead job, triggers also copy its progress and enqueue any notice.
+//! 2. Delete triggers on the live table record the job's unique key, insert a check for its group
+//!    and update its fan-in.
+//! 3. [`follow_ends`] processes each recorded key: it enqueues the rerun, reserves the key for
+//!    `unique_for_s`, or frees it. It also releases the follow-ups of completed fan-ins.
+//!
+//! See `docs/decisions/fan-ins.md` and `docs/decisions/deaths.md`.
 
 pub(super) mod purge;
 
@@ -33,13 +39,14 @@ use purge::{Overdue, PURGE_DONE};
 const CANCEL: &str = "DELETE FROM __alkstore_jobs WHERE queue = ?1 AND id = ?2";
 const CANCEL_MEMBERS: &str = "DELETE FROM __alkstore_jobs WHERE member_of = ?1";
 
-/// Acks a job unless its queue keeps done jobs. The ids follow, from `?4` on.
+/// Deletes acked jobs, unless the queue keeps done jobs. Callers append the ids, starting at `?4`.
 const ACK_WHERE: &str = formatcp!("DELETE FROM __alkstore_jobs
      WHERE {HELD} AND (SELECT keep_done_s FROM __alkstore_policies WHERE queue = ?1) IS NULL AND id");
 pub(super) const ACK: &str = formatcp!("{ACK_WHERE} = ?4");
 pub(super) static ACK_MANY: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| many(ACK_WHERE, 4));
 
-/// Acks a job at `?4` with the output `?5` if its queue keeps done jobs. The cast of a sum that overflows saturates.
+/// Moves acked jobs to the done table with time `?4` and output `?5`, if the queue keeps done jobs.
+/// The cast makes an overflowing sum saturate.
 const KEEP_WHERE: &str = formatcp!(
     "INSERT INTO __alkstore_done_jobs ({KEPT}, last_error, done_at, kept_until, output)
      SELECT {KEPT}, last_error, ?4, CAST(?4 + keep_done_s AS INTEGER), ?5
@@ -49,10 +56,10 @@ const KEEP_WHERE: &str = formatcp!(
 const KEEP: &str = formatcp!("{KEEP_WHERE} = ?6");
 static KEEP_MANY: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| many(KEEP_WHERE, 6));
 
-/// Number of acks from which one statement for several is faster than one for each.
+/// The smallest batch for which a multi-row ack is faster than individual statements.
 const FEWEST_ACKS: usize = 16;
 
-/// Builds a statement that moves jobs to dead storage: the time, their last error, and their condition.
+/// Builds a statement that moves the jobs matching `$which` to the dead table.
 macro_rules! to_dead {
     ($now:literal, $error:literal, $which:literal) => {
         formatcp!(
@@ -86,8 +93,11 @@ pub(super) const END_LAPSED: &str = to_dead!(
      ) RETURNING id, attempts, last_error"
 );
 
-/// Selects the keys whose jobs have ended, their `unique_for_s`, and that and the group of the runs that
-/// follow. A first row without a key says that the queue has a policy, or with the number 1 that a fan-in has a check.
+/// Selects the work for [`follow_ends`]. Each row has a finished job's key and `unique_for_s`, then
+/// the `unique_for_s` and group of its rerun, if any.
+///
+/// Rows with a null key come first and act as flags. Their second column is 0 if the queue has a
+/// policy, or 1 if a fan-in needs checking.
 pub(super) const ENDED: &str = formatcp!(
     "SELECT e.key, coalesce(k.unique_for_s, 0), n.unique_for_s, n.group_key
     FROM __alkstore_ended_keys e
@@ -103,24 +113,24 @@ pub(super) const KEEP_KEY: &str =
     "UPDATE __alkstore_unique_keys SET free_at = ?3 WHERE queue = ?1 AND key = ?2";
 pub(super) const FOLLOWED: &str = "DELETE FROM __alkstore_ended_keys WHERE queue = ?1";
 
-/// Jobs of a queue that end without being done.
+/// Which jobs [`end`] should cancel or mark as dead.
 pub(super) enum Which<'w> {
     Cancelled(i64),
-    /// The members of a fan-in, which are cancelled.
+    /// Cancels all live members of this fan-in.
     Members(i64),
-    /// The job of a claim, with its last error.
+    /// A claimed job that failed permanently, and its error.
     Failed(&'w Settlement<'w>, &'w str),
     /// A job, if it has expired.
     Expired(i64),
-    /// The expired jobs that fit a step, most overdue first.
+    /// As many expired jobs as the budget allows, earliest expiry first.
     Overdue(&'w mut Step),
-    /// The same for a sweep, whose caller logs their number.
+    /// Like `Overdue`, but without logging, because the sweep's caller logs a total.
     Swept(&'w mut Step),
-    /// Of the most overdue claims, the jobs that have expired or have no attempts left.
+    /// Among the oldest expired leases, the jobs that are out of attempts or past their own expiry.
     Lapsed,
 }
 
-/// Ends jobs, and returns their number.
+/// Cancels jobs or marks them as dead, and returns how many.
 pub(super) async fn end(
     x: &mut Executor<'_>,
     time @ Time { now, .. }: Time,
@@ -172,7 +182,7 @@ pub(super) async fn end(
         }
     };
     if ended > 0 && dies {
-        // Other processes find a notice as any new job.
+        // Only a local wake is needed. Other processes detect a notice like any other new job.
         wakes.add(Topic::queue(&notices_queue(queue)));
     }
     if ended > 0 && has_effects {
@@ -181,13 +191,13 @@ pub(super) async fn end(
     Ok(ended)
 }
 
-/// Logs jobs that have died, and returns their number.
+/// Logs the dead jobs and returns how many there are.
 fn logged(queue: &str, died: &[(i64, i64, String)]) -> u64 {
     log_deaths(queue, died);
     died.len() as u64
 }
 
-/// Acks claims of one queue and number, and adds to `all` whether each has landed.
+/// Acks jobs with the same queue and claim count, and appends to `all` whether each took effect.
 pub(super) async fn ack(
     x: &mut Executor<'_>,
     time: Time,
@@ -212,7 +222,7 @@ pub(super) async fn ack(
     Ok(())
 }
 
-/// Goes on with acks that have deleted nothing: their jobs are kept, or their claims are lost.
+/// Handles acks that deleted nothing, because the queue keeps done jobs or the claims were lost.
 async fn keep(
     x: &mut Executor<'_>,
     time: Time,
@@ -227,25 +237,26 @@ async fn keep(
     }
     for ack in acks {
         let keep = values![queue, claims, at, time.now, ack.output, ack.claim.id];
-        // A single ack has no transaction, so another process may have removed the policy in between.
+        // A single ack runs without a transaction, so another process may have removed the policy
+        // since `ACK` ran. Try `ACK` again before reporting the claim as lost.
         all.push(x.update(KEEP, &keep).await? || x.update(ACK, &held(&ack.claim, time)).await?);
     }
     let kept: i64 = all[start..].iter().map(|landed| i64::from(*landed)).sum();
     if kept > 0 && may_purge {
-        // More than were added, so that a backlog shrinks.
+        // Purge more old jobs than we added, so that any backlog shrinks.
         let purge = values![queue, time.now, 2 * kept];
         x.execute(PURGE_DONE.end, &purge).await?;
     }
     Ok(())
 }
 
-/// Builds the statements for several ids, which return those that they have found.
+/// Builds multi-row statements that take ids from parameter `first` on and return those affected.
 fn many(head: &str, first: usize) -> [String; CHUNKS.len()] {
     let id = |row| format!("?{}", first + row);
     chunked(&format!("{head} IN ("), id, ") RETURNING id")
 }
 
-/// Runs statements of [`many`] while at least `fewest` acks are left, and returns the rest.
+/// Acks in chunks while at least `fewest` acks remain, and returns the rest.
 async fn ack_many<'r, 'c>(
     x: &mut Executor<'_>,
     (statements, fewest): (&'static [String; CHUNKS.len()], usize),
@@ -261,7 +272,7 @@ async fn ack_many<'r, 'c>(
         let mut acked: Vec<i64> = x.rows(sql, &values, |row| row.get(0)).await?;
         all.extend(acks.iter().map(|ack| {
             let found = acked.iter().position(|id| *id == ack.claim.id);
-            // Of two acks of one claim, the second has not landed.
+            // Remove the id, so that a duplicate ack of the same claim reports `false`.
             found.map(|at| acked.swap_remove(at)).is_some()
         }));
         run = rest;
@@ -269,7 +280,7 @@ async fn ack_many<'r, 'c>(
     Ok(run)
 }
 
-/// Follows the ends of the queue's jobs since the last call.
+/// Processes the unique keys, fan-ins and wakes for jobs that have finished since the last call.
 pub(super) async fn follow_ends(
     x: &mut Executor<'_>,
     now: i64,
@@ -281,7 +292,7 @@ pub(super) async fn follow_ends(
     for (key, unique_for_s, of_next_run, group) in &ended {
         match (key.as_deref(), *of_next_run) {
             (None, _) if *unique_for_s == 1 => Box::pin(fan_in::follow(x, now, wakes)).await?,
-            // Other jobs, or callers of `wait`, may wait for the end.
+            // Under a policy, other jobs or callers of `wait` may be waiting for a job to finish.
             (None, _) => wake_queue(x, queue, wakes).await?,
             (Some(key), Some(unique_for_s)) => {
                 start_next_run(x, queue, key, unique_for_s, group.as_deref()).await?;

@@ -1,8 +1,11 @@
-//! Fan-ins.
+//! Fan-ins, which run a follow-up job once all member jobs have finished.
 //!
-//! A trigger stores the end of each member, and leaves a check when the last one or the follow-up goes. [`follow`] then lets the
-//! follow-up run, or deletes the fan-in: in the same commit, or in the next claim if an earlier release or an import has left
-//! the check.
+//! The follow-up is inserted immediately and parked. Triggers record each member's outcome, and
+//! insert a *check* (a row in `__alkstore_fan_in_checks`) when the last member or the follow-up is
+//! removed. [`follow`] then releases the follow-up or deletes the fan-in.
+//!
+//! That normally happens in the same transaction. Checks left by an import or an older release are
+//! processed by the next claim. See `docs/decisions/fan-ins.md`.
 
 use alkstore::engine::{EXPORT_PAGE_BYTES, NewFanIn, Settlement, TopicSet};
 use alkstore::{EndedMember, FanIn, MemberEnd};
@@ -17,7 +20,7 @@ use crate::error::SqlResult;
 use crate::executor::{Executor, Row, tuple, values, within_bytes};
 use crate::notify::wake_queue;
 
-/// The `joins_at` of a follow-up with a group, which it joins after the ends of its members.
+/// The `joins_at` that keeps a follow-up out of its group until all members have finished.
 const NEVER: i64 = i64::MAX;
 
 const PUT: &str = "INSERT OR REPLACE INTO __alkstore_fan_ins VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
@@ -30,7 +33,8 @@ pub(super) const PARK: &str = formatcp!(
     "UPDATE __alkstore_jobs SET claim_expires_at = '{WAITING}', joins_at = CASE WHEN group_key IS NOT NULL THEN {NEVER} END
     WHERE id = ?1"
 );
-/// Naming the group lets a trigger park the job there. One with a place has joined before: it was requeued, or copied.
+/// Releases a follow-up. If it has a group, assigning `group_key` fires the trigger that parks it
+/// there. A requeued or imported job that already has a `place` keeps its position.
 const RELEASE: &str = formatcp!(
     "UPDATE __alkstore_jobs SET claim_expires_at = NULL, group_key = group_key,
         run_at = CASE WHEN place IS NULL THEN max(run_at, ?2) ELSE run_at END,
@@ -38,13 +42,13 @@ const RELEASE: &str = formatcp!(
     WHERE id = ?1 AND claim_expires_at = '{WAITING}' AND coalesce(joins_at, {NEVER}) = {NEVER}"
 );
 
-/// A condition on fan-ins whose follow-up is live or dead, or whose run is kept.
+/// Matches fan-ins that are still needed by a workflow, or by a live or dead follow-up.
 const IS_KEPT: &str =
     "(fan_in.run_id IS NOT NULL OR EXISTS (SELECT 1 FROM __alkstore_jobs WHERE id = fan_in.job)
     OR EXISTS (SELECT 1 FROM __alkstore_dead_jobs WHERE id = fan_in.job))";
 
-/// Tells whether [`follow`] has work.
-// SQLite turns an `EXISTS` into a join, whose one row it would sort.
+/// Whether [`follow`] has any work to do.
+// Avoid `EXISTS`, which SQLite would turn into a join and then sort the single row.
 pub(super) const HAS_CHECKS: &str = "(SELECT 1 FROM __alkstore_fan_in_checks) IS NOT NULL";
 const CHECKED: &str = formatcp!(
     "SELECT checks.fan_in, CASE WHEN {IS_KEPT} THEN job END, queue, EXISTS (SELECT 1 FROM __alkstore_jobs WHERE member_of = checks.fan_in), run_id
@@ -55,8 +59,8 @@ const DELETE: [&str; 2] = [
     "DELETE FROM __alkstore_fan_ins WHERE id = ?1",
 ];
 
-/// Builds a statement that stores the ends of members that are about to be deleted: the end, the output and the payload, and
-/// their condition.
+/// Builds a statement that records outcome `$how` for the members matching `$which`, before they
+/// are deleted. `$values` supplies the output and payload columns.
 macro_rules! store_ends {
     ($how:literal, $values:literal, $which:literal) => {
         formatcp!(
@@ -109,7 +113,7 @@ pub(super) async fn enqueue(
     let (job, id) = (ids[0], new.requeued.unwrap_or(ids[0]));
     x.execute(SET_FOLLOW_UP, &values![id, job]).await?;
     if new.requeued.is_some() {
-        // The deletion of the dead one has left a check.
+        // No new check is needed, because deleting the dead follow-up inserted one.
         x.execute(PASS_ON, &values![id, job]).await?;
     } else {
         let members = i64::try_from(new.members.len()).unwrap_or(i64::MAX);
@@ -134,7 +138,7 @@ pub(super) async fn enqueue(
     x.execute(PARK, &values![job]).await.map(|_| ids)
 }
 
-/// Stores the outputs of those acks that are about to land on members.
+/// Saves the outputs of fan-in members. Must run before the acks delete their rows.
 pub(super) async fn store_outputs(
     x: &mut Executor<'_>,
     time: Time,
@@ -151,7 +155,8 @@ pub(super) async fn store_outputs(
     Ok(())
 }
 
-/// Works off all checks.
+/// Processes all checks. For each fan-in without live members, releases the follow-up or resumes
+/// the workflow. If neither exists any more, deletes the fan-in.
 pub(super) async fn follow(x: &mut Executor<'_>, now: i64, wakes: &mut TopicSet) -> SqlResult<()> {
     type Checked = (i64, Option<i64>, Option<String>, bool, Option<i64>);
     let checked: Vec<Checked> = x.rows(CHECKED, &[], tuple!(0, 1, 2, 3, 4)).await?;

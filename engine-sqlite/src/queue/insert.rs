@@ -1,8 +1,12 @@
-//! All that adds jobs.
+//! Inserting jobs.
 //!
-//! The first job of a call gets an id above all that ever were. The others follow in statements for several rows, where
-//! SQLite counts on by itself. Each statement binds as few values as the jobs allow. A grouped job is parked, and leaves
-//! a check for the next claim. [`keyed`] decides about jobs with keys.
+//! Ids must never be reused, but `AUTOINCREMENT` would write an extra page per enqueue (see
+//! `docs/decisions/sqlite.md`). So a call's first job gets an explicit [`NEW_ID`], and SQLite
+//! numbers the rest from there in multi-row inserts. Each statement binds as few values as the jobs
+//! allow.
+//!
+//! Grouped jobs are inserted parked, with a check for the next claim; see [`groups`]. Unique jobs
+//! go through [`keyed`].
 
 pub(super) mod keyed;
 
@@ -20,13 +24,14 @@ use crate::executor::{CHUNKS, Executor, chunk, chunked, values};
 
 /// Statements that insert jobs.
 struct Inserts {
-    /// Number of the columns of [`INSERTED`] that they bind.
+    /// How many leading columns of [`INSERTED`] are set.
     width: usize,
-    /// Number of those that they bind for each job: all, or only the payload.
+    /// How many of those are bound separately for each job: all of them, or just the payload.
     own: usize,
     /// Inserts the first job of a call.
     first: String,
-    /// Inserts the jobs after it. A subquery on the same table for their ids would make SQLite copy the rows first.
+    /// Inserts the remaining jobs with null ids. Computing ids with a subquery on the same table
+    /// would make SQLite copy the rows first.
     more: [String; CHUNKS.len()],
 }
 
@@ -44,7 +49,7 @@ impl Inserts {
     fn new(width: usize, own: usize) -> Self {
         let columns = Vec::from_iter(INSERTED.split(',').take(width)).join(",");
         let head = format!("INSERT INTO __alkstore_jobs ({columns}, id) VALUES ");
-        // The first row binds all columns, and the others repeat its shared ones.
+        // The first row binds every column, and later rows reuse its shared parameters.
         let shared = String::from_iter((own + 1..=width).map(|n| format!("?{n}, ")));
         let row = |row| match row {
             _ if own == width => format!("({}NULL)", "?, ".repeat(width)),
@@ -91,7 +96,7 @@ pub(crate) async fn insert(
             values.extend_from_slice(&inserted(now, job, None)[..bound]);
         }
         let last = x.execute(sql, &values).await?.last_id;
-        // The ids of one statement have no gaps, because only one connection writes at a time.
+        // A statement's ids are consecutive, because only one connection writes at a time.
         let before_last = (0..size).rev();
         ids.extend(before_last.filter_map(|count| last.checked_sub_unsigned(count as u64)));
         rest = later;
@@ -99,7 +104,7 @@ pub(crate) async fn insert(
     Ok(ids)
 }
 
-/// Inserts jobs one by one. They may have groups, and a single one a key.
+/// Inserts jobs one at a time, with support for groups. Only pass `key` with a single job.
 async fn insert_each(
     x: &mut Executor<'_>,
     now: i64,

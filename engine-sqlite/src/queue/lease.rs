@@ -1,7 +1,11 @@
-//! The life of a claim: heartbeats, progress, and the way back to pending.
+//! Renewing, settling and recovering claims.
 //!
-//! A claim is its job's id and number of claims, and holds up to its deadline. Its worker settles it with an outcome.
-//! If it lapses instead, the next claim of the queue finds it. Either way the job is pending again, or goes to [`end`].
+//! A claim is identified by the job's id and claim count. A worker's writes only take effect if
+//! both match and the lease hasn't expired ([`HELD`]), so a stale worker can't affect a later
+//! attempt.
+//!
+//! Normally the worker *settles* the claim by reporting an outcome. If the lease expires first, the
+//! queue's next claim recovers the job. See `docs/decisions/claims.md`.
 
 use alkstore::engine::{
     ClaimId, LAPSED_AFTER, MAX_LAPSED_PER_CLAIM, Outcome, Progress, Results, Settlement, TopicSet,
@@ -21,31 +25,35 @@ pub(super) const EXTEND: &str =
 const PROGRESS: &str =
     formatcp!("UPDATE __alkstore_jobs SET progress = ?5 WHERE {HELD} AND id = ?4");
 
-/// Moves deadlines that were set by a clock that was ahead to one lease after `?2`.
+/// Resets deadlines to one lease after `?2` for jobs that were claimed while the clock was ahead.
 pub(crate) const SHORTEN: &str = formatcp!(
     "UPDATE __alkstore_jobs SET claim_expires_at = ?2 + visibility_timeout_s
      WHERE queue = ?1 AND claim_expires_at > ?2 AND {CLAIMED} AND claimed_at > ?2
          AND claim_expires_at - visibility_timeout_s = claimed_at"
 );
 
-/// Makes a job pending again. Its attempt counts if it has the error `?5`. It keeps its place unless it is ready at
-/// `?6`. Then it must not count as ready since its enqueue, by a clock that was ahead of `?7`.
+/// Makes a claimed job pending. A retry passes its error as `?5`. A release passes null, which
+/// refunds the attempt.
+///
+/// `?6` is the new `run_at`, or null to keep the job's position. Setting it also caps `created_at`
+/// at the current time `?7`. Otherwise a job enqueued while the clock was ahead could have
+/// `run_at <= created_at` and be indexed as ready despite its delay.
 pub(super) const RETURN: &str = formatcp!("UPDATE __alkstore_jobs SET {TO_PENDING}, last_error = coalesce(?5, last_error),
          attempts = attempts - (?5 IS NULL), released = released + (?5 IS NULL), run_at = coalesce(?6, run_at),
          created_at = CASE WHEN ?6 IS NULL THEN created_at ELSE min(created_at, ?7) END
      WHERE {HELD} AND id = ?4");
 
-/// Makes up to `?3` jobs pending whose claims have lapsed at `?2`.
+/// Makes up to `?3` jobs pending if their leases expired before `?2`.
 pub(super) const RECLAIM: &str = formatcp!("UPDATE __alkstore_jobs SET {TO_PENDING},
          last_error = CASE WHEN instr(last_error, ?4) = 1 THEN last_error ELSE ?4 || last_error END
      WHERE id IN (SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND {LAPSED_AT} ?2 ORDER BY claim_expires_at LIMIT ?3)");
 
-/// Returns the values of [`HELD`], and the job's id.
+/// Returns the parameters for [`HELD`], followed by the job id.
 pub(super) fn held<'a>(claim: &ClaimId<'a>, time: Time) -> [Value<'a>; 4] {
     values![claim.queue, claim.claims, time.leases, claim.id]
 }
 
-/// Sets the deadlines of claims, and tells whether each still held.
+/// Renews leases for `extend` seconds from now, and returns whether each claim was still valid.
 pub(super) async fn extend(
     x: &mut Executor<'_>,
     time: Time,
@@ -60,6 +68,7 @@ pub(super) async fn extend(
     Ok(all)
 }
 
+/// Stores progress reports. The results say which were deferred, which never happens on SQLite.
 pub(super) async fn save_progress(
     x: &mut Executor<'_>,
     time: Time,
@@ -72,7 +81,7 @@ pub(super) async fn save_progress(
     Ok(Results::from_elem(false, reports.len()))
 }
 
-/// Ends claims, and tells whether each end has landed.
+/// Applies each claim's outcome, and returns whether it took effect.
 pub(crate) async fn settle(
     x: &mut Executor<'_>,
     time: Time,
@@ -106,14 +115,14 @@ pub(crate) async fn settle(
     Ok(all)
 }
 
-/// Tells whether one statement can ack both jobs.
+/// Returns whether one statement can ack both jobs.
 fn are_similar_acks(one: &Settlement<'_>, other: &Settlement<'_>) -> bool {
     let is_ack = |end: &Settlement<'_>| matches!(end.outcome, Outcome::Done);
     let (claim, next) = (&one.claim, &other.claim);
     is_ack(one) && is_ack(other) && claim.queue == next.queue && claim.claims == next.claims
 }
 
-/// Returns the number of statements with which these claims end.
+/// Returns whether these settlements need a transaction or can run as a single statement.
 pub(super) fn statements(settlements: &[Settlement<'_>]) -> Statements {
     match settlements {
         [only] if !only.stays_live() && !only.has_effects => Statements::One,
@@ -121,7 +130,7 @@ pub(super) fn statements(settlements: &[Settlement<'_>]) -> Statements {
     }
 }
 
-/// Ends a bounded number of lapsed claims, most overdue first. Tells whether a job has died.
+/// Recovers a bounded number of expired leases, oldest first. Returns `true` if any job died.
 pub(super) async fn end_lapsed(
     x: &mut Executor<'_>,
     time: Time,
@@ -129,7 +138,7 @@ pub(super) async fn end_lapsed(
     wakes: &mut TopicSet,
 ) -> SqlResult<bool> {
     let dead = end(x, time, queue, Which::Lapsed, wakes).await?;
-    // The other jobs of the same claims have attempts left.
+    // Stay within the leases that `end` examined. Only those jobs are known to have attempts left.
     let rest = MAX_LAPSED_PER_CLAIM.saturating_sub_unsigned(dead);
     let reclaim = values![queue, time.leases, rest, LAPSED_AFTER];
     x.execute(RECLAIM, &reclaim).await.map(|_| dead > 0)

@@ -1,7 +1,8 @@
-//! Reading jobs: one by one, in lists, and their numbers.
+//! Looking up, listing and counting jobs.
 //!
-//! A list is one range of an index. Its statement takes the queue `?1`, the position `?2`, `?3`, `?4` after which the page
-//! starts, the time `?5`, and the limit `?6`. Rows beyond the bytes of a page are never loaded.
+//! Listings use keyset pagination over an index. Their statements all take the same parameters: the
+//! queue (`?1`), the cursor (`?2` to `?4`), the current time (`?5`) and the row limit (`?6`).
+//! Reading stops once the page's byte budget is spent.
 
 pub(crate) mod count;
 
@@ -16,8 +17,8 @@ use super::row::{
 use crate::error::{Failure, SqlResult};
 use crate::executor::{Executor, values, within_bytes};
 
-/// Selects those of the queues in the JSON array `?1` that have no live job and no group to check or to forget. No index has all jobs of
-/// a queue, so each condition is that of one.
+/// Selects the queues in JSON array `?1` that have no live jobs, group checks or group rate timers.
+/// No single index covers all of a queue's jobs, so there is one condition per partial index.
 pub(super) const EMPTY: &str = const_format::formatcp!(
     "SELECT value FROM json_each(?1)
     WHERE NOT {JOBS} claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at)
@@ -65,7 +66,8 @@ const DEAD_JOBS: &str = formatcp!(
 const PARKED: &str =
     formatcp!("SELECT {LIVE} FROM {NOT_PENDING_JOBS} AND id > ?4 AND claim_expires_at");
 
-/// Two ranges, because one over both columns would read all jobs of the position's second.
+/// Uses two index ranges, because a single comparison on both columns would scan every job with the
+/// same `kept_until` as the cursor.
 const DONE_JOBS: &str = formatcp!("SELECT {DONE} FROM __alkstore_done_jobs WHERE queue = ?1 AND kept_until = ~?3 AND id < ~?4 AND ~?3 > ?5
      UNION ALL SELECT {DONE} FROM __alkstore_done_jobs WHERE queue = ?1 AND kept_until < ~?3 AND kept_until > ?5
      ORDER BY kept_until DESC, id DESC LIMIT ?6");
@@ -90,7 +92,7 @@ pub(crate) fn of_policy_list(list: PolicyList) -> SqlResult<&'static [&'static s
     }
 }
 
-/// Returns the jobs of a list after a position, up to `limit` and to the one that reaches `bytes`.
+/// Returns up to `limit` jobs after the cursor, ending with the job that exhausts `bytes`.
 pub(crate) async fn page(
     x: &mut Executor<'_>,
     now: i64,

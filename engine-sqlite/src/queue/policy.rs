@@ -1,4 +1,5 @@
-//! Policies, and the number of claims that they allow.
+//! Storing queue policies, and enforcing concurrency and rate limits. See
+//! `docs/decisions/groups.md`.
 
 use std::time::Duration;
 
@@ -12,18 +13,19 @@ use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::notify::mark_changed;
 
-/// Tells whether the queue `?1` has a policy or grouped jobs for a claim to look at.
+/// Whether queue `?1` has a policy, group checks or opened jobs, and so needs a gated claim.
 pub(super) const IS_GATED: &str = formatcp!(
     "EXISTS (SELECT 1 FROM __alkstore_policies WHERE queue = ?1)
         OR EXISTS (SELECT 1 FROM __alkstore_group_checks WHERE queue = ?1)
         OR EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {HAS_TURN})"
 );
 
-/// Tells whether the queue `?1` is paused.
+/// Whether queue `?1` is paused.
 pub(super) const IS_PAUSED: &str =
     "EXISTS (SELECT 1 FROM __alkstore_paused_queues WHERE queue = ?1)";
 
-/// Tells whether a claimed job may start. `?2` says that its claim has passed a limit or a rate.
+/// Selects whether a claimed job may still start. It may not if the queue is paused, or has a limit
+/// or rate that the claim wasn't checked against. `?2` says whether it was checked.
 pub(crate) const MAY_START: &str = formatcp!(
     "SELECT NOT {IS_PAUSED} AND (?2 OR NOT EXISTS (
         SELECT 1 FROM __alkstore_policies WHERE queue = ?1 AND coalesce(claim_limit, rate, group_rate) IS NOT NULL))"
@@ -40,13 +42,13 @@ const SET_NEXT_CLAIM: &str = "UPDATE __alkstore_policies SET next_claim_us = ?2 
 pub(super) const SHIFT_RATE: &str =
     "UPDATE __alkstore_policies SET next_claim_us = next_claim_us - ?2 WHERE queue = ?1";
 
-/// Counts claims, with the lapsed ones that were not ended yet.
+/// Counts claimed jobs, including those whose expired leases haven't been recovered yet.
 const CLAIMS: &str = formatcp!(
     "SELECT count(*) FROM __alkstore_jobs
     WHERE queue = ?1 AND {CLAIMED}"
 );
 
-/// A queue's policy, with the state of its rate.
+/// A queue's policy and the state of its rate limiter.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     pub(crate) policy: Policy,
@@ -108,7 +110,7 @@ impl Gate {
         Ok(())
     }
 
-    /// Returns the time for which no claim is allowed, unless the queue is woken.
+    /// Returns how long the policy makes a worker wait before claiming, unless it is woken first.
     pub(super) async fn closed_for(
         &self,
         x: &mut Executor<'_>,
@@ -158,7 +160,7 @@ pub(crate) async fn set_policy(x: &mut Executor<'_>, queue: &str, policy: Policy
         ];
         x.execute(WRITE, &row).await?;
     }
-    // Triggers add the order of a consumer by key.
+    // Read the policy back, because triggers add ordering rules for a `by_key` consumer's queue.
     let policy = Gate::read(x, queue).await?.policy;
     if policy.group_rate.is_none() {
         x.execute(rates::FORGET_ALL, &values![queue]).await?;

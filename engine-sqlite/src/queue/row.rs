@@ -1,8 +1,16 @@
-//! The columns of jobs, and their states in SQL.
+//! How jobs are stored: column lists, SQL conditions and row decoding.
 //!
-//! A job is a row of `__alkstore_jobs`, `__alkstore_dead_jobs` or `__alkstore_done_jobs`. The column `claim_expires_at`
-//! has the state of a live one: null while it is pending, [`WAITING`] or [`OPENED`] while it is parked in its group or
-//! for its members, and otherwise the deadline of its claim. A text sorts after all numbers.
+//! A job is a row in `__alkstore_jobs` (live), `__alkstore_dead_jobs` or `__alkstore_done_jobs`. A
+//! live job's state is encoded in `claim_expires_at`:
+//!
+//! | value | state |
+//! |---|---|
+//! | null | pending |
+//! | an integer | claimed, with this lease deadline |
+//! | [`WAITING`] | waiting for its group, or for its fan-in's members |
+//! | [`OPENED`] | admitted by its group, but not yet claimed |
+//!
+//! SQLite sorts text after all numbers, so the last two never look like expired leases.
 
 use alkstore::engine::{Enqueue, JobSettings};
 use alkstore::{Headers, Job, JobState};
@@ -11,14 +19,15 @@ use const_format::{concatcp, formatcp};
 use crate::error::SqlResult;
 use crate::executor::{Row, Value, values};
 
-/// Passes the columns of [`JobSettings`] to another macro, after the given ones. Those that most jobs lack come last.
+/// Calls macro `$then` with the given columns followed by those of [`JobSettings`]. Rarely used
+/// settings come last, so that most inserts can omit them.
 macro_rules! with_settings {
     ($then:ident $(, $before:ident)*) => {
         $then!($($before,)* max_attempts, visibility_timeout_s, backoff_base_s, dead_letter_retention_s, backoff_max_s)
     };
 }
 
-/// Does the same for all numbers that a [`Job`] has under the names of their columns.
+/// Calls macro `$then` with the numeric columns that map directly to [`Job`] fields.
 macro_rules! with_numbers {
     ($then:ident) => {
         with_settings! { $then, id, priority, run_at, attempts, claimed_at, created_at, expires_at }
@@ -32,13 +41,13 @@ macro_rules! names {
 /// The columns of [`JobSettings`], which schedules have too.
 pub(crate) const SETTINGS: &str = with_settings!(names);
 
-/// The columns that a job has in all three tables, but for `last_error`.
+/// The columns common to all three job tables, except `last_error`.
 pub(super) const KEPT: &str = formatcp!(
     "{}, released, queue, payload, worker_id, unique_key, headers, group_key, place",
     with_numbers!(names)
 );
 
-/// The columns of a live, a dead and a done job for [`job`].
+/// A live job's columns, in the order [`job`] expects. [`DEAD`] and [`DONE`] use the same order.
 pub(super) const LIVE: &str = formatcp!(
     "{KEPT}, last_error, claim_expires_at, NULL, progress, joined_at, NULL, member_of, fan_in, run_id"
 );
@@ -47,41 +56,43 @@ pub(super) const DEAD: &str =
 pub(super) const DONE: &str =
     formatcp!("{KEPT}, last_error, 'done', NULL, output, done_at, kept_until, NULL, NULL, run_id");
 
-/// The columns of an enqueue, in the order of [`inserted`]. The next run of a key has them too.
+/// The columns set by an enqueue, in the order of [`inserted`]. Stored reruns have them too.
 pub(super) const INSERTED: &str = formatcp!(
     "payload, queue, priority, run_at, created_at, expires_at, {SETTINGS}, headers, unique_key"
 );
 
-/// Number of these columns, and of the first ones: those of a job that [`is_common`].
+/// The number of columns in [`INSERTED`].
 pub(super) const WIDTH: usize = count(INSERTED);
+/// How many leading columns of [`INSERTED`] are needed for a job that [`is_common`].
 pub(super) const COMMON_WIDTH: usize = 10;
 
-/// The next runs of keys, with the columns of live jobs.
+/// A subquery that presents stored reruns with the columns of live jobs.
 pub(super) const NEXT_RUNS: &str = "(SELECT *, 0 AS id, 0 AS attempts, 0 AS released, NULL AS claimed_at,
     NULL AS worker_id, NULL AS last_error, NULL AS claim_expires_at, NULL AS progress, NULL AS joined_at,
     NULL AS member_of, NULL AS fan_in, NULL AS run_id
     FROM __alkstore_next_runs)";
 
-/// An id greater than all that ever were.
+/// The next unused job id. `__alkstore_last_job` prevents the reuse of deleted jobs' ids.
 pub(super) const NEW_ID: &str = "(SELECT max(coalesce((SELECT max(id) FROM __alkstore_jobs), 0), id) + 1 FROM __alkstore_last_job)";
 
 /// The `claim_expires_at` of a parked job.
 pub(super) const WAITING: &str = "waiting";
 pub(super) const OPENED: &str = "opened";
 
-/// The `joins_at` of a job that is not delayed, and the `due_at` of its check. No clock can be set back before it.
+/// The `joins_at` of a job without a delay, and the `due_at` of its check. Unlike the current time,
+/// it stays due even if the clock is set back.
 pub(super) const AT_ONCE: i64 = i64::MIN;
 
-/// Conditions on live jobs, as their indexes have them.
+/// Conditions on live jobs, written so that SQLite can use the partial indexes.
 pub(super) const PENDING: &str = "claim_expires_at IS NULL";
 pub(super) const CLAIMED: &str = "claim_expires_at <= 9223372036854775807";
 pub(super) const HAS_TURN: &str = "turn IS NOT NULL";
 
-/// A condition on jobs whose claim has lapsed. The time follows.
+/// Matches expired leases. Append the time to compare with.
 pub(super) const LAPSED_AT: &str = "claim_expires_at <";
 
-/// A condition on jobs of the queue `?1` whose claim has the number `?2` and holds at `?3`. Without the `+` SQLite could
-/// search all claims of the queue.
+/// Matches jobs in queue `?1` with claim count `?2` and a lease that is valid at `?3`. The `+`
+/// stops SQLite from scanning the queue's claims instead of looking up the id.
 pub(super) const HELD: &str =
     formatcp!("+queue = ?1 AND attempts + released = ?2 AND claim_expires_at >= ?3 AND {CLAIMED}");
 
@@ -99,7 +110,8 @@ macro_rules! index {
     };
 }
 
-/// The jobs of the queue `?1` in each index, for a `FROM`. Pending ones were ready at their enqueue or are delayed.
+/// `FROM` clauses for the jobs of queue `?1`, one per index. "Ready" and "delayed" describe a job
+/// when it became pending: a delayed job stays in its indexes once it is due.
 pub(super) const READY_JOBS: &str = index!(
     "ready",
     "{PENDING} AND expires_at IS NULL AND run_at <= created_at"
@@ -143,7 +155,7 @@ macro_rules! parameters {
 }
 pub(crate) use parameters;
 
-/// Tells whether a job lacks the options that most jobs lack.
+/// Returns whether a job uses none of the rare options, and so can use the shorter insert.
 pub(super) fn is_common(job: &Enqueue<'_>) -> bool {
     job.headers.is_none() && job.settings.backoff_max_s.is_none()
 }
@@ -191,7 +203,7 @@ pub(crate) fn settings(row: &Row<'_>) -> SqlResult<JobSettings> {
     Ok(with_settings!(read))
 }
 
-/// Reads a job.
+/// Decodes a row selected with [`LIVE`], [`DEAD`] or [`DONE`].
 pub(super) fn job(row: &Row<'_>) -> SqlResult<Job> {
     let (mut job, mut next) = (Job::new(0, "", Vec::new()), 0);
     macro_rules! read {
@@ -213,7 +225,7 @@ pub(super) fn job(row: &Row<'_>) -> SqlResult<Job> {
     Ok(job)
 }
 
-/// Reads the columns from the deadline on, which may be a text that names the state.
+/// Decodes the state-dependent columns. `deadline` is the position of `claim_expires_at`.
 fn read_state(job: &mut Job, row: &Row<'_>, deadline: usize) -> SqlResult<()> {
     job.progress = row.get(deadline + 2)?;
     job.state = match row.text(deadline) {

@@ -1,7 +1,11 @@
-//! Runs: their steps, waits and signals.
+//! Durable workflows (*runs* in the code): steps, waits and signals.
 //!
-//! A suspended job is pending until the deadline of its wait. [`wake`] makes it ready earlier: in the commit of a signal, of the end
-//! of its last member, or of the suspension itself. Triggers delete a run with the last row of its job.
+//! A workflow is an ordinary job with extra rows, which triggers delete once the job is gone from
+//! all three job tables. A suspended workflow is a pending job delayed until its wait's deadline.
+//!
+//! [`wake`] resumes it early, in the transaction that sends a signal or finishes the last child
+//! job. Suspending also calls [`wake`], in case that event came while the job was still claimed.
+//! See `docs/decisions/workflows.md`.
 
 use alkstore::engine::{
     ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, RunPage, SavedStep, TopicSet,
@@ -23,7 +27,8 @@ const PROGRESS: &str = formatcp!(
     "UPDATE __alkstore_jobs SET {BEGUN}, released = released + attempts - 1, attempts = 1, last_error = NULL WHERE id = ?1"
 );
 
-/// Changes a row if the claim holds; otherwise its key is null. An `INSERT … SELECT` would build a temporary table.
+/// Saves a step if the claim is valid. Otherwise the subquery yields a null key and `OR IGNORE`
+/// skips the row. An `INSERT … SELECT` would build a temporary table.
 const SAVE: &str = formatcp!(
     "INSERT OR IGNORE INTO __alkstore_steps
     VALUES ((SELECT ?5 FROM __alkstore_jobs WHERE {HELD} AND id = ?4), ?6, ?7, ?8, ?9, ?10, ?11, NULL, ?12)
@@ -31,7 +36,7 @@ const SAVE: &str = formatcp!(
         value = CASE WHEN ended_at IS NULL THEN ?12 ELSE value END"
 );
 
-/// Conditions on the row `step` of a wait.
+/// The number of the oldest signal that matches the wait in row `step`.
 const FIRST_SIGNAL: &str = "(SELECT number FROM __alkstore_signals WHERE run_id = step.run_id AND name = step.name AND step.kind = 'signal'
     ORDER BY number LIMIT 1)";
 const IS_JOINED: &str = "step.kind = 'join' AND NOT EXISTS (SELECT 1 FROM __alkstore_jobs WHERE member_of = step.fan_in)";
@@ -53,7 +58,7 @@ const SUSPEND: &str = formatcp!(
 const NOTE_SUSPENSION: &str =
     "UPDATE __alkstore_steps SET suspended_by = ?3 WHERE run_id = ?1 AND number = ?2";
 
-/// The id of the job of the run `?1`. Any other id stays as it is.
+/// The current job id of workflow `?1`. This is `?1` itself unless the workflow was requeued.
 const JOB: &str = "coalesce((SELECT job FROM __alkstore_requeued_runs WHERE id = ?1), ?1)";
 const WAKE: &str = formatcp!(
     "UPDATE __alkstore_jobs SET run_at = ?2 WHERE id = {JOB} AND +claim_expires_at IS NULL AND +run_at > ?2 AND (
@@ -69,10 +74,11 @@ const ADDRESS: &str = formatcp!(
 const SEND: &str = "INSERT INTO __alkstore_signals
     VALUES (?1, coalesce((SELECT max(number) FROM __alkstore_signals WHERE run_id = ?1), 0) + 1, ?2, ?3, ?4, ?5)";
 
-/// Lets the run of a dead job outlast its deletion.
+/// Unlinks a dead job from its workflow, so that deleting the job for a requeue keeps the steps.
 pub(super) const DETACH: &str = "UPDATE __alkstore_dead_jobs SET run_id = NULL WHERE id = ?1";
 const PASS_ON: &str = "INSERT OR REPLACE INTO __alkstore_requeued_runs VALUES (?1, ?2)";
-/// These give the run `?1` to the job `?2`, in whichever table it is. A run that was never claimed has only signals.
+/// Links workflow `?1` to job `?2`, in whichever table the job is. A workflow that was never
+/// claimed has only signals, so it isn't marked as begun.
 const ATTACH: [&str; 3] = [
     "UPDATE __alkstore_jobs SET run_id = ?1, has_begun = nullif(id <> ?1 OR attempts + released > 0, 0) WHERE id = ?2",
     "UPDATE __alkstore_dead_jobs SET run_id = ?1 WHERE id = ?2",
@@ -88,12 +94,12 @@ const IMPORT_STEP: &str =
     "INSERT OR REPLACE INTO __alkstore_steps VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)";
 const IMPORT_SIGNAL: &str =
     "INSERT OR REPLACE INTO __alkstore_signals VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
-/// Does for the run `?1` what follows the deletion of its job, unless that is live.
+/// Runs the triggers that clean up after workflow `?1`'s job, unless that job is still live.
 const LEAVE: &str = formatcp!(
     "INSERT INTO __alkstore_leave_run SELECT ?1, {JOB} WHERE NOT EXISTS (SELECT 1 FROM __alkstore_jobs WHERE id = {JOB})"
 );
 
-/// The frequent statements, for the test of their plans.
+/// The frequently used statements, for the query plan test.
 #[cfg(test)]
 pub(super) const ALL: [&str; 12] = [
     BEGIN,
@@ -118,7 +124,8 @@ pub(super) async fn begin(
     x.update(BEGIN, &held(claim, time)).await
 }
 
-/// A transaction needs no savepoint: the store rolls it back after an error.
+/// Returns whether saving a step needs its own transaction. Inside an existing one it needs no
+/// savepoint, because the store rolls the whole transaction back on error.
 pub(super) fn statements(scope: &Scope<'_>, step: &NewStep<'_>) -> Statements {
     match matches!(scope, Scope::InTx(_)) || step.value.is_some() && !step.changes_job {
         true => Statements::One,
@@ -162,7 +169,8 @@ pub(crate) async fn save(
     Ok(saved)
 }
 
-/// Ends a stored wait if it is over.
+/// Resolves a wait if its signal has arrived, its children have finished or its deadline has
+/// passed.
 async fn decide(x: &mut Executor<'_>, now: i64, step: &NewStep<'_>) -> SqlResult<SavedStep> {
     type Wait = (bool, Option<Vec<u8>>, i64, Option<i64>, bool);
     let (run_id, number) = (step.run_id, step.number);
@@ -205,7 +213,8 @@ pub(super) async fn suspend(
     wake_queue(x, claim.queue, wakes).await.map(|()| true)
 }
 
-/// Makes the job of a run ready if the wait that suspends it is over, and returns `true` then.
+/// Makes a suspended workflow ready if its signal has arrived or its children have finished.
+/// Returns `true` if it did.
 pub(super) async fn wake(x: &mut Executor<'_>, now: i64, run_id: i64) -> SqlResult<bool> {
     x.update(WAKE, &values![run_id, now]).await
 }
@@ -291,7 +300,8 @@ pub(crate) async fn import_step(x: &mut Executor<'_>, step: &Step) -> SqlResult<
     x.execute(IMPORT_STEP, &row).await.map(drop)
 }
 
-/// Writes a signal, of which its job may not have heard in the other database. One whose job has ended there is dropped.
+/// Imports a signal and delivers it, since the source database may not have done so yet. The signal
+/// is discarded if its job no longer exists.
 pub(crate) async fn import_signal(
     x: &mut Executor<'_>,
     now: i64,

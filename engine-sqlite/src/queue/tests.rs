@@ -1,4 +1,4 @@
-//! Costs of claims: the indexes that their statements use, and the rows that they read.
+//! Tests that claims use the right indexes and read a bounded number of rows.
 
 use rusqlite::Connection;
 use rusqlite::StatementStatus;
@@ -20,11 +20,11 @@ use crate::executor::{CHUNKS, complete};
 use crate::location::{Location, Role};
 use crate::schema::{self, Schema};
 
-/// Maximum number of SQLite's virtual machine steps for a claim of one job: some hundreds for the
-/// statements themselves, none for other jobs.
+/// The SQLite VM steps allowed for claiming one job: enough for the statements themselves, but not
+/// for scanning other jobs.
 const MAX_STEPS: i32 = 600;
 
-// With or without an expiry.
+// These prefixes also match the `_expiring` indexes.
 const READY_INDEX: &str = "__alkstore_jobs_ready";
 const DELAYED_INDEX: &str = "__alkstore_jobs_delayed";
 /// Search by queue and key.
@@ -109,8 +109,8 @@ fn no_statement_of_a_claim_scans_or_sorts() {
             "{name}: {plan:#?}"
         );
         for step in &plan {
-            // A subquery that is scanned has a bounded number of rows, the last job is one row, and of the checks
-            // of fan-ins only the first is read.
+            // These scans are cheap: subqueries are bounded, `last_job` has one row, and only the
+            // first fan-in check is read.
             let is_small = step.contains("subquery")
                 || step.ends_with("__alkstore_last_job")
                 || step.ends_with("__alkstore_fan_in_checks");
@@ -144,7 +144,7 @@ fn fill(connection: &Connection, jobs: i64, columns: &str) {
     connection.execute(&sql, [jobs]).expect("filled");
 }
 
-/// Returns the steps of one claim. Each claim must find a job of the priority `found`, or none.
+/// Returns the average VM steps per claim. `found` is the expected job's priority, if any.
 fn steps(connection: &mut Connection, now: i64, found: Option<i64>) -> i32 {
     const CLAIMS: i32 = 3;
     let request = ClaimRequest {
@@ -203,7 +203,7 @@ fn steps(connection: &mut Connection, now: i64, found: Option<i64>) -> i32 {
     (count(connection, StatementStatus::VmStep) - before) / CLAIMS
 }
 
-/// Returns the steps of a claim beside many jobs of each kind.
+/// Returns the VM steps per claim in a queue with many jobs of each kind.
 fn steps_beside(kinds: &[&str], found: Option<i64>) -> i32 {
     const JOBS: i64 = 20_000;
     let connection = &mut database();
@@ -243,7 +243,7 @@ fn a_claim_costs_the_same_beside_delayed_jobs_of_many_priorities() {
 
 #[test]
 fn a_claim_of_a_delayed_job_does_not_read_each_priority() {
-    // Few jobs are due, and none of the first hundreds of priorities.
+    // Few jobs are due, and none of them is in the top several hundred priorities.
     let due = "n, CASE WHEN n % 1000 = 1 THEN n ELSE 2000000 END, 3, 0, 30, 5, x'00', NULL, NULL";
     let connection = &mut database();
     fill(connection, 20_000, due);

@@ -1,4 +1,4 @@
-//! Jobs and keys of another database.
+//! Exporting and importing jobs and unique keys.
 
 use alkstore::engine::{EXPORT_PAGE_BYTES, KeyInfo};
 use alkstore::{Headers, Job, JobState};
@@ -48,7 +48,8 @@ const IMPORT_NEXT_RUN: &str = formatcp!(
 const IMPORT_KEY: &str = "INSERT OR REPLACE INTO __alkstore_unique_keys
          (queue, key, job, unique_for_s, free_at) VALUES (?1, ?2, ?3, ?4, ?5)";
 
-/// Returns jobs of all queues after an id, up to `limit` and to the one that reaches `bytes`.
+/// Returns up to `limit` jobs from all queues after an id, ending with the one that exhausts
+/// `bytes`.
 pub(crate) async fn export_jobs(
     x: &mut Executor<'_>,
     dead: bool,
@@ -61,7 +62,7 @@ pub(crate) async fn export_jobs(
     x.rows_while(sql, &values![after, limit], read).await
 }
 
-/// Writes a job as it is.
+/// Stores a job, preserving its id and state.
 pub(crate) async fn import_job(x: &mut Executor<'_>, job: &Job) -> SqlResult<()> {
     let headers = encode(&job.headers)?;
     let mut values = kept(job, headers.as_deref()).to_vec();
@@ -78,7 +79,7 @@ pub(crate) async fn import_job(x: &mut Executor<'_>, job: &Job) -> SqlResult<()>
             job.fan_in
         ]);
         x.execute(IMPORT_DEAD, &values).await?;
-        // No live job has shown this id here.
+        // The job never passed through this database's live table, so reserve its id explicitly.
         x.execute(SET_LAST_JOB, &values![job.id]).await?;
     } else if job.state == JobState::Done {
         values.extend(values![job.done_at, job.kept_until, job.output.as_deref()]);
@@ -108,7 +109,7 @@ pub(crate) async fn import_job(x: &mut Executor<'_>, job: &Job) -> SqlResult<()>
     Ok(())
 }
 
-/// Returns the taken keys after that of `key` in `queue`.
+/// Returns a page of unique keys after the cursor `(queue, key)`.
 pub(crate) async fn export_keys(
     x: &mut Executor<'_>,
     queue: &str,
@@ -145,7 +146,7 @@ pub(crate) async fn export_keys(
     Ok(all)
 }
 
-/// Writes a key as it is.
+/// Stores a unique key and its rerun, if any.
 pub(crate) async fn import_key(x: &mut Executor<'_>, info: &KeyInfo) -> SqlResult<()> {
     let (queue, key) = (&*info.queue, &*info.key);
     let taken = values![queue, key, info.job, info.unique_for_s, info.free_at];

@@ -1,5 +1,9 @@
-//! Whole rows of schedules. Those of cron and paused schedules are masked, see `schema/migrations/08_cron.sql`.
-//! Some are also shifted, see [`ScheduleInfo::stored_times`].
+//! Reading and writing schedule rows.
+//!
+//! Older releases must not fire schedules they don't understand. Cron and paused schedules are
+//! therefore *masked*: `next_at` and `interval_s` hold `i64::MAX`, and the real values are in the
+//! `masked_` columns (see `schema/migrations/08_cron.sql`). Some rows also have their times
+//! *shifted* by a constant; see [`ScheduleInfo::stored_times`].
 
 use alkstore::engine::{CatchUp, ScheduleInfo};
 use const_format::formatcp;
@@ -25,7 +29,7 @@ const IS_DUE: &str =
     "(masked_next_at <= ?1 OR planned_at > ?2) ORDER BY masked_next_at, name LIMIT ?3";
 const IS_SHIFTED: &str = formatcp!("masked_next_at >= {}", SHIFT / 2);
 
-/// The statements that read due cron schedules, each with the shift of its rows.
+/// Queries for due cron schedules, each paired with the shift applied to its rows' times.
 pub(super) const DUE_CRON: [(&str, i64); 2] = [
     (formatcp!("{SELECT} WHERE {ACTIVE_CRON} AND {IS_DUE}"), 0),
     (
@@ -33,7 +37,7 @@ pub(super) const DUE_CRON: [(&str, i64); 2] = [
         SHIFT,
     ),
 ];
-/// The earliest boundary and the latest `planned_at` of the cron schedules.
+/// The earliest next tick and the latest `planned_at` among active cron schedules.
 pub(super) const CRON_OUTLOOK: &str = formatcp!(
     "(SELECT min(at) FROM (SELECT min(masked_next_at) AS at {FROM}
          UNION ALL SELECT min(masked_next_at) - {SHIFT} {FROM} AND {IS_SHIFTED})),
@@ -80,7 +84,7 @@ pub(crate) async fn put(
     x.update(PUT, &values).await
 }
 
-/// Reads a schedule with its real boundary and interval.
+/// Decodes a schedule, undoing any masking and shifting.
 pub(crate) fn read(row: &Row<'_>) -> SqlResult<ScheduleInfo> {
     let mut schedule = ScheduleInfo::new(row.get::<String>("name")?, settings(row)?);
     schedule.spec = row.get("spec")?;

@@ -1,4 +1,4 @@
-//! Publishes.
+//! Appending events to streams.
 
 use std::sync::LazyLock;
 
@@ -7,17 +7,17 @@ use alkstore::engine::{NewEvent, Results};
 use crate::error::{Failure, SqlResult};
 use crate::executor::{CHUNKS, Executor, Value, chunk, chunked, values};
 
-/// Greatest offset, which is also the mask that separates an offset from its place.
+/// The highest offset, and the mask that extracts an offset from an event's `place`.
 pub(super) const MAX_OFFSET: i64 = (1 << 40) - 1;
 
 /// Statements that append events to a stream.
 pub(super) struct Appends {
     /// Number of columns that are bound for each event.
     bound: usize,
-    /// Appends an event after the last one of its stream. Inserts nothing if the stream does not
-    /// exist, because no event can be at place 0.
+    /// Appends one event. If the stream doesn't exist, the event gets the invalid `place` 0 and
+    /// `OR IGNORE` skips it.
     pub(super) first: &'static str,
-    /// Appends the events after the first one. All rows share the first two values.
+    /// Appends the remaining events. All rows share the starting `place` (`?1`) and time (`?2`).
     more: LazyLock<[String; CHUNKS.len()]>,
 }
 
@@ -45,7 +45,7 @@ macro_rules! appends {
 }
 
 pub(super) static PLAIN: Appends = appends!(2, "key, payload", "?3, ?4");
-/// Does the same for events of which some have headers.
+/// Used instead of [`PLAIN`] if any event has headers.
 static WITH_HEADERS: Appends = appends!(3, "key, payload, headers", "?3, ?4, ?5");
 const CREATE: &str = "INSERT INTO __alkstore_streams (name) VALUES (?1) ON CONFLICT DO NOTHING";
 
@@ -107,12 +107,12 @@ async fn append_first(
     Ok(appended.last_id)
 }
 
-/// Returns the values of an event, of which a plain one has the first two.
+/// Returns an event's parameters. [`PLAIN`] binds only the first two.
 fn columns<'a>(event: &NewEvent<'a>) -> [Value<'a>; 3] {
     values![event.key, event.payload, event.headers]
 }
 
-/// Groups neighbouring events of one stream.
+/// Groups consecutive events that belong to the same stream.
 pub(super) fn runs<'s, 'e>(
     events: &'s [NewEvent<'e>],
 ) -> impl Iterator<Item = (&'e str, &'s [NewEvent<'e>])> {

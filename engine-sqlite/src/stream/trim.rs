@@ -1,4 +1,4 @@
-//! Trims, in steps of bounded size.
+//! Deleting a stream's old events in bounded steps.
 
 use alkstore::engine::{MAX_PER_STEP, TrimStep};
 
@@ -20,7 +20,7 @@ const SIZES: &str = concat! {
      ORDER BY place LIMIT ?4"
 };
 
-/// Runs one step of a trim of the events after `after`, up to `up_to`.
+/// Deletes events with offsets in `(after, up_to]`, until one step's budget is spent.
 pub(super) async fn trim(
     x: &mut Executor<'_>,
     stream: &str,

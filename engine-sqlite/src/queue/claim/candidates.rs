@@ -1,10 +1,15 @@
-//! Pending jobs that can be claimed, in the order of claims.
+//! Finding claimable jobs in a queue that has delayed or expiring jobs.
 //!
-//! The schema has an index for each kind of pending job. Claims go by priority first, so
-//! each priority has to be read to learn that none of its jobs is ready, and there may be as many
-//! priorities as jobs. If the first priorities have too few jobs, another index tells which jobs
-//! are ready at all, and these are sorted. Both ways are tried in turns with a growing bound, so
-//! that a claim costs as much as the cheaper one.
+//! *Claim order* is highest priority first, then `run_at`, then id. There are two ways to find the
+//! first jobs, and each has a bad case:
+//!
+//! - Walk the priorities from the top. This is slow if many priorities have no ready job, and there
+//!   can be as many priorities as jobs.
+//! - Read all due (or unexpired) jobs from an index on time, and sort them. This is slow if there
+//!   are many such jobs.
+//!
+//! The search alternates between the two with a growing bound on the work, so its cost is
+//! proportional to the cheaper one. See `docs/decisions/claims.md`.
 
 use std::cmp::Reverse;
 
@@ -21,27 +26,27 @@ use crate::queue::row::{
 const FIRST_BOUND: i64 = 128;
 /// Factor by which the bound grows with each attempt.
 const GROWTH: i64 = 8;
-/// Earliest time that the lifetimes in the index can tell apart.
+/// The lower bound to which [`LIFETIME`] clamps times.
 const EARLIEST: i64 = -(1 << 61);
 
-/// Time from `run_at` to the expiry, as the indexes of expiring jobs have it.
+/// The time from `run_at` to expiry, clamped to avoid overflow. Must match the indexed expression.
 const LIFETIME: &str = "(min(max(expires_at, -2305843009213693952), 2305843009213693952) \
     - min(max(run_at, -2305843009213693952), 2305843009213693952))";
 
-/// Tells whether a job that was ready at its enqueue is ready now. The clock may have been ahead
-/// then, so `run_at` counts only after a retry has set it.
+/// Returns whether a job from the ready index can be claimed. A future `run_at` only counts if a
+/// retry set it. Otherwise it just means that the clock was ahead when the job was enqueued.
 pub(crate) fn is_ready(job: &Job, now: i64) -> bool {
     job.run_at <= now || job.last_error.is_none()
 }
 
-/// Selects the jobs that were ready at their enqueue, in the order of claims.
+/// Selects jobs without a delay or expiry, in claim order.
 pub(crate) const READY: &str =
     formatcp!("SELECT {LIVE} FROM {READY_JOBS} ORDER BY priority DESC, run_at, id LIMIT ?2");
 /// Selects delayed jobs that are due.
 pub(crate) const DUE: &str = formatcp!(
     "SELECT priority, run_at, id FROM {DUE_JOBS} AND run_at <= ?2 ORDER BY run_at LIMIT ?3"
 );
-/// Selects jobs that have not expired, and tells whether each can be claimed.
+/// Selects jobs with a future expiry, and whether each is claimable.
 pub(crate) const UNEXPIRED: &str = formatcp!(
     "SELECT priority, run_at, id, {PENDING}
          AND (run_at <= ?2 OR run_at <= created_at AND last_error IS NULL)
@@ -71,17 +76,17 @@ macro_rules! by_priority {
         }
     };
 }
-// The first condition is that of `is_ready`.
+// This condition must match `is_ready`.
 pub(crate) const READY_BY_PRIORITY: ByPriority =
     by_priority!(READY_JOBS, "(run_at <= ?3 OR last_error IS NULL)");
 pub(crate) const DELAYED_BY_PRIORITY: ByPriority = by_priority!(DELAYED_JOBS, "run_at <= ?3");
 
-/// Statements that read jobs with an expiry, by priority and by lifetime: the time from `run_at` to
-/// the expiry. Of the jobs with one lifetime, the expired ones come first in the index.
+/// Statements that read expiring jobs by priority and [`LIFETIME`]. Among jobs with the same
+/// priority and lifetime, the expired ones come first in the index, so one seek skips them.
 pub(crate) struct ByLifetime {
     /// Selects the highest priority up to `?2`, and its longest lifetime.
     pub(crate) first: &'static str,
-    /// Selects the next shorter lifetime than `?3` of the priority `?2`.
+    /// Selects the longest lifetime below `?3` at priority `?2`.
     pub(crate) next: &'static str,
     /// Selects up to `?6` jobs that are ready at `?5` and whose `run_at` is `?4` or later.
     pub(crate) jobs: &'static str,
@@ -111,7 +116,7 @@ pub(crate) const READY_BY_LIFETIME: ByLifetime =
 pub(crate) const DELAYED_BY_LIFETIME: ByLifetime =
     by_lifetime!(DELAYED_EXPIRING_JOBS, "run_at <= ?5");
 
-/// Position of a job in the order of claims; the last part is its id.
+/// The sort key for claim order: priority, `run_at` and id.
 pub(crate) type Key = (Reverse<i64>, i64, i64);
 
 fn key(row: &Row<'_>) -> SqlResult<Key> {
@@ -130,8 +135,7 @@ pub(crate) struct Search<'q> {
 }
 
 impl Search<'_> {
-    /// Returns the jobs that can be claimed, in the order of claims: at least as many as are wanted,
-    /// or all.
+    /// Returns claimable jobs in claim order: at least `wanted`, or all if there are fewer.
     pub(crate) async fn run(&self, x: &mut Executor<'_>) -> SqlResult<Vec<Key>> {
         let ready = self.by_priority(x, &READY_BY_PRIORITY, i64::MAX).await?;
         let mut keys = ready.unwrap_or_default();
@@ -179,8 +183,8 @@ impl Search<'_> {
         exceeds(keys.len(), self.wanted.saturating_sub(1))
     }
 
-    /// Reads priorities, highest first, until there are enough jobs or no more priorities; `None` if
-    /// that takes more than `bound` priorities.
+    /// Walks priorities from the highest until it has enough jobs or runs out. Returns `None` if
+    /// that would take more than `bound` priorities.
     async fn by_priority(
         &self,
         x: &mut Executor<'_>,
@@ -205,8 +209,8 @@ impl Search<'_> {
         Ok(None)
     }
 
-    /// Does the same as `by_priority` for jobs with an expiry. All lifetimes of a priority are read,
-    /// because the order of claims does not depend on them.
+    /// Like `by_priority`, for expiring jobs. It must read every lifetime within a priority,
+    /// because any of them could hold the first job in claim order.
     async fn by_lifetime(
         &self,
         x: &mut Executor<'_>,

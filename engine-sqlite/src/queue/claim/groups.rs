@@ -1,6 +1,14 @@
-//! Groups: jobs wait in them until a claim opens them.
+//! Admitting grouped jobs, fairly and within each group's limits.
 //!
-//! Each change to a group leaves a check, and a claim looks only at the groups that have one.
+//! A grouped job starts out *parked*, outside the pending indexes. When its group has room, a claim
+//! *opens* the job by giving it a round-robin position (the `turn` column), which makes it
+//! claimable.
+//!
+//! Claims don't scan all groups. They only examine those with a *check*, a row in
+//! `__alkstore_group_checks`. Every change that could let a group open a job must therefore insert
+//! a check in the same transaction, or the job would be stranded.
+//!
+//! See `docs/decisions/groups.md`.
 
 use std::cmp::Reverse;
 
@@ -14,8 +22,8 @@ use crate::executor::{Executor, Row, tuple, values};
 use crate::queue::row;
 use crate::queue::row::{AT_ONCE, HAS_TURN, LIVE, OPENED};
 
-/// Number of groups in one round of a claim, of jobs that it opens in each, and of jobs that are opened beyond
-/// the wanted ones.
+/// The batch size for [`open`]: groups per round, jobs per group in a round, and roughly how many
+/// jobs to open beyond those the claim wants.
 pub(super) const ROUND: i64 = 128;
 const MAX_ROUNDS: usize = 40;
 
@@ -24,18 +32,21 @@ pub(super) const OF_GROUP: &str =
 
 pub(crate) const CHECK: &str =
     "INSERT OR IGNORE INTO __alkstore_group_checks VALUES (?1, ?2, ?3, ?4)";
-/// Raises the version to the revision of groups. A trigger would cost each check, or each insert of a job.
+/// Raises the schema version so that releases without groups refuse the database. Doing this in a
+/// trigger would slow down every check or job insert.
 pub(crate) const RAISE_VERSION: &str =
     "UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7";
-/// Makes a stored job wait in a group, by a trigger.
+/// Sets an existing job's group, which fires the trigger that parks it.
 pub(crate) const JOIN: &str = "UPDATE __alkstore_jobs SET group_key = ?2 WHERE id = ?1";
 const DUE: &str =
     "SELECT group_key FROM __alkstore_group_checks INDEXED BY __alkstore_group_checks_due
     WHERE queue = ?1 AND due_at <= ?2 ORDER BY due_at, since LIMIT +?3";
-/// Also deletes the checks for later times, whose jobs may have gone. The one that is needed is inserted again.
+/// Deletes all of a group's checks, including future ones whose jobs may be gone. [`next_jobs`]
+/// reinserts the one that is still needed.
 const CHECKED: &str = "DELETE FROM __alkstore_group_checks WHERE queue = ?1 AND group_key = ?2";
 
-/// Selects the room under the limit `?3`, whether a dead job holds the group, and when the next delayed job joins.
+/// Selects the group's free capacity under limit `?3`, whether a dead job is blocking the group,
+/// and when its next delayed job is due.
 const STATE: &str = formatcp!(
     "SELECT CASE WHEN ?3 THEN ?3 - (SELECT count(*) {OF_GROUP} AND joins_at IS NULL) END,
         ?4 AND EXISTS (SELECT 1 FROM __alkstore_dead_jobs INDEXED BY __alkstore_dead_jobs_groups
@@ -43,7 +54,8 @@ const STATE: &str = formatcp!(
         (SELECT min(joins_at) {OF_GROUP} AND joins_at > {AT_ONCE})"
 );
 
-/// Selects the first jobs that were not delayed. A requeued job has joined before all delayed ones.
+/// Selects the group's first waiting jobs that have no delay. Requeued jobs get the earliest
+/// possible join time, so they sort before all delayed jobs.
 const UNDELAYED: &str = formatcp!(
     "SELECT CASE WHEN place IS NULL THEN created_at ELSE coalesce(joined_at, joins_at) END, coalesce(place, id), id {OF_GROUP} AND joins_at = {AT_ONCE} ORDER BY coalesce(place, id) LIMIT +?3"
 );
@@ -51,7 +63,8 @@ const DELAYED: &str = formatcp!(
     "SELECT joins_at, coalesce(place, id), id {OF_GROUP} AND joins_at > {AT_ONCE}
      ORDER BY joins_at, coalesce(place, id) LIMIT +?3"
 );
-/// With `OR FAIL` SQLite does not copy the pages that a statement changes. The claim rolls back as a whole.
+/// Gives a job the last round-robin position for its priority. `OR FAIL` saves SQLite from copying
+/// pages to a statement journal, and is safe because an error rolls back the whole claim.
 const OPEN: &str = formatcp!("UPDATE OR FAIL __alkstore_jobs AS job SET claim_expires_at = '{OPENED}', joins_at = NULL, opened_at = ?2,
     turn = 1 + coalesce((SELECT max(turn) FROM __alkstore_jobs
         WHERE queue = job.queue AND priority = job.priority AND {HAS_TURN}), 0)
@@ -72,7 +85,7 @@ const CHECK_ALL: &str = formatcp!(
 /// The rules by which groups open their jobs.
 type Rules<'p> = (&'p Policy, Option<GroupRates<'p>>);
 
-/// A waiting job. Its fields are in the order in which the jobs of a group open.
+/// A waiting job. The derived ordering is the order in which a group opens its jobs.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Waiting {
     joined_at: i64,
@@ -80,7 +93,7 @@ struct Waiting {
     id: i64,
 }
 
-/// Has the next claims decide again about all jobs that no claim has taken.
+/// Parks all opened but unclaimed jobs and adds a check for every group, after a policy change.
 pub(crate) async fn check_all(x: &mut Executor<'_>, queue: &str) -> SqlResult<()> {
     x.execute(WAIT_AGAIN, &values![queue]).await?;
     x.execute(CHECK_ALL, &values![queue]).await.map(drop)
@@ -106,7 +119,7 @@ pub(crate) async fn open(
                 turns.extend((0..).zip(jobs).map(|(nth, job)| (nth, job.place, job.id)));
             }
         }
-        // The first jobs of all groups come before the second ones.
+        // Round-robin: every group's first job comes before any group's second.
         turns.sort_unstable();
         turns.dedup();
         for (_, _, id) in &turns {
@@ -122,7 +135,8 @@ pub(crate) async fn open(
     Ok(())
 }
 
-/// Returns the jobs for which a group has room, and leaves a check if it has room for later ones.
+/// Returns the jobs that a group can open now. Inserts a new check if it reaches a job that isn't
+/// due yet, or is cut short by [`ROUND`].
 async fn next_jobs(
     x: &mut Executor<'_>,
     queue: &str,
@@ -151,7 +165,8 @@ async fn next_jobs(
     let first = values![queue, group, room];
     let mut jobs = x.rows(UNDELAYED, &first, read).await?;
     if delayed.is_some() {
-        // They keep their order even if the clock was set back between their enqueues.
+        // Make join times monotonic, so that sorting keeps enqueue order even if the clock went
+        // back.
         let mut latest = AT_ONCE;
         for job in &mut jobs {
             latest = latest.max(job.joined_at);
@@ -175,7 +190,8 @@ async fn next_jobs(
     Ok(jobs)
 }
 
-/// Merges the first opened jobs with `others`, in the order of claims. An opened job is ready since its opening.
+/// Merges opened jobs with `others` in claim order, using the time a job was opened as its ready
+/// time.
 pub(super) async fn with_opened(
     x: &mut Executor<'_>,
     queue: &str,

@@ -1,4 +1,4 @@
-//! Time until a claim can succeed.
+//! Calculating how long an idle worker can sleep before a claim might succeed.
 
 use std::time::Duration;
 
@@ -13,14 +13,20 @@ use crate::queue::row::{
     READY_JOBS, WAITING,
 };
 
-/// Maximum number of delayed jobs with an expiry that are read. They have no index by `run_at`.
+/// Limits the scan of jobs that have both a delay and an expiry, which aren't indexed by `run_at`.
 const MAX_READ: i64 = 1000;
-/// Longest answer if there are more of them.
+/// The longest sleep if the scan exceeded [`MAX_READ`] and so may have missed an earlier job.
 const UNKNOWN: Duration = Duration::from_secs(1);
 
-/// Selects the deadline of the next claim that lapses, and the times at which the next delayed jobs
-/// are ready: without an expiry, and with one. Of the latter it reads up to `?3`, and counts them. Tells
-/// whether the queue is paused, and whether it is gated. Selects the expiry of a follow-up that waits, if it is among the next.
+/// Selects, in order:
+///
+/// 1. The earliest lease deadline.
+/// 2. The earliest `run_at` of delayed jobs without an expiry.
+/// 3. The same for delayed jobs with an expiry, reading at most `?3` of them.
+/// 4. How many of those were read.
+/// 5. Whether the queue is paused.
+/// 6. Whether it is gated.
+/// 7. The earliest expiry of a waiting job, such as a follow-up, among the next 16 jobs to expire.
 pub(crate) const NEXT: &str = formatcp!(
     "SELECT (SELECT claim_expires_at FROM __alkstore_jobs
              WHERE queue = ?1 AND {CLAIMED} ORDER BY claim_expires_at LIMIT 1),
@@ -31,8 +37,8 @@ pub(crate) const NEXT: &str = formatcp!(
      FROM (SELECT run_at, expires_at FROM {DELAYED_EXPIRING_JOBS} LIMIT ?3)"
 );
 
-/// Selects further times for a gated queue: now if a job is ready, the next check of a group, and the next expiry,
-/// which may free a group.
+/// Selects when a gated queue next needs a claim: now if a job is ready, or else at the next group
+/// check or job expiry. An expiry matters because it can unblock a group.
 const NEXT_GATED: &str = formatcp!("SELECT min(at) FROM (
         SELECT ?2 AS at WHERE EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {HAS_TURN})
         UNION ALL SELECT (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END FROM {READY_JOBS})
@@ -41,8 +47,8 @@ const NEXT_GATED: &str = formatcp!("SELECT min(at) FROM (
         UNION ALL SELECT min(due_at) FROM __alkstore_group_checks WHERE queue = ?1
         UNION ALL SELECT min(expires_at) FROM __alkstore_jobs WHERE queue = ?1 AND expires_at IS NOT NULL)");
 
-/// Returns the time until the next delayed job of the queue is ready or the next claim lapses, unless the
-/// queue is paused.
+/// Returns the time until a delayed job is due, a lease expires or a gated queue can proceed.
+/// Returns `None` if the queue is paused or there is nothing to wait for.
 pub(crate) async fn next_ready(
     x: &mut Executor<'_>,
     (now, subsec): (i64, Duration),
@@ -64,7 +70,7 @@ pub(crate) async fn next_ready(
     if is_paused {
         return Ok(None);
     }
-    // A claim still holds in the second of its deadline.
+    // A lease is still valid during the second of its deadline.
     let lapses = deadline.map(|deadline| deadline.saturating_add(1));
     let (mut gated, mut rated, mut closed) = (None, None, Duration::ZERO);
     if is_gated {

@@ -1,7 +1,11 @@
-//! The rates of groups.
+//! Per-group rate limits.
 //!
-//! A group opens only as many jobs as its rate allows, and each claim of one stores the time of the next. When that has come, a
-//! claim checks the group and deletes the row. A job that is pending again waits in its group once more.
+//! A group opens only as many jobs as its rate allows. Claiming one stores the time of the group's
+//! next allowed claim in `__alkstore_rated_groups`. That row doubles as a timer: once it is due, a
+//! claim checks the group, and deletes the row unless it takes another of the group's jobs.
+//!
+//! Retried and released jobs are parked again so that they can't bypass the rate. See
+//! `docs/decisions/groups.md`.
 
 use std::collections::BTreeMap;
 
@@ -32,10 +36,11 @@ pub(in crate::queue) const SHIFT: &str =
 pub(super) const EARLIEST: &str =
     "SELECT min(next_claim_us) FROM __alkstore_rated_groups WHERE queue = ?1";
 
-/// Naming the group lets a trigger park the job there. Without a delay it has its former place.
+/// Assigning `group_key` to itself fires the trigger that parks the job. Clearing the delay
+/// restores the job's original position in the group.
 const PARK: &str = "UPDATE __alkstore_jobs SET run_at = min(run_at, created_at), group_key = group_key WHERE id = ?1";
 
-/// The rate of each group of a queue, at the time of a claim.
+/// A queue's per-group rate limit, evaluated at the time of one claim.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GroupRates<'q> {
     queue: &'q str,
@@ -52,7 +57,7 @@ impl<'q> GroupRates<'q> {
         })
     }
 
-    /// Leaves checks for the first groups whose time has come, and returns them.
+    /// Inserts checks for a bounded number of groups whose timers are due, and returns the groups.
     pub(super) async fn check_due(&self, x: &mut Executor<'_>, now: i64) -> SqlResult<Vec<String>> {
         x.execute(
             BRING_FORWARD,
@@ -77,7 +82,7 @@ impl<'q> GroupRates<'q> {
         Ok(self.pace.allowed(next.unwrap_or(i64::MIN), self.now_us) - opened)
     }
 
-    /// Counts claimed jobs against the rates of their groups, and forgets the other groups that were `due`.
+    /// Charges claimed jobs to their groups, and deletes the timers of `due` groups that had none.
     pub(super) async fn charge(
         &self,
         x: &mut Executor<'_>,
@@ -107,7 +112,7 @@ impl<'q> GroupRates<'q> {
     }
 }
 
-/// Takes the grouped ones out of some pending jobs, and lets them wait. Returns `false` if there were none.
+/// Removes the grouped jobs from `jobs` and parks them. Returns `false` if there were none.
 pub(super) async fn park(x: &mut Executor<'_>, jobs: &mut Vec<Job>) -> SqlResult<bool> {
     let grouped = Vec::from_iter(
         jobs.extract_if(.., |job| job.group.is_some())

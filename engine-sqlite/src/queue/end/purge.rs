@@ -1,4 +1,4 @@
-//! Sweeps in steps of bounded size, and all that removes dead and done jobs.
+//! Sweeping a queue in bounded steps, and deleting dead and done jobs.
 
 use alkstore::engine::{SweepStep, TopicSet};
 use alkstore::{Job, Swept};
@@ -16,11 +16,11 @@ use crate::step::Step;
 /// Maximum number of jobs in one step.
 const MAX_JOBS: i64 = 200;
 
-/// Statements that end overdue jobs, or keys, of a queue `?1` at the time `?2`, most overdue first.
+/// Statements that remove the jobs or keys of queue `?1` that are overdue at `?2`, oldest first.
 pub(crate) struct Overdue {
-    /// Selects the sizes of up to `?3` of them.
+    /// Selects the sizes of the first `?3` rows.
     pub(crate) sizes: &'static str,
-    /// Ends `?3` of them.
+    /// Removes the first `?3` rows.
     pub(crate) end: &'static str,
 }
 
@@ -54,7 +54,7 @@ const FREE_ENDED_KEY: &str = "DELETE FROM __alkstore_unique_keys
      WHERE queue = ?1 AND key = ?2 AND job = ?3 AND free_at IS NOT NULL";
 
 impl Overdue {
-    /// Runs the statements until nothing is overdue or the step is over, and returns the number of ends.
+    /// Removes overdue rows until none remain or the budget is spent, and returns how many.
     pub(super) async fn run(
         &self,
         x: &mut Executor<'_>,
@@ -75,7 +75,7 @@ impl Overdue {
         Ok(ended)
     }
 
-    /// Returns the number of rows for the next statement that ends any, and whether it is the last of the step.
+    /// Returns how many rows the next statement should remove, and whether it is the step's last.
     pub(super) async fn next(
         &self,
         x: &mut Executor<'_>,
@@ -101,7 +101,8 @@ pub(crate) async fn sweep(
 ) -> SqlResult<SweepStep> {
     let step = &mut Step::new(MAX_JOBS);
     let expired = end(x, time, queue, Which::Swept(step), wakes).await?;
-    // For the ends by an earlier release, and for the wake of a group that the purge frees.
+    // Call this even if nothing expired. It processes jobs finished by older releases, and wakes
+    // the queue in case the purge below unblocks a group.
     follow_ends(x, now, queue, wakes).await?;
     let dead = PURGE.run(x, queue, now, step).await?;
     fan_in::follow(x, now, wakes).await?;
@@ -113,7 +114,7 @@ pub(crate) async fn sweep(
     })
 }
 
-/// Deletes dead jobs and returns them. Their fan-ins and runs stay for a requeue.
+/// Deletes and returns dead jobs. With `is_requeue`, their fan-ins and workflow state are kept.
 pub(crate) async fn take_dead(
     x: &mut Executor<'_>,
     now: i64,

@@ -1,4 +1,8 @@
-//! Enqueues of unique jobs, and of the runs that have waited for their ends.
+//! Enqueueing unique jobs and their reruns.
+//!
+//! `__alkstore_unique_keys` maps each key to the job that holds it. If that job is processing,
+//! `OnConflict::RunAgain` stores a rerun (a *next run*) in `__alkstore_next_runs`, to be enqueued
+//! when the job finishes. The schema's triggers repeat this logic for SQL producers.
 
 use alkstore::engine::{Enqueue, KeyedEnqueue, Results, RunAt, Topic, TopicSet};
 use alkstore::{EnqueueOutcome, Enqueued, OnConflict};
@@ -12,25 +16,28 @@ use crate::queue::claim::groups;
 use crate::queue::end::{Which, end, follow_ends};
 use crate::queue::row::{AT_ONCE, CLAIMED, INSERTED, NEW_ID, WIDTH, inserted, parameters};
 
-/// Selects the job that has the key `?2`, or that had it until lately: whether it is live, counts as processing, and has expired at `?3`.
+/// Selects the job that holds key `?2`, which may have finished within its `unique_for_s`. The
+/// flags say whether it is live, is claimed or a started workflow, and has expired by `?3`.
 pub(crate) const HOLDER: &str = formatcp!(
     "SELECT job, id IS NOT NULL, coalesce(has_begun, {CLAIMED}, 0), coalesce(expires_at <= ?3, 0)
      FROM __alkstore_unique_keys k LEFT JOIN __alkstore_jobs ON id = job
      WHERE k.queue = ?1 AND key = ?2 AND (free_at IS NULL OR free_at > ?3)"
 );
 
-/// Replaces a pending job. The values are its new group, twice, those of an insert, and its id.
+/// Overwrites an unclaimed job. Binds the new group twice, the [`INSERTED`] values, then the id.
 pub(crate) const REPLACE: &str = formatcp!("UPDATE __alkstore_jobs SET group_key = ?, place = CASE group_key WHEN ? THEN coalesce(place, id) END,
          ({INSERTED}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL,
          claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL
      WHERE id = ?", parameters!(INSERTED));
 const JOINED: &str =
     "SELECT joins_at, created_at FROM __alkstore_jobs WHERE id = ?1 AND +group_key = ?2";
-/// Takes a number between the ids of earlier and of later jobs, and makes it the place of the job `?1` at the time `?2`.
+/// Allocates a job id without inserting a job.
 pub(in crate::queue) const DRAW_ID: &str =
     formatcp!("UPDATE __alkstore_last_job SET id = {NEW_ID}");
+/// Moves job `?1` to the back of its group at time `?2`, using the id from [`DRAW_ID`] as its
+/// place.
 const JOIN_LAST: &str = "UPDATE __alkstore_jobs SET place = (SELECT id FROM __alkstore_last_job), joined_at = ?2 WHERE id = ?1";
-/// Selects the time of the first call for a job, unless a handler has had it since.
+/// Selects the start of a job's debounce window, unless a handler has already run the job.
 const CREATED: &str = "SELECT created_at FROM __alkstore_jobs WHERE id = ?1 AND (claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at)";
 const NEXT_RUN_CREATED: &str =
     "SELECT created_at FROM __alkstore_next_runs WHERE queue = ?1 AND unique_key = ?2";
@@ -49,7 +56,7 @@ pub(crate) const START_NEXT_RUN: &str = formatcp!(
      WHERE queue = ?1 AND unique_key = ?2"
 );
 
-/// Inserts the jobs whose keys are free, and applies the policies of the others.
+/// Inserts each job whose key is free, and applies `on_conflict` to the others.
 pub(crate) async fn insert_keyed(
     x: &mut Executor<'_>,
     time: Time,
@@ -58,7 +65,7 @@ pub(crate) async fn insert_keyed(
 ) -> SqlResult<Results<Enqueued>> {
     let mut all = Results::with_capacity(jobs.len());
     for run in jobs.chunk_by(|one, next| one.job.queue == next.job.queue) {
-        // A process of an earlier release does not end the keys of its jobs.
+        // Older releases finish jobs without freeing their keys, so catch up first.
         follow_ends(x, time.now, run[0].job.queue, wakes).await?;
         for new in run {
             all.push(insert_one(x, time, new, wakes).await?);
@@ -79,7 +86,7 @@ async fn insert_one(
         let holder = values![queue, key, now];
         match x.row(HOLDER, &holder, tuple!(0, 1, 2, 3)).await? {
             Some((id, is_live, is_claimed, false)) => break (id, is_live, is_claimed),
-            // The run that follows may have expired, too.
+            // Removing an expired holder may enqueue its rerun, which may also have expired.
             Some((id, .., true)) => end(x, time, queue, Which::Expired(id), wakes).await?,
             None => {
                 let id = super::insert_each(x, now, &[job], Some(key)).await?[0];
@@ -112,7 +119,8 @@ async fn insert_one(
     Ok(Enqueued::new(id, outcome))
 }
 
-/// Gives the unclaimed job `id` new values. Without a delay it joins its group now, unless it has joined before.
+/// Overwrites the unclaimed job `id`. Without a delay, a grouped job keeps its position if it has
+/// already joined that group, and otherwise goes to the back.
 async fn replace(x: &mut Executor<'_>, now: i64, id: i64, new: &KeyedEnqueue<'_>) -> SqlResult<()> {
     let (mut job, mut created_at, mut joins) = (new.job, now, false);
     if job.group.is_some() && job.run_at.resolve(now) <= now {
@@ -141,7 +149,8 @@ async fn replace(x: &mut Executor<'_>, now: i64, id: i64, new: &KeyedEnqueue<'_>
     Ok(())
 }
 
-/// Returns the values of a job that takes the place of one from the time `first`.
+/// Returns the row for a replacement job that keeps `first` as its creation time. The debounce
+/// limit counts from `first`, but the expiry still counts from `now`.
 fn values_since<'j>(
     now: i64,
     first: i64,
@@ -159,7 +168,7 @@ fn values_since<'j>(
     inserted(first, &job, Some(new.key))
 }
 
-/// Makes the next run of a key its live job.
+/// Enqueues a key's stored rerun and makes it the key's holder.
 pub(crate) async fn start_next_run(
     x: &mut Executor<'_>,
     queue: &str,

@@ -1,4 +1,4 @@
-//! Numbers of jobs, and names of queues and groups. Each count stops at a limit.
+//! Counting jobs, up to a limit, and listing queues and blocked groups.
 
 use alkstore::HeldGroup;
 use alkstore::engine::{JobCounts, PolicyCounts};
@@ -29,8 +29,9 @@ macro_rules! count {
     };
 }
 
-/// Counts the jobs of the queue `?1` at the time `?2`: ready, delayed, processing, lapsed and dead ones. Selects the
-/// pause, and the earliest `run_at` of the expiring and of the delayed jobs that are ready.
+/// Selects five counts for queue `?1` at time `?2`: ready, delayed, processing, lease expired and
+/// dead. Then selects the paused flag and the earliest due `run_at`, first among expiring jobs and
+/// then among delayed jobs.
 const COUNT: &str = formatcp!("SELECT {} + {} + coalesce(sum(run_at <= ?2 OR run_at <= created_at), 0),
          {} + coalesce(sum(run_at > ?2 AND run_at > created_at), 0), {}, {}, {}, {IS_PAUSED},
          min(CASE WHEN run_at <= ?2 THEN run_at END),
@@ -55,7 +56,7 @@ const HELD_GROUPS: &str = "SELECT group_key, min(id), (SELECT count(*) FROM __al
     WHERE queue = ?1 AND group_key IS NOT NULL AND (SELECT hold_on_dead FROM __alkstore_policies WHERE queue = ?1)
     GROUP BY group_key ORDER BY group_key LIMIT ?2";
 
-/// Maximum number of priorities whose first job is considered for the oldest one.
+/// How many priorities are searched for the oldest ready job.
 const MAX_PRIORITIES: usize = 100;
 
 /// Returns the names of queues in ascending order.
@@ -98,7 +99,7 @@ pub(crate) async fn count_jobs(
     Ok(counts.unwrap_or_default())
 }
 
-/// Returns the earliest `run_at` of the jobs that were ready at their enqueue and do not expire.
+/// Returns the earliest `run_at` among pending jobs without a delay or expiry.
 async fn oldest_ready(x: &mut Executor<'_>, queue: &str) -> SqlResult<Option<i64>> {
     let (mut oldest, mut highest) = (None, i64::MAX);
     for _ in 0..MAX_PRIORITIES {
