@@ -1,17 +1,26 @@
-//! Batching: concurrent calls share a commit.
+//! Group commit: concurrent calls share one transaction.
 //!
-//! A call that finds its lane free runs on its caller, as if there was no lane. Calls that arrive meanwhile
-//! wait in the lane, each as its writes, a deadline and a channel for its result. Any of them that finds the
-//! lane free starts the next batch, which takes the waiting calls, commits them and sends their results.
+//! A commit costs about the same for one row as for many, so calls that overlap should commit
+//! together. The difficulty is that any caller's future can be dropped, or never polled again, and
+//! that must not stall the other callers.
 //!
-//! Invariants:
+//! The engine assigns each call to a *lane*, a queue of calls that may share a commit. If the lane
+//! is idle, the call runs directly on the caller's task. Calls that arrive meanwhile leave a copy
+//! of their writes, a deadline and a result channel in the lane. Whichever of them next finds the
+//! lane free starts a *batch*, which commits the waiting calls and sends each one its result.
 //!
-//! - A batch with calls of others never depends on the polls of a caller. That of an inline engine ends
-//!   within the poll that starts it, or moves to the background runtime. Any other is a task of its callers'
-//!   runtime, where their connections work.
-//! - A lane is never handed to a call, and a slow holder does not keep it. So a future that is not polled
-//!   delays others by [`SLOW`](lanes::SLOW) at most.
-//! - Jobs that were claimed for a call are either returned by it or released.
+//! An *inline* engine, such as SQLite, finishes a batch in the same poll in which it selects the
+//! calls. Other engines need a round trip. `docs/decisions/batching.md` explains the trade-offs.
+//!
+//! # Invariants
+//!
+//! - A batch that contains other callers' writes never depends on one caller being polled. An
+//!   inline batch either finishes in its first poll or moves to the background runtime. Other
+//!   batches are spawned on their callers' runtime, which owns the connections.
+//! - A lane is never handed to a waiting call; the call has to take it while being polled. The
+//!   holder has it exclusively for only [`SLOW`](lanes::SLOW), which bounds the delay that an
+//!   unpolled future can cause, unless all `MAX_IN_FLIGHT` holders are stalled.
+//! - Every claimed job is either returned to the caller or released.
 
 #[cfg_attr(all(test, alkstore_loom), path = "batch/interleavings/host.rs")]
 mod host;
@@ -43,20 +52,22 @@ use run::{release_untaken, run_batch};
 pub(crate) use lanes::Lanes;
 pub(crate) use run::write_alone;
 
-/// Maximum number of writes of a call that shares a batch. A larger call gains nothing, and would
-/// delay the others.
+/// A call with more writes than this bypasses the lanes. It would gain nothing from a batch, and
+/// would delay smaller calls.
 const MAX_WRITES_PER_CALL: usize = 64;
 
-/// Maximum payload bytes of a call that shares a batch. A larger call is not copied.
+/// A call with more payload bytes than this bypasses the lanes, which avoids copying the payloads.
 const MAX_BYTES_PER_CALL: usize = 256 << 10;
 
-/// Interval at which a waiting call checks its lane without being woken.
+/// How often a waiting call checks its lane. Wake-ups aren't enough: the woken call may never be
+/// polled, and nothing signals that the lane's holder has become slow.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs a call by itself or in a batch.
+/// Runs a call directly, or in a batch with concurrent calls.
 ///
-/// `alone` runs the call by itself; it is passed pinned, because it is large. `write` converts each of its
-/// `items`, and `results` the results of these writes to the result of the call.
+/// `alone` performs the call without batching. Callers pass it pinned because the future is large.
+/// For a batch, `write` converts each of `items` to a write, and `results` converts the writes'
+/// results to the call's return value.
 pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
     lanes: &Arc<Lanes>,
     engine: &E,
@@ -83,7 +94,8 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
         Some(guard) => !lanes.expects_others() || !guard.others_arrive().await,
         None => false,
     };
-    // A claim that takes several polls must outlive its caller, so that its jobs are released.
+    // If the caller were dropped halfway through a claim, nobody would release the jobs. So a claim
+    // that takes several polls always runs as a batch, which can outlive the caller.
     if is_alone && (batching.inline || !matches!(first, Change::Claim(_))) {
         return alone.await;
     }
@@ -91,6 +103,7 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
     let (sender, outcome) = oneshot::channel();
     let writes = items.iter().map(|item| write(*item).into()).collect();
     let is_claim = |item: &I| matches!(write(*item), Change::Claim(_));
+    // If this future is dropped, closing the store should wait for its jobs to be released.
     let cleanup = items
         .iter()
         .any(is_claim)
@@ -112,7 +125,7 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
         outcome,
     };
     let timed_out = || Err(first.with_write(|write| engine.timeout_error(write)));
-    // Boxed because it is rare: the future of a call that runs at once stays small.
+    // Boxing the slow path keeps the future small for calls that run directly.
     match Box::pin(waiting.wait(call, guard, is_alone)).await? {
         Some(Outcome::Done(written)) => written.map(results),
         Some(Outcome::RunAlone) => {
@@ -127,7 +140,8 @@ fn deadline_after(timeout: Duration) -> Instant {
     Instant::now() + timeout.min(LONGEST_WAIT)
 }
 
-/// The caller's side of a call. Dropping it withdraws the call.
+/// The caller's side of a batched call. Dropping it removes the call from the lane, and releases
+/// any jobs that were delivered but not yet read.
 struct Waiting<'c, E: Batches> {
     lanes: &'c Arc<Lanes>,
     engine: &'c E,
@@ -136,7 +150,9 @@ struct Waiting<'c, E: Batches> {
 }
 
 impl<E: Batches> Waiting<'_, E> {
-    /// Waits for the outcome, and starts batches when the lane is free. Returns `None` at the deadline.
+    /// Waits for the call's outcome, starting a batch whenever the lane is free.
+    ///
+    /// At the deadline, returns the error that is blocking the lane, or `None` if there is none.
     async fn wait(
         mut self,
         call: Call,
@@ -171,7 +187,8 @@ impl<E: Batches> Waiting<'_, E> {
             if Instant::now() >= deadline {
                 return self.lanes.blocked_by(self.key).map_or(Ok(None), Err);
             }
-            // Callers of one batch return together: let them all enter the lane.
+            // The previous batch's callers often call again at once. Yield so that they can join
+            // the next batch.
             yield_now().await;
             guard = self.lanes.take(self.key);
         }
@@ -181,7 +198,8 @@ impl<E: Batches> Waiting<'_, E> {
         let batching = self.engine.batching();
         let batch = run_batch(self.engine.clone(), guard, None);
         if batching.inline {
-            // It waits only before it has taken any call, so it can end when they may all have gone.
+            // An inline batch only waits before it selects its calls, so the timeout can't
+            // interrupt a commit. By then, the calls that it was started for have timed out.
             let limited =
                 async move { drop(timeout_at(deadline_after(batching.timeout), batch).await) };
             background_runtime(&self.lanes.background)?.start_here(limited);
@@ -203,6 +221,8 @@ impl<E: Batches> Drop for Waiting<'_, E> {
         if self.outcome.is_terminated() {
             return;
         }
+        // Close the channel before reading it. Either the outcome has arrived and we release its
+        // jobs here, or the batch's send will fail and the batch releases them.
         self.outcome.close();
         release_untaken(self.lanes, self.engine, self.outcome.try_recv().ok());
         self.lanes.remove_dropped(self.key);

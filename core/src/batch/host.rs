@@ -1,5 +1,5 @@
-//! The mutexes, tasks and timers that batching stands on. `interleavings` replaces them by ones
-//! that a test schedules.
+//! The mutexes, tasks and timers that batching uses. The loom tests replace this module with
+//! `interleavings/host.rs` to control scheduling.
 
 pub(super) use std::sync::Mutex;
 

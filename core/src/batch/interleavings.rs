@@ -1,5 +1,5 @@
-//! Concurrent calls under loom, which explores the interleavings of their threads. Each call runs once
-//! and is woken, without the timers that cover for lost runtimes.
+//! Loom tests for concurrent calls. In every interleaving, each call must run once and be woken.
+//! Timers never fire here, so the periodic lane check can't hide a lost wake-up.
 //!
 //! `RUSTFLAGS='--cfg alkstore_loom' cargo test -p alkstore --lib --target-dir target/loom
 //! interleavings`

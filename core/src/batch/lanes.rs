@@ -1,7 +1,8 @@
-//! Lanes: lists of waiting calls that can share batches.
+//! Lanes: queues of calls that are waiting for a batch.
 //!
-//! A waker may run code of its caller, which may enter a lane. So no call is woken, ended or dropped while
-//! the lanes are locked.
+//! One mutex protects all of a store's lanes. A waker can run application code, which could enter a
+//! lane and deadlock on that mutex. So never wake, complete or drop a call that still has a caller
+//! while the mutex is held.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -18,7 +19,8 @@ use crate::background::cleanup::Cleanup;
 use crate::engine::{Background, Backoff, Change, Results, Written};
 use crate::error::{Error, Result};
 
-/// Number of a lane, and the runtime of its batches if they run on tasks.
+/// The engine's lane number and, unless the engine is inline, the callers' runtime. Each runtime
+/// has its own lanes because a batch's task dies with its runtime.
 pub(super) type Key = (u64, Option<Id>);
 
 /// Maximum number of writes in a batch.
@@ -27,16 +29,18 @@ const MAX_WRITES: usize = 1000;
 /// Maximum payload bytes of a batch.
 pub(super) const MAX_BYTES: usize = 4 << 20;
 
-/// Time after which a further batch starts beside the holder of a lane.
+/// How long a holder has a lane to itself. After that another batch may start concurrently, in case
+/// the holder is stuck or no longer polled.
 pub(super) const SLOW: Duration = Duration::from_millis(50);
 
 /// Maximum number of concurrent batches of a lane.
 const MAX_IN_FLIGHT: usize = 4;
 
-/// First and longest pause of a blocked lane.
+/// Initial and maximum backoff for a blocked lane.
 const PAUSES: [Duration; 2] = [Duration::from_millis(4), Duration::from_millis(40)];
 
-/// One in this many calls lets other tasks run first, to find out if there are concurrent calls.
+/// One call in this many yields first, to discover concurrent callers. Inline calls finish in one
+/// poll, so on a single thread they would otherwise never overlap.
 const PROBE_INTERVAL: u32 = 16;
 
 /// A call that waits in a lane or is part of a batch.
@@ -48,7 +52,7 @@ pub(super) struct Call {
     pub(super) bytes: usize,
     pub(super) deadline: Instant,
     pub(super) outcome: oneshot::Sender<Outcome>,
-    /// Of a claim: begins when its caller is dropped.
+    /// Set for claims. If the caller is dropped, this makes closing the store wait for the claim.
     pub(super) cleanup: Option<Cleanup>,
 }
 
@@ -56,7 +60,7 @@ pub(super) struct Call {
 #[derive(Debug)]
 pub(super) enum Outcome {
     Done(Result<Results<Written>>),
-    /// The caller runs the call by itself.
+    /// The batch wrote nothing, and the caller should retry outside the lane.
     RunAlone,
 }
 
@@ -66,7 +70,7 @@ pub(crate) struct Lanes {
     state: Mutex<State>,
     pub(super) background: Background,
     calls: AtomicU32,
-    /// The last batch had more than one call.
+    /// Whether the latest batch had several calls, in which case yielding is likely to pay off.
     is_concurrent: AtomicBool,
 }
 
@@ -80,12 +84,12 @@ struct State {
 struct Lane {
     /// Number of guards that exist.
     in_flight: usize,
-    /// Begin of the newest guard, until it ends.
+    /// When the newest guard was created. `None` once that guard has been dropped.
     taken: Option<Instant>,
     waiting: VecDeque<Call>,
-    /// Created by the first call that waits.
+    /// Signals that the lane is free. Allocated when a call first has to wait.
     is_free: Option<Arc<Notify>>,
-    /// Reason and pauses of blocked batches, until one succeeds.
+    /// Why the lane is blocked, and the backoff for retries. Cleared when a batch succeeds.
     blocked: Option<Box<(Error, Backoff)>>,
 }
 
@@ -97,7 +101,7 @@ impl Lanes {
         }
     }
 
-    /// Takes a lane without any other call.
+    /// Takes the lane if no other call is running or waiting in it.
     pub(super) fn enter(self: &Arc<Self>, key: Key) -> Result<Option<LaneGuard>> {
         let mut state = locked(&self.state);
         let lane = state.open(key)?;
@@ -108,8 +112,10 @@ impl Lanes {
         })
     }
 
-    /// Adds a call to its lane, at the front if it holds the lane. Returns the signal of a free lane, and
-    /// takes the lane if it is free and no other call waits.
+    /// Queues a call, at the front if the caller already `holds` the lane.
+    ///
+    /// Returns the signal to wait on. Also returns a guard if the lane is free and no other call is
+    /// waiting, since the previous holder may have left before there was anyone to wake.
     pub(super) fn add(
         self: &Arc<Self>,
         key: Key,
@@ -132,7 +138,7 @@ impl Lanes {
         self.with(key, |lane| Arc::clone(lane.is_free.get_or_insert_default()))
     }
 
-    /// Takes a lane for its waiting calls if it is free.
+    /// Takes the lane if it is free and has waiting calls.
     pub(super) fn take(self: &Arc<Self>, key: Key) -> Option<LaneGuard> {
         self.with(key, |lane| {
             lane.waiting
@@ -155,7 +161,7 @@ impl Lanes {
         });
     }
 
-    /// Ends all waiting calls, and refuses later ones.
+    /// Fails all waiting calls, and rejects new ones.
     pub(crate) fn close(&self) {
         let mut state = locked(&self.state);
         state.closed = true;
@@ -184,7 +190,7 @@ impl Lanes {
         locked(&self.state).lanes.values().all(Lane::is_idle)
     }
 
-    /// Changes a lane for a call or guard that leaves it. Wakes a waiting call if the lane is free.
+    /// Applies `change` for a departing call or guard, then wakes one waiter if the lane is free.
     fn leave(&self, key: Key, change: impl FnOnce(&mut Lane)) {
         let signal = self.with(key, |lane| {
             change(lane);
@@ -198,7 +204,7 @@ impl Lanes {
         let mut state = locked(&self.state);
         let lane = state.lanes.entry(key).or_default();
         let result = apply(lane);
-        // Its runtime may never call again.
+        // Runtimes come and go, so keeping their idle lanes would leak memory.
         if key.1.is_some() && lane.is_idle() {
             state.lanes.remove(&key);
         }
@@ -238,7 +244,7 @@ impl Lane {
     }
 }
 
-/// The use of a lane. Dropping it frees the lane.
+/// Permission to run one call or batch in a lane. Dropping it frees the lane.
 #[derive(Debug)]
 pub(super) struct LaneGuard {
     pub(super) lanes: Arc<Lanes>,
@@ -257,8 +263,8 @@ impl LaneGuard {
         arrived
     }
 
-    /// Removes the calls of the next batch: the first one, and those whose writes can share a batch with
-    /// its writes.
+    /// Dequeues the next batch: the first call, plus every compatible call that fits within the
+    /// size limits. The remaining calls keep their order.
     pub(super) fn gather(&self, can_share: &dyn Fn(&Change<'_>, &Change<'_>) -> bool) -> Vec<Call> {
         let (mut writes, mut bytes) = (0, 0);
         let batch = self.lanes.with(self.key, |lane| {
@@ -296,7 +302,7 @@ impl LaneGuard {
             .with(self.key, |lane| mem::take(&mut lane.waiting))
     }
 
-    /// Returns the calls of a blocked batch to the front of the lane. The result is the lane's pause.
+    /// Puts a blocked batch's calls back at the front of the lane. Returns how long to back off.
     pub(super) fn block(&self, calls: Vec<Call>, reason: Error) -> Duration {
         let mut state = locked(&self.lanes.state);
         let Ok(lane) = state.open(self.key) else {
@@ -319,12 +325,13 @@ impl Drop for LaneGuard {
     fn drop(&mut self) {
         self.lanes.leave(self.key, |lane| {
             lane.in_flight -= 1;
+            // A slow holder must not free the lane if a newer guard has taken it since.
             lane.taken.take_if(|newest| *newest == self.since);
         });
     }
 }
 
-/// Ends calls with an error.
+/// Sends the error to each call.
 pub(super) fn fail(calls: impl IntoIterator<Item = Call>, error: &Error) {
     for call in calls {
         // A dropped call needs no result.

@@ -1,10 +1,10 @@
-//! Writes that own their texts and payloads, so that a batch can outlive the calls in it.
+//! Owned copies of writes, so that a batch can outlive its callers.
 
 use crate::engine::{
     BoundedClaim, Change, ClaimId, ClaimRequest, Enqueue, NewEvent, NewStep, Outcome, Settlement,
 };
 
-/// A write with empty texts, and their copies.
+/// An owned [`Change`]. The strings and payload are stored separately, and `borrow` puts them back.
 #[derive(Debug)]
 pub(super) struct OwnedWrite {
     emptied: Change<'static>,
@@ -33,7 +33,8 @@ impl OwnedWrite {
     }
 }
 
-/// Returns a write with another payload and other texts. `text` gets the number and the value of each.
+/// Copies a write, substituting its payload and strings. `text` maps each string's index and
+/// current value to the replacement.
 fn replace<'a>(
     change: &Change<'_>,
     payload: &'a [u8],

@@ -1,4 +1,4 @@
-//! The execution of a batch, and the delivery of its results.
+//! Executing a batch and delivering its results.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,15 +12,16 @@ use crate::background::cleanup::{CLEANUP_TIMEOUT, Cleanup};
 use crate::engine::{Backoff, Batch, BatchError, Batches, Calls, Change, ClaimId, Job, Written};
 use crate::error::{Error, Result};
 
-/// Number of attempts to release the jobs of a dropped call, and the first and longest pause between them.
+/// How many times to try releasing a dropped call's jobs before leaving their leases to expire.
 const RELEASE_ATTEMPTS: u32 = 12;
+/// Initial and maximum backoff between those attempts.
 const RELEASE_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(5)];
 
 /// The calls of a batch.
 #[derive(Debug)]
 struct Members {
     lane: u64,
-    /// The lane whose waiting calls join the batch, until it begins.
+    /// The lane to take the calls from. `None` once they have been selected.
     gathers: Option<Arc<LaneGuard>>,
     calls: Vec<Call>,
     has_begun: bool,
@@ -65,11 +66,13 @@ pub(super) async fn run_batch<E: Batches>(engine: E, guard: LaneGuard, only: Opt
     match result {
         Ok(written) => {
             guard.unblock();
-            // They last until the release has begun its own.
+            // Hold the calls' cleanups until the release has registered its own. Otherwise the
+            // store could close in between and leave the jobs leased.
             let _cleanups = Vec::from_iter(calls.iter().filter_map(|call| call.cleanup.clone()));
             release_untaken(&guard.lanes, &engine, deliver(calls, written));
         }
         Err(BatchError::Blocked(reason)) => sleep(guard.block(calls, reason)).await,
+        // The engine failed before selecting any calls, so the error applies to the whole lane.
         Err(error) if members.gathers.is_some() => fail(guard.take_all(), &cause(error)),
         Err(BatchError::Failed(error)) => fail(calls, &error),
         Err(BatchError::Refused(error)) if calls.len() == 1 => fail(calls, &error),
@@ -114,7 +117,7 @@ fn cause(error: BatchError) -> Error {
     }
 }
 
-/// Sends each call its results. Returns those of calls that were dropped meanwhile.
+/// Sends each call its results. Returns the outcomes whose callers have been dropped.
 fn deliver(calls: Vec<Call>, written: Vec<Written>) -> Vec<Outcome> {
     if written.len() != calls.iter().map(|call| call.writes.len()).sum::<usize>() {
         fail(
@@ -131,7 +134,7 @@ fn deliver(calls: Vec<Call>, written: Vec<Written>) -> Vec<Outcome> {
     calls.into_iter().filter_map(send).collect()
 }
 
-/// Releases the jobs in outcomes that no caller has taken, without waiting.
+/// Releases, in the background, any claimed jobs in outcomes that no caller will read.
 pub(super) fn release_untaken<E: Batches>(
     lanes: &Lanes,
     engine: &E,

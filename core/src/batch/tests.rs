@@ -1,4 +1,4 @@
-//! Calls in batches have the results of single calls, and none of them hangs.
+//! Checks that batched calls get the same results as unbatched ones, and never hang.
 
 mod combined;
 mod ledger;
@@ -36,7 +36,7 @@ async fn waiting<T>(
     calls
 }
 
-/// Writes entries while another call runs by itself, so that they share the batch after it.
+/// Writes entries while another call holds the lane, so that they all join the next batch.
 async fn write_together(ledger: &Ledger, names: std::ops::Range<u32>) -> Vec<Result<Vec<i64>>> {
     let held = ledger.hold().await;
     let alone = waiting(vec![ledger.write_one(1000)]).await;
@@ -138,7 +138,7 @@ fn calls_finish_after_another_runtime_ends(#[case] plan: Plan) {
 async fn closing_ends_all_waiting_calls(#[case] plan: Plan) {
     let ledger = Ledger::new(plan);
     let _held = ledger.hold().await;
-    // The first call may have left its lane and wait in the engine.
+    // The first call may already have left its lane and be waiting in the engine.
     let mut calls = waiting((0..5).map(|name| ledger.write_one(name)).collect()).await;
     drop(calls.remove(0));
     ledger.lanes().close();

@@ -18,7 +18,7 @@ thread_local! {
     static STEP: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// Sets the time that passes with each look at the clock. No timer ends, however much it is.
+/// Sets how far the clock advances each time it is read. Timers never fire, whatever the value.
 pub(super) fn set_step(step: Duration) {
     STEP.set(step);
 }
@@ -62,7 +62,7 @@ pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap()
 }
 
-/// Runs `task` on a new thread. A call without optimization overflows loom's default stack.
+/// Runs `task` on a new thread with a larger stack. Debug builds overflow loom's default stack.
 pub(super) fn on_thread<F>(task: F) -> loom::thread::JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
