@@ -1,22 +1,116 @@
-//! The interface between the library and a database: the traits that an engine implements.
+//! The traits to implement in order to support a database.
 //!
-//! An engine is a cheap handle on one database. It implements [`Backend`] and one trait for each
-//! mechanism: [`Queues`], [`Streams`], [`Locks`], [`Notify`], [`Schedules`], and [`Batches`] for
-//! writes that share a commit. [`Operate`] is for those who run the service, and [`Transfer`] moves a
-//! database to another engine. Together they are an [`Engine`], the only bound that users name.
-//! Names are validated, payloads encoded and options resolved
-//! before they reach an engine.
+//! An *engine* is a cheaply cloneable handle to one database. It only deals with storage: the store
+//! validates names, encodes payloads and resolves options before calling it. Applications don't
+//! call these traits, and only need [`Engine`] as a bound.
 //!
-//! Rules for all methods:
+//! # What to implement
 //!
-//! - An operation reads the engine's clock once. Sums of times saturate.
-//! - With [`Scope::AutoCommit`] an operation commits before its future is ready and then wakes the
-//!   topics that it changed. It is done wholly or not at all, also if its future is dropped. With
-//!   [`Scope::InTx`] it runs in the connection's open transaction and wakes no receiver before the
-//!   commit.
-//! - A slice is processed in one commit, in order, with one result for each item. An empty slice
+//! A type is an [`Engine`] once it implements all of these traits:
+//!
+//! | Trait | Purpose |
+//! |---|---|
+//! | [`Backend`] | connections, and a [`Transaction`] type |
+//! | [`Queues`] | jobs |
+//! | [`Streams`] | events and consumer offsets |
+//! | [`Locks`] | named locks |
+//! | [`Notify`] | change notifications |
+//! | [`Schedules`] | recurring jobs and the clock |
+//! | [`Batches`] | committing concurrent calls together |
+//! | [`Operate`] | listings, statistics and administration |
+//! | [`Transfer`] | export and import |
+//!
+//! To let applications open the engine by URL, also implement [`Open`].
+//!
+//! Each method's documentation has one of these labels:
+//!
+//! - **Required** methods have no default. They are all that a working engine needs.
+//! - **Optional** methods have a default. The label names the feature or improvement that you gain
+//!   by overriding it. An engine that wraps another must forward these methods too.
+//! - **Superseded** methods have a newer replacement, which the label names.
+//!
+//! ## Superseded methods
+//!
+//! The store only calls the replacements, but their defaults delegate to the older methods.
+//!
+//! | Superseded | Replacement | What the replacement adds |
+//! |---|---|---|
+//! | [`Queues::insert_jobs`] | [`Queues::enqueue_jobs`] | the group as a separate field |
+//! | [`Queues::insert_unique`] | [`Queues::enqueue_keyed`] | debouncing, not waiting for locks |
+//! | [`Queues::claim_jobs`] | [`Queues::claim_bounded`] | limits on prefetching |
+//! | [`Queues::complete_claims`] | [`Queues::settle_claims`] | outputs, not waiting for locks |
+//! | [`Queues::ack_with_outputs`] | [`Queues::settle_claims`] | one method for all outcomes |
+//!
+//! In a new engine, put your logic in the replacements and forward the older methods to them with
+//! [`Adapter`]. All but `ack_with_outputs` still need a body. Likewise, read batches with
+//! [`Batch::take`] instead of [`Batch::begin`].
+//!
+//! ## Optional features
+//!
+//! Implement all of a feature's methods together. If the feature stores new kinds of [`Record`],
+//! accept them in [`Transfer::imports`] too.
+//!
+//! - **Policies** (including groups, outputs and progress): [`Queues::has_policies`],
+//!   [`Queues::set_policy`], [`Queues::read_policy`], [`Queues::save_progress`],
+//!   [`Queues::ended_jobs`], [`Operate::count_policy_jobs`], [`Operate::list_policy_jobs`],
+//!   [`Operate::held_groups`], and storing outputs in [`Queues::settle_claims`].
+//! - **Per-group rate limits**: [`Queues::has_group_rates`].
+//! - **Fan-ins**: [`Queues::has_fan_ins`], [`Queues::enqueue_fan_in`], [`Queues::find_fan_in`],
+//!   [`Queues::list_fan_ins`], [`Queues::list_ended_members`], [`Queues::cancel_members`].
+//! - **Workflows** (which need fan-ins): [`Queues::has_runs`], [`Queues::begin_run`],
+//!   [`Queues::save_step`], [`Queues::suspend_run`], [`Queues::send_signal`],
+//!   [`Queues::requeue_run`], [`Queues::list_steps`], [`Queues::list_signals`].
+//! - **Debouncing**: [`Queues::enqueue_keyed`].
+//! - **Cancelling in a transaction**: [`Queues::cancel_job_in`].
+//! - **Cancelling and signalling by unique key**: [`Queues::find_unique`].
+//! - **Death notices**: [`Operate::has_death_notices`], [`Operate::put_death_notices`],
+//!   [`Operate::delete_death_notices`], [`Operate::list_death_notices`].
+//! - **Cron** (including pausing and running schedules on demand): [`Schedules::schedule_outlook`],
+//!   [`Schedules::lock_schedule`], [`Schedules::lock_cron_schedules`], [`Schedules::put_schedule`].
+//! - **Schedule rules** (`every` and `skip_while_live`, which need cron):
+//!   [`Schedules::schedules_keep_rules`], [`Schedules::lock_due_intervals`].
+//! - **Maximum backoff for schedules**: [`Schedules::schedules_keep_backoff_max`].
+//! - **Stored consumer state**: [`Streams::register_consumer`], [`Streams::find_attempts`],
+//!   [`Streams::save_attempts`].
+//! - **Enforced ordering for by-key consumers**: [`Streams::register_consumer_by_key`].
+//! - **Rewinding consumers**: [`Streams::rewind_offset`].
+//! - **Activity statistics**: [`Operate::record_activity`], [`Operate::list_activity`].
+//! - **Prompt expiry of awaited jobs**: [`Queues::expire_job`].
+//! - **Lease correction after clock changes**: [`Operate::shorten_claims`].
+//! - **Test clocks**: [`Queues::shift_rate`], [`Schedules::clock_is_stopped`],
+//!   [`Schedules::clock_subsec`].
+//!
+//! The remaining optional methods improve performance, or adapt the store to the database:
+//!
+//! - With concurrent writers, override [`Queues::try_settle_claims`],
+//!   [`Queues::try_extend_claims`], [`Streams::stage_event`] and [`Streams::publish_staged`].
+//! - With a single writer, override [`Backend::max_transactions`] and
+//!   [`Backend::leases_are_paused`].
+//! - If you can't notify other processes, override [`Backend::hears_all_wakes`].
+//!
+//! # Rules for all methods
+//!
+//! - Read the engine's clock once per operation, and use saturating arithmetic for times.
+//! - With [`Scope::AutoCommit`], commit before the future resolves, and wake the affected topics
+//!   after the commit. The operation must be atomic even if the future is dropped.
+//! - With [`Scope::InTx`], use the connection's open transaction, and don't wake any receiver
+//!   before it commits.
+//! - Process a slice in order and in one commit, returning one result per item. An empty slice
 //!   gives an empty result.
-//! - After [`Backend::close`] the store calls no other method.
+//! - The store calls no other method after [`Backend::close`].
+//!
+//! The `alkstore-contract-tests` crate tests an engine against these rules, and contains an
+//! in-memory reference engine.
+//!
+//! # Terms
+//!
+//! - A *claim* leases a job to a worker. It is *valid* while the job is processing under that
+//!   [`ClaimId`] and the lease hasn't expired. To *settle* a claim is to record its [`Outcome`].
+//! - A *live* job is waiting, pending or processing. It *finishes* when it is acked, dies or is
+//!   cancelled.
+//! - To *wake* a [`Topic`] is to tell its receivers that something has changed. See [`WakeHub`].
+//! - In identifiers, *lapsed* refers to an expired lease, a *run* is a workflow, and a *boundary*
+//!   is a schedule's tick.
 
 mod activity;
 mod adapter;
@@ -81,7 +175,10 @@ pub use stream::{After, NewEvent, StreamEvent, Streams, TrimStep};
 pub use transfer::{KeyInfo, LastIds, Record, Transfer};
 pub use unique::{EnqueueOutcome, Enqueued, KeyedEnqueue, OnConflict};
 
-/// A database with all mechanisms. Implemented for every type that implements the parts.
+/// A database that a store can run on.
+///
+/// Implemented automatically for every type that implements the supertraits. To write an engine,
+/// see the [`engine`](crate::engine) module.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an engine of alkstore",
     label = "use `Sqlite`, `Postgres` or `BoxedEngine`",

@@ -1,10 +1,10 @@
-//! Stored counts of the attempts of workers.
+//! Stored statistics about worker activity.
 
 use std::ops::AddAssign;
 
 use serde::Serialize;
 
-/// Numbers of attempts at jobs by their end.
+/// Counts of job attempts by outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[non_exhaustive]
 pub struct AttemptCounts {
@@ -46,26 +46,26 @@ impl AddAssign for AttemptCounts {
     }
 }
 
-/// The attempts in a queue during one minute, or by one worker.
+/// A queue's attempt counts for one minute or for one worker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ActivityRow {
     /// Stored name of the queue.
     pub queue: String,
-    /// Name of the worker; `None` in the row of a minute.
+    /// The worker's name, or `None` for a per-minute row.
     pub worker: Option<String>,
-    /// Seconds since the start of the minute, or since the worker's last record.
+    /// Seconds since the minute started, or since the worker last recorded activity.
     pub age_s: i64,
-    /// Sum of the records.
+    /// The accumulated counts.
     pub attempts: AttemptCounts,
 }
 
 impl ActivityRow {
-    /// Age in seconds at which the row of a minute is deleted.
+    /// How many seconds a per-minute row is kept.
     pub const MINUTE_KEPT_S: i64 = 3600;
-    /// Age in seconds at which the row of a worker is deleted.
+    /// How many seconds a per-worker row is kept after its last update.
     pub const WORKER_KEPT_S: i64 = 86_400;
-    /// Seconds by which a row may be ahead of the clock before it is deleted.
+    /// Rows dated more than this many seconds in the future are deleted.
     pub const MAX_AHEAD_S: i64 = 60;
     /// Maximum number of workers that are kept for a queue.
     pub const MAX_WORKERS: i64 = 32;

@@ -1,8 +1,12 @@
-//! The exhaustive values of the engine interface, and their conversions.
+//! Compatibility between the superseded engine methods and their replacements.
 //!
-//! Engines create these types by literal, so none can get a field: a group travels in front of the headers, and one
-//! flag stands for all effects of an end. The library and its engines work with [`Enqueue`], [`KeyedEnqueue`] and
-//! [`Settlement`], and no other file knows how those are packed.
+//! The older argument types are exhaustive, and engines construct them with struct literals, so
+//! adding a field would be a breaking change. Newer information is packed into existing fields
+//! instead: the group becomes a prefix of the headers, and `Completion::unique` covers every side
+//! effect of finishing a job.
+//!
+//! Only this file knows that encoding. The rest of the library uses [`Enqueue`], [`KeyedEnqueue`]
+//! and [`Settlement`]. See `docs/decisions/engines.md`.
 
 use std::iter::zip;
 
@@ -12,7 +16,7 @@ use super::{
 };
 use crate::error::{Error, Result};
 
-/// A job to insert.
+/// A job to insert. This is the older form of [`Enqueue`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewJob<'a> {
     /// The queue.
@@ -27,33 +31,36 @@ pub struct NewJob<'a> {
     pub expires: Option<i64>,
     /// Settings that the job carries from its queue's options.
     pub settings: JobSettings,
-    /// The encoded headers, if there are any, stored as they are. With policies, see [`NewJob::group_and_headers`].
+    /// The encoded headers, if any, to store unchanged. An engine that supports policies must read
+    /// them through [`NewJob::group_and_headers`].
     pub headers: Option<&'a str>,
 }
 
-/// A job to insert unless its key is taken. A key is taken by a live job of the queue, and for a
-/// time after that job has ended.
+/// A job to insert unless its unique key is taken. This is the older form of [`KeyedEnqueue`].
+///
+/// A key is taken while its job is live, and for `unique_for_s` seconds afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UniqueJob<'a> {
     /// The job.
     pub job: NewJob<'a>,
     /// The key within the job's queue.
     pub key: &'a str,
-    /// Policy if the key is taken.
+    /// What to do if the key is taken.
     pub on_conflict: OnConflict,
     /// Seconds for which the key stays taken after the job has ended.
     pub unique_for_s: i64,
 }
 
-/// The end of one claim.
+/// A request to end a claim and record its outcome. This is the older form of [`Settlement`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Completion<'a> {
     /// The claim to end.
     pub claim: ClaimId<'a>,
     /// The attempt's outcome.
     pub outcome: Outcome<'a>,
-    /// `true` if the job has a unique key, which its end frees. With [`Queues::has_policies`], also if it has a group
-    /// or [`Job::has_policy`](super::Job::has_policy).
+    /// Whether finishing the job affects other rows, such as a unique key that must be freed.
+    /// Despite the name, this has the same meaning as [`Settlement::has_effects`], so it is also
+    /// set for a job with a group, policy or fan-in.
     pub unique: bool,
 }
 
@@ -109,7 +116,8 @@ impl<'a> NewGroup<'a> {
         Self { name, place: None }
     }
 
-    /// Returns the text for [`NewJob::headers`]. Engines create that type by literal, so it cannot get a field.
+    /// Prefixes `headers` with this group, producing a value for [`NewJob::headers`].
+    /// [`NewJob::group_and_headers`] reverses this.
     #[must_use]
     pub fn before(self, headers: Option<String>) -> String {
         let place = self
@@ -122,9 +130,10 @@ impl<'a> NewGroup<'a> {
 }
 
 impl<'a> NewJob<'a> {
-    /// Returns the job's group, and the headers to store. An engine with
-    /// [`has_policies`](Queues::has_policies) reads [`NewJob::headers`] only through this; others get no
-    /// groups.
+    /// Splits [`NewJob::headers`] into the job's group and the headers to store.
+    ///
+    /// An engine that [supports policies](Queues::has_policies) must use this instead of reading
+    /// the field. Other engines never receive a group.
     #[must_use]
     pub fn group_and_headers(&self) -> (Option<NewGroup<'a>>, Option<&'a str>) {
         let Some(text) = self.headers.and_then(|text| text.strip_prefix(SEPARATOR)) else {
@@ -140,8 +149,10 @@ impl<'a> NewJob<'a> {
     }
 }
 
-/// The methods of [`Queues`] with exhaustive arguments, for an engine that overrides their counterparts. Each has the
-/// errors and the cancel safety of the method that it calls.
+/// Implements the superseded [`Queues`] methods by calling their replacements.
+///
+/// The engine must override the replacement, whose default would call the superseded method again.
+/// Each method has the same errors and cancel safety as the one that it calls.
 ///
 /// ```
 /// # use alkstore::engine::{Adapter, NewJob, Queues, Results, Scope};
@@ -153,7 +164,7 @@ impl<'a> NewJob<'a> {
 pub struct Adapter<'e, E>(pub &'e E);
 
 impl<E: Queues> Adapter<'_, E> {
-    /// Implements [`Queues::insert_jobs`] by [`Queues::enqueue_jobs`].
+    /// Implements [`Queues::insert_jobs`] by calling [`Queues::enqueue_jobs`].
     pub async fn insert_jobs(
         self,
         scope: Scope<'_, E::Conn>,
@@ -163,7 +174,7 @@ impl<E: Queues> Adapter<'_, E> {
         self.0.enqueue_jobs(scope, &jobs).await
     }
 
-    /// Implements [`Queues::insert_unique`] by [`Queues::enqueue_keyed`].
+    /// Implements [`Queues::insert_unique`] by calling [`Queues::enqueue_keyed`].
     pub async fn insert_unique(
         self,
         scope: Scope<'_, E::Conn>,
@@ -180,14 +191,14 @@ impl<E: Queues> Adapter<'_, E> {
         self.0.enqueue_keyed(scope, &jobs).await
     }
 
-    /// Implements [`Queues::claim_jobs`] by [`Queues::claim_bounded`].
+    /// Implements [`Queues::claim_jobs`] by calling [`Queues::claim_bounded`].
     pub async fn claim_jobs(self, requests: &[ClaimRequest<'_>]) -> Result<Vec<Vec<Job>>> {
         let claims = Results::from_iter(requests.iter().copied().map(BoundedClaim::from));
         self.0.claim_bounded(&claims).await
     }
 
-    /// Implements [`Queues::ack_with_outputs`], or without outputs [`Queues::complete_claims`], by
-    /// [`Queues::settle_claims`].
+    /// Implements [`Queues::ack_with_outputs`] by calling [`Queues::settle_claims`]. With empty
+    /// `outputs`, it implements [`Queues::complete_claims`].
     pub async fn complete_claims(
         self,
         scope: Scope<'_, E::Conn>,
@@ -276,11 +287,12 @@ pub(super) async fn settle_claims<E: Queues>(
 }
 
 impl<'b> Batch<'b> {
-    /// Selects the calls of the batch and returns their writes: the call that has waited longest, and
-    /// those of its lane whose writes `can_share` a batch with its first one.
+    /// Selects the batch's calls and returns their writes. New engines should use [`Batch::take`],
+    /// which also provides claim bounds and workflow steps.
     ///
-    /// Calls that were dropped before are not part of the batch. If none is left, there are no writes
-    /// and nothing to do.
+    /// The batch starts with the lane's longest-waiting call. Another call joins if `can_share`
+    /// accepts each of its writes together with the batch's first write. Calls that have already
+    /// been dropped are left out, so the result can be empty, in which case there is nothing to do.
     ///
     /// ```
     /// # use alkstore::engine::{Batch, BatchError, Written};
@@ -323,7 +335,7 @@ impl<'a> Change<'a> {
             Self::Append(event) => Write::Append(*event),
             Self::Settle(settlement) => Write::Complete(completion(settlement)),
             Self::Claim(claim) => Write::Claim(claim.request),
-            // A `Write` cannot be a step. This one serves only for the text of a timeout.
+            // `Write` has no variant for steps. This stand-in is only used for timeout messages.
             Self::Save(step) => Write::Complete(completion(&Settlement::release(step.claim))),
         }
     }

@@ -11,7 +11,7 @@ use crate::engine::{ClaimId, Engine, NewStep};
 use crate::error::{Error, Result};
 use crate::wake::TopicSet;
 
-/// A result for each item of a slice; for a single item it takes no allocation.
+/// One result per input item. A single result is stored without allocating.
 ///
 /// ```
 /// use alkstore::engine::Results;
@@ -35,11 +35,11 @@ fn no_result() -> Error {
     Error::database("the engine broke its contract", "no result for an item")
 }
 
-/// Maximum number of jobs in one step of a sweep, and of events in one step of a trim. An engine
-/// takes fewer where that many would hold up other writers.
+/// The maximum number of jobs swept, or events trimmed, in one commit. An engine should process
+/// fewer if that many would delay other writers.
 pub const MAX_PER_STEP: i64 = 1000;
 
-/// Number of bytes after which a page of an export ends.
+/// The size in bytes at which an export page is full.
 pub const EXPORT_PAGE_BYTES: i64 = 4 << 20;
 
 /// The transaction that an operation runs in.
@@ -52,7 +52,7 @@ pub enum Scope<'c, C: ?Sized> {
 }
 
 impl<C: ?Sized> Scope<'_, C> {
-    /// Returns the same scope for one of several operations.
+    /// Reborrows the scope, so that it can be used for more than one operation.
     pub(crate) fn reborrow(&mut self) -> Scope<'_, C> {
         match self {
             Self::AutoCommit => Scope::AutoCommit,
@@ -67,10 +67,14 @@ pub trait Transaction: Send + Sized + 'static {
     type Conn: ?Sized + Send + 'static;
 
     /// Returns the connection that the transaction runs on.
+    ///
+    /// **Required.**
     fn conn(&mut self) -> &mut Self::Conn;
 
-    /// Fails if the transaction is no longer open because the database or the application's SQL
-    /// ended it. Called before each operation, so it must not cost a round trip.
+    /// Checks that neither the database nor the application's SQL has ended the transaction. The
+    /// store calls this before each operation, so it must not cost a round trip.
+    ///
+    /// **Optional** (detects transactions that ended early). The default always succeeds.
     ///
     /// # Errors
     ///
@@ -79,91 +83,125 @@ pub trait Transaction: Send + Sized + 'static {
         Ok(())
     }
 
-    /// Makes the ack of a job without a unique key part of the commit, which saves a round trip. The commit
-    /// then fails and rolls back unless the claim holds. Returns `false`, the default, if the engine cannot do
-    /// that: the store then acks before the commit.
+    /// Defers a job's ack so that it is sent with the commit. Only used for jobs without a unique
+    /// key.
+    ///
+    /// **Optional** (performance). The default returns `false`, and the store acks in a separate
+    /// round trip before committing.
+    ///
+    /// If this returns `true`, the commit must fail and roll back unless the claim is still valid.
     fn ack_with_commit(&mut self, _claim: &ClaimId<'_>) -> bool {
         false
     }
 
-    /// Makes a step that has its value part of the commit, as [`Transaction::ack_with_commit`] does an ack: the commit then
-    /// fails and rolls back unless the claim holds. Returns `false`, the default, to have the store save it before the commit.
+    /// Defers saving a completed workflow step so that it is sent with the commit.
+    ///
+    /// **Optional** (performance). The default returns `false`, and the store saves the step before
+    /// committing.
+    ///
+    /// If this returns `true`, the commit must fail and roll back unless the claim is still valid.
     fn step_with_commit(&mut self, _step: &NewStep<'_>) -> bool {
         false
     }
 
-    /// Commits, then wakes the topics in `wakes` unless the database itself does.
+    /// Commits, then wakes the topics in `wakes`, unless the database does that itself.
     ///
-    /// A dropped future leaves the transaction wholly committed or wholly rolled back.
+    /// **Required.**
+    ///
+    /// If the future is dropped, the transaction must either commit or roll back completely.
     fn commit(self, wakes: TopicSet) -> impl Future<Output = Result<()>> + Send;
 
     /// Rolls back, and returns once that is done.
+    ///
+    /// **Required.**
     fn rollback(self) -> impl Future<Output = Result<()>> + Send;
 }
 
-/// The connections of an engine.
+/// An engine's connections, transactions and lifecycle.
 pub trait Backend: Clone + Send + Sync + 'static {
-    /// The driver's connection, which business SQL runs on.
+    /// The driver's connection type, on which the application runs its own SQL.
     type Conn: ?Sized + Send + 'static;
-    /// A transaction of the engine's own.
+    /// The transaction that [`Backend::begin`] returns.
     type Tx: Transaction<Conn = Self::Conn>;
 
     /// Begins a transaction that may write.
+    ///
+    /// **Required.**
     fn begin(&self) -> impl Future<Output = Result<Self::Tx>> + Send;
 
-    /// Returns the connection behind a value that an application passed to a boxed store: the
-    /// connection itself, or the driver's transaction or pooled connection around it.
+    /// Recovers the connection from a value that the application passed to a boxed store. Accept
+    /// the driver's connection, transaction and pooled connection types.
+    ///
+    /// **Required.**
     fn downcast(connection: &mut (dyn Any + Send)) -> Option<&mut Self::Conn>;
 
-    /// Returns `connection` itself as a boxed store hands it out.
+    /// Returns `connection` as `dyn Any`, for a boxed store to pass to the application.
+    ///
+    /// **Required.**
     fn upcast(connection: &mut Self::Conn) -> &mut (dyn Any + Send);
 
-    /// Returns `true` if the wakes of all processes arrive, and `false` if this process has to read
-    /// again at [`Backend::reread_interval`] to notice changes by others.
+    /// Returns `true` if this process receives wakes from all other processes. Otherwise it has to
+    /// poll every [`Backend::reread_interval`] to notice their changes.
+    ///
+    /// **Optional** (engines without cross-process wakes). The default returns `true`.
     fn hears_all_wakes(&self) -> bool {
         true
     }
 
-    /// Returns the runtime of the engine's background work, which the store then uses for its own. By
-    /// default the store starts one.
+    /// Returns the engine's background runtime, for the store to share.
+    ///
+    /// **Optional** (engines with their own background work). The default returns `None`, and the
+    /// store starts its own runtime.
     fn background(&self) -> Option<Background> {
         None
     }
 
-    /// Returns the number of transactions that can be open at the same time; `None`, the default, is no
-    /// limit. Handlers of workers take turns within it.
+    /// Returns how many transactions can be open at once. Workers make handlers wait so as to stay
+    /// within this limit.
+    ///
+    /// **Optional** (engines that limit transactions). The default returns `None`, meaning no
+    /// limit.
     fn max_transactions(&self) -> Option<usize> {
         None
     }
 
-    /// Returns `true` while no lease can be extended or taken over, because a transaction holds the only
-    /// writer. See [`LeaseClock`](crate::engine::LeaseClock).
+    /// Returns `true` while leases can be neither renewed nor taken over, because a transaction
+    /// holds the only write lock. See [`LeaseClock`](crate::engine::LeaseClock).
+    ///
+    /// **Optional** (single-writer engines). The default returns `false`.
     fn leases_are_paused(&self) -> bool {
         false
     }
 
-    /// Returns the longest delay that a lost wake may cause.
+    /// Returns the fallback polling interval, which bounds the delay caused by a lost wake.
+    ///
+    /// **Required.**
     fn reread_interval(&self) -> Duration;
 
     /// Closes the receivers, stops background work and closes connections. Idempotent.
+    ///
+    /// **Required.**
     fn close(&self) -> impl Future<Output = ()> + Send;
 }
 
-/// An engine that can be opened by a URL or a path.
+/// An engine that can be opened from a URL or path. Implementing this trait is optional.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be opened by a URL",
     note = "a `BoxedStore` is opened by `Drivers`, which knows the engines of the application"
 )]
 pub trait Open: Engine {
-    /// URL schemes of the engine, without `:`; the empty one stands for a path.
+    /// The URL schemes that the engine accepts, without the `:`. Include `""` to accept paths.
     const SCHEMES: &'static [&'static str];
 
     /// Opens the database and migrates its schema.
+    ///
+    /// **Required.**
     fn open(target: &str) -> impl Future<Output = Result<Self>> + Send;
 }
 
-/// The scheme of a URL: what stands before the first `:`, or the empty text if the target is no
-/// URL. A single letter is the drive of a path. Schemes ignore case.
+/// Returns the part of a URL before the first `:`, or an empty string if `target` isn't a URL.
+///
+/// A single letter is treated as a Windows drive. Compare the result case-insensitively.
 ///
 /// ```
 /// use alkstore::engine::scheme;
@@ -183,8 +221,10 @@ pub fn scheme(target: &str) -> &str {
     if is_scheme { before } else { "" }
 }
 
-/// Returns a URL as errors show it: the scheme, the host and the path. If it is not clear where the login ends,
-/// because the password has reserved characters, only the scheme is left.
+/// Redacts a URL for error messages, keeping only the scheme, host and path.
+///
+/// If reserved characters in the password make it unclear where the credentials end, only the
+/// scheme is kept.
 ///
 /// ```
 /// use alkstore::engine::without_login;
@@ -193,6 +233,7 @@ pub fn scheme(target: &str) -> &str {
 /// assert_eq!(without_login("postgres://app:se?cret@db/app"), "postgres://…");
 /// ```
 #[must_use]
+#[doc(alias = "redact")]
 pub fn without_login(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let address = rest.split(['?', '#']).next().unwrap_or_default();

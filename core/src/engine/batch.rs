@@ -1,8 +1,4 @@
-//! Writes that share a commit.
-//!
-//! A commit costs about the same for one row as for many. Concurrent calls wait in a lane, and all
-//! waiting calls of a lane become one batch. The store manages the lanes, fairness and limits. An
-//! engine decides which writes may share a lane and a batch, and executes a batch in one commit.
+//! The engine's side of group commit. See `docs/decisions/batching.md`.
 
 use std::fmt;
 use std::mem::discriminant;
@@ -20,7 +16,7 @@ use crate::error::{Error, Result};
 pub(crate) enum Change<'a> {
     Enqueue(Enqueue<'a>),
     Append(NewEvent<'a>),
-    /// It has no output, for which a [`Write`] has no room.
+    /// Never has an output, because [`Write`] can't represent one.
     Settle(Settlement<'a>),
     Claim(BoundedClaim<'a>),
     /// Only for an engine with a [`Batches::step_lane`].
@@ -51,34 +47,39 @@ impl Change<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Sharing {
-    /// Any mix of them.
+    /// A batch can mix all kinds of writes.
     AnyKinds,
-    /// Those of one field of [`Writes`], and of claims those that [one search](BoundedClaim::shares_with) serves.
+    /// A batch fills only one field of [`Writes`]. Claims must also be
+    /// [compatible](BoundedClaim::shares_with) with each other.
     OneKind,
 }
 
-/// The writes of a batch by their kind, see [`Batch::take`].
+/// A batch's writes, grouped by kind. Returned by [`Batch::take`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Writes<'a> {
-    /// Jobs to enqueue. Those of a queue are neighbours, in the order of their calls.
+    /// Jobs to enqueue, grouped by queue and in call order within each queue.
     pub jobs: Vec<Enqueue<'a>>,
-    /// Events to append, likewise by their stream.
+    /// Events to append, grouped by stream and in call order within each stream.
     pub events: Vec<NewEvent<'a>>,
     /// Claims to end.
     pub settlements: Vec<Settlement<'a>>,
     /// Requests to claim jobs.
     pub claims: Vec<BoundedClaim<'a>>,
-    /// Steps of the kind [`Step`](super::StepKind::Step) that [change no job](NewStep::changes_job), for an engine with a
-    /// [`Batches::step_lane`]. The result of each is [`Written::Completed`]: `true` if it is stored as by
-    /// [`Queues::save_step`](super::Queues::save_step), and `false` to leave it to that.
+    /// Workflow steps to save. Empty unless the engine has a [`Batches::step_lane`].
+    ///
+    /// These are [plain steps](super::StepKind::Step) that don't [change their
+    /// job](NewStep::changes_job). Return [`Written::Completed`] for each: `true` if you stored it
+    /// as [`Queues::save_step`](super::Queues::save_step) would, or `false` to make the store fall
+    /// back to that method.
     pub steps: Vec<NewStep<'a>>,
-    /// Position in the batch of each of these writes.
+    /// Each write's position in the batch before grouping.
     positions: Vec<usize>,
 }
 
 impl Writes<'_> {
-    /// Returns the result of [`Batches::write_batch`], from those of the writes in the order of the fields.
+    /// Reorders results for returning from [`Batches::write_batch`]. Pass one result per write, in
+    /// field order: jobs, events, settlements, claims, then steps.
     pub fn results(&self, results: impl IntoIterator<Item = Written>) -> Vec<Written> {
         let mut results = Vec::from_iter(std::iter::zip(&self.positions, results));
         results.sort_unstable_by_key(|(position, _)| **position);
@@ -86,7 +87,7 @@ impl Writes<'_> {
     }
 }
 
-/// Result of one [`Write`] of the same kind.
+/// The result of one [`Write`]. The variant must match the kind of write.
 #[derive(Debug)]
 pub enum Written {
     /// Id of the inserted job.
@@ -99,28 +100,28 @@ pub enum Written {
     Claimed(Vec<Job>),
 }
 
-/// Failure of a batch, which decides what happens to its calls.
+/// Why a batch failed. The variant tells the store what to do with the batch's calls.
 #[derive(Debug)]
 pub enum BatchError {
-    /// Nothing was committed, and one of the writes may be the reason. If the batch has several
-    /// calls, each of them runs alone.
+    /// Nothing was committed, and one of the writes may be invalid. If the batch has several calls,
+    /// the store retries each one separately.
     Refused(Error),
-    /// Nothing was committed, because a transaction holds a row that one of the writes needs. Each
-    /// call runs alone and waits for its rows outside of the lane.
+    /// Nothing was committed, because a transaction has locked a row that one of the writes needs.
+    /// The store retries each call separately, so that it waits outside the lane.
     Contended(Error),
-    /// Nothing was committed, because a resource of the whole lane is held. The calls form a new
-    /// batch after a pause, until their deadlines.
+    /// Nothing was committed, because something that the whole lane needs is locked. The store
+    /// backs off and batches the calls again, until they time out.
     Blocked(Error),
-    /// The batch may have been committed, or its calls cannot succeed alone. Each call gets this
-    /// error.
+    /// The batch may have committed, or retrying its calls separately wouldn't help. The store
+    /// returns this error to every call.
     Failed(Error),
 }
 
 /// Properties of an engine's batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Batching {
-    /// `true` if a batch that has begun ends within the same poll. Otherwise each batch runs on a
-    /// task of its own, with calls of one runtime only.
+    /// Set this if a batch always finishes in the same poll that selects its calls. Otherwise each
+    /// batch runs on its own task, and only contains calls from one runtime.
     pub inline: bool,
     /// Timeout of a call, counted from its start.
     pub timeout: Duration,
@@ -131,7 +132,7 @@ pub struct Batch<'b>(pub(super) Selection<'b>);
 
 pub(super) struct Selection<'b> {
     pub(super) calls: &'b mut (dyn Calls + 'static),
-    /// Texts that the results of [`Batch::begin`] borrow.
+    /// Storage for the packed headers that the writes from [`Batch::begin`] borrow.
     pub(super) packed: Vec<Option<String>>,
 }
 
@@ -197,8 +198,8 @@ impl<'b> Batch<'b> {
         writes
     }
 
-    /// Returns the latest deadline of the batch's calls. `None` before [`Batch::begin`], and if no
-    /// call is left.
+    /// Returns the latest deadline among the batch's calls. Returns `None` if no calls have been
+    /// selected by [`Batch::take`] or [`Batch::begin`], or if none are left.
     ///
     /// ```
     /// # fn example(batch: &alkstore::engine::Batch<'_>) {
@@ -219,41 +220,58 @@ impl<'b> Batch<'b> {
     }
 }
 
-/// Operations on batches.
+/// Group commit: executing concurrent calls in one transaction.
+///
+/// A commit costs about the same for one row as for many. Concurrent calls wait in a queue called a
+/// *lane*, and are then committed together as a *batch*. The store handles waiting, fairness and
+/// size limits. The engine decides which writes can share a lane and a batch, and executes them.
 #[facade]
 pub trait Batches: Backend {
     /// Returns the properties of the engine's batches.
+    ///
+    /// **Required.**
     fn batching(&self) -> Batching;
 
-    /// Returns the number of the lane for a write. Writes that may wait for different resources, such
-    /// as publishes to two streams, belong in different lanes.
+    /// Returns the number of the lane for a write. Writes that may wait for different resources,
+    /// such as publishes to two streams, belong in different lanes.
+    ///
+    /// **Required.**
     fn lane(&self, write: &Write<'_>) -> u64;
 
-    /// Returns the number of the lane in which the steps of runs share commits, see [`Writes::steps`]. The engine must then use
-    /// [`Batch::take`]. With `None`, the default, each step is saved alone.
+    /// Returns the lane for batching workflow steps. An engine that returns `Some` must use
+    /// [`Batch::take`] and handle [`Writes::steps`].
+    ///
+    /// **Optional** (performance). The default returns `None`, and each step is saved separately.
     fn step_lane(&self) -> Option<u64> {
         None
     }
 
-    /// Returns the transient error of a write that has reached its deadline, with the reason of the
-    /// wait.
+    /// Returns the transient error for a write that timed out, saying what it was waiting for.
+    ///
+    /// **Required.**
     fn timeout_error(&self, write: &Write<'_>) -> Error;
 
-    /// Executes a batch in one commit and returns one result for each write, in order.
+    /// Executes a batch in one commit and returns one result per write, in order.
     ///
-    /// The engine first waits for its resources, such as a connection or the writer. It calls
-    /// [`Batch::take`] or [`Batch::begin`] when there is nothing left to wait for: only that call selects the
-    /// calls of the batch. An error before `begin` applies to all waiting calls.
+    /// **Required.**
+    ///
+    /// First acquire everything you need to wait for, such as a connection or the write lock. Then
+    /// call [`Batch::take`] or [`Batch::begin`], which selects the batch's calls. An error returned
+    /// before that point applies to all calls waiting in the lane.
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped before `begin`, nothing happens.
+    /// If the future is dropped before it has selected the calls, nothing happens.
     fn write_batch(
         &self,
         batch: Batch<'_>,
     ) -> impl Future<Output = Result<Vec<Written>, BatchError>> + Send;
 
-    /// Releases claims as if they had never been made: the jobs are pending again, with one attempt
-    /// less. Claims that do not hold any more stay as they are. Wakes the queues.
+    /// Makes claimed jobs pending again, refunds their attempts, and wakes their queues. Ignores
+    /// claims that are no longer valid.
+    ///
+    /// **Required.**
+    ///
+    /// The store calls this when a caller is dropped before receiving its jobs.
     fn release_claims(&self, claims: &[ClaimId<'_>]) -> impl Future<Output = Result<()>> + Send;
 }

@@ -1,25 +1,26 @@
-//! The queues whose deaths leave notices, see [`Operate::put_death_notices`](super::Operate::put_death_notices).
+//! Death notices: jobs that are enqueued when another job dies. See
+//! [`Operate::put_death_notices`](super::Operate::put_death_notices).
 
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::options::JobSettings;
 
-/// The end of the name of a queue of notices.
+/// The suffix that turns a queue's name into the name of its notice queue.
 pub(crate) const NOTICES: &str = ":deaths";
 
-/// A queue whose deaths leave notices.
+/// A queue's configuration for *death notices*, the jobs enqueued when one of its jobs dies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DeathNotices {
     /// Stored name of the queue.
     pub queue: String,
-    /// Settings of the notices.
+    /// The job settings for the notices.
     pub settings: JobSettings,
 }
 
 impl DeathNotices {
-    /// Creates the entry of a queue.
+    /// Creates the configuration for `queue`.
     #[must_use]
     pub fn new(queue: &str, settings: JobSettings) -> Self {
         let queue = queue.to_owned();
@@ -27,7 +28,7 @@ impl DeathNotices {
     }
 }
 
-/// Returns the name of the queue that gets the notices of a queue.
+/// Returns the name of the queue that receives `queue`'s death notices.
 ///
 /// ```
 /// assert_eq!(alkstore::engine::notices_queue("charges"), "charges:deaths");

@@ -1,4 +1,4 @@
-//! Fan-ins: the values that the library and an engine exchange, see [`Queues::has_fan_ins`](super::Queues::has_fan_ins).
+//! Types for fan-ins. See [`Queues::has_fan_ins`](super::Queues::has_fan_ins).
 
 use std::fmt;
 
@@ -9,27 +9,29 @@ use super::Enqueue;
 use crate::error::{Error, Result};
 use crate::payload;
 
-/// Jobs to enqueue, and the job that follows their ends.
+/// A fan-in to enqueue: the member jobs, and a follow-up job that runs once they have all finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NewFanIn<'a> {
-    /// The follow-up. It waits unless the fan-in is new and has no members.
+    /// The follow-up. It starts in the waiting state, unless the fan-in is new and has no members.
     pub follow_up: Enqueue<'a>,
     /// The queue of the members.
     pub member_queue: &'a str,
     /// The members.
     pub members: &'a [Enqueue<'a>],
-    /// The fan-in whose dead follow-up this transaction has taken. The new one takes its place, and there are no new members.
+    /// When requeueing a dead follow-up, the id of the existing fan-in. `follow_up` replaces the
+    /// dead job that this transaction removed, and `members` is empty.
     pub requeued: Option<i64>,
-    /// The run that joins the members. No follow-up is enqueued then: the fan-in only gets an id as if it were, and its queue.
+    /// The workflow that joins the members, if any. In that case, allocate an id for the follow-up
+    /// and record its queue, but don't enqueue it.
     pub run_id: Option<i64>,
 }
 
-/// A fan-in with the numbers of its members, see [`JobBuilder::then`](crate::JobBuilder::then).
+/// A fan-in's progress. See [`JobBuilder::then`](crate::JobBuilder::then).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FanIn {
-    /// Id of the fan-in: that which its follow-up had when it was sent.
+    /// The fan-in's id, which is its follow-up's original job id.
     pub id: i64,
     /// Id of the follow-up. A requeue changes it.
     pub job: i64,
@@ -37,24 +39,24 @@ pub struct FanIn {
     pub queue: String,
     /// Queue of the members.
     pub member_queue: String,
-    /// Number of all members.
+    /// Total number of members.
     pub members: i64,
-    /// Number of those that are done.
+    /// Number of members that succeeded.
     pub done: i64,
-    /// Number of those that have died, other than by their expiry.
+    /// Number of members that died, excluding those that expired.
     pub dead: i64,
-    /// Number of those that have expired.
+    /// Number of members that expired.
     pub expired: i64,
-    /// Number of those that were cancelled.
+    /// Number of members that were cancelled.
     pub cancelled: i64,
-    /// The run that [joins](crate::worker::Attempt::join) the members. It takes the place of the follow-up, so no job has the id
-    /// [`FanIn::job`].
+    /// The workflow that [joins](crate::worker::Attempt::join) the members, if any. Such a fan-in
+    /// has no follow-up, so [`FanIn::job`] doesn't refer to a real job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_id: Option<i64>,
 }
 
 impl FanIn {
-    /// Returns the number of members that have ended, in any way.
+    /// Returns the number of members that have finished, successfully or not.
     ///
     /// ```
     /// # fn example(import: alkstore::FanIn) {
@@ -66,7 +68,7 @@ impl FanIn {
         self.done + self.dead + self.expired + self.cancelled
     }
 
-    /// Returns `true` if all members have ended.
+    /// Returns `true` if all members have finished.
     ///
     /// ```
     /// # fn example(import: alkstore::FanIn) {
@@ -79,18 +81,18 @@ impl FanIn {
     }
 }
 
-/// The way in which a member has ended.
+/// The final state of a fan-in member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum MemberEnd {
-    /// It was acked.
+    /// The job succeeded.
     Done,
-    /// It has failed for good, or its last lease has lapsed.
+    /// The job failed permanently, or its lease expired on the last attempt.
     Dead,
-    /// It has died of its expiry.
+    /// The job expired.
     Expired,
-    /// It was cancelled.
+    /// The job was cancelled.
     Cancelled,
 }
 
@@ -106,7 +108,7 @@ impl MemberEnd {
         }
     }
 
-    /// Returns the end with this [name](Self::name), for engines. An unknown one counts as a death.
+    /// Parses a [name](Self::name), for engines. Unknown names map to [`Self::Dead`].
     #[must_use]
     pub fn named(name: &str) -> Self {
         let others = [Self::Done, Self::Expired, Self::Cancelled];
@@ -121,7 +123,7 @@ impl fmt::Display for MemberEnd {
     }
 }
 
-/// A member that has ended, see [`Store::ended_members`](crate::Store::ended_members).
+/// A finished member of a fan-in. See [`Store::ended_members`](crate::Store::ended_members).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct EndedMember {
@@ -129,7 +131,7 @@ pub struct EndedMember {
     pub fan_in: i64,
     /// Id of the job.
     pub id: i64,
-    /// Its end.
+    /// How the job finished.
     pub end: MemberEnd,
     /// The last error of a member that has died or expired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -141,7 +143,7 @@ pub struct EndedMember {
         with = "payload::text::optional"
     )]
     pub output: Option<Vec<u8>>,
-    /// The encoded payload of a member that is not done.
+    /// The encoded payload, if the member didn't succeed.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -179,7 +181,7 @@ impl EndedMember {
         self.output.as_deref().map(payload::decode).transpose()
     }
 
-    /// Decodes the payload of a member that is not done.
+    /// Decodes the payload, which is only kept if the member didn't succeed.
     ///
     /// # Errors
     ///
@@ -196,7 +198,7 @@ impl EndedMember {
         self.payload.as_deref().map(payload::decode).transpose()
     }
 
-    /// Returns the number of bytes that it counts in a page: those of its output, payload and error.
+    /// Returns the member's size for page limits: the bytes in its output, payload and error.
     #[must_use]
     pub fn page_bytes(&self) -> usize {
         [&self.output, &self.payload]

@@ -11,19 +11,20 @@ use crate::headers::Headers;
 use crate::options::JobSettings;
 use crate::payload;
 
-/// State of a job. A cancelled job is deleted and has none, like an acked one that is not kept.
+/// The state of a job. Cancelled jobs are deleted, so they have no state. The same goes for acked
+/// jobs, unless the queue keeps them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum JobState {
     /// Not claimed: ready, or waiting for its `run_at`.
     Pending,
-    /// Claimed. The claim may have lapsed.
+    /// Claimed by a worker. The lease may have expired.
     Processing,
-    /// Dead letter: failed for good, out of attempts, or expired.
+    /// A dead letter: the job failed permanently, ran out of attempts, or expired.
     Dead,
-    /// Live, and not yet opened by its [group](crate::JobBuilder::group), or a [follow-up](crate::JobBuilder::then) before
-    /// the ends of its members.
+    /// Not yet admitted by its [group](crate::JobBuilder::group), or a
+    /// [follow-up](crate::JobBuilder::then) whose members haven't all finished. The job is live.
     Waiting,
     /// Acked, and kept by [`Policy::keep_done`](crate::Policy::keep_done).
     Done,
@@ -41,10 +42,10 @@ impl fmt::Display for JobState {
     }
 }
 
-/// A job as it was when it was read. Times are unix seconds.
+/// A snapshot of a stored job. Times are unix seconds.
 ///
-/// It is a value: only the [`JobHandle`](crate::JobHandle) of a claim can act on the job. Serialized, the
-/// payload is its text, or an array of its bytes if they are not UTF-8.
+/// To act on a claimed job, use its [`JobHandle`](crate::JobHandle). The payload is serialized as a
+/// string, or as an array of bytes if it isn't valid UTF-8.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Job {
@@ -67,17 +68,17 @@ pub struct Job {
     pub attempts: i64,
     /// Maximum number of attempts.
     pub max_attempts: i64,
-    /// Worker that holds the job, or that held a dead or done job last.
+    /// The worker that holds the job. For a dead or done job, the last worker that held it.
     pub worker_id: Option<String>,
     /// Time of the last claim.
     pub claimed_at: Option<i64>,
-    /// Deadline of the claim, which holds up to and including this second. `None` without a claim.
+    /// The last second in which the lease is valid. `None` if the job isn't claimed.
     pub claim_expires_at: Option<i64>,
-    /// Time of the enqueue.
+    /// When the job was enqueued.
     pub created_at: i64,
     /// Time at which the job expires; `None` is never.
     pub expires_at: Option<i64>,
-    /// Lease of a claim in seconds.
+    /// The lease duration in seconds.
     pub visibility_timeout_s: i64,
     /// Base of the retry delay in seconds.
     pub backoff_base_s: i64,
@@ -87,21 +88,21 @@ pub struct Job {
     pub dead_letter_retention_s: Option<i64>,
     /// Headers that the job was enqueued with.
     pub headers: Headers,
-    /// Key of a job that was enqueued with one.
+    /// The job's unique key, if any.
     pub unique_key: Option<String>,
     /// Error of the last failed attempt.
     pub last_error: Option<String>,
     /// Time at which the job died.
     pub died_at: Option<i64>,
-    /// Group of a job that was enqueued with one.
+    /// The job's group, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// Number that orders the job in its group instead of its id, which is from the time of its first enqueue. A job
-    /// has one if it was requeued or replaced, or is the next run of a key.
+    /// The job's sort key within its group, overriding the usual order by id. Set if the job was
+    /// requeued or replaced, or is a unique job's rerun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<i64>,
-    /// Time at which a live job with a place joined its group, which orders it among delayed jobs. A requeued job has
-    /// none, and comes before them.
+    /// When a live job with a [`place`](Self::place) joined its group, which orders it relative to
+    /// delayed jobs. `None` for a requeued job, which goes ahead of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joined_at: Option<i64>,
     /// Latest encoded progress of a live or dead job, from this attempt or an earlier one.
@@ -118,10 +119,10 @@ pub struct Job {
         with = "payload::text::optional"
     )]
     pub output: Option<Vec<u8>>,
-    /// Time of the ack of a done job.
+    /// When a done job was acked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub done_at: Option<i64>,
-    /// Time from which a done job is no longer returned.
+    /// When a done job's retention ends. From then on, reads no longer return it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_until: Option<i64>,
     /// The [fan-in](crate::FanIn::id) of which a live job is a member.
@@ -130,13 +131,14 @@ pub struct Job {
     /// The [fan-in](crate::FanIn::id) of which a live or dead job is the follow-up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fan_in: Option<i64>,
-    /// Id of the run of a job that has steps or signals: the id that the job had before any requeue.
+    /// The workflow id, if the job has steps or signals. It equals the job's original id, and stays
+    /// the same if the job is requeued.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_id: Option<i64>,
-    /// Set by a claim only: the queue has a policy.
+    /// Whether the queue has a policy. Only set on jobs returned by a claim.
     #[serde(skip)]
     pub has_policy: bool,
-    /// Set by a claim only: the policy has a limit or a rate.
+    /// Whether the policy has a concurrency or rate limit. Only set on jobs returned by a claim.
     #[serde(skip)]
     pub is_limited: bool,
 }
@@ -191,8 +193,10 @@ impl Job {
         }
     }
 
-    /// Returns `true` if the last attempt that counts ended without a result: its lease lapsed, because its
-    /// process died or could not reach the database. For a claimed job this is the attempt before the claim.
+    /// Returns `true` if the last attempt's lease expired before it recorded a result, because the
+    /// process crashed or couldn't reach the database.
+    ///
+    /// Refunded attempts don't count. For a claimed job, this describes the previous attempt.
     ///
     /// ```
     /// # fn example(job: &alkstore::Job) {
@@ -202,6 +206,7 @@ impl Job {
     /// # }
     /// ```
     #[must_use]
+    #[doc(alias = "lease_expired")]
     pub fn has_lapsed(&self) -> bool {
         match (self.state, self.last_error.as_deref()) {
             (JobState::Dead, error) => error == Some(MAX_ATTEMPTS_EXCEEDED),
@@ -244,7 +249,7 @@ impl Job {
         self.progress.as_deref().map(payload::decode).transpose()
     }
 
-    /// Returns the id of its run, or the one that a first step would give it.
+    /// Returns the job's workflow id, or the id that it would get on saving its first step.
     pub(crate) fn run_or_own_id(&self) -> i64 {
         self.run_id.unwrap_or(self.id)
     }
@@ -265,7 +270,7 @@ impl Job {
         }
     }
 
-    /// Returns the number of bytes that the job counts in a page: those of its payload, output and last error.
+    /// Returns the job's size for page limits: the bytes in its payload, output and last error.
     ///
     /// ```
     /// assert_eq!(alkstore::Job::new(1, "mail", b"true".to_vec()).page_bytes(), 4);

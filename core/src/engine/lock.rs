@@ -10,11 +10,15 @@ use crate::error::Result;
 /// Operations on named locks.
 #[facade]
 pub trait Locks: Backend {
-    /// Acquires the lock for `ttl` seconds if it is free or has lapsed, and returns a fencing token
-    /// greater than all earlier ones of that name. An owner that already holds the lock gets the
-    /// token of its acquisition, and its lease stays as it is. Returns `None` if another owner
-    /// holds the lock. If that owner's deadline is further away than its last `ttl`, the clock was
-    /// set back, and the engine should move the deadline to now plus that `ttl`.
+    /// Acquires the lock for `ttl` seconds if it is free or expired. Returns a fencing token
+    /// greater than all earlier tokens for that name.
+    ///
+    /// **Required.**
+    ///
+    /// If `owner` already holds the lock, return the existing token without renewing the lease.
+    ///
+    /// If another owner holds it, return `None`. If that owner's deadline is further away than its
+    /// last `ttl`, the clock was set back, and you should move the deadline to that `ttl` from now.
     fn acquire_lock(
         &self,
         name: &str,
@@ -22,8 +26,10 @@ pub trait Locks: Backend {
         ttl: i64,
     ) -> impl Future<Output = Result<Option<i64>>> + Send;
 
-    /// Sets the deadline of the acquisition with this token to now plus `ttl` seconds. Returns
-    /// `false` if the acquisition has lapsed or ended.
+    /// Renews the lock to expire `ttl` seconds from now. Returns `false` if the lease has expired
+    /// or `token` no longer holds the lock.
+    ///
+    /// **Required.**
     fn renew_lock(
         &self,
         name: &str,
@@ -31,8 +37,10 @@ pub trait Locks: Backend {
         ttl: i64,
     ) -> impl Future<Output = Result<bool>> + Send;
 
-    /// Sets the deadline of the acquisition with this token to now plus `ttl` seconds, even if it
-    /// has lapsed. Returns `false` if it was released, or the lock was acquired since.
+    /// Like [`Locks::renew_lock`], but also succeeds if the lease has expired. Returns `false` if
+    /// the lock has since been released or acquired again.
+    ///
+    /// **Required.**
     fn resume_lock(
         &self,
         name: &str,
@@ -40,11 +48,16 @@ pub trait Locks: Backend {
         ttl: i64,
     ) -> impl Future<Output = Result<bool>> + Send;
 
-    /// Ends the acquisition with this token. Returns `false` if it has lapsed or ended.
+    /// Releases the lock. Returns `false` if the lease has expired or `token` no longer holds the
+    /// lock.
+    ///
+    /// **Required.**
     fn release_lock(&self, name: &str, token: i64) -> impl Future<Output = Result<bool>> + Send;
 
-    /// Returns `true` if the acquisition with this token holds. In a transaction, no other owner acquires
-    /// the lock before the end of it.
+    /// Returns `true` if `token` still holds the lock. In a transaction, also prevents other owners
+    /// from acquiring the lock until the transaction ends.
+    ///
+    /// **Required.**
     fn check_lock(
         &self,
         scope: Scope<'_, Self::Conn>,

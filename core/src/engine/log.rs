@@ -1,4 +1,4 @@
-//! The log of attempts that did not succeed.
+//! Rate-limited logging of unsuccessful attempts.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -14,30 +14,32 @@ use crate::runtime::locked;
 const MAX_LINES: u64 = 20;
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// Number of windows from which those that have ended are forgotten.
+/// Once this many windows are tracked, the expired ones are evicted.
 const MAX_WINDOWS: usize = 1024;
 
 const LAPSED: &str = "its lease lapsed: the process died, hung, or could not reach the database";
 
-/// Kind of a line.
+/// The kind of event to log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Report {
     Retried,
     Dead,
     Lost,
-    /// The transaction of the handler could not begin, or has given way to another.
+    /// The handler's transaction couldn't begin, or backed off from another transaction's lock.
     Interrupted,
-    /// The attempt before this one ended without a result.
+    /// The previous attempt's lease expired.
     Lapsed,
     OutputDropped,
 }
 
-/// Logs the ends of a store's attempts, up to a limit. The next line tells how many were left out.
+/// Logs attempt outcomes, rate-limited per queue and kind. The first line in a new window reports
+/// how many lines were suppressed.
 #[derive(Debug, Default)]
 pub(crate) struct EndLog(Mutex<HashMap<(String, Report), (Instant, u64)>>);
 
 impl EndLog {
-    /// Logs the end of an attempt. Its number is not that of the claim if a step has ended since.
+    /// Logs an attempt's outcome. `attempt` can differ from `job.attempts`, because completing a
+    /// workflow step resets the count.
     pub(crate) fn log(&self, report: Report, job: &Job, attempt: i64, cause: &str) {
         let mut windows = locked(&self.0);
         if windows.len() >= MAX_WINDOWS {
@@ -65,8 +67,9 @@ impl EndLog {
     }
 }
 
-/// Logs the jobs that a claim has moved to dead storage, for engines: the id, the attempts and the last
-/// error of each. Of many jobs it names only the first.
+/// Logs the jobs that an engine moved to dead storage during a claim.
+///
+/// Each entry is a job's id, attempt count and last error. Only the first 20 jobs are logged.
 ///
 /// ```
 /// use alkstore::engine::{MAX_ATTEMPTS_EXCEEDED, log_deaths};

@@ -2,13 +2,13 @@
 
 use crate::error::Error;
 
-/// Policy of an engine that opens a database whose schema is not up to date.
+/// What to do when opening a database whose schema is out of date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Migrate {
-    /// It applies the missing migrations.
+    /// Apply the missing migrations.
     #[default]
     Apply,
-    /// It refuses the database and changes nothing, for teams that migrate with a tool of their own.
+    /// Return an error and change nothing. Use this if you run migrations with your own tool.
     Check,
 }
 
@@ -16,10 +16,11 @@ pub enum Migrate {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Migration {
-    /// Number of the migration: 1, 2, 3 … It is the revision of the schema after it, and also its
-    /// version unless the migration is additive.
+    /// The migration's number, starting at 1. Applying the migration sets the schema's revision to
+    /// this number, and also the schema's version unless the migration is additive.
     pub version: i64,
-    /// The migration leaves the version of the schema, so earlier releases still open the database.
+    /// Whether the schema version stays the same, so that earlier releases can still open the
+    /// database.
     pub is_additive: bool,
     /// The statements, to run in one transaction.
     pub sql: String,
@@ -51,8 +52,9 @@ impl Migration {
     }
 }
 
-/// Creates the error of a schema that is not up to date under [`Migrate::Check`], for engines. The
-/// arguments are the [`Migration::version`] of the last applied migration and of the newest one.
+/// Creates the error that an engine returns when [`Migrate::Check`] finds an outdated schema.
+///
+/// `found` is the last applied [`Migration::version`], and `newest` is the latest available one.
 #[must_use]
 pub fn not_migrated(found: i64, newest: i64) -> Error {
     Error::database(

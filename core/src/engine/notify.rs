@@ -1,4 +1,4 @@
-//! Wake-ups.
+//! The engine trait for change notifications.
 
 use std::future::Future;
 
@@ -8,10 +8,12 @@ use crate::engine::backend::{Backend, Scope};
 use crate::error::Result;
 use crate::wake::{Topic, WakeReceiver};
 
-/// Operations on wake-ups.
+/// Sending and receiving change notifications, or *wakes*.
 #[facade]
 pub trait Notify: Backend {
     /// Wakes the receivers of a channel.
+    ///
+    /// **Required.**
     fn send_notify(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -19,10 +21,15 @@ pub trait Notify: Backend {
         payload: &[u8],
     ) -> impl Future<Output = Result<()>> + Send;
 
-    /// Returns a receiver of the changes to a topic that commit after the future is ready.
+    /// Subscribes to a topic. The receiver must be woken for changes that commit after this future
+    /// resolves.
+    ///
+    /// **Required.**
     fn listen(&self, topic: Topic<'_>) -> impl Future<Output = Result<WakeReceiver>> + Send;
 
-    /// Returns the smallest size of an encoded payload, in bytes, that a notify refuses; `None`
-    /// without a limit.
+    /// Returns the exclusive upper limit on a notification's encoded payload, in bytes, or `None`
+    /// if there is no limit.
+    ///
+    /// **Required.**
     fn notify_limit(&self) -> Option<usize>;
 }

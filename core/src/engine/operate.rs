@@ -1,4 +1,4 @@
-//! Operating a database: lists of all that is stored, dead jobs, and paused queues.
+//! The engine trait for administration: listings, statistics, dead jobs and pausing queues.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -16,24 +16,24 @@ use crate::error::Result;
 use crate::options::JobSettings;
 use crate::payload;
 
-/// A list of some of a queue's jobs. An engine has an index for the order of each, so that a page reads
-/// only the jobs that it returns.
+/// Which of a queue's jobs to list, and in what order. An engine needs an index for each order, so
+/// that a page reads only the jobs it returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum JobList {
-    /// Pending jobs that were ready at their enqueue and do not expire: by priority from high to low,
-    /// `run_at`, and id.
+    /// Pending jobs that were ready at their enqueue and do not expire: by priority from high to
+    /// low, `run_at`, and id.
     Ready,
     /// Pending jobs that were delayed and do not expire: by `run_at`, priority, and id.
     Delayed,
     /// Pending jobs that expire: by expiry and id.
     Expiring,
-    /// Claimed jobs: by the deadline of the claim and id.
+    /// Claimed jobs: by lease deadline and id.
     Processing,
     /// Dead jobs: by id.
     Dead,
 }
 
-/// Position of a job in a [`JobList`]. Positions ascend in the order of the list.
+/// A pagination cursor for a [`JobList`]. Positions increase in list order.
 pub type JobPosition = [i64; 3];
 
 impl JobList {
@@ -64,21 +64,21 @@ impl JobList {
     }
 }
 
-/// Numbers of a queue's jobs. Each is counted up to the limit of the call.
+/// A queue's job counts, each capped at the requested limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct JobCounts {
     /// Pending jobs that can be claimed.
     pub ready: i64,
     /// Pending jobs that are not ready yet.
     pub delayed: i64,
-    /// Jobs whose claim holds.
+    /// Claimed jobs with a valid lease.
     pub processing: i64,
-    /// Jobs whose claim has lapsed.
+    /// Claimed jobs whose lease has expired.
     pub lapsed: i64,
     /// Dead jobs.
     pub dead: i64,
-    /// Seconds since the first ready job became ready. Of the jobs that expire, and of more than a
-    /// hundred priorities, only some are considered.
+    /// How many seconds the oldest ready job has been ready. This is approximate if jobs have an
+    /// expiry or use over a hundred priorities, because only some of those jobs are examined.
     pub oldest_ready_s: Option<i64>,
     /// The queue is paused.
     pub is_paused: bool,
@@ -104,13 +104,14 @@ pub struct ConsumerInfo {
     pub stream: String,
     /// Name of the consumer.
     pub consumer: String,
-    /// Last offset that it has saved; 0 before its first event.
+    /// The last saved offset, or 0 before the consumer's first event.
     pub offset: i64,
-    /// Attempts at its next event that a worker has stored, see
+    /// The stored number of attempts at the next event. See
     /// [`Consumer::stop_after`](crate::worker::Consumer::stop_after).
     #[serde(default, skip_serializing_if = "is_zero")]
     pub attempts: i64,
-    /// The consumer is one [by key](crate::TypedStream::by_key), and keeps the queue of its name in order.
+    /// Whether this is a [by-key](crate::TypedStream::by_key) consumer, which enforces ordering on
+    /// the queue named after it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub by_key: bool,
 }
@@ -119,7 +120,7 @@ fn is_zero(number: &i64) -> bool {
     *number == 0
 }
 
-/// A lock that is held, or has lapsed without a release. Times are unix seconds.
+/// A lock that is held, or that expired without being released. Times are unix seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LockInfo {
@@ -129,7 +130,7 @@ pub struct LockInfo {
     pub owner: String,
     /// Fencing token of that acquisition.
     pub token: i64,
-    /// Deadline, up to and including which the lock is held.
+    /// The last second in which the lock is held.
     pub expires_at: i64,
 }
 
@@ -143,9 +144,9 @@ pub struct ScheduleInfo {
     pub spec: String,
     /// Interval in seconds; 0 for a cron schedule.
     pub interval_s: i64,
-    /// Next boundary.
+    /// The next scheduled time.
     pub next_at: i64,
-    /// Last boundary that has fired.
+    /// The last scheduled time that fired.
     pub fired_at: Option<i64>,
     /// Queue of the fired jobs.
     pub queue: String,
@@ -154,7 +155,7 @@ pub struct ScheduleInfo {
     pub payload: Vec<u8>,
     /// Priority of the fired jobs.
     pub priority: i64,
-    /// Seconds from a fire to the job's expiry; `None` is never.
+    /// Seconds after firing at which the job expires, or `None` for no expiry.
     pub expires: Option<i64>,
     /// Settings of the fired jobs.
     #[serde(flatten)]
@@ -162,16 +163,17 @@ pub struct ScheduleInfo {
     /// IANA time zone of a cron schedule; `None` for an interval schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Rule for the missed boundaries; `None` for a schedule of [`Store::schedule`](crate::Store::schedule).
+    /// What to do about missed ticks. `None` if the schedule was created with
+    /// [`Store::schedule`](crate::Store::schedule).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catch_up: Option<CatchUp>,
-    /// Time at which `next_at` of a cron schedule was computed. It reveals a clock that was ahead.
+    /// When a cron schedule's `next_at` was computed. Used to detect that the clock was set back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planned_at: Option<i64>,
-    /// The schedule is paused. Its `next_at` stays, and may be in the past.
+    /// Whether the schedule is paused. If so, `next_at` doesn't advance and may be in the past.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_paused: bool,
-    /// A boundary is skipped while the last job is live.
+    /// Whether ticks are skipped while the previous job is still live.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skips_while_live: bool,
 }
@@ -206,35 +208,47 @@ impl ScheduleInfo {
         }
     }
 
-    /// Returns `true` for a cron schedule and for a paused one. Engines keep these from
+    /// Returns `true` for cron schedules and paused schedules, which engines must exclude from
     /// [`Schedules::read_schedules`](super::Schedules::read_schedules).
     #[must_use]
     pub fn is_extended(&self) -> bool {
         self.zone.is_some() || self.is_paused
     }
 
-    /// Returns `true` for an interval schedule with a [`CatchUp`], and for a schedule that skips while its job is live.
-    /// These need [`Schedules::schedules_keep_rules`](super::Schedules::schedules_keep_rules).
+    /// Returns `true` for an interval schedule with a [`CatchUp`], and for a schedule that skips
+    /// while its job is live. These need
+    /// [`Schedules::schedules_keep_rules`](super::Schedules::schedules_keep_rules).
     #[must_use]
     pub fn has_rules(&self) -> bool {
         self.skips_while_live || self.zone.is_none() && self.catch_up.is_some()
     }
 }
 
-/// Operations for those who run the service. Lists are in pages: up to `limit` entries with names greater
-/// than `after`, ascending by their bytes.
+/// Administration and monitoring.
+///
+/// Listings by name are paginated. They return up to `limit` entries whose names are greater than
+/// `after`, in ascending byte order.
 #[facade]
 pub trait Operate: Backend {
     /// Makes one round trip to the database.
+    ///
+    /// **Required.**
     fn ping(&self) -> impl Future<Output = Result<()>> + Send;
 
-    /// Returns numbers that tell how the database and the engine are doing, by name.
+    /// Returns named health metrics for the database and the engine.
+    ///
+    /// **Required.**
     fn facts(&self) -> impl Future<Output = Result<BTreeMap<&'static str, i64>>> + Send;
 
-    /// Returns the names of up to `limit` queues that have jobs or a policy, or are paused, in any order.
+    /// Returns the names of up to `limit` queues that have jobs or a policy, or are paused, in any
+    /// order.
+    ///
+    /// **Required.**
     fn list_queues(&self, limit: i64) -> impl Future<Output = Result<Vec<String>>> + Send;
 
-    /// Counts the jobs of each queue, each kind up to `limit`.
+    /// Counts each queue's jobs, capping every count at `limit`.
+    ///
+    /// **Required.**
     fn count_jobs(
         &self,
         queues: &[&str],
@@ -242,6 +256,8 @@ pub trait Operate: Backend {
     ) -> impl Future<Output = Result<Vec<JobCounts>>> + Send;
 
     /// Returns up to `limit` jobs of a list after a position.
+    ///
+    /// **Required.**
     fn list_jobs(
         &self,
         queue: &str,
@@ -250,8 +266,10 @@ pub trait Operate: Backend {
         limit: i64,
     ) -> impl Future<Output = Result<Vec<Job>>> + Send;
 
-    /// Returns the jobs of [`Operate::list_jobs`], ending with the one at which the sum of
-    /// [`Job::page_bytes`] reaches `bytes`, which is at least 1. The default ignores `bytes`.
+    /// Like [`Operate::list_jobs`], but stops after the job that brings the total
+    /// [`Job::page_bytes`] to `bytes` or more. `bytes` is at least 1.
+    ///
+    /// **Optional** (limits memory use). The default ignores `bytes`.
     fn list_jobs_within(
         &self,
         queue: &str,
@@ -264,9 +282,13 @@ pub trait Operate: Backend {
         self.list_jobs(queue, list, after, limit)
     }
 
-    /// Deletes those of the given jobs that are dead, and returns them. Frees their unique keys if these
-    /// are still taken after the end of the jobs. Wakes the queue if a job had a group. A transaction takes them
-    /// to requeue them, so there their fan-ins and runs stay.
+    /// Deletes and returns the dead jobs among `ids`.
+    ///
+    /// **Required.**
+    ///
+    /// Free any unique keys that these jobs still reserve, and wake the queue if any of them had a
+    /// group. In a transaction, keep their fan-ins and workflows, because the store is about to
+    /// requeue the jobs.
     fn take_dead(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -274,39 +296,57 @@ pub trait Operate: Backend {
         ids: &[i64],
     ) -> impl Future<Output = Result<Vec<Job>>> + Send;
 
-    /// Pauses or resumes a queue. Returns `false` if it was so already. A request to claim jobs of a
-    /// paused queue gets none. Wakes the queue if it is resumed.
+    /// Pauses or resumes a queue. Returns `false` if it was already in that state.
+    ///
+    /// **Required.**
+    ///
+    /// Claims on a paused queue must return no jobs. Resuming wakes the queue.
     fn pause_queue(&self, queue: &str, paused: bool) -> impl Future<Output = Result<bool>> + Send;
 
-    /// Returns `true` if the engine has the next three methods, and leaves [notices](super::notices_queue) of deaths. The default
-    /// returns `false`.
+    /// Returns `true` if the engine can enqueue a [notice](super::notices_queue) when a job dies.
+    ///
+    /// **Optional** (death notices). The default returns `false`.
     fn has_death_notices(&self) -> bool {
         false
     }
 
-    /// Lets each death in a queue leave a notice from the commit on, or changes the settings of later notices. The default
-    /// fails.
+    /// Enables death notices for a queue, or changes the settings for future notices.
     ///
-    /// A notice is a job in the commit of the death, whichever process makes that; an import leaves none. It is ready at once,
-    /// and has the headers of the dead job and the payload `{"id":7,"attempts":3,"error":"…","payload":…}`. It wakes its queue.
+    /// **Optional** (death notices). The default returns an error.
+    ///
+    /// Once this commits, any process that moves one of the queue's jobs to dead storage must
+    /// enqueue a notice in the same commit and wake the notice queue. Imports don't create notices.
+    ///
+    /// A notice is a job that is ready immediately. It has the dead job's headers and the payload
+    /// `{"id":7,"attempts":3,"error":"…","payload":…}`.
     fn put_death_notices(&self, notices: &DeathNotices) -> impl Future<Output = Result<()>> + Send {
         let _ = notices;
         async { Err(lacks_death_notices()) }
     }
 
-    /// Lets later deaths in a queue leave no notice. Returns `false` if they did not, as the default does.
+    /// Disables death notices for a queue. Returns `false` if they weren't enabled.
+    ///
+    /// **Optional** (death notices). The default returns `false`.
     fn delete_death_notices(&self, queue: &str) -> impl Future<Output = Result<bool>> + Send {
         let _ = queue;
         async { Ok(false) }
     }
 
-    /// Returns all queues whose deaths leave notices, ascending by the bytes of their names. The default returns none.
+    /// Returns all queues with death notices enabled, in ascending byte order of their names.
+    ///
+    /// **Optional** (death notices). The default returns an empty list.
     fn list_death_notices(&self) -> impl Future<Output = Result<Vec<DeathNotices>>> + Send {
         async { Ok(Vec::new()) }
     }
 
-    /// Returns `false` if a queue is paused, or has a limit or a rate that a claim has not passed. It is for a handler that
-    /// has waited for its transaction. That has just begun, and must stay as new. The default returns `true`.
+    /// Checks whether a handler that had to wait for its transaction may still start.
+    ///
+    /// **Optional** (applies new pauses and limits to waiting handlers). The default returns
+    /// `true`.
+    ///
+    /// Return `false` if the queue is paused, or if it has a concurrency or rate limit that the
+    /// claim wasn't subject to (`has_passed_limit` is `false`). Leave the transaction as if it had
+    /// just begun, so that the handler's first statement can still set the isolation level.
     fn may_start_in(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -317,23 +357,30 @@ pub trait Operate: Backend {
         async { Ok(true) }
     }
 
-    /// Corrects the claims of a queue that a clock ahead has made: if `claimed_at` is later than now
-    /// and the deadline is still one lease after it, moves the deadline to one lease from now. Wakes
-    /// the queue if there was such a claim. A sweep calls it; the default does nothing.
+    /// Shortens leases that were granted before the clock was set back. Sweeps call this.
+    ///
+    /// **Optional** (lease correction after clock changes). The default does nothing.
+    ///
+    /// If a job's `claimed_at` is in the future and its deadline is still one lease duration after
+    /// that, move the deadline to one lease duration from now. Wake the queue if any lease changed.
     fn shorten_claims(&self, queue: &str) -> impl Future<Output = Result<()>> + Send {
         let _ = queue;
         async { Ok(()) }
     }
 
-    /// Returns streams.
+    /// Returns a page of streams.
+    ///
+    /// **Required.**
     fn list_streams(
         &self,
         after: &str,
         limit: i64,
     ) -> impl Future<Output = Result<Vec<StreamInfo>>> + Send;
 
-    /// Returns up to `limit` saved offsets after that of `consumer` in `stream`, ascending by stream and
-    /// consumer.
+    /// Returns up to `limit` consumers after the cursor `(stream, consumer)`, ordered by stream and
+    /// then consumer.
+    ///
+    /// **Required.**
     fn list_consumers(
         &self,
         stream: &str,
@@ -342,27 +389,35 @@ pub trait Operate: Backend {
     ) -> impl Future<Output = Result<Vec<ConsumerInfo>>> + Send;
 
     /// Deletes the saved offset of a consumer. Returns `false` if there is none.
+    ///
+    /// **Required.**
     fn delete_consumer(
         &self,
         stream: &str,
         consumer: &str,
     ) -> impl Future<Output = Result<bool>> + Send;
 
-    /// Returns locks that were not released.
+    /// Returns a page of locks that haven't been released, including expired ones.
+    ///
+    /// **Required.**
     fn list_locks(
         &self,
         after: &str,
         limit: i64,
     ) -> impl Future<Output = Result<Vec<LockInfo>>> + Send;
 
-    /// Returns schedules.
+    /// Returns a page of schedules.
+    ///
+    /// **Required.**
     fn list_schedules(
         &self,
         after: &str,
         limit: i64,
     ) -> impl Future<Output = Result<Vec<ScheduleInfo>>> + Send;
 
-    /// Returns the policy of each queue and the numbers of its jobs, each up to `limit`. The default has none.
+    /// Returns each queue's policy and related job counts, capping every count at `limit`.
+    ///
+    /// **Optional** (policies). The default returns empty policies and zero counts.
     fn count_policy_jobs(
         &self,
         queues: &[&str],
@@ -372,7 +427,9 @@ pub trait Operate: Backend {
         std::future::ready(Ok(vec![PolicyCounts::default(); queues.len()]))
     }
 
-    /// Returns jobs as [`Operate::list_jobs_within`] does. The default has none.
+    /// Like [`Operate::list_jobs_within`], for a [`PolicyList`].
+    ///
+    /// **Optional** (policies). The default returns an empty list.
     fn list_policy_jobs(
         &self,
         queue: &str,
@@ -385,7 +442,9 @@ pub trait Operate: Backend {
         async { Ok(Vec::new()) }
     }
 
-    /// Returns up to `limit` groups that a dead job holds up, by name. The default has none.
+    /// Returns up to `limit` groups that are blocked by a dead job, ordered by name.
+    ///
+    /// **Optional** (policies). The default returns an empty list.
     fn held_groups(
         &self,
         queue: &str,
@@ -395,9 +454,13 @@ pub trait Operate: Backend {
         async { Ok(Vec::new()) }
     }
 
-    /// Adds attempts to two rows of each queue: that of the current minute, and that of the worker. The queues
-    /// are distinct. Then deletes the rows beyond the limits of [`ActivityRow`], possibly in another commit: of
-    /// a queue's workers, this one and the latest others stay. The default does nothing.
+    /// Adds attempt counts to two rows per queue: the current minute's and this worker's. No queue
+    /// appears twice in `queues`.
+    ///
+    /// **Optional** (activity statistics). The default does nothing.
+    ///
+    /// Afterwards, possibly in a separate commit, delete rows that exceed the limits on
+    /// [`ActivityRow`]. If a queue has too many workers, keep this one and the most recent others.
     fn record_activity(
         &self,
         worker: &str,
@@ -407,8 +470,10 @@ pub trait Operate: Backend {
         async { Ok(()) }
     }
 
-    /// Returns the latest `limit` rows of minutes and the latest `limit` rows of workers, whatever their age, in
-    /// any order. The default has none.
+    /// Returns the latest `limit` per-minute rows and the latest `limit` per-worker rows, in any
+    /// order and regardless of age.
+    ///
+    /// **Optional** (activity statistics). The default returns an empty list.
     fn list_activity(&self, limit: i64) -> impl Future<Output = Result<Vec<ActivityRow>>> + Send {
         let _ = limit;
         async { Ok(Vec::new()) }

@@ -1,4 +1,4 @@
-//! Policies, groups and done jobs: the values that the library and an engine exchange.
+//! Types for policies, groups and done jobs.
 
 mod pace;
 mod rules;
@@ -13,8 +13,8 @@ use crate::error::Error;
 pub use pace::Pace;
 pub use rules::{Policy, Rate};
 
-/// Longest wait for the end of a job without a read. The end of a claim from before the queue's policy may wake no
-/// receiver.
+/// The longest interval between reads while waiting for a job to finish. Polling is needed because
+/// a job that was claimed before its queue had a policy may finish without sending a wake.
 pub const POLICY_REREAD: Duration = Duration::from_secs(1);
 
 /// The progress of an attempt.
@@ -27,15 +27,15 @@ pub struct Progress<'a> {
     pub value: &'a [u8],
 }
 
-/// A list of jobs that are in no [`JobList`](super::JobList).
+/// Selects jobs that no [`JobList`](super::JobList) covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum PolicyList {
-    /// Pending jobs that their group has opened and that no claim has taken since, by id.
+    /// Pending jobs that haven't been claimed since their group admitted them, ordered by id.
     Opened,
     /// Waiting jobs, by id.
     Waiting,
-    /// Done jobs within their retention. Those that are kept longest come first.
+    /// Done jobs within their retention period, latest `kept_until` first.
     Done,
 }
 
@@ -56,25 +56,25 @@ impl PolicyList {
 pub struct PolicyCounts {
     /// The policy.
     pub policy: Policy,
-    /// Number of opened jobs.
+    /// Number of jobs in [`PolicyList::Opened`].
     pub opened: i64,
     /// Number of waiting jobs.
     pub waiting: i64,
     /// Number of done jobs.
     pub done: i64,
-    /// Seconds for which a grouped job has been waiting for nothing but a claim, if one is.
+    /// How many seconds a claimable grouped job has gone unclaimed, if there is such a job.
     pub unclaimed_s: Option<i64>,
 }
 
-/// A group that a dead job holds up, see [`Queue::held_groups`](crate::Queue::held_groups).
+/// A group that is blocked by a dead job. See [`Queue::held_groups`](crate::Queue::held_groups).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct HeldGroup {
     /// Name of the group.
     pub group: String,
-    /// Lowest id of its dead jobs.
+    /// The lowest id among the group's dead jobs.
     pub dead_job: i64,
-    /// Number of its waiting jobs.
+    /// The number of jobs waiting in the group.
     pub waiting: i64,
 }
 

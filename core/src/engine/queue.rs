@@ -1,4 +1,4 @@
-//! The operations of an engine on jobs.
+//! The engine trait for jobs.
 
 mod values;
 
@@ -20,12 +20,14 @@ pub use values::*;
 
 /// Operations on jobs.
 ///
-/// The store calls [`Queues::enqueue_jobs`], [`Queues::enqueue_keyed`] and [`Queues::settle_claims`]. By default they
-/// call their counterparts with exhaustive arguments. An engine that overrides them implements the counterparts with
-/// [`Adapter`](super::Adapter).
+/// The required methods provide basic queues and unique jobs. Policies, fan-ins and workflows are
+/// optional, and each is enabled by a `has_*` method. The [module documentation](crate::engine)
+/// lists each feature's methods and explains what to do about the superseded ones.
 #[facade]
 pub trait Queues: Backend {
-    /// Enqueues jobs by the rules of [`Queues::insert_jobs`], which the default calls.
+    /// Enqueues jobs, wakes their queues, and returns their ids in ascending order.
+    ///
+    /// **Optional** (recommended). The default calls the superseded [`Queues::insert_jobs`].
     fn enqueue_jobs(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -34,8 +36,10 @@ pub trait Queues: Backend {
         adapter::enqueue_jobs(self, scope, jobs)
     }
 
-    /// Enqueues jobs by the rules of [`Queues::insert_unique`], which the default calls. It refuses
-    /// [`KeyedEnqueue::longest_s`].
+    /// Enqueues unique jobs, following the rules documented on [`Queues::insert_unique`].
+    ///
+    /// **Optional** (recommended; enables debouncing). The default calls that superseded method,
+    /// and returns an error if [`KeyedEnqueue::longest_s`] is set.
     fn enqueue_keyed(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -44,7 +48,10 @@ pub trait Queues: Backend {
         adapter::enqueue_keyed(self, scope, jobs)
     }
 
-    /// Ends claims by the rules of [`Queues::complete_claims`] and [`Queues::ack_with_outputs`], which the default calls.
+    /// Records the outcomes of attempts, following the rules documented on
+    /// [`Queues::complete_claims`] and [`Queues::ack_with_outputs`].
+    ///
+    /// **Optional** (recommended). The default calls those two superseded methods.
     fn settle_claims(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -53,8 +60,11 @@ pub trait Queues: Backend {
         adapter::settle_claims(self, scope, settlements)
     }
 
-    /// Ends claims and commits, without waiting for a transaction. Returns `None` for each claim that it has left as it
-    /// was, because of a lock. The default calls [`Queues::settle_claims`], which suits an engine with one writer.
+    /// Settles claims and commits, skipping any that would have to wait for another transaction's
+    /// lock. Returns `None` for each skipped claim.
+    ///
+    /// **Optional** (concurrent writers). The default calls [`Queues::settle_claims`], so one
+    /// locked job blocks the others. That is fine for a single-writer engine.
     fn try_settle_claims(
         &self,
         settlements: &[Settlement<'_>],
@@ -63,7 +73,11 @@ pub trait Queues: Backend {
         async { Ok(landed.await?.into_iter().map(Some).collect()) }
     }
 
-    /// Does the same for [`Queues::extend_claims`].
+    /// Renews leases, skipping any that would have to wait for another transaction's lock. Returns
+    /// `None` for each skipped claim.
+    ///
+    /// **Optional** (concurrent writers). The default calls [`Queues::extend_claims`], which is
+    /// fine for a single-writer engine.
     fn try_extend_claims(
         &self,
         claims: &[ClaimId<'_>],
@@ -73,45 +87,59 @@ pub trait Queues: Backend {
         async { Ok(landed.await?.into_iter().map(Some).collect()) }
     }
 
-    /// Inserts jobs and returns their ids, ascending. Wakes their queues.
+    /// Inserts jobs, wakes their queues, and returns their ids in ascending order.
+    ///
+    /// **Superseded** by [`Queues::enqueue_jobs`], but still needs a body. If you override the
+    /// replacement, forward to it with [`Adapter::insert_jobs`](super::Adapter::insert_jobs).
     fn insert_jobs(
         &self,
         scope: Scope<'_, Self::Conn>,
         jobs: &[NewJob<'_>],
     ) -> impl Future<Output = Result<Results<i64>>> + Send;
 
-    /// Inserts jobs whose keys are free, and returns the job of each key. Wakes the queues.
+    /// Inserts each job whose unique key is free, and wakes the queues. Returns the job that holds
+    /// each key.
     ///
-    /// A key is free without a live job that has it, and if its time after the last job's end is over
-    /// ([`UniqueJob::unique_for_s`]). Expired jobs are not live. For a key that is taken, the job's
-    /// [`OnConflict`](crate::OnConflict) decides. A replaced job has no attempts and no error. Of the
-    /// runs that wait for the end of a job, the last one replaces the others.
+    /// **Superseded** by [`Queues::enqueue_keyed`], but still needs a body. If you override the
+    /// replacement, forward to it with [`Adapter::insert_unique`](super::Adapter::insert_unique).
     ///
-    /// An open transaction that has inserted the same key is waited for.
+    /// A key is taken while its job is live, and for [`UniqueJob::unique_for_s`] seconds after the
+    /// job finishes. Expired jobs don't count as live. If the key is taken, apply the new job's
+    /// [`OnConflict`](crate::OnConflict). Replacing a job clears its attempts and last error. If
+    /// several reruns are requested while a job is processing, keep only the latest.
+    ///
+    /// If an open transaction has inserted the same key, wait for that transaction.
     fn insert_unique(
         &self,
         scope: Scope<'_, Self::Conn>,
         jobs: &[UniqueJob<'_>],
     ) -> impl Future<Output = Result<Results<Enqueued>>> + Send;
 
-    /// Claims jobs and returns them for each request, in claim order: priority from high to low,
-    /// then `run_at`, then id. Expired jobs are never handed out. A [`Policy`] limits the claims, and groups
-    /// take turns.
+    /// Claims jobs and returns one list per request, ordered by descending priority, then `run_at`,
+    /// then id.
     ///
-    /// For each request the engine first ends up to [`MAX_LAPSED_PER_CLAIM`] lapsed claims of the
-    /// queue, most overdue first. A job past its expiry ([`EXPIRED`]) or without attempts left
-    /// ([`MAX_ATTEMPTS_EXCEEDED`]) moves to dead storage, the others are pending again.
+    /// **Superseded** by [`Queues::claim_bounded`], but still needs a body. If you override the
+    /// replacement, forward to it with [`Adapter::claim_jobs`](super::Adapter::claim_jobs).
     ///
-    /// It also moves expired jobs to dead storage, most overdue first: up to
-    /// [`MAX_EXPIRED_PER_CLAIM`] if the request got fewer jobs than it asked for; otherwise all,
-    /// provided there are at most [`MAX_EXPIRED_PER_FULL_CLAIM`].
+    /// Never return an expired job. Respect the queue's [`Policy`], and serve groups round-robin.
+    /// Each request also does some maintenance on its queue, most overdue jobs first:
+    ///
+    /// - Before claiming, recover up to [`MAX_LAPSED_PER_CLAIM`] jobs whose leases have expired.
+    ///   Such a job dies if it has itself expired ([`EXPIRED`]) or has no attempts left
+    ///   ([`MAX_ATTEMPTS_EXCEEDED`]). Otherwise it becomes pending again.
+    /// - Move expired jobs to dead storage. If the request got fewer jobs than it asked for, move
+    ///   up to [`MAX_EXPIRED_PER_CLAIM`]. Otherwise move all of them, but only if there are at most
+    ///   [`MAX_EXPIRED_PER_FULL_CLAIM`].
     fn claim_jobs(
         &self,
         requests: &[ClaimRequest<'_>],
     ) -> impl Future<Output = Result<Vec<Vec<Job>>>> + Send;
 
-    /// Claims jobs as [`Queues::claim_jobs`] does, within the bounds of each [`BoundedClaim`].
-    /// The default ignores those bounds.
+    /// Claims jobs within each [`BoundedClaim`]'s bounds, following the rules documented on
+    /// [`Queues::claim_jobs`].
+    ///
+    /// **Optional** (recommended; limits prefetching). The default calls that superseded method and
+    /// ignores the bounds.
     fn claim_bounded(
         &self,
         claims: &[BoundedClaim<'_>],
@@ -119,38 +147,55 @@ pub trait Queues: Backend {
         adapter::claim_bounded(self, claims)
     }
 
-    /// Ends claims and returns for each whether it took effect. It does not if the job is not
-    /// processing, is held by another claim, or the claim has lapsed; then nothing changes. A job
-    /// that is ready again wakes its queue.
+    /// Records the outcomes of attempts, and returns whether each one took effect.
+    ///
+    /// **Superseded** by [`Queues::settle_claims`], but still needs a body. If you override the
+    /// replacement, forward to it with
+    /// [`Adapter::complete_claims`](super::Adapter::complete_claims).
+    ///
+    /// Return `false` and leave the job unchanged if it isn't processing, another claim holds it,
+    /// or the lease has expired. Wake the queue if a job becomes ready again.
     fn complete_claims(
         &self,
         scope: Scope<'_, Self::Conn>,
         ends: &[Completion<'_>],
     ) -> impl Future<Output = Result<Results<bool>>> + Send;
 
-    /// Sets the deadlines of claims to now plus `extend` seconds. Returns `false` for each claim for
-    /// which [`Queues::complete_claims`] does.
+    /// Renews leases to expire `extend` seconds from now. Returns `false` for each claim that is no
+    /// longer valid, as [`Queues::complete_claims`] does.
+    ///
+    /// **Required.**
     fn extend_claims(
         &self,
         claims: &[ClaimId<'_>],
         extend: i64,
     ) -> impl Future<Output = Result<Results<bool>>> + Send;
 
-    /// Returns the time until the next pending job of a queue is ready or its next claim lapses: zero
-    /// if there is a job to claim, `None` without any live job. A limit or a rate prolongs it.
+    /// Returns the time until the queue's next pending job becomes ready or its next lease expires,
+    /// including any further wait imposed by a concurrency or rate limit.
+    ///
+    /// **Required.**
+    ///
+    /// Return zero if a job can be claimed now, and `None` if the queue has no live jobs.
     fn next_ready(&self, queue: &str) -> impl Future<Output = Result<Option<Duration>>> + Send;
 
-    /// Returns those of the queues that have no live job, so that a drain need not ask them one by one. It may leave out
-    /// any; the default returns none.
+    /// Returns which of `queues` have no live jobs, so that a draining worker needn't query each
+    /// one. The list may be incomplete.
+    ///
+    /// **Optional** (performance). The default returns an empty list.
     fn empty_queues(&self, queues: &[&str]) -> impl Future<Output = Result<Vec<String>>> + Send {
         let _ = queues;
         async { Ok(Vec::new()) }
     }
 
     /// Deletes a live job, claimed or not. Returns `false` if there is none.
+    ///
+    /// **Required.**
     fn cancel_job(&self, queue: &str, id: i64) -> impl Future<Output = Result<bool>> + Send;
 
-    /// Deletes a live job as [`Queues::cancel_job`] does, in a scope. The default fails.
+    /// Like [`Queues::cancel_job`], but can run in the caller's transaction.
+    ///
+    /// **Optional** (cancelling in a transaction). The default returns an error.
     fn cancel_job_in(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -162,7 +207,9 @@ pub trait Queues: Backend {
         async move { Err(Error::database("cancelling a job failed", lack)) }
     }
 
-    /// Returns the id of the live job that has a unique key. The default fails.
+    /// Returns the id of the live job that holds a unique key.
+    ///
+    /// **Optional** (cancelling and signalling by unique key). The default returns an error.
     fn find_unique(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -174,7 +221,9 @@ pub trait Queues: Backend {
         async move { Err(Error::database("reading a unique key failed", lack)) }
     }
 
-    /// Returns the job: live, dead, or done and within its retention.
+    /// Looks up a job that is live, dead, or done and still within its retention period.
+    ///
+    /// **Required.**
     fn find_job(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -182,8 +231,10 @@ pub trait Queues: Backend {
         id: i64,
     ) -> impl Future<Output = Result<Option<Job>>> + Send;
 
-    /// Returns up to `limit` live jobs of the queue with ids greater than `after`, ascending. It may
-    /// read the jobs of other queues to find them.
+    /// Returns up to `limit` live jobs of the queue with ids greater than `after`, ascending. It
+    /// may read the jobs of other queues to find them.
+    ///
+    /// **Required.**
     fn read_jobs(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -192,53 +243,78 @@ pub trait Queues: Backend {
         limit: i64,
     ) -> impl Future<Output = Result<Vec<Job>>> + Send;
 
-    /// Does one step of a sweep in a commit of its own: moves expired live jobs of the queue to
-    /// dead storage ([`EXPIRED`]), most overdue first, and deletes dead and done jobs after their retention.
-    /// A step covers at most [`MAX_PER_STEP`](crate::engine::MAX_PER_STEP) jobs, and at least one if there is
-    /// any.
+    /// Sweeps part of the queue in one commit. Moves expired live jobs to dead storage
+    /// ([`EXPIRED`]), most overdue first, and deletes dead and done jobs that are past their
+    /// retention period.
+    ///
+    /// **Required.**
+    ///
+    /// Process at most [`MAX_PER_STEP`](crate::engine::MAX_PER_STEP) jobs, and at least one if any
+    /// qualify.
     fn sweep_jobs(&self, queue: &str) -> impl Future<Output = Result<SweepStep>> + Send;
 
-    /// Moves a live job to dead storage ([`EXPIRED`]) if it has expired and no transaction holds it. The default leaves
-    /// that to the next claim or sweep.
+    /// Moves a live job to dead storage ([`EXPIRED`]) if it has expired and isn't locked by a
+    /// transaction.
+    ///
+    /// **Optional** (prompt expiry of awaited jobs). The default leaves the job for the next claim
+    /// or sweep.
     fn expire_job(&self, queue: &str, id: i64) -> impl Future<Output = Result<()>> + Send {
         let _ = (queue, id);
         async { Ok(()) }
     }
 
-    /// Returns `true` if the engine has policies, groups, done jobs and progress. It then implements the methods
-    /// below and those of [`Operate`](super::Operate) for them, and its claims, completions and sweeps follow the
-    /// [`Policy`]. The end of a job with a group or a policy wakes its queue.
+    /// Returns `true` if the engine supports policies, groups, keeping done jobs, and progress.
+    ///
+    /// **Optional** (policies). The default returns `false`.
+    ///
+    /// Such an engine must implement the methods labelled "policies", here and in
+    /// [`Operate`](super::Operate), and follow the [`Policy`] when claiming, settling and sweeping.
+    /// It must also wake the queue when a job with a group or policy finishes.
     fn has_policies(&self) -> bool {
         false
     }
 
-    /// Returns `true` if the engine stores [`Policy::group_rate()`], and its claims follow it. The default returns `false`.
+    /// Returns `true` if the engine stores [`Policy::group_rate()`] and enforces it when claiming.
+    ///
+    /// **Optional** (per-group rate limits). The default returns `false`.
     fn has_group_rates(&self) -> bool {
         false
     }
 
-    /// Stores a valid policy, or deletes it if it is empty, and wakes the queue. The default fails.
+    /// Stores an already validated policy, or deletes the stored one if `policy` is empty. Wakes
+    /// the queue.
+    ///
+    /// **Optional** (policies). The default returns an error.
     fn set_policy(&self, queue: &str, policy: Policy) -> impl Future<Output = Result<()>> + Send {
         let _ = (queue, policy);
         async { Err(lacks_policies("setting a policy failed")) }
     }
 
-    /// Returns the policy of a queue. The default is the empty one.
+    /// Returns the queue's policy.
+    ///
+    /// **Optional** (policies). The default returns an empty policy.
     fn read_policy(&self, queue: &str) -> impl Future<Output = Result<Policy>> + Send {
         let _ = queue;
         async { Ok(Policy::default()) }
     }
 
-    /// Makes the next claims of a queue's rates due `by_us` microseconds earlier, or later for a negative number. A running
-    /// [`Clock`](crate::testing::Clock) moves by whole seconds, so a drain lets parts of a second pass this way. The
-    /// default does nothing.
+    /// Makes the queue's rate limits allow their next claims `by_us` microseconds earlier, or later
+    /// if `by_us` is negative.
+    ///
+    /// **Optional** (test clocks). The default does nothing.
+    ///
+    /// A running test [`Clock`](crate::testing::Clock) advances in whole seconds, so a draining
+    /// worker uses this to skip fractions of a second.
     fn shift_rate(&self, queue: &str, by_us: i64) -> impl Future<Output = Result<()>> + Send {
         let _ = (queue, by_us);
         async { Ok(()) }
     }
 
-    /// Acks claims as [`Queues::complete_claims`] does, with one output for each. A job that is kept has its
-    /// output. The default fails.
+    /// Acks claims like [`Queues::complete_claims`], with one entry in `outputs` per ack. Stores
+    /// the output if the done job is kept.
+    ///
+    /// **Superseded** by [`Queues::settle_claims`]. Only needed if you support outputs without
+    /// overriding the replacement. The default returns an error.
     fn ack_with_outputs(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -249,8 +325,10 @@ pub trait Queues: Backend {
         async { Err(lacks_policies("saving an output failed")) }
     }
 
-    /// Stores the progress of the claims that hold. Returns `true` for each that it has put off, because its row is
-    /// locked. The default fails.
+    /// Stores progress for each claim that is still valid. Returns `true` for each report that was
+    /// *skipped* because the job's row is locked.
+    ///
+    /// **Optional** (policies). The default returns an error.
     fn save_progress(
         &self,
         reports: &[Progress<'_>],
@@ -259,7 +337,9 @@ pub trait Queues: Backend {
         async { Err(lacks_policies("saving progress failed")) }
     }
 
-    /// Returns those of `ids` that are not live jobs of the queue, or have expired. The default fails.
+    /// Returns the `ids` whose jobs have expired or aren't live in this queue.
+    ///
+    /// **Optional** (policies). The default returns an error.
     fn ended_jobs(
         &self,
         queue: &str,
@@ -269,17 +349,26 @@ pub trait Queues: Backend {
         async { Err(lacks_policies("waiting for jobs failed")) }
     }
 
-    /// Returns `true` if the engine has fan-ins, and the methods below. The default returns `false`.
+    /// Returns `true` if the engine supports fan-ins, in which a *follow-up* job waits for a set of
+    /// *member* jobs to finish.
     ///
-    /// The commit that ends a job with [`Job::member_of`] stores an [`EndedMember`], with the output of an ack. The last such
-    /// commit wakes the queue of the follow-up, which is [waiting](super::JobState::Waiting) until then, or until the next claim.
-    /// A fan-in can be read while its follow-up is live or dead. Its rows go when no member is live either.
+    /// **Optional** (fan-ins). The default returns `false`.
+    ///
+    /// When a job with [`Job::member_of`] finishes, store an [`EndedMember`] in the same commit,
+    /// including the output if the job was acked. The last member's commit must wake the
+    /// follow-up's queue. The follow-up stops [waiting](super::JobState::Waiting) either in that
+    /// commit or at the next claim.
+    ///
+    /// A fan-in is readable while its follow-up is live or dead. After that, delete its rows once
+    /// no member is live.
     fn has_fan_ins(&self) -> bool {
         false
     }
 
-    /// Enqueues a follow-up and its members, all or none, and returns their ids in this order. Wakes their queues. The
-    /// default fails.
+    /// Atomically enqueues a follow-up and its members, and wakes their queues. Returns the
+    /// follow-up's id, then the members' ids.
+    ///
+    /// **Optional** (fan-ins). The default returns an error.
     fn enqueue_fan_in(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -289,7 +378,9 @@ pub trait Queues: Backend {
         async { Err(lacks_fan_ins()) }
     }
 
-    /// Returns the fan-in with this [`FanIn::id`] or [`FanIn::job`]. The default has none.
+    /// Looks up a fan-in by [`FanIn::id`] or [`FanIn::job`].
+    ///
+    /// **Optional** (fan-ins). The default returns `None`.
     fn find_fan_in(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -299,7 +390,9 @@ pub trait Queues: Backend {
         async { Ok(None) }
     }
 
-    /// Returns up to `limit` fan-ins with ids greater than `after`, ascending. The default has none.
+    /// Returns up to `limit` fan-ins with ids greater than `after`, ascending.
+    ///
+    /// **Optional** (fan-ins). The default returns an empty list.
     fn list_fan_ins(
         &self,
         after: i64,
@@ -309,9 +402,13 @@ pub trait Queues: Backend {
         async { Ok(Vec::new()) }
     }
 
-    /// Returns the ended members of the fan-in that [`Queues::find_fan_in`] finds, with ids greater than `after`, ascending: up to
-    /// `limit`, ending with the one at which their [sizes](EndedMember::page_bytes) reach [`EXPORT_PAGE_BYTES`](super::EXPORT_PAGE_BYTES). The
-    /// default has none.
+    /// Returns up to `limit` of a fan-in's finished members with ids greater than `after`, in
+    /// ascending order. `id` has the same meaning as in [`Queues::find_fan_in`].
+    ///
+    /// **Optional** (fan-ins). The default returns an empty list.
+    ///
+    /// Stop after the member that brings the total [size](EndedMember::page_bytes) to
+    /// [`EXPORT_PAGE_BYTES`](super::EXPORT_PAGE_BYTES) or more.
     fn list_ended_members(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -323,7 +420,9 @@ pub trait Queues: Backend {
         async { Ok(Vec::new()) }
     }
 
-    /// Cancels the live members of a fan-in, and returns their ids. The default fails.
+    /// Cancels the live members of a fan-in, and returns their ids.
+    ///
+    /// **Optional** (fan-ins). The default returns an error.
     fn cancel_members(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -333,25 +432,42 @@ pub trait Queues: Backend {
         async { Err(lacks_fan_ins()) }
     }
 
-    /// Returns `true` if the engine has runs: fan-ins, and the methods below. The default returns `false`.
+    /// Returns `true` if the engine supports workflows, which the API calls *runs*. Workflows also
+    /// require fan-ins.
     ///
-    /// A job gets its [`Job::run_id`] with its first step, or at the latest by the claim after its first signal, and keeps it when
-    /// it is dead or done. Once it has *begun*, it counts as processing for its unique key. Its steps, its signals and the
-    /// fan-ins of its joins go when it is neither live, dead nor kept.
+    /// **Optional** (workflows). The default returns `false`.
+    ///
+    /// Set [`Job::run_id`] when a job saves its first step, or no later than the claim after its
+    /// first signal, and keep it when the job is dead or done. Once a workflow has *begun* (see
+    /// [`Queues::begin_run`]), unique key conflicts treat its job as processing.
+    ///
+    /// Delete a workflow's steps, signals and joined fan-ins when its job is no longer live, dead
+    /// or kept as done.
     fn has_runs(&self) -> bool {
         false
     }
 
-    /// Lets the job of a claim begin its run, and commits. Returns `false` if the claim does not hold. The default fails.
+    /// Marks the claimed job's workflow as begun, and commits. Returns `false` if the claim is no
+    /// longer valid.
+    ///
+    /// **Optional** (workflows). The default returns an error.
     fn begin_run(&self, claim: &ClaimId<'_>) -> impl Future<Output = Result<bool>> + Send {
         let _ = claim;
         async { Err(lacks_runs()) }
     }
 
-    /// Stores a step if its claim holds, which then holds until the commit. The job has begun. If the step ends, the job has
-    /// one attempt and no error. Fails with [`Error::locked`] rather than wait for a transaction that has the job. An engine whose
-    /// heartbeats skip locked jobs leaves at least half of the lease, here and in [`Queues::begin_run`]. After an error the store
-    /// rolls the transaction back. The default fails.
+    /// Stores a workflow step if the claim is valid, and keeps the claim valid until the commit.
+    ///
+    /// **Optional** (workflows). The default returns an error.
+    ///
+    /// Mark the workflow as begun. If the step completes, reset the job's attempts to 1 and clear
+    /// its last error.
+    ///
+    /// If another transaction has locked the job, fail with [`Error::locked`] instead of waiting.
+    /// The store rolls back the transaction after any error.
+    ///
+    /// If the engine's heartbeats skip locked jobs, make sure that at least half of the lease
+    /// remains, both here and in [`Queues::begin_run`].
     fn save_step(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -361,11 +477,15 @@ pub trait Queues: Backend {
         async { Err(lacks_runs()) }
     }
 
-    /// Releases a claim until the deadline of the open wait with this number, and sets its [`Step::suspended_by`]. Wakes the
-    /// queue. Returns `false` if the claim does not hold. The default fails.
+    /// Suspends a workflow at the unfinished wait with this step `number`. Returns `false` if the
+    /// claim is no longer valid.
     ///
-    /// While that wait [suspends](Step::suspends) the job, a signal of its name or the end of its last member makes the job ready.
-    /// If either came before, it is ready at once.
+    /// **Optional** (workflows). The default returns an error.
+    ///
+    /// Release the job with a delay until the wait's deadline, set [`Step::suspended_by`], and wake
+    /// the queue. While the job is [suspended](Step::suspends), it becomes ready as soon as a
+    /// signal with the wait's name arrives or the join's last member finishes. If that has already
+    /// happened, it is ready immediately.
     fn suspend_run(
         &self,
         claim: &ClaimId<'_>,
@@ -375,8 +495,10 @@ pub trait Queues: Backend {
         async { Err(lacks_runs()) }
     }
 
-    /// Stores a signal without a lock on its job, and wakes the queue. Returns `false` if that job is not live, or has
-    /// expired. The default fails.
+    /// Stores a signal without locking the target job, and wakes the queue. Returns `false` if the
+    /// job isn't live or has expired.
+    ///
+    /// **Optional** (workflows). The default returns an error.
     fn send_signal(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -386,8 +508,11 @@ pub trait Queues: Backend {
         async { Err(lacks_runs()) }
     }
 
-    /// Gives a new job the run of a dead one that this transaction has taken. It has begun, and no wait suspends it. The
-    /// default fails.
+    /// Moves a workflow to the new job `job`, after this transaction has removed the dead job with
+    /// [`Operate::take_dead`](super::Operate::take_dead). The workflow counts as begun, and isn't
+    /// suspended.
+    ///
+    /// **Optional** (workflows). The default returns an error.
     fn requeue_run(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -398,13 +523,17 @@ pub trait Queues: Backend {
         async { Err(lacks_runs()) }
     }
 
-    /// Returns a page of steps from one snapshot. The default has none.
+    /// Returns a page of steps from one snapshot.
+    ///
+    /// **Optional** (workflows). The default returns an empty list.
     fn list_steps(&self, page: RunPage) -> impl Future<Output = Result<Vec<Step>>> + Send {
         let _ = page;
         async { Ok(Vec::new()) }
     }
 
-    /// Returns a page of signals. The default has none.
+    /// Returns a page of signals.
+    ///
+    /// **Optional** (workflows). The default returns an empty list.
     fn list_signals(&self, page: RunPage) -> impl Future<Output = Result<Vec<Signal>>> + Send {
         let _ = page;
         async { Ok(Vec::new()) }

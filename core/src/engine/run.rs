@@ -1,4 +1,5 @@
-//! Runs: the values that the library and an engine exchange, see [`Queues::has_runs`](super::Queues::has_runs).
+//! Types for workflows, which the API calls *runs*. See
+//! [`Queues::has_runs`](super::Queues::has_runs).
 
 use std::fmt;
 
@@ -9,12 +10,13 @@ use super::{ClaimId, Job, JobState};
 use crate::error::{Error, Result};
 use crate::payload;
 
-/// The call that a [`Step`] remembers.
+/// The method that recorded a [`Step`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum StepKind {
-    /// [`Attempt::step`](crate::worker::Attempt::step) or [`Attempt::step_tx`](crate::worker::Attempt::step_tx).
+    /// [`Attempt::step`](crate::worker::Attempt::step) or
+    /// [`Attempt::step_tx`](crate::worker::Attempt::step_tx).
     #[default]
     Step,
     /// [`Attempt::sleep`](crate::worker::Attempt::sleep).
@@ -37,7 +39,7 @@ impl StepKind {
         }
     }
 
-    /// Returns the kind with this [name](Self::name), for engines. An unknown one counts as a plain step.
+    /// Parses a [name](Self::name), for engines. Unknown names map to [`Self::Step`].
     #[must_use]
     pub fn named(name: &str) -> Self {
         let waits = [Self::Sleep, Self::Signal, Self::Join];
@@ -52,25 +54,28 @@ impl fmt::Display for StepKind {
     }
 }
 
-/// A step that has ended, or a wait that has begun, see [`Store::steps`](crate::Store::steps). Times are unix seconds.
+/// An entry in a workflow's history. See [`Store::steps`](crate::Store::steps).
+///
+/// A plain step is recorded when it completes. A *wait* (a sleep, signal or join) is recorded when
+/// it starts. Times are unix seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Step {
-    /// Id of its [run](Job::run_id).
+    /// The [workflow's id](Job::run_id).
     pub run_id: i64,
-    /// Position in the run, from 1.
+    /// Position in the workflow, starting at 1.
     pub number: i64,
-    /// Its name.
+    /// The step's name.
     pub name: String,
-    /// Its kind.
+    /// The kind of step.
     pub kind: StepKind,
-    /// Time at which a wait ends at the latest.
+    /// For a wait, the latest time at which it ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<i64>,
-    /// Time of its end; `None` while a wait is open.
+    /// When the step completed, or `None` if it is still waiting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<i64>,
-    /// The encoded value. A sleep has none, and neither has a wait for a signal that did not come.
+    /// The encoded value. `None` for a sleep, or if the awaited signal didn't arrive.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -80,13 +85,13 @@ pub struct Step {
     /// The [fan-in](crate::FanIn::id) of a join.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fan_in: Option<i64>,
-    /// Number of the job's [claim](Job::claims) that has last ended at this open wait.
+    /// For an unfinished wait, the job's [claim count](Job::claims) when it last suspended here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspended_by: Option<i64>,
 }
 
 impl Step {
-    /// Returns `true` if the run's job is suspended until the end of this wait.
+    /// Returns `true` if the workflow's job is currently suspended at this step.
     ///
     /// ```
     /// # fn example(job: alkstore::Job, steps: Vec<alkstore::Step>) {
@@ -115,24 +120,24 @@ impl Step {
         self.value.as_deref().map(payload::decode).transpose()
     }
 
-    /// Returns the number of bytes that it counts in a page: those of its value.
+    /// Returns the step's size for page limits: the bytes in its value.
     #[must_use]
     pub fn page_bytes(&self) -> usize {
         self.value.as_ref().map_or(0, Vec::len)
     }
 }
 
-/// A signal that no wait has consumed yet, see [`Store::signals`](crate::Store::signals).
+/// A signal that its workflow hasn't consumed yet. See [`Store::signals`](crate::Store::signals).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Signal {
-    /// Id of its [run](Job::run_id).
+    /// The [workflow's id](Job::run_id).
     pub run_id: i64,
-    /// A positive number that orders the signals of the run.
+    /// A positive number that orders the workflow's signals.
     pub number: i64,
-    /// Queue of the run's job.
+    /// The queue that the workflow's job is in.
     pub queue: String,
-    /// Its name.
+    /// The signal's name.
     pub name: String,
     /// Unix second at which it was sent.
     pub sent_at: i64,
@@ -147,7 +152,7 @@ pub struct Signal {
 pub struct NewSignal<'a> {
     /// Queue of the job.
     pub queue: &'a str,
-    /// Id of the job, or of its run.
+    /// The job id or workflow id.
     pub id: i64,
     /// Name of the signal.
     pub name: &'a str,
@@ -155,19 +160,21 @@ pub struct NewSignal<'a> {
     pub value: &'a [u8],
 }
 
-/// A step or a wait to store. With a value it ends. Otherwise the engine decides about it, see [`SavedStep`].
+/// A workflow step or wait to store. If it has a value, it is complete. Otherwise the engine
+/// determines its state, as described on [`SavedStep`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NewStep<'a> {
-    /// The claim of the run's job.
+    /// The claim on the workflow's job.
     pub claim: ClaimId<'a>,
-    /// Id of the run.
+    /// The workflow's id.
     pub run_id: i64,
-    /// Its position. A step that is stored there keeps its deadline and its fan-in, and if it has ended, its value.
+    /// Position in the workflow. If a step is already stored there, keep its deadline and fan-in,
+    /// and also its value if it has completed.
     pub number: i64,
-    /// Its name.
+    /// The step's name.
     pub name: &'a str,
-    /// Its kind.
+    /// The kind of step.
     pub kind: StepKind,
     /// The encoded value.
     pub value: Option<&'a [u8]>,
@@ -175,7 +182,8 @@ pub struct NewStep<'a> {
     pub timeout_s: Option<i64>,
     /// The fan-in of a join.
     pub fan_in: Option<i64>,
-    /// `false` if the job needs no change: it has begun, has one attempt and no error.
+    /// Whether the job's row needs updating. `false` if the workflow has already begun, and the job
+    /// has one attempt and no error.
     pub changes_job: bool,
 }
 
@@ -183,39 +191,43 @@ pub struct NewStep<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SavedStep {
-    /// The claim does not hold, and nothing has changed.
+    /// The claim is no longer valid, so nothing was changed.
     ClaimLost,
-    /// It has ended: by the value that it was given, by the oldest signal of its name, which is deleted and returned here, or
-    /// failing that by its deadline.
+    /// The step is complete, because it was given a value, a signal with its name has arrived or,
+    /// failing that, its deadline has passed. For a signal, the engine deletes the oldest match and
+    /// returns its value here.
     Ended(Option<Vec<u8>>),
-    /// A join has no live member, or has reached its deadline. It stays open until it is saved with a value.
+    /// The join has no live members left, or has reached its deadline. The step stays unfinished
+    /// until it is saved again with a value.
     Joined,
-    /// The wait goes on until this unix second at the latest.
+    /// The step is still waiting, until this unix second at the latest.
     Waits(i64),
 }
 
-/// A page of steps or of signals, ascending by run and number. It ends with the entry at which the values reach
-/// [`EXPORT_PAGE_BYTES`](super::EXPORT_PAGE_BYTES).
+/// A request for a page of steps or signals, ordered by workflow id and then number.
+///
+/// The page stops after the entry that brings the values' total size to
+/// [`EXPORT_PAGE_BYTES`](super::EXPORT_PAGE_BYTES) or more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RunPage {
-    /// The run and the number after which it begins.
+    /// The workflow id and entry number to start after.
     pub after: (i64, i64),
-    /// The greatest id of a run.
+    /// The highest workflow id to include.
     pub last_run_id: i64,
     /// Maximum number of entries.
     pub limit: i64,
 }
 
 impl RunPage {
-    /// The first page of all runs.
+    /// The first page across all workflows.
     pub(crate) const FIRST: Self = Self {
         after: (i64::MIN, 0),
         last_run_id: i64::MAX,
         limit: 1000,
     };
 
-    /// Returns the first page of a job's run.
+    /// Returns the first page of a job's workflow.
     pub(crate) fn of(job: &Job) -> Self {
         let run_id = job.run_or_own_id();
         Self {

@@ -1,4 +1,4 @@
-//! Schedules: the values that the library and an engine exchange, and the operations of an engine on them.
+//! The engine trait and types for schedules.
 
 use std::time::Duration;
 
@@ -23,20 +23,20 @@ pub struct NewSchedule<'a> {
     pub payload: &'a [u8],
     /// Priority of the fired jobs.
     pub priority: i64,
-    /// Seconds from a fire to the job's expiry; `None` is never.
+    /// Seconds after firing at which the job expires, or `None` for no expiry.
     pub expires: Option<i64>,
     /// Settings of the fired jobs.
     pub settings: JobSettings,
 }
 
-/// A schedule whose boundary has passed.
+/// A schedule that is due to fire.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DueSchedule {
     /// Name of the schedule.
     pub name: String,
     /// Interval in seconds.
     pub interval_s: i64,
-    /// Earliest boundary that has not fired, a unix second.
+    /// The earliest tick that hasn't fired, in unix seconds.
     pub next_at: i64,
     /// Queue of the fired jobs.
     pub queue: String,
@@ -44,7 +44,7 @@ pub struct DueSchedule {
     pub payload: Vec<u8>,
     /// Priority of the fired jobs.
     pub priority: i64,
-    /// Seconds from a fire to the job's expiry; `None` is never.
+    /// Seconds after firing at which the job expires, or `None` for no expiry.
     pub expires: Option<i64>,
     /// Settings of the fired jobs.
     pub settings: JobSettings,
@@ -65,21 +65,21 @@ impl From<ScheduleInfo> for DueSchedule {
     }
 }
 
-/// Due schedules and the next boundary at one instant.
+/// The due schedules and the next tick, read at the same instant.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ScheduleSnapshot {
     /// The engine's clock, a unix second.
     pub now: i64,
     /// Time since that second began; less than a second.
     pub subsec: Duration,
-    /// Earliest boundary of all schedules that has not fired.
+    /// The earliest tick that hasn't fired, across all schedules.
     pub next_at: Option<i64>,
     /// Schedules with `next_at <= now`, most overdue first, up to the limit of the read.
     pub due: Vec<DueSchedule>,
 }
 
 impl ScheduleSnapshot {
-    /// Returns the time until the earliest boundary: zero if it has passed, `None` without any.
+    /// Returns the time until the earliest tick: zero if it has passed, or `None` if there is none.
     ///
     /// ```
     /// use std::time::Duration;
@@ -97,18 +97,18 @@ impl ScheduleSnapshot {
     }
 }
 
-/// A step of a schedule to a later boundary.
+/// A request to move a schedule to a later tick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Advance<'a> {
     /// Name of the schedule.
     pub name: &'a str,
-    /// Boundary at which the schedule was read.
+    /// The `next_at` that the schedule had when it was read.
     pub from: i64,
-    /// Boundary to move to.
+    /// The new `next_at`.
     pub to: i64,
 }
 
-/// Rule for the boundaries that a schedule has missed while it was paused or had no runner.
+/// What to do about ticks that a schedule missed while it was paused or no scheduler was running.
 ///
 /// ```
 /// use alkstore::CatchUp;
@@ -118,13 +118,14 @@ pub struct Advance<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
+#[doc(alias = "misfire")]
 pub enum CatchUp {
-    /// Fires the latest one.
+    /// Fires only the most recent missed tick.
     #[default]
     Latest,
-    /// Fires the latest 64, oldest first.
+    /// Fires up to 64 of the most recent missed ticks, oldest first.
     All,
-    /// Fires none that is more than 60 seconds late.
+    /// Skips ticks that are more than 60 seconds late.
     Skip,
 }
 
@@ -148,13 +149,13 @@ impl CatchUp {
     }
 }
 
-/// The next boundaries of both kinds of schedules at one instant. Paused schedules do not count.
+/// The next interval and cron ticks, read at the same instant. Excludes paused schedules.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ScheduleOutlook {
-    /// The clock and the earliest boundary of the interval schedules, without due schedules.
+    /// The clock and the earliest tick of any interval schedule. Its `due` list is empty.
     pub intervals: ScheduleSnapshot,
-    /// Earliest boundary of the cron schedules.
+    /// The earliest tick of any cron schedule.
     pub cron_next_at: Option<i64>,
     /// Greatest [`ScheduleInfo::planned_at`] of the cron schedules.
     pub cron_planned_at: Option<i64>,
@@ -162,44 +163,60 @@ pub struct ScheduleOutlook {
 
 /// Operations on schedules. Interval and cron schedules share one namespace.
 ///
-/// `read_schedules`, `reset_boundaries` and `advance_schedules` concern only interval schedules that are
-/// not paused. For cron schedules and pauses, an engine implements the last four methods together.
+/// The required methods provide interval schedules. To support cron, pausing and running a schedule
+/// on demand, implement all four methods labelled "cron". Even then, `read_schedules`,
+/// `reset_boundaries` and `advance_schedules` apply only to interval schedules that aren't paused.
 #[facade]
 pub trait Schedules: Backend {
-    /// Inserts or replaces a schedule and returns its next boundary: now plus the interval, or the
-    /// present boundary if the schedule has the same spec and that boundary is earlier. Wakes [`Topic::SCHEDULES`](crate::engine::Topic::SCHEDULES).
-    /// A paused schedule stays paused, and a cron schedule becomes an interval schedule. None keeps its
-    /// [rules](ScheduleInfo::has_rules).
+    /// Inserts or replaces an interval schedule, wakes
+    /// [`Topic::SCHEDULES`](crate::engine::Topic::SCHEDULES), and returns the next tick.
+    ///
+    /// **Required.**
+    ///
+    /// The next tick is one interval from now, unless the existing schedule has the same spec and
+    /// an earlier tick. A paused schedule stays paused, a cron schedule becomes an interval
+    /// schedule, and any [rules](ScheduleInfo::has_rules) are cleared.
     fn upsert_schedule(
         &self,
         schedule: &NewSchedule<'_>,
     ) -> impl Future<Output = Result<i64>> + Send;
 
-    /// Returns `true` if schedules keep [`JobSettings::backoff_max_s`]. The default is `false`, and
-    /// the store then refuses a schedule that has one.
+    /// Returns `true` if the engine stores [`JobSettings::backoff_max_s`] for schedules. Otherwise
+    /// the store rejects schedules that set it.
+    ///
+    /// **Optional** (maximum backoff for schedules). The default returns `false`.
     fn schedules_keep_backoff_max(&self) -> bool {
         false
     }
 
-    /// Returns `true` if the engine stores the [rules](ScheduleInfo::has_rules) of schedules, and implements
-    /// [`Schedules::lock_due_intervals`]. The default is `false`, and the store then refuses a schedule that has any.
+    /// Returns `true` if the engine stores schedule [rules](ScheduleInfo::has_rules) and implements
+    /// [`Schedules::lock_due_intervals`]. Otherwise the store rejects schedules that have rules.
+    /// Rules also require cron support.
+    ///
+    /// **Optional** (schedule rules). The default returns `false`.
     fn schedules_keep_rules(&self) -> bool {
         false
     }
 
     /// Deletes a schedule.
+    ///
+    /// **Required.**
     fn delete_schedule(&self, name: &str) -> impl Future<Output = Result<bool>> + Send;
 
-    /// Returns the next boundary and up to `limit` due schedules; `limit` may be 0. In a transaction
-    /// the due schedules are locked until it ends.
+    /// Returns the next tick and up to `limit` due schedules. `limit` may be 0. In a transaction,
+    /// also locks the due schedules until the transaction ends.
+    ///
+    /// **Required.**
     fn read_schedules(
         &self,
         scope: Scope<'_, Self::Conn>,
         limit: i64,
     ) -> impl Future<Output = Result<ScheduleSnapshot>> + Send;
 
-    /// Returns the clock and the due schedules of [`Schedules::read_schedules`] in a transaction, with all their fields.
-    /// The default has those of a [`DueSchedule`].
+    /// Like [`Schedules::read_schedules`] in a transaction, but returns the current time and every
+    /// field of the due schedules.
+    ///
+    /// **Optional** (schedule rules). The default fills in only the fields of a [`DueSchedule`].
     fn lock_due_intervals(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -220,37 +237,52 @@ pub trait Schedules: Backend {
         }
     }
 
-    /// Returns the engine's clock, a unix second. The default takes it from [`Schedules::read_schedules`].
+    /// Returns the engine's current time in unix seconds.
+    ///
+    /// **Optional** (performance). The default calls [`Schedules::read_schedules`].
     fn read_clock(&self, scope: Scope<'_, Self::Conn>) -> impl Future<Output = Result<i64>> + Send {
         async move { Ok(self.read_schedules(scope, 0).await?.now) }
     }
 
-    /// Returns the time since the clock's second began, if the engine knows it without asking the database. With the
-    /// default, `None`, a delay that has a fraction of a second may end up to a second later.
+    /// Returns the fractional part of the current second, if it is known without querying the
+    /// database.
+    ///
+    /// **Optional** (test clocks). The default returns `None`, so on any clock a delay with a
+    /// fractional second may end up to a second late.
     fn clock_subsec(&self) -> Option<Duration> {
         None
     }
 
-    /// Returns `true` if the engine has a [stopped clock](crate::testing::Clock::stopped). It then answers
-    /// [`Schedules::clock_subsec`]. The default is `false`.
+    /// Returns `true` if the engine uses a [stopped clock](crate::testing::Clock::stopped). If so,
+    /// [`Schedules::clock_subsec`] must return `Some`.
+    ///
+    /// **Optional** (test clocks). The default returns `false`.
     fn clock_is_stopped(&self) -> bool {
         false
     }
 
-    /// Moves each boundary that is later than now plus the schedule's interval to that time. The
-    /// clock had been ahead when such a boundary was set. One with a [`CatchUp`] may be a second later: its first
-    /// boundary is rounded up.
+    /// Corrects schedules after the clock was set back. Any next tick that is more than one
+    /// interval away moves to one interval from now.
+    ///
+    /// **Required.**
+    ///
+    /// Allow one extra second for a schedule with a [`CatchUp`], because its first tick is rounded
+    /// up.
     fn reset_boundaries(&self) -> impl Future<Output = Result<()>> + Send;
 
-    /// Moves schedules to later boundaries. Returns `false` for each that is gone or no longer at
-    /// `from`.
+    /// Moves schedules to later ticks. Returns `false` for each schedule that was deleted or is no
+    /// longer at `from`.
+    ///
+    /// **Required.**
     fn advance_schedules(
         &self,
         scope: Scope<'_, Self::Conn>,
         steps: &[Advance<'_>],
     ) -> impl Future<Output = Result<Results<bool>>> + Send;
 
-    /// Returns the clock and the next boundaries, in one round trip. The default knows no cron schedules.
+    /// Returns the current time and the next ticks in one round trip.
+    ///
+    /// **Optional** (cron). The default reports only interval schedules.
     fn schedule_outlook(&self) -> impl Future<Output = Result<ScheduleOutlook>> + Send {
         async move {
             let intervals = self.read_schedules(Scope::AutoCommit, 0).await?;
@@ -261,7 +293,9 @@ pub trait Schedules: Backend {
         }
     }
 
-    /// Returns a schedule of either kind, locked until the transaction ends. The default fails.
+    /// Returns an interval or cron schedule, and locks it until the transaction ends.
+    ///
+    /// **Optional** (cron). The default returns an error.
     fn lock_schedule(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -271,9 +305,13 @@ pub trait Schedules: Backend {
         async { Err(lacks("lock_schedule")) }
     }
 
-    /// Returns up to `limit` cron schedules that are not paused and have `next_at <= due_by` or
-    /// `planned_at > planned_after`, earliest boundary first, locked until the transaction ends. Those
-    /// that are [stored shifted](ScheduleInfo::stored_times) may come after the others. The default fails.
+    /// Returns up to `limit` unpaused cron schedules with `next_at <= due_by` or
+    /// `planned_at > planned_after`, and locks them until the transaction ends.
+    ///
+    /// **Optional** (cron). The default returns an error.
+    ///
+    /// Order them by next tick. Schedules stored with [shifted times](ScheduleInfo::stored_times)
+    /// may come last.
     fn lock_cron_schedules(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -285,8 +323,11 @@ pub trait Schedules: Backend {
         async { Err(lacks("lock_cron_schedules")) }
     }
 
-    /// Stores a schedule of either kind as it is, and wakes [`Topic::SCHEDULES`](crate::engine::Topic::SCHEDULES).
-    /// Unless `replace` is set, it keeps an existing schedule and returns `false`. The default fails.
+    /// Stores an interval or cron schedule exactly as given, and wakes
+    /// [`Topic::SCHEDULES`](crate::engine::Topic::SCHEDULES). If the schedule exists and `replace`
+    /// isn't set, changes nothing and returns `false`.
+    ///
+    /// **Optional** (cron). The default returns an error.
     fn put_schedule(
         &self,
         scope: Scope<'_, Self::Conn>,

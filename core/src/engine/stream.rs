@@ -1,4 +1,4 @@
-//! Events: the values that the library and an engine exchange, and the operations of an engine on them.
+//! The engine trait and types for event streams.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -34,13 +34,13 @@ pub enum After<'a> {
     SavedBy(&'a str),
 }
 
-/// A published event. It is serialized as a [`Job`](crate::Job) is.
+/// A published event. Its payload is serialized in the same way as a [`Job`](crate::Job)'s.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StreamEvent {
     /// Position in the stream: 1, 2, 3 … in commit order.
     pub offset: i64,
-    /// The stream. The events of one read share the text.
+    /// The stream's name. Events from the same read share the allocation.
     pub stream: Arc<str>,
     /// The key it was published with.
     pub key: Option<String>,
@@ -49,7 +49,7 @@ pub struct StreamEvent {
     pub payload: Vec<u8>,
     /// Headers that it was published with.
     pub headers: Headers,
-    /// Unix second of the publish. Order is by offset, not by time.
+    /// When the event was published, in unix seconds. Events are ordered by offset, not by time.
     pub created_at: i64,
 }
 
@@ -79,8 +79,8 @@ impl StreamEvent {
         }
     }
 
-    /// Returns the size of the payload, the key and the headers in bytes. Pages of a subscription are bounded by
-    /// it.
+    /// Returns the combined size of the payload, key and headers in bytes. Subscriptions use this
+    /// to limit their page size.
     ///
     /// ```
     /// # fn example(event: alkstore::StreamEvent) {
@@ -120,17 +120,21 @@ pub struct TrimStep {
 /// Operations on streams.
 #[facade]
 pub trait Streams: Backend {
-    /// Appends events and returns their offsets: dense per stream, in commit order, never
-    /// used twice. Wakes the streams.
+    /// Appends events, wakes their streams, and returns their offsets. A stream's offsets must be
+    /// gapless, in commit order, and never reused.
+    ///
+    /// **Required.**
     fn append_events(
         &self,
         scope: Scope<'_, Self::Conn>,
         events: &[NewEvent<'_>],
     ) -> impl Future<Output = Result<Results<i64>>> + Send;
 
-    /// Appends an event that may get its offset after the commit, and wakes the stream. Reads,
-    /// publishes, trims and lists treat it as published from the commit on. The default calls
-    /// [`Streams::append_events`], which suits an engine with one writer.
+    /// Appends an event whose offset may be assigned after the commit, and wakes the stream. Reads,
+    /// publishes, trims and listings must treat the event as published as soon as it commits.
+    ///
+    /// **Optional** (concurrent writers). The default calls [`Streams::append_events`], which is
+    /// fine for a single-writer engine.
     fn stage_event(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -139,8 +143,10 @@ pub trait Streams: Backend {
         async move { self.append_events(scope, &[*event]).await.map(drop) }
     }
 
-    /// Gives the committed events of [`Streams::stage_event`] their offsets. Unlike a read, it waits
-    /// for a transaction that publishes to the stream. The default does nothing.
+    /// Assigns offsets to committed events from [`Streams::stage_event`]. Unlike a read, this waits
+    /// for any transaction that is publishing to the stream.
+    ///
+    /// **Optional** (concurrent writers). The default does nothing.
     fn publish_staged(&self, stream: &str) -> impl Future<Output = Result<()>> + Send {
         let _ = stream;
         async { Ok(()) }
@@ -148,6 +154,8 @@ pub trait Streams: Backend {
 
     /// Returns up to `limit` events by ascending offset; `limit` is at least 1. In a transaction,
     /// [`After::SavedBy`] locks the consumer's offset as [`Streams::find_offset`] does.
+    ///
+    /// **Required.**
     fn read_events(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -156,10 +164,13 @@ pub trait Streams: Backend {
         limit: i64,
     ) -> impl Future<Output = Result<Vec<StreamEvent>>> + Send;
 
-    /// Returns a page for a subscription: up to `limit` events with an offset greater than
-    /// `offset`, ascending, ending with the event at which the sum of [`StreamEvent::size`] reaches
-    /// `bytes`. Both limits are at least 1, so a page is empty only at the end of the stream. The
-    /// engine must not load more than the page into memory.
+    /// Returns up to `limit` events after `offset`, in order, for a subscription.
+    ///
+    /// **Required.**
+    ///
+    /// Stop after the event that brings the total [`StreamEvent::size`] to `bytes` or more. Both
+    /// limits are at least 1, so a page is empty only at the end of the stream. Don't load more
+    /// than the page into memory.
     fn read_page(
         &self,
         stream: &str,
@@ -170,6 +181,8 @@ pub trait Streams: Backend {
 
     /// Saves a consumer's offset. Returns `false`, and changes nothing, if the consumer has saved
     /// this offset or a greater one, or if `offset` is below 1.
+    ///
+    /// **Required.**
     fn save_offset(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -180,6 +193,8 @@ pub trait Streams: Backend {
 
     /// Returns the offset that a consumer has saved, or 0 if it has saved none. In a transaction
     /// the offset is locked until the end: other transactions that read or save it wait.
+    ///
+    /// **Required.**
     fn find_offset(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -187,11 +202,12 @@ pub trait Streams: Backend {
         consumer: &str,
     ) -> impl Future<Output = Result<i64>> + Send;
 
-    /// Saves the offset `to` if the consumer's offset is `from`, and otherwise returns `false`.
-    /// A consumer without a saved offset is at 0; `to` is greater than `from`.
+    /// Changes the consumer's offset to `to` if it currently equals `from`. Otherwise returns
+    /// `false`. A consumer without a saved offset is at 0, and `to` is always greater than `from`.
     ///
-    /// The store calls it in transactions only. The default relies on that: it calls
-    /// [`Streams::find_offset`] and then [`Streams::save_offset`].
+    /// **Optional** (performance). The default calls [`Streams::find_offset`] and then
+    /// [`Streams::save_offset`], which is atomic because the store only calls this method in a
+    /// transaction.
     fn advance_offset(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -213,9 +229,11 @@ pub trait Streams: Backend {
         }
     }
 
-    /// Moves a saved offset back to `offset`, which is at least 0, and resets the stored attempts. The
-    /// consumer stays listed. Returns `false`, and changes nothing, unless it has saved a greater
-    /// offset. The default fails.
+    /// Moves a consumer back to `offset`, which is at least 0, and resets its stored attempts. The
+    /// consumer stays listed. Returns `false` and changes nothing unless the saved offset is
+    /// greater than `offset`.
+    ///
+    /// **Optional** (rewinding consumers). The default returns an error.
     fn rewind_offset(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -228,8 +246,10 @@ pub trait Streams: Backend {
         async move { Err(Error::database("rewinding a consumer failed", lack)) }
     }
 
-    /// Adds a consumer to the list of consumers at offset 0, unless it has saved an offset. The
-    /// default does nothing: a consumer is then listed from its first save.
+    /// Registers a consumer at offset 0, unless it has already saved an offset.
+    ///
+    /// **Optional** (stored consumer state). The default does nothing, so a consumer is only listed
+    /// once it saves an offset.
     fn register_consumer(
         &self,
         stream: &str,
@@ -239,10 +259,13 @@ pub trait Streams: Backend {
         async { Ok(()) }
     }
 
-    /// Registers a consumer as one by key, and returns `true`. From this commit until the consumer is deleted, the
-    /// policy of the queue with its name has a group limit of 1 and `hold_on_dead`, whichever policy is set.
+    /// Registers a by-key consumer and returns `true`.
     ///
-    /// The default does nothing and returns `false`. A worker then adds both rules to the policy at its start.
+    /// **Optional** (enforced ordering for by-key consumers). The default does nothing and returns
+    /// `false`, and the worker then adds the settings below to the policy when it starts.
+    ///
+    /// Until the consumer is deleted, the queue named after it must have a group limit of 1 and
+    /// `hold_on_dead`, whatever policy is set on that queue.
     fn register_consumer_by_key(
         &self,
         stream: &str,
@@ -252,8 +275,11 @@ pub trait Streams: Backend {
         async { Ok(false) }
     }
 
-    /// Returns the number of [`Streams::save_attempts`], or 0 if the consumer's offset has changed
-    /// since. The default returns `None`: the engine stores none, and a worker counts in memory.
+    /// Returns the count stored by [`Streams::save_attempts`], or 0 if the consumer's offset has
+    /// changed since.
+    ///
+    /// **Optional** (stored consumer state). The default returns `None`, which makes workers count
+    /// attempts in memory.
     fn find_attempts(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -264,8 +290,10 @@ pub trait Streams: Backend {
         async { Ok(None) }
     }
 
-    /// Stores the number of attempts at a consumer's next event, and registers the consumer. It is
-    /// called only if [`Streams::find_attempts`] returns a number. The default fails.
+    /// Stores the number of attempts at a consumer's next event, and registers the consumer. Only
+    /// called if [`Streams::find_attempts`] returns `Some`.
+    ///
+    /// **Optional** (stored consumer state). The default returns an error.
     fn save_attempts(
         &self,
         scope: Scope<'_, Self::Conn>,
@@ -278,10 +306,13 @@ pub trait Streams: Backend {
         async move { Err(Error::database("counting an attempt failed", lack)) }
     }
 
-    /// Does one step of a trim in a commit of its own: deletes events after the offset `after`, up
-    /// to and including `up_to`, in order. A step covers at most
-    /// [`MAX_PER_STEP`](crate::engine::MAX_PER_STEP) events, and at least one if there is any. Wakes
-    /// no receiver.
+    /// Trims part of a stream in one commit, deleting events with `after < offset <= up_to` in
+    /// order.
+    ///
+    /// **Required.**
+    ///
+    /// Delete at most [`MAX_PER_STEP`](crate::engine::MAX_PER_STEP) events, and at least one if any
+    /// qualify. Don't wake any receivers.
     fn trim_events(
         &self,
         stream: &str,

@@ -1,4 +1,4 @@
-//! Moving a database to another engine: everything that is stored, as records.
+//! The engine trait and record types for exporting and importing a database.
 
 use std::future::Future;
 
@@ -11,16 +11,17 @@ use crate::engine::operate::{ConsumerInfo, LockInfo, ScheduleInfo, StreamInfo};
 use crate::engine::stream::StreamEvent;
 use crate::error::Result;
 
-/// The greatest numbers that were ever used. No engine uses them again.
+/// The highest job id and lock token ever issued. Exported so that the destination never reuses
+/// them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LastIds {
-    /// Id of a job.
+    /// The highest job id.
     pub job: i64,
-    /// Fencing token of a lock.
+    /// The highest fencing token.
     pub lock_token: i64,
 }
 
-/// A taken key of a unique job.
+/// A unique key that is currently taken.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct KeyInfo {
@@ -28,13 +29,13 @@ pub struct KeyInfo {
     pub queue: String,
     /// The key.
     pub key: String,
-    /// Id of the live job that has the key, or of the last one.
+    /// The id of the live job that holds the key, or of the last job that held it.
     pub job: i64,
-    /// Seconds for which the key stays taken after the job, or its next run, has ended.
+    /// How many seconds the key stays taken after the job, or its rerun, finishes.
     pub unique_for_s: i64,
     /// Unix second at which the key is free; `None` while its job is live.
     pub free_at: Option<i64>,
-    /// Job that is enqueued when the live one ends. It has no id yet.
+    /// The rerun to enqueue when the live job finishes. It has no id yet.
     pub next_run: Option<Job>,
 }
 
@@ -53,11 +54,11 @@ pub struct KeyInfo {
 #[serde(tag = "record", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Record {
-    /// The greatest numbers that were ever used.
+    /// The highest job id and lock token ever issued.
     LastIds(LastIds),
     /// An event of a stream.
     Event(StreamEvent),
-    /// The first and last offset of a stream, after its events.
+    /// A stream's first and last offsets. Follows the stream's events.
     Stream(StreamInfo),
     /// The saved offset of a consumer.
     Consumer(ConsumerInfo),
@@ -65,9 +66,9 @@ pub enum Record {
     Lock(LockInfo),
     /// An interval schedule that is not paused.
     Schedule(ScheduleInfo),
-    /// A live or dead job without a group, a fan-in or a run.
+    /// A live or dead job without a group, fan-in or workflow.
     Job(Box<Job>),
-    /// A taken key of a unique job.
+    /// A unique key that is currently taken.
     Key(Box<KeyInfo>),
     /// A paused queue.
     Paused {
@@ -76,7 +77,7 @@ pub enum Record {
     },
     /// A cron schedule, or a paused schedule of either kind.
     ExtendedSchedule(ScheduleInfo),
-    /// A job that has a group, a fan-in or a run, or is done.
+    /// A job that is done, or has a group, fan-in or workflow.
     ExtendedJob(Box<Job>),
     /// The policy of a queue.
     Policy {
@@ -87,20 +88,20 @@ pub enum Record {
     },
     /// A schedule of any kind that [has rules](ScheduleInfo::has_rules).
     ScheduleWithRules(ScheduleInfo),
-    /// A queue whose deaths leave notices.
+    /// A queue that has death notices enabled.
     DeathNotices(super::DeathNotices),
-    /// A member of a fan-in that has ended.
+    /// A finished member of a fan-in.
     EndedMember(super::EndedMember),
-    /// A fan-in, after all its jobs and ended members. An import does not store the numbers of those.
+    /// A fan-in. Follows all its jobs and finished members, whose counts an import doesn't store.
     FanIn(super::FanIn),
-    /// A step of a run, after all jobs.
+    /// A workflow step. Follows all jobs.
     Step(super::Step),
-    /// A signal that its run has not consumed, after all steps.
+    /// A signal that its workflow hasn't consumed. Follows all steps.
     Signal(super::Signal),
 }
 
 impl From<Job> for Record {
-    /// Chooses the kind, so that a release that would misread the job refuses its record.
+    /// Picks the variant so that older releases reject a job that they would otherwise misread.
     fn from(job: Job) -> Self {
         match job.group.is_some() || job.done_at.or(job.run_id).is_some() || job.has_fan_in() {
             true => Self::ExtendedJob(Box::new(job)),
@@ -110,7 +111,7 @@ impl From<Job> for Record {
 }
 
 impl From<ScheduleInfo> for Record {
-    /// Chooses the kind, so that a release that would misread the schedule refuses its record.
+    /// Picks the variant so that older releases reject a schedule they would otherwise misread.
     fn from(schedule: ScheduleInfo) -> Self {
         match schedule.is_extended() {
             _ if schedule.has_rules() => Self::ScheduleWithRules(schedule),
@@ -123,12 +124,18 @@ impl From<ScheduleInfo> for Record {
 /// Reading and writing all entries of a database.
 #[facade]
 pub trait Transfer: Backend {
-    /// Returns the greatest numbers that were ever used.
+    /// Returns the highest job id and lock token ever issued.
+    ///
+    /// **Required.**
     fn last_ids(&self) -> impl Future<Output = Result<LastIds>> + Send;
 
-    /// Returns jobs of all queues, either live or dead ones, with ids greater than `after`, ascending: up
-    /// to `limit`, ending with the job at which the sum of their payloads reaches `bytes`. Their last
-    /// errors may count too.
+    /// Returns up to `limit` jobs from all queues with ids greater than `after`, in ascending
+    /// order. `dead` selects dead jobs instead of live ones.
+    ///
+    /// **Required.**
+    ///
+    /// Stop after the job that brings the total payload size to `bytes` or more. You may count last
+    /// errors towards that size.
     fn export_jobs(
         &self,
         dead: bool,
@@ -137,8 +144,11 @@ pub trait Transfer: Backend {
         bytes: i64,
     ) -> impl Future<Output = Result<Vec<Job>>> + Send;
 
-    /// Returns up to `limit` taken keys after the key `key` of `queue`, ascending by queue and key. The
-    /// page may end once the payloads of its next runs reach [`EXPORT_PAGE_BYTES`](super::EXPORT_PAGE_BYTES).
+    /// Returns up to `limit` taken unique keys after the cursor `(queue, key)`, ordered by queue
+    /// and then key. You may stop early once the reruns' payloads total
+    /// [`EXPORT_PAGE_BYTES`](super::EXPORT_PAGE_BYTES).
+    ///
+    /// **Required.**
     fn export_keys(
         &self,
         queue: &str,
@@ -147,10 +157,15 @@ pub trait Transfer: Backend {
     ) -> impl Future<Output = Result<Vec<KeyInfo>>> + Send;
 
     /// Deletes everything but events, and resumes all queues except for `paused`.
+    ///
+    /// **Required.**
     fn clear(&self, paused: &str) -> impl Future<Output = Result<()>> + Send;
 
-    /// Returns `true` if [`Transfer::import`] stores this record, or fails for it. The store refuses other
-    /// records, so that none is dropped. The default accepts the kinds up to [`Record::Paused`].
+    /// Returns `true` if [`Transfer::import`] recognizes this record, and will either store it or
+    /// return an error. The store rejects other records, so that none is silently dropped.
+    ///
+    /// **Optional** (importing the data of optional features). The default accepts the variants up
+    /// to and including [`Record::Paused`].
     fn imports(&self, record: &Record) -> bool {
         matches!(
             record,
@@ -166,10 +181,13 @@ pub trait Transfer: Backend {
         )
     }
 
-    /// Writes records as they are, with their ids, offsets, tokens and times. An entry that exists is
-    /// replaced, and a stream loses the events before its first one. Numbers that the database gives out
-    /// later are greater than those of the records. Wakes no receiver. Outside of a transaction, it may commit
-    /// several times.
+    /// Writes records unchanged, preserving their ids, offsets, tokens and times.
+    ///
+    /// **Required.**
+    ///
+    /// Replace existing entries, and delete any events before an imported stream's first offset.
+    /// Ids, offsets and tokens issued afterwards must be greater than the imported ones. Don't wake
+    /// any receivers. Outside a transaction, the import may use several commits.
     fn import(
         &self,
         scope: Scope<'_, Self::Conn>,

@@ -1,25 +1,26 @@
-//! Unique jobs: the values that the library and an engine exchange.
+//! Types for unique jobs.
 
 use crate::engine::Enqueue;
 
-/// Policy of an enqueue whose key belongs to a live job.
+/// What to do when enqueueing a job whose unique key already belongs to a live job.
 ///
-/// A run that has begun counts as processing. On Postgres, so does a ready job that a claim has found held by a transaction.
+/// A workflow that has begun counts as processing. On Postgres, so does a ready job that a claim
+/// found locked by a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnConflict {
     /// The live job stays as it is.
     #[default]
     Keep,
-    /// A waiting or pending job gets the new payload, time, priority and options. A job that is processing
-    /// stays as it is.
+    /// A waiting or pending job gets the new payload, time, priority and options. A job that is
+    /// processing stays as it is.
     Replace,
-    /// A waiting or pending job is replaced. A job that is processing runs again after it has ended, with the
-    /// new payload and options.
+    /// A waiting or pending job is replaced. A job that is processing runs again after it has
+    /// ended, with the new payload and options.
     RunAgain,
 }
 
-/// A job to insert unless its key is taken. A key is taken by a live job of the queue, and for a
-/// time after that job has ended.
+/// A job to insert unless its unique key is taken. A key is taken within its queue while its job is
+/// live, and for `unique_for_s` seconds afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyedEnqueue<'a> {
@@ -27,19 +28,23 @@ pub struct KeyedEnqueue<'a> {
     pub job: Enqueue<'a>,
     /// The key within the job's queue.
     pub key: &'a str,
-    /// Policy if the key is taken.
+    /// What to do if the key is taken.
     pub on_conflict: OnConflict,
     /// Seconds for which the key stays taken after the job has ended.
     pub unique_for_s: i64,
-    /// Debounces the job: one that replaces an unclaimed job or a next run keeps the `created_at` of that, and is ready at
-    /// the latest this many seconds after it. A job that has failed or snoozed since does not count.
+    /// The maximum debounce delay in seconds.
+    ///
+    /// If set, a job that replaces an unclaimed job or a rerun inherits its `created_at`, and
+    /// becomes ready at most this long after that time. This doesn't apply if the replaced job has
+    /// since failed or snoozed.
     pub longest_s: Option<i64>,
-    /// With [`OnConflict::Keep`], the call does not wait for another transaction that is changing the key. It returns
-    /// [`EnqueueOutcome::Kept`], with the id 0 if it sees no job that may still run.
+    /// With [`OnConflict::Keep`], don't wait for another transaction that is changing the key.
+    /// Return [`EnqueueOutcome::Kept`] instead, with id 0 if no job that could still run is
+    /// visible.
     pub gives_way: bool,
 }
 
-/// Result of an enqueue with a key.
+/// The result of enqueueing a unique job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Enqueued {
@@ -63,16 +68,16 @@ impl Enqueued {
     }
 }
 
-/// Effect of an enqueue with a key.
+/// What enqueueing a unique job did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum EnqueueOutcome {
     /// A new job was enqueued.
     New,
     /// The key is taken, and nothing changed.
     Kept,
-    /// The waiting or pending job of the key was replaced.
+    /// The waiting or pending job that held the key was replaced.
     Replaced,
-    /// The job of the key is processing. It runs again with the new payload, as a job with an id of its
-    /// own.
+    /// The job that holds the key is processing. It will run again with the new payload and a new
+    /// id.
     WillRunAgain,
 }

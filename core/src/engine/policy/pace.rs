@@ -1,15 +1,22 @@
-//! The spacing of claims: the generic cell rate algorithm (GCRA).
+//! Rate limiting with the generic cell rate algorithm (GCRA).
+//!
+//! Claims are spaced one interval apart. Timers and round trips make every claim slightly late,
+//! which would waste much of a high rate. So a small delay is tolerated without postponing later
+//! claims, and the interval is stretched so that no period exceeds the rate. See
+//! `docs/decisions/workers.md`.
 
 use super::{Policy, Rate};
 
-/// Interval below which the delay of a timer and a round trip would cost much of the rate.
+/// Only intervals shorter than this get a tolerance. Longer ones lose little to latency.
 const SHORT_INTERVAL_US: i64 = 100_000;
 
-/// Longest delay that later claims make up for.
+/// The most lateness that later claims can make up for.
 const MAX_TOLERANCE_US: i64 = 20_000;
 
-/// The spacing of a queue's claims, for engines. Its only state is the time of the next claim. Times are unix
-/// microseconds.
+/// Rate limit arithmetic for engines.
+///
+/// The engine stores one value per rate limit: `next`, the time at which the next claim is due.
+/// Times are unix microseconds.
 ///
 /// ```
 /// use std::time::Duration;
@@ -21,24 +28,25 @@ const MAX_TOLERANCE_US: i64 = 20_000;
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "gcra")]
 pub struct Pace {
     /// Time between two claims.
     pub interval_us: i64,
-    /// Time that a pause saves up for a burst.
+    /// How much idle time can be saved up for a burst.
     pub credit_us: i64,
-    /// Delay of a claim that does not postpone the next ones. The interval is longer by its share of this, so that
-    /// no period has more claims than the rate.
+    /// How late a claim can be without postponing later ones. To keep every period within the rate,
+    /// this much time is spread over the period's intervals.
     pub tolerance_us: i64,
 }
 
 impl Pace {
-    /// Returns the spacing of a policy with a rate.
+    /// Returns the pace for the queue's rate limit, if the policy has one.
     #[must_use]
     pub fn of(policy: &Policy) -> Option<Self> {
         Self::with(policy.rate, policy.burst)
     }
 
-    /// Returns the spacing of each group of a policy with a rate of groups.
+    /// Returns the pace for the per-group rate limit, if the policy has one.
     #[must_use]
     pub fn of_groups(policy: &Policy) -> Option<Self> {
         Self::with(policy.group_rate, None)
@@ -60,34 +68,37 @@ impl Pace {
         })
     }
 
-    /// Returns the number of claims that are due.
+    /// Returns how many jobs may be claimed at `now`.
     #[must_use]
     pub fn allowed(self, next: i64, now: i64) -> i64 {
         let overdue = now.saturating_sub(self.after(next, now, 0));
         overdue.div_euclid(self.interval_us).saturating_add(1)
     }
 
-    /// Returns the time of the next claim after these. Store it without any claim too if it is earlier than `next`:
-    /// the clock was set back, or the rate was raised.
+    /// Returns the new value of `next` after claiming `claims` jobs.
+    ///
+    /// If the result is earlier than `next`, store it even if nothing was claimed. That happens
+    /// when the clock was set back or the rate was raised.
     #[must_use]
     pub fn after(self, next: i64, now: i64, claims: i64) -> i64 {
         let saved = now.saturating_sub(self.credit_us);
-        // A longer delay was a pause, after which the claims start evenly.
+        // A long gap means the queue was idle rather than late, so there is nothing to make up.
         let is_delay = saved.saturating_sub(next) <= 5 * self.tolerance_us;
         let earliest = saved.saturating_sub(if is_delay { self.tolerance_us } else { 0 });
         let first = next.clamp(earliest, now.saturating_add(self.interval_us));
         first.saturating_add(claims.saturating_mul(self.interval_us))
     }
 
-    /// Does the same for a group, whose claims were allowed when their jobs were opened. So `next` is never brought forward.
+    /// Like [`Pace::after`], for a group. The group's claims were already approved when it admitted
+    /// the jobs, so this never moves `next` earlier.
     #[must_use]
     pub fn after_opened(self, next: i64, now: i64, claims: i64) -> i64 {
         let first = self.after(next, now, 0).max(next);
         first.saturating_add(claims.saturating_mul(self.interval_us))
     }
 
-    /// Returns the latest time that the next claim of a group can have. A later one shows that the clock was set back, or that
-    /// the rate was raised.
+    /// Returns the latest valid `next` for a group. A later value means that the clock was set back
+    /// or the rate was raised.
     #[must_use]
     pub fn latest(self, now: i64) -> i64 {
         now.saturating_add(self.interval_us)

@@ -10,7 +10,8 @@ use crate::options::{at_least, whole_seconds};
 /// Longest period of a rate, a leap year.
 const MAX_PERIOD_MS: i64 = 366 * 86_400_000;
 
-/// Rules for every job of a queue, however it was enqueued. The default has none.
+/// Limits and retention that apply to every job in a queue, however it was enqueued. The default
+/// policy is empty.
 ///
 /// ```
 /// use std::time::Duration;
@@ -22,19 +23,19 @@ const MAX_PERIOD_MS: i64 = 366 * 86_400_000;
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Policy {
-    /// Seconds for which a done job is kept; `None` deletes it with its ack.
+    /// How many seconds to keep done jobs. With `None`, jobs are deleted when they are acked.
     pub keep_done_s: Option<i64>,
-    /// Maximum number of claims at the same time.
+    /// Maximum number of jobs that can be claimed at the same time.
     pub limit: Option<i64>,
     /// Maximum number of claims in a period.
     pub rate: Option<Rate>,
-    /// Number of claims that the rate allows at once after a pause; `None` is 1.
+    /// How many claims the rate limit allows at once after an idle period. `None` means 1.
     pub burst: Option<i64>,
-    /// Maximum number of open jobs of each group.
+    /// Maximum number of pending or claimed jobs per group.
     pub group_limit: Option<i64>,
-    /// A group opens no job while it has a dead one.
+    /// Whether a dead job stops its group from admitting more jobs.
     pub hold_on_dead: bool,
-    /// Maximum number of claims of each group in a period.
+    /// The rate limit for each group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_rate: Option<Rate>,
 }
@@ -79,47 +80,54 @@ impl Rate {
 }
 
 impl Policy {
-    /// Keeps done jobs and their outputs for this time from their ack, rounded up to whole seconds.
+    /// Keeps done jobs and their outputs for this long after the ack, rounded up to whole seconds.
     #[must_use]
     pub fn keep_done(mut self, retention: Duration) -> Self {
         self.keep_done_s = Some(whole_seconds(retention));
         self
     }
 
-    /// Allows this many claims at the same time, over all processes.
+    /// Limits how many jobs can be claimed at the same time, across all processes.
     #[must_use]
+    #[doc(alias = "concurrency")]
     pub fn limit(mut self, claims: i64) -> Self {
         self.limit = Some(claims);
         self
     }
 
-    /// Allows this many claims in any period, spaced evenly over all processes. The period is rounded up to whole
-    /// milliseconds. Each attempt is a claim.
+    /// Limits the queue to `claims` evenly spaced claims in any `period`, across all processes.
+    ///
+    /// Every attempt counts, including retries. The period is rounded up to whole milliseconds.
     #[must_use]
+    #[doc(alias = "rate_limit")]
     pub fn rate(mut self, claims: i64, period: Duration) -> Self {
         self.rate = Some(Rate::per(claims, period));
         self
     }
 
-    /// Lets a rate save up this many claims during a pause. A period can then have `claims - 1` more than the rate.
+    /// Lets the rate limit save up this many claims while the queue is idle. A period can then
+    /// exceed the rate by `claims - 1`.
     #[must_use]
     pub fn burst(mut self, claims: i64) -> Self {
         self.burst = Some(claims);
         self
     }
 
-    /// Opens this many jobs of each [group](crate::JobBuilder::group) at a time. The others wait in the order of
-    /// their enqueues. With 1, the jobs of a group run one after another.
+    /// Limits how many jobs in each [group](crate::JobBuilder::group) can be pending or claimed at
+    /// once. The rest wait in enqueue order. With a limit of 1, a group's jobs run sequentially.
     #[must_use]
     pub fn group_limit(mut self, jobs: i64) -> Self {
         self.group_limit = Some(jobs);
         self
     }
 
-    /// Allows each [group](crate::JobBuilder::group) this many claims in any period, as [`Policy::rate()`] does for the queue, without
-    /// a burst. A group that must wait holds no slot and delays no other. Jobs without a group are not limited.
+    /// Limits each [group](crate::JobBuilder::group) to `claims` claims in any `period`.
     ///
-    /// Each attempt is a claim, so a job whose retry is due [waits](crate::JobState::Waiting) again, in its former place in its group.
+    /// This works like [`Policy::rate()`], but without bursts. A throttled group doesn't occupy a
+    /// slot or delay other groups. Jobs without a group aren't limited.
+    ///
+    /// Every attempt counts, so a job whose retry is due [waits](crate::JobState::Waiting) again,
+    /// at its previous position in the group.
     ///
     /// ```
     /// let per_tenant = alkstore::Policy::default().group_rate(10, alkstore::MINUTE);
@@ -130,14 +138,15 @@ impl Policy {
         self
     }
 
-    /// Holds up a group until its dead jobs are requeued or purged. Without this, a dead job frees its group.
+    /// Blocks a group until its dead jobs are requeued or purged. By default, the group continues
+    /// with its next job.
     #[must_use]
     pub fn hold_on_dead(mut self) -> Self {
         self.hold_on_dead = true;
         self
     }
 
-    /// Returns `true` with a limit, a rate or a rate of groups.
+    /// Returns `true` if a concurrency limit, rate limit or per-group rate limit is set.
     #[must_use]
     pub fn is_limited(&self) -> bool {
         self.limit.is_some() || self.has_rate()
@@ -147,7 +156,7 @@ impl Policy {
         self.rate.or(self.group_rate).is_some()
     }
 
-    /// Returns `true` without any rule.
+    /// Returns `true` if nothing is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

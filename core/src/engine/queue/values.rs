@@ -1,4 +1,4 @@
-//! The values of the operations on jobs, and their limits.
+//! Arguments, results and limits for job operations.
 
 use crate::engine::job::Job;
 use crate::options::JobSettings;
@@ -44,9 +44,9 @@ pub struct Enqueue<'a> {
     pub settings: JobSettings,
     /// The encoded headers, if there are any, stored as they are.
     pub headers: Option<&'a str>,
-    /// The group. Only an engine with [`Queues::has_policies`](super::Queues::has_policies) gets one.
+    /// The group. Always `None` unless the engine [supports policies](super::Queues::has_policies).
     pub group: Option<&'a str>,
-    /// The [`Job::place`] in its group that a requeued job returns to.
+    /// For a requeued job, the [`Job::place`] to restore within its group.
     pub requeued_to: Option<i64>,
 }
 
@@ -67,7 +67,8 @@ impl<'a> Enqueue<'a> {
         }
     }
 
-    /// Returns `true` if the jobs differ at most in their payloads, so that a statement can send the rest once.
+    /// Returns `true` if the jobs are identical apart from their payloads, so that a statement only
+    /// needs to bind the other fields once.
     #[inline]
     #[must_use]
     pub fn are_alike(jobs: &[Self]) -> bool {
@@ -98,7 +99,7 @@ pub struct ClaimRequest<'a> {
 pub struct BoundedClaim<'a> {
     /// The queue, the worker and the number of jobs.
     pub request: ClaimRequest<'a>,
-    /// The claim ends with the job with which the payloads reach this size; at least 1.
+    /// Stop after the job that brings the total payload size to this many bytes. At least 1.
     pub max_bytes: Option<usize>,
     /// The number of jobs that the worker can start at once, if that is below the limit. May be 0.
     ///
@@ -144,8 +145,8 @@ impl<'a> From<ClaimRequest<'a>> for BoundedClaim<'a> {
     }
 }
 
-/// Identity of one claim of one job. Each claim adds one to the job's number of claims, which never
-/// decreases, so a pair of id and number is never used twice.
+/// Identifies one claim of one job. Each claim increments the job's claim count, which never
+/// decreases, so the pair of `id` and `claims` is never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ClaimId<'a> {
     /// The queue.
@@ -159,7 +160,8 @@ pub struct ClaimId<'a> {
 /// Outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome<'a> {
-    /// The job is done. It is deleted, unless [`Policy::keep_done`](crate::Policy::keep_done) keeps it.
+    /// The job is done. It is deleted, unless [`Policy::keep_done`](crate::Policy::keep_done) keeps
+    /// it.
     Done,
     /// The job is pending again after a delay.
     Retry {
@@ -168,8 +170,8 @@ pub enum Outcome<'a> {
         /// The last error.
         error: &'a str,
     },
-    /// The job is pending again after a delay. The attempt does not count, and the last error stays.
-    /// Without a delay the job keeps its place in the queue.
+    /// The job is pending again after a delay. The attempt does not count, and the last error
+    /// stays. Without a delay the job keeps its place in the queue.
     Release {
         /// Delay in seconds; the sum saturates.
         delay: i64,
@@ -181,7 +183,7 @@ pub enum Outcome<'a> {
     },
 }
 
-/// The end of one claim.
+/// A request to end a claim and record the attempt's outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Settlement<'a> {
@@ -189,17 +191,20 @@ pub struct Settlement<'a> {
     pub claim: ClaimId<'a>,
     /// The attempt's outcome.
     pub outcome: Outcome<'a>,
-    /// The encoded result of a done job. If one settlement of a call has it, all are [`Outcome::Done`].
+    /// The job's encoded output. If any settlement in a call has an output, all the call's outcomes
+    /// are [`Outcome::Done`].
     pub output: Option<&'a [u8]>,
-    /// The end of the job concerns more than its row: at the claim it had a unique key, a group, a policy or a fan-in.
+    /// Whether finishing the job affects other rows, because it had a unique key, group, policy or
+    /// fan-in when it was claimed.
     pub has_effects: bool,
-    /// This is the ack in the transaction of a worker's handler. It fails with [`Error::locked`](crate::Error::locked) rather than wait for
-    /// another transaction, which may be waiting for the handler's rows.
+    /// Whether to fail with [`Error::locked`](crate::Error::locked) instead of waiting for another
+    /// transaction. Set for the ack in a handler's transaction, where waiting could deadlock: the
+    /// other transaction may need rows that the handler has locked.
     pub gives_way: bool,
 }
 
 impl<'a> Settlement<'a> {
-    /// Creates the end of a job's claim. `queue` is the name in the database.
+    /// Creates a settlement for the job's current claim. `queue` is the name in the database.
     #[inline]
     pub(crate) fn of(queue: &'a str, job: &Job, outcome: Outcome<'a>) -> Self {
         let (id, claims) = (job.id, job.claims);
@@ -215,7 +220,7 @@ impl<'a> Settlement<'a> {
         }
     }
 
-    /// Creates the release of a claim, after which its job is ready at once.
+    /// Creates a settlement that releases the job without a delay.
     #[must_use]
     pub fn release(claim: ClaimId<'a>) -> Self {
         Self {
@@ -238,28 +243,28 @@ impl<'a> Settlement<'a> {
     }
 }
 
-/// Maximum number of lapsed claims that one claim request ends.
+/// Maximum number of expired leases that one claim request recovers.
 pub const MAX_LAPSED_PER_CLAIM: i64 = 1000;
 
 /// Maximum number of expired jobs that one claim request moves to dead storage.
 pub const MAX_EXPIRED_PER_CLAIM: i64 = 200;
 
-/// Maximum number of expired jobs that a claim request moves to dead storage if it also hands out
-/// as many jobs as it asked for. With more of them it moves none, so that its cost does not grow
-/// with their number.
+/// Maximum number of expired jobs that a fully satisfied claim request moves to dead storage. If
+/// there are more, it moves none, so that a backlog of expired jobs doesn't slow down claims.
 pub const MAX_EXPIRED_PER_FULL_CLAIM: i64 = 16;
 
-/// The last error of a job whose claims lapsed until no attempts were left.
+/// The last error of a job whose lease expired on its final attempt.
 pub const MAX_ATTEMPTS_EXCEEDED: &str = "max attempts exceeded";
 
-/// Text that an engine puts before the last error of a job, once, when its claim lapses and it is pending
-/// again. A job without an error keeps none. See [`Job::has_lapsed`].
+/// The prefix added to a job's last error when its lease expires and it becomes pending again.
+///
+/// Engines add it at most once, and only if the job has an error. See [`Job::has_lapsed`].
 pub const LAPSED_AFTER: &str = "the lease lapsed; an earlier attempt failed: ";
 
 /// The last error of a job that was not done before its expiry.
 pub const EXPIRED: &str = "expired";
 
-/// Counts of a sweep.
+/// How many jobs a sweep expired and deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Swept {
