@@ -1,11 +1,12 @@
-//! The background runtime of a store.
+//! The store's background runtime.
 //!
-//! An application may stop polling a future, stop driving a runtime, or block its threads. So work that
-//! others depend on runs here: heartbeats, the scheduler, wakes, and the cleanup after dropped calls.
+//! An application can stop polling a future, stop driving a runtime, or block its threads. Work
+//! that must continue regardless runs here: heartbeats, the scheduler, wakes, and cleanup after
+//! dropped calls. See `docs/decisions/background.md`.
 //!
-//! The runtime has one thread, which starts when it is first needed. Each [`Spawner`] and each task keeps
-//! it alive, and so does the [`Background`] until it is closed or dropped. So no task is cut off, and each
-//! must end by itself.
+//! The runtime has one thread, which starts on first use. Every [`Spawner`] and task keeps the
+//! thread alive, as does the [`Background`] until it is closed or dropped. Closing therefore never
+//! aborts a task, so every task must finish on its own.
 
 pub(crate) mod cleanup;
 
@@ -28,10 +29,11 @@ use crate::runtime::locked;
 use crate::stop::StopToken;
 use cleanup::{CLEANUP_TIMEOUT, Cleanups};
 
-/// First and longest pause after the thread has failed to start.
+/// Initial and maximum backoff when the thread fails to start.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// A runtime for work that must go on whatever the application's runtimes do. Clones share it.
+/// A runtime for work that must continue even if the application's runtimes are blocked or stopped.
+/// Clones share the same runtime.
 ///
 /// ```
 /// # async fn example() -> alkstore::Result<()> {
@@ -46,7 +48,7 @@ pub struct Background(Arc<Parts>);
 #[derive(Debug, Default)]
 struct Parts {
     state: Mutex<State>,
-    /// Its work uses no sockets.
+    /// Whether the runtime may start without an I/O driver.
     is_io_optional: bool,
     cleanups: Cleanups,
 }
@@ -67,8 +69,8 @@ impl Background {
         Self::default()
     }
 
-    /// Creates a background runtime for an engine that uses no sockets. If the process is out of file handles, it
-    /// starts with timers only.
+    /// Creates a background runtime for an engine that uses no sockets. If the process is out of
+    /// file handles, it starts with timers only.
     #[must_use]
     pub fn with_optional_io() -> Self {
         Self(Arc::new(Parts {
@@ -77,7 +79,8 @@ impl Background {
         }))
     }
 
-    /// Uses an existing runtime in place of a thread, for an engine that runs on paused time in tests.
+    /// Uses an existing runtime in place of a thread, for an engine that runs on paused time in
+    /// tests.
     #[must_use]
     pub fn on(runtime: Handle) -> Self {
         Self(Arc::new(Parts {
@@ -90,7 +93,7 @@ impl Background {
         &self.0.cleanups
     }
 
-    /// Returns the spawner of the runtime, and starts its thread unless it runs.
+    /// Returns the runtime's spawner, starting the thread if necessary.
     ///
     /// # Errors
     ///
@@ -113,8 +116,8 @@ impl Background {
         }
     }
 
-    /// Returns the spawner as soon as the process has a thread and file handles for it; `None` if `stop` is
-    /// cancelled before.
+    /// Retries [`Self::spawner`] until the thread starts. Returns `None` if `stop` is cancelled
+    /// first.
     pub(crate) async fn wait_for_spawner(&self, stop: &StopToken) -> Option<Spawner> {
         let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
         loop {
@@ -128,8 +131,7 @@ impl Background {
         }
     }
 
-    /// Runs work whose result no caller waits for. If the thread cannot start, the work is dropped with
-    /// a warning.
+    /// Spawns a detached task. If the thread can't start, drops `work` and logs a warning.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         match self.spawner() {
             Ok(spawner) => drop(spawner.spawn(work)),
@@ -139,8 +141,8 @@ impl Background {
         }
     }
 
-    /// Runs the cleanup after a dropped call, as [`Background::spawn`] does. The close of the store waits for it, for
-    /// up to five seconds.
+    /// Like [`Background::spawn`], for cleaning up after a dropped call. Closing the store waits up
+    /// to five seconds for `work` to finish.
     pub fn clean_up(&self, work: impl Future<Output = ()> + Send + 'static) {
         let cleanup = self.cleanups().prepare();
         cleanup.begin(CLEANUP_TIMEOUT);
@@ -156,11 +158,11 @@ impl Background {
         matches!(&*locked(&self.0.state), State::Running(spawner) if spawner.is_current())
     }
 
-    /// Ends the thread after its last task. Waits for that only if it has no work.
+    /// Lets the thread exit after its last task. If the thread is idle, also waits for it to exit.
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call the thread ends all the same.
+    /// The thread exits even if the future is dropped.
     pub async fn close(&self) {
         let thread = {
             let mut state = locked(&self.0.state);
@@ -179,7 +181,7 @@ impl Background {
     }
 }
 
-/// Starts tasks on one runtime: that of a [`Background`], which it keeps alive, or one of the application.
+/// Spawns tasks on an application's runtime, or on a [`Background`] runtime, which it keeps alive.
 #[derive(Debug, Clone)]
 pub struct Spawner {
     runtime: Handle,
@@ -212,12 +214,12 @@ impl Spawner {
         Handle::try_current().is_ok_and(|current| current.id() == self.id())
     }
 
-    /// Starts a task, which logs where its caller does.
+    /// Spawns a task. A task on the background thread inherits the caller's `tracing` subscriber.
     pub fn spawn<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        // One type of task for each result keeps the compiled code small.
+        // Boxing instantiates Tokio's task code once per output type instead of once per future.
         self.spawn_boxed(Box::pin(work))
     }
 
@@ -245,7 +247,7 @@ impl Spawner {
         }
     }
 
-    /// Starts `work` on a task, and returns the future of its result. A panic continues in the caller.
+    /// Spawns `work` and returns a future for its result. Panics propagate to the caller.
     ///
     /// # Errors
     ///
@@ -266,7 +268,8 @@ impl Spawner {
         }
     }
 
-    /// Runs `work` to its end. A caller on the same runtime polls it itself, which is faster than a task.
+    /// Runs `work` to completion. A caller that is already on this runtime polls `work` directly,
+    /// which is faster than spawning it.
     ///
     /// # Errors
     ///
@@ -274,7 +277,7 @@ impl Spawner {
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call, a task finishes `work` and drops its result.
+    /// If the future is dropped, `work` continues on a task and its result is discarded.
     pub fn run_to_end<F>(&self, work: F) -> impl Future<Output = Result<F::Output>> + Send
     where
         F: Future<Output: Send + 'static> + Send + 'static,
@@ -291,7 +294,7 @@ impl Spawner {
             spawner: self,
         };
         poll_fn(|cx| {
-            // Taken out during the poll, so that no task continues it after a panic.
+            // Take the future out while polling it. If it panics, `Unfinished` must not spawn it.
             let Some(mut work) = unfinished.work.take() else {
                 return std::task::Poll::Pending;
             };
@@ -305,7 +308,7 @@ impl Spawner {
 
 type Work<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Work that moves to a task when it is dropped.
+/// A guard that spawns the unfinished future when dropped.
 struct Unfinished<'s, T: Send + 'static> {
     work: Option<Work<T>>,
     spawner: &'s Spawner,
@@ -334,7 +337,7 @@ fn interrupted(error: JoinError) -> Error {
     }
 }
 
-/// The thread of a runtime. Dropping this ends it.
+/// A handle to the runtime's thread. Dropping it stops the thread.
 #[derive(Debug)]
 struct Thread {
     runtime: Handle,
@@ -347,7 +350,8 @@ impl Thread {
         let fail = |error| Error::transient("the background thread did not start", error);
         let (stop, stopping) = oneshot::channel();
         let (has_stopped, stopped) = oneshot::channel();
-        // The thread starts first: a runtime that it did not take could not be dropped within another.
+        // Start the thread before building the runtime. Otherwise a failed spawn would drop the
+        // runtime here, which panics in an async context.
         let (hand_over, handed) = std::sync::mpsc::channel::<Runtime>();
         let run = move || {
             if let Ok(runtime) = handed.recv() {

@@ -1,18 +1,18 @@
-//! Pauses between retries, and a limit on the warnings about them.
+//! Exponential backoff for retry loops, with rate-limited warnings.
 
 use std::fmt::Display;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Time without a further warning after one, at first and at most.
+/// Initial and maximum interval between warnings.
 const SILENCE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
 
-/// Time without a failure after which the next one is a new outage.
+/// After this long without a failure, the next failure counts as a new outage.
 const RECOVERED_AFTER: Duration = Duration::from_secs(5);
 
-/// Exponential back-off of a loop that retries. Half of each pause is random, so that processes do not
-/// retry in step.
+/// Exponential backoff for a retry loop. Each delay is jittered to between 50% and 100% of its
+/// nominal value, so that processes don't retry in lockstep.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -26,14 +26,14 @@ pub struct Backoff {
     first: Duration,
     longest: Duration,
     next: Duration,
-    /// Time of the last warning, and the silence after it.
+    /// When the last warning was logged, and how long to suppress further ones.
     warned: Option<(Instant, Duration)>,
     /// Time of the first success after the last failure.
     works_since: Option<Instant>,
 }
 
 impl Backoff {
-    /// Creates a back-off whose pauses double from `first` to `longest`.
+    /// Creates a backoff whose delay starts at `first` and doubles up to `longest`.
     #[must_use]
     pub fn new(first: Duration, longest: Duration) -> Self {
         Self {
@@ -45,20 +45,20 @@ impl Backoff {
         }
     }
 
-    /// Returns the pause after one more failure.
+    /// Records a failure and returns how long to wait before retrying.
     pub fn pause(&mut self) -> Duration {
         let pause = self.next;
         self.next = pause.saturating_mul(2).min(self.longest);
         pause.mul_f64(0.5 + fastrand::f64() / 2.0)
     }
 
-    /// Starts again with the first pause, after a success.
+    /// Records a success, which restores the initial delay.
     pub fn reset(&mut self) {
         self.next = self.first;
         self.works_since.get_or_insert_with(Instant::now);
     }
 
-    /// Notes the result of a call. `warn` gets the text of a failure that should be logged.
+    /// Resets the backoff on success. On failure, passes the message to `warn` if a warning is due.
     pub(crate) fn note<T>(&mut self, result: &Result<T, impl Display>, warn: impl FnOnce(&str)) {
         match result {
             Ok(_) => self.reset(),
@@ -67,8 +67,8 @@ impl Backoff {
         }
     }
 
-    /// Returns `true` if this failure should be logged. Warnings become rarer during an outage, down to
-    /// one in five minutes.
+    /// Returns `true` if this failure should be logged. Warnings become rarer during an outage,
+    /// down to one in five minutes.
     pub fn should_warn(&mut self) -> bool {
         let worked = self.works_since.take().map(|since| since.elapsed());
         let silence = match self.warned.filter(|_| worked < Some(RECOVERED_AFTER)) {

@@ -1,5 +1,7 @@
-//! The boxed store: a store over a type-erased engine. `#[facade]` generates an object-safe variant
-//! of each engine trait; this module holds their common parts.
+//! Type erasure for the boxed store.
+//!
+//! `#[facade]` generates an object-safe version of each feature trait. This module combines them,
+//! and erases connections and transactions by hand. See `docs/decisions/engines.md`.
 
 use std::any::Any;
 use std::fmt;
@@ -28,8 +30,8 @@ impl BoxedEngine {
         Self(Arc::new(engine))
     }
 
-    /// Returns the engine behind a boxed store if it is an `E`, for what only that engine has, such as its
-    /// pool.
+    /// Returns the underlying engine if it is an `E`. Use this for engine-specific methods, such as
+    /// access to the connection pool.
     ///
     /// ```
     /// use alkstore::{BoxedStore, Engine};
@@ -134,7 +136,7 @@ trait DynTransaction: Send {
     fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>>;
 }
 
-/// A transaction with its engine's type, which erases the connection.
+/// Wraps a transaction so that `E::upcast` is available to erase its connection.
 struct Erased<E: Backend>(E::Tx);
 
 impl<E: Backend> DynTransaction for Erased<E> {
@@ -232,7 +234,7 @@ impl Backend for BoxedEngine {
     }
 }
 
-/// Creates the error of an operation on a connection of another driver.
+/// The error for a connection that belongs to a different database driver.
 pub(crate) fn foreign_connection() -> Error {
     Error::InvalidArgument {
         argument: "connection",

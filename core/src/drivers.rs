@@ -8,8 +8,8 @@ use crate::engine::{Open, scheme};
 use crate::error::{Error, Result};
 use crate::store::{BoxedStore, Store};
 
-/// The engines of an application, to open a [`BoxedStore`] by URL or path. A service moves to another
-/// database by a change of its configuration.
+/// A registry of engines that opens a [`BoxedStore`] from a URL or path, so that an application can
+/// choose its database through configuration.
 ///
 /// ```
 /// use alkstore::{BoxedStore, Drivers, Open, Result};
@@ -49,12 +49,14 @@ impl Drivers {
         self
     }
 
-    /// Opens a database with the engine for the target's scheme, the part before the first `:`. A path
-    /// has none. A single letter before the `:` is the drive of a path.
+    /// Opens a database with the engine registered for the target's scheme.
     ///
-    /// A target without a scheme must look like a path: it has a separator or a file extension, or is
-    /// `:memory:`. Any other word is refused, because a wrong setting would otherwise create an empty
-    /// database of that name. Write `./name` for such a file.
+    /// The scheme is the part before the first `:`. Paths have no scheme, and a single letter
+    /// before the `:` is treated as a Windows drive.
+    ///
+    /// A target without a scheme must contain a path separator, have a file extension, or be
+    /// `:memory:`. Anything else is rejected, so that a configuration mistake doesn't create an
+    /// empty database. To open a file without an extension, write `./name`.
     ///
     /// # Errors
     ///

@@ -1,22 +1,30 @@
-//! The time by which an engine with one writer judges leases.
+//! Keeps leases from expiring while a long transaction blocks their heartbeats.
 //!
-//! While a transaction holds the only writer, no lease can be extended, and none can be taken over either.
-//! So the clock of leases stands still during a long transaction, and for a short grace after it, in which
-//! the waiting heartbeats are written. The deadlines do not change: the lease of a process that has died
-//! lapses after the grace, or with the next long transaction.
+//! In a single-writer database, no lease can be renewed while a transaction holds the write lock.
+//! Without special handling, healthy workers would find their leases expired afterwards.
+//!
+//! Nobody can take over a lease during that time either, so it is safe to pause the clock that
+//! lease deadlines are compared with. The pause covers the transaction and a short grace period in
+//! which the waiting heartbeats are written. Stored deadlines don't change, so a crashed process's
+//! lease still expires after the grace period, or with the next long transaction. See
+//! `docs/decisions/sqlite.md`.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use crate::runtime::locked;
 
-/// Shortest pause of the clock, and the grace after it. A heartbeat of the shortest lease can wait this long.
+/// How long the write lock must be unavailable before the clock pauses, and the length of the grace
+/// period afterwards. Even the shortest lease survives a heartbeat that is this late.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// Time for which the writer must be found held, so that usual writes of other processes do not count.
+/// How long we must see the write lock held, so that other processes' ordinary writes don't count.
 const MIN_HELD: Duration = Duration::from_millis(5);
 
-/// The clock of leases for an engine with one writer. Times are unix seconds of the engine's clock.
+/// The clock that a single-writer engine compares lease deadlines with.
+///
+/// It pauses during a long transaction and briefly afterwards, so that leases don't expire while
+/// their heartbeats wait for the write lock. Times are unix seconds on the engine's clock.
 ///
 /// ```
 /// let leases = alkstore::engine::LeaseClock::new(100);
@@ -30,11 +38,11 @@ pub struct LeaseClock(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    /// Last moment at which the writer was known to be free.
+    /// When the write lock was last known to be free.
     free: Moment,
-    /// Time since which it is known to be held.
+    /// When the write lock was first seen to be held after that.
     held: Option<Instant>,
-    /// Begin and end of the last pause.
+    /// Start and end of the latest pause, excluding its grace period.
     pause: Option<(Moment, Instant)>,
 }
 
@@ -59,12 +67,13 @@ impl LeaseClock {
         }))
     }
 
-    /// Records that a transaction holds the writer: one has begun, or a write has found it in the way.
+    /// Records that the write lock is held. Call this when a transaction begins or blocks a write.
     pub fn writer_is_held(&self) {
         locked(&self.0).held.get_or_insert_with(Instant::now);
     }
 
-    /// Records that the writer was free: a write or a transaction has got it, or a transaction has ended.
+    /// Records that the write lock was available. Call this when a write or transaction acquires
+    /// it, and when a transaction ends.
     pub fn writer_is_free(&self, now: i64) {
         let (mut state, at) = (locked(&self.0), Instant::now());
         if state.is_held_long() {
@@ -73,19 +82,20 @@ impl LeaseClock {
         (state.free, state.held) = (Moment { at, second: now }, None);
     }
 
-    /// Returns `true` while the clock stands still.
+    /// Returns `true` while the clock is paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         locked(&self.0).paused_at().is_some()
     }
 
-    /// Returns the second to compare deadlines with: `now`, or the begin of the pause.
+    /// Returns the time to compare lease deadlines with: the start of the current pause, or `now`
+    /// if the clock is running.
     #[must_use]
     pub fn time(&self, now: i64) -> i64 {
         let Some(paused) = locked(&self.0).paused_at() else {
             return now;
         };
-        // Only time that has passed is paused, not a clock that was set.
+        // If the engine's clock moved further than real time did, it was adjusted. Follow the jump.
         let was_set = now.abs_diff(paused.second) > paused.at.elapsed().as_secs() + 1;
         if was_set { now } else { paused.second.min(now) }
     }

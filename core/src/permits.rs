@@ -9,15 +9,15 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::runtime::{LONGEST_WAIT, locked};
 
-/// Interval at which a waiter checks for a free permit, in case another waiter was notified and is not
-/// polled.
+/// How often a waiter checks for a free permit, in case the notification went to a waiter that is
+/// no longer polled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A bounded number of permits, for connections of an engine.
+/// A semaphore that tolerates unpolled waiters, for limiting an engine's connections.
 ///
-/// The semaphore of the runtime hands a free permit to the first waiter. If that future is never polled
-/// again, the permit is lost to the others. Here the first waiter is only woken, and others take the permit
-/// if it does not.
+/// Tokio's semaphore assigns a free permit to the first waiter. If that future is never polled
+/// again, nobody else can use the permit. This semaphore only wakes the first waiter, and lets
+/// another one take the permit if the first doesn't.
 ///
 /// ```
 /// use std::time::Duration;
@@ -33,17 +33,18 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// # }
 /// ```
 #[derive(Debug)]
+#[doc(alias = "semaphore")]
 pub struct Permits {
     semaphore: Arc<Semaphore>,
     returned: Arc<Notify>,
-    /// Time of the last poll of a waiter. Each waiter holds a reference.
+    /// When a waiter was last polled. Each waiter clones the `Arc`, so it also counts the waiters.
     waiters: Arc<Mutex<Option<Instant>>>,
 }
 
 /// A permit of [`Permits`]. Dropping it returns it.
 #[derive(Debug)]
 pub struct Permit {
-    /// Always there, except while it is dropped.
+    /// An `Option` so that `drop` can return the permit before waking a waiter.
     permit: Option<OwnedSemaphorePermit>,
     returned: Arc<Notify>,
 }
@@ -53,7 +54,7 @@ pub struct Permit {
 pub enum NoPermit {
     /// All permits are in use.
     AllInUse,
-    /// The permits were closed.
+    /// [`Permits::close`] was called.
     Closed,
 }
 
@@ -65,7 +66,7 @@ impl Drop for Permit {
 }
 
 impl Permits {
-    /// Creates permits; at least one.
+    /// Creates a semaphore with this many permits. Zero is treated as one.
     #[must_use]
     pub fn new(permits: usize) -> Self {
         Self {
@@ -85,7 +86,7 @@ impl Permits {
     ///
     /// # Errors
     ///
-    /// [`NoPermit`].
+    /// [`NoPermit`] if all permits remain in use or the semaphore is closed.
     pub fn try_acquire(&self) -> Result<Permit, NoPermit> {
         match Arc::clone(&self.semaphore).try_acquire_owned() {
             Ok(permit) => Ok(Permit {
@@ -97,11 +98,12 @@ impl Permits {
         }
     }
 
-    /// Waits for a permit for at most `limit`, behind earlier waiters that are polled.
+    /// Waits up to `limit` for a permit. Earlier waiters go first, as long as they are being
+    /// polled.
     ///
     /// # Errors
     ///
-    /// [`NoPermit`].
+    /// [`NoPermit`] if all permits remain in use or the semaphore is closed.
     ///
     /// # Cancel safety
     ///
@@ -125,14 +127,15 @@ impl Permits {
                 *locked(&waiters) = Some(Instant::now());
             }
             let check = (Instant::now() + CHECK_INTERVAL).min(deadline);
-            // After a check the waiter keeps its position.
+            // Reuse the `Notified` after a timeout, to keep our place in the queue.
             if timeout_at(check, returned.as_mut()).await.is_ok() {
                 returned.set(self.returned.notified());
             }
         }
     }
 
-    /// Returns `true` if waiters that are polled need all free permits.
+    /// Returns `true` if a new caller should queue: there is a waiter for every free permit, and at
+    /// least one waiter was polled recently.
     fn has_waiters(&self) -> bool {
         let waiters = Arc::strong_count(&self.waiters) - 1;
         let is_recent = |polled: Instant| polled.elapsed() < 3 * CHECK_INTERVAL;

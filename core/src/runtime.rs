@@ -1,4 +1,4 @@
-//! Checks of the async runtime, and helpers for its timers and for mutexes.
+//! Tokio runtime checks, and helpers for timers and mutexes.
 
 use std::panic::catch_unwind;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,10 +8,10 @@ use tokio::runtime::Handle;
 
 use crate::error::{Error, Result};
 
-/// Longest time that anything waits, thirty years. A longer one could overflow the clock.
+/// The cap on all timeouts: thirty years. Adding a longer duration to an `Instant` could overflow.
 pub const LONGEST_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
-/// Locks a mutex whose value no panic can leave half changed, even if it is poisoned.
+/// Locks a mutex, ignoring poisoning. Use it only for data that a panic can't leave inconsistent.
 pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

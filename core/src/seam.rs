@@ -1,7 +1,9 @@
-//! The points at which the [crash explorer](crate::testing::Explorer) strikes.
+//! Fault injection for the [crash explorer](crate::testing::Explorer).
 //!
-//! A store that is explored has a [`Seam`], which its writes pass. That names each by its job and step, and lets one of them meet a
-//! [`Crash`]. Other stores only find that they have none.
+//! A store under test calls [`Seam::enter`] before each write and [`Seam::leave`] after it. Each
+//! such *point* is named after the write, job and step, so that a later trial can find it again.
+//! The [`Seam`] records the faults that are possible at every point, and injects at most one per
+//! trial. Ordinary stores have no `Seam`, and pay only for checking that.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -13,10 +15,11 @@ use tokio::sync::Notify;
 use crate::error::{Error, Result};
 use crate::runtime::locked;
 
-/// A write that commits, or an outside effect.
+/// An operation at which a fault can be injected: a committing write or an external side effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Write<'a> {
-    /// Only a pause meets it, which inside a transaction would hold up the second worker.
+    /// The start of a transaction, where only pauses are injected. Pausing inside the transaction
+    /// would block the second worker.
     Begin,
     Commit,
     Enqueue,
@@ -50,7 +53,7 @@ impl fmt::Display for Write<'_> {
     }
 }
 
-/// The mishap at a point.
+/// The kind of fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Crash {
     DeathBefore,
@@ -59,7 +62,7 @@ pub(crate) enum Crash {
     Pause,
 }
 
-/// A crash at a point.
+/// A fault and the point at which to inject it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Strike {
     pub(crate) crash: Crash,
@@ -78,13 +81,13 @@ impl fmt::Display for Strike {
     }
 }
 
-/// The points of one trial, for all its stores and mocks.
+/// The fault injector for one trial, shared by all its stores and mocks.
 #[derive(Debug, Default)]
 pub(crate) struct Seam {
     state: Mutex<State>,
-    /// Each open transaction has a clone.
+    /// Counts open transactions, each of which holds a clone.
     transactions: Arc<()>,
-    /// A process has died or paused.
+    /// Notified when the simulated process crashes or pauses.
     pub(crate) halted: Notify,
     pub(crate) resumed: Notify,
 }
@@ -92,11 +95,11 @@ pub(crate) struct Seam {
 #[derive(Debug, Default)]
 struct State {
     is_armed: bool,
-    /// The strike that has not happened yet.
+    /// The fault to inject. Cleared once it has been injected.
     planned: Option<Strike>,
-    /// Number of steps after which handlers are still restarted.
+    /// How many more times to restart a handler after it completes a step.
     restarts: usize,
-    /// The job or event, and the step, that run. The explorer's workers run one at a time.
+    /// The current job or event. One is enough, since the explorer's workers run one at a time.
     work: Option<String>,
     step: Option<String>,
     passed: HashMap<String, usize>,
@@ -104,7 +107,7 @@ struct State {
 }
 
 impl Seam {
-    /// Makes writes points from now on.
+    /// Starts recording points, and plans the fault to inject, if any.
     pub(crate) fn arm(&self, planned: Option<Strike>, restarts: usize) {
         *locked(&self.state) = State {
             is_armed: true,
@@ -114,7 +117,7 @@ impl Seam {
         };
     }
 
-    /// Ends that. Returns whether the planned strike has happened, and all that could have.
+    /// Stops recording. Returns whether the planned fault was injected, and all possible faults.
     pub(crate) fn disarm(&self) -> (bool, Vec<Strike>) {
         let state = std::mem::take(&mut *locked(&self.state));
         (state.planned.is_none(), state.possible)
@@ -130,7 +133,7 @@ impl Seam {
         locked(&self.state).step = step.map(str::to_owned);
     }
 
-    /// Returns `true` if the handler starts again after the step that has just ended.
+    /// Returns `true` if the handler should be restarted after the step that it just completed.
     pub(crate) fn restarts(&self) -> bool {
         let restarts = &mut locked(&self.state).restarts;
         std::mem::replace(restarts, restarts.saturating_sub(1)) > 0
@@ -140,18 +143,18 @@ impl Seam {
         Arc::clone(&self.transactions)
     }
 
-    /// Passes the point before a write. The result is for [`Seam::leave`].
+    /// Injects any fault that is due before a write. Pass the result to [`Seam::leave`].
     pub(crate) async fn enter(&self, write: Write<'_>) -> Option<Crash> {
         let crash = self.meet(write)?;
         if matches!(crash, Crash::DeathBefore | Crash::Pause) {
             self.halted.notify_one();
-            // A process that has died is dropped here.
+            // To simulate a crash, the explorer drops this future instead of resuming it.
             self.resumed.notified().await;
         }
         Some(crash)
     }
 
-    /// Passes the point after a write.
+    /// Injects any fault that is due after a write.
     pub(crate) async fn leave(&self, crash: Option<Crash>) -> Result<()> {
         match crash {
             Some(Crash::DeathAfter) => {

@@ -1,4 +1,9 @@
-//! Wakes within the process: the hub that distributes them, and their receivers.
+//! Delivering wakes within the process.
+//!
+//! A *wake* is a notification without data that tells a receiver to read the database again.
+//! Engines report changes to a [`WakeHub`], which sets a flag on each of the topic's receivers.
+//! Repeated wakes coalesce, so a slow receiver needs no buffer and never blocks the sender. See
+//! `docs/decisions/wakes.md`.
 
 mod topic;
 
@@ -21,8 +26,8 @@ use crate::runtime::locked;
 
 pub use topic::{Topic, TopicKind, TopicSet};
 
-/// A hint that something has changed and should be read again. Wakes may merge or repeat, and a wake
-/// that is sent while nobody listens is lost.
+/// A hint that something has changed and should be read again. Wakes may merge or repeat, and a
+/// wake that is sent while nobody listens is lost.
 ///
 /// ```
 /// # fn example(wake: alkstore::Wake) {
@@ -30,14 +35,15 @@ pub use topic::{Topic, TopicKind, TopicSet};
 /// # }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(alias = "notification")]
 pub struct Wake {
     channel: Arc<str>,
 }
 
 impl Wake {
     /// Returns the name of the channel, stream, queue or outbox, or
-    /// [`LISTENER_RECONNECTED`](crate::LISTENER_RECONNECTED) after a gap in which wakes may have been
-    /// missed.
+    /// [`LISTENER_RECONNECTED`](crate::LISTENER_RECONNECTED) after a gap in which wakes may have
+    /// been missed.
     #[must_use]
     pub fn channel(&self) -> &str {
         &self.channel
@@ -50,14 +56,14 @@ impl Wake {
     }
 }
 
-/// Receiver of the wakes of one channel, queue, outbox or stream, created by
-/// [`Store::listen`](crate::Store::listen) and the `listen` methods of the handles.
+/// Receives the wakes for one channel, queue, outbox or stream. Created by
+/// [`Store::listen`](crate::Store::listen) or a handle's `listen` method.
 ///
-/// As a [`futures::Stream`] it yields the same wakes, and ends when the receiver is closed.
+/// It also implements [`futures::Stream`], which ends when the receiver is closed.
 pub struct WakeReceiver {
     kind: TopicKind,
     name: Arc<str>,
-    /// Name that its wakes carry.
+    /// The name that [`Wake::channel`] reports.
     shown: Arc<str>,
     slot: Arc<Slot>,
     hub: WakeHub,
@@ -73,7 +79,7 @@ impl fmt::Debug for WakeReceiver {
 }
 
 impl WakeReceiver {
-    /// Sets the channel name that its wakes carry.
+    /// Sets the name that [`Wake::channel`] reports.
     pub(crate) fn with_channel(mut self, name: Arc<str>) -> Self {
         self.shown = name;
         self
@@ -83,7 +89,7 @@ impl WakeReceiver {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call loses no wake.
+    /// This method is cancel safe. Dropping the future doesn't lose a wake.
     ///
     /// ```
     /// # async fn example(mut wakes: alkstore::WakeReceiver) {
@@ -98,7 +104,7 @@ impl WakeReceiver {
     ///
     /// # Errors
     ///
-    /// [`Error::Closed`].
+    /// [`Error::Closed`] if the receiver is closed.
     ///
     /// ```
     /// # fn example(mut wakes: alkstore::WakeReceiver) -> alkstore::Result<()> {
@@ -113,15 +119,15 @@ impl WakeReceiver {
         }
     }
 
-    /// Waits for the next wake for at most `timeout`, and returns `None` after that.
+    /// Waits for the next wake. Returns `None` if `timeout` elapses first.
     ///
     /// # Errors
     ///
-    /// [`Error::Closed`].
+    /// [`Error::Closed`] if the receiver is closed.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call loses no wake.
+    /// This method is cancel safe. Dropping the future doesn't lose a wake.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -142,18 +148,18 @@ impl WakeReceiver {
             return Poll::Ready(next);
         }
         self.slot.waker.register(cx.waker());
-        // A wake between the first check and the registration would be missed.
+        // Check again, in case a wake arrived before the waker was registered.
         self.take().map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Takes the result of `recv` if there is one.
+    /// Returns `Some` with the result for `recv`, or `None` if `recv` would have to wait.
     fn take(&self) -> Option<Option<Wake>> {
         let flags = &self.slot.flags;
         if flags.load(Ordering::Acquire) & CLOSED != 0 {
             return Some(None);
         }
         let take = |flag: u8| flags.fetch_and(!flag, Ordering::AcqRel) & flag != 0;
-        // The reconnect wake comes first; the other one follows.
+        // If both flags are set, report the reconnect now and the ordinary wake on the next call.
         let channel = if take(RECONNECTED) {
             LISTENER_RECONNECTED.into()
         } else if take(WOKEN) {
@@ -200,7 +206,7 @@ pub struct WakeHub(Arc<Hub>);
 #[derive(Debug, Default)]
 struct Hub {
     topics: Mutex<Topics>,
-    /// Number of attached receivers. Without any, a wake takes no lock.
+    /// The number of receivers. Lets `wake` skip the lock when nobody is listening.
     attached: AtomicUsize,
 }
 
@@ -217,7 +223,7 @@ impl WakeHub {
         Self::default()
     }
 
-    /// Returns a receiver of the topic's later wakes. It is closed if the hub is closed.
+    /// Subscribes to the topic's future wakes. If the hub is closed, so is the new receiver.
     #[must_use]
     pub fn attach(&self, topic: Topic<'_>) -> WakeReceiver {
         let mut topics = self.0.lock();
@@ -310,8 +316,8 @@ impl Topics {
     }
 }
 
-/// Raises a flag of receivers after the hub is unlocked: a wake may run code of the receiver's task,
-/// which may drop the receiver.
+/// Unlocks the hub, then sets `flag` on each receiver. The order matters: a waker can run
+/// application code that drops a receiver, which locks the hub.
 fn raise(slots: SmallVec<[Arc<Slot>; 4]>, topics: MutexGuard<'_, Topics>, flag: u8) {
     drop(topics);
     slots.iter().for_each(|slot| slot.raise(flag));

@@ -1,4 +1,4 @@
-//! Work that follows the drop of a call, and that the close of a store waits for.
+//! Tracks cleanup after dropped calls, so that closing the store can wait for it.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -7,10 +7,11 @@ use tokio::sync::watch;
 
 use crate::runtime::LONGEST_WAIT;
 
-/// Time for which a close waits for a cleanup that needs only the database.
+/// How long closing the store waits for a cleanup that depends only on the database.
 pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The cleanups of a store. Each running one is a receiver, and the value is the last of their deadlines.
+/// A store's running cleanups. The channel counts them, since each holds a receiver, and stores
+/// their latest deadline.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cleanups(watch::Sender<Option<Instant>>);
 
@@ -24,7 +25,7 @@ impl Cleanups {
         self.0.is_closed()
     }
 
-    /// Waits until each cleanup has ended or is overdue.
+    /// Waits until all cleanups have finished or the latest deadline has passed.
     pub(crate) async fn ended(&self) {
         let deadline = self.0.borrow().unwrap_or_else(Instant::now);
         let left = deadline.saturating_duration_since(Instant::now());
@@ -32,13 +33,15 @@ impl Cleanups {
     }
 }
 
-/// A cleanup, which lasts from its begin until its last clone is dropped. The work holds one, and its caller
-/// begins it when it is dropped.
+/// A token that counts as running from [`Cleanup::begin`] until its last clone is dropped.
+///
+/// The task doing the work holds one clone. The caller's future holds another, and calls `begin`
+/// when it is dropped.
 #[derive(Debug, Clone)]
 pub(crate) struct Cleanup(Arc<(Cleanups, OnceLock<watch::Receiver<Option<Instant>>>)>);
 
 impl Cleanup {
-    /// Makes a close wait, for at most `limit` from now.
+    /// Makes closing the store wait for this cleanup, for at most `limit` from now.
     pub(crate) fn begin(&self, limit: Duration) {
         let (Cleanups(all), running) = &*self.0;
         let deadline = Some(Instant::now() + limit.min(LONGEST_WAIT));

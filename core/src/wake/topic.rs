@@ -1,6 +1,6 @@
 //! Topics: the names that receivers listen to.
 
-/// A channel, stream or queue that receivers listen to and changes wake.
+/// Something that receivers can watch for changes, such as a channel, stream or queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Topic<'a> {
     /// Kind of the topic. A queue and a channel of the same name are two topics.
