@@ -27,27 +27,28 @@ const UNKNOWN: Duration = Duration::from_secs(1);
 /// 5. Whether the queue is paused.
 /// 6. Whether it is gated.
 /// 7. The earliest expiry of a waiting job, such as a follow-up, among the next 16 jobs to expire.
+/// 8. Now, if a job without an expiry is ready. A claim can leave one behind; see `free_slots`.
+/// 9. The same for jobs with an expiry.
 pub(crate) const NEXT: &str = formatcp!(
     "SELECT (SELECT claim_expires_at FROM __alkstore_jobs
              WHERE queue = ?1 AND {CLAIMED} ORDER BY claim_expires_at LIMIT 1),
          (SELECT run_at FROM {DUE_JOBS} ORDER BY run_at LIMIT 1),
          min(CASE WHEN expires_at > ?2 THEN run_at END), count(*), {IS_PAUSED}, {IS_GATED},
          (SELECT min(expires_at) FROM (SELECT expires_at, claim_expires_at FROM {EXPIRING_JOBS} ORDER BY expires_at LIMIT 16)
-             WHERE claim_expires_at = '{WAITING}')
+             WHERE claim_expires_at = '{WAITING}'),
+         (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END FROM {READY_JOBS}),
+         (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END FROM {READY_EXPIRING_JOBS})
      FROM (SELECT run_at, expires_at FROM {DELAYED_EXPIRING_JOBS} LIMIT ?3)"
 );
 
-/// Selects when a gated queue next needs a claim: now if a job is ready, or else at the next group
+/// Selects when a gated queue next needs a claim: now if a job is opened, or else at the next group
 /// check or job expiry. An expiry matters because it can unblock a group.
 const NEXT_GATED: &str = formatcp!("SELECT min(at) FROM (
         SELECT ?2 AS at WHERE EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {HAS_TURN})
-        UNION ALL SELECT (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END FROM {READY_JOBS})
-        UNION ALL SELECT (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END
-            FROM {READY_EXPIRING_JOBS})
         UNION ALL SELECT min(due_at) FROM __alkstore_group_checks WHERE queue = ?1
         UNION ALL SELECT min(expires_at) FROM __alkstore_jobs WHERE queue = ?1 AND expires_at IS NOT NULL)");
 
-/// Returns the time until a delayed job is due, a lease expires or a gated queue can proceed.
+/// Returns the time until a job is ready, a lease expires or a gated queue can proceed.
 /// Returns `None` if the queue is paused or there is nothing to wait for.
 pub(crate) async fn next_ready(
     x: &mut Executor<'_>,
@@ -62,10 +63,14 @@ pub(crate) async fn next_ready(
         bool,
         bool,
         Option<i64>,
+        Option<i64>,
+        Option<i64>,
     );
     let next = values![queue, now, MAX_READ + 1];
-    let next = x.row(NEXT, &next, tuple!(0, 1, 2, 3, 4, 5, 6)).await?;
-    let (deadline, due, expiring, read, is_paused, is_gated, follow_up): Times =
+    let next = x
+        .row(NEXT, &next, tuple!(0, 1, 2, 3, 4, 5, 6, 7, 8))
+        .await?;
+    let (deadline, due, expiring, read, is_paused, is_gated, follow_up, ready, ready_expiring): Times =
         next.unwrap_or_default();
     if is_paused {
         return Ok(None);
@@ -91,10 +96,18 @@ pub(crate) async fn next_ready(
             rated = next.flatten().map(micros).map(Duration::from_micros);
         }
     }
-    let next = [lapses, due, expiring, gated, follow_up]
-        .into_iter()
-        .flatten()
-        .min();
+    let next = [
+        lapses,
+        due,
+        expiring,
+        gated,
+        follow_up,
+        ready,
+        ready_expiring,
+    ]
+    .into_iter()
+    .flatten()
+    .min();
     let until = next.map(|next| {
         let seconds = u64::try_from(next.saturating_sub(now)).unwrap_or(0);
         Duration::from_secs(seconds).saturating_sub(subsec)
