@@ -1,5 +1,7 @@
-//! Operating a service: its jobs and dead letters, paused queues, and the state of everything that is
-//! stored.
+//! Inspection and administration: statistics, listings, dead jobs and pausing.
+//!
+//! Operators use these calls when a database is already overloaded, so counts are capped and lists
+//! are paginated. See `docs/decisions/operating.md`.
 
 pub(crate) mod activity;
 pub(crate) mod jobs;
@@ -17,11 +19,11 @@ impl<E: Engine> Store<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database) with the reason why the database does not answer.
+    /// [`Error::Database`](crate::Error::Database) if the database can't be reached.
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method only reads, so it is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Store};
@@ -35,18 +37,19 @@ impl<E: Engine> Store<E> {
 }
 
 impl<E: Engine> Queue<E> {
-    /// Pauses the queue in all processes: from the commit on, no job of it is claimed. Enqueues go on, and
-    /// so do running jobs and sweeps. Returns `false` if it was paused already.
+    /// Pauses the queue, so that no process claims its jobs. Returns `false` if it was already
+    /// paused.
     ///
-    /// A claim that began before the commit may still return jobs.
+    /// Enqueues, running jobs and sweeps are unaffected. A claim that started before the pause
+    /// committed may still return jobs.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database).
+    /// [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has paused the queue or has not.
+    /// If the future is dropped, the queue may or may not have been paused.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -65,11 +68,11 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database).
+    /// [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has resumed the queue or has not.
+    /// If the future is dropped, the queue may or may not have been resumed.
     pub async fn resume(&self) -> Result<bool> {
         let engine = self.live()?;
         engine.pause_queue(self.shared_name(), false).await
@@ -79,11 +82,11 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database).
+    /// [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method only reads, so it is cancel safe.
     pub async fn is_paused(&self) -> Result<bool> {
         let queue = [&**self.shared_name()];
         let counts = self.live()?.count_jobs(&queue, 0).await?;

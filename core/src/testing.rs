@@ -1,8 +1,13 @@
-//! A test kit for applications: a [`Clock`] that tests move, workers that
-//! [run until nothing is left](crate::worker::Worker::drain_now), contexts to [call one handler](attempt), and assertions
-//! about jobs and events. The [`Explorer`] crashes a worker at each of its writes.
+//! Utilities for testing your application.
 //!
-//! It works with every engine. SQLite in memory needs nothing installed and runs the real business SQL:
+//! - [`Clock`] lets a test control time.
+//! - [`Worker::drain_now`](crate::worker::Worker::drain_now) runs a worker until it has nothing
+//!   left to do.
+//! - [`attempt`] and [`received`] let you call a handler directly, without a database.
+//! - [`assert_enqueued`] and [`assert_published`] check for jobs and events.
+//! - [`Explorer`] checks that your handlers survive a crash at each write.
+//!
+//! These work with any engine. In-memory SQLite needs no setup and runs your real SQL:
 //!
 //! ```
 //! use alkstore::testing::{Clock, assert_enqueued};

@@ -1,4 +1,8 @@
-//! Moving everything that is stored to another database, which may have another engine.
+//! Exporting, importing and copying a database.
+//!
+//! Engines lay out their tables differently, so data moves as pages of engine-neutral records. A
+//! copy is an export fed straight into an import. Ids, offsets and fencing tokens are preserved,
+//! because handlers and external systems rely on them. See `docs/decisions/operating.md`.
 
 mod export;
 mod file;
@@ -12,7 +16,7 @@ pub use export::Export;
 pub use file::{ExportFileError, ExportReader, ExportWriter};
 pub use import::Import;
 
-/// Numbers of the entries that a copy has written.
+/// How many entries a copy has written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Copied {
@@ -20,7 +24,8 @@ pub struct Copied {
     pub jobs: u64,
     /// Number of events.
     pub events: u64,
-    /// Number of saved offsets, locks, schedules, keys, policies, pauses, fan-ins, their ended members, steps and signals.
+    /// Number of other entries, such as saved offsets, locks, schedules, unique keys, policies,
+    /// pauses, fan-ins and their finished members, steps and signals.
     pub others: u64,
 }
 
@@ -37,7 +42,7 @@ impl Copied {
     }
 }
 
-/// A copy of a database to another one, see [`Store::copy_to`].
+/// A database copy in progress, started by [`Store::copy_to`].
 #[derive(Debug)]
 pub struct DatabaseCopy<E: Engine, F: Engine> {
     from: Store<E>,
@@ -46,24 +51,27 @@ pub struct DatabaseCopy<E: Engine, F: Engine> {
 }
 
 impl<E: Engine> Store<E> {
-    /// Begins a copy of this database to an empty one, which may have another engine. Ids, offsets, fencing
-    /// tokens, attempts, times and payloads stay as they are.
+    /// Starts copying this database to an empty one, which may use a different engine.
     ///
-    /// `source` is a name for this database. A copy that was interrupted continues if it is started again
-    /// with the same name.
+    /// Ids, offsets, fencing tokens, attempt counts, timestamps and payloads are preserved.
     ///
-    /// Copy the events first, with [`DatabaseCopy::copy_events`], while the service runs. Then stop whatever writes to
-    /// this database, and call [`DatabaseCopy::finish`]. Changes during that call are copied or not.
+    /// `source` is a name of your choice for this database. To resume an interrupted copy, call
+    /// this method again with the same name.
+    ///
+    /// To minimize downtime, first call [`DatabaseCopy::copy_events`] while the service is running.
+    /// Then stop all writers and call [`DatabaseCopy::finish`]. Changes made during `finish` may be
+    /// missed.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the target has entries that are not of
-    /// such a copy; [`Error::InvalidName`](crate::Error::InvalidName) for `source`;
-    /// [`Error::Database`](crate::Error::Database).
+    /// - [`Error::InvalidArgument`](crate::Error::InvalidArgument) if the target contains anything
+    ///   other than an unfinished copy with the same name.
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) if `source` is not a valid name.
+    /// - [`Error::Database`](crate::Error::Database) if a database call fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have marked the target as one that is being written.
+    /// If the future is dropped, the target may already be marked as having an unfinished copy.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -90,16 +98,16 @@ impl<E: Engine> Store<E> {
 }
 
 impl<E: Engine, F: Engine> DatabaseCopy<E, F> {
-    /// Copies the events that were published since the last call, and returns the numbers of the whole copy.
-    /// `progress` gets them after each page.
+    /// Copies the events that the target doesn't have yet, and returns this copy's running totals.
+    /// Calls `progress` with the totals after each page.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database). Another call continues.
+    /// [`Error::Database`](crate::Error::Database) if a database call fails. Call again to resume.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has copied some of the events. Another call continues.
+    /// If the future is dropped, some events may have been copied. Call again to resume.
     ///
     /// ```
     /// # use alkstore::{DatabaseCopy, Engine, Result};
@@ -112,16 +120,17 @@ impl<E: Engine, F: Engine> DatabaseCopy<E, F> {
         self.write(events, progress).await
     }
 
-    /// Copies everything else, and the events since the last [`DatabaseCopy::copy_events`]. Afterwards the target is
-    /// complete.
+    /// Completes the copy by writing everything that [`DatabaseCopy::copy_events`] hasn't,
+    /// including any newer events.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database). Begin the copy again with the same name.
+    /// [`Error::Database`](crate::Error::Database) if a database call fails. To resume, call
+    /// [`Store::copy_to`] again with the same name.
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call, begin the copy again with the same name.
+    /// If the future is dropped, call [`Store::copy_to`] again with the same name to resume.
     ///
     /// ```
     /// # use alkstore::{DatabaseCopy, Engine, Result};

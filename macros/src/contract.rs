@@ -1,9 +1,13 @@
 //! The contract matrix: engine × {static dispatch, boxed} × case.
 //!
-//! It takes three macros. [`cases`] is called beside the cases of a mechanism and knows their
-//! names. [`contract`] is called in an engine's tests and knows the harness. For each mechanism it
-//! calls a `macro_rules!` macro that `cases` has generated, and that macro calls [`tests`] with the
-//! names and the harness.
+//! The case names and the harness are defined in different crates, so it takes three macros to
+//! combine them:
+//!
+//! - [`cases`] is called where the cases for a mechanism (a feature area) are defined. It stores
+//!   their names in a generated `macro_rules!` macro.
+//! - [`contract`] is called in an engine's tests, where the harness is known. It calls each
+//!   mechanism's generated macro.
+//! - The generated macro forwards the names to [`tests`], which emits the test functions.
 
 mod expand;
 mod parse;
@@ -15,7 +19,7 @@ use syn::Error;
 use crate::errors::Errors;
 use parse::{CaseList, Contract, MechanismTests};
 
-/// Mechanisms of the contract, each after those that it builds on.
+/// The feature areas that the contract covers, in dependency order.
 const MECHANISMS: [&str; 17] = [
     "name",
     "payload",
@@ -44,7 +48,7 @@ pub(crate) fn cases(input: TokenStream) -> TokenStream {
             let mut errors = Errors::default();
             check_mechanism(&list.mechanism, &mut errors);
             list.remove_duplicates(&mut errors);
-            // The code is generated even then, so that one mistake does not cause further errors.
+            // Expand even if there are errors, so that one mistake doesn't cause a cascade.
             let errors = errors
                 .into_result()
                 .map_err(Error::into_compile_error)

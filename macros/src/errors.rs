@@ -1,4 +1,4 @@
-//! Several compile errors in one, so that a single build reports all of them.
+//! Collects compile errors, so that a single build reports all of them.
 
 use quote::ToTokens;
 use syn::{Error, Result};

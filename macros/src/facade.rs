@@ -1,8 +1,8 @@
 //! `#[facade]`: the object-safe variant of an engine trait.
 //!
-//! [`check`] and [`types`] reject whatever cannot be type-erased. [`ast`] reads the trait into the
-//! few facts that matter, and [`expand`] generates the code. For a rejected trait [`placeholder`]
-//! generates code instead.
+//! [`check`] and [`types`] reject anything that can't be type-erased. [`ast`] extracts the method
+//! signatures, and [`expand`] generates code from them. If the trait is rejected, [`placeholder`]
+//! generates stubs to prevent follow-on errors.
 
 mod ast;
 mod check;

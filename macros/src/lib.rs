@@ -1,8 +1,8 @@
 //! The procedural macros of alkstore.
 //!
 //! [`macro@facade`] generates the object-safe variant of an engine trait. [`cases!`] and
-//! [`contract!`] generate the contract matrix: each engine is tested with every case of the
-//! contract, with static dispatch and boxed.
+//! [`contract!`] generate the conformance suite, which runs every contract test case against an
+//! engine, both statically dispatched and boxed.
 #![forbid(unsafe_code)]
 
 mod contract;
@@ -33,10 +33,10 @@ use proc_macro::TokenStream;
 ///
 /// # Errors
 ///
-/// Whatever cannot be type-erased is a compile error that says why, and what to write instead:
-/// generic methods, methods without `&self`, `async fn`, futures without `Send`,
-/// associated items, `impl` arguments, engine types other than the connection of a `Scope`, and
-/// returned borrows.
+/// Anything that can't be type-erased causes a compile error with a suggested fix. This covers
+/// generic methods, methods without `&self`, `async fn`, non-`Send` futures, associated items,
+/// `impl Trait` arguments, borrowed return values, and engine-specific types other than the
+/// connection in a `Scope`.
 ///
 /// # Example
 ///
@@ -71,18 +71,23 @@ pub fn facade(arguments: TokenStream, item: TokenStream) -> TokenStream {
     facade::facade(&arguments.into(), &item.into()).into()
 }
 
-/// Lists the test cases of one mechanism, at the top of the file that holds them.
+/// Registers the test cases for one mechanism (a feature area such as `queue` or `lock`). Call it
+/// at the top of the file that defines them.
 ///
-/// A case is a private `async fn a_case<H: Harness>(harness: &H)` beside the list. The compiler
-/// reports a case that is not listed as unused, and a listed case that does not exist as an error
-/// at its name. The macro generates the constant `CASES` with all names, the function `table()`
-/// with each name and its case for one harness, and the macro through which [`contract!`] reads
-/// the list.
+/// A case is a private `async fn a_case<H: Harness>(harness: &H)` in the same module. Forgetting to
+/// list a case causes an unused function warning, and listing one that doesn't exist is a compile
+/// error.
+///
+/// The macro generates:
+///
+/// - `CASES`, a constant with all the case names;
+/// - `table()`, which pairs each name with its function for a given harness;
+/// - a helper macro that passes the list to [`contract!`].
 ///
 /// # Example
 ///
-/// The crate has a trait `Harness` and a type `CaseFn` at its root, and exports
-/// `__contract_tests` there.
+/// The calling crate's root must define the `Harness` trait and the `CaseFn` type, and re-export
+/// `__contract_tests`.
 ///
 /// ```
 /// # #![deny(dead_code)]
@@ -121,18 +126,19 @@ pub fn cases(input: TokenStream) -> TokenStream {
     contract::cases(input.into()).into()
 }
 
-/// Tests an engine with every case of the contract, with static dispatch and boxed.
+/// Generates tests that run every contract case against an engine, both statically dispatched and
+/// boxed.
 ///
-/// Each case is a test of its own, such as `sqlite::boxed::lock::a_lock_has_one_owner`. A case
-/// that the engine cannot pass is skipped by its name, and every test run shows the reason.
+/// Each case becomes a separate test, such as `sqlite::boxed::lock::a_lock_has_one_owner`. List any
+/// cases that the engine can't pass under `skip`, with a reason to show in the test output.
 ///
-/// The macro expects the cases in the crate `alkstore_contract_tests`. If a dependency on it is
-/// renamed, name it before `skip`: `sqlite: SqliteHarness, crate: renamed`. That crate has a module
-/// with [`cases!`] for every mechanism, the trait `Harness`, and the functions `run` and
-/// `Erased::run`, which run one case on a fresh harness and on its boxed store.
+/// The cases come from the `alkstore_contract_tests` crate. If you renamed that dependency, give
+/// the new name before `skip`: `sqlite: SqliteHarness, crate: renamed`. The crate provides a
+/// [`cases!`] module for each mechanism, the `Harness` trait, and two functions: `run` runs a case
+/// on a fresh harness, and `Erased::run` does the same with a boxed store.
 ///
-/// `only: boxed`, after `crate` and before `skip`, leaves out the tests with static dispatch. They take
-/// most of the build time, because they are compiled for each engine.
+/// Add `only: boxed` after `crate` and before `skip` to omit the statically dispatched tests. They
+/// account for most of the build time, because they are compiled separately for each engine.
 ///
 /// # Example
 ///

@@ -1,4 +1,7 @@
-//! The recent work of workers, by queue.
+//! Recent worker activity, per queue.
+//!
+//! A healthy queue is usually empty, so job counts can't show that it is working. Workers record
+//! their attempt counts for that purpose. See `docs/decisions/operating.md`.
 
 use std::collections::BTreeMap;
 
@@ -11,32 +14,33 @@ use crate::store::Store;
 
 /// Number of minutes in [`ActivityRow::MINUTE_KEPT_S`].
 const MINUTES: usize = 60;
-/// Maximum number of rows of each kind: an hour of a thousand queues.
+/// Row limit for each kind of row (per minute and per worker). Covers an hour for 1000 queues.
 const MAX_ROWS: i64 = 60_000;
 
-/// The recent work in a queue, see [`Store::activity`].
+/// A queue's recent activity, returned by [`Store::activity`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct QueueActivity {
     /// Name of the queue, or of the outbox.
     pub name: String,
-    /// It is the queue of an outbox.
+    /// Whether this queue backs an outbox.
     pub is_outbox: bool,
-    /// Attempts that were recorded in each of 60 minutes. The last is the current minute.
+    /// Attempts recorded in each of the last 60 minutes, ending with the current minute.
     pub minutes: Vec<AttemptCounts>,
-    /// Up to 32 workers of the last day, the latest first.
+    /// Up to 32 workers that were active in the last day, most recent first.
     pub workers: Vec<WorkerActivity>,
 }
 
-/// The work of one run of a worker in a queue.
+/// One worker's activity in a queue. Each call to `Worker::run` has its own entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct WorkerActivity {
-    /// Name that the worker claims jobs by.
+    /// The name under which the worker claims jobs.
     pub name: String,
-    /// Seconds since its last record. It may be idle, at a long job, or gone.
+    /// Seconds since the worker last recorded activity. A high value can mean that it is idle, busy
+    /// with a long job, or no longer running.
     pub age_s: i64,
-    /// Attempts since it entered the list.
+    /// The worker's attempts since this entry was created.
     pub attempts: AttemptCounts,
 }
 
@@ -51,7 +55,7 @@ impl QueueActivity {
         }
     }
 
-    /// Returns the sum of all minutes.
+    /// Returns the total attempt counts for the last 60 minutes.
     #[must_use]
     pub fn last_hour(&self) -> AttemptCounts {
         let mut sum = AttemptCounts::default();
@@ -63,20 +67,24 @@ impl QueueActivity {
 }
 
 impl<E: Engine> Store<E> {
-    /// Returns the queues in which workers ended attempts during the last day, in the order of
-    /// [`Store::stats`], which lacks a queue that has no jobs left.
+    /// Returns the activity of each queue in which a worker finished an attempt in the last day.
     ///
-    /// The counts are for people, not for accounts: they are about ten seconds late, and lack what a worker could
-    /// not [record](crate::worker::Worker::record_activity). Beyond a thousand busy queues the oldest minutes
-    /// are left out. Exports and copies have no activity, and neither has an engine that does not store it.
+    /// Queues are in the same order as in [`Store::stats`]. Unlike that method, this one also
+    /// reports queues that have no jobs left.
+    ///
+    /// The counts are approximate, so don't use them for accounting. They lag by about ten seconds
+    /// and omit attempts that a worker failed to [record](crate::worker::Worker::record_activity).
+    /// With more than 1000 busy queues, the oldest minutes are omitted.
+    ///
+    /// Activity is not exported or copied. The result is empty if the engine doesn't store it.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database).
+    /// [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method only reads, so it is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -88,7 +96,8 @@ impl<E: Engine> Store<E> {
     /// ```
     pub async fn activity(&self) -> Result<Vec<QueueActivity>> {
         let mut rows = self.live()?.list_activity(MAX_ROWS).await?;
-        // Only a record deletes old rows.
+        // Old rows are only deleted when a worker records activity, so an idle queue can still have
+        // some.
         rows.retain(|row| {
             (-ActivityRow::MAX_AHEAD_S..ActivityRow::WORKER_KEPT_S).contains(&row.age_s)
         });

@@ -1,4 +1,8 @@
-//! Pages of a queue's jobs.
+//! Paginated listing of a queue's jobs.
+//!
+//! Listings reuse the claim indexes, because a dedicated index would add writes for every job.
+//! Pending jobs therefore come from several separately ordered lists, which are read one after
+//! another. A cursor names a list and a position in it. See `docs/decisions/operating.md`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,7 +15,7 @@ use crate::queue::Queue;
 /// Maximum number of jobs in a page.
 const MAX_PAGE: usize = 1000;
 
-/// The end of a page of jobs, see [`Queue::jobs`]. Its text can be part of a URL.
+/// A pagination cursor for [`Queue::jobs`]. Its string form is safe to use in a URL.
 ///
 /// ```
 /// use alkstore::JobCursor;
@@ -39,11 +43,11 @@ enum List {
 pub struct JobPage {
     /// The jobs.
     pub jobs: Vec<Job>,
-    /// Start of the next page; `None` if there was none when this page was read.
+    /// The cursor for the next page, or `None` if there were no more jobs when this page was read.
     pub next: Option<JobCursor>,
 }
 
-/// The lists with their names in a cursor.
+/// The name of each list in a cursor's string form.
 const LISTS: [(List, &str); 8] = [
     (List::Policy(PolicyList::Opened), "opened"),
     (List::Policy(PolicyList::Waiting), "waiting"),
@@ -95,23 +99,30 @@ fn invalid(cursor: &str, reason: &'static str) -> Error {
 }
 
 impl<E: Engine> Queue<E> {
-    /// Returns a page of the jobs in a state: up to `limit`, at most 1000, after the end of an earlier page.
+    /// Lists the jobs in `state`, one page at a time.
     ///
-    /// Pending jobs come in about the order in which they will be claimed: first those that were ready at
-    /// their enqueue, then delayed ones by time, then those that expire. Claimed jobs are ordered by the
-    /// deadline of their claim, and dead ones by id. Grouped jobs that were opened follow the ready ones by
-    /// id. Waiting jobs are ordered by id, and done ones by the end of their retention, latest first.
-    /// A page reads no other jobs than it returns.
+    /// A page has up to `limit` jobs, and never more than 1000. For `after`, pass `None` to get the
+    /// first page, and [`JobPage::next`] to continue.
     ///
-    /// The jobs are in memory at once. [`Queue::jobs_within`] also limits their size.
+    /// The order depends on the state:
+    ///
+    /// - Pending jobs are roughly in claim order: jobs that were ready when enqueued, then jobs
+    ///   admitted by their group (by id), then delayed jobs (by time), then jobs with an expiry.
+    /// - Processing jobs are ordered by when their lease expires.
+    /// - Dead and waiting jobs are ordered by id.
+    /// - Done jobs are ordered by when their retention ends, latest first.
+    ///
+    /// Only the returned jobs are read, but the whole page is held in memory. If payloads can be
+    /// large, use [`Queue::jobs_within`].
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`] for the end of a page of another state; [`Error::Database`].
+    /// - [`Error::InvalidArgument`] if `after` came from listing a different state.
+    /// - [`Error::Database`] if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method only reads, so it is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, JobState, Queue, Result};
@@ -138,8 +149,11 @@ impl<E: Engine> Queue<E> {
         self.jobs_within(state, after, limit, usize::MAX).await
     }
 
-    /// Returns a page as [`Queue::jobs`] does, but ends it with the job at which payloads and errors reach
-    /// `bytes` bytes. So a short page need not be the last one. An engine of a third party may ignore `bytes`.
+    /// Like [`Queue::jobs`], but also limits the size of the page.
+    ///
+    /// The page ends with the job that brings the total size of payloads and errors to `bytes` or
+    /// more. A short page therefore isn't always the last, so check [`JobPage::next`]. Third-party
+    /// engines may ignore `bytes`.
     ///
     /// # Errors
     ///
@@ -147,7 +161,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method only reads, so it is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, JobState, Queue, Result};

@@ -6,18 +6,18 @@ use crate::name;
 use crate::store::Store;
 use crate::stream::Stream;
 
-/// The lists are in pages: up to `limit` entries whose names are greater than `after`, which is empty for the
-/// first page. Names ascend by their bytes.
+/// These methods return one page at a time: up to `limit` entries whose names sort after `after`,
+/// in ascending byte order. Pass an empty string for the first page.
 impl<E: Engine> Store<E> {
-    /// Returns a page of the streams.
+    /// Lists up to `limit` streams whose names sort after `after`.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database).
+    /// [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method only reads, so it is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -32,15 +32,16 @@ impl<E: Engine> Store<E> {
         self.live()?.list_streams(after, number(limit)).await
     }
 
-    /// Returns a page of the locks that are held, and of those that have lapsed without a release.
+    /// Lists up to `limit` locks whose names sort after `after`. Includes both held locks and locks
+    /// that expired without being released.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database).
+    /// [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method only reads, so it is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -55,15 +56,17 @@ impl<E: Engine> Store<E> {
         self.live()?.list_locks(after, number(limit)).await
     }
 
-    /// Returns a page of the schedules of both kinds. See also [`ScheduleInfo::next_boundaries`].
+    /// Lists up to `limit` interval and cron schedules whose names sort after `after`.
+    ///
+    /// Use [`ScheduleInfo::next_boundaries`] to see when a schedule will fire.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database).
+    /// [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method only reads, so it is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -80,16 +83,17 @@ impl<E: Engine> Store<E> {
 }
 
 impl<E: Engine> Stream<E> {
-    /// Returns a page of the stream's consumers with their saved offsets. The consumer of a worker is
-    /// listed from its start, at offset 0.
+    /// Lists up to `limit` consumers whose names sort after `after`, with their saved offsets.
+    ///
+    /// A new consumer appears at offset 0 as soon as its worker starts.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database).
+    /// [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method only reads, so it is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Stream};
@@ -109,17 +113,23 @@ impl<E: Engine> Stream<E> {
         Ok(consumers)
     }
 
-    /// Deletes the saved offset of a consumer that no longer exists. Returns `false` if it has none. A
-    /// consumer of this name starts at the first event again; a running worker does so when it gets
-    /// its next event. After the deletion of a consumer by key, `set_policy` can remove the order of its queue.
+    /// Deletes the saved offset of a consumer that you no longer run. Returns `false` if there was
+    /// no saved offset.
+    ///
+    /// Any consumer that still uses the name starts over from the first event. A running worker
+    /// does so when it receives its next event.
+    ///
+    /// A by-key consumer enforces an ordering policy on its queue. Once the consumer is deleted,
+    /// `set_policy` can remove that ordering.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName); [`Error::Database`](crate::Error::Database).
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) if `consumer` is not a valid name.
+    /// - [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has deleted the offset or has not.
+    /// If the future is dropped, the offset may or may not have been deleted.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Stream};
@@ -133,12 +143,12 @@ impl<E: Engine> Stream<E> {
     }
 }
 
-/// Converts a limit for an engine.
+/// Converts a limit to the `i64` that engines take, saturating on overflow.
 pub(super) fn number(limit: usize) -> i64 {
     i64::try_from(limit).unwrap_or(i64::MAX)
 }
 
-/// Checks the name that a page follows; an empty one is before the first page.
+/// Validates a pagination cursor, which is either a name or empty for the first page.
 fn check_after(after: &str) -> Result<()> {
     match after {
         "" => Ok(()),

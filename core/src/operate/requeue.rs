@@ -1,4 +1,7 @@
-//! Dead jobs: running them again, and deleting them.
+//! Requeuing and purging dead jobs.
+//!
+//! A requeue deletes the dead job and enqueues a copy in one transaction. The copy gets a new id,
+//! so that an id always refers to a single lifecycle. See `docs/decisions/operating.md`.
 
 use super::jobs::JobPage;
 use crate::engine::{
@@ -8,27 +11,30 @@ use crate::engine::{
 use crate::error::Result;
 use crate::queue::Queue;
 
-/// Number of dead jobs that are read at a time, and of those that one commit requeues or deletes.
+/// Maximum number of dead jobs per read, and therefore per commit.
 const PAGE: usize = 100;
-/// Number of bytes after which such a page ends.
+/// A page ends early once it reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
 
 impl<E: Engine> Queue<E> {
-    /// Enqueues a dead job again and returns the id of the new job, which has the payload, the headers and
-    /// the options of the dead one, its place in its group, and no used attempt.
-    /// The dead job is gone with the same commit. A [follow-up](crate::JobBuilder::then) keeps its fan-in, and a member does not.
-    /// A [run](crate::worker::Attempt::step) keeps its steps, their keys and its signals.
+    /// Atomically replaces a dead job with a new one, and returns the new job's id.
     ///
-    /// Returns `None` if there is no dead job with this id, or if a live job has its unique key. Then
-    /// nothing changes. A job that holds up its group is requeued without its key instead.
+    /// The new job keeps the payload, headers, options and position in its group, and its attempt
+    /// count starts over. A [workflow](crate::worker::Attempt::step) also keeps its steps, step
+    /// keys and signals. A [follow-up](crate::JobBuilder::then) stays attached to its fan-in, but a
+    /// requeued member is no longer part of one.
+    ///
+    /// Returns `None` and changes nothing if there is no dead job with this id, or if a live job
+    /// holds the same unique key. As an exception, a dead job that is blocking its group is
+    /// requeued without its key when the key is taken.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database).
+    /// [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has requeued the job or has not.
+    /// If the future is dropped, the job may or may not have been requeued.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -39,20 +45,24 @@ impl<E: Engine> Queue<E> {
     /// }
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "redrive")]
     pub async fn requeue(&self, id: i64) -> Result<Option<i64>> {
         Ok(self.requeue_dead(&[id]).await?.pop())
     }
 
-    /// Requeues the dead jobs that satisfy `filter`, as [`Queue::requeue`] does, up to `limit`. Returns their
-    /// number. Jobs that die during the call are left alone.
+    /// Requeues up to `limit` dead jobs that match `filter`, and returns how many were requeued.
+    ///
+    /// See [`Queue::requeue`] for what each job keeps. A job that dies again during the call is not
+    /// requeued a second time.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database). The jobs up to then are requeued.
+    /// [`Error::Database`](crate::Error::Database) if a database call fails. Jobs that were already
+    /// requeued stay requeued.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has requeued some of the jobs.
+    /// If the future is dropped, some of the jobs may have been requeued.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -84,12 +94,13 @@ impl<E: Engine> Queue<E> {
             let plain: Vec<_> = plain.iter().map(|job| job.id).collect();
             let mut new = self.requeue_dead(&plain).await?;
             for job in unique {
-                // Alone, because one taken key would hold up all.
+                // One transaction each, because a key conflict would roll back the whole batch.
                 new.extend(self.requeue_dead(&[job.id]).await?);
             }
             requeued += new.len() as u64;
             first_new = new.into_iter().fold(first_new, i64::min);
-            // The jobs after the first new one died during this call.
+            // Jobs from `first_new` on were enqueued during this call. Stop there, or jobs that
+            // keep dying would be requeued over and over.
             let is_last = jobs.last().is_none_or(|job| job.id >= first_new);
             if next.is_none() || is_last {
                 break;
@@ -99,16 +110,19 @@ impl<E: Engine> Queue<E> {
         Ok(requeued)
     }
 
-    /// Deletes the dead jobs that satisfy `filter`, up to `limit`, and returns their number. To delete dead
-    /// jobs after some time, give the queue a retention and call [`Queue::sweep_expired`].
+    /// Deletes up to `limit` dead jobs that match `filter`, and returns how many were deleted.
+    ///
+    /// To delete dead jobs by age, set `dead_letter_retention` in the queue's options and call
+    /// [`Queue::sweep_expired`].
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database). The jobs up to then are deleted.
+    /// [`Error::Database`](crate::Error::Database) if a database call fails. Jobs that were already
+    /// deleted stay deleted.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has deleted some of the jobs.
+    /// If the future is dropped, some of the jobs may have been deleted.
     ///
     /// ```
     /// # use alkstore::{Engine, Queue, Result};
@@ -144,8 +158,8 @@ impl<E: Engine> Queue<E> {
 }
 
 impl<E: Engine> Queue<E> {
-    /// Requeues dead jobs in one commit and returns the ids of the new ones. Does nothing if a live job has
-    /// the key of one of them.
+    /// Requeues dead jobs in one transaction and returns the new ids. A unique key conflict leaves
+    /// all of them dead, unless they are blocking their groups.
     async fn requeue_dead(&self, ids: &[i64]) -> Result<Vec<i64>> {
         match self.requeue_with(ids, true).await? {
             Requeued::As(new) => return Ok(new),
@@ -153,7 +167,8 @@ impl<E: Engine> Queue<E> {
                 if is_grouped && self.policy().await?.hold_on_dead => {}
             Requeued::KeyIsTaken { .. } => return Ok(Vec::new()),
         }
-        // The job that has the key may wait behind this one, which would hold up the group for ever.
+        // The key's holder may be waiting behind this dead job in the same group. Refusing would
+        // then block the group forever, so requeue without the key.
         Ok(match self.requeue_with(ids, false).await? {
             Requeued::As(new) => new,
             Requeued::KeyIsTaken { .. } => Vec::new(),
@@ -171,7 +186,7 @@ impl<E: Engine> Queue<E> {
         let headers = dead.iter().map(|job| job.headers.encode());
         let headers = headers.collect::<Result<Vec<_>>>()?;
         let (mut plain, mut unique, mut new) = (Vec::new(), Vec::new(), Vec::new());
-        // The runs of the follow-ups, the plain jobs and the unique ones, which is the order of `new`.
+        // Workflow ids, in the order that `new` is filled: follow-ups, plain jobs, unique jobs.
         let mut runs: [Vec<_>; 3] = Default::default();
         for (dead, headers) in dead.iter().zip(&headers) {
             let job = again(queue, dead, headers.as_deref());
@@ -235,7 +250,7 @@ enum Requeued {
     KeyIsTaken { is_grouped: bool },
 }
 
-/// Creates the job that runs a dead one again.
+/// Builds the replacement for a dead job. Its expiry period, if any, starts over.
 fn again<'a>(queue: &'a str, dead: &'a Job, headers: Option<&'a str>) -> Enqueue<'a> {
     let lifetime = |expires_at: i64| expires_at.saturating_sub(dead.created_at);
     Enqueue {

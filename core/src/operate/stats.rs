@@ -1,4 +1,4 @@
-//! The state of everything that is stored, at a glance.
+//! Statistics for all queues, streams and schedules.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,15 +11,15 @@ use crate::error::Result;
 use crate::name;
 use crate::store::Store;
 
-/// Greatest numbers that are counted, each with the number of queues up to which it applies. So the
-/// statistics take some milliseconds at most.
+/// Caps on job counts, as `(maximum number of queues, cap)`. The cap shrinks as queues are added,
+/// so that collecting statistics takes only milliseconds.
 const LIMITS: [(usize, i64); 3] = [(4, 10_000), (25, 1000), (usize::MAX, 100)];
-/// Maximum number of entries of each list.
+/// Maximum length of each list in [`Stats`].
 const MAX_ENTRIES: i64 = 1000;
-/// Maximum number of consumers.
+/// Maximum number of consumers across all streams.
 const MAX_CONSUMERS: usize = 100_000;
 
-/// The state of a database, see [`Store::stats`].
+/// An overview of the database, returned by [`Store::stats`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[non_exhaustive]
 pub struct Stats {
@@ -29,8 +29,7 @@ pub struct Stats {
     pub streams: Vec<StreamStats>,
     /// Schedules, ordered by name.
     pub schedules: Vec<ScheduleInfo>,
-    /// Numbers that tell how the database and the engine are doing, by name. The documentation of each
-    /// engine lists its names.
+    /// Engine-specific health metrics, by name. Each engine documents the ones it reports.
     pub facts: BTreeMap<&'static str, i64>,
 }
 
@@ -40,9 +39,9 @@ pub struct Stats {
 pub struct QueueStats {
     /// Name of the queue, or of the outbox.
     pub name: String,
-    /// It is the queue of an outbox.
+    /// Whether this queue backs an outbox.
     pub is_outbox: bool,
-    /// The queue is paused.
+    /// Whether the queue is paused.
     pub is_paused: bool,
     /// Number of jobs that can be claimed.
     pub ready: Count,
@@ -50,15 +49,15 @@ pub struct QueueStats {
     pub delayed: Count,
     /// Number of jobs that are being processed.
     pub processing: Count,
-    /// Number of jobs whose claim has lapsed. The next claim of any job makes them ready.
+    /// Number of jobs whose lease has expired. The next claim of any job makes them ready again.
     pub lapsed: Count,
     /// Number of dead jobs.
     pub dead: Count,
-    /// Seconds for which the oldest ready job has been ready; `None` without one.
+    /// How long the oldest ready job has been ready, in seconds, or `None` if no job is ready.
     pub oldest_ready_s: Option<i64>,
-    /// Jobs that wait in their groups.
+    /// Number of jobs waiting to be admitted by their group.
     pub waiting: Count,
-    /// Done jobs that are kept.
+    /// Number of completed jobs that are still retained.
     pub done: Count,
     /// The queue's policy.
     pub policy: Policy,
@@ -72,7 +71,7 @@ pub struct StreamStats {
     pub name: String,
     /// Offset of the last event that was published.
     pub head: i64,
-    /// Offset of the first event that was not trimmed; `None` without events.
+    /// Offset of the oldest remaining event, or `None` if the stream is empty.
     pub first: Option<i64>,
     /// Consumers that have saved an offset or have run in a worker, ordered by name.
     pub consumers: Vec<ConsumerStats>,
@@ -84,23 +83,24 @@ pub struct StreamStats {
 pub struct ConsumerStats {
     /// Name of the consumer.
     pub name: String,
-    /// Last offset that it has saved.
+    /// The consumer's saved offset.
     pub offset: i64,
-    /// Number of events after that offset.
+    /// Number of events after the saved offset.
     pub lag: i64,
-    /// Attempts at its next event that a worker has stored, see
+    /// Number of attempts that workers have recorded for the consumer's next event. See
     /// [`Consumer::stop_after`](crate::worker::Consumer::stop_after).
     pub attempts: i64,
 }
 
-/// A number that was counted up to a limit.
+/// A count that stops at a cap.
 ///
-/// It is shown, and serialized, as `100` or `10000+`.
+/// An exact count is displayed and serialized as a number, such as `100`. A count that exceeds the
+/// cap becomes a string, such as `10000+`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Count {
-    /// The number, or the limit.
+    /// The exact count, or the cap if `is_more` is set.
     pub at_least: u64,
-    /// There are more.
+    /// Whether the true count exceeds the cap.
     pub is_more: bool,
 }
 
@@ -132,19 +132,20 @@ impl Serialize for Count {
 }
 
 impl<E: Engine> Store<E> {
-    /// Returns the state of all queues, streams and schedules, up to a thousand of each, and of the database.
-    /// The streams have up to 100,000 consumers in total.
+    /// Returns statistics for the database and its queues, streams and schedules.
     ///
-    /// Jobs are counted up to 10,000 of each kind in a queue, up to 1000 with more than 4 queues, and up to 100
-    /// with more than 25. So the call is quick however many there are.
+    /// The result has at most 1000 queues, 1000 streams, 1000 schedules and 100,000 consumers.
+    ///
+    /// To stay fast with a large backlog, each job count in a [`QueueStats`] is capped at 10,000.
+    /// The cap drops to 1000 with more than 4 queues, and to 100 with more than 25.
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database).
+    /// [`Error::Database`](crate::Error::Database) if the database call fails.
     ///
     /// # Cancel safety
     ///
-    /// Nothing changes.
+    /// This method only reads, so it is cancel safe.
     ///
     /// ```
     /// # use alkstore::{Engine, Result, Store};
@@ -161,7 +162,7 @@ impl<E: Engine> Store<E> {
         let limit = LIMITS.iter().find(|(queues, _)| names.len() <= *queues);
         let limit = limit.map_or(0, |(_, limit)| *limit);
         let counted: Vec<_> = names.iter().map(String::as_str).collect();
-        // One more than is shown tells whether there are more.
+        // Count one past the cap to find out whether it was exceeded.
         let counts = engine.count_jobs(&counted, limit + 1).await?;
         let of_policies = engine.count_policy_jobs(&counted, limit + 1).await?;
         let queues = std::iter::zip(&names, counts).zip(of_policies);

@@ -1,4 +1,4 @@
-//! Assertions about live jobs and published events, outside of transactions and in them.
+//! Test assertions for live jobs and published events.
 #![allow(
     clippy::panic,
     reason = "an assertion that fails panics, as those of the standard library do"
@@ -19,12 +19,14 @@ const PAGE: i64 = 1000;
 /// Maximum number of payloads that a failed assertion shows.
 const SHOWN: usize = 20;
 
-/// Asserts that the queue has a live job whose payload matches, and returns the first one. Jobs that wait in
-/// their groups are live; dead and done ones are not.
+/// Asserts that the queue has a live job with a matching payload, and returns the first match.
+///
+/// Jobs waiting in a group count as live. Dead and done jobs don't.
 ///
 /// # Panics
 ///
-/// If there is none, with the payloads of the queue's live jobs; if the database cannot be read.
+/// Panics if the database can't be read or no job matches. In the latter case, the message shows
+/// the payloads of the last 20 live jobs.
 ///
 /// ```
 /// # use alkstore::{Engine, TypedQueue, testing::assert_enqueued};
@@ -45,11 +47,11 @@ pub fn assert_enqueued<'a, E: Engine, T: DeserializeOwned + Send>(
     }
 }
 
-/// Asserts that the queue has no live job whose payload matches.
+/// Asserts that the queue has no live job with a matching payload.
 ///
 /// # Panics
 ///
-/// If there is one; if the database cannot be read.
+/// Panics if a job matches or the database can't be read.
 ///
 /// ```
 /// # use alkstore::{Engine, TypedQueue, testing::refute_enqueued};
@@ -57,6 +59,7 @@ pub fn assert_enqueued<'a, E: Engine, T: DeserializeOwned + Send>(
 /// refute_enqueued(&mail, |to| to.is_empty()).await;
 /// # }
 /// ```
+#[doc(alias = "assert_not_enqueued")]
 #[track_caller]
 pub fn refute_enqueued<'a, E: Engine, T: DeserializeOwned + Send>(
     queue: &'a TypedQueue<E, T>,
@@ -69,11 +72,12 @@ pub fn refute_enqueued<'a, E: Engine, T: DeserializeOwned + Send>(
     }
 }
 
-/// Asserts the same as [`assert_enqueued`] about the jobs that an open transaction sees.
+/// Like [`assert_enqueued`], but reads through `tx`, so it sees that transaction's uncommitted
+/// jobs.
 ///
 /// # Panics
 ///
-/// As [`assert_enqueued`].
+/// Panics if no job matches or the database can't be read.
 ///
 /// ```
 /// # use alkstore::{Engine, Tx, TypedQueue, testing::assert_enqueued_tx};
@@ -94,11 +98,12 @@ pub fn assert_enqueued_tx<'a, E: Engine, C: HasConnection<E::Conn>, T: Deseriali
     }
 }
 
-/// Asserts the same as [`refute_enqueued`] about the jobs that an open transaction sees.
+/// Like [`refute_enqueued`], but reads through `tx`, so it sees that transaction's uncommitted
+/// jobs.
 ///
 /// # Panics
 ///
-/// As [`refute_enqueued`].
+/// Panics if a job matches or the database can't be read.
 ///
 /// ```
 /// # use alkstore::{Engine, Tx, TypedQueue, testing::refute_enqueued_tx};
@@ -123,7 +128,8 @@ pub fn refute_enqueued_tx<'a, E: Engine, C: HasConnection<E::Conn>, T: Deseriali
 ///
 /// # Panics
 ///
-/// If there is none, with the last payloads of the stream; if the database cannot be read.
+/// Panics if the database can't be read or no event matches. In the latter case, the message shows
+/// the stream's last 20 payloads.
 ///
 /// ```
 /// # use alkstore::{Engine, Stream, testing::assert_published};
@@ -155,11 +161,11 @@ pub fn assert_published<'a, E: Engine, T: DeserializeOwned + Send>(
     }
 }
 
-/// Asserts the same as [`assert_published`] about the events that an open transaction sees.
+/// Like [`assert_published`], but checks the events that are visible to `tx`.
 ///
 /// # Panics
 ///
-/// As [`assert_published`].
+/// Panics if no event matches or the database can't be read.
 ///
 /// ```
 /// # use alkstore::{Engine, Tx, testing::assert_published_tx};
@@ -240,7 +246,7 @@ impl Item for StreamEvent {
     }
 }
 
-/// Returns the first item whose payload matches, or the texts of the last payloads.
+/// Returns the first matching item, or else the most recent payloads for the panic message.
 fn search<I: Item, T: DeserializeOwned>(
     items: &[I],
     matches: impl Fn(&T) -> bool,

@@ -1,4 +1,4 @@
-//! Contexts to call one handler, without a store.
+//! Handler arguments for unit tests that don't use a store.
 
 use std::sync::Arc;
 
@@ -11,11 +11,13 @@ use crate::payload;
 use crate::stop::StopToken;
 use crate::worker::{Attempt, AttemptBatch, Received, ReceivedBatch, Reports};
 
-/// Name of the queue or stream of a context.
+/// The queue or stream name that test jobs and events report.
 const NAME: &str = "test";
 
-/// Returns the first attempt at job 1 of the queue `test`, to call a handler with. Pass the handler a clone to read its
-/// [output](output_of) and [progress](progress_of) afterwards.
+/// Creates an [`Attempt`] for calling a job handler directly.
+///
+/// It represents the first attempt at job 1 in the queue `test`. Pass the handler a clone if you
+/// want to inspect the [output](output_of) or [progress](progress_of) afterwards.
 ///
 /// ```
 /// use alkstore::testing::{attempt, output_of};
@@ -40,7 +42,8 @@ pub fn attempt<S>(state: S) -> Attempt<S> {
     Attempt::new(state, StopToken::new(), Arc::new(job), Arc::new(reports))
 }
 
-/// Returns event 1 of the stream `test`, to call a consumer's handler with.
+/// Creates a [`Received`] for calling a stream handler directly. It represents the event at offset
+/// 1 in the stream `test`.
 ///
 /// ```
 /// let event = alkstore::testing::received(()).with_offset(7).with_key("ada");
@@ -50,7 +53,8 @@ pub fn received<S>(state: S) -> Received<S> {
     Received::new(state, StreamEvent::new(NAME, 1, Vec::new(), 0))
 }
 
-/// Returns the first attempts at the jobs from 1 to `jobs`, to call the handler of batches with.
+/// Creates an [`AttemptBatch`] for calling a batch handler directly. The jobs have ids `1..=jobs`
+/// and are all on their first attempt.
 ///
 /// ```
 /// let batch = alkstore::testing::attempt_batch((), 3);
@@ -66,7 +70,8 @@ pub fn attempt_batch<S: Clone>(state: S, jobs: u32) -> AttemptBatch<S> {
     AttemptBatch { state, attempts }
 }
 
-/// Returns the events from 1 to `events`, to call the handler of a consumer's batches with.
+/// Creates a [`ReceivedBatch`] for calling a stream's batch handler directly. The events have
+/// offsets `1..=events`.
 ///
 /// ```
 /// let batch = alkstore::testing::received_batch((), 3);
@@ -82,7 +87,7 @@ pub fn received_batch<S>(state: S, events: u32) -> ReceivedBatch<S> {
 ///
 /// # Errors
 ///
-/// [`Error::Codec`](crate::Error::Codec) if it is not a `T`.
+/// [`Error::Codec`](crate::Error::Codec) if the value can't be deserialized as `T`.
 pub fn output_of<T: DeserializeOwned>(attempt: &Attempt<impl Sized>) -> Result<Option<T>> {
     let output = locked(&attempt.reports.output).clone();
     output.as_deref().map(payload::decode).transpose()
@@ -92,13 +97,13 @@ pub fn output_of<T: DeserializeOwned>(attempt: &Attempt<impl Sized>) -> Result<O
 ///
 /// # Errors
 ///
-/// [`Error::Codec`](crate::Error::Codec) if it is not a `T`.
+/// [`Error::Codec`](crate::Error::Codec) if the value can't be deserialized as `T`.
 pub fn progress_of<T: DeserializeOwned>(attempt: &Attempt<impl Sized>) -> Result<Option<T>> {
     let progress = attempt.reports.unsaved_progress(attempt);
     progress.as_deref().map(payload::decode).transpose()
 }
 
-/// Settings of a [test's attempt](attempt). They change nothing in a database.
+/// Methods for customizing a test [`attempt`]. They don't write to the database.
 impl<S> Attempt<S> {
     /// Sets the number of attempts so far, this one included.
     #[must_use]
@@ -115,7 +120,7 @@ impl<S> Attempt<S> {
     }
 }
 
-/// Settings of a [test's event](received). They change nothing in a database.
+/// Methods for customizing a test event from [`received`]. They don't write to the database.
 impl<S> Received<S> {
     /// Sets the offset.
     #[must_use]

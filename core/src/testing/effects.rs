@@ -1,4 +1,4 @@
-//! The outside world of an exploration.
+//! Simulated external side effects for the crash explorer.
 
 use std::sync::{Arc, Mutex};
 
@@ -6,8 +6,10 @@ use crate::engine::locked;
 use crate::error::Result;
 use crate::seam::{Seam, Write};
 
-/// The effects that mocks have had on other systems. Each is a point for the [`Explorer`](super::Explorer) that has made this
-/// record; the default has none. Its clones share the record.
+/// A log in which your mocks record calls to external systems. Clones share the same log.
+///
+/// If the log came from an [`Explorer`](super::Explorer), each call is also a point where it
+/// injects faults. A log from `Effects::default()` only records.
 ///
 /// ```
 /// # futures::FutureExt::now_or_never(async {
@@ -31,20 +33,22 @@ struct Call {
 }
 
 impl Effects {
-    /// Records a call of a system that ignores a key which it has seen with this name. Returns `false` in that case.
+    /// Records a call to a system that deduplicates by idempotency key. Returns `false` if the call
+    /// was ignored because `key` had already been used with this `name`.
     ///
     /// # Errors
     ///
-    /// A transient [`Error::Database`](crate::Error::Database) if the explorer drops the answer. The effect has happened then.
+    /// Returns a transient [`Error::Database`](crate::Error::Database) when the explorer simulates
+    /// a lost response. The effect has still happened.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call is recorded or is not.
+    /// If the future is dropped, the call may or may not have been recorded.
     pub async fn record(&self, name: &str, key: &str) -> Result<bool> {
         self.call(name, Some(key)).await
     }
 
-    /// Records a call that has its effect each time.
+    /// Records a call without an idempotency key. Every such call takes effect.
     ///
     /// # Errors
     ///
@@ -52,26 +56,26 @@ impl Effects {
     ///
     /// # Cancel safety
     ///
-    /// A dropped call is recorded or is not.
+    /// If the future is dropped, the call may or may not have been recorded.
     pub async fn record_without_key(&self, name: &str) -> Result<()> {
         self.call(name, None).await.map(drop)
     }
 
-    /// Returns the number of times that an effect has happened.
+    /// Returns how many calls with this name took effect, excluding ignored duplicates.
     #[must_use]
     pub fn count(&self, name: &str) -> usize {
         let has_happened = |call: &&Call| call.name == name && call.has_effect;
         locked(&self.calls).iter().filter(has_happened).count()
     }
 
-    /// Returns the number of its calls, also of those that were ignored.
+    /// Returns how many calls with this name were made, including ignored duplicates.
     #[must_use]
     pub fn calls(&self, name: &str) -> usize {
         let calls = locked(&self.calls);
         calls.iter().filter(|call| call.name == name).count()
     }
 
-    /// Describes the calls, in their order.
+    /// Describes each call, oldest first, for a failure report.
     pub(super) fn notes(&self) -> Vec<String> {
         let describe = |Call {
                             name,

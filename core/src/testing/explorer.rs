@@ -1,7 +1,11 @@
-//! The crash explorer.
+//! The crash explorer: systematic fault injection for an application's handlers.
 //!
-//! A *trial* is a set-up, a drain and a check. The first has no crash, and lists the [points](crate::seam). Each further one
-//! strikes at one of them. Its workers have stores of their own, so that a dead one can be cut off before it is dropped.
+//! A *trial* sets up a fresh database, drains a worker and runs the application's check. The first
+//! trial has no fault and collects the [fault injection points](crate::seam). Later trials each
+//! inject a fault at one point, so handlers must be deterministic for it to be reached again.
+//!
+//! Each simulated process has its own store. That lets us disconnect a crashed worker before
+//! dropping it, so that it can't clean up. See `docs/decisions/workflows.md`.
 
 use std::fmt;
 use std::sync::Mutex;
@@ -17,14 +21,21 @@ use crate::store::Store;
 use crate::times::{DAY, HOUR, MINUTE};
 use crate::worker::{FailedAttempt, Failure, Worker, catch_panic};
 
-/// Limit for one trial, in real time.
+/// Time limit for one trial, in real time rather than on the test clock.
 const TIME_LIMIT: Duration = MINUTE;
 
-/// Tests an application's handlers under crashes.
+/// Tests that your handlers survive a crash at any write or external call.
 ///
-/// It runs a worker once until nothing is left, and notes each write of its store and each [effect](Effects) of its mocks. Then
-/// it starts afresh for each of these *points* and each crash: a death before it, a death after it, a lost answer, and a pause before
-/// it while a second worker finishes. One more trial restarts the handlers after each step. The application's check follows each trial.
+/// The explorer first drains your worker once, recording each store write and each [mock
+/// call](Effects) as a *point*. For every point, it then starts over with each of these faults:
+///
+/// - **death before**: the process crashes just before the operation.
+/// - **death after**: the process crashes just after the operation.
+/// - **lost answer**: the operation succeeds but returns an error.
+/// - **pause before**: the process freezes until a second worker has finished, then continues.
+///
+/// Each such execution is a *trial*. One extra trial restarts handlers after every workflow step.
+/// Your check runs at the end of each trial.
 ///
 /// ```
 /// use alkstore::testing::{Clock, Explorer, Finding};
@@ -51,6 +62,7 @@ const TIME_LIMIT: Duration = MINUTE;
 ///     explored.await.map(drop)
 /// }
 /// ```
+#[doc(alias = "fault injection")]
 #[derive(Debug, Clone)]
 #[must_use = "an explorer does nothing until `explore` is awaited"]
 pub struct Explorer {
@@ -58,18 +70,19 @@ pub struct Explorer {
     only: Option<String>,
 }
 
-/// The trials of an exploration that has found nothing.
+/// The result of an exploration in which every trial passed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Explored {
-    /// Their names, in their order.
+    /// The names of the trials, in the order they ran.
     pub trials: Vec<String>,
 }
 
 #[derive(Debug, Clone)]
 enum Trial {
     Clean,
-    /// Restarts handlers up to this number of times, which bounds a run whose names are new each time.
+    /// Restarts handlers after each step, at most this many times. Without the limit, a workflow
+    /// that generates new step names on every replay would never finish.
     Restarts(usize),
     Strike(Strike),
 }
@@ -91,7 +104,7 @@ impl Default for Explorer {
 }
 
 impl Explorer {
-    /// Creates an explorer for all trials.
+    /// Creates an explorer that runs every trial.
     pub fn new() -> Self {
         Self {
             time: 30 * DAY,
@@ -99,14 +112,16 @@ impl Explorer {
         }
     }
 
-    /// Sets the time that passes on the clock for each worker of a trial; 30 days by default. It must cover the waits, a lease and
-    /// some retries. Shorten it for a worker with frequent schedules, and raise it for one with long sleeps.
+    /// Sets how much simulated time each worker in a trial runs for. The default is 30 days.
+    ///
+    /// Allow enough for your handlers' waits, one lease expiry and a few retries. Use less if the
+    /// worker has frequent schedules, and more if workflows sleep for a long time.
     pub fn lasting(mut self, time: Duration) -> Self {
         self.time = time;
         self
     }
 
-    /// Runs only the trial with this [name](Finding::trial), after the one without a crash.
+    /// Runs only the initial crash-free trial and the trial with this [name](Finding::trial).
     pub fn only(mut self, trial: impl Into<String>) -> Self {
         self.only = Some(trial.into());
         self
@@ -114,19 +129,24 @@ impl Explorer {
 
     /// Runs the trials, one job at a time.
     ///
-    /// - `set_up` opens a new database with the clock, sends the first jobs, and returns its store and whatever the other two need.
-    ///   It must do the same each time.
-    /// - `worker` is called for each process of a trial, with that process's store. It should create all that a process would lose.
-    /// - `check` returns a failure, or panics, if the books are wrong.
+    /// - `set_up` opens a new database using the given clock and sends the initial jobs. It returns
+    ///   the store and any state that `worker` and `check` need. It must be deterministic.
+    /// - `worker` builds the worker for each simulated process, using that process's store. Create
+    ///   caches and other in-memory state here, so that a crash loses them.
+    /// - `check` verifies the final state, and returns an error or panics if it is wrong.
     ///
     /// # Errors
     ///
-    /// The first trial that fails, or that takes a minute. Otherwise one whose point was not reached again, since the handlers do not
-    /// repeat themselves, or a name for [`Explorer::only`] that no trial has.
+    /// Returns a [`Finding`]:
+    ///
+    /// - for the first trial that fails or takes longer than a minute of real time;
+    /// - if no trial fails but one never reached its point, which means that the handlers aren't
+    ///   deterministic;
+    /// - if no trial has the name given to [`Explorer::only`].
     ///
     /// # Cancel safety
     ///
-    /// A dropped call drops its workers and stores.
+    /// Dropping the future drops the current trial's workers and stores.
     pub async fn explore<E, W, S>(
         self,
         set_up: impl AsyncFn(Clock, Effects) -> Result<(Store<E>, W), Failure>,
@@ -207,7 +227,7 @@ impl Explorer {
 
 type MakeWorker<'p, E, S> = dyn Fn(&Store<E>) -> Result<Worker<E, S>, Failure> + 'p;
 
-/// The workers of a trial.
+/// The simulated worker processes in one trial.
 struct Processes<'p, E: Engine, S> {
     store: &'p Store<E>,
     worker: &'p MakeWorker<'p, E, S>,
@@ -217,7 +237,8 @@ struct Processes<'p, E: Engine, S> {
 }
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Processes<'_, E, S> {
-    /// Returns whether the trial has struck, and all strikes that were possible.
+    /// Runs the trial. Returns whether its fault was injected, and every fault that could have
+    /// been.
     async fn run(self, trial: &Trial, seam: &Seam) -> Result<(bool, Vec<Strike>), Failure> {
         let (strike, restarts) = match trial {
             Trial::Clean => (None, 0),
@@ -235,17 +256,19 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Processes<'_, E, S> {
         };
         let another = async || self.drain(&self.store.as_another_process()).await;
         let failures = match (ended, crash) {
-            // A drain gives up at an error after which a worker would try again.
+            // A drain returns on an error that a real worker would retry, so drain again.
             (Some(Err(_)), Some(Crash::LostAnswer)) => another().await?,
             (Some(ended), _) => ended?,
             (None, Some(Crash::Pause)) => {
                 let second = another().await;
                 seam.resumed.notify_one();
-                // A transaction of the application's own pool may have held up the second.
+                // Ignore an error from the second worker. The paused one may have blocked it with a
+                // transaction on the application's own pool.
                 [second.unwrap_or_default(), first.await?].concat()
             }
             (None, _) => {
-                // Otherwise it would release its claims.
+                // Disconnect first. A dropped worker releases its jobs, which a crashed one can't
+                // do.
                 store.refuse_calls();
                 drop(first);
                 another().await?
@@ -257,7 +280,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Processes<'_, E, S> {
 
     async fn drain(&self, store: &Store<E>) -> Result<Vec<FailedAttempt>, Failure> {
         let (worker, mut failures) = ((self.worker)(store)?, Vec::new());
-        // A consumer that has failed gets no further turn before the clock moves.
+        // Drain twice, because a failed consumer isn't retried until the clock has advanced.
         let first = self.time.min(HOUR);
         for time in [first, self.time - first] {
             failures.extend(worker.drain_for(self.clock, time).await?.failures);

@@ -1,4 +1,4 @@
-//! The report of a trial that has failed.
+//! Failure reports from the crash explorer.
 
 use std::fmt;
 
@@ -8,17 +8,20 @@ use crate::worker::FailedAttempt;
 
 const SHOWN_NOTES: usize = 40;
 
-/// A trial that has failed. `Debug` prints the same sentences as `Display`.
+/// A report of a failed crash explorer trial. `Debug` prints the same text as `Display`.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// Name of the trial for [`Explorer::only`](super::Explorer::only), such as `death after the effect "charge" in step "pay" of job 1 in "checkouts"`.
+    /// The trial's name, such as
+    /// `death after the effect "charge" in step "pay" of job 1 in "checkouts"`. Pass it to
+    /// [`Explorer::only`](super::Explorer::only) to replay the trial.
     pub trial: String,
-    /// Text of the error or panic of the check, or of whatever else has ended the trial.
+    /// The error or panic message from your check, or from whatever else ended the trial.
     pub error: String,
-    /// The attempts that failed in it, but for those of a worker that died.
+    /// The attempts that failed during the trial, excluding those made by a crashed worker.
     pub failures: Vec<FailedAttempt>,
-    /// Sentences on the calls of mocks, and on the jobs, open waits and signals that were left.
+    /// Descriptions of the mock calls, and of any remaining jobs, unfinished waits and unconsumed
+    /// signals.
     pub notes: Vec<String>,
 }
 
@@ -57,7 +60,7 @@ impl fmt::Debug for Finding {
 
 impl std::error::Error for Finding {}
 
-/// Describes the work that is left in a store, as far as that can be read.
+/// Describes the store's unfinished work. If a read fails, reports what was read so far.
 pub(super) async fn left_in<E: Engine>(store: &Store<E>) -> Vec<String> {
     let (mut export, mut records) = (store.export(), Vec::new());
     while let Ok(Some(page)) = export.next().await {

@@ -1,4 +1,8 @@
-//! Reading everything that is stored.
+//! Reads a whole database as pages of records.
+//!
+//! The export is a state machine whose position is a `Part`. The position only advances after a
+//! page has been read, so a failed or cancelled call can be repeated. Pages don't share a snapshot.
+//! See `docs/decisions/operating.md`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,25 +17,27 @@ use crate::store::Store;
 
 /// Maximum number of records in a page.
 const PAGE: i64 = 1000;
-/// Maximum number of schedules in a page. Each has a payload, and their list has no limit in bytes.
+/// Schedules per page. This is small because each has a payload and `list_schedules` has no byte
+/// limit.
 const SCHEDULES: i64 = 4;
 
-/// All entries of a database, see [`Store::export`].
+/// An export in progress, created by [`Store::export`].
 #[derive(Debug)]
 pub struct Export<E: Engine> {
     store: Store<E>,
     next: Part,
     only_events: bool,
-    /// Offsets by stream, up to and including which events are left out.
+    /// For each stream, the last offset to skip because the target already has it.
     heads: BTreeMap<String, i64>,
 }
 
-/// The next page.
+/// The export's position: what to read next.
 #[derive(Debug)]
 enum Part {
     LastIds,
     Policies,
-    /// Done jobs of one of these queues. They come before the live ones, so that no job is exported as both.
+    /// The done jobs in `queues[index]`. They are read before live jobs, so that a job that
+    /// completes during the export doesn't appear as both.
     Done {
         queues: Arc<[String]>,
         index: usize,
@@ -78,10 +84,11 @@ enum Part {
 }
 
 impl<E: Engine> Store<E> {
-    /// Returns everything that is stored, as records. [`ExportWriter`](crate::ExportWriter) writes them to a file.
+    /// Starts exporting everything in the store as records. Use
+    /// [`ExportWriter`](crate::ExportWriter) to write them to a file.
     ///
-    /// The pages are read one after the other. Stop whatever writes to the database first: of a job that moves
-    /// meanwhile, the export may have two records or none.
+    /// Stop all writers first. Pages are read separately rather than from a snapshot, so a job that
+    /// changes state during the export may appear twice or not at all.
     ///
     /// ```
     /// # use alkstore::{Engine, Store};
@@ -94,6 +101,7 @@ impl<E: Engine> Store<E> {
     /// }
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "dump")]
     #[must_use]
     pub fn export(&self) -> Export<E> {
         Export {
@@ -106,14 +114,14 @@ impl<E: Engine> Store<E> {
 }
 
 impl<E: Engine> Export<E> {
-    /// Leaves out everything but events.
+    /// Restricts the export to events.
     pub(super) fn only_events(mut self) -> Self {
         self.next = first_stream();
         self.only_events = true;
         self
     }
 
-    /// Leaves out events up to these offsets.
+    /// Skips each stream's events up to and including the given offset.
     pub(super) fn after_events(mut self, heads: BTreeMap<String, i64>) -> Self {
         self.heads = heads;
         self
@@ -123,11 +131,12 @@ impl<E: Engine> Export<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::Database`](crate::Error::Database). Another call tries to read the same page.
+    /// [`Error::Database`](crate::Error::Database) if the read fails. Calling again retries the
+    /// same page.
     ///
     /// # Cancel safety
     ///
-    /// After a dropped call, the next one returns the same page.
+    /// This method is cancel safe. If the future is dropped, the next call reads the same page.
     pub async fn next(&mut self) -> Result<Option<Vec<Record>>> {
         while !matches!(self.next, Part::End) {
             let (records, next) = self.page().await?;
@@ -139,7 +148,7 @@ impl<E: Engine> Export<E> {
         Ok(None)
     }
 
-    /// Reads a page, which may be empty, and returns it with the part after it.
+    /// Reads one page, which may be empty, and returns it with the next position.
     async fn page(&self) -> Result<(Vec<Record>, Part)> {
         let engine = self.store.live()?;
         Ok(match &self.next {
@@ -235,7 +244,8 @@ impl<E: Engine> Export<E> {
                         after: String::new(),
                     },
                 };
-                // On the other database, other processes lead the schedules and run the consumers.
+                // Skip internal locks. On the target, other processes will lead the scheduler and
+                // run the consumers.
                 locks.retain(|lock| !lock.name.starts_with(RESERVED_PREFIX));
                 (records(locks, Record::Lock), next)
             }
@@ -289,7 +299,8 @@ impl<E: Engine> Export<E> {
         let read = || engine.read_page(&stream.name, after, PAGE, EXPORT_PAGE_BYTES);
         let mut events = read().await?;
         if events.is_empty() && stream.first.is_some() && after < stream.head {
-            // The rest is staged behind a transaction that publishes.
+            // The remaining events are staged behind another publishing transaction, and must be
+            // published before we can read them.
             engine.publish_staged(&stream.name).await?;
             events = read().await?;
         }
@@ -301,7 +312,8 @@ impl<E: Engine> Export<E> {
             ));
         }
         let after = stream.name.clone();
-        // Events that were published meanwhile are not trimmed.
+        // Importing a stream record trims the target to match it. An events-only pass leaves it
+        // out, so that events published since the stream was listed aren't trimmed.
         let is_complete = !self.only_events;
         let last = is_complete.then(|| Record::Stream(stream.clone()));
         Ok((last.into_iter().collect(), Part::Streams { after }))

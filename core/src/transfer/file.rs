@@ -1,7 +1,8 @@
-//! The export file: one record in each line, as JSON.
+//! The export file format: JSON Lines, with one record per line.
 //!
-//! The first line announces an end mark, and the last line is that mark. Both are `last_ids` records
-//! with one more field, so a reader that knows only [`Record`] accepts them.
+//! To make truncation detectable, the last line is an end marker with the record count, and the
+//! first line says to expect that marker. Both are `last_ids` records with an extra field, so older
+//! readers that only know [`Record`] still accept the file. See `docs/decisions/operating.md`.
 
 mod reader;
 
@@ -18,7 +19,7 @@ pub use reader::{ExportFileError, ExportReader};
 struct Marks {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_end_mark: bool,
-    /// Number of records before the end mark.
+    /// Number of records before the end marker.
     #[serde(skip_serializing_if = "Option::is_none")]
     end_after: Option<u64>,
 }
@@ -31,8 +32,9 @@ struct Line<'r> {
     marks: Marks,
 }
 
-/// A writer of the file that `alkstore import` and [`ExportReader`] read. Its calls block as the
-/// output does.
+/// Writes an export file that `alkstore import` and [`ExportReader`] can read.
+///
+/// Its methods block whenever the underlying writer does.
 ///
 /// ```
 /// # use alkstore::{Engine, ExportWriter, Store};
@@ -66,7 +68,7 @@ impl<W: Write> ExportWriter<W> {
     ///
     /// # Errors
     ///
-    /// The error of the output. Start again with a new file.
+    /// Any error from the underlying writer. After an error, start over with a new file.
     pub fn write(&mut self, records: &[Record]) -> io::Result<()> {
         for record in records {
             if let Record::LastIds(ids) = record {
@@ -82,11 +84,12 @@ impl<W: Write> ExportWriter<W> {
         Ok(())
     }
 
-    /// Writes the end mark and flushes the output. A file without the mark is refused as cut off.
+    /// Writes the end marker and flushes the output. Without the marker, readers reject the file as
+    /// truncated.
     ///
     /// # Errors
     ///
-    /// The error of the output.
+    /// Any error from the underlying writer.
     pub fn finish(mut self) -> io::Result<()> {
         let marks = Marks {
             has_end_mark: false,

@@ -1,4 +1,9 @@
-//! Writing everything that another database has.
+//! Writes exported records into an empty database.
+//!
+//! An import spans many commits, so it must be resumable without ever overwriting a database in
+//! use. It first marks the empty target by pausing a queue with a reserved name, and only writes to
+//! a database with that marker. A restarted import keeps the events, which never change, and clears
+//! everything else. `finish` removes the marker. See `docs/decisions/operating.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -13,7 +18,7 @@ const MARK: &str = "__alkstore_import:";
 /// Number of streams that are listed at a time.
 const PAGE: i64 = 1000;
 
-/// An import into a database, see [`Store::import`].
+/// An import in progress, started by [`Store::import`].
 #[derive(Debug)]
 pub struct Import<E: Engine> {
     store: Store<E>,
@@ -21,12 +26,14 @@ pub struct Import<E: Engine> {
     written: Mutex<Written>,
 }
 
-/// Summary of the written records, which shows if an export is cut off.
+/// Tracks what has been written, so that `finish` can detect a truncated export.
 #[derive(Debug, Default)]
 struct Written {
-    /// The records are an export, in which the events of a stream are followed by its own record.
+    /// Whether the records come from an export. If so, each stream's events must be followed by a
+    /// `Record::Stream`.
     is_export: bool,
-    /// The source has the mark of this import, so it is a partial copy itself.
+    /// Whether the records include this import's marker. The source is then an unfinished copy
+    /// itself, so the target keeps the marker.
     has_mark: bool,
     begun_streams: BTreeSet<Arc<str>>,
     ended_streams: BTreeSet<Arc<str>>,
@@ -59,19 +66,22 @@ impl Written {
 }
 
 impl<E: Engine> Store<E> {
-    /// Begins an import of the records of another database into this empty one.
+    /// Starts importing exported records into this database, which must be empty.
     ///
-    /// `source` is a name for the other database. An import that was interrupted continues if it is started
-    /// again with the same name: events that were written stay, everything else has to be written again.
+    /// `source` is a name of your choice for where the records come from. To resume an interrupted
+    /// import, call this method again with the same name. Events that were already imported are
+    /// kept, but all other records must be written again.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`] if the database has entries that are not of such an import;
-    /// [`Error::InvalidName`] for `source`; [`Error::Database`].
+    /// - [`Error::InvalidArgument`] if the database contains anything other than an unfinished
+    ///   import with the same name.
+    /// - [`Error::InvalidName`] if `source` is not a valid name.
+    /// - [`Error::Database`] if a database call fails.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have marked the database as one that is being written.
+    /// If the future is dropped, the database may already be marked as having an unfinished import.
     ///
     /// ```
     /// # use alkstore::{Engine, Store};
@@ -84,6 +94,7 @@ impl<E: Engine> Store<E> {
     /// import.finish().await?;
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "restore")]
     pub async fn import(&self, source: &str) -> Result<Import<E>> {
         let mark = format!("{MARK}{source}");
         name::check_local(&mark)?;
@@ -117,7 +128,7 @@ impl<E: Engine> Store<E> {
     }
 }
 
-/// Refuses an entry that no call could reach by its name.
+/// Rejects records with invalid names, which the API would be unable to access afterwards.
 fn check_names(record: &Record) -> Result<()> {
     let check_queue = |queue| name::check_local(name::outbox_of(queue).unwrap_or(queue));
     match record {
@@ -149,7 +160,7 @@ fn check_names(record: &Record) -> Result<()> {
 const LACKS_FAN_INS: &str = "the engine lacks fan-ins, see `Queues::has_fan_ins`";
 const LACKS_RUNS: &str = "the engine lacks runs, see `Queues::has_runs`";
 
-/// Refuses a record of which the engine would drop anything.
+/// Rejects records that the engine can't store without losing data.
 fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
     let reason = match record {
         _ if !engine.imports(record) => "the engine lacks this kind, see `Transfer::imports`",
@@ -241,13 +252,15 @@ impl<E: Engine> Import<E> {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`] for a name that no call accepts.
-    /// [`Error::InvalidArgument`] for a kind of record, or an option of a schedule, that the engine cannot store.
-    /// [`Error::Database`]; then some of the records may be written. Write them again.
+    /// - [`Error::InvalidName`] if a record contains an invalid name.
+    /// - [`Error::InvalidArgument`] if the engine doesn't support a record's kind or a schedule's
+    ///   options.
+    /// - [`Error::Database`] if the write fails. Some records may have been stored. Retry with the
+    ///   same records.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have written some of the records. Write them again.
+    /// If the future is dropped, some records may have been stored. Retry with the same records.
     pub async fn write(&self, records: &[Record]) -> Result<()> {
         for record in records {
             check_names(record)?;
@@ -264,16 +277,18 @@ impl<E: Engine> Import<E> {
         Ok(())
     }
 
-    /// Ends the import. The database is then like any other.
+    /// Completes the import, leaving the database ready for normal use.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidArgument`] if the records are an export that is cut off within a stream;
-    /// [`Error::Database`]. Another import with the same name continues.
+    /// - [`Error::InvalidArgument`] if the export was truncated in the middle of a stream.
+    /// - [`Error::Database`] if the database call fails.
+    ///
+    /// To resume after an error, call [`Store::import`] again with the same name.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call has ended the import or has not.
+    /// If the future is dropped, the import may or may not have been completed.
     pub async fn finish(self) -> Result<()> {
         let engine = self.store.live()?;
         let written = std::mem::take(&mut *locked(&self.written));

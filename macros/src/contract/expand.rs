@@ -45,8 +45,8 @@ pub(super) fn cases(list: &CaseList) -> TokenStream {
     }
 }
 
-/// Generates the modules of an engine. The harness's path is resolved in an alias at the call site:
-/// inside the generated modules it could have another meaning.
+/// Generates an engine's test modules. The harness type is aliased at the call site, because its
+/// path could resolve differently inside those modules.
 pub(super) fn contract(contract: &Contract) -> TokenStream {
     let Contract {
         engine, harness, ..
@@ -66,7 +66,7 @@ pub(super) fn contract(contract: &Contract) -> TokenStream {
     }
 }
 
-/// Generates the module of one variant of the engine, with a call for each mechanism.
+/// Generates the `static_dispatch` or `boxed` module, which calls each mechanism's macro.
 fn variant(contract: &Contract, alias: &Ident, variant: &str) -> TokenStream {
     let variant = format_ident!("{variant}");
     let given = &contract.path;
@@ -122,7 +122,8 @@ pub(super) fn tests(tests: &MechanismTests) -> TokenStream {
     quote! { mod #mechanism { #(#cases)* } }
 }
 
-/// Returns `false` if `ALKSTORE_CASES` is set and none of its comma-separated texts is part of `path`.
+/// Returns whether `path` contains one of the comma-separated filters in `ALKSTORE_CASES`. Every
+/// case is selected if the variable is unset.
 fn is_selected(path: &str) -> bool {
     std::env::var("ALKSTORE_CASES").map_or(true, |parts| {
         parts.split(',').any(|part| path.contains(part))

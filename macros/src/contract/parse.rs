@@ -185,8 +185,8 @@ impl MechanismTests {
         Some(&skip.reason)
     }
 
-    /// Reports skips of cases that do not exist. Both variants get the same skips, so only one of
-    /// them reports.
+    /// Reports skips that name unknown cases. Both variants receive the same skips, so only the
+    /// boxed one checks them, to avoid duplicate errors.
     pub(super) fn check_skips(&self, errors: &mut Errors) {
         if !self.is_boxed() {
             return;

@@ -15,7 +15,7 @@ pub(super) struct EngineTrait {
 
 /// A method of an engine trait.
 pub(super) struct Method {
-    /// Attributes that each generated copy of the method has too.
+    /// The `cfg` and `allow` attributes, which are copied to each generated method.
     pub(super) attributes: Vec<Attribute>,
     pub(super) name: Ident,
     pub(super) arguments: Vec<Argument>,
@@ -26,7 +26,7 @@ pub(super) struct Method {
 pub(super) struct Argument {
     pub(super) name: Ident,
     pub(super) ty: Type,
-    /// Path of `Scope`, if the argument is one.
+    /// If the argument is a `Scope`, the type's path without generic arguments.
     pub(super) scope: Option<Path>,
 }
 

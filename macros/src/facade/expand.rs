@@ -141,7 +141,7 @@ fn dyn_type(argument: &Argument) -> Type {
     ty
 }
 
-/// Replaces omitted lifetimes by `'s`.
+/// Replaces elided lifetimes with `'s`.
 struct NameLifetimes;
 
 impl VisitMut for NameLifetimes {
@@ -159,7 +159,7 @@ impl VisitMut for NameLifetimes {
         visit_mut::visit_type_reference_mut(self, reference);
     }
 
-    // Omitted lifetimes of function pointers and closures are chosen by their callers.
+    // Elided lifetimes in `fn(..)` and `Fn(..)` types are higher-ranked, so leave them alone.
     fn visit_type_bare_fn_mut(&mut self, _: &mut TypeBareFn) {}
     fn visit_parenthesized_generic_arguments_mut(&mut self, _: &mut ParenthesizedGenericArguments) {
     }

@@ -1,5 +1,5 @@
-//! Placeholder code for a rejected trait. Without it, the compiler would also report all code that
-//! uses the object-safe trait or the boxed engine.
+//! Stubs for a rejected trait. Without them, every use of the object-safe trait or the boxed engine
+//! would cause another compile error.
 
 use proc_macro2::TokenStream;
 use quote::quote;

@@ -78,8 +78,8 @@ impl Errors {
         }
     }
 
-    /// Checks that a method with a connection can return an error: the connection may belong to
-    /// another driver.
+    /// Checks that a method taking a `Scope` returns a `Result`. It needs one because downcasting
+    /// fails if the connection belongs to another driver.
     fn check_scope(&mut self, signature: &Signature, output: Option<&Type>) {
         let fails = matches!(output, Some(Type::Path(output)) if ends_with(&output.path, "Result"));
         for input in &signature.inputs {

@@ -1,4 +1,4 @@
-//! Reading an export file, and checking that it is whole.
+//! Reads an export file and verifies that it is complete.
 
 use std::io::{self, BufRead, Read as _};
 
@@ -8,25 +8,27 @@ use serde_json::from_slice;
 use super::Marks;
 use crate::engine::Record;
 
-/// Default limit of a line. Escapes can double a payload of 256 MiB; the rest is for the other fields.
+/// Default line length limit. Escaping can double a 256 MiB payload, and the remaining 8 MiB are
+/// for the other fields.
 const MAX_LINE_BYTES: usize = 520 << 20;
 /// Maximum number of records in a page.
 const PAGE: usize = 1000;
-/// Number of bytes after which a page ends.
+/// A page ends early once it reaches this size.
 const PAGE_BYTES: usize = 4 << 20;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// An error of [`ExportReader`]. Lines are numbered from 1.
+/// An error returned by [`ExportReader`]. Line numbers start at 1.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExportFileError {
-    /// The file is empty, or ends within a record or before its end mark.
+    /// The file is truncated: it is empty, stops in the middle of a record, or lacks its end
+    /// marker.
     #[error("the export is cut off after {records} records: repeat the import with the whole file")]
     CutOff {
-        /// Number of whole records.
+        /// Number of complete records read.
         records: u64,
     },
-    /// The end mark counts another number of records.
+    /// The number of records doesn't match the count in the end marker.
     #[error(
         "the export has {records} records, but its end mark counts {expected}: lines were cut off, removed or added"
     )]
@@ -36,30 +38,31 @@ pub enum ExportFileError {
         /// Number of records that were exported.
         expected: u64,
     },
-    /// A line is not a record, or follows the end mark.
+    /// A line is not a valid record, or comes after the end marker.
     #[error("line {line} is no record: {reason}")]
     InvalidLine {
-        /// Number of the line.
+        /// The line number.
         line: u64,
-        /// Description of the defect.
+        /// What is wrong with the line.
         reason: String,
     },
-    /// A line is above the limit, see [`ExportReader::max_line_bytes`].
+    /// A line is longer than [`ExportReader::max_line_bytes`] allows.
     #[error("line {line} is longer than the limit of {limit} bytes")]
     LineTooLong {
-        /// Number of the line.
+        /// The line number.
         line: u64,
         /// Maximum length in bytes.
         limit: usize,
     },
-    /// The input failed, or a line does not fit into memory.
+    /// Reading failed, or there wasn't enough memory for a line.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// A reader of the file that `alkstore export` and [`ExportWriter`](super::ExportWriter) write. It
-/// reads UTF-8, and ignores blank lines, carriage returns and a byte order mark. Its calls block as
-/// the input does.
+/// Reads a file written by `alkstore export` or [`ExportWriter`](super::ExportWriter).
+///
+/// The input must be UTF-8. Blank lines, carriage returns and a byte order mark are ignored. Reads
+/// block whenever the underlying reader does.
 ///
 /// ```
 /// # use alkstore::{Engine, ExportReader, Store};
@@ -95,26 +98,28 @@ impl<R: io::Read> ExportReader<R> {
         }
     }
 
-    /// Sets the maximum length of a line with its line break, in bytes. The default is 520 MiB, which
-    /// holds every payload below 256 MiB.
+    /// Sets the maximum line length in bytes, including the line break. The default of 520 MiB is
+    /// enough for any payload under 256 MiB.
     #[must_use]
     pub fn max_line_bytes(mut self, bytes: usize) -> Self {
         self.max_line_bytes = bytes;
         self
     }
 
-    /// Returns `true` once the end mark has confirmed the number of records. Files of the first
-    /// release have no end mark.
+    /// Returns `true` once the end marker has been read and its record count matches. Files written
+    /// by 0.1.1 have no end marker, so they can't be verified.
     #[must_use]
     pub fn is_verified(&self) -> bool {
         self.is_verified
     }
 
-    /// Returns up to 1000 records, ending with the one that reaches 4 MiB, or `None` at the end.
+    /// Returns the next page of records, or `None` at the end of the file.
+    ///
+    /// A page ends after 1000 records, or with the record that brings it to 4 MiB or more.
     ///
     /// # Errors
     ///
-    /// Each variant of [`ExportFileError`]. Do not read on, and do not finish the import.
+    /// See [`ExportFileError`]. After an error, stop reading and don't finish the import.
     pub fn next_page(&mut self) -> Result<Option<Vec<Record>>, ExportFileError> {
         let (mut page, mut bytes, mut line) = (Vec::new(), 0, Vec::new());
         while page.len() < PAGE && bytes < PAGE_BYTES {
@@ -134,7 +139,8 @@ impl<R: io::Read> ExportReader<R> {
         Ok((!page.is_empty()).then_some(page))
     }
 
-    /// Reads a line, which is empty at the end of the input. Allocates no more than the limit.
+    /// Reads the next line into `line`, leaving it empty at the end of the input. Never allocates
+    /// more than `max_line_bytes`.
     fn read_line(&mut self, line: &mut Vec<u8>) -> Result<(), ExportFileError> {
         let limit = self.max_line_bytes;
         self.lines += 1;
@@ -161,7 +167,7 @@ impl<R: io::Read> ExportReader<R> {
         Ok(())
     }
 
-    /// Returns the record of a line; `None` for a blank line and for the end mark.
+    /// Parses a line. Returns `None` for a blank line or the end marker.
     fn parse(&mut self, line: &[u8]) -> Result<Option<Record>, ExportFileError> {
         let line = line
             .strip_prefix(BYTE_ORDER_MARK)
@@ -193,7 +199,8 @@ impl<R: io::Read> ExportReader<R> {
     }
 
     fn malformed(&mut self, error: &serde_json::Error, line: &[u8]) -> ExportFileError {
-        // The parser calls a number that it skips invalid if the line ends after its sign.
+        // If the line stops right after a minus sign in a skipped field, `serde_json` reports an
+        // invalid number instead of EOF. That is still a truncation.
         let ends_in_number = error.column() == line.len() && line.ends_with(b"-");
         if !error.is_eof() && !ends_in_number {
             self.invalid(&error.to_string().replace(" at line 1 column", " at column"))
@@ -205,7 +212,7 @@ impl<R: io::Read> ExportReader<R> {
     }
 
     fn invalid(&self, reason: &str) -> ExportFileError {
-        // The parser quotes values of any length.
+        // Parser errors can quote arbitrarily long values.
         let reason = reason.chars().take(300).collect();
         ExportFileError::InvalidLine {
             line: self.lines,
@@ -220,7 +227,8 @@ impl<R: io::Read> ExportReader<R> {
     }
 }
 
-/// Parses a record. Those with a payload are read by their kind: the tagged enum would first build a tree of the line.
+/// Parses a record. Kinds with a payload are deserialized directly, because going through the
+/// tagged enum would make serde buffer the whole line as a tree first.
 fn record(line: &[u8]) -> serde_json::Result<Record> {
     #[derive(Deserialize)]
     #[serde(expecting = "a record")]
