@@ -1,4 +1,4 @@
-//! The arguments of the command.
+//! Command-line arguments. clap turns the doc comments here into the `--help` text.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,29 +9,29 @@ use jiff::{Span, SpanRelativeTo};
 
 use crate::Result;
 
-/// Shows and operates the queues, streams, locks and schedules of a database.
+/// Inspect and manage the queues, streams, locks and schedules in an alkstore database.
 ///
-/// Exit status: 0 for success, 1 for an error, 2 for wrong arguments, 3 if `doctor` found something, 4 if there
-/// is no such job, schedule or consumer.
+/// Exit status: 0 on success, 1 on error, 2 for invalid arguments, 3 if `doctor` found a problem, 4
+/// if the job, schedule or consumer was not found.
 #[derive(Debug, Parser)]
 #[command(name = "alkstore", version)]
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) database: Database,
-    /// Prints JSON instead of tables
+    /// Print JSON instead of tables
     #[arg(long, global = true)]
     pub(crate) json: bool,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-/// The database to operate.
+/// Connection options.
 #[derive(Debug, Args)]
 pub(crate) struct Database {
     /// URL or path of the database, such as `postgres://app@db/app` or `app.db`
     #[arg(long, global = true, env = "ALKSTORE_URL", hide_env_values = true)]
     url: Option<String>,
-    /// Schema of alkstore in a Postgres database
+    /// Postgres schema that contains alkstore's tables
     #[arg(long, global = true, env = "ALKSTORE_SCHEMA")]
     pub(crate) schema: Option<String>,
 }
@@ -45,72 +45,72 @@ impl Database {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Shows queues, streams, schedules and facts about the database
+    /// Show statistics for queues, streams, schedules and the database
     Stats {
-        /// Shows them again every two seconds
+        /// Refresh every two seconds
         #[arg(long)]
         watch: bool,
     },
-    /// Lists queues with the numbers of their jobs
+    /// List queues and their job counts
     Queues,
-    /// Lists jobs of a queue
+    /// List the jobs in a queue
     Jobs(Jobs),
-    /// Shows a job with its payload, progress, output and steps
+    /// Show a job's details, payload, progress, output and workflow steps
     Job {
         /// Id of the job
         id: i64,
     },
-    /// Enqueues a job, or one for each JSON value of the standard input: all or none
+    /// Enqueue one job, or an atomic batch from stdin
     Enqueue(Enqueue),
-    /// Publishes an event, or one for each JSON value of the standard input: all or none
+    /// Publish one event, or an atomic batch from stdin
     Publish(Publish),
-    /// Sends a signal to a live job
+    /// Send a signal to an unfinished workflow job
     Signal(NewSignal),
-    /// Runs dead jobs again
+    /// Retry dead jobs by enqueuing them again
     Requeue(Selection),
-    /// Deletes dead jobs
+    /// Delete dead jobs
     Purge(Selection),
-    /// Deletes waiting, pending or running jobs
+    /// Cancel and delete waiting, pending or running jobs
     Cancel {
         /// Name of the queue, or `outbox:NAME`
         queue: String,
         /// Ids of the jobs
         #[arg(required = true)]
         ids: Vec<i64>,
-        /// Changes the jobs; otherwise the command only lists them
+        /// Apply the change instead of previewing the affected jobs
         #[arg(long)]
         yes: bool,
     },
-    /// Pauses a queue: none of its jobs is claimed from now on
+    /// Pause a queue, so that workers stop claiming its jobs
     Pause {
         /// Name of the queue, or `outbox:NAME`
         queue: String,
     },
-    /// Resumes a paused queue
+    /// Resume a paused queue
     Resume {
         /// Name of the queue, or `outbox:NAME`
         queue: String,
     },
-    /// Shows or changes the policy of a queue; rules that are not given stay
+    /// Show or update a queue's policy; settings you omit are unchanged
     Policy(crate::policy::Rules),
-    /// Shows the events of a stream
+    /// Show a stream's latest events
     Tail(Tail),
-    /// Lists consumers with their offset and lag
+    /// List stream consumers with their offset and lag
     Consumers {
-        /// Only those of this stream
+        /// Only list this stream's consumers
         stream: Option<String>,
     },
-    /// Moves a consumer back, so that it handles events again
+    /// Move a consumer back to an earlier offset to replay events
     Rewind(Rewind),
-    /// Lists the queues whose deaths leave notices
+    /// List the queues that notify a handler when a job dies
     Deaths {
-        /// Lets later deaths in this queue, or `outbox:NAME`, leave none
+        /// Stop creating dead job notices for this queue or `outbox:NAME`
         #[arg(long, value_name = "QUEUE")]
         delete: Option<String>,
     },
-    /// Lists fan-ins with their progress, or cancels one
+    /// List fan-ins (job batches with a follow-up job) and their progress, or cancel one
     FanIns {
-        /// Lists those with greater ids
+        /// Start listing after this fan-in id
         #[arg(
             long,
             value_name = "ID",
@@ -118,48 +118,48 @@ pub(crate) enum Command {
             conflicts_with = "cancel"
         )]
         after: i64,
-        /// Cancels the follow-up and the live members of this fan-in
+        /// Cancel this fan-in's follow-up job and unfinished members
         #[arg(long, value_name = "ID")]
         cancel: Option<i64>,
-        /// Cancels it; otherwise the command only shows it
+        /// Apply the cancellation instead of previewing it
         #[arg(long, requires = "cancel")]
         yes: bool,
     },
-    /// Lists schedules
+    /// List schedules
     Schedules,
-    /// Shows the next boundaries of a schedule, or pauses, resumes or runs it
+    /// Show when a schedule fires next, or pause, resume or trigger it
     Schedule {
         /// Name of the schedule
         name: String,
-        /// Change to make
+        /// Action to take; omit to show the schedule
         action: Option<crate::schedules::Action>,
     },
-    /// Lists locks that were not released
+    /// List locks that are held, or that expired without being released
     Locks,
-    /// Migrates the schema
+    /// Create or upgrade alkstore's tables
     Migrate(Migrate),
-    /// Checks the database for problems
+    /// Check the database for problems and suggest fixes
     Doctor,
-    /// Shows a web page
+    /// Serve the web dashboard
     Serve(Serve),
-    /// Copies a database to an empty one, which may have another engine
+    /// Copy a database to an empty one, which may use a different engine
     Copy(Copy),
-    /// Writes everything that is stored to the standard output, one JSON value in each line
+    /// Write all alkstore data to stdout as JSON Lines
     Export,
-    /// Reads the output of `export` from the standard input into an empty database
+    /// Read an export from stdin into an empty database
     Import(Import),
 }
 
-/// New jobs.
+/// Arguments for `enqueue`.
 #[derive(Debug, Args)]
 #[command(allow_negative_numbers = true)]
 pub(crate) struct Enqueue {
     /// Name of the queue, or `outbox:NAME`
     pub(crate) queue: String,
-    /// Payload; without it, or with `-`, JSON values are read from the standard input, each on lines of its own
+    /// JSON payload; omit or use `-` to read payloads from stdin, each starting on a new line
     #[arg(value_name = "JSON")]
     pub(crate) payload: Option<String>,
-    /// Time until the jobs are ready, such as `90s` or `5m`; a number is seconds
+    /// Delay before the jobs can run, such as `90s` or `5m`; a bare number means seconds
     #[arg(long, value_name = "TIME", value_parser = parse_delay)]
     pub(crate) delay: Option<Duration>,
     /// Priority; higher is claimed first
@@ -168,26 +168,26 @@ pub(crate) struct Enqueue {
     /// Maximum number of attempts
     #[arg(long, value_name = "N")]
     pub(crate) max_attempts: Option<i64>,
-    /// Group of the jobs, such as a tenant
+    /// Group to put the jobs in, such as a tenant id
     #[arg(long)]
     pub(crate) group: Option<String>,
 }
 
-/// New events.
+/// Arguments for `publish`.
 #[derive(Debug, Args)]
 #[command(allow_negative_numbers = true)]
 pub(crate) struct Publish {
     /// Name of the stream
     pub(crate) stream: String,
-    /// Payload; without it, or with `-`, JSON values are read from the standard input, each on lines of its own
+    /// JSON payload; omit or use `-` to read payloads from stdin, each starting on a new line
     #[arg(value_name = "JSON")]
     pub(crate) payload: Option<String>,
-    /// Key of the events
+    /// Key to set on each event
     #[arg(long)]
     pub(crate) key: Option<String>,
 }
 
-/// A new signal.
+/// Arguments for `signal`.
 #[derive(Debug, Args)]
 #[command(allow_negative_numbers = true)]
 pub(crate) struct NewSignal {
@@ -195,10 +195,10 @@ pub(crate) struct NewSignal {
     pub(crate) queue: String,
     /// Name of the signal
     pub(crate) name: String,
-    /// Its value
+    /// JSON value to send with the signal
     #[arg(value_name = "JSON", default_value = "null")]
     pub(crate) value: String,
-    /// Id of the job, or of its run
+    /// Job id or workflow id (shown as `run` by `alkstore job`)
     #[arg(long, required_unless_present = "key", conflicts_with = "key")]
     pub(crate) id: Option<i64>,
     /// Unique key of the job
@@ -206,10 +206,10 @@ pub(crate) struct NewSignal {
     pub(crate) key: Option<String>,
 }
 
-/// Options of an import.
+/// Arguments for `import`.
 #[derive(Debug, Args)]
 pub(crate) struct Import {
-    /// Name of the import, by which it can be started again
+    /// Name for this import; reuse it to resume after an interruption
     #[arg(long, default_value = "export")]
     pub(crate) name: String,
     /// Maximum length of a line; 520 MiB by default
@@ -217,28 +217,28 @@ pub(crate) struct Import {
     pub(crate) max_line_bytes: Option<usize>,
 }
 
-/// A page of jobs.
+/// Arguments for `jobs`.
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct Jobs {
     /// Name of the queue, or `outbox:NAME`
     pub(crate) queue: String,
-    /// Lists dead jobs instead of pending ones
+    /// List dead jobs instead of pending ones
     #[arg(long, group = "state")]
     dead: bool,
-    /// Lists claimed jobs instead of pending ones
+    /// List claimed jobs instead of pending ones
     #[arg(long, group = "state")]
     processing: bool,
-    /// Lists jobs that wait in their groups, and follow-ups that wait for their members, instead of pending ones
+    /// List jobs waiting for their group or for fan-in members instead of pending ones
     #[arg(long, group = "state")]
     waiting: bool,
-    /// Lists done jobs that the policy keeps instead of pending ones
+    /// List completed jobs retained by the queue's policy instead of pending ones
     #[arg(long, group = "state")]
     done: bool,
     /// Maximum number of jobs
     #[arg(long, default_value_t = 50)]
     pub(crate) limit: usize,
-    /// Cursor that the previous page printed
+    /// Continue from the cursor printed with the previous page
     #[arg(long, value_name = "CURSOR")]
     pub(crate) after: Option<alkstore::JobCursor>,
 }
@@ -257,7 +257,7 @@ impl Jobs {
     }
 }
 
-/// Dead jobs of a queue.
+/// The dead jobs that `requeue` or `purge` applies to.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("which").required(true).multiple(true))]
 pub(crate) struct Selection {
@@ -266,37 +266,37 @@ pub(crate) struct Selection {
     /// Ids of the jobs
     #[arg(group = "which", conflicts_with_all = ["all", "error"])]
     pub(crate) ids: Vec<i64>,
-    /// All dead jobs
+    /// Select all dead jobs in the queue
     #[arg(long, group = "which")]
     pub(crate) all: bool,
-    /// Dead jobs whose last error contains this text
+    /// Select dead jobs whose last error contains this text
     #[arg(long, group = "which", value_name = "TEXT")]
     pub(crate) error: Option<String>,
     /// Maximum number of jobs
     #[arg(long, default_value_t = u64::MAX, hide_default_value = true)]
     pub(crate) limit: u64,
-    /// Changes the jobs; otherwise the command only lists them
+    /// Apply the change instead of previewing the affected jobs
     #[arg(long)]
     pub(crate) yes: bool,
 }
 
-/// The events to show.
+/// Arguments for `tail`.
 #[derive(Debug, Args)]
 pub(crate) struct Tail {
     /// Name of the stream
     pub(crate) stream: String,
-    /// Number of last events
+    /// Number of recent events to show
     #[arg(short = 'n', long, default_value_t = 10)]
     pub(crate) last: u32,
-    /// Shows the events after this offset instead
+    /// Show all events after this offset
     #[arg(long, value_name = "OFFSET", conflicts_with = "last")]
     pub(crate) after: Option<i64>,
-    /// Waits for new events
+    /// Keep printing new events as they are published
     #[arg(short, long)]
     pub(crate) follow: bool,
 }
 
-/// A consumer and its new offset.
+/// Arguments for `rewind`.
 #[derive(Debug, Args)]
 #[command(allow_negative_numbers = true)]
 pub(crate) struct Rewind {
@@ -304,50 +304,50 @@ pub(crate) struct Rewind {
     pub(crate) stream: String,
     /// Name of the consumer
     pub(crate) consumer: String,
-    /// Offset after which the consumer starts again; 0 for all events
+    /// Replay the events after this offset; 0 replays all events
     #[arg(value_parser = clap::value_parser!(i64).range(0..))]
     pub(crate) offset: i64,
-    /// Moves the consumer; otherwise the command only shows the change
+    /// Apply the rewind instead of previewing it
     #[arg(long)]
     pub(crate) yes: bool,
 }
 
-/// Creates or updates the schema.
+/// Arguments for `migrate`.
 #[derive(Debug, Args)]
 pub(crate) struct Migrate {
-    /// Prints the SQL of all migrations without connecting; the URL selects the engine
+    /// Print the SQL for all migrations without connecting; the URL selects the engine
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) print: bool,
-    /// Only checks whether the schema is up to date
+    /// Only check whether the schema is up to date
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
 
-/// The web page.
+/// Arguments for `serve`.
 #[derive(Debug, Args)]
 pub(crate) struct Serve {
     /// Address to listen on
     #[arg(long, default_value = "127.0.0.1:8080")]
     pub(crate) listen: SocketAddr,
-    /// Token that visitors need; required unless the address is a loopback one
+    /// Access token for the dashboard; required unless listening on a loopback address
     #[arg(long, env = "ALKSTORE_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<String>,
-    /// Lets visitors requeue, cancel and purge jobs, pause queues, and pause and run schedules
+    /// Let users requeue, cancel and purge jobs, pause queues, and pause and trigger schedules
     #[arg(long)]
     pub(crate) allow_changes: bool,
-    /// Hides the payloads, outputs, progress, errors, keys, groups and headers of jobs, and disables the search
+    /// Hide job payloads, outputs, progress, errors, keys, groups and headers, and disable search
     #[arg(long)]
     pub(crate) hide_data: bool,
 }
 
-/// The databases of a copy.
+/// Arguments for `copy`.
 #[derive(Debug, Args)]
 pub(crate) struct Copy {
-    /// URL or path of the database to read
+    /// URL or path of the source database
     pub(crate) from: String,
-    /// URL or path of the database to write; it is created if it is a file
+    /// URL or path of the target database; a missing SQLite file is created
     pub(crate) to: String,
-    /// Copies events until the service is ready to move: then press Enter. The queues are paused for the rest
+    /// Keep copying new events until you press Enter, then pause the source queues and finish
     #[arg(long)]
     pub(crate) follow: bool,
 }

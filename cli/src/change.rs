@@ -1,4 +1,4 @@
-//! Changes to jobs and queues.
+//! The `requeue`, `purge`, `cancel`, `pause` and `resume` commands.
 
 use std::collections::HashSet;
 
@@ -10,11 +10,11 @@ use crate::arguments::Selection;
 use crate::output::{self, Output};
 use crate::{NOT_FOUND, Result, jobs, label};
 
-/// Number of jobs that are shown before a change.
+/// Maximum number of jobs in a preview.
 const SHOWN: usize = 20;
 
 impl Selection {
-    /// Returns a filter for the selected jobs, which counts them in `progress`.
+    /// Returns a predicate that matches the selected jobs and advances `progress` on each match.
     fn filter(&self, progress: ProgressBar) -> impl Fn(&Job) -> bool + Send + Sync {
         let ids: HashSet<_> = self.ids.iter().copied().collect();
         let text = self.error.as_deref().unwrap_or_default();
@@ -38,7 +38,8 @@ pub(crate) async fn requeue(
     if !selection.yes {
         return preview(&queue, selection, "requeue", output).await;
     }
-    // A limit below the number of ids takes the first jobs of the dead list, as the preview does.
+    // Requeue directly by id only if all the ids fit within the limit. Otherwise scan the dead jobs
+    // in order, so that we pick the same ones as the preview.
     if (1..=selection.limit).contains(&(selection.ids.len() as u64)) {
         let mut requeued = Vec::new();
         for id in &selection.ids {

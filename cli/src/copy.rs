@@ -1,4 +1,4 @@
-//! Copies of a database.
+//! The `copy` command.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use crate::arguments::{Copy, Database};
 use crate::output::{Output, without_secrets};
 use crate::{Result, label, open};
 
-/// Pause between two copies of new events.
+/// How often `--follow` polls for new events.
 const FOLLOW: Duration = Duration::from_secs(1);
-/// Time that running jobs have to end before the queues are copied.
+/// How long to wait for running jobs to finish after pausing the queues.
 const RUNNING: Duration = Duration::from_secs(30);
 
 pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> Result<u8> {
@@ -52,7 +52,8 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
     for queue in &paused {
         to.engine().pause_queue(queue, false).await?;
     }
-    // The pauses of an interrupted copy look like those of an operator, so all are kept, and named.
+    // Queues paused by an earlier, interrupted copy can't be told apart from queues paused by an
+    // operator. Leave both paused and list them for the user.
     let in_target = queues(&to).await?;
     let in_target = in_target.iter().filter(|(_, counts)| counts.is_paused);
     let mut in_target = Vec::from_iter(in_target.map(|(queue, _)| label::of_stored(queue)));
@@ -92,7 +93,8 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
     Ok(0)
 }
 
-/// Returns the stored names of all queues, with their jobs counted up to one. The statistics list only a thousand.
+/// Returns every queue's stored name and job counts, capped at 1. `Store::stats` would stop at 1000
+/// queues.
 async fn queues(store: &BoxedStore) -> alkstore::Result<Vec<(String, JobCounts)>> {
     let queues = store.engine().list_queues(i64::MAX).await?;
     let names: Vec<_> = queues.iter().map(String::as_str).collect();
@@ -100,7 +102,8 @@ async fn queues(store: &BoxedStore) -> alkstore::Result<Vec<(String, JobCounts)>
     Ok(std::iter::zip(queues, counts).collect())
 }
 
-/// Pauses all queues that run, waits for their running jobs, and returns their stored names.
+/// Pauses every queue and waits a bounded time for running jobs. Returns the stored names of the
+/// queues that weren't already paused.
 async fn pause_all(store: &BoxedStore) -> Result<Vec<String>> {
     let mut paused = Vec::new();
     for queue in store.engine().list_queues(i64::MAX).await? {

@@ -1,4 +1,4 @@
-//! The queues whose deaths leave notices.
+//! The `deaths` command, which lists or disables dead job notices.
 
 use alkstore::BoxedStore;
 use alkstore::engine::notices_queue;

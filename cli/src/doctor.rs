@@ -1,4 +1,4 @@
-//! Checks of a database: findings, each with its remedy.
+//! The `doctor` command, which looks for problems and suggests a fix for each.
 
 mod fan_ins;
 mod queues;
@@ -10,14 +10,14 @@ use crate::output::{Output, duration, now, table};
 use crate::privacy::Privacy;
 use crate::{FINDINGS, Result};
 
-/// Time after a boundary, in seconds, at which a schedule should have fired.
+/// A schedule is reported once it is overdue by more than this many seconds.
 const LATE_FIRE_S: i64 = 60;
-/// Age of an unread event, in seconds, after which its consumer seems to be stuck.
+/// A consumer is reported as stuck once its oldest unread event is this many seconds old.
 const OLD_EVENT_S: i64 = 300;
-/// Lag from which a consumer is reported even if its unread events are new.
+/// A consumer this many events behind is reported even if the events are recent.
 const GREAT_LAG: i64 = 10_000;
 
-/// A finding, with the advice that belongs to it.
+/// A detected problem and its suggested fix.
 #[derive(Debug, Serialize)]
 pub(crate) struct Finding {
     pub(crate) subject: String,
@@ -45,11 +45,11 @@ pub(crate) async fn doctor(store: &BoxedStore, output: &Output) -> Result<u8> {
     Ok(if findings.is_empty() { 0 } else { FINDINGS })
 }
 
-/// Runs all checks. A limited queue with a backlog is watched for up to half a second.
+/// Runs all checks. Each backlogged queue with a concurrency or rate limit can add half a second.
 pub(crate) async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<Finding>> {
     store.ping().await?;
     let stats = store.stats().await?;
-    // Schedules fire by the clock of the database's server.
+    // Schedules fire by the database server's clock, so correct for clock skew.
     let ahead = stats.facts.get("clock_ahead_s").copied().unwrap_or(0);
     let now = now().saturating_add(ahead);
     let mut findings = queues::examine(store, &stats.queues, privacy).await?;
@@ -110,7 +110,7 @@ async fn of_stream(store: &BoxedStore, stats: &StreamStats, now: i64) -> Result<
     Ok(findings)
 }
 
-/// Facts with the value from which they are a finding.
+/// Thresholds for `Stats::facts`, as `(name, lowest value to report, advice)`.
 const LIMITS: [(&str, i64, &str); 7] = [
     (
         "oldest_snapshot_s",

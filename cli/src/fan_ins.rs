@@ -1,4 +1,4 @@
-//! Fan-ins: their progress, and their cancel.
+//! The `fan-ins` command.
 
 use alkstore::{BoxedStore, FanIn, Job};
 use serde_json::json;
@@ -9,7 +9,7 @@ use crate::{NOT_FOUND, Result, label};
 /// Maximum number of fan-ins in a list.
 const PAGE: usize = 100;
 
-/// Returns the fan-in of a member or a follow-up.
+/// Returns the fan-in that `job` belongs to, as a member or as the follow-up.
 pub(crate) async fn of_job(store: &BoxedStore, job: &Job) -> alkstore::Result<Option<FanIn>> {
     match job.fan_in.or(job.member_of) {
         Some(id) => store.fan_in(id).await,
@@ -17,7 +17,7 @@ pub(crate) async fn of_job(store: &BoxedStore, job: &Job) -> alkstore::Result<Op
     }
 }
 
-/// Formats the numbers of members.
+/// Summarizes how many members have finished, by outcome.
 pub(crate) fn progress(fan_in: &FanIn) -> String {
     let ends = [
         (fan_in.done, "done"),

@@ -1,4 +1,4 @@
-//! Exports to a file, and imports from one.
+//! The `export` and `import` commands.
 
 use std::collections::BTreeSet;
 use std::io::{stdin, stdout};
@@ -26,7 +26,7 @@ pub(crate) async fn import(database: &Database, arguments: &Import) -> Result<u8
     if let Some(bytes) = arguments.max_line_bytes {
         file = file.max_line_bytes(bytes);
     }
-    // Read first, so that a wrong file leaves the database untouched.
+    // Read a page before opening the database, so that passing the wrong file changes nothing.
     let mut page = file.next_page().map_err(explain)?;
     let store = open::open(database, url, Migrate::Apply).await?;
     let import = store.import(&arguments.name).await?;
@@ -46,7 +46,7 @@ pub(crate) async fn import(database: &Database, arguments: &Import) -> Result<u8
         eprintln!(
             "alkstore: this export has no end mark: compare `alkstore stats` with its source"
         );
-        // A whole export can have such an offset too, so it is no error.
+        // Only warn, because a complete export can also have an offset without its stream.
         for stream in missing {
             eprintln!(
                 "alkstore: the export seems cut off: it has a saved offset of {stream:?}, but not the stream"
@@ -58,7 +58,7 @@ pub(crate) async fn import(database: &Database, arguments: &Import) -> Result<u8
     Ok(0)
 }
 
-/// Returns the standard input as UTF-8. PowerShell's `>` writes UTF-16.
+/// Returns stdin transcoded to UTF-8, because PowerShell's `>` writes files as UTF-16.
 pub(crate) fn text_input() -> impl std::io::Read {
     DecodeReaderBytesBuilder::new()
         .utf8_passthru(true)
@@ -75,7 +75,8 @@ fn explain(error: ExportFileError) -> BoxError {
     }
 }
 
-/// Tracks the streams that a consumer has read, and that have not followed in the file so far.
+/// Tracks streams for which the file has had a consumer offset but no stream record yet. Streams
+/// are exported last, so any left over suggest truncation.
 fn track_missing_streams(missing: &mut BTreeSet<String>, records: Vec<Record>) {
     for record in records {
         match record {

@@ -1,4 +1,4 @@
-//! Jobs: lists and single ones.
+//! The `jobs` and `job` commands.
 
 use alkstore::engine::{Operate as _, Transfer as _};
 use alkstore::{BoxedEngine, BoxedStore, Job, JobCursor, JobPage, JobState, Queue};
@@ -9,11 +9,11 @@ use crate::output::{Output, duration, now, short, sparse_table, time, visible};
 use crate::runs::Run;
 use crate::{NOT_FOUND, Result, fan_ins, label};
 
-/// Longest error or progress in a table, in characters.
+/// Errors and progress values in tables are truncated to this many characters.
 const MAX_TEXT: usize = 60;
 /// Maximum number of jobs in a list.
 const MAX_JOBS: usize = 1000;
-/// Number of bytes of jobs that are read at a time.
+/// Size limit for each batch of jobs read from the database.
 pub(crate) const PAGE_BYTES: usize = 1 << 20;
 
 /// Explanation for a job that is not found.
@@ -57,7 +57,8 @@ pub(crate) async fn jobs(store: &BoxedStore, list: &Jobs, output: &Output) -> Re
     Ok(0)
 }
 
-/// Reads up to `limit` jobs in steps of bounded size, and keeps the part of each that `keep` returns.
+/// Reads up to `limit` jobs in size-limited batches. Each job passes through `keep`, which can drop
+/// large fields before the next batch is read.
 pub(crate) async fn read(
     queue: &Queue<BoxedEngine>,
     state: JobState,
@@ -160,7 +161,7 @@ pub(crate) async fn job(store: &BoxedStore, id: i64, output: &Output) -> Result<
     Ok(0)
 }
 
-/// Finds a job by its id in any queue. Its queue has the name that the commands take.
+/// Finds a job by id in any queue. The returned job's `queue` is a label, not the stored name.
 pub(crate) async fn find(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
     for dead in [false, true] {
         let next = store
@@ -175,7 +176,7 @@ pub(crate) async fn find(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
     find_done(store, id).await
 }
 
-/// Looks for a job in each queue that has done ones.
+/// Looks for the job in each queue that has retained done jobs.
 async fn find_done(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
     let queues = store.engine().list_queues(i64::MAX).await?;
     let queues: Vec<_> = queues.iter().map(String::as_str).collect();
@@ -198,7 +199,7 @@ pub(crate) fn progress(job: &Job) -> Option<String> {
         .map(|progress| String::from_utf8_lossy(progress).into_owned())
 }
 
-/// Returns the last error of a job, and says so if its lease has lapsed.
+/// Returns the job's last error, adding an explanation if its lease expired.
 pub(crate) fn last_error(job: &Job) -> Option<String> {
     const LAPSED: &str =
         "the lease lapsed: its process died, hung, or could not reach the database";

@@ -1,7 +1,8 @@
-//! Labels: the names by which the command and the page show and take queues.
+//! Queue labels: how the CLI and the dashboard refer to queues in input and output.
 //!
-//! A label is the name of a queue, or `outbox:NAME`. A name that would look like another one, or that a
-//! form would change, is URL-encoded after a reserved prefix, which no queue can have.
+//! A label is normally the queue's name, or `outbox:NAME` for an outbox. Some names would be
+//! ambiguous, or would be altered by an HTML form, such as those with line breaks. These are
+//! URL-encoded and given a reserved prefix that no real queue can have.
 
 use alkstore::{BoxedEngine, BoxedStore, Queue, QueueActivity, QueueOpts, QueueStats};
 
@@ -9,15 +10,13 @@ use crate::Result;
 
 const OUTBOX: &str = "outbox:";
 const ENCODED_QUEUE: &str = "__alkstore_queue:";
-/// Prefix of an encoded outbox. The stored name of its queue has the same one.
+/// Prefix for an encoded outbox label. The stored name of an outbox's queue also starts with it.
 const ENCODED_OUTBOX: &str = "__alkstore_outbox:";
 
-/// Returns the label of a queue in the statistics.
 pub(crate) fn of_stats(queue: &QueueStats) -> String {
     label(&queue.name, queue.is_outbox)
 }
 
-/// Returns the label of a queue that was active.
 pub(crate) fn of_activity(queue: &QueueActivity) -> String {
     label(&queue.name, queue.is_outbox)
 }
@@ -43,7 +42,7 @@ fn label(name: &str, is_outbox: bool) -> String {
     }
 }
 
-/// Returns the queue of a label.
+/// Resolves a label to a queue handle.
 pub(crate) fn queue(store: &BoxedStore, label: &str) -> Result<Queue<BoxedEngine>> {
     let decoded = |prefix| label.strip_prefix(prefix).map(decode);
     if let Some(outbox) = decoded(ENCODED_OUTBOX)

@@ -1,9 +1,9 @@
-//! The command `alkstore`, for those who run a service on alkstore.
+//! The `alkstore` command-line tool and web dashboard.
 //!
-//! It shows queues, streams, schedules and locks, runs dead jobs again, finds what would worry an
-//! operator, and moves a database to another engine. The guide "Operating" describes it.
+//! The CLI inspects queues, streams, schedules and locks, requeues dead jobs, diagnoses problems,
+//! and copies databases between engines. See `docs/guide/operating.md` for usage.
 //!
-//! The web page that `alkstore serve` shows is a router, so that a service can mount it itself: see
+//! To embed the dashboard in your own axum service instead of running `alkstore serve`, use
 //! [`serve::router`].
 
 #![deny(missing_docs)]
@@ -42,18 +42,17 @@ use clap::Parser as _;
 use crate::arguments::{Arguments, Command};
 use crate::output::Output;
 
-/// Any error. The command only prints it.
+/// The CLI only prints errors, so it doesn't need their types.
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A result with any error.
 type Result<T, E = BoxError> = std::result::Result<T, E>;
 
-/// Exit status of `doctor` if it found something.
+/// Exit status when `doctor` finds a problem.
 const FINDINGS: u8 = 3;
 /// Exit status if there is no such job, schedule or consumer.
 const NOT_FOUND: u8 = 4;
 
-/// Runs the command with the arguments of the process.
+/// Runs the CLI with the process's command-line arguments and returns the exit code.
 pub async fn run() -> ExitCode {
     let arguments = Arguments::parse();
     match execute(arguments).await {

@@ -1,4 +1,4 @@
-//! The command `alkstore`.
+//! Entry point for the `alkstore` CLI.
 
 use std::process::ExitCode;
 
@@ -7,7 +7,7 @@ use tracing_subscriber::prelude::*;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    // Warnings of the library, such as those about parameters of the URL.
+    // Print the library's warnings, for example about URL parameters.
     let log = tracing_subscriber::fmt::layer()
         .without_time()
         .with_target(false)

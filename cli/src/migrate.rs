@@ -1,4 +1,4 @@
-//! Migrations of the schema.
+//! The `migrate` command.
 
 use alkstore::Migration;
 use alkstore_sqlite::SqliteOptions;

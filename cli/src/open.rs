@@ -10,7 +10,7 @@ use alkstore_sqlite::{Sqlite, SqliteOptions};
 use crate::Result;
 use crate::arguments::Database;
 
-/// Opens a database that is there, and leaves its schema as it is.
+/// Opens an existing database without migrating it.
 pub(crate) async fn existing(database: &Database, url: &str) -> Result<BoxedStore> {
     if !is_postgres(url) {
         check_file(url)?;
@@ -18,7 +18,6 @@ pub(crate) async fn existing(database: &Database, url: &str) -> Result<BoxedStor
     open(database, url, Migrate::Check).await
 }
 
-/// Opens a database.
 pub(crate) async fn open(database: &Database, url: &str, migrate: Migrate) -> Result<BoxedStore> {
     if is_postgres(url) {
         let engine = postgres_options(database)
@@ -28,7 +27,7 @@ pub(crate) async fn open(database: &Database, url: &str, migrate: Migrate) -> Re
         return Ok(Store::new(engine).boxed());
     }
     if !is_sqlite(url) {
-        // The error names the schemes that there are.
+        // Let `Drivers` reject the URL, because its error lists the supported schemes.
         let drivers = Drivers::new().with::<Sqlite>().with::<Postgres>();
         return Ok(drivers.open(url).await?);
     }
@@ -52,7 +51,7 @@ fn is_sqlite(url: &str) -> bool {
     scheme(url).eq_ignore_ascii_case("sqlite") || scheme(url).is_empty() && !url.trim().is_empty()
 }
 
-/// Fails if there is no file of this name. Opening it would create one.
+/// Fails if the SQLite file doesn't exist, since opening it would create an empty one.
 fn check_file(url: &str) -> Result<()> {
     let path = url.strip_prefix("sqlite:").unwrap_or(url);
     let path = path.strip_prefix("//").unwrap_or(path);

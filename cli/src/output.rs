@@ -1,4 +1,4 @@
-//! Tables for people, and JSON for programs.
+//! Formatting for table and JSON output.
 
 use std::io::{self, ErrorKind, Write as _, stdout};
 
@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::{BoxError, Result};
 
-/// Prints answers.
+/// Prints results as text or, with `--json`, as JSON.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Output {
     json: bool,
@@ -21,7 +21,7 @@ impl Output {
         Self { json }
     }
 
-    /// Returns the part of a job that a list shows: JSON has all of it.
+    /// Drops a listed job's large fields, unless the output is JSON.
     pub(crate) fn listed(self, job: Job) -> Job {
         if self.json { job } else { summary(job) }
     }
@@ -36,7 +36,7 @@ impl Output {
         print(&text)
     }
 
-    /// Prints one of many values: a line of JSON, or a text.
+    /// Like `print`, but keeps JSON on a single line for streaming output.
     pub(crate) fn print_line(
         self,
         value: &impl Serialize,
@@ -62,20 +62,19 @@ pub(crate) fn summary(mut job: Job) -> Job {
     job
 }
 
-/// Prints a line.
 pub(crate) fn print(line: &str) -> Result<()> {
     Ok(writeln!(stdout().lock(), "{line}")?)
 }
 
-/// Reports whether nobody reads the output any more, as after `| head`.
+/// Returns whether the error is a broken pipe, as when output is piped to `head`.
 pub(crate) fn is_closed(error: &BoxError) -> bool {
     error
         .downcast_ref::<io::Error>()
         .is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
 }
 
-/// Formats rows under their headings. The columns in `numbers` are aligned to the right. Without rows, the
-/// text is `none`.
+/// Formats a table, right-aligning the columns whose indexes are in `numbers`. Returns the `none`
+/// message if there are no rows.
 pub(crate) fn table<const N: usize>(
     headings: [&str; N],
     numbers: &[usize],
@@ -85,7 +84,7 @@ pub(crate) fn table<const N: usize>(
     sparse_table(headings, numbers, &[], rows, none)
 }
 
-/// Formats a [`table`] without those of the `optional` columns that are empty in every row.
+/// Like [`table`], but hides any `optional` column that is empty in every row.
 pub(crate) fn sparse_table<const N: usize>(
     headings: [&str; N],
     numbers: &[usize],
@@ -118,7 +117,7 @@ pub(crate) fn sparse_table<const N: usize>(
     lines.join("\n")
 }
 
-/// Shows control characters, which could change the terminal, as escapes.
+/// Escapes control characters, so that stored data can't send commands to the terminal.
 pub(crate) fn visible(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for character in text.chars() {
@@ -131,7 +130,7 @@ pub(crate) fn visible(text: &str) -> String {
     shown
 }
 
-/// Shortens a text to a number of characters.
+/// Truncates `text` to `max` characters, adding an ellipsis if it was longer.
 pub(crate) fn short(text: &str, max: usize) -> String {
     match text.char_indices().nth(max) {
         Some((end, _)) => format!("{}…", &text[..end]),
@@ -139,7 +138,7 @@ pub(crate) fn short(text: &str, max: usize) -> String {
     }
 }
 
-/// Formats a unix second.
+/// Formats a Unix timestamp given in seconds.
 pub(crate) fn time(second: i64) -> String {
     match Timestamp::from_second(second) {
         Ok(time) => time.to_string(),
@@ -147,7 +146,7 @@ pub(crate) fn time(second: i64) -> String {
     }
 }
 
-/// Formats a number of seconds in its largest unit.
+/// Formats a duration in the largest unit that fits into it at least twice.
 pub(crate) fn duration(seconds: i64) -> String {
     match seconds {
         ..120 => format!("{seconds} s"),
@@ -157,7 +156,7 @@ pub(crate) fn duration(seconds: i64) -> String {
     }
 }
 
-/// Formats a fact. The name of one that is a size ends with `_bytes`.
+/// Formats a value from `Stats::facts`, as a size if its name ends in `_bytes`.
 pub(crate) fn fact(name: &str, value: i64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     if !name.ends_with("_bytes") {
@@ -176,7 +175,7 @@ pub(crate) fn jobs(count: u64) -> String {
     format!("{count} job{}", if count == 1 { "" } else { "s" })
 }
 
-/// Returns the current unix second.
+/// Returns the current Unix time in seconds.
 pub(crate) fn now() -> i64 {
     Timestamp::now().as_second()
 }

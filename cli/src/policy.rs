@@ -1,4 +1,4 @@
-//! The policy of a queue: its flags, and its text.
+//! The `policy` command.
 
 use std::time::Duration;
 
@@ -15,28 +15,28 @@ use crate::{Result, label};
 pub(crate) struct Rules {
     /// Name of the queue, or `outbox:NAME`
     queue: String,
-    /// Maximum number of claims at the same time, over all processes
+    /// Maximum number of jobs claimed at once, across all processes
     #[arg(long, value_name = "N")]
     limit: Option<i64>,
-    /// Maximum number of claims in a period, such as `5/s` or `100/15m`
+    /// Maximum number of jobs claimed per period, such as `5/s` or `100/15m`
     #[arg(long, value_name = "N/PERIOD", value_parser = parse_rate)]
     rate: Option<(i64, Duration)>,
-    /// Number of claims that the rate allows at once after a pause
+    /// Number of jobs that the rate limit lets through at once after an idle period
     #[arg(long, value_name = "N")]
     burst: Option<i64>,
-    /// Maximum number of open jobs of each group; with 1 they run in order
+    /// Maximum number of jobs admitted at once per group; 1 runs each group's jobs in order
     #[arg(long, value_name = "N")]
     group_limit: Option<i64>,
-    /// Maximum number of claims of each group in a period, such as `10/m`
+    /// Rate limit for each group, such as `10/m`
     #[arg(long, value_name = "N/PERIOD", value_parser = parse_rate)]
     group_rate: Option<(i64, Duration)>,
-    /// Holds up a group until its dead jobs are requeued or purged
+    /// Block a group until its dead jobs are requeued or purged
     #[arg(long)]
     hold_on_dead: bool,
-    /// Keeps done jobs and their outputs for a time, such as `90s` or `1d`
+    /// Keep completed jobs and their outputs for this long, such as `90s` or `1d`
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     keep_done: Option<Duration>,
-    /// Removes rules, and those that need them, before the other flags apply
+    /// Remove these settings, and any that depend on them, before applying the other flags
     #[arg(long, value_name = "RULE", value_delimiter = ',')]
     remove: Vec<Rule>,
 }
@@ -59,7 +59,7 @@ pub(crate) async fn policy(store: &BoxedStore, rules: &Rules, output: &Output) -
     let mut policy = rules.apply(stored);
     if policy != stored {
         queue.set_policy(policy).await?;
-        // A consumer by key keeps its order.
+        // Read back what was stored, because a by-key consumer's queue keeps its ordering settings.
         policy = queue.policy().await?;
     }
     output.print(&policy, || match policy.is_empty() {
@@ -97,7 +97,7 @@ impl Rules {
     }
 }
 
-/// Formats the rules with the names and values of their flags.
+/// Formats a policy using the same names and values as the command-line flags.
 pub(crate) fn show(policy: &Policy) -> String {
     let rules = [
         policy.limit.map(|claims| format!("limit {claims}")),
@@ -126,7 +126,7 @@ fn show_rate(rate: Rate) -> String {
     format!("{}/{}", rate.claims, show_time(rate.period_ms.into()))
 }
 
-/// Formats a time in the largest unit that does not round it.
+/// Formats a duration in the largest unit that represents it exactly.
 fn show_time(ms: i128) -> String {
     let units = [
         (86_400_000, "d"),

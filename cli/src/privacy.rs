@@ -1,8 +1,7 @@
-//! Hiding the data of jobs.
+//! Redaction of job data for `--hide-data`.
 
 use alkstore::{Headers, Job};
 
-/// The text in place of a hidden one.
 const HIDDEN: &str = "(hidden)";
 
 /// Visibility of payloads, outputs, progress, errors, keys, groups and headers.
@@ -22,7 +21,7 @@ impl Privacy {
         if self.hides() { HIDDEN } else { text }
     }
 
-    /// Returns the part of a job that may be shown.
+    /// Redacts the job if data is hidden.
     pub(crate) fn job(self, mut job: Job) -> Job {
         if self.hides() {
             (job.payload, job.headers) = (Vec::new(), Headers::default());

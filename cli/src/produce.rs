@@ -1,4 +1,4 @@
-//! New jobs and events.
+//! The `enqueue` and `publish` commands.
 
 use std::io::Read as _;
 
@@ -11,7 +11,8 @@ use crate::arguments::{Enqueue, Publish};
 use crate::output::{self, Output};
 use crate::{Result, file, label};
 
-/// Maximum size of the standard input, and its number of payloads. They are held in memory for one commit.
+/// Input from stdin is limited in size and payload count, because it is all held in memory for a
+/// single commit.
 const MAX_BYTES: u64 = 64 << 20;
 const MAX_PAYLOADS: usize = 1_000_000;
 
@@ -55,7 +56,7 @@ pub(crate) async fn publish(store: &BoxedStore, new: &Publish, output: &Output) 
     Ok(0)
 }
 
-/// Returns the payload of an argument.
+/// Parses a payload given on the command line.
 pub(crate) fn argument(text: &str) -> Result<Box<RawValue>> {
     let refused =
         |error| format!("the payload is not JSON: {error}; a text needs quotes, as in '\"ada\"'");
@@ -63,7 +64,7 @@ pub(crate) fn argument(text: &str) -> Result<Box<RawValue>> {
     Ok(payload.and_then(checked).map_err(refused)?)
 }
 
-/// Returns the payload of the argument, or those of the standard input.
+/// Parses the payload argument, or reads payloads from stdin if it is absent or `-`.
 fn payloads(argument: Option<&str>) -> Result<Vec<Box<RawValue>>> {
     if let Some(text) = argument.filter(|text| *text != "-") {
         return Ok(vec![self::argument(text)?]);
@@ -74,7 +75,7 @@ fn payloads(argument: Option<&str>) -> Result<Vec<Box<RawValue>>> {
         .read_to_end(&mut input)?;
     let refused = |position: usize, error: String| {
         let line = input[..position].split(|byte| *byte == b'\n').count();
-        // The parser counts from the start of the payload.
+        // The parser's positions are relative to the payload, not to the whole input.
         let error = error.replace(" at line 1 column", " at column");
         let error = error.replace(" at line ", " at its line ");
         format!("line {line}: {error}; nothing was stored")
@@ -97,7 +98,8 @@ fn payloads(argument: Option<&str>) -> Result<Vec<Box<RawValue>>> {
     Ok(payloads)
 }
 
-/// Takes a payload, which may span lines, and the white space after it. The next one must begin on another line.
+/// Consumes one payload and any trailing whitespace. A payload may span lines, but may not share a
+/// line with the next one.
 fn take_payload(input: &mut &[u8]) -> Result<Box<RawValue>, String> {
     let mut values = serde_json::Deserializer::from_slice(input).into_iter();
     let payload = values.next().ok_or("there is no payload")?;
@@ -110,7 +112,8 @@ fn take_payload(input: &mut &[u8]) -> Result<Box<RawValue>, String> {
     checked(payload)
 }
 
-/// Checks that a handler can decode the text, and keeps it as it is: decoding would round long numbers.
+/// Checks that a handler can decode the payload. Returns the original text, because decoding and
+/// re-encoding it would round long numbers.
 fn checked(payload: Box<RawValue>) -> Result<Box<RawValue>, String> {
     check_payload(payload.get()).map_err(|error| format!("{error:#}"))?;
     Ok(payload)

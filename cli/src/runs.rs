@@ -1,4 +1,4 @@
-//! Runs: their steps, and signals for them.
+//! Display of workflow steps, and the `signal` command.
 
 use alkstore::{BoxedStore, Job, Signal, Step, StepKind};
 use serde::Serialize;
@@ -11,12 +11,12 @@ use crate::{NOT_FOUND, Result, label, produce};
 
 /// Longest value in a table, in characters.
 const MAX_TEXT: usize = 100;
-/// Number of the last steps, and of the first signals, that a table shows.
+/// A table shows at most this many of the latest steps, and this many of the oldest signals.
 const MAX_ROWS: usize = 200;
 
 pub(crate) const HEADINGS: [&str; 5] = ["step", "name", "kind", "state", "value"];
 
-/// The run of a job. Most jobs have an empty one.
+/// A job's workflow state. Empty for ordinary jobs.
 #[derive(Serialize)]
 pub(crate) struct Run {
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -33,7 +33,7 @@ impl Run {
         })
     }
 
-    /// Describes the wait that suspends the job.
+    /// Describes what the job is waiting for, if it is suspended.
     pub(crate) fn waits_for(&self, job: &Job) -> Option<String> {
         let wait = self.steps.iter().find(|step| step.suspends(job))?;
         let (name, until) = (&wait.name, time(wait.deadline?));
@@ -44,7 +44,7 @@ impl Run {
         })
     }
 
-    /// Returns the rows under [`HEADINGS`]: the steps, then the signals that no wait has consumed.
+    /// Returns table rows matching [`HEADINGS`]: the steps, followed by any unconsumed signals.
     pub(crate) fn rows(&self, privacy: Privacy) -> Vec<[String; 5]> {
         let text = |value: &[u8]| short(privacy.text(&String::from_utf8_lossy(value)), MAX_TEXT);
         let earlier = self.steps.len().saturating_sub(MAX_ROWS);
@@ -81,7 +81,7 @@ impl Run {
         steps.chain(signals).collect()
     }
 
-    /// Formats the lines that follow the details of its job.
+    /// Formats the workflow section of `alkstore job`.
     pub(crate) fn show(&self, job: &Job) -> String {
         let waits_for = self
             .waits_for(job)

@@ -1,4 +1,4 @@
-//! Schedules: their boundaries, and changes to them.
+//! The `schedules` and `schedule` commands.
 
 use alkstore::{BoxedStore, CatchUp, ScheduleInfo};
 use serde::{Deserialize, Serialize};
@@ -11,16 +11,17 @@ use crate::{NOT_FOUND, Result, label};
 #[derive(Debug, Clone, Copy, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Action {
-    /// Fires no boundary from now on
+    /// Stop enqueuing jobs until resumed
     Pause,
-    /// Fires boundaries again
+    /// Resume a paused schedule
     Resume,
-    /// Enqueues its job now, and leaves its boundaries as they are
+    /// Enqueue the job now, without changing the scheduled times
     Run,
 }
 
 impl Action {
-    /// Returns `None` if there is no such schedule, and otherwise the id of the job that was enqueued, if any.
+    /// Applies the action. Returns `None` if the schedule doesn't exist. The inner value is the job
+    /// id for `Run`, and `None` for other actions.
     pub(crate) async fn apply(self, store: &BoxedStore, name: &str) -> Result<Option<Option<i64>>> {
         Ok(match self {
             Self::Pause => store.pause_schedule(name).await?.then_some(None),
@@ -79,7 +80,7 @@ pub(crate) async fn one(
     Ok(0)
 }
 
-/// Returns `true` if a run of the schedule may return a job that was live already.
+/// Returns whether triggering the schedule may return an existing live job instead of a new one.
 pub(crate) async fn skips_while_live(store: &BoxedStore, name: &str) -> Result<bool> {
     let all = all(store).await?;
     Ok(all
@@ -117,7 +118,7 @@ pub(crate) fn show(schedules: &[ScheduleInfo]) -> String {
     table(headings, &[], rows.collect(), "no schedules")
 }
 
-/// Returns the spec with its time zone and its rules.
+/// Formats the schedule's spec, time zone, and catch-up and overlap settings.
 pub(crate) fn spec(schedule: &ScheduleInfo) -> String {
     let mut text = match &schedule.zone {
         Some(zone) => format!("{} in {zone}", schedule.spec),

@@ -1,4 +1,4 @@
-//! The web page: a router to mount in a service, or to serve by the command.
+//! The web dashboard. Run it with `alkstore serve`, or mount [`router`] in your own service.
 
 mod actions;
 mod activity;
@@ -35,19 +35,20 @@ use crate::privacy::Privacy;
 use findings::Checks;
 use history::History;
 
-/// Options of the page.
+/// Options for the dashboard.
 ///
 /// ```
 /// use alkstore_cli::serve::PageOpts;
 ///
 /// let opts = PageOpts::default().allow_changes(true).token("secret");
 /// ```
+#[doc(alias = "DashboardOptions")]
 #[derive(Clone, Default)]
 pub struct PageOpts {
     allow_changes: bool,
     privacy: Privacy,
     token: Option<String>,
-    /// Requests must be for a name of this machine.
+    /// Whether the `Host` header must be `localhost` or a loopback address.
     only_local: bool,
 }
 
@@ -63,19 +64,23 @@ impl std::fmt::Debug for PageOpts {
 }
 
 impl PageOpts {
-    /// Lets visitors requeue, cancel and purge jobs, pause queues, and pause and run schedules. By default the page only shows.
+    /// Lets users requeue, cancel and purge jobs, pause queues, and pause and trigger schedules.
+    /// The dashboard is read-only by default.
     #[must_use]
     pub fn allow_changes(mut self, allow: bool) -> Self {
         self.allow_changes = allow;
         self
     }
 
-    /// Hides the payloads, outputs, progress, errors, keys, groups and headers of jobs, and refuses searches and
-    /// filters, which would reveal them. Names of queues, streams, consumers, schedules, locks and workers stay.
+    /// Hides job payloads, outputs, progress, errors, keys, groups and headers.
+    ///
+    /// This also disables searching and filtering, which could reveal the hidden data. The names of
+    /// queues, streams, consumers, schedules, locks and workers remain visible.
     ///
     /// ```
     /// let opts = alkstore_cli::serve::PageOpts::default().hide_data(true);
     /// ```
+    #[doc(alias = "redact")]
     #[must_use]
     pub fn hide_data(mut self, hide: bool) -> Self {
         self.privacy = if hide {
@@ -86,8 +91,10 @@ impl PageOpts {
         self
     }
 
-    /// Sets a token that visitors need. Without one, mount the page behind the authentication of the service:
-    /// it shows payloads.
+    /// Requires this token to access the dashboard.
+    ///
+    /// The dashboard shows job payloads. If you don't set a token, mount it behind your service's
+    /// own authentication.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.token = Some(token.into());
@@ -95,7 +102,7 @@ impl PageOpts {
     }
 }
 
-/// State of the page.
+/// State shared by all dashboard requests.
 struct Site {
     store: BoxedStore,
     opts: PageOpts,
@@ -103,10 +110,10 @@ struct Site {
     checks: Mutex<Checks>,
 }
 
-/// Creates the router of the page, for a service that mounts it. `/metrics` answers Prometheus.
+/// Creates an axum router that serves the dashboard, and Prometheus metrics at `/metrics`.
 ///
-/// While the router exists, a task on the caller's Tokio runtime reads the statistics every few seconds, for the
-/// curves of the queues.
+/// This spawns a task on the current Tokio runtime that samples statistics every few seconds for
+/// the backlog charts. The task stops after the router is dropped.
 ///
 /// ```
 /// use alkstore::BoxedStore;
@@ -116,6 +123,7 @@ struct Site {
 ///     axum::Router::new().nest("/queues", router(store, PageOpts::default()))
 /// }
 /// ```
+#[doc(alias = "dashboard")]
 pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
     let site = Arc::new(Site {
         store,
@@ -159,7 +167,7 @@ async fn file(
     ([(header::CONTENT_TYPE, kind), caching], text)
 }
 
-/// Serves the page until the process is interrupted.
+/// Serves the dashboard until Ctrl-C.
 pub(crate) async fn serve(store: &BoxedStore, serve: Serve) -> Result<u8> {
     let is_loopback = serve.listen.ip().is_loopback();
     if serve.token.is_none() && !is_loopback {

@@ -1,4 +1,4 @@
-//! Everything that is stored, at a glance.
+//! The `stats`, `queues` and `locks` commands.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use alkstore::{BoxedStore, Count, QueueStats, Stats};
 use crate::output::{Output, duration, fact, now, sparse_table, table};
 use crate::{Result, label, policy, schedules};
 
-/// Pause between two answers of `--watch`.
+/// Refresh interval for `--watch`.
 const WATCH: Duration = Duration::from_secs(2);
 /// Number of entries that are listed at a time.
 const PAGE: usize = 1000;

@@ -1,4 +1,4 @@
-//! Streams: their events and consumers.
+//! The `consumers`, `rewind` and `tail` commands.
 
 use alkstore::engine::Streams as _;
 use alkstore::{BoxedStore, StreamEvent};
@@ -10,7 +10,7 @@ use crate::{NOT_FOUND, Result};
 
 /// Number of events that are read at a time.
 const PAGE: i64 = 1000;
-/// Number of bytes after which such a read ends.
+/// A page of events ends early once it reaches this size.
 const PAGE_BYTES: i64 = 1 << 20;
 
 pub(crate) async fn consumers(
@@ -101,7 +101,7 @@ pub(crate) async fn rewind(store: &BoxedStore, rewind: &Rewind, output: &Output)
 
 pub(crate) async fn tail(store: &BoxedStore, tail: &Tail, output: &Output) -> Result<u8> {
     let stream = store.stream(&tail.stream)?;
-    // Attached before the first read, so that no event is missed between them.
+    // Listen before the first read. Otherwise an event published in between wouldn't wake us.
     let mut wakes = stream.listen().await?;
     let mut offset = match tail.after {
         Some(after) => after.max(0),

@@ -1,4 +1,4 @@
-//! Checks of fan-ins.
+//! Detects stuck fan-ins.
 
 use alkstore::{BoxedStore, JobState};
 
@@ -6,9 +6,9 @@ use super::Finding;
 use crate::output::duration;
 use crate::{Result, fan_ins, label};
 
-/// Number of the oldest fan-ins that are examined.
+/// How many fan-ins to check, starting with the oldest.
 const OLDEST: usize = 100;
-/// Age in seconds from which a follow-up that still waits is reported.
+/// A follow-up job is reported once it has waited this many seconds.
 const OLD_S: i64 = 86_400;
 
 pub(super) async fn examine(store: &BoxedStore, now: i64) -> Result<Vec<Finding>> {

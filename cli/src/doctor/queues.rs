@@ -1,4 +1,4 @@
-//! Checks of queues and their groups.
+//! Health checks for queues and groups.
 
 use std::time::Duration;
 
@@ -10,13 +10,12 @@ use crate::output::{self, duration};
 use crate::privacy::Privacy;
 use crate::{Result, label};
 
-/// Age of a ready job, in seconds, after which workers seem to be missing.
+/// A job that has been ready for this many seconds suggests that the queue is short of workers.
 const OLD_JOB_S: i64 = 300;
-/// Maximum number of held groups that are named for a queue.
+/// Maximum number of blocked groups to report per queue.
 const MAX_GROUPS: usize = 20;
-/// Number of looks at a limited queue with a backlog.
+/// How many times `is_served` samples a queue before concluding that it is short of workers.
 const SAMPLES: usize = 10;
-/// Pause between two of them.
 const SAMPLE_PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) async fn examine(
@@ -40,8 +39,11 @@ pub(super) async fn examine(
     Ok(findings)
 }
 
-/// Returns `true` if workers use up the limit or rate of a queue, or take its next job meanwhile. With short
-/// jobs or a high rate, a claim is due at most moments although workers keep up.
+/// Returns whether a backlog is explained by the queue's concurrency or rate limit, rather than by
+/// a lack of workers.
+///
+/// One sample isn't enough: with short jobs or a high rate, a job is claimable at most moments even
+/// though workers keep up. So a change in the queue's first job also counts as being served.
 async fn is_served(store: &BoxedStore, stats: &QueueStats) -> Result<bool> {
     if stats
         .policy

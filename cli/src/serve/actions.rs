@@ -1,4 +1,4 @@
-//! The changes that a page can make. Each answers with a page that shows the result.
+//! Form handlers that modify jobs and queues. On success, they redirect to the queue's page.
 
 use alkstore::{BoxedEngine, Job, Queue};
 use axum::Form;
@@ -16,9 +16,9 @@ const MAX_JOBS: u64 = 10_000;
 #[derive(Deserialize)]
 pub(super) struct Change {
     queue: String,
-    /// Id of a job; without one the change is for all dead jobs.
+    /// The job to change. If absent, requeue and purge apply to the dead jobs matching `error`.
     id: Option<i64>,
-    /// Text in the last error of the jobs.
+    /// Selects jobs whose last error contains this text.
     #[serde(default)]
     error: String,
 }
@@ -32,7 +32,7 @@ impl Change {
     }
 }
 
-/// Makes a change, and leads to the page of the queue in this state.
+/// Runs `make`, then redirects to the queue's `state` tab. `done` selects the confirmation message.
 async fn change(
     Visit { site, base }: Visit,
     change: &Change,

@@ -1,4 +1,4 @@
-//! Charts of attempts, and the workers of a queue.
+//! A queue's throughput chart and worker table.
 
 use alkstore::{AttemptCounts, QueueActivity};
 use maud::{Markup, html};
@@ -8,7 +8,7 @@ use crate::output::duration;
 /// Draws a bar for each minute, with the failed attempts on top.
 pub(super) fn bars(activity: &QueueActivity) -> Markup {
     let (peak, hour) = (peak(activity).max(1), activity.last_hour());
-    // Of 100 units, five keep a single failure among thousands visible.
+    // A minimum height of 5% keeps a single failure visible among thousands of successes.
     let height = |count: i64| {
         if count > 0 {
             5 + count.saturating_mul(90) / peak

@@ -1,4 +1,7 @@
-//! The findings of `doctor`. A task checks on demand, and all visitors share its report.
+//! Shows `doctor` results on the dashboard.
+//!
+//! A check can take seconds, so only one runs at a time, on a separate task, and all requests share
+//! the cached report. See `docs/decisions/operating.md`.
 
 use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
@@ -10,11 +13,11 @@ use super::Site;
 use crate::doctor::{Finding, examine};
 use crate::output::duration;
 
-/// Time after the start of a check at which a request starts the next.
+/// A request starts a new check if the previous one started at least this long ago.
 const INTERVAL: Duration = Duration::from_secs(15);
-/// Time for which that request waits for the result.
+/// How long the request that starts a check waits before falling back to the cached report.
 const WAIT: Duration = Duration::from_millis(200);
-/// Number of findings that are visible without a click.
+/// Findings beyond this many are collapsed.
 const UNFOLDED: usize = 5;
 
 /// The result of a check.
@@ -31,7 +34,7 @@ pub(super) struct Checks {
 }
 
 impl Checks {
-    /// Lets the next request start a check, after a change.
+    /// Marks the report as stale, so that the next request starts a check.
     pub(super) fn outdate(&mut self) {
         self.started = None;
     }

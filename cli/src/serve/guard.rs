@@ -1,4 +1,5 @@
-//! Access to the page.
+//! Dashboard access control: token authentication, read-only mode, and protection against CSRF and
+//! DNS rebinding.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use super::{Site, metrics};
 
 const COOKIE: &str = "alkstore_token";
 
-/// Headers of every answer. The page loads nothing from elsewhere, and no other page can embed it.
+/// Security headers. They stop the dashboard from loading external resources or being framed.
 const HEADERS: [(header::HeaderName, &str); 5] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -26,12 +27,14 @@ const HEADERS: [(header::HeaderName, &str); 5] = [
     ),
     (header::X_FRAME_OPTIONS, "DENY"),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    // With `no-referrer`, a browser sends the page's own forms with the origin `null`.
+    // With `no-referrer`, browsers would submit our own forms with `Origin: null`, which
+    // `is_same_origin` doesn't accept.
     (header::REFERRER_POLICY, "same-origin"),
     (header::CACHE_CONTROL, "no-store"),
 ];
 
-/// Refuses requests without the token, changes by other sites, and changes if the page only shows.
+/// Middleware that rejects unauthenticated requests, cross-site writes, and writes in read-only
+/// mode.
 pub(super) async fn check(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
     let mut response = match refusal(&site, &request) {
         Some(refusal) => refusal,
@@ -53,7 +56,7 @@ pub(super) async fn check(State(site): State<Arc<Site>>, request: Request, next:
 fn refusal(site: &Site, request: &Request) -> Option<Response> {
     let (headers, path) = (request.headers(), request.uri().path());
     let refuse = |reason: &'static str| Some((StatusCode::FORBIDDEN, reason).into_response());
-    // Another site could have its name point to this machine.
+    // Prevent DNS rebinding, where another site points its own hostname at this machine.
     if site.opts.only_local && !is_for_this_machine(headers) {
         return refuse("use the address that `alkstore serve` has printed");
     }
@@ -96,7 +99,8 @@ fn is_for_this_machine(headers: &HeaderMap) -> bool {
     name == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }
 
-/// Browsers tell where a request comes from. Other clients do not, and no site can make them send one.
+/// The CSRF check. Browsers send `Sec-Fetch-Site` or `Origin`. A request with neither is allowed,
+/// because it comes from a non-browser client, which another site can't control.
 fn is_same_origin(headers: &HeaderMap) -> bool {
     let text = |name| {
         headers
@@ -132,7 +136,7 @@ fn has_token(site: &Site, headers: &HeaderMap) -> bool {
     given.is_some_and(|given| is_equal(given, expected))
 }
 
-/// Compares in a time that does not depend on the first difference.
+/// Compares in constant time, so that timing doesn't reveal how much of the token matched.
 fn is_equal(given: &str, expected: &str) -> bool {
     given.as_bytes().ct_eq(expected.as_bytes()).into()
 }

@@ -1,4 +1,4 @@
-//! The depth of queues over time.
+//! In-memory history of queue depths, for the backlog charts.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, MutexGuard};
@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Number of samples: ten minutes.
 const SAMPLES: usize = 120;
 
-/// The last samples, each with the number of waiting jobs of every queue.
+/// Recent samples, oldest first. Each maps queue labels to backlog sizes.
 #[derive(Debug, Default)]
 pub(super) struct History(VecDeque<BTreeMap<String, u64>>);
 
@@ -50,7 +50,7 @@ impl Site {
     }
 }
 
-/// Records samples for as long as the site exists.
+/// Spawns a task that takes samples until the dashboard is dropped or the store is closed.
 pub(super) fn record(site: &Arc<Site>) {
     let Ok(runtime) = Handle::try_current() else {
         return;

@@ -1,4 +1,4 @@
-//! The page of a job.
+//! The job details page.
 
 use alkstore::{Job, JobState};
 use axum::extract::Query;
@@ -15,9 +15,9 @@ use crate::{fan_ins, jobs};
 #[derive(Deserialize)]
 pub(super) struct JobQuery {
     id: i64,
-    /// The payload was asked for.
+    /// If present, the payload is shown.
     payload: Option<String>,
-    /// The output was asked for.
+    /// If present, the output is shown.
     output: Option<String>,
 }
 
@@ -99,7 +99,8 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQue
     Page::new(format!("Job {id}"), base, content)
 }
 
-/// Shows a part of a job that may be private or large, or a link to it.
+/// Renders a payload or output if requested. Otherwise links to it, as it may be sensitive or
+/// large.
 fn on_request(id: &str, part: &str, json: &[u8], is_requested: bool) -> Markup {
     html! {
         @if is_requested { pre id=(part) { (pretty(json)) } } @else {
@@ -122,7 +123,7 @@ fn job_actions(job: &Job) -> Markup {
     } }
 }
 
-/// Returns what can be done about a job in this state, with the word for it.
+/// Returns the route and button label for the action available in this state, if any.
 pub(super) fn action(state: JobState) -> Option<(&'static str, &'static str)> {
     match state {
         JobState::Done => None,

@@ -1,4 +1,4 @@
-//! Payloads, indented for reading.
+//! Pretty-printing for JSON payloads.
 
 use serde::de::IgnoredAny;
 

@@ -1,4 +1,4 @@
-//! The page of locks.
+//! The locks page.
 
 use axum::http::StatusCode;
 use maud::{Markup, html};

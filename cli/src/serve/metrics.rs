@@ -1,4 +1,4 @@
-//! The state of the database as gauges, in the text format of Prometheus.
+//! The `/metrics` endpoint, which reports statistics as Prometheus gauges.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -66,7 +66,7 @@ pub(super) async fn show(Visit { site, .. }: Visit) -> Response {
     (kind, String::from_iter(samples.0.into_values().flatten())).into_response()
 }
 
-/// The lines of each gauge, which the format wants together.
+/// Output lines grouped by gauge, because Prometheus requires a metric's samples to be contiguous.
 #[derive(Default)]
 struct Samples(BTreeMap<&'static str, Vec<String>>);
 

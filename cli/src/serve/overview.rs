@@ -6,7 +6,7 @@ use alkstore::{Count, QueueActivity, QueueStats, Stats};
 
 use crate::label;
 
-/// Number of queues at which the statistics end.
+/// The most queues that `Store::stats` returns.
 const MAX_QUEUES: usize = 1000;
 
 /// A queue that has jobs or was active lately.
@@ -29,13 +29,13 @@ impl Overview<'_> {
         self.stats?.oldest_ready_s
     }
 
-    /// Returns the seconds since the last record of a worker.
+    /// Returns the number of seconds since any worker recorded activity.
     pub(super) fn idle_s(&self) -> Option<i64> {
         Some(self.activity?.workers.first()?.age_s)
     }
 }
 
-/// Returns the queues by their labels.
+/// Merges statistics and activity, keyed by queue label.
 pub(super) fn join<'q>(
     stats: &'q Stats,
     activity: &'q [QueueActivity],
@@ -46,7 +46,8 @@ pub(super) fn join<'q>(
     }
     for queue in activity {
         let label = label::of_activity(queue);
-        // A queue beyond the end of the statistics would look empty although it may have jobs.
+        // If the statistics were truncated, a queue missing from them may still have jobs. Omit it
+        // rather than show it as empty.
         if queues.len() < MAX_QUEUES || queues.contains_key(&label) {
             queues.entry(label).or_default().activity = Some(queue);
         }

@@ -1,4 +1,4 @@
-//! The frame of every page, and parts that several have.
+//! The dashboard's page layout and shared components.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use maud::{DOCTYPE, Markup, html};
 use super::Site;
 use crate::output::short;
 
-/// The site that a request is for.
+/// Extractor for the dashboard's shared state and the request's base URL.
 pub(super) struct Visit {
     pub(super) site: Arc<Site>,
-    /// URL of the site's folder, see [`base`].
+    /// The dashboard's base URL. See [`base`].
     pub(super) base: String,
 }
 
@@ -29,7 +29,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Visit {
     }
 }
 
-/// A page of the site.
+/// Content to render inside the shared layout.
 pub(super) struct Page {
     status: StatusCode,
     title: String,
@@ -37,7 +37,8 @@ pub(super) struct Page {
     content: Markup,
 }
 
-/// Name of the first page in links. A router that is nested at `/ops` does not answer `/ops/`.
+/// Link target for the home page. Links can't use `./`, because a router nested at `/ops` doesn't
+/// match `/ops/`.
 pub(super) const HOME: &str = "all-queues";
 
 /// The pages in the navigation.
@@ -58,7 +59,6 @@ impl Page {
         }
     }
 
-    /// Creates a page that says what is wrong.
     pub(super) fn error(status: StatusCode, base: String, message: &str) -> Self {
         let content = html! {
             p.notice role="alert" { (message) }
@@ -107,15 +107,15 @@ impl IntoResponse for Page {
     }
 }
 
-/// Returns the URL of the site's folder, with a `/` at its end. It is relative to the request, because a
-/// proxy may have stripped a prefix.
+/// Returns the dashboard's base URL, with a trailing slash. It is relative to the request where
+/// possible, because a reverse proxy may have stripped a path prefix.
 pub(super) fn base(own: &Uri, extensions: &Extensions, headers: &HeaderMap) -> String {
     let original = extensions.get::<OriginalUri>();
     let original = original.map_or(own, |original| &original.0).path();
     if original == "/"
         && let Some(prefix) = forwarded_prefix(headers)
     {
-        // The browser may be at `/ops` or at `/ops/`.
+        // A relative URL won't work, because we can't tell if the browser is at `/ops` or `/ops/`.
         return format!("/{prefix}/");
     }
     match original.rsplit('/').next() {
@@ -135,7 +135,6 @@ fn forwarded_prefix(headers: &HeaderMap) -> Option<&str> {
     (!prefix.is_empty() && prefix.bytes().all(is_plain)).then_some(prefix)
 }
 
-/// Creates a link with a query.
 pub(super) fn link(page: &str, query: &[(&str, &str)]) -> String {
     let page = format!("{page}?");
     let start = page.len();
@@ -144,7 +143,7 @@ pub(super) fn link(page: &str, query: &[(&str, &str)]) -> String {
         .finish()
 }
 
-/// Draws a curve of numbers.
+/// Draws a sparkline of a queue's backlog.
 pub(super) fn curve(numbers: &[u64]) -> Markup {
     const WIDTH: f64 = 120.0;
     const HEIGHT: f64 = 24.0;
@@ -165,12 +164,12 @@ pub(super) fn curve(numbers: &[u64]) -> Markup {
     }
 }
 
-/// Shows a text that may be long.
+/// Renders truncated text, with the full text as a tooltip.
 pub(super) fn text(text: &str) -> Markup {
     html! { span.text title=(text) { (short(text, 80)) } }
 }
 
-/// Returns the value, or a page that shows the error.
+/// Unwraps a result, or returns an error page from the enclosing handler.
 macro_rules! or_error {
     ($base:expr, $result:expr) => {
         match $result {

@@ -1,4 +1,4 @@
-//! The page of a queue and its jobs.
+//! The queue details page, which lists jobs by state.
 
 use alkstore::{BoxedEngine, HeldGroup, Job, JobCursor, JobState, Queue};
 use axum::extract::Query;
@@ -15,9 +15,9 @@ use crate::{jobs, label, policy};
 
 /// Number of jobs on a page.
 pub(super) const PAGE: usize = 50;
-/// Number of characters of a payload in a list.
+/// Payload previews are truncated to this many characters.
 const PREVIEW: usize = 200;
-/// Number of held groups on a page.
+/// Maximum number of blocked groups to show.
 const GROUPS: usize = 10;
 
 #[derive(Deserialize)]
@@ -25,7 +25,7 @@ pub(super) struct QueueQuery {
     name: String,
     state: Option<JobState>,
     after: Option<String>,
-    /// A change that was made, and the number of jobs.
+    /// The action that was just applied to `count` jobs, for the confirmation message.
     done: Option<String>,
     count: Option<u64>,
     /// Id or text to search for.
@@ -34,7 +34,7 @@ pub(super) struct QueueQuery {
 }
 
 impl QueueQuery {
-    /// Creates a link to another list of the queue, with the same search.
+    /// Links to another tab or page of this queue, keeping the search text.
     fn link(&self, state: &str, after: &str) -> String {
         let mut query = vec![
             ("name", &*self.name),
@@ -47,7 +47,7 @@ impl QueueQuery {
     }
 }
 
-/// The states, with the words of the page.
+/// The tabs, as `(state, query value, label)`.
 const STATES: [(JobState, &str, &str); 5] = [
     (JobState::Waiting, "waiting", "Waiting"),
     (JobState::Pending, "pending", "Pending"),
@@ -88,7 +88,7 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<QueueQ
     let content = html! {
         @if !privacy.hides() { (search::form(&query.name, state, text)) }
         (message(&query))
-        // A search is too costly to be refreshed.
+        // Searches are too expensive to auto-refresh.
         div.live[found.is_none()] {
             @if !policy.is_empty() { p { "Policy: " (policy::show(&policy)) } }
             @if !held.is_empty() { (held_groups(&held, privacy)) }
@@ -96,7 +96,8 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<QueueQ
             nav.tabs aria-label="States" { @for (other, name, label) in STATES {
                 a href=(query.link(name, "")) aria-current=[(other == state).then_some("page")] { (label) }
             } }
-            // Beside a search, "Delete all" would seem to mean its results.
+            // Hide bulk actions during a search, where "Delete all" would appear to apply only to
+            // the results.
             @if let Some(found) = &found { (found) }
             @else if site.opts.allow_changes { (queue_actions(&query.name, state, is_paused, privacy)) }
             @else if is_paused { p { span.badge { "paused" } } }
@@ -111,7 +112,7 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<QueueQ
     Page::new(query.name, base, content)
 }
 
-/// Returns the part of a job that a list shows.
+/// Drops the job's large fields, keeping a short preview of the payload.
 pub(super) fn listed(job: Job) -> Job {
     let preview = output::short(&String::from_utf8_lossy(&job.payload), PREVIEW);
     let mut job = output::summary(job);

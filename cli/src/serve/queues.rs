@@ -1,4 +1,4 @@
-//! The page of all queues.
+//! The dashboard's home page, which lists all queues.
 
 use alkstore::QueueActivity;
 use axum::http::StatusCode;

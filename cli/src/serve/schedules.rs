@@ -1,4 +1,4 @@
-//! The page of schedules, and its changes.
+//! The schedules page and its pause, resume and run actions.
 
 use alkstore::ScheduleInfo;
 use axum::Form;
@@ -66,7 +66,7 @@ fn row(schedule: &ScheduleInfo, allow_changes: bool) -> Markup {
             }
             td { @for at in schedule.next_boundaries() { div { time { (time(at)) } } } }
             @if allow_changes {
-                // A field of the form would change the line breaks in a name.
+                // Pass the name in the URL, because browsers normalize line breaks in form fields.
                 td { form method="post" action=(link("schedules", &[("name", &schedule.name)])) {
                     @for (action, label) in [switch, ("run", "Run now")] {
                         button name="change" value=(action) aria-label={ (label) ": " (schedule.name) } { (label) }

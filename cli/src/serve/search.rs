@@ -1,4 +1,5 @@
-//! The search for jobs. It has no index, so each request reads a bounded part of a list.
+//! Job search. There is no search index, so each request scans a bounded number of jobs and returns
+//! a cursor to continue from.
 
 use alkstore::{BoxedEngine, Job, JobCursor, JobPage, JobState, Queue};
 use axum::http::StatusCode;
@@ -9,18 +10,18 @@ use super::queue::{PAGE, listed};
 use crate::jobs::PAGE_BYTES;
 use crate::output;
 
-/// Number of jobs after which a request ends.
+/// A request stops after scanning this many jobs.
 const MAX_JOBS: usize = 2000;
-/// Number of bytes after which a request ends.
+/// A request stops after scanning this many bytes.
 const MAX_BYTES: usize = 16 << 20;
 
 /// The result of one request.
 #[derive(Default)]
 pub(super) struct Found {
-    /// The jobs that contain the text, and the end of those that were read.
+    /// The matching jobs, and a cursor at the position where the scan stopped.
     pub(super) page: JobPage,
     read: usize,
-    /// The job whose id the text is, in any state.
+    /// The job whose id equals the search text, whatever its state.
     by_id: Option<(i64, JobState)>,
 }
 
@@ -90,7 +91,7 @@ pub(super) fn form(queue: &str, state: JobState, text: &str) -> Markup {
     } }
 }
 
-/// Refuses a search or a filter, whose result would reveal hidden data.
+/// The error page for a search or filter that could reveal hidden data.
 pub(super) fn refusal(base: String) -> Page {
     let reason = "This page hides the data of jobs, so it cannot search or filter them.";
     Page::error(StatusCode::FORBIDDEN, base, reason)

@@ -1,4 +1,4 @@
-//! The page of streams and their consumers.
+//! The streams page, which also lists consumers.
 
 use axum::http::StatusCode;
 use maud::html;
