@@ -1,5 +1,4 @@
-//! One program for both engines. The URL selects the engine, and business SQL runs on either
-//! driver.
+//! Chooses the engine at runtime from a URL, and runs the application's SQL on either driver.
 //!
 //! ```text
 //! cargo run -p alkstore-examples --bin any-engine -- app.db

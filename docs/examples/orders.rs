@@ -1,8 +1,10 @@
-//! A service that takes orders, packs them, mails the customers and bills through a partner.
+//! An example web shop that takes orders, packs them, emails customers and bills through a partner.
 //!
-//! One database has the business rows, the jobs, the events and the messages, so that an order and
-//! everything that follows from it commit together. The guide `docs/guide/build-a-service.md` explains
-//! each part.
+//! Application tables, jobs, events and outbox messages share one database, so an order commits
+//! atomically with all the work it triggers.
+//!
+//! Start with `App::place` in this file. Then see [`http`] for the routes, [`jobs`] for the worker
+//! and its handlers, and [`checkout`] for a durable workflow.
 
 pub mod checkout;
 pub mod http;
@@ -21,7 +23,7 @@ pub use shop::{Customer, Shop};
 /// Any error.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// An order: the body of a request, and the payload of a job, an event and a message.
+/// An order. Used as a request body and as the payload of jobs, events and outbox messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     /// Id, which the database assigns.
@@ -36,7 +38,8 @@ pub struct Order {
 }
 
 impl Order {
-    /// The name is a key in the database, which has no empty ones, and none with control characters.
+    /// The customer name is used as a group and event key, so reject blank names and control
+    /// characters up front.
     fn is_valid(&self) -> bool {
         let name = &self.customer;
         !name.trim().is_empty()
@@ -46,7 +49,7 @@ impl Order {
     }
 }
 
-/// A mail.
+/// An email to send.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Mail {
     /// Name of the recipient.
@@ -63,7 +66,7 @@ pub struct Export {
     pub customer: String,
 }
 
-/// The end of an import of orders.
+/// Payload of the follow-up job that summarizes a bulk import.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Imported {
     /// Name of the person who gets the summary.
@@ -74,21 +77,21 @@ pub struct Imported {
 pub struct App<E: Shop> {
     /// Connection pool of the application.
     pub pool: E::Pool,
-    /// Store over the application's pool.
+    /// The store, which shares the application's pool.
     pub store: Store<E>,
     /// Orders that are paid by card before they are packed.
     pub checkouts: TypedQueue<E, Order>,
     /// Orders to pack.
     pub packing: TypedQueue<E, Order>,
-    /// Mails to send.
+    /// Emails to send.
     pub mail: TypedQueue<E, Mail>,
-    /// Days to close.
+    /// Scheduled end-of-day bookkeeping jobs.
     pub closing: TypedQueue<E, ()>,
     /// Exports to write.
     pub exports: TypedQueue<E, Export>,
-    /// Rows of imports.
+    /// One job for each order in a bulk import.
     pub rows: TypedQueue<E, Order>,
-    /// Imports whose rows have all ended.
+    /// Follow-up jobs, which run once every row of an import has finished.
     pub imports: TypedQueue<E, Imported>,
     /// Every order, for projections.
     pub orders: TypedStream<E, Order>,
@@ -98,7 +101,7 @@ pub struct App<E: Shop> {
 }
 
 impl<E: Shop> App<E> {
-    /// Migrates the database of the application's pool, and opens the store over it.
+    /// Runs migrations, opens a store on the pool, and sets up policies and schedules.
     pub async fn open(
         pool: E::Pool,
         options: E::Options,
@@ -110,9 +113,9 @@ impl<E: Shop> App<E> {
         Ok(app)
     }
 
-    /// Creates the handles of a store that is open.
+    /// Creates the queue and stream handles for an open store.
     pub fn new(pool: E::Pool, store: Store<E>, partner: SocketAddr) -> alkstore::Result<Arc<Self>> {
-        // With 30 attempts, a bill outlasts ten hours in which the partner is down.
+        // With 30 attempts, retries cover a ten-hour outage at the partner.
         let patient = QueueOpts::outbox().max_attempts(30);
         Ok(Arc::new(Self {
             checkouts: store.queue("checkouts", QueueOpts::default())?.typed(),
@@ -130,7 +133,8 @@ impl<E: Shop> App<E> {
         }))
     }
 
-    /// Inserts a valid order. Its job, event and message commit with it, or not at all.
+    /// Inserts a validated order, together with its packing job, bill and event, in one
+    /// transaction.
     async fn place(&self, tx: &mut Tx<E>, order: &mut Order) -> Result<(), BoxError> {
         order.id = E::insert_order(tx.connection(), order).await?;
         let name = &order.customer;
@@ -140,9 +144,9 @@ impl<E: Shop> App<E> {
         Ok(())
     }
 
-    /// Stores the settings that hold for all instances.
+    /// Saves the policies and the schedule, which all instances share.
     async fn configure(&self) -> alkstore::Result<()> {
-        // The partner allows five requests a second, and needs the bills of a customer in order.
+        // The partner allows five requests per second and needs each customer's bills in order.
         let paced = Policy::default().rate(5, SECOND);
         let in_order = paced.group_limit(1).hold_on_dead();
         self.bills.set_policy(in_order).await?;

@@ -1,4 +1,5 @@
-//! A projection of a stream with two instances that count each event exactly once.
+//! Builds a projection from a stream. Two workers share one consumer, and each event is counted
+//! exactly once.
 //!
 //! ```text
 //! cargo run -p alkstore-examples --bin projection -- app.db

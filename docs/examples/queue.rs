@@ -1,4 +1,4 @@
-//! A job that commits with a business row, on SQLite.
+//! Enqueues a job in the same transaction as the application's own write, on SQLite.
 //!
 //! ```text
 //! cargo run -p alkstore-examples --bin queue -- app.db
@@ -35,7 +35,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     mail.job(&welcome).send_tx(&mut tx).await?;
     tx.commit().await?;
 
-    // The handler's write commits with the end of the job, so it happens exactly once.
+    // The handler's transaction also completes the job, so its write happens exactly once.
     let stop = StopToken::new();
     let worker = store.worker("greeter", stop.clone());
     let worker = worker.handle_tx(mail.slots(1), async |tx, attempt, welcome| {

@@ -1,4 +1,4 @@
-//! A job that commits with a business row, on Postgres and over the application's own pool.
+//! Enqueues a job inside an ordinary sqlx transaction, using the application's Postgres pool.
 //!
 //! ```text
 //! cargo run -p alkstore-examples --bin shared-pool -- postgres://app@localhost/app
@@ -24,7 +24,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .queue("mail", QueueOpts::default())?
         .typed::<Welcome>();
 
-    // The application begins and commits the transaction with its driver.
+    // The application owns this transaction. The store only joins it.
     let mut tx = pool.begin().await?;
     sqlx::query("CREATE TABLE IF NOT EXISTS users (name text PRIMARY KEY)")
         .execute(&mut *tx)

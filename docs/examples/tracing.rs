@@ -1,4 +1,5 @@
-//! One trace, from an HTTP request through the enqueue to the second attempt at its job.
+//! Propagates an OpenTelemetry trace from an HTTP request to the job it enqueues and that job's
+//! retry.
 //!
 //! The program sends the request to itself, and prints the spans as OpenTelemetry exports them.
 
@@ -22,7 +23,7 @@ use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-/// Headers as OpenTelemetry reads and writes them.
+/// Adapts job headers to OpenTelemetry's `Injector` and `Extractor` traits.
 struct Carrier<H>(H);
 
 impl Injector for Carrier<&mut Headers> {
@@ -47,7 +48,8 @@ fn inject(headers: &mut Headers) {
     TraceContextPropagator::new().inject_context(&context, &mut Carrier(headers));
 }
 
-/// Continues the trace of the headers with the first attempt, and links later ones to it.
+/// Makes the first attempt a child of the span that enqueued the job. Retries link to that span
+/// instead.
 fn connect(span: &Span, headers: &Headers, attempt: i64) {
     let context = TraceContextPropagator::new().extract(&Carrier(headers));
     if attempt == 1 {

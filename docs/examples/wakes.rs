@@ -1,13 +1,13 @@
-//! Measures the time from a commit to a wake in another process on the same SQLite file, and the
-//! processor time of an idle listener.
+//! Measures notification latency between two processes that share a SQLite file, and the CPU time
+//! that an idle listener uses.
 //!
 //! ```text
 //! cargo run --release -p alkstore-examples --bin wakes [-- --rounds 200 --idle 30]
 //! ```
 //!
-//! The time runs from just before the commit to the listener's first line after its wake, so it
-//! includes the commit. The processor time is that of all threads of the listener, which only Linux
-//! reports in nanoseconds.
+//! Latency is measured from just before the commit until the listener wakes, so it includes the
+//! commit. CPU time covers all the listener's threads. It is read from `/proc`, which requires
+//! Linux.
 
 #![allow(
     clippy::print_stdout,
@@ -27,13 +27,13 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 const CHANNEL: &str = "prices";
 
-/// Measures wakes between two processes on one SQLite file.
+/// Measure notification latency between two processes that share a SQLite file.
 #[derive(Parser)]
 struct Arguments {
-    /// Number of wakes to measure.
+    /// Number of notifications to send.
     #[arg(long, default_value_t = 200)]
     rounds: u64,
-    /// Seconds for which the listener idles at the end.
+    /// How long to measure the idle listener's CPU use, in seconds.
     #[arg(long, default_value_t = 30)]
     idle: u64,
     #[command(subcommand)]
@@ -42,7 +42,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Role {
-    /// Listens in the other process.
+    /// Run as the listening child process.
     #[command(hide = true)]
     Listen { path: String, idle: u64 },
 }
@@ -114,14 +114,13 @@ impl Listener {
         }
     }
 
-    /// Reads the next line of its output.
     fn line(&mut self) -> Result<String, BoxError> {
         let mut line = String::new();
         self.lines.read_line(&mut line)?;
         Ok(line.trim().to_owned())
     }
 
-    /// Lets the process idle and returns its report.
+    /// Tells the child to start idling by closing its stdin, and returns its CPU usage report.
     fn finish(mut self) -> Result<String, BoxError> {
         drop(self.child.stdin.take());
         let report = self.line()?;
@@ -130,7 +129,7 @@ impl Listener {
     }
 }
 
-/// Prints a line with the time for each wake until its input ends, then idles.
+/// Prints a timestamp for each notification until stdin closes, then measures idle CPU use.
 async fn listen(path: &str, idle: u64) -> Result<(), BoxError> {
     let store = Store::<Sqlite>::open(path).await?;
     let mut wakes = store.listen(CHANNEL).await?;
@@ -159,7 +158,7 @@ async fn listen(path: &str, idle: u64) -> Result<(), BoxError> {
     ))
 }
 
-/// Prints a line at once.
+/// Prints a line and flushes it.
 fn print_line(line: &str) -> Result<(), BoxError> {
     let mut stdout = std::io::stdout().lock();
     writeln!(stdout, "{line}")?;

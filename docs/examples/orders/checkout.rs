@@ -1,4 +1,4 @@
-//! A checkout: one job in steps, over several days.
+//! Checkout as a durable workflow that spans several days.
 
 use std::sync::Arc;
 
@@ -11,13 +11,14 @@ use super::{App, Mail, Order, Shop, partner};
 /// A request to charge a card.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Charge {
-    /// The partner ignores a request with a key that it has seen.
+    /// Idempotency key. The partner ignores requests that repeat one.
     pub key: String,
     /// Amount in cents.
     pub cents: i64,
 }
 
-/// Books an order, has the card charged, waits for the partner's webhook, has the order packed, and asks for a review.
+/// Saves the order, charges the card and waits up to a day for the payment webhook. If it arrives,
+/// enqueues packing and asks for a review three days later.
 pub async fn checkout<E: Shop>(
     mut run: Attempt<Arc<App<E>>>,
     mut order: Order,

@@ -1,4 +1,4 @@
-//! The requests of the service.
+//! The shop's HTTP API.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub fn router<E: Shop>(app: Arc<App<E>>) -> Router {
         .route("/exports/{id}", get(read_export::<E>))
         .route("/customers/{name}/imports", post(start_import::<E>))
         .route("/imports/{id}", get(read_import::<E>))
-        // Independent of the database: a restart would not bring it back.
+        // Don't check the database here. Restarting this service wouldn't fix a database outage.
         .route("/health", get(async || "ok"))
         .with_state(app)
 }
@@ -55,7 +55,8 @@ async fn start_checkout<E: Shop>(
     Ok((StatusCode::ACCEPTED, Json(json!({ "checkout": id }))).into_response())
 }
 
-/// The partner's webhook. It may come before the checkout waits for it.
+/// Handles the payment webhook. Signals are stored, so it can safely arrive before the checkout
+/// workflow starts waiting.
 async fn confirm_payment<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Path(id): Path<i64>,
@@ -92,7 +93,7 @@ struct ExportQuery {
     wait: u64,
 }
 
-/// Answers with the result of an export, or with its progress. Any instance may be running it.
+/// Returns an export's result, or its progress if unfinished, whichever instance runs the job.
 async fn read_export<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Path(id): Path<i64>,
@@ -110,7 +111,7 @@ async fn read_export<E: Shop>(
     })
 }
 
-/// Sends a job for each order, and one that follows them all.
+/// Starts a fan-in: one job per order, and a follow-up job that runs when they have all finished.
 async fn start_import<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Path(by): Path<String>,
@@ -122,7 +123,7 @@ async fn start_import<E: Shop>(
     Ok((StatusCode::ACCEPTED, location).into_response())
 }
 
-/// Answers with the progress of an import, until its summary is sent.
+/// Returns an import's progress, or 404 once its follow-up job has completed.
 async fn read_import<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Path(id): Path<i64>,
@@ -133,7 +134,7 @@ async fn read_import<E: Shop>(
     })
 }
 
-/// An error that ends a request. Every error converts to it.
+/// Converts any error into a 500 response.
 struct Failed(String);
 
 impl<X: Display> From<X> for Failed {

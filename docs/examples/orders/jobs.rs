@@ -1,4 +1,4 @@
-//! The background work of the service.
+//! The shop's worker and its handlers.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use alkstore::{Death, MINUTE, SECOND, Tx};
 use super::checkout::checkout;
 use super::{App, Export, Imported, Mail, Order, Shop, partner};
 
-/// Creates the worker of the service. Any number of instances may run it.
+/// Builds the worker. Any number of instances can run it concurrently.
 pub fn worker<E: Shop>(app: &Arc<App<E>>) -> Worker<E, Arc<App<E>>> {
     let totals = app.orders.consumer("totals").per_commit(50);
     app.store
@@ -28,14 +28,16 @@ pub fn worker<E: Shop>(app: &Arc<App<E>>) -> Worker<E, Arc<App<E>>> {
         .grace(20 * SECOND)
 }
 
-/// Packs an order. The parcel and the customer's mail commit with the end of the job: exactly once.
+/// Packs an order. The transaction also completes the job, so the parcel is recorded and the email
+/// is enqueued exactly once.
 async fn pack<E: Shop>(
     tx: &mut Tx<E>,
     attempt: Attempt<Arc<App<E>>>,
     order: Order,
 ) -> Result<(), Failure> {
     E::add_parcel(tx.connection(), order.id).await?;
-    // One mail for all parcels of a customer: a minute after the last, or ten after the first.
+    // Debounce, so that several parcels share one email. It is sent a minute after the customer's
+    // last parcel, but no later than ten minutes after the first.
     let (to, text) = (order.customer, "your parcels are on their way".to_owned());
     let mail = Mail { to, text };
     let job = attempt.state.mail.job(&mail);
@@ -45,7 +47,7 @@ async fn pack<E: Shop>(
     Ok(())
 }
 
-/// Makes up for an order that could not be packed, by another with the opposite price: exactly once.
+/// Refunds an order whose packing job died, by inserting a credit for the same amount exactly once.
 async fn refund<E: Shop>(
     tx: &mut Tx<E>,
     notice: Attempt<Arc<App<E>>>,
@@ -60,7 +62,7 @@ async fn refund<E: Shop>(
     Ok(())
 }
 
-/// Places one order of an import. Its output is the price.
+/// Places one order from a bulk import, and saves its price as the job's output for `sum_up`.
 async fn import_row<E: Shop>(
     tx: &mut Tx<E>,
     attempt: Attempt<Arc<App<E>>>,
@@ -75,7 +77,7 @@ async fn import_row<E: Shop>(
     Ok(Outcome::Done)
 }
 
-/// Mails the summary of an import, when all its rows have ended in whatever way.
+/// Emails a summary once every row of an import has finished, successfully or not.
 async fn sum_up<E: Shop>(
     tx: &mut Tx<E>,
     attempt: Attempt<Arc<App<E>>>,
@@ -102,13 +104,13 @@ async fn sum_up<E: Shop>(
     Ok(())
 }
 
-/// Mails a customer. It has no transaction, because a mail server may take its time.
+/// Sends an email. Mail servers can be slow, so this handler doesn't hold a transaction.
 async fn send_mail<E: Shop>(_: Attempt<Arc<App<E>>>, mail: Mail) -> Result<(), Failure> {
     println!("mail to {}: {}", mail.to, mail.text);
     Ok(())
 }
 
-/// Exports the orders of a customer. Its progress is their number so far.
+/// Exports a customer's orders, reporting the number read so far as progress.
 async fn export<E: Shop>(attempt: Attempt<Arc<App<E>>>, export: Export) -> Result<(), Failure> {
     let mut orders = Vec::<Order>::new();
     loop {
@@ -123,8 +125,8 @@ async fn export<E: Shop>(attempt: Attempt<Arc<App<E>>>, export: Export) -> Resul
     }
 }
 
-/// Adds an order to the totals of its customer. The totals commit with the consumer's offset: exactly
-/// once.
+/// Adds an order to the customer's totals. The update commits with the consumer's offset, so each
+/// order is counted exactly once.
 async fn add_to_totals<E: Shop>(
     tx: &mut Tx<E>,
     _: Received<Arc<App<E>>>,
@@ -134,7 +136,8 @@ async fn add_to_totals<E: Shop>(
     Ok(())
 }
 
-/// Sends an order to the partner, who may get it twice and knows it by its id.
+/// Sends an order to the billing partner. Delivery is at least once, so the partner deduplicates by
+/// order id.
 async fn bill<E: Shop>(message: Attempt<Arc<App<E>>>, order: Order) -> Result<(), Failure> {
     match partner::post(message.state.partner, "/bills", &order).await? {
         200..300 => Ok(()),
@@ -142,12 +145,13 @@ async fn bill<E: Shop>(message: Attempt<Arc<App<E>>>, order: Order) -> Result<()
     }
 }
 
-/// Closes the day, one instance at a time.
+/// Does the end-of-day bookkeeping, under a lock so that only one instance does it at a time.
 async fn close_day<E: Shop>(attempt: Attempt<Arc<App<E>>>, (): ()) -> Result<Outcome, Failure> {
     let store = &attempt.state.store;
     let closed = store.run_locked("books", 30 * SECOND, async |lock| {
-        // Slow work, such as a report, belongs here. If this process is suspended meanwhile and another
-        // closes the day, the token of this one is too old, and its write changes nothing.
+        // Do slow work, such as building a report, before opening the transaction. If this process
+        // stalls and another one closes the day, our fencing token is stale and the write below has
+        // no effect.
         let mut tx = store.begin_tx().await?;
         let orders = E::close_day(tx.connection(), lock.token()).await?;
         tx.commit().await?;

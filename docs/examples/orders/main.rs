@@ -1,4 +1,4 @@
-//! The service as a program.
+//! Runs the example shop's HTTP server and worker.
 //!
 //! ```text
 //! cargo run -p alkstore-examples --bin orders -- orders.db 127.0.0.1:3000
@@ -66,7 +66,8 @@ async fn serve<E: Shop>(
     let routes = http::router(Arc::clone(&app)).merge(Partner::default().router());
     println!("listening on {address}");
 
-    // The requests end first, then the jobs. If either fails, so does the process, to be restarted.
+    // Shut down the HTTP server first, then the worker. If either fails, exit so that the process
+    // can be restarted.
     let stop = StopToken::new();
     let requests = async {
         axum::serve(listener, routes)

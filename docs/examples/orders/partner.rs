@@ -1,4 +1,5 @@
-//! Another company's service, which sends the bills and charges cards. It runs in the same process, for the example.
+//! A mock of a third-party service that sends bills and charges cards. It runs in the shop's
+//! process to keep the example self-contained.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,7 +13,7 @@ use tokio::net::TcpStream;
 
 use super::{BoxError, Order};
 
-/// The partner's memory.
+/// The mock partner, which records the bills it receives.
 #[derive(Clone, Default)]
 pub struct Partner(Arc<Mutex<Bills>>);
 
@@ -31,7 +32,7 @@ impl Partner {
             .with_state(self.clone())
     }
 
-    /// Returns the ids of the billed orders, as they arrived.
+    /// Returns the ids of the billed orders, in arrival order.
     #[must_use]
     pub fn billed(&self) -> Vec<i64> {
         self.0
@@ -42,7 +43,7 @@ impl Partner {
     }
 }
 
-/// Receives an order, once or repeatedly. Every third request fails, beginning with the first.
+/// Records a bill, ignoring duplicates. Every third request fails, starting with the first.
 async fn receive(State(partner): State<Partner>, Json(order): Json<Order>) -> StatusCode {
     let mut bills = partner.0.lock().unwrap_or_else(PoisonError::into_inner);
     bills.requests += 1;
@@ -55,7 +56,7 @@ async fn receive(State(partner): State<Partner>, Json(order): Json<Order>) -> St
     StatusCode::NO_CONTENT
 }
 
-/// Posts a value as JSON and returns the status, in place of an HTTP client.
+/// Posts JSON and returns the status code. A real service would use an HTTP client library.
 pub async fn post<T: Serialize + Sync>(
     to: SocketAddr,
     path: &str,

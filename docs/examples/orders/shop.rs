@@ -1,4 +1,4 @@
-//! The business SQL, on both engines.
+//! The shop's own SQL queries, for SQLite and Postgres.
 
 use alkstore::{Engine, Store};
 use alkstore_postgres::{Postgres, PostgresOptions};
@@ -18,14 +18,15 @@ pub struct Customer {
     pub cents: i64,
 }
 
-/// An engine with the business SQL of the shop. A service on one database has plain functions instead.
+/// The shop's queries. This is a trait only so that the example runs on both engines. With a single
+/// database, use plain functions.
 pub trait Shop: Engine {
     /// Connection pool of the application.
     type Pool: Send + Sync;
     /// Options of the engine.
     type Options: Send;
 
-    /// Migrates the business tables, and opens the store over the pool.
+    /// Migrates the shop's tables and opens a store that shares the pool.
     fn open(
         pool: &Self::Pool,
         options: Self::Options,
@@ -37,7 +38,7 @@ pub trait Shop: Engine {
         order: &Order,
     ) -> impl Future<Output = sqlx::Result<i64>> + Send;
 
-    /// Counts a parcel of an order.
+    /// Increments an order's parcel count.
     fn add_parcel(
         connection: &mut Self::Conn,
         order: i64,
@@ -49,22 +50,22 @@ pub trait Shop: Engine {
         order: &Order,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Returns the totals of a customer. A read needs no transaction of the store, and does not wait for
-    /// SQLite's only writer.
+    /// Returns a customer's totals. Reading from the pool instead of a store transaction avoids
+    /// waiting for SQLite's write lock.
     fn customer(
         pool: &Self::Pool,
         name: &str,
     ) -> impl Future<Output = sqlx::Result<Option<Customer>>> + Send;
 
-    /// Returns the next orders of a customer after an id.
+    /// Returns a page of the customer's orders with ids greater than `after`.
     fn orders(
         pool: &Self::Pool,
         customer: &str,
         after: i64,
     ) -> impl Future<Output = sqlx::Result<Vec<Order>>> + Send;
 
-    /// Closes the day of all open orders and returns their number. With a fencing token that is older
-    /// than that of an earlier closing, it closes none.
+    /// Marks all open orders as closed and returns how many there were. Does nothing unless the
+    /// fencing token is newer than any used before.
     fn close_day(
         connection: &mut Self::Conn,
         token: i64,

@@ -190,7 +190,7 @@ pub(crate) async fn insert_fired(connection: &mut Connection, job: i64) -> Resul
     Ok(())
 }
 
-/// Inserts the fencing token of a lock owner. Fails if a newer token has written before.
+/// Records a lock owner's write. Fails if a write with a newer fencing token already exists.
 pub(crate) async fn insert_guarded(
     connection: &mut Connection,
     token: i64,
@@ -203,7 +203,7 @@ pub(crate) async fn insert_guarded(
     }
 }
 
-/// Returns the job of each delivery, with `true` if its effect exists.
+/// Returns each delivery's job id, and whether the job has written its row in `handled`.
 pub(crate) async fn jobs(store: &BoxedStore) -> Result<Vec<(i64, bool)>, BoxError> {
     let sql = "SELECT job, CASE WHEN id IN (SELECT delivery FROM handled) THEN 'yes' ELSE 'no' END
                FROM deliveries";

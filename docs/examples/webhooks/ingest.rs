@@ -6,8 +6,7 @@ use serde_json::Value;
 use crate::run::{CHANNEL, Service};
 use crate::{BoxError, business};
 
-/// Each delivery with a multiple of this number comes twice, as if its sender had missed the
-/// response.
+/// Every tenth delivery is ingested twice, as if the sender had missed the response and retried.
 const REPEAT_EVERY: usize = 10;
 
 /// A line of the input.
@@ -31,7 +30,7 @@ pub(crate) async fn ingest(
     service: &Service,
     lines: impl Iterator<Item = &str>,
 ) -> Result<(), BoxError> {
-    // Files that were concatenated have a byte order mark each.
+    // Concatenated files can have a byte order mark at the start of any line.
     let lines = lines.map(|line| line.trim_start_matches('\u{feff}').trim());
     let lines = lines.enumerate().filter(|(_, line)| !line.is_empty());
     for (number, (index, line)) in lines.enumerate() {
@@ -58,7 +57,7 @@ pub(crate) async fn ingest(
     Ok(())
 }
 
-/// Ingests one delivery in a transaction. Rolls back and returns `false` if it is a repetition.
+/// Ingests one delivery in a transaction. Rolls back and returns `false` for a duplicate.
 async fn ingest_delivery(service: &Service, delivery: &Delivery) -> Result<bool, BoxError> {
     let repository = repository(&delivery.payload);
     let work = Work {
@@ -67,7 +66,7 @@ async fn ingest_delivery(service: &Service, delivery: &Delivery) -> Result<bool,
         action: delivery.payload["action"].as_str().map(Into::into),
     };
     let mut tx = service.store.begin_tx().await?;
-    // The business row comes last, to show that its error rolls everything back.
+    // Insert the application's row last, to show that a failure also undoes the earlier sends.
     let job = service.jobs.job(&work).send_tx(&mut tx).await?;
     let event = service.events.event(&work).key(repository);
     event.send_tx(&mut tx).await?;

@@ -4,14 +4,16 @@
 //! cargo run --release -p alkstore-examples --bin webhooks [-- FILE] [--store URL]
 //! ```
 //!
-//! One transaction for each delivery writes the business row, a job, an event and a message in an
-//! outbox. A repeated delivery violates the primary key of the business row, and the whole transaction
-//! rolls back. One worker runs the jobs, of which some fail and one is abandoned, processes the events,
-//! sends the messages and fires a schedule. Beside it, two owners compete for a lock. At the end the
-//! program counts all results and checks that none is missing.
+//! Each delivery is ingested in one transaction that writes an application row, a job, an event and
+//! an outbox message. A duplicate delivery violates the row's primary key, which rolls back all
+//! four.
 //!
-//! A killed run continues where it was when it is started again. The store is a path or a URL, of
-//! SQLite or Postgres, and any number of processes may share it.
+//! A worker runs the jobs, consumes the events, sends the messages and fires a schedule. Some jobs
+//! fail on purpose, and one is abandoned to simulate a crash. Meanwhile, two tasks compete for a
+//! lock. Finally, the program checks that no work was lost.
+//!
+//! If you kill the program and restart it, it picks up where it left off. `--store` takes a SQLite
+//! path or URL, or a Postgres URL. Any number of processes can share the database.
 
 #![allow(
     clippy::print_stdout,
@@ -33,7 +35,7 @@ use alkstore_postgres::Postgres;
 use alkstore_sqlite::Sqlite;
 use clap::Parser as _;
 
-/// Deliveries of a run without a file.
+/// The deliveries to use when no file is given.
 const SAMPLE: &str = include_str!("sample.ndjson");
 
 /// Any error. The program only prints it.
@@ -69,7 +71,7 @@ async fn webhooks() -> Result<bool, BoxError> {
     Ok(report.is_complete())
 }
 
-/// Reads a text in UTF-8 or UTF-16, with any line breaks and without its byte order mark.
+/// Reads a UTF-8 or UTF-16 file, normalizing line endings and removing any byte order mark.
 fn read(file: &Path) -> std::io::Result<String> {
     let decoded = encoding_rs_io::DecodeReaderBytesBuilder::new()
         .utf8_passthru(true)
@@ -85,11 +87,11 @@ async fn open(target: &str) -> alkstore::Result<BoxedStore> {
     drivers.open(target).await
 }
 
-/// Processes webhook deliveries with every mechanism of the library, and counts the results.
+/// Process webhook deliveries using jobs, streams, an outbox, schedules and locks.
 #[derive(clap::Parser)]
 struct Arguments {
-    /// Deliveries, one JSON object a line with `delivery`, `event` and `payload`; a sample by
-    /// default.
+    /// JSON Lines file with `delivery`, `event` and `payload` fields; defaults to a built-in
+    /// sample.
     file: Option<PathBuf>,
     /// URL or path of the database.
     #[arg(long, value_name = "URL", default_value = "webhooks.db")]

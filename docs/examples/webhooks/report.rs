@@ -8,7 +8,7 @@ use crate::ingest::Work;
 use crate::run::{Counters, QUEUE, STREAM};
 use crate::{BoxError, business};
 
-/// Counts of this run, from the counters, and of all runs, from the database.
+/// This process's counters, plus database totals that include other and earlier processes.
 #[derive(Default)]
 pub(crate) struct Report {
     counters: Counters,
@@ -49,7 +49,8 @@ impl Report {
         Ok(report)
     }
 
-    /// Counts the jobs. A job is done, with its effect and deleted, or dead without an effect.
+    /// Counts jobs by outcome. Each should be either deleted with a row in `handled`, or dead
+    /// without one.
     async fn count_jobs(&mut self, store: &BoxedStore) -> Result<(), BoxError> {
         let queue = store.queue(QUEUE, QueueOpts::default())?;
         for (job, is_handled) in business::jobs(store).await? {
@@ -64,7 +65,7 @@ impl Report {
         Ok(())
     }
 
-    /// Counts events without a delivery. They would show that a rollback has left them behind.
+    /// Checks for one event per delivery. An extra event would mean that it survived a rollback.
     async fn count_unexpected_events(&mut self, store: &BoxedStore) -> Result<(), BoxError> {
         let mut events = 0;
         for event in store.stream(STREAM)?.read_since(0, i64::MAX).await? {

@@ -1,4 +1,4 @@
-//! The run: ingests the deliveries, and works until everything is processed.
+//! Drives the demo: starts the workers, ingests deliveries and waits until all are processed.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,7 +20,7 @@ pub(crate) const CHANNEL: &str = "deliveries";
 /// Maximum duration of the run. Whatever is not processed by then counts as missing.
 const TIME_LIMIT: Duration = Duration::from_secs(120);
 
-/// Counters of this run, for events that the database does not record.
+/// In-memory counters for things that the database doesn't record.
 #[derive(Clone, Default)]
 pub(crate) struct Counters(Arc<Counts>);
 
@@ -119,7 +119,8 @@ pub(crate) async fn run(
     store: &BoxedStore,
     lines: impl Iterator<Item = &str>,
 ) -> Result<Counters, BoxError> {
-    // Short leases, so that the claims of a killed run lapse soon, and retries without a pause.
+    // Keep the demo quick: short leases recover a killed process's jobs soon, and retries have no
+    // backoff.
     let opts = QueueOpts::default()
         .lease(2 * SECOND)
         .backoff_base(Duration::ZERO);
@@ -131,7 +132,7 @@ pub(crate) async fn run(
         counters: Counters::default(),
         stop: StopToken::new(),
     };
-    // Tasks of their own, because one that holds a transaction must not wait for another's work.
+    // Spawn separate tasks, so that one with an open transaction never waits on another's work.
     let mut tasks = JoinSet::new();
     tasks.spawn(workers::work(service.clone()));
     tasks.spawn(workers::guard(service.clone(), 1));

@@ -9,7 +9,7 @@ use crate::ingest::Work;
 use crate::run::Service;
 use crate::{BoxError, business};
 
-/// Abandons a job, then does everything but the guarded section until the run stops.
+/// Simulates a crashed worker, then runs the real one until shutdown.
 pub(crate) async fn work(service: Service) -> Result<(), BoxError> {
     abandon_job(&service).await?;
     let store = &service.store;
@@ -28,8 +28,8 @@ pub(crate) async fn work(service: Service) -> Result<(), BoxError> {
     Ok(())
 }
 
-/// Claims a job and forgets it, as a process that crashes does. The claim lapses, and the job runs
-/// again.
+/// Claims a job and never completes it, as if the process had crashed. The job is retried when its
+/// lease expires.
 async fn abandon_job(service: &Service) -> Result<(), BoxError> {
     let Service { jobs, counters, .. } = service;
     let mut wakes = jobs.listen().await?;
@@ -39,19 +39,19 @@ async fn abandon_job(service: &Service) -> Result<(), BoxError> {
     Ok(())
 }
 
-/// Runs an attempt at a job. Most succeed, and some fail on purpose.
+/// Handles a delivery's job. Some attempts fail on purpose, to demonstrate retries and dead jobs.
 async fn handle(
     tx: &mut Tx<BoxedEngine>,
     attempt: Attempt<Service>,
     work: Work,
 ) -> Result<(), Failure> {
     if attempt.attempts > 1 && attempt.last_error.is_none() {
-        // Without an error, the last attempt ended because its claim lapsed.
+        // A retry with no recorded error means that the previous attempt's lease expired.
         attempt.state.counters.reclaimed(1);
     }
     let hash = hash(&work.delivery);
     if hash.is_multiple_of(50) {
-        // This job is dead after its last attempt.
+        // Fail every attempt, so that the job ends up dead.
         return Err("this delivery always fails".into());
     }
     if hash.is_multiple_of(7) && attempt.attempts == 1 {
@@ -61,14 +61,14 @@ async fn handle(
     Ok(())
 }
 
-/// Returns a hash of a delivery, which is the same in all attempts and runs.
+/// A deterministic hash, so that the same deliveries fail every time.
 fn hash(delivery: &str) -> u32 {
     delivery.bytes().fold(1, |hash: u32, byte| {
         hash.wrapping_mul(31).wrapping_add(byte.into())
     })
 }
 
-/// Processes an event. With any number of processes, it has its effect once.
+/// Records an event exactly once, however many processes are running.
 async fn audit(
     tx: &mut Tx<BoxedEngine>,
     event: Received<Service>,
@@ -78,7 +78,7 @@ async fn audit(
     Ok(())
 }
 
-/// Sends a message to its receiver, which is a table here.
+/// Delivers an outbox message. A table stands in for the external receiver.
 async fn send(message: Attempt<Service>, work: Work) -> Result<(), Failure> {
     let mut tx = message.state.store.begin_tx().await?;
     business::insert_sent(tx.connection(), &work.delivery).await?;
@@ -92,7 +92,7 @@ async fn tick(tx: &mut Tx<BoxedEngine>, attempt: Attempt<Service>, (): ()) -> Re
     Ok(())
 }
 
-/// Enters the guarded section repeatedly. Only the owner of the lock is in it.
+/// Repeatedly competes for a lock, and checks that two owners never hold it at once.
 pub(crate) async fn guard(service: Service, number: u32) -> Result<(), BoxError> {
     let Service {
         store,

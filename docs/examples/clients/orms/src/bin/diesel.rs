@@ -49,7 +49,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         Database::Sqlite(sqlite)
     };
     db.transaction(|tx| sign_up(tx, "ada"))?;
-    // Leaves no user, no job and no event.
+    // Rolling back discards the user, the job and the event.
     let undone: QueryResult<()> =
         db.transaction(|tx| sign_up(tx, "bob").and(Err(RollbackTransaction)));
     assert_eq!(undone, Err(RollbackTransaction));

@@ -40,7 +40,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let tx = db.begin().await?;
     sign_up(&tx, "ada").await?;
     tx.commit().await?;
-    // Leaves no user, no job and no event.
+    // Rolling back discards the user, the job and the event.
     let tx = db.begin().await?;
     sign_up(&tx, "bob").await?;
     tx.rollback().await?;
