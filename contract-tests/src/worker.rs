@@ -177,6 +177,9 @@ alkstore_macros::cases! {
     a_prefetched_job_does_not_start_long_after_a_remote_cancel,
     cancelling_pending_jobs_renews_no_lease,
     a_last_attempt_is_never_prefetched,
+    a_last_attempt_does_not_wait_for_its_batch,
+    isolating_last_attempts_takes_linear_work,
+    a_batch_starts_behind_the_backlog_of_another_group,
     a_batch_timeout_kills_only_the_hanging_job,
     shutdown_releases_a_workflow_between_steps,
 }

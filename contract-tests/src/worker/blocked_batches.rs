@@ -88,3 +88,23 @@ pub(super) async fn a_batch_starts_when_it_blocks_all_groups<H: Harness>(h: &H) 
     assert_eq!(batches[..3], [[0, 1, 2], [3, 4, 5], [6, 7, 8]]);
     running.stop(h).await;
 }
+
+/// A group with a backlog makes progress even if a larger backlog in another group hides it.
+// Guarantees: H6
+pub(super) async fn a_batch_starts_behind_the_backlog_of_another_group<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let queue = jobs(&store);
+    let policy = Policy::default().group_limit(1);
+    queue.set_policy(policy).await.unwrap();
+    queue.each(&[0; 150]).group("busy").send().await.unwrap();
+    let _busy = queue.claim_one("another").await.unwrap().unwrap();
+    queue.each(&[1, 2, 3]).group("ours").send().await.unwrap();
+    h.advance(5);
+    let calls = Calls::default();
+    let running = start_worker(&store, "w", &calls);
+    assert_eq!(calls.first(h, 2).await[..2], [[1], [2]]);
+    running.stop(h).await;
+}

@@ -96,3 +96,35 @@ pub(super) async fn a_batch_timeout_kills_only_the_hanging_job<H: Harness>(h: &H
         assert_eq!(job(&queue, hanging).await.state, JobState::Dead);
     }
 }
+
+/// A crash would kill a last attempt that was waiting for its batch to fill.
+// Guarantees: H6
+pub(super) async fn a_last_attempt_does_not_wait_for_its_batch<H: Harness>(h: &H) {
+    let store = h.open().await;
+    let queue = jobs(&store);
+    let id = queue.job(&1).max_attempts(1).send().await.unwrap();
+    let batches = queue.batches(10).wait(alkstore::HOUR);
+    let running = Running::start(store.worker("w", ()).handle(batches, async |_, _| Ok(())));
+    all_ended(h, &queue, &[id]).await;
+    assert_eq!(running.stop(h).await.done, 1);
+}
+
+/// After a crash, last attempts run one at a time. Each must not claim and release all the others.
+// Guarantees: K13
+pub(super) async fn isolating_last_attempts_takes_linear_work<H: Harness>(h: &H) {
+    const JOBS: u64 = 12;
+    let store = h.open().await;
+    let queue = jobs(&store);
+    let mut ids = Vec::new();
+    for _ in 0..JOBS {
+        ids.push(queue.job(&0).max_attempts(2).send().await.unwrap());
+        queue.claim_one("crashed").await.unwrap().unwrap();
+    }
+    h.advance(400);
+    let worker = store.worker("w", ());
+    let running = Running::start(worker.handle(queue.slots(20), async |_, _| Ok(())));
+    all_ended(h, &queue, &ids).await;
+    let summary = running.stop(h).await;
+    assert_eq!(summary.done, JOBS);
+    assert!(summary.released <= 4 * JOBS, "{summary:?}");
+}

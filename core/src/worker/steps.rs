@@ -54,7 +54,8 @@ pub(crate) async fn execute<E: Engine, F>(
     let workflow = Arc::new(Workflow::new(tracker, job));
     let handler = handler(Steps(Some(Arc::<Workflow<E>>::downgrade(&workflow))));
     let running = Arc::clone(&workflow);
-    let handler = async move { running.memory().run(handler).await };
+    // Boxed, because each layer around this future would hold another copy of it.
+    let handler = Box::pin(async move { running.memory().run(handler).await });
     let result = attempt::run(tracker, job, handler).await;
     tracker.finish(job, workflow.memory().verdict(result));
 }

@@ -270,3 +270,38 @@ async fn the_next_claim_overlaps_with_the_commit() {
     stop.cancel();
     assert_eq!(soon(run).await.unwrap().unwrap().done, 2);
 }
+
+/// A crash would kill a last attempt that was waiting for another queue's handler.
+#[tokio::test]
+async fn a_last_attempt_is_not_held_while_other_handlers_have_all_permits() {
+    let database = database();
+    // Two connections give handlers one permit.
+    let options = PostgresOptions::new().pool(2);
+    let store = Store::new(options.open(&database.url()).await.unwrap());
+    let [slow, once] = ["slow", "once"].map(|name| queue(&store, name).typed::<i64>());
+    let [started, may_end] = [(); 2].map(|()| StopToken::new());
+    let worker = store
+        .worker("w", (started.clone(), may_end.clone()))
+        .handle_tx(slow.slots(1), async |_, attempt, _| {
+            attempt.state.0.cancel();
+            attempt.state.1.cancelled().await;
+            Ok(())
+        })
+        .handle_tx(once.slots(4), async |_, _, _| Ok(()));
+    let stop = StopToken::new();
+    let run = tokio::spawn(worker.run(stop.clone()));
+    slow.job(&0).send().await.unwrap();
+    soon(started.cancelled()).await;
+
+    let id = once.job(&0).max_attempts(1).send().await.unwrap();
+    eventually(async || {
+        let job = once.get_job(id).await.unwrap().unwrap();
+        (job.claims, job.attempts) == (1, 0)
+    })
+    .await;
+    may_end.cancel();
+    eventually(async || once.get_job(id).await.unwrap().is_none()).await;
+    stop.cancel();
+    let summary = soon(run).await.unwrap().unwrap();
+    assert_eq!((summary.done, summary.released), (2, 1));
+}

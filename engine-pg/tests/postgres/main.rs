@@ -13,7 +13,6 @@ mod bouncer;
 mod busy_commits;
 mod callers_session;
 mod cancel;
-mod cancelled_jobs;
 mod claim;
 mod clients;
 mod cost;

@@ -47,12 +47,14 @@ pub(super) async fn write_ack_batch<E: Engine>(
         return;
     }
     let results = try_write(tracker, &acks(jobs)).await;
+    let mut acked = Vec::with_capacity(jobs.len());
     for (job, written) in zip(jobs.drain(..), results) {
         match written {
-            Some(written) => tracker.remove(&job, End::Done, Ok(written)),
+            Some(written) => acked.push((job, written)),
             None => tracker.write_alone(job, Verdict::Returned(Ok(Outcome::Done))),
         }
     }
+    tracker.remove_acked(acked);
 }
 
 pub(super) fn acks(jobs: &[Arc<ClaimedJob>]) -> Vec<Settlement<'_>> {

@@ -19,6 +19,7 @@ mod batches;
 mod cancels;
 mod claim;
 mod claim_loop;
+mod permits;
 mod recovery;
 mod release;
 mod suspects;
@@ -86,8 +87,9 @@ impl<E: Engine> QueuePart<E> {
         let (producer, verdicts) = Producer::new(self, leases, prefetch);
         let tracker = &*producer.tracker;
         tokio::select! {
-            // Claims come first, so that they can take the queued acks along.
             biased;
+            () = tracker.forget_waker() => Ok(()),
+            // Claims come before acks, so that they can take the queued acks along.
             result = producer.run() => result,
             () = producer.spawn_slots() => Ok(()),
             () = completer::write_acks(tracker) => Ok(()),

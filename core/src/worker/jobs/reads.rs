@@ -1,11 +1,11 @@
-//! Best-effort reads about a queue. If one fails, the worker carries on with what it knows.
+//! Reads about a queue that give up quickly if the database does not answer.
 
 use std::time::Duration;
 
 use rustc_hash::FxHashSet;
 use tokio::time::timeout;
 
-use super::state::{Key, Rules};
+use super::state::Key;
 use super::tracker::Tracker;
 use crate::engine::Engine;
 use crate::engine::policy::Policy;
@@ -19,16 +19,6 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn policy<E: Engine>(tracker: &Tracker<E>) -> Policy {
     let policy = read(tracker, async |queue| queue.policy().await);
     policy.await.unwrap_or_default()
-}
-
-pub(super) async fn rules<E: Engine>(tracker: &Tracker<E>) -> Option<Rules> {
-    let rules = read(tracker, async |queue| {
-        Ok(Rules {
-            is_paused: queue.is_paused().await?,
-            is_limited: queue.policy().await?.is_limited(),
-        })
-    });
-    rules.await
 }
 
 /// Returns the ids of those jobs that have been cancelled, completed or have expired.

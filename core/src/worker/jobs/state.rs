@@ -42,7 +42,7 @@ pub(crate) use deadlines::{Alarm, Expiry, STALLED_AFTER};
 pub(crate) use demand::Capacity;
 pub(crate) use lease::{Lease, Renewal};
 pub(crate) use prefetch::{Prefetch, Window};
-pub(crate) use slots::{FRESH_FOR, Rules};
+pub(crate) use slots::Rules;
 
 /// Most acks sent in one statement, which keeps each commit short.
 const MAX_ACKS: usize = 256;
@@ -140,10 +140,13 @@ pub(crate) struct State<J> {
     is_shutting_down: bool,
     claim: Claim,
     supply: Supply,
+    /// Whether a claim has returned a last attempt since the queue was last known to be empty.
+    has_seen_last_attempts: bool,
     /// Some job was cancelled elsewhere, and we have yet to ask the database if it is one of ours.
     is_cancel_check_due: bool,
 
-    jobs: BTreeMap<Key, Entry<J>>,
+    /// The entries are boxed because the map shifts its values on every removal.
+    jobs: BTreeMap<Key, Box<Entry<J>>>,
     /// The `Arrived` jobs, in claim order.
     arrived: VecDeque<Key>,
     /// The `Prefetched` jobs of a batch that isn't full yet, with the time each was added.
@@ -173,6 +176,7 @@ impl<J: Clone> State<J> {
             is_shutting_down: false,
             claim: Claim::Idle,
             supply: Supply::Likely,
+            has_seen_last_attempts: false,
             is_cancel_check_due: false,
             jobs: BTreeMap::new(),
             arrived: VecDeque::new(),

@@ -140,8 +140,8 @@ impl<E: Engine> Tracker<E> {
         })
     }
 
-    /// Waits until `take` returns a value. There is only one waker, so this may only be used on
-    /// the producer's task, for a release or a condition that [`State::needs_producer`] covers.
+    /// Waits until `take` returns a value. There is only one waker, so only the producer's task may
+    /// call this. That task is woken when [`State::needs_producer`] holds, and after each release.
     pub(super) async fn wait_for<T>(&self, mut take: impl FnMut(&mut State) -> Option<T>) -> T {
         poll_fn(|cx| {
             let mut inner = locked(&self.inner);
@@ -160,6 +160,16 @@ impl<E: Engine> Tracker<E> {
     /// [`Tracker::wait_for`] for a plain condition.
     pub(super) async fn wait_until(&self, condition: impl Fn(&State) -> bool) {
         self.wait_for(|state| condition(state).then_some(())).await;
+    }
+
+    /// Stops events from waking the producer's task while it is being polled anyway. This must be
+    /// polled before the task's other futures, which register the waker again. Never returns.
+    pub(super) async fn forget_waker(&self) {
+        poll_fn(|_| {
+            locked(&self.inner).producer = None;
+            Poll::Pending
+        })
+        .await
     }
 
     /// Drives the batch and prefetch timer on the producer's task. Never returns.
@@ -210,6 +220,15 @@ impl<E: Engine> Tracker<E> {
         if end == End::Released {
             let producer = locked(&self.inner).producer.take();
             producer.into_iter().for_each(Waker::wake);
+        }
+    }
+
+    /// [`Tracker::remove`] for a batch of acks, each with whether it took effect. Locking once per
+    /// job would contend with the slots.
+    pub(super) fn remove_acked(&self, mut jobs: Vec<(Arc<ClaimedJob>, bool)>) {
+        self.update(|state| jobs.retain(|(job, _)| state.remove(job.key()).is_some()));
+        for (job, written) in jobs {
+            self.report(&job, End::Done, Ok(written));
         }
     }
 

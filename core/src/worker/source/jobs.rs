@@ -177,7 +177,8 @@ impl<E, T> Batches<E, T> {
     ///
     /// A batch starts early if waiting would use half of the time left before a job expires. It
     /// also starts early if it can't grow, because the queue is at its limit or further jobs are
-    /// waiting behind the batch's own jobs in their groups.
+    /// waiting behind the batch's own jobs in their groups. A job on its last attempt starts the
+    /// batch at once, unless this queue handle allows only one attempt.
     ///
     /// Jobs in a waiting batch are in the processing state, so
     /// [`OnConflict::Replace`](crate::OnConflict::Replace) doesn't change them. A job that is

@@ -37,11 +37,11 @@ pub(crate) async fn run<E: Engine>(
         handler.instrument(span).await
     });
     let Some(around) = &tracker.shared.around else {
-        return supervise(tracker, claimed, work).await;
+        return supervise(tracker, claimed, pin!(work)).await;
     };
     let work = Box::pin(work);
     let wrapped = async { around(Arc::clone(&claimed.job), work).await };
-    supervise(tracker, claimed, catch_panic(wrapped)).await
+    supervise(tracker, claimed, pin!(catch_panic(wrapped))).await
 }
 
 /// Once the token is cancelled, the handler has `abort_after` to return, and a result returned in
@@ -49,7 +49,7 @@ pub(crate) async fn run<E: Engine>(
 async fn supervise<E: Engine>(
     tracker: &Tracker<E>,
     job: &ClaimedJob,
-    work: impl Future<Output = AttemptResult>,
+    mut work: impl Future<Output = AttemptResult> + Unpin,
 ) -> AttemptResult {
     let limit = job.run_limit.as_ref();
     let _clear_limit = limit.map(|limit| {
@@ -57,7 +57,6 @@ async fn supervise<E: Engine>(
         set_background_limit(tracker, job, Some(limit.duration));
         OnDrop(|| set_background_limit(tracker, job, None))
     });
-    let mut work = pin!(work);
     tokio::select! {
         biased;
         result = &mut work => return result,

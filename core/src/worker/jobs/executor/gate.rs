@@ -1,8 +1,8 @@
 //! The last check before a handler starts.
 //!
-//! A claim respects the pauses, limits and cancels of its moment. If a job then waits, another
-//! process can change those without telling us. So a job that has waited for half a second is
-//! rechecked against the database first.
+//! While a claimed job waits, another process can cancel it, pause its queue or set a limit
+//! without telling us. So a job that has waited for half a second is first rechecked against the
+//! database. If the database is unreachable, the job doesn't start.
 
 use std::sync::Arc;
 
@@ -10,17 +10,23 @@ use rustc_hash::FxHashSet;
 
 use crate::engine::{Engine, JobState};
 use crate::error::Result;
+use crate::queue::Queue;
 use crate::tx::Tx;
+use crate::worker::caught;
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::reads;
-use crate::worker::jobs::state::{FRESH_FOR, Revoked};
-use crate::worker::jobs::tracker::Tracker;
+use crate::worker::jobs::state::{Revoked, Rules};
+use crate::worker::jobs::tracker::{State, Tracker};
 
 /// Returns whether the job may start. If not, it has been handed to the producer for release.
 pub(crate) async fn pass<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) -> bool {
-    if is_stale(tracker, job) {
-        Box::pin(recheck(tracker, job)).await;
+    let now = tracker.shared.now();
+    let key = job.key();
+    let if_fresh = |state: &mut State| (!state.is_stale(key, now)).then(|| state.try_start(key));
+    if let Some(may_start) = tracker.update_checking_stop(if_fresh) {
+        return may_start;
     }
+    Box::pin(recheck(tracker, job)).await;
     try_start(tracker, job)
 }
 
@@ -46,9 +52,7 @@ pub(super) async fn pass_in_tx<E: Engine>(
     jobs: &[Arc<ClaimedJob>],
     tx: &mut Tx<E>,
 ) -> Result<bool> {
-    // This goes by the time of the claim, because an earlier recheck may have had no connection.
-    let now = tracker.shared.now();
-    if jobs.iter().any(|job| now - job.claimed_at >= FRESH_FOR) {
+    if jobs.iter().any(|job| is_stale(tracker, job)) {
         Box::pin(recheck_in_tx(tracker, jobs, tx)).await?;
     }
     let mut may_all_start = true;
@@ -74,19 +78,42 @@ async fn recheck<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) {
         return;
     }
     let keys = tracker.read(|state| state.keys());
-    let rules = reads::rules(tracker).await;
-    let gone = match rules {
-        Some(_) => reads::gone(tracker, &keys).await.unwrap_or_default(),
-        // The database isn't answering. Start the jobs rather than wait for a second timeout.
-        None => FxHashSet::default(),
-    };
-    let rules = rules.unwrap_or_default();
+    let ids = Vec::from_iter(keys.iter().map(|key| key.id));
+    let mut facts = reads::read(tracker, |queue| read_facts(queue, ids.clone())).await;
+    if facts.is_none() {
+        // The background thread may merely lack a connection, so try the application's pool.
+        facts = tokio::select! {
+            facts = caught(read_facts(tracker.queue.clone(), ids)) => facts.ok(),
+            () = tracker.shared.stop.cancelled() => None,
+        };
+    }
     let now = tracker.shared.now();
     tracker.update(|state| {
         for key in keys {
-            state.rechecked(key, !gone.contains(&key.id), rules, now);
+            match &facts {
+                Some((rules, gone)) => state.rechecked(key, !gone.contains(&key.id), *rules, now),
+                None => state.revoke(key, Revoked::Withdrawn),
+            }
         }
     });
+}
+
+/// Returns the queue's rules, and which of the jobs are gone.
+async fn read_facts<E: Engine>(queue: Queue<E>, ids: Vec<i64>) -> Result<(Rules, FxHashSet<i64>)> {
+    let rules = Rules {
+        is_paused: unless_unsupported(queue.is_paused().await)?,
+        is_limited: unless_unsupported(queue.policy().await)?.is_limited(),
+    };
+    let gone = queue.live()?.ended_jobs(queue.shared_name(), &ids).await;
+    Ok((rules, FxHashSet::from_iter(unless_unsupported(gone)?)))
+}
+
+/// A read that will always fail, such as one that the engine lacks, must not block jobs forever.
+fn unless_unsupported<T: Default>(result: Result<T>) -> Result<T> {
+    match result {
+        Err(error) if !error.is_transient() => Ok(T::default()),
+        result => result,
+    }
 }
 
 async fn withdraw_cancelled<E: Engine>(tracker: &Tracker<E>, jobs: &[Arc<ClaimedJob>]) {
@@ -112,7 +139,7 @@ async fn recheck_in_tx<E: Engine>(
         if stored != Some((JobState::Processing, key.claims)) {
             withdraw(key);
         }
-    } else if jobs.iter().any(|job| is_stale(tracker, job)) {
+    } else {
         // Inside the transaction, this would take a query per job.
         withdraw_cancelled(tracker, jobs).await;
     }

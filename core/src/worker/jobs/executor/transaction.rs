@@ -41,7 +41,8 @@ pub(crate) async fn execute<E, C, T>(
 {
     let _permit = acquire_permit(tracker, job).await;
     if gate::pass(tracker, job).await {
-        let call = call(Arc::clone(tracker), Arc::clone(job), context, handler);
+        // This future is large, and each layer around it would hold another copy.
+        let call = Box::pin(call(Arc::clone(tracker), Arc::clone(job), context, handler));
         let result = attempt::run(tracker, job, call).await;
         tracker.finish(job, Verdict::Returned(result));
     }

@@ -14,19 +14,29 @@ use crate::engine::{Engine, Job, JobList, PolicyList};
 use crate::error::Result;
 use crate::queue::Queue;
 use crate::times::SECOND;
+use crate::worker::jobs::claimed::{ClaimedJob, queue_time};
 use crate::worker::jobs::reads;
 use crate::worker::jobs::tracker::{State, Tracker};
 
 /// Minimum time between checks of a growing batch, so that a trickle of jobs doesn't cause one each.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How many of the jobs that wait in groups are examined. If we miss a blocked one, the batch
-/// just starts when its `wait` is over.
+/// Engines can't list a single group's jobs, so we examine the oldest that wait in any group.
 const WAITING_JOBS_EXAMINED: i64 = 100;
 const WAITING_BYTES_EXAMINED: i64 = 1 << 20;
 
+/// A job that was ready this long before its claim came from a backlog. Times are whole seconds, so
+/// a difference of one second proves nothing.
+const BACKLOG_AGE: Duration = Duration::from_secs(2);
+
 /// Whether a job can afford to wait for its batch to fill.
-pub(super) fn can_wait(job: &Job, wait: Duration) -> bool {
+pub(super) fn can_wait<E: Engine>(claimed: &ClaimedJob, queue: &Queue<E>, wait: Duration) -> bool {
+    // A crash would kill a waiting last attempt untried. But a source that combines `wait` with a
+    // single-attempt handle has asked for that, and would otherwise never fill a batch.
+    if claimed.is_last_attempt() && queue.settings.max_attempts > 1 {
+        return false;
+    }
+    let job = &claimed.job;
     // A suspect holds a lock that other suspects are waiting for.
     if job.has_lapsed() {
         return false;
@@ -115,6 +125,12 @@ async fn is_blocked<E: Engine>(
             WAITING_BYTES_EXAMINED,
         )
         .await?;
+    // Other groups can crowd ours out of that sample. If our groups are behind, don't let them
+    // fall further behind by a whole `wait` for every job.
+    let is_from_backlog = |job: &Arc<Job>| job.group.is_some() && queue_time(job) >= BACKLOG_AGE;
+    if !waiting.is_empty() && batch.iter().any(is_from_backlog) {
+        return Ok(true);
+    }
     let is_behind_batch = |job: &Job| {
         job.group
             .as_ref()

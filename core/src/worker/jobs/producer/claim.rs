@@ -16,7 +16,6 @@ use crate::worker::jobs::claimed::{ClaimedJob, queue_time};
 use crate::worker::jobs::completer;
 use crate::worker::jobs::state::ClaimPlan;
 use crate::worker::jobs::tracker::{State, Tracker};
-use crate::worker::summary::End;
 
 /// How often a pending claim reports that it is being polled, well within `STALLED_AFTER`. This is
 /// how the background thread tells a slow database from a blocked runtime.
@@ -119,9 +118,7 @@ impl<'a, E: Engine> CarriedAcks<'a, E> {
             && acks.iter().all(|ack| ack.output.is_none())
             && let Ok((results, jobs)) = caught(store.complete_and_claim(&acks, claim)).await
         {
-            for (job, written) in zip(self.jobs.drain(..), results) {
-                tracker.remove(&job, End::Done, Ok(written));
-            }
+            tracker.remove_acked(zip(self.jobs.drain(..), results).collect());
             return Ok(jobs);
         }
         // The acks go first, because they may make the next jobs of their groups claimable.

@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
 use super::claim::CarriedAcks;
+use super::permits::Permits;
 use super::recovery::Recovery;
 use super::suspects::Suspects;
 use super::wakes::{self, Wakes};
 use super::{Producer, batches};
-use crate::engine::{Engine, locked};
+use crate::engine::Engine;
 use crate::error::Result;
 use crate::telemetry;
-use crate::worker::caught;
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::reads;
 use crate::worker::jobs::state::{Next, Prefetch};
@@ -33,6 +33,7 @@ pub(super) struct ClaimLoop<'a, E: Engine> {
     producer: &'a Producer<'a, E>,
     tracker: &'a Tracker<E>,
     wakes: Wakes<'a, E>,
+    permits: Permits,
     suspects: Suspects,
     pub(super) recovery: Recovery,
     /// Whether most jobs of the previous claim were in groups.
@@ -45,6 +46,7 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
             producer,
             tracker: &producer.tracker,
             wakes: Wakes::new(&producer.tracker),
+            permits: Permits::default(),
             suspects: Suspects::default(),
             recovery: Recovery::default(),
             is_mostly_grouped: false,
@@ -115,12 +117,24 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
 
     async fn claim(&mut self) -> Result<()> {
         let tracker = self.tracker;
-        let permits = self.reserve_transactions().await?;
-        let max_jobs = permits.as_ref().map_or(usize::MAX, |all| all.num_permits());
-
-        let acks = self.shares_commit().then(|| CarriedAcks::take(tracker));
         let capacity = self.producer.capacity;
         let free_slots = tracker.read(State::room_in_slots) / capacity.batch_size;
+        let needs_permit_per_job = self.producer.part.in_tx && capacity.batch_size == 1;
+        let mut reserved = None;
+        if needs_permit_per_job && self.permits.must_reserve(tracker) {
+            if free_slots == 0 {
+                // A prefetched job must not hold a permit, because the slots may need it first.
+                tracker.update(State::await_free_slot);
+                return Ok(());
+            }
+            reserved = Permits::reserve(tracker, free_slots).await?;
+        }
+        let max_jobs = reserved
+            .as_ref()
+            .map_or(usize::MAX, |all| all.num_permits());
+        let max_jobs = max_jobs.min(self.suspects.max_claim());
+
+        let acks = self.shares_commit().then(|| CarriedAcks::take(tracker));
         if free_slots < capacity.slots {
             // Give handlers that are about to return a chance, so that one claim serves them all.
             yield_now().await;
@@ -128,7 +142,7 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
 
         let started_at = Instant::now();
         let jobs = self.producer.claim(max_jobs, acks).await;
-        let jobs = jobs.inspect_err(|_| self.recovery.claim_failed())?;
+        let mut jobs = jobs.inspect_err(|_| self.recovery.claim_failed())?;
         let since_wake = self.wakes.woken_at.take().map(|at| at.elapsed());
         telemetry::claimed(tracker.queue.name(), started_at.elapsed(), since_wake);
         if tracker.shared.stop.is_cancelled() {
@@ -136,10 +150,8 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
             return Ok(());
         }
 
-        if let Some(mut permits) = permits {
-            for job in &jobs {
-                *locked(&job.permit) = permits.split(1);
-            }
+        if needs_permit_per_job {
+            self.permits.assign(tracker, &mut jobs, reserved).await;
         }
         let grouped = jobs.iter().filter(|job| job.job.group.is_some()).count();
         self.is_mostly_grouped = grouped > jobs.len() / 2;
@@ -160,27 +172,14 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
         self.suspects.screen(tracker, &jobs).await;
 
         let wait = self.producer.capacity.batch_wait;
-        let may_wait = !wait.is_zero() && jobs.iter().all(|job| batches::can_wait(&job.job, wait));
+        let may_wait = !wait.is_zero()
+            && jobs
+                .iter()
+                .all(|job| batches::can_wait(job, &tracker.queue, wait));
         tracker.update(|state| state.admit(may_wait, tracker.uptime()));
         if may_wait && tracker.read(State::next) == Next::AwaitJobs {
             self.producer.short_claim.notify_one();
         }
-    }
-
-    /// Under a limit or rate, `handle_tx` only claims jobs that can begin a transaction at once.
-    /// Otherwise they would pile up waiting for permits or connections, and then start in a burst.
-    async fn reserve_transactions(&mut self) -> Result<Option<OwnedSemaphorePermit>> {
-        let tracker = self.tracker;
-        let is_per_job = self.producer.part.in_tx && self.producer.capacity.batch_size == 1;
-        if !is_per_job || !tracker.read(State::is_limited) {
-            return Ok(None);
-        }
-        let store = &tracker.shared.store;
-        let free_slots = tracker.read(State::room_in_slots);
-        let permits = store.turns().transactions(free_slots).await;
-        // The ping waits for a free connection.
-        caught(store.ping()).await?;
-        Ok(permits)
     }
 
     /// Whether the claim should commit together with the queued acks, which only SQLite can do.

@@ -83,7 +83,7 @@ async fn settle_by<E: Engine>(
         tracing::warn!(
             error = %format_args!("{error:#}"),
             claims = jobs.len(),
-            "failed to release the claims of a worker that stops: they lapse"
+            "could not release jobs during shutdown; their leases will expire"
         );
         for job in jobs {
             tracker.report(&job, end, Err(&error));

@@ -87,6 +87,17 @@ impl Suspects {
         }
     }
 
+    /// Limits claims while suspects take turns. A full claim would fetch and release all remaining
+    /// suspects for each one that runs. Two jobs are enough to see whether another suspect is next.
+    pub(super) fn max_claim(&self) -> usize {
+        let is_pause_over = self.pause_until.is_some_and(|at| at <= Instant::now());
+        if self.has_refused && !is_pause_over {
+            2
+        } else {
+            usize::MAX
+        }
+    }
+
     /// After refusing suspects, waits a bounded time for the lock to become free.
     pub(super) async fn pause_claims<E: Engine>(&self, tracker: &Tracker<E>) {
         if let Some(until) = self.pause_until.filter(|_| self.has_refused) {

@@ -101,7 +101,8 @@ impl<J: Clone> State<J> {
     }
 
     fn demand(&self) -> Demand {
-        let reserve = self.capacity.reserve;
+        let startable = self.window.startable_in_time(self.capacity.slots);
+        let reserve = self.capacity.reserve.min(startable);
         let mut demand = Demand {
             slots: self.capacity.slots,
             batch_size: self.capacity.batch_size,
@@ -135,6 +136,11 @@ impl<J: Clone> State<J> {
     /// The queue may have new ready jobs.
     pub(crate) fn woken(&mut self) {
         self.supply = Supply::Likely;
+    }
+
+    /// Postpones the next claim until a slot is free, because the next job needs one.
+    pub(crate) fn await_free_slot(&mut self) {
+        self.supply = Supply::LastAttempt;
     }
 
     /// Starts a claim for up to `max_jobs`. Returns `None` if no claim is needed any more.
@@ -205,7 +211,22 @@ impl<J: Clone> State<J> {
             jobs: jobs.len(),
             last_attempts: jobs.iter().filter(|job| job.is_last_attempt).count(),
         };
-        self.supply = plan.supply_after(&sample, sizes.sum());
+        let bytes: usize = sizes.sum();
+        self.has_seen_last_attempts |= sample.last_attempts > 0;
+        if jobs.len() >= plan.jobs || plan.max_bytes.is_some_and(|max| bytes >= max) {
+            self.supply = Supply::Likely;
+        } else if jobs.len() < plan.jobs_with_a_slot {
+            // A slot is still free, so even a last attempt would have been claimed.
+            self.supply = Supply::Empty;
+            self.has_seen_last_attempts = false;
+        } else if self.has_seen_last_attempts || jobs.is_empty() {
+            self.supply = Supply::Uncertain;
+        } else {
+            // The claim may have stopped at a last attempt, but most queues have none, and claiming
+            // again to find out would be wasteful. A wrong guess costs only a short delay, because
+            // an idle producer asks the engine when the next job is due.
+            self.supply = Supply::Empty;
+        }
         if let Some(job) = jobs.first() {
             self.is_limited = job.is_limited;
             let capacity = self.capacity;
@@ -238,7 +259,7 @@ impl<J: Clone> State<J> {
             is_last_attempt: arrival.is_last_attempt,
             is_limited: arrival.is_limited,
         };
-        self.jobs.insert(key, entry);
+        self.jobs.insert(key, Box::new(entry));
         self.arrived.push_back(key);
     }
 
@@ -271,7 +292,7 @@ impl<J: Clone> State<J> {
             for key in admitted.split_off(room + offset) {
                 self.release(key, 0);
             }
-            self.supply = Supply::LastAttempt;
+            self.await_free_slot();
         }
 
         for key in admitted {
@@ -283,27 +304,6 @@ impl<J: Clone> State<J> {
         }
         if !may_wait {
             self.close_batch(now);
-        }
-    }
-}
-
-impl ClaimPlan {
-    fn supply_after(&self, reply: &Sample, bytes: usize) -> Supply {
-        if reply.jobs >= self.jobs || self.max_bytes.is_some_and(|max| bytes >= max) {
-            return Supply::Likely;
-        }
-        // A reply that leaves a slot free proves that the queue is empty. A longer one may instead
-        // have stopped at a last attempt, so we claim again when a slot is free.
-        //
-        // On a quiet queue with one slot, that would add an empty claim to every job. So if
-        // ordinary jobs exactly fill the slots, we guess that the queue is empty. A wrong guess
-        // costs only a short delay, because an idle producer asks when the next job is due.
-        let looks_quiet =
-            reply.jobs == self.jobs_with_a_slot && reply.jobs > 0 && reply.last_attempts == 0;
-        if reply.jobs < self.jobs_with_a_slot || looks_quiet {
-            Supply::Empty
-        } else {
-            Supply::Uncertain
         }
     }
 }

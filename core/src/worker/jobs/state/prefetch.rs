@@ -35,6 +35,8 @@ pub(crate) struct Window {
     min_work: Duration,
     claim_time: Duration,
     largest_payload: usize,
+    /// The mean duration of a handler call when the window was last resized, or zero if unknown.
+    time_per_call: Duration,
     /// The number and total duration of the handler calls since the window was last resized.
     calls: u32,
     call_time: Duration,
@@ -83,6 +85,13 @@ impl Window {
             .then(|| expected_with_margin.max(MIN_HOLD_TIME))
     }
 
+    /// Returns how many waiting batches would start well before [`Window::hold_time`] is over.
+    /// Claiming more would only lead to releasing them.
+    pub(super) fn startable_in_time(&self, slots: usize) -> usize {
+        let calls_per_slot = (MIN_HOLD_TIME / 2).as_nanos() / self.time_per_call.as_nanos().max(1);
+        slots.saturating_mul(usize::try_from(calls_per_slot).unwrap_or(usize::MAX))
+    }
+
     pub(super) fn record_call(&mut self, time: Duration) {
         if self.is_auto {
             self.calls = self.calls.saturating_add(1);
@@ -91,6 +100,9 @@ impl Window {
     }
 
     pub(super) fn reset(&mut self) {
+        if let Some(time) = self.call_time.checked_div(self.calls) {
+            self.time_per_call = time;
+        }
         self.batches = 0;
         self.calls = 0;
         self.call_time = Duration::ZERO;
@@ -111,7 +123,7 @@ impl Window {
         let mut max_jobs = MAX_JOBS.min(MAX_BYTES / self.largest_payload);
         if sample.last_attempts > 0 {
             // A claim stops at the next last attempt. Asking for much more locks rows in vain.
-            // Twice the ordinary jobs still lets the window recover when last attempts get rare.
+            // The factor of two leaves the window room to grow again.
             max_jobs = max_jobs.min(2 * (sample.jobs - sample.last_attempts));
         }
         // Grow by one batch per finished call, so that one quick job among slow ones adds little.

@@ -6,7 +6,7 @@ use super::{Key, Phase, Revoked, State, Uptime};
 
 /// How long a claim or a recheck is trusted. This bounds how late a job can start after another
 /// process has cancelled it or paused its queue. Quick jobs start sooner and need no recheck.
-pub(crate) const FRESH_FOR: Duration = Duration::from_millis(500);
+const FRESH_FOR: Duration = Duration::from_millis(500);
 
 /// The settings of a queue that can stop a claimed job from starting.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -124,8 +124,12 @@ fn a_short_claim_is_repeated_only_if_it_may_have_met_a_last_attempt() {
     };
     assert_eq!(after(1, true).next(), Next::AwaitJobs);
     assert_eq!(after(2, true).next(), Next::AwaitCapacityOrWake);
-    assert_eq!(after(3, false).next(), Next::AwaitCapacityOrWake);
+    assert_eq!(after(3, false).next(), Next::AwaitJobs);
     assert_eq!(after(4, false).next(), Next::AwaitCapacity);
+
+    let mut state = after(2, true);
+    claim(&mut state, [arrival(2)]);
+    assert_eq!(state.next(), Next::AwaitCapacityOrWake);
 
     let mut state = after(2, false);
     assert_eq!(state.next(), Next::AwaitJobs);
@@ -186,4 +190,15 @@ fn a_claim_that_a_failover_repeats_runs_once() {
     state.succeeded(key(0));
     assert_eq!(state.take_acks(), [key(0)]);
     assert_eq!(state.room_in_slots(), 2);
+}
+
+#[test]
+fn slow_transactions_get_a_smaller_reserve() {
+    for (call_time, jobs) in [(1, 8), (50, 3), (400, 1)] {
+        let mut state = new_state(1, 1, Prefetch::Auto);
+        state.capacity.reserve = 7;
+        state.window.record_call(ms(call_time));
+        state.window.reset();
+        assert_eq!(claim(&mut state, []).jobs, jobs);
+    }
 }

@@ -90,6 +90,7 @@ fn heartbeats_are_retried_sooner_as_the_lease_runs_out() {
     ] {
         let mut state = running([arrival(0)]);
         state.heartbeat_returned(key(0), renewal, at(sent), at(sent));
+        assert_eq!(state.has_lease(key(0)), next.is_some());
         let expected = next.map(|next| (at(next), LEASE));
         assert_eq!(state.next_heartbeat(at(sent)), expected, "{renewal:?}");
     }
