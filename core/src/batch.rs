@@ -17,10 +17,11 @@
 //! - A batch that contains other callers' writes never depends on one caller being polled. An
 //!   inline batch either finishes in its first poll or moves to the background runtime. Other
 //!   batches are spawned on their callers' runtime, which owns the connections.
-//! - A lane is never handed to a waiting call; the call has to take it while being polled. The
-//!   holder has it exclusively for only [`SLOW`](lanes::SLOW), which bounds the delay that an
-//!   unpolled future can cause, unless all `MAX_IN_FLIGHT` holders are stalled.
-//! - Every claimed job is either returned to the caller or released.
+//! - A lane is never handed to a waiting call; the call has to take it while being polled. After
+//!   [`SLOW`](lanes::SLOW), another call may take the lane too, up to `MAX_IN_FLIGHT` holders.
+//!   Below that limit, an unpolled future delays the others only briefly.
+//! - Every claimed job is either returned to the caller or released. If the release fails, the job
+//!   stays claimed until its lease expires.
 
 #[cfg_attr(all(test, alkstore_loom), path = "batch/interleavings/host.rs")]
 mod host;

@@ -249,8 +249,8 @@ impl EnqueueOpts {
     /// Puts the job in a group, such as a tenant or an account. The name can be up to 255 bytes.
     ///
     /// The job is [waiting](crate::JobState::Waiting) until a claim finds that the group has room
-    /// for it. Without a [`Policy::group_limit`](crate::Policy::group_limit()), there is always
-    /// room.
+    /// for it. There is always room unless the queue's [`Policy`](crate::Policy) has a
+    /// `group_limit`, a `group_rate` or `hold_on_dead`.
     #[must_use]
     pub fn group(mut self, group: impl Into<String>) -> Self {
         self.group = Some(group.into());

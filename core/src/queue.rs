@@ -91,7 +91,7 @@ impl<E: Engine> Queue<E> {
 
     /// Enqueues a job, commits, and returns the job's id.
     ///
-    /// This is the low-level API. Most applications should use
+    /// This is the low-level API, which takes times in whole seconds. Most applications should use
     /// [`TypedQueue::job`](crate::TypedQueue::job).
     ///
     /// # Errors

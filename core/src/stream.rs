@@ -77,8 +77,8 @@ impl<E: Engine> Stream<E> {
         self.store.live()
     }
 
-    /// Publishes an event immediately and returns its offset. Offsets count up from 1 in commit
-    /// order and are never reused.
+    /// Publishes an event, commits, and returns the event's offset. Offsets count up from 1 in
+    /// commit order and are never reused.
     ///
     /// # Errors
     ///

@@ -82,7 +82,8 @@ enum Purpose {
 struct Waiter {
     number: u64,
     waker: Option<Waker>,
-    /// Set from when the waiter is woken until its next poll. Other writers skip it meanwhile.
+    /// Set from when the waiter is woken until its next poll. Other writers skip such a waiter once
+    /// its reservation has run out.
     unpolled: bool,
 }
 

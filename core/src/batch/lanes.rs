@@ -148,7 +148,7 @@ impl Lanes {
         })
     }
 
-    /// Returns the reason why the last batch of a lane was blocked.
+    /// Returns the error that first blocked the lane, unless a batch has succeeded since.
     pub(super) fn blocked_by(&self, key: Key) -> Option<Error> {
         self.with(key, |lane| {
             lane.blocked.as_ref().map(|blocked| blocked.0.share())

@@ -119,7 +119,7 @@ impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, R> {
         self
     }
 
-    /// Sets how long after sending the job expires. A job that isn't done by then becomes dead.
+    /// Makes the job expire `time` after it is sent. A job that isn't done by then becomes dead.
     ///
     /// Combining this with [`run_at`](Self::run_at) costs an extra round trip to read the
     /// database's clock.
@@ -150,8 +150,8 @@ impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, R> {
     /// Puts the job in a group, such as a tenant or an account. The name can be up to 255 bytes.
     ///
     /// The job is [waiting](crate::JobState::Waiting) until a claim finds that the group has room
-    /// for it. Without a [`Policy::group_limit`](crate::Policy::group_limit()), there is always
-    /// room.
+    /// for it. There is always room unless the queue's [`Policy`](crate::Policy) has a
+    /// `group_limit`, a `group_rate` or `hold_on_dead`.
     pub fn group(mut self, group: &'a str) -> Self {
         self.options.groups = Names::Same(Some(group));
         self

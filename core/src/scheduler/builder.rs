@@ -15,7 +15,7 @@ use crate::store::Store;
 use crate::{name, payload};
 
 impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
-    /// Creates a schedule called `name` that enqueues this job at a fixed interval.
+    /// Returns a builder for a schedule called `name` that enqueues this job at a fixed interval.
     ///
     /// The interval is rounded up to whole seconds, and the first tick is one interval from now.
     /// Registering the schedule again with the same interval keeps its next tick.
@@ -38,8 +38,8 @@ impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
         })
     }
 
-    /// Creates a schedule called `name` that enqueues this job whenever the local time in `zone`
-    /// matches `spec`. Requires the `cron` feature, which is enabled by default.
+    /// Returns a builder for a schedule called `name` that enqueues this job whenever the local
+    /// time in `zone` matches `spec`. Requires the `cron` feature, which is enabled by default.
     ///
     /// `spec` is `@hourly`, `@daily`, `@weekly`, `@monthly`, `@yearly`, or five fields: minute,
     /// hour, day of month, month and day of week. Fields accept names, lists, ranges, steps and

@@ -155,7 +155,7 @@ impl<E: Engine, T: Serialize + Sync, R> EventBuilder<'_, E, T, R> {
 }
 
 impl<E: Engine, T: Serialize + Sync> EventBuilder<'_, E, T> {
-    /// Publishes the event immediately and returns its offset.
+    /// Publishes the event, commits, and returns the event's offset.
     ///
     /// # Errors
     ///

@@ -7,8 +7,9 @@
 //!   returns a [`Step`] saying whether more work is needed.
 //! - [`claim`] is the general query, which searches all the pending indexes.
 //! - The SQL function `claim_bounded` serves *gated* queues: those with a limit, a rate, groups or
-//!   unprocessed checks. It serializes their claims with an advisory lock. Claims on other, *plain*
-//!   queues run concurrently.
+//!   unprocessed *checks* (rows that ask a claim to re-examine a group, fan-in or workflow). It
+//!   serializes their claims with an advisory lock. Claims on other, *plain* queues run
+//!   concurrently.
 //!
 //! A process remembers which queues are gated and goes straight to `claim_bounded` for them. That
 //! is only a hint, since each statement reads the policy itself. See `docs/decisions/claims.md`.
@@ -17,7 +18,8 @@
 //!
 //! - A claim skips locked jobs instead of waiting for them.
 //! - Each statement commits separately. If a later one fails, the jobs already claimed are
-//!   returned, unless the callers can recover them (see [`Wanted::handle_partial_failure`]).
+//!   still returned, unless the failed statement may have committed and the callers can recover
+//!   their jobs (see [`Wanted::handle_partial_failure`]).
 
 pub(super) mod candidates;
 mod next_ready;
@@ -129,7 +131,7 @@ struct Wanted<'a> {
     totals: Vec<i64>,
     max_bytes: Option<i64>,
     free_slots: Option<i64>,
-    /// Whether every caller that an error would reach searches for its claimed jobs afterwards.
+    /// Whether all callers respond to an error by looking up the jobs they may have claimed.
     can_recover: bool,
 }
 

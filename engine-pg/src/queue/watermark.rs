@@ -14,8 +14,8 @@
 //! Claims can't see a job that is before a watermark. There are two ways for one to get there:
 //!
 //! - An earlier insert commits after the survey. To prevent this, a mark isn't used until every
-//!   transaction that had a write lock on the jobs or checks at the time has ended. Writers must
-//!   take that lock before drawing an id.
+//!   transaction that had a write lock on `jobs` or `group_checks` at the time has ended. Writers
+//!   must take that lock before drawing an id.
 //! - A job becomes pending at an earlier position, for example when its lease expires. Every write
 //!   that creates such a *late job* must increment a sequence. Claims ignore their watermarks if
 //!   the sequence has changed.

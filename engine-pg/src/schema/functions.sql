@@ -285,8 +285,9 @@ END
 {quote};
 
 -- Locks an unclaimed job until the transaction ends, so that its handler will see the transaction's
--- changes. Leaves the job unlocked if another transaction has the key's advisory lock. Returns
--- false if the job has been claimed or has finished.
+-- changes. Leaves the job unlocked if another transaction has the key's advisory lock, or if this
+-- transaction can't use notes (see `TAKES_NOTES`). Returns false if the job has been claimed or has
+-- finished.
 --
 -- The row may already be locked, either briefly by a claim that won't take it, or for a long time
 -- by a transaction without the advisory lock. We poll for 250 ms to outlast a claim. After one
@@ -322,7 +323,8 @@ END
 {quote};
 
 -- Marks the keys of locked jobs that a claim skipped, to prevent starvation. Later enqueues treat a
--- marked job as running and don't lock it, so a claim eventually gets it.
+-- marked job as running and don't lock it, so a claim eventually gets it. The exceptions include a
+-- call that postpones the job, and a `replace` when the mark is over a second old.
 --
 -- Marks up to 256 keys, starting with unmarked ones and then the oldest marks. A claim that got all
 -- the jobs it wanted tries just one at random: those it skipped were probably locked by other

@@ -25,8 +25,8 @@ impl<S> Attempt<S> {
     /// called is ignored. Each completed step resets the job's attempt count.
     ///
     /// The value is always decoded from its JSON encoding, even the first time, and that JSON must
-    /// be smaller than 1 MiB. A workflow can have up to 10,000 steps and waits, and can't start
-    /// another once their values total 16 MiB. Steps are only available in
+    /// be smaller than 1 MiB. A workflow can have up to 10,000 steps and waits, and can't start a
+    /// new step or wait once the stored values total 16 MiB. Steps are only available in
     /// [`Worker::handle`](crate::worker::Worker::handle) handlers that take one job at a time.
     ///
     /// # Errors

@@ -27,8 +27,9 @@ impl<E: Engine, T> TypedQueue<E, T> {
     /// during a few claims, up to 200 jobs and 8 MiB of payloads. If the handlers slow down, jobs
     /// that have waited for 200 to 400 milliseconds are released without using an attempt.
     ///
-    /// A job on its last attempt is never prefetched, because a crash would kill it untried.
-    /// Prefetch is off if the queue has a limit or a rate, or this handle allows only one attempt.
+    /// A job on its last attempt is never prefetched, because a crash would use up that attempt
+    /// without running it. Prefetch is off if the queue has a limit or a rate, or this handle
+    /// allows only one attempt.
     ///
     /// ```
     /// # use alkstore::{Engine, MINUTE, Store, TypedQueue};

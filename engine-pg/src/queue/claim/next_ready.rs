@@ -29,7 +29,8 @@ const LOCKED_PAUSE_S: &str = "0.05";
 ///
 /// The gated variant also accounts for groups, limits and rates. If the plain variant is used on a
 /// gated queue, the worker may wake early, and its claim then discovers that the queue is gated.
-/// The plain variant also wakes for a waiting follow-up's expiry, if it is among the next 16.
+/// The plain variant also wakes when a fan-in's waiting follow-up expires, if that job is among the
+/// next 16 to expire.
 ///
 /// With watermarks, the statement looks only one second ahead and has the worker ask again then.
 /// Finished jobs leave dead index entries at future times too, which watermarks can't skip.

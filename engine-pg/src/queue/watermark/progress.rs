@@ -35,9 +35,9 @@ const INTERVALS: [u64; 2] = match cfg!(debug_assertions) {
 };
 /// Minimum number of claims between regular surveys.
 const MIN_CLAIMS: u64 = 4;
-/// The first this many surveys are also due as soon as claims have taken [`SLOW`] in total.
-/// Otherwise a new process facing a million dead tuples would make many slow claims before it had
-/// any watermarks.
+/// Number of initial surveys that are due as soon as claims have taken [`SLOW`] in total. Otherwise
+/// a new process facing a million dead tuples would make many slow claims before it had any
+/// watermarks.
 const FIRST_SURVEYS: u64 = 8;
 /// Total claim time since the last survey that can trigger an early one.
 const SLOW: Duration = Duration::from_millis(50);
@@ -63,7 +63,8 @@ const FULL_INTERVAL: Duration = match cfg!(debug_assertions) {
 };
 /// When to give up on a full survey, whose task is lost if its runtime shuts down.
 const FULL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Full surveys are at least this many times their duration apart, so they run 1% of the time.
+/// Minimum interval between full surveys, as a multiple of the last one's duration. This limits
+/// them to 1% of the time.
 const FULL_RATIO: u32 = 100;
 
 /// A job's `(run_at, id)`, which is the claim order within a priority.
