@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
+use tokio::task::yield_now;
 
 use super::claimed::{ClaimedJob, Verdict};
 use super::state::Revoked;
@@ -31,7 +32,14 @@ const INTERRUPTED_DELAY_S: i64 = 1;
 
 /// Writes queued acks in batches. Never returns.
 pub(super) async fn write_acks<E: Engine>(tracker: &Tracker<E>) {
+    let is_inline = tracker.shared.store.engine().batching().inline;
     loop {
+        // On SQLite, a commit for the first few acks would delay the next claim. While handlers are
+        // quick, let the slots run first, so that more acks share the commit.
+        if is_inline && tracker.read(State::has_quick_handlers) {
+            tracker.wait_until(State::has_queued_acks).await;
+            yield_now().await;
+        }
         let take = |state: &mut State| Some(state.take_acks()).filter(|jobs| !jobs.is_empty());
         let mut jobs = tracker.wait_for(take).await;
         write_ack_batch(tracker, &mut jobs).await;

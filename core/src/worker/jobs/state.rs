@@ -202,7 +202,7 @@ impl<J: Clone> State<J> {
     pub(crate) fn needs_producer(&self) -> bool {
         let has_work = matches!(self.next(), Next::Claim | Next::FindOrphans)
             || self.unspawned_tasks > 0
-            || !self.acks.is_empty()
+            || self.has_queued_acks()
             || !self.releases.is_empty()
             || self.is_cancel_check_due;
         // During shutdown, the producer waits for the other tasks to finish.
@@ -306,6 +306,15 @@ impl<J: Clone> State<J> {
             succeeded,
             unfinished,
         }
+    }
+
+    pub(crate) fn has_queued_acks(&self) -> bool {
+        !self.acks.is_empty()
+    }
+
+    /// Whether handlers have been fast enough to open the automatic prefetch window.
+    pub(crate) fn has_quick_handlers(&self) -> bool {
+        self.window.slack() > 0
     }
 
     pub(crate) fn take_acks(&mut self) -> Vec<J> {

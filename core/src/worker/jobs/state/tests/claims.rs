@@ -45,6 +45,7 @@ fn a_claim_waits_until_the_reserve_and_half_the_window_are_used() {
     let mut state = new_state(1, 1, Prefetch::Auto);
     state.capacity.reserve = 3;
     state.window.batches = 4;
+    assert!(state.has_quick_handlers());
     assert_eq!(claim(&mut state, (0..8).map(arrival)).jobs, 8);
     state.admit(false, ms(0));
     for id in 0..6 {
@@ -54,6 +55,7 @@ fn a_claim_waits_until_the_reserve_and_half_the_window_are_used() {
     }
     assert_eq!(claim(&mut state, [arrival(8)]).jobs, 6);
     assert_eq!(state.window.batches, 0, "handlers are slower than claims");
+    assert!(!state.has_quick_handlers());
 }
 
 #[test]
