@@ -242,7 +242,8 @@ async fn a_completion_does_not_occupy_the_slot() {
     let (stop, run) = start(worker.prefetch(2));
     sleep(Duration::from_millis(50)).await;
     database.set_connectivity(Connectivity::Failing { transient: true });
-    sleep(Duration::from_secs(4)).await;
+    // Shorter than the first retry's back-off.
+    sleep(Duration::from_secs(1)).await;
     assert_eq!(started.load(Ordering::SeqCst), 3);
     stop.cancel();
     database.set_connectivity(Connectivity::Up);
@@ -668,24 +669,26 @@ async fn prefetched_jobs_start_in_order_and_are_released_on_shutdown() {
 /// A job that has waited can't be rechecked during an outage, so it must not start.
 #[tokio::test(start_paused = true)]
 async fn an_outage_does_not_hide_a_cancel() {
-    let database = Database::on_tokio_time();
-    let store = process(&database);
-    let elsewhere = queue(&process(&database), "work");
-    let ids = elsewhere.each(&[1, 2]).send().await.unwrap();
-    let (sender, mut batches) = tokio::sync::mpsc::unbounded_channel();
-    let source = queue(&store, "work")
-        .batches(9)
-        .wait(Duration::from_secs(5));
-    let worker = store.worker("w", sender);
-    let (stop, run) = start(worker.handle(source, async |batch, numbers| {
-        Ok(batch.state.send(numbers)?)
-    }));
-    sleep(Duration::from_secs(1)).await;
-    assert!(elsewhere.cancel(ids[0]).await.unwrap());
-    database.set_connectivity(Connectivity::Failing { transient: true });
-    sleep(Duration::from_secs(10)).await;
-    database.set_connectivity(Connectivity::Up);
-    assert_eq!(batches.recv().await, Some(vec![2]));
-    stop.cancel();
-    run.await.unwrap().unwrap();
+    for transient in [true, false] {
+        let database = Database::on_tokio_time();
+        let store = process(&database);
+        let elsewhere = queue(&process(&database), "work");
+        let ids = elsewhere.each(&[1, 2]).send().await.unwrap();
+        let (sender, mut batches) = tokio::sync::mpsc::unbounded_channel();
+        let source = queue(&store, "work")
+            .batches(9)
+            .wait(Duration::from_secs(5));
+        let worker = store.worker("w", sender);
+        let (stop, run) = start(worker.handle(source, async |batch, numbers| {
+            Ok(batch.state.send(numbers)?)
+        }));
+        sleep(Duration::from_secs(1)).await;
+        assert!(elsewhere.cancel(ids[0]).await.unwrap());
+        database.set_connectivity(Connectivity::Failing { transient });
+        sleep(Duration::from_secs(10)).await;
+        database.set_connectivity(Connectivity::Up);
+        assert_eq!(batches.recv().await, Some(vec![2]));
+        stop.cancel();
+        run.await.unwrap().unwrap();
+    }
 }

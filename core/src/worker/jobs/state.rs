@@ -20,8 +20,8 @@
 //! - No handler starts once the job has been revoked or shutdown has begun.
 //! - A job's lease is renewed in every phase, until the lease is lost or the handler has overrun
 //!   both its run limit and `abort_after`.
-//! - A job on its last attempt never waits for another handler, because a crash would kill it
-//!   untried. At most, it waits for the previous job's commit.
+//! - A job on its last attempt is only held if it has a slot, because a crash would kill it
+//!   untried. A slot counts as free once its previous job is committing.
 //! - Whenever there is work for the producer, [`State::needs_producer`] says so.
 
 mod claims;

@@ -101,19 +101,16 @@ async fn recheck<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) {
 /// Returns the queue's rules, and which of the jobs are gone.
 async fn read_facts<E: Engine>(queue: Queue<E>, ids: Vec<i64>) -> Result<(Rules, FxHashSet<i64>)> {
     let rules = Rules {
-        is_paused: unless_unsupported(queue.is_paused().await)?,
-        is_limited: unless_unsupported(queue.policy().await)?.is_limited(),
+        is_paused: queue.is_paused().await?,
+        is_limited: queue.policy().await?.is_limited(),
     };
-    let gone = queue.live()?.ended_jobs(queue.shared_name(), &ids).await;
-    Ok((rules, FxHashSet::from_iter(unless_unsupported(gone)?)))
-}
-
-/// A read that will always fail, such as one that the engine lacks, must not block jobs forever.
-fn unless_unsupported<T: Default>(result: Result<T>) -> Result<T> {
-    match result {
-        Err(error) if !error.is_transient() => Ok(T::default()),
-        result => result,
+    let engine = queue.live()?;
+    let mut gone = FxHashSet::default();
+    // An engine without policies lacks this read, so only heartbeats find its cancelled jobs.
+    if engine.has_policies() {
+        gone.extend(engine.ended_jobs(queue.shared_name(), &ids).await?);
     }
+    Ok((rules, gone))
 }
 
 async fn withdraw_cancelled<E: Engine>(tracker: &Tracker<E>, jobs: &[Arc<ClaimedJob>]) {

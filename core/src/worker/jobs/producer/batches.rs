@@ -31,8 +31,8 @@ const BACKLOG_AGE: Duration = Duration::from_secs(2);
 
 /// Whether a job can afford to wait for its batch to fill.
 pub(super) fn can_wait<E: Engine>(claimed: &ClaimedJob, queue: &Queue<E>, wait: Duration) -> bool {
-    // A crash would kill a waiting last attempt untried. But a source that combines `wait` with a
-    // single-attempt handle has asked for that, and would otherwise never fill a batch.
+    // A crash would kill a waiting last attempt untried. The exception is a handle that allows only
+    // one attempt: every job is a last attempt there, so `wait` would have no effect.
     if claimed.is_last_attempt() && queue.settings.max_attempts > 1 {
         return false;
     }
@@ -125,10 +125,13 @@ async fn is_blocked<E: Engine>(
             WAITING_BYTES_EXAMINED,
         )
         .await?;
-    // Other groups can crowd ours out of that sample. If our groups are behind, don't let them
-    // fall further behind by a whole `wait` for every job.
+    // Other groups can crowd ours out of a full sample. In that case, assume that a group with a
+    // backlog has more jobs, rather than delay each of them by a whole `wait`.
+    let bytes: usize = waiting.iter().map(Job::page_bytes).sum();
+    let is_sample_full = i64::try_from(waiting.len()) == Ok(WAITING_JOBS_EXAMINED)
+        || i64::try_from(bytes).unwrap_or(i64::MAX) >= WAITING_BYTES_EXAMINED;
     let is_from_backlog = |job: &Arc<Job>| job.group.is_some() && queue_time(job) >= BACKLOG_AGE;
-    if !waiting.is_empty() && batch.iter().any(is_from_backlog) {
+    if is_sample_full && batch.iter().any(is_from_backlog) {
         return Ok(true);
     }
     let is_behind_batch = |job: &Job| {

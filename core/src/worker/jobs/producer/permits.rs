@@ -20,7 +20,7 @@ use crate::worker::caught;
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::tracker::{State, Tracker};
 
-/// How long unexpected last attempts may wait for permits: enough for a commit in progress.
+/// How long last attempts wait if no permits were reserved: enough for a commit in progress.
 const LAST_ATTEMPT_WAIT: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]

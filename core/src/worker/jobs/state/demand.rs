@@ -13,7 +13,7 @@ const MIN_CLAIMED_FOR_TRANSACTIONS: usize = 8;
 pub(crate) struct Capacity {
     /// Handler calls that can run concurrently.
     pub(crate) slots: usize,
-    /// Batches claimed beyond `slots` and the prefetch window, unless handlers are slow.
+    /// Extra batches to prefetch when there are fewer transaction permits than requested slots.
     pub(crate) reserve: usize,
     pub(crate) batch_size: usize,
     /// How long a partial batch waits for more jobs.
