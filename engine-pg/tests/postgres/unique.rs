@@ -196,7 +196,8 @@ async fn a_sweep_deletes_keys_whose_time_is_over() {
     let left = || database.sql("SELECT count(*) FROM alkstore.unique_keys");
     work.sweep_expired().await.unwrap();
     assert_eq!(left(), KEYS.to_string());
-    database.sql("UPDATE alkstore.unique_keys SET free_at = free_at - 1000");
+    // The builder adds a second, because the job may finish at any point within one.
+    database.sql("UPDATE alkstore.unique_keys SET free_at = free_at - 1001");
     assert_eq!(work.sweep_expired().await.unwrap(), Default::default());
     assert_eq!(left(), "0");
 }
