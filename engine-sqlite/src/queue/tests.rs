@@ -324,7 +324,8 @@ fn the_time_of_the_next_job_is_exact_beside_few_jobs_with_an_expiry() {
         complete(next_ready(x, instant, "q")).expect("read")
     };
     fill(connection, 5, READY_LOW);
-    assert_eq!(next(connection), None, "the caller has just claimed these");
+    assert_eq!(next(connection), Some(Duration::ZERO), "these are ready");
+    let connection = &mut database();
     fill(
         connection,
         100,
