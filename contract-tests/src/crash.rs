@@ -104,9 +104,12 @@ async fn project<H: Harness>(
 /// If the worker ends.
 pub async fn work<H: Harness>(store: Store<H::Engine>) {
     store.stream(STARTS).unwrap().publish(&()).await.unwrap();
+    // With automatic prefetch, eight processes competing for SQLite's writer on a busy machine
+    // release and reclaim each other's jobs, which would count against `TAKEN_OVER`.
+    #[expect(deprecated, reason = "only `queue_tx` keeps the jobs it has claimed")]
     let worker = store
         .worker("process", ())
-        .handle_tx(queue(&store).slots(4), run_job::<H>)
+        .queue_tx(&queue(&store), 4, run_job::<H>)
         .handle_tx(
             store.stream("events").unwrap().typed().consumer("rows"),
             project::<H>,
