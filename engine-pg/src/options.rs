@@ -112,7 +112,7 @@ impl PostgresOptions {
     /// Returns the migrations as SQL, for use with your own migration tool.
     ///
     /// Run each migration in one transaction. These are the same statements that [`Migrate::Apply`]
-    /// runs on open.
+    /// runs to upgrade a database. A migration's text is the same in every later release.
     ///
     /// # Errors
     ///
@@ -130,6 +130,25 @@ impl PostgresOptions {
     /// ```
     pub fn migrations(&self) -> Result<Vec<Migration>> {
         Schema::new(&self.schema).map(|schema| schema.migrations())
+    }
+
+    /// Returns the commented SQL that [`Migrate::Apply`] runs to create a new schema.
+    ///
+    /// Running it in one transaction has the same result as running all
+    /// [`migrations`](Self::migrations). Unlike theirs, its text changes between releases.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::InvalidArgument`](alkstore::Error::InvalidArgument) if the schema name is
+    /// invalid.
+    ///
+    /// ```
+    /// let sql = alkstore_postgres::PostgresOptions::new().install_sql()?;
+    /// assert!(sql.contains(r#"CREATE TABLE "alkstore".jobs"#));
+    /// # Ok::<(), alkstore::Error>(())
+    /// ```
+    pub fn install_sql(&self) -> Result<String> {
+        Schema::new(&self.schema).map(|schema| schema.install_sql())
     }
 
     /// Sets the maximum size of the connection pool. The default is 10 and the minimum is 1.

@@ -66,7 +66,8 @@ fn assert_pinned(migrations: &[Migration], pins: &[u64]) {
         });
         assert!(
             hash == *pin,
-            "the released migration {version} has changed to {hash:#018x}: add a new one instead"
+            "the released migration {version} has changed to {hash:#018x}: see \
+             \"Adding a migration\" in docs/decisions/compatibility.md"
         );
     }
 }
@@ -126,18 +127,7 @@ fn assert_same(target: &Target, found: &str, expected: &str, source: &str) {
     }
 }
 
-async fn assert_current(engine: &str, prefix: &str, create: fn() -> Target) -> Result<()> {
-    let (path, new) = (format!("../{engine}/src/schema/current.sql"), create());
-    let current = opened(&new).await?;
-    if std::env::var_os("ALKSTORE_WRITE_SCHEMA").is_some() {
-        fs::write(&path, &current).expect("the file is written");
-    }
-    assert_same(
-        &new,
-        &fs::read_to_string(&path).expect("the file"),
-        &current,
-        &path,
-    );
+async fn assert_upgrades_match(current: &str, prefix: &str, create: fn() -> Target) -> Result<()> {
     let files = fs::read_dir("tests/releases/stored").expect("the folder");
     let names = files.filter_map(|file| file.ok()?.file_name().into_string().ok());
     let stored =
@@ -145,19 +135,32 @@ async fn assert_current(engine: &str, prefix: &str, create: fn() -> Target) -> R
     assert!(stored.len() >= 4, "{stored:?}");
     for file in stored {
         let old = create().restore(&file);
-        assert_same(&old, &opened(&old).await?, &current, &file);
+        assert_same(&old, &opened(&old).await?, current, &file);
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn new_and_upgraded_sqlite_databases_have_the_current_schema() -> Result<()> {
-    assert_current("engine-sqlite", "sqlite-", Target::sqlite).await
+    let path = "../engine-sqlite/src/schema/current.sql";
+    let new = Target::sqlite();
+    let current = opened(&new).await?;
+    if std::env::var_os("ALKSTORE_WRITE_SCHEMA").is_some() {
+        fs::write(path, &current).expect("the file is written");
+    }
+    assert_same(
+        &new,
+        &fs::read_to_string(path).expect("the file"),
+        &current,
+        path,
+    );
+    assert_upgrades_match(&current, "sqlite-", Target::sqlite).await
 }
 
 #[tokio::test]
 async fn new_and_upgraded_postgres_databases_have_the_current_schema() -> Result<()> {
-    assert_current("engine-pg", "postgres-", Target::postgres).await
+    let current = opened(&Target::postgres()).await?;
+    assert_upgrades_match(&current, "postgres-", Target::postgres).await
 }
 
 /// A function that changed without a migration would differ between databases.
@@ -174,13 +177,34 @@ async fn the_migrations_create_the_functions_that_a_repair_does() -> Result<()> 
     let public = "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc
         WHERE pronamespace = 'alkstore'::regnamespace AND has_function_privilege('public', oid, 'EXECUTE')";
     let granted = database.sql(public);
-    // These two do not contain the name of the schema, and are never repaired.
     let functions = database.sql(
         "SELECT string_agg(oid::regprocedure::text, ', ') FROM pg_proc
-         WHERE pronamespace = 'alkstore'::regnamespace AND proname NOT IN ('raise_version', 'count_late_job')",
+         WHERE pronamespace = 'alkstore'::regnamespace",
     );
     database.sql(&format!("DROP FUNCTION {functions} CASCADE"));
     assert_same(&target, &opened(&target).await?, &migrated, "functions.sql");
     assert_eq!(database.sql(public), granted);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_install_and_the_migrations_agree_under_default_privileges() -> Result<()> {
+    let options = PostgresOptions::new();
+    let migrations = String::from_iter(options.migrations()?.into_iter().map(|one| one.sql));
+    let target = Target::postgres();
+    let Target::Postgres(database) = &target else {
+        panic!("it is a Postgres database")
+    };
+    database.sql(
+        "ALTER DEFAULT PRIVILEGES GRANT SELECT, INSERT ON TABLES TO PUBLIC;
+         ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC",
+    );
+    let state = "SELECT schema_version, sequencename, last_value FROM alkstore.schema_version, pg_sequences ORDER BY 2";
+    database.sql(&migrations);
+    let migrated = schema(&target).await + &database.sql(state);
+    database.sql("DROP SCHEMA alkstore CASCADE");
+    database.sql(&options.install_sql()?);
+    let installed = schema(&target).await + &database.sql(state);
+    assert_same(&target, &installed, &migrated, "a new database");
     Ok(())
 }

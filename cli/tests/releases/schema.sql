@@ -1,6 +1,6 @@
--- Prints the objects of the schema `alkstore`, without owners and grants.
+-- Prints the objects of the schema `alkstore`, with their comments and grants.
 WITH relations AS (
-    SELECT oid, relname, relkind, reloptions FROM pg_class WHERE relnamespace = 'alkstore'::regnamespace
+    SELECT oid, relname, relkind, reloptions, relacl, relowner, relpersistence, relreplident FROM pg_class WHERE relnamespace = 'alkstore'::regnamespace
 ), objects (section, name, kind, definition) AS (
     SELECT 1, relname, 0, format('CREATE SEQUENCE %s AS %s INCREMENT %s CACHE %s',
         oid::regclass, seqtypid::regtype, seqincrement, seqcache)
@@ -23,9 +23,22 @@ WITH relations AS (
     SELECT 2, relname, 1, pg_get_indexdef(indexrelid) FROM relations JOIN pg_index ON indrelid = oid
     WHERE indexrelid NOT IN (SELECT conindid FROM pg_constraint)
     UNION ALL
-    SELECT 2, relname, 2, pg_get_triggerdef(pg_trigger.oid) FROM relations JOIN pg_trigger ON tgrelid = relations.oid
+    SELECT 2, relname, 2, pg_get_triggerdef(pg_trigger.oid) || ' ENABLED ' || tgenabled::text
+    FROM relations JOIN pg_trigger ON tgrelid = relations.oid
     WHERE NOT tgisinternal
     UNION ALL
     SELECT 3, proname, 0, rtrim(pg_get_functiondef(oid), E'\n') FROM pg_proc WHERE pronamespace = 'alkstore'::regnamespace
+    UNION ALL
+    SELECT 4, relname, 0, format('%s: persistence %s, replica identity %s', relname, relpersistence, relreplident) FROM relations
+    UNION ALL
+    SELECT 5, '', 0, format('COMMENT ON %s IS %L', identity, description)
+    FROM pg_description, pg_identify_object(classoid, objoid, objsubid) WHERE schema = 'alkstore'
+    UNION ALL
+    SELECT 6, relname, 0, format('GRANT %s ON %s TO %s', privilege_type, relname, grantee::regrole)
+    FROM relations, aclexplode(relacl) WHERE grantee <> relowner
+    UNION ALL
+    SELECT 6, proname, 1, format('GRANT EXECUTE ON %s TO %s', oid::regprocedure, grantee::regrole)
+    FROM pg_proc, aclexplode(coalesce(proacl, acldefault('f', proowner)))
+    WHERE pronamespace = 'alkstore'::regnamespace AND grantee <> proowner
 )
 SELECT string_agg(definition || ';', E'\n\n' ORDER BY section, name, kind, definition COLLATE "C") FROM objects

@@ -1,4 +1,4 @@
-//! Verifying the installed functions against `functions.sql`.
+//! Reading `functions.sql`, and verifying the installed functions against it.
 //!
 //! The schema's revision doesn't prove that its functions are right. Their bodies contain the
 //! schema's name, so a rename breaks them, and a copy of the tables may not include them. An older
@@ -31,13 +31,51 @@ pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
         .replace("{has_room}", HAS_ROOM)
         .replace("{queue_wake}", &wake(Topic::queue("")))
         .replace("{stream_wake}", &wake(Topic::stream("")));
-    functions + early_functions()
+    functions
+        + "\n-- The remaining functions are only called by older releases.\n"
+        + early_functions()
 });
+
+/// A function in [`FUNCTIONS`].
+struct Definition {
+    name: &'static str,
+    /// Everything from the name to the start of the body.
+    head: &'static str,
+    body: &'static str,
+}
+
+impl Definition {
+    fn statement(&self) -> String {
+        [CREATE, self.head, "{quote}", self.body, "{quote};"].concat()
+    }
+}
+
+fn definitions() -> impl Iterator<Item = Definition> {
+    FUNCTIONS.split(CREATE).skip(1).filter_map(|function| {
+        let (head, rest) = function.split_once("{quote}")?;
+        let (body, _) = rest.split_once("{quote}")?;
+        let (name, _) = head.split_once('(')?;
+        Some(Definition { name, head, body })
+    })
+}
 
 /// Returns the names of all functions.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
-    let functions = FUNCTIONS.split(CREATE).skip(1);
-    functions.filter_map(|function| function.split('(').next())
+    definitions().map(|function| function.name)
+}
+
+/// Replaces each `{function name}` line in a migration with that function's definition.
+pub(super) fn with_definitions(migration: &str) -> String {
+    let functions = Vec::from_iter(definitions());
+    let expand = |line: &str| {
+        let (name, rest) = line.strip_prefix("{function ")?.split_once('}')?;
+        let function = functions.iter().find(|function| function.name == name)?;
+        Some(function.statement() + rest)
+    };
+    let lines = migration.split_inclusive('\n');
+    lines
+        .map(|line| expand(line).unwrap_or_else(|| line.to_owned()))
+        .collect()
 }
 
 /// How the installed functions differ from this release's.
@@ -54,13 +92,8 @@ impl Schema {
         &self,
         connection: &mut PgConnection,
     ) -> sqlx::Result<Functions> {
-        let (names, mut bodies, mut statements) = (Vec::from_iter(names()), Vec::new(), Vec::new());
-        for function in FUNCTIONS.split(CREATE).skip(1) {
-            let mut parts = function.split("{quote}");
-            let [head, body] = [(); 2].map(|()| parts.next().unwrap_or_default());
-            bodies.push(self.text(body));
-            statements.push([CREATE, head, "{quote}", body, "{quote};"].concat());
-        }
+        let names = Vec::from_iter(names());
+        let bodies = Vec::from_iter(definitions().map(|function| self.text(function.body)));
         // The application may have overloads with the same names, so any matching body is enough.
         let text = "SELECT (
                 SELECT bool_or(prosrc = body) FROM pg_proc
@@ -71,10 +104,10 @@ impl Schema {
         let query = query.bind(&self.name).bind(format!(" {}.", self.quoted()));
         let are_same: Vec<Option<bool>> = query.persistent(false).fetch_all(connection).await?;
         let mut functions = Functions::default();
-        for ((name, statement), is_same) in names.into_iter().zip(statements).zip(are_same) {
+        for (function, is_same) in definitions().zip(are_same) {
             match is_same {
-                None => functions.missing.push(name),
-                Some(false) => functions.replacements += &statement,
+                None => functions.missing.push(function.name),
+                Some(false) => functions.replacements += &(function.statement() + "\n"),
                 Some(true) => {}
             }
         }

@@ -1,8 +1,59 @@
--- The current definitions of the schema's functions. A test checks that the migrations produce the
--- same ones. To change a function, or an SQL fragment that it shares with the engine, add a
--- migration with the new text. This includes comments inside a function body.
+-- The schema's functions and triggers. New databases run this file after `tables.sql`.
+--
+-- Migrations refer to these definitions by name. If you change a function, including a comment in
+-- its body or an SQL fragment that it shares with the engine, list it in the unreleased migration.
+-- See "Adding a migration" in docs/decisions/compatibility.md.
 --
 -- Names in braces are placeholders, filled in by `functions.rs` and `Schema::text`.
+
+-- Raises the schema version to the trigger's argument when a feature is first used, so that older
+-- releases refuse the database. It locks nothing once the version is high enough.
+CREATE OR REPLACE FUNCTION {schema}.raise_version() RETURNS trigger LANGUAGE plpgsql AS {quote}
+BEGIN
+    EXECUTE format('UPDATE %I.schema_version SET version = $1 WHERE version < $1', tg_table_schema)
+        USING tg_argv[0]::bigint;
+    RETURN NULL;
+END
+{quote};
+CREATE OR REPLACE TRIGGER schedule_backoff AFTER INSERT OR UPDATE OF backoff_max_s ON {schema}.schedules
+    FOR EACH ROW WHEN (new.backoff_max_s IS NOT NULL) EXECUTE FUNCTION {schema}.raise_version(6);
+CREATE OR REPLACE TRIGGER policy_added AFTER INSERT ON {schema}.policies FOR EACH ROW EXECUTE FUNCTION {schema}.raise_version(10);
+CREATE OR REPLACE TRIGGER schedule_masked AFTER INSERT OR UPDATE OF masked_next_at ON {schema}.schedules
+    FOR EACH ROW WHEN (new.masked_next_at IS NOT NULL) EXECUTE FUNCTION {schema}.raise_version(11);
+CREATE OR REPLACE TRIGGER schedule_rules AFTER INSERT OR UPDATE OF catch_up, skips_while_live ON {schema}.schedules
+    FOR EACH ROW WHEN (new.skips_while_live OR (new.zone IS NULL AND new.catch_up IS NOT NULL))
+    EXECUTE FUNCTION {schema}.raise_version(18);
+CREATE OR REPLACE TRIGGER death_notices_added AFTER INSERT ON {schema}.death_notices
+    FOR EACH ROW EXECUTE FUNCTION {schema}.raise_version(19);
+CREATE OR REPLACE TRIGGER group_rate_added AFTER INSERT ON {schema}.group_rates FOR EACH ROW EXECUTE FUNCTION {schema}.raise_version(20);
+-- These are deferred, so that the version row is only locked at commit.
+DO {quote}
+BEGIN
+    CREATE CONSTRAINT TRIGGER fan_in_added AFTER INSERT ON {schema}.fan_ins INITIALLY DEFERRED
+        FOR EACH ROW EXECUTE FUNCTION {schema}.raise_version(20);
+    CREATE CONSTRAINT TRIGGER step_added AFTER INSERT ON {schema}.steps INITIALLY DEFERRED
+        FOR EACH ROW WHEN (new.number = 1) EXECUTE FUNCTION {schema}.raise_version(21);
+    CREATE CONSTRAINT TRIGGER signal_added AFTER INSERT ON {schema}.signals INITIALLY DEFERRED
+        FOR EACH ROW EXECUTE FUNCTION {schema}.raise_version(21);
+EXCEPTION WHEN duplicate_object THEN
+    NULL;
+END
+{quote};
+
+-- Invalidates the workers' watermarks when an update makes a job pending at an earlier position
+-- than a new job's. Inserts do this themselves, because a trigger would slow all of them down. See
+-- docs/decisions/postgres-watermarks.md.
+CREATE OR REPLACE FUNCTION {schema}.count_late_job() RETURNS trigger LANGUAGE plpgsql AS {quote}
+BEGIN
+    PERFORM nextval(format('%I.late_jobs_seq', tg_table_schema)::regclass);
+    RETURN NULL;
+END
+{quote};
+CREATE OR REPLACE TRIGGER late_job AFTER UPDATE OF run_at, released ON {schema}.jobs FOR EACH ROW
+    WHEN (new.claim_expires_at IS NULL AND least(new.run_at, new.expires_at) <= (coalesce(
+        nullif(current_setting('alkstore.jobs_locked_ms', true), '')::bigint, floor(1000 * date_part('epoch', clock_timestamp()))::bigint
+    ) - 20) / 1000 - (new.run_at > new.created_at)::int)
+    EXECUTE FUNCTION {schema}.count_late_job();
 
 -- Unique jobs (see docs/decisions/locking.md)
 --

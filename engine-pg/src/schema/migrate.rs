@@ -10,9 +10,10 @@ use alkstore::engine::not_migrated;
 use alkstore::{Migrate, Result};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 
+use super::batches::batches;
 use super::functions::FUNCTIONS;
 use super::inspect::{Found, MARK, VERSION_TABLE, check_encoding, check_server};
-use super::migrations::{MIGRATIONS, NEWEST, early_repairs};
+use super::migrations::{self, NEWEST, early_repairs};
 use super::{Schema, reserve};
 use crate::error::failed;
 use crate::tx::BEGIN;
@@ -99,21 +100,22 @@ impl Schema {
         self.inspect(connection).await
     }
 
-    /// Applies migrations and recreates missing functions under the migration lock. Returns SQL to
-    /// replace any functions that still differ.
+    /// Installs or upgrades the schema and recreates missing functions, under the migration lock.
+    /// Returns SQL to replace any functions that still differ.
     async fn migrate_alone(
         &self,
         connection: &mut PgConnection,
         limit: Duration,
     ) -> Result<String> {
         let found = self.lock(connection, limit).await?;
+        // Functions that outlived their tables may be from any release, and only the migrations
+        // remove the obsolete ones.
+        if found.revision == 0 && !found.has_remains {
+            self.apply(connection, &migrations::install()).await?;
+            return Ok(String::new());
+        }
         let mut sql = String::from_iter(found.is_early.then(early_repairs));
-        sql.extend(
-            MIGRATIONS
-                .iter()
-                .copied()
-                .skip(usize::try_from(found.revision).unwrap_or(0)),
-        );
+        sql.extend(migrations::after(found.revision));
         if found.has_remains {
             sql = sql
                 .replace("CREATE FUNCTION {", "CREATE OR REPLACE FUNCTION {")
@@ -154,11 +156,13 @@ impl Schema {
     }
 
     async fn apply(&self, connection: &mut PgConnection, sql: &str) -> Result<()> {
-        let applied = connection.execute(AssertSqlSafe(self.text(&with_locks(sql))));
-        applied
-            .await
-            .map(drop)
-            .map_err(|error| failed(MIGRATING, error))
+        // The locks go first and alone, because they are the most likely to be logged as slow.
+        let locks = lock_tables(sql);
+        for batch in [locks.as_str()].into_iter().chain(batches(sql)) {
+            let applied = connection.execute(AssertSqlSafe(self.text(batch))).await;
+            applied.map_err(|error| failed(MIGRATING, error))?;
+        }
+        Ok(())
     }
 
     /// Adds the version table's primary key, which early schemas lack. Without one, Postgres
@@ -182,9 +186,9 @@ impl Schema {
     }
 }
 
-/// Prepends a statement that locks every table that `sql` alters. `sql` may combine several
+/// Returns a statement that locks every table that `sql` alters. `sql` may combine several
 /// migrations, each of which only locks the tables it needs.
-fn with_locks(sql: &str) -> String {
+fn lock_tables(sql: &str) -> String {
     let altered = ["ALTER TABLE {schema}.", " ON {schema}."].into_iter();
     let mut tables: Vec<_> = altered
         .flat_map(|prefix| sql.split(prefix).skip(1))
@@ -192,7 +196,7 @@ fn with_locks(sql: &str) -> String {
         .collect();
     tables.sort_unstable();
     tables.dedup();
-    include_str!("lock_tables.sql").replace("{tables}", &tables.join(" ")) + sql
+    include_str!("lock_tables.sql").replace("{tables}", &tables.join(" "))
 }
 
 async fn begin(connection: &mut PgConnection) -> Result<()> {

@@ -1,4 +1,6 @@
-//! The migrations. A released one never changes; `current.sql` shows their result.
+//! The SQL that installs a new schema, and the migrations that upgrade an existing one.
+//!
+//! A released migration's output never changes, because migration tools verify checksums.
 //!
 //! The *revision* of a schema is its last migration. Its *version* is the last migration that a
 //! release must know to open it.
@@ -6,12 +8,14 @@
 use alkstore::Migration;
 
 use super::Schema;
+use super::functions::{FUNCTIONS, with_definitions};
 use crate::notify::internal_channel;
 use crate::queue::watermark::late_jobs;
 use crate::sql::literal;
 
-/// The migrations, numbered from 1. They are plain SQL with placeholders for [`Schema::text`].
-pub(super) const MIGRATIONS: &[&str] = &[
+/// The migrations, numbered from 1. They are SQL with placeholders for [`with_definitions`] and
+/// [`Schema::text`].
+const MIGRATIONS: &[&str] = &[
     include_str!("migrations/01_tables.sql"),
     include_str!("migrations/02_unique_jobs.sql"),
     include_str!("migrations/03_paused_queues.sql"),
@@ -47,13 +51,35 @@ pub(crate) const STAGED_EVENTS: i64 = 8;
 #[allow(clippy::cast_possible_wrap, reason = "the list is short")]
 pub(crate) const NEWEST: i64 = MIGRATIONS.len() as i64;
 
+/// Returns the SQL that creates the newest schema from nothing.
+pub(super) fn install() -> String {
+    let tables = include_str!("tables.sql")
+        .replace("{version}", &BASE.to_string())
+        .replace("{revision}", &NEWEST.to_string());
+    tables + "\n" + &FUNCTIONS
+}
+
+/// Returns the migrations that a schema at `revision` lacks.
+pub(super) fn after(revision: i64) -> impl Iterator<Item = String> {
+    let applied = usize::try_from(revision).unwrap_or(0);
+    MIGRATIONS
+        .iter()
+        .copied()
+        .skip(applied)
+        .map(with_definitions)
+}
+
 impl Schema {
+    pub(crate) fn install_sql(&self) -> String {
+        self.text(&install())
+    }
+
     pub(crate) fn migrations(&self) -> Vec<Migration> {
-        let migration = |(number, sql): (_, &&str)| match number > BASE {
-            true => Migration::additive(number, self.text(sql)),
-            false => Migration::new(number, self.text(sql)),
+        let migration = |(number, sql): (_, String)| match number > BASE {
+            true => Migration::additive(number, self.text(&sql)),
+            false => Migration::new(number, self.text(&sql)),
         };
-        (1..).zip(MIGRATIONS).map(migration).collect()
+        (1..).zip(after(0)).map(migration).collect()
     }
 
     /// Fills in the placeholders that depend on the schema's name.

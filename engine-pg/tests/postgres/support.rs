@@ -17,9 +17,7 @@ pub(crate) fn empty_database() -> Database<'static> {
 pub(crate) fn database() -> Database<'static> {
     static ORIGINAL: LazyLock<Database<'static>> = LazyLock::new(|| {
         let database = empty_database();
-        for migration in PostgresOptions::new().migrations().unwrap() {
-            database.sql(&migration.sql);
-        }
+        database.sql(&PostgresOptions::new().install_sql().unwrap());
         database
     });
     match PostgresServer::shared().is_own() {

@@ -34,44 +34,9 @@ BEGIN
 END
 {quote};
 
--- Returns the prefix of `ids` that a claim may take. It ends with the job whose payload reaches
--- `max_bytes` in total, or before the first job beyond `free_slots` that would be on its last
--- attempt. Either bound may be NULL.
-CREATE OR REPLACE FUNCTION {schema}.fit_claim(ids bigint[], max_bytes bigint, free_slots bigint)
-RETURNS bigint[] LANGUAGE plpgsql STABLE
-SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS {quote}
-BEGIN
-    -- Usually all jobs fit, which one unordered lookup shows.
-    IF (
-        SELECT sum(octet_length(payload)) > max_bytes
-            OR cardinality(ids) > free_slots AND bool_or(attempts + 1 >= max_attempts)
-        FROM {schema}.jobs WHERE id = ANY (ids)
-    ) THEN
-        RETURN ARRAY(
-            SELECT pick FROM (
-                SELECT pick, nth, sum(bytes) OVER so_far - bytes >= max_bytes
-                    OR bool_or(is_last_attempt AND nth > free_slots) OVER so_far AS is_cut
-                FROM unnest(ids) WITH ORDINALITY AS picks (pick, nth), LATERAL (
-                    SELECT octet_length(payload) AS bytes, attempts + 1 >= max_attempts AS is_last_attempt
-                    FROM {schema}.jobs WHERE id = pick LIMIT 1
-                ) AS job
-                WINDOW so_far AS (ORDER BY nth)
-            ) AS checked WHERE is_cut IS NOT TRUE ORDER BY nth
-        );
-    END IF;
-    RETURN ids;
-END
-{quote};
-
+{function fit_claim}
 GRANT EXECUTE ON FUNCTION {schema}.fit_claim(bigint[], bigint, bigint) TO PUBLIC;
-
--- Called by `claim_bounded` and by earlier releases. `free_slots` arrives in a transaction-local
--- setting, so that both functions keep the signatures that running processes use.
-CREATE OR REPLACE FUNCTION {schema}.fit_jobs(ids bigint[], max_bytes bigint) RETURNS bigint[] LANGUAGE plpgsql STABLE AS {quote}
-BEGIN
-    RETURN {schema}.fit_claim(ids, max_bytes, nullif(current_setting('alkstore.free_slots', true), '')::bigint);
-END
-{quote};
+{function fit_jobs}
 
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 23;
 UPDATE {schema}.schema_version SET revision = DEFAULT;

@@ -1,0 +1,586 @@
+-- The tables, indexes and sequences of a new database. `functions.sql` follows with the functions
+-- and triggers. Existing databases reach the same schema through `migrations/`, so columns are in
+-- the order in which they were added.
+--
+-- Conventions:
+--
+-- - Times (`*_at`) are Unix seconds. Other units are in the name: `_s`, `_ms` or `_us`.
+-- - Names use the "C" collation, so an operating system upgrade can't corrupt their indexes.
+-- - Many indexes start with a hash of the queue's name, which is faster to compare. It also keeps
+--   the planner from choosing an index that was meant for another statement.
+-- - Every table has a primary key, which logical replication needs. There are no foreign keys.
+-- - `fillfactor = 50` leaves room for HOT updates of frequently changed rows.
+-- - `vacuum_truncate = false` keeps vacuum from taking an exclusive lock on a table that is often
+--   empty.
+
+-- CREATE SCHEMA IF NOT EXISTS would require the CREATE privilege even if the schema exists.
+DO {quote}
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {name}) THEN
+        CREATE SCHEMA {schema};
+    END IF;
+END
+{quote};
+
+-- Jobs
+-- ====
+
+-- Pending and running jobs. A job is inserted, updated by each claim, and deleted when it finishes,
+-- so this table needs the most vacuuming.
+CREATE TABLE {schema}.jobs (
+    -- A batch takes one sequence value per 1,000 jobs and uses the ids up to the next value.
+    id bigint NOT NULL GENERATED ALWAYS AS IDENTITY (INCREMENT BY 1000),
+    priority bigint NOT NULL,
+    run_at bigint NOT NULL,
+    attempts bigint NOT NULL DEFAULT 0,
+    max_attempts bigint NOT NULL,
+    claimed_at bigint,
+    -- The end of the lease, or null for a pending job. Two special values park a job, which keeps
+    -- it out of the pending indexes: 9223372036854775806 while it waits for its group or fan-in,
+    -- and 9223372036854775805 once its group has opened it for claiming.
+    claim_expires_at bigint,
+    created_at bigint NOT NULL,
+    expires_at bigint,
+    visibility_timeout_s bigint NOT NULL,
+    backoff_base_s bigint NOT NULL,
+    dead_letter_retention_s bigint,
+    queue text COLLATE "C" NOT NULL,
+    worker_id text COLLATE "C",
+    last_error text COLLATE "C",
+    payload bytea NOT NULL,
+    -- Claims that don't count as attempts. `attempts + released` never decreases, so it identifies
+    -- a claim.
+    released bigint NOT NULL DEFAULT 0,
+    backoff_max_s bigint,
+    unique_key text COLLATE "C",
+    headers text COLLATE "C",
+    group_key text COLLATE "C",
+    -- The job's position in its group. Null means `id`.
+    place bigint,
+    -- While waiting in a group: `run_at` for a delayed job, the largest bigint for a follow-up with
+    -- live members, and otherwise the smallest bigint.
+    joins_at bigint,
+    opened_at bigint,
+    -- The round-robin position of an opened job.
+    turn bigint,
+    progress bytea,
+    -- When a job with a `place` joined its group.
+    joined_at bigint,
+    -- The last transaction that replaced this unique job.
+    replaced_by xid8,
+    -- The fan-in that waits for this job.
+    member_of bigint,
+    -- The fan-in that this job is the follow-up of.
+    fan_in bigint,
+    -- The workflow id, if the job has steps or signals.
+    run_id bigint,
+    -- Set once the workflow has started. The job can't be replaced after that.
+    has_begun boolean,
+    PRIMARY KEY (id)
+);
+-- Each kind of pending job has its own partial index, so that claims don't scan jobs that they
+-- can't take. This one has the jobs with no delay and no expiry.
+CREATE INDEX jobs_ready
+    ON {schema}.jobs (hashtextextended(queue, 0), priority DESC, run_at, id)
+    WHERE claim_expires_at IS NULL AND expires_at IS NULL AND run_at <= created_at;
+-- Delayed jobs, in claim order and by due time.
+CREATE INDEX jobs_delayed
+    ON {schema}.jobs (hashtextextended(queue, 0), priority DESC, run_at, id)
+    WHERE claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at;
+CREATE INDEX jobs_due
+    ON {schema}.jobs (hashtextextended(queue, 0), run_at, priority, id)
+    WHERE claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at;
+-- Pending jobs with an expiry. Among jobs with the same lifetime the expired ones sort first, so a
+-- claim can skip them. The bounds prevent overflow.
+CREATE INDEX jobs_ready_expiring
+    ON {schema}.jobs (hashtextextended(queue, 0), priority DESC,
+        (least(greatest(expires_at, -2305843009213693952), 2305843009213693952)
+            - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) DESC,
+        run_at, id)
+    WHERE claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at <= created_at;
+CREATE INDEX jobs_delayed_expiring
+    ON {schema}.jobs (hashtextextended(queue, 0), priority DESC,
+        (least(greatest(expires_at, -2305843009213693952), 2305843009213693952)
+            - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) DESC,
+        run_at, id)
+    WHERE claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at > created_at;
+-- These find expired leases and expired jobs.
+CREATE INDEX jobs_claimed ON {schema}.jobs (hashtextextended(queue, 0), claim_expires_at, id)
+    WHERE claim_expires_at IS NOT NULL;
+CREATE INDEX jobs_expiring ON {schema}.jobs (hashtextextended(queue, 0), expires_at, id)
+    WHERE expires_at IS NOT NULL;
+-- Each group's jobs in order, and the opened jobs of all groups in claim order.
+CREATE INDEX jobs_groups ON {schema}.jobs (queue, group_key, joins_at, coalesce(place, id))
+    WHERE group_key IS NOT NULL;
+CREATE INDEX jobs_turns ON {schema}.jobs (queue, priority DESC, turn) WHERE turn IS NOT NULL;
+-- A fan-in's live members. `id + 0` keeps the planner from using the primary key for the order.
+CREATE INDEX jobs_members ON {schema}.jobs (member_of, (id + 0)) WHERE member_of IS NOT NULL;
+
+-- Workers remember where their index scans can start. This counter advances when a job may have
+-- become pending before such a position, which invalidates the positions.
+CREATE SEQUENCE {schema}.late_jobs_seq;
+
+-- Jobs that failed permanently or expired.
+CREATE TABLE {schema}.dead_jobs (
+    id bigint NOT NULL,
+    priority bigint NOT NULL,
+    run_at bigint NOT NULL,
+    attempts bigint NOT NULL,
+    max_attempts bigint NOT NULL,
+    claimed_at bigint,
+    created_at bigint NOT NULL,
+    expires_at bigint,
+    visibility_timeout_s bigint NOT NULL,
+    backoff_base_s bigint NOT NULL,
+    dead_letter_retention_s bigint,
+    died_at bigint NOT NULL,
+    -- When the row may be deleted. Null keeps it indefinitely.
+    purge_at bigint,
+    queue text COLLATE "C" NOT NULL,
+    worker_id text COLLATE "C",
+    last_error text COLLATE "C",
+    payload bytea NOT NULL,
+    released bigint NOT NULL DEFAULT 0,
+    backoff_max_s bigint,
+    unique_key text COLLATE "C",
+    headers text COLLATE "C",
+    group_key text COLLATE "C",
+    place bigint,
+    progress bytea,
+    fan_in bigint,
+    run_id bigint,
+    PRIMARY KEY (id)
+);
+CREATE INDEX dead_jobs_queue ON {schema}.dead_jobs (queue, id);
+CREATE INDEX dead_jobs_purging ON {schema}.dead_jobs (queue, purge_at, id)
+    WHERE purge_at IS NOT NULL;
+CREATE INDEX dead_jobs_groups ON {schema}.dead_jobs (hashtextextended(queue, 0), group_key, id)
+    WHERE group_key IS NOT NULL;
+
+-- Completed jobs and their results, for queues whose policy keeps them.
+CREATE TABLE {schema}.done_jobs (
+    id bigint NOT NULL,
+    done_at bigint NOT NULL,
+    kept_until bigint NOT NULL,
+    priority bigint NOT NULL,
+    run_at bigint NOT NULL,
+    attempts bigint NOT NULL,
+    released bigint NOT NULL,
+    max_attempts bigint NOT NULL,
+    claimed_at bigint,
+    created_at bigint NOT NULL,
+    expires_at bigint,
+    visibility_timeout_s bigint NOT NULL,
+    backoff_base_s bigint NOT NULL,
+    backoff_max_s bigint,
+    dead_letter_retention_s bigint,
+    place bigint,
+    queue text COLLATE "C" NOT NULL,
+    worker_id text COLLATE "C",
+    unique_key text COLLATE "C",
+    group_key text COLLATE "C",
+    headers text COLLATE "C",
+    last_error text COLLATE "C",
+    output bytea,
+    payload bytea NOT NULL,
+    run_id bigint,
+    PRIMARY KEY (id)
+) WITH (vacuum_truncate = false);
+CREATE INDEX done_jobs_kept ON {schema}.done_jobs (queue, kept_until, id);
+
+-- Queues that enqueue a notice for each dead job, and the notices' job options.
+CREATE TABLE {schema}.death_notices (
+    visibility_timeout_s bigint NOT NULL,
+    max_attempts bigint NOT NULL,
+    backoff_base_s bigint NOT NULL,
+    backoff_max_s bigint,
+    dead_letter_retention_s bigint,
+    queue text COLLATE "C" NOT NULL,
+    PRIMARY KEY (queue)
+) WITH (vacuum_truncate = false);
+
+-- Queues whose jobs must not be claimed.
+CREATE TABLE {schema}.paused_queues (
+    queue text COLLATE "C" NOT NULL,
+    PRIMARY KEY (queue)
+);
+
+-- Unique jobs
+-- ===========
+
+-- The job that holds each unique key.
+CREATE TABLE {schema}.unique_keys (
+    job bigint NOT NULL DEFAULT nextval({job_ids}),
+    unique_for_s bigint NOT NULL,
+    -- Null while the job is live. Afterwards the key stays reserved until this time.
+    free_at bigint,
+    -- Whether the key has a row in `next_runs`.
+    runs_again boolean NOT NULL DEFAULT false,
+    queue text COLLATE "C" NOT NULL,
+    key text COLLATE "C" NOT NULL,
+    -- The job's claim count when a claim skipped it because it was locked. See `mark_skipped`.
+    skipped_claims bigint,
+    skipped_at bigint,
+    PRIMARY KEY (queue, key)
+) WITH (fillfactor = 50);
+CREATE INDEX unique_keys_ended ON {schema}.unique_keys (queue, free_at, key)
+    WHERE free_at IS NOT NULL;
+
+-- Reruns, each enqueued when its key's live job finishes. Functions also use this row type for any
+-- job that hasn't been stored yet.
+CREATE TABLE {schema}.next_runs (
+    priority bigint NOT NULL,
+    run_at bigint NOT NULL,
+    max_attempts bigint NOT NULL,
+    created_at bigint NOT NULL,
+    expires_at bigint,
+    visibility_timeout_s bigint NOT NULL,
+    backoff_base_s bigint NOT NULL,
+    backoff_max_s bigint,
+    dead_letter_retention_s bigint,
+    queue text COLLATE "C" NOT NULL,
+    key text COLLATE "C" NOT NULL,
+    headers text COLLATE "C",
+    payload bytea NOT NULL,
+    group_key text COLLATE "C",
+    place bigint,
+    PRIMARY KEY (queue, key)
+);
+
+-- Changes to unique jobs that a transaction has deferred. Its commit applies and deletes them, so
+-- other sessions always see an empty table.
+CREATE TABLE {schema}.key_notes (
+    writer xid8 NOT NULL,
+    number bigint NOT NULL,
+    job bigint NOT NULL,
+    unique_for_s bigint NOT NULL,
+    longest_s bigint,
+    replaces boolean NOT NULL,
+    may_wake boolean NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    key text COLLATE "C" NOT NULL,
+    run {schema}.next_runs NOT NULL,
+    PRIMARY KEY (writer, queue, key, number)
+) WITH (vacuum_truncate = false);
+
+-- Limits, rates and groups
+-- ========================
+
+-- Each queue's limits and retention, if it has any.
+CREATE TABLE {schema}.policies (
+    queue text COLLATE "C" NOT NULL,
+    keep_done_s bigint,
+    claim_limit bigint,
+    rate bigint,
+    period_ms bigint,
+    burst bigint,
+    group_limit bigint,
+    hold_on_dead boolean NOT NULL,
+    -- This column and the next two are derived from the rate.
+    interval_us bigint,
+    credit_us bigint,
+    tolerance_us bigint,
+    -- The earliest time at which the rate allows another claim.
+    next_claim_us numeric NOT NULL DEFAULT 0,
+    PRIMARY KEY (queue)
+) WITH (fillfactor = 50);
+
+-- The rate limit that applies to each of a queue's groups.
+CREATE TABLE {schema}.group_rates (
+    queue text COLLATE "C" NOT NULL,
+    claims bigint NOT NULL,
+    period_ms bigint NOT NULL,
+    interval_us bigint NOT NULL,
+    tolerance_us bigint NOT NULL,
+    PRIMARY KEY (queue)
+) WITH (vacuum_truncate = false);
+
+-- Groups that are waiting for their rate limit.
+CREATE TABLE {schema}.rated_groups (
+    -- How many jobs the group may start. Only non-zero during a claim.
+    allowed bigint NOT NULL DEFAULT 0,
+    next_claim_us numeric NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    group_key text COLLATE "C" NOT NULL,
+    PRIMARY KEY (queue, group_key)
+) WITH (fillfactor = 50, vacuum_truncate = false);
+CREATE INDEX rated_groups_due ON {schema}.rated_groups (hashtextextended(queue, 0), next_claim_us);
+
+-- Requests for the next claim to re-examine a group, fan-in or workflow. Each change inserts its
+-- own row, so writers never wait for each other. Claims delete the rows.
+CREATE TABLE {schema}.group_checks (
+    queue text COLLATE "C" NOT NULL,
+    -- Empty for a fan-in or workflow.
+    group_key text COLLATE "C" NOT NULL,
+    -- For a fan-in or workflow this is a rank: negative for a new check, 0 if it is waiting for a
+    -- lock, and 1 for cleanup.
+    due_at bigint NOT NULL,
+    since bigint NOT NULL,
+    -- Increasing, so that a scan can start after the deleted rows.
+    id uuid NOT NULL DEFAULT lpad(to_hex(nextval({job_ids})), 32, '0')::uuid,
+    fan_in bigint,
+    run_id bigint,
+    -- The lowest position of the jobs that the change added. Null means any position.
+    first_place bigint,
+    PRIMARY KEY (queue, group_key, due_at, id)
+) WITH (vacuum_truncate = false);
+CREATE INDEX group_checks_due ON {schema}.group_checks (hashtextextended(queue, 0), due_at, id);
+
+-- State that lets claims skip dead tuples while an old snapshot prevents vacuuming. See
+-- `claim_bounded` and `mark_groups`.
+CREATE TABLE {schema}.bookmarks (
+    -- A change replaces the row with a higher-numbered one, so readers find the live row first.
+    number bigint NOT NULL,
+    place bigint,
+    policy_xmin xid,
+    queue text COLLATE "C" NOT NULL,
+    -- Empty for the queue's own bookmark.
+    group_key text COLLATE "C" NOT NULL,
+    next_claim_us numeric,
+    rated_from numeric,
+    jobs bigint[],
+    writers text[],
+    PRIMARY KEY (queue, group_key, number)
+) WITH (vacuum_truncate = false);
+
+-- Fan-ins and workflows
+-- =====================
+
+-- Sets of jobs ("members") that a follow-up job or a workflow waits for.
+CREATE TABLE {schema}.fan_ins (
+    id bigint NOT NULL,
+    job bigint NOT NULL,
+    members bigint NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    member_queue text COLLATE "C" NOT NULL,
+    -- The waiting workflow, if there is no follow-up.
+    run_id bigint,
+    UNIQUE (job),
+    PRIMARY KEY (id)
+) WITH (vacuum_truncate = false);
+
+-- The results of finished members, kept until their fan-in is deleted.
+CREATE TABLE {schema}.ended_members (
+    fan_in bigint NOT NULL,
+    job bigint NOT NULL,
+    how text COLLATE "C" NOT NULL,
+    error text COLLATE "C",
+    output bytea,
+    payload bytea,
+    PRIMARY KEY (fan_in, job)
+) WITH (vacuum_truncate = false);
+
+-- Each workflow's completed steps and current wait. They are deleted with the job.
+CREATE TABLE {schema}.steps (
+    run_id bigint NOT NULL,
+    number bigint NOT NULL,
+    deadline bigint,
+    ended_at bigint,
+    fan_in bigint,
+    -- The claim that suspended the job to wait for this step.
+    suspended_by bigint,
+    name text COLLATE "C" NOT NULL,
+    kind text COLLATE "C" NOT NULL,
+    value bytea,
+    PRIMARY KEY (run_id, number)
+) WITH (vacuum_truncate = false);
+
+-- Signals that their workflow hasn't consumed yet.
+CREATE TABLE {schema}.signals (
+    run_id bigint NOT NULL,
+    number bigint NOT NULL,
+    sent_at bigint NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    name text COLLATE "C" NOT NULL,
+    value bytea NOT NULL,
+    PRIMARY KEY (run_id, number)
+) WITH (vacuum_truncate = false);
+
+-- Maps a workflow's id to its job, if requeueing gave the job a new id.
+CREATE TABLE {schema}.requeued_runs (
+    id bigint NOT NULL,
+    job bigint NOT NULL,
+    PRIMARY KEY (id)
+) WITH (vacuum_truncate = false);
+
+-- Streams
+-- =======
+
+-- One row per stream. Publishing locks it until commit, so offsets are in commit order.
+CREATE TABLE {schema}.streams (
+    id bigint NOT NULL GENERATED ALWAYS AS IDENTITY,
+    -- The last event's offset.
+    head bigint NOT NULL,
+    name text COLLATE "C" NOT NULL,
+    -- Advances every 256 events, so `streams_newest` can skip this row's dead versions.
+    generation bigint NOT NULL DEFAULT 0,
+    -- Scans of `staged_events` start after this id.
+    staged_after bigint NOT NULL DEFAULT 0,
+    -- Only the transactions in `staged_writers` can still commit staged events up to this id.
+    staged_mark bigint NOT NULL DEFAULT 0,
+    staged_writers text[],
+    UNIQUE (name),
+    PRIMARY KEY (id)
+) WITH (fillfactor = 50);
+CREATE INDEX streams_newest ON {schema}.streams (hashtextextended(name, 0), generation);
+
+-- Published events, kept until the stream is trimmed.
+CREATE TABLE {schema}.events (
+    -- Refers to `streams.id`.
+    stream bigint NOT NULL,
+    "offset" bigint NOT NULL,
+    created_at bigint NOT NULL,
+    key text COLLATE "C",
+    payload bytea NOT NULL,
+    headers text COLLATE "C",
+    PRIMARY KEY (stream, "offset")
+);
+
+CREATE SEQUENCE {schema}.staged_events_seq;
+
+-- Events that were appended without locking their stream. The next reader or publisher moves them
+-- to `events` and assigns their offsets.
+CREATE TABLE {schema}.staged_events (
+    id bigint NOT NULL DEFAULT nextval({quote}{schema}.staged_events_seq{quote}),
+    writer xid8 NOT NULL DEFAULT pg_current_xact_id(),
+    created_at bigint NOT NULL,
+    stream text COLLATE "C" NOT NULL,
+    key text COLLATE "C",
+    headers text COLLATE "C",
+    payload bytea NOT NULL,
+    -- Fires the `first_append` trigger.
+    raises_version boolean,
+    PRIMARY KEY (stream, id)
+) WITH (vacuum_truncate = false);
+
+-- Each consumer's position in a stream.
+CREATE TABLE {schema}.offsets (
+    "offset" bigint NOT NULL,
+    stream text COLLATE "C" NOT NULL,
+    consumer text COLLATE "C" NOT NULL,
+    -- Attempts at the next event. Only valid while `attempts_after` equals the offset.
+    attempts bigint,
+    attempts_after bigint,
+    -- Whether to list the consumer even at offset 0.
+    registered boolean NOT NULL DEFAULT false,
+    -- Whether events are forwarded to an ordered queue named after the consumer.
+    by_key boolean NOT NULL DEFAULT false,
+    PRIMARY KEY (stream, consumer)
+) WITH (fillfactor = 50);
+
+-- Locks and schedules
+-- ===================
+
+-- Named locks. Releasing a lock deletes its row.
+CREATE TABLE {schema}.locks (
+    name text COLLATE "C" NOT NULL,
+    owner text COLLATE "C" NOT NULL,
+    -- The fencing token.
+    token bigint NOT NULL GENERATED BY DEFAULT AS IDENTITY,
+    expires_at bigint,
+    -- The lease's length. Only valid while `lease_end` equals `expires_at`, because older releases
+    -- renew locks without setting it.
+    lease_s bigint,
+    lease_end bigint,
+    PRIMARY KEY (name)
+) WITH (fillfactor = 50);
+CREATE INDEX locks_lapsed ON {schema}.locks (expires_at);
+-- The first token is 2, as in a database created by the migrations.
+SELECT setval(format('%I.locks_token_seq', {name}), 1);
+
+-- Recurring jobs.
+CREATE TABLE {schema}.schedules (
+    name text COLLATE "C" NOT NULL,
+    spec text COLLATE "C" NOT NULL,
+    interval_s bigint NOT NULL,
+    next_at bigint NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    priority bigint NOT NULL,
+    expires bigint,
+    max_attempts bigint NOT NULL,
+    visibility_timeout_s bigint NOT NULL,
+    backoff_base_s bigint NOT NULL,
+    dead_letter_retention_s bigint,
+    payload bytea NOT NULL,
+    fired_at bigint,
+    backoff_max_s bigint,
+    -- A cron schedule's time zone.
+    zone text,
+    catch_up text,
+    planned_at bigint,
+    is_paused boolean NOT NULL DEFAULT false,
+    -- Cron and paused schedules keep their real values in these two columns, and the largest bigint
+    -- in `interval_s` and `next_at`, so that older releases never fire them. The constraint stops
+    -- those releases from overwriting such a row.
+    masked_interval_s bigint,
+    masked_next_at bigint,
+    skips_while_live boolean NOT NULL DEFAULT false,
+    CONSTRAINT schedule_needs_a_later_release
+        CHECK (masked_next_at IS NULL OR (next_at = 9223372036854775807 AND interval_s = 9223372036854775807)),
+    PRIMARY KEY (name)
+);
+CREATE INDEX schedules_next ON {schema}.schedules (next_at, name);
+CREATE INDEX schedules_cron_next ON {schema}.schedules (masked_next_at, name)
+    WHERE zone IS NOT NULL AND NOT is_paused;
+CREATE INDEX schedules_cron_planned ON {schema}.schedules (planned_at)
+    WHERE zone IS NOT NULL AND NOT is_paused;
+
+-- Bookkeeping
+-- ===========
+
+-- Recent attempt counts per queue and minute.
+CREATE TABLE {schema}.queue_activity (
+    minute_at bigint NOT NULL,
+    done bigint NOT NULL,
+    retried bigint NOT NULL,
+    dead bigint NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    PRIMARY KEY (minute_at, queue)
+) WITH (vacuum_truncate = false);
+
+-- Recent attempt counts per worker.
+CREATE TABLE {schema}.worker_activity (
+    recorded_at bigint NOT NULL,
+    done bigint NOT NULL,
+    retried bigint NOT NULL,
+    dead bigint NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    worker text COLLATE "C" NOT NULL,
+    PRIMARY KEY (queue, worker)
+) WITH (vacuum_truncate = false);
+CREATE INDEX worker_activity_by_time ON {schema}.worker_activity (recorded_at);
+
+-- Logical replication doesn't copy sequences, so each database (`origin`) records the range that it
+-- may use, and a copy skips past it. See `reserve_ids`.
+CREATE TABLE {schema}.reserved_ids (
+    reached bigint NOT NULL,
+    reserved bigint NOT NULL,
+    sequence text COLLATE "C" NOT NULL,
+    origin text COLLATE "C" NOT NULL,
+    PRIMARY KEY (sequence, origin)
+);
+
+-- Has one row. The table comment identifies the schema as ours.
+CREATE TABLE {schema}.schema_version (
+    -- The last migration that a release must understand. It rises when a feature is first used.
+    version bigint NOT NULL,
+    -- The last migration applied. It is also the default, so that it survives TRUNCATE.
+    revision bigint DEFAULT {revision},
+    PRIMARY KEY (version)
+);
+COMMENT ON TABLE {schema}.schema_version IS 'alkstore';
+INSERT INTO {schema}.schema_version (version) VALUES ({version});
+
+-- Roles that get access to the tables through default privileges also need these sequences.
+DO {quote}
+DECLARE
+    role_name text;
+BEGIN
+    FOR role_name IN
+        SELECT DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
+        FROM pg_class CROSS JOIN LATERAL aclexplode(relacl) WHERE oid = format('%I.jobs', {name})::regclass
+    LOOP
+        EXECUTE format('GRANT USAGE ON SEQUENCE %1$I.late_jobs_seq, %1$I.staged_events_seq TO %2$s', {name}, role_name);
+    END LOOP;
+END
+{quote};
