@@ -318,6 +318,9 @@ pub(crate) struct Migrate {
     /// Print the SQL for all migrations without connecting; the URL selects the engine
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) print: bool,
+    /// With --print: print the current schema for a new database as one script
+    #[arg(long, requires = "print")]
+    pub(crate) current: bool,
     /// Only check whether the schema is up to date
     #[arg(long)]
     pub(crate) dry_run: bool,

@@ -10,6 +10,16 @@ use crate::{Result, open};
 
 pub(crate) async fn migrate(database: &Database, migrate: &Migrate, output: &Output) -> Result<u8> {
     let url = database.url()?;
+    if migrate.current {
+        let sql = if open::is_postgres(url) {
+            open::postgres_options(database).install_sql()?
+        } else {
+            // New SQLite databases run every migration.
+            Vec::from_iter(SqliteOptions::migrations().iter().map(text)).join("\n")
+        };
+        output.print(&json!({ "sql": sql }), || sql.clone())?;
+        return Ok(0);
+    }
     if migrate.print {
         let migrations = match open::is_postgres(url) {
             true => open::postgres_options(database).migrations()?,

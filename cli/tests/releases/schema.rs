@@ -208,3 +208,13 @@ async fn an_install_and_the_migrations_agree_under_default_privileges() -> Resul
     assert_same(&target, &installed, &migrated, "a new database");
     Ok(())
 }
+
+#[test]
+fn the_cli_prints_the_current_schema() -> Result<()> {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_alkstore"));
+    command.args("migrate --print --current --url postgres:// --schema shop".split(' '));
+    let printed = command.output().expect("the CLI runs").stdout;
+    let expected = PostgresOptions::new().schema("shop").install_sql()?;
+    assert!(String::from_utf8_lossy(&printed).trim() == expected.trim());
+    Ok(())
+}
