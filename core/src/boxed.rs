@@ -132,6 +132,7 @@ trait DynTransaction: Send {
     fn check_open(&self) -> Result<()>;
     fn ack_with_commit(&mut self, claim: &ClaimId<'_>) -> bool;
     fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool;
+    fn restore_role(&mut self) -> BoxFuture<'_, Result<()>>;
     fn commit(self: Box<Self>, wakes: TopicSet) -> BoxFuture<'static, Result<()>>;
     fn rollback(self: Box<Self>) -> BoxFuture<'static, Result<()>>;
 }
@@ -154,6 +155,10 @@ impl<E: Backend> DynTransaction for Erased<E> {
 
     fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool {
         self.0.step_with_commit(step)
+    }
+
+    fn restore_role(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.0.restore_role())
     }
 
     fn commit(self: Box<Self>, wakes: TopicSet) -> BoxFuture<'static, Result<()>> {
@@ -182,6 +187,10 @@ impl Transaction for BoxedTx {
 
     fn step_with_commit(&mut self, step: &NewStep<'_>) -> bool {
         self.0.step_with_commit(step)
+    }
+
+    async fn restore_role(&mut self) -> Result<()> {
+        self.0.restore_role().await
     }
 
     async fn commit(self, wakes: TopicSet) -> Result<()> {

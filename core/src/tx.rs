@@ -289,12 +289,22 @@ impl<E: Engine> Tx<E> {
         self.own.iter().any(|own| own.cancel.is_some())
     }
 
+    /// Prepares for the store's own writes after a handler. See [`Transaction::restore_role`].
+    pub(crate) async fn restore_role(&mut self) -> Result<()> {
+        // The write is about to be refused, so don't wait behind the abandoned statement.
+        if self.in_doubt {
+            return Ok(());
+        }
+        self.inner.restore_role().await
+    }
+
     /// Saves a workflow step as the transaction's last write. The engine may defer the write to the
     /// commit, in which case a lost claim makes the commit fail.
     pub(crate) async fn save_step(&mut self, step: &NewStep<'_>) -> Result<SavedStep> {
         if step.value.is_some() && !self.has_own_cancel() && self.inner.step_with_commit(step) {
             return Ok(SavedStep::Ended(None));
         }
+        self.restore_role().await?;
         self.run(async |engine, scope| engine.save_step(scope, step).await)
             .await
     }
@@ -314,6 +324,7 @@ impl<E: Engine> Tx<E> {
             let span = telemetry::settle(ack.claim.queue, 1);
             return self.commit().instrument(span).await.map(|()| [true].into());
         }
+        self.restore_role().await?;
         let mut have_ended = self.settle(acks).await?;
         for (own, has_ended) in std::iter::zip(own, &mut have_ended) {
             if let (Some(id), false) = (own.cancel, *has_ended) {

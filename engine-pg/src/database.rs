@@ -43,6 +43,8 @@ pub(crate) struct Settings {
     /// SQL that prepares the [`last_writes`](crate::tx::last_writes) statements. `None` with an
     /// application's pool or a transaction pooler.
     pub(crate) prepare_last_writes: Option<String>,
+    /// SQL that switches to the [`role`](crate::tx::role) that opened the store.
+    pub(crate) restore_role: String,
     /// SQL that begins an explicit transaction around a single statement. `None` if auto-commit is
     /// safe, meaning that it uses `READ COMMITTED` and stays in one server session.
     pub(crate) begin_statement: Option<Arc<str>>,

@@ -11,6 +11,7 @@
 //! See `docs/decisions/postgres-connections.md`.
 
 pub(crate) mod last_writes;
+pub(crate) mod role;
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use crate::database::{Inner, Settings};
 use crate::error::{self, failed, is_lost};
 use crate::pool::{CANCEL_AFTER, Checkout, MAX_PENDING_ERRORS, Process, Route, drained};
 use crate::pooler::Sessions;
+use last_writes::LastWrites;
 
 /// Sets the isolation level explicitly, because the server's default may differ. The engine needs
 /// each statement to see all earlier commits, and the latest version of any row that it locks.
@@ -84,8 +86,11 @@ pub struct PostgresTx {
     /// The runtime that drives the connection.
     runtime: Spawner,
     inner: Arc<Inner>,
-    /// SQL that is sent with the commit.
-    last_writes: String,
+    last_writes: LastWrites,
+    /// Whether `restore_role` has run [`CHECK_OPEN`], after the application's last statement.
+    is_checked: bool,
+    /// Whether `restore_role` found that the handler had switched roles.
+    has_switched_role: bool,
     _counted: Arc<()>,
 }
 
@@ -125,7 +130,9 @@ impl PostgresTx {
                     checkout: Some(checkout),
                     runtime,
                     inner,
-                    last_writes: String::new(),
+                    last_writes: LastWrites::default(),
+                    is_checked: false,
+                    has_switched_role: false,
                 })
             }));
             match beginning
@@ -144,10 +151,37 @@ impl PostgresTx {
 
     /// Queues a write to be sent with `COMMIT`. Returns `false` if the session or the write doesn't
     /// support that.
-    fn with_commit(&mut self, write: impl FnOnce(i64) -> Option<String>) -> bool {
+    fn with_commit(&mut self, write: impl FnOnce(i64) -> Option<LastWrites>) -> bool {
         let prepare = self.inner.settings.prepare_last_writes.as_ref();
         let write = prepare.and_then(|_| write(self.inner.clock_offset()));
-        write.map(|write| self.last_writes += &write).is_some()
+        // There is only one setting for a value.
+        let Some(write) = write.filter(|_| self.last_writes.value.is_none()) else {
+            return false;
+        };
+        self.last_writes.sql += &write.sql;
+        self.last_writes.value = write.value;
+        true
+    }
+
+    /// Returns the SQL that must succeed before `COMMIT`, which may be none.
+    fn before_commit(&self, prepare: &str) -> String {
+        let writes = &self.last_writes.sql;
+        if !writes.is_empty() {
+            [
+                &self.inner.settings.restore_role,
+                prepare,
+                writes,
+                role::RESUME,
+                CHECK_OPEN,
+            ]
+            .concat()
+        } else if self.has_switched_role {
+            role::RESUME.to_owned()
+        } else if self.is_checked {
+            String::new()
+        } else {
+            CHECK_OPEN.to_owned()
+        }
     }
 
     /// Returns the runtime to commit or roll back on. This is the connection's runtime, unless that
@@ -179,6 +213,23 @@ impl Transaction for PostgresTx {
         self.with_commit(|clock_offset| last_writes::step(clock_offset, step))
     }
 
+    async fn restore_role(&mut self) -> Result<()> {
+        let settings = &self.inner.settings;
+        let limit = settings.operation_timeout;
+        // Checking now saves the commit a round trip on the application's pool.
+        let text = format!(
+            "{CHECK_OPEN}; RELEASE {CHECK_OPEN}; {}",
+            settings.restore_role
+        );
+        let switched = timeout(limit, self.conn().execute(AssertSqlSafe(text)))
+            .await
+            .map_err(|_| error::timed_out_in_tx(COMMITTING, limit))?
+            .map_err(|error| failed(COMMITTING, error))?;
+        self.is_checked = true;
+        self.has_switched_role |= switched.rows_affected() > 0;
+        Ok(())
+    }
+
     async fn commit(mut self, wakes: TopicSet) -> Result<()> {
         let runtime = self.ending_runtime()?;
         let committing = async move {
@@ -187,13 +238,16 @@ impl Transaction for PostgresTx {
                 return Ok(());
             };
             let prepare = match &inner.settings.prepare_last_writes {
-                Some(prepare) if !self.last_writes.is_empty() && checkout.lacks_last_writes() => {
+                Some(prepare)
+                    if !self.last_writes.sql.is_empty() && checkout.lacks_last_writes() =>
+                {
                     prepare
                 }
                 _ => "",
             };
-            let committed =
-                timeout(limit, commit(&mut checkout, [prepare, &self.last_writes])).await;
+            let before = self.before_commit(prepare);
+            let value = self.last_writes.value.as_deref();
+            let committed = timeout(limit, commit(&mut checkout, value, before)).await;
             if let Err(error) = committed.map_err(|_| error::timed_out(COMMITTING, limit))? {
                 checkout.note_error(&error);
                 if !checkout.lost {
@@ -275,24 +329,27 @@ async fn begin(checkout: &mut Checkout, settings: &Settings) -> sqlx::Result<()>
     Ok(())
 }
 
-async fn commit(checkout: &mut Checkout, [prepare, writes]: [&str; 2]) -> sqlx::Result<()> {
+async fn commit(
+    checkout: &mut Checkout,
+    step_value: Option<&[u8]>,
+    before: String,
+) -> sqlx::Result<()> {
     if checkout.is_shared() {
         let connection = checkout.connection();
-        connection.execute(CHECK_OPEN).await?;
+        if !before.is_empty() {
+            connection.execute(AssertSqlSafe(before)).await?;
+        }
         while connection.is_in_transaction() {
             Manager::commit(connection).await?;
         }
         return Ok(());
     }
+    if let Some(value) = step_value {
+        let send = sqlx::query(last_writes::SEND_VALUE).bind(value);
+        send.execute(checkout.connection()).await?;
+    }
     // Send everything as one message, so that it takes one round trip.
-    let text = [
-        prepare,
-        writes,
-        CHECK_OPEN,
-        "; COMMIT",
-        &checkout.pool.reset(),
-    ]
-    .concat();
+    let text = before + "; COMMIT" + &checkout.pool.reset();
     checkout
         .connection()
         .execute(AssertSqlSafe(text))

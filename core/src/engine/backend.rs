@@ -104,6 +104,17 @@ pub trait Transaction: Send + Sized + 'static {
         false
     }
 
+    /// Regains the store's database privileges, in case a handler's SQL has switched roles.
+    ///
+    /// **Optional** (for databases with roles). The default does nothing.
+    ///
+    /// The store calls this after a handler returns, before writing its ack, step or offset, unless
+    /// that write is sent with the commit. No application code runs afterwards, and the store
+    /// doesn't commit if a write fails.
+    fn restore_role(&mut self) -> impl Future<Output = Result<()>> + Send {
+        async { Ok(()) }
+    }
+
     /// Commits, then wakes the topics in `wakes`, unless the database does that itself.
     ///
     /// **Required.**

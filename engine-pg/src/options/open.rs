@@ -240,6 +240,7 @@ impl PostgresOptions {
             sessions,
             begin: begin.into(),
             prepare_last_writes,
+            restore_role: crate::tx::role::restore(&setting(connection, "role").await?),
             begin_statement: (!implicit_commit)
                 .then(|| [BEGIN, &set, Process::SELECT].concat().into()),
             sets_planner: !(over_pool && implicit_commit),

@@ -28,27 +28,46 @@ pub(crate) fn prepare(schema: &str, clock: &Clock) -> String {
     crate::clock::text(clock, prepare.into()).to_string()
 }
 
-/// Returns SQL that acks a job, or raises an error if the claim was lost.
-pub(super) fn ack(clock_offset: i64, claim: &ClaimId<'_>) -> String {
-    format!("EXECUTE alkstore_ack ({}); ", of_claim(clock_offset, claim))
+/// Returns a write that acks a job, or raises an error if the claim was lost.
+pub(super) fn ack(clock_offset: i64, claim: &ClaimId<'_>) -> LastWrites {
+    let sql = format!("EXECUTE alkstore_ack ({}); ", of_claim(clock_offset, claim));
+    LastWrites { sql, value: None }
 }
 
-/// Returns SQL that saves a step, or raises an error if the claim was lost.
+/// The writes that a transaction will send with its commit.
+#[derive(Default)]
+pub(super) struct LastWrites {
+    pub(super) sql: String,
+    /// A step's value that must be sent first, with [`SEND_VALUE`].
+    pub(super) value: Option<Vec<u8>>,
+}
+
+/// Passes a bind parameter to the commit's message through a setting. Unlike saving the step
+/// directly, this works under any [`role`](super::role).
+pub(super) const SEND_VALUE: &str =
+    "SELECT set_config('alkstore.step_value', encode($1, 'hex'), true) IS NULL";
+
+/// Returns a write that saves an ordinary step, or raises an error if the claim was lost.
 ///
-/// Returns `None` unless this is an ordinary step whose value is null, a boolean or a number. SQL
-/// text may be logged, so other values must be sent as bind parameters.
-pub(super) fn step(clock_offset: i64, step: &NewStep<'_>) -> Option<String> {
+/// SQL text may be logged, so it only includes a value that is null, a boolean or a number.
+pub(super) fn step(clock_offset: i64, step: &NewStep<'_>) -> Option<LastWrites> {
+    let bytes = step.value.filter(|_| step.kind == StepKind::Step)?;
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
-    let value = step.value.filter(|value| value.iter().all(is_plain))?;
-    let (value, name) = (str::from_utf8(value).ok()?, literal(step.name));
-    let (claim, number, changes_job) = (
-        of_claim(clock_offset, &step.claim),
-        step.number,
-        step.changes_job,
+    let (argument, value) = if bytes.iter().all(is_plain) {
+        (literal(str::from_utf8(bytes).ok()?), None)
+    } else {
+        (
+            "decode(current_setting('alkstore.step_value'), 'hex')".to_owned(),
+            Some(bytes.to_vec()),
+        )
+    };
+    let claim = of_claim(clock_offset, &step.claim);
+    let name = literal(step.name);
+    let sql = format!(
+        "EXECUTE alkstore_step ({claim}, {}, {name}, {argument}, {}); ",
+        step.number, step.changes_job
     );
-    (step.kind == StepKind::Step).then(|| {
-        format!("EXECUTE alkstore_step ({claim}, {number}, {name}, '{value}', {changes_job}); ")
-    })
+    Some(LastWrites { sql, value })
 }
 
 /// Returns whether a commit failed because one of these statements found its claim lost.

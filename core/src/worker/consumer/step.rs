@@ -263,6 +263,7 @@ impl<'p, E: Engine> Commit<'p, E> {
             });
         };
         if last > self.offset {
+            tx.restore_role().await?;
             tx.save_offset_tx(self.part.stream.name(), &self.part.consumer, last)
                 .await?;
         }
