@@ -8,6 +8,10 @@ use sqlx::error::BoxDynError;
 use sqlx::postgres::PgArguments;
 use sqlx::{PgConnection, Type};
 
+/// Ends every statement, so that `fires_triggers` in `schema/functions.sql` can tell our writes from
+/// those of a replication tool. It must stay the same across releases.
+pub(crate) const TAG: &str = "/* alkstore */";
+
 /// Whether a statement auto-commits or runs in the caller's transaction.
 pub(crate) type Scope<'c> = alkstore::engine::Scope<'c, PgConnection>;
 
@@ -36,7 +40,7 @@ impl Statement {
     /// Creates a write statement that doesn't set its own lock timeout.
     pub(crate) fn new(operation: &'static str, text: String) -> Self {
         Self {
-            text: text.into(),
+            text: format!("{text} {TAG}").into(),
             operation,
             reads_only: false,
             waits: false,

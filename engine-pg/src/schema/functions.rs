@@ -16,7 +16,9 @@ use super::reserve::RESERVED_IDS;
 use crate::notify::{HAS_ROOM, NO_SENDER, encode};
 use crate::queue::watermark::TOOK_LONG;
 use crate::sql::literal;
-use crate::{queue, stream};
+use crate::{queue, statement, stream};
+
+const TRIGGERS: &str = include_str!("triggers.sql");
 
 const CREATE: &str = "CREATE OR REPLACE FUNCTION {schema}.";
 
@@ -27,6 +29,7 @@ pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
     let functions = queue::complete_functions(include_str!("functions.sql"));
     let functions = stream::complete_functions(&functions)
         .replace("{reserved_ids}", &RESERVED_IDS.to_string())
+        .replace("{statement_tag}", statement::TAG)
         .replace("{took_long}", TOOK_LONG)
         .replace("{has_room}", HAS_ROOM)
         .replace("{queue_wake}", &wake(Topic::queue("")))
@@ -34,6 +37,8 @@ pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
     functions
         + "\n-- The remaining functions are only called by older releases.\n"
         + early_functions()
+        + "\n"
+        + TRIGGERS
 });
 
 /// A function in [`FUNCTIONS`].
@@ -64,7 +69,8 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
     definitions().map(|function| function.name)
 }
 
-/// Replaces each `{function name}` line in a migration with that function's definition.
+/// Replaces each `{function name}` line in a migration with that function's definition, and
+/// `{triggers}` with `triggers.sql`.
 pub(super) fn with_definitions(migration: &str) -> String {
     let functions = Vec::from_iter(definitions());
     let expand = |line: &str| {
@@ -72,6 +78,7 @@ pub(super) fn with_definitions(migration: &str) -> String {
         let function = functions.iter().find(|function| function.name == name)?;
         Some(function.statement() + rest)
     };
+    let migration = migration.replace("{triggers}", TRIGGERS);
     let lines = migration.split_inclusive('\n');
     lines
         .map(|line| expand(line).unwrap_or_else(|| line.to_owned()))

@@ -1,4 +1,4 @@
--- The schema's functions and triggers. New databases run this file after `tables.sql`.
+-- The schema's functions. New databases run this file between `tables.sql` and `triggers.sql`.
 --
 -- Migrations refer to these definitions by name. If you change a function, including a comment in
 -- its body or an SQL fragment that it shares with the engine, list it in the unreleased migration.
@@ -6,39 +6,71 @@
 --
 -- Names in braces are placeholders, filled in by `functions.rs` and `Schema::text`.
 
--- Raises the schema version to the trigger's argument when a feature is first used, so that older
--- releases refuse the database. It locks nothing once the version is high enough.
-CREATE OR REPLACE FUNCTION {schema}.raise_version() RETURNS trigger LANGUAGE plpgsql AS {quote}
+-- Returns whether triggers should fire for the current write.
+--
+-- With `session_replication_role = replica`, it may be a copy of another database's write, whose
+-- effects are being copied too. Triggers then fire only for the engine's statements, which carry a
+-- tag, and for writes made by this schema's functions.
+CREATE OR REPLACE FUNCTION {schema}.fires_triggers() RETURNS boolean LANGUAGE plpgsql AS {quote}
+DECLARE
+    call_stack text;
 BEGIN
-    EXECUTE format('UPDATE %I.schema_version SET version = $1 WHERE version < $1', tg_table_schema)
-        USING tg_argv[0]::bigint;
+    IF current_setting('session_replication_role') <> 'replica' OR strpos(current_query(), '{statement_tag}') > 0 THEN
+        RETURN true;
+    ELSIF current_query() IS NULL AND pg_trigger_depth() = 0 THEN
+        -- This is a logical replication worker.
+        RETURN false;
+    END IF;
+    -- The stack starts with this function, and includes the calling functions' statements.
+    GET DIAGNOSTICS call_stack = PG_CONTEXT;
+    RETURN strpos(split_part(call_stack, 'fires_triggers()', 2), {inner_quote}{schema}.{inner_quote}) > 0;
+END
+{quote};
+
+-- Raises the schema version to at least `needed` when a feature is first used, so that older
+-- releases refuse the database. It locks nothing once the version is high enough.
+--
+-- Above READ COMMITTED, we can neither read nor update the row if another first use has changed it
+-- since our snapshot. If that version is too low, we add a second row. Readers use the highest
+-- version, and the feature's next use deletes the other row.
+CREATE OR REPLACE FUNCTION {schema}.require_version(needed bigint) RETURNS void LANGUAGE plpgsql AS {quote}
+DECLARE
+    newest bigint;
+BEGIN
+    IF NOT EXISTS (SELECT FROM {schema}.schema_version WHERE version < needed) THEN
+        RETURN;
+    END IF;
+    SELECT max(version) INTO newest FROM {schema}.schema_version;
+    BEGIN
+        DELETE FROM {schema}.schema_version WHERE version < newest;
+        UPDATE {schema}.schema_version SET version = needed WHERE version < needed;
+    EXCEPTION WHEN serialization_failure OR unique_violation THEN
+        BEGIN
+            -- The primary key sees rows that we can't, so this fails if the version is high enough.
+            INSERT INTO {schema}.schema_version (version)
+            SELECT generate_series(needed, max(revision)) FROM {schema}.schema_version HAVING newest < needed;
+            DELETE FROM {schema}.schema_version WHERE version > needed AND newest < needed;
+        EXCEPTION WHEN serialization_failure OR unique_violation THEN
+            NULL;
+        END;
+    END;
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.fires_triggers(), {schema}.require_version(bigint) TO PUBLIC;
+
+-- Raises the schema version to the trigger's argument.
+CREATE OR REPLACE FUNCTION {schema}.raise_version() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
+BEGIN
+    -- Any role could once execute this function, and so attach it to a table of its own.
+    IF tg_table_schema = {name} THEN
+        PERFORM {schema}.require_version(tg_argv[0]::bigint);
+    END IF;
     RETURN NULL;
 END
 {quote};
-CREATE OR REPLACE TRIGGER schedule_backoff AFTER INSERT OR UPDATE OF backoff_max_s ON {schema}.schedules
-    FOR EACH ROW WHEN (new.backoff_max_s IS NOT NULL) EXECUTE FUNCTION {schema}.raise_version(6);
-CREATE OR REPLACE TRIGGER policy_added AFTER INSERT ON {schema}.policies FOR EACH ROW EXECUTE FUNCTION {schema}.raise_version(10);
-CREATE OR REPLACE TRIGGER schedule_masked AFTER INSERT OR UPDATE OF masked_next_at ON {schema}.schedules
-    FOR EACH ROW WHEN (new.masked_next_at IS NOT NULL) EXECUTE FUNCTION {schema}.raise_version(11);
-CREATE OR REPLACE TRIGGER schedule_rules AFTER INSERT OR UPDATE OF catch_up, skips_while_live ON {schema}.schedules
-    FOR EACH ROW WHEN (new.skips_while_live OR (new.zone IS NULL AND new.catch_up IS NOT NULL))
-    EXECUTE FUNCTION {schema}.raise_version(18);
-CREATE OR REPLACE TRIGGER death_notices_added AFTER INSERT ON {schema}.death_notices
-    FOR EACH ROW EXECUTE FUNCTION {schema}.raise_version(19);
-CREATE OR REPLACE TRIGGER group_rate_added AFTER INSERT ON {schema}.group_rates FOR EACH ROW EXECUTE FUNCTION {schema}.raise_version(20);
--- These are deferred, so that the version row is only locked at commit.
-DO {quote}
-BEGIN
-    CREATE CONSTRAINT TRIGGER fan_in_added AFTER INSERT ON {schema}.fan_ins INITIALLY DEFERRED
-        FOR EACH ROW EXECUTE FUNCTION {schema}.raise_version(20);
-    CREATE CONSTRAINT TRIGGER step_added AFTER INSERT ON {schema}.steps INITIALLY DEFERRED
-        FOR EACH ROW WHEN (new.number = 1) EXECUTE FUNCTION {schema}.raise_version(21);
-    CREATE CONSTRAINT TRIGGER signal_added AFTER INSERT ON {schema}.signals INITIALLY DEFERRED
-        FOR EACH ROW EXECUTE FUNCTION {schema}.raise_version(21);
-EXCEPTION WHEN duplicate_object THEN
-    NULL;
-END
-{quote};
+REVOKE ALL ON FUNCTION {schema}.raise_version() FROM PUBLIC;
 
 -- Invalidates the workers' watermarks when an update makes a job pending at an earlier position
 -- than a new job's. Inserts do this themselves, because a trigger would slow all of them down. See
@@ -49,11 +81,6 @@ BEGIN
     RETURN NULL;
 END
 {quote};
-CREATE OR REPLACE TRIGGER late_job AFTER UPDATE OF run_at, released ON {schema}.jobs FOR EACH ROW
-    WHEN (new.claim_expires_at IS NULL AND least(new.run_at, new.expires_at) <= (coalesce(
-        nullif(current_setting('alkstore.jobs_locked_ms', true), '')::bigint, floor(1000 * date_part('epoch', clock_timestamp()))::bigint
-    ) - 20) / 1000 - (new.run_at > new.created_at)::int)
-    EXECUTE FUNCTION {schema}.count_late_job();
 
 -- Unique jobs (see docs/decisions/locking.md)
 --
@@ -82,8 +109,9 @@ CREATE OR REPLACE TRIGGER late_job AFTER UPDATE OF run_at, released ON {schema}.
 -- Returns true if the lock is held, false if it is busy and `waits` is false, and null if the
 -- transaction must rely on row locks instead. That happens in two cases:
 --
--- - The transaction already holds 32 keys, a limit that protects the server's small lock table. If
---   `waits` is true, we wait for the lock but release it immediately.
+-- - The transaction already holds 32 keys, a limit that protects the server's small lock table. We
+--   take the lock but release it immediately. Up to 32 more locks are kept if we had to wait for
+--   them, because the next waiter would race us to the rows.
 -- - The lock is busy and `waits` is null, which means that the caller already holds the rows.
 --
 -- After returning null we never wait for that key again, because the lock's owner may be waiting
@@ -96,6 +124,7 @@ DECLARE
     list text := 'alkstore.key_turns_' || (turn & 63);
     passed text := coalesce(current_setting(list, true), '');
     entry text := lpad(to_hex(turn), 16, '0') || ' ';
+    is_busy boolean;
 BEGIN
     IF strpos(held, entry) > 0 THEN
         RETURN true;
@@ -107,9 +136,17 @@ BEGIN
         ELSIF NOT waits THEN
             RETURN false;
         END IF;
-    ELSIF waits THEN
+    ELSIF waits IS NOT NULL THEN
         BEGIN
-            PERFORM pg_advisory_xact_lock(turn);
+            is_busy := NOT pg_try_advisory_xact_lock(turn);
+            IF is_busy AND NOT waits THEN
+                RETURN false;
+            ELSIF is_busy THEN
+                PERFORM pg_advisory_xact_lock(turn);
+                IF length(held) < 64 * 17 THEN
+                    RETURN set_config('alkstore.key_turns', held || entry, true) IS NOT NULL;
+                END IF;
+            END IF;
             RAISE SQLSTATE 'AK001';
         EXCEPTION WHEN SQLSTATE 'AK001' THEN
             NULL;
@@ -233,14 +270,6 @@ BEGIN
 END
 {quote};
 REVOKE ALL ON FUNCTION {schema}.commit_notes() FROM PUBLIC;
-DO {quote}
-BEGIN
-    CREATE CONSTRAINT TRIGGER note_commits AFTER INSERT ON {schema}.key_notes INITIALLY DEFERRED
-        FOR EACH ROW EXECUTE FUNCTION {schema}.commit_notes();
-EXCEPTION WHEN duplicate_object THEN
-    NULL;
-END
-{quote};
 
 -- Updates a key after the caller has deleted its live job: frees the key, reserves it for
 -- `unique_for_s`, or enqueues its rerun. Returns whether a rerun was enqueued.
@@ -446,6 +475,7 @@ DECLARE
     taken {schema}.unique_keys;
     live record;
     is_pending boolean;
+    has_waited boolean := false;
 BEGIN
     wakes := false;
     -- Before an id is drawn: a claim counts on it that writers of jobs hold this lock.
@@ -561,6 +591,19 @@ BEGIN
             AND (run.group_key IS NULL OR live.is_delayed = (run.run_at > now))
             AND (run.expires_at <= now) IS NOT TRUE)
         THEN
+            -- A transaction with many keys may hold the key's row without the advisory lock. Wait for
+            -- it now, because by commit we may hold application rows that it needs.
+            IF NOT is_pending AND NOT has_waited AND (
+                SELECT xmax <> 0 FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key
+            ) THEN
+                BEGIN
+                    PERFORM FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key FOR SHARE;
+                    RAISE SQLSTATE 'AK001';
+                EXCEPTION WHEN SQLSTATE 'AK001' THEN
+                    has_waited := true;
+                END;
+                CONTINUE;
+            END IF;
             note.job := taken.job;
             note.replaces := is_pending;
         ELSIF is_pending THEN
@@ -779,25 +822,12 @@ END
 CREATE OR REPLACE FUNCTION {schema}.raise_for_groups() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
 BEGIN
-    BEGIN
-        UPDATE {schema}.schema_version SET version = 10 WHERE version < 10;
-    EXCEPTION WHEN serialization_failure THEN
-        -- Another first use has raised it since the snapshot. If that is too low, the next use raises it.
-        NULL;
-    END;
+    PERFORM {schema}.require_version(10);
     DELETE FROM {schema}.group_checks WHERE queue = '' AND group_key = new.group_key;
     RETURN NULL;
 END
 {quote};
 REVOKE ALL ON FUNCTION {schema}.raise_for_groups() FROM PUBLIC;
-DO {quote}
-BEGIN
-    CREATE CONSTRAINT TRIGGER first_group AFTER INSERT ON {schema}.group_checks INITIALLY DEFERRED
-        FOR EACH ROW WHEN (new.queue = '') EXECUTE FUNCTION {schema}.raise_for_groups();
-EXCEPTION WHEN duplicate_object THEN
-    NULL;
-END
-{quote};
 
 -- Parks an existing job in a group, and inserts a check.
 CREATE OR REPLACE FUNCTION {schema}.join_group(job bigint, name text, first_id bigint)
@@ -955,8 +985,6 @@ BEGIN
     RETURN NULL;
 END
 {quote};
-CREATE OR REPLACE TRIGGER grouped_dead_job_gone AFTER DELETE ON {schema}.dead_jobs
-    FOR EACH ROW WHEN (old.group_key IS NOT NULL) EXECUTE FUNCTION {schema}.free_group();
 
 GRANT EXECUTE ON FUNCTION {schema}.require_policies(), {schema}.join_group(bigint, text, bigint), {schema}.mark_groups(text, jsonb),
     {schema}.open_groups(bigint, text, bigint, boolean, bigint, uuid, boolean) TO PUBLIC;
@@ -1087,8 +1115,6 @@ BEGIN
     RETURN NULL;
 END
 {quote};
-CREATE OR REPLACE TRIGGER dead_follow_up_gone AFTER DELETE ON {schema}.dead_jobs
-    FOR EACH ROW WHEN (old.fan_in IS NOT NULL) EXECUTE FUNCTION {schema}.check_fan_in();
 
 GRANT EXECUTE ON FUNCTION {schema}.has_untouched_member(bigint), {schema}.check_members(bigint, bigint[]),
     {schema}.follow_fan_ins(bigint, text, uuid, boolean) TO PUBLIC;
@@ -1340,18 +1366,6 @@ BEGIN
 END
 {quote};
 REVOKE ALL ON FUNCTION {schema}.leave_run() FROM PUBLIC;
-DO {quote}
-BEGIN
-    CREATE CONSTRAINT TRIGGER live_run_gone AFTER DELETE ON {schema}.jobs INITIALLY DEFERRED
-        FOR EACH ROW WHEN (old.run_id IS NOT NULL) EXECUTE FUNCTION {schema}.leave_run();
-    CREATE CONSTRAINT TRIGGER dead_run_gone AFTER DELETE ON {schema}.dead_jobs INITIALLY DEFERRED
-        FOR EACH ROW WHEN (old.run_id IS NOT NULL) EXECUTE FUNCTION {schema}.leave_run();
-    CREATE CONSTRAINT TRIGGER done_run_gone AFTER DELETE ON {schema}.done_jobs INITIALLY DEFERRED
-        FOR EACH ROW WHEN (old.run_id IS NOT NULL) EXECUTE FUNCTION {schema}.leave_run();
-EXCEPTION WHEN duplicate_object THEN
-    NULL;
-END
-{quote};
 
 GRANT EXECUTE ON FUNCTION {schema}.hold_run(bigint, text, bigint, bigint),
     {schema}.save_step(bigint, text, bigint, bigint, bigint, text, text, bytea, bigint, bigint, boolean),
@@ -1840,9 +1854,6 @@ BEGIN
 END
 {quote};
 
-CREATE OR REPLACE TRIGGER death_leaves_notice AFTER INSERT ON {schema}.dead_jobs
-    FOR EACH ROW EXECUTE FUNCTION {schema}.leave_notice();
-
 -- Argument validation for `enqueue` and `append`. The rules must match those in core.
 
 CREATE OR REPLACE FUNCTION {schema}.refuse_argument(argument text, reason text) RETURNS void
@@ -2063,21 +2074,8 @@ END
 CREATE OR REPLACE FUNCTION {schema}.require_staged_events() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
 BEGIN
-    BEGIN
-        UPDATE {schema}.schema_version SET version = 8 WHERE version < 8;
-    EXCEPTION WHEN serialization_failure THEN
-        -- Another first use has raised it since the snapshot. If that is too low, the next use raises it.
-        NULL;
-    END;
+    PERFORM {schema}.require_version(8);
     RETURN NULL;
-END
-{quote};
-DO {quote}
-BEGIN
-    CREATE CONSTRAINT TRIGGER first_append AFTER INSERT ON {schema}.staged_events INITIALLY DEFERRED
-        FOR EACH ROW WHEN (new.raises_version) EXECUTE FUNCTION {schema}.require_staged_events();
-EXCEPTION WHEN duplicate_object THEN
-    NULL;
 END
 {quote};
 

@@ -1,6 +1,6 @@
--- The tables, indexes and sequences of a new database. `functions.sql` follows with the functions
--- and triggers. Existing databases reach the same schema through `migrations/`, so columns are in
--- the order in which they were added.
+-- The tables, indexes and sequences of a new database. `functions.sql` and `triggers.sql` follow.
+-- Existing databases reach the same schema through `migrations/`, so columns are in the
+-- order in which they were added.
 --
 -- Conventions:
 --
@@ -560,7 +560,7 @@ CREATE TABLE {schema}.reserved_ids (
     PRIMARY KEY (sequence, origin)
 );
 
--- Has one row. The table comment identifies the schema as ours.
+-- Normally has one row (see `require_version`). The table comment identifies the schema as ours.
 CREATE TABLE {schema}.schema_version (
     -- The last migration that a release must understand. It rises when a feature is first used.
     version bigint NOT NULL,

@@ -102,7 +102,8 @@ async fn a_first_fan_in_with_an_old_snapshot_never_leaves_the_version_low() {
         .set_policy(Policy::default().limit(1))
         .await
         .unwrap();
-    assert!(tx.commit().await.unwrap_err().is_transient());
+    tx.commit().await.unwrap();
+    assert_eq!(store.stats().await.unwrap().facts["schema_version"], 20);
 }
 
 /// One claim works off 1024 checks.

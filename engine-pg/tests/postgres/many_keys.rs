@@ -221,3 +221,65 @@ async fn a_further_run_is_a_note_whatever_the_session_sets(
     run(&mut request, "COMMIT").await;
     assert!(work.claim_one("w").await.unwrap().is_some());
 }
+
+const UPDATE_AND_COMMIT: &str = "UPDATE rows SET n = n + 1; COMMIT";
+
+#[rstest]
+#[case::rerun(keys((0, 0), "run_again", ""))]
+#[case::cancel("SELECT alkstore.end_job(0, 'work', 1, 'cancelled', takes_turn => true)".to_owned())]
+#[tokio::test]
+async fn a_rerun_request_waits_for_a_transaction_with_many_keys(#[case] change: String) {
+    let database = database();
+    let work = queue(&open(&database).await, "work");
+    database.sql("CREATE TABLE rows (n int); INSERT INTO rows VALUES (0)");
+    let rerun = keys((0, 0), "run_again", "");
+    database.sql(&rerun);
+    work.claim_one("w").await.unwrap().unwrap();
+    let mut bulk = begin(&database.url(), "").await;
+    let mut request = begin(&database.url(), "").await;
+    run(
+        &mut bulk,
+        &format!("{}; {change}", keys((1, 49), "run_again", "")),
+    )
+    .await;
+    let whole_request = format!("{rerun}; {UPDATE_AND_COMMIT}");
+    tokio::join!(run(&mut request, &whole_request), async {
+        until_one_waits(&database).await;
+        run(&mut bulk, &whole_request).await;
+    });
+    assert_eq!(database.sql("SELECT n FROM rows"), "2");
+}
+
+#[tokio::test]
+async fn keep_with_many_keys_leaves_a_job_to_the_request_that_has_its_key() {
+    let database = database();
+    let work = queue(&open(&database).await, "work");
+    let rerun = keys((50, 50), "run_again", "");
+    database.sql(&rerun);
+    let job = work.claim_one("w").await.unwrap().unwrap();
+    let mut bulk = begin(&database.url(), "").await;
+    let mut request = begin(&database.url(), "").await;
+    run(&mut request, &rerun).await;
+    assert!(job.retry("again", Some(0)).await.unwrap());
+    run(&mut bulk, &keys((1, 50), "keep", "")).await;
+    run(&mut request, "SET LOCAL lock_timeout = '5s'; COMMIT").await;
+}
+
+/// Otherwise the next waiting request would race the transaction to the key's row.
+#[tokio::test]
+async fn a_transaction_with_many_keys_keeps_a_lock_that_it_waited_for() {
+    let database = database();
+    let _store = open(&database).await;
+    let mut bulk = begin(&database.url(), "").await;
+    let mut request = begin(&database.url(), "").await;
+    run(&mut request, &keys((50, 50), "replace", "")).await;
+    let all = keys((1, 50), "replace", "");
+    tokio::join!(run(&mut bulk, &all), async {
+        until_one_waits(&database).await;
+        run(&mut request, "COMMIT").await;
+    });
+    assert_eq!(
+        database.sql("SELECT alkstore.lock_key('work', '50', false)"),
+        "f"
+    );
+}

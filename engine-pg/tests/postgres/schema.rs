@@ -237,3 +237,23 @@ async fn a_schema_whose_tables_were_dropped_opens_as_a_new_one() {
     assert_works(&open(&database).await).await;
     database.sql("SELECT alkstore.enqueue('q', '1'), alkstore.append('s', '1')");
 }
+
+#[tokio::test]
+async fn no_slow_statement_warning_has_a_whole_install_or_upgrade() {
+    use sqlx::ConnectOptions as _;
+
+    for applied in [0, 4] {
+        let database = empty_database();
+        for migration in &PostgresOptions::new().migrations().unwrap()[..applied] {
+            database.sql(&migration.sql);
+        }
+        let options: sqlx::postgres::PgConnectOptions = database.url().parse().unwrap();
+        let options =
+            options.log_slow_statements("warn".parse().unwrap(), std::time::Duration::ZERO);
+        let pool = sqlx::PgPool::connect_with(options).await.unwrap();
+        let warnings = crate::support::Warnings::capture();
+        PostgresOptions::new().over_pool(pool).await.unwrap();
+        assert!(warnings.count("CREATE TABLE") > 0);
+        assert!(warnings.longest() < 48 * 1024, "{}", warnings.longest());
+    }
+}

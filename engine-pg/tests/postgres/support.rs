@@ -213,6 +213,11 @@ impl Warnings {
         }
     }
 
+    pub(crate) fn longest(&self) -> usize {
+        let messages = self.messages.lock().unwrap();
+        messages.iter().map(String::len).max().unwrap_or(0)
+    }
+
     pub(crate) fn count(&self, part: &str) -> usize {
         let messages = self.messages.lock().unwrap();
         messages

@@ -3,7 +3,7 @@ DO {quote}
 DECLARE
     deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
     tables regclass[] := ARRAY(
-        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('schema_version', ' '))
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('dead_jobs death_notices done_jobs fan_ins group_checks group_rates jobs key_notes policies schedules schema_version signals staged_events steps', ' '))
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
     altered regclass;
@@ -34,9 +34,29 @@ BEGIN
 END
 {quote};
 
+{function fires_triggers}
+{function require_version}
+GRANT EXECUTE ON FUNCTION {schema}.fires_triggers(), {schema}.require_version(bigint) TO PUBLIC;
+{function raise_version}
+REVOKE ALL ON FUNCTION {schema}.raise_version() FROM PUBLIC;
+{function raise_for_groups}
+{function require_staged_events}
+{function lock_key}
+{function put_keyed}
 {function fit_claim}
 GRANT EXECUTE ON FUNCTION {schema}.fit_claim(bigint[], bigint, bigint) TO PUBLIC;
 {function fit_jobs}
 
+-- The triggers' remaining functions, which a copy of the tables may lack.
+{function count_late_job}
+{function commit_notes}
+{function leave_run}
+REVOKE ALL ON FUNCTION {schema}.commit_notes(), {schema}.leave_run(), {schema}.raise_for_groups(),
+    {schema}.require_staged_events() FROM PUBLIC;
+{function leave_notice}
+{function free_group}
+{function check_fan_in}
+
+{triggers}
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 23;
 UPDATE {schema}.schema_version SET revision = DEFAULT;
