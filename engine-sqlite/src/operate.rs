@@ -28,9 +28,9 @@ use crate::scope::{Scope, Statements};
 const PAUSE: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)";
 const RESUME: &str = "DELETE FROM __alkstore_paused_queues WHERE queue = ?1";
 const STREAMS: &str = "SELECT name, (SELECT min(e.place) & 1099511627775 FROM __alkstore_events e
-         WHERE e.place > (s.id << 40) AND e.place < ((s.id + 1) << 40)),
+         WHERE e.place > (s.id << 40) AND e.place <= (s.id << 40) + 1099511627775),
          max(head, coalesce((SELECT max(e.place) FROM __alkstore_events e
-             WHERE e.place > (s.id << 40) AND e.place < ((s.id + 1) << 40)) & 1099511627775, 0))
+             WHERE e.place > (s.id << 40) AND e.place <= (s.id << 40) + 1099511627775) & 1099511627775, 0))
      FROM __alkstore_streams s WHERE name > ?1 ORDER BY name LIMIT ?2";
 const CONSUMERS: &str = "SELECT stream, consumer, \"offset\",
          CASE attempts_after WHEN \"offset\" THEN attempts ELSE 0 END, by_key FROM __alkstore_offsets

@@ -29,7 +29,7 @@ macro_rules! base {
 macro_rules! last_offset {
     () => {
         "max(s.head, coalesce((SELECT max(e.place) FROM __alkstore_events e
-             WHERE e.place > (s.id << 40) AND e.place < ((s.id + 1) << 40)) & 1099511627775, 0))"
+             WHERE e.place > (s.id << 40) AND e.place <= (s.id << 40) + 1099511627775) & 1099511627775, 0))"
     };
 }
 

@@ -10,12 +10,15 @@ use crate::executor::{CHUNKS, Executor, Value, chunk, chunked, values};
 /// The highest offset, and the mask that extracts an offset from an event's `place`.
 pub(super) const MAX_OFFSET: i64 = (1 << 40) - 1;
 
+const NO_OFFSETS: &str = "the stream has no offsets left";
+
 /// Statements that append events to a stream.
 pub(super) struct Appends {
     /// Number of columns that are bound for each event.
     bound: usize,
-    /// Appends one event. If the stream doesn't exist, the event gets the invalid `place` 0 and
-    /// `OR IGNORE` skips it.
+    /// Appends one event. If the stream doesn't exist or is beyond a limit, the event gets the
+    /// invalid `place` 0 and `OR IGNORE` skips it. Checking afterwards would be too late, because a
+    /// single publish has no transaction to roll back.
     pub(super) first: &'static str,
     /// Appends the remaining events. All rows share the starting `place` (`?1`) and time (`?2`).
     more: LazyLock<[String; CHUNKS.len()]>,
@@ -27,8 +30,8 @@ macro_rules! appends {
             bound: $bound,
             first: concat! {
                 "INSERT OR IGNORE INTO __alkstore_events (place, created_at, ", $columns, ")
-                 VALUES (coalesce((SELECT (s.id << 40) + ", last_offset!(), " + 1
-                                   FROM __alkstore_streams s WHERE s.name = ?1), 0), ?2, ", $first, ")"
+                 VALUES (coalesce((SELECT (s.id << 40) + nullif(min(", last_offset!(), " + 1, 1099511627775), 1099511627775)
+                                   FROM __alkstore_streams s WHERE s.name = ?1 AND s.id < 1 << 23), 0), ?2, ", $first, ")"
             },
             more: LazyLock::new(|| {
                 let head = concat! {
@@ -68,7 +71,7 @@ pub(crate) async fn append(
         let mut place = append_first(x, now, appends, first).await?;
         offsets.push(place & MAX_OFFSET);
         if MAX_OFFSET - (place & MAX_OFFSET) <= i64::try_from(rest.len()).unwrap_or(i64::MAX) {
-            return Err(Failure::new("the stream has no offsets left"));
+            return Err(Failure::new(NO_OFFSETS));
         }
         while !rest.is_empty() {
             let (sql, size) = chunk(&appends.more, rest.len());
@@ -102,7 +105,12 @@ async fn append_first(
         appended = x.execute(appends.first, values).await?;
     }
     if appended.changes == 0 {
-        return Err(Failure::new("the database has no room for another stream"));
+        let last = x.first(super::LAST_OFFSET, &values[..1]).await?;
+        return Err(Failure::new(if last >= Some(MAX_OFFSET - 1) {
+            NO_OFFSETS
+        } else {
+            "the database has no room for another stream"
+        }));
     }
     Ok(appended.last_id)
 }

@@ -94,7 +94,13 @@ fn a_publish_fails_without_offsets_left() {
     let x = &mut Executor::Sync(connection);
     let last = complete(append(x, 0, &[new_event("old")])).expect("one is left");
     assert_eq!(last[..], [MAX_OFFSET - 1]);
-    complete(append(x, 0, &[new_event("old")])).expect_err("none is left");
+    // A single publish has no transaction that would undo its insert.
+    for _ in 0..3 {
+        let failure = complete(append(x, 0, &[new_event("old")])).expect_err("none is left");
+        assert!(format!("{failure:?}").contains("no offsets left"));
+        let stored = complete(x.first("SELECT count(*) FROM __alkstore_events", &[]));
+        assert_eq!(stored.expect("counted"), Some(2));
+    }
 }
 
 #[test]
@@ -103,6 +109,9 @@ fn a_publish_fails_without_room_for_another_stream() {
     let full = "INSERT INTO __alkstore_streams (id, name) VALUES ((1 << 23) - 1, 'last')";
     connection.execute_batch(full).expect("many");
     let x = &mut Executor::Sync(connection);
-    complete(append(x, 0, &[new_event("last")])).expect("appended");
+    for offset in 1..=2 {
+        let offsets = complete(append(x, 0, &[new_event("last")])).expect("appended");
+        assert_eq!(offsets[..], [offset]);
+    }
     complete(append(x, 0, &[new_event("one more")])).expect_err("too many");
 }
