@@ -18,7 +18,9 @@ use crate::notify::mark_changed;
 use crate::scope::{Scope, Statements};
 
 const DELETE: &str = "DELETE FROM __alkstore_schedules WHERE name = ?1";
-const NEXT: &str = "SELECT min(next_at) FROM __alkstore_schedules WHERE masked_next_at IS NULL";
+const NEXT: &str =
+    "SELECT min(next_at) FROM __alkstore_schedules INDEXED BY __alkstore_schedules_unmasked
+     WHERE masked_next_at IS NULL";
 const OUTLOOK: &str = formatcp!("SELECT ({NEXT}), {}", row::CRON_OUTLOOK);
 // Pulls back ticks that were set while the clock was ahead. The bound on `interval_s` prevents an
 // overflow, which SQLite would turn into a float.

@@ -34,6 +34,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("schema/migrations/15_death_notices.sql"),
     include_str!("schema/migrations/16_fan_ins_and_group_rates.sql"),
     include_str!("schema/migrations/17_runs.sql"),
+    include_str!("schema/migrations/18_large_values_and_indexes.sql"),
 ];
 
 /// Version of a new database. The migrations after it are additive.

@@ -30,7 +30,7 @@ use super::end::{Which, end};
 use super::fan_in::{self, HAS_CHECKS};
 use super::lease::end_lapsed;
 use super::policy::{Gate, IS_GATED, IS_PAUSED};
-use super::row::{DUE_JOBS, LAPSED_AT, LIVE, job};
+use super::row::{DUE_EXPIRING_JOBS, DUE_JOBS, LAPSED_AT, LIVE, READY_EXPIRING_JOBS, job};
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{CHUNKS, Executor, Row, Value, chunk, chunked, tuple, values};
@@ -45,6 +45,11 @@ pub(super) const OVERVIEW: &str = formatcp!(
              WHERE queue = ?1 AND expires_at IS NOT NULL ORDER BY expires_at DESC LIMIT 1),
          EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {LAPSED_AT} ?3),
      EXISTS (SELECT 1 FROM {DUE_JOBS} AND run_at <= ?2), {IS_PAUSED}, {IS_GATED}, {HAS_CHECKS}"
+);
+/// Selects whether any pending job with an expiry has reached its start time.
+pub(super) const ANY_EXPIRING: &str = formatcp!(
+    "SELECT EXISTS (SELECT 1 FROM {READY_EXPIRING_JOBS})
+         OR EXISTS (SELECT 1 FROM {DUE_EXPIRING_JOBS} AND run_at <= ?2)"
 );
 pub(super) const MANY_EXPIRED: &str = "SELECT 1 FROM __alkstore_jobs
      WHERE queue = ?1 AND expires_at <= ?2 LIMIT 1 OFFSET ?3";
@@ -156,7 +161,10 @@ async fn claim_from(
         return Ok(());
     }
     let any_died = any_lapsed && Box::pin(end_lapsed(x, time, queue, wakes)).await?;
-    let only_ready = !any_lapsed && !any_due && last_expiry.is_none_or(|last| last <= now);
+    let only_ready = !any_lapsed
+        && !any_due
+        && (last_expiry.is_none_or(|last| last <= now)
+            || x.first(ANY_EXPIRING, &values![queue, now]).await? == Some(false));
     let mut jobs = if is_gated {
         // Remove expired jobs first, because they may block a group or count against the limit.
         let any_expired = last_expiry.is_some() && end_expired(x, time, queue, wakes).await?;

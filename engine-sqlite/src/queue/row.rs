@@ -132,6 +132,12 @@ pub(super) const DELAYED_EXPIRING_JOBS: &str = index!(
     "delayed_expiring",
     "{PENDING} AND expires_at IS NOT NULL AND run_at > created_at"
 );
+pub(super) const DUE_EXPIRING_JOBS: &str = index!(
+    "due_expiring",
+    "{PENDING} AND expires_at IS NOT NULL AND run_at > created_at"
+);
+pub(super) const ORDERED_EXPIRING_JOBS: &str =
+    index!("ordered_expiring", "{PENDING} AND expires_at IS NOT NULL");
 pub(super) const EXPIRING_JOBS: &str = index!("expiring", "expires_at IS NOT NULL");
 pub(super) const NOT_PENDING_JOBS: &str = index!("claimed", "claim_expires_at IS NOT NULL");
 

@@ -4,11 +4,11 @@ use rusqlite::Connection;
 use rusqlite::StatementStatus;
 
 use super::claim::candidates::{
-    DELAYED_BY_LIFETIME, DELAYED_BY_PRIORITY, DUE, READY, READY_BY_LIFETIME, READY_BY_PRIORITY,
-    UNEXPIRED,
+    DELAYED_BY_LIFETIME, DELAYED_BY_PRIORITY, DELAYED_EXPIRING_BY_PRIORITY, DUE, DUE_EXPIRING,
+    READY, READY_BY_LIFETIME, READY_BY_PRIORITY, READY_EXPIRING_BY_PRIORITY, UNEXPIRED,
 };
 use super::claim::next_ready::NEXT;
-use super::claim::{CLAIM, JOB, MANY_EXPIRED, OVERVIEW};
+use super::claim::{ANY_EXPIRING, CLAIM, JOB, MANY_EXPIRED, OVERVIEW};
 use super::end::purge::{FREE_KEYS, PURGE};
 use super::end::{
     ACK, ACK_MANY, END_LAPSED, ENDED, EXPIRE, EXPIRE_ONE, FAIL, FOLLOWED, FREE_KEY, KEEP_KEY,
@@ -29,6 +29,7 @@ const READY_INDEX: &str = "__alkstore_jobs_ready";
 const DELAYED_INDEX: &str = "__alkstore_jobs_delayed";
 /// Search by queue and key.
 const KEY: &str = "PRIMARY KEY";
+const NEXT_RUN_KEY: &str = "(queue=? AND unique_key=?)";
 
 fn database() -> Connection {
     let location = Location::parse(":memory:").expect("a location");
@@ -90,12 +91,12 @@ fn no_statement_of_a_claim_scans_or_sorts() {
         ("extend", EXTEND, "INTEGER PRIMARY KEY"),
         ("next lapse", NEXT, "__alkstore_jobs_claimed"),
         ("next due", NEXT, "__alkstore_jobs_due"),
-        ("next expiring", NEXT, "__alkstore_jobs_delayed_expiring"),
+        ("next expiring", NEXT, "__alkstore_jobs_due_expiring"),
         ("holder", HOLDER, KEY),
         ("expired holder", EXPIRE_ONE, "INTEGER PRIMARY KEY"),
         ("replace", REPLACE, "INTEGER PRIMARY KEY"),
-        ("next run", START_NEXT_RUN, KEY),
-        ("dropped run", DROP_NEXT_RUN, KEY),
+        ("next run", START_NEXT_RUN, NEXT_RUN_KEY),
+        ("dropped run", DROP_NEXT_RUN, NEXT_RUN_KEY),
         ("ended", ENDED, KEY),
         ("free", FREE_KEY, KEY),
         ("keep", KEEP_KEY, KEY),
@@ -168,6 +169,12 @@ fn steps(connection: &mut Connection, now: i64, found: Option<i64>) -> i32 {
         DELAYED_BY_LIFETIME.next,
         DELAYED_BY_LIFETIME.jobs,
         UNEXPIRED,
+        ANY_EXPIRING,
+        DUE_EXPIRING,
+        READY_EXPIRING_BY_PRIORITY.next,
+        READY_EXPIRING_BY_PRIORITY.jobs,
+        DELAYED_EXPIRING_BY_PRIORITY.next,
+        DELAYED_EXPIRING_BY_PRIORITY.jobs,
         JOB,
         &CLAIM[CHUNKS.len() - 1],
         EXPIRE.end,
@@ -283,6 +290,20 @@ fn a_claim_costs_the_same_beside_expired_jobs() {
 }
 
 #[test]
+fn a_claim_costs_the_same_in_a_backlog_with_many_lifetimes() {
+    // Jobs without a delay, then delayed jobs that are due.
+    for created_at in ["n", "0"] {
+        let steps = |expires_at: &str| {
+            let jobs = format!("0, n, 3, {created_at}, 30, 5, x'00', NULL, {expires_at}");
+            steps_beside(&[&jobs], Some(0))
+        };
+        let one = steps("2000000 + n");
+        let many = steps("2000000");
+        assert!(many <= 2 * one, "{one} with one lifetime, {many} with many");
+    }
+}
+
+#[test]
 fn a_step_of_a_sweep_is_bounded() {
     let connection = &mut database();
     fill(connection, 1000, "9, n, 3, n, 30, 5, x'00', NULL, n");
@@ -316,7 +337,7 @@ fn a_step_of_a_sweep_is_bounded() {
 }
 
 #[test]
-fn the_time_of_the_next_job_is_exact_beside_few_jobs_with_an_expiry() {
+fn the_time_of_the_next_job_is_exact_beside_few_expired_jobs() {
     let connection = &mut database();
     let next = |connection: &mut Connection| {
         let instant = (1_000_000, Duration::from_millis(300));
@@ -338,6 +359,8 @@ fn the_time_of_the_next_job_is_exact_beside_few_jobs_with_an_expiry() {
     fill(connection, 1, "9, n, 3, 0, 30, 5, x'00', 1000004, NULL");
     assert_eq!(next(connection), Some(Duration::from_millis(4700)));
     fill(connection, 1000, expiring);
+    assert_eq!(next(connection), Some(Duration::from_millis(4700)));
+    fill(connection, 1000, "9, 9, 3, 0, 30, 5, x'00', NULL, 200");
     assert_eq!(next(connection), Some(Duration::from_secs(1)));
     fill(connection, 1, "9, 1000000, 3, 0, 30, 5, x'00', NULL, NULL");
     assert_eq!(next(connection), Some(Duration::ZERO));

@@ -24,16 +24,33 @@ pub(super) const DUE: &str =
     formatcp!("{SELECT} WHERE next_at <= ?1 ORDER BY next_at, name LIMIT +?2");
 
 const SHIFT: i64 = ScheduleInfo::SHIFT;
+const HALF: i64 = SHIFT / 2;
 const ACTIVE_CRON: &str = "zone IS NOT NULL AND NOT is_paused";
-const IS_DUE: &str =
-    "(masked_next_at <= ?1 OR planned_at > ?2) ORDER BY masked_next_at, name LIMIT ?3";
-const IS_SHIFTED: &str = formatcp!("masked_next_at >= {}", SHIFT / 2);
+const IS_SHIFTED: &str = formatcp!("masked_next_at >= {HALF}");
+
+/// Selects the cron schedules that are due at `?1`, then those planned after `?2`. With an `OR`,
+/// SQLite would read every schedule. The arguments narrow the two index ranges.
+macro_rules! due_cron {
+    ($due:literal, $planned:literal) => {
+        formatcp!(
+            "{SELECT} WHERE {ACTIVE_CRON} AND masked_next_at <= ?1 {}
+             UNION ALL {SELECT} INDEXED BY __alkstore_schedules_cron_planned
+             WHERE {ACTIVE_CRON} AND masked_next_at > ?1 AND planned_at > ?2 {}
+             ORDER BY masked_next_at, name LIMIT ?3",
+            formatcp!($due),
+            formatcp!($planned)
+        )
+    };
+}
 
 /// Queries for due cron schedules, each paired with the shift applied to its rows' times.
 pub(super) const DUE_CRON: [(&str, i64); 2] = [
-    (formatcp!("{SELECT} WHERE {ACTIVE_CRON} AND {IS_DUE}"), 0),
+    (due_cron!("", ""), 0),
     (
-        formatcp!("{SELECT} WHERE {ACTIVE_CRON} AND {IS_SHIFTED} AND {IS_DUE}"),
+        due_cron!(
+            "AND {IS_SHIFTED}",
+            "AND {IS_SHIFTED} AND planned_at <= -{HALF}"
+        ),
         SHIFT,
     ),
 ];
@@ -44,7 +61,6 @@ pub(super) const CRON_OUTLOOK: &str = formatcp!(
      (SELECT max(at) FROM (SELECT max(planned_at) AS at {FROM}
          UNION ALL SELECT max(planned_at) + {SHIFT} {FROM} AND planned_at <= -{HALF}))",
     FROM = formatcp!("FROM __alkstore_schedules WHERE {ACTIVE_CRON}"),
-    HALF = SHIFT / 2,
 );
 const PUT: &str = formatcp!(
     "INSERT OR REPLACE INTO __alkstore_schedules ({COLUMNS}) SELECT {}

@@ -204,7 +204,7 @@ CREATE TABLE __alkstore_ended_members (
     output BLOB,
     payload BLOB,
     PRIMARY KEY (fan_in, job)
-) WITHOUT ROWID;
+);
 
 CREATE TABLE __alkstore_events (
     place INTEGER PRIMARY KEY CHECK (place > 0),
@@ -294,6 +294,10 @@ CREATE INDEX __alkstore_jobs_due
     ON __alkstore_jobs (queue, run_at, priority, id)
     WHERE claim_expires_at IS NULL AND expires_at IS NULL AND run_at > created_at;
 
+CREATE INDEX __alkstore_jobs_due_expiring
+    ON __alkstore_jobs (queue, run_at, priority, expires_at)
+    WHERE expires_at IS NOT NULL AND claim_expires_at IS NULL AND run_at > created_at;
+
 CREATE INDEX __alkstore_jobs_expiring
     ON __alkstore_jobs (queue, expires_at)
     WHERE expires_at IS NOT NULL;
@@ -302,6 +306,12 @@ CREATE INDEX __alkstore_jobs_groups ON __alkstore_jobs (queue, group_key, joins_
     WHERE group_key IS NOT NULL;
 
 CREATE INDEX __alkstore_jobs_members ON __alkstore_jobs (member_of) WHERE member_of IS NOT NULL;
+
+CREATE INDEX __alkstore_jobs_opened ON __alkstore_jobs (queue, group_key) WHERE turn IS NOT NULL;
+
+CREATE INDEX __alkstore_jobs_ordered_expiring
+    ON __alkstore_jobs (queue, (run_at > created_at), priority DESC, run_at, id)
+    WHERE expires_at IS NOT NULL AND claim_expires_at IS NULL;
 
 CREATE INDEX __alkstore_jobs_ready
     ON __alkstore_jobs (queue, priority DESC, run_at, id)
@@ -514,9 +524,11 @@ CREATE TABLE __alkstore_next_runs (
     backoff_max_s INTEGER,
     dead_letter_retention_s INTEGER,
     headers TEXT,
-    payload BLOB NOT NULL, group_key TEXT, place INTEGER,
+    payload BLOB NOT NULL,
+    group_key TEXT,
+    place INTEGER,
     PRIMARY KEY (queue, unique_key)
-) WITHOUT ROWID;
+);
 
 CREATE TRIGGER __alkstore_grouped_next_run AFTER INSERT ON __alkstore_next_runs
     WHEN new.group_key IS NOT NULL AND new.place IS NULL
@@ -533,6 +545,8 @@ CREATE TABLE __alkstore_offsets (
     "offset" INTEGER NOT NULL, attempts INTEGER, attempts_after INTEGER, by_key INTEGER NOT NULL DEFAULT 0,
     PRIMARY KEY (stream, consumer)
 ) WITHOUT ROWID;
+
+CREATE INDEX __alkstore_offsets_by_key ON __alkstore_offsets (consumer) WHERE by_key;
 
 CREATE TABLE __alkstore_paused_queues (
     queue TEXT PRIMARY KEY
@@ -608,7 +622,7 @@ CREATE TABLE __alkstore_requeued_runs (
 );
 
 CREATE TABLE __alkstore_schedules (
-    name TEXT PRIMARY KEY,
+    name TEXT NOT NULL PRIMARY KEY,
     spec TEXT NOT NULL,
     interval_s INTEGER NOT NULL,
     next_at INTEGER NOT NULL,
@@ -619,10 +633,19 @@ CREATE TABLE __alkstore_schedules (
     visibility_timeout_s INTEGER NOT NULL,
     backoff_base_s INTEGER NOT NULL,
     dead_letter_retention_s INTEGER,
-    payload BLOB NOT NULL
-, fired_at INTEGER, backoff_max_s INTEGER, zone TEXT, catch_up TEXT, planned_at INTEGER, is_paused INTEGER NOT NULL DEFAULT 0, masked_interval_s INTEGER, masked_next_at INTEGER
-    CONSTRAINT schedule_needs_a_later_release
-    CHECK (masked_next_at IS NULL OR (next_at = 9223372036854775807 AND interval_s = 9223372036854775807)), skips_while_live INTEGER NOT NULL DEFAULT 0) WITHOUT ROWID;
+    payload BLOB NOT NULL,
+    fired_at INTEGER,
+    backoff_max_s INTEGER,
+    zone TEXT,
+    catch_up TEXT,
+    planned_at INTEGER,
+    is_paused INTEGER NOT NULL DEFAULT 0,
+    masked_interval_s INTEGER,
+    masked_next_at INTEGER
+        CONSTRAINT schedule_needs_a_later_release
+        CHECK (masked_next_at IS NULL OR (next_at = 9223372036854775807 AND interval_s = 9223372036854775807)),
+    skips_while_live INTEGER NOT NULL DEFAULT 0
+);
 
 CREATE INDEX __alkstore_schedules_cron_next ON __alkstore_schedules (masked_next_at, name)
     WHERE zone IS NOT NULL AND NOT is_paused;
@@ -631,6 +654,8 @@ CREATE INDEX __alkstore_schedules_cron_planned ON __alkstore_schedules (planned_
     WHERE zone IS NOT NULL AND NOT is_paused;
 
 CREATE INDEX __alkstore_schedules_next ON __alkstore_schedules (next_at, name);
+
+CREATE INDEX __alkstore_schedules_unmasked ON __alkstore_schedules (next_at) WHERE masked_next_at IS NULL;
 
 CREATE TRIGGER __alkstore_masked_schedule_added AFTER INSERT ON __alkstore_schedules
     WHEN new.masked_next_at IS NOT NULL
@@ -702,7 +727,7 @@ CREATE TABLE __alkstore_signals (
     sent_at INTEGER NOT NULL,
     value BLOB NOT NULL,
     PRIMARY KEY (run_id, number)
-) WITHOUT ROWID;
+);
 
 CREATE TRIGGER __alkstore_signal_added AFTER INSERT ON __alkstore_signals BEGIN
     UPDATE __alkstore_meta SET value = 17 WHERE key = 'schema_version' AND value < 17;
@@ -719,7 +744,7 @@ CREATE TABLE __alkstore_steps (
     suspended_by INTEGER,
     value BLOB,
     PRIMARY KEY (run_id, number)
-) WITHOUT ROWID;
+);
 
 CREATE TRIGGER __alkstore_step_added AFTER INSERT ON __alkstore_steps WHEN new.number = 1 BEGIN
     UPDATE __alkstore_meta SET value = 17 WHERE key = 'schema_version' AND value < 17;

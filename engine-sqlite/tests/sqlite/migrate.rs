@@ -341,3 +341,31 @@ async fn a_runner_of_2176618_finds_only_the_specs_that_it_reads() {
     let due = sqlx::query_scalar::<_, String>(due).fetch_one(tx.connection());
     assert_eq!(due.await.unwrap(), "0 17 */1 * sat-sun");
 }
+
+#[test]
+fn tables_are_rebuilt_under_a_running_process_and_next_to_a_broken_view() -> rusqlite::Result<()> {
+    let files = Files::new();
+    let old = rusqlite::Connection::open(files.database())?;
+    let migrations = SqliteOptions::migrations();
+    let released = String::from_iter(migrations[..17].iter().map(|migration| &*migration.sql));
+    old.execute_batch(&format!(
+        "BEGIN; {released} CREATE VIEW broken AS SELECT * FROM gone; COMMIT"
+    ))?;
+    let mut save = old.prepare(
+        "INSERT OR IGNORE INTO __alkstore_steps VALUES (?1, 1, '007', 'step', NULL, 5, NULL, NULL, x'31')",
+    )?;
+    save.execute([1])?;
+
+    let tool = rusqlite::Connection::open(files.database())?;
+    tool.execute_batch(&format!(
+        "PRAGMA foreign_keys = ON; BEGIN; {} COMMIT",
+        migrations[17].sql
+    ))?;
+    // A null key is how a worker's statement skips the step of a lost claim.
+    for (run_id, saved) in [(Some(1), 0), (None, 0), (Some(2), 1)] {
+        assert_eq!(save.execute([run_id])?, saved);
+    }
+    let whole = "SELECT count(*) FROM __alkstore_steps WHERE name = '007' AND value = x'31'";
+    assert_eq!(old.query_row(whole, [], |row| row.get::<_, i64>(0))?, 2);
+    Ok(())
+}

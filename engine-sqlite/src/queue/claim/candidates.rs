@@ -16,14 +16,18 @@ use std::cmp::Reverse;
 use alkstore::Job;
 use const_format::{concatcp, formatcp};
 
+use super::MANY_EXPIRED;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::queue::row::{
-    DELAYED_EXPIRING_JOBS, DELAYED_JOBS, DUE_JOBS, LIVE, PENDING, READY_EXPIRING_JOBS, READY_JOBS,
+    DELAYED_EXPIRING_JOBS, DELAYED_JOBS, DUE_EXPIRING_JOBS, DUE_JOBS, LIVE, ORDERED_EXPIRING_JOBS,
+    PENDING, READY_EXPIRING_JOBS, READY_JOBS,
 };
 
 /// Number of priorities, or jobs, that the first attempt reads.
 const FIRST_BOUND: i64 = 128;
+/// The same for jobs with an expiry. It is lower because each attempt tries more ways.
+const FIRST_EXPIRING_BOUND: i64 = 16;
 /// Factor by which the bound grows with each attempt.
 const GROWTH: i64 = 8;
 /// The lower bound to which [`LIFETIME`] clamps times.
@@ -46,6 +50,11 @@ pub(crate) const READY: &str =
 pub(crate) const DUE: &str = formatcp!(
     "SELECT priority, run_at, id FROM {DUE_JOBS} AND run_at <= ?2 ORDER BY run_at LIMIT ?3"
 );
+/// Selects delayed jobs with an expiry that are due, and whether each is claimable.
+pub(crate) const DUE_EXPIRING: &str = formatcp!(
+    "SELECT priority, run_at, id, expires_at > ?2 FROM {DUE_EXPIRING_JOBS} AND run_at <= ?2
+     ORDER BY run_at LIMIT ?3"
+);
 /// Selects jobs with a future expiry, and whether each is claimable.
 pub(crate) const UNEXPIRED: &str = formatcp!(
     "SELECT priority, run_at, id, {PENDING}
@@ -54,7 +63,7 @@ pub(crate) const UNEXPIRED: &str = formatcp!(
      ORDER BY expires_at LIMIT ?3"
 );
 
-/// Statements that read jobs without an expiry, one priority after the other.
+/// Statements that read jobs one priority after the other.
 pub(crate) struct ByPriority {
     /// Selects the highest priority up to `?2`.
     pub(crate) next: &'static str,
@@ -80,6 +89,16 @@ macro_rules! by_priority {
 pub(crate) const READY_BY_PRIORITY: ByPriority =
     by_priority!(READY_JOBS, "(run_at <= ?3 OR last_error IS NULL)");
 pub(crate) const DELAYED_BY_PRIORITY: ByPriority = by_priority!(DELAYED_JOBS, "run_at <= ?3");
+
+const ORDERED_READY: &str = formatcp!("{ORDERED_EXPIRING_JOBS} AND (run_at > created_at) = 0");
+const ORDERED_DELAYED: &str = formatcp!("{ORDERED_EXPIRING_JOBS} AND (run_at > created_at) = 1");
+// These two step over expired jobs one by one, so they are only used while there are few.
+pub(crate) const READY_EXPIRING_BY_PRIORITY: ByPriority = by_priority!(
+    ORDERED_READY,
+    "(run_at <= ?3 OR last_error IS NULL) AND expires_at > ?3"
+);
+pub(crate) const DELAYED_EXPIRING_BY_PRIORITY: ByPriority =
+    by_priority!(ORDERED_DELAYED, "run_at <= ?3 AND expires_at > ?3");
 
 /// Statements that read expiring jobs by priority and [`LIFETIME`]. Among jobs with the same
 /// priority and lifetime, the expired ones come first in the index, so one seek skips them.
@@ -161,22 +180,45 @@ impl Search<'_> {
     }
 
     async fn expiring(&self, x: &mut Executor<'_>) -> SqlResult<Vec<Key>> {
-        let mut bound = FIRST_BOUND;
+        let mut bound = FIRST_EXPIRING_BOUND;
         loop {
-            let ready = self.by_lifetime(x, &READY_BY_LIFETIME, bound).await?;
-            let delayed = self.by_lifetime(x, &DELAYED_BY_LIFETIME, bound).await?;
+            let expired = values![self.queue, self.now, bound];
+            let few_expired = x.first::<i64>(MANY_EXPIRED, &expired).await?.is_none();
+            let ready = if few_expired {
+                self.by_priority(x, &READY_EXPIRING_BY_PRIORITY, i64::MAX)
+                    .await?
+            } else {
+                self.by_lifetime(x, &READY_BY_LIFETIME, bound).await?
+            };
+            let delayed = match self.all_claimable(x, DUE_EXPIRING, bound).await? {
+                Some(due) => Some(due),
+                None if few_expired => {
+                    self.by_priority(x, &DELAYED_EXPIRING_BY_PRIORITY, bound)
+                        .await?
+                }
+                None => self.by_lifetime(x, &DELAYED_BY_LIFETIME, bound).await?,
+            };
             if let (Some(ready), Some(delayed)) = (ready, delayed) {
                 return Ok([ready, delayed].concat());
             }
-            let unexpired = values![self.queue, self.now, bound.saturating_add(1)];
-            let marked = |row: &Row<'_>| Ok((key(row)?, row.get(3)?));
-            let unexpired = x.rows(UNEXPIRED, &unexpired, marked).await?;
-            if !exceeds(unexpired.len(), bound) {
-                let claimable = unexpired.into_iter().filter(|(_, claimable)| *claimable);
-                return Ok(claimable.map(|(key, _)| key).collect());
+            if let Some(keys) = self.all_claimable(x, UNEXPIRED, bound).await? {
+                return Ok(keys);
             }
             bound = bound.saturating_mul(GROWTH);
         }
+    }
+
+    /// Returns the jobs that `sql` marks as claimable, or `None` if it selects more than `bound`.
+    async fn all_claimable(
+        &self,
+        x: &mut Executor<'_>,
+        sql: &'static str,
+        bound: i64,
+    ) -> SqlResult<Option<Vec<Key>>> {
+        let values = values![self.queue, self.now, bound.saturating_add(1)];
+        let marked = |row: &Row<'_>| Ok(row.get::<bool>(3)?.then_some(key(row)?));
+        let jobs = x.rows(sql, &values, marked).await?;
+        Ok((!exceeds(jobs.len(), bound)).then(|| jobs.into_iter().flatten().collect()))
     }
 
     fn is_enough(&self, keys: &[Key]) -> bool {

@@ -27,7 +27,7 @@ use crate::queue::row::{AT_ONCE, HAS_TURN, LIVE, OPENED};
 pub(super) const ROUND: i64 = 128;
 const MAX_ROUNDS: usize = 40;
 
-pub(super) const OF_GROUP: &str =
+const OF_GROUP: &str =
     "FROM __alkstore_jobs INDEXED BY __alkstore_jobs_groups WHERE queue = ?1 AND group_key = ?2";
 
 pub(crate) const CHECK: &str =

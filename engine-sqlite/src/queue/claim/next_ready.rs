@@ -9,21 +9,24 @@ use crate::error::SqlResult;
 use crate::executor::{Executor, tuple, values};
 use crate::queue::policy::{Gate, IS_GATED, IS_PAUSED};
 use crate::queue::row::{
-    CLAIMED, DELAYED_EXPIRING_JOBS, DUE_JOBS, EXPIRING_JOBS, HAS_TURN, READY_EXPIRING_JOBS,
-    READY_JOBS, WAITING,
+    CLAIMED, DUE_EXPIRING_JOBS, DUE_JOBS, EXPIRING_JOBS, HAS_TURN, READY_EXPIRING_JOBS, READY_JOBS,
+    WAITING,
 };
 
-/// Limits the scan of jobs that have both a delay and an expiry, which aren't indexed by `run_at`.
+/// Limits how many expired jobs are skipped in search of the next delayed job with an expiry.
 const MAX_READ: i64 = 1000;
 /// The longest sleep if the scan exceeded [`MAX_READ`] and so may have missed an earlier job.
 const UNKNOWN: Duration = Duration::from_secs(1);
+
+const FIRST_EXPIRING: &str =
+    formatcp!("(SELECT run_at, expires_at FROM {DUE_EXPIRING_JOBS} ORDER BY run_at LIMIT ?3)");
 
 /// Selects, in order:
 ///
 /// 1. The earliest lease deadline.
 /// 2. The earliest `run_at` of delayed jobs without an expiry.
 /// 3. The same for delayed jobs with an expiry, reading at most `?3` of them.
-/// 4. How many of those were read.
+/// 4. How many of those were read, if all had expired.
 /// 5. Whether the queue is paused.
 /// 6. Whether it is gated.
 /// 7. The earliest expiry of a waiting job, such as a follow-up, among the next 16 jobs to expire.
@@ -33,12 +36,12 @@ pub(crate) const NEXT: &str = formatcp!(
     "SELECT (SELECT claim_expires_at FROM __alkstore_jobs
              WHERE queue = ?1 AND {CLAIMED} ORDER BY claim_expires_at LIMIT 1),
          (SELECT run_at FROM {DUE_JOBS} ORDER BY run_at LIMIT 1),
-         min(CASE WHEN expires_at > ?2 THEN run_at END), count(*), {IS_PAUSED}, {IS_GATED},
+         first, CASE WHEN first IS NULL THEN (SELECT count(*) FROM {FIRST_EXPIRING}) ELSE 0 END, {IS_PAUSED}, {IS_GATED},
          (SELECT min(expires_at) FROM (SELECT expires_at, claim_expires_at FROM {EXPIRING_JOBS} ORDER BY expires_at LIMIT 16)
              WHERE claim_expires_at = '{WAITING}'),
          (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END FROM {READY_JOBS}),
          (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END FROM {READY_EXPIRING_JOBS})
-     FROM (SELECT run_at, expires_at FROM {DELAYED_EXPIRING_JOBS} LIMIT ?3)"
+     FROM (SELECT (SELECT run_at FROM {FIRST_EXPIRING} WHERE expires_at > ?2) AS first)"
 );
 
 /// Selects when a gated queue next needs a claim: now if a job is opened, or else at the next group

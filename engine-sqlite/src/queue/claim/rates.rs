@@ -13,15 +13,17 @@ use alkstore::engine::Pace;
 use alkstore::{Job, Policy};
 use const_format::formatcp;
 
-use super::groups::{CHECK, OF_GROUP, ROUND};
+use super::groups::{CHECK, ROUND};
 use crate::error::SqlResult;
 use crate::executor::{Executor, tuple, values};
 use crate::queue::row::{AT_ONCE, HAS_TURN};
 
 const NEXT: &str =
     "SELECT next_claim_us FROM __alkstore_rated_groups WHERE queue = ?1 AND group_key = ?2";
-const ROOM: &str =
-    formatcp!("SELECT ({NEXT}), count(*) {OF_GROUP} AND joins_at IS NULL AND {HAS_TURN}");
+const ROOM: &str = formatcp!(
+    "SELECT ({NEXT}), count(*) FROM __alkstore_jobs INDEXED BY __alkstore_jobs_opened
+    WHERE queue = ?1 AND group_key = ?2 AND {HAS_TURN}"
+);
 const SET_NEXT: &str = "INSERT OR REPLACE INTO __alkstore_rated_groups VALUES (?1, ?2, ?3)";
 const BRING_FORWARD: &str =
     "UPDATE __alkstore_rated_groups SET next_claim_us = ?2 WHERE queue = ?1 AND next_claim_us > ?2";

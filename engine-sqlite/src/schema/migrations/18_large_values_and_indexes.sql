@@ -1,0 +1,184 @@
+-- A search in a WITHOUT ROWID table reads every row that it compares in full, so one large value slows
+-- down its neighbours. Rebuild the tables that hold such values with a rowid and the same columns.
+--
+-- The rows go through a copy because ALTER TABLE RENAME checks every view and trigger in the database,
+-- including the application's, and depends on the connection's settings.
+
+CREATE TABLE __alkstore_copy AS SELECT * FROM __alkstore_steps;
+DROP TABLE __alkstore_steps;
+CREATE TABLE __alkstore_steps (
+    run_id INTEGER NOT NULL,
+    number INTEGER NOT NULL,
+    name TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    deadline INTEGER,
+    ended_at INTEGER,
+    fan_in INTEGER,
+    suspended_by INTEGER,
+    value BLOB,
+    PRIMARY KEY (run_id, number)
+);
+INSERT INTO __alkstore_steps SELECT * FROM __alkstore_copy;
+DROP TABLE __alkstore_copy;
+
+CREATE TRIGGER __alkstore_step_added AFTER INSERT ON __alkstore_steps WHEN new.number = 1 BEGIN
+    UPDATE __alkstore_meta SET value = 17 WHERE key = 'schema_version' AND value < 17;
+END;
+
+CREATE TABLE __alkstore_copy AS SELECT * FROM __alkstore_signals;
+DROP TABLE __alkstore_signals;
+CREATE TABLE __alkstore_signals (
+    run_id INTEGER NOT NULL,
+    number INTEGER NOT NULL,
+    queue TEXT NOT NULL,
+    name TEXT NOT NULL,
+    sent_at INTEGER NOT NULL,
+    value BLOB NOT NULL,
+    PRIMARY KEY (run_id, number)
+);
+INSERT INTO __alkstore_signals SELECT * FROM __alkstore_copy;
+DROP TABLE __alkstore_copy;
+
+CREATE TRIGGER __alkstore_signal_added AFTER INSERT ON __alkstore_signals BEGIN
+    UPDATE __alkstore_meta SET value = 17 WHERE key = 'schema_version' AND value < 17;
+END;
+
+CREATE TABLE __alkstore_copy AS SELECT * FROM __alkstore_ended_members;
+DROP TABLE __alkstore_ended_members;
+CREATE TABLE __alkstore_ended_members (
+    fan_in INTEGER NOT NULL,
+    job INTEGER NOT NULL,
+    how TEXT NOT NULL,
+    error TEXT,
+    output BLOB,
+    payload BLOB,
+    PRIMARY KEY (fan_in, job)
+);
+INSERT INTO __alkstore_ended_members SELECT * FROM __alkstore_copy;
+DROP TABLE __alkstore_copy;
+
+CREATE TABLE __alkstore_copy AS SELECT * FROM __alkstore_next_runs;
+DROP TABLE __alkstore_next_runs;
+CREATE TABLE __alkstore_next_runs (
+    queue TEXT NOT NULL,
+    unique_key TEXT NOT NULL,
+    unique_for_s INTEGER NOT NULL,
+    priority INTEGER NOT NULL,
+    run_at INTEGER NOT NULL,
+    max_attempts INTEGER NOT NULL,
+    created_at INTEGER NOT NULL,
+    expires_at INTEGER,
+    visibility_timeout_s INTEGER NOT NULL,
+    backoff_base_s INTEGER NOT NULL,
+    backoff_max_s INTEGER,
+    dead_letter_retention_s INTEGER,
+    headers TEXT,
+    payload BLOB NOT NULL,
+    group_key TEXT,
+    place INTEGER,
+    PRIMARY KEY (queue, unique_key)
+);
+INSERT INTO __alkstore_next_runs SELECT * FROM __alkstore_copy;
+DROP TABLE __alkstore_copy;
+
+CREATE TRIGGER __alkstore_grouped_next_run AFTER INSERT ON __alkstore_next_runs
+    WHEN new.group_key IS NOT NULL AND new.place IS NULL
+BEGIN
+    UPDATE __alkstore_next_runs
+    SET place = (SELECT max(coalesce((SELECT max(id) FROM __alkstore_jobs), 0), id) FROM __alkstore_last_job)
+    WHERE queue = new.queue AND unique_key = new.unique_key;
+    UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7;
+END;
+
+CREATE TABLE __alkstore_copy AS SELECT * FROM __alkstore_schedules;
+DROP TABLE __alkstore_schedules;
+CREATE TABLE __alkstore_schedules (
+    name TEXT NOT NULL PRIMARY KEY,
+    spec TEXT NOT NULL,
+    interval_s INTEGER NOT NULL,
+    next_at INTEGER NOT NULL,
+    queue TEXT NOT NULL,
+    priority INTEGER NOT NULL,
+    expires INTEGER,
+    max_attempts INTEGER NOT NULL,
+    visibility_timeout_s INTEGER NOT NULL,
+    backoff_base_s INTEGER NOT NULL,
+    dead_letter_retention_s INTEGER,
+    payload BLOB NOT NULL,
+    fired_at INTEGER,
+    backoff_max_s INTEGER,
+    zone TEXT,
+    catch_up TEXT,
+    planned_at INTEGER,
+    is_paused INTEGER NOT NULL DEFAULT 0,
+    masked_interval_s INTEGER,
+    masked_next_at INTEGER
+        CONSTRAINT schedule_needs_a_later_release
+        CHECK (masked_next_at IS NULL OR (next_at = 9223372036854775807 AND interval_s = 9223372036854775807)),
+    skips_while_live INTEGER NOT NULL DEFAULT 0
+);
+INSERT INTO __alkstore_schedules SELECT * FROM __alkstore_copy;
+DROP TABLE __alkstore_copy;
+
+CREATE INDEX __alkstore_schedules_cron_next ON __alkstore_schedules (masked_next_at, name)
+    WHERE zone IS NOT NULL AND NOT is_paused;
+
+CREATE INDEX __alkstore_schedules_cron_planned ON __alkstore_schedules (planned_at)
+    WHERE zone IS NOT NULL AND NOT is_paused;
+
+CREATE INDEX __alkstore_schedules_next ON __alkstore_schedules (next_at, name);
+
+CREATE TRIGGER __alkstore_masked_schedule_added AFTER INSERT ON __alkstore_schedules
+    WHEN new.masked_next_at IS NOT NULL
+BEGIN
+    UPDATE __alkstore_meta SET value = 8 WHERE key = 'schema_version' AND value < 8;
+END;
+
+CREATE TRIGGER __alkstore_masked_schedule_changed AFTER UPDATE ON __alkstore_schedules
+    WHEN new.masked_next_at IS NOT NULL
+BEGIN
+    UPDATE __alkstore_meta SET value = 8 WHERE key = 'schema_version' AND value < 8;
+END;
+
+CREATE TRIGGER __alkstore_schedule_backoff_added AFTER INSERT ON __alkstore_schedules
+    WHEN new.backoff_max_s IS NOT NULL
+BEGIN
+    UPDATE __alkstore_meta SET value = 5 WHERE key = 'schema_version' AND value < 5;
+END;
+
+CREATE TRIGGER __alkstore_schedule_backoff_changed AFTER UPDATE OF backoff_max_s ON __alkstore_schedules
+    WHEN new.backoff_max_s IS NOT NULL
+BEGIN
+    UPDATE __alkstore_meta SET value = 5 WHERE key = 'schema_version' AND value < 5;
+END;
+
+CREATE TRIGGER __alkstore_schedule_rules_added AFTER INSERT ON __alkstore_schedules
+    WHEN new.skips_while_live OR (new.zone IS NULL AND new.catch_up IS NOT NULL)
+BEGIN
+    UPDATE __alkstore_meta SET value = 14 WHERE key = 'schema_version' AND value < 14;
+END;
+
+CREATE TRIGGER __alkstore_schedule_rules_changed AFTER UPDATE ON __alkstore_schedules
+    WHEN new.skips_while_live OR (new.zone IS NULL AND new.catch_up IS NOT NULL)
+BEGIN
+    UPDATE __alkstore_meta SET value = 14 WHERE key = 'schema_version' AND value < 14;
+END;
+
+-- Finds the next interval schedule without passing the cron and paused ones.
+CREATE INDEX __alkstore_schedules_unmasked ON __alkstore_schedules (next_at) WHERE masked_next_at IS NULL;
+
+-- For the triggers that keep a `by_key` consumer's queue ordered.
+CREATE INDEX __alkstore_offsets_by_key ON __alkstore_offsets (consumer) WHERE by_key;
+
+-- These two let a claim find jobs with an expiry without visiting each lifetime.
+CREATE INDEX __alkstore_jobs_due_expiring
+    ON __alkstore_jobs (queue, run_at, priority, expires_at)
+    WHERE expires_at IS NOT NULL AND claim_expires_at IS NULL AND run_at > created_at;
+CREATE INDEX __alkstore_jobs_ordered_expiring
+    ON __alkstore_jobs (queue, (run_at > created_at), priority DESC, run_at, id)
+    WHERE expires_at IS NOT NULL AND claim_expires_at IS NULL;
+
+-- Counts a group's opened jobs without reading its snoozed and claimed ones.
+CREATE INDEX __alkstore_jobs_opened ON __alkstore_jobs (queue, group_key) WHERE turn IS NOT NULL;
+
+INSERT OR REPLACE INTO __alkstore_meta (key, value) VALUES ('schema_revision', 18);
