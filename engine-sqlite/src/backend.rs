@@ -48,11 +48,12 @@ impl Backend for Sqlite {
                 sleep(gap).await;
                 continue;
             }
+            database.check_statistics_before_write(&guard);
             let begin = Arc::new(PendingBegin::new(begin(Arc::clone(database)), grace));
             guard.set_beginning(Arc::clone(&begin));
             let begun = match timeout(backoff.left().max(MIN_TIMEOUT), begin.wait()).await {
                 Ok(begun) => begun,
-                Err(_) => return Err(timeout_reason(&guard).into_error(OPERATION)),
+                Err(_) => return Err(timeout_reason(database, &guard).into_error(OPERATION)),
             };
             match begun {
                 Some(Ok(Some(session))) => {
@@ -74,7 +75,9 @@ impl Backend for Sqlite {
                         .leave_gap(Duration::from_millis(fastrand::u64(2..=7)));
                     drop(guard);
                     database.leases.writer_is_held();
-                    backoff.wait(OPERATION, Busy::OtherProcess).await?;
+                    backoff
+                        .wait(OPERATION, database.location.lock_holder())
+                        .await?;
                 }
                 Some(Err(failure)) => return Err(failure.into_error(OPERATION)),
                 // We were polled too late and lost the lock. Allow more time, or a busy runtime
@@ -170,9 +173,9 @@ async fn raise_autocheckpoint(connection: &mut SqliteConnection, pages: i64) -> 
 }
 
 /// Works out whether a timed-out begin was waiting for SQLite's write lock or for the pool.
-fn timeout_reason(guard: &WriterGuard) -> Busy {
+fn timeout_reason(database: &Database, guard: &WriterGuard) -> Busy {
     match &guard.writer().connection {
-        Some(connection) if is_locked(connection) => Busy::OtherProcess,
+        Some(connection) if is_locked(connection) => database.location.lock_holder(),
         _ => Busy::Pool,
     }
 }

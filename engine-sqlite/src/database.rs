@@ -19,6 +19,7 @@ use crate::location::Location;
 use crate::readers::Readers;
 use crate::session::Sessions;
 use crate::stale_rows::StaleRows;
+use crate::statistics::StatisticsCheck;
 use crate::wake_versions::WakeVersions;
 use crate::watch::Watch;
 use crate::write::Writer;
@@ -47,6 +48,7 @@ pub(crate) struct Database {
     pub(crate) watch: Mutex<Option<Watch>>,
     pub(crate) lapsed_locks: StaleRows,
     pub(crate) old_channels: StaleRows,
+    pub(crate) statistics: StatisticsCheck,
     closed: AtomicBool,
 }
 
@@ -115,6 +117,7 @@ impl Database {
             watch: Mutex::new(None),
             lapsed_locks: StaleRows::new(lock::LAPSED),
             old_channels: StaleRows::new(notify::OLD_CHANNELS),
+            statistics: StatisticsCheck::default(),
             closed: AtomicBool::new(false),
             location,
             settings,

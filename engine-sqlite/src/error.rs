@@ -43,8 +43,17 @@ pub(crate) enum Busy {
          lock"
     )]
     OtherProcess,
-    /// An unfinished read, which blocks commits to an in-memory database.
-    #[error("a statement that reads this database in memory has not ended")]
+    /// A write transaction on an in-memory database, where it also blocks reads.
+    #[error(
+        "an open transaction, such as a Tx or that of a handle_tx handler, locks this in-memory \
+         database even for reads: make the call through that transaction, or use a database file"
+    )]
+    MemoryTransaction,
+    /// An unfinished read, which blocks commits to an in-memory database. A blocked write can't tell
+    /// it from the application's own transaction.
+    #[error(
+        "a statement that reads this database in memory has not ended, or an open transaction locks it"
+    )]
     OwnReader,
     /// All of the pool's connections are in use.
     #[error("no connection of the pool is free")]

@@ -103,6 +103,7 @@ mod schema;
 mod scope;
 mod session;
 mod stale_rows;
+mod statistics;
 mod step;
 mod stream;
 mod transfer;

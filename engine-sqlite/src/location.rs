@@ -3,6 +3,7 @@
 mod diagnosis;
 mod pool;
 mod target;
+mod temp_files;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +13,7 @@ use rusqlite::{Connection, OpenFlags};
 use sqlx::SqliteConnection;
 use sqlx::sqlite::SqliteConnectOptions;
 
-use crate::error::{Failure, SqlResult};
+use crate::error::{Busy, Failure, SqlResult};
 use crate::identity::Identity;
 
 /// Statement cache capacity, large enough for all of this crate's statements.
@@ -162,6 +163,15 @@ impl Location {
             }
         }
         self.identity.check()
+    }
+
+    /// Explains a `SQLITE_BUSY` caused by another connection's write transaction.
+    pub(crate) fn lock_holder(&self) -> Busy {
+        if self.memory {
+            Busy::MemoryTransaction
+        } else {
+            Busy::OtherProcess
+        }
     }
 
     /// Returns the filename for messages.

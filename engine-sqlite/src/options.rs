@@ -16,10 +16,10 @@ use sqlx::sqlite::SqlitePoolOptions;
 use crate::Sqlite;
 use crate::backoff::Backoff;
 use crate::database::{Database, Settings};
-use crate::error::{Busy, Failure, SqlResult};
+use crate::error::{Failure, SqlResult};
 use crate::location::{Location, Role};
 use crate::schema::{self, Schema};
-use crate::{library, stale_rows};
+use crate::{library, stale_rows, statistics};
 
 /// Longest busy timeout that SQLite takes: 31 bits of milliseconds.
 const MAX_BUSY_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
@@ -282,7 +282,7 @@ impl SqliteOptions {
             // scratch.
             match self.try_prepare(location) {
                 Err(failure) if failure.is_busy() => {
-                    backoff.wait(&operation, Busy::OtherProcess).await?;
+                    backoff.wait(&operation, location.lock_holder()).await?;
                 }
                 prepared => return prepared.map_err(|failure| failure.into_error(&operation)),
             }
@@ -304,13 +304,16 @@ impl SqliteOptions {
             library::warn_about_wal_reset_bug();
         }
         connection.pragma_update(None, "synchronous", self.synchronous.pragma())?;
+        // Best effort, since small writes need no temporary files. A migration may, so it comes later.
+        location.provide_temp_folder(&connection).ok();
         match schema {
             Schema::Older(_) => check_version(schema::migrate(&mut connection)?)?,
             _ => check_writable(&connection)?,
         }
         schema::restore_rows(&mut connection)?;
-        // Best effort: this fails if another process is writing, and later writes also clean up.
+        // Best effort: these fail if another process is writing, and later writes also clean up.
         stale_rows::delete_at_open(&mut connection, self.settings.instant().0).ok();
+        statistics::delete(&mut connection).ok();
         location.set_opened(&connection)?;
         location.warn_about_network();
         Ok(connection)

@@ -64,10 +64,11 @@ impl Database {
             Some(connection) => connection,
             None => self.location.connect(Role::Reader).map_err(fail)?,
         };
+        self.check_statistics_before_read(&connection);
         loop {
             match complete(run(&mut Executor::Sync(&mut connection), self.now())) {
                 Err(failure) if failure.is_busy() => {
-                    backoff.wait(operation, Busy::OtherProcess).await?;
+                    backoff.wait(operation, self.location.lock_holder()).await?;
                 }
                 result => {
                     if !self.readers.permits.is_closed() {

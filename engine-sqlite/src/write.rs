@@ -131,6 +131,7 @@ impl Database {
         loop {
             let guard = self.lock_writer(operation, backoff).await?;
             self.check_files_before_write(operation)?;
+            self.check_statistics_before_write(&guard);
             let begun = match &guard.writer().connection {
                 Some(connection) => begin(connection, statements),
                 None => return Err(Error::store_closed()),

@@ -8,6 +8,7 @@
 
 mod cancel;
 mod clients;
+mod cost;
 #[cfg(unix)]
 mod crash;
 mod explorer;
@@ -15,6 +16,7 @@ mod file_handles;
 mod harness;
 mod identity;
 mod memory;
+mod meter;
 mod migrate;
 mod model;
 mod open;
@@ -22,12 +24,15 @@ mod options;
 #[cfg(unix)]
 mod policy;
 mod process;
+mod quiet;
 mod reader;
 mod sql_producers;
 mod stop;
 mod stress;
 mod support;
 mod telemetry;
+#[cfg(target_os = "linux")]
+mod temp_files;
 mod transaction;
 mod tx_end;
 mod unique;

@@ -5,7 +5,7 @@ use alkstore_sqlite::{Sqlite, SqliteOptions};
 use sqlx::Executor as _;
 use sqlx::sqlite::{SqliteConnectOptions, SqlitePoolOptions};
 
-use crate::support::PATIENCE;
+use crate::support::{PATIENCE, chain, short_timeout};
 
 #[tokio::test]
 async fn connections_share_one_database_and_stores_do_not() {
@@ -105,4 +105,33 @@ async fn a_job_that_has_waited_for_its_transaction_starts() {
         });
     let drained = worker.drain_now().await.unwrap();
     assert_eq!((drained.done, drained.released), (2, 0));
+}
+
+#[tokio::test]
+async fn a_call_that_an_open_transaction_blocks_names_it() {
+    let store = Store::new(short_timeout().open(":memory:").await.unwrap());
+    let queue = store.queue("q", QueueOpts::default()).unwrap();
+    let assert_named = |error: Option<alkstore::Error>| {
+        let error = error.expect("the call is blocked");
+        let text = chain(&error);
+        assert!(error.is_transient(), "{text}");
+        assert!(
+            text.contains("open transaction") && !text.contains("another process"),
+            "{text}"
+        );
+    };
+    let tx = store.begin_tx().await.unwrap();
+    assert_named(queue.get_job(1).await.err());
+    assert_named(store.listen("c").await.err());
+    tx.rollback().await.unwrap();
+
+    let _own = store
+        .engine()
+        .pool()
+        .begin_with("BEGIN IMMEDIATE")
+        .await
+        .unwrap();
+    assert_named(queue.get_job(1).await.err());
+    assert_named(store.notify("c", &1).await.err());
+    assert_named(store.begin_tx().await.err());
 }
