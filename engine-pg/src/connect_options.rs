@@ -12,6 +12,9 @@ use tokio::time::timeout;
 
 use crate::error;
 
+/// Identifies our sessions in `pg_stat_activity` and the server log, unless the user names them.
+pub(crate) const APPLICATION_NAME: &str = "alkstore";
+
 const REFRESHING: &str = "refreshing the connect options";
 
 /// An error returned by the application's refresh callback.
@@ -61,7 +64,7 @@ impl ConnectTarget {
         let (options, refresh) = match self {
             Self::Url(options, Some(refresh)) => (options, refresh),
             Self::Url(options, None) => return Ok(uncached(options)),
-            Self::Pool(pool) => return Ok(uncached(&pool.connect_options())),
+            Self::Pool(pool) => return Ok(for_extra_connection(pool)),
         };
         match timeout(limit, (refresh.0)(PgConnectOptions::clone(options))).await {
             Ok(Ok(fresh)) => Ok(uncached(&fresh)),
@@ -71,8 +74,17 @@ impl ConnectTarget {
     }
 }
 
+/// Returns the options for a connection that the engine opens outside the application's pool.
+pub(crate) fn for_extra_connection(pool: &PgPool) -> PgConnectOptions {
+    let options = uncached(&pool.connect_options());
+    match options.get_application_name() {
+        Some(_) => options,
+        None => options.application_name(APPLICATION_NAME),
+    }
+}
+
 /// Returns a copy of `options` that reloads certificate and key files. In sqlx, clones share the
 /// files cached by the first connection until a TLS option is set.
-pub(crate) fn uncached(options: &PgConnectOptions) -> PgConnectOptions {
+fn uncached(options: &PgConnectOptions) -> PgConnectOptions {
     options.clone().ssl_mode(options.get_ssl_mode())
 }

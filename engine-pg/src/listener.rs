@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use alkstore::engine::{Background, Topic, WakeHub, current_runtime, locked};
 use alkstore::{Error, Result};
+use sqlx::PgPool;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -23,6 +24,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use crate::connect_options::ConnectTarget;
 use crate::error;
 use crate::notify::{REMINDER_INTERVAL, notify_channel};
+use crate::pool::CLOSE_TIMEOUT;
 
 const LISTENING: &str = "listening";
 
@@ -45,7 +47,19 @@ pub(crate) struct Config {
     pub(crate) connected: Arc<AtomicBool>,
     /// When a notification with any other sender last arrived on the internal channel.
     pub(crate) last_wake: Arc<Mutex<Option<std::time::Instant>>>,
+    /// The one-connection pool of the latest listening session.
+    pub(crate) session_pool: Arc<Mutex<Option<PgPool>>>,
     pub(crate) background: Background,
+}
+
+impl Config {
+    /// Cleanly closes the connection of a session that has been dropped.
+    async fn disconnect(&self) {
+        let pool = locked(&self.session_pool).take();
+        if let Some(pool) = pool {
+            timeout(CLOSE_TIMEOUT, pool.close()).await.ok();
+        }
+    }
 }
 
 /// Starts and stops the listening task, which runs on the background runtime.
@@ -163,6 +177,7 @@ impl Listener {
         if let Some(task) = task {
             task.handle.abort();
             task.handle.await.ok();
+            self.config.disconnect().await;
         }
     }
 }

@@ -28,7 +28,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use alkstore::engine::{Background, Permits, locked};
-use sqlx::{Connection as _, PgPool};
+use sqlx::{Connection as _, PgConnection, PgPool};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -41,7 +41,7 @@ pub(crate) use route::Route;
 pub(crate) use session::Connector;
 
 /// Time limit for closing a connection.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Pool {
@@ -131,9 +131,7 @@ impl Pool {
     pub(crate) async fn close(&self) {
         self.permits.close();
         let idle = locked(&self.idle).close();
-        let closing = idle.into_iter().map(|connection| connection.close());
-        let closing = futures::future::join_all(closing);
-        timeout(CLOSE_TIMEOUT, closing).await.ok();
+        futures::future::join_all(idle.into_iter().map(disconnect)).await;
         match (&self.reserve, &self.source) {
             (Some(reserve), _) => Box::pin(reserve.close()).await,
             (None, Source::Shared(copy)) => drop(timeout(CLOSE_TIMEOUT, copy.close()).await),
@@ -168,7 +166,10 @@ impl Pool {
     }
 
     fn put(&self, session: Session) {
-        locked(&self.idle).put(session);
+        let expired = locked(&self.idle).put(session);
+        for session in expired {
+            self.background.spawn(disconnect(session.connection));
+        }
         self.returned.notify_one();
     }
 
@@ -178,6 +179,12 @@ impl Pool {
             Source::Shared(pool) => (pool.size() as usize).saturating_sub(pool.num_idle()),
         }
     }
+}
+
+/// Closes a connection cleanly. If it were just dropped, the server would count the session as
+/// abandoned and might log a connection reset.
+pub(crate) async fn disconnect(connection: PgConnection) {
+    timeout(CLOSE_TIMEOUT, connection.close()).await.ok();
 }
 
 /// Counts one statement in [`Pool::count_lock_wait`] until it is dropped.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
 use tokio::time::timeout;
 
-use crate::pool::Connector;
+use crate::pool::{Connector, disconnect};
 
 /// If the second connection doesn't respond within this time, sessions are assumed to be shared.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -77,6 +77,15 @@ async fn has_own_session(first: &mut PgConnection, others: &Connector) -> sqlx::
     let Ok(mut second) = others.connect(PROBE_TIMEOUT).await else {
         return Ok(false);
     };
+    let is_own = keep_their_backends(first, &mut second.connection).await;
+    disconnect(second.connection).await;
+    is_own
+}
+
+async fn keep_their_backends(
+    first: &mut PgConnection,
+    second: &mut PgConnection,
+) -> sqlx::Result<bool> {
     let (mark, mut pids) = (fastrand::u64(..), [None; 2]);
     for asks in PROBES {
         let other: i32 = pids[1 - asks].unwrap_or(0);
@@ -86,7 +95,7 @@ async fn has_own_session(first: &mut PgConnection, others: &Connector) -> sqlx::
         )));
         let row = match asks {
             0 => probe.fetch_one(&mut *first).await?,
-            _ => match timeout(PROBE_TIMEOUT, probe.fetch_one(&mut second.connection)).await {
+            _ => match timeout(PROBE_TIMEOUT, probe.fetch_one(&mut *second)).await {
                 Ok(Ok(row)) => row,
                 _ => return Ok(false),
             },

@@ -15,7 +15,7 @@ use std::time::Duration;
 use alkstore::Result;
 use futures::future::poll_immediate;
 use sqlx::postgres::{PgConnectOptions, PgListener, PgNotification, PgPoolOptions};
-use sqlx::{AssertSqlSafe, Executor as _};
+use sqlx::{AssertSqlSafe, Executor as _, PgPool};
 use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -86,6 +86,8 @@ pub(super) enum Received {
 /// A listening connection. Check [`Session::burst_until`] before sending a statement.
 pub(super) struct Session {
     driver: PgListener,
+    /// The pool that sqlx returns the connection to when the session is dropped.
+    pub(super) pool: PgPool,
     channels: HashSet<String>,
     /// The start of the current [`BURST`] window, and the notifications counted in it.
     count: (Instant, u32),
@@ -110,13 +112,14 @@ impl Session {
             driver.ignore_pool_close_event(true);
             // Receivers must be told about every reconnect, but sqlx would reconnect silently.
             driver.eager_reconnect(false);
-            Ok(driver)
+            Ok((driver, pool))
         };
-        let driver = limit.apply(connecting).await?;
+        let (driver, pool) = limit.apply(connecting).await?;
         limit.set_from_connect(began.elapsed());
         let now = Instant::now();
         Ok(Self {
             driver,
+            pool,
             channels: HashSet::new(),
             count: (now, 0),
             burst_until: now,

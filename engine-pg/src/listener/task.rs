@@ -94,6 +94,8 @@ impl Task {
                     Some(error)
                 }
             };
+            // The pool would keep the old connection open.
+            *locked(&self.config.session_pool) = None;
             let pause = backoff.pause();
             match error {
                 None => tracing::debug!("replacing the listening session: too many notifications"),
@@ -115,6 +117,7 @@ impl Task {
     async fn connect(&mut self, target: &ConnectTarget) -> Result<Session> {
         let options = target.options(self.config.listen_timeout).await?;
         let mut session = Session::connect(options, &mut self.limit).await?;
+        *locked(&self.config.session_pool) = Some(session.pool.clone());
         let channels: Vec<_> = self.wanted().into_iter().collect();
         // The timeout applies per statement, so split up long lists.
         for part in channels.chunks(MAX_CHANNELS) {

@@ -19,7 +19,7 @@ use crate::error::{self, failed};
 use crate::listener::{Config, Listener};
 use crate::notify::{Notifier, internal_channel};
 use crate::old_snapshot::OldSnapshot;
-use crate::pool::{Connector, Pool, Process, Source};
+use crate::pool::{Connector, Pool, Process, Source, disconnect};
 use crate::pooler::Sessions;
 use crate::queue::watermark::Watermarks;
 use crate::schema::Schema;
@@ -94,7 +94,9 @@ impl PostgresOptions {
                 .connect(self.acquire_timeout)
                 .await;
             let mut connection = session.map_err(|error| error.error)?.connection;
-            self.prepare(&mut connection, &schema, &target).await
+            let prepared = self.prepare(&mut connection, &schema, &target).await;
+            disconnect(connection).await;
+            prepared
         };
         let (settings, can_listen) = self.limited(opening).await?;
         let connector = if settings.sessions == Sessions::Own {
@@ -254,9 +256,9 @@ impl PostgresOptions {
         let connector = Connector::pooled(target.clone());
         let detected = async {
             let mut session = connector.connect(LISTENER_TIMEOUT).await.ok()?;
-            Sessions::detect(&mut session.connection, &connector)
-                .await
-                .ok()
+            let sessions = Sessions::detect(&mut session.connection, &connector).await;
+            disconnect(session.connection).await;
+            sessions.ok()
         };
         // Keep an unreachable target. The listener tries it again when a receiver needs it.
         let is_shared = self.listen
@@ -296,6 +298,7 @@ impl PostgresOptions {
                 listen_timeout: self.acquire_timeout,
                 connected: Arc::default(),
                 last_wake: Arc::default(),
+                session_pool: Arc::default(),
                 background,
                 channel: internal_channel(schema),
                 sender,

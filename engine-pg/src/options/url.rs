@@ -10,6 +10,7 @@ use sqlx::postgres::PgConnectOptions;
 use sqlx_core::Url;
 
 use crate::Postgres;
+use crate::connect_options::APPLICATION_NAME;
 use parameters::Parameters;
 
 const EXAMPLE: &str = "postgres://role:password@host:port/database";
@@ -49,7 +50,7 @@ pub(crate) fn parse(url: &str) -> Result<PgConnectOptions> {
     let options = options.extra_float_digits(None);
     Ok(match options.get_application_name() {
         Some(_) => options,
-        None => options.application_name(name.unwrap_or("alkstore")),
+        None => options.application_name(name.unwrap_or(APPLICATION_NAME)),
     })
 }
 

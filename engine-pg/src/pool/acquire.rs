@@ -55,16 +55,17 @@ impl Pool {
 
     async fn acquire_own(self: &Arc<Self>, connector: &Connector) -> Result<Checkout> {
         let permit = self.permit().await?;
-        if let Some((session, true)) = self.take_idle() {
-            return Ok(Checkout::own(self, session, permit));
+        match self.take_idle() {
+            Some((session, true)) => Ok(Checkout::own(self, session, permit)),
+            // Box the slow path, whose large future would otherwise inflate every operation's.
+            idle => Box::pin(self.find_or_connect(idle, connector, permit)).await,
         }
-        // Box the rare slow path, whose large future would otherwise inflate every operation's.
-        Box::pin(self.find_or_connect(connector, permit)).await
     }
 
-    /// Returns a healthy idle connection, or opens a new one.
+    /// Returns a healthy idle connection, trying `first` before the others, or opens a new one.
     async fn find_or_connect(
         self: &Arc<Self>,
+        mut first: Option<(Session, bool)>,
         connector: &Connector,
         permit: Permit,
     ) -> Result<Checkout> {
@@ -72,7 +73,12 @@ impl Pool {
         let mut pause = SERVER_FULL_PAUSES[0];
         loop {
             let returned = self.returned.notified();
-            while let Some((mut session, fresh)) = self.take_idle() {
+            // If a firewall has silently dropped one idle connection, the older ones are probably
+            // gone too. Connecting is quicker than waiting for each check to time out.
+            let checks_end = Instant::now() + CHECK_TIMEOUT;
+            while Instant::now() < checks_end
+                && let Some((mut session, fresh)) = first.take().or_else(|| self.take_idle())
+            {
                 if fresh || self.is_usable(&mut session).await {
                     return Ok(Checkout::own(self, session, permit));
                 }

@@ -15,7 +15,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _
 use tokio::time::timeout;
 
 use super::checkout::Connection;
-use super::{CLOSE_TIMEOUT, Pool};
+use super::{CLOSE_TIMEOUT, Pool, disconnect};
 use crate::error::{failed, is_lost};
 
 /// Grace period before an abandoned statement is cancelled. Most statements have a shorter lock
@@ -119,9 +119,7 @@ impl Pool {
                     .ok();
             }
             match connection {
-                Connection::Own(session) => {
-                    drop(timeout(CLOSE_TIMEOUT, session.connection.close()).await)
-                }
+                Connection::Own(session) => disconnect(session.connection).await,
                 Connection::Shared(connection) => close(connection).await,
             }
             drop(permit);

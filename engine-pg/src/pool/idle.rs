@@ -39,16 +39,19 @@ impl IdleSessions {
         Some((session, fresh))
     }
 
-    /// Returns a session to the pool.
-    pub(super) fn put(&mut self, session: Session) {
+    /// Returns a session to the pool, and takes out those that have been idle for too long.
+    pub(super) fn put(&mut self, session: Session) -> Vec<Session> {
         if self.closed {
-            return;
+            return Vec::new();
         }
         let now = Instant::now();
         let is_old = |since: &Instant| now.duration_since(*since) > MAX_IDLE;
         let old = self.sessions.partition_point(|(_, since)| is_old(since));
-        self.sessions.drain(..old);
         self.sessions.push((session, now));
+        self.sessions
+            .drain(..old)
+            .map(|(session, _)| session)
+            .collect()
     }
 
     /// Closes the oldest sessions until at most `max` are left, so that a new one fits into the

@@ -24,7 +24,7 @@ use tokio::runtime::RuntimeFlavor;
 use tokio::time::sleep;
 
 use super::{Checkout, Pool, Source};
-use crate::connect_options::uncached;
+use crate::connect_options::for_extra_connection;
 
 /// How long to wait for the reserved connection before borrowing an idle pooled one.
 const BORROW_AFTER: Duration = Duration::from_millis(200);
@@ -106,7 +106,7 @@ impl Pool {
     ) -> Result<Checkout> {
         if let (Source::Shared(pool), Source::Shared(copy)) = (&self.source, &reserve.source) {
             // The password or a certificate may have changed.
-            copy.set_connect_options(uncached(&pool.connect_options()));
+            copy.set_connect_options(for_extra_connection(pool));
         }
         // Fall back to the pool in case the server is full or the reserved connection hangs.
         let borrowed = async {
@@ -117,13 +117,20 @@ impl Pool {
                 }
             }
         };
+        let reserve = Arc::clone(reserve);
+        let mut acquiring = Box::pin(async move { reserve.acquire_from_source(reads_only).await });
         tokio::select! {
             biased;
-            reserved = reserve.acquire_from_source(reads_only) => match reserved {
+            reserved = &mut acquiring => match reserved {
                 Ok(checkout) => Ok(checkout),
                 Err(error) => self.borrow_idle().await.ok_or(error),
             },
-            checkout = borrowed => Ok(checkout),
+            checkout = borrowed => {
+                // Finish connecting. Otherwise, where logins are slow, every call would start a
+                // new connection and abandon it.
+                tokio::spawn(async move { drop(acquiring.await) });
+                Ok(checkout)
+            }
         }
     }
 }

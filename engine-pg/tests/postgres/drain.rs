@@ -9,7 +9,7 @@ use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
 use alkstore_postgres::PostgresOptions;
 use rstest::rstest;
 
-use crate::round_trips::Relay;
+use crate::relay::Relay;
 use crate::support::{database, open_with, queue};
 
 /// At the higher rates, the next claim is due just after one of the pauses for the locked job.
@@ -50,8 +50,7 @@ async fn a_drain_uses_the_rate_of_a_group_beside_a_locked_job(
     };
     let (database, clock) = (server.create_database(), Clock::stopped());
     let relay = Relay::to(server.address());
-    let (port, name) = (relay.port(), database.name());
-    let url = format!("postgres://postgres@127.0.0.1:{port}/{name}?sslmode=disable");
+    let url = relay.url(&database);
     let options = PostgresOptions::new().clock(&clock);
     let store = Store::new(options.open(&url).await.unwrap());
     let jobs = |name| queue(&store, name).typed::<i64>();

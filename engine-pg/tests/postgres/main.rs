@@ -41,6 +41,8 @@ mod policy;
 mod pooler;
 mod process;
 mod progress;
+mod quiet;
+mod relay;
 mod replica_role;
 mod replication;
 mod rights;

@@ -1,10 +1,4 @@
-//! The round trips of operations, and a relay that counts them.
-
-use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
+//! The round trips of operations.
 
 use alkstore::{EnqueueOpts, Store, Tx};
 use alkstore_contract_tests::postgres_server::{PostgresServer, ServerOptions};
@@ -12,6 +6,7 @@ use alkstore_postgres::Postgres;
 use serde_json::json;
 
 use crate::cost::options;
+use crate::relay::Relay;
 use crate::support::queue;
 
 #[tokio::test]
@@ -21,11 +16,7 @@ async fn an_operation_takes_one_round_trip() {
     };
     let database = server.create_database();
     let relay = Relay::to(server.address());
-    let url = format!(
-        "postgres://postgres@127.0.0.1:{}/{}?sslmode=disable",
-        relay.port(),
-        database.name()
-    );
+    let url = relay.url(&database);
     let store = Store::new(options().pool(1).open(&url).await.unwrap());
     let (work, stream) = (queue(&store, "work"), store.stream("stream").unwrap());
     // The first use prepares the statement, and a check of an idle connection can add a round trip,
@@ -104,20 +95,17 @@ async fn an_operation_takes_one_round_trip() {
         assert_eq!(least, 2, "begin and end, commit: {commit}");
     }
     // A step travels with its commit, unless its value has text.
-    let (runs, count) = (
-        queue(&store, "runs").typed(),
-        Arc::clone(&relay.round_trips),
-    );
+    let (runs, count) = (queue(&store, "runs").typed(), relay.clone());
     let worker = store
         .worker("w", ())
         .handle(runs.slots(1), async move |run, ()| {
             for (value, expected) in [(json!(7), 2), (json!("seven"), 3)] {
                 let mut least = u64::MAX;
                 for number in 0..5 {
-                    let before = count.load(Ordering::Acquire);
+                    let before = count.round_trips();
                     let body = async |_: &mut Tx<Postgres>| Ok(value.clone());
                     run.step_tx(&format!("{expected} {number}"), body).await?;
-                    least = least.min(count.load(Ordering::Acquire) - before);
+                    least = least.min(count.round_trips() - before);
                 }
                 assert_eq!(least, expected, "a step with {value}");
             }
@@ -130,91 +118,17 @@ async fn an_operation_takes_one_round_trip() {
     let acks = queue(&store, "acks").typed();
     acks.each(&[(); 8]).send().await.unwrap();
     let (sender, starts) = std::sync::mpsc::channel();
-    let worker = store.worker("w", Arc::clone(&relay.round_trips)).handle_tx(
-        acks.slots(8),
-        async move |_, attempt, ()| {
-            sender.send(attempt.state.load(Ordering::Acquire))?;
-            Ok(())
-        },
-    );
+    let worker =
+        store
+            .worker("w", relay.clone())
+            .handle_tx(acks.slots(8), async move |_, attempt, ()| {
+                sender.send(attempt.state.round_trips())?;
+                Ok(())
+            });
     assert_eq!(worker.drain_now().await.unwrap().done, 8);
     let starts = Vec::from_iter(starts.try_iter());
     assert_eq!(
         starts.windows(2).map(|pair| pair[1] - pair[0]).min(),
         Some(2)
     );
-}
-
-/// A port that relays to a server. Its sessions must not be encrypted.
-pub(crate) struct Relay {
-    port: u16,
-    round_trips: Arc<AtomicU64>,
-}
-
-impl Relay {
-    pub(crate) fn to(server: (String, u16)) -> Self {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let round_trips = Arc::new(AtomicU64::new(0));
-        let count = Arc::clone(&round_trips);
-        thread::spawn(move || {
-            for client in listener.incoming() {
-                let client = client.unwrap();
-                let server = TcpStream::connect(&server).unwrap();
-                relay(client, server, Arc::clone(&count));
-            }
-        });
-        Self { port, round_trips }
-    }
-
-    pub(crate) fn port(&self) -> u16 {
-        self.port
-    }
-
-    /// Returns how often a client has waited for the server.
-    pub(crate) fn round_trips(&self) -> u64 {
-        self.round_trips.load(Ordering::Acquire)
-    }
-}
-
-fn relay(client: TcpStream, server: TcpStream, count: Arc<AtomicU64>) {
-    let (mut from, mut to) = (client.try_clone().unwrap(), server.try_clone().unwrap());
-    for stream in [&client, &server] {
-        stream.set_nodelay(true).unwrap();
-    }
-    thread::spawn(move || {
-        // The end of the session ends the loop.
-        while let Some(message) = message(&mut from, &count) {
-            if to.write_all(&message).is_err() {
-                break;
-            }
-        }
-        to.shutdown(Shutdown::Both).ok();
-    });
-    let (mut from, mut to) = (server, client);
-    thread::spawn(move || {
-        std::io::copy(&mut from, &mut to).ok();
-        to.shutdown(Shutdown::Both).ok();
-    });
-}
-
-/// Reads the client's next message. After a sync or a simple query, the client waits.
-fn message(from: &mut TcpStream, count: &AtomicU64) -> Option<Vec<u8>> {
-    let mut first = [0];
-    from.read_exact(&mut first).ok()?;
-    // The first message of a session has no type. It begins with its length, whose first byte is
-    // zero.
-    let mut message = first.to_vec();
-    let mut length = [0; 4];
-    let unread = if first == [0] { 1 } else { 0 };
-    from.read_exact(&mut length[unread..]).ok()?;
-    message.extend_from_slice(&length[unread..]);
-    let size = usize::try_from(u32::from_be_bytes(length)).ok()?;
-    let start = message.len();
-    message.resize(start + size.checked_sub(4)?, 0);
-    from.read_exact(&mut message[start..]).ok()?;
-    if matches!(first, [b'S' | b'Q']) {
-        count.fetch_add(1, Ordering::Release);
-    }
-    Some(message)
 }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
+use alkstore::engine::Backend as _;
 use alkstore::{EnqueueOpts, Queue, QueueOpts, Store};
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
 use alkstore_postgres::{Postgres, PostgresOptions};
@@ -118,6 +119,16 @@ pub(crate) async fn enqueue(queue: &Queue<Postgres>, number: i64) -> i64 {
         .enqueue(&number, EnqueueOpts::default())
         .await
         .unwrap()
+}
+
+/// Enqueues a job from the background runtime, whose calls use the reserved connection.
+pub(crate) async fn use_reserved_connection(store: &Store<Postgres>) {
+    let background = store.engine().background().unwrap().spawner().unwrap();
+    let work = queue(store, "work");
+    background
+        .run(async move { enqueue(&work, 1).await })
+        .await
+        .unwrap();
 }
 
 /// Uses each mechanism of a store once.
