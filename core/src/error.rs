@@ -165,6 +165,13 @@ impl Error {
         )
     }
 
+    /// Returns whether this is [`Error::store_closed`]. An engine can return that before
+    /// `Store::close` is called, if the application has closed a shared pool.
+    pub(crate) fn is_store_closed(&self) -> bool {
+        std::iter::successors(self.source(), |&cause| cause.source())
+            .any(|cause| cause.is::<StoreClosed>())
+    }
+
     /// Returns `true` if a retry of the same call can succeed: after a lock timeout, a
     /// serialization failure, a deadlock, a lost connection, an exhausted pool or a busy disk.
     ///
@@ -206,7 +213,7 @@ impl Error {
 
 /// The source of the [`Error::Database`] returned by operations on a closed store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("`Store::close` was called before")]
+#[error("`Store::close` was called before, or the store's pool was closed")]
 pub struct StoreClosed;
 
 /// A failure of the database, with the driver's error as its source.

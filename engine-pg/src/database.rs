@@ -62,8 +62,16 @@ impl Inner {
         matches!(scope, Scope::InTx(_)) || !self.settings.sets_planner
     }
 
-    /// Fails if the store is closed.
+    /// Fails if the store or the application's pool is closed.
     pub(crate) fn live(&self) -> Result<()> {
+        if self.pool.is_closed_by_application() {
+            return Err(Error::store_closed());
+        }
+        self.live_in_tx()
+    }
+
+    /// Fails if the store is closed. Closing an sqlx pool lets open transactions finish.
+    pub(crate) fn live_in_tx(&self) -> Result<()> {
         if self.closed.load(Ordering::Acquire) {
             Err(Error::store_closed())
         } else {

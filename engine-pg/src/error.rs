@@ -33,6 +33,9 @@ pub(crate) const NOTIFY_QUEUE_FULL: &str = "the server's NOTIFY queue is full: e
 
 /// Classifies a sqlx error, adding the operation's name and a hint if there is one.
 pub(crate) fn failed(operation: &str, error: sqlx::Error) -> Error {
+    if matches!(error, sqlx::Error::PoolClosed) {
+        return Error::store_closed();
+    }
     let context = match hint(&error) {
         Some(hint) => format!("{operation} failed, {hint}"),
         None => format!("{operation} failed"),

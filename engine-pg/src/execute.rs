@@ -70,7 +70,10 @@ impl Inner {
         statement: &Statement,
         arguments: impl Fn() -> Arguments + Send,
     ) -> Result<Vec<PgRow>> {
-        self.live()?;
+        match scope {
+            Scope::AutoCommit => self.live()?,
+            Scope::InTx(_) => self.live_in_tx()?,
+        }
         current_runtime(statement.operation)?;
         match scope {
             Scope::AutoCommit => self.run_auto_commit(statement, &arguments).await,

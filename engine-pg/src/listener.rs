@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use alkstore::engine::{Background, Topic, WakeHub, current_runtime, locked};
 use alkstore::{Error, Result};
+use futures::future::OptionFuture;
 use sqlx::PgPool;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -35,6 +36,8 @@ pub(crate) struct Config {
     pub(crate) target: Option<ConnectTarget>,
     /// Whether `target` is `None` because a transaction pooler was detected.
     pub(crate) is_behind_pooler: bool,
+    /// Closing this pool ends the task and closes all receivers.
+    pub(crate) application_pool: Option<PgPool>,
     pub(crate) probe_interval: Duration,
     pub(crate) reread_interval: Duration,
     /// Timeout for [`Listener::listen`].
@@ -161,12 +164,11 @@ impl Listener {
         }
         // If the engine is dropped without being closed, the task runs until the last receiver is
         // dropped too.
-        let handle = self.config.background.spawner()?.spawn(async move {
-            match config.target.clone() {
-                Some(target) => task::listen(config, target, hub, receiver).await,
-                None => wake_at_intervals(config.reread_interval, hub, receiver).await,
-            }
-        });
+        let handle = self
+            .config
+            .background
+            .spawner()?
+            .spawn(run(config, hub, receiver));
         *task = Some(Running { requests, handle });
         Ok(())
     }
@@ -180,6 +182,21 @@ impl Listener {
             self.config.disconnect().await;
         }
     }
+}
+
+async fn run(config: Config, hub: WakeHub, requests: mpsc::UnboundedReceiver<Request>) {
+    let waking = async {
+        match config.target.clone() {
+            Some(target) => task::listen(config.clone(), target, hub.clone(), requests).await,
+            None => wake_at_intervals(config.reread_interval, hub.clone(), requests).await,
+        }
+    };
+    let pool_closed = OptionFuture::from(config.application_pool.as_ref().map(PgPool::close_event));
+    tokio::select! {
+        () = waking => {}
+        Some(()) = pool_closed => hub.close(),
+    }
+    config.disconnect().await;
 }
 
 /// The polling fallback: wakes every receiver once per `interval`.

@@ -24,7 +24,7 @@ mod session;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 
 use alkstore::engine::{Background, Permits, locked};
@@ -55,6 +55,8 @@ pub(crate) struct Pool {
     pub(crate) background: Background,
     /// A nested pool that holds the reserved connection. `None` in that nested pool.
     reserve: Option<Arc<Self>>,
+    /// Starts the task of [`Pool::close_with`].
+    watch_close: Once,
     /// Number of running statements that may wait for a lock.
     lock_waits: AtomicUsize,
     /// Counts running auto-commit statements, each of which holds a clone.
@@ -70,6 +72,15 @@ pub(crate) enum Source {
     Own(Arc<Connector>, usize),
     /// The application's pool.
     Shared(PgPool),
+}
+
+impl Source {
+    pub(crate) fn shared(&self) -> Option<&PgPool> {
+        match self {
+            Self::Own(..) => None,
+            Self::Shared(pool) => Some(pool),
+        }
+    }
 }
 
 impl Pool {
@@ -112,6 +123,7 @@ impl Pool {
             returned: Notify::new(),
             background,
             reserve,
+            watch_close: Once::new(),
             lock_waits: AtomicUsize::new(0),
             statements: Arc::default(),
             transactions: Arc::default(),
@@ -137,6 +149,26 @@ impl Pool {
             (None, Source::Shared(copy)) => drop(timeout(CLOSE_TIMEOUT, copy.close()).await),
             (None, Source::Own(..)) => {}
         }
+    }
+
+    pub(crate) fn is_closed_by_application(&self) -> bool {
+        self.source.shared().is_some_and(PgPool::is_closed)
+    }
+
+    /// Arranges for this pool to close when the application's does. Must be called on the
+    /// background runtime.
+    fn close_with(self: &Arc<Self>, application_pool: &PgPool) {
+        self.watch_close.call_once(|| {
+            let closed = application_pool.close_event();
+            let pool = Arc::downgrade(self);
+            // Unlike a task from `Background::spawn`, this one doesn't keep the thread alive.
+            tokio::spawn(async move {
+                closed.await;
+                if let Some(pool) = pool.upgrade() {
+                    pool.close().await;
+                }
+            });
+        });
     }
 
     /// Registers a statement that may wait for a lock. Returns `None` if such statements already

@@ -157,7 +157,12 @@ impl<E: Engine> Queue<E> {
                 return;
             };
             let begun = Instant::now();
-            if let Ok(ended) = engine.ended_jobs(name, &ids).await
+            let ended = match engine.ended_jobs(name, &ids).await {
+                // Wake all callers, so that their own reads report the error.
+                Err(error) if error.is_store_closed() => Ok(ids),
+                ended => ended,
+            };
+            if let Ok(ended) = ended
                 && let Some(waiters) = locked(&self.store().waiters().0).get_mut(name)
             {
                 let ended: HashSet<_> = ended.into_iter().collect();

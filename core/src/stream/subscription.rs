@@ -274,7 +274,9 @@ impl<E: Engine> EventReceiver<E> {
             }
             if !self.caught_up {
                 match ready!(self.as_mut().poll_page(cx)) {
-                    Err(_) if self.stream.store().is_closed() => return Poll::Ready(None),
+                    Err(error) if error.is_store_closed() || self.stream.store().is_closed() => {
+                        return Poll::Ready(None);
+                    }
                     Err(error) => return Poll::Ready(Some(Err(error))),
                     Ok(()) => continue,
                 }

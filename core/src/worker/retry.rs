@@ -17,7 +17,7 @@ use crate::user_code;
 impl<E: Engine> Shared<E> {
     /// Returns whether an error is fatal to the worker.
     pub(crate) fn is_final(&self, error: &Error) -> bool {
-        matches!(error, Error::Closed) || self.store.is_closed()
+        matches!(error, Error::Closed) || error.is_store_closed() || self.store.is_closed()
     }
 
     /// Passes on a success or a fatal error. For other errors, sleeps until the backoff ends or

@@ -118,7 +118,9 @@ impl PostgresOptions {
     /// Opens the engine on your application's connection pool.
     ///
     /// The engine uses the pool's options to open up to two more connections: one for `LISTEN` and
-    /// one reserved for heartbeats. Close the store before closing the pool.
+    /// one reserved for heartbeats. Close the store before closing the pool. If the pool closes
+    /// first, so do these connections: workers and receivers stop, and only transactions that are
+    /// already open can go on.
     ///
     /// Prefer [`PostgresOptions::open`] if you use several Tokio runtimes. sqlx's pool gives a
     /// connection to any runtime, but the connection only works while the runtime that created it
@@ -286,6 +288,7 @@ impl PostgresOptions {
         }
         let (notifier, background) = (Notifier::new(self.wake_debounce), Background::new());
         let sender = notifier.sender;
+        let application_pool = source.shared().cloned();
         Ok(Postgres(Arc::new(Inner {
             pool: Pool::new(source, self.acquire_timeout, background.clone()),
             statements: schema.statements(),
@@ -293,6 +296,7 @@ impl PostgresOptions {
             listener: Listener::new(Config {
                 target: listener.filter(|_| self.listen),
                 is_behind_pooler,
+                application_pool,
                 probe_interval: self.probe_interval,
                 reread_interval: settings.reread_interval,
                 listen_timeout: self.acquire_timeout,

@@ -105,6 +105,7 @@ impl Pool {
         reads_only: bool,
     ) -> Result<Checkout> {
         if let (Source::Shared(pool), Source::Shared(copy)) = (&self.source, &reserve.source) {
+            reserve.close_with(pool);
             // The password or a certificate may have changed.
             copy.set_connect_options(for_extra_connection(pool));
         }

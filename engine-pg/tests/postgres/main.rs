@@ -15,6 +15,7 @@ mod callers_session;
 mod cancel;
 mod claim;
 mod clients;
+mod closed_pool;
 mod cost;
 #[cfg(unix)]
 mod crash;

@@ -85,7 +85,7 @@ impl<E: Engine> Instance<'_, E> {
                 self.put_off = time;
                 End::Snoozed
             }
-            Ok(Processed::NotBegun(error)) if shared.store.is_closed() => return Err(error),
+            Ok(Processed::NotBegun(error)) if shared.is_final(&error) => return Err(error),
             Ok(Processed::NotBegun(error)) => {
                 let error = format!("{error:#}");
                 shared.list_failure(part.stream.name(), offset, attempt, &error);
