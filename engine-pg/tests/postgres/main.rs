@@ -30,6 +30,7 @@ mod job_sessions;
 mod listener;
 mod lock;
 mod lock_waits;
+mod locked_batches;
 mod lost_claims;
 mod many_keys;
 mod migration;

@@ -30,6 +30,9 @@ pub(super) async fn find<E: Engine>(tracker: &Tracker<E>) -> Result<Vec<Orphan>>
         let page = engine.list_jobs(queue, JobList::Processing, after, PAGE_SIZE);
         let page = page.await?;
         let Some(last) = page.last() else {
+            // A large claim looks stalled while it is being decoded, and may have arrived by now.
+            // Renewing its jobs would lock them just as they are acked.
+            tracker.read(|state| orphans.retain(|orphan: &Orphan| !state.holds(orphan.key)));
             return Ok(orphans);
         };
         after = JobList::Processing.position(last);

@@ -9,6 +9,8 @@
 //! - If a call times out, the same goes for jobs on their last attempt. The others use an attempt,
 //!   because rerunning them all could block the slot for a run limit each.
 //! - If some jobs fail in a transaction, it rolls back and the rest are rerun together.
+//! - If the ack finds a job locked, the batch is rerun in halves. That isolates a job that stays
+//!   locked, but costs only two calls if the lock was our own heartbeat's.
 
 use std::collections::VecDeque;
 use std::future::{pending, ready};
@@ -37,6 +39,7 @@ type MakeContext<C> = Box<dyn Fn(&[Arc<ClaimedJob>]) -> C + Send + Sync>;
 enum Then {
     Finish,
     RerunTogether,
+    RerunInHalves,
     RerunAlone,
 }
 
@@ -72,6 +75,7 @@ impl<E: Engine, C, T: DeserializeOwned> BatchExecutor<E, C, T> {
             let results = Box::pin(self.run_attempts(tracker, &jobs, payloads)).await;
             let had_neighbours = jobs.len() > 1;
             let mut together = Vec::new();
+            let mut halved = Vec::new();
             for (job, (result, mut then)) in zip(jobs, results) {
                 if job.token().is_cancelled() {
                     then = after_cancel(&job, &result, had_neighbours);
@@ -79,9 +83,12 @@ impl<E: Engine, C, T: DeserializeOwned> BatchExecutor<E, C, T> {
                 match then {
                     Then::Finish => tracker.finish(&job, Verdict::Returned(result)),
                     Then::RerunTogether => together.push(job),
+                    Then::RerunInHalves => halved.push(job),
                     Then::RerunAlone => calls.push_back(vec![job]),
                 }
             }
+            let second_half = halved.split_off(halved.len() / 2);
+            calls.extend([halved, second_half]);
             calls.push_front(together);
         }
     }
@@ -166,7 +173,12 @@ impl<E: Engine, C, T: DeserializeOwned> BatchExecutor<E, C, T> {
         let is_done = |result: &AttemptResult| *result == Ok(Outcome::Done);
         if let Some(tx) = tx {
             if results.iter().all(is_done) {
-                let held = commit(tracker, jobs, tx).await?;
+                let held = match commit(tracker, jobs, tx).await {
+                    Err(locked) if locked.is_interrupted() && jobs.len() > 1 => {
+                        return Ok(vec![(Err(locked), Then::RerunInHalves); jobs.len()]);
+                    }
+                    held => held?,
+                };
                 for (result, _) in zip(&mut results, held).filter(|(_, held)| !held) {
                     *result = Err(CLAIM_LOST.into());
                 }
