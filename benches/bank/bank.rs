@@ -38,7 +38,11 @@ impl Bank {
         let offset = Arc::new(clock_offset_s.into());
         let store = match config.arguments.engine {
             EngineName::Postgres => {
-                let options = PostgresOptions::new().pool(10).clock_offset(offset);
+                // A short run wouldn't leave enough dead tuples for claims to use watermarks.
+                let options = PostgresOptions::new()
+                    .low_thresholds()
+                    .pool(10)
+                    .clock_offset(offset);
                 Store::new(options.open(&config.target).await?).boxed()
             }
             EngineName::Sqlite => {

@@ -17,6 +17,7 @@ use crate::queue::KnownQueues;
 use crate::queue::watermark::Watermarks;
 use crate::schema::Statements;
 use crate::statement::{Arguments, Scope};
+use crate::thresholds::Thresholds;
 
 /// State that all clones of an engine share.
 #[derive(Debug)]
@@ -53,6 +54,7 @@ pub(crate) struct Settings {
     pub(crate) sets_planner: bool,
     /// Follows the server's time unless a test has replaced it.
     pub(crate) clock: Clock,
+    pub(crate) thresholds: Thresholds,
 }
 
 impl Inner {

@@ -129,6 +129,7 @@ mod schema;
 mod sql;
 mod statement;
 mod stream;
+mod thresholds;
 mod transfer;
 mod tx;
 

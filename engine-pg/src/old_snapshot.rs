@@ -30,12 +30,6 @@ pub(crate) const HOLDERS: &str = "(
 /// The age, in transactions, of the oldest of the [`HOLDERS`].
 pub(crate) const AGE: &str = "coalesce(max(age), 0)::bigint";
 
-/// The age, in transactions, above which a snapshot counts as old.
-pub(crate) const MIN_AGE: i64 = if cfg!(debug_assertions) { 100 } else { 1000 };
-
-/// Number of publishes between two checks.
-const PUBLISHES: u64 = if cfg!(debug_assertions) { 50 } else { 1000 };
-
 /// The cached result for [`Inner::has_old_snapshot`].
 #[derive(Debug, Default)]
 pub(crate) struct OldSnapshot {
@@ -49,18 +43,19 @@ pub(crate) fn statement() -> Statement {
 }
 
 impl Inner {
-    /// Returns whether the latest check found an old snapshot, rechecking every [`PUBLISHES`]
-    /// calls. A transaction checks on its own connection, because waiting for a second could
-    /// deadlock.
+    /// Returns whether the latest check found an old snapshot, rechecking every so many calls. A
+    /// transaction checks on its own connection, because waiting for a second could deadlock.
     pub(crate) async fn has_old_snapshot(self: &Arc<Self>, scope: Scope<'_>) -> bool {
         let state = &self.old_snapshot;
-        if state.publishes.fetch_add(1, Ordering::Relaxed) % PUBLISHES == PUBLISHES - 1 {
+        let thresholds = &self.settings.thresholds;
+        let interval = thresholds.publishes_per_check;
+        if state.publishes.fetch_add(1, Ordering::Relaxed) % interval == interval - 1 {
             let statement = &self.statements.old_snapshot;
             let rows = self.run(scope, statement, Arguments::default);
             // Ignore errors. If the problem persists, the publish itself will report it.
             if let Ok(rows) = rows.await {
                 let age = rows.first().map_or(Ok(0), |row| get(row, "age"));
-                let exists = age.is_ok_and(|age: i64| age > MIN_AGE);
+                let exists = age.is_ok_and(|age: i64| age > thresholds.snapshot_age);
                 state.exists.store(exists, Ordering::Relaxed);
             }
         }

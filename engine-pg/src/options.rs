@@ -16,6 +16,7 @@ use alkstore::{Migrate, Migration, Result};
 
 use crate::connect_options::{Refresh, RefreshError, Refreshed};
 use crate::schema::Schema;
+use crate::thresholds::Thresholds;
 
 /// Lower bounds that keep polling from becoming a busy loop.
 const MIN_REREAD_INTERVAL: Duration = Duration::from_millis(5);
@@ -66,6 +67,7 @@ pub struct PostgresOptions {
     refresh: Option<Refresh>,
     clock: Clock,
     migrate: Migrate,
+    thresholds: Thresholds,
 }
 
 impl Default for PostgresOptions {
@@ -84,6 +86,7 @@ impl Default for PostgresOptions {
             refresh: None,
             clock: Clock::new(),
             migrate: Migrate::default(),
+            thresholds: Thresholds::DEFAULT,
         }
     }
 }
@@ -276,6 +279,14 @@ impl PostgresOptions {
     /// pooler isn't detected. Each operation then takes more round trips.
     pub fn statement_cache(mut self, keep: bool) -> Self {
         self.statement_cache = keep;
+        self
+    }
+
+    /// Makes the engine react to dead tuples and old snapshots much sooner, for alkstore's own
+    /// tests. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn low_thresholds(mut self) -> Self {
+        self.thresholds = Thresholds::LOW;
         self
     }
 

@@ -249,6 +249,7 @@ impl PostgresOptions {
                 .then(|| [BEGIN, &set, Process::SELECT].concat().into()),
             sets_planner: !(over_pool && implicit_commit),
             clock: self.clock.clone(),
+            thresholds: self.thresholds,
         })
     }
 
@@ -309,7 +310,7 @@ impl PostgresOptions {
             }),
             settings,
             known_queues: crate::queue::KnownQueues::default(),
-            watermarks: Watermarks::default(),
+            watermarks: Watermarks::new(self.thresholds),
             old_snapshot: OldSnapshot::default(),
             closed: AtomicBool::new(false),
         })))

@@ -39,6 +39,7 @@ use tokio::runtime::Handle;
 
 use crate::Postgres;
 use crate::statement::Scope;
+use crate::thresholds::Thresholds;
 use progress::{Begun, Progress, Survey};
 
 pub(super) use progress::Starts;
@@ -50,12 +51,22 @@ pub(super) use statements::{count_late, survey};
 const MAX_QUEUES: usize = 1000;
 
 /// Watermarks for the queues that this process claims from.
-#[derive(Debug, Default)]
-pub(crate) struct Watermarks(Mutex<HashMap<String, Progress>>);
+#[derive(Debug)]
+pub(crate) struct Watermarks {
+    queues: Mutex<HashMap<String, Progress>>,
+    thresholds: Thresholds,
+}
 
 impl Watermarks {
+    pub(crate) fn new(thresholds: Thresholds) -> Self {
+        Self {
+            queues: Mutex::default(),
+            thresholds,
+        }
+    }
+
     fn progress(&self) -> MutexGuard<'_, HashMap<String, Progress>> {
-        locked(&self.0)
+        locked(&self.queues)
     }
 
     /// Records a claim's jobs and duration, which determine when the next survey is due.
@@ -66,7 +77,7 @@ impl Watermarks {
                 let oldest = queues.values().map(|progress| progress.surveyed).min();
                 queues.retain(|_, progress| Some(progress.surveyed) != oldest);
             }
-            queues.insert(queue.to_owned(), Progress::new());
+            queues.insert(queue.to_owned(), Progress::new(self.thresholds));
         }
         let Some(progress) = queues.get_mut(queue) else {
             return;

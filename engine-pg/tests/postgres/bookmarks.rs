@@ -6,7 +6,7 @@ use std::time::Duration;
 use alkstore::engine::Queues as _;
 use alkstore::{HOUR, JobHandle, OnConflict, Policy, Queue, SECOND, Store};
 use alkstore_contract_tests::postgres_server::Database;
-use alkstore_postgres::Postgres;
+use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
 use crate::cost::options;
@@ -40,7 +40,8 @@ fn bookmarks(database: &Database<'_>) -> String {
 
 /// Opens two stores beside an old snapshot, and works until the queue has a bookmark.
 async fn marked(database: &Database<'_>, policy: Policy) -> ([Store<Postgres>; 2], PgConnection) {
-    let stores = [open(database).await, open(database).await];
+    let open = || open_with(database, PostgresOptions::new().low_thresholds());
+    let stores = [open().await, open().await];
     let snapshot = hold_old_snapshot(database).await;
     let queue = queue(&stores[0], "work");
     queue.set_policy(policy).await.unwrap();
@@ -51,6 +52,7 @@ async fn marked(database: &Database<'_>, policy: Policy) -> ([Store<Postgres>; 2
     (stores, snapshot)
 }
 
+/// Uses the default thresholds.
 #[rstest::rstest]
 #[case::limit(Policy::default().limit(1000), 0, false)]
 #[case::one_group(Policy::default().group_limit(1000), 1, false)]

@@ -346,7 +346,7 @@ async fn assert_unaffected_by_snapshot(blocks: impl AsyncFn(bool) -> i64) {
 /// Returns the blocks that the work on 10,000 jobs and 2000 events reads.
 async fn blocks_after_much_work(with_snapshot: bool) -> i64 {
     let database = database();
-    let store = open_with(&database, options().pool(1)).await;
+    let store = open_with(&database, options().low_thresholds().pool(1)).await;
     let snapshot = match with_snapshot {
         true => Some(hold_snapshot(&database).await),
         false => None,
@@ -378,7 +378,7 @@ async fn an_old_snapshot_does_not_slow_claims_and_publishes_down() {
 #[tokio::test]
 async fn single_claims_are_cheap_soon_after_batches_beside_an_old_snapshot() {
     let database = database();
-    let store = open_with(&database, options().pool(1)).await;
+    let store = open_with(&database, options().low_thresholds().pool(1)).await;
     database.sql("ALTER TABLE alkstore.jobs SET (autovacuum_enabled = false)");
     let work = queue(&store, "work");
     let _snapshot = hold_snapshot(&database).await;
@@ -424,7 +424,7 @@ async fn single_claims_are_cheap_soon_after_batches_beside_an_old_snapshot() {
 /// Returns the blocks that 300 jobs read after 5000 have ended whose deadlines have passed.
 async fn blocks_beside_passed_deadlines(with_snapshot: bool) -> i64 {
     let database = database();
-    let store = open_with(&database, options().pool(1)).await;
+    let store = open_with(&database, options().low_thresholds().pool(1)).await;
     let snapshot = match with_snapshot {
         true => Some(hold_snapshot(&database).await),
         false => None,

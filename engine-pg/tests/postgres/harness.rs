@@ -23,7 +23,8 @@ use crate::watermark::hold_old_snapshot;
 /// application's pool; `uncached`, sessions without state, as behind a pooler; `pooler`, a PgBouncer in
 /// transaction mode that other clients keep busy; `repeatable-read` and `serializable`, that default
 /// isolation level; `grants`, a role with the documented grants only; `one-connection`, a pool of one that
-/// the stores share with the application's transactions; `snapshot`, the engine's own beside an old snapshot.
+/// the stores share with the application's transactions; `snapshot`, the engine's own beside an old snapshot;
+/// `low-thresholds`, the engine's own with the early watermarks that `snapshot` also has.
 const MODE: &str = "ALKSTORE_TEST_POSTGRES_MODE";
 
 /// The tables whose rows outlive jobs. Any other counts as bookkeeping.
@@ -62,9 +63,8 @@ impl PostgresHarness {
     async fn open_as_is(&self, options: PostgresOptions) -> Store<Postgres> {
         let url = self.url();
         let engine = match std::env::var(MODE).as_deref() {
-            Err(_) | Ok("repeatable-read" | "serializable" | "grants" | "snapshot") => {
-                options.open(&url).await
-            }
+            Err(_) | Ok("repeatable-read" | "serializable" | "grants") => options.open(&url).await,
+            Ok("snapshot" | "low-thresholds") => options.low_thresholds().open(&url).await,
             Ok("uncached") => options.statement_cache(false).open(&url).await,
             Ok("pooler") => {
                 let (_, bouncer) = self.pooler.as_ref().expect("it has started");

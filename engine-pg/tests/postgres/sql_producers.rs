@@ -121,7 +121,7 @@ async fn only_a_committed_append_raises_the_version_and_waits_for_no_open_one() 
 #[tokio::test]
 async fn late_jobs_are_claimed_although_scans_start_after_them() {
     let database = database();
-    let store = open(&database).await;
+    let store = open_with(&database, PostgresOptions::new().low_thresholds()).await;
     let (work, _snapshot) = (queue(&store, "q"), hold_snapshot(&database).await);
     let run_one = async || {
         let job = work.claim_one("w").await.unwrap().expect("a job is ready");

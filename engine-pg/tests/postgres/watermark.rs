@@ -167,7 +167,13 @@ async fn claims_keep_their_order_beside_an_old_snapshot() {
     let database = database();
     let mut engines = Vec::new();
     for _ in 0..2 {
-        engines.push(PostgresOptions::new().open(&database.url()).await.unwrap());
+        engines.push(
+            PostgresOptions::new()
+                .low_thresholds()
+                .open(&database.url())
+                .await
+                .unwrap(),
+        );
     }
     let snapshot = hold_snapshot(&database).await;
     let seed = fastrand::u64(..);
@@ -195,7 +201,13 @@ async fn claims_keep_their_order_beside_an_old_snapshot() {
 async fn jobs_of_many_priorities_are_found_beside_an_old_snapshot() {
     const PRIORITIES: i64 = 40;
     let database = database();
-    let store = Store::new(PostgresOptions::new().open(&database.url()).await.unwrap());
+    let store = Store::new(
+        PostgresOptions::new()
+            .low_thresholds()
+            .open(&database.url())
+            .await
+            .unwrap(),
+    );
     let snapshot = hold_snapshot(&database).await;
     let queue = store.queue("work", QueueOpts::default()).unwrap();
     let enqueue = async |priority| {

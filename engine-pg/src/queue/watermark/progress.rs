@@ -20,19 +20,10 @@ use std::time::{Duration, Instant};
 use alkstore::{Job, Result};
 use sqlx::postgres::PgRow;
 
-use crate::old_snapshot::MIN_AGE;
 use crate::sql::get;
 use crate::statement::Arguments;
+use crate::thresholds::Thresholds;
 
-/// Initial and maximum survey thresholds. The threshold doubles with each survey.
-///
-/// A survey is due when `claims * jobs` since the last one reaches the threshold. Each claim steps
-/// over the entries left by earlier claims, so this product tracks the wasted work, which by then
-/// costs about as much as a survey. Debug builds use low values so that all tests run surveys.
-const INTERVALS: [u64; 2] = match cfg!(debug_assertions) {
-    true => [1 << 4, 1 << 6],
-    false => [1 << 8, 1 << 14],
-};
 /// Minimum number of claims between regular surveys.
 const MIN_CLAIMS: u64 = 4;
 /// Number of initial surveys that are due as soon as claims have taken [`SLOW`] in total. Otherwise
@@ -51,16 +42,8 @@ const CATCH_UP: u8 = 4;
 /// The largest claim that triggers a catch-up survey. Larger claims spread the cost of stale
 /// watermarks over many jobs.
 const SMALL_CLAIM: usize = 16;
-/// Dead tuple count above which watermarks are used even without an old snapshot. Each finished job
-/// leaves two.
-const MIN_DELETED: i64 = if cfg!(debug_assertions) { 1000 } else { 40_000 };
 /// Maximum number of priorities with their own watermarks.
 pub(super) const MAX_LEVELS: usize = 32;
-/// Minimum time between full surveys. It is short in debug builds so that all tests run them.
-const FULL_INTERVAL: Duration = match cfg!(debug_assertions) {
-    true => Duration::from_millis(50),
-    false => Duration::from_secs(60),
-};
 /// When to give up on a full survey, whose task is lost if its runtime shuts down.
 const FULL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum interval between full surveys, as a multiple of the last one's duration. This limits
@@ -209,6 +192,7 @@ struct Full {
 /// One queue's watermarks and survey schedule.
 #[derive(Debug)]
 pub(super) struct Progress {
+    thresholds: Thresholds,
     starts: Arc<Starts>,
     /// Whether there are enough dead tuples to use watermarks. With few, a plain scan is cheaper.
     has_deleted: bool,
@@ -220,7 +204,7 @@ pub(super) struct Progress {
     since_survey: [u64; 2],
     /// Total time spent claiming since the last survey.
     claiming: Duration,
-    /// The current threshold for `claims * jobs`. See [`INTERVALS`].
+    /// The current threshold for `claims * jobs`. See [`Thresholds::survey_intervals`].
     interval: u64,
     /// Number of surveys started, which also identifies the latest.
     surveys: u64,
@@ -246,15 +230,16 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(thresholds: Thresholds) -> Self {
         Self {
+            thresholds,
             starts: Arc::default(),
             has_deleted: false,
             is_held: false,
             priorities: BTreeSet::new(),
             since_survey: [0; 2],
             claiming: Duration::ZERO,
-            interval: INTERVALS[0],
+            interval: thresholds.survey_intervals[0],
             surveys: 0,
             surveyed: Instant::now(),
             is_surveying: false,
@@ -300,11 +285,11 @@ impl Progress {
         (self.is_surveying, self.after_small_claim) = (true, false);
         self.surveyed = Instant::now();
         (self.since_survey, self.claiming) = ([0; 2], Duration::ZERO);
-        self.interval = (self.interval * 2).min(INTERVALS[1]);
+        self.interval = (self.interval * 2).min(self.thresholds.survey_intervals[1]);
         self.surveys += 1;
         let is_over = |full: &Full| {
             let pause = full.took.map_or(FULL_TIMEOUT, |took| took * FULL_RATIO);
-            full.begun.elapsed() >= pause.max(FULL_INTERVAL)
+            full.begun.elapsed() >= pause.max(self.thresholds.full_survey_interval)
         };
         let is_full = self.settled.is_some() && self.full.as_ref().is_none_or(is_over);
         if is_full {
@@ -327,8 +312,8 @@ impl Progress {
 
     fn apply(&mut self, survey: Survey) {
         let mark = survey.mark;
-        self.is_held = survey.oldest_snapshot > MIN_AGE;
-        self.has_deleted = self.is_held || survey.deleted > MIN_DELETED;
+        self.is_held = survey.oldest_snapshot > self.thresholds.snapshot_age;
+        self.has_deleted = self.is_held || survey.deleted > self.thresholds.dead_tuples;
         let is_current = |other: &Mark| (other.late, other.server) == (mark.late, mark.server);
         if !survey.counts_late || !self.last.as_ref().is_none_or(is_current) {
             (self.last, self.waiting, self.settled) = (None, None, None);
@@ -447,7 +432,7 @@ mod tests {
 
     #[test]
     fn no_survey_replaces_the_result_of_a_full_one() {
-        let mut progress = Progress::new();
+        let mut progress = Progress::new(Thresholds::DEFAULT);
         let full = loop {
             let begun = next_survey(&mut progress);
             if begun.is_full {
@@ -455,7 +440,7 @@ mod tests {
             }
             progress.end_survey(begun.number, Some(survey()));
         };
-        for _ in 0..INTERVALS[1] {
+        for _ in 0..Thresholds::DEFAULT.survey_intervals[1] {
             progress.record(&[], Duration::ZERO);
         }
         assert!(!progress.is_survey_due());
@@ -469,9 +454,9 @@ mod tests {
         for (oldest_snapshot, deleted, used) in [
             (0, 0, false),
             (i64::MAX, 0, true),
-            (0, MIN_DELETED + 1, true),
+            (0, Thresholds::DEFAULT.dead_tuples + 1, true),
         ] {
-            let mut progress = Progress::new();
+            let mut progress = Progress::new(Thresholds::DEFAULT);
             for _ in 0..FIRST_SURVEYS {
                 let begun = next_survey(&mut progress);
                 let survey = Survey {
@@ -487,7 +472,7 @@ mod tests {
 
     #[test]
     fn slow_claims_bring_the_first_surveys_forward() {
-        let mut progress = Progress::new();
+        let mut progress = Progress::new(Thresholds::DEFAULT);
         for _ in 0..FIRST_SURVEYS {
             assert!(!progress.is_survey_due());
             progress.record(&[], SLOW);
@@ -501,7 +486,7 @@ mod tests {
 
     #[test]
     fn positions_return_within_two_claims_after_a_late_job_is_noticed() {
-        let mut progress = Progress::new();
+        let mut progress = Progress::new(Thresholds::DEFAULT);
         for _ in 0..20 {
             let begun = next_survey(&mut progress);
             progress.end_survey(begun.number, Some(survey()));

@@ -1,0 +1,42 @@
+//! Thresholds for the engine's handling of dead tuples; see [`crate::old_snapshot`] and
+//! [`crate::queue::watermark`].
+
+use std::time::Duration;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Thresholds {
+    /// The age, in transactions, above which a snapshot counts as old.
+    pub(crate) snapshot_age: i64,
+    /// Number of publishes between two checks for an old snapshot.
+    pub(crate) publishes_per_check: u64,
+    /// Initial and maximum survey thresholds. The threshold doubles with each survey.
+    ///
+    /// A survey is due when `claims * jobs` since the last one reaches the threshold. Each claim
+    /// steps over the entries left by earlier claims, so this product tracks the wasted work, which
+    /// by then costs about as much as a survey.
+    pub(crate) survey_intervals: [u64; 2],
+    /// Dead tuple count above which watermarks are used even without an old snapshot. Each finished
+    /// job leaves two.
+    pub(crate) dead_tuples: i64,
+    /// Minimum time between full surveys.
+    pub(crate) full_survey_interval: Duration,
+}
+
+impl Thresholds {
+    pub(crate) const DEFAULT: Self = Self {
+        snapshot_age: 1000,
+        publishes_per_check: 1000,
+        survey_intervals: [1 << 8, 1 << 14],
+        dead_tuples: 40_000,
+        full_survey_interval: Duration::from_secs(60),
+    };
+
+    /// Values that a short test reaches.
+    pub(crate) const LOW: Self = Self {
+        snapshot_age: 100,
+        publishes_per_check: 50,
+        survey_intervals: [1 << 4, 1 << 6],
+        dead_tuples: 1000,
+        full_survey_interval: Duration::from_millis(50),
+    };
+}
