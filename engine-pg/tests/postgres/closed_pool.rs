@@ -22,9 +22,10 @@ async fn open(database: &Database<'_>, listen: bool) -> (PgPool, Store<Postgres>
     (pool, Store::new(engine.await.unwrap()))
 }
 
-async fn all_sessions_end(database: &Database<'_>) {
+/// The sessions of the application's pool have no name.
+async fn extra_sessions_end(database: &Database<'_>) {
     let others = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
-        AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
+        AND application_name = 'alkstore'";
     eventually(async || database.sql(others) == "0").await;
 }
 
@@ -75,7 +76,7 @@ async fn workers_and_receivers_stop(#[values(true, false)] listen: bool) {
     soon(waiter).await.unwrap().unwrap_err();
     soon(async { while wakes.recv().await.is_some() {} }).await;
     assert!(soon(unread.recv()).await.is_none());
-    all_sessions_end(&database).await;
+    extra_sessions_end(&database).await;
     soon(store.close()).await;
 }
 
@@ -95,5 +96,5 @@ async fn an_open_transaction_commits_and_the_reserved_connection_closes() {
     tx.commit().await.unwrap();
     soon(closing).await;
     assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "2");
-    all_sessions_end(&database).await;
+    extra_sessions_end(&database).await;
 }

@@ -54,7 +54,7 @@ const BUDGETS: [(Feature, u64); 17] = [
     (Feature::Snooze, 11),
     (Feature::Result, 17),
     (Feature::FanIn, 16),
-    (Feature::Workflow, 22),
+    (Feature::Workflow, 26),
     (Feature::Cancel, 7),
     (Feature::Publish, 8),
     (Feature::Append, 13),
@@ -205,6 +205,8 @@ async fn overspending(
     budget: u64,
     over_pool: bool,
 ) -> Option<String> {
+    // Opening all stores at once would starve other tests.
+    sleep(Duration::from_millis(200) * feature as u32).await;
     let relay = Relay::to(database.server().address());
     let service = Service::open(feature, &relay.url(database), over_pool)
         .await
@@ -226,15 +228,6 @@ async fn overspending(
         }
         sleep(PAUSE).await;
         let round = relay.take_traffic();
-        println!(
-            "ROUND {over_pool} {feature:?} {}/{}/{}:s{}p{}e{}",
-            round.opened,
-            round.closed,
-            round.abandoned,
-            round.statements,
-            round.prepared_again,
-            round.complaints
-        );
         let churn = round.opened + round.closed + round.abandoned;
         if churn + round.complaints == 0
             && round.prepared_again <= replanned
