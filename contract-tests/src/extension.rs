@@ -70,6 +70,10 @@ pub enum Extension {
     Runs,
     /// A claim honours `BoundedClaim::free_slots`, so it never prefetches a job's last attempt.
     FreeSlots,
+    /// Work can't stall unnoticed. A replaced job keeps its place, idle and busy workers both
+    /// detect expiries, and a fan-in can be found while it has live members. These cases also use
+    /// workflows, fan-ins, policies, debouncing and death notices.
+    Liveness,
 }
 
 impl Extension {

@@ -19,6 +19,7 @@ use stats::*;
 alkstore_macros::cases! {
     operate:
     each_death_leaves_one_notice,
+    the_notice_of_the_deepest_payload_can_be_decoded,
     notices_last_from_the_first_start_to_their_deletion,
     a_notice_shares_the_commit_of_its_death,
     a_worker_handles_each_death_once,

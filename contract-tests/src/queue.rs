@@ -1,5 +1,6 @@
 //! Queues.
 
+mod backlog;
 mod builder;
 mod cancel;
 mod claim;
@@ -23,6 +24,7 @@ use std::time::Duration;
 use crate::support::job_of;
 use alkstore::{Engine, EnqueueOpts, Job, JobHandle, JobState, Queue, QueueOpts, Store, Swept};
 
+use backlog::*;
 use builder::*;
 use cancel::*;
 use claim::*;
@@ -145,6 +147,8 @@ alkstore_macros::cases! {
     the_end_of_a_job_frees_its_key,
     an_expired_job_does_not_block_its_key,
     a_pending_job_can_be_replaced,
+    a_replaced_job_keeps_its_place_in_a_backlog,
+    a_job_replaced_from_sql_keeps_its_place_in_a_backlog,
     a_processing_job_runs_again,
     a_replaced_job_has_no_second_run,
     a_key_can_stay_taken_after_the_end,

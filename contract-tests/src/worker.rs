@@ -7,6 +7,7 @@ mod cleanup;
 mod consumer;
 mod drain;
 mod event_batch;
+mod idle;
 mod job_batch;
 mod keyed;
 mod kit;
@@ -42,6 +43,7 @@ use cleanup::*;
 use consumer::*;
 use drain::*;
 use event_batch::*;
+use idle::*;
 use job_batch::*;
 use keyed::*;
 use kit::*;
@@ -145,6 +147,7 @@ alkstore_macros::cases! {
     keyed_consumers_hold_up_only_the_bad_key,
     keyed_consumers_pass_keys_that_wait,
     keyed_consumers_pass_keys_that_catch_up,
+    keyed_consumers_pass_a_key_that_fills_the_backlog,
     keyed_consumers_pause_at_their_backlog,
     keyed_consumers_pause_while_their_slots_are_busy,
     keyed_order_outlasts_every_policy,
@@ -182,6 +185,11 @@ alkstore_macros::cases! {
     a_batch_starts_behind_the_backlog_of_another_group,
     a_batch_timeout_kills_only_the_hanging_job,
     shutdown_releases_a_workflow_between_steps,
+
+    an_idle_worker_wakes_for_every_job_that_becomes_ready,
+    an_idle_worker_wakes_for_every_expiry,
+    an_idle_worker_clears_all_expired_jobs,
+    a_busy_worker_clears_all_expired_jobs,
 }
 
 /// Returns the queue of the tests.

@@ -42,9 +42,10 @@ impl Operation {
         match self {
             Self::Stream(_, StreamOperation::Rewind(..)) => h.has(Extension::Rewind),
             Self::Queue(_, QueueOperation::EnqueueUnique(_, _, opts, (.., on_conflict)))
-                if opts.group.is_some() && *on_conflict != alkstore::OnConflict::Keep =>
+                if *on_conflict != alkstore::OnConflict::Keep =>
             {
-                h.has(Extension::JoinTimes)
+                // Both extensions change where a replaced job goes.
+                h.has(Extension::Liveness) && (opts.group.is_none() || h.has(Extension::JoinTimes))
             }
             _ => true,
         }

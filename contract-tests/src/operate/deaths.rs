@@ -301,3 +301,25 @@ pub(super) async fn senseless_deaths_are_refused<H: Harness>(h: &H) {
     }
     assert_eq!(store.death_notices().await.unwrap(), []);
 }
+
+/// A notice wraps the payload, so it nests one level deeper than any payload may.
+// Guarantees: ND1
+pub(super) async fn the_notice_of_the_deepest_payload_can_be_decoded<H: Harness>(h: &H) {
+    use serde_json::Value;
+    if Extension::DeathNotices.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let queue = store.queue("work", QueueOpts::default()).unwrap().typed();
+    let deepest = (0..127).fold(Value::from(1), |inner, _| vec![inner].into());
+    queue.job(&deepest).max_attempts(1).send().await.unwrap();
+    let worker = store
+        .worker("w", deepest)
+        .handle(queue.slots(1), async |_, _| Err::<(), _>("planned".into()))
+        .handle(queue.deaths(), async |attempt, death| {
+            assert_eq!(death.payload, attempt.state);
+            Ok(())
+        });
+    let drained = worker.drain_now().await.unwrap();
+    assert_eq!((drained.dead, drained.done), (1, 1), "{drained:?}");
+}

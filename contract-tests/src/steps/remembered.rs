@@ -503,3 +503,26 @@ pub(super) async fn steps_are_refused_where_they_cannot_work<H: Harness>(h: &H) 
         "{drained:?}"
     );
 }
+
+/// A retry would repeat the step's effect, only to fail in the same way.
+// Guarantees: RU3
+pub(super) async fn a_step_whose_value_cannot_be_stored_is_not_retried<H: Harness>(h: &H) {
+    let Some(runs) = open(h).await else { return };
+    let ids = [runs.send(0).await, runs.send(1).await];
+    let worker = runs.worker(async |run, payload, log| {
+        let step = run.step("export", async || {
+            log.add(payload);
+            Ok(match payload {
+                0 => serde_json::json!("x".repeat(1_200_000)),
+                _ => (0..128).fold(serde_json::Value::Null, |inner, _| vec![inner].into()),
+            })
+        });
+        step.await.map(drop)
+    });
+    assert_eq!(runs.drain(&worker, HOUR).await.dead, 2);
+    assert_eq!(runs.log.all(), ["0", "1"]);
+    for id in ids {
+        let error = runs.job(id).await.last_error.unwrap();
+        assert!(error.starts_with("step \"export\""), "{error}");
+    }
+}

@@ -266,3 +266,50 @@ pub(super) async fn a_join_waits_for_its_children<H: Harness>(h: &H) {
     children.purge_dead(|_| true, 9).await.unwrap();
     runs.assert_tidy(h).await;
 }
+
+/// The children of a cancelled workflow, like the members of a cancelled follow-up, can still be cancelled.
+// Guarantees: FI2
+pub(super) async fn members_can_be_cancelled_while_any_is_live<H: Harness>(h: &H) {
+    if Extension::Liveness.skips(h) {
+        return;
+    }
+    let Some(runs) = open(h).await else { return };
+    let children = runs.store.queue("children", QueueOpts::default());
+    let children = children.unwrap().typed::<i64>();
+    let parent = runs.send(0).await;
+    let joined = children.clone();
+    let worker = runs.worker(async move |mut run, _, _| {
+        run.join("all", joined.each(&[1, 2]), DAY).await.map(drop)
+    });
+    assert_eq!(runs.done(&worker, NOW).await, 0);
+    let sent = children.each(&[3, 4]).then(runs.queue.job(&0)).send().await;
+
+    for waiter in [parent, sent.unwrap().id] {
+        assert!(runs.queue.cancel(waiter).await.unwrap());
+        assert!(runs.queue.claim_one("w").await.unwrap().is_none());
+        let child = children.claim_one("w").await.unwrap().unwrap();
+        let id = child.member_of.unwrap();
+        assert!(child.ack().await.unwrap());
+        assert_eq!(runs.store.fan_in(id).await.unwrap().unwrap().done, 1);
+        assert!(runs.store.cancel_members(id).await.unwrap());
+        assert_eq!(runs.store.fan_in(id).await.unwrap(), None);
+    }
+    assert!(children.claim_one("w").await.unwrap().is_none());
+    runs.assert_tidy(h).await;
+}
+
+/// An alert on `oldest_ready_s` fires for a signalled workflow, even though no worker is claiming.
+// Guarantees: K15
+pub(super) async fn a_signalled_workflow_counts_as_ready<H: Harness>(h: &H) {
+    if Extension::Liveness.skips(h) {
+        return;
+    }
+    let Some(runs) = open(h).await else { return };
+    let id = runs.send(0).await;
+    let worker = runs.worker(async |mut run, _, _| run.signal::<i64>("paid", DAY).await.map(drop));
+    assert_eq!(runs.done(&worker, NOW).await, 0);
+    assert!(runs.signal(id, "paid", 1).await);
+    runs.clock.advance(10 * MINUTE);
+    let stats = runs.store.stats().await.unwrap();
+    assert_eq!(stats.queues[0].oldest_ready_s, Some(600));
+}

@@ -443,3 +443,31 @@ pub(super) async fn keyed_consumers_that_cannot_work_are_refused<H: Harness>(h: 
     }
     assert_eq!(stream.get_offset("work").await.unwrap(), 0);
 }
+
+/// A key that makes steady progress keeps the backlog just below its limit. Later keys still get the idle slots.
+// Guarantees: KC3
+pub(super) async fn keyed_consumers_pass_a_key_that_fills_the_backlog<H: Harness>(h: &H) {
+    if Extension::Policies.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let queue = jobs(&store);
+    queue.each(&[0; 499]).group("busy").send().await.unwrap();
+    publish(&store, "busy", &[0; 400]).await;
+    publish(&store, "other", &[1]).await;
+
+    let (sender, mut handled) = tokio::sync::mpsc::unbounded_channel();
+    let events = store.stream("stream").unwrap().typed();
+    let events = events.by_key(queue.slots(8)).max_backlog(500);
+    let worker = store.worker("w", sender);
+    let running = Running::start(worker.handle(events, async |attempt, n| {
+        tokio::time::sleep(Duration::from_millis(30)).await;
+        Ok(attempt.state.send(n)?)
+    }));
+    let mut busy_events = 0;
+    while within(h, handled.recv()).await == Some(0) {
+        busy_events += 1;
+        assert!(busy_events < 390, "the other key waits for the busy one");
+    }
+    running.stop(h).await;
+}

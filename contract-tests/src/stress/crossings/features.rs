@@ -1,5 +1,6 @@
 //! The features from which a round draws.
 
+mod backlog;
 mod by_key;
 mod cancels;
 mod consumers;
@@ -23,7 +24,8 @@ use fastrand::Rng;
 use super::feature::Feature;
 
 /// Draws the features of a round. Their hooks run in this order.
-pub(super) fn draw(rng: &mut Rng) -> Vec<Box<dyn Feature>> {
+pub(super) fn draw(rng: &mut Rng, has_liveness: bool) -> Vec<Box<dyn Feature>> {
+    let backlog_chance = if has_liveness { 35 } else { 0 };
     // Each with its chance in percent.
     let all: Vec<(u8, Box<dyn Feature>)> = vec![
         (70, Box::new(keys::Keys::draw(rng))),
@@ -50,6 +52,7 @@ pub(super) fn draw(rng: &mut Rng) -> Vec<Box<dyn Feature>> {
         (50, Box::new(fan_ins::FanIns::default())),
         (35, Box::new(group_rates::GroupRates::draw(rng))),
         (50, Box::new(runs::Runs::draw(rng))),
+        (backlog_chance, Box::new(backlog::Backlog::draw(rng))),
     ];
     let drawn = all
         .into_iter()

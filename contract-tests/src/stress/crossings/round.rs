@@ -20,7 +20,7 @@ use super::process::Processes;
 use super::work::{self, Work};
 use super::{features, request};
 use crate::sql::SqlCall;
-use crate::{Boxed, Harness};
+use crate::{Boxed, Extension, Harness};
 
 /// The time limit of a round, which only ends rounds that hang.
 const DEADLINE: Duration = Duration::from_secs(300);
@@ -29,6 +29,7 @@ const CLIENTS: usize = 3;
 /// The part of a harness that a round uses. It has no type parameter, so rounds are compiled once.
 pub(super) trait Database: Send + Sync {
     fn open(&self) -> BoxFuture<'_, BoxedStore>;
+    fn has(&self, extension: Extension) -> bool;
     fn concurrent_writers(&self) -> bool;
     fn bookkeeping(&self) -> BoxFuture<'_, Vec<(String, i64)>>;
     fn call_sql<'a>(
@@ -59,7 +60,7 @@ impl Round {
         // Consecutive seeds of this generator begin with similar numbers.
         let mut rng = Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let round = Arc::new(Self {
-            features: features::draw(&mut rng),
+            features: features::draw(&mut rng, database.has(Extension::Liveness)),
             processes: Processes::new([database.open().await, database.open().await]),
             attempts: Attempts::default(),
             events: Events::default(),
@@ -240,6 +241,10 @@ impl Round {
 impl<H: Harness> Database for Boxed<H> {
     fn open(&self) -> BoxFuture<'_, BoxedStore> {
         Box::pin(Harness::open(self))
+    }
+
+    fn has(&self, extension: Extension) -> bool {
+        Harness::has(self, extension)
     }
 
     fn concurrent_writers(&self) -> bool {
