@@ -36,7 +36,7 @@ pub(super) struct ClaimLoop<'a, E: Engine> {
     permits: Permits,
     suspects: Suspects,
     pub(super) recovery: Recovery,
-    /// Whether most jobs of the previous claim were in groups.
+    /// Whether most jobs were in groups, in the latest claim that returned any.
     is_mostly_grouped: bool,
 }
 
@@ -95,6 +95,10 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
                 return Ok(());
             }
             let changed = tracker.wait_until(|state| state.next() != next);
+            // Acking a grouped job makes its successor ready. Don't wait for the wake that follows
+            // the ack, because the two could then no longer share a commit.
+            let claims_on_ack =
+                next == Next::AwaitJobs && self.is_mostly_grouped && self.shares_commit();
             let woken = async {
                 match next {
                     Next::AwaitJobs => self.wakes.idle().await,
@@ -106,6 +110,9 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
                 biased;
                 () = self.recovery.due() => return Ok(()),
                 () = changed => {}
+                () = tracker.wait_until(State::has_queued_acks), if claims_on_ack => {
+                    tracker.update(State::woken);
+                }
                 result = woken => {
                     // After an error we know nothing about the queue, so claim in that case too.
                     tracker.update(State::woken);
@@ -153,8 +160,10 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
         if needs_permit_per_job {
             self.permits.assign(tracker, &mut jobs, reserved).await;
         }
-        let grouped = jobs.iter().filter(|job| job.job.group.is_some()).count();
-        self.is_mostly_grouped = grouped > jobs.len() / 2;
+        if !jobs.is_empty() {
+            let grouped = jobs.iter().filter(|job| job.job.group.is_some()).count();
+            self.is_mostly_grouped = grouped > jobs.len() / 2;
+        }
         self.admit(jobs).await;
         self.suspects.pause_claims(tracker).await;
         Ok(())
