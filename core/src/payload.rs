@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde::de::{
     DeserializeOwned, DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor,
 };
+use serde_json::de::SliceRead;
 use serde_json::ser::{CompactFormatter, Formatter};
 use smallvec::SmallVec;
 
@@ -21,6 +22,10 @@ use buffer::Buffer;
 
 /// The deepest nesting of arrays and objects that `serde_json` can decode.
 const MAX_DEPTH: usize = 127;
+
+/// A death notice wraps a payload in one more object. The second extra level is for serde_json's
+/// `arbitrary_precision` feature, under which [`Readable`] sees a number as an object.
+const MAX_STORED_DEPTH: usize = MAX_DEPTH + 2;
 
 /// Default exclusive limit on the size of an encoded payload, in bytes.
 pub(crate) const DEFAULT_LIMIT: usize = 256 << 20;
@@ -41,7 +46,8 @@ pub(crate) fn encode<P: Serialize + ?Sized>(payload: &P, limit: usize) -> Result
 
 fn write<P: Serialize + ?Sized>(buffer: &mut Buffer, payload: &P, limit: usize) -> Result<()> {
     buffer.limit_next(limit);
-    let mut serializer = serde_json::Serializer::with_formatter(&mut *buffer, Shallow { depth: 0 });
+    let mut serializer =
+        serde_json::Serializer::with_formatter(&mut *buffer, Shallow { levels: MAX_DEPTH });
     let written = payload.serialize(&mut serializer);
     if buffer.has_reached_limit() {
         return Err(Error::PayloadTooLarge { limit });
@@ -107,7 +113,28 @@ pub(crate) fn redacted(error: &str) -> &str {
 
 /// Decodes stored bytes; [`Error::Codec`] if they are not a `T`.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    serde_json::from_slice(bytes).map_err(|error| codec(WRONG_TYPE, error))
+    match serde_json::from_slice(bytes) {
+        // serde_json reports its recursion limit as a syntax error.
+        Err(error) if error.is_syntax() && has_safe_depth(bytes) => {
+            T::deserialize(&mut without_depth_limit(bytes))
+        }
+        result => result,
+    }
+    .map_err(|error| codec(WRONG_TYPE, error))
+}
+
+fn without_depth_limit(bytes: &[u8]) -> serde_json::Deserializer<SliceRead<'_>> {
+    let mut values = serde_json::Deserializer::from_slice(bytes);
+    values.disable_recursion_limit();
+    values
+}
+
+/// Whether `bytes` is valid JSON that can't exhaust the stack.
+#[cold]
+fn has_safe_depth(bytes: &[u8]) -> bool {
+    let mut values = without_depth_limit(bytes);
+    let levels = MAX_STORED_DEPTH;
+    Readable { levels }.deserialize(&mut values).is_ok() && values.end().is_ok()
 }
 
 /// Checks that `text` is JSON that a handler could decode. This doesn't build the value, so it uses
@@ -122,12 +149,12 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 /// assert!(alkstore::engine::check_payload("[1,]").is_err());
 /// ```
 pub fn check_payload(text: &str) -> Result<()> {
-    check(text, 0).map_err(|error| codec("the payload cannot be decoded", error))
+    check(text, MAX_DEPTH).map_err(|error| codec("the payload cannot be decoded", error))
 }
 
-fn check(text: &str, depth: usize) -> serde_json::Result<()> {
+fn check(text: &str, levels: usize) -> serde_json::Result<()> {
     let mut values = serde_json::Deserializer::from_str(text);
-    Readable { depth }.deserialize(&mut values)?;
+    Readable { levels }.deserialize(&mut values)?;
     values.end()
 }
 
@@ -135,19 +162,20 @@ fn codec(context: &'static str, source: serde_json::Error) -> Error {
     Error::Codec(CodecError { context, source })
 }
 
-/// Returns the depth after entering an array or object, or an error if that is too deep.
-fn enter(depth: usize) -> io::Result<usize> {
-    if depth == MAX_DEPTH {
+/// Returns the levels left after entering an array or object, or an error if none were left.
+fn enter(levels: usize) -> io::Result<usize> {
+    if levels == 0 {
         let reason = "it nests deeper than 127 arrays and objects";
         return Err(io::Error::other(reason));
     }
-    Ok(depth + 1)
+    Ok(levels - 1)
 }
 
 /// Checks that raw JSON can be decoded again, without keeping its value: it may nest too deep, or
 /// hold numbers or strings that no decoder accepts.
 struct Readable {
-    depth: usize,
+    /// How many more levels may be entered.
+    levels: usize,
 }
 
 impl<'de> DeserializeSeed<'de> for Readable {
@@ -190,15 +218,15 @@ impl<'de> Visitor<'de> for Readable {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        let depth = enter(self.depth).map_err(A::Error::custom)?;
-        while items.next_element_seed(Self { depth })?.is_some() {}
+        let levels = enter(self.levels).map_err(A::Error::custom)?;
+        while items.next_element_seed(Self { levels })?.is_some() {}
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
-        let depth = enter(self.depth).map_err(A::Error::custom)?;
-        while entries.next_key_seed(Self { depth })?.is_some() {
-            entries.next_value_seed(Self { depth })?;
+        let levels = enter(self.levels).map_err(A::Error::custom)?;
+        while entries.next_key_seed(Self { levels })?.is_some() {
+            entries.next_value_seed(Self { levels })?;
         }
         Ok(())
     }
@@ -207,27 +235,28 @@ impl<'de> Visitor<'de> for Readable {
 /// The compact formatter with a limit to the nesting depth. Serialization recurses only through
 /// this type, so a value of any depth is refused before it can exhaust the stack.
 struct Shallow {
-    depth: usize,
+    /// How many more levels may be entered.
+    levels: usize,
 }
 
 impl Formatter for Shallow {
     fn begin_array<W: io::Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.depth = enter(self.depth)?;
+        self.levels = enter(self.levels)?;
         CompactFormatter.begin_array(writer)
     }
 
     fn end_array<W: io::Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.depth -= 1;
+        self.levels += 1;
         CompactFormatter.end_array(writer)
     }
 
     fn begin_object<W: io::Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.depth = enter(self.depth)?;
+        self.levels = enter(self.levels)?;
         CompactFormatter.begin_object(writer)
     }
 
     fn end_object<W: io::Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.depth -= 1;
+        self.levels += 1;
         CompactFormatter.end_object(writer)
     }
 
@@ -236,7 +265,7 @@ impl Formatter for Shallow {
         writer: &mut W,
         fragment: &str,
     ) -> io::Result<()> {
-        check(fragment, self.depth).map_err(|error| io::Error::other(error.to_string()))?;
+        check(fragment, self.levels).map_err(|error| io::Error::other(error.to_string()))?;
         CompactFormatter.write_raw_fragment(writer, fragment)
     }
 }
@@ -302,6 +331,8 @@ mod tests {
     #[test]
     fn a_very_deep_value_does_not_exhaust_the_stack() {
         assert!(matches!(encode(&Deep(100_000)), Err(Error::Codec(_))));
+        let stored = "[".repeat(100_000) + &"]".repeat(100_000);
+        assert!(decode::<Value>(stored.as_bytes()).is_err());
     }
 
     #[test]

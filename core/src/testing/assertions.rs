@@ -252,7 +252,7 @@ fn search<I: Item, T: DeserializeOwned>(
     matches: impl Fn(&T) -> bool,
 ) -> Result<I, Vec<String>> {
     let is_match = |item: &&I| {
-        let payload = serde_json::from_slice(item.payload());
+        let payload = crate::payload::decode(item.payload());
         payload.is_ok_and(|payload| matches(&payload))
     };
     let text = |item: &I| String::from_utf8_lossy(item.payload()).into_owned();
