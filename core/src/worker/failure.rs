@@ -27,10 +27,19 @@ use crate::user_code;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Failure {
     error: String,
-    /// The attempt was interrupted by the worker or the database, not by the handler.
-    interrupted: bool,
+    kind: Kind,
     /// The retry delay that an event's handler requested.
     pub(crate) after: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// Uses up one attempt.
+    Ordinary,
+    /// Caused by the worker or the database, not by the handler. Uses no attempt.
+    Interrupted,
+    /// A retry would fail in the same way, so the job dies at once.
+    Permanent,
 }
 
 impl Failure {
@@ -66,7 +75,7 @@ impl Failure {
     pub(crate) fn interrupted(error: &impl Display) -> Self {
         Self {
             error: format!("{error:#}"),
-            interrupted: true,
+            kind: Kind::Interrupted,
             after: Duration::ZERO,
         }
     }
@@ -82,7 +91,16 @@ impl Failure {
     }
 
     pub(crate) fn is_interrupted(&self) -> bool {
-        self.interrupted
+        self.kind == Kind::Interrupted
+    }
+
+    pub(crate) fn into_permanent(mut self) -> Self {
+        self.kind = Kind::Permanent;
+        self
+    }
+
+    pub(crate) fn is_permanent(&self) -> bool {
+        self.kind == Kind::Permanent
     }
 
     /// Returns the error message.
@@ -106,7 +124,7 @@ impl<X: Display> From<X> for Failure {
     fn from(error: X) -> Self {
         Self {
             error: user_code::error_text(error),
-            interrupted: false,
+            kind: Kind::Ordinary,
             after: Duration::ZERO,
         }
     }

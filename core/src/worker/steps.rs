@@ -115,8 +115,10 @@ impl Steps {
     }
 }
 
+/// Encodes a step's value. A failure is permanent, because each retry would repeat the step's
+/// effect and still store nothing.
 pub(crate) fn encode<T: Serialize>(name: &str, value: &T) -> Result<Vec<u8>, Failure> {
-    payload::encode(value, VALUE_LIMIT).map_err(|error| failure(name, &error))
+    payload::encode(value, VALUE_LIMIT).map_err(|error| failure(name, &error).into_permanent())
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(name: &str, value: Option<&[u8]>) -> Result<T, Failure> {

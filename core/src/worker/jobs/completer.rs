@@ -145,6 +145,7 @@ async fn write_result<E: Engine>(
         }
         Ok(Outcome::Retry { after, .. }) => retry(Some(shared.store.seconds_for(*after))),
         Ok(Outcome::Fail { .. }) => dead,
+        Err(failure) if failure.is_permanent() => dead,
         Err(failure) if failure.is_interrupted() => {
             let delay = INTERRUPTED_DELAY_S;
             (Release { delay }, End::Released, Some(Report::Interrupted))
