@@ -452,8 +452,8 @@ pub(super) async fn keyed_consumers_pass_a_key_that_fills_the_backlog<H: Harness
     }
     let store = h.open().await;
     let queue = jobs(&store);
-    queue.each(&[0; 499]).group("busy").send().await.unwrap();
-    publish(&store, "busy", &[0; 400]).await;
+    queue.each(&[0; 480]).group("busy").send().await.unwrap();
+    publish(&store, "busy", &[0; 420]).await;
     publish(&store, "other", &[1]).await;
 
     let (sender, mut handled) = tokio::sync::mpsc::unbounded_channel();

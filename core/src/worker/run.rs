@@ -64,7 +64,7 @@ impl<E: Engine> Part<E> {
         match self {
             Self::Queue(queue) => Box::pin(queue.run(&leases)).await,
             Self::Consumer(consumer) => consumer.run(&shared).await,
-            Self::Forward(forward) => forward.run(&shared).await,
+            Self::Forward(forward) => forward.run(&leases).await,
             Self::Trim(trim) => trim.run(&shared).await,
             Self::Schedules => run_schedules(&shared).await,
             Self::Sweep(interval) => sweep(interval, &shared).await,

@@ -25,6 +25,7 @@ use crate::error::{Error, Result};
 use crate::queue::Queue;
 use crate::stream::Stream;
 use crate::telemetry;
+use crate::worker::jobs::leases::Leases;
 use crate::worker::{Shared, caught};
 use backlog::Backlog;
 
@@ -71,13 +72,14 @@ impl<E: Engine> ForwardPart<E> {
     }
 
     /// Forwards events until the worker stops.
-    pub(crate) async fn run(&self, shared: &Shared<E>) -> Result<()> {
+    pub(crate) async fn run(&self, leases: &Leases<E>) -> Result<()> {
+        let shared = &*leases.shared;
         let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
         let (stream, queue) = (self.stream.name(), self.queue.name());
         let warn = |error: &str| tracing::warn!(error, stream, queue, "forwarding events failed");
         loop {
             let result = tokio::select! {
-                result = caught(self.follow(shared, &mut pauses)) => result,
+                result = caught(self.follow(leases, &mut pauses)) => result,
                 () = shared.grace_is_over() => Ok(()),
             };
             shared.or_pause(result, &mut pauses, warn).await?;
@@ -110,16 +112,18 @@ impl<E: Engine> ForwardPart<E> {
     /// Forwards one batch. Returns `false` if there are no new events or the backlog is full.
     pub(crate) async fn drain(&self, shared: &Shared<E>) -> Result<bool> {
         self.prepare().await?;
-        let mut backlog = Backlog::of_drain(self.max_backlog.unwrap_or(shared.max_backlog).into());
+        let mut backlog = Backlog::new(self.max_backlog.unwrap_or(shared.max_backlog), None);
         Ok(self.step(shared, &mut backlog).await? == Forwarded::Batch)
     }
 
-    async fn follow(&self, shared: &Shared<E>, pauses: &mut Backoff) -> Result<()> {
+    async fn follow(&self, leases: &Leases<E>, pauses: &mut Backoff) -> Result<()> {
+        let shared = &*leases.shared;
         self.prepare().await?;
         let mut publishes = self.stream.listen().await?;
         let mut rewinds = self.stream.listen_to_rewinds().await?;
         let reread = shared.store.engine().reread_interval().min(LONGEST_WAIT);
-        let mut backlog = Backlog::new(self.max_backlog.unwrap_or(shared.max_backlog).into());
+        let mut backlog =
+            Backlog::new(self.max_backlog.unwrap_or(shared.max_backlog), Some(leases));
         while !shared.stop.is_cancelled() {
             match self.step(shared, &mut backlog).await? {
                 Forwarded::Batch => tokio::task::yield_now().await,
@@ -155,7 +159,7 @@ impl<E: Engine> ForwardPart<E> {
         engine.register_consumer(stream, self.consumer()).await
     }
 
-    async fn step(&self, shared: &Shared<E>, backlog: &mut Backlog) -> Result<Forwarded> {
+    async fn step(&self, shared: &Shared<E>, backlog: &mut Backlog<'_, E>) -> Result<Forwarded> {
         let (stream, consumer) = (self.stream.name(), self.consumer());
         let after = self.stream.get_offset(consumer).await?;
         let room = backlog.room_after(after, &self.queue).await?;

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use super::alarms::Alarms;
+use super::slot_usage::SlotUsage;
 use super::state::Alarm;
 use super::tracker::{State, Tracker, Verdicts};
 use crate::backoff::Backoff;
@@ -69,6 +70,14 @@ impl<E: Engine> Leases<E> {
             .iter()
             .filter_map(|tracker| tracker.update(|state| state.enforce_run_limits(now)))
             .min()
+    }
+
+    /// Returns what the queue's claims have shown since the previous call, if it is being handled.
+    pub(crate) fn take_slot_usage(&self, queue: &Queue<E>) -> Option<SlotUsage> {
+        let trackers = self.trackers();
+        let name = queue.shared_name();
+        let tracker = trackers.iter().find(|t| t.queue.shared_name() == name)?;
+        Some(std::mem::take(&mut locked(&tracker.slot_usage)))
     }
 
     pub(super) fn trackers(&self) -> Vec<Arc<Tracker<E>>> {

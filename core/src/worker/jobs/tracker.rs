@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::alarms::Alarms;
 use super::claimed::{CLAIM_LOST, ClaimedJob, Verdict};
+use super::slot_usage::SlotUsage;
 use super::state::{self, Action, Revoked, Uptime};
 use crate::backoff::Backoff;
 use crate::engine::log::Report;
@@ -41,6 +42,7 @@ pub(crate) struct Tracker<E: Engine> {
     pub(super) queue: Queue<E>,
     /// Held during a recheck, so that slots share one instead of each running their own.
     pub(super) recheck_lock: tokio::sync::Mutex<()>,
+    pub(super) slot_usage: Mutex<SlotUsage>,
     verdicts: mpsc::UnboundedSender<(Arc<ClaimedJob>, Verdict)>,
     started_at: Instant,
     inner: Mutex<Inner>,
@@ -93,6 +95,7 @@ impl<E: Engine> Tracker<E> {
             shared: Arc::clone(shared),
             queue: queue.clone(),
             recheck_lock: tokio::sync::Mutex::default(),
+            slot_usage: Mutex::default(),
             verdicts,
             started_at: Instant::now(),
             inner: Mutex::new(Inner {

@@ -8,7 +8,8 @@
 //! come later in the stream. The limit is therefore soft:
 //!
 //! - Jobs held behind a dead job don't count.
-//! - Forwarding continues while no job is waiting for a slot, unless the queue is paused.
+//! - Forwarding continues while no job is waiting for a slot, unless the queue is paused. This also
+//!   applies just below the limit, where one busy key would otherwise set the pace for all others.
 //! - A backlog above the limit still accepts about one event for every two jobs that finish.
 
 use std::ops::Range;
@@ -20,6 +21,7 @@ use super::DEFAULT_BACKLOG;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::queue::Queue;
+use crate::worker::jobs::leases::Leases;
 
 /// When the backlog is over half full, the next count waits this many times as long as the last one
 /// took. This limits the share of time spent counting.
@@ -27,11 +29,10 @@ const PAUSE_FACTOR: u32 = 30;
 /// Minimum and maximum of that wait.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
-pub(super) struct Backlog {
+pub(super) struct Backlog<'w, E: Engine> {
     max: i64,
-    /// Set in a test drain. Forwarding and claiming alternate there, so a group that is waiting for
-    /// a claim doesn't mean that the slots are busy.
-    is_drained: bool,
+    /// The running worker, or `None` in a test drain.
+    worker: Option<&'w Leases<E>>,
     /// Forwarding can continue without a recount while the saved offset is in this range.
     room: Range<i64>,
     /// The saved offset and the number of live jobs at the last count.
@@ -44,36 +45,25 @@ struct Count {
     live: i64,
     /// Number of live jobs blocked behind a dead job in their group.
     held: i64,
-    /// The queue is paused, or a job is ready.
+    is_paused: bool,
     has_ready: bool,
     /// A group has a job to claim, or has changed since the last claim.
     has_unclaimed: bool,
 }
 
-impl Backlog {
-    pub(super) fn new(max: i64) -> Self {
+impl<'w, E: Engine> Backlog<'w, E> {
+    pub(super) fn new(max: u32, worker: Option<&'w Leases<E>>) -> Self {
         Self {
-            max,
-            is_drained: false,
+            max: max.into(),
+            worker,
             room: 0..0,
             counted: None,
             next_count: Instant::now(),
         }
     }
 
-    pub(super) fn of_drain(max: i64) -> Self {
-        Self {
-            is_drained: true,
-            ..Self::new(max)
-        }
-    }
-
     /// Returns the number of events that may be forwarded after a saved offset.
-    pub(super) async fn room_after<E: Engine>(
-        &mut self,
-        offset: i64,
-        queue: &Queue<E>,
-    ) -> Result<i64> {
+    pub(super) async fn room_after(&mut self, offset: i64, queue: &Queue<E>) -> Result<i64> {
         if self.room.contains(&offset) {
             // Shrink the range, so that a rewind can't reuse capacity that is already spent.
             self.room.start = offset;
@@ -81,7 +71,8 @@ impl Backlog {
             let begun = Instant::now();
             let expected = self.counted.map_or(0, |(_, live)| live).max(self.max);
             let count = Count::of(queue, expected).await?;
-            self.room = offset..offset.saturating_add(self.room_for(&count, offset));
+            let room = self.room_for(&count, offset, self.needs_more_keys(&count, queue));
+            self.room = offset..offset.saturating_add(room);
             self.counted = Some((offset, count.live));
             if count.live - count.held > self.max / 2 || self.room.is_empty() {
                 let pause = (begun.elapsed() * PAUSE_FACTOR).clamp(PAUSES.0, PAUSES.1);
@@ -93,13 +84,27 @@ impl Backlog {
         Ok(self.room.end - offset)
     }
 
-    fn room_for(&self, count: &Count, offset: i64) -> i64 {
+    /// Whether the backlog has too few keys to keep the slots busy, however many jobs it has.
+    fn needs_more_keys(&self, count: &Count, queue: &Queue<E>) -> bool {
+        let Some(worker) = self.worker else {
+            // A drain alternates between forwarding and claiming, so a group that is waiting for a
+            // claim doesn't mean that the slots are busy.
+            return !count.is_paused && !count.has_ready && count.live - count.held >= self.max;
+        };
+        let usage = worker.take_slot_usage(queue).unwrap_or_default();
+        let has_claimable = count.has_ready || count.has_unclaimed;
+        !count.is_paused && !usage.had_surplus && (usage.emptied_queue || !has_claimable)
+    }
+
+    fn room_for(&self, count: &Count, offset: i64, needs_more_keys: bool) -> i64 {
         let jobs = (count.live - count.held).max(0);
+        if needs_more_keys {
+            // Double a small backlog, and grow a large one by a fixed amount.
+            let growth = jobs.min(self.max.max(DEFAULT_BACKLOG.into()));
+            return growth.max(self.max - jobs);
+        }
         if jobs < self.max {
             return self.max - jobs;
-        }
-        if !count.has_ready && (self.is_drained || !count.has_unclaimed) {
-            return jobs.min(self.max.max(DEFAULT_BACKLOG.into()));
         }
         match self.counted {
             Some((before, live)) if jobs > self.max && offset >= before => {
@@ -142,7 +147,8 @@ impl Count {
         Ok(Self {
             live: grouped.waiting + ready + others.delayed + others.processing,
             held,
-            has_ready: ready > 0 || others.is_paused,
+            is_paused: others.is_paused,
+            has_ready: ready > 0,
             has_unclaimed: grouped.unclaimed_s.is_some(),
         })
     }

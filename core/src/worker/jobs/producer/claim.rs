@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Producer;
-use crate::engine::{BoundedClaim, Engine, Job};
+use crate::engine::{BoundedClaim, Engine, Job, locked};
 use crate::error::Result;
 use crate::telemetry;
 use crate::worker::caught;
@@ -67,11 +67,23 @@ impl<E: Engine> Producer<'_, E> {
         request
     }
 
+    fn record_slot_usage(&self, jobs: &[Job], plan: &ClaimPlan) {
+        let Some(first) = jobs.first() else {
+            return;
+        };
+        // Slots that only lack a transaction permit count as free.
+        let without_permit = self.part.options.slots - self.capacity.slots;
+        let mut usage = locked(&self.tracker.slot_usage);
+        usage.had_surplus |= jobs.len() > plan.jobs_with_a_slot.saturating_add(without_permit);
+        usage.emptied_queue = jobs.len() < plan.jobs && !first.is_limited;
+    }
+
     /// There is no `await` between the reply and this call, so the jobs can't be dropped unseen.
     fn receive(&self, jobs: Vec<Job>, plan: &ClaimPlan) -> Vec<Arc<ClaimedJob>> {
         let shared = &self.tracker.shared;
         let queue = &self.part.queue;
         let now = shared.now();
+        self.record_slot_usage(&jobs, plan);
         let database_time = jobs.first().and_then(|job| job.claimed_at);
         let run_limit = self.part.options.run_limit.or(shared.limits.attempt);
         let jobs = Vec::from_iter(jobs.into_iter().map(|job| {
