@@ -71,7 +71,7 @@ pub(crate) async fn list(store: &BoxedStore, after: i64, output: &Output) -> Res
 pub(crate) async fn cancel(store: &BoxedStore, id: i64, yes: bool, output: &Output) -> Result<u8> {
     let Some(fan_in) = store.fan_in(id).await? else {
         eprintln!(
-            "alkstore: there is no fan-in {id}; it goes when its follow-up is done, cancelled or purged"
+            "alkstore: there is no fan-in {id}; it is deleted once its members have finished and its follow-up is done, cancelled or purged"
         );
         return Ok(NOT_FOUND);
     };

@@ -147,8 +147,7 @@ impl Work<'_> {
                 (job.place, job.joined_at) = (Some(id), Some(job.created_at));
             }
         }
-        let is_over =
-            |fan_in: &&FanIn| !self.keeps(fan_in) && self.live_members(fan_in.id).is_empty();
+        let is_over = |fan_in: &&FanIn| !self.keeps(fan_in);
         for id in Vec::from_iter(
             self.state
                 .fan_ins
@@ -164,7 +163,9 @@ impl Work<'_> {
     }
 
     fn keeps(&self, fan_in: &FanIn) -> bool {
-        fan_in.run_id.is_some() || self.state.jobs.contains_key(&fan_in.job)
+        fan_in.run_id.is_some()
+            || self.state.jobs.contains_key(&fan_in.job)
+            || !self.live_members(fan_in.id).is_empty()
     }
 
     pub(super) fn fan_ins(&self) -> impl Iterator<Item = FanIn> {

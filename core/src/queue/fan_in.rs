@@ -24,7 +24,8 @@ impl<E: Engine> Store<E> {
     /// Looks up a [fan-in](crate::JobBuilder::then) and counts its members by outcome.
     ///
     /// `id` identifies either the fan-in or its follow-up job, so the follow-up's handler can pass
-    /// `attempt.id`. Returns `None` once the follow-up is done, cancelled or purged.
+    /// `attempt.id`. Returns `None` once the follow-up is done, cancelled or purged and no member
+    /// is live.
     ///
     /// Counting reads one row per finished member.
     ///

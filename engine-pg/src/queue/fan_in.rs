@@ -19,11 +19,11 @@ pub(super) struct FanIns {
 
 impl FanIns {
     pub(super) fn new(schema: &str) -> Self {
-        // Hide fan-ins that have no workflow or follow-up left, and are waiting to be deleted.
+        // Hide fan-ins that have no workflow, follow-up or live member left, and are waiting to be deleted.
         let kept = format!(
             "{schema}.fan_ins WHERE coalesce(nullif(run_id IS NOT NULL, false),
                 (SELECT true FROM {schema}.jobs WHERE id = fan_ins.job),
-                (SELECT true FROM {schema}.dead_jobs WHERE id = fan_ins.job))"
+                (SELECT true FROM {schema}.dead_jobs WHERE id = fan_ins.job), {schema}.has_member(id))"
         );
         let counts = ["done", "dead", "expired", "cancelled"]
             .map(|how| format!("count(*) FILTER (WHERE how = '{how}') AS {how}"));

@@ -42,10 +42,11 @@ const RELEASE: &str = formatcp!(
     WHERE id = ?1 AND claim_expires_at = '{WAITING}' AND coalesce(joins_at, {NEVER}) = {NEVER}"
 );
 
-/// Matches fan-ins that are still needed by a workflow, or by a live or dead follow-up.
+/// Matches fan-ins that are still needed by a workflow, a live or dead follow-up, or a live member.
 const IS_KEPT: &str =
     "(fan_in.run_id IS NOT NULL OR EXISTS (SELECT 1 FROM __alkstore_jobs WHERE id = fan_in.job)
-    OR EXISTS (SELECT 1 FROM __alkstore_dead_jobs WHERE id = fan_in.job))";
+    OR EXISTS (SELECT 1 FROM __alkstore_dead_jobs WHERE id = fan_in.job)
+    OR EXISTS (SELECT 1 FROM __alkstore_jobs INDEXED BY __alkstore_jobs_members WHERE member_of = fan_in.id))";
 
 /// Whether [`follow`] has any work to do.
 // Avoid `EXISTS`, which SQLite would turn into a join and then sort the single row.
