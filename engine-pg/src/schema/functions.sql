@@ -313,12 +313,17 @@ END
 
 -- Overwrites an unclaimed job with `run`, and discards any waiting rerun. Returns false if the job
 -- has meanwhile been claimed, started a workflow, finished or left `its_group`.
+--
+-- A ready replacement keeps the job's place in the queue, or its round-robin position if its group
+-- has opened it. Otherwise a key that is sent more often than the backlog drains would never run.
 CREATE OR REPLACE FUNCTION {schema}.replace_job(
     of_job bigint, its_group text, run {schema}.next_runs, taken_s bigint, longest_s bigint
 ) RETURNS boolean LANGUAGE plpgsql AS {quote}
 DECLARE
+    now bigint := run.created_at;
     delayed record;
     new_place bigint;
+    stays_opened boolean := false;
 BEGIN
     -- A job without a delay joins its group now, unless it has joined before.
     IF run.group_key IS NOT NULL AND run.run_at <= run.created_at THEN
@@ -335,23 +340,39 @@ BEGIN
             SELECT created_at FROM {schema}.jobs WHERE id = of_job AND (claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at)
         ), longest_s);
     END IF;
-    UPDATE {schema}.jobs SET ({replaced}) = (SELECT {replaced} FROM (SELECT run.*) AS given),
-        attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
-        claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL,
-        place = coalesce(new_place, CASE group_key WHEN run.group_key THEN coalesce(place, id) END),
-        joined_at = CASE WHEN new_place IS NOT NULL THEN run.created_at
-            WHEN group_key = run.group_key THEN CASE WHEN place IS NULL THEN created_at ELSE joined_at END END,
-        replaced_by = pg_current_xact_id()
-    WHERE id = of_job AND {is_replaceable} AND group_key IS NOT DISTINCT FROM its_group;
-    IF NOT FOUND THEN
-        RETURN false;
+    IF run.run_at <= now AND run.group_key IS NULL THEN
+        run.run_at := least(run.run_at, (SELECT run_at FROM {schema}.jobs WHERE id = of_job));
+    ELSIF run.run_at <= now AND run.group_key = its_group THEN
+        UPDATE {schema}.jobs SET ({replaced}) = (SELECT {replaced} FROM (SELECT run.*) AS given),
+            attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
+            place = coalesce(place, id), joined_at = CASE WHEN place IS NULL THEN created_at ELSE joined_at END,
+            replaced_by = pg_current_xact_id()
+        WHERE id = of_job AND {is_replaceable}
+            AND (claim_expires_at = {opened} AND group_key = its_group AND priority = run.priority) IS TRUE;
+        stays_opened := FOUND;
     END IF;
-    IF its_group IS NOT NULL THEN
-        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
-        VALUES (run.queue, its_group, {at_once}, run.created_at, {no_place});
-    END IF;
-    IF run.group_key IS NOT NULL THEN
-        PERFORM {schema}.join_group(of_job, run.group_key, NULL);
+    IF NOT stays_opened THEN
+        UPDATE {schema}.jobs SET ({replaced}) = (SELECT {replaced} FROM (SELECT run.*) AS given),
+            attempts = 0, released = released + attempts, last_error = NULL, claimed_at = NULL, progress = NULL,
+            claim_expires_at = NULL, group_key = NULL, joins_at = NULL, turn = NULL,
+            place = coalesce(new_place, CASE group_key WHEN run.group_key THEN coalesce(place, id) END),
+            joined_at = CASE WHEN new_place IS NOT NULL THEN run.created_at
+                WHEN group_key = run.group_key THEN CASE WHEN place IS NULL THEN created_at ELSE joined_at END END,
+            replaced_by = pg_current_xact_id()
+        WHERE id = of_job AND {is_replaceable} AND group_key IS NOT DISTINCT FROM its_group;
+        IF NOT FOUND THEN
+            RETURN false;
+        END IF;
+        IF its_group IS NOT NULL THEN
+            INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+            VALUES (run.queue, its_group, {at_once}, run.created_at, {no_place});
+        END IF;
+        IF run.group_key IS NOT NULL THEN
+            PERFORM {schema}.join_group(of_job, run.group_key, NULL);
+        END IF;
+    ELSIF run.expires_at IS NOT NULL THEN
+        -- The new expiry may be before the watermark, and the `late_job` trigger ignores opened jobs.
+        PERFORM nextval({late_jobs});
     END IF;
     -- Unless it changes, the key stays free for the mark of a claim. That would fail a transaction with a snapshot.
     UPDATE {schema}.unique_keys SET unique_for_s = taken_s, runs_again = false, skipped_claims = NULL

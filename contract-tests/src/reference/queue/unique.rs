@@ -157,7 +157,17 @@ impl Work<'_> {
                 }
             }
             debounce(&mut job, old, longest_s);
-            self.state.opened.remove(&id);
+            // A ready job keeps its place in the queue, or its group's round-robin position.
+            let is_ready = job.run_at <= rules.now;
+            if is_ready && job.group.is_none() {
+                job.run_at = job.run_at.min(old.run_at);
+            }
+            let stays_opened = is_ready && job.group == old.group && job.priority == old.priority;
+            if stays_opened && self.state.opened.contains_key(&id) {
+                job.state = JobState::Pending;
+            } else {
+                self.state.opened.remove(&id);
+            }
             if rules.breaks(Fault::ReplaceKeepsPayload) {
                 job.payload.clone_from(&old.payload);
             }

@@ -46,6 +46,7 @@ REVOKE ALL ON FUNCTION {schema}.raise_version() FROM PUBLIC;
 {function fit_claim}
 GRANT EXECUTE ON FUNCTION {schema}.fit_claim(bigint[], bigint, bigint) TO PUBLIC;
 {function fit_jobs}
+{function replace_job}
 
 -- The triggers' remaining functions, which a copy of the tables may lack.
 {function count_late_job}

@@ -10,11 +10,11 @@ use const_format::formatcp;
 
 use crate::database::Time;
 use crate::error::SqlResult;
-use crate::executor::{Executor, Value, tuple, values};
+use crate::executor::{Executor, tuple, values};
 use crate::notify::wake_queue;
 use crate::queue::claim::groups;
 use crate::queue::end::{Which, end, follow_ends};
-use crate::queue::row::{AT_ONCE, CLAIMED, INSERTED, NEW_ID, WIDTH, inserted, parameters};
+use crate::queue::row::{AT_ONCE, CLAIMED, INSERTED, NEW_ID, inserted, parameters};
 
 /// Selects the job that holds key `?2`, which may have finished within its `unique_for_s`. The
 /// flags say whether it is live, is claimed or a started workflow, and has expired by `?3`.
@@ -29,6 +29,12 @@ pub(crate) const REPLACE: &str = formatcp!("UPDATE __alkstore_jobs SET group_key
          ({INSERTED}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL,
          claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL
      WHERE id = ?", parameters!(INSERTED));
+/// Like [`REPLACE`], for an opened job that stays in its group and priority. It leaves `group_key`
+/// alone, because assigning that parks the job. Binds the values, the id, the group and the priority.
+const REPLACE_OPENED: &str = formatcp!("UPDATE __alkstore_jobs SET place = coalesce(place, id),
+         ({INSERTED}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL, progress = NULL
+     WHERE id = ? AND +group_key = ? AND +priority = ? AND +turn IS NOT NULL", parameters!(INSERTED));
+const RUN_AT: &str = "SELECT run_at FROM __alkstore_jobs WHERE id = ?1";
 const JOINED: &str =
     "SELECT joins_at, created_at FROM __alkstore_jobs WHERE id = ?1 AND +group_key = ?2";
 /// Allocates a job id without inserting a job.
@@ -109,7 +115,8 @@ async fn insert_one(
                 Some(_) => x.first(NEXT_RUN_CREATED, &values![queue, key]).await?,
                 None => None,
             };
-            let row = values_since(now, first.unwrap_or(now), job, new);
+            let first = first.unwrap_or(now).min(now);
+            let row = inserted(first, &backdated(now, first, job, new), Some(key));
             let next = [&values![job.group, new.unique_for_s][..], &row].concat();
             x.execute(SET_NEXT_RUN, &next).await?;
             EnqueueOutcome::WillRunAgain
@@ -121,6 +128,9 @@ async fn insert_one(
 
 /// Overwrites the unclaimed job `id`. Without a delay, a grouped job keeps its position if it has
 /// already joined that group, and otherwise goes to the back.
+///
+/// A ready replacement also keeps the job's place in the queue, or its round-robin position.
+/// Otherwise a key that is sent more often than the backlog drains would never run.
 async fn replace(x: &mut Executor<'_>, now: i64, id: i64, new: &KeyedEnqueue<'_>) -> SqlResult<()> {
     let (mut job, mut created_at, mut joins) = (new.job, now, false);
     if job.group.is_some() && job.run_at.resolve(now) <= now {
@@ -136,7 +146,21 @@ async fn replace(x: &mut Executor<'_>, now: i64, id: i64, new: &KeyedEnqueue<'_>
         Some(_) => x.first(CREATED, &values![id]).await?,
         None => None,
     };
-    let row = values_since(now, first.unwrap_or(created_at), job, new);
+    let first = first.unwrap_or(created_at).min(now);
+    let mut job = backdated(now, first, job, new);
+    let run_at = job.run_at.resolve(now);
+    let is_ready = run_at <= now;
+    if is_ready && job.group.is_none() {
+        let previous = x.first(RUN_AT, &values![id]).await?;
+        job.run_at = RunAt::At(run_at.min(previous.unwrap_or(run_at)));
+    }
+    let row = inserted(first, &job, Some(new.key));
+    if is_ready && job.group.is_some() {
+        let values = [&row[..], &values![id, job.group, job.priority]].concat();
+        if x.update(REPLACE_OPENED, &values).await? {
+            return Ok(());
+        }
+    }
     x.execute(
         REPLACE,
         &[&values![job.group, job.group][..], &row, &values![id]].concat(),
@@ -149,15 +173,14 @@ async fn replace(x: &mut Executor<'_>, now: i64, id: i64, new: &KeyedEnqueue<'_>
     Ok(())
 }
 
-/// Returns the row for a replacement job that keeps `first` as its creation time. The debounce
+/// Adjusts the times of a replacement job that keeps `first` as its creation time. The debounce
 /// limit counts from `first`, but the expiry still counts from `now`.
-fn values_since<'j>(
+fn backdated<'j>(
     now: i64,
     first: i64,
     mut job: Enqueue<'j>,
     new: &KeyedEnqueue<'j>,
-) -> [Value<'j>; WIDTH] {
-    let first = first.min(now);
+) -> Enqueue<'j> {
     let latest = new
         .longest_s
         .map_or(i64::MAX, |longest| first.saturating_add(longest));
@@ -165,7 +188,7 @@ fn values_since<'j>(
     job.expires = job
         .expires
         .map(|time| time.saturating_add(now.saturating_sub(first)));
-    inserted(first, &job, Some(new.key))
+    job
 }
 
 /// Enqueues a key's stored rerun and makes it the key's holder.
