@@ -75,7 +75,7 @@
 //! - **Enforced ordering for by-key consumers**: [`Streams::register_consumer_by_key`].
 //! - **Rewinding consumers**: [`Streams::rewind_offset`].
 //! - **Activity statistics**: [`Operate::record_activity`], [`Operate::list_activity`].
-//! - **Prompt expiry of awaited jobs**: [`Queues::expire_job`].
+//! - **Prompt expiry**: [`Queues::expire_job`], [`Queues::clear_expired`].
 //! - **Lease correction after clock changes**: [`Operate::shorten_claims`].
 //! - **Test clocks**: [`Queues::shift_rate`], [`Schedules::clock_is_stopped`],
 //!   [`Schedules::clock_subsec`].

@@ -166,6 +166,10 @@ impl Queues for Postgres {
         self.sweep(queue).await
     }
 
+    async fn clear_expired(&self, queue: &str) -> Result<bool> {
+        self.expire_unclaimed(queue).await
+    }
+
     async fn expire_job(&self, queue: &str, id: i64) -> Result<()> {
         self.expire(queue, id).await
     }

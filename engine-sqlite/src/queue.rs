@@ -187,6 +187,25 @@ impl Queues for Sqlite {
         Ok(step)
     }
 
+    async fn clear_expired(&self, queue: &str) -> Result<bool> {
+        let database = self.database();
+        let operation = "marking expired jobs as dead";
+        // Check first, so that finding nothing doesn't take the write lock.
+        let check = async |x: &mut Executor<'_>, now| claim::has_expired(x, queue, now).await;
+        if !database.read(operation, check).await? {
+            return Ok(false);
+        }
+        let begun = Instant::now();
+        let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
+            claim::end_expired(x, time, queue, wakes).await
+        };
+        let any_died = database
+            .change(Scope::AutoCommit, Several, operation, run)
+            .await?;
+        let_others_write(begun).await;
+        Ok(any_died)
+    }
+
     async fn expire_job(&self, queue: &str, id: i64) -> Result<()> {
         let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
             end::end(x, time, queue, end::Which::Expired(id), wakes).await

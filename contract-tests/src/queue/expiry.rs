@@ -286,3 +286,40 @@ pub(super) async fn a_sweep_commits_in_steps<H: Harness>(h: &H) {
         queue.sweep_expired().await.unwrap();
     }
 }
+
+/// A worker sleeps no longer than until the next expiry, even if a rate allows no claim until later.
+// Guarantees: K15
+pub(super) async fn the_time_of_the_next_expiry_is_known<H: Harness>(h: &H) {
+    use alkstore::engine::Queues as _;
+    use alkstore::{DAY, HOUR, Policy};
+    if crate::Extension::Liveness.skips(h) {
+        return;
+    }
+    let store = h.open().await;
+    let queue = with_opts(&store, visible_after(7200));
+    let next = async || store.engine().next_ready("work").await.unwrap().unwrap();
+    let is_expiry = |next: Duration| (500..=600).contains(&next.as_secs());
+
+    let id = put(&queue, expiring(600)).await;
+    let claim = take(&queue, "w").await;
+    assert!(next().await > HOUR, "its own worker watches a running job");
+    assert!(claim.retry("later", Some(3600)).await.unwrap());
+    assert!(is_expiry(next().await));
+
+    queue
+        .set_policy(Policy::default().rate(1, DAY))
+        .await
+        .unwrap();
+    put(&queue, EnqueueOpts::default()).await;
+    take(&queue, "w").await;
+    assert!(is_expiry(next().await));
+
+    let clear = async || store.engine().clear_expired("work").await.unwrap();
+    assert!(!clear().await);
+    h.advance(601);
+    queue.pause().await.unwrap();
+    assert!(!clear().await);
+    queue.resume().await.unwrap();
+    assert!(clear().await && !clear().await);
+    assert_eq!(job(&queue, id).await.state, JobState::Dead);
+}

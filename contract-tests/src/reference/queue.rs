@@ -183,6 +183,23 @@ impl Queues for Reference {
             .await
     }
 
+    async fn clear_expired(&self, queue: &str) -> Result<bool> {
+        let is_due = |work: &Work<'_>| {
+            let expiry = work.next_expiry(queue);
+            !work.state.paused.contains(queue) && expiry.is_some_and(|at| at <= work.rules.now)
+        };
+        if !self.read(Scope::AutoCommit, |work| is_due(work)).await? {
+            return Ok(false);
+        }
+        self.write(Scope::AutoCommit, |work| {
+            let moved = work.move_expired(queue, to_usize(alkstore::engine::MAX_EXPIRED_PER_CLAIM));
+            work.settle_keys();
+            work.wake_after_end(queue);
+            moved > 0
+        })
+        .await
+    }
+
     async fn expire_job(&self, queue: &str, id: i64) -> Result<()> {
         self.write(Scope::AutoCommit, |work| work.expire_job(queue, id))
             .await
@@ -442,12 +459,23 @@ impl Work<'_> {
         let next = next
             .chain(to_open)
             .chain(grouped.filter_map(|job| job.expires_at));
-        let until = next.min().map(|next| {
+        let until = |next: i64| {
             let seconds = u64::try_from(next.saturating_sub(rules.now)).unwrap_or(0);
             Duration::from_secs(seconds).saturating_sub(rules.subsec)
+        };
+        let ready = next.map(until).chain(self.next_rated(queue)).min();
+        let claimable = ready.map(|ready| ready.max(self.closed_for(queue)));
+        claimable
+            .into_iter()
+            .chain(self.next_expiry(queue).map(until))
+            .min()
+    }
+
+    fn next_expiry(&self, queue: &str) -> Option<i64> {
+        let unclaimed = self.state.jobs.values().filter(|job| {
+            job.queue == queue && matches!(job.state, JobState::Pending | JobState::Waiting)
         });
-        let until = until.into_iter().chain(self.next_rated(queue)).min()?;
-        Some(until.max(self.closed_for(queue)))
+        unclaimed.filter_map(|job| job.expires_at).min()
     }
 }
 

@@ -177,6 +177,9 @@ pub trait Queues: Backend {
     /// **Required.**
     ///
     /// Return zero if a job can be claimed now, and `None` if the queue has no live jobs.
+    ///
+    /// If an unclaimed job expires sooner, return that time instead, regardless of limits. The
+    /// claim that follows marks the job as dead, which a notice or a follow-up may be waiting for.
     fn next_ready(&self, queue: &str) -> impl Future<Output = Result<Option<Duration>>> + Send;
 
     /// Returns which of `queues` have no live jobs, so that a draining worker needn't query each
@@ -256,11 +259,22 @@ pub trait Queues: Backend {
     /// Moves a live job to dead storage ([`EXPIRED`]) if it has expired and isn't locked by a
     /// transaction.
     ///
-    /// **Optional** (prompt expiry of awaited jobs). The default leaves the job for the next claim
-    /// or sweep.
+    /// **Optional** (prompt expiry). The default leaves the job for the next claim or sweep.
     fn expire_job(&self, queue: &str, id: i64) -> impl Future<Output = Result<()>> + Send {
         let _ = (queue, id);
         async { Ok(()) }
+    }
+
+    /// If a job that isn't claimed has expired, moves a bounded number of the queue's expired jobs
+    /// to dead storage. Returns `true` if it moved any. A paused queue is left alone.
+    ///
+    /// **Optional** (prompt expiry). The default leaves the jobs for a later claim or sweep.
+    ///
+    /// A busy worker calls this every few seconds, so finding nothing must be cheap. Unlike
+    /// [`Queues::sweep_jobs`], it purges nothing.
+    fn clear_expired(&self, queue: &str) -> impl Future<Output = Result<bool>> + Send {
+        let _ = queue;
+        async { Ok(false) }
     }
 
     /// Returns `true` if the engine supports policies, groups, keeping done jobs, and progress.
@@ -378,7 +392,8 @@ pub trait Queues: Backend {
         async { Err(lacks_fan_ins()) }
     }
 
-    /// Looks up a fan-in by [`FanIn::id`] or [`FanIn::job`].
+    /// Looks up a fan-in by [`FanIn::id`] or [`FanIn::job`]. It exists while it has a live member,
+    /// a live or dead follow-up, or a workflow.
     ///
     /// **Optional** (fan-ins). The default returns `None`.
     fn find_fan_in(

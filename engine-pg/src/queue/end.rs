@@ -151,6 +151,7 @@ pub(super) struct Ends {
     cancel: Statement,
     cancel_members: Statement,
     expire_one: Statement,
+    expire_unclaimed: Statement,
     sweep: Statement,
     take_dead: Statement,
 }
@@ -180,6 +181,7 @@ impl Ends {
             ),
             cancel_members: cancel_members(schema, channel),
             expire_one: purge::expire_one(schema, channel),
+            expire_unclaimed: purge::expire_unclaimed(schema, channel),
             sweep: purge::sweep(schema, channel),
             take_dead: purge::take_dead(schema),
         }

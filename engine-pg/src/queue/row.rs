@@ -95,6 +95,9 @@ pub(super) const NOT_PENDING: &str = "claim_expires_at IS NOT NULL";
 pub(super) const CLAIMED: &str = formatcp!("claim_expires_at < {OPENED}");
 pub(super) const CLAIMED_FOR_EVER: &str = formatcp!("claim_expires_at > {WAITING}");
 
+pub(super) const UNCLAIMED: &str =
+    formatcp!("coalesce(claim_expires_at IN ({OPENED}, {WAITING}), true)");
+
 /// Matches pending and parked jobs that haven't started a workflow. Unique enqueues treat all other
 /// live jobs as running.
 pub(super) const REPLACEABLE: &str =

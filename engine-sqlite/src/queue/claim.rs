@@ -30,7 +30,10 @@ use super::end::{Which, end};
 use super::fan_in::{self, HAS_CHECKS};
 use super::lease::end_lapsed;
 use super::policy::{Gate, IS_GATED, IS_PAUSED};
-use super::row::{DUE_EXPIRING_JOBS, DUE_JOBS, LAPSED_AT, LIVE, READY_EXPIRING_JOBS, job};
+use super::row::{
+    DUE_EXPIRING_JOBS, DUE_JOBS, EXPIRING_JOBS, LAPSED_AT, LIVE, READY_EXPIRING_JOBS, UNCLAIMED,
+    job,
+};
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{CHUNKS, Executor, Row, Value, chunk, chunked, tuple, values};
@@ -196,8 +199,16 @@ async fn claim_from(
     Ok(())
 }
 
+/// Returns whether an unclaimed job has expired, unless the queue is paused.
+pub(super) async fn has_expired(x: &mut Executor<'_>, queue: &str, now: i64) -> SqlResult<bool> {
+    const ANY: &str = formatcp!(
+        "SELECT 1 FROM {EXPIRING_JOBS} AND expires_at <= ?2 AND {UNCLAIMED} AND NOT {IS_PAUSED} LIMIT 1"
+    );
+    Ok(x.first::<i64>(ANY, &values![queue, now]).await?.is_some())
+}
+
 /// Marks a bounded number of expired jobs as dead. Returns `true` if there were any.
-async fn end_expired(
+pub(super) async fn end_expired(
     x: &mut Executor<'_>,
     time: Time,
     queue: &str,

@@ -352,7 +352,8 @@ fn the_time_of_the_next_job_is_exact_beside_few_expired_jobs() {
         100,
         "9, 9 + n, 3, 0, 30, 5, x'00', NULL, 200 + n",
     );
-    assert_eq!(next(connection), None, "these have expired");
+    assert_eq!(next(connection), Some(Duration::ZERO), "these have expired");
+    let connection = &mut database();
     let expiring = "9, 1000009 + n, 3, 0, 30, 5, x'00', NULL, 3000000";
     fill(connection, 50, expiring);
     assert_eq!(next(connection), Some(Duration::from_millis(9700)));

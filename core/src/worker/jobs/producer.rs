@@ -19,6 +19,7 @@ mod batches;
 mod cancels;
 mod claim;
 mod claim_loop;
+mod expired;
 mod permits;
 mod recovery;
 mod release;
@@ -97,6 +98,7 @@ impl<E: Engine> QueuePart<E> {
             () = release::release_unstarted(tracker) => Ok(()),
             () = cancels::check_when_notified(tracker) => Ok(()),
             () = batches::start_when_blocked(tracker, &producer.short_claim) => Ok(()),
+            () = expired::clear_while_busy(tracker) => Ok(()),
             () = tracker.run_timer() => Ok(()),
         }
     }

@@ -8,7 +8,7 @@ use alkstore::engine::POLICY_REREAD;
 use super::candidates;
 use crate::Postgres;
 use crate::queue::policy::{bookmark, claims, has_groups, is_paused};
-use crate::queue::row::{AT_ONCE, NEAR_QUEUE, NOT_PENDING, WAITING};
+use crate::queue::row::{AT_ONCE, NEAR_QUEUE, NOT_PENDING, UNCLAIMED};
 use crate::queue::watermark::{Line, Origin, Scans, Start};
 use crate::sql::{EXACT_CLOCK, NOW, get};
 use crate::statement::{Scope, Statement};
@@ -16,6 +16,10 @@ use crate::statement::{Scope, Statement};
 /// How many delayed jobs with an expiry to search for the earliest, since they aren't indexed by
 /// `run_at`. If there are more, the worker asks again within a second.
 const MAX_SEARCHED: i64 = 1000;
+
+/// How many running jobs to skip in search of the next unclaimed job to expire. If there are more,
+/// the worker wakes when the last of these expires.
+const MAX_RUNNING_SKIPPED: i64 = 16;
 
 /// Polling interval in seconds while another transaction may have a ready job locked.
 const LOCKED_PAUSE_S: &str = "0.05";
@@ -29,8 +33,8 @@ const LOCKED_PAUSE_S: &str = "0.05";
 ///
 /// The gated variant also accounts for groups, limits and rates. If the plain variant is used on a
 /// gated queue, the worker may wake early, and its claim then discovers that the queue is gated.
-/// The plain variant also wakes when a fan-in's waiting follow-up expires, if that job is among the
-/// next 16 to expire.
+///
+/// Both variants wake when an unclaimed job expires, whatever the policy allows.
 ///
 /// With watermarks, the statement looks only one second ahead and has the worker ask again then.
 /// Finished jobs leave dead index entries at future times too, which watermarks can't skip.
@@ -53,13 +57,7 @@ pub(super) fn next_ready(scans: Scans<'_>, is_gated: bool) -> Statement {
     let (of_groups, pause) = match is_gated {
         true => gated(scans, &expiring),
         false => (
-            format!(
-                "SELECT 0, true WHERE {} UNION ALL SELECT expires_at, true FROM (
-                    SELECT expires_at, claim_expires_at FROM {expiring}
-                    ORDER BY expires_at, id LIMIT 16
-                ) AS next WHERE claim_expires_at = {WAITING}",
-                has_groups(scans)
-            ),
+            format!("SELECT 0, true WHERE {}", has_groups(scans)),
             format!("CASE WHEN locked THEN {LOCKED_PAUSE_S} ELSE 0 END"),
         ),
     };
@@ -93,10 +91,17 @@ pub(super) fn next_ready(scans: Scans<'_>, is_gated: bool) -> Statement {
              {of_groups}
             UNION ALL
             SELECT now + 1, false FROM clock WHERE {is_short} OR (SELECT count(*) FROM expiring) > {MAX_SEARCHED}
+         ),
+         expiry (at) AS (
+             SELECT coalesce(min(expires_at) FILTER (WHERE {UNCLAIMED}),
+                 CASE count(*) WHEN {MAX_RUNNING_SKIPPED} THEN max(expires_at) END)
+             FROM (SELECT expires_at, claim_expires_at FROM {expiring} ORDER BY expires_at, id LIMIT {MAX_RUNNING_SKIPPED}) AS first
          )
-         SELECT min(greatest(at - now, {pause}))::float8
-             AS seconds
-         FROM times CROSS JOIN clock WHERE NOT {is_paused}"
+         SELECT least(
+             (SELECT min(greatest(at - now, {pause})) FROM times),
+             (SELECT greatest(at - now, {LOCKED_PAUSE_S}) FROM expiry WHERE at IS NOT NULL)
+         )::float8 AS seconds
+         FROM clock WHERE NOT {is_paused}"
     );
     Statement::reading("reading the time of the next job", text)
 }

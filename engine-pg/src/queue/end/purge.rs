@@ -1,6 +1,8 @@
 //! Sweeping expired jobs, and deleting dead and done jobs.
 
-use alkstore::engine::{EXPIRED, MAX_PER_STEP, SweepStep, Topic, log_deaths};
+use alkstore::engine::{
+    EXPIRED, MAX_EXPIRED_PER_CLAIM, MAX_PER_STEP, SweepStep, Topic, log_deaths,
+};
 use alkstore::{Job, Result, Swept};
 use sqlx::postgres::PgRow;
 
@@ -8,7 +10,8 @@ use super::{WAKES, expire, expired, waking};
 use crate::Postgres;
 use crate::notify::wake_deferred;
 use crate::queue::MAX_BYTES_PER_STEP;
-use crate::queue::row::{AT_ONCE, AWAITS_MEMBERS, DEAD, NEAR_QUEUE, WAITING, job};
+use crate::queue::policy::is_paused;
+use crate::queue::row::{AT_ONCE, AWAITS_MEMBERS, DEAD, NEAR_QUEUE, UNCLAIMED, WAITING, job};
 use crate::sql::{READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Scope, Statement, arguments};
 
@@ -152,7 +155,32 @@ pub(super) fn expire_one(schema: &str, channel: &str) -> Statement {
     )
 }
 
+/// Moves a bounded number of expired, unclaimed jobs of queue `$2` to `dead_jobs`.
+pub(super) fn expire_unclaimed(schema: &str, channel: &str) -> Statement {
+    let condition = format!("AND {UNCLAIMED} AND NOT {}", is_paused(schema));
+    let expired = expired(schema, "id", &condition, MAX_EXPIRED_PER_CLAIM);
+    let end = expire(schema, &expired, "true");
+    let waking = waking(channel, WAKES, 3);
+    let text = format!("WITH {READ_NOW}, {end} SELECT id, attempts, {waking} FROM ended");
+    Statement::new("marking expired jobs as dead", text).upkeep()
+}
+
 impl Postgres {
+    pub(crate) async fn expire_unclaimed(&self, queue: &str) -> Result<bool> {
+        let expire = &self.sql().ends.expire_unclaimed;
+        let arguments = || self.inner().arguments().add(queue);
+        let died = self
+            .run_waking(Scope::AutoCommit, expire, &[queue], arguments)
+            .await?;
+        if died.is_empty() {
+            return Ok(false);
+        }
+        self.wake_notices(queue);
+        let death = |row| Ok((get(row, "id")?, get(row, "attempts")?, EXPIRED.to_owned()));
+        log_deaths(queue, &died.iter().map(death).collect::<Result<Vec<_>>>()?);
+        Ok(true)
+    }
+
     pub(crate) async fn expire(&self, queue: &str, id: i64) -> Result<()> {
         let arguments = || self.inner().arguments().add(queue).add(id);
         let expire = &self.sql().ends.expire_one;
