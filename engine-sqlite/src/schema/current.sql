@@ -470,9 +470,11 @@ BEGIN
         AND typeof(claim_expires_at) <> 'integer' AND has_begun IS NULL AND (group_key IS NOT new.group_key OR joins_at > new.created_at)
         AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
 
-    -- A pending job is replaced. `changes()` counts the rows of this trigger's previous statement.
+    -- A pending job is replaced. If both jobs are ready, it keeps its run_at or its round-robin position.
+    -- `changes()` counts the rows of this trigger's previous statement.
     UPDATE __alkstore_jobs SET payload = new.payload, priority = new.priority,
-        run_at = CASE WHEN group_key = new.group_key AND new.run_at <= new.created_at
+        run_at = CASE WHEN new.group_key IS NULL AND new.run_at <= new.created_at THEN min(run_at, new.run_at)
+            WHEN group_key = new.group_key AND new.run_at <= new.created_at
             AND joins_at BETWEEN -9223372036854775807 AND new.created_at THEN run_at ELSE new.run_at END,
         created_at = CASE WHEN group_key = new.group_key AND new.run_at <= new.created_at
             AND joins_at BETWEEN -9223372036854775807 AND new.created_at THEN created_at ELSE new.created_at END,
@@ -480,12 +482,17 @@ BEGIN
         visibility_timeout_s = new.visibility_timeout_s, backoff_base_s = new.backoff_base_s,
         backoff_max_s = new.backoff_max_s, dead_letter_retention_s = new.dead_letter_retention_s,
         headers = new.headers, released = released + attempts, attempts = 0, claimed_at = NULL,
-        last_error = NULL, claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL,
-        group_key = new.group_key, place = CASE group_key WHEN new.group_key THEN coalesce(place, id) END
+        last_error = NULL, progress = NULL,
+        turn = CASE WHEN group_key = new.group_key AND priority = new.priority AND new.run_at <= new.created_at THEN turn END,
+        place = CASE group_key WHEN new.group_key THEN coalesce(place, id) END
     WHERE new.on_conflict <> 'keep' AND typeof(claim_expires_at) <> 'integer' AND has_begun IS NULL
         AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
     INSERT INTO __alkstore_replaced_job
     VALUES (changes(), new.queue, new.unique_key, new.unique_for_s, new.wake);
+    -- Assigning group_key parks the job in its group, so skip a job that has kept its position.
+    UPDATE __alkstore_jobs SET claim_expires_at = NULL, joins_at = NULL, group_key = new.group_key
+    WHERE new.on_conflict <> 'keep' AND typeof(claim_expires_at) <> 'integer' AND has_begun IS NULL AND turn IS NULL
+        AND id = (SELECT job FROM __alkstore_unique_keys WHERE queue = new.queue AND key = new.unique_key);
 
     -- A job that is claimed, or has begun its run, runs again.
     DELETE FROM __alkstore_next_runs
