@@ -361,8 +361,12 @@ fn the_time_of_the_next_job_is_exact_beside_few_expired_jobs() {
     assert_eq!(next(connection), Some(Duration::from_millis(4700)));
     fill(connection, 1000, expiring);
     assert_eq!(next(connection), Some(Duration::from_millis(4700)));
-    fill(connection, 1000, "9, 9, 3, 0, 30, 5, x'00', NULL, 200");
-    assert_eq!(next(connection), Some(Duration::from_secs(1)));
+    fill(
+        connection,
+        1,
+        "9, 2000000, 3, 0, 30, 5, x'00', NULL, 1000002",
+    );
+    assert_eq!(next(connection), Some(Duration::from_millis(1700)));
     fill(connection, 1, "9, 1000000, 3, 0, 30, 5, x'00', NULL, NULL");
     assert_eq!(next(connection), Some(Duration::ZERO));
 }
