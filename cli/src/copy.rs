@@ -120,8 +120,9 @@ async fn pause_all(store: &BoxedStore) -> Result<Vec<String>> {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    if tokio::time::timeout(RUNNING, ended).await.is_err() {
-        eprintln!("some jobs are still running: they run again on the new database");
+    match tokio::time::timeout(RUNNING, ended).await {
+        Ok(result) => result?,
+        Err(_) => eprintln!("some jobs are still running: they run again on the new database"),
     }
     Ok(paused)
 }
