@@ -91,7 +91,7 @@ impl PageOpts {
         self
     }
 
-    /// Requires this token to access the dashboard.
+    /// Requires this token to access the dashboard. An empty token lets nobody in.
     ///
     /// The dashboard shows job payloads. If you don't set a token, mount it behind your service's
     /// own authentication.
@@ -170,15 +170,17 @@ async fn file(
 /// Serves the dashboard until Ctrl-C.
 pub(crate) async fn serve(store: &BoxedStore, serve: Serve) -> Result<u8> {
     let is_loopback = serve.listen.ip().is_loopback();
-    if serve.token.is_none() && !is_loopback {
+    // An unset variable in a deployment's template often arrives as an empty string.
+    let token = serve.token.filter(|token| !token.is_empty());
+    if token.is_none() && !is_loopback {
         return Err(
             "others can reach this address: set a token by --token or ALKSTORE_TOKEN".into(),
         );
     }
     let opts = PageOpts {
         allow_changes: serve.allow_changes,
-        only_local: serve.token.is_none(),
-        token: serve.token,
+        only_local: token.is_none(),
+        token,
         ..PageOpts::default().hide_data(serve.hide_data)
     };
     let listener = TcpListener::bind(serve.listen).await?;

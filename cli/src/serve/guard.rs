@@ -136,9 +136,10 @@ fn has_token(site: &Site, headers: &HeaderMap) -> bool {
     given.is_some_and(|given| is_equal(given, expected))
 }
 
-/// Compares in constant time, so that timing doesn't reveal how much of the token matched.
+/// Compares in constant time, so that timing doesn't reveal how much of the token matched. An
+/// empty token never matches, since anyone could guess it.
 fn is_equal(given: &str, expected: &str) -> bool {
-    given.as_bytes().ct_eq(expected.as_bytes()).into()
+    !given.is_empty() && given.as_bytes().ct_eq(expected.as_bytes()).into()
 }
 
 pub(super) async fn login_form(Visit { base, .. }: Visit) -> Page {

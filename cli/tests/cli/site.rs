@@ -135,6 +135,17 @@ async fn changes_need_the_option_and_the_page_itself() {
 }
 
 #[tokio::test]
+async fn an_empty_token_lets_nobody_in() {
+    let target = Target::sqlite().seed();
+    let site = router(target.open().await, PageOpts::default().token(""));
+    let login = post(&site, "/login", &[], "token=").await;
+    assert_eq!(login, StatusCode::UNAUTHORIZED);
+    let cookie = [("cookie", "alkstore_token=")];
+    let change = post(&site, "/pause", &cookie, "queue=mail").await;
+    assert_eq!(change, StatusCode::UNAUTHORIZED);
+}
+
+#[tokio::test]
 async fn a_token_guards_every_page() {
     let target = Target::sqlite().seed();
     let site = router(target.open().await, PageOpts::default().token("secret"));
