@@ -16,7 +16,7 @@ use crate::pooler::Sessions;
 use crate::queue::KnownQueues;
 use crate::queue::watermark::Watermarks;
 use crate::schema::Statements;
-use crate::statement::{Arguments, Scope};
+use crate::statement::Arguments;
 use crate::thresholds::Thresholds;
 
 /// State that all clones of an engine share.
@@ -49,21 +49,15 @@ pub(crate) struct Settings {
     /// SQL that begins an explicit transaction around a single statement. `None` if auto-commit is
     /// safe, meaning that it uses `READ COMMITTED` and stays in one server session.
     pub(crate) begin_statement: Option<Arc<str>>,
-    /// Whether standalone statements use the engine's planner settings, as opposed to those of the
-    /// application's pool.
-    pub(crate) sets_planner: bool,
+    /// Whether standalone statements run on the application's sessions without a transaction, and
+    /// must therefore change the session's planner settings.
+    pub(crate) overrides_planner: bool,
     /// Follows the server's time unless a test has replaced it.
     pub(crate) clock: Clock,
     pub(crate) thresholds: Thresholds,
 }
 
 impl Inner {
-    /// Returns whether `scope` lacks the engine's planner settings. Statements must then call a SQL
-    /// function that sets them, which is slower than plain SQL.
-    pub(crate) fn needs_function(&self, scope: &Scope<'_>) -> bool {
-        matches!(scope, Scope::InTx(_)) || !self.settings.sets_planner
-    }
-
     /// Fails if the store or the application's pool is closed.
     pub(crate) fn live(&self) -> Result<()> {
         if self.pool.is_closed_by_application() {

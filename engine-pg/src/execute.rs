@@ -239,7 +239,7 @@ impl Inner {
         let limit = self.settings.operation_timeout;
         let checkout = tokio::select! {
             biased;
-            checkout = timeout_at(deadline, self.pool.acquire(route, statement.reads_only)) => checkout,
+            checkout = timeout_at(deadline, self.acquire(route, statement)) => checkout,
             () = self.pool.held_by_transactions(), if statement.is_upkeep && !route.is_reserved => return Ok(None),
         };
         let mut checkout =
@@ -266,6 +266,14 @@ impl Inner {
             Err(_) => checkout.finish(),
         }
         Ok(Some(rows))
+    }
+
+    async fn acquire(&self, route: &Route, statement: &Statement) -> Result<Checkout> {
+        if self.settings.overrides_planner && statement.needs_planner {
+            Box::pin(self.pool.acquire_with_planner(route, statement.reads_only)).await
+        } else {
+            self.pool.acquire(route, statement.reads_only).await
+        }
     }
 
     async fn fetch_and_commit(

@@ -18,6 +18,7 @@ mod acquire;
 mod cancel;
 mod checkout;
 mod idle;
+mod planner;
 mod route;
 mod session;
 
@@ -37,6 +38,7 @@ use session::Session;
 
 pub(crate) use cancel::{CANCEL_AFTER, MAX_PENDING_ERRORS, Process, drained};
 pub(crate) use checkout::Checkout;
+pub(crate) use planner::PLANNER;
 pub(crate) use route::Route;
 pub(crate) use session::Connector;
 

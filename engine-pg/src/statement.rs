@@ -34,6 +34,7 @@ pub(crate) struct Statement {
     pub(crate) waits: bool,
     pub(crate) is_upkeep: bool,
     pub(crate) is_replanned: bool,
+    pub(crate) needs_planner: bool,
 }
 
 impl Statement {
@@ -46,6 +47,7 @@ impl Statement {
             waits: false,
             is_upkeep: false,
             is_replanned: false,
+            needs_planner: true,
         }
     }
 
@@ -66,6 +68,15 @@ impl Statement {
     pub(crate) fn replanned(self) -> Self {
         Self {
             is_replanned: true,
+            ..self
+        }
+    }
+
+    /// Marks a statement that works equally well under any planner settings, because it only inserts
+    /// or calls a function with its own. This saves changing them on an application's connection.
+    pub(crate) fn with_any_planner(self) -> Self {
+        Self {
+            needs_planner: false,
             ..self
         }
     }

@@ -19,25 +19,13 @@ use crate::error::{self, failed};
 use crate::listener::{Config, Listener};
 use crate::notify::{Notifier, internal_channel};
 use crate::old_snapshot::OldSnapshot;
-use crate::pool::{Connector, Pool, Process, Source, disconnect};
+use crate::pool::{Connector, PLANNER, Pool, Process, Source, disconnect};
 use crate::pooler::Sessions;
 use crate::queue::watermark::Watermarks;
 use crate::schema::Schema;
 use crate::tx::{BEGIN, GUARD, last_writes};
 
 const OPENING: &str = "opening the database";
-
-/// Planner settings that force index scans, however small the tables were at planning time.
-///
-/// Otherwise, a plan cached while a queue was empty could later scan the whole table, or sort rows
-/// that an index already has in order. JIT is off because compiling these statements takes longer
-/// than running them.
-const PLANNER: [(&str, &str); 4] = [
-    ("plan_cache_mode", "force_generic_plan"),
-    ("enable_seqscan", "off"),
-    ("enable_bitmapscan", "off"),
-    ("jit", "off"),
-];
 
 /// The default lock timeout, after which a statement is retried. Even statements that set their own
 /// use this for table locks, which are taken before execution starts.
@@ -132,10 +120,8 @@ impl PostgresOptions {
     /// returned connection, and before each write the engine checks that no transaction was left
     /// open. That check makes the pool's `test_before_acquire` unnecessary.
     ///
-    /// The engine doesn't change your sessions' settings. If queues can grow long, set
-    /// `plan_cache_mode` to `force_generic_plan`, and turn off `enable_seqscan`,
-    /// `enable_bitmapscan` and `jit`, as the engine does on its own connections. Otherwise, a plan
-    /// cached while a queue was empty may later scan the whole queue.
+    /// The engine's statements need their own planner settings, which cost a read one more round
+    /// trip. Your settings are restored before a connection returns to the pool.
     ///
     /// # Errors
     ///
@@ -247,7 +233,7 @@ impl PostgresOptions {
             restore_role: crate::tx::role::restore(&setting(connection, "role").await?),
             begin_statement: (!implicit_commit)
                 .then(|| [BEGIN, &set, Process::SELECT].concat().into()),
-            sets_planner: !(over_pool && implicit_commit),
+            overrides_planner: over_pool && implicit_commit,
             clock: self.clock.clone(),
             thresholds: self.thresholds,
         })

@@ -174,13 +174,24 @@ impl Pool {
         let state = state
             .map_err(|_| error::timed_out(CHECKING, CHECK_TIMEOUT))?
             .map_err(|error| failed(CHECKING, error))?;
-        let reason = if state.in_transaction {
-            "the application returned it inside a transaction"
-        } else if state.is_read_only && locked(&self.idle).found_read_only_lately() {
-            "its server is read-only"
+        match self.objection_to(&state, false) {
+            Some(reason) => Err(Error::transient(CHECKING, reason)),
+            None => Ok(state.pid),
+        }
+    }
+
+    /// Returns why a session of the application's pool must be replaced, if it must.
+    pub(super) fn objection_to(
+        &self,
+        state: &session::State,
+        reads_only: bool,
+    ) -> Option<&'static str> {
+        if state.in_transaction {
+            Some("the application returned it inside a transaction")
+        } else if state.is_read_only && !reads_only && locked(&self.idle).found_read_only_lately() {
+            Some("its server is read-only")
         } else {
-            return Ok(state.pid);
-        };
-        Err(Error::transient(CHECKING, reason))
+            None
+        }
     }
 }

@@ -24,6 +24,8 @@ pub(crate) struct Checkout {
     pub(crate) lost: bool,
     /// The backend to cancel if the statement is abandoned, if known.
     pub(crate) process: Option<Process>,
+    /// SQL that restores the application's settings; see [`planner`](super::planner).
+    pub(super) restore: Option<String>,
     pub(crate) pool: Arc<Pool>,
     permit: Option<Permit>,
 }
@@ -67,6 +69,7 @@ impl Checkout {
             connection: Some(connection),
             busy: false,
             lost: false,
+            restore: None,
             process: pid.map(Process::of_session),
             pool: Arc::clone(pool),
             permit,
@@ -135,7 +138,11 @@ impl Drop for Checkout {
             Connection::Shared(connection) if Handle::try_current().is_err() => {
                 drop(connection.detach());
             }
-            Connection::Shared(_) => {}
+            connection @ Connection::Shared(_) => {
+                if let Some(restore) = self.restore.take() {
+                    Self::new(&self.pool, connection, None, None).restore_in_background(restore);
+                }
+            }
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use alkstore::Error;
-use sqlx::postgres::PgConnectOptions;
+use sqlx::postgres::{PgConnectOptions, PgRow};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
 use tokio::runtime::{Handle, Id};
 use tokio::time::timeout;
@@ -157,21 +157,25 @@ pub(super) struct State {
     pub(super) is_read_only: bool,
 }
 
+impl State {
+    /// Must be sent with the simple protocol, in which a statement outside of a transaction starts
+    /// at the same time as its implicit transaction.
+    pub(super) const SELECT: &str =
+        "SELECT pg_backend_pid() AS pid, now() <> statement_timestamp() AS in_transaction,
+        current_setting('transaction_read_only')::bool AS is_read_only";
+
+    pub(super) fn read(row: &PgRow) -> sqlx::Result<Self> {
+        Ok(Self {
+            pid: row.try_get("pid")?,
+            in_transaction: row.try_get("in_transaction")?,
+            is_read_only: row.try_get("is_read_only")?,
+        })
+    }
+}
+
 /// Queries a session's state. Fails if the session is in an aborted transaction.
 pub(super) async fn state(connection: &mut PgConnection) -> sqlx::Result<State> {
-    // In the simple protocol, a statement outside of a transaction starts at the same time as its
-    // implicit transaction.
-    let row = sqlx::raw_sql(
-        "SELECT pg_backend_pid() AS pid, now() <> statement_timestamp() AS in_transaction,
-             current_setting('transaction_read_only')::bool AS is_read_only",
-    )
-    .fetch_one(connection)
-    .await?;
-    Ok(State {
-        pid: row.try_get("pid")?,
-        in_transaction: row.try_get("in_transaction")?,
-        is_read_only: row.try_get("is_read_only")?,
-    })
+    State::read(&sqlx::raw_sql(State::SELECT).fetch_one(connection).await?)
 }
 
 /// Converts a connection failure to an error that names the server and role.

@@ -84,7 +84,7 @@ impl Claims {
         };
         Self {
             plain: scans(7).map(|scans| (claim_top(scans), claim(scans))),
-            gated: statements::gated(schema),
+            gated: statements::gated(schema).with_any_planner(),
             next_ready: [false, true]
                 .map(|gated| scans(3).map(|scans| next_ready::next_ready(scans, gated).upkeep())),
         }

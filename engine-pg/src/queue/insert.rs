@@ -50,10 +50,13 @@ impl Inserts {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
         use Width::{Common, Grouped, Rare};
         Self {
-            one: [Common, Rare].map(|width| one(schema, channel, width.copied())),
-            alike: [Common, Rare].map(|width| alike(schema, channel, width.copied())),
-            any: [Common, Rare, Grouped].map(|width| any(schema, channel, width)),
-            keyed: keyed(schema, channel),
+            one: [Common, Rare]
+                .map(|width| one(schema, channel, width.copied()).with_any_planner()),
+            alike: [Common, Rare]
+                .map(|width| alike(schema, channel, width.copied()).with_any_planner()),
+            any: [Common, Rare, Grouped]
+                .map(|width| any(schema, channel, width).with_any_planner()),
+            keyed: keyed(schema, channel).with_any_planner(),
             fan_in: fan_in(schema, channel),
         }
     }

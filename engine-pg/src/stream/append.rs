@@ -286,7 +286,7 @@ impl Postgres {
         }
         let known = match inner.has_old_snapshot(reborrow(&mut scope)).await {
             true => &appends.known_by_newest,
-            false if inner.needs_function(&scope) => &appends.known_by_function,
+            false if matches!(scope, Scope::InTx(_)) => &appends.known_by_function,
             false => &appends.known,
         };
         let known_or_new = [known, &appends.new];

@@ -123,9 +123,9 @@ impl Postgres {
         mut range: Range<'_>,
     ) -> Result<Vec<StreamEvent>> {
         let (inner, reads) = (self.inner(), &self.inner().statements.stream.reads);
-        let forms = match inner.needs_function(&scope) {
-            true => &reads.by_function,
-            false => &reads.plain,
+        let forms = match scope {
+            Scope::InTx(_) => &reads.by_function,
+            Scope::AutoCommit => &reads.plain,
         };
         let (name, mut events, mut may_move) = (Arc::from(stream), Vec::new(), true);
         loop {

@@ -261,3 +261,43 @@ fn many_short_lived_runtimes_share_a_store() {
     let kept = database.sql("SELECT count(*) FROM alkstore.jobs WHERE queue = 'work'");
     assert_eq!(kept, "152");
 }
+
+#[tokio::test]
+async fn the_application_never_sees_the_engines_planner_settings() {
+    let database = database();
+    let options = PgPoolOptions::new().max_connections(1);
+    let options = options.after_connect(|connection, _| {
+        let set = "SET plan_cache_mode = force_custom_plan";
+        Box::pin(async move { connection.execute(set).await.map(drop) })
+    });
+    let pool = options.connect(&database.url()).await.unwrap();
+    let store = open_over(pool.clone()).await;
+    let work = queue(&store, "work");
+    let settings = async || -> String {
+        let text = "SELECT string_agg(concat_ws(' ', name, setting, source), ', ' ORDER BY name)
+            FROM pg_settings WHERE category LIKE 'Query Tuning%'";
+        sqlx::query_scalar(text).fetch_one(&pool).await.unwrap()
+    };
+    let before = settings().await;
+    // Drops the call at each of its waits in turn, until one completes.
+    for polls in 1.. {
+        let mut call = Box::pin(work.get_job(1));
+        let mut left = polls;
+        let is_complete = std::future::poll_fn(|context| {
+            left -= 1;
+            match call.as_mut().poll(context) {
+                std::task::Poll::Pending if left == 0 => false.into(),
+                poll => poll.map(|job| job.unwrap().is_none()),
+            }
+        })
+        .await;
+        drop(call);
+        assert_eq!(settings().await, before, "after {polls} polls");
+        if is_complete {
+            break;
+        }
+    }
+    database.sql("ALTER TABLE alkstore.jobs RENAME TO gone");
+    work.get_job(1).await.unwrap_err();
+    assert_eq!(settings().await, before);
+}
