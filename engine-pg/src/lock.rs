@@ -16,6 +16,10 @@ const KEEP_LAPSED_S: i64 = 24 * 3600;
 /// Maximum number of expired rows that one acquisition cleans up.
 const MAX_DELETED: i64 = 8;
 
+/// A lock's expiry, for lookups by name. With the plain column, a plan made for a small table could
+/// use the index by expiry and read every held lock.
+const EXPIRY: &str = "expires_at + 0";
+
 #[derive(Debug)]
 pub(crate) struct Statements {
     acquire: Statement,
@@ -29,14 +33,14 @@ impl Statements {
     pub(crate) fn new(schema: &str, seed: i64) -> Self {
         let release = format!(
             "DELETE FROM {schema}.locks
-             WHERE name = $2 AND token = $3 AND expires_at >= (SELECT {NOW}) AND {wait}
+             WHERE name = $2 AND token = $3 AND {EXPIRY} >= (SELECT {NOW}) AND {wait}
              RETURNING token",
             wait = set_lock_timeout(4)
         );
         Self {
             acquire: acquire(schema, seed),
-            renew: extend(schema, "renewing a lock", "expires_at >= clock.now"),
-            resume: extend(schema, "resuming a lock", "expires_at IS NOT NULL"),
+            renew: extend(schema, "renewing a lock", &format!("{EXPIRY} >= clock.now")),
+            resume: extend(schema, "resuming a lock", &format!("{EXPIRY} IS NOT NULL")),
             release: Statement::waiting("releasing a lock", release).upkeep(),
             check: check(schema, seed),
         }
@@ -55,7 +59,7 @@ fn check(schema: &str, seed: i64) -> Statement {
     let text = format!(
         "WITH ordered AS MATERIALIZED (SELECT pg_advisory_xact_lock_shared({key}) WHERE {wait})
          SELECT 1 FROM ordered CROSS JOIN LATERAL (
-             SELECT FROM {schema}.locks WHERE name = $2 AND token = $3 AND expires_at >= {CLOCK}
+             SELECT FROM {schema}.locks WHERE name = $2 AND token = $3 AND {EXPIRY} >= {CLOCK}
          ) AS held"
     );
     Statement::waiting("checking a lock", text).replanned()
@@ -82,7 +86,7 @@ fn acquire(schema: &str, seed: i64) -> Statement {
         "WITH ordered AS MATERIALIZED (
              SELECT pg_advisory_xact_lock({key}) WHERE {wait} AND NOT EXISTS (
                  SELECT FROM {schema}.locks
-                 WHERE name = $2 AND owner <> $3 AND expires_at >= (SELECT {NOW})
+                 WHERE name = $2 AND owner <> $3 AND {EXPIRY} >= (SELECT {NOW})
              )
          ),
          shortened AS (

@@ -135,14 +135,7 @@ impl Queues for Postgres {
     }
 
     async fn find_job(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<Option<Job>> {
-        let (inner, lists) = (self.inner(), &self.sql().lists);
-        let find = match scope {
-            Scope::AutoCommit => &lists.find,
-            Scope::InTx(_) => &lists.find_in_tx,
-        };
-        let arguments = || inner.arguments().add(id).add(queue);
-        let rows = inner.run(scope, find, arguments).await?;
-        rows.first().map(row::any_job).transpose()
+        self.read_job(scope, queue, id).await
     }
 
     async fn read_jobs(

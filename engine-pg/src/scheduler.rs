@@ -100,7 +100,7 @@ fn snapshot(schema: &str, lock: &str) -> String {
              {lock}
          )
          SELECT now, subsec_us, due.*,
-             (SELECT min(next_at) FROM {schema}.schedules WHERE masked_next_at IS NULL) AS first_at
+             (SELECT next_at FROM {schema}.schedules WHERE masked_next_at IS NULL ORDER BY 1 LIMIT 1) AS first_at
          FROM clock LEFT JOIN due ON true
          ORDER BY due.next_at, due.name"
     )
@@ -111,7 +111,7 @@ fn outlook(schema: &str) -> String {
     let cron = row::cron_outlook(schema);
     format!(
         "SELECT {NOW} AS now, {SUBSEC_US} AS subsec_us,
-             (SELECT min(next_at) FROM {schema}.schedules WHERE masked_next_at IS NULL) AS first_at,
+             (SELECT next_at FROM {schema}.schedules WHERE masked_next_at IS NULL ORDER BY 1 LIMIT 1) AS first_at,
              {cron}"
     )
 }

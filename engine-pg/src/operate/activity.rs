@@ -60,26 +60,30 @@ fn add(schema: &str) -> Statement {
 /// rows and commits separately, so it can't deadlock with [`add`].
 fn trim(schema: &str) -> Statement {
     let (ahead, most) = (ActivityRow::MAX_AHEAD_S, ActivityRow::MAX_WORKERS);
-    let outside = |time, kept_s| format!("{time} <= {NOW} - {kept_s} OR {time} > {NOW} + {ahead}");
-    let old_minute = outside("minute_at", ActivityRow::MINUTE_KEPT_S);
-    let old_worker = outside("recorded_at", ActivityRow::WORKER_KEPT_S);
-    let delete = |table: &str, condition: &str| {
+    // With `OR`, only a bitmap scan could use the index for both ranges.
+    let outside = |table, time, kept_s| {
+        format!(
+            "SELECT ctid FROM {schema}.{table} WHERE {time} <= {NOW} - {kept_s}
+             UNION ALL SELECT ctid FROM {schema}.{table} WHERE {time} > {NOW} + {ahead}"
+        )
+    };
+    let old_minutes = outside("queue_activity", "minute_at", ActivityRow::MINUTE_KEPT_S);
+    let old_workers = outside("worker_activity", "recorded_at", ActivityRow::WORKER_KEPT_S);
+    let delete = |table: &str, rows: &str| {
         format!(
             "DELETE FROM {schema}.{table} WHERE ctid = ANY (ARRAY(
-                 SELECT ctid FROM {schema}.{table} WHERE {condition} FOR UPDATE SKIP LOCKED
+                 SELECT ctid FROM {schema}.{table} WHERE ctid = ANY (ARRAY({rows})) FOR UPDATE SKIP LOCKED
              ))"
         )
     };
     let unwanted = format!(
-        "ctid = ANY (ARRAY(
-             SELECT ctid FROM {schema}.worker_activity WHERE {old_worker}
+        "{old_workers}
              UNION SELECT surplus.ctid FROM unnest($3::text[]) AS name CROSS JOIN LATERAL (
                  SELECT ctid FROM {schema}.worker_activity WHERE queue = name
                  ORDER BY worker <> $2, recorded_at DESC, worker OFFSET {most}
-             ) AS surplus
-         ))"
+             ) AS surplus"
     );
-    let minutes = delete("queue_activity", &old_minute);
+    let minutes = delete("queue_activity", &old_minutes);
     let workers = delete("worker_activity", &unwanted);
     Statement::new(RECORDING, format!("WITH minutes AS ({minutes}) {workers}"))
 }

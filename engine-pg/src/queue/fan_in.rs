@@ -19,12 +19,16 @@ pub(super) struct FanIns {
 
 impl FanIns {
     pub(super) fn new(schema: &str) -> Self {
+        let has_member = has_member(schema, "fan_ins.id");
         // Hide fan-ins that have no workflow, follow-up or live member left, and are waiting to be deleted.
         let kept = format!(
             "{schema}.fan_ins WHERE coalesce(nullif(run_id IS NOT NULL, false),
                 (SELECT true FROM {schema}.jobs WHERE id = fan_ins.job),
-                (SELECT true FROM {schema}.dead_jobs WHERE id = fan_ins.job), {schema}.has_member(id))"
+                (SELECT true FROM {schema}.dead_jobs WHERE id = fan_ins.job), {has_member})"
         );
+        // `$1` is a fan-in's id or its follow-up's. With `OR`, only a bitmap scan could use the indexes.
+        let is_given =
+            format!("id = coalesce((SELECT id FROM {schema}.fan_ins WHERE job = $1), $1)");
         let counts = ["done", "dead", "expired", "cancelled"]
             .map(|how| format!("count(*) FILTER (WHERE how = '{how}') AS {how}"));
         let count = |which: &str| {
@@ -35,17 +39,25 @@ impl FanIns {
             )
         };
         let members = format!(
-            "SELECT * FROM {schema}.ended_members WHERE fan_in = (SELECT id FROM {kept} AND $1 IN (id, job)) AND job > $2
+            "SELECT * FROM {schema}.ended_members WHERE fan_in = (SELECT id FROM {kept} AND {is_given}) AND job > $2
             ORDER BY job LIMIT $3"
         );
         let size = "coalesce(octet_length(output), octet_length(payload), 0) + coalesce(octet_length(error), 0)";
         let members = within_bytes(&members, "job", size, &EXPORT_PAGE_BYTES.to_string());
         Self {
-            find: Statement::reading(READING, count("$1 IN (id, job)")).replanned(),
+            find: Statement::reading(READING, count(&is_given)).replanned(),
             list: Statement::reading(READING, count("id > $1 ORDER BY id LIMIT $2")),
             members: Statement::reading(READING, members).replanned(),
         }
     }
+}
+
+/// True if a fan-in has a live member. The SQL function of this name would cache its plan under the
+/// caller's settings, so statements don't call it.
+pub(super) fn has_member(schema: &str, fan_in: &str) -> String {
+    format!(
+        "(SELECT true FROM {schema}.jobs WHERE member_of = {fan_in} ORDER BY id + 0 DESC LIMIT 1) IS NOT NULL"
+    )
 }
 
 fn fan_in(row: &PgRow) -> Result<FanIn> {

@@ -13,14 +13,26 @@ use crate::sql::replacing;
 const TAKES_NOTES: &str = "current_setting('transaction_isolation') = 'read committed' \
     AND current_setting('session_replication_role') <> 'replica'";
 
-/// Selects the open (pending or claimed) jobs of group `name`. It scans from position `start`, and
-/// looks up earlier jobs by the ids `listed` in the group's bookmark.
-const OPEN_JOBS: &str = "SELECT id, turn, coalesce(place, id) AS place FROM {schema}.jobs
-                WHERE queue = of_queue AND group_key = name AND joins_at IS NULL AND coalesce(place, id) >= start
+/// Matches the open (pending or claimed) jobs of group `name`.
+const IS_OPEN: &str = "queue = of_queue AND group_key = name AND joins_at IS NULL";
+
+/// Matches the jobs of group `name` that were opened and not yet claimed. It is written so that
+/// `jobs_opened` is the only index that applies.
+const IS_OPENED: &str = "hashtextextended(coalesce(group_key, ''), hashtextextended(queue, 0))
+                    = hashtextextended(name COLLATE \"C\", hashtextextended(of_queue COLLATE \"C\", 0))
+                    AND num_nonnulls(turn) = 1 AND (queue, group_key) IS NOT DISTINCT FROM (of_queue, name)";
+
+/// Selects a group's jobs that match `condition`. It scans from position `start`, with `bound` as
+/// the scan's final clauses, and looks up earlier jobs by the ids `listed` in the group's bookmark.
+fn group_jobs(condition: &str, bound: &str) -> String {
+    format!(
+        "(SELECT id, coalesce(place, id) AS place FROM {{schema}}.jobs
+                WHERE {condition} AND coalesce(place, id) >= start {bound})
                 UNION ALL
-                SELECT id, turn, place FROM (
-                    SELECT id, turn, coalesce(place, id) AS place, group_key, joins_at FROM {schema}.jobs WHERE id = ANY (listed) OFFSET 0
-                ) AS passed WHERE group_key = name AND joins_at IS NULL AND place < start";
+                SELECT id, coalesce(place, id) FROM (SELECT * FROM {{schema}}.jobs WHERE id = ANY (listed) OFFSET 0) AS passed
+                WHERE {condition} AND coalesce(place, id) < start"
+    )
+}
 
 /// Fills in the parts that `schema/functions.sql` shares with the engine's statements.
 pub(crate) fn complete_functions(sql: &str) -> String {
@@ -63,7 +75,11 @@ pub(crate) fn complete_functions(sql: &str) -> String {
         ("{first_other_check}", scans.checks("", without_group, "NULL", "1")),
         ("{other_checks}", scans.checks("ctid", without_group, "NULL", "1024")),
         ("{snapshot_age}", format!("(SELECT {AGE} FROM {HOLDERS})")),
-        ("{open_jobs}", OPEN_JOBS.into()),
+        ("{open_jobs}", group_jobs(IS_OPEN, "LIMIT most")),
+        ("{first_open_jobs}", group_jobs(IS_OPEN, "ORDER BY joins_at, 2 LIMIT 101")),
+        ("{opened_jobs}", group_jobs(IS_OPENED, "")),
+        ("{has_expiring}", candidates::has_expiring(schema)),
+        ("{lease_is_fresh}", row::lease_is_fresh("now")),
         ("{microsecond}", "(date_part('epoch', clock_timestamp()) * 1000000)::bigint".into()),
         ("{no_place}", row::NO_PLACE.into()),
         ("{due}", candidates::due(scans)),

@@ -5,27 +5,29 @@
 //! bytes.
 
 mod count;
+mod unblocked;
 
 use alkstore::engine::Scope::AutoCommit;
 use alkstore::engine::{JobList, JobPosition, PolicyList};
-use alkstore::{Error, Job, Result};
+use alkstore::{Error, Job, JobState, Result};
 use sqlx::postgres::PgRow;
 
 use super::row::{
-    CLAIMED, CLAIMED_FOR_EVER, DEAD, DELAYED, DONE, IN_QUEUE, LIVE, OPENED, PENDING, READY,
-    WAITING, any_job, job,
+    CLAIMED, CLAIMED_FOR_EVER, DEAD, DELAYED, DONE, IN_QUEUE, LIVE, NOT_PENDING, OPENED, PENDING,
+    READY, WAITING, any_job, job,
 };
 use crate::Postgres;
 use crate::sql::{NOW, within_bytes};
-use crate::statement::{Statement, arguments};
+use crate::statement::{Scope, Statement, arguments, reborrow};
 
 /// The [`Job::page_bytes`] of a live or a dead job.
 const SIZE: &str = "octet_length(payload) + coalesce(octet_length(last_error), 0)";
 
 #[derive(Debug)]
 pub(super) struct Lists {
-    pub(super) find: Statement,
-    pub(super) find_in_tx: Statement,
+    find: Statement,
+    find_in_tx: Statement,
+    due_follow_up: Statement,
     pub(super) apply_replacements: Statement,
     pub(super) find_unique: Statement,
     pub(super) live: Statement,
@@ -34,7 +36,8 @@ pub(super) struct Lists {
     delayed: Statement,
     expiring: Statement,
     processing: Statement,
-    parked: Statement,
+    opened: Statement,
+    waiting: Statement,
     dead: Statement,
     done: Statement,
     /// The jobs of all queues: live ones, and dead ones.
@@ -44,9 +47,10 @@ pub(super) struct Lists {
 
 impl Lists {
     pub(super) fn new(schema: &str) -> Self {
+        // Ordering a range favours the primary key over another index that merely contains `id`.
         let find = |[live, dead, done]: [String; 3]| {
             format!(
-                "SELECT {DONE} FROM (SELECT * FROM {done} WHERE id = $2 OFFSET 0) AS by_id
+                "SELECT {DONE} FROM (SELECT * FROM {done} WHERE id BETWEEN $2 AND $2 ORDER BY id LIMIT 1) AS by_id
                 WHERE queue = $3 AND kept_until > {NOW}
                 UNION ALL SELECT {LIVE}, NULL, NULL, NULL FROM {live} WHERE id = $2 AND queue = $3
                 UNION ALL SELECT {DEAD}, NULL, NULL, NULL FROM {dead} WHERE id = $2 AND queue = $3"
@@ -82,7 +86,20 @@ impl Lists {
         let processing = [CLAIMED, CLAIMED_FOR_EVER].map(by_deadline);
         // With `=` instead of `<=`, the planner could scan the primary key to get this order.
         let parked = by_deadline("claim_expires_at <= $4");
-        let dead = format!("SELECT {DEAD} FROM {schema}.dead_jobs WHERE id > $5");
+        let follow_ups = format!(
+            "SELECT id FROM ({}) AS due WHERE is_pending",
+            unblocked::follow_ups(schema, "$2")
+        );
+        let waiting = format!("{parked} AND id NOT IN ({follow_ups})");
+        let opened = [
+            format!("SELECT * FROM ({parked} ORDER BY claim_expires_at, id LIMIT $6) AS opened"),
+            format!(
+                "SELECT {LIVE} FROM {schema}.jobs WHERE id = ANY (ARRAY({follow_ups} AND id > $5))"
+            ),
+        ];
+        let dead = format!("SELECT {DEAD} FROM {schema}.dead_jobs WHERE");
+        // This avoids `=` for the same reason as `parked`.
+        let dead_in_queue = format!("{dead} (queue, id) > ($2, $5) AND queue <= $2");
         let done = format!(
             "SELECT {DONE} FROM {schema}.done_jobs
             WHERE queue = $2 AND (kept_until, id) < (~$4, ~$5) AND kept_until > {NOW}"
@@ -92,28 +109,39 @@ impl Lists {
         Self {
             find: Statement::reading("reading a job", find),
             find_in_tx: Statement::new("reading a job", find_in_tx),
+            due_follow_up: Statement::reading("reading a job", unblocked::follow_up(schema))
+                .replanned(),
             apply_replacements: Statement::new(
                 "reading jobs",
                 format!("SELECT FROM {schema}.apply_notes(true)"),
             ),
             find_unique: Statement::reading("reading a unique key", key),
-            live: Statement::reading(
-                "reading jobs",
-                format!("{live} AND id > $1 ORDER BY id LIMIT $3"),
-            )
-            .replanned(),
+            live: Statement::reading("reading jobs", live_by_id(schema)).replanned(),
             ended: Statement::reading("reading jobs", ended),
             ready: page(&ready, "priority DESC, run_at, id", SIZE),
             delayed: page(&[delayed], "run_at, priority, id", SIZE),
             expiring: page(&[expiring], "expires_at, id", SIZE),
             processing: page(&processing, "claim_expires_at, id", SIZE),
-            parked: page(&[parked], "claim_expires_at, id", SIZE),
-            dead: page(&[format!("{dead} AND queue = $2")], "id", SIZE),
+            opened: page(&opened, "id", SIZE),
+            waiting: page(&[waiting], "claim_expires_at, id", SIZE),
+            dead: page(&[dead_in_queue], "queue, id", SIZE),
             done: page(&[done], "kept_until DESC, id DESC", &done_size),
-            all: [all, dead].map(|jobs| page(&[jobs], "id", SIZE)),
+            all: [all, format!("{dead} id > $5")].map(|jobs| page(&[jobs], "id", SIZE)),
             counts: count::Counts::new(schema),
         }
     }
+}
+
+/// Selects up to `$3` live jobs of queue `$2` with ids above `$1`. Only the primary key has that
+/// order, but it covers all queues, so we sort the ids from the queue's other indexes.
+fn live_by_id(schema: &str) -> String {
+    let ids = [READY, DELAYED, "expires_at IS NOT NULL", NOT_PENDING].map(|jobs| {
+        format!("SELECT id + 0 FROM {schema}.jobs WHERE {IN_QUEUE} AND {jobs} AND id + 0 > $1")
+    });
+    format!(
+        "SELECT {LIVE} FROM {schema}.jobs WHERE id = ANY (ARRAY({} ORDER BY 1 LIMIT $3)) ORDER BY id",
+        ids.join(" UNION ")
+    )
 }
 
 /// Selects one page of jobs from the union of the index `ranges`.
@@ -130,6 +158,30 @@ fn page(ranges: &[String], order: &str, size: &str) -> Statement {
 type Page<'q> = (&'q str, JobPosition, i64, i64);
 
 impl Postgres {
+    pub(super) async fn read_job(
+        &self,
+        mut scope: Scope<'_>,
+        queue: &str,
+        id: i64,
+    ) -> Result<Option<Job>> {
+        let (inner, lists) = (self.inner(), &self.sql().lists);
+        let find = match scope {
+            Scope::AutoCommit => &lists.find,
+            Scope::InTx(_) => &lists.find_in_tx,
+        };
+        let by_id = || inner.arguments().add(id);
+        let found = inner.read(reborrow(&mut scope), find, || by_id().add(queue), any_job);
+        let mut found = found.await?.into_iter().next();
+        if let Some(job) = &mut found
+            && job.state == JobState::Waiting
+            && job.group.is_none()
+            && inner.run_any(scope, &lists.due_follow_up, by_id).await?
+        {
+            job.state = JobState::Pending;
+        }
+        Ok(found)
+    }
+
     pub(crate) async fn read_list(&self, list: JobList, page: Page<'_>) -> Result<Vec<Job>> {
         let lists = &self.sql().lists;
         let list = match list {
@@ -149,10 +201,17 @@ impl Postgres {
     ) -> Result<Vec<Job>> {
         let (lists, (queue, [_, _, id], limit, bytes)) = (&self.sql().lists, page);
         let parked =
-            |state| self.read_job_page(&lists.parked, (queue, [0, state, id], limit, bytes), job);
+            |list, state| self.read_job_page(list, (queue, [0, state, id], limit, bytes), job);
         match list {
-            PolicyList::Opened => parked(OPENED).await,
-            PolicyList::Waiting => parked(WAITING).await,
+            PolicyList::Opened => {
+                let mut jobs = parked(&lists.opened, OPENED).await?;
+                // The due follow-ups among them are still stored as waiting.
+                for job in &mut jobs {
+                    job.state = JobState::Pending;
+                }
+                Ok(jobs)
+            }
+            PolicyList::Waiting => parked(&lists.waiting, WAITING).await,
             PolicyList::Done => self.read_job_page(&lists.done, page, any_job).await,
             other => Err(Error::database(
                 "this release lacks the list",

@@ -56,17 +56,19 @@ impl Policies {
             ),
             read: Statement::reading(
                 "reading a policy",
-                format!("SELECT * FROM {} WHERE queue = $1", policies(schema)),
+                policy_of(schema, "$1"),
             ),
         }
     }
 }
 
-/// A subquery that joins policies with their per-group rates, as [`policy`] expects.
-pub(super) fn policies(schema: &str) -> String {
+/// Selects a queue's policy with its per-group rate, as [`policy`] expects. `OFFSET 0` keeps a
+/// caller's join from reading all policies.
+pub(super) fn policy_of(schema: &str, queue: &str) -> String {
     format!(
-        "(SELECT policies.*, claims AS group_rate, group_rates.period_ms AS group_period_ms
-        FROM {schema}.policies LEFT JOIN {schema}.group_rates USING (queue)) AS policies"
+        "SELECT policies.*, claims AS group_rate, group_rates.period_ms AS group_period_ms
+        FROM {schema}.policies LEFT JOIN {schema}.group_rates ON group_rates.queue = {queue}
+        WHERE policies.queue = {queue} OFFSET 0"
     )
 }
 

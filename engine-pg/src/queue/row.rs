@@ -88,6 +88,11 @@ pub(super) const READY_EXPIRING: &str =
 pub(super) const DELAYED_EXPIRING: &str =
     formatcp!("{PENDING} AND expires_at IS NOT NULL AND run_at > created_at");
 
+/// Equivalent to [`DELAYED_EXPIRING`], for the index by `run_at`. The planner can't see that, so it
+/// never uses one index in place of the other.
+pub(super) const DELAYED_EXPIRING_BY_TIME: &str =
+    formatcp!("{PENDING} AND CASE WHEN expires_at IS NOT NULL THEN run_at > created_at END");
+
 /// A condition on claimed and parked jobs, which share an index.
 pub(super) const NOT_PENDING: &str = "claim_expires_at IS NOT NULL";
 
@@ -131,6 +136,12 @@ pub(super) const IN_QUEUE: &str = formatcp!("{NEAR_QUEUE} AND queue = $2");
 /// deadline index, and a plan cached while that index was empty would scan every claimed job.
 pub(super) fn claim_holds(now: &str) -> String {
     format!("coalesce(claim_expires_at, {MIN}) >= {now} AND worker_id IS NOT NULL")
+}
+
+/// Matches claimed jobs with more than half of their lease left. See [`claim_holds`] for the
+/// `coalesce`.
+pub(super) fn lease_is_fresh(now: &str) -> String {
+    format!("coalesce(claim_expires_at - {now} > visibility_timeout_s / 2, false)")
 }
 
 /// Which columns an insert sends. Narrower inserts are faster.

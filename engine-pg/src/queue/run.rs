@@ -10,6 +10,7 @@ use sqlx::postgres::PgRow;
 
 use super::end::waking;
 use super::lease::{GIVEN, ORDINAL, add_claims, held};
+use super::row::lease_is_fresh;
 use crate::Postgres;
 use crate::sql::{NOW, SAME_NOW, changed, get, within_bytes};
 use crate::statement::{Arguments, Scope, Statement, arguments};
@@ -80,10 +81,11 @@ impl Runs {
 /// through `save_step` individually.
 fn save_all(schema: &str) -> Statement {
     let held = held();
+    let is_fresh = lease_is_fresh(SAME_NOW);
     let text = format!(
         "WITH {GIVEN}, free AS MATERIALIZED (
             SELECT run_id, {ORDINAL} AS ordinal FROM {schema}.jobs
-            WHERE {held} AND has_begun AND claim_expires_at - {SAME_NOW} > visibility_timeout_s / 2 FOR NO KEY UPDATE SKIP LOCKED
+            WHERE {held} AND has_begun AND {is_fresh} FOR NO KEY UPDATE SKIP LOCKED
         ), saved AS (
             INSERT INTO {schema}.steps (run_id, number, ended_at, name, kind, value)
             SELECT run_id, ($5::bigint[])[ordinal], {SAME_NOW}, ($6::text[])[ordinal], 'step', ($7::bytea[])[ordinal] FROM free

@@ -17,7 +17,7 @@ use sqlx::postgres::PgRow;
 
 use crate::notify::notify_all;
 use crate::queue::row::{SETTINGS, add_settings, settings};
-use crate::sql::{get, names, parameters, replacing, set_lock_timeout};
+use crate::sql::{MAX, MIN, get, names, parameters, replacing, set_lock_timeout};
 use crate::statement::{Arguments, Statement, arguments};
 
 /// The columns that describe the job to enqueue on each tick.
@@ -33,18 +33,20 @@ pub(crate) const COLUMNS: &str = formatcp!(
 const IS_ACTIVE_CRON: &str = "zone IS NOT NULL AND NOT is_paused";
 const SHIFT: i64 = ScheduleInfo::SHIFT;
 const IS_SHIFTED: &str = formatcp!("masked_next_at >= {}", SHIFT / 2);
+const PLANNED_IS_SHIFTED: &str = formatcp!("planned_at <= -{}", SHIFT / 2);
 
 /// Builds the `cron_next_at` and `cron_planned_at` columns, covering shifted and unshifted rows.
 pub(super) fn cron_outlook(schema: &str) -> String {
-    let (from, half) = (
-        format!("FROM {schema}.schedules WHERE {IS_ACTIVE_CRON}"),
-        SHIFT / 2,
-    );
+    let from = format!("FROM {schema}.schedules WHERE {IS_ACTIVE_CRON}");
+    // For a small table, the planner may compute `min` and `max` by reading every row.
+    let first = |rows| format!("(SELECT masked_next_at {from} AND {rows} ORDER BY 1 LIMIT 1)");
+    let last = |rows| format!("(SELECT planned_at {from} AND {rows} ORDER BY 1 DESC LIMIT 1)");
     format!(
-        "least((SELECT min(masked_next_at) {from}),
-             (SELECT min(masked_next_at) {from} AND {IS_SHIFTED}) - {SHIFT}) AS cron_next_at,
-         greatest((SELECT max(planned_at) {from}),
-             (SELECT max(planned_at) {from} AND planned_at <= -{half}) + {SHIFT}) AS cron_planned_at"
+        "least({}, {} - {SHIFT}) AS cron_next_at, greatest({}, {} + {SHIFT}) AS cron_planned_at",
+        first("true"),
+        first(IS_SHIFTED),
+        last("planned_at IS NOT NULL"),
+        last(PLANNED_IS_SHIFTED)
     )
 }
 
@@ -62,10 +64,18 @@ pub(super) fn lock(schema: &str) -> Statement {
 /// shift that the caller must apply to the time arguments.
 pub(super) fn lock_cron(schema: &str) -> [(Statement, i64); 2] {
     let wait = set_lock_timeout(4);
-    [("true", 0), (IS_SHIFTED, SHIFT)].map(|(rows, shift)| {
+    let names = format!("SELECT name FROM {schema}.schedules WHERE {IS_ACTIVE_CRON}");
+    [("true", "true", 0), (IS_SHIFTED, PLANNED_IS_SHIFTED, SHIFT)].map(|(rows, planned, shift)| {
+        // Each range is read from its own index. With both bounds hidden in subqueries, the planner
+        // expects few rows whatever the statistics say. The outer condition rechecks a row after
+        // waiting for its lock, and `coalesce` keeps it from being used for a scan.
         let text = format!(
-            "SELECT {COLUMNS} FROM {schema}.schedules
-             WHERE {IS_ACTIVE_CRON} AND {rows} AND (masked_next_at <= $1 OR planned_at > $2) AND {wait}
+            "SELECT {COLUMNS} FROM {schema}.schedules WHERE name IN (
+                 ({names} AND {rows} AND masked_next_at BETWEEN (SELECT {MIN}) AND (SELECT $1)
+                     ORDER BY masked_next_at, name LIMIT $3)
+                 UNION ALL ({names} AND {planned} AND planned_at > (SELECT $2) AND planned_at <= (SELECT {MAX})
+                     ORDER BY planned_at DESC LIMIT $3)
+             ) AND coalesce({IS_ACTIVE_CRON} AND {rows} AND (masked_next_at <= $1 OR planned_at > $2), false) AND {wait}
              ORDER BY masked_next_at, name LIMIT $3 FOR UPDATE"
         );
         let lock = Statement::waiting("locking cron schedules", text);

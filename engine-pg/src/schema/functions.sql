@@ -881,7 +881,7 @@ BEGIN
         SELECT coalesce(place, id) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {at_once}
             AND coalesce(place, id) >= start ORDER BY 1 LIMIT 1
     )) FROM given CROSS JOIN LATERAL (
-        SELECT array_agg(id ORDER BY place, id) AS ids, array_agg(place ORDER BY place, id) AS places FROM ({open_jobs}) AS open_jobs
+        SELECT array_agg(id ORDER BY place, id) AS ids, array_agg(place ORDER BY place, id) AS places FROM ({first_open_jobs}) AS open_jobs
     ) AS sorted;
 END
 {quote};
@@ -926,13 +926,12 @@ BEGIN
                         AND group_key = name AND queue IS NOT DISTINCT FROM of_queue LIMIT 1
                 ) THEN 0
                 WHEN most IS NULL THEN 128
-                ELSE least(128, greatest(0, most - counted.open_jobs))
+                ELSE least(128, greatest(0, most - (SELECT count(*) FROM ({open_jobs}) AS open_jobs)))
             END, CASE WHEN is_rated THEN greatest(0,
-                coalesce((SELECT allowed FROM {schema}.rated_groups WHERE queue = of_queue AND group_key = name), 1) - counted.turns
+                coalesce((SELECT allowed FROM {schema}.rated_groups WHERE queue = of_queue AND group_key = name), 1)
+                    - (SELECT count(*) FROM ({opened_jobs}) AS opened_jobs)
             ) END) AS room
-            FROM groups CROSS JOIN LATERAL (
-                SELECT count(*) AS open_jobs, count(turn) AS turns FROM ({open_jobs}) AS open_jobs WHERE most IS NOT NULL OR is_rated
-            ) AS counted
+            FROM groups
         ), next AS MATERIALIZED (
             SELECT name, first.* FROM rooms CROSS JOIN LATERAL (
                 SELECT id, place, joins_at, row_number() OVER (ORDER BY joins_at > now, joined_at, place) AS nth
@@ -1199,7 +1198,7 @@ BEGIN
         INSERT INTO {schema}.steps (run_id, number, ended_at, name, kind, value)
         SELECT run_id, nth, now, its_name, its_kind, given FROM {schema}.jobs
         WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {claim_holds}
-            AND has_begun AND claim_expires_at - now > visibility_timeout_s / 2
+            AND has_begun AND {lease_is_fresh}
         FOR NO KEY UPDATE SKIP LOCKED ON CONFLICT DO NOTHING;
         IF FOUND THEN
             state := 'ended';
@@ -1706,7 +1705,7 @@ BEGIN
     SELECT EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = of_queue) AS is_paused,
         EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND claim_expires_at < now {from_deadline})
             OR EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND expires_at <= now {from_expiry}) AS is_overdue,
-        EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND expires_at IS NOT NULL AND expires_at > now) AS has_expiring,
+        {has_expiring} AS has_expiring,
         ARRAY(SELECT id FROM {due} ORDER BY run_at, priority, id LIMIT 16) AS delayed
     INTO state;
     IF state.is_paused THEN

@@ -104,6 +104,9 @@ CREATE INDEX jobs_delayed_expiring
             - least(greatest(run_at, -2305843009213693952), 2305843009213693952)) DESC,
         run_at, id)
     WHERE claim_expires_at IS NULL AND expires_at IS NOT NULL AND run_at > created_at;
+-- The same jobs by ready time. The expressions keep the planner from confusing the two indexes.
+CREATE INDEX jobs_due_expiring ON {schema}.jobs (hashtextextended(queue, 0), run_at, coalesce(expires_at, 0))
+    WHERE claim_expires_at IS NULL AND CASE WHEN expires_at IS NOT NULL THEN run_at > created_at END;
 -- These find expired leases and expired jobs.
 CREATE INDEX jobs_claimed ON {schema}.jobs (hashtextextended(queue, 0), claim_expires_at, id)
     WHERE claim_expires_at IS NOT NULL;
@@ -113,6 +116,9 @@ CREATE INDEX jobs_expiring ON {schema}.jobs (hashtextextended(queue, 0), expires
 CREATE INDEX jobs_groups ON {schema}.jobs (queue, group_key, joins_at, coalesce(place, id))
     WHERE group_key IS NOT NULL;
 CREATE INDEX jobs_turns ON {schema}.jobs (queue, priority DESC, turn) WHERE turn IS NOT NULL;
+-- The same jobs by group, for per-group rates. The expressions keep other queries off this index.
+CREATE INDEX jobs_opened ON {schema}.jobs (hashtextextended(coalesce(group_key, ''), hashtextextended(queue, 0)), coalesce(place, id))
+    WHERE num_nonnulls(turn) = 1;
 -- A fan-in's live members. `id + 0` keeps the planner from using the primary key for the order.
 CREATE INDEX jobs_members ON {schema}.jobs (member_of, (id + 0)) WHERE member_of IS NOT NULL;
 
@@ -223,6 +229,10 @@ CREATE TABLE {schema}.unique_keys (
     skipped_at bigint,
     PRIMARY KEY (queue, key)
 ) WITH (fillfactor = 50);
+-- Reserved keys, for sweeps. The expressions leave the planner no other index to choose.
+CREATE INDEX unique_keys_due ON {schema}.unique_keys (hashtextextended(queue, 0), coalesce(free_at, 0))
+    WHERE num_nonnulls(free_at) = 1;
+-- Serves the same purpose for releases up to 0.1.3.
 CREATE INDEX unique_keys_ended ON {schema}.unique_keys (queue, free_at, key)
     WHERE free_at IS NOT NULL;
 
@@ -467,6 +477,7 @@ CREATE TABLE {schema}.offsets (
     by_key boolean NOT NULL DEFAULT false,
     PRIMARY KEY (stream, consumer)
 ) WITH (fillfactor = 50);
+CREATE INDEX offsets_by_key ON {schema}.offsets (consumer) WHERE by_key;
 
 -- Locks and schedules
 -- ===================

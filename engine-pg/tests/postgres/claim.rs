@@ -271,8 +271,9 @@ async fn the_time_of_the_next_claim_is_exact_and_cheap() {
     insert("99999999 + 99999999999", "999999999999", 900);
     assert!(next().await > Duration::from_secs(99));
     insert("99999999 + 99999999999", "999999999999", 30_000);
-    let at_most = next().await;
-    assert!(Duration::ZERO < at_most && at_most <= Duration::from_secs(1));
+    assert!(next().await > Duration::from_secs(99));
+    insert("1", "2 + 99999999999", 1);
+    assert_eq!(next().await, Duration::ZERO);
     assert_eq!(engine.next_ready("other").await.unwrap(), None);
 }
 

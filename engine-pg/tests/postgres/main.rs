@@ -68,6 +68,7 @@ mod tx;
 mod unique;
 mod watermark;
 mod worker;
+mod workers_down;
 
 use alkstore_contract_tests::contract;
 use harness::PostgresHarness;

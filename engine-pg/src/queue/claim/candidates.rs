@@ -7,11 +7,14 @@
 //! - Immediately ready jobs are read one priority at a time.
 //! - Delayed jobs are read from an index by time and sorted, if at most [`MAX_SCANNED`] are due.
 //!   Otherwise we walk that many priorities, and sort all due jobs only if that finds too few.
-//! - Both categories with an expiry are searched by [`expiring`].
+//! - Jobs with an expiry are searched by [`expiring`]. For delayed ones we first try an index by
+//!   time, as above, so that jobs which aren't due cost nothing.
 //!
 //! See `docs/decisions/claims.md`.
 
-use crate::queue::row::{DELAYED, DELAYED_EXPIRING, NEAR_QUEUE, READY, READY_EXPIRING};
+use crate::queue::row::{
+    DELAYED, DELAYED_EXPIRING, DELAYED_EXPIRING_BY_TIME, NEAR_QUEUE, READY, READY_EXPIRING,
+};
 use crate::queue::watermark::{Line, Scans, Start};
 use crate::sql::{MIN, NOW};
 
@@ -54,24 +57,47 @@ pub(in crate::queue) fn due(scans: Scans<'_>) -> String {
     format!("{} AND run_at <= {NOW} {from_start}", delayed(scans.schema))
 }
 
-/// Two queries for pending jobs with an expiry, in index order: immediately ready, then delayed.
-pub(in crate::queue) fn in_order_of_lifetimes(schema: &str, columns: &str) -> [String; 2] {
-    [READY_EXPIRING, DELAYED_EXPIRING].map(|jobs| {
-        let jobs = pending(schema, jobs);
-        format!("SELECT {columns} FROM {jobs} ORDER BY priority DESC, {LIFETIME} DESC, run_at, id")
-    })
+/// Selects the first immediately ready job with an expiry, in index order.
+pub(super) fn first_ready_expiring(schema: &str, columns: &str) -> String {
+    let jobs = pending(schema, READY_EXPIRING);
+    format!(
+        "SELECT {columns} FROM {jobs} ORDER BY priority DESC, {LIFETIME} DESC, run_at, id LIMIT 1"
+    )
+}
+
+/// Like [`ready`], for delayed jobs with an expiry that hasn't passed. Their index is by `run_at`.
+pub(super) fn delayed_unexpired(schema: &str) -> String {
+    // The `coalesce` matches that index and rules out the one by expiry.
+    format!(
+        "{} AND coalesce(expires_at, 0) > {NOW}",
+        pending(schema, DELAYED_EXPIRING_BY_TIME)
+    )
+}
+
+/// Like [`due`], for jobs with an expiry, whether or not it has passed.
+fn due_expiring(schema: &str) -> String {
+    format!(
+        "{} AND run_at <= {NOW}",
+        pending(schema, DELAYED_EXPIRING_BY_TIME)
+    )
+}
+
+/// A condition that is true if a job with an expiry may be ready. Most queues have no such jobs,
+/// and only need the first lookup.
+pub(in crate::queue) fn has_expiring(schema: &str) -> String {
+    let (ready, due) = (first_ready_expiring(schema, "true"), due_expiring(schema));
+    format!(
+        "EXISTS (SELECT FROM {schema}.jobs WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL AND expires_at > {NOW})
+            AND (({ready}) IS NOT NULL OR EXISTS (SELECT FROM {due}))"
+    )
 }
 
 /// A condition that is true if a delayed or an expiring job may be ready.
 pub(in crate::queue) fn has_others(scans: Scans<'_>) -> String {
-    let (schema, due) = (scans.schema, due(scans));
     format!(
-        "EXISTS (
-             SELECT FROM {due}
-         ) OR EXISTS (
-             SELECT FROM {schema}.jobs
-             WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL AND expires_at > {NOW}
-         )"
+        "EXISTS (SELECT FROM {}) OR {}",
+        due(scans),
+        has_expiring(scans.schema)
     )
 }
 
@@ -127,9 +153,17 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
         top("delayed_priorities", &delayed, &is_due),
     );
     let jobs = pending(schema, READY_EXPIRING);
-    let ready_expiring = expiring("ready", &jobs, &is_ready, &limit);
+    let unexpired = format!("{jobs} AND expires_at > {NOW}");
+    let ready_expiring = expiring("ready", &jobs, &unexpired, &is_ready, &limit);
     let jobs = pending(schema, DELAYED_EXPIRING);
-    let delayed_expiring = expiring("delayed", &jobs, &is_due, &limit);
+    let delayed_expiring = expiring(
+        "delayed",
+        &jobs,
+        &delayed_unexpired(schema),
+        &is_due,
+        &limit,
+    );
+    let due_expiring = due_expiring(schema);
     format!(
         "{ready_priorities},
          from_ready AS MATERIALIZED (
@@ -158,12 +192,17 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
               ORDER BY priority DESC, run_at, id LIMIT {limit})
          ),
          {ready_expiring},
+         due_expiring AS MATERIALIZED (
+             SELECT {key}, expires_at FROM {due_expiring} LIMIT {MAX_SCANNED} + 1
+         ),
          {delayed_expiring},
          candidates AS MATERIALIZED (
              SELECT * FROM from_ready
              UNION ALL SELECT * FROM from_delayed
              UNION ALL SELECT * FROM from_ready_expiring
-             UNION ALL SELECT * FROM from_delayed_expiring
+             UNION ALL SELECT {key} FROM due_expiring
+                 WHERE expires_at > {NOW} AND (SELECT count(*) FROM due_expiring) <= {MAX_SCANNED}
+             UNION ALL SELECT * FROM from_delayed_expiring WHERE (SELECT count(*) FROM due_expiring) > {MAX_SCANNED}
              ORDER BY priority DESC, run_at, id
          )"
     )
@@ -174,8 +213,8 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
 ///
 /// Here a *group* means the jobs with the same priority and [`LIFETIME`]. A group's expired jobs
 /// sort first, so one seek skips them all. We take up to `limit` jobs from each group, or sort all
-/// unexpired jobs if there are more than [`MAX_SCANNED`] groups.
-fn expiring(kind: &str, jobs: &str, is_ready: &str, limit: &str) -> String {
+/// ready jobs in `unexpired` if there are more than [`MAX_SCANNED`] groups.
+fn expiring(kind: &str, jobs: &str, unexpired: &str, is_ready: &str, limit: &str) -> String {
     let key = "priority, run_at, id";
     let (groups, first) = (format!("{kind}_groups"), format!("first_{kind}_groups"));
     let group = |condition: &str| {
@@ -217,7 +256,7 @@ fn expiring(kind: &str, jobs: &str, is_ready: &str, limit: &str) -> String {
              ) AS top
              WHERE (SELECT count(*) FROM {first}) <= {MAX_SCANNED}
              UNION ALL
-             (SELECT {key} FROM {jobs} AND queue = $2 AND {is_ready} AND expires_at > {NOW}
+             (SELECT {key} FROM {unexpired} AND queue = $2 AND {is_ready}
                   AND (SELECT count(*) FROM {first}) > {MAX_SCANNED}
               ORDER BY priority DESC, run_at, id LIMIT {limit})
          )"

@@ -13,10 +13,6 @@ use crate::queue::watermark::{Line, Origin, Scans, Start};
 use crate::sql::{EXACT_CLOCK, NOW, get};
 use crate::statement::{Scope, Statement};
 
-/// How many delayed jobs with an expiry to search for the earliest, since they aren't indexed by
-/// `run_at`. If there are more, the worker asks again within a second.
-const MAX_SEARCHED: i64 = 1000;
-
 /// How many running jobs to skip in search of the next unclaimed job to expire. If there are more,
 /// the worker wakes when the last of these expires.
 const MAX_RUNNING_SKIPPED: i64 = 16;
@@ -64,17 +60,22 @@ pub(super) fn next_ready(scans: Scans<'_>, is_gated: bool) -> Statement {
     let ready = scans.first(Line::Ready, "run_at, last_error", "true", "1");
     let delayed = candidates::delayed(schema);
     let is_paused = is_paused(schema);
-    let columns = "run_at, expires_at, last_error, xmax <> 0 AS locked";
-    let [ready_expiring, delayed_expiring] = candidates::in_order_of_lifetimes(schema, columns);
+    let ready_expiring = candidates::first_ready_expiring(schema, "run_at, last_error");
+    let delayed_expiring = candidates::delayed_unexpired(schema);
+    // The watermark for due jobs doesn't cover those with an expiry.
+    let is_soon = if is_short {
+        format!("AND run_at <= {NOW} + 1")
+    } else {
+        String::new()
+    };
     let text = format!(
         "WITH {starts} clock AS MATERIALIZED (
              SELECT {EXACT_CLOCK} AS now
          ),
-         expiring AS MATERIALIZED ({delayed_expiring} LIMIT {MAX_SEARCHED} + 1),
          left_over AS (
              ({ready})
              UNION ALL
-             SELECT run_at, last_error FROM ({ready_expiring} LIMIT 1) AS first
+             ({ready_expiring})
          ),
          times (at, locked) AS (
              SELECT CASE WHEN last_error IS NULL THEN 0 ELSE run_at END::numeric, true FROM left_over
@@ -86,20 +87,21 @@ pub(super) fn next_ready(scans: Scans<'_>, is_gated: bool) -> Statement {
               WHERE {NEAR_QUEUE} AND {NOT_PENDING} {lapses}
               ORDER BY claim_expires_at, id LIMIT 1)
              UNION ALL
-             SELECT run_at, locked FROM expiring WHERE expires_at > (SELECT now FROM clock)
+             (SELECT run_at, xmax <> 0 FROM {delayed_expiring} {is_soon} ORDER BY run_at LIMIT 1)
              UNION ALL
              {of_groups}
             UNION ALL
-            SELECT now + 1, false FROM clock WHERE {is_short} OR (SELECT count(*) FROM expiring) > {MAX_SEARCHED}
+            SELECT now + 1, false FROM clock WHERE {is_short}
          ),
          expiry (at) AS (
-             SELECT coalesce(min(expires_at) FILTER (WHERE {UNCLAIMED}),
-                 CASE count(*) WHEN {MAX_RUNNING_SKIPPED} THEN max(expires_at) END)
-             FROM (SELECT expires_at, claim_expires_at FROM {expiring} ORDER BY expires_at, id LIMIT {MAX_RUNNING_SKIPPED}) AS first
+             SELECT expires_at FROM (
+                 SELECT *, row_number() OVER (ROWS UNBOUNDED PRECEDING) AS nth
+                 FROM (SELECT expires_at, claim_expires_at FROM {expiring} ORDER BY expires_at, id LIMIT {MAX_RUNNING_SKIPPED}) AS first
+             ) AS numbered WHERE {UNCLAIMED} OR nth = {MAX_RUNNING_SKIPPED} LIMIT 1
          )
          SELECT least(
              (SELECT min(greatest(at - now, {pause})) FROM times),
-             (SELECT greatest(at - now, {LOCKED_PAUSE_S}) FROM expiry WHERE at IS NOT NULL)
+             (SELECT greatest(at - now, {LOCKED_PAUSE_S}) FROM expiry)
          )::float8 AS seconds
          FROM clock WHERE NOT {is_paused}"
     );

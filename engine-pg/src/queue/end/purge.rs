@@ -46,33 +46,33 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
     let wakes = format!("{WAKES} OR EXISTS (SELECT FROM purged WHERE group_key IS NOT NULL)");
     let wakes = format!("{wakes} OR EXISTS (SELECT FROM stranded)");
     let waking = waking(channel, &wakes, 3);
+    // Purged rows are identified by `ctid`, which leaves the planner no wrong index to choose.
     let text = format!(
         "WITH {READ_NOW}, expired AS MATERIALIZED ({expired}), {end},
          past AS MATERIALIZED (
-             SELECT id, purge_at AS at, {size} FROM {schema}.dead_jobs
+             SELECT ctid AS id, purge_at AS at, {size} FROM {schema}.dead_jobs
              WHERE queue = $2 AND purge_at IS NOT NULL AND purge_at <= {SAME_NOW}
-             ORDER BY purge_at, id LIMIT {MAX_PER_STEP} - (SELECT count(*) FROM expired)
+             ORDER BY purge_at, dead_jobs.id LIMIT {MAX_PER_STEP} - (SELECT count(*) FROM expired)
              FOR UPDATE SKIP LOCKED
          ),
          first_past AS MATERIALIZED ({first_past}),
          purged AS (
-             DELETE FROM {schema}.dead_jobs WHERE id = ANY (ARRAY(SELECT id FROM first_past)) RETURNING group_key
+             DELETE FROM {schema}.dead_jobs WHERE ctid = ANY (ARRAY(SELECT id FROM first_past)) RETURNING group_key
         ), done AS MATERIALIZED (
-            SELECT id, kept_until AS at, coalesce(pg_column_size(output), 0) + {size} FROM {schema}.done_jobs
-            WHERE queue = $2 AND kept_until <= {SAME_NOW} ORDER BY kept_until, id
+            SELECT ctid AS id, kept_until AS at, coalesce(pg_column_size(output), 0) + {size} FROM {schema}.done_jobs
+            WHERE queue = $2 AND kept_until <= {SAME_NOW} ORDER BY kept_until, done_jobs.id
             LIMIT {MAX_PER_STEP} - (SELECT count(*) FROM expired) - (SELECT count(*) FROM past) FOR UPDATE SKIP LOCKED
         ), purged_done AS (
-            DELETE FROM {schema}.done_jobs WHERE id = ANY (ARRAY({first_done})) RETURNING id
+            DELETE FROM {schema}.done_jobs WHERE ctid = ANY (ARRAY({first_done})) RETURNING id
         ),
          free_keys AS MATERIALIZED (
-             SELECT key FROM {schema}.unique_keys
-             WHERE queue = $2 AND free_at IS NOT NULL AND free_at <= {SAME_NOW}
-             ORDER BY free_at, key LIMIT {MAX_PER_STEP}
+             SELECT ctid FROM {schema}.unique_keys
+             WHERE {NEAR_QUEUE} AND queue IS NOT DISTINCT FROM $2 AND num_nonnulls(free_at) = 1 AND coalesce(free_at, 0) <= {SAME_NOW}
+             ORDER BY coalesce(free_at, 0) LIMIT {MAX_PER_STEP}
              FOR UPDATE SKIP LOCKED
          ),
          freed AS (
-             DELETE FROM {schema}.unique_keys
-             WHERE queue = $2 AND key = ANY (ARRAY(SELECT key FROM free_keys))
+             DELETE FROM {schema}.unique_keys WHERE ctid = ANY (ARRAY(SELECT ctid FROM free_keys))
          ),
          stranded AS (
              INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
@@ -126,19 +126,23 @@ pub(in crate::queue) fn purge_done(schema: &str, queue: &str, now: &str, limit: 
 /// `signalled` gives the workflow id of a job that has signals. The job's own `run_id` may still be
 /// null if no claim has processed the signal's check yet.
 pub(super) fn take_dead(schema: &str) -> Statement {
+    // Only the primary keys may match, or a plan made for small tables reads the whole queue's rows.
+    let given = "id = ANY ($2) AND queue IS NOT DISTINCT FROM $1";
     let text = format!(
         "WITH turns AS MATERIALIZED (
              SELECT count({schema}.lock_key($1, unique_key, true)) FROM (
                  SELECT unique_key FROM {schema}.dead_jobs
-                 WHERE $3 AND id = ANY ($2) AND queue = $1 AND unique_key IS NOT NULL ORDER BY 1
+                 WHERE $3 AND {given} AND unique_key IS NOT NULL ORDER BY 1
              ) AS keys
          ), taken AS (
-             DELETE FROM {schema}.dead_jobs WHERE id = ANY ($2) AND queue = $1 AND (SELECT count FROM turns) >= 0 RETURNING *
+             DELETE FROM {schema}.dead_jobs WHERE {given} AND (SELECT count FROM turns) >= 0 RETURNING *
          ),
          freed AS (
-             DELETE FROM {schema}.unique_keys WHERE queue = $1 AND free_at IS NOT NULL
-                 AND key = ANY (ARRAY(SELECT unique_key FROM taken WHERE unique_key IS NOT NULL))
-                 AND job = ANY (ARRAY(SELECT id FROM taken))
+             DELETE FROM {schema}.unique_keys WHERE ctid = ANY (ARRAY(
+                 SELECT found.ctid FROM taken CROSS JOIN LATERAL (
+                     SELECT ctid, job, free_at FROM {schema}.unique_keys WHERE queue = $1 AND key = taken.unique_key OFFSET 0
+                 ) AS found WHERE job = taken.id AND free_at IS NOT NULL
+             ))
          )
          SELECT {DEAD}, (SELECT run_id FROM {schema}.signals WHERE run_id = taken.id LIMIT 1) AS signalled FROM taken ORDER BY id"
     );

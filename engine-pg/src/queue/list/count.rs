@@ -5,13 +5,14 @@ use alkstore::engine::{JobCounts, PolicyCounts};
 use alkstore::{HeldGroup, Result};
 use sqlx::postgres::PgRow;
 
+use super::unblocked;
 use crate::Postgres;
-use crate::queue::policy::{policies, policy};
+use crate::queue::policy::{policy, policy_of};
 use crate::queue::row::{
     CLAIMED, CLAIMED_FOR_EVER, DELAYED, HAS_TURN, LAPSED_AT, NEAR_QUEUE, NOT_PENDING, OPENED,
     PENDING, READY, WAITING,
 };
-use crate::sql::{NOW, get};
+use crate::sql::{NOW, add_duration, get};
 use crate::statement::{Statement, arguments};
 
 /// How many priorities to search for the oldest ready job.
@@ -46,6 +47,12 @@ impl Counts {
     }
 }
 
+/// Counts `rows` up to `$3`, after subtracting the number `moved` that count towards another state.
+fn count_without(rows: &str, moved: &str) -> String {
+    let limit = add_duration("$3", moved);
+    format!("(SELECT count(*) FROM (SELECT FROM {rows} LIMIT {limit}) AS kind) - {moved}")
+}
+
 /// Counts the jobs in each of the queues `$2`, stopping at `$3` per category.
 ///
 /// Queues whose hashes collide are counted together. Comparing names too would make the planner
@@ -57,7 +64,11 @@ fn count(schema: &str) -> Statement {
     let jobs = |condition: String| up_to(format!("{schema}.jobs WHERE {near} AND {condition}"));
     let ready = jobs(READY.into());
     let due = jobs(format!("{DELAYED} AND run_at <= now"));
-    let delayed = jobs(format!("{DELAYED} AND run_at > now"));
+    let delayed = count_without(
+        &format!("{schema}.jobs WHERE {near} AND {DELAYED} AND run_at > now"),
+        "resumed.jobs",
+    );
+    let resumed = unblocked::workflows(schema, "given.queue");
     let lapsed = jobs(format!("{LAPSED_AT} now"));
     let processing = jobs(format!("claim_expires_at >= now AND {CLAIMED}"));
     let endless = jobs(CLAIMED_FOR_EVER.into());
@@ -70,9 +81,10 @@ fn count(schema: &str) -> Statement {
     };
     let (top, below) = (first(""), first("AND priority < tops.priority"));
     let text = format!(
-        "SELECT {ready} + {due} + expiring.ready AS ready, {delayed} + expiring.delayed AS delayed,
+        "SELECT {ready} + {due} + expiring.ready + resumed.jobs AS ready,
+             greatest({delayed} + expiring.delayed, 0) AS delayed,
              least({processing} + {endless}, $3) AS processing, {lapsed} AS lapsed, {dead} AS dead,
-             now, least(now, expiring.oldest, (
+             now, least(now, expiring.oldest, resumed.oldest, (
                  SELECT run_at FROM {schema}.jobs
                  WHERE {near} AND {DELAYED} AND run_at <= now
                  ORDER BY run_at, priority, id LIMIT 1
@@ -84,7 +96,7 @@ fn count(schema: &str) -> Statement {
                  )
                  SELECT min(run_at) FROM (SELECT run_at FROM tops LIMIT {MAX_PRIORITIES}) AS first
              )) AS oldest,
-             EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = given.queue) AS is_paused
+             (SELECT true FROM {schema}.paused_queues WHERE queue = given.queue) IS NOT NULL AS is_paused
          FROM unnest($2::text[]) WITH ORDINALITY AS given (queue, ordinal)
          CROSS JOIN LATERAL (
              SELECT hashtextextended(given.queue COLLATE \"C\", 0) AS hash, {NOW} AS now
@@ -98,6 +110,9 @@ fn count(schema: &str) -> Statement {
                  WHERE {near} AND expires_at IS NOT NULL AND expires_at > now LIMIT $3
              ) AS first WHERE {PENDING}
          ) AS expiring
+         CROSS JOIN LATERAL (
+             SELECT count(*) FILTER (WHERE run_at > now) AS jobs, min(ready_at) AS oldest FROM ({resumed}) AS workflows WHERE $3 > 0
+         ) AS resumed
          ORDER BY ordinal"
     );
     Statement::reading("counting jobs", text)
@@ -109,18 +124,24 @@ fn count_policy_jobs(schema: &str) -> Statement {
     let up_to = |from: String| {
         format!("(SELECT count(*) FROM (SELECT FROM {schema}.{from} LIMIT $3) AS kind)")
     };
-    let [opened, waiting] = [OPENED, WAITING]
-        .map(|state| up_to(format!("jobs WHERE {near} AND claim_expires_at = {state}")));
+    let parked = format!("jobs WHERE {near} AND claim_expires_at =");
+    let opened = up_to(format!("{parked} {OPENED}"));
+    let waiting = count_without(&format!("{schema}.{parked} {WAITING}"), "due.jobs");
+    let follow_ups = unblocked::follow_ups(schema, "name");
     let done = up_to(format!(
         "done_jobs WHERE queue = name AND kept_until > {NOW}"
     ));
-    let policies = policies(schema);
+    let policy = policy_of(schema, "name");
     let text = format!(
-        "SELECT policies.*, {opened} AS opened, {waiting} AS waiting, {done} AS done, {NOW} AS now,
+        "SELECT policies.*, least({opened} + due.jobs, $3) AS opened, {waiting} AS waiting,
+            {done} AS done, {NOW} AS now, due.ready_at,
             (SELECT opened_at FROM {schema}.jobs WHERE queue = name AND {HAS_TURN}
             ORDER BY priority DESC, turn LIMIT 1),
-            (SELECT since FROM {schema}.group_checks WHERE {near} AND due_at <= {NOW} ORDER BY due_at, id LIMIT 1)
-        FROM unnest($2::text[]) WITH ORDINALITY AS given (name, ordinal) LEFT JOIN {policies} ON queue = name
+            (SELECT since FROM {schema}.group_checks WHERE {near} AND due_at <= {NOW} AND group_key <> '' ORDER BY due_at, id LIMIT 1)
+        FROM unnest($2::text[]) WITH ORDINALITY AS given (name, ordinal) LEFT JOIN LATERAL ({policy}) AS policies ON true
+        CROSS JOIN LATERAL (
+            SELECT count(*) FILTER (WHERE is_pending) AS jobs, min(ready_at) AS ready_at FROM ({follow_ups}) AS follow_ups
+        ) AS due
         ORDER BY ordinal"
     );
     Statement::reading("counting jobs", text)
@@ -161,9 +182,9 @@ fn queues(schema: &str) -> Statement {
              UNION ALL
              SELECT next.* FROM dead CROSS JOIN LATERAL ({later_dead}) AS next
         ), done AS (
-            SELECT min(queue) AS queue FROM {schema}.done_jobs
+            (SELECT queue FROM {schema}.done_jobs ORDER BY queue LIMIT 1)
             UNION ALL
-            SELECT (SELECT min(queue) FROM {schema}.done_jobs WHERE queue > done.queue) FROM done WHERE queue IS NOT NULL
+            SELECT (SELECT queue FROM {schema}.done_jobs WHERE queue > done.queue ORDER BY queue LIMIT 1) FROM done WHERE queue IS NOT NULL
         )
          SELECT queue FROM (
              (SELECT queue FROM ready LIMIT $1)
@@ -200,7 +221,7 @@ impl Postgres {
             (counts.opened, counts.waiting, counts.done) =
                 (get(row, "opened")?, get(row, "waiting")?, get(row, "done")?);
             let unchecked = get::<Option<i64>>(row, "since")?.filter(|_| counts.waiting > 0);
-            let since = [get(row, "opened_at")?, unchecked]
+            let since = [get(row, "opened_at")?, get(row, "ready_at")?, unchecked]
                 .into_iter()
                 .flatten()
                 .min();

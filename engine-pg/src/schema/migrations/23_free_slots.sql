@@ -3,7 +3,7 @@ DO {quote}
 DECLARE
     deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
     tables regclass[] := ARRAY(
-        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('dead_jobs death_notices done_jobs fan_ins group_checks group_rates jobs key_notes policies schedules schema_version signals staged_events steps', ' '))
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('dead_jobs death_notices done_jobs fan_ins group_checks group_rates jobs key_notes offsets policies schedules schema_version signals staged_events steps unique_keys', ' '))
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
     altered regclass;
@@ -34,6 +34,18 @@ BEGIN
 END
 {quote};
 
+CREATE INDEX jobs_due_expiring ON {schema}.jobs (hashtextextended(queue, 0), run_at, coalesce(expires_at, 0))
+    WHERE claim_expires_at IS NULL AND CASE WHEN expires_at IS NOT NULL THEN run_at > created_at END;
+CREATE INDEX jobs_opened ON {schema}.jobs (hashtextextended(coalesce(group_key, ''), hashtextextended(queue, 0)), coalesce(place, id))
+    WHERE num_nonnulls(turn) = 1;
+CREATE INDEX unique_keys_due ON {schema}.unique_keys (hashtextextended(queue, 0), coalesce(free_at, 0))
+    WHERE num_nonnulls(free_at) = 1;
+CREATE INDEX offsets_by_key ON {schema}.offsets (consumer) WHERE by_key;
+
+{function mark_groups}
+{function open_groups}
+{function save_step}
+{function claim_bounded}
 {function fires_triggers}
 {function require_version}
 GRANT EXECUTE ON FUNCTION {schema}.fires_triggers(), {schema}.require_version(bigint) TO PUBLIC;
