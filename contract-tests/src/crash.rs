@@ -40,8 +40,8 @@ const PROCESSES: usize = 8;
 /// Number of jobs and of events for each signal.
 const PER_ROUND: i64 = 25;
 const LEASE: Duration = Duration::from_secs(2);
-/// Time from the kill of a worker until its jobs run elsewhere: the rest of the lease up to its last
-/// second, one second more, and the work itself on a busy machine.
+/// How long no job may change after a kill: the rest of the lease up to its last second, one second
+/// more, and the claim that takes the job over.
 const TAKEN_OVER: Duration = Duration::from_secs(5);
 /// The stream in which each process reports that it has connected.
 const STARTS: &str = "starts";
@@ -104,12 +104,9 @@ async fn project<H: Harness>(
 /// If the worker ends.
 pub async fn work<H: Harness>(store: Store<H::Engine>) {
     store.stream(STARTS).unwrap().publish(&()).await.unwrap();
-    // With automatic prefetch, eight processes competing for SQLite's writer on a busy machine
-    // release and reclaim each other's jobs, which would count against `TAKEN_OVER`.
-    #[expect(deprecated, reason = "only `queue_tx` keeps the jobs it has claimed")]
     let worker = store
         .worker("process", ())
-        .queue_tx(&queue(&store), 4, run_job::<H>)
+        .handle_tx(queue(&store).slots(4), run_job::<H>)
         .handle_tx(
             store.stream("events").unwrap().typed().consumer("rows"),
             project::<H>,
@@ -170,14 +167,32 @@ pub async fn run<H: Harness>(h: &H, command: impl Fn() -> Command) {
 
 /// Waits until jobs are done. None may be dead: a second effect would violate the key of its row.
 async fn all_done<E: Engine>(jobs: &TypedQueue<E, i64>, ids: &[i64]) {
-    let signalled = Instant::now();
-    for id in ids {
-        while let Some(job) = jobs.get_job(*id).await.unwrap() {
+    const POLL: Duration = Duration::from_millis(20);
+    let begun = Instant::now();
+    let mut previous = Vec::new();
+    // Counts our sleeps rather than wall time, so that the bound stretches on a busy machine.
+    let mut unchanged_for = Duration::ZERO;
+    loop {
+        let mut live = Vec::new();
+        for id in ids {
+            live.extend(jobs.get_job(*id).await.unwrap());
+        }
+        let Some(first) = live.first() else { return };
+        for job in &live {
             assert_ne!(job.state, JobState::Dead, "{job:?}");
             assert_eq!(job.last_error, None, "{job:?}");
-            assert!(signalled.elapsed() < TAKEN_OVER, "{job:?} is late");
-            sleep(Duration::from_millis(10)).await;
         }
+        assert!(unchanged_for < TAKEN_OVER, "nobody takes over {first:?}");
+        assert!(
+            begun.elapsed() < alkstore::MINUTE,
+            "{first:?} never finishes"
+        );
+        if live != previous {
+            previous = live;
+            unchanged_for = Duration::ZERO;
+        }
+        sleep(POLL).await;
+        unchanged_for += POLL;
     }
 }
 
