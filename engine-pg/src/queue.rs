@@ -159,7 +159,7 @@ impl Queues for Postgres {
         self.sweep(queue).await
     }
 
-    async fn clear_expired(&self, queue: &str) -> Result<bool> {
+    async fn clear_expired(&self, queue: &str) -> Result<Option<Duration>> {
         self.expire_unclaimed(queue).await
     }
 

@@ -187,23 +187,24 @@ impl Queues for Sqlite {
         Ok(step)
     }
 
-    async fn clear_expired(&self, queue: &str) -> Result<bool> {
+    async fn clear_expired(&self, queue: &str) -> Result<Option<Duration>> {
         let database = self.database();
         let operation = "marking expired jobs as dead";
         // Check first, so that finding nothing doesn't take the write lock.
-        let check = async |x: &mut Executor<'_>, now| claim::has_expired(x, queue, now).await;
-        if !database.read(operation, check).await? {
-            return Ok(false);
+        let check = async |x: &mut Executor<'_>, now| claim::until_expiry(x, queue, now).await;
+        let next = database.read(operation, check).await?;
+        if next != Some(Duration::ZERO) {
+            return Ok(next);
         }
         let begun = Instant::now();
         let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
             claim::end_expired(x, time, queue, wakes).await
         };
-        let any_died = database
+        database
             .change(Scope::AutoCommit, Several, operation, run)
             .await?;
         let_others_write(begun).await;
-        Ok(any_died)
+        Ok(next)
     }
 
     async fn expire_job(&self, queue: &str, id: i64) -> Result<()> {

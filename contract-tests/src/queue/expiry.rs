@@ -315,11 +315,11 @@ pub(super) async fn the_time_of_the_next_expiry_is_known<H: Harness>(h: &H) {
     assert!(is_expiry(next().await));
 
     let clear = async || store.engine().clear_expired("work").await.unwrap();
-    assert!(!clear().await);
+    assert!(is_expiry(clear().await.unwrap()));
     h.advance(601);
     queue.pause().await.unwrap();
-    assert!(!clear().await);
+    assert_eq!(clear().await, None);
     queue.resume().await.unwrap();
-    assert!(clear().await && !clear().await);
+    assert_eq!([clear().await, clear().await], [Some(Duration::ZERO), None]);
     assert_eq!(job(&queue, id).await.state, JobState::Dead);
 }

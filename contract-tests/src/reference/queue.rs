@@ -183,21 +183,25 @@ impl Queues for Reference {
             .await
     }
 
-    async fn clear_expired(&self, queue: &str) -> Result<bool> {
-        let is_due = |work: &Work<'_>| {
-            let expiry = work.next_expiry(queue);
-            !work.state.paused.contains(queue) && expiry.is_some_and(|at| at <= work.rules.now)
-        };
-        if !self.read(Scope::AutoCommit, |work| is_due(work)).await? {
-            return Ok(false);
+    async fn clear_expired(&self, queue: &str) -> Result<Option<Duration>> {
+        let seconds_left = self.read(Scope::AutoCommit, |work| {
+            let expiry = work.next_expiry(queue)?;
+            let is_paused = work.state.paused.contains(queue);
+            (!is_paused).then(|| expiry.saturating_sub(work.rules.now))
+        });
+        match seconds_left.await? {
+            None => Ok(None),
+            Some(seconds @ 1..) => Ok(Some(Duration::from_secs(seconds.unsigned_abs()))),
+            Some(_) => {
+                self.write(Scope::AutoCommit, |work| {
+                    work.move_expired(queue, to_usize(alkstore::engine::MAX_EXPIRED_PER_CLAIM));
+                    work.settle_keys();
+                    work.wake_after_end(queue);
+                    Some(Duration::ZERO)
+                })
+                .await
+            }
         }
-        self.write(Scope::AutoCommit, |work| {
-            let moved = work.move_expired(queue, to_usize(alkstore::engine::MAX_EXPIRED_PER_CLAIM));
-            work.settle_keys();
-            work.wake_after_end(queue);
-            moved > 0
-        })
-        .await
     }
 
     async fn expire_job(&self, queue: &str, id: i64) -> Result<()> {

@@ -560,10 +560,11 @@ async fn a_queue_has_one_claim_in_flight() {
     let jobs = queue(&store, "work");
     jobs.each(&[1, 2, 3, 4, 5]).send().await.unwrap();
     start(store.worker("w", ()).handle(jobs.slots(4), async |_, n| {
-        sleep(u32::try_from(n)? * SECOND).await;
+        sleep(u32::try_from(5 + n)? * SECOND).await;
         Ok(Done)
     }));
-    sleep(SECOND / 2).await;
+    // By now the busy worker has finished checking for expired jobs.
+    sleep(5 * SECOND + SECOND / 2).await;
     database.set_connectivity(Connectivity::Silent);
     let before = database.calls();
     // Four slots become free, one after another, while one claim and one ack hang.

@@ -266,15 +266,18 @@ pub trait Queues: Backend {
     }
 
     /// If a job that isn't claimed has expired, moves a bounded number of the queue's expired jobs
-    /// to dead storage. Returns `true` if it moved any. A paused queue is left alone.
+    /// to dead storage. A paused queue is left alone.
     ///
     /// **Optional** (prompt expiry). The default leaves the jobs for a later claim or sweep.
     ///
-    /// A busy worker calls this every few seconds, so finding nothing must be cheap. Unlike
+    /// Return when to call again: zero if jobs were moved, and otherwise the time until the next
+    /// expiry, but at least a second. Return `None` if the queue is paused or no job has an expiry.
+    ///
+    /// A busy worker calls this up to every two seconds, so finding nothing must be cheap. Unlike
     /// [`Queues::sweep_jobs`], it purges nothing.
-    fn clear_expired(&self, queue: &str) -> impl Future<Output = Result<bool>> + Send {
+    fn clear_expired(&self, queue: &str) -> impl Future<Output = Result<Option<Duration>>> + Send {
         let _ = queue;
-        async { Ok(false) }
+        async { Ok(None) }
     }
 
     /// Returns `true` if the engine supports policies, groups, keeping done jobs, and progress.

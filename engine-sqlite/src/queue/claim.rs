@@ -19,6 +19,7 @@ pub(super) mod next_ready;
 pub(super) mod rates;
 
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use alkstore::engine::{
     BoundedClaim, ClaimRequest, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, TopicSet,
@@ -199,12 +200,17 @@ async fn claim_from(
     Ok(())
 }
 
-/// Returns whether an unclaimed job has expired, unless the queue is paused.
-pub(super) async fn has_expired(x: &mut Executor<'_>, queue: &str, now: i64) -> SqlResult<bool> {
-    const ANY: &str = formatcp!(
-        "SELECT 1 FROM {EXPIRING_JOBS} AND expires_at <= ?2 AND {UNCLAIMED} AND NOT {IS_PAUSED} LIMIT 1"
+/// Returns the time until an unclaimed job expires, unless the queue is paused.
+pub(super) async fn until_expiry(
+    x: &mut Executor<'_>,
+    queue: &str,
+    now: i64,
+) -> SqlResult<Option<Duration>> {
+    const FIRST: &str = formatcp!(
+        "SELECT expires_at FROM {EXPIRING_JOBS} AND {UNCLAIMED} ORDER BY expires_at LIMIT (NOT {IS_PAUSED})"
     );
-    Ok(x.first::<i64>(ANY, &values![queue, now]).await?.is_some())
+    let expiry = x.first::<i64>(FIRST, &values![queue]).await?;
+    Ok(expiry.map(|at| Duration::from_secs(at.saturating_sub(now).max(0).unsigned_abs())))
 }
 
 /// Marks a bounded number of expired jobs as dead. Returns `true` if there were any.

@@ -1,5 +1,7 @@
 //! Sweeping expired jobs, and deleting dead and done jobs.
 
+use std::time::Duration;
+
 use alkstore::engine::{
     EXPIRED, MAX_EXPIRED_PER_CLAIM, MAX_PER_STEP, SweepStep, Topic, log_deaths,
 };
@@ -12,7 +14,7 @@ use crate::notify::wake_deferred;
 use crate::queue::MAX_BYTES_PER_STEP;
 use crate::queue::policy::is_paused;
 use crate::queue::row::{AT_ONCE, AWAITS_MEMBERS, DEAD, NEAR_QUEUE, UNCLAIMED, WAITING, job};
-use crate::sql::{READ_NOW, SAME_NOW, count, get};
+use crate::sql::{MAX, NOW, READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Scope, Statement, arguments};
 
 /// One bounded step of a sweep of queue `$2`. The statement:
@@ -159,10 +161,25 @@ pub(super) fn expire_one(schema: &str, channel: &str) -> Statement {
     )
 }
 
+/// Selects the seconds until an unclaimed job in queue `$2` expires, unless the queue is paused.
+pub(super) fn until_expiry(schema: &str) -> Statement {
+    let is_paused = is_paused(schema);
+    let text = format!(
+        "SELECT least(greatest(expires_at::numeric - {NOW}, 0), {MAX})::bigint AS seconds FROM {schema}.jobs
+        WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL AND {UNCLAIMED} AND NOT {is_paused}
+        ORDER BY expires_at, id LIMIT 1"
+    );
+    Statement::reading("reading the time of the next expiry", text).upkeep()
+}
+
 /// Moves a bounded number of expired, unclaimed jobs of queue `$2` to `dead_jobs`.
 pub(super) fn expire_unclaimed(schema: &str, channel: &str) -> Statement {
-    let condition = format!("AND {UNCLAIMED} AND NOT {}", is_paused(schema));
-    let expired = expired(schema, "id", &condition, MAX_EXPIRED_PER_CLAIM);
+    let expired = expired(
+        schema,
+        "id",
+        &format!("AND {UNCLAIMED}"),
+        MAX_EXPIRED_PER_CLAIM,
+    );
     let end = expire(schema, &expired, "true");
     let waking = waking(channel, WAKES, 3);
     let text = format!("WITH {READ_NOW}, {end} SELECT id, attempts, {waking} FROM ended");
@@ -170,19 +187,34 @@ pub(super) fn expire_unclaimed(schema: &str, channel: &str) -> Statement {
 }
 
 impl Postgres {
-    pub(crate) async fn expire_unclaimed(&self, queue: &str) -> Result<bool> {
-        let expire = &self.sql().ends.expire_unclaimed;
+    pub(crate) async fn expire_unclaimed(&self, queue: &str) -> Result<Option<Duration>> {
+        let ends = &self.sql().ends;
         let arguments = || self.inner().arguments().add(queue);
+        let seconds = |row: &PgRow| count(row, "seconds").map(Duration::from_secs);
+        let read = self
+            .inner()
+            .read(Scope::AutoCommit, &ends.until_expiry, arguments, seconds);
+        let next = read.await?.pop();
+        if next != Some(Duration::ZERO) {
+            return Ok(next);
+        }
+
         let died = self
-            .run_waking(Scope::AutoCommit, expire, &[queue], arguments)
+            .run_waking(
+                Scope::AutoCommit,
+                &ends.expire_unclaimed,
+                &[queue],
+                arguments,
+            )
             .await?;
         if died.is_empty() {
-            return Ok(false);
+            // Another transaction has the expired jobs locked.
+            return Ok(Some(alkstore::SECOND));
         }
         self.wake_notices(queue);
         let death = |row| Ok((get(row, "id")?, get(row, "attempts")?, EXPIRED.to_owned()));
         log_deaths(queue, &died.iter().map(death).collect::<Result<Vec<_>>>()?);
-        Ok(true)
+        Ok(next)
     }
 
     pub(crate) async fn expire(&self, queue: &str, id: i64) -> Result<()> {

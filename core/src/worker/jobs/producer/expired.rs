@@ -7,47 +7,67 @@
 use std::time::Duration;
 
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::wakes::{MAX_SLEEP, Wakes};
 use crate::engine::Engine;
+use crate::error::Result;
 use crate::worker::caught;
 use crate::worker::jobs::state::Next;
 use crate::worker::jobs::tracker::{State, Tracker};
 
-/// A worker that is busy for less than this never checks.
-const INTERVAL: Duration = Duration::from_secs(2);
+/// The shortest time between checks. A worker that is only briefly busy rarely checks at all.
+const MIN_PAUSE: Duration = Duration::from_secs(2);
 
 /// On Postgres, an old snapshot makes even a check that finds nothing slow. Pausing for a multiple
 /// of its duration limits the share of time spent on checks.
-const PAUSE_FACTOR: u32 = 20;
+const PAUSE_FACTOR: u32 = 10;
 
 /// Also the pause after an error, so that an outage doesn't flood the log.
-const MAX_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_PAUSE: Duration = Duration::from_secs(10);
+
+fn is_busy(state: &State) -> bool {
+    !matches!(state.next(), Next::AwaitJobs | Next::Stop)
+}
 
 /// Never returns.
 pub(super) async fn clear_while_busy<E: Engine>(tracker: &Tracker<E>) {
-    let is_busy = |state: &State| !matches!(state.next(), Next::AwaitJobs | Next::Stop);
-    let queue = &tracker.queue;
-    let mut pause = INTERVAL;
+    let mut wakes = Wakes::new(tracker);
     loop {
         tracker.wait_until(is_busy).await;
-        sleep(pause).await;
+        sleep(MIN_PAUSE).await;
         while tracker.read(is_busy) {
-            let started_at = Instant::now();
-            let clear = async { queue.live()?.clear_expired(queue.shared_name()).await };
-            pause = match Box::pin(caught(clear)).await {
-                Ok(true) => {
-                    yield_now().await;
-                    continue;
-                }
-                Ok(false) => (started_at.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, MAX_INTERVAL),
+            match Box::pin(clear_and_wait(tracker, &mut wakes)).await {
+                Ok(()) => {}
+                // The claim loop reports this, and the subscription can't be used again.
+                Err(error) if tracker.shared.is_final(&error) => std::future::pending().await,
                 Err(error) => {
                     let error = format!("{error:#}");
-                    tracing::warn!(%error, queue = queue.name(), "a sweep failed");
-                    MAX_INTERVAL
+                    tracing::warn!(%error, queue = tracker.queue.name(), "a sweep failed");
+                    sleep(MAX_PAUSE).await;
                 }
-            };
-            break;
+            }
         }
     }
+}
+
+/// Clears one batch, then waits until there may be another.
+async fn clear_and_wait<E: Engine>(tracker: &Tracker<E>, wakes: &mut Wakes<'_, E>) -> Result<()> {
+    let engine = tracker.queue.live()?;
+    let started_at = Instant::now();
+    let next = caught(engine.clear_expired(tracker.queue.shared_name())).await?;
+    if next == Some(Duration::ZERO) {
+        yield_now().await;
+        return Ok(());
+    }
+
+    let pause = sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE));
+    let mut limit = next.unwrap_or(MAX_SLEEP).min(MAX_SLEEP);
+    if !engine.hears_all_wakes() {
+        limit = limit.min(engine.reread_interval());
+    }
+    // A new job may expire sooner than those we know of.
+    timeout(limit, wakes.recv()).await.unwrap_or(Ok(()))?;
+    pause.await;
+    Ok(())
 }

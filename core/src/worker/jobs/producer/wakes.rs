@@ -17,7 +17,7 @@ use crate::worker::caught;
 use crate::worker::jobs::tracker::Tracker;
 
 /// Even with reliable wakes we look again after this long, in case the database's clock has jumped.
-const MAX_SLEEP: Duration = Duration::from_secs(120);
+pub(super) const MAX_SLEEP: Duration = Duration::from_secs(120);
 
 /// A busy queue is woken again within this time, which saves asking when its next job is due.
 const BUSY_WINDOW: Duration = Duration::from_millis(5);
