@@ -11,8 +11,7 @@ use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior};
 pub(crate) use self::restore::restore_rows;
 use crate::error::SqlResult;
 
-/// The migrations, numbered from 1. Never edit a released one. `schema/current.sql` shows the
-/// resulting schema.
+/// The migrations, numbered from 1. Never edit a released one.
 ///
 /// Each migration records its number in `__alkstore_meta`, because SQLite's `user_version` and
 /// `application_id` belong to the application.
@@ -36,6 +35,10 @@ const MIGRATIONS: &[&str] = &[
     include_str!("schema/migrations/17_runs.sql"),
     include_str!("schema/migrations/18_large_values_and_indexes.sql"),
 ];
+
+/// The result of all migrations. Installing it takes a fifth of the time of replaying them, which
+/// matters to test suites that create a database for each test.
+const CURRENT: &str = include_str!("schema/current.sql");
 
 /// Version of a new database. The migrations after it are additive.
 const BASE: i64 = 3;
@@ -88,9 +91,12 @@ pub(crate) fn migrate(connection: &mut Connection) -> SqlResult<Schema> {
     };
     if from == 0 {
         restore::drop_views(&transaction)?;
-    }
-    for migration in migrations().filter(|migration| migration.version > from) {
-        transaction.execute_batch(&migration.sql)?;
+        transaction.execute_batch(CURRENT)?;
+        restore::insert_missing_rows(&transaction)?;
+    } else {
+        for migration in migrations().filter(|migration| migration.version > from) {
+            transaction.execute_batch(&migration.sql)?;
+        }
     }
     transaction.commit()?;
     Ok(Schema::Current)

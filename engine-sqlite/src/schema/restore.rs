@@ -68,6 +68,11 @@ pub(crate) fn restore_rows(connection: &mut Connection) -> SqlResult<()> {
         return Ok(());
     }
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    insert_missing_rows(&transaction)?;
+    Ok(transaction.commit()?)
+}
+
+pub(super) fn insert_missing_rows(transaction: &Connection) -> SqlResult<()> {
     // The no-op update fires the triggers that raise the version for any remaining schedules.
     transaction.execute_batch(&format!(
         "INSERT OR IGNORE INTO __alkstore_meta
@@ -77,5 +82,5 @@ pub(crate) fn restore_rows(connection: &mut Connection) -> SqlResult<()> {
              WHERE NOT EXISTS (SELECT 1 FROM __alkstore_last_job);
          UPDATE __alkstore_schedules SET backoff_max_s = backoff_max_s"
     ))?;
-    Ok(transaction.commit()?)
+    Ok(())
 }
