@@ -30,11 +30,6 @@ alkstore_macros::cases! {
     a_lost_claim_stores_no_step,
     steps_of_many_runs_stay_apart,
     a_late_attempt_does_not_start_an_ended_run_again,
-    a_late_attempt_asks_before_its_next_effect,
-    a_step_waits_for_its_turn_as_a_transaction_does,
-    a_blocked_thread_counts_as_the_wait_of_its_step,
-    a_dropped_step_does_not_put_off_the_limit,
-    a_step_that_is_not_polled_does_not_put_off_the_limit,
     steps_go_by_name,
     no_step_builds_on_a_failure,
     failed_steps_are_called_again_in_their_order,
@@ -55,6 +50,13 @@ alkstore_macros::cases! {
     a_sleeper_keeps_its_group_and_frees_a_limit,
     a_run_goes_with_the_last_trace_of_its_job,
     runs_are_copied_or_refused,
+
+    // These wait in real time. They come last because the mutant tests try the cases in order.
+    a_late_attempt_asks_before_its_next_effect,
+    a_step_waits_for_its_turn_as_a_transaction_does,
+    a_blocked_thread_counts_as_the_wait_of_its_step,
+    a_dropped_step_does_not_put_off_the_limit,
+    a_step_that_is_not_polled_does_not_put_off_the_limit,
 }
 
 /// The record of what handlers have done.

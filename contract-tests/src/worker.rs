@@ -147,7 +147,7 @@ alkstore_macros::cases! {
     keyed_consumers_hold_up_only_the_bad_key,
     keyed_consumers_pass_keys_that_wait,
     keyed_consumers_pass_keys_that_catch_up,
-    keyed_consumers_pass_a_key_that_fills_the_backlog,
+    a_key_that_fills_the_backlog_blocks_no_other,
     keyed_consumers_pause_at_their_backlog,
     keyed_consumers_pause_while_their_slots_are_busy,
     keyed_order_outlasts_every_policy,

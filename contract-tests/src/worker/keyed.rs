@@ -446,7 +446,7 @@ pub(super) async fn keyed_consumers_that_cannot_work_are_refused<H: Harness>(h: 
 
 /// A key that makes steady progress keeps the backlog just below its limit. Later keys still get the idle slots.
 // Guarantees: KC3
-pub(super) async fn keyed_consumers_pass_a_key_that_fills_the_backlog<H: Harness>(h: &H) {
+pub(super) async fn a_key_that_fills_the_backlog_blocks_no_other<H: Harness>(h: &H) {
     if Extension::Policies.skips(h) {
         return;
     }
