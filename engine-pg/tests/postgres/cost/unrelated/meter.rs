@@ -10,8 +10,8 @@ use futures::future::LocalBoxFuture;
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
 /// Extra pages allowed per call, because a lookup in an empty table touches almost none. A scan of
-/// any kind of bulk data touches far more.
-const ALLOWANCE: i64 = 12;
+/// any kind of bulk job touches hundreds.
+const ALLOWANCE: i64 = 20;
 
 pub(super) fn server_options() -> ServerOptions {
     ServerOptions::new()
