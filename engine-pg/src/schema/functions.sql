@@ -171,7 +171,7 @@ BEGIN
         SELECT queue, group_key, {joins_at}, greatest(run_at, created_at), coalesce(place, job)
         FROM (SELECT run.*) AS given WHERE {schema}.require_policies();
     END IF;
-    -- The job may be before a position from which claims scan.
+    -- The job may sort before a watermark, where claims start scanning.
     IF run.group_key IS NULL AND run.run_at < now OR run.expires_at <= now OR {took_long} THEN
         PERFORM nextval({late_jobs});
     END IF;
@@ -236,7 +236,7 @@ BEGIN
     SELECT wakes INTO has_changed FROM {schema}.put_keyed(
         note.run, CASE WHEN note.replaces THEN 'noted replace' ELSE 'noted run' END, note.unique_for_s, false, false,
         note.longest_s);
-    -- The call of a replacement has sent its wake.
+    -- A replacement already sent its wake when it was requested.
     IF has_changed AND note.may_wake AND NOT note.replaces AND {has_room} THEN
         PERFORM pg_notify({channel}, {queue_wake} || of_queue);
     END IF;
@@ -325,7 +325,7 @@ DECLARE
     new_place bigint;
     stays_opened boolean := false;
 BEGIN
-    -- A job without a delay joins its group now, unless it has joined before.
+    -- A replacement without a delay joins its group now, unless the job had already joined.
     IF run.group_key IS NOT NULL AND run.run_at <= run.created_at THEN
         SELECT joins_at, created_at INTO delayed FROM {schema}.jobs WHERE id = of_job AND joins_at > {at_once};
         IF its_group IS DISTINCT FROM run.group_key OR delayed.joins_at > run.created_at THEN
@@ -374,7 +374,8 @@ BEGIN
         -- The new expiry may be before the watermark, and the `late_job` trigger ignores opened jobs.
         PERFORM nextval({late_jobs});
     END IF;
-    -- Unless it changes, the key stays free for the mark of a claim. That would fail a transaction with a snapshot.
+    -- Leave an unchanged key's row unlocked, so that a claim can mark it. Above READ COMMITTED we
+    -- always lock it, because a mark could cause a serialization failure later.
     UPDATE {schema}.unique_keys SET unique_for_s = taken_s, runs_again = false, skipped_claims = NULL
     WHERE queue = run.queue AND key = run.key
         AND (runs_again OR unique_for_s <> taken_s OR skipped_claims IS NOT NULL OR NOT ({takes_notes}));
@@ -412,7 +413,7 @@ BEGIN
         END IF;
         PERFORM pg_sleep(0.002);
     END LOOP;
-    -- Waits for a cancel, and gives the lock up again.
+    -- Wait for any cancel in progress, then release the lock.
     BEGIN
         PERFORM FROM {schema}.jobs WHERE id = job AND {is_replaceable} FOR KEY SHARE;
         is_there := FOUND;
@@ -499,7 +500,8 @@ DECLARE
     has_waited boolean := false;
 BEGIN
     wakes := false;
-    -- Before an id is drawn: a claim counts on it that writers of jobs hold this lock.
+    -- Lock before allocating an id. Watermarks use this lock to find the transactions that may still
+    -- insert lower ids.
     LOCK TABLE {schema}.jobs IN ROW EXCLUSIVE MODE;
     IF takes_notes THEN
         SELECT * INTO note FROM {schema}.key_notes WHERE {is_own_note} AND queue = run.queue AND key = run.key
@@ -530,8 +532,8 @@ BEGIN
     ELSIF note.job IS NULL AND policy IN ('replace', 'run_again') THEN
         has_turn := {schema}.lock_key(run.queue, run.key, true);
     END IF;
-    -- A read would make a serializable transaction conflict with the inserts of other keys. So it tries the insert first,
-    -- and keeps the turn only if that changes something.
+    -- Reading first would make a serializable transaction conflict with inserts of other keys. Try the
+    -- insert instead, and only keep the advisory lock if it succeeds.
     IF current_setting('transaction_isolation') = 'serializable' THEN
         BEGIN
             PERFORM {schema}.lock_key(run.queue, run.key, true);
@@ -548,10 +550,10 @@ BEGIN
             RETURN;
         END IF;
     END IF;
-    -- Each further round follows a change by another transaction.
+    -- Retry whenever the key or its job has changed since we read it.
     WHILE note.job IS NULL LOOP
         SELECT * INTO taken FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key;
-        -- A noted run was asked for before the end, so the time after that does not count.
+        -- A deferred rerun was requested before the job finished, so it ignores the key's reservation.
         IF taken.job IS NULL OR taken.free_at <= now OR is_noted AND taken.free_at IS NOT NULL THEN
             has_turn := coalesce(has_turn, is_noted OR {schema}.lock_key(run.queue, run.key, true));
             IF taken.job IS NOT NULL THEN
@@ -578,12 +580,12 @@ BEGIN
             replaced_by = pg_current_xact_id_if_assigned() AS is_own
         INTO live FROM {schema}.jobs WHERE id = taken.job;
         IF NOT FOUND THEN
-            -- It has just ended, or was ended by a release that knows no keys.
+            -- The job has just finished, or was deleted by a release that predates unique keys.
             wakes := {schema}.end_key(now, run.queue, run.key, taken.job) OR wakes;
             CONTINUE;
         ELSIF live.has_expired AND policy <> 'noted replace' THEN
             IF gives_way THEN
-                -- A transaction without the turn may hold it.
+                -- Another transaction may have locked the job without holding the advisory lock.
                 PERFORM FROM {schema}.jobs WHERE id = taken.job FOR UPDATE SKIP LOCKED;
                 IF NOT FOUND THEN
                     id := 0;
@@ -594,8 +596,8 @@ BEGIN
             wakes := ({schema}.end_job(now, run.queue, taken.job, 'expired')).wakes OR wakes;
             CONTINUE;
         END IF;
-        -- A skipped job counts as processing, unless the call puts it off. `replace` would then lose its payload, so
-        -- for that the skip must be recent.
+        -- Treat a marked job as running, unless this call postpones it (see `mark_skipped`). That makes
+        -- `replace` discard its payload, so `replace` only respects a recent mark.
         is_pending := live.is_replaceable AND (live.is_own OR live.was_skipped IS NOT TRUE
             OR policy <> 'hold' AND least(run.run_at, live.created_at::numeric + longest_s) > now
             OR policy = 'replace' AND taken.skipped_at < now - 1) IS TRUE;
@@ -608,7 +610,7 @@ BEGIN
             RETURN;
         ELSIF takes_notes AND (has_turn AND NOT is_pending OR live.is_own AND NOT taken.runs_again
             AND (live.group_key, taken.unique_for_s) IS NOT DISTINCT FROM (run.group_key, taken_s)
-            -- A job that gains or loses its delay changes its place in the group, at the call.
+            -- Adding or removing a delay moves the job in its group, which can't be deferred.
             AND (run.group_key IS NULL OR live.is_delayed = (run.run_at > now))
             AND (run.expires_at <= now) IS NOT TRUE)
         THEN
@@ -633,7 +635,7 @@ BEGIN
             wakes := true;
             RETURN;
         ELSE
-            -- The job cannot end before the commit, but it can be claimed, and its claim extended.
+            -- This lock stops the job from finishing, but allows claims and lease renewals.
             PERFORM FROM {schema}.jobs WHERE id = taken.job FOR KEY SHARE;
             CONTINUE WHEN NOT FOUND;
             CONTINUE WHEN NOT {schema}.set_next_run(taken.job, run, taken_s, longest_s);
@@ -650,7 +652,7 @@ BEGIN
             -- The application may have made all constraints immediate.
             SET CONSTRAINTS {schema}.note_commits DEFERRED;
         END IF;
-        -- Its place in the group is that of the call.
+        -- Take the position in the group now, rather than at commit.
         run.place := CASE WHEN run.group_key IS NOT NULL THEN nextval({job_ids}) END;
         INSERT INTO {schema}.key_notes (writer, queue, key, number, job, unique_for_s, replaces, may_wake, run, longest_s)
         VALUES (pg_current_xact_id(), run.queue, run.key, coalesce(note.number, 0) + 1, note.job, taken_s, note.replaces,
@@ -709,7 +711,8 @@ BEGIN
     END LOOP;
     SELECT keep_done_s IS NOT NULL INTO keeps_done FROM {schema}.policies WHERE queue = of_queue;
     IF how = 'expired' OR how = 'done' AND keeps_done THEN
-        -- The application may have made all constraints immediate, and the run would go before the next row of its job is stored.
+        -- If the application has made all constraints immediate, the trigger would delete the workflow
+        -- before we store the dead or done job.
         SET CONSTRAINTS {schema}.live_run_gone DEFERRED;
     END IF;
     DELETE FROM {schema}.jobs WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND CASE how
@@ -774,7 +777,7 @@ CREATE OR REPLACE FUNCTION {schema}.find_job(
     job bigint, OUT live {schema}.jobs, OUT dead {schema}.dead_jobs, OUT done {schema}.done_jobs
 ) LANGUAGE plpgsql {planner} AS {quote}
 BEGIN
-    -- In the order in which a job moves.
+    -- Read the live table first, so that we don't miss a job that finishes meanwhile.
     SELECT * INTO live FROM {schema}.jobs WHERE id = job;
     IF live.replaced_by = pg_current_xact_id_if_assigned() THEN
         PERFORM {schema}.apply_note(live.queue, live.unique_key);
@@ -905,7 +908,8 @@ BEGIN
         EXIT WHEN due = '{}';
         is_rated := EXISTS (SELECT FROM {schema}.group_rates WHERE queue = of_queue);
         WITH taken AS (
-            -- Also the checks for later times, whose jobs may have gone. The one that is needed is inserted again.
+            -- Delete future checks too, since their jobs may be gone. `later` inserts the one that is
+            -- still needed.
             DELETE FROM {schema}.group_checks WHERE ctid = ANY (ARRAY(
                 SELECT found.ctid FROM (SELECT DISTINCT unnest(due) AS name) AS names CROSS JOIN LATERAL (
                     SELECT ctid FROM {schema}.group_checks
@@ -936,8 +940,8 @@ BEGIN
             SELECT name, first.* FROM rooms CROSS JOIN LATERAL (
                 SELECT id, place, joins_at, row_number() OVER (ORDER BY joins_at > now, joined_at, place) AS nth
                 FROM (
-                    -- Jobs that were not delayed keep their order even if the clock was set back. A requeued job
-                    -- has joined before all delayed ones.
+                    -- The running maximum keeps undelayed jobs in order even if the clock was set back.
+                    -- A requeued job sorts before all delayed ones.
                     (SELECT id, coalesce(place, id) AS place, joins_at,
                         max(CASE WHEN place IS NULL THEN created_at ELSE coalesce(joined_at, joins_at) END)
                             OVER (ORDER BY coalesce(place, id) ROWS UNBOUNDED PRECEDING) AS joined_at
@@ -952,7 +956,7 @@ BEGIN
             ) AS first
             WHERE nth <= room
         ), locked AS MATERIALIZED (
-            -- A job that a transaction is changing is neither waited for nor overtaken.
+            -- Don't wait for a locked job, but don't let the rest of its group overtake it.
             SELECT *, bool_and(is_locked) OVER (PARTITION BY name ORDER BY nth) AS is_free FROM (
                 SELECT *, (
                     SELECT (jobs.group_key, jobs.joins_at) = (name, next.joins_at) FROM {schema}.jobs
@@ -961,7 +965,7 @@ BEGIN
                 FROM next WHERE joins_at <= now OFFSET 0
             ) AS tried
         ), turns AS MATERIALIZED (
-            -- The first jobs of all groups come before the second ones.
+            -- Round-robin: every group's first job comes before any group's second.
             SELECT id AS job, nextval({job_ids}) AS number FROM locked WHERE is_free ORDER BY nth, place
         ), updated AS (
             UPDATE {schema}.jobs SET claim_expires_at = {opened}, joins_at = NULL, opened_at = now,
@@ -974,7 +978,8 @@ BEGIN
         )
         SELECT count(*) FILTER (WHERE is_free), blocked || array_agg(DISTINCT name) FILTER (WHERE NOT is_free),
             skipped || array_agg(id) FILTER (WHERE NOT is_locked), (
-                -- A bookmark must go back for an earlier job. It may go forward, which one job in sixteen pays for.
+                -- A bookmark must move back if an earlier job has arrived. Moving it forward is only an
+                -- optimization, so we do that about once per 16 jobs.
                 SELECT jsonb_object_agg(name, start) FROM (
                     SELECT name, min(start) AS start FROM (
                         SELECT name, start, marked FROM groups UNION ALL SELECT name, place, NULL FROM locked
@@ -1080,7 +1085,7 @@ BEGIN
     INTO checked, runs, is_behind FROM taken;
     FOREACH this IN ARRAY coalesce(checked, '{}') LOOP
         CONTINUE WHEN {schema}.has_untouched_member(this);
-        -- In one snapshot, because a death and a requeue move the follow-up.
+        -- Use one statement, because dying or being requeued moves the follow-up between tables.
         SELECT job, run_id, live.waits, live.group_key,
             ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = this ORDER BY id + 0 DESC LIMIT 8) AS members,
             live.waits IS NULL AND NOT EXISTS (SELECT FROM {schema}.dead_jobs WHERE id = job) AS is_gone
@@ -1090,14 +1095,15 @@ BEGIN
         CONTINUE WHEN NOT FOUND;
         is_settled := true;
         IF state.members <> '{}' THEN
-            -- Their transactions may have rolled back, or have only locked them.
+            -- A member also looks touched after a rollback or a mere lock. If we can lock one, it is
+            -- still live and will insert its own check.
             PERFORM FROM {schema}.jobs WHERE id = ANY (state.members) LIMIT 1 FOR KEY SHARE SKIP LOCKED;
             is_settled := FOUND;
         ELSIF state.run_id IS NOT NULL THEN
             runs := runs || state.run_id;
         ELSIF state.waits THEN
-            -- One with a place has joined its group before: it was requeued, or copied. Beside an old snapshot one without a group
-            -- counts as delayed, as in `wake_run`.
+            -- A follow-up that has a `place` was requeued or imported, and keeps its position. While an
+            -- old snapshot is held, an ungrouped one becomes a delayed job, as in `wake_run`.
             UPDATE {schema}.jobs SET claim_expires_at = NULL, run_at = CASE WHEN place IS NULL THEN greatest(run_at, now) ELSE run_at END,
                 created_at = CASE WHEN is_held AND group_key IS NULL THEN least(created_at, now - 1) ELSE created_at END,
                 place = CASE WHEN group_key IS NOT NULL THEN coalesce(place, id) END,
@@ -1193,7 +1199,7 @@ DECLARE
     this bigint;
     has_ended boolean;
 BEGIN
-    -- Most steps take one statement.
+    -- Fast path for an ordinary step that needn't update its job.
     IF its_kind = 'step' AND NOT changes_job THEN
         INSERT INTO {schema}.steps (run_id, number, ended_at, name, kind, value)
         SELECT run_id, nth, now, its_name, its_kind, given FROM {schema}.jobs
@@ -1318,7 +1324,7 @@ CREATE OR REPLACE FUNCTION {schema}.forget_run(now bigint, this bigint) RETURNS 
 DECLARE
     joins bigint[];
 BEGIN
-    -- In one snapshot, because a death and a requeue move the job.
+    -- Use one statement, because dying or being requeued moves the job between tables.
     IF (
         SELECT coalesce((SELECT true FROM {schema}.jobs WHERE id = job), (SELECT true FROM {schema}.dead_jobs WHERE id = job),
             (SELECT true FROM {schema}.done_jobs WHERE id = job))
@@ -1461,7 +1467,7 @@ RETURNS boolean LANGUAGE plpgsql AS {quote}
 DECLARE
     policy {schema}.policies;
 BEGIN
-    -- It does not wait for the transaction of a consumer that is registered.
+    -- Skip the upsert if the consumer is registered, so that we don't wait for its transaction.
     INSERT INTO {schema}.offsets (stream, consumer, "offset", registered, by_key)
     SELECT of_stream, name, 0, true, true
     WHERE NOT EXISTS (SELECT FROM {schema}.offsets WHERE stream = of_stream AND consumer = name AND by_key)
@@ -1549,7 +1555,7 @@ DECLARE
     latest numeric := now_us + rate.interval_us + rate.tolerance_us;
     due text[];
 BEGIN
-    -- The clock was set back, or the rate was raised.
+    -- Shorten waits that are too long because the clock was set back or the rate was raised.
     UPDATE {schema}.rated_groups SET next_claim_us = latest
     WHERE hashtextextended(queue, 0) = hashtextextended(rate.queue, 0) AND next_claim_us > latest
         AND queue IS NOT DISTINCT FROM rate.queue;
@@ -1666,16 +1672,17 @@ DECLARE
     picked bigint[] := '{}';
     locked_at timestamptz;
 BEGIN
-    -- Watermarks from now on wait for this transaction. So the jobs that it makes due are not late, however long that takes.
+    -- This lock holds back new watermarks until we commit, so the jobs that we make ready can't end up
+    -- before one, however long we take.
     LOCK TABLE {schema}.jobs IN ROW EXCLUSIVE MODE;
     locked_at := clock_timestamp();
     PERFORM pg_advisory_xact_lock(hashtextextended({name} || ' queue ' || of_queue, 0));
-    -- So low an offset holds the microsecond of a test's stopped clock.
+    -- Tests encode a stopped clock's time, in microseconds, as a very negative offset.
     now_us := CASE WHEN clock_offset < -4611686018427387904 THEN clock_offset + 9223372036854775807
         ELSE (extract(epoch FROM clock_timestamp()) + clock_offset) * 1000000 END;
     now := div(now_us, 1000000);
     IF clock_offset < -4611686018427387904 THEN
-        -- The parts that it shares with the engine's statements add the offset to the time of the statement.
+        -- Fragments shared with the engine add the offset to the statement's time, so convert it.
         clock_offset := now - floor(date_part('epoch', statement_timestamp()))::bigint;
     END IF;
     {validate_starts};
@@ -1697,8 +1704,9 @@ BEGIN
     END IF;
     IF EXISTS ({first_other_check}) THEN
         PERFORM set_config('alkstore.jobs_locked_ms', floor(1000 * date_part('epoch', locked_at))::bigint::text, true);
-        -- Until it has caught up no group opens a job, which might pass a follow-up. The second of the statement is the one
-        -- by which the jobs are picked below, so that a job which becomes ready here is among them.
+        -- Open no grouped jobs while fan-in checks remain, since they could overtake a follow-up. Use
+        -- the statement's time, as the scans below do, so that they find the jobs that become ready
+        -- here.
         may_open := NOT {schema}.follow_fan_ins(floor(date_part('epoch', statement_timestamp()))::bigint + clock_offset, of_queue, first_check, has_bookmarks);
         {validate_starts};
     END IF;
@@ -1719,7 +1727,8 @@ BEGIN
     IF policy.claim_limit IS NOT NULL THEN
         claims := CASE WHEN bookmark.policy_xmin = policy.xmin THEN bookmark.jobs END;
         IF claims IS NULL AND (is_held OR has_bookmarks) THEN
-            -- A plain claim may have missed the policy. So the list waits for the transactions that were open at its first count.
+            -- A concurrent plain claim may not have seen the policy. The list of claimed jobs is only
+            -- complete once all writers that were open when we first counted have finished.
             SELECT array_agg(virtualtransaction) INTO writers FROM pg_locks
             WHERE relation = format('%I.jobs', {name})::regclass AND mode = 'RowExclusiveLock' AND pid IS DISTINCT FROM pg_backend_pid()
                 AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
@@ -1729,7 +1738,7 @@ BEGIN
         allowed := least(allowed, greatest(0, policy.claim_limit - cardinality(claims)));
     END IF;
     IF policy.rate IS NOT NULL THEN
-        -- The steps of `Pace` in the library.
+        -- This arithmetic must match `Pace` in core.
         first_us := now_us - policy.credit_us;
         IF first_us - policy.next_claim_us <= 5 * policy.tolerance_us THEN
             first_us := first_us - policy.tolerance_us;
@@ -1743,15 +1752,15 @@ BEGIN
             due := {schema}.check_rated_groups(now_us, group_rate, bookmark.rated_from);
         END IF;
     END IF;
-    -- Under a rate of groups, retries return to their places first.
+    -- With a per-group rate, the loop below opens the groups, after it has parked the retries.
     IF may_open AND (group_rate.claims IS NULL OR allowed < 1) THEN
         PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed, first_check, has_bookmarks);
     END IF;
 
-    -- Each further round looks past jobs that transactions have locked.
+    -- Widen the search if too many candidates are locked.
     reach := allowed + 2;
     WHILE cardinality(picked) < allowed AND reach < 8 * allowed + 100000 LOOP
-        -- The search of all indexes takes long to start, so a few delayed jobs are sorted in without it.
+        -- The query over all indexes has a high startup cost, so avoid it for just a few delayed jobs.
         IF state.has_expiring OR cardinality(state.delayed) = 16 THEN
             others := ARRAY(WITH RECURSIVE {candidates} SELECT id FROM candidates LIMIT reach);
         ELSIF state.delayed <> '{}' THEN
@@ -1820,7 +1829,7 @@ BEGIN
         INSERT INTO {schema}.bookmarks (queue, group_key, number, policy_xmin, writers, jobs, next_claim_us, rated_from)
         VALUES (of_queue, '', greatest(bookmark.number + 1, {microsecond}), policy.xmin, writers,
             CASE WHEN writers IS NULL AND cardinality(claims) <= 1000 THEN claims || picked END, coalesce(next_us, policy.next_claim_us),
-            -- Each group that was due has been charged or forgotten.
+            -- `charge_groups` has updated or deleted every due group, so later scans can start here.
             CASE WHEN coalesce(cardinality(due), 0) < 4096 THEN now_us - group_rate.tolerance_us END);
     ELSIF next_us IS NOT NULL THEN
         UPDATE {schema}.policies SET next_claim_us = next_us WHERE queue = of_queue;
@@ -1850,8 +1859,8 @@ CREATE OR REPLACE FUNCTION {schema}.leave_notice() RETURNS trigger LANGUAGE plpg
 DECLARE
     notices record;
 BEGIN
-    -- After a rename of the schema, an earlier release does not renew this function. No queue has notices then, or that
-    -- release could not have opened it.
+    -- Imported jobs get no notice. The name differs if an older release opened a renamed schema without
+    -- recreating this function, which it can only do if no queue uses notices.
     IF TG_TABLE_SCHEMA <> {name} OR current_setting('alkstore.imports', true) = 'yes' THEN
         RETURN NULL;
     END IF;
@@ -1907,7 +1916,7 @@ LANGUAGE plpgsql AS {quote}
 BEGIN
     IF octet_length(given) > 255 THEN
         PERFORM {schema}.refuse_argument(argument, 'have at most 255 bytes');
-    -- The white space of Unicode as bytes, which depend on neither locale nor encoding.
+    -- Match Unicode whitespace as UTF-8 bytes, so that the locale and encoding don't matter.
     ELSIF given IS NULL OR encode(convert_to(given, 'UTF8'), 'hex')
         ~ '^(0[9abcd]|20|c285|c2a0|e19a80|e2808[0-9a]|e280a[89f]|e2819f|e38080)*$'
     THEN
@@ -2136,7 +2145,7 @@ BEGIN
         ELSIF waits THEN
             INSERT INTO {schema}.streams (name, head) VALUES (wanted, 0) ON CONFLICT DO NOTHING;
         ELSE
-            -- An insert cannot skip the row of an open transaction.
+            -- INSERT has no SKIP LOCKED, so use a short timeout in case of a concurrent insert.
             BEGIN
                 PERFORM set_config('lock_timeout', '1ms', true);
                 INSERT INTO {schema}.streams (name, head) VALUES (wanted, 0) ON CONFLICT DO NOTHING;
@@ -2167,7 +2176,7 @@ DECLARE
     settled bigint;
 BEGIN
     IF NOT waits THEN
-        -- Readers do wait for each other, so that each sees the events that were committed before it.
+        -- Readers still wait for each other, so that each sees all events committed before it started.
         PERFORM pg_advisory_xact_lock(hashtextextended(wanted COLLATE "C", staging::oid::bigint));
     END IF;
     address := {schema}.lock_stream(wanted, waits);
@@ -2203,8 +2212,9 @@ BEGIN
         RETURN false;
     END IF;
 
-    -- Advances the start of scans once in 64 events. An insert locks the table before it draws its id, and
-    -- the statement after the list of locks sees the commits of all transactions that are not in it.
+    -- Advance `staged_after` once per 64 events. An insert locks the table before allocating its id, so
+    -- `pg_locks` lists every transaction that could still commit a lower id. The statement after that
+    -- sees all other transactions' events.
     IF step.head >> 6 > known.head >> 6
         AND current_setting('transaction_isolation') = 'read committed'
     THEN
@@ -2325,7 +2335,7 @@ BEGIN
     LOOP
         SELECT "offset" INTO held FROM {schema}.offsets WHERE stream = of_stream AND consumer = name FOR NO KEY UPDATE;
         EXIT WHEN FOUND;
-        -- After an update here, the caller's statement could not change the row.
+        -- Avoid DO UPDATE, which would stop the caller's statement from updating the row.
         INSERT INTO {schema}.offsets (stream, consumer, "offset") VALUES (of_stream, name, 0) ON CONFLICT DO NOTHING;
     END LOOP;
     RETURN held;

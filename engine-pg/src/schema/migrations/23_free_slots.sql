@@ -60,6 +60,20 @@ GRANT EXECUTE ON FUNCTION {schema}.fit_claim(bigint[], bigint, bigint) TO PUBLIC
 {function fit_jobs}
 {function replace_job}
 
+{function insert_run}
+{function apply_note}
+{function hold_job}
+{function end_job}
+{function find_job}
+{function follow_fan_ins}
+{function forget_run}
+{function register_by_key}
+{function check_rated_groups}
+{function check_name_argument}
+{function lock_stream}
+{function move_staged}
+{function hold_offset}
+
 -- The triggers' remaining functions, which a copy of the tables may lack.
 {function count_late_job}
 {function commit_notes}
