@@ -21,7 +21,15 @@ pub(crate) async fn use_feature(
     let work = queue(store, "work").typed::<i64>();
     let tx = &mut store.join_tx(connection);
     let used = match version {
-        8 => tx.append_tx("events", None, &1).await,
+        8 => {
+            store
+                .stream("events")
+                .unwrap()
+                .typed()
+                .event(&1)
+                .send_tx(tx)
+                .await
+        }
         10 => work.job(&1).group("g").send_tx(tx).await.map(drop),
         20 => work
             .each(&[1])

@@ -25,7 +25,8 @@ async fn every_deferred_trigger_commits_under_another_role() {
     ));
 
     let mut tx = store.begin_tx().await.unwrap();
-    tx.append_tx("events", None, &1).await.unwrap();
+    let events = store.stream("events").unwrap().typed();
+    events.event(&1).send_tx(&mut tx).await.unwrap();
     work.job(&3).group("g").send_tx(&mut tx).await.unwrap();
     work.each(&[4])
         .then(work.job(&5))
