@@ -517,7 +517,10 @@ pub(super) async fn a_step_whose_value_cannot_be_stored_is_not_retried<H: Harnes
                 _ => (0..128).fold(serde_json::Value::Null, |inner, _| vec![inner].into()),
             })
         });
-        step.await.map(drop)
+        match step.await {
+            Err(failure) if payload == 1 => Err(format!("with context: {failure:?}").into()),
+            result => result.map(drop),
+        }
     });
     assert_eq!(runs.drain(&worker, HOUR).await.dead, 2);
     assert_eq!(runs.log.all(), ["0", "1"]);

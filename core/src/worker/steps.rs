@@ -93,7 +93,14 @@ impl Steps {
     ) -> Result<T, Failure> {
         match step.await {
             Ok(value) => return Ok(value),
-            Err(Stop::Failed(failure)) => return Err(failure),
+            Err(Stop::Failed(failure)) => {
+                if failure.is_permanent()
+                    && let Some(runner) = self.0.as_ref().and_then(Weak::upgrade)
+                {
+                    runner.memory().note_unstorable(&failure);
+                }
+                return Err(failure);
+            }
             Err(Stop::Halted) => {}
         }
         let runner = self.0.as_ref().and_then(Weak::upgrade);

@@ -44,6 +44,9 @@ struct State {
     last_number: i64,
     bytes: usize,
     halt: Option<Halt>,
+    /// Why the unfinished step's value couldn't be stored. Kept here because a handler that adds
+    /// context to the failure turns it into an ordinary one.
+    unstorable: Option<Failure>,
     /// Dropped when the attempt ends, which wakes any task still waiting in a halted step.
     alive: Option<watch::Sender<()>>,
 }
@@ -183,8 +186,13 @@ impl Memory {
     pub(super) fn note_end(&self, name: &str, bytes: usize) {
         let state = &mut *locked(&self.state);
         state.has_progressed = true;
+        state.unstorable = None;
         state.unfinished.retain(|other| other != name);
         state.bytes += bytes;
+    }
+
+    pub(super) fn note_unstorable(&self, failure: &Failure) {
+        locked(&self.state).unstorable = Some(failure.clone());
     }
 
     pub(crate) fn has_progressed(&self) -> bool {
@@ -229,7 +237,8 @@ impl Memory {
                 _ => {}
             }
         }
-        Verdict::Returned(result)
+        let root_cause = |failure| locked(&self.state).unstorable.take().unwrap_or(failure);
+        Verdict::Returned(result.map_err(root_cause))
     }
 }
 
