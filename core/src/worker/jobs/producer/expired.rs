@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::wakes::{MAX_SLEEP, Wakes};
 use crate::engine::Engine;
 use crate::error::Result;
+use crate::times::HOUR;
 use crate::worker::caught;
 use crate::worker::jobs::state::Next;
 use crate::worker::jobs::tracker::{State, Tracker};
@@ -62,7 +63,8 @@ async fn clear_and_wait<E: Engine>(tracker: &Tracker<E>, wakes: &mut Wakes<'_, E
     }
 
     let pause = sleep((started_at.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE));
-    let mut limit = next.unwrap_or(MAX_SLEEP).min(MAX_SLEEP);
+    // With no expiry ahead, a jump of the clock changes nothing, so we can sleep for much longer.
+    let mut limit = next.map_or(HOUR, |next| next.min(MAX_SLEEP));
     if !engine.hears_all_wakes() {
         limit = limit.min(engine.reread_interval());
     }
