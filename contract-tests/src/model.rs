@@ -58,10 +58,12 @@ const QUICK_SEQUENCES: u32 = 25;
 const MAX_SHRINK_STEPS: u32 = 1000;
 /// The time limit of a sequence.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// The time before the end of a second in which no operation starts.
+/// The time before the end of a second in which no operation starts. It grows with each attempt,
+/// because operations take longer on a busy machine.
 const MARGIN: Duration = Duration::from_millis(80);
+const MAX_MARGIN: Duration = Duration::from_millis(640);
 /// The number of attempts to run a sequence without an operation that exceeds its second.
-const MAX_ATTEMPTS: usize = 50;
+const MAX_ATTEMPTS: u32 = 50;
 
 /// Compares an engine with the reference over random sequences of operations.
 ///
@@ -134,9 +136,11 @@ fn compare_over<M: Harness, H: Harness>(
 ) -> Result<(), String> {
     let runtime = multi_thread();
     let run = async |operations: &[Operation]| {
-        for _ in 0..MAX_ATTEMPTS {
+        for attempt in 1..=MAX_ATTEMPTS {
             let (model, tested) = (model().await, tested().await);
-            match run_both(&model, &tested, operations).await {
+            let margin = (MARGIN * attempt).min(MAX_MARGIN);
+            let outcome = timeout(DEADLINE, run_both(&model, &tested, operations, margin)).await;
+            match outcome.map_err(|_| TestCaseError::fail("the sequence does not end"))? {
                 Outcome::Equal => return Ok(()),
                 Outcome::Different(results) => return Err(TestCaseError::fail(results)),
                 Outcome::TooSlow => {}
@@ -144,11 +148,8 @@ fn compare_over<M: Harness, H: Harness>(
         }
         Err(TestCaseError::fail("the host is too slow for the sequence"))
     };
-    let tested = TestRunner::new(config).run(&sequences, |operations| {
-        let run = async { timeout(DEADLINE, run(&operations)).await };
-        let hangs = |_| Err(TestCaseError::fail("the sequence does not end"));
-        runtime.block_on(run).unwrap_or_else(hangs)
-    });
+    let tested =
+        TestRunner::new(config).run(&sequences, |operations| runtime.block_on(run(&operations)));
     runtime.shutdown_timeout(Duration::from_secs(1));
     tested.map_err(|error| match error {
         TestError::Fail(results, operations) => {
@@ -206,6 +207,7 @@ async fn run_both<M: Harness, H: Harness>(
     model: &M,
     tested: &H,
     operations: &[Operation],
+    margin: Duration,
 ) -> Outcome {
     let operations = operations
         .iter()
@@ -213,7 +215,7 @@ async fn run_both<M: Harness, H: Harness>(
     let mut model = EngineUnderTest::new(model).await;
     let mut tested = EngineUnderTest::new(tested).await;
     for operation in operations.chain([&Operation::ReadStoredData]) {
-        let second = early_second().await;
+        let second = early_second(margin).await;
         let (expected, actual) = (model.run(operation).await, tested.run(operation).await);
         if since_epoch().as_secs() != second {
             return Outcome::TooSlow;
@@ -232,11 +234,11 @@ async fn run_both<M: Harness, H: Harness>(
 }
 
 /// Returns the host's second, once enough of it is left for an operation.
-async fn early_second() -> u64 {
+async fn early_second(margin: Duration) -> u64 {
     loop {
         let now = since_epoch();
         let left = Duration::from_secs(1) - Duration::from_nanos(now.subsec_nanos().into());
-        if left > MARGIN {
+        if left > margin {
             return now.as_secs();
         }
         sleep(left).await;
