@@ -83,6 +83,17 @@ pub(crate) fn migrations() -> impl Iterator<Item = Migration> {
 
 /// Migrates the schema in one transaction. Several processes can do this at once.
 pub(crate) fn migrate(connection: &mut Connection) -> SqlResult<Schema> {
+    // With foreign keys on, rebuilding a table would cascade into application rows that refer to
+    // it. The setting can only change outside a transaction.
+    const PRAGMA: &str = "foreign_keys";
+    let were_on: bool = connection.pragma_query_value(None, PRAGMA, |row| row.get(0))?;
+    connection.pragma_update(None, PRAGMA, false)?;
+    let migrated = apply_migrations(connection);
+    connection.pragma_update(None, PRAGMA, were_on)?;
+    migrated
+}
+
+fn apply_migrations(connection: &mut Connection) -> SqlResult<Schema> {
     let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     // Another process may have migrated it meanwhile.
     let from = match read(&transaction)? {

@@ -369,3 +369,30 @@ fn tables_are_rebuilt_under_a_running_process_and_next_to_a_broken_view() -> rus
     assert_eq!(old.query_row(whole, [], |row| row.get::<_, i64>(0))?, 2);
     Ok(())
 }
+
+#[tokio::test]
+async fn rebuilding_a_table_keeps_the_rows_that_refer_to_it() {
+    let files = Files::new();
+    let mut file = rusqlite::Connection::open(files.database()).unwrap();
+    let migrations = SqliteOptions::migrations();
+    for migration in &migrations[..17] {
+        file.execute_batch(&migration.sql).unwrap();
+    }
+    let rows = "PRAGMA foreign_keys = ON;
+        INSERT INTO __alkstore_schedules (name, spec, interval_s, next_at, queue, priority, max_attempts,
+            visibility_timeout_s, backoff_base_s, payload) VALUES ('daily', '@every 1d', 86400, 5, 'q', 0, 3, 30, 5, x'31');
+        CREATE TABLE reports (schedule TEXT REFERENCES __alkstore_schedules (name) ON DELETE CASCADE);
+        INSERT INTO reports VALUES ('daily')";
+    file.execute_batch(rows).unwrap();
+
+    let by_tool = file
+        .transaction()
+        .unwrap()
+        .execute_batch(&migrations[17].sql);
+    let error = by_tool.unwrap_err().to_string();
+    assert!(error.contains("turn_foreign_keys_off"), "{error}");
+
+    files.open().await.close().await;
+    let count = "SELECT count(*) FROM reports JOIN __alkstore_schedules ON name = schedule";
+    assert_eq!(file.query_row(count, [], |row| row.get(0)), Ok(1));
+}

@@ -4,6 +4,17 @@
 -- The rows go through a copy because ALTER TABLE RENAME checks every view and trigger in the database,
 -- including the application's, and depends on the connection's settings.
 
+-- DROP TABLE would cascade into application rows that refer to these tables, so refuse in that case.
+CREATE TABLE __alkstore_copy (
+    referring_keys INTEGER CONSTRAINT turn_foreign_keys_off_for_this_migration CHECK (referring_keys = 0)
+);
+INSERT INTO __alkstore_copy
+SELECT count(*) FROM sqlite_schema AS child, pragma_foreign_key_list(child.name) AS reference
+WHERE child.type = 'table' AND (SELECT foreign_keys FROM pragma_foreign_keys) AND lower(reference."table") IN (
+    '__alkstore_steps', '__alkstore_signals', '__alkstore_ended_members', '__alkstore_next_runs', '__alkstore_schedules'
+);
+DROP TABLE __alkstore_copy;
+
 CREATE TABLE __alkstore_copy AS SELECT * FROM __alkstore_steps;
 DROP TABLE __alkstore_steps;
 CREATE TABLE __alkstore_steps (
