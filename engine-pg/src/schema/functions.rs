@@ -19,6 +19,7 @@ use crate::sql::literal;
 use crate::{queue, statement, stream};
 
 const TRIGGERS: &str = include_str!("triggers.sql");
+const APPEND_TRIGGER: &str = include_str!("append_trigger.sql");
 
 const CREATE: &str = "CREATE OR REPLACE FUNCTION {schema}.";
 
@@ -37,6 +38,8 @@ pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
     functions
         + "\n-- The remaining functions are only called by older releases.\n"
         + early_functions()
+        + "\n"
+        + APPEND_TRIGGER
         + "\n"
         + TRIGGERS
 });
@@ -70,7 +73,7 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Replaces each `{function name}` line in a migration with that function's definition, and
-/// `{triggers}` with `triggers.sql`.
+/// `{triggers}` and `{append_trigger}` with those files.
 pub(super) fn with_definitions(migration: &str) -> String {
     let functions = Vec::from_iter(definitions());
     let expand = |line: &str| {
@@ -78,7 +81,9 @@ pub(super) fn with_definitions(migration: &str) -> String {
         let function = functions.iter().find(|function| function.name == name)?;
         Some(function.statement() + rest)
     };
-    let migration = migration.replace("{triggers}", TRIGGERS);
+    let migration = migration
+        .replace("{triggers}", TRIGGERS)
+        .replace("{append_trigger}", APPEND_TRIGGER);
     let lines = migration.split_inclusive('\n');
     lines
         .map(|line| expand(line).unwrap_or_else(|| line.to_owned()))

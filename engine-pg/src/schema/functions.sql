@@ -63,7 +63,7 @@ GRANT EXECUTE ON FUNCTION {schema}.fires_triggers(), {schema}.require_version(bi
 CREATE OR REPLACE FUNCTION {schema}.raise_version() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
 BEGIN
-    -- Any role could once execute this function, and so attach it to a table of its own.
+    -- Earlier releases let any role execute this function, and so attach it to a table of its own.
     IF tg_table_schema = {name} THEN
         PERFORM {schema}.require_version(tg_argv[0]::bigint);
     END IF;

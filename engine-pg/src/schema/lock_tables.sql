@@ -7,6 +7,8 @@ DECLARE
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
     altered regclass;
+    began timestamptz;
+    left_ms bigint;
 BEGIN
     -- Autovacuum gives way to a lock after deadlock_timeout. This lock delays no reader or writer.
     PERFORM set_config('lock_timeout', least(deadlock_ms + 2000, 2147483647)::text, true);
@@ -17,10 +19,13 @@ BEGIN
     -- all of them up before the server would end a business transaction as a deadlock.
     PERFORM set_config('lock_timeout', '1s', true);
     FOR attempt IN 1..20 LOOP
+        began := clock_timestamp();
         BEGIN
             FOREACH altered IN ARRAY tables LOOP
                 EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', altered);
-                PERFORM set_config('lock_timeout', least(deadlock_ms / 10 + 1, 100)::text, true);
+                -- A transaction may have been queued behind us since this attempt began.
+                left_ms := deadlock_ms * 0.8 - 1000 * date_part('epoch', clock_timestamp() - began);
+                PERFORM set_config('lock_timeout', greatest(least(deadlock_ms / 10, 100, left_ms), 1)::text, true);
             END LOOP;
             EXIT;
         EXCEPTION WHEN lock_not_available THEN

@@ -59,6 +59,11 @@ impl Schema {
             self.add_key(connection).await?;
         }
         let mut replacements = found.functions.replacements;
+        if found.revision == migrations::UPGRADES_IN_TWO_STEPS && !found.is_early {
+            begin(connection).await?;
+            let migrated = self.apply_next(connection, found.revision, limit).await;
+            end(connection, migrated).await?;
+        }
         if !is_current {
             begin(connection).await?;
             let migrated = self.migrate_alone(connection, limit).await;
@@ -130,6 +135,20 @@ impl Schema {
                 .await
                 .map(|()| String::new()),
         }
+    }
+
+    /// Applies only the migration after `revision`, unless another process already has.
+    async fn apply_next(
+        &self,
+        connection: &mut PgConnection,
+        revision: i64,
+        limit: Duration,
+    ) -> Result<()> {
+        if self.lock(connection, limit).await?.revision != revision {
+            return Ok(());
+        }
+        let sql = String::from_iter(migrations::after(revision).take(1));
+        self.apply(connection, &sql).await
     }
 
     async fn replace_functions(

@@ -39,6 +39,7 @@ const MIGRATIONS: &[&str] = &[
     include_str!("migrations/21_runs.sql"),
     include_str!("migrations/22_bookmarks.sql"),
     include_str!("migrations/23_free_slots.sql"),
+    include_str!("migrations/24_append_trigger.sql"),
 ];
 
 /// Version of a new schema. The migrations after it are additive.
@@ -46,6 +47,10 @@ const BASE: i64 = 4;
 
 /// The revision that added staged events.
 pub(crate) const STAGED_EVENTS: i64 = 8;
+
+/// An upgrade from this revision commits the next migration on its own, for the reason given in
+/// `24_append_trigger.sql`. Earlier migrations lock all of those tables together anyway.
+pub(super) const UPGRADES_IN_TWO_STEPS: i64 = 22;
 
 /// Revision that this crate needs, and the greatest version that it opens.
 #[allow(clippy::cast_possible_wrap, reason = "the list is short")]

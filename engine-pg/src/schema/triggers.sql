@@ -1,4 +1,4 @@
--- The schema's triggers. This file can be run repeatedly.
+-- The schema's other triggers. This file can be run repeatedly.
 --
 -- A deferred trigger's function must be SECURITY DEFINER with a fixed `search_path`, because the
 -- transaction may have switched to an unprivileged role by the time it commits.
@@ -12,7 +12,7 @@ BEGIN
         SELECT tgname, relname FROM pg_trigger JOIN pg_class ON pg_class.oid = tgrelid
         WHERE relnamespace = quote_ident({name})::regnamespace AND (relname, tgname) IN (
             ('key_notes', 'note_commits'), ('jobs', 'live_run_gone'), ('dead_jobs', 'dead_run_gone'),
-            ('done_jobs', 'done_run_gone'), ('staged_events', 'first_append'), ('group_checks', 'first_group'),
+            ('done_jobs', 'done_run_gone'), ('group_checks', 'first_group'),
             ('fan_ins', 'fan_in_added'), ('steps', 'step_added'), ('signals', 'signal_added')
         )
     LOOP
@@ -76,9 +76,6 @@ CREATE OR REPLACE TRIGGER group_rate_added AFTER INSERT ON {schema}.group_rates
     EXECUTE FUNCTION {schema}.raise_version(20);
 
 -- These raise it in the application's transactions, so they only lock the version row at commit.
-CREATE CONSTRAINT TRIGGER first_append AFTER INSERT ON {schema}.staged_events INITIALLY DEFERRED
-    FOR EACH ROW WHEN (new.raises_version AND {schema}.fires_triggers())
-    EXECUTE FUNCTION {schema}.require_staged_events();
 CREATE CONSTRAINT TRIGGER first_group AFTER INSERT ON {schema}.group_checks INITIALLY DEFERRED
     FOR EACH ROW WHEN (new.queue = '' AND {schema}.fires_triggers())
     EXECUTE FUNCTION {schema}.raise_for_groups();

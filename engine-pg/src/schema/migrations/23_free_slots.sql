@@ -3,10 +3,12 @@ DO {quote}
 DECLARE
     deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
     tables regclass[] := ARRAY(
-        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('dead_jobs death_notices done_jobs fan_ins group_checks group_rates jobs key_notes offsets policies schedules schema_version signals staged_events steps unique_keys', ' '))
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('dead_jobs death_notices done_jobs fan_ins group_checks group_rates jobs key_notes offsets policies schedules signals steps unique_keys', ' '))
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
     altered regclass;
+    began timestamptz;
+    left_ms bigint;
 BEGIN
     -- Autovacuum gives way to a lock after deadlock_timeout. This lock delays no reader or writer.
     PERFORM set_config('lock_timeout', least(deadlock_ms + 2000, 2147483647)::text, true);
@@ -17,10 +19,13 @@ BEGIN
     -- all of them up before the server would end a business transaction as a deadlock.
     PERFORM set_config('lock_timeout', '1s', true);
     FOR attempt IN 1..20 LOOP
+        began := clock_timestamp();
         BEGIN
             FOREACH altered IN ARRAY tables LOOP
                 EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', altered);
-                PERFORM set_config('lock_timeout', least(deadlock_ms / 10 + 1, 100)::text, true);
+                -- A transaction may have been queued behind us since this attempt began.
+                left_ms := deadlock_ms * 0.8 - 1000 * date_part('epoch', clock_timestamp() - began);
+                PERFORM set_config('lock_timeout', greatest(least(deadlock_ms / 10, 100, left_ms), 1)::text, true);
             END LOOP;
             EXIT;
         EXCEPTION WHEN lock_not_available THEN
@@ -34,13 +39,13 @@ BEGIN
 END
 {quote};
 
-CREATE INDEX jobs_due_expiring ON {schema}.jobs (hashtextextended(queue, 0), run_at, coalesce(expires_at, 0))
+CREATE INDEX IF NOT EXISTS jobs_due_expiring ON {schema}.jobs (hashtextextended(queue, 0), run_at, coalesce(expires_at, 0))
     WHERE claim_expires_at IS NULL AND CASE WHEN expires_at IS NOT NULL THEN run_at > created_at END;
-CREATE INDEX jobs_opened ON {schema}.jobs (hashtextextended(coalesce(group_key, ''), hashtextextended(queue, 0)), coalesce(place, id))
+CREATE INDEX IF NOT EXISTS jobs_opened ON {schema}.jobs (hashtextextended(coalesce(group_key, ''), hashtextextended(queue, 0)), coalesce(place, id))
     WHERE num_nonnulls(turn) = 1;
-CREATE INDEX unique_keys_due ON {schema}.unique_keys (hashtextextended(queue, 0), coalesce(free_at, 0))
+CREATE INDEX IF NOT EXISTS unique_keys_due ON {schema}.unique_keys (hashtextextended(queue, 0), coalesce(free_at, 0))
     WHERE num_nonnulls(free_at) = 1;
-CREATE INDEX offsets_by_key ON {schema}.offsets (consumer) WHERE by_key;
+CREATE INDEX IF NOT EXISTS offsets_by_key ON {schema}.offsets (consumer) WHERE by_key;
 
 {function mark_groups}
 {function open_groups}
@@ -74,7 +79,7 @@ GRANT EXECUTE ON FUNCTION {schema}.fit_claim(bigint[], bigint, bigint) TO PUBLIC
 {function move_staged}
 {function hold_offset}
 
--- The triggers' remaining functions, which a copy of the tables may lack.
+-- Recreate the other trigger functions, which `pg_dump --table` omits.
 {function count_late_job}
 {function commit_notes}
 {function leave_run}
@@ -85,5 +90,5 @@ REVOKE ALL ON FUNCTION {schema}.commit_notes(), {schema}.leave_run(), {schema}.r
 {function check_fan_in}
 
 {triggers}
-ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 23;
-UPDATE {schema}.schema_version SET revision = DEFAULT;
+-- The next migration updates the column's default, which needs a lock on this table.
+UPDATE {schema}.schema_version SET revision = 23;
