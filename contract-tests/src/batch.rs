@@ -36,6 +36,20 @@ alkstore_macros::cases! {
 /// The limit for operations that take some tens of milliseconds, with a margin for a busy host.
 const SOON: Duration = Duration::from_secs(1);
 
+/// Asserts that `measure` returns less than [`SOON`] in one of three tries. A call that waits for
+/// a timeout is slow every time, unlike one that has to connect on a busy host.
+async fn assert_soon<F: Future<Output = Duration>>(mut measure: impl FnMut() -> F) {
+    let mut times = Vec::new();
+    for _ in 0..3 {
+        let time = measure().await;
+        if time < SOON {
+            return;
+        }
+        times.push(time);
+    }
+    panic!("every try was slow: {times:?}");
+}
+
 fn work<E: Engine>(store: &Store<E>, opts: QueueOpts) -> Queue<E> {
     store.queue("work", opts).expect("the name is valid")
 }

@@ -231,7 +231,12 @@ async fn limits_and_offsets_work_alike_in_a_transaction<H: Harness>(h: &H) {
 /// error if the database has one writer. The transaction stays usable.
 // Guarantees: E3, X8
 async fn a_write_beside_an_open_transaction_does_not_hang<H: Harness>(h: &H) {
-    let store = h.open_with_short_timeout().await;
+    // With concurrent writers nothing should time out, not even a call that has to connect first.
+    let store = if h.concurrent_writers() {
+        h.open().await
+    } else {
+        h.open_with_short_timeout().await
+    };
     let mut tx = store.begin_tx().await.unwrap();
     tx.publish_tx("stream", &1).await.unwrap();
     let other = store.stream("other").unwrap();

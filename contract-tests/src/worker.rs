@@ -198,6 +198,12 @@ fn jobs<E: Engine>(store: &Store<E>) -> TypedQueue<E, i64> {
     queue.typed()
 }
 
+/// Like [`jobs`], but a job that fails isn't retried while the case runs.
+fn jobs_with_long_backoff<E: Engine>(store: &Store<E>) -> TypedQueue<E, i64> {
+    let opts = QueueOpts::default().constant_backoff(alkstore::HOUR);
+    store.queue("work", opts).unwrap().typed()
+}
+
 /// Returns the consumer `billing` of the stream that `filled` creates.
 fn billing<E: Engine, T>(store: &Store<E>) -> Consumer<E, T> {
     store.stream("stream").unwrap().typed().consumer("billing")

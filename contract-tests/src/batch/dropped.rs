@@ -6,7 +6,7 @@ use alkstore::{Engine, JobHandle, JobState, OnConflict, QueueOpts, Store};
 use futures::future::{join_all, poll_immediate};
 use tokio::time::timeout;
 
-use super::{SOON, fill, work};
+use super::{assert_soon, fill, work};
 use crate::Harness;
 use crate::run::current_thread;
 use crate::support::{DropPoint, drop_when_woken, eventually, on_thread, within};
@@ -124,28 +124,32 @@ pub(super) async fn a_call_that_is_not_polled_blocks_no_other<H: Harness>(h: &H)
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
     for polls in 0..6 {
-        let mut tx = store.begin_tx().await.unwrap();
-        tx.publish_tx("stream", &0).await.unwrap();
-        let mut waiting = pin!(stream.publish(&1));
-        assert!(poll_immediate(&mut waiting).await.is_none(), "it waits");
-        tx.commit().await.unwrap();
-        let mut done = None;
-        for _ in 0..polls {
-            tokio::task::yield_now().await;
-            if done.is_none() {
-                done = poll_immediate(&mut waiting).await;
+        assert_soon(async || {
+            let mut tx = store.begin_tx().await.unwrap();
+            tx.publish_tx("stream", &0).await.unwrap();
+            let mut waiting = pin!(stream.publish(&1));
+            assert!(poll_immediate(&mut waiting).await.is_none(), "it waits");
+            tx.commit().await.unwrap();
+            let mut done = None;
+            for _ in 0..polls {
+                tokio::task::yield_now().await;
+                if done.is_none() {
+                    done = poll_immediate(&mut waiting).await;
+                }
             }
-        }
-        let theirs = stream.clone();
-        let another = tokio::spawn(async move { theirs.publish(&2).await });
-        let started = Instant::now();
-        within(h, stream.publish(&3)).await.unwrap();
-        within(h, another).await.unwrap().unwrap();
-        assert!(started.elapsed() < SOON, "{:?}", started.elapsed());
-        match done {
-            Some(done) => done.unwrap(),
-            None => within(h, waiting).await.unwrap(),
-        };
+            let theirs = stream.clone();
+            let another = tokio::spawn(async move { theirs.publish(&2).await });
+            let started = Instant::now();
+            within(h, stream.publish(&3)).await.unwrap();
+            within(h, another).await.unwrap().unwrap();
+            let took = started.elapsed();
+            match done {
+                Some(done) => done.unwrap(),
+                None => within(h, waiting).await.unwrap(),
+            };
+            took
+        })
+        .await;
     }
 }
 

@@ -1,3 +1,5 @@
+use std::sync::atomic::{AtomicI64, Ordering};
+
 use alkstore::{Engine, EnqueueOpts, Queue, QueueOpts, Store};
 use futures::future::{join_all, poll_immediate};
 use tokio::runtime::Builder;
@@ -140,22 +142,30 @@ pub(super) async fn a_transaction_dropped_on_a_stopped_runtime_releases_its_lock
     h: &H,
 ) {
     let store = h.open().await;
+    let next_offset = AtomicI64::new(1);
     for keep in [true, false] {
-        let theirs = store.clone();
-        let runtime = on_thread(move || {
-            let runtime = current_thread();
-            runtime.block_on(async {
-                let mut tx = theirs.begin_tx().await.unwrap();
-                tx.publish_tx("stream", &1).await.unwrap();
-            });
-            keep.then_some(runtime)
+        super::assert_soon(async || {
+            let theirs = store.clone();
+            let runtime = on_thread(move || {
+                let runtime = current_thread();
+                runtime.block_on(async {
+                    let mut tx = theirs.begin_tx().await.unwrap();
+                    tx.publish_tx("stream", &1).await.unwrap();
+                });
+                keep.then_some(runtime)
+            })
+            .await;
+            let publish = publish(&store);
+            let started = std::time::Instant::now();
+            assert_eq!(
+                within(h, publish).await,
+                next_offset.fetch_add(1, Ordering::SeqCst)
+            );
+            let took = started.elapsed();
+            on_thread(move || drop(runtime)).await;
+            took
         })
         .await;
-        let publish = publish(&store);
-        let started = std::time::Instant::now();
-        assert_eq!(within(h, publish).await, if keep { 1 } else { 2 });
-        assert!(started.elapsed() < super::SOON, "{:?}", started.elapsed());
-        on_thread(move || drop(runtime)).await;
     }
 }
 

@@ -5,7 +5,7 @@ use futures::future::{join_all, poll_immediate};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::{SOON, fill, work};
+use super::{SOON, assert_soon, fill, work};
 use crate::Harness;
 use crate::run::current_thread;
 use crate::support::{error_of, is_store_closed, never, on_thread, within};
@@ -16,35 +16,40 @@ use crate::support::{error_of, is_store_closed, never, on_thread, within};
 pub(super) async fn a_retry_that_waits_for_its_row_blocks_no_other_call<H: Harness>(h: &H) {
     let store = h.open().await;
     for commit in [true, false] {
-        fill(&store, 8).await;
-        let queue = work(&store, QueueOpts::default());
-        let mut jobs = queue.claim_batch("w", 4).await.unwrap();
-        let contended = jobs.remove(0);
-        let mut tx = store.begin_tx().await.unwrap();
-        assert!(tx.ack_tx(&contended).await.unwrap());
-        let mut waits = Box::pin(async move { contended.retry("again", Some(3600)).await });
-        assert!(poll_immediate(&mut waits).await.is_none(), "it waits");
-        let mut waits = tokio::spawn(waits);
-        never(h, &mut waits).await;
-        let started = Instant::now();
-        let others = async {
-            for job in jobs {
-                assert!(job.ack().await.unwrap());
-                assert!(queue.claim_one("w").await.unwrap().is_some());
-            }
-        };
-        if h.concurrent_writers() {
-            within(h, others).await;
-            assert!(started.elapsed() < SOON, "{:?}", started.elapsed());
-            end(tx, commit).await;
-        } else {
-            let ends = async {
-                tokio::task::yield_now().await;
-                end(tx, commit).await;
+        assert_soon(async || {
+            fill(&store, 8).await;
+            let queue = work(&store, QueueOpts::default());
+            let mut jobs = queue.claim_batch("w", 4).await.unwrap();
+            let contended = jobs.remove(0);
+            let mut tx = store.begin_tx().await.unwrap();
+            assert!(tx.ack_tx(&contended).await.unwrap());
+            let mut waits = Box::pin(async move { contended.retry("again", Some(3600)).await });
+            assert!(poll_immediate(&mut waits).await.is_none(), "it waits");
+            let mut waits = tokio::spawn(waits);
+            never(h, &mut waits).await;
+            let started = Instant::now();
+            let others = async {
+                for job in jobs {
+                    assert!(job.ack().await.unwrap());
+                    assert!(queue.claim_one("w").await.unwrap().is_some());
+                }
             };
-            within(h, async { tokio::join!(others, ends) }).await;
-        }
-        assert_eq!(within(h, waits).await.unwrap().unwrap(), !commit);
+            let mut took = Duration::ZERO;
+            if h.concurrent_writers() {
+                within(h, others).await;
+                took = started.elapsed();
+                end(tx, commit).await;
+            } else {
+                let ends = async {
+                    tokio::task::yield_now().await;
+                    end(tx, commit).await;
+                };
+                within(h, async { tokio::join!(others, ends) }).await;
+            }
+            assert_eq!(within(h, waits).await.unwrap().unwrap(), !commit);
+            took
+        })
+        .await;
     }
 }
 

@@ -49,7 +49,10 @@ pub(super) async fn a_follow_up_reads_outputs_and_fans_out_again<H: Harness>(h: 
             }
             Ok::<_, Failure>(())
         });
-        let (summary, _) = tokio::join!(within(h, worker.run(stop)), q.send(30));
+        let running = tokio::spawn(worker.run(stop));
+        q.send(30).await;
+        eventually(h, async || (!locked(&sums).is_empty()).then_some(())).await;
+        let summary = within(h, running).await.unwrap();
         assert_eq!(summary.unwrap().done, 34, "{way}");
         assert_eq!(
             *locked(&sums),

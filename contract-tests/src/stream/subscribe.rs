@@ -309,9 +309,10 @@ pub(super) async fn events_with_headers_are_read_without_pauses<H: Harness>(h: &
     let tagged = tagged.stream("stream").unwrap();
     tagged.clone().typed().each(&batch).send().await.unwrap();
     let mut events = stream.subscribe("c").await.unwrap();
-    let read = async { while events.recv().await.unwrap().unwrap().offset < EVENTS {} };
-    // A pause is as long as the re-read interval.
-    timeout(Duration::from_secs(4), read)
-        .await
-        .expect("there are no pauses");
+    for offset in 1..=EVENTS {
+        // A pause is as long as the re-read interval.
+        let event = timeout(Duration::from_secs(4), events.recv()).await;
+        let event = event.expect("there are no pauses");
+        assert_eq!(event.unwrap().unwrap().offset, offset);
+    }
 }

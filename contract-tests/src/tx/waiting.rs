@@ -7,7 +7,7 @@ use alkstore::{Engine, EnqueueOpts, Error, JobHandle, QueueOpts, Result, Store, 
 use futures::future::poll_immediate;
 
 use crate::Harness;
-use crate::support::{error_of, within};
+use crate::support::{attempts, error_of, within};
 
 /// The time limit for a store with a short timeout.
 const LIMIT: Duration = Duration::from_secs(4);
@@ -44,11 +44,13 @@ impl Need {
 // Guarantees: X8
 pub(super) async fn two_transactions_in_one_task_do_not_deadlock<H: Harness>(h: &H) {
     let store = h.open_with_short_timeout().await;
+    // On a busy host, the first claim of a connection can exceed the short timeout.
+    let patient = h.open().await;
     for need in Need::ALL {
         // In the first round no row of that name exists.
         for round in 0..2 {
             let name = format!("{need:?}");
-            let job = claimed(&store, 300).await;
+            let job = claimed(&patient, 300).await;
             let mut first = store.begin_tx().await.unwrap();
             need.take(&mut first, &name, &job).await.unwrap();
             let started = Instant::now();
@@ -93,12 +95,21 @@ fn assert_names_the_transaction(error: &Error) {
 // Guarantees: T2
 pub(super) async fn a_claim_does_not_lapse_while_it_waits<H: Harness>(h: &H) {
     let store = h.open().await;
-    let (extended, lapsing) = (claimed(&store, 300).await, claimed(&store, 1).await);
+    let extended = claimed(&store, 300).await;
     let queue = store.queue("queue", visible(2)).unwrap();
-    let mut tx = store.begin_tx().await.unwrap();
-    for job in [&extended, &lapsing] {
-        assert!(tx.ack_tx(job).await.unwrap());
-    }
+    let mut tries = attempts();
+    let (mut tx, lapsing) = loop {
+        tries.next();
+        let lapsing = claimed(&store, 1).await;
+        let mut tx = store.begin_tx().await.unwrap();
+        if tx.ack_tx(&lapsing).await.unwrap() {
+            break (tx, lapsing);
+        }
+        // On a busy host, the short lease can expire before the ack.
+        tx.rollback().await.unwrap();
+        assert!(queue.cancel(lapsing.id).await.unwrap());
+    };
+    assert!(tx.ack_tx(&extended).await.unwrap());
     let heartbeats = async { tokio::join!(extended.heartbeat(2), lapsing.heartbeat(2)) };
     let mut waiting = pin!(heartbeats);
     assert!(poll_immediate(&mut waiting).await.is_none(), "it waits");

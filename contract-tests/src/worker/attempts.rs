@@ -7,7 +7,7 @@ use std::time::Duration;
 use alkstore::worker::{Done, Outcome, Summary};
 use alkstore::{EnqueueOpts, Error, JobState, QueueOpts, StopToken};
 
-use super::{Running, all_ended, job, jobs, put};
+use super::{Running, all_ended, job, jobs, jobs_with_long_backoff, put};
 use crate::Harness;
 use crate::support::{assert_invalid_argument, error_of, eventually, within};
 
@@ -37,7 +37,7 @@ pub(super) async fn a_worker_runs_all_jobs<H: Harness>(h: &H) {
 // Guarantees: K2
 pub(super) async fn a_handler_decides_about_its_job<H: Harness>(h: &H) {
     let store = h.open().await;
-    let queue = jobs(&store);
+    let queue = jobs_with_long_backoff(&store);
     let ids = put(&queue, 0..6).await;
     let worker = store.worker("w", ()).handle(queue.slots(1), async |_, n| {
         let hour = Duration::from_secs(3600);
@@ -188,7 +188,7 @@ pub(super) async fn a_worker_delivers_the_messages_of_an_outbox<H: Harness>(h: &
 // Guarantees: K1
 pub(super) async fn a_batch_has_a_result_for_each_job<H: Harness>(h: &H) {
     let store = h.open().await;
-    let queue = jobs(&store);
+    let queue = jobs_with_long_backoff(&store);
     let ids = put(&queue, 0..10).await;
     let sizes = Arc::new(AtomicUsize::new(0));
     let worker = store.worker("w", ());
@@ -292,7 +292,7 @@ pub(super) async fn each_attempt_can_be_wrapped<H: Harness>(h: &H) {
 // Guarantees: K2
 pub(super) async fn an_attempt_over_its_limit_fails<H: Harness>(h: &H) {
     let store = h.open().await;
-    let queue = jobs(&store);
+    let queue = jobs_with_long_backoff(&store);
     let ids = put(&queue, [1]).await;
     let short = Duration::from_millis(5);
     let worker =

@@ -66,19 +66,21 @@ pub(super) async fn a_consumer_processes_each_event_once<H: Harness>(h: &H) {
 // Guarantees: K6
 pub(super) async fn an_event_is_tried_again_in_its_place<H: Harness>(h: &H) {
     let store = h.open().await;
-    let stream = filled(&store, 5).await;
+    filled(&store, 5).await;
     let failures = Arc::new(AtomicUsize::new(1));
-    let worker = store.worker("w", Arc::clone(&failures));
-    let running =
-        Running::start(worker.handle_tx(stream.clone().typed().consumer("billing"), project::<H>));
-    eventually(h, async || {
-        (failures.load(Ordering::SeqCst) == 0).then_some(())
-    })
-    .await;
-    assert!(stream.get_offset("billing").await.unwrap() <= 3);
+    let calls = super::sources::Calls::default();
+    let seen = calls.clone();
+    let worker = store.worker("w", failures);
+    let running = Running::start(
+        worker.handle_tx(billing(&store), async move |tx, event, n| {
+            seen.add(&[n]);
+            project::<H>(tx, event, n).await
+        }),
+    );
     processed(h, &store, 5).await;
     let summary = running.stop(h).await;
     assert_eq!((summary.done, summary.retried), (5, 1));
+    assert_eq!(calls.all().concat(), [1, 2, 3, 3, 4, 5]);
 }
 
 /// After its last attempt an event is skipped into a queue.

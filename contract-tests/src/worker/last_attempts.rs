@@ -36,12 +36,16 @@ pub(super) async fn a_last_attempt_is_never_prefetched<H: Harness>(h: &H) {
             ids.push(job.send().await.unwrap());
         }
         let prefetched = Calls::default();
+        let started = Calls::default();
         let worker = store.worker("w", (queue.clone(), ids.clone(), prefetched.clone()));
-        let running = Running::start(worker.handle(queue.slots(1), async |attempt, n| {
+        let running = Running::start(worker.handle(queue.slots(1), async move |attempt, n| {
             let (queue, ids, prefetched) = &attempt.state;
+            started.add(&[n]);
             // This handler holds the only slot, so the next job must not have been claimed. Only
             // some handlers check, because the worker doesn't prefetch for slow ones.
             if n % 10 == 9
+                // After a stall, released jobs can run behind those of later groups.
+                && !started.all().contains(&vec![n + 1])
                 && let Some(next) = ids.get(usize::try_from(n + 1)?)
                 && job(queue, *next).await.claims > 0
             {

@@ -25,7 +25,7 @@ async fn assert_last_panicked<H: Harness, S: Clone + Send + Sync + 'static>(
 // Guarantees: K2
 pub(super) async fn a_panic_fails_one_attempt<H: Harness>(h: &H) {
     let store = h.open().await;
-    let queue = jobs(&store);
+    let queue = jobs_with_long_backoff(&store);
     let worker = || {
         store
             .worker("w", ())
@@ -61,5 +61,5 @@ pub(super) async fn a_panic_of_a_payload_fails_one_job_of_a_batch<H: Harness>(h:
     let worker = worker.handle(queue.typed::<Picky>().batches(3), async |_, payloads| {
         Ok(vec![Outcome::Done; payloads.len()])
     });
-    assert_last_panicked(h, &jobs(&store), worker).await;
+    assert_last_panicked(h, &jobs_with_long_backoff(&store), worker).await;
 }

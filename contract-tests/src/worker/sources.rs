@@ -227,7 +227,9 @@ pub(super) async fn large_jobs_after_small_ones_are_not_claimed_far_ahead<H: Har
             }
             Ok(())
         }));
-        eventually(h, async || (calls.all().len() >= large.len()).then_some(())).await;
+        for count in 1..=large.len() {
+            calls.first(h, count).await;
+        }
         let summary = running.stop(h).await;
         assert_eq!(
             (summary.done, summary.retried, summary.lost),

@@ -48,7 +48,7 @@ pub(super) async fn effects_and_acks_commit_together<H: Harness>(h: &H) {
 // Guarantees: K5
 pub(super) async fn a_failed_transaction_leaves_nothing<H: Harness>(h: &H) {
     let store = h.open().await;
-    let queue = jobs(&store);
+    let queue = jobs_with_long_backoff(&store);
     let ids = put(&queue, [-1, -2]).await;
     let running = Running::start(worker::<H>(&store, &queue, &StopToken::new()));
     eventually(h, async || (job(&queue, ids[0]).await.last_error).map(drop)).await;

@@ -166,14 +166,21 @@ pub(super) async fn a_handler_that_blocks_its_thread_keeps_its_claim_up_to_its_l
     let run = worker.run(stop.clone());
     let run = tokio::spawn(on_thread(move || current_thread().block_on(run)));
     started(h, &runs).await;
-    sleep(OVER_THE_LEASE).await;
-    assert!(queue.claim_one("rival").await.unwrap().is_none());
-    let taken = eventually(h, async || {
-        sleep(Duration::from_millis(50)).await;
-        queue.claim_one("rival").await.unwrap()
-    });
-    assert_eq!(taken.await.id, ids[0]);
+    let claimed_at = job(&queue, ids[0]).await.claimed_at.unwrap();
+    let rival = async {
+        loop {
+            if let Some(taken) = queue.claim_one("rival").await.unwrap() {
+                return taken;
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let taken = tokio::time::timeout(OVER_THE_LEASE + h.event_timeout(), rival).await;
     stop.cancel();
+    let taken = taken.expect("heartbeats end at the run limit");
+    assert_eq!(taken.id, ids[0]);
+    // Without heartbeats, the rival would get the job two seconds after the first claim.
+    assert!(taken.claimed_at > Some(claimed_at + 2), "{:?}", taken.job());
     assert_eq!(within(h, run).await.unwrap().unwrap().lost, 1);
 }
 
