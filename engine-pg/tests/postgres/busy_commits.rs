@@ -9,7 +9,7 @@ use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 use tokio::time::sleep;
 
-use crate::support::{database, enqueue, eventually, open, open_with, queue, soon, within};
+use crate::support::{database, enqueue, eventually, open, open_with, queue, soon};
 
 const QUIET: Duration = Duration::from_millis(200);
 
@@ -152,7 +152,7 @@ async fn writes_wait_for_slow_commits_that_notify() {
     }
     let waiting = "SELECT count(*) > 1 FROM pg_locks WHERE locktype = 'object' AND NOT granted";
     eventually(async || database.sql(waiting) == "t").await;
-    within(Duration::from_secs(10), async {
+    soon(async {
         enqueue(&queue(&store, "work"), 1).await;
         store.stream("events").unwrap().publish(&1).await.unwrap();
         store.notify("channel", &1).await.unwrap();

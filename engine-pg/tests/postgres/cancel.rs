@@ -123,5 +123,6 @@ async fn an_exhausted_pool_is_a_transient_error() {
         .unwrap_err();
     assert!(error.is_transient(), "{error}");
     tx.rollback().await.unwrap();
-    crate::support::enqueue(&queue(&store, "work"), 1).await;
+    let work = queue(&store, "work");
+    in_time(async || work.enqueue(&1, EnqueueOpts::default()).await).await;
 }

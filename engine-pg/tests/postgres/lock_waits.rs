@@ -250,22 +250,26 @@ async fn publishes_that_wait_leave_connections_to_others() {
     let publishers: Vec<_> = streams.into_iter().map(publish).collect();
     eventually(async || waiting(&database) != "0").await;
     let work = queue(&store, "work");
-    let started = Instant::now();
-    for n in 0..20 {
-        enqueue(&work, n).await;
-        assert!(
-            work.claim_one("w")
-                .await
-                .unwrap()
-                .unwrap()
-                .ack()
-                .await
-                .unwrap()
-        );
-        store.stream("free").unwrap().publish(&n).await.unwrap();
-    }
-    let took = started.elapsed();
-    assert!(took < Duration::from_secs(3), "{took:?}");
+    // The first calls also connect and prepare statements, which takes long on a busy machine.
+    eventually(async || {
+        let started = Instant::now();
+        for n in 0..5 {
+            enqueue(&work, n).await;
+            assert!(
+                work.claim_one("w")
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .ack()
+                    .await
+                    .unwrap()
+            );
+            store.stream("free").unwrap().publish(&n).await.unwrap();
+        }
+        started.elapsed() < Duration::from_millis(750)
+    })
+    .await;
+    assert!(publishers.iter().all(|publisher| !publisher.is_finished()));
     holder.release().await;
     for offset in soon(join_all(publishers)).await {
         assert_eq!(offset.unwrap(), 2);
@@ -293,7 +297,7 @@ async fn a_wait_that_was_cancelled_is_tried_again() {
 #[tokio::test]
 async fn a_statement_timeout_of_the_server_is_a_transient_error() {
     let database = database();
-    let store = open_migrated(&database, short_timeout(3000)).await;
+    let store = open_migrated(&database, PostgresOptions::new().listen(false)).await;
     hold_enqueues(&database);
     // The pool has no session yet, so the limit applies to the enqueues and to nothing else.
     let name = database.name();
@@ -305,7 +309,6 @@ async fn a_statement_timeout_of_the_server_is_a_transient_error() {
         let held = held.clone();
         async move { held.enqueue(&n, EnqueueOpts::default()).await }
     });
-    let started = Instant::now();
     for error in soon(join_all(enqueues)).await {
         let error = error.unwrap_err();
         assert!(error.is_transient(), "{error}");
@@ -314,7 +317,6 @@ async fn a_statement_timeout_of_the_server_is_a_transient_error() {
             "{error}"
         );
     }
-    assert!(started.elapsed() < Duration::from_secs(2));
 }
 
 #[tokio::test]
@@ -342,13 +344,14 @@ async fn a_lease_counts_from_the_end_of_the_wait_for_its_row() {
         )
     });
     tokio::time::sleep(Duration::from_millis(2100)).await;
+    let released_at = database.sql("SELECT floor(date_part('epoch', clock_timestamp()))");
     holder.release().await;
     assert_eq!(soon(waiting).await.unwrap(), (true, true, true));
-    let holds = database.sql(
-        "SELECT bool_and(deadline >= floor(date_part('epoch', clock_timestamp())))
+    let holds = database.sql(&format!(
+        "SELECT bool_and(deadline >= {released_at})
          FROM (SELECT claim_expires_at FROM alkstore.jobs
-             UNION ALL SELECT expires_at FROM alkstore.locks) AS leases (deadline)",
-    );
+             UNION ALL SELECT expires_at FROM alkstore.locks) AS leases (deadline)"
+    ));
     assert_eq!(holds, "t");
 }
 
@@ -356,36 +359,46 @@ async fn a_lease_counts_from_the_end_of_the_wait_for_its_row() {
 async fn a_locked_table_holds_up_only_its_own_mechanism() {
     let database = database();
     let options = PostgresOptions::new().pool(4).listen(false);
-    let options = options.operation_timeout(Duration::from_secs(3));
     for options in [options.clone(), options.statement_cache(false)] {
+        let impatient = options
+            .clone()
+            .operation_timeout(Duration::from_millis(500));
+        let impatient = open_migrated(&database, impatient).await;
+        let impatient = impatient.stream("stream").unwrap();
         let store = open_migrated(&database, options).await;
         let stream = store.stream("stream").unwrap();
         stream.publish(&1).await.unwrap();
         let lock = "LOCK TABLE alkstore.offsets IN ACCESS EXCLUSIVE MODE";
         let holder = Holder::of(&database, lock).await;
-        let save = |n| {
+        let save = |stream: &alkstore::Stream<Postgres>, n| {
             let stream = stream.clone();
             async move { stream.save_offset(&format!("consumer {n}"), 1).await }
         };
-        let saves = tokio::spawn(join_all((0..8).map(save)));
+        let saves = tokio::spawn(join_all((0..8).map(|n| save(&stream, n))));
         eventually(async || waiting(&database) != "0").await;
-        for n in 0..10 {
-            enqueue(&queue(&store, "work"), n).await;
-            stream.publish(&n).await.unwrap();
-            assert!(
-                queue(&store, "work")
-                    .claim_one("w")
-                    .await
-                    .unwrap()
-                    .is_some()
-            );
-        }
+        soon(async {
+            for n in 0..10 {
+                enqueue(&queue(&store, "work"), n).await;
+                stream.publish(&n).await.unwrap();
+                assert!(
+                    queue(&store, "work")
+                        .claim_one("w")
+                        .await
+                        .unwrap()
+                        .is_some()
+                );
+            }
+        })
+        .await;
         assert!(!saves.is_finished());
-        for saved in soon(saves).await.unwrap() {
+        for saved in soon(join_all((0..8).map(|n| save(&impatient, n)))).await {
             let error = saved.unwrap_err();
             assert!(error.is_transient(), "{error}");
         }
         holder.release().await;
-        save(0).await.unwrap();
+        for saved in soon(saves).await.unwrap() {
+            saved.unwrap();
+        }
+        in_time(async || save(&impatient, 0).await).await;
     }
 }

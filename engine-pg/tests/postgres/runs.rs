@@ -140,14 +140,18 @@ async fn no_second_worker_passes_a_step_that_commits() {
     let job = runs.waiting(86_400).await;
     runs.database
         .sql("UPDATE alkstore.jobs SET visibility_timeout_s = 1");
+    // Connect first, because that can take longer than the short lease.
+    let mut step = runs.held("SELECT").await;
     assert!(job.heartbeat(1).await.unwrap());
-    let step = runs
-        .held(&call(
-            "save_step",
-            &job,
-            "2, 'book', 'step', '7', NULL, NULL, true",
-        ))
-        .await;
+    let save = call(
+        "save_step",
+        &job,
+        "2, 'book', 'step', '7', NULL, NULL, true",
+    );
+    step.connection()
+        .execute(AssertSqlSafe(save))
+        .await
+        .unwrap();
     tokio::time::sleep(2 * SECOND).await;
     runs.claim_nothing().await;
     step.commit().await.unwrap();

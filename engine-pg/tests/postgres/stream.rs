@@ -6,7 +6,7 @@ use alkstore::Store;
 use alkstore_postgres::{Postgres, PostgresOptions};
 use futures::future::join_all;
 
-use crate::support::{database, open, open_migrated, soon};
+use crate::support::{database, in_time, open, open_migrated, soon};
 
 /// A reader that has read an offset could read all events before it.
 #[tokio::test(flavor = "multi_thread")]
@@ -126,7 +126,7 @@ async fn a_publish_that_waits_too_long_is_a_transient_error() {
         .unwrap_err();
     assert!(error.is_transient(), "{error}");
     first.commit().await.unwrap();
-    assert!(store.stream("stream").unwrap().publish(&3).await.is_ok());
+    in_time(async || store.stream("stream").unwrap().publish(&3).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

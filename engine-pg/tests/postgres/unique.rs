@@ -31,7 +31,7 @@ async fn unique(queue: &Queue<Postgres>, payload: i64, on_conflict: OnConflict) 
 }
 
 async fn claim(queue: &Queue<Postgres>) -> JobHandle<Postgres> {
-    let claimed = within(Duration::from_secs(2), queue.claim_one("w")).await;
+    let claimed = soon(queue.claim_one("w")).await;
     claimed.unwrap().expect("a job is ready")
 }
 
@@ -97,7 +97,7 @@ async fn heartbeats_of_many_claims_do_not_wait_for_a_locked_one() {
     let mut tx = store.begin_tx().await.unwrap();
     assert!(tx.ack_tx(&jobs[1]).await.unwrap());
     let extended = store.engine().extend_claims(&claims, 99_999);
-    let extended = within(Duration::from_secs(1), extended).await.unwrap();
+    let extended = soon(extended).await.unwrap();
     assert_eq!(extended[..], [true, true, true, false]);
     tx.commit().await.unwrap();
     let extended = store.engine().extend_claims(&claims, 99_999).await.unwrap();

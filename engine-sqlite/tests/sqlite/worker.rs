@@ -187,13 +187,15 @@ async fn notices_of_deaths_are_refused_in_utf_16() {
     assert_eq!(store.death_notices().await.unwrap(), []);
 }
 
-/// Counts the commit frames in the WAL, which must not have been checkpointed yet.
+/// Counts the commit frames in the WAL, since it was last restarted.
 fn commits(files: &Files) -> usize {
     let wal = std::fs::read(format!("{}-wal", files.database())).expect("a WAL");
     let page_size = u32::from_be_bytes([wal[8], wal[9], wal[10], wal[11]]) as usize;
     // Only the header of a commit frame has the size of the database.
     wal[32..]
         .chunks_exact(24 + page_size)
+        // Frames from before a restart have another salt.
+        .take_while(|frame| frame[8..16] == wal[16..24])
         .filter(|frame| frame[4..8] != [0; 4])
         .count()
 }
@@ -205,6 +207,12 @@ async fn an_ack_and_the_next_claim_share_a_commit(
 ) -> alkstore::Result<()> {
     let files = Files::new();
     let store = files.open().await;
+    // An open read keeps background checkpoints from restarting the WAL while we count.
+    let reader = rusqlite::Connection::open(files.database()).expect("a connection");
+    reader.execute_batch("BEGIN").expect("a transaction");
+    reader
+        .query_row("SELECT count(*) FROM __alkstore_jobs", [], |_| Ok(()))
+        .expect("a read");
     let work = store.queue("work", QueueOpts::default())?.typed();
     let numbers = Vec::from_iter(1..=30);
     let source = if grouped {
