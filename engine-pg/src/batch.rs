@@ -60,7 +60,7 @@ impl Batches for Postgres {
 
     async fn write_batch(&self, mut batch: Batch<'_>) -> Result<Vec<Written>, BatchError> {
         let inner = self.inner();
-        inner.live().map_err(BatchError::Failed)?;
+        inner.check_open().map_err(BatchError::Failed)?;
         if batch.lane() & UPKEEP == 0 {
             let room = inner.pool.wait_for_room().await;
             room.map_err(BatchError::Failed)?;

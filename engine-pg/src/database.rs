@@ -16,7 +16,7 @@ use crate::pooler::Sessions;
 use crate::queue::KnownQueues;
 use crate::queue::watermark::Watermarks;
 use crate::schema::Statements;
-use crate::statement::Arguments;
+use crate::statement::{Arguments, Statement};
 use crate::thresholds::Thresholds;
 
 /// State that all clones of an engine share.
@@ -63,11 +63,21 @@ impl Inner {
         if self.pool.is_closed_by_application() {
             return Err(Error::store_closed());
         }
-        self.live_in_tx()
+        self.check_open()
     }
 
-    /// Fails if the store is closed. Closing an sqlx pool lets open transactions finish.
-    pub(crate) fn live_in_tx(&self) -> Result<()> {
+    /// Fails if `statement` can no longer run outside a transaction.
+    pub(crate) fn live_for(&self, statement: &Statement) -> Result<()> {
+        if statement.outlives_pool {
+            self.check_open()
+        } else {
+            self.live()
+        }
+    }
+
+    /// Fails only if the store itself is closed. Work in progress, such as an open transaction, can
+    /// finish after the application has closed its pool.
+    pub(crate) fn check_open(&self) -> Result<()> {
         if self.closed.load(Ordering::Acquire) {
             Err(Error::store_closed())
         } else {

@@ -55,8 +55,8 @@ pub(crate) async fn single_attempt<T>(lock_timeout: Duration, work: impl Future<
     SINGLE_ATTEMPT.scope(lock_timeout, work).await
 }
 
-/// The result of one attempt. `None` means that a lease operation stopped waiting for the pool and
-/// should use the reserved connection.
+/// The result of one attempt. `None` means that the pool is full or closed, and the statement should
+/// use the reserved connection.
 type Answer = Result<Option<sqlx::Result<Vec<PgRow>>>>;
 
 impl Inner {
@@ -71,8 +71,8 @@ impl Inner {
         arguments: impl Fn() -> Arguments + Send,
     ) -> Result<Vec<PgRow>> {
         match scope {
-            Scope::AutoCommit => self.live()?,
-            Scope::InTx(_) => self.live_in_tx()?,
+            Scope::AutoCommit => self.live_for(statement)?,
+            Scope::InTx(_) => self.check_open()?,
         }
         current_runtime(statement.operation)?;
         match scope {
@@ -242,10 +242,14 @@ impl Inner {
             checkout = timeout_at(deadline, self.acquire(route, statement)) => checkout,
             () = self.pool.held_by_transactions(), if statement.is_upkeep && !route.is_reserved => return Ok(None),
         };
+        // Check after acquiring, because the pool may have closed while we waited for it.
+        if statement.outlives_pool && !route.is_reserved && self.pool.is_closed_by_application() {
+            return Ok(None);
+        }
         let mut checkout =
             checkout.map_err(|_| error::no_free_connection(statement.operation, limit))??;
         let _counted = Arc::clone(&checkout.pool.statements);
-        self.live()?;
+        self.live_for(statement)?;
         let waiting = statement.waits.then(|| checkout.pool.count_lock_wait());
         let lock_timeout = match waiting {
             Some(None) => lock_timeout.min(LATER_LOCK_TIMEOUT),

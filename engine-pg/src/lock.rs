@@ -41,7 +41,9 @@ impl Statements {
             acquire: acquire(schema, seed),
             renew: extend(schema, "renewing a lock", &format!("{EXPIRY} >= clock.now")),
             resume: extend(schema, "resuming a lock", &format!("{EXPIRY} IS NOT NULL")),
-            release: Statement::waiting("releasing a lock", release).upkeep(),
+            release: Statement::waiting("releasing a lock", release)
+                .upkeep()
+                .outliving_pool(),
             check: check(schema, seed),
         }
     }
@@ -141,7 +143,9 @@ fn extend(schema: &str, operation: &'static str, condition: &str) -> Statement {
          FROM clock WHERE name = $2 AND token = $3 AND {condition}
          RETURNING token"
     );
-    Statement::waiting(operation, text).upkeep()
+    Statement::waiting(operation, text)
+        .upkeep()
+        .outliving_pool()
 }
 
 impl Locks for Postgres {

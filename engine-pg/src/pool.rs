@@ -17,6 +17,7 @@
 mod acquire;
 mod cancel;
 mod checkout;
+mod closed;
 mod idle;
 mod planner;
 mod route;
@@ -57,7 +58,7 @@ pub(crate) struct Pool {
     pub(crate) background: Background,
     /// A nested pool that holds the reserved connection. `None` in that nested pool.
     reserve: Option<Arc<Self>>,
-    /// Starts the task of [`Pool::close_with`].
+    /// Starts the task that waits for the application to close its pool; see [`closed`].
     watch_close: Once,
     /// Number of running statements that may wait for a lock.
     lock_waits: AtomicUsize,
@@ -151,26 +152,6 @@ impl Pool {
             (None, Source::Shared(copy)) => drop(timeout(CLOSE_TIMEOUT, copy.close()).await),
             (None, Source::Own(..)) => {}
         }
-    }
-
-    pub(crate) fn is_closed_by_application(&self) -> bool {
-        self.source.shared().is_some_and(PgPool::is_closed)
-    }
-
-    /// Arranges for this pool to close when the application's does. Must be called on the
-    /// background runtime.
-    fn close_with(self: &Arc<Self>, application_pool: &PgPool) {
-        self.watch_close.call_once(|| {
-            let closed = application_pool.close_event();
-            let pool = Arc::downgrade(self);
-            // Unlike a task from `Background::spawn`, this one doesn't keep the thread alive.
-            tokio::spawn(async move {
-                closed.await;
-                if let Some(pool) = pool.upgrade() {
-                    pool.close().await;
-                }
-            });
-        });
     }
 
     /// Registers a statement that may wait for a lock. Returns `None` if such statements already

@@ -33,6 +33,7 @@ pub(crate) struct Statement {
     /// Whether the last parameter is for [`set_lock_timeout`](crate::sql::set_lock_timeout).
     pub(crate) waits: bool,
     pub(crate) is_upkeep: bool,
+    pub(crate) outlives_pool: bool,
     pub(crate) is_replanned: bool,
     pub(crate) needs_planner: bool,
 }
@@ -46,6 +47,7 @@ impl Statement {
             reads_only: false,
             waits: false,
             is_upkeep: false,
+            outlives_pool: false,
             is_replanned: false,
             needs_planner: true,
         }
@@ -56,6 +58,18 @@ impl Statement {
     pub(crate) fn upkeep(self) -> Self {
         Self {
             is_upkeep: true,
+            ..self
+        }
+    }
+
+    /// Lets the statement run on the reserved connection after the application has closed its pool.
+    ///
+    /// Handlers may still be running then. Unless we renew their leases and record their results,
+    /// another process runs the same jobs. Statements that take new work must fail instead, which
+    /// is what stops the workers.
+    pub(crate) fn outliving_pool(self) -> Self {
+        Self {
+            outlives_pool: true,
             ..self
         }
     }

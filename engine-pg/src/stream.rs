@@ -185,7 +185,7 @@ impl Streams for Postgres {
     ) -> Result<bool> {
         let (inner, save) = (self.inner(), &self.inner().statements.stream.save);
         if offset < 1 {
-            return inner.live_in_tx().map(|()| false);
+            return inner.check_open().map(|()| false);
         }
         let arguments = || Arguments::default().add(stream).add(consumer).add(offset);
         inner.run_any(scope, save, arguments).await

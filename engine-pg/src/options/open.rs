@@ -107,8 +107,8 @@ impl PostgresOptions {
     ///
     /// The engine uses the pool's options to open up to two more connections: one for `LISTEN` and
     /// one reserved for heartbeats. Close the store before closing the pool. If the pool closes
-    /// first, so do these connections: workers and receivers stop, and only transactions that are
-    /// already open can go on.
+    /// first, workers shut down, receivers stop and these connections close. Open transactions can
+    /// still commit, and the engine reconnects briefly to renew and ack jobs that are still running.
     ///
     /// Prefer [`PostgresOptions::open`] if you use several Tokio runtimes. sqlx's pool gives a
     /// connection to any runtime, but the connection only works while the runtime that created it

@@ -12,6 +12,7 @@
 //! | current-thread runtime, application's pool | caller | pooled |
 //! | background runtime | background runtime | reserved |
 //! | lease operation while transactions fill the pool | background runtime | reserved |
+//! | heartbeat or ack after the application closed its pool | background runtime | reserved |
 //!
 //! See `docs/decisions/postgres-connections.md`.
 
@@ -23,6 +24,7 @@ use alkstore::engine::{Spawner, current_runtime};
 use tokio::runtime::RuntimeFlavor;
 use tokio::time::sleep;
 
+use super::closed::DisconnectAfterClose;
 use super::{Checkout, Pool, Source};
 use crate::connect_options::for_extra_connection;
 
@@ -105,7 +107,6 @@ impl Pool {
         reads_only: bool,
     ) -> Result<Checkout> {
         if let (Source::Shared(pool), Source::Shared(copy)) = (&self.source, &reserve.source) {
-            reserve.close_with(pool);
             // The password or a certificate may have changed.
             copy.set_connect_options(for_extra_connection(pool));
         }
@@ -119,7 +120,12 @@ impl Pool {
             }
         };
         let reserve = Arc::clone(reserve);
-        let mut acquiring = Box::pin(async move { reserve.acquire_from_source(reads_only).await });
+        let pool = Arc::clone(self);
+        let mut acquiring = Box::pin(async move {
+            // Do this even if we are cancelled, which can leave a new connection idle in the pool.
+            let _disconnect = DisconnectAfterClose(&pool);
+            reserve.acquire_from_source(reads_only).await
+        });
         tokio::select! {
             biased;
             reserved = &mut acquiring => match reserved {

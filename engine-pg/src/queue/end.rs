@@ -202,7 +202,10 @@ fn short_ack(schema: &str, jobs: &str) -> Statement {
         RETURNING id, CASE WHEN group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = $3)
             THEN {schema}.end_gated({NOW}, jobs, true) END"
     );
-    Statement::waiting(SETTLING, text).upkeep().replanned()
+    Statement::waiting(SETTLING, text)
+        .upkeep()
+        .outliving_pool()
+        .replanned()
 }
 
 /// The general ack statement. `$2` to `$4` are the claims, `$5` the outputs, `$6` the purge quota,
@@ -212,7 +215,10 @@ fn ack(schema: &str, channel: &str, purge: &str) -> Statement {
     let end = end(schema, &which, End::Done);
     let waking = waking(channel, WAKES, 7);
     let text = format!("WITH {GIVEN}, {end}{purge} SELECT ordinal, {waking} FROM ended");
-    Statement::waiting(SETTLING, text).upkeep().replanned()
+    Statement::waiting(SETTLING, text)
+        .upkeep()
+        .outliving_pool()
+        .replanned()
 }
 
 /// Finishes job `$2` in queue `$3` by calling `end_job`, with `how` as its remaining arguments.

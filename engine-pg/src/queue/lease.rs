@@ -48,12 +48,15 @@ pub(super) struct Leases {
 impl Leases {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
         Self {
-            extend: extend(schema).upkeep(),
-            extend_all: extend_all(schema).upkeep(),
+            extend: extend(schema).upkeep().outliving_pool(),
+            extend_all: extend_all(schema).upkeep().outliving_pool(),
             shorten: shorten(schema, channel),
-            progress: progress(schema),
-            settle: settle(schema, channel).upkeep().replanned(),
-            locked: locked(schema).upkeep(),
+            progress: progress(schema).outliving_pool(),
+            settle: settle(schema, channel)
+                .upkeep()
+                .outliving_pool()
+                .replanned(),
+            locked: locked(schema).upkeep().outliving_pool(),
             overdue: [false, true].map(|is_gated| overdue(schema, channel, is_gated).upkeep()),
         }
     }

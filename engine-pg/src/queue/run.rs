@@ -65,9 +65,9 @@ impl Runs {
                 format!(
                     "SELECT * FROM {schema}.save_step({NOW}, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
                 ),
-            ),
-            save_all: save_all(schema),
-            suspend: Statement::new("suspending a run", if_true("suspend_run")).upkeep(),
+            ).outliving_pool(),
+            save_all: save_all(schema).outliving_pool(),
+            suspend: Statement::new("suspending a run", if_true("suspend_run")).upkeep().outliving_pool(),
             signal: Statement::new("sending a signal", if_true("send_signal")),
             requeue: Statement::new("enqueueing", requeue).replanned(),
             steps: page("reading steps", "steps"),

@@ -28,7 +28,7 @@ impl Statements {
             register: register(schema),
             register_by_key: register_by_key(schema, channel),
             find_attempts: Statement::reading("reading attempts", attempts),
-            save_attempts: save_attempts(schema),
+            save_attempts: save_attempts(schema).outliving_pool(),
         }
     }
 }

@@ -1,13 +1,14 @@
 //! The application closes its pool without closing the store, as `#[sqlx::test]` does.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::{EnqueueOpts, HOUR, StopToken, Store};
+use alkstore::{EnqueueOpts, HOUR, QueueOpts, StopToken, Store};
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::PgPool;
 use sqlx::postgres::PgPoolOptions;
-use tokio::sync::mpsc;
+use tokio::sync::{Barrier, mpsc};
 
 use crate::support::{database, enqueue, eventually, queue, soon, use_reserved_connection};
 
@@ -96,5 +97,78 @@ async fn an_open_transaction_commits_and_the_reserved_connection_closes() {
     tx.commit().await.unwrap();
     soon(closing).await;
     assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "2");
+    extra_sessions_end(&database).await;
+}
+
+#[rstest::rstest]
+#[tokio::test]
+async fn a_running_handler_keeps_its_lease_and_is_acked(#[values(false, true)] in_tx: bool) {
+    let database = database();
+    let (pool, store) = open(&database, true).await;
+    let options = QueueOpts::default().lease(Duration::from_secs(15));
+    let work = store.queue("work", options).unwrap();
+    enqueue(&work, 1).await;
+    // The handler meets the test once when it starts, and again before it returns.
+    let barrier = Arc::new(Barrier::new(2));
+    let worker = store.worker("w", Arc::clone(&barrier)).grace(HOUR);
+    let source = work.typed::<i64>().slots(1);
+    let worker = if in_tx {
+        worker.handle_tx(source, async |_, job, _| {
+            job.state.wait().await;
+            job.state.wait().await;
+            Ok(())
+        })
+    } else {
+        worker.handle(source, async |job, _| {
+            job.state.wait().await;
+            job.state.wait().await;
+            Ok(())
+        })
+    };
+    let worker = tokio::spawn(worker.run(StopToken::new()));
+    soon(barrier.wait()).await;
+
+    let closing = pool.close();
+    let deadline = || database.sql("SELECT claim_expires_at FROM alkstore.jobs");
+    let before = deadline();
+    soon(async {
+        while deadline() == before {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    })
+    .await;
+    // Even a handler that never returns must not prevent dropping the database.
+    extra_sessions_end(&database).await;
+
+    soon(barrier.wait()).await;
+    soon(worker).await.unwrap().unwrap_err();
+    soon(closing).await;
+    assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "0");
+    extra_sessions_end(&database).await;
+}
+
+#[tokio::test]
+async fn held_jobs_and_locks_can_be_finished_but_no_new_ones_taken() {
+    let database = database();
+    let (pool, store) = open(&database, true).await;
+    let work = queue(&store, "work");
+    work.clone()
+        .typed::<i64>()
+        .each(&[1; 4])
+        .send()
+        .await
+        .unwrap();
+    let mut jobs = work.claim_batch("w", 3).await.unwrap();
+    let lock = store.try_lock("held", "me", 300).await.unwrap().unwrap();
+
+    soon(pool.close()).await;
+    assert!(jobs[0].heartbeat(300).await.unwrap());
+    assert!(jobs.remove(0).ack().await.unwrap());
+    assert!(jobs.remove(0).retry("again", Some(0)).await.unwrap());
+    assert!(jobs.remove(0).fail(None).await.unwrap());
+    assert!(lock.renew(300).await.unwrap());
+    assert!(lock.release().await.unwrap());
+    work.claim_one("w").await.unwrap_err();
+    store.try_lock("new", "me", 300).await.unwrap_err();
     extra_sessions_end(&database).await;
 }
