@@ -16,7 +16,7 @@ use crate::pooler::Sessions;
 use crate::queue::KnownQueues;
 use crate::queue::watermark::Watermarks;
 use crate::schema::Statements;
-use crate::statement::{Arguments, Statement};
+use crate::statement::{Arguments, Scope, Statement};
 use crate::thresholds::Thresholds;
 
 /// State that all clones of an engine share.
@@ -83,6 +83,12 @@ impl Inner {
         } else {
             Ok(())
         }
+    }
+
+    /// Returns whether the session for `scope` has the application's planner settings. If so, calling
+    /// a SQL function with its own settings is cheaper than replanning or changing the session's.
+    pub(crate) fn has_application_planner(&self, scope: &Scope<'_>) -> bool {
+        matches!(scope, Scope::InTx(_)) || self.settings.overrides_planner
     }
 
     pub(crate) fn hub(&self) -> &WakeHub {

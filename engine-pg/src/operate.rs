@@ -60,7 +60,7 @@ impl Statements {
         Self {
             activity: activity::Statements::new(schema),
             deaths: deaths::Statements::new(schema),
-            ping: Statement::reading("checking the database", "SELECT 1".to_owned()),
+            ping: Statement::reading("checking the database", "SELECT 1".to_owned()).with_any_planner(),
             facts: facts(schema, name),
             is_stopped: Statement::reading(
                 "reading the rules of a queue",

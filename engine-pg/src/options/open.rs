@@ -120,8 +120,8 @@ impl PostgresOptions {
     /// returned connection, and before each write the engine checks that no transaction was left
     /// open. That check makes the pool's `test_before_acquire` unnecessary.
     ///
-    /// The engine's statements need their own planner settings, which cost a read one more round
-    /// trip. Your settings are restored before a connection returns to the pool.
+    /// Some reads, such as lists and counts, take one more round trip to apply the engine's planner
+    /// settings. Your settings are restored before a connection returns to the pool.
     ///
     /// # Errors
     ///

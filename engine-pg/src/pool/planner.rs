@@ -8,7 +8,7 @@
 //! `SET LOCAL` would need an explicit transaction. The caller would wait for one more round trip,
 //! and a stalled process would keep its row and queue locks.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use alkstore::Result;
@@ -31,6 +31,19 @@ pub(crate) const PLANNER: [(&str, &str); 4] = [
     ("enable_bitmapscan", "off"),
     ("jit", "off"),
 ];
+
+/// Applies [`PLANNER`], and selects the session's [`State`] and previous settings.
+static OVERRIDE: LazyLock<String> = LazyLock::new(|| {
+    let read = PLANNER.map(|(name, _)| format!("current_setting('{name}') AS {name}"));
+    let set = PLANNER.map(|(name, value)| format!("set_config('{name}', '{value}', false)"));
+    // `OFFSET 0` keeps the subquery separate, so it reads the settings before they change.
+    format!(
+        "{}, previous.*, {} FROM (SELECT {} OFFSET 0) AS previous",
+        State::SELECT,
+        set.join(", "),
+        read.join(", ")
+    )
+});
 
 /// Time limit for changing a session's settings.
 const SET_TIMEOUT: Duration = Duration::from_secs(2);
@@ -64,11 +77,8 @@ impl Pool {
 impl Checkout {
     async fn override_planner(&mut self) -> Result<State> {
         let _counted = Arc::clone(&self.pool.statements);
-        let read = PLANNER.map(|(name, _)| format!(", current_setting('{name}') AS {name}"));
-        let set = PLANNER.map(|(name, value)| format!("; SET {name} = {value}"));
-        let text = [State::SELECT, &read.concat(), &set.concat()].concat();
         let overriding = async {
-            let row = sqlx::raw_sql(AssertSqlSafe(text))
+            let row = sqlx::raw_sql(OVERRIDE.as_str())
                 .fetch_one(self.start())
                 .await?;
             let mut restore = Vec::new();

@@ -26,7 +26,7 @@ const SIZE: &str = "octet_length(payload) + coalesce(octet_length(last_error), 0
 #[derive(Debug)]
 pub(super) struct Lists {
     find: Statement,
-    find_in_tx: Statement,
+    find_by_function: Statement,
     due_follow_up: Statement,
     pub(super) apply_replacements: Statement,
     pub(super) find_unique: Statement,
@@ -60,7 +60,7 @@ impl Lists {
             ["live", "dead", "done"].map(|job| format!("(SELECT ({job}).* FROM found) AS job")),
         );
         // Mention the tables so that changing their columns invalidates the cached plan.
-        let find_in_tx = format!(
+        let find_by_function = format!(
             "WITH found AS MATERIALIZED (
                 SELECT * FROM {schema}.find_job($2)
                 WHERE NOT EXISTS (SELECT FROM {schema}.jobs, {schema}.dead_jobs, {schema}.done_jobs WHERE false)
@@ -108,14 +108,15 @@ impl Lists {
         let all = format!("SELECT {LIVE} FROM {schema}.jobs WHERE id > $5");
         Self {
             find: Statement::reading("reading a job", find),
-            find_in_tx: Statement::new("reading a job", find_in_tx),
+            find_by_function: Statement::reading("reading a job", find_by_function)
+                .with_any_planner(),
             due_follow_up: Statement::reading("reading a job", unblocked::follow_up(schema))
                 .replanned(),
             apply_replacements: Statement::new(
                 "reading jobs",
                 format!("SELECT FROM {schema}.apply_notes(true)"),
             ),
-            find_unique: Statement::reading("reading a unique key", key),
+            find_unique: Statement::reading("reading a unique key", key).with_any_planner(),
             live: Statement::reading("reading jobs", live_by_id(schema)).replanned(),
             ended: Statement::reading("reading jobs", ended),
             ready: page(&ready, "priority DESC, run_at, id", SIZE),
@@ -165,9 +166,10 @@ impl Postgres {
         id: i64,
     ) -> Result<Option<Job>> {
         let (inner, lists) = (self.inner(), &self.sql().lists);
-        let find = match scope {
-            Scope::AutoCommit => &lists.find,
-            Scope::InTx(_) => &lists.find_in_tx,
+        let find = if inner.has_application_planner(&scope) {
+            &lists.find_by_function
+        } else {
+            &lists.find
         };
         let by_id = || inner.arguments().add(id);
         let found = inner.read(reborrow(&mut scope), find, || by_id().add(queue), any_job);

@@ -27,7 +27,7 @@ impl Statements {
             rewind: rewind(schema),
             register: register(schema),
             register_by_key: register_by_key(schema, channel),
-            find_attempts: Statement::reading("reading attempts", attempts),
+            find_attempts: Statement::reading("reading attempts", attempts).with_any_planner(),
             save_attempts: save_attempts(schema).outliving_pool(),
         }
     }

@@ -23,13 +23,13 @@ pub(super) struct Reads {
     plain: Forms,
     /// Used only when necessary: the function materializes its rows, which doubles server time.
     by_function: Forms,
+    after_saved: Statement,
     after_held: Statement,
 }
 
 #[derive(Debug)]
 struct Forms {
     after_offset: Statement,
-    after_saved: Statement,
     page: Statement,
 }
 
@@ -37,21 +37,19 @@ impl Reads {
     /// Creates the statements. `saved` selects the offset of a consumer.
     pub(super) fn new(schema: &str, saved: &str) -> Self {
         let call = |offset: &str| format!("SELECT * FROM {schema}.read_events($1, {offset}, $3)");
-        Self {
-            plain: Forms::new(|offset| select(schema, "$1", offset, "$3"), saved),
-            by_function: Forms::new(call, saved),
-            after_held: Statement::new(READING, call(&format!("{schema}.hold_offset($1, $2)"))),
-        }
-    }
-}
-
-impl Forms {
-    fn new(after: impl Fn(&str) -> String, saved: &str) -> Self {
+        let plain = |offset: &str| select(schema, "$1", offset, "$3");
         let reading = |events| Statement::reading(READING, events);
         Self {
-            after_offset: reading(after("$2")),
-            after_saved: reading(after(&format!("coalesce(({saved}), 0)"))),
-            page: reading(page(&after("$2"))),
+            plain: Forms {
+                after_offset: reading(plain("$2")),
+                page: reading(page(&plain("$2"))),
+            },
+            by_function: Forms {
+                after_offset: reading(call("$2")).with_any_planner(),
+                page: reading(page(&call("$2"))).with_any_planner(),
+            },
+            after_saved: reading(plain(&format!("coalesce(({saved}), 0)"))),
+            after_held: Statement::new(READING, call(&format!("{schema}.hold_offset($1, $2)"))),
         }
     }
 }
@@ -123,16 +121,17 @@ impl Postgres {
         mut range: Range<'_>,
     ) -> Result<Vec<StreamEvent>> {
         let (inner, reads) = (self.inner(), &self.inner().statements.stream.reads);
-        let forms = match scope {
-            Scope::InTx(_) => &reads.by_function,
-            Scope::AutoCommit => &reads.plain,
+        let forms = if inner.has_application_planner(&scope) {
+            &reads.by_function
+        } else {
+            &reads.plain
         };
         let (name, mut events, mut may_move) = (Arc::from(stream), Vec::new(), true);
         loop {
             let statement = match (range.after, &scope) {
                 (After::Offset(_), _) if range.bytes.is_some() => &forms.page,
                 (After::Offset(_), _) => &forms.after_offset,
-                (After::SavedBy(_), Scope::AutoCommit) => &forms.after_saved,
+                (After::SavedBy(_), Scope::AutoCommit) => &reads.after_saved,
                 (After::SavedBy(_), Scope::InTx(_)) => &reads.after_held,
             };
             let rows = inner.run(reborrow(&mut scope), statement, || range.arguments(stream));

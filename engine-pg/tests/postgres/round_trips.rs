@@ -132,3 +132,26 @@ async fn an_operation_takes_one_round_trip() {
         Some(2)
     );
 }
+
+#[tokio::test]
+async fn common_reads_run_one_statement_on_the_applications_pool() {
+    let Some(server) = PostgresServer::start_or_skip(&ServerOptions::new()) else {
+        return;
+    };
+    let database = server.create_database();
+    let relay = Relay::to(server.address());
+    let pool = sqlx::postgres::PgPoolOptions::new().max_connections(1);
+    let pool = pool.connect_lazy(&relay.url(&database)).unwrap();
+    let store = Store::new(options().over_pool(pool.clone()).await.unwrap());
+    let stream = store.stream("stream").unwrap();
+    let statements = async || {
+        // The only connection is free again once its settings have been restored.
+        let _connection = pool.acquire().await.unwrap();
+        relay.take_traffic().statements
+    };
+    statements().await;
+    queue(&store, "work").get_job(1).await.unwrap();
+    assert_eq!(statements().await, 1, "get_job");
+    stream.read_since(0, 10).await.unwrap();
+    assert_eq!(statements().await, 1, "read_since");
+}

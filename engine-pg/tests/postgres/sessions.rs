@@ -272,7 +272,7 @@ async fn the_application_never_sees_the_engines_planner_settings() {
     });
     let pool = options.connect(&database.url()).await.unwrap();
     let store = open_over(pool.clone()).await;
-    let work = queue(&store, "work");
+    let events = store.stream("events").unwrap();
     let settings = async || -> String {
         let text = "SELECT string_agg(concat_ws(' ', name, setting, source), ', ' ORDER BY name)
             FROM pg_settings WHERE category LIKE 'Query Tuning%'";
@@ -281,13 +281,13 @@ async fn the_application_never_sees_the_engines_planner_settings() {
     let before = settings().await;
     // Drops the call at each of its waits in turn, until one completes.
     for polls in 1.. {
-        let mut call = Box::pin(work.get_job(1));
+        let mut call = Box::pin(events.get_offset("c"));
         let mut left = polls;
         let is_complete = std::future::poll_fn(|context| {
             left -= 1;
             match call.as_mut().poll(context) {
                 std::task::Poll::Pending if left == 0 => false.into(),
-                poll => poll.map(|job| job.unwrap().is_none()),
+                poll => poll.map(|offset| offset.unwrap() == 0),
             }
         })
         .await;
@@ -297,7 +297,7 @@ async fn the_application_never_sees_the_engines_planner_settings() {
             break;
         }
     }
-    database.sql("ALTER TABLE alkstore.jobs RENAME TO gone");
-    work.get_job(1).await.unwrap_err();
+    database.sql("ALTER TABLE alkstore.offsets RENAME TO gone");
+    events.get_offset("c").await.unwrap_err();
     assert_eq!(settings().await, before);
 }
