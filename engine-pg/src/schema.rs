@@ -7,6 +7,7 @@ mod migrate;
 mod migrations;
 mod reserve;
 mod rights;
+mod triggers;
 
 use alkstore::{Error, Result};
 

@@ -55,6 +55,7 @@ impl PostgresOptions {
     /// - the server is older than version 14;
     /// - the server is read-only and the schema needs a migration;
     /// - the database encoding is neither `UTF8` nor `SQL_ASCII`;
+    /// - the schema's triggers are disabled for this session and can't be enabled;
     /// - the schema is too new for this library; or
     /// - the schema contains other relations whose names clash with alkstore's.
     ///

@@ -59,6 +59,8 @@ pub(super) struct Found {
     pub(super) is_early: bool,
     /// All tables were dropped, but sequences and functions remain.
     pub(super) has_remains: bool,
+    /// Some [`triggers`](super::triggers) are no longer enabled as we created them.
+    pub(super) has_altered_triggers: bool,
     /// Functions to repair. Empty unless this role owns the tables and the revision is [`NEWEST`].
     pub(super) functions: Functions,
     /// SQL to revoke default `PUBLIC` grants on functions. Empty unless this role owns the tables.
@@ -133,6 +135,7 @@ impl Schema {
         Ok(Found {
             revision,
             has_remains: false,
+            has_altered_triggers: !self.trigger_repairs(connection).await?.is_empty(),
             lacks_key: version_table.owned && !version_table.has_key,
             can_reserve: !functions.missing.contains(&"reserve_ids"),
             is_early: OLD_PENDING_INDEXES.into_iter().any(exists) || !exists(TOKEN_SEQUENCE),

@@ -83,6 +83,9 @@ impl Schema {
                 tracing::warn!(schema = self.name, error = %format_args!("{error:#}"), "the functions were not replaced");
             }
         }
+        if found.has_altered_triggers {
+            self.repair_triggers(connection, migrate).await?;
+        }
         if found.can_reserve || !is_current {
             reserve::at_open(connection, &self.quoted()).await?;
         }
@@ -218,13 +221,13 @@ fn lock_tables(sql: &str) -> String {
     include_str!("lock_tables.sql").replace("{tables}", &tables.join(" "))
 }
 
-async fn begin(connection: &mut PgConnection) -> Result<()> {
+pub(super) async fn begin(connection: &mut PgConnection) -> Result<()> {
     let begun = connection.execute(BEGIN).await;
     begun.map(drop).map_err(|error| failed(MIGRATING, error))
 }
 
 /// Commits the transaction, or rolls it back if its result is an error.
-async fn end<T>(connection: &mut PgConnection, result: Result<T>) -> Result<T> {
+pub(super) async fn end<T>(connection: &mut PgConnection, result: Result<T>) -> Result<T> {
     let text = if result.is_ok() { "COMMIT" } else { "ROLLBACK" };
     let ended = connection.execute(text).await;
     let value = result?;

@@ -64,6 +64,7 @@ mod support;
 mod tenant_role;
 #[cfg(all(unix, feature = "tls"))]
 mod tls;
+mod triggers;
 mod tx;
 mod unique;
 mod watermark;
