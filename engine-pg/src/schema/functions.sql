@@ -33,26 +33,52 @@ END
 -- Above READ COMMITTED, we can neither read nor update the row if another first use has changed it
 -- since our snapshot. If that version is too low, we add a second row. Readers use the highest
 -- version, and the feature's next use deletes the other row.
+--
+-- If both transactions are SERIALIZABLE, Postgres rejects that insert too. We must then pass on the
+-- serialization failure, unless the other transaction has raised the version far enough.
 CREATE OR REPLACE FUNCTION {schema}.require_version(needed bigint) RETURNS void LANGUAGE plpgsql AS {quote}
 DECLARE
     newest bigint;
+    highest_possible bigint;
+    reason text;
 BEGIN
     IF NOT EXISTS (SELECT FROM {schema}.schema_version WHERE version < needed) THEN
         RETURN;
     END IF;
-    SELECT max(version) INTO newest FROM {schema}.schema_version;
+    SELECT max(version), greatest(max(revision), needed) INTO newest, highest_possible FROM {schema}.schema_version;
     BEGIN
         DELETE FROM {schema}.schema_version WHERE version < newest;
         UPDATE {schema}.schema_version SET version = needed WHERE version < needed;
+        IF FOUND THEN
+            RETURN;
+        END IF;
     EXCEPTION WHEN serialization_failure OR unique_violation THEN
-        BEGIN
-            -- The primary key sees rows that we can't, so this fails if the version is high enough.
-            INSERT INTO {schema}.schema_version (version)
-            SELECT generate_series(needed, max(revision)) FROM {schema}.schema_version HAVING newest < needed;
-            DELETE FROM {schema}.schema_version WHERE version > needed AND newest < needed;
-        EXCEPTION WHEN serialization_failure OR unique_violation THEN
-            NULL;
-        END;
+        NULL;
+    END;
+    IF newest >= needed THEN
+        RETURN;
+    END IF;
+    BEGIN
+        -- The primary key sees rows that we can't, so this fails if the version is high enough.
+        INSERT INTO {schema}.schema_version (version) SELECT generate_series(needed, highest_possible);
+        DELETE FROM {schema}.schema_version WHERE version > needed;
+    EXCEPTION WHEN unique_violation THEN
+        NULL;
+    WHEN serialization_failure THEN
+        -- ON CONFLICT checks the key before it writes. Finding an invisible row is a serialization
+        -- failure too, but only a rejected write has a DETAIL.
+        FOR candidate IN needed..highest_possible LOOP
+            BEGIN
+                INSERT INTO {schema}.schema_version (version) VALUES (candidate) ON CONFLICT DO NOTHING;
+                RAISE serialization_failure USING DETAIL = 'Undoing the insert.';
+            EXCEPTION WHEN serialization_failure THEN
+                GET STACKED DIAGNOSTICS reason = PG_EXCEPTION_DETAIL;
+                IF reason = '' THEN
+                    RETURN;
+                END IF;
+            END;
+        END LOOP;
+        RAISE;
     END;
 END
 {quote};

@@ -3,12 +3,13 @@
 use alkstore::Store;
 use alkstore_postgres::Postgres;
 use rstest::rstest;
-use sqlx::PgConnection;
+use sqlx::{Executor as _, PgConnection};
 
 use crate::staged_sessions::{begin, run};
 use crate::support::{database, enqueue, open, queue};
 
-/// The versions of the features that an application's transaction can use.
+/// The schema versions required by appends, groups, fan-ins and signals. Each of these can first be
+/// used inside an application's transaction.
 pub(crate) const VERSIONS: [i64; 4] = [8, 10, 20, 21];
 
 /// Uses the feature that needs `version`. `job` must be a live job in the queue `work`.
@@ -84,5 +85,32 @@ async fn two_serializable_first_uses_commit() {
             database.sql("SELECT version FROM alkstore.schema_version"),
             version.to_string()
         );
+    }
+}
+
+#[tokio::test]
+async fn a_serializable_first_use_never_commits_without_its_version() {
+    let database = database();
+    let store = open(&database).await;
+    let job = enqueue(&queue(&store, "work"), 1).await;
+    let level = "ISOLATION LEVEL SERIALIZABLE";
+    for first in VERSIONS {
+        for second in VERSIONS.into_iter().filter(|second| *second != first) {
+            database.sql("DELETE FROM alkstore.schema_version; INSERT INTO alkstore.schema_version VALUES (4)");
+            let mut quick = begin(&database.url(), level).await;
+            let mut slow = begin(&database.url(), level).await;
+            use_feature(&store, &mut slow, second, job).await;
+            use_feature(&store, &mut quick, first, job).await;
+            run(&mut quick, "COMMIT").await;
+            if let Err(error) = slow.execute("COMMIT").await {
+                assert!(first < second, "{first}, then {second}: {error}");
+                assert_eq!(error.as_database_error().unwrap().code().unwrap(), "40001");
+                run(&mut slow, &format!("BEGIN {level}")).await;
+                use_feature(&store, &mut slow, second, job).await;
+                run(&mut slow, "COMMIT").await;
+            }
+            let version = store.stats().await.unwrap().facts["schema_version"];
+            assert_eq!(version, first.max(second), "{first}, then {second}");
+        }
     }
 }
