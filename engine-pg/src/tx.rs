@@ -154,7 +154,8 @@ impl PostgresTx {
     fn with_commit(&mut self, write: impl FnOnce(i64) -> Option<LastWrites>) -> bool {
         let prepare = self.inner.settings.prepare_last_writes.as_ref();
         let write = prepare.and_then(|_| write(self.inner.clock_offset()));
-        // There is only one setting for a value.
+        // A step's value reaches the server through a single session setting, which a later write
+        // would overwrite. Once a value is queued, further writes must run on their own.
         let Some(write) = write.filter(|_| self.last_writes.value.is_none()) else {
             return false;
         };

@@ -304,7 +304,8 @@ impl SqliteOptions {
             library::warn_about_wal_reset_bug();
         }
         connection.pragma_update(None, "synchronous", self.synchronous.pragma())?;
-        // Best effort, since small writes need no temporary files. A migration may, so do this first.
+        // Migrations can need temporary files, so choose their folder first. A failure isn't fatal,
+        // because small writes don't use them.
         location.provide_temp_folder(&connection).ok();
         match schema {
             Schema::Older(_) => check_version(schema::migrate(&mut connection)?)?,

@@ -26,7 +26,8 @@ use crate::queue::row::{
 
 /// Number of priorities, or jobs, that the first attempt reads.
 const FIRST_BOUND: i64 = 128;
-/// The same for jobs with an expiry. It is lower because each attempt tries more ways.
+/// Like [`FIRST_BOUND`], for jobs with an expiry. It is lower because each attempt runs up to five
+/// queries, each of which may read this many rows.
 const FIRST_EXPIRING_BOUND: i64 = 16;
 /// Factor by which the bound grows with each attempt.
 const GROWTH: i64 = 8;
