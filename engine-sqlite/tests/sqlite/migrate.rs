@@ -396,3 +396,28 @@ async fn rebuilding_a_table_keeps_the_rows_that_refer_to_it() {
     let count = "SELECT count(*) FROM reports JOIN __alkstore_schedules ON name = schedule";
     assert_eq!(file.query_row(count, [], |row| row.get(0)), Ok(1));
 }
+
+#[test]
+fn rebuilding_a_table_writes_it_once_and_keeps_the_applications_views() {
+    let files = Files::new();
+    let file = rusqlite::Connection::open(files.database()).unwrap();
+    let migrations = SqliteOptions::migrations();
+    for migration in &migrations[..17] {
+        file.execute_batch(&migration.sql).unwrap();
+    }
+    let rows = "INSERT INTO __alkstore_steps (run_id, number, name, kind, value)
+            VALUES (1, 1, 'large', 'step', zeroblob(4000000));
+        CREATE VIEW sizes AS SELECT length(value) FROM __alkstore_steps;
+        CREATE VIEW broken AS SELECT * FROM dropped_long_ago;
+        PRAGMA secure_delete = OFF;
+        PRAGMA journal_mode = WAL";
+    file.execute_batch(rows).unwrap();
+
+    let migration = format!("BEGIN; {}; COMMIT", migrations[17].sql);
+    file.execute_batch(&migration).unwrap();
+
+    let log = std::fs::metadata(format!("{}-wal", file.path().unwrap())).unwrap();
+    assert!(log.len() < 6_000_000, "{} bytes", log.len());
+    let size = file.query_row("SELECT * FROM sizes", [], |row| row.get(0));
+    assert_eq!(size, Ok(4_000_000));
+}

@@ -1,10 +1,7 @@
 -- A search in a WITHOUT ROWID table reads every row that it compares in full, so one large value slows
 -- down its neighbours. Rebuild the tables that hold such values with a rowid and the same columns.
---
--- The rows go through a copy because ALTER TABLE RENAME checks every view and trigger in the database,
--- including the application's, and depends on the connection's settings.
 
--- DROP TABLE would cascade into application rows that refer to these tables, so refuse in that case.
+-- The rebuild would cascade into application rows that refer to these tables, so refuse in that case.
 CREATE TABLE __alkstore_copy (
     referring_keys INTEGER CONSTRAINT turn_foreign_keys_off_for_this_migration CHECK (referring_keys = 0)
 );
@@ -15,8 +12,10 @@ WHERE child.type = 'table' AND (SELECT foreign_keys FROM pragma_foreign_keys) AN
 );
 DROP TABLE __alkstore_copy;
 
-CREATE TABLE __alkstore_copy AS SELECT * FROM __alkstore_steps;
-DROP TABLE __alkstore_steps;
+-- Without this setting, a rename would also rewrite every view and trigger that mentions the table.
+PRAGMA legacy_alter_table = ON;
+
+ALTER TABLE __alkstore_steps RENAME TO __alkstore_copy;
 CREATE TABLE __alkstore_steps (
     run_id INTEGER NOT NULL,
     number INTEGER NOT NULL,
@@ -36,8 +35,7 @@ CREATE TRIGGER __alkstore_step_added AFTER INSERT ON __alkstore_steps WHEN new.n
     UPDATE __alkstore_meta SET value = 17 WHERE key = 'schema_version' AND value < 17;
 END;
 
-CREATE TABLE __alkstore_copy AS SELECT * FROM __alkstore_signals;
-DROP TABLE __alkstore_signals;
+ALTER TABLE __alkstore_signals RENAME TO __alkstore_copy;
 CREATE TABLE __alkstore_signals (
     run_id INTEGER NOT NULL,
     number INTEGER NOT NULL,
@@ -54,8 +52,7 @@ CREATE TRIGGER __alkstore_signal_added AFTER INSERT ON __alkstore_signals BEGIN
     UPDATE __alkstore_meta SET value = 17 WHERE key = 'schema_version' AND value < 17;
 END;
 
-CREATE TABLE __alkstore_copy AS SELECT * FROM __alkstore_ended_members;
-DROP TABLE __alkstore_ended_members;
+ALTER TABLE __alkstore_ended_members RENAME TO __alkstore_copy;
 CREATE TABLE __alkstore_ended_members (
     fan_in INTEGER NOT NULL,
     job INTEGER NOT NULL,
@@ -68,8 +65,7 @@ CREATE TABLE __alkstore_ended_members (
 INSERT INTO __alkstore_ended_members SELECT * FROM __alkstore_copy;
 DROP TABLE __alkstore_copy;
 
-CREATE TABLE __alkstore_copy AS SELECT * FROM __alkstore_next_runs;
-DROP TABLE __alkstore_next_runs;
+ALTER TABLE __alkstore_next_runs RENAME TO __alkstore_copy;
 CREATE TABLE __alkstore_next_runs (
     queue TEXT NOT NULL,
     unique_key TEXT NOT NULL,
@@ -101,8 +97,7 @@ BEGIN
     UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7;
 END;
 
-CREATE TABLE __alkstore_copy AS SELECT * FROM __alkstore_schedules;
-DROP TABLE __alkstore_schedules;
+ALTER TABLE __alkstore_schedules RENAME TO __alkstore_copy;
 CREATE TABLE __alkstore_schedules (
     name TEXT NOT NULL PRIMARY KEY,
     spec TEXT NOT NULL,
@@ -130,6 +125,8 @@ CREATE TABLE __alkstore_schedules (
 );
 INSERT INTO __alkstore_schedules SELECT * FROM __alkstore_copy;
 DROP TABLE __alkstore_copy;
+
+PRAGMA legacy_alter_table = OFF;
 
 CREATE INDEX __alkstore_schedules_cron_next ON __alkstore_schedules (masked_next_at, name)
     WHERE zone IS NOT NULL AND NOT is_paused;
