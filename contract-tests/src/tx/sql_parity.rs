@@ -89,6 +89,11 @@ fn make_relative(job: &mut Job) {
             *time -= job.created_at;
         }
     }
+    // A replaced job keeps the `run_at` of an earlier call, which may have been some seconds ago.
+    // `FIXED_TIMES` has past times to check that rule exactly.
+    if job.unique_key.is_some() && (-3600..0).contains(&job.run_at) {
+        job.run_at = 0;
+    }
     job.created_at = days_from_now(job.created_at);
     job.joined_at = job.joined_at.map(days_from_now);
     for time in [
