@@ -8,6 +8,8 @@
 pub(crate) struct SlotUsage {
     /// A claim returned more jobs than there were free slots.
     pub(crate) had_surplus: bool,
+    /// A claim returned a job for every free slot.
+    pub(crate) filled_slots: bool,
     /// The latest claim that returned jobs would have taken more, and no limit or rate stopped it.
     pub(crate) emptied_queue: bool,
 }

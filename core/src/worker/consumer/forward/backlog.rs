@@ -8,8 +8,9 @@
 //! come later in the stream. The limit is therefore soft:
 //!
 //! - Jobs held behind a dead job don't count.
-//! - Forwarding continues while no job is waiting for a slot, unless the queue is paused. This also
-//!   applies just below the limit, where one busy key would otherwise set the pace for all others.
+//! - Forwarding continues while no job is waiting for a slot, unless the queue is paused. If a
+//!   slot is idle, this also applies just below the limit, where one busy key would otherwise set the
+//!   pace for all others.
 //! - A backlog above the limit still accepts about one event for every two jobs that finish.
 
 use std::ops::Range;
@@ -22,6 +23,7 @@ use crate::engine::Engine;
 use crate::error::Result;
 use crate::queue::Queue;
 use crate::worker::jobs::leases::Leases;
+use crate::worker::jobs::slot_usage::SlotUsage;
 
 /// When the backlog is over half full, the next count waits this many times as long as the last one
 /// took. This limits the share of time spent counting.
@@ -92,8 +94,7 @@ impl<'w, E: Engine> Backlog<'w, E> {
             return !count.is_paused && !count.has_ready && count.live - count.held >= self.max;
         };
         let usage = worker.take_slot_usage(queue).unwrap_or_default();
-        let has_claimable = count.has_ready || count.has_unclaimed;
-        !count.is_paused && !usage.had_surplus && (usage.emptied_queue || !has_claimable)
+        count.needs_more_keys(usage, self.max)
     }
 
     fn room_for(&self, count: &Count, offset: i64, needs_more_keys: bool) -> i64 {
@@ -125,6 +126,19 @@ impl<'w, E: Engine> Backlog<'w, E> {
 }
 
 impl Count {
+    fn needs_more_keys(&self, usage: SlotUsage, max: i64) -> bool {
+        if self.is_paused || usage.had_surplus {
+            return false;
+        }
+        let has_claimable = self.has_ready || self.has_unclaimed;
+        if usage.filled_slots {
+            // With every slot in use, more keys can't run any sooner. But a backlog that is still
+            // full may consist of keys that take a slot only to fail again.
+            return !has_claimable && self.live - self.held >= max;
+        }
+        usage.emptied_queue || !has_claimable
+    }
+
     /// Counts the live jobs. The engine also counts done jobs up to the limit we pass, so we start
     /// with a low limit and double it as needed.
     async fn of<E: Engine>(queue: &Queue<E>, expected: i64) -> Result<Self> {
@@ -151,5 +165,36 @@ impl Count {
             has_ready: ready > 0,
             has_unclaimed: grouped.unclaimed_s.is_some(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    #[rstest]
+    #[case::a_slot_is_idle(false, 95, true)]
+    #[case::all_slots_make_progress(true, 95, false)]
+    #[case::all_slots_only_retry(true, 100, true)]
+    fn the_backlog_grows_only_if_that_can_help(
+        #[case] filled_slots: bool,
+        #[case] live: i64,
+        #[case] grows: bool,
+    ) {
+        let count = Count {
+            live,
+            held: 0,
+            is_paused: false,
+            has_ready: false,
+            has_unclaimed: false,
+        };
+        let usage = SlotUsage {
+            had_surplus: false,
+            filled_slots,
+            emptied_queue: true,
+        };
+        assert_eq!(count.needs_more_keys(usage, 100), grows);
     }
 }

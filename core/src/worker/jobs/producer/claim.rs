@@ -74,7 +74,9 @@ impl<E: Engine> Producer<'_, E> {
         // Slots that only lack a transaction permit count as free.
         let without_permit = self.part.options.slots - self.capacity.slots;
         let mut usage = locked(&self.tracker.slot_usage);
-        usage.had_surplus |= jobs.len() > plan.jobs_with_a_slot.saturating_add(without_permit);
+        let free_slots = plan.jobs_with_a_slot.saturating_add(without_permit);
+        usage.had_surplus |= jobs.len() > free_slots;
+        usage.filled_slots |= jobs.len() >= free_slots;
         usage.emptied_queue = jobs.len() < plan.jobs && !first.is_limited;
     }
 
