@@ -58,13 +58,18 @@ impl Definition {
     }
 }
 
-fn definitions() -> impl Iterator<Item = Definition> {
-    FUNCTIONS.split(CREATE).skip(1).filter_map(|function| {
-        let (head, rest) = function.split_once("{quote}")?;
-        let (body, _) = rest.split_once("{quote}")?;
-        let (name, _) = head.split_once('(')?;
-        Some(Definition { name, head, body })
-    })
+fn definitions() -> impl Iterator<Item = &'static Definition> {
+    // Parsed once, because test suites open a store for each test, in unoptimized builds.
+    static DEFINITIONS: LazyLock<Vec<Definition>> = LazyLock::new(|| {
+        let parse = |function: &'static str| {
+            let (head, rest) = function.split_once("{quote}")?;
+            let (body, _) = rest.split_once("{quote}")?;
+            let (name, _) = head.split_once('(')?;
+            Some(Definition { name, head, body })
+        };
+        FUNCTIONS.split(CREATE).skip(1).filter_map(parse).collect()
+    });
+    DEFINITIONS.iter()
 }
 
 /// Returns the names of all functions.
@@ -75,10 +80,9 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
 /// Replaces each `{function name}` line in a migration with that function's definition, and
 /// `{triggers}` and `{append_trigger}` with those files.
 pub(super) fn with_definitions(migration: &str) -> String {
-    let functions = Vec::from_iter(definitions());
     let expand = |line: &str| {
         let (name, rest) = line.strip_prefix("{function ")?.split_once('}')?;
-        let function = functions.iter().find(|function| function.name == name)?;
+        let function = definitions().find(|function| function.name == name)?;
         Some(function.statement() + rest)
     };
     let migration = migration

@@ -90,17 +90,30 @@ impl Schema {
     /// Fills in the placeholders that depend on the schema's name.
     pub(super) fn text(&self, sql: &str) -> String {
         let schema = self.quoted();
-        sql.replace("{schema}", &schema)
-            .replace("{name}", &literal(&self.name))
-            .replace("{late_jobs}", &late_jobs(&schema))
-            .replace("{job_ids}", &literal(&format!("{schema}.jobs_id_seq")))
-            .replace(
-                "{private_function}",
-                &literal(&format!("{schema}.require_staged_events()")),
-            )
-            .replace("{channel}", &literal(&internal_channel(self)))
-            .replace("{quote}", &format!("$alkstore_{:x}$", self.hash()))
-            .replace("{inner_quote}", &format!("$repair_{:x}$", self.hash()))
+        let value = |placeholder: &str| {
+            Some(match placeholder {
+                "schema" => schema.clone(),
+                "name" => literal(&self.name),
+                "late_jobs" => late_jobs(&schema),
+                "job_ids" => literal(&format!("{schema}.jobs_id_seq")),
+                "private_function" => literal(&format!("{schema}.require_staged_events()")),
+                "channel" => literal(&internal_channel(self)),
+                "quote" => format!("$alkstore_{:x}$", self.hash()),
+                "inner_quote" => format!("$repair_{:x}$", self.hash()),
+                _ => return None,
+            })
+        };
+        // A single pass, so that braces in the schema's name are never taken for a placeholder.
+        let mut parts = sql.split('{');
+        let mut text = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let placeholder = part.split_once('}');
+            match placeholder.and_then(|(name, rest)| Some((value(name)?, rest))) {
+                Some((value, rest)) => text.extend([&*value, rest]),
+                None => text.extend(["{", part]),
+            }
+        }
+        text
     }
 }
 

@@ -4,6 +4,8 @@
 //! dump without privileges brings that default back, and we revoke it again when the owner opens
 //! the store.
 
+use std::sync::LazyLock;
+
 use sqlx::PgConnection;
 
 use super::Schema;
@@ -24,23 +26,22 @@ const REVOCATIONS: &str = "SELECT coalesce(string_agg(format('REVOKE ALL ON FUNC
 impl Schema {
     /// Returns SQL that revokes the default `PUBLIC` grant from our private functions.
     pub(super) async fn revocations(&self, connection: &mut PgConnection) -> sqlx::Result<String> {
-        // A migration keeps `former_enqueue` if the application's objects depend on it.
-        let private = Vec::from_iter(
-            names()
-                .filter(|name| !is_public(name))
-                .chain(["former_enqueue"]),
-        );
         let query = sqlx::query_scalar(REVOCATIONS).bind(&self.name);
-        let query = query.bind(private).bind(format!("{}.", self.quoted()));
+        let query = query.bind(&*PRIVATE).bind(format!("{}.", self.quoted()));
         query.persistent(false).fetch_one(connection).await
     }
 }
 
-/// Returns `true` if the library grants the function to every role.
-fn is_public(name: &str) -> bool {
+/// The functions that the library doesn't grant to every role.
+static PRIVATE: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let grants = FUNCTIONS.split("\nGRANT EXECUTE ON FUNCTION").skip(1);
-    grants
+    let public: Vec<_> = grants
         .filter_map(|rest| rest.split_once(';')?.0.strip_suffix("TO PUBLIC"))
         .flat_map(|list| list.split(|c: char| !c.is_alphanumeric() && c != '_'))
-        .any(|word| word == name)
-}
+        .collect();
+    names()
+        .filter(|name| !public.contains(name))
+        // A migration keeps this function if the application's objects depend on it.
+        .chain(["former_enqueue"])
+        .collect()
+});
