@@ -28,6 +28,7 @@ const PG_HBA: &str = "local all all trust\n\
 #[derive(Debug)]
 pub(super) struct Cluster {
     binaries: Binaries,
+    version: u32,
     folder: PathBuf,
     sockets: String,
     port: u16,
@@ -35,6 +36,7 @@ pub(super) struct Cluster {
     server: Mutex<Option<Child>>,
     /// Stops the server and removes the folder. Dropped before the wait for the server.
     cleanup: Option<Cleanup>,
+    is_durable: bool,
 }
 
 /// The user that runs the server.
@@ -46,7 +48,8 @@ struct User {
 
 impl Cluster {
     pub(super) fn start(binaries: Binaries, options: &ServerOptions) -> Self {
-        let cluster = Self::in_temporary_folder(binaries);
+        let mut cluster = Self::in_temporary_folder(binaries);
+        cluster.is_durable = options.durable;
         cluster.initialize(options);
         cluster.started()
     }
@@ -61,6 +64,7 @@ impl Cluster {
         let cleanup = Some(Cleanup::of(&folder));
         let user = unprivileged(&folder);
         Self {
+            version: binaries.version(),
             binaries,
             folder,
             sockets,
@@ -68,6 +72,7 @@ impl Cluster {
             user,
             server: Mutex::new(None),
             cleanup,
+            is_durable: false,
         }
     }
 
@@ -102,6 +107,16 @@ impl Cluster {
         standby.configure(&own);
         standby.write("standby.signal", "");
         standby
+    }
+
+    /// Returns the option of `CREATE DATABASE` that copies a template fastest.
+    pub(super) fn copy_strategy(&self) -> &'static str {
+        // Copying files needs two checkpoints, which are cheap without `fsync`.
+        if self.version >= 15 && !self.is_durable {
+            "STRATEGY file_copy"
+        } else {
+            ""
+        }
     }
 
     pub(super) fn port(&self) -> u16 {
@@ -223,6 +238,14 @@ impl Cluster {
             .arg("-D")
             .arg(self.data())
             .args(["-p", &self.port.to_string()]);
+        // Each of the tests' short sessions spends a fifth of its time on page faults, which a heap
+        // in huge pages avoids. Benchmarks use durable servers, and keep the usual allocator.
+        if !self.is_durable {
+            postgres.env(
+                "GLIBC_TUNABLES",
+                "glibc.malloc.top_pad=16777216:glibc.malloc.hugetlb=1",
+            );
+        }
         postgres.stdout(Stdio::null()).stderr(log);
         // In a process group of its own, so that Ctrl-C in the terminal does not reach it.
         let mut child = postgres.process_group(0).spawn().expect("postgres runs");

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::{PostgresServer, SqlError};
+use super::{PostgresServer, Server, SqlError};
 
 /// A temporary database. Dropping the value drops it.
 #[derive(Debug)]
@@ -36,9 +36,13 @@ impl<'s> Database<'s> {
         if !server.is_own() {
             server.sql("postgres", &stale);
         }
+        let strategy = match &server.0 {
+            Server::Own(cluster) if options.is_empty() => cluster.copy_strategy(),
+            _ => "",
+        };
         server.sql(
             "postgres",
-            &format!("CREATE DATABASE {name} TEMPLATE {template} {options}"),
+            &format!("CREATE DATABASE {name} TEMPLATE {template} {options}{strategy}"),
         );
         Self { server, name }
     }

@@ -1,8 +1,8 @@
 //! The contract suite's harness for this engine.
 
 use std::any::Any;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use alkstore::engine::Backend as _;
@@ -30,6 +30,13 @@ const MODE: &str = "ALKSTORE_TEST_POSTGRES_MODE";
 /// The tables whose rows outlive jobs. Any other counts as bookkeeping.
 const LASTING: &str = "{bookmarks, death_notices, done_jobs, events, group_rates, jobs, offsets, policies, queue_activity, reserved_ids, \
     schema_version, streams, worker_activity}";
+
+static TEMPLATE: LazyLock<Database<'static>> = LazyLock::new(|| with_business_table(database()));
+
+fn with_business_table(database: Database<'_>) -> Database<'_> {
+    database.sql("CREATE TABLE business (key text PRIMARY KEY)");
+    database
+}
 
 /// A database on the server that all tests share.
 pub(crate) struct PostgresHarness {
@@ -91,10 +98,10 @@ impl Harness for PostgresHarness {
         let mode = std::env::var(MODE).unwrap_or_default();
         let database = match &*mode {
             // These kinds of connections test their migration too.
-            "pool" | "pooler" | "uncached" => empty_database(),
-            _ => database(),
+            "pool" | "pooler" | "uncached" => with_business_table(empty_database()),
+            _ if PostgresServer::shared().is_own() => TEMPLATE.duplicate(),
+            _ => with_business_table(database()),
         };
-        database.sql("CREATE TABLE business (key text PRIMARY KEY)");
         if mode == "repeatable-read" || mode == "serializable" {
             let (name, level) = (database.name(), mode.replace('-', " "));
             database.sql(&format!(
