@@ -38,7 +38,7 @@ pub(crate) struct Database {
 
 impl Database {
     pub(crate) fn url(&self) -> Result<&str> {
-        let missing = "no database: use --url, or set ALKSTORE_URL";
+        let missing = "no database specified: pass --url or set ALKSTORE_URL";
         self.url.as_deref().ok_or_else(|| missing.into())
     }
 }
@@ -359,7 +359,7 @@ pub(crate) fn parse_time(text: &str) -> Result<Duration, &'static str> {
     text.parse::<Span>()
         .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
         .and_then(Duration::try_from)
-        .map_err(|_| "expected a time in ms, s, m, h, d or w, such as 90s")
+        .map_err(|_| "expected a duration in ms, s, m, h, d or w, such as 90s")
 }
 
 fn parse_delay(text: &str) -> Result<Duration, &'static str> {

@@ -81,7 +81,8 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
         }
         if !in_target.is_empty() {
             lines.push(format!(
-                "these queues were paused before, and stay paused in {} until `alkstore resume`:",
+                "these queues were already paused, and stay paused in {} until you run \
+                 `alkstore resume`:",
                 without_secrets(&copy.to)
             ));
             lines.extend(in_target.iter().map(|queue| format!("  {queue}")));
@@ -122,7 +123,7 @@ async fn pause_all(store: &BoxedStore) -> Result<Vec<String>> {
     };
     match tokio::time::timeout(RUNNING, ended).await {
         Ok(result) => result?,
-        Err(_) => eprintln!("some jobs are still running: they run again on the new database"),
+        Err(_) => eprintln!("some jobs are still running: they will run again on the new database"),
     }
     Ok(paused)
 }

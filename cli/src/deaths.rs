@@ -16,9 +16,9 @@ pub(crate) async fn deaths(
         let changed = label::queue(store, name)?.delete_death_notices().await?;
         let text = || match changed {
             true => format!(
-                "deaths in {name} leave no notices, until a worker that handles them starts"
+                "disabled dead job notices for {name} until a worker that handles them starts"
             ),
-            false => format!("deaths in {name} left no notices"),
+            false => format!("dead job notices were not enabled for {name}"),
         };
         output.print(&json!({ "queue": name, "changed": changed }), text)?;
         return Ok(0);
@@ -36,7 +36,7 @@ pub(crate) async fn deaths(
             ["queue", "notices", "attempts"],
             &[2],
             rows.collect(),
-            "no deaths leave notices",
+            "no queue has dead job notices enabled",
         )
     };
     output.print(&all, text)?;

@@ -62,7 +62,7 @@ pub(crate) async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<
         findings.push(Finding {
             subject: format!("schedule {}", schedule.name),
             finding: format!("{} late", duration(now.saturating_sub(schedule.next_at))),
-            advice: "run the schedules in a worker: it needs `schedules()`",
+            advice: "run a worker with `schedules()` enabled",
         });
     }
     findings.extend(of_database(&stats));
@@ -103,7 +103,8 @@ async fn of_stream(store: &BoxedStore, stats: &StreamStats, now: i64) -> Result<
                     "{lag} events behind, the oldest unread for {}{attempts}",
                     duration(age)
                 ),
-                "see its log for an event that fails; delete it if it no longer exists",
+                "check the consumer's log for a failing event, or delete the consumer if it is \
+                 unused",
             );
         }
     }
@@ -115,37 +116,38 @@ const LIMITS: [(&str, i64, &str); 7] = [
     (
         "oldest_snapshot_s",
         600,
-        "a long transaction keeps dead rows: end it, or see pg_stat_activity",
+        "a long transaction is blocking vacuum: find it in pg_stat_activity and end it",
     ),
     (
         "oldest_snapshot_xids",
         1_000_000,
-        "dead rows are kept: see pg_stat_activity, pg_prepared_xacts and pg_replication_slots",
+        "an old snapshot is blocking vacuum: check pg_stat_activity, pg_prepared_xacts and \
+         pg_replication_slots",
     ),
     (
         "dead_tuples",
         5_000_000,
-        "autovacuum does not keep up: lower its thresholds for these tables",
+        "autovacuum is falling behind: lower its thresholds for alkstore's tables",
     ),
     (
         "notify_queue_percent",
         50,
-        "a session that listens has an open transaction: end it",
+        "a LISTEN session has an open transaction: end that transaction",
     ),
     (
         "wal_bytes",
         512 << 20,
-        "a long read prevents checkpoints: end it",
+        "a long-running read is blocking checkpoints: end it",
     ),
     (
         "wal_pages_to_copy",
         100_000,
-        "a long read prevents checkpoints: end it",
+        "a long-running read is blocking checkpoints: end it",
     ),
     (
         "free_bytes",
         4 << 30,
-        "VACUUM gives the space back to the disk",
+        "run VACUUM to reclaim the disk space",
     ),
 ];
 

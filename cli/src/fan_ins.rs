@@ -45,7 +45,7 @@ fn show(fan_ins: &[FanIn]) -> String {
             fan_in.id.to_string(),
             fan_in
                 .run_id
-                .map_or(fan_in.job.to_string(), |id| format!("run {id}")),
+                .map_or(fan_in.job.to_string(), |id| format!("workflow {id}")),
             queue,
             members,
             progress(fan_in),
@@ -77,13 +77,18 @@ pub(crate) async fn cancel(store: &BoxedStore, id: i64, yes: bool, output: &Outp
     };
     if !yes {
         let shown = show(std::slice::from_ref(&fan_in));
-        output.print(&fan_in, || format!("{shown}\n\nthis would cancel the follow-up and its live members: add --yes to do it"))?;
+        output.print(&fan_in, || {
+            format!(
+                "{shown}\n\nthis would cancel the follow-up and its unfinished members: add --yes \
+             to do it"
+            )
+        })?;
         return Ok(0);
     }
     let cancelled = store.cancel_fan_in(id).await?;
     output.print(&json!({ "cancelled": cancelled }), || match cancelled {
         true => format!("cancelled fan-in {id}"),
-        false => format!("fan-in {id} has no live job"),
+        false => format!("fan-in {id} has no unfinished jobs"),
     })?;
     Ok(0)
 }

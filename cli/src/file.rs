@@ -44,12 +44,14 @@ pub(crate) async fn import(database: &Database, arguments: &Import) -> Result<u8
     progress.finish_and_clear();
     if !file.is_verified() {
         eprintln!(
-            "alkstore: this export has no end mark: compare `alkstore stats` with its source"
+            "alkstore: this export has no end marker and may be incomplete: compare `alkstore \
+             stats` on both databases"
         );
         // Only warn, because a complete export can also have an offset without its stream.
         for stream in missing {
             eprintln!(
-                "alkstore: the export seems cut off: it has a saved offset of {stream:?}, but not the stream"
+                "alkstore: the export seems cut off: it has a consumer offset for {stream:?}, \
+                 but not the stream itself"
             );
         }
     }
@@ -69,7 +71,7 @@ pub(crate) fn text_input() -> impl std::io::Read {
 fn explain(error: ExportFileError) -> BoxError {
     match error {
         ExportFileError::LineTooLong { .. } => {
-            format!("{error}: --max-line-bytes raises it").into()
+            format!("{error}: raise the limit with --max-line-bytes").into()
         }
         error => error.into(),
     }

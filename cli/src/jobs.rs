@@ -17,7 +17,7 @@ const MAX_JOBS: usize = 1000;
 pub(crate) const PAGE_BYTES: usize = 1 << 20;
 
 /// Explanation for a job that is not found.
-pub(crate) const GONE: &str = "a job that is done is deleted, unless a policy keeps it";
+pub(crate) const GONE: &str = "completed jobs are deleted unless the queue's policy keeps them";
 
 /// A page of jobs as JSON.
 #[derive(Serialize)]
@@ -88,13 +88,13 @@ pub(crate) fn show(jobs: &[Job], state: JobState) -> String {
         let detail = match job.state {
             JobState::Done => job.done_at.map_or(String::new(), time),
             JobState::Waiting if job.fan_in.is_some() => "after its members".to_owned(),
-            JobState::Waiting if job.run_at <= now => "when its group opens it".to_owned(),
+            JobState::Waiting if job.run_at <= now => "when its group has capacity".to_owned(),
             JobState::Dead => job.died_at.map_or(String::new(), time),
             JobState::Processing => {
                 let left = job.claim_expires_at.unwrap_or(now).saturating_sub(now);
                 let worker = job.worker_id.as_deref().unwrap_or_default();
                 match left {
-                    ..0 => format!("lapsed, was {worker}"),
+                    ..0 => format!("{worker}, lease expired"),
                     left => format!("{worker}, {} left", duration(left)),
                 }
             }
@@ -202,7 +202,7 @@ pub(crate) fn progress(job: &Job) -> Option<String> {
 /// Returns the job's last error, adding an explanation if its lease expired.
 pub(crate) fn last_error(job: &Job) -> Option<String> {
     const LAPSED: &str =
-        "the lease lapsed: its process died, hung, or could not reach the database";
+        "the lease expired: the worker crashed, hung, or could not reach the database";
     match &job.last_error {
         None if job.has_lapsed() => Some(LAPSED.to_owned()),
         Some(error) if error == alkstore::engine::MAX_ATTEMPTS_EXCEEDED => {
@@ -266,10 +266,10 @@ mod tests {
     #[test]
     fn details_say_that_a_lease_has_lapsed() {
         let mut job = Job::new(1, "work", Vec::new());
-        assert!(!details(&job).contains("lapsed"));
+        assert!(!details(&job).contains("expired"));
         job.attempts = 1;
-        assert!(details(&job).contains("the lease lapsed"));
+        assert!(details(&job).contains("the lease expired"));
         job.last_error = Some("max attempts exceeded".to_owned());
-        assert!(details(&job).contains("max attempts exceeded; the lease lapsed"));
+        assert!(details(&job).contains("max attempts exceeded; the lease expired"));
     }
 }

@@ -4,7 +4,25 @@
 //! and copies databases between engines. See `docs/guide/operating.md` for usage.
 //!
 //! To embed the dashboard in your own axum service instead of running `alkstore serve`, use
-//! [`serve::router`].
+//! [`serve::router`]:
+//!
+//! ```no_run
+//! use alkstore::Store;
+//! use alkstore_cli::serve::{PageOpts, router};
+//! use alkstore_sqlite::Sqlite;
+//!
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let store = Store::<Sqlite>::open("app.db").await?.boxed();
+//!     let opts = PageOpts::default().token(std::env::var("ALKSTORE_TOKEN")?);
+//!     let app = axum::Router::new().nest("/queues", router(store, opts));
+//!     let listener = tokio::net::TcpListener::bind("127.0.0.1:3000").await?;
+//!     axum::serve(listener, app).await?;
+//!     Ok(())
+//! }
+//! ```
+//!
+//! This crate has no Cargo features.
 
 #![deny(missing_docs)]
 #![forbid(unsafe_code)]

@@ -59,7 +59,7 @@ pub(crate) async fn publish(store: &BoxedStore, new: &Publish, output: &Output) 
 /// Parses a payload given on the command line.
 pub(crate) fn argument(text: &str) -> Result<Box<RawValue>> {
     let refused =
-        |error| format!("the payload is not JSON: {error}; a text needs quotes, as in '\"ada\"'");
+        |error| format!("the payload is not JSON: {error}; strings need quotes, as in '\"ada\"'");
     let payload = serde_json::from_str(text).map_err(|error| error.to_string());
     Ok(payload.and_then(checked).map_err(refused)?)
 }
@@ -107,7 +107,7 @@ fn take_payload(input: &mut &[u8]) -> Result<Box<RawValue>, String> {
     let after = &input[values.byte_offset()..];
     *input = after.trim_ascii_start();
     if !input.is_empty() && !after[..after.len() - input.len()].contains(&b'\n') {
-        return Err("more text follows the payload on its last line".to_owned());
+        return Err("unexpected text after the payload".to_owned());
     }
     checked(payload)
 }

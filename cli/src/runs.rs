@@ -54,7 +54,7 @@ impl Run {
                     format!("timed out {}", time(at))
                 }
                 (Some(at), _) => format!("ended {}", time(at)),
-                (None, until) => format!("open until {}", until.map(time).unwrap_or_default()),
+                (None, until) => format!("waiting until {}", until.map(time).unwrap_or_default()),
             };
             let value = match (&step.value, step.fan_in) {
                 (_, Some(id)) => format!("fan-in {id}"),
@@ -102,7 +102,7 @@ pub(crate) async fn signal(store: &BoxedStore, new: &NewSignal, output: &Output)
         (None, id) => queue.signal(id.unwrap_or(0), &new.name, &value).await?,
     };
     if !is_sent {
-        eprintln!("alkstore: the queue has no such live job; nothing was sent");
+        eprintln!("alkstore: no matching unfinished job in this queue; the signal was not sent");
         return Ok(NOT_FOUND);
     }
     output.print(&json!({ "sent": true }), || "sent the signal".to_owned())?;

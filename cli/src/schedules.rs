@@ -54,7 +54,7 @@ pub(crate) async fn one(
         && let Some(Some(id)) = action.apply(store, name).await?
     {
         let text = match skips_while_live(store, name).await? {
-            true => format!("job {id} is live"),
+            true => format!("job {id} is queued or running"),
             false => format!("enqueued job {id}"),
         };
         output.print(&json!({ "ids": [id] }), || text)?;
@@ -73,7 +73,7 @@ pub(crate) async fn one(
             next_boundaries,
         },
         || {
-            let next = table(["next boundaries"], &[], next, "no next boundary");
+            let next = table(["next ticks"], &[], next, "no upcoming ticks");
             format!("{}\n\n{next}", show(std::slice::from_ref(schedule)))
         },
     )?;
@@ -128,7 +128,7 @@ pub(crate) fn spec(schedule: &ScheduleInfo) -> String {
         text = format!("{text}, catch-up {}", rule.name());
     }
     if schedule.skips_while_live {
-        text += ", skips while live";
+        text += ", no overlap";
     }
     text
 }

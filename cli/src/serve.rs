@@ -174,7 +174,9 @@ pub(crate) async fn serve(store: &BoxedStore, serve: Serve) -> Result<u8> {
     let token = serve.token.filter(|token| !token.is_empty());
     if token.is_none() && !is_loopback {
         return Err(
-            "others can reach this address: set a token by --token or ALKSTORE_TOKEN".into(),
+            "this address is reachable from other hosts: set a token with --token or \
+             ALKSTORE_TOKEN"
+                .into(),
         );
     }
     let opts = PageOpts {

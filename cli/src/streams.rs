@@ -69,13 +69,16 @@ pub(crate) async fn rewind(store: &BoxedStore, rewind: &Rewind, output: &Output)
     let from = stream.get_offset(consumer).await?;
     if from == 0 {
         eprintln!(
-            "alkstore: no consumer {consumer:?} is past the start of {:?}",
+            "alkstore: nothing to rewind: consumer {consumer:?} does not exist or is at the \
+             start of {:?}",
             rewind.stream
         );
         return Ok(NOT_FOUND);
     }
     if to > from {
-        return Err(format!("{consumer:?} is at offset {from}: a rewind only moves back").into());
+        return Err(
+            format!("{consumer:?} is at offset {from}: cannot rewind to a later offset").into(),
+        );
     }
     let first = stream.read_since(to, 1).await?.pop();
     let trimmed = first.map_or(from, |first| from.min(first.offset - 1)) - to;
@@ -91,7 +94,7 @@ pub(crate) async fn rewind(store: &BoxedStore, rewind: &Rewind, output: &Output)
         match trimmed {
             0 => text,
             _ => format!(
-                "{text}\nevents up to offset {} are trimmed, and are not replayed",
+                "{text}\nevents up to offset {} have been trimmed and will not be replayed",
                 to + trimmed
             ),
         }

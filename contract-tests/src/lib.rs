@@ -1,4 +1,4 @@
-//! The contract of alkstore as a test matrix for any engine.
+//! The conformance test suite for alkstore engines.
 //!
 //! Each guarantee is tested by cases. A case is a generic function over a [`Harness`], and its doc
 //! comment states the expectation. For each engine the macro [`contract!`] creates two tests from
@@ -93,6 +93,11 @@
 //! [`mod@reference`] is that engine: the contract as a program, in memory. Its mutants, which each
 //! break one rule, test the suite itself. [`model`] compares an engine with it over random
 //! sequences of operations, and [`stress`] runs concurrent calls on runtimes that begin and end.
+//!
+//! # Cargo features
+//!
+//! - `postgres-server` (default): the `postgres_server` module, which runs Postgres servers for
+//!   tests (Unix only). Disable it if your engine doesn't use Postgres.
 
 #![deny(missing_docs)]
 #![forbid(unsafe_code)]

@@ -123,7 +123,7 @@ impl Background {
         loop {
             let started = self.spawner();
             pauses.note(&started, |error| {
-                tracing::warn!(error, "a run waits for the background thread");
+                tracing::warn!(error, "could not start the background thread, retrying");
             });
             if started.is_ok() || timeout(pauses.pause(), stop.cancelled()).await.is_ok() {
                 return started.ok();

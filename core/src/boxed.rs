@@ -247,9 +247,9 @@ impl Backend for BoxedEngine {
 pub(crate) fn foreign_connection() -> Error {
     Error::InvalidArgument {
         argument: "connection",
-        value: "of another driver".into(),
-        reason: "it must be the connection, pooled connection or transaction of the driver \
-                 that the store's engine is built on"
+        value: "from another driver".into(),
+        reason: "pass a connection, pooled connection or transaction from the driver that the \
+             store's engine uses"
             .into(),
     }
 }

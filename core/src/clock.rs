@@ -157,7 +157,8 @@ impl Clock {
                     "running"
                 }
             ),
-            reason: "the store does not have it: pass it to `clock` of the engine's options".into(),
+            reason: "the store does not use this clock: pass it to `clock` in the engine's options"
+                .into(),
         })
     }
 }

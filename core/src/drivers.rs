@@ -87,7 +87,7 @@ impl Drivers {
                 // The rest of a URL may hold a password.
                 value: scheme.to_owned(),
                 reason: format!(
-                    "no engine answers to this scheme; known are {}",
+                    "no engine is registered for this scheme; registered schemes: {}",
                     self.known()
                 )
                 .into(),
@@ -119,7 +119,7 @@ fn check_path(target: &str) -> Result<()> {
         !name.is_empty() && !ending.is_empty() && ending.bytes().all(of_ending)
     };
     let reason = if target.trim().is_empty() {
-        "it is blank; a URL or the path of a database file is needed"
+        "it is blank; pass a URL or the path of a database file"
     } else if target.split_once('=').is_some_and(is_list) {
         "it is a list of parameters; write it as a URL, such as postgres://user@host:5432/database"
     } else if target.contains("://") {
@@ -130,8 +130,8 @@ fn check_path(target: &str) -> Result<()> {
     {
         return Ok(());
     } else {
-        "it has no scheme, and neither a path separator nor a file ending; write `./name` for \
-         a database file of such a name"
+        "it has no scheme, path separator or file extension; if it is a database file, write \
+         `./name`"
     };
     Err(Error::InvalidArgument {
         argument: "url",
@@ -169,9 +169,9 @@ mod tests {
     #[case(" \t", "blank")]
     #[case("host=127.0.0.1 user=app password=secret", "list of parameters")]
     #[case("host=/var/run dbname=secret.db", "list of parameters")]
-    #[case("secret", "neither")]
-    #[case("secret.", "neither")]
-    #[case("the secret.of us", "neither")]
+    #[case("secret", "no scheme, path separator")]
+    #[case("secret.", "no scheme, path separator")]
+    #[case("the secret.of us", "no scheme, path separator")]
     #[case("\"postgres://app:secret@db/app\"", "quotes")]
     #[case(" postgres://app:secret@db/app", "quotes")]
     fn what_is_neither_a_url_nor_a_path_is_refused(#[case] target: &str, #[case] why: &str) {
@@ -203,7 +203,7 @@ mod tests {
         let error = opened.map(drop).unwrap_err();
         let said = error.to_string();
         assert!(
-            said.contains("redis") && said.contains("known are none"),
+            said.contains("redis") && said.contains("registered schemes: none"),
             "{said}"
         );
         assert!(!said.contains("secret"), "{said}");

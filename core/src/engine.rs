@@ -180,7 +180,7 @@ pub use unique::{EnqueueOutcome, Enqueued, KeyedEnqueue, OnConflict};
 /// Implemented automatically for every type that implements the supertraits. To write an engine,
 /// see the [`engine`](crate::engine) module.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not an engine of alkstore",
+    message = "`{Self}` is not an alkstore engine",
     label = "use `Sqlite`, `Postgres` or `BoxedEngine`",
     note = "an engine implements `Queues`, `Streams`, `Locks`, `Notify`, `Schedules`, `Batches`, \
             `Operate` and `Transfer`"

@@ -198,7 +198,10 @@ impl Error {
                 is_locked: error.is_locked,
                 source: error.source.clone(),
             }),
-            other => Self::database(other.to_string(), "it was done together with others"),
+            other => Self::database(
+                other.to_string(),
+                "the operation was part of a batch that failed",
+            ),
         }
     }
 
@@ -213,7 +216,7 @@ impl Error {
 
 /// The source of the [`Error::Database`] returned by operations on a closed store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("`Store::close` was called before, or the store's pool was closed")]
+#[error("`Store::close` has been called, or the store's pool was closed")]
 pub struct StoreClosed;
 
 /// A failure of the database, with the driver's error as its source.

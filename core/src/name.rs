@@ -76,7 +76,7 @@ pub(crate) fn check_shared(name: &str) -> Result<()> {
 /// the event and never used for lookups.
 pub(crate) fn check_key(key: &str) -> Result<()> {
     let reason = if key.is_empty() {
-        "an empty key is none; publish without a key"
+        "a key must not be empty; publish without a key instead"
     } else if key.len() > MAX_KEY_BYTES {
         "a key must have at most 1 MiB"
     } else if key.as_bytes().contains(&0) {

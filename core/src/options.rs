@@ -264,7 +264,7 @@ impl EnqueueOpts {
             return Err(Error::InvalidArgument {
                 argument: "unique_for",
                 value: time.to_string(),
-                reason: "the job has no key to keep".into(),
+                reason: "the job has no key; set one with `unique`".into(),
             });
         }
         check_attempts(self.max_attempts)

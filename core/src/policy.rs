@@ -37,7 +37,7 @@ impl<E: Engine> Queue<E> {
     pub async fn set_policy(&self, policy: Policy) -> Result<()> {
         policy.check()?;
         if policy.group_rate.is_some() && !self.live()?.has_group_rates() {
-            let lack = "the engine lacks rates of groups, see `Queues::has_group_rates`";
+            let lack = "the engine lacks per-group rate limits, see `Queues::has_group_rates`";
             return Err(Error::database("setting a policy failed", lack));
         }
         self.live()?.set_policy(self.shared_name(), policy).await

@@ -214,7 +214,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         operation: impl AsyncFnOnce(&E, Scope<'_, E::Conn>) -> Result<R>,
     ) -> Result<R> {
         if self.in_doubt {
-            return Err(half_done("the transaction does nothing more"));
+            return Err(half_done("the transaction can no longer be used"));
         }
         let engine = self.store.live()?;
         self.inner.check_open()?;

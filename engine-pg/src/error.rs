@@ -28,8 +28,8 @@ const OBJECT_NOT_READY: &str = "55000";
 /// a server starting or stopping).
 const TRANSIENT_CLASSES: [&str; 3] = ["08", "53", "57"];
 
-pub(crate) const NOTIFY_QUEUE_FULL: &str = "the server's NOTIFY queue is full: end the session \
-     that listens and stays in a transaction, which blocks the queue";
+pub(crate) const NOTIFY_QUEUE_FULL: &str = "the server's NOTIFY queue is full: end the LISTEN session whose open transaction is \
+     blocking it";
 
 /// Classifies a sqlx error, adding the operation's name and a hint if there is one.
 pub(crate) fn failed(operation: &str, error: sqlx::Error) -> Error {
@@ -70,13 +70,13 @@ struct NoAnswer(Duration);
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the server did not answer within {0:?}: another transaction, perhaps of the same task, may \
-     hold the lock that this one needs; roll this one back"
+    "the server did not answer within {0:?}: another transaction, possibly in the same task, \
+     may hold a lock that this one needs; roll this one back"
 )]
 struct NoAnswerInTx(Duration);
 
 #[derive(Debug, thiserror::Error)]
-#[error("no connection was free within {0:?}: end transactions sooner, or enlarge the pool")]
+#[error("no connection was free within {0:?}: shorten transactions or increase the pool size")]
 struct NoFreeConnection(Duration);
 
 /// Returns whether the statement hit its lock timeout. It changed nothing.
@@ -250,15 +250,17 @@ fn hint(error: &sqlx::Error) -> Option<&'static str> {
     }
     Some(match code(error)? {
         "3D000" => "the database does not exist",
-        "42501" => "the role lacks rights: see the crate's documentation for what to grant",
+        "42501" => {
+            "the role lacks privileges: see the alkstore-postgres documentation for what to grant"
+        }
         READ_ONLY_TRANSACTION => "the server or the transaction is read-only",
         "42P01" | "3F000" => "the schema no longer exists: open the store again to create it",
-        "54000" | "54001" => "a limit of the server is exceeded",
+        "54000" | "54001" => "a server limit was exceeded",
         "53100" => "the server's disk is full",
         TOO_MANY_CONNECTIONS => "the server has no free connection: raise max_connections",
         "40001" | "40P01" => "it conflicted with another transaction",
         LOCK_NOT_AVAILABLE => {
-            "another transaction, perhaps of the same task, holds the lock that it needs"
+            "another transaction, possibly in the same task, holds the lock that it needs"
         }
         QUERY_CANCELED => "the server cancelled it: raise statement_timeout if that was the reason",
         NO_TRANSACTION => {

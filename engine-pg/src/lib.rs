@@ -4,13 +4,15 @@
 //! use alkstore::{EnqueueOpts, QueueOpts, Store};
 //! use alkstore_postgres::Postgres;
 //!
-//! # async fn example() -> alkstore::Result<()> {
-//! let store = Store::<Postgres>::open("postgres://app@localhost/app").await?;
-//! let mail = store.queue("mail", QueueOpts::default())?;
-//! mail.enqueue(&"hello", EnqueueOpts::default()).await?;
-//! let job = mail.claim_one("worker-1").await?.expect("a job is ready");
-//! assert!(job.ack().await?);
-//! # Ok(()) }
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> alkstore::Result<()> {
+//!     let store = Store::<Postgres>::open("postgres://app@localhost/app").await?;
+//!     let mail = store.queue("mail", QueueOpts::default())?;
+//!     mail.enqueue(&"hello", EnqueueOpts::default()).await?;
+//!     let job = mail.claim_one("worker-1").await?.expect("a job is ready");
+//!     assert!(job.ack().await?);
+//!     Ok(())
+//! }
 //! ```
 //!
 //! Use [`PostgresOptions`] to choose the schema, pool size and timeouts, or to share your

@@ -159,7 +159,8 @@ impl Listener {
         if config.is_behind_pooler {
             tracing::warn!(
                 interval = ?config.reread_interval,
-                "a transaction pooler cannot listen, so the store polls: set a `listener_url` that bypasses it"
+                "LISTEN does not work through a transaction pooler, so the store will poll: set \
+                 a `listener_url` that bypasses the pooler"
             );
         }
         // If the engine is dropped without being closed, the task runs until the last receiver is

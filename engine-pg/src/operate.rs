@@ -63,7 +63,7 @@ impl Statements {
             ping: Statement::reading("checking the database", "SELECT 1".to_owned()).with_any_planner(),
             facts: facts(schema, name),
             is_stopped: Statement::reading(
-                "reading the rules of a queue",
+                "reading a queue's settings",
                 format!(
                     "SELECT FROM {schema}.paused_queues WHERE queue = $1
                     UNION ALL SELECT FROM {schema}.policies WHERE queue = $1 AND coalesce(claim_limit, interval_us) IS NOT NULL AND NOT $2"
@@ -139,7 +139,7 @@ fn facts(schema: &str, name: &str) -> Statement {
              (SELECT coalesce(max(revision), {NEWEST}) FROM {schema}.schema_version) AS schema_revision
          FROM {HOLDERS} WHERE pid IS DISTINCT FROM pg_backend_pid()"
     );
-    Statement::reading("reading facts about the database", text)
+    Statement::reading("reading database statistics", text)
 }
 
 /// The columns of [`facts`].

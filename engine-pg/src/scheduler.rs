@@ -132,7 +132,7 @@ fn reset(schema: &str) -> Statement {
          UPDATE {schema}.schedules SET next_at = distant.next_at
          FROM distant WHERE schedules.name = distant.name"
     );
-    Statement::new("resetting distant boundaries", text)
+    Statement::new("resetting schedules after a clock change", text)
 }
 
 /// Advances each schedule in `$1` to its tick in `$3`, provided that its stored tick still matches

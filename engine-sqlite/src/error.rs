@@ -33,8 +33,8 @@ pub(crate) type SqlResult<T> = Result<T, Failure>;
 pub(crate) enum Busy {
     /// A `Tx` holds the writer lock.
     #[error(
-        "a transaction of this process held the writer lock for the whole busy timeout: shorten it, \
-         or write through it if it is a Tx held by the same task"
+        "a transaction in this process held the writer lock for the whole busy timeout: shorten \
+         that transaction or, if this task holds the Tx, write through it"
     )]
     OwnTransaction,
     /// Another process, or a transaction that the application began itself.
@@ -45,18 +45,20 @@ pub(crate) enum Busy {
     OtherProcess,
     /// A write transaction on an in-memory database, where it also blocks reads.
     #[error(
-        "an open transaction, such as a Tx or that of a handle_tx handler, locks this in-memory \
-         database even for reads: make the call through that transaction, or use a database file"
+        "this in-memory database is locked by an open transaction (a Tx or a handle_tx \
+         handler), which also blocks reads: make the call through that transaction, or use a \
+         database file"
     )]
     MemoryTransaction,
     /// An unfinished read, which blocks commits to an in-memory database. A blocked write can't tell
     /// it from the application's own transaction.
     #[error(
-        "a statement that reads this database in memory has not ended, or an open transaction locks it"
+        "this in-memory database is locked by an unfinished query or an open transaction: \
+         finish it first, or use a database file"
     )]
     OwnReader,
     /// All of the pool's connections are in use.
-    #[error("no connection of the pool is free")]
+    #[error("all of the pool's connections are in use")]
     Pool,
     /// All read connections are in use.
     #[error("all read connections are in use")]
@@ -163,7 +165,7 @@ impl Failure {
             ffi::SQLITE_NOTADB => "the file is not a SQLite database",
             ffi::SQLITE_CANTOPEN => "the file cannot be opened or created",
             ffi::SQLITE_IOERR => "the file cannot be read or written",
-            ffi::SQLITE_TOOBIG => "a value is larger than SQLite stores",
+            ffi::SQLITE_TOOBIG => "a value exceeds SQLite's size limit",
             _ => return None,
         })
     }

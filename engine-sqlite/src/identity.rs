@@ -81,8 +81,8 @@ impl Identity {
             return Ok(());
         }
         Err(Failure::new(format!(
-            "the store was opened by process {opener} and cannot be used by process {user}: after \
-             a fork, open a store of the child's own"
+            "the store was opened by process {opener} and cannot be used by process {user}: \
+             after a fork, open a new store in the child process"
         )))
     }
 
@@ -169,8 +169,8 @@ fn check_files<'f>(files: impl IntoIterator<Item = &'f (PathBuf, FileId)>) -> Sq
     match files.find(|(path, id)| FileId::of(path) != Some(*id)) {
         None => Ok(()),
         Some((path, _)) => Err(Failure::new(format!(
-            "the file {path:?} was removed or replaced while the store was open: what is written \
-             now would be lost; close the store and open it anew"
+            "the file {path:?} was removed or replaced while the store was open, so further \
+             writes would be lost: close the store and reopen it"
         ))),
     }
 }

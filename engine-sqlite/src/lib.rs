@@ -5,18 +5,19 @@
 //! use alkstore::{EnqueueOpts, QueueOpts, Store};
 //! use alkstore_sqlite::Sqlite;
 //!
-//! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> alkstore::Result<()> {
-//! # let folder = tempfile::tempdir().expect("a folder");
-//! # let path = folder.path().join("app.db");
-//! # let path = path.to_str().expect("a path of text");
-//! let store = Store::<Sqlite>::open(path).await?;
-//! let mail = store.queue("mail", QueueOpts::default())?;
-//! mail.enqueue(&"hello", EnqueueOpts::default()).await?;
-//! let job = mail.claim_one("worker-1").await?.expect("a job is there");
-//! assert!(job.ack().await?);
-//! # store.close().await;
-//! # Ok(()) }
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> alkstore::Result<()> {
+//!     let folder = tempfile::tempdir().expect("create a temporary folder");
+//!     let path = folder.path().join("app.db");
+//!     let path = path.to_str().expect("the path is UTF-8");
+//!     let store = Store::<Sqlite>::open(path).await?;
+//!     let mail = store.queue("mail", QueueOpts::default())?;
+//!     mail.enqueue(&"hello", EnqueueOpts::default()).await?;
+//!     let job = mail.claim_one("worker-1").await?.expect("a job is ready");
+//!     assert!(job.ack().await?);
+//!     store.close().await;
+//!     Ok(())
+//! }
 //! ```
 //!
 //! Use [`SqliteOptions`] to change settings or to open the store over an existing sqlx pool.

@@ -156,8 +156,8 @@ impl Location {
             let found: Option<String> = sqlx::query_scalar(FILE).fetch_one(connection).await?;
             if found.as_deref().map(Path::new) != Some(own) {
                 return Err(Failure::new(format!(
-                    "a new connection of the pool opened {:?}, but the store has opened {own:?}: \
-                     give the pool an absolute path",
+                    "a new pool connection opened {:?}, but the store uses {own:?}: give the \
+                     pool an absolute path",
                     found.unwrap_or_default()
                 )));
             }

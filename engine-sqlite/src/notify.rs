@@ -35,7 +35,7 @@ impl Notify for Sqlite {
             database.old_channels.delete_some(x, old).await?;
             mark_changed(x, topic).await
         };
-        let operation = "sending a notify";
+        let operation = "sending a notification";
         database
             .write_in(scope, Statements::One, operation, send, |(), wake| {
                 wake(topic);
@@ -49,7 +49,9 @@ impl Notify for Sqlite {
         database
             .read("listening", async |x, _| match x {
                 Executor::Sync(connection) => database.wake_versions.attach(connection, topic),
-                Executor::Async(_) => Err(Failure::new("receivers attach outside transactions")),
+                Executor::Async(_) => {
+                    Err(Failure::new("cannot start listening inside a transaction"))
+                }
             })
             .await
     }

@@ -156,7 +156,7 @@ impl Operate for Sqlite {
     async fn put_death_notices(&self, notices: &DeathNotices) -> Result<()> {
         let put = async |x: &mut Executor<'_>, _| deaths::put(x, notices).await;
         self.database()
-            .write("storing notices of deaths", put)
+            .write("enabling dead job notices", put)
             .await
     }
 
@@ -164,15 +164,13 @@ impl Operate for Sqlite {
         let delete =
             async |x: &mut Executor<'_>, _| x.update(deaths::DELETE, &values![queue]).await;
         self.database()
-            .write("deleting notices of deaths", delete)
+            .write("disabling dead job notices", delete)
             .await
     }
 
     async fn list_death_notices(&self) -> Result<Vec<DeathNotices>> {
         let list = async |x: &mut Executor<'_>, _| deaths::list(x).await;
-        self.database()
-            .read("listing notices of deaths", list)
-            .await
+        self.database().read("listing dead job notices", list).await
     }
 
     async fn may_start_in(
@@ -185,7 +183,7 @@ impl Operate for Sqlite {
         let read = async |x: &mut Executor<'_>, _| x.first::<bool>(MAY_START, &values).await;
         let may_start = self
             .database()
-            .read_in(scope, "reading the rules of a queue", read);
+            .read_in(scope, "reading a queue's settings", read);
         Ok(may_start.await? == Some(true))
     }
 

@@ -211,9 +211,12 @@ impl Queues for Sqlite {
         let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
             end::end(x, time, queue, end::Which::Expired(id), wakes).await
         };
-        let ended =
-            self.database()
-                .change(Scope::AutoCommit, Several, "ending an expired job", run);
+        let ended = self.database().change(
+            Scope::AutoCommit,
+            Several,
+            "marking an expired job as dead",
+            run,
+        );
         ended.await.map(drop)
     }
 
@@ -246,7 +249,7 @@ impl Queues for Sqlite {
             x.update(policy::SHIFT_RATE, &values![queue, by_us]).await
         };
         self.database()
-            .write("moving a rate", shift)
+            .write("adjusting a rate limit", shift)
             .await
             .map(drop)
     }
@@ -346,7 +349,12 @@ impl Queues for Sqlite {
     async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
         let begin = async |x: &mut Executor<'_>, time, _: &mut _| run::begin(x, time, claim).await;
         self.database()
-            .change(Scope::AutoCommit, Statements::One, "beginning a run", begin)
+            .change(
+                Scope::AutoCommit,
+                Statements::One,
+                "starting a workflow",
+                begin,
+            )
             .await
     }
 
@@ -363,7 +371,7 @@ impl Queues for Sqlite {
             run::suspend(x, time, (claim, number), wakes).await
         };
         self.database()
-            .change(Scope::AutoCommit, Several, "suspending a run", suspend)
+            .change(Scope::AutoCommit, Several, "suspending a workflow", suspend)
             .await
     }
 

@@ -143,7 +143,7 @@ impl Schedules for Sqlite {
 
     async fn reset_boundaries(&self) -> Result<()> {
         let reset = async |x: &mut Executor<'_>, now: i64| x.update(RESET, &values![now]).await;
-        let operation = "resetting boundaries that were set by a clock ahead";
+        let operation = "resetting schedules after a clock change";
         self.database().write(operation, reset).await.map(|_| ())
     }
 

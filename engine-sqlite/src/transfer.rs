@@ -181,7 +181,7 @@ async fn import_event(x: &mut Executor<'_>, event: &StreamEvent) -> SqlResult<()
         )));
     }
     let headers = event.headers.encode();
-    let headers = headers.map_err(|error| Failure::new(format!("wrong headers: {error}")))?;
+    let headers = headers.map_err(|error| Failure::new(format!("invalid headers: {error}")))?;
     let values = values![
         &*event.stream,
         event.offset,

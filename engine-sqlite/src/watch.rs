@@ -266,8 +266,8 @@ impl Watcher {
             Err(error) if first => tracing::warn!(
                 error = %format_args!("{error:#}"),
                 path = %path.display(),
-                "the database file cannot be watched: wakes from other processes are delayed by up \
-                 to the re-read interval",
+                "the database file cannot be watched: wake-ups from other processes are delayed \
+                 by up to the re-read interval",
             ),
             Err(_) => {}
         }

@@ -157,7 +157,7 @@ impl Database {
     ) -> Result<T, RolledBack> {
         let writer = &mut *guard.writer();
         let Some(connection) = &mut writer.connection else {
-            return Err(Failure::new("the connection that writes is closed").into());
+            return Err(Failure::new("the write connection is closed").into());
         };
         // Read the clock only now, so that time spent waiting for the lock doesn't shorten a lease.
         let now = self.now();

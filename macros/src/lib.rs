@@ -3,6 +3,10 @@
 //! [`macro@facade`] generates the object-safe variant of an engine trait. [`cases!`] and
 //! [`contract!`] generate the conformance suite, which runs every contract test case against an
 //! engine, both statically dispatched and boxed.
+//!
+//! Applications don't need to depend on this crate, and it has no Cargo features. Engine authors
+//! use [`contract!`] through `alkstore-contract-tests`, whose front page has a complete example.
+//! Each macro's page also has one.
 #![forbid(unsafe_code)]
 
 mod contract;

@@ -22,11 +22,13 @@ pub(super) async fn examine(store: &BoxedStore, now: i64) -> Result<Vec<Finding>
         let (finding, advice) = match job.state {
             JobState::Dead if !fan_in.is_over() => (
                 format!("its follow-up {} is dead; {progress}", job.id),
-                "`alkstore requeue` lets it wait again, `alkstore fan-ins --cancel` cancels the members",
+                "restore the follow-up with `alkstore requeue`, or cancel the members with \
+                 `alkstore fan-ins --cancel`",
             ),
             JobState::Waiting if age >= OLD_S => (
                 format!("its follow-up has waited for {}; {progress}", duration(age)),
-                "run workers for both queues; `alkstore fan-ins --cancel` gives it up",
+                "run workers for both queues, or cancel the fan-in with `alkstore fan-ins \
+                 --cancel`",
             ),
             _ => continue,
         };

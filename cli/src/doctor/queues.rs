@@ -79,13 +79,14 @@ async fn of_groups(store: &BoxedStore, name: &str, privacy: Privacy) -> Result<V
             held.dead_job,
             output::jobs(held.waiting.unsigned_abs())
         ),
-        advice: "`alkstore requeue` runs it again in its place, `alkstore purge` skips it",
+        advice: "retry the job in its original position with `alkstore requeue`, or skip it \
+             with `alkstore purge`",
     }));
     if held.len() > MAX_GROUPS {
         findings.push(Finding {
             subject: format!("queue {name}"),
             finding: format!("more than {MAX_GROUPS} groups are held up"),
-            advice: "`alkstore jobs --dead` shows them all",
+            advice: "list the dead jobs with `alkstore jobs --dead`",
         });
     }
     Ok(findings)
@@ -103,25 +104,31 @@ fn of_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<Finding> {
     if queue.name.starts_with("__alkstore_import:") {
         add(
             "an import has not finished".to_owned(),
-            "start it again with the same name",
+            "rerun the import with the same name",
         );
         return findings;
     }
     if queue.is_paused {
-        add("paused".to_owned(), "`alkstore resume` ends the pause");
+        add(
+            "paused".to_owned(),
+            "resume the queue with `alkstore resume`",
+        );
     } else if let Some(age) = backlog_s {
         let jobs = Count {
             at_least: queue.ready.at_least + queue.waiting.at_least,
             is_more: queue.ready.is_more || queue.waiting.is_more,
         };
         let waiting = format!("{jobs} jobs wait, the oldest for {}", duration(age));
-        add(waiting, "run a worker for this queue, or more of them");
+        add(
+            waiting,
+            "start a worker for this queue, or add more workers",
+        );
     }
     if queue.lapsed.at_least > 0 {
         let lapsed = format!("{} claims have lapsed", queue.lapsed);
         add(
             lapsed,
-            "their workers crashed; the next claim makes the jobs ready",
+            "their workers crashed; the jobs will be recovered when a worker next polls this queue",
         );
     }
     if queue.dead.at_least > 0 {
@@ -131,7 +138,7 @@ fn of_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<Finding> {
         };
         add(
             dead,
-            "`alkstore jobs --dead` shows their errors, `alkstore requeue` runs them again",
+            "see the errors with `alkstore jobs --dead`, then retry with `alkstore requeue`",
         );
     }
     findings

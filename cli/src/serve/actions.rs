@@ -88,7 +88,7 @@ pub(super) async fn purge(visit: Visit, Form(form): Form<Change>) -> Response {
 
 pub(super) async fn cancel(visit: Visit, Form(form): Form<Change>) -> Response {
     change(visit, &form, ("pending", "cancelled"), async |queue| {
-        let id = form.id.ok_or("the form has no id of a job")?;
+        let id = form.id.ok_or("the form is missing a job id")?;
         Ok(u64::from(queue.cancel_running(id).await?))
     })
     .await

@@ -58,11 +58,11 @@ fn refusal(site: &Site, request: &Request) -> Option<Response> {
     let refuse = |reason: &'static str| Some((StatusCode::FORBIDDEN, reason).into_response());
     // Prevent DNS rebinding, where another site points its own hostname at this machine.
     if site.opts.only_local && !is_for_this_machine(headers) {
-        return refuse("use the address that `alkstore serve` has printed");
+        return refuse("use the address printed by `alkstore serve`");
     }
     let is_change = request.method() != Method::GET && request.method() != Method::HEAD;
     if is_change && !is_same_origin(headers) {
-        return refuse("another site has sent this request");
+        return refuse("cross-site requests are not allowed");
     }
     if path == "/login" {
         return None;
@@ -78,7 +78,7 @@ fn refusal(site: &Site, request: &Request) -> Option<Response> {
         };
     }
     if is_change && !site.opts.allow_changes {
-        return refuse("this page only shows: start it with --allow-changes");
+        return refuse("the dashboard is read-only: start it with --allow-changes");
     }
     None
 }
@@ -174,7 +174,11 @@ pub(super) async fn login(Visit { site, base }: Visit, Form(login): Form<Login>)
     let to_page = Redirect::to(&(base + HOME));
     match HeaderValue::from_str(&cookie) {
         Ok(cookie) => ([(header::SET_COOKIE, cookie)], to_page).into_response(),
-        Err(_) => (StatusCode::BAD_REQUEST, "the token is no header value").into_response(),
+        Err(_) => (
+            StatusCode::BAD_REQUEST,
+            "the token contains characters that are not allowed in an HTTP header",
+        )
+            .into_response(),
     }
 }
 

@@ -73,9 +73,9 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQue
         @if let Some(fan_in) = &fan_in {
             h2 { "Fan-in" }
             div.live {
-                p { progress aria-label="Members that have ended" max=(fan_in.members.max(1)) value=(fan_in.ended()) {} " " (fan_ins::progress(fan_in)) "." }
+                p { progress aria-label="Finished members" max=(fan_in.members.max(1)) value=(fan_in.ended()) {} " " (fan_ins::progress(fan_in)) "." }
                 @if let Some(run_id) = fan_in.run_id {
-                    p { "This job is a member. Run " (run_id) " joins it." }
+                    p { "This job is a member. Workflow " (run_id) " collects the results." }
                 } @else if fan_in.job != job.id {
                     p { "This job is a member. " a href=(link("job", &[("id", &fan_in.job.to_string())])) { "Job " (fan_in.job) } " follows." }
                 }
@@ -89,7 +89,7 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQue
             } }
         }
         h2 { "Payload" }
-        @if site.opts.privacy.hides() { p.empty { "This page hides the data of jobs." } }
+        @if site.opts.privacy.hides() { p.empty { "Job data is hidden on this dashboard." } }
         @else { (on_request(&id, "payload", &job.payload, query.payload.is_some())) }
         @if let Some(output) = &job.output {
             h2 { "Output" }

@@ -30,7 +30,7 @@ pub(super) async fn show(Visit { site, base }: Visit) -> Page {
     Page::new(
         "Locks",
         base,
-        list(headings, rows.collect(), "No lock is held."),
+        list(headings, rows.collect(), "No locks are held."),
     )
 }
 

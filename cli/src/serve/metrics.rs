@@ -23,7 +23,7 @@ const CAPPED: Gauge = (
 );
 const OLDEST: Gauge = (
     "queue_oldest_ready_seconds",
-    "Wait of the oldest ready job.",
+    "How long the oldest ready job has waited.",
 );
 const PAUSED: Gauge = ("queue_paused", "1 if the queue is paused.");
 const ATTEMPTS: Gauge = (
@@ -38,9 +38,12 @@ const HEAD: Gauge = ("stream_head", "Offset of the last event.");
 const LAG: Gauge = ("consumer_lag", "Events after the saved offset.");
 const NEXT: Gauge = (
     "schedule_next_timestamp_seconds",
-    "Next boundary, unless paused.",
+    "Next scheduled time, unless paused.",
 );
-const FACT: Gauge = ("database_fact", "A fact about the database and its engine.");
+const FACT: Gauge = (
+    "database_fact",
+    "A statistic reported by the database engine.",
+);
 
 pub(super) async fn show(Visit { site, .. }: Visit) -> Response {
     let read = async { tokio::try_join!(site.store.stats(), site.store.activity()) };

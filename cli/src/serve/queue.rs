@@ -124,9 +124,9 @@ fn held_groups(held: &[HeldGroup], privacy: Privacy) -> Markup {
     html! { div.notice {
         @for one in held.iter().take(GROUPS) { div {
             a href=(link("job", &[("id", &one.dead_job.to_string())])) { "Dead job " (one.dead_job) }
-            " holds up " (output::jobs(one.waiting.unsigned_abs())) " of group " strong { (text(privacy.text(&one.group))) } "."
+            " is blocking " (output::jobs(one.waiting.unsigned_abs())) " in group " strong { (text(privacy.text(&one.group))) } "."
         } }
-        @if held.len() > GROUPS { div { "More groups are held up: see the dead jobs." } }
+        @if held.len() > GROUPS { div { "More groups are blocked: see the dead jobs." } }
     } }
 }
 
@@ -158,7 +158,7 @@ fn queue_actions(name: &str, state: JobState, is_paused: bool, privacy: Privacy)
                     @if !privacy.hides() { label { "Error contains " input name="error" placeholder="any error"; } }
                     button type="submit" formaction="requeue" { "Run all again" }
                     button.danger type="submit" formaction="purge"
-                        data-confirm="Delete these dead jobs for good?" { "Delete all" }
+                        data-confirm="Permanently delete these dead jobs?" { "Delete all" }
                 }
             }
         }

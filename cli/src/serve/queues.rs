@@ -25,7 +25,7 @@ pub(super) async fn show(Visit { site, base }: Visit) -> Page {
         }
         div.live {
             (findings::show(report.as_deref()))
-            @if queues.is_empty() { p.empty { "No queue has jobs, or was active during the last day." } } @else {
+            @if queues.is_empty() { p.empty { "No queues have jobs or were active in the last day." } } @else {
                 div.scroll { table.queues {
                     (headings(has_policies))
                     tbody { @for (name, queue) in &queues { (row(&site, name, queue, has_policies)) } }

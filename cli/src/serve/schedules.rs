@@ -25,7 +25,7 @@ pub(super) async fn list(Visit { site, base }: Visit, Query(notice): Query<Notic
     let schedules = or_error!(base, site.store.schedules("", 1000).await);
     let content = html! {
         @if let Some(job) = notice.job { p.notice role="status" { "Enqueued job " (job) "." } }
-        @if let Some(job) = notice.live { p.notice role="status" { "Job " (job) " is live." } }
+        @if let Some(job) = notice.live { p.notice role="status" { "Job " (job) " is queued or running." } }
         div.live {
             @if schedules.is_empty() {
                 p.empty { "There are no schedules." }

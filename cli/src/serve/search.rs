@@ -77,7 +77,7 @@ impl Found {
                 a href=(link("job", &[("id", &id.to_string())])) { "Job " (id) } " is " (state) ". "
             }
             "Found the text in " (self.page.jobs.len()) " of " (output::jobs(self.read as u64)) "."
-            @if self.page.next.is_some() { " Later jobs were not searched yet." }
+            @if self.page.next.is_some() { " Later jobs have not been searched yet." }
         } }
     }
 }
@@ -93,6 +93,6 @@ pub(super) fn form(queue: &str, state: JobState, text: &str) -> Markup {
 
 /// The error page for a search or filter that could reveal hidden data.
 pub(super) fn refusal(base: String) -> Page {
-    let reason = "This page hides the data of jobs, so it cannot search or filter them.";
+    let reason = "Job data is hidden on this dashboard, so search and filters are disabled.";
     Page::error(StatusCode::FORBIDDEN, base, reason)
 }

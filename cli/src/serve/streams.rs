@@ -8,7 +8,7 @@ use super::page::{Page, Visit, or_error};
 pub(super) async fn show(Visit { site, base }: Visit) -> Page {
     let streams = or_error!(base, site.store.stats().await).streams;
     let content = html! { div.live {
-        @if streams.is_empty() { p.empty { "Nothing was published." } }
+        @if streams.is_empty() { p.empty { "No events have been published." } }
         @for stream in &streams {
             section {
                 h2 { (stream.name) }

@@ -136,12 +136,12 @@ async fn a_consumer_is_rewound_after_a_yes() {
         orders.trim_to(1).await.expect("it is trimmed");
         for (arguments, status, expected, offset) in [
             ("billing 2", 0, "add --yes", 3),
-            ("biling 2 --yes", 4, "no consumer", 3),
+            ("biling 2 --yes", 4, "nothing to rewind", 3),
             ("billing -1 --yes", 2, "-1", 3),
             ("billing 2 --yes", 0, "from offset 3 to 2", 2),
             ("billing 2 --yes", 0, "not past", 2),
-            ("billing 3 --yes", 1, "only moves back", 2),
-            ("billing 0 --yes", 0, "up to offset 1 are trimmed", 0),
+            ("billing 3 --yes", 1, "cannot rewind to a later offset", 2),
+            ("billing 0 --yes", 0, "up to offset 1 have been trimmed", 0),
         ] {
             check(
                 &target,
@@ -238,7 +238,7 @@ fn wrong_calls_are_explained() {
         (
             "redis://app:secret@db",
             &["stats"],
-            "no engine answers to this scheme",
+            "no engine is registered for this scheme",
         ),
         (
             "postgres://app:secret@127.0.0.1:1/app",

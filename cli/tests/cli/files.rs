@@ -85,7 +85,7 @@ fn a_long_line_names_its_limit_and_the_option() {
     );
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(
-        error.contains("limit of 99 bytes: --max-line-bytes"),
+        error.contains("limit of 99 bytes: raise the limit with --max-line-bytes"),
         "{error}"
     );
 }

@@ -41,8 +41,8 @@ fn a_senseless_policy_is_refused() {
     for (flags, status, expected) in [
         ("--limit 0", 1, "limit"),
         ("--group-limit -1", 1, "group_limit"),
-        ("--limit 1 --burst 2", 1, "needs a rate"),
-        ("--hold-on-dead", 1, "needs a group limit"),
+        ("--limit 1 --burst 2", 1, "requires `rate`"),
+        ("--hold-on-dead", 1, "requires `group_limit`"),
         ("--rate 5/0s", 1, "period"),
         ("--rate 5", 2, "5/s"),
         ("--rate 0.5/s", 2, "whole number"),
@@ -106,7 +106,7 @@ async fn commands_know_waiting_and_done_jobs_also_after_a_copy() {
             (
                 "jobs sync --waiting",
                 0,
-                "#3 0 0/3 when its group opens it <ada>",
+                "#3 0 0/3 when its group has capacity <ada>",
             ),
             ("jobs sync --done", 0, "DONE GROUP LAST ERROR #1 0 1/3"),
             ("jobs sync --done --json", 0, "<receipt>"),
@@ -135,7 +135,7 @@ async fn pages_escape_groups_and_hide_outputs() {
         let site = router(target.open().await, PageOpts::default().allow_changes(true));
         for (path, present, absent) in [
             ("/", "keep-done 1h", "receipt"),
-            ("/queue?name=sync", "holds up 1 job of group", "<ada>"),
+            ("/queue?name=sync", "is blocking 1 job in group", "<ada>"),
             ("/queue?name=sync&state=waiting", "Cancel job #3", "<ada>"),
             ("/queue?name=sync&state=done", "job?id=#1", "Cancel"),
             ("/job?id=#1", "&lt;ada&gt;", "Cancel"),
@@ -192,7 +192,7 @@ async fn progress_is_shown() {
 #[tokio::test]
 async fn doctor_asks_for_workers_only_if_the_policy_has_room() {
     for target in Target::both().map(Target::seed) {
-        let asks = || check(&target, "doctor", 3, "mail").contains("run a worker");
+        let asks = || check(&target, "doctor", 3, "mail").contains("start a worker");
         // The seed has old ready jobs and one valid claim.
         target.run(&["policy", "mail", "--limit", "1"]);
         assert!(!asks());
@@ -211,7 +211,12 @@ async fn doctor_asks_for_workers_only_if_the_policy_has_room() {
 #[tokio::test(flavor = "multi_thread")]
 async fn notices_of_deaths_are_listed_and_deleted() {
     for target in Target::both().map(Target::seed) {
-        check(&target, "deaths", 0, "no deaths leave notices");
+        check(
+            &target,
+            "deaths",
+            0,
+            "no queue has dead job notices enabled",
+        );
         let store = target.open().await;
         let deaths = store.outbox("invoices").unwrap().typed::<()>().deaths();
         let worker = store.worker("w", ()).handle(deaths, async |_, _| Ok(()));
@@ -227,13 +232,13 @@ async fn notices_of_deaths_are_listed_and_deleted() {
             &target,
             "deaths --delete outbox:invoices",
             0,
-            "leave no notices",
+            "disabled dead job notices",
         );
         check(
             &target,
             "deaths --delete outbox:invoices",
             0,
-            "left no notices",
+            "notices were not enabled",
         );
     }
 }

@@ -50,7 +50,7 @@ async fn a_run_is_shown_signalled_and_moved_to_the_other_engine() {
             &target,
             "signal checkouts rated --key other",
             4,
-            "no such live job",
+            "no matching unfinished job",
         );
         check(&target, "signal checkouts rated", 2, "--id");
         check(

@@ -344,11 +344,11 @@ async fn the_command_shows_the_rules_of_a_schedule() -> alkstore::Result<()> {
             .await?;
         let shown = target.run(&["schedule", "sweep"]);
         assert!(
-            shown.contains("@every 1h, catch-up all, skips while live"),
+            shown.contains("@every 1h, catch-up all, no overlap"),
             "{shown}"
         );
         let live = target.run(&["schedule", "sweep", "run"]);
-        assert!(live.contains("is live"), "{live}");
+        assert!(live.contains("is queued or running"), "{live}");
         assert_eq!(target.run(&["schedule", "sweep", "run"]), live);
     }
     Ok(())

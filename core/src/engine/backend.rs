@@ -197,8 +197,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
 /// An engine that can be opened from a URL or path. Implementing this trait is optional.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot be opened by a URL",
-    note = "a `BoxedStore` is opened by `Drivers`, which knows the engines of the application"
+    message = "`{Self}` cannot be opened from a URL",
+    note = "to open a `BoxedStore`, register your engines with `Drivers` and call `Drivers::open`"
 )]
 pub trait Open: Engine {
     /// The URL schemes that the engine accepts, without the `:`. Include `""` to accept paths.

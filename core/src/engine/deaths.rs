@@ -40,7 +40,7 @@ pub fn notices_queue(queue: &str) -> String {
 
 pub(crate) fn lacks_death_notices() -> Error {
     Error::database(
-        "storing notices of deaths failed",
-        "the engine lacks them, see `Operate::has_death_notices`",
+        "enabling dead job notices failed",
+        "the engine lacks dead job notices, see `Operate::has_death_notices`",
     )
 }

@@ -213,6 +213,6 @@ impl EndedMember {
 pub(crate) fn lacks_fan_ins() -> Error {
     Error::database(
         "sending a fan-in failed",
-        "the engine lacks them, see `Queues::has_fan_ins`",
+        "the engine lacks fan-ins, see `Queues::has_fan_ins`",
     )
 }

@@ -17,7 +17,7 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// Once this many windows are tracked, the expired ones are evicted.
 const MAX_WINDOWS: usize = 1024;
 
-const LAPSED: &str = "its lease lapsed: the process died, hung, or could not reach the database";
+const LAPSED: &str = "the lease expired: the worker crashed, hung, or could not reach the database";
 
 /// The kind of event to log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -105,7 +105,7 @@ fn write(report: Report, queue: &str, id: i64, attempt: i64, cause: &str, left_o
                 attempt,
                 cause,
                 left_out,
-                "a job failed and is retried"
+                "a job failed and will be retried"
             );
         }
         Report::Dead => {
@@ -121,11 +121,18 @@ fn write(report: Report, queue: &str, id: i64, attempt: i64, cause: &str, left_o
                 attempt,
                 cause,
                 left_out,
-                "a job could not start or commit, and keeps its attempt"
+                "a job could not start or commit; the attempt is not counted"
             );
         }
         Report::OutputDropped => {
-            tracing::warn!(queue, id, attempt, cause, left_out, "an output may be lost");
+            tracing::warn!(
+                queue,
+                id,
+                attempt,
+                cause,
+                left_out,
+                "a job's output may not have been saved"
+            );
         }
         Report::Lapsed => {
             let cause = LAPSED;

@@ -58,10 +58,10 @@ impl Migration {
 #[must_use]
 pub fn not_migrated(found: i64, newest: i64) -> Error {
     Error::database(
-        "the schema is not up to date, and `Migrate::Check` changes nothing",
+        "the schema is not up to date, and `Migrate::Check` does not apply migrations",
         format!(
-            "it has the migrations up to version {found}, and this release needs those up to version \
-             {newest}: run the statements of `migrations()`, or open the database once with \
+            "the database is migrated up to version {found}, but this release needs version \
+             {newest}: run the SQL from `migrations()`, or open the database once with \
              `Migrate::Apply`"
         ),
     )

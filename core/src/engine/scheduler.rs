@@ -342,6 +342,6 @@ pub trait Schedules: Backend {
 fn lacks(method: &str) -> Error {
     Error::database(
         format!("the engine lacks `Schedules::{method}`"),
-        "its schedules cannot follow cron, be paused or be run now",
+        "it does not support cron schedules, pausing a schedule or running one on demand",
     )
 }

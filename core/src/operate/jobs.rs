@@ -86,7 +86,7 @@ impl FromStr for JobCursor {
                 .is_none()
                 .then_some(Self { list: *list, after })
         };
-        parse().ok_or_else(|| invalid(text, "it is not the end of a page of jobs"))
+        parse().ok_or_else(|| invalid(text, "it is not a valid page cursor"))
     }
 }
 
@@ -193,7 +193,7 @@ impl<E: Engine> Queue<E> {
             None => Some(0),
             Some(after) => lists.iter().position(|list| *list == after.list),
         };
-        let reason = "it is the end of a page of jobs in another state";
+        let reason = "the cursor is for jobs in another state";
         let other_state = || {
             invalid(
                 &after.map(|after| after.to_string()).unwrap_or_default(),

@@ -77,7 +77,8 @@ impl<E: Engine> Queue<E> {
             return Err(Error::InvalidArgument {
                 argument: "queue",
                 value: self.name().to_owned(),
-                reason: "it deletes its done jobs; set a policy with `keep_done` to wait for them"
+                reason: "this queue deletes completed jobs; set a policy with `keep_done` to \
+                     wait for them"
                     .into(),
             });
         }

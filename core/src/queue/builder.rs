@@ -393,26 +393,32 @@ impl Options<'_> {
     fn checked_delay(&self) -> Result<Duration> {
         at_least("max_attempts", self.settings.max_attempts, 1)?;
         if let (Some(time), None) = (self.unique_for, &self.keys) {
-            return Err(refused("unique_for", time, "the job has no key to keep"));
+            return Err(refused(
+                "unique_for",
+                time,
+                "the job has no key; set one with `unique`",
+            ));
         }
         if let (Some(time), Some(_)) = (self.unique_for, self.debounce) {
             return Err(refused(
                 "unique_for",
                 time,
-                "it would drop the last calls of `debounce`",
+                "it cannot be combined with `debounce`, because the last calls would be dropped",
             ));
         }
         match (self.delay, self.debounce, self.run_at) {
             (None, None, _) => Ok(Duration::ZERO),
             (Some(delay), None, None) => Ok(delay),
             (None, Some((quiet, longest)), None) if quiet <= longest => Ok(quiet),
-            (None, Some((_, longest)), None) => {
-                Err(refused("longest", longest, "it must not be below `quiet`"))
-            }
+            (None, Some((_, longest)), None) => Err(refused(
+                "longest",
+                longest,
+                "it must not be shorter than `quiet`",
+            )),
             (Some(time), ..) | (_, Some((time, _)), _) => Err(refused(
                 "delay",
                 time,
-                "a job takes one of `delay`, `run_at` and `debounce`",
+                "set only one of `delay`, `run_at` and `debounce`",
             )),
         }
     }

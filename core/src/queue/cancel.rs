@@ -83,7 +83,7 @@ impl<E: Engine> Queue<E> {
                 .send_notify(Scope::AutoCommit, &channel, b"null")
                 .await
             {
-                tracing::warn!(error = %format_args!("{error:#}"), id, "a worker was not told that its job is cancelled");
+                tracing::warn!(error = %format_args!("{error:#}"), id, "could not notify the worker that its job was cancelled");
             }
         }
         Ok(was_live)

@@ -101,11 +101,11 @@ pub(crate) fn check(DeathNotices { queue, settings }: &DeathNotices) -> Result<(
     let queue = name::outbox_of(queue).unwrap_or(queue);
     name::check_shared(queue)?;
     let reason = if queue.ends_with(NOTICES) {
-        "the death of a notice leaves none"
+        "a queue of dead job notices cannot have notices of its own"
     } else if queue.len() + NOTICES.len() > name::MAX_NAME_BYTES {
-        "the name of its notices would be too long"
+        "the name of its dead job notice queue would be too long"
     } else if settings.max_attempts < 1 || settings.visibility_timeout_s < 1 {
-        "its notices need an attempt and a lease"
+        "dead job notices need at least one attempt and a positive lease duration"
     } else {
         return Ok(());
     };

@@ -33,7 +33,11 @@ impl<'q, E: Engine> Sweep<'q, E> {
 impl<E: Engine> Drop for Sweep<'_, E> {
     fn drop(&mut self) {
         if let jobs @ 1.. = self.swept.expired {
-            tracing::error!(queue = self.queue.name(), jobs, "expired jobs are dead");
+            tracing::error!(
+                queue = self.queue.name(),
+                jobs,
+                "expired jobs were marked as dead"
+            );
         }
     }
 }

@@ -94,7 +94,7 @@ impl<E: Engine> Store<E> {
         loop {
             match self.try_run_schedule(name).await? {
                 Some(0) if began.elapsed() >= limit => {
-                    let reason = "another transaction is changing its last job";
+                    let reason = "another transaction is changing the schedule's previous job";
                     return Err(Error::transient("running a schedule timed out", reason));
                 }
                 // Id 0 means that another transaction is requeueing the previous job, or has locked

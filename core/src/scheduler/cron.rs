@@ -18,8 +18,9 @@ pub(super) fn set_spec(schedule: &mut ScheduleInfo, spec: &str, zone: &str) -> R
         tracing::warn!(
             schedule = schedule.name,
             spec,
-            "a cron schedule fires if either field of days matches, where Debian's cron needs both: \
-                 to confirm this, write the step with a range, as in 1-31/2"
+            "a cron schedule fires when either day of month or day of week matches, while \
+             Debian's cron requires both: if this is intended, write the step with a range, as \
+             in 1-31/2"
         );
     }
     schedule.spec = spec.to_owned();
@@ -62,7 +63,7 @@ fn advance(schedule: &mut ScheduleInfo, now: i64, most: usize) -> Vec<i64> {
             plan(schedule, &calendar, now);
         }
         Err(error) => {
-            tracing::error!(schedule = schedule.name, %error, "a cron schedule is paused: this build cannot compute its next boundary");
+            tracing::error!(schedule = schedule.name, %error, "a cron schedule is paused: this build cannot compute its next tick");
             schedule.is_paused = true;
         }
     }

@@ -58,7 +58,7 @@ async fn intervals<E: Engine>(store: &Store<E>) -> Result<()> {
             tracing::warn!(
                 schedule = due.name,
                 skipped = step.skipped,
-                "old boundaries skipped"
+                "skipped a schedule's missed ticks"
             );
         }
         wakes.add(Topic::queue(&due.queue));

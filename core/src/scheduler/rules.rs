@@ -39,7 +39,7 @@ pub(super) async fn fire<E: Engine>(
                         schedule = schedule.name,
                         since = at,
                         job = id,
-                        "boundaries skipped: the last job is live"
+                        "skipped a schedule's ticks: its previous job has not finished"
                     );
                     break;
                 }
@@ -100,7 +100,11 @@ fn choose(schedule: &mut ScheduleInfo, now: i64, step: Step) -> Vec<i64> {
     let too_late = passed.partition_point(|at| *at < earliest);
     let fired = passed.split_off(too_late.max(passed.len().saturating_sub(most)));
     if let Some(since) = passed.first() {
-        tracing::warn!(schedule = schedule.name, since, "old boundaries skipped");
+        tracing::warn!(
+            schedule = schedule.name,
+            since,
+            "skipped a schedule's missed ticks"
+        );
     }
     fired
 }

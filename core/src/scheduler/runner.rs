@@ -134,7 +134,7 @@ impl<E: Engine> Runner<'_, E> {
 
     async fn lead(&mut self, mut leadership: Leadership<E>) -> Result<()> {
         let (owner, token) = (&self.owner, leadership.lock.token());
-        tracing::info!(owner, token, "leading the schedules");
+        tracing::info!(owner, token, "became the scheduler leader");
         let mut failing = Failing::new();
         loop {
             let next = match leadership.work(self.store).await {
@@ -246,7 +246,7 @@ impl<E: Engine> Leadership<E> {
         if !cfg!(feature = "cron") && outlook.is_cron_due() && !self.has_reported_cron {
             self.has_reported_cron = true;
             tracing::error!(
-                "cron schedules do not fire: the leader was built without the feature cron"
+                "cron schedules will not fire: the leader was built without the `cron` feature"
             );
         }
         let went_back = outlook.intervals.now < self.clock;
@@ -319,9 +319,9 @@ impl Failing {
         self.attempts += 1;
         let (error, attempts) = (format!("{error:#}"), self.attempts);
         if attempts.is_power_of_two() {
-            tracing::warn!(error, attempts, "the scheduler failed and tries again");
+            tracing::warn!(error, attempts, "the scheduler failed, retrying");
         } else {
-            tracing::debug!(error, attempts, "the scheduler failed and tries again");
+            tracing::debug!(error, attempts, "the scheduler failed, retrying");
         }
         self.pauses.pause()
     }
@@ -329,7 +329,7 @@ impl Failing {
     /// Records a success.
     fn ended(&mut self) {
         if self.attempts > 0 {
-            tracing::info!(attempts = self.attempts, "the scheduler works again");
+            tracing::info!(attempts = self.attempts, "the scheduler has recovered");
             *self = Self::new();
         }
     }
@@ -337,7 +337,7 @@ impl Failing {
 
 /// Creates the error of a runner that gives up.
 fn given_up(error: Error) -> Error {
-    let context = "the scheduler gave up: every attempt failed for as long as its lease";
+    let context = "the scheduler gave up after failing for a whole lease period";
     match error {
         Error::Database(_) if error.is_transient() => Error::transient(context, error),
         Error::Database(_) => Error::database(context, error),

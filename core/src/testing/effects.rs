@@ -84,7 +84,9 @@ impl Effects {
                         }: &Call| match (key, has_effect) {
             (None, _) => format!("the effect {name:?} happened without a key"),
             (Some(key), true) => format!("the effect {name:?} happened with the key {key:?}"),
-            (Some(key), false) => format!("the effect {name:?} was ignored for its key {key:?}"),
+            (Some(key), false) => {
+                format!("the effect {name:?} was ignored as a duplicate of the key {key:?}")
+            }
         };
         locked(&self.calls).iter().map(describe).collect()
     }

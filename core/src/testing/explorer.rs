@@ -160,12 +160,12 @@ impl Explorer {
         let run = async |trial: &Trial| {
             let (clock, effects, failures) =
                 (Clock::stopped(), Effects::default(), Mutex::default());
-            tracing::debug!(%trial, "a trial begins");
+            tracing::debug!(%trial, "starting a trial");
             let mut left = Vec::new();
             let work = async {
                 let (store, world) = set_up(clock.clone(), effects.clone()).await?;
                 if !store.set_seam(&effects.seam) {
-                    return Err("the set-up must open a new store each time".into());
+                    return Err("the setup function must open a new store for each trial".into());
                 }
                 let processes = Processes {
                     store: &store,
@@ -212,7 +212,8 @@ impl Explorer {
         match missed {
             Some(trial) => Err(Finding::new(
                 trial,
-                "this point was not reached: do names of steps, or the handlers' ways, depend on chance or on the real time?",
+                "this crash point was not reached: check whether step names or the handlers' \
+                 control flow depend on randomness or the system clock",
             )),
             None => Ok(Explored {
                 trials: [Trial::Clean]

@@ -83,20 +83,17 @@ pub(super) async fn left_in<E: Engine>(store: &Store<E>) -> Vec<String> {
 fn describe(record: &Record, live_runs: &[i64]) -> Option<String> {
     Some(match record {
         Record::Job(job) | Record::ExtendedJob(job) if job.state != JobState::Done => {
-            format!(
-                "job {} in {:?} is still there, {}",
-                job.id, job.queue, job.state
-            )
+            format!("job {} in {:?} is still {}", job.id, job.queue, job.state)
         }
         Record::Step(wait) if wait.ended_at.is_none() && live_runs.contains(&wait.run_id) => {
             format!(
-                "run {} still waits at the {} {:?}, see `lasting`",
+                "workflow {} is still waiting at the {} {:?}, see `lasting`",
                 wait.run_id, wait.kind, wait.name
             )
         }
         Record::Signal(signal) => {
             format!(
-                "run {} has not consumed a signal {:?}",
+                "workflow {} has not consumed a signal {:?}",
                 signal.run_id, signal.name
             )
         }

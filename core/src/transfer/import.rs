@@ -56,7 +56,7 @@ impl Written {
                 argument: "records",
                 value: "cut off".to_owned(),
                 reason: format!(
-                    "the stream {stream:?} lacks its end; repeat the import with the whole export"
+                    "the stream {stream:?} is incomplete; repeat the import with the whole export"
                 )
                 .into(),
             }),
@@ -158,14 +158,16 @@ fn check_names(record: &Record) -> Result<()> {
 }
 
 const LACKS_FAN_INS: &str = "the engine lacks fan-ins, see `Queues::has_fan_ins`";
-const LACKS_RUNS: &str = "the engine lacks runs, see `Queues::has_runs`";
+const LACKS_RUNS: &str = "the engine lacks workflows, see `Queues::has_runs`";
 
 /// Rejects records that the engine can't store without losing data.
 fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
     let reason = match record {
-        _ if !engine.imports(record) => "the engine lacks this kind, see `Transfer::imports`",
+        _ if !engine.imports(record) => {
+            "the engine lacks support for this kind of record, see `Transfer::imports`"
+        }
         Record::DeathNotices(_) if !engine.has_death_notices() => {
-            "the engine lacks notices of deaths, see `Operate::has_death_notices`"
+            "the engine lacks dead job notices, see `Operate::has_death_notices`"
         }
         Record::FanIn(_) | Record::EndedMember(_) if !engine.has_fan_ins() => LACKS_FAN_INS,
         Record::ExtendedJob(job) if job.has_fan_in() && !engine.has_fan_ins() => LACKS_FAN_INS,
@@ -179,7 +181,8 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
             if member.end == MemberEnd::Done && member.payload.is_some()
                 || member.end != MemberEnd::Done && member.output.is_some() =>
         {
-            "only a member that is done has an output, and only the others have a payload"
+            "a fan-in member can have an output only if it is done, and a payload only if it is \
+             not"
         }
         Record::Step(_) | Record::Signal(_) if !engine.has_runs() => LACKS_RUNS,
         Record::ExtendedJob(job) if job.run_id.is_some() && !engine.has_runs() => LACKS_RUNS,
@@ -190,15 +193,16 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
                 || step.fan_in.is_some() != (step.kind == StepKind::Join)
                 || step.deadline.or(step.ended_at).is_none() =>
         {
-            "a step has a number from 1 and an end, a wait has a deadline, and a join has a fan-in"
+            "`number` must be at least 1, a plain step needs `ended_at`, `deadline` must be set \
+             for waits only, and `fan_in` for joins only"
         }
         Record::Job(job) if job.has_fan_in() || job.run_id.is_some() => {
-            "a job of a fan-in or of a run must have the kind `extended_job`"
+            "a fan-in or workflow job must have the kind `extended_job`"
         }
         Record::Policy { policy, .. }
             if policy.group_rate.is_some() && !engine.has_group_rates() =>
         {
-            "the engine lacks rates of groups, see `Queues::has_group_rates`"
+            "the engine lacks per-group rate limits, see `Queues::has_group_rates`"
         }
         Record::Schedule(schedule) if schedule.is_extended() => {
             "a cron or paused schedule must have the kind `extended_schedule`"
@@ -216,7 +220,7 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
         Record::ExtendedJob(job)
             if job.state == JobState::Waiting && job.group.is_none() && job.fan_in.is_none() =>
         {
-            "a waiting job must have a group, or follow a fan-in"
+            "a waiting job must have a group or be a fan-in's follow-up"
         }
         Record::ExtendedJob(job)
             if job.state == JobState::Done && job.done_at.and(job.kept_until).is_none() =>

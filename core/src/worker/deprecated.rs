@@ -208,7 +208,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     }
 
     /// Prefetches up to this many jobs per queue registered with a deprecated method. Default 0.
-    #[deprecated(note = "sources claim ahead by themselves")]
+    #[deprecated(note = "workers prefetch jobs automatically")]
     pub fn prefetch(mut self, jobs: usize) -> Self {
         self.prefetch = Prefetch::Jobs(jobs);
         self
@@ -216,7 +216,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
 
     /// Enables adaptive prefetch, as in [`TypedQueue::slots`], for queues registered with a
     /// deprecated method.
-    #[deprecated(note = "sources claim ahead by themselves")]
+    #[deprecated(note = "workers prefetch jobs automatically")]
     pub fn prefetch_auto(mut self) -> Self {
         self.prefetch = Prefetch::Auto;
         self
@@ -353,9 +353,10 @@ impl ConsumerOpts {
 /// arguments: the transaction, the [`Attempt`] or [`Received`] event, and the payload.
 #[deprecated(note = "`Worker::handle_tx` takes functions and closures")]
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a handler for a transaction",
+    message = "`{Self}` is not a transactional handler",
     label = "write `async |tx: &mut Tx<_>, attempt: {A}, payload: {T}| {{ …; Ok(()) }}`",
-    note = "a function returns `Result<(), alkstore::worker::Failure>`, to which `?` converts every error"
+    note = "a handler function must return `Result<(), alkstore::worker::Failure>`; `?` converts \
+            other errors to `Failure`"
 )]
 pub trait TxHandler<'t, E: Engine, A, T>: Send + Sync {
     /// Result of an attempt.

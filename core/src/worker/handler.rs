@@ -146,9 +146,10 @@ impl<E: Engine, C, I, A> Handler<E, C, I, A> {
 /// This trait is implemented automatically. It names the returned future, so that the worker can
 /// require it to be `Send`.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a handler for a transaction",
+    message = "`{Self}` is not a transactional handler",
     label = "write `async move |tx, context, input| {{ …; Ok(()) }}`",
-    note = "a function takes `&mut Tx<_>`, `{C}` and `{I}`, and returns `Result<(), alkstore::worker::Failure>`"
+    note = "a handler function must take `&mut Tx<_>`, `{C}` and `{I}`, and return \
+            `Result<(), alkstore::worker::Failure>`"
 )]
 pub trait TxFn<'t, E: Engine, C, I, O> {
     /// The handler's future, which may borrow the transaction.

@@ -110,7 +110,7 @@ async fn supervise<E: Engine>(shared: Arc<Shared<E>>, parts: Vec<Part<E>>) -> Re
         while let Some(ended) = tasks.join_next().await {
             let ended = ended.unwrap_or_else(|error| {
                 Err(Error::transient(
-                    "a part of the worker was interrupted",
+                    "one of the worker's tasks was interrupted",
                     error,
                 ))
             });

@@ -27,7 +27,7 @@ use crate::tx::Tx;
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a source of work",
     label = "write `queue.slots(8)`, `queue.batches(100)` or `stream.consumer(\"name\")`",
-    note = "a handle gets these methods by `.typed::<T>()`"
+    note = "call `.typed::<T>()` on the queue or stream to get these methods"
 )]
 pub trait Source<E: Engine, S>: Sized {
     /// The handler's context argument, which holds the state and the job's or event's metadata.

@@ -13,7 +13,7 @@ use crate::queue::Queue;
 /// Runs the scheduler, restarting it as a standby whenever it loses leadership.
 pub(crate) async fn run_schedules<E: Engine>(shared: &Shared<E>) -> Result<()> {
     let mut pauses = Backoff::new(Duration::from_secs(1), Duration::from_secs(1));
-    let warn = |error: &str| tracing::warn!(%error, "the scheduler ended and starts again");
+    let warn = |error: &str| tracing::warn!(%error, "the scheduler stopped, restarting");
     while !shared.stop.is_cancelled() {
         let result = caught(shared.store.run_schedules(shared.stop.clone())).await;
         if !matches!(result, Err(Error::LeadershipLost)) {
@@ -25,7 +25,7 @@ pub(crate) async fn run_schedules<E: Engine>(shared: &Shared<E>) -> Result<()> {
 
 /// Sweeps the worker's queues at an interval.
 pub(crate) async fn sweep<E: Engine>(interval: Duration, shared: &Shared<E>) -> Result<()> {
-    let warn = |queue: &Queue<E>, error: &str| tracing::warn!(%error, queue = queue.name(), "a sweep failed");
+    let warn = |queue: &Queue<E>, error: &str| tracing::warn!(%error, queue = queue.name(), "sweeping expired jobs failed");
     shared
         .every(interval, &shared.queues, Queue::sweep_expired, warn)
         .await

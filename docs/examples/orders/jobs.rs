@@ -95,7 +95,7 @@ async fn sum_up<E: Shop>(
         }
         after = last.id;
     }
-    let text = format!("imported {cents} cents, without the rows {missing:?}");
+    let text = format!("imported {cents} cents, skipped rows {missing:?}");
     let mail = Mail {
         to: import.by,
         text,

@@ -64,7 +64,7 @@ counters! {
 
 impl Counters {
     pub(crate) fn malformed(&self, line: usize, error: &serde_json::Error) {
-        eprintln!("line {line} is not a delivery and is skipped: {error}");
+        eprintln!("line {line} is not a delivery, skipping it: {error}");
         self.0.malformed.fetch_add(1, Ordering::Relaxed);
     }
 

@@ -73,7 +73,7 @@ impl Task {
                 Ok(session) => {
                     // `LISTEN` has already run, so receivers that re-read now miss nothing.
                     if was_connected {
-                        tracing::info!("the listening session is connected again");
+                        tracing::info!("the LISTEN connection was restored");
                         self.hub.reconnected();
                     }
                     was_connected = true;
@@ -98,12 +98,12 @@ impl Task {
             *locked(&self.config.session_pool) = None;
             let pause = backoff.pause();
             match error {
-                None => tracing::debug!("replacing the listening session: too many notifications"),
+                None => tracing::debug!("replacing the LISTEN connection: too many notifications"),
                 Some(error) if backoff.should_warn() => {
-                    tracing::warn!(error = %format_args!("{error:#}"), ?pause, "the listening session was lost, reconnecting");
+                    tracing::warn!(error = %format_args!("{error:#}"), ?pause, "the LISTEN connection was lost, reconnecting");
                 }
                 Some(error) => {
-                    tracing::debug!(error = %format_args!("{error:#}"), ?pause, "the listening session was lost, reconnecting");
+                    tracing::debug!(error = %format_args!("{error:#}"), ?pause, "the LISTEN connection was lost, reconnecting");
                 }
             }
             sleep(pause).await;

@@ -267,7 +267,7 @@ impl Inner {
                 Err(_) if self.live().is_err() || Arc::strong_count(&self) == 1 => return,
                 Err(error) => {
                     if backoff.should_warn() {
-                        tracing::warn!(error = %format_args!("{error:#}"), "pending wakes were not sent, retrying");
+                        tracing::warn!(error = %format_args!("{error:#}"), "could not send pending wake-up notifications, retrying");
                     }
                     sleep(backoff.pause()).await;
                 }

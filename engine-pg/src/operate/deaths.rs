@@ -27,9 +27,9 @@ impl Statements {
         let delete = format!("DELETE FROM {table} WHERE queue = $1 RETURNING queue");
         let list = format!("SELECT queue, {SETTINGS} FROM {table} ORDER BY queue");
         Self {
-            put: Statement::new("storing notices of deaths", put),
-            delete: Statement::new("deleting notices of deaths", delete),
-            list: Statement::reading("listing notices of deaths", list),
+            put: Statement::new("enabling dead job notices", put),
+            delete: Statement::new("disabling dead job notices", delete),
+            list: Statement::reading("listing dead job notices", list),
         }
     }
 }

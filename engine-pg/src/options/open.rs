@@ -315,7 +315,7 @@ impl PostgresOptions {
                 return Err(Error::InvalidArgument {
                     argument,
                     value: format!("{timeout:?}"),
-                    reason: "every operation would time out: set a longer one".into(),
+                    reason: "every operation would time out: set a longer timeout".into(),
                 });
             }
         }

@@ -23,7 +23,7 @@ pub(crate) fn parse(url: &str) -> Result<PgConnectOptions> {
     };
     let is_scheme = |known: &&str| known.eq_ignore_ascii_case(scheme(url));
     if !Postgres::SCHEMES.iter().any(is_scheme) {
-        return Err(refused(format!("it must be like `{EXAMPLE}`")));
+        return Err(refused(format!("expected a URL such as `{EXAMPLE}`")));
     }
     let invalid = |reason: String| match url.split_once(['?', '#']) {
         // Hide the original reason, which may quote part of the password.
@@ -32,8 +32,9 @@ pub(crate) fn parse(url: &str) -> Result<PgConnectOptions> {
         }
         _ => refused(reason),
     };
-    let malformed =
-        |error: &dyn std::error::Error| invalid(format!("it must be like `{EXAMPLE}`: {error}"));
+    let malformed = |error: &dyn std::error::Error| {
+        invalid(format!("expected a URL such as `{EXAMPLE}`: {error}"))
+    };
     let mut parsed = Url::parse(url).map_err(|error| malformed(&error))?;
     let parameters = Parameters::of(&parsed).map_err(invalid)?;
     // Pass on only the parameters that sqlx knows. It logs unknown ones with their values, which

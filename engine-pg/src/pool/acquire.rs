@@ -23,7 +23,7 @@ const MAX_REPLACED: u32 = 10;
 const SERVER_FULL_PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
 
 const ACQUIRING: &str = "acquiring a connection";
-const CHECKING: &str = "checking a session of the application's pool";
+const CHECKING: &str = "checking a connection from the application's pool";
 
 impl Pool {
     pub(super) async fn acquire_from_source(

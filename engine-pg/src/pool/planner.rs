@@ -48,7 +48,7 @@ static OVERRIDE: LazyLock<String> = LazyLock::new(|| {
 /// Time limit for changing a session's settings.
 const SET_TIMEOUT: Duration = Duration::from_secs(2);
 
-const PREPARING: &str = "preparing a session of the application's pool";
+const PREPARING: &str = "preparing a connection from the application's pool";
 
 impl Pool {
     /// Acquires one of the application's connections, and gives it the [`PLANNER`] settings until

@@ -44,7 +44,7 @@ impl Policies {
         Self {
             set: Statement::waiting("setting a policy", set),
             shift_rate: Statement::new(
-                "moving a rate",
+                "adjusting a rate limit",
                 format!(
                     "WITH groups AS (UPDATE {schema}.rated_groups SET next_claim_us = next_claim_us - $2 WHERE queue = $1),
                     marked AS (

@@ -55,7 +55,7 @@ impl Runs {
         );
         Self {
             begin: Statement::new(
-                "beginning a run",
+                "starting a workflow",
                 format!(
                     "SELECT true FROM {schema}.hold_run({NOW}, $2, $3, $4) AS id WHERE id IS NOT NULL"
                 ),
@@ -67,7 +67,7 @@ impl Runs {
                 ),
             ).outliving_pool(),
             save_all: save_all(schema).outliving_pool(),
-            suspend: Statement::new("suspending a run", if_true("suspend_run")).upkeep().outliving_pool(),
+            suspend: Statement::new("suspending a workflow", if_true("suspend_run")).upkeep().outliving_pool(),
             signal: Statement::new("sending a signal", if_true("send_signal")),
             requeue: Statement::new("enqueueing", requeue).replanned(),
             steps: page("reading steps", "steps"),

@@ -126,7 +126,7 @@ impl Schema {
         let functions = self.compare_functions(connection).await.map_err(fail)?;
         if version_table.owned && revision > NEWEST && !functions.missing.is_empty() {
             return Err(Error::database(
-                "the schema lacks functions of a later release",
+                "the schema is missing functions and was migrated by a later release",
                 format!(
                     "it has revision {revision}: open it once with the release that migrated it"
                 ),
@@ -231,7 +231,7 @@ impl Schema {
 
     fn occupied(&self, relation: &str) -> Error {
         Error::database(
-            "the schema has relations that alkstore did not make",
+            "the schema has relations that alkstore did not create",
             format!(
                 "{}.{relation} exists and was left unchanged: choose another schema with \
                  `PostgresOptions::schema`",
@@ -266,7 +266,7 @@ pub(super) async fn check_encoding(connection: &mut PgConnection) -> Result<()> 
         return Ok(());
     }
     Err(Error::database(
-        "the database's encoding cannot hold every text",
+        "the database's encoding is not supported",
         format!("it is {encoding}: create the database with ENCODING 'UTF8'"),
     ))
 }

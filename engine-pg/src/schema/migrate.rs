@@ -72,7 +72,7 @@ impl Schema {
         if !replacements.is_empty() {
             tracing::warn!(
                 schema = self.name,
-                "functions of the schema differ from those of this release"
+                "the schema's functions differ from this release's definitions"
             );
         }
         if !replacements.is_empty() && migrate == Migrate::Apply {
@@ -80,7 +80,7 @@ impl Schema {
             let replaced = self.replace_functions(connection, limit).await;
             // Not fatal: the existing functions have worked so far, and this role may not own them.
             if let Err(error) = end(connection, replaced).await {
-                tracing::warn!(schema = self.name, error = %format_args!("{error:#}"), "the functions were not replaced");
+                tracing::warn!(schema = self.name, error = %format_args!("{error:#}"), "could not replace the schema's functions");
             }
         }
         if found.has_altered_triggers {
@@ -168,8 +168,8 @@ impl Schema {
         if !revocations.is_empty() {
             tracing::warn!(
                 schema = self.name,
-                "every role could enqueue and append, as after a restore without grants: revoking that; \
-                 grant EXECUTE to the producers again"
+                "revoking PUBLIC access to enqueue and append, which a restore without grants \
+                 can leave behind: grant EXECUTE to your producer roles again"
             );
             let revoked = connection.execute(AssertSqlSafe(revocations)).await;
             revoked.map_err(|error| failed(MIGRATING, error))?;

@@ -30,7 +30,7 @@ use crate::statement::{Arguments, Scope, Statement, reborrow};
 pub(super) use in_tx::stale_snapshot;
 
 const APPENDING: &str = "appending an event";
-const MOVING: &str = "giving offsets to appended events";
+const MOVING: &str = "assigning offsets to appended events";
 
 /// Delay before readers retry a move on a locked stream. They can't rely on a wake, because the
 /// lock holder sends none if it rolls back.

@@ -33,6 +33,10 @@ async fn a_starred_step_beside_a_second_field_of_days_is_logged() {
     ] {
         let added = queue.job(&1).cron("s", spec, "UTC");
         added.await.unwrap();
-        assert_eq!(log.count("either field of days"), warnings, "{spec}");
+        assert_eq!(
+            log.count("either day of month or day of week"),
+            warnings,
+            "{spec}"
+        );
     }
 }

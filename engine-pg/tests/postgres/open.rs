@@ -173,13 +173,13 @@ async fn a_role_needs_rights_on_the_schema_only() {
     }
     let url = |role: &str| database.server().url_of_role(role, "secret", name);
     let error = refused(&database, &url(&owner)).await;
-    assert!(format!("{error:#}").contains("rights"), "{error}");
+    assert!(format!("{error:#}").contains("privileges"), "{error}");
 
     database.sql(&format!("CREATE SCHEMA alkstore AUTHORIZATION {owner}"));
     let store = Store::new(PostgresOptions::new().open(&url(&owner)).await.unwrap());
     assert_works(&store).await;
     let error = refused(&database, &url(&user)).await;
-    assert!(format!("{error:#}").contains("rights"), "{error}");
+    assert!(format!("{error:#}").contains("privileges"), "{error}");
     assert!(!error.is_transient());
 
     database.sql(&format!(
@@ -199,7 +199,7 @@ async fn a_role_needs_rights_on_the_schema_only() {
         .await
         .unwrap_err();
     assert!(
-        format!("{error:#}").contains("rights") && !error.is_transient(),
+        format!("{error:#}").contains("privileges") && !error.is_transient(),
         "{error}"
     );
     assert!(

@@ -217,7 +217,7 @@ async fn behind_a_transaction_pooler_a_store_warns_once_and_polls() {
             let mut wakes = queue(&store, name).listen().await.unwrap();
             assert!(within(Duration::from_secs(3), wakes.recv()).await.is_some());
         }
-        assert_eq!(log.count("the store polls"), n + 1);
+        assert_eq!(log.count("the store will poll"), n + 1);
     }
 }
 

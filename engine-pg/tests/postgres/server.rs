@@ -109,7 +109,7 @@ async fn an_outage_is_logged_a_few_times() {
     sleep(Duration::from_millis(2500)).await;
     server.restart();
     heard_reconnect(&mut wakes).await;
-    let count = warnings.count("the listening session was lost");
+    let count = warnings.count("the LISTEN connection was lost");
     assert!((1..=2).contains(&count), "{count} warnings");
 }
 

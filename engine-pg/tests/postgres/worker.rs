@@ -93,8 +93,8 @@ async fn failed_attempts_are_logged_without_payloads_and_without_a_flood() {
     let id = enqueue(&work, 1).await;
     worker.drain_now().await.unwrap();
     for (attempt, line) in [
-        (1, "a job failed and is retried"),
-        (2, "a job failed and is retried"),
+        (1, "a job failed and will be retried"),
+        (2, "a job failed and will be retried"),
         (3, "a job is dead"),
     ] {
         assert_eq!(
@@ -225,7 +225,7 @@ async fn a_failed_delivery_and_a_sweep_are_logged() {
         .unwrap();
     assert_eq!(
         log.count(&format!(
-            r#"a job failed and is retried "mail" {id} 1 "no route""#
+            r#"a job failed and will be retried "mail" {id} 1 "no route""#
         )),
         1
     );
@@ -234,7 +234,7 @@ async fn a_failed_delivery_and_a_sweep_are_logged() {
         .await
         .unwrap();
     work.sweep_expired().await.unwrap();
-    assert_eq!(log.count(r#"expired jobs are dead "work" 1"#), 1);
+    assert_eq!(log.count(r#"expired jobs were marked as dead "work" 1"#), 1);
 }
 
 #[tokio::test]

@@ -29,7 +29,7 @@ impl Location {
         } else if !folder.exists() {
             Some(format!("its folder {folder:?} does not exist"))
         } else if !self.create && !self.name.exists() {
-            Some("the file does not exist, and the mode is not `rwc`, which creates one".to_owned())
+            Some("the file does not exist: use the mode `rwc` to create it".to_owned())
         } else {
             None
         }

@@ -25,12 +25,12 @@ impl Location {
                 Ok(None) => return Ok(()),
                 Ok(Some(reason)) => break reason,
                 Err(failure) if !failure.is_busy() => {
-                    return Err(failure.into_error("opening a connection of the pool"));
+                    return Err(failure.into_error("opening a pool connection"));
                 }
                 Err(_) if backoff.wait("", Busy::OtherProcess).await.is_ok() => {}
                 Err(_) => {
-                    break "its connections find the database locked: the journal mode of the pool \
-                           must be WAL, or not set";
+                    break "the database is locked for the pool's connections: set the pool's \
+                         journal mode to WAL, or leave it unset";
                 }
             }
         };
@@ -60,8 +60,9 @@ async fn try_locks(connection: &mut SqliteConnection) -> SqlResult<Option<&'stat
         .fetch_one(&mut *connection)
         .await?;
     if tables == 0 {
-        let reason = "its connections open another database than its options name: for one in memory, \
-                      pass `file:/name?vfs=memdb` to `SqliteConnectOptions::filename`, not in a URL";
+        let reason = "the pool's connections open a different database than its options specify: for an \
+             in-memory database, pass `file:/name?vfs=memdb` to \
+             `SqliteConnectOptions::filename`, not in a URL";
         return Ok(Some(reason));
     }
     let written = connection.execute("DELETE FROM __alkstore_last_job WHERE 0");

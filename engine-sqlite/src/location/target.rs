@@ -20,13 +20,13 @@ impl Location {
             return Err(invalid(target, "it is blank: pass a path, or `:memory:`"));
         }
         if target.contains(char::is_control) {
-            let reason = "it has a control character, such as a line break at its end";
+            let reason = "it contains a control character, such as a trailing newline";
             return Err(invalid(&without_login(target), reason));
         }
         match scheme(target) {
             "" if target.contains("://") => Err(invalid(
                 &without_login(target),
-                "a URL begins with its scheme: remove the quotes or spaces around it",
+                "a URL must begin with its scheme: remove the quotes or spaces around it",
             )),
             "" => Self::of_path(target),
             scheme if scheme.eq_ignore_ascii_case("sqlite") => {
@@ -40,8 +40,8 @@ impl Location {
             scheme => Err(invalid(
                 &without_login(target),
                 format!(
-                    "`{scheme}:` is not a scheme of SQLite: write a path or sqlite://app.db, and \
-                     `./` before a path with a colon"
+                    "`{scheme}:` is not a SQLite URL scheme: use a path or sqlite://app.db, and \
+                     put `./` before a path that contains a colon"
                 ),
             )),
         }
@@ -102,8 +102,8 @@ impl Location {
 
     /// Returns the location of the database of an application's pool.
     pub(crate) fn of_pool(options: &SqliteConnectOptions) -> Result<Self> {
-        const SUPPORTED: &str = "its filename must be the path of a file, or `file:/name?vfs=memdb` \
-                                 for a database in memory that its connections share";
+        const SUPPORTED: &str = "its filename must be a file path, or `file:/name?vfs=memdb` for a shared in-memory \
+             database";
         let (mode, mut vfs) = mode_and_vfs(options);
         let name = options.get_filename();
         let shown = name.display().to_string();

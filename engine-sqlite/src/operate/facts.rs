@@ -19,7 +19,7 @@ impl Database {
     /// Returns the facts that the crate's documentation lists.
     pub(super) async fn facts(&self) -> Result<BTreeMap<&'static str, i64>> {
         let read = async |x: &mut Executor<'_>, _| facts(x).await;
-        let mut facts = self.read("reading facts about the database", read).await?;
+        let mut facts = self.read("reading database statistics", read).await?;
         facts.insert("wal_bytes", self.location.identity.log_bytes());
         Ok(facts)
     }

@@ -163,5 +163,5 @@ pub(crate) async fn import_key(x: &mut Executor<'_>, info: &KeyInfo) -> SqlResul
 
 fn encode(headers: &Headers) -> SqlResult<Option<String>> {
     let encoded = headers.encode();
-    encoded.map_err(|error| Failure::new(format!("a job has wrong headers: {error}")))
+    encoded.map_err(|error| Failure::new(format!("a job has invalid headers: {error}")))
 }

@@ -44,8 +44,9 @@ pub(super) fn infer_revision(connection: &Connection) -> SqlResult<i64> {
     let is_later = revision == Some(NEWEST) && objects(&model)? != found;
     revision.filter(|_| !is_later).ok_or_else(|| {
         Failure::new(
-            "the table __alkstore_meta has no schema version, and the other tables are incomplete or \
-             of a later release: open the database with the release that created it",
+            "the table __alkstore_meta has no schema version, and the other tables are \
+             incomplete or from a later release: open the database with the release that \
+             created it",
         )
     })
 }

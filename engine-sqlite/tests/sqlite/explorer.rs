@@ -247,8 +247,8 @@ async fn a_finding_tells_the_effects_and_the_work_that_is_left() {
     let text = found.expect_err("a finding").to_string();
     for note in [
         r#"the effect "charge" happened without a key"#,
-        r#"job 1 in "orders" is still there, pending"#,
-        r#"run 1 still waits at the sleep "pause""#,
+        r#"job 1 in "orders" is still pending"#,
+        r#"workflow 1 is still waiting at the sleep "pause""#,
     ] {
         assert!(text.contains(note), "{text}");
     }
@@ -272,7 +272,10 @@ async fn a_finding_does_not_say_that_a_dead_run_waits() {
         async |_, ()| Err("the books differ".into()),
     );
     let text = explored.await.expect_err("a finding").to_string();
-    assert!(text.contains("dead") && !text.contains("waits"), "{text}");
+    assert!(
+        text.contains("dead") && !text.contains("waiting at"),
+        "{text}"
+    );
 }
 
 /// The step has ended, so that the only attempt of its job is not used up.

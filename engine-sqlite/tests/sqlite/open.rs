@@ -101,10 +101,10 @@ async fn an_unsupported_target_is_an_invalid_argument() {
         ("?mod=rwc", "a path takes no parameters"),
         ("file:x.db?mode=rwc", "sqlite://app.db?mode=rwc"),
         ("sqlite:file:x.db", "sqlite://app.db"),
-        ("sqlite3:x", "`sqlite3:` is not a scheme"),
+        ("sqlite3:x", "`sqlite3:` is not a SQLite URL scheme"),
         (
             "postgres://app@localhost/app",
-            "`postgres:` is not a scheme",
+            "`postgres:` is not a SQLite URL scheme",
         ),
     ] {
         let error = Sqlite::open(target).await.expect_err("it does not open");
@@ -410,7 +410,7 @@ async fn no_error_shows_the_password_of_another_database() {
     let files = Files::new();
     let error = Sqlite::open(&format!("{}\n", files.database())).await;
     let error = error.expect_err("the line break is refused");
-    assert!(error.to_string().contains("line break"), "{error}");
+    assert!(error.to_string().contains("trailing newline"), "{error}");
 }
 
 /// Without a runtime there are no timers: a call that has to wait fails instead of panicking.

@@ -49,7 +49,7 @@ async fn a_write_in_memory_waits_for_a_reader_without_blocking_the_thread() {
     assert!(started.elapsed() >= limit / 2, "{:?}", started.elapsed());
     assert!(error.is_transient(), "{error:?}");
     let told = chain(&error);
-    assert!(told.contains("a statement that reads"), "{told}");
+    assert!(told.contains("an unfinished query"), "{told}");
     let mut tx = store.begin_tx().await.expect("a transaction");
     tx.publish_tx("s", "x").await.expect("published");
     ticks.store(0, Relaxed);
@@ -57,7 +57,7 @@ async fn a_write_in_memory_waits_for_a_reader_without_blocking_the_thread() {
     assert_ticked();
     assert!(error.is_transient(), "{error:?}");
     assert!(
-        chain(&error).contains("a statement that reads"),
+        chain(&error).contains("an unfinished query"),
         "{}",
         chain(&error)
     );

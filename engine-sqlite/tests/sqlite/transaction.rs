@@ -27,7 +27,7 @@ async fn a_write_beside_a_tx_of_the_same_task_times_out() {
         .expect_err("the writer is held");
     assert!(error.is_transient(), "{error:?}");
     assert!(
-        chain(&error).contains("held by the same task"),
+        chain(&error).contains("if this task holds the Tx"),
         "{}",
         chain(&error)
     );

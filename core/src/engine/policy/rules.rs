@@ -67,7 +67,7 @@ impl Rate {
         let reason = if !(1..=MAX_PERIOD_MS).contains(&self.period_ms) {
             "its period must be from 1 ms to 366 days"
         } else if self.claims > 1000 * self.period_ms {
-            "it must be at most a million in a second"
+            "it must be at most one million per second"
         } else {
             return Ok(());
         };
@@ -175,10 +175,12 @@ impl Policy {
         self.rate.map_or(Ok(()), |rate| rate.check("rate"))?;
         (self.group_rate).map_or(Ok(()), |rate| rate.check("group_rate"))?;
         let (argument, value, reason) = match (self.rate, self.burst) {
-            (None, Some(burst)) => ("burst", burst.to_string(), "it needs a rate"),
-            _ if self.hold_on_dead && self.group_limit.is_none() => {
-                ("hold_on_dead", true.to_string(), "it needs a group limit")
-            }
+            (None, Some(burst)) => ("burst", burst.to_string(), "it requires `rate` to be set"),
+            _ if self.hold_on_dead && self.group_limit.is_none() => (
+                "hold_on_dead",
+                true.to_string(),
+                "it requires `group_limit` to be set",
+            ),
             _ => return Ok(()),
         };
         Err(Error::InvalidArgument {

@@ -30,7 +30,8 @@ pub enum ExportFileError {
     },
     /// The number of records doesn't match the count in the end marker.
     #[error(
-        "the export has {records} records, but its end mark counts {expected}: lines were cut off, removed or added"
+        "the export has {records} records, but its end marker says {expected}: lines were cut \
+         off, removed or added"
     )]
     WrongCount {
         /// Number of records in the file.
@@ -39,7 +40,7 @@ pub enum ExportFileError {
         expected: u64,
     },
     /// A line is not a valid record, or comes after the end marker.
-    #[error("line {line} is no record: {reason}")]
+    #[error("line {line} is not a valid record: {reason}")]
     InvalidLine {
         /// The line number.
         line: u64,
@@ -177,7 +178,7 @@ impl<R: io::Read> ExportReader<R> {
             return Ok(None);
         }
         if self.is_verified {
-            return Err(self.invalid("it follows the end mark; import one export at a time"));
+            return Err(self.invalid("it follows the end marker; import one export at a time"));
         }
         let record = record(line).map_err(|error| self.malformed(&error, line))?;
         if self.records > 0 && !matches!(record, Record::LastIds(_)) {

@@ -87,7 +87,7 @@ impl<E: Engine> Instance<'_, E> {
                     consumer,
                     offset,
                     last,
-                    "a batch failed, and its events are tried one by one"
+                    "a batch failed, retrying its events one by one"
                 );
                 (self.single_up_to, self.put_off) = (last, failure.after);
             }

@@ -126,7 +126,7 @@ impl<E: Engine> Instance<'_, E> {
                 consumer,
                 offset,
                 attempt,
-                "an event failed and is tried again"
+                "an event failed and will be retried"
             );
         }
     }

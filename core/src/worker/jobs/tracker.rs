@@ -256,7 +256,7 @@ impl<E: Engine> Tracker<E> {
         };
         let keeps_output = job.has_policy || job.member_of.is_some();
         if end == End::Done && !keeps_output && claimed.output().is_some() {
-            let cause = "its queue had no `keep_done` at the claim";
+            let cause = "its queue had no `keep_done` policy when the job was claimed";
             log(Report::OutputDropped, cause);
         }
         shared.counters.add(end, 1);

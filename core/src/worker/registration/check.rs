@@ -18,11 +18,7 @@ pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
         _ => None,
     });
     if backlogs.chain([worker.max_backlog]).any(|jobs| jobs == 0) {
-        return Err(refused(
-            "max_backlog",
-            0,
-            "a backlog needs room for one job",
-        ));
+        return Err(refused("max_backlog", 0, "it must be at least 1"));
     }
     worker
         .refusal
@@ -38,9 +34,11 @@ pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
         Part::Consumer(part) => check_consumer(part),
         Part::Forward(part) => check_forward(part, parts),
         Part::Trim(part) => part.opts.check(),
-        Part::Sweep(interval) if interval.is_zero() => {
-            Err(refused("interval", 0, "sweeps need some time between them"))
-        }
+        Part::Sweep(interval) if interval.is_zero() => Err(refused(
+            "interval",
+            0,
+            "the sweep interval must be greater than zero",
+        )),
         Part::Schedules | Part::Sweep(_) => Ok(()),
     })
 }
@@ -50,14 +48,14 @@ fn check_queue<'p, E: Engine>(part: &'p QueuePart<E>, names: &mut HashSet<&'p st
         return Err(refused(
             "slots",
             0,
-            "a queue needs at least one, and a batch at least one job",
+            "the number of slots and the batch size must both be at least 1",
         ));
     }
     if !names.insert(&**part.queue.shared_name()) {
         return Err(Error::InvalidArgument {
             argument: "queue",
             value: part.queue.name().to_owned(),
-            reason: "a worker has one handler for a queue".into(),
+            reason: "a worker can have only one handler per queue".into(),
         });
     }
     Ok(())
@@ -90,7 +88,7 @@ fn check_forward<E: Engine>(part: &ForwardPart<E>, parts: &[Part<E>]) -> Result<
         return Err(Error::InvalidArgument {
             argument: "queue",
             value: part.consumer().to_owned(),
-            reason: "another consumer of the stream has its name".into(),
+            reason: "the stream already has another consumer with this name".into(),
         });
     }
     if !part.queue.live()?.has_policies() {

@@ -147,7 +147,7 @@ impl<E: Engine> Shared<E> {
     /// Calls [`Self::store_death_notices`], retrying transient errors until shutdown.
     pub(crate) async fn await_death_notices(&self) -> Result<()> {
         let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
-        let warn = |error: &str| tracing::warn!(error, "storing notices of deaths failed");
+        let warn = |error: &str| tracing::warn!(error, "enabling dead job notices failed");
         loop {
             let stored = tokio::select! {
                 biased;

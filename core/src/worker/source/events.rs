@@ -303,7 +303,7 @@ where
                 Err(Error::InvalidArgument {
                     argument: "jobs",
                     value: outbox.clone(),
-                    reason: "a consumer by key needs a queue, not an outbox".into(),
+                    reason: "`by_key` needs a queue, not an outbox".into(),
                 })
             }));
         }

@@ -49,7 +49,7 @@ impl<E: Engine> TrimPart<E> {
     /// Trims until the worker stops.
     pub(crate) async fn run(&self, shared: &Shared<E>) -> Result<()> {
         let stream = self.stream.name();
-        let warn = |_: &_, error: &str| tracing::warn!(error, stream, "a trim failed");
+        let warn = |_: &_, error: &str| tracing::warn!(error, stream, "trimming a stream failed");
         shared
             .every(self.opts.interval, &[self], |part| part.trim(shared), warn)
             .await

@@ -129,7 +129,7 @@ async fn orders_are_imported<E: Shop>(app: &Arc<App<E>>, clock: &Clock) {
     }
     let worker = jobs::worker(app);
     worker.drain_now().await.expect("the jobs run");
-    let summary = "imported 70 cents, without the rows [2]";
+    let summary = "imported 70 cents, skipped rows [2]";
     assert_enqueued(&app.mail, |mail| mail.to == "eve" && mail.text == summary).await;
 
     app.packing.resume().await.expect("no pause");

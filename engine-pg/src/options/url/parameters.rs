@@ -97,7 +97,7 @@ impl Parameters {
 }
 
 pub(super) fn warn_ignored(parameter: &str, advice: &str) {
-    tracing::warn!(parameter, advice, "a parameter of the URL has no effect");
+    tracing::warn!(parameter, advice, "a URL parameter has no effect");
 }
 
 fn is_of_driver(name: &str) -> bool {

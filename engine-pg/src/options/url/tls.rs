@@ -21,7 +21,7 @@ pub(super) fn configure(
     for name in ["ssl", "requiressl"] {
         match parameters.get(name) {
             Some("true" | "1" | "require") if !has_mode => mode = PgSslMode::Require,
-            Some(_) => warn_ignored(name, "sslmode decides on encryption"),
+            Some(_) => warn_ignored(name, "use sslmode to configure encryption"),
             None => {}
         }
     }
@@ -38,7 +38,7 @@ pub(super) fn configure(
             match (check_file("sslrootcert", root), mode) {
                 (Ok(()), PgSslMode::Require) => mode = PgSslMode::VerifyCa,
                 (Err(error), PgSslMode::Require) if error.kind() == ErrorKind::NotFound => {
-                    warn_ignored("sslrootcert", "its file is missing: correct the path");
+                    warn_ignored("sslrootcert", "the file does not exist: check the path");
                 }
                 (checked, _) => checked.map_err(|error| error.to_string())?,
             }
@@ -70,7 +70,7 @@ fn check_file(name: &str, path: &str) -> io::Result<()> {
     #[cfg(fuzzing)]
     let path = "";
     File::open(path).map(drop).map_err(|error| {
-        let reason = format!("the file of {name} cannot be read: {error}");
+        let reason = format!("the {name} file cannot be read: {error}");
         io::Error::new(error.kind(), reason)
     })
 }

@@ -156,7 +156,7 @@ pub(super) fn expire_one(schema: &str, channel: &str) -> Statement {
     let end = expire(schema, &expired(schema, "id", "AND id = $3", 1), "true");
     let waking = waking(channel, WAKES, 4);
     Statement::new(
-        "ending an expired job",
+        "marking an expired job as dead",
         format!("WITH {READ_NOW}, {end} SELECT attempts, {waking} FROM ended"),
     )
 }

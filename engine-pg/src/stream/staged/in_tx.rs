@@ -73,8 +73,8 @@ struct View {
 pub(crate) fn stale_snapshot(operation: &str) -> Error {
     Error::transient(
         format!("{operation} failed, it conflicted with another transaction"),
-        "appended events have no offsets that the transaction can see: retry it; beside steady appends, use \
-         `send_tx` or READ COMMITTED",
+        "the offsets of appended events are not visible to this transaction: retry it; if \
+         appends are frequent, use `send_tx` or READ COMMITTED",
     )
 }
 
@@ -123,8 +123,8 @@ impl Postgres {
             let Some(unseen) = briefly(Box::pin(unseen)).await? else {
                 return Err(Error::transient(
                     format!("{MOVING} timed out"),
-                    "no connection was free to look for events that the transaction's snapshot lacks: retry \
-                     it, or use `send_tx` or READ COMMITTED",
+                    "no connection was free to check for events newer than the transaction's \
+                     snapshot: retry the transaction, or use `send_tx` or READ COMMITTED",
                 ));
             };
             is_stale = !unseen.is_empty();

@@ -51,7 +51,7 @@ impl<E: Engine> Leases<E> {
         if reply.is_ok() || !is_expiry_paused {
             locked(&self.warnings).note(&reply, |error| {
                 let claims = claims.len();
-                tracing::warn!(%error, claims, "a heartbeat failed and is sent again");
+                tracing::warn!(%error, claims, "a heartbeat failed, retrying");
             });
         }
         let now = self.shared.now();

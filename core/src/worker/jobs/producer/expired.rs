@@ -44,7 +44,7 @@ pub(super) async fn clear_while_busy<E: Engine>(tracker: &Tracker<E>) {
                 Err(error) if tracker.shared.is_final(&error) => std::future::pending().await,
                 Err(error) => {
                     let error = format!("{error:#}");
-                    tracing::warn!(%error, queue = tracker.queue.name(), "a sweep failed");
+                    tracing::warn!(%error, queue = tracker.queue.name(), "sweeping expired jobs failed");
                     sleep(MAX_PAUSE).await;
                 }
             }

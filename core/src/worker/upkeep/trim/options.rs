@@ -71,11 +71,15 @@ impl TrimOpts {
             return Err(Error::InvalidArgument {
                 argument: "opts",
                 value: "no limit".to_owned(),
-                reason: "a trim needs `max_age` or `max_events`".into(),
+                reason: "set `max_age` or `max_events`".into(),
             });
         }
         if self.interval.is_zero() {
-            return Err(refused("interval", 0, "trims need some time between them"));
+            return Err(refused(
+                "interval",
+                0,
+                "the trim interval must be greater than zero",
+            ));
         }
         at_least("max_age_s", self.max_age_s.unwrap_or(0), 0)?;
         at_least("max_events", self.max_events.unwrap_or(0), 0)
