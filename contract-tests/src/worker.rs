@@ -190,6 +190,7 @@ alkstore_macros::cases! {
     an_idle_worker_wakes_for_every_expiry,
     an_idle_worker_clears_all_expired_jobs,
     a_busy_worker_clears_all_expired_jobs,
+    a_worker_detects_the_expiry_of_a_crashed_workers_job,
 }
 
 /// Returns the queue of the tests.

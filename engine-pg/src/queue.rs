@@ -160,7 +160,7 @@ impl Queues for Postgres {
     }
 
     async fn clear_expired(&self, queue: &str) -> Result<Option<Duration>> {
-        self.expire_unclaimed(queue).await
+        self.expire_batch(queue).await
     }
 
     async fn expire_job(&self, queue: &str, id: i64) -> Result<()> {

@@ -302,7 +302,7 @@ pub(super) async fn the_time_of_the_next_expiry_is_known<H: Harness>(h: &H) {
 
     let id = put(&queue, expiring(600)).await;
     let claim = take(&queue, "w").await;
-    assert!(next().await > HOUR, "its own worker watches a running job");
+    assert!(next().await < HOUR, "the job expires before its lease");
     assert!(claim.retry("later", Some(3600)).await.unwrap());
     assert!(is_expiry(next().await));
 
@@ -322,4 +322,41 @@ pub(super) async fn the_time_of_the_next_expiry_is_known<H: Harness>(h: &H) {
     queue.resume().await.unwrap();
     assert_eq!([clear().await, clear().await], [Some(Duration::ZERO), None]);
     assert_eq!(job(&queue, id).await.state, JobState::Dead);
+}
+
+/// A claimed job is left to its worker for a grace period after it expires. Then one claim or one
+/// call of `clear_expired` ends it, and leaves no reason to wake again.
+// Guarantees: K15
+pub(super) async fn an_expired_claimed_job_is_cleared_after_a_grace_period<H: Harness>(h: &H) {
+    use crate::Extension;
+    use alkstore::engine::{EXPIRY_GRACE_S, Queues as _};
+    if Extension::Liveness.skips(h) || Extension::StoppedClock.skips(h) {
+        return;
+    }
+    let clock = alkstore::testing::Clock::stopped();
+    let store = h.open_with_stopped_clock(&clock).await;
+    let queue = with_opts(&store, visible_after(7200));
+    let next = async || store.engine().next_ready("work").await.unwrap();
+    let clear = async || store.engine().clear_expired("work").await.unwrap();
+    let grace = Duration::from_secs(EXPIRY_GRACE_S.unsigned_abs());
+
+    for is_busy in [false, true] {
+        let id = put(&queue, expiring(600)).await;
+        let claim = take(&queue, "crashed").await;
+        clock.advance(Duration::from_secs(600));
+        let sleep = next().await.unwrap();
+        assert!(grace / 2 < sleep && sleep <= grace, "{sleep:?}");
+        assert_eq!(clear().await, Some(grace));
+        assert_eq!(job(&queue, id).await.state, JobState::Processing);
+
+        clock.advance(grace);
+        if is_busy {
+            assert_eq!(clear().await, Some(Duration::ZERO));
+        } else {
+            none_ready(&queue).await;
+        }
+        assert_eq!(job(&queue, id).await.state, JobState::Dead);
+        assert_eq!([next().await, clear().await], [None, None]);
+        assert!(!claim.ack().await.unwrap());
+    }
 }

@@ -9,8 +9,9 @@ mod unique;
 use std::time::Duration;
 
 use alkstore::engine::{
-    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, KeyedEnqueue, NewFanIn, NewJob,
-    NewSignal, NewStep, Progress, Queues, Results, RunPage, SavedStep, Scope, SweepStep, UniqueJob,
+    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, EXPIRY_GRACE_S, KeyedEnqueue,
+    NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, Results, RunPage, SavedStep, Scope,
+    SweepStep, UniqueJob,
 };
 use alkstore::{EndedMember, Enqueued, FanIn, Job, JobState, Policy, Result, Signal, Step};
 
@@ -475,11 +476,17 @@ impl Work<'_> {
             .min()
     }
 
+    /// Returns when a worker should next clear expired jobs.
     fn next_expiry(&self, queue: &str) -> Option<i64> {
-        let unclaimed = self.state.jobs.values().filter(|job| {
-            job.queue == queue && matches!(job.state, JobState::Pending | JobState::Waiting)
+        let expiring = self.state.jobs.values().filter(|job| {
+            job.queue == queue && job.state != JobState::Dead && job.expires_at.is_some()
         });
-        unclaimed.filter_map(|job| job.expires_at).min()
+        let first = expiring.min_by_key(|job| (job.expires_at, job.id))?;
+        let grace = match first.state {
+            JobState::Processing => EXPIRY_GRACE_S,
+            _ => 0,
+        };
+        Some(first.expires_at?.saturating_add(grace))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use alkstore::engine::EXPIRY_GRACE_S;
 use alkstore::worker::{Attempt, Failure};
 use alkstore::{DAY, HOUR, Policy, SECOND};
 use serde::{Deserialize, Serialize};
@@ -118,7 +119,8 @@ impl<E: Engine> Scenarios<E> {
             });
         }
         let running = Running::start(worker);
-        let limit = 2 * (SOON + h.event_timeout());
+        let grace = Duration::from_secs(EXPIRY_GRACE_S.unsigned_abs());
+        let limit = grace + 2 * (SOON + h.event_timeout());
         drop(tokio::time::timeout(limit, unfinished.wait_for(BTreeSet::is_empty)).await);
         let stalled = unfinished.borrow().clone();
         assert!(stalled.is_empty(), "stalled: {stalled:?}");
@@ -216,6 +218,36 @@ pub(super) async fn an_idle_worker_wakes_for_every_expiry<H: Harness>(h: &H) {
     head.send().await.unwrap();
     queue.job(&Report).group("a").send().await.unwrap();
 
+    all.assert_all_finish(h).await;
+}
+
+/// A job that expires while it is leased to a crashed worker dies long before the lease expires.
+// Guarantees: K15
+pub(super) async fn a_worker_detects_the_expiry_of_a_crashed_workers_job<H: Harness>(h: &H) {
+    use Task::*;
+    let Some(mut all) = Scenarios::new(h).await else {
+        return;
+    };
+    let idle = all.watched_queue("idle");
+    let busy = all.watched_queue("busy");
+    let rated = all.watched_queue("behind a rate");
+    let rate = Policy::default().rate(1, DAY);
+    rated.set_policy(rate).await.unwrap();
+    let members = all.queue("member");
+
+    let lifetime = HOUR + SECOND;
+    for queue in [&idle, &busy, &rated] {
+        queue.job(&Nothing).expires(lifetime).send().await.unwrap();
+    }
+    let jobs = members.each(&[Nothing]).expires(lifetime);
+    jobs.then(members.job(&Report)).send().await.unwrap();
+    for queue in &all.queues {
+        let claim = queue.claim_one("crashed").await.unwrap().unwrap();
+        assert!(claim.heartbeat(2 * 3600).await.unwrap());
+    }
+    busy.each(&[Block; 3]).send().await.unwrap();
+
+    h.advance(3600);
     all.assert_all_finish(h).await;
 }
 

@@ -178,8 +178,9 @@ pub trait Queues: Backend {
     ///
     /// Return zero if a job can be claimed now, and `None` if the queue has no live jobs.
     ///
-    /// If an unclaimed job expires sooner, return that time instead, regardless of limits. The
-    /// claim that follows marks the job as dead, which a notice or a follow-up may be waiting for.
+    /// If the queue's first job expiry is sooner, return that time instead, regardless of limits.
+    /// Add [`EXPIRY_GRACE_S`] to the expiry if that job is claimed. The claim that follows marks
+    /// the job as dead, which a notice or a follow-up may be waiting for.
     fn next_ready(&self, queue: &str) -> impl Future<Output = Result<Option<Duration>>> + Send;
 
     /// Returns which of `queues` have no live jobs, so that a draining worker needn't query each
@@ -265,8 +266,9 @@ pub trait Queues: Backend {
         async { Ok(()) }
     }
 
-    /// If a job that isn't claimed has expired, moves a bounded number of the queue's expired jobs
-    /// to dead storage. A paused queue is left alone.
+    /// Once the queue's first job expiry has passed, moves a bounded number of expired jobs to dead
+    /// storage, including claimed ones. As in [`Queues::next_ready`], add [`EXPIRY_GRACE_S`] if the
+    /// first job is claimed. A paused queue is left alone.
     ///
     /// **Optional** (prompt expiry). The default leaves the jobs for a later claim or sweep.
     ///

@@ -152,7 +152,7 @@ pub(super) struct Ends {
     cancel_members: Statement,
     expire_one: Statement,
     until_expiry: Statement,
-    expire_unclaimed: Statement,
+    expire_batch: Statement,
     sweep: Statement,
     take_dead: Statement,
 }
@@ -183,7 +183,7 @@ impl Ends {
             cancel_members: cancel_members(schema, channel),
             expire_one: purge::expire_one(schema, channel),
             until_expiry: purge::until_expiry(schema),
-            expire_unclaimed: purge::expire_unclaimed(schema, channel),
+            expire_batch: purge::expire_batch(schema, channel),
             sweep: purge::sweep(schema, channel),
             take_dead: purge::take_dead(schema),
         }

@@ -31,15 +31,13 @@ use super::end::{Which, end};
 use super::fan_in::{self, HAS_CHECKS};
 use super::lease::end_lapsed;
 use super::policy::{Gate, IS_GATED, IS_PAUSED};
-use super::row::{
-    DUE_EXPIRING_JOBS, DUE_JOBS, EXPIRING_JOBS, LAPSED_AT, LIVE, READY_EXPIRING_JOBS, UNCLAIMED,
-    job,
-};
+use super::row::{DUE_EXPIRING_JOBS, DUE_JOBS, LAPSED_AT, LIVE, READY_EXPIRING_JOBS, job};
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{CHUNKS, Executor, Row, Value, chunk, chunked, tuple, values};
 use crate::step::Step;
 use candidates::{READY, Search, is_ready};
+use next_ready::NEXT_EXPIRY;
 use rates::GroupRates;
 
 /// Selects the latest job expiry in the queue, followed by five flags: a lease has expired, a
@@ -200,15 +198,13 @@ async fn claim_from(
     Ok(())
 }
 
-/// Returns the time until an unclaimed job expires, unless the queue is paused.
+/// Returns the time until [`NEXT_EXPIRY`], unless the queue is paused.
 pub(super) async fn until_expiry(
     x: &mut Executor<'_>,
     queue: &str,
     now: i64,
 ) -> SqlResult<Option<Duration>> {
-    const FIRST: &str = formatcp!(
-        "SELECT expires_at FROM {EXPIRING_JOBS} AND {UNCLAIMED} ORDER BY expires_at LIMIT (NOT {IS_PAUSED})"
-    );
+    const FIRST: &str = formatcp!("SELECT * FROM ({NEXT_EXPIRY}) WHERE NOT {IS_PAUSED}");
     let expiry = x.first::<i64>(FIRST, &values![queue]).await?;
     Ok(expiry.map(|at| Duration::from_secs(at.saturating_sub(now).max(0).unsigned_abs())))
 }

@@ -86,7 +86,6 @@ pub(super) const AT_ONCE: i64 = i64::MIN;
 /// Conditions on live jobs, written so that SQLite can use the partial indexes.
 pub(super) const PENDING: &str = "claim_expires_at IS NULL";
 pub(super) const CLAIMED: &str = "claim_expires_at <= 9223372036854775807";
-pub(super) const UNCLAIMED: &str = "typeof(claim_expires_at) <> 'integer'";
 pub(super) const HAS_TURN: &str = "turn IS NOT NULL";
 
 /// Matches expired leases. Append the time to compare with.

@@ -8,14 +8,10 @@ use alkstore::engine::POLICY_REREAD;
 use super::candidates;
 use crate::Postgres;
 use crate::queue::policy::{bookmark, claims, has_groups, is_paused};
-use crate::queue::row::{AT_ONCE, NEAR_QUEUE, NOT_PENDING, UNCLAIMED};
+use crate::queue::row::{AT_ONCE, CLEAR_AT, NEAR_QUEUE, NOT_PENDING};
 use crate::queue::watermark::{Line, Origin, Scans, Start};
 use crate::sql::{EXACT_CLOCK, NOW, get};
 use crate::statement::{Scope, Statement};
-
-/// How many running jobs to skip in search of the next unclaimed job to expire. If there are more,
-/// the worker wakes when the last of these expires.
-const MAX_RUNNING_SKIPPED: i64 = 16;
 
 /// Polling interval in seconds while another transaction may have a ready job locked.
 const LOCKED_PAUSE_S: &str = "0.05";
@@ -30,7 +26,7 @@ const LOCKED_PAUSE_S: &str = "0.05";
 /// The gated variant also accounts for groups, limits and rates. If the plain variant is used on a
 /// gated queue, the worker may wake early, and its claim then discovers that the queue is gated.
 ///
-/// Both variants wake when an unclaimed job expires, whatever the policy allows.
+/// Both variants wake for the first job expiry (see [`CLEAR_AT`]), whatever the policy allows.
 ///
 /// With watermarks, the statement looks only one second ahead and has the worker ask again then.
 /// Finished jobs leave dead index entries at future times too, which watermarks can't skip.
@@ -94,10 +90,7 @@ pub(super) fn next_ready(scans: Scans<'_>, is_gated: bool) -> Statement {
             SELECT now + 1, false FROM clock WHERE {is_short}
          ),
          expiry (at) AS (
-             SELECT expires_at FROM (
-                 SELECT *, row_number() OVER (ROWS UNBOUNDED PRECEDING) AS nth
-                 FROM (SELECT expires_at, claim_expires_at FROM {expiring} ORDER BY expires_at, id LIMIT {MAX_RUNNING_SKIPPED}) AS first
-             ) AS numbered WHERE {UNCLAIMED} OR nth = {MAX_RUNNING_SKIPPED} LIMIT 1
+             SELECT {CLEAR_AT} FROM {expiring} ORDER BY expires_at, id LIMIT 1
          )
          SELECT least(
              (SELECT min(greatest(at - now, {pause})) FROM times),

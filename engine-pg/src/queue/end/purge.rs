@@ -13,7 +13,7 @@ use crate::Postgres;
 use crate::notify::wake_deferred;
 use crate::queue::MAX_BYTES_PER_STEP;
 use crate::queue::policy::is_paused;
-use crate::queue::row::{AT_ONCE, AWAITS_MEMBERS, DEAD, NEAR_QUEUE, UNCLAIMED, WAITING, job};
+use crate::queue::row::{AT_ONCE, AWAITS_MEMBERS, CLEAR_AT, DEAD, NEAR_QUEUE, WAITING, job};
 use crate::sql::{MAX, NOW, READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Scope, Statement, arguments};
 
@@ -161,25 +161,20 @@ pub(super) fn expire_one(schema: &str, channel: &str) -> Statement {
     )
 }
 
-/// Selects the seconds until an unclaimed job in queue `$2` expires, unless the queue is paused.
+/// Selects the seconds until [`CLEAR_AT`] for the first expiry in queue `$2`, unless it is paused.
 pub(super) fn until_expiry(schema: &str) -> Statement {
     let is_paused = is_paused(schema);
     let text = format!(
-        "SELECT least(greatest(expires_at::numeric - {NOW}, 0), {MAX})::bigint AS seconds FROM {schema}.jobs
-        WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL AND {UNCLAIMED} AND NOT {is_paused}
+        "SELECT least(greatest({CLEAR_AT} - {NOW}, 0), {MAX})::bigint AS seconds FROM {schema}.jobs
+        WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL AND NOT {is_paused}
         ORDER BY expires_at, id LIMIT 1"
     );
     Statement::reading("reading the time of the next expiry", text).upkeep()
 }
 
-/// Moves a bounded number of expired, unclaimed jobs of queue `$2` to `dead_jobs`.
-pub(super) fn expire_unclaimed(schema: &str, channel: &str) -> Statement {
-    let expired = expired(
-        schema,
-        "id",
-        &format!("AND {UNCLAIMED}"),
-        MAX_EXPIRED_PER_CLAIM,
-    );
+/// Moves a bounded number of expired jobs of queue `$2` to `dead_jobs`.
+pub(super) fn expire_batch(schema: &str, channel: &str) -> Statement {
+    let expired = expired(schema, "id", "", MAX_EXPIRED_PER_CLAIM);
     let end = expire(schema, &expired, "true");
     let waking = waking(channel, WAKES, 3);
     let text = format!("WITH {READ_NOW}, {end} SELECT id, attempts, {waking} FROM ended");
@@ -187,7 +182,7 @@ pub(super) fn expire_unclaimed(schema: &str, channel: &str) -> Statement {
 }
 
 impl Postgres {
-    pub(crate) async fn expire_unclaimed(&self, queue: &str) -> Result<Option<Duration>> {
+    pub(crate) async fn expire_batch(&self, queue: &str) -> Result<Option<Duration>> {
         let ends = &self.sql().ends;
         let arguments = || self.inner().arguments().add(queue);
         let seconds = |row: &PgRow| count(row, "seconds").map(Duration::from_secs);
@@ -200,12 +195,7 @@ impl Postgres {
         }
 
         let died = self
-            .run_waking(
-                Scope::AutoCommit,
-                &ends.expire_unclaimed,
-                &[queue],
-                arguments,
-            )
+            .run_waking(Scope::AutoCommit, &ends.expire_batch, &[queue], arguments)
             .await?;
         if died.is_empty() {
             // Another transaction has the expired jobs locked.

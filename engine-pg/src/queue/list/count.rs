@@ -47,7 +47,9 @@ impl Counts {
     }
 }
 
-/// Counts `rows` up to `$3`, after subtracting the number `moved` that count towards another state.
+/// Counts `rows`, less the `moved` rows among them that are reported under another state.
+///
+/// The result is capped at `$3`. The scan reads `moved` extra rows so that it can reach that cap.
 fn count_without(rows: &str, moved: &str) -> String {
     let limit = add_duration("$3", moved);
     format!("(SELECT count(*) FROM (SELECT FROM {rows} LIMIT {limit}) AS kind) - {moved}")

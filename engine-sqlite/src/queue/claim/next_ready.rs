@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use alkstore::engine::EXPIRY_GRACE_S;
 use const_format::formatcp;
 
 use super::rates;
@@ -10,19 +11,21 @@ use crate::executor::{Executor, tuple, values};
 use crate::queue::policy::{Gate, IS_GATED, IS_PAUSED};
 use crate::queue::row::{
     CLAIMED, DUE_EXPIRING_JOBS, DUE_JOBS, EXPIRING_JOBS, HAS_TURN, READY_EXPIRING_JOBS, READY_JOBS,
-    UNCLAIMED,
 };
 
-/// How many running jobs to skip in search of the next unclaimed job to expire. If there are more,
-/// the worker wakes when the last of these expires.
-const MAX_RUNNING_SKIPPED: i64 = 16;
+/// Selects when a worker should wake for the queue's first job expiry. The `min` avoids overflow.
+pub(super) const NEXT_EXPIRY: &str = formatcp!(
+    "SELECT CASE WHEN {CLAIMED} THEN min(expires_at, {}) + {EXPIRY_GRACE_S} ELSE expires_at END
+     FROM {EXPIRING_JOBS} ORDER BY expires_at LIMIT 1",
+    i64::MAX - EXPIRY_GRACE_S
+);
 
 /// Selects, in order:
 ///
 /// 1. The earliest lease deadline.
 /// 2. The earliest time at which a pending job is ready. That can be now, because a claim may leave
 ///    a ready job behind; see `free_slots`.
-/// 3. The earliest expiry of an unclaimed job.
+/// 3. [`NEXT_EXPIRY`].
 /// 4. Whether the queue is paused.
 /// 5. Whether it is gated.
 pub(crate) const NEXT: &str = formatcp!(
@@ -33,12 +36,7 @@ pub(crate) const NEXT: &str = formatcp!(
              UNION ALL SELECT (SELECT run_at FROM {DUE_EXPIRING_JOBS} ORDER BY run_at LIMIT 1)
              UNION ALL SELECT (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END FROM {READY_JOBS})
              UNION ALL SELECT (SELECT CASE WHEN last_error IS NULL THEN ?2 ELSE run_at END FROM {READY_EXPIRING_JOBS}))),
-         coalesce(
-             (SELECT expires_at FROM (
-                 SELECT expires_at, claim_expires_at FROM {EXPIRING_JOBS} ORDER BY expires_at LIMIT {MAX_RUNNING_SKIPPED}
-             ) WHERE {UNCLAIMED}),
-             (SELECT expires_at FROM {EXPIRING_JOBS} ORDER BY expires_at LIMIT 1 OFFSET {MAX_RUNNING_SKIPPED} - 1)),
-         {IS_PAUSED}, {IS_GATED}"
+         ({NEXT_EXPIRY}), {IS_PAUSED}, {IS_GATED}"
 );
 
 /// Selects when a gated queue next needs a claim: now if a job is opened, or else at the next group
