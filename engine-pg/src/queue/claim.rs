@@ -22,6 +22,7 @@
 //!   their jobs (see [`Wanted::handle_partial_failure`]).
 
 pub(super) mod candidates;
+pub(super) mod expiring;
 mod next_ready;
 mod statements;
 

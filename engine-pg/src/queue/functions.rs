@@ -2,7 +2,7 @@
 //!
 //! These become part of the stored function bodies, so changing one requires a migration.
 
-use super::claim::candidates;
+use super::claim::{candidates, expiring};
 use super::watermark::{Line, Origin, Scans, Start};
 use super::{end, policy, row};
 use crate::old_snapshot::{AGE, HOLDERS};
@@ -84,6 +84,8 @@ pub(crate) fn complete_functions(sql: &str) -> String {
         ("{no_place}", row::NO_PLACE.into()),
         ("{due}", candidates::due(scans)),
         ("{candidates}", candidates::candidates(scans, "reach")),
+        ("{search_ready_expiring}", expiring::search_ready(schema)),
+        ("{search_delayed_expiring}", expiring::search_delayed(schema)),
         ("{first_ready}", scans.first(Line::Ready, "priority, run_at, id", "true", "reach")),
         ("{first_opened}", scans.first(Line::Opened, "id, priority, opened_at, turn", "true", "reach")),
         ("{is_ready}", candidates::is_ready()),

@@ -93,6 +93,12 @@ pub(super) const DELAYED_EXPIRING: &str =
 pub(super) const DELAYED_EXPIRING_BY_TIME: &str =
     formatcp!("{PENDING} AND CASE WHEN expires_at IS NOT NULL THEN run_at > created_at END");
 
+/// Equivalent to [`READY_EXPIRING`] and [`DELAYED_EXPIRING`], for their shared index in claim order.
+pub(super) const READY_EXPIRING_IN_ORDER: &str =
+    formatcp!("{PENDING} AND num_nonnulls(expires_at) = 1 AND (run_at > created_at)::int = 0");
+pub(super) const DELAYED_EXPIRING_IN_ORDER: &str =
+    formatcp!("{PENDING} AND num_nonnulls(expires_at) = 1 AND (run_at > created_at)::int = 1");
+
 /// A condition on claimed and parked jobs, which share an index.
 pub(super) const NOT_PENDING: &str = "claim_expires_at IS NOT NULL";
 

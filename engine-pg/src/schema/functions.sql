@@ -1528,6 +1528,24 @@ BEGIN
 END
 {quote};
 
+-- Returns claimable jobs with an expiry, unsorted. They include the first `most` in claim order.
+--
+-- This isn't part of the claim query, because Postgres would then set up all of these searches for
+-- every claim, even in queues without such jobs. `queue/claim/expiring.rs` explains them.
+CREATE OR REPLACE FUNCTION {schema}.expiring_candidates(now bigint, of_queue text, most bigint)
+RETURNS TABLE (job_priority bigint, job_run_at bigint, job_id bigint) LANGUAGE plpgsql STABLE ROWS 10
+{generic_planner} AS {quote}
+DECLARE
+    budget int;
+    best record;
+BEGIN
+    {search_ready_expiring};
+    {search_delayed_expiring};
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.expiring_candidates(bigint, text, bigint) TO PUBLIC;
+
 -- Returns the prefix of `ids` that a claim may take. It ends with the job whose payload reaches
 -- `max_bytes` in total, or before the first job beyond `free_slots` that would be on its last
 -- attempt. Either bound may be NULL.

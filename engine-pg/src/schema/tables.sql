@@ -107,6 +107,10 @@ CREATE INDEX jobs_delayed_expiring
 -- The same jobs by ready time. The expressions keep the planner from confusing the two indexes.
 CREATE INDEX jobs_due_expiring ON {schema}.jobs (hashtextextended(queue, 0), run_at, coalesce(expires_at, 0))
     WHERE claim_expires_at IS NULL AND CASE WHEN expires_at IS NOT NULL THEN run_at > created_at END;
+-- Both kinds in claim order, which is the cheapest way to find them while few have expired.
+CREATE INDEX jobs_expiring_in_order
+    ON {schema}.jobs (hashtextextended(queue, 0), ((run_at > created_at)::int), priority DESC, run_at, id)
+    WHERE claim_expires_at IS NULL AND num_nonnulls(expires_at) = 1;
 -- These find expired leases and expired jobs.
 CREATE INDEX jobs_claimed ON {schema}.jobs (hashtextextended(queue, 0), claim_expires_at, id)
     WHERE claim_expires_at IS NOT NULL;

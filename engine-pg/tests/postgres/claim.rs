@@ -88,6 +88,44 @@ async fn expiring_jobs_of_many_lifetimes_are_ready_after_the_clock_is_set_back()
     );
 }
 
+/// Each mix of jobs makes a different search for expiring jobs succeed, after others have given up.
+#[tokio::test]
+async fn expiring_jobs_are_claimed_in_order_whatever_is_in_front() {
+    // Count, priority, run_at and expiry of jobs that can't be claimed.
+    const IN_FRONT: [(i64, &str); 5] = [
+        (20, "n % 3, n, n + 1"),
+        (300, "9, n, n + 1"),
+        (300, "n, 80000000000, 90000000000"),
+        (4500, "n % 30, n, n + 1"),
+        (4500, "n, n, 2 * n"),
+    ];
+    let database = database();
+    let store = open(&database).await;
+    for (nth, (count, columns)) in IN_FRONT.into_iter().enumerate() {
+        let name = format!("work {nth}");
+        let expected = database.sql(&format!(
+            "WITH added AS (
+                 INSERT INTO alkstore.jobs (queue, max_attempts, visibility_timeout_s, backoff_base_s,
+                     payload, last_error, priority, run_at, expires_at, created_at)
+                 SELECT '{name}', 9, 300, 5, '', 'retried', job.*, run_at - delay FROM (
+                     SELECT {columns} FROM generate_series(1, {count}) AS n
+                     UNION ALL
+                     SELECT n % 4, 999 - n, 90000000000 - n + n % 3 FROM generate_series(1, 300) AS n
+                 ) AS job (priority, run_at), generate_series(0, 1) AS delay
+                 RETURNING *
+             )
+             SELECT id FROM added WHERE run_at < 999 AND expires_at > 80000000000
+             ORDER BY priority DESC, run_at, id LIMIT 200"
+        ));
+        let mut claimed = Vec::new();
+        for limit in [1, 199] {
+            let jobs = queue(&store, &name).claim_batch("w", limit).await.unwrap();
+            claimed.extend(jobs.iter().map(|job| job.id.to_string()));
+        }
+        assert_eq!(claimed, Vec::from_iter(expected.lines()), "{columns}");
+    }
+}
+
 /// A claim of ten jobs reads at most twenty rows for each.
 #[tokio::test]
 async fn a_claim_reads_few_rows_of_a_large_queue() {

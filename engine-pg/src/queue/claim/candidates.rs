@@ -7,36 +7,33 @@
 //! - Immediately ready jobs are read one priority at a time.
 //! - Delayed jobs are read from an index by time and sorted, if at most [`MAX_SCANNED`] are due.
 //!   Otherwise we walk that many priorities, and sort all due jobs only if that finds too few.
-//! - Jobs with an expiry are searched by [`expiring`]. For delayed ones we first try an index by
-//!   time, as above, so that jobs which aren't due cost nothing.
+//! - Jobs with an expiry are searched by an SQL function. See [`super::expiring`].
 //!
 //! See `docs/decisions/claims.md`.
 
-use crate::queue::row::{
-    DELAYED, DELAYED_EXPIRING, DELAYED_EXPIRING_BY_TIME, NEAR_QUEUE, READY, READY_EXPIRING,
-};
+use super::expiring::LIFETIME;
+use crate::queue::row::{DELAYED, DELAYED_EXPIRING_BY_TIME, NEAR_QUEUE, READY, READY_EXPIRING};
 use crate::queue::watermark::{Line, Scans, Start};
-use crate::sql::{MIN, NOW};
+use crate::sql::NOW;
 
-/// How many due jobs, priorities or lifetimes a search reads before switching strategy.
+/// How many due jobs or priorities a search reads before switching strategy.
 const MAX_SCANNED: i64 = 256;
 /// Number of candidates beyond the wanted ones, in case other claims lock some of them.
 pub(super) const SPARE: i64 = 64;
-/// The lower bound to which [`LIFETIME`] clamps timestamps.
-const EARLIEST: &str = "(-2305843009213693952)";
-/// Seconds from `run_at` to expiry, clamped to avoid overflow. Must match the index expression.
-const LIFETIME: &str = "(least(greatest(expires_at, -2305843009213693952), 2305843009213693952) \
-     - least(greatest(run_at, -2305843009213693952), 2305843009213693952))";
 
 /// Matches jobs that are ready to run.
 ///
 /// A job enqueued without a delay stays ready even if the clock has since moved backwards, until a
 /// retry changes its `run_at`.
 pub(in crate::queue) fn is_ready() -> String {
-    format!("(run_at <= {NOW} OR run_at <= created_at AND last_error IS NULL)")
+    is_ready_at(NOW)
 }
 
-fn pending(schema: &str, condition: &str) -> String {
+pub(super) fn is_ready_at(now: &str) -> String {
+    format!("(run_at <= {now} OR run_at <= created_at AND last_error IS NULL)")
+}
+
+pub(super) fn pending(schema: &str, condition: &str) -> String {
     format!("{schema}.jobs WHERE {NEAR_QUEUE} AND {condition}")
 }
 
@@ -66,30 +63,36 @@ pub(super) fn first_ready_expiring(schema: &str, columns: &str) -> String {
 }
 
 /// Like [`ready`], for delayed jobs with an expiry that hasn't passed. Their index is by `run_at`.
-pub(super) fn delayed_unexpired(schema: &str) -> String {
+pub(super) fn delayed_unexpired(schema: &str, now: &str) -> String {
     // The `coalesce` matches that index and rules out the one by expiry.
     format!(
-        "{} AND coalesce(expires_at, 0) > {NOW}",
+        "{} AND coalesce(expires_at, 0) > {now}",
         pending(schema, DELAYED_EXPIRING_BY_TIME)
     )
 }
 
 /// Like [`due`], for jobs with an expiry, whether or not it has passed.
-fn due_expiring(schema: &str) -> String {
+pub(super) fn due_expiring(schema: &str, now: &str) -> String {
     format!(
-        "{} AND run_at <= {NOW}",
+        "{} AND run_at <= {now}",
         pending(schema, DELAYED_EXPIRING_BY_TIME)
+    )
+}
+
+/// A condition that is true if some live job has an expiry that hasn't passed.
+fn has_unexpired(schema: &str) -> String {
+    format!(
+        "EXISTS (SELECT FROM {schema}.jobs WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL AND expires_at > {NOW})"
     )
 }
 
 /// A condition that is true if a job with an expiry may be ready. Most queues have no such jobs,
 /// and only need the first lookup.
 pub(in crate::queue) fn has_expiring(schema: &str) -> String {
-    let (ready, due) = (first_ready_expiring(schema, "true"), due_expiring(schema));
-    format!(
-        "EXISTS (SELECT FROM {schema}.jobs WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL AND expires_at > {NOW})
-            AND (({ready}) IS NOT NULL OR EXISTS (SELECT FROM {due}))"
-    )
+    let has_unexpired = has_unexpired(schema);
+    let ready = first_ready_expiring(schema, "true");
+    let due = due_expiring(schema, NOW);
+    format!("{has_unexpired} AND (({ready}) IS NOT NULL OR EXISTS (SELECT FROM {due}))")
 }
 
 /// A condition that is true if a delayed or an expiring job may be ready.
@@ -152,18 +155,7 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
         top("ready_priorities", &ready, &from_first),
         top("delayed_priorities", &delayed, &is_due),
     );
-    let jobs = pending(schema, READY_EXPIRING);
-    let unexpired = format!("{jobs} AND expires_at > {NOW}");
-    let ready_expiring = expiring("ready", &jobs, &unexpired, &is_ready, &limit);
-    let jobs = pending(schema, DELAYED_EXPIRING);
-    let delayed_expiring = expiring(
-        "delayed",
-        &jobs,
-        &delayed_unexpired(schema),
-        &is_due,
-        &limit,
-    );
-    let due_expiring = due_expiring(schema);
+    let has_unexpired = has_unexpired(schema);
     format!(
         "{ready_priorities},
          from_ready AS MATERIALIZED (
@@ -191,74 +183,11 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
                   AND (SELECT count(*) FROM first_delayed) < {limit}
               ORDER BY priority DESC, run_at, id LIMIT {limit})
          ),
-         {ready_expiring},
-         due_expiring AS MATERIALIZED (
-             SELECT {key}, expires_at FROM {due_expiring} LIMIT {MAX_SCANNED} + 1
-         ),
-         {delayed_expiring},
          candidates AS MATERIALIZED (
              SELECT * FROM from_ready
              UNION ALL SELECT * FROM from_delayed
-             UNION ALL SELECT * FROM from_ready_expiring
-             UNION ALL SELECT {key} FROM due_expiring
-                 WHERE expires_at > {NOW} AND (SELECT count(*) FROM due_expiring) <= {MAX_SCANNED}
-             UNION ALL SELECT * FROM from_delayed_expiring WHERE (SELECT count(*) FROM due_expiring) > {MAX_SCANNED}
+             UNION ALL SELECT * FROM {schema}.expiring_candidates({NOW}, $2, {limit}) WHERE {has_unexpired}
              ORDER BY priority DESC, run_at, id
-         )"
-    )
-}
-
-/// CTEs that search one index of expiring jobs. The last is
-/// `from_{kind}_expiring (priority, run_at, id)`.
-///
-/// Here a *group* means the jobs with the same priority and [`LIFETIME`]. A group's expired jobs
-/// sort first, so one seek skips them all. We take up to `limit` jobs from each group, or sort all
-/// ready jobs in `unexpired` if there are more than [`MAX_SCANNED`] groups.
-fn expiring(kind: &str, jobs: &str, unexpired: &str, is_ready: &str, limit: &str) -> String {
-    let key = "priority, run_at, id";
-    let (groups, first) = (format!("{kind}_groups"), format!("first_{kind}_groups"));
-    let group = |condition: &str| {
-        format!(
-            "SELECT priority, {LIFETIME} AS lifetime FROM {jobs} AND {condition}
-             ORDER BY priority DESC, {LIFETIME} DESC, run_at, id LIMIT 1"
-        )
-    };
-    let (first_group, next_group, lower_group) = (
-        group("true"),
-        group(&format!(
-            "priority = {groups}.priority AND {LIFETIME} < {groups}.lifetime"
-        )),
-        group(&format!("priority < {groups}.priority")),
-    );
-    // The group's jobs have expired if `run_at` is at or before this time. Clamping avoids
-    // overflow.
-    let expired = format!(
-        "(greatest(least({NOW}, 4611686018427387903), -4611686018427387904) - {first}.lifetime)"
-    );
-    format!(
-        "{groups} AS (
-             ({first_group})
-             UNION ALL
-             SELECT below.* FROM {groups} CROSS JOIN LATERAL (
-                 SELECT * FROM (({next_group}) UNION ALL ({lower_group})) AS either
-                 ORDER BY priority DESC LIMIT 1
-             ) AS below
-         ),
-         {first} AS MATERIALIZED (SELECT * FROM {groups} LIMIT {MAX_SCANNED} + 1),
-         from_{kind}_expiring AS MATERIALIZED (
-             SELECT top.* FROM {first} CROSS JOIN LATERAL (
-                 SELECT {key} FROM {jobs} AND queue = $2
-                     AND priority = {first}.priority AND {LIFETIME} = {first}.lifetime
-                     AND run_at >= CASE WHEN {expired} < {EARLIEST}
-                         THEN {MIN} ELSE {expired} END
-                     AND {is_ready} AND expires_at > {NOW}
-                 ORDER BY run_at, id LIMIT {limit}
-             ) AS top
-             WHERE (SELECT count(*) FROM {first}) <= {MAX_SCANNED}
-             UNION ALL
-             (SELECT {key} FROM {unexpired} AND queue = $2 AND {is_ready}
-                  AND (SELECT count(*) FROM {first}) > {MAX_SCANNED}
-              ORDER BY priority DESC, run_at, id LIMIT {limit})
          )"
     )
 }

@@ -57,7 +57,7 @@ pub(super) fn next_ready(scans: Scans<'_>, is_gated: bool) -> Statement {
     let delayed = candidates::delayed(schema);
     let is_paused = is_paused(schema);
     let ready_expiring = candidates::first_ready_expiring(schema, "run_at, last_error");
-    let delayed_expiring = candidates::delayed_unexpired(schema);
+    let delayed_expiring = candidates::delayed_unexpired(schema, NOW);
     // The watermark for due jobs doesn't cover those with an expiry.
     let is_soon = if is_short {
         format!("AND run_at <= {NOW} + 1")

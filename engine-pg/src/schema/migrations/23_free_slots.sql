@@ -41,6 +41,9 @@ END
 
 CREATE INDEX IF NOT EXISTS jobs_due_expiring ON {schema}.jobs (hashtextextended(queue, 0), run_at, coalesce(expires_at, 0))
     WHERE claim_expires_at IS NULL AND CASE WHEN expires_at IS NOT NULL THEN run_at > created_at END;
+CREATE INDEX IF NOT EXISTS jobs_expiring_in_order
+    ON {schema}.jobs (hashtextextended(queue, 0), ((run_at > created_at)::int), priority DESC, run_at, id)
+    WHERE claim_expires_at IS NULL AND num_nonnulls(expires_at) = 1;
 CREATE INDEX IF NOT EXISTS jobs_opened ON {schema}.jobs (hashtextextended(coalesce(group_key, ''), hashtextextended(queue, 0)), coalesce(place, id))
     WHERE num_nonnulls(turn) = 1;
 CREATE INDEX IF NOT EXISTS unique_keys_due ON {schema}.unique_keys (hashtextextended(queue, 0), coalesce(free_at, 0))
@@ -50,6 +53,8 @@ CREATE INDEX IF NOT EXISTS offsets_by_key ON {schema}.offsets (consumer) WHERE b
 {function mark_groups}
 {function open_groups}
 {function save_step}
+{function expiring_candidates}
+GRANT EXECUTE ON FUNCTION {schema}.expiring_candidates(bigint, text, bigint) TO PUBLIC;
 {function claim_bounded}
 {function fires_triggers}
 {function require_version}

@@ -137,6 +137,31 @@ async fn a_claim_does_not_scan_delayed_or_expired_jobs() {
     assert!(beside <= alone * 3 / 2, "{alone} alone, {beside}");
 }
 
+/// Too many jobs are ready here for a claim to sort them all.
+#[tokio::test]
+async fn a_claim_does_not_visit_every_lifetime_of_expiring_jobs() {
+    // Priority, run_at, created_at and expiry of the n-th job.
+    const DUE: &str = "0, n, 0, 90000000000 + n";
+    const DUE_LIFETIMES: &str = "0, n, 0, 90000000000";
+    const READY_LIFETIMES: &str = "0, n, n, 90000000000";
+    const LATER_LIFETIMES: &str = "n % 2, 90000000000 + n % 500, 0, 99000000000";
+    const EXPIRED: &str = "9, n - 50000, -50000, n";
+    let options = ServerOptions::new().setting("autovacuum", "off");
+    let Some(server) = PostgresServer::start_or_skip(&options) else {
+        return;
+    };
+    let blocks = async |kinds| blocks_of_claims(&server.create_database(), kinds, Some(0)).await;
+    let base = blocks(&[DUE]).await;
+    for kinds in [
+        &[DUE_LIFETIMES, LATER_LIFETIMES][..],
+        &[READY_LIFETIMES],
+        &[DUE, EXPIRED],
+    ] {
+        let read = blocks(kinds).await;
+        assert!(read <= base * 2, "{kinds:?}: {read} instead of {base}");
+    }
+}
+
 /// Returns the blocks that ten claims read in a queue with 20,000 jobs of each of `kinds`.
 async fn blocks_of_claims(database: &Database<'_>, kinds: &[&str], found: Option<i64>) -> i64 {
     open_with(database, options()).await.close().await;
