@@ -29,8 +29,9 @@ use crate::runtime::locked;
 use crate::stop::StopToken;
 use cleanup::{CLEANUP_TIMEOUT, Cleanups};
 
-/// Initial and maximum backoff when the thread fails to start.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// Bounds of the backoff when the thread fails to start.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A runtime for work that must continue even if the application's runtimes are blocked or stopped.
 /// Clones share the same runtime.
@@ -43,10 +44,10 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_
 /// # Ok(()) }
 /// ```
 #[derive(Debug, Clone, Default)]
-pub struct Background(Arc<Parts>);
+pub struct Background(Arc<Inner>);
 
 #[derive(Debug, Default)]
-struct Parts {
+struct Inner {
     state: Mutex<State>,
     /// Whether the runtime may start without an I/O driver.
     is_io_optional: bool,
@@ -73,9 +74,9 @@ impl Background {
     /// file handles, it starts with timers only.
     #[must_use]
     pub fn with_optional_io() -> Self {
-        Self(Arc::new(Parts {
+        Self(Arc::new(Inner {
             is_io_optional: true,
-            ..Parts::default()
+            ..Inner::default()
         }))
     }
 
@@ -83,9 +84,9 @@ impl Background {
     /// tests.
     #[must_use]
     pub fn on(runtime: Handle) -> Self {
-        Self(Arc::new(Parts {
+        Self(Arc::new(Inner {
             state: Mutex::new(State::Running(runtime.into())),
-            ..Parts::default()
+            ..Inner::default()
         }))
     }
 
@@ -119,13 +120,13 @@ impl Background {
     /// Retries [`Self::spawner`] until the thread starts. Returns `None` if `stop` is cancelled
     /// first.
     pub(crate) async fn wait_for_spawner(&self, stop: &StopToken) -> Option<Spawner> {
-        let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         loop {
             let started = self.spawner();
-            pauses.note(&started, |error| {
+            backoff.note(&started, |error| {
                 tracing::warn!(error, "could not start the background thread, retrying");
             });
-            if started.is_ok() || timeout(pauses.pause(), stop.cancelled()).await.is_ok() {
+            if started.is_ok() || timeout(backoff.pause(), stop.cancelled()).await.is_ok() {
                 return started.ok();
             }
         }
@@ -236,7 +237,11 @@ impl Spawner {
     }
 
     /// Polls `work` once on the calling thread, and continues it on a task if it has to wait.
-    pub(crate) fn start_here(&self, work: impl Future<Output = ()> + Send + 'static) {
+    #[cfg_attr(
+        all(test, alkstore_loom),
+        allow(dead_code, reason = "the loom tests replace the spawner")
+    )]
+    pub(crate) fn poll_or_spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let mut work = Box::pin(work);
         // Timers belong to the runtime in whose context they are created.
         let context = self.runtime.enter();
@@ -289,12 +294,12 @@ impl Spawner {
         if !self.is_current() {
             return self.spawn_boxed(work).await.map_err(interrupted);
         }
-        let mut unfinished = Unfinished {
+        let mut unfinished = SpawnOnDrop {
             work: Some(work),
             spawner: self,
         };
         poll_fn(|cx| {
-            // Take the future out while polling it. If it panics, `Unfinished` must not spawn it.
+            // Take the future out while polling it. If it panics, `SpawnOnDrop` must not spawn it.
             let Some(mut work) = unfinished.work.take() else {
                 return std::task::Poll::Pending;
             };
@@ -309,12 +314,12 @@ impl Spawner {
 type Work<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A guard that spawns the unfinished future when dropped.
-struct Unfinished<'s, T: Send + 'static> {
+struct SpawnOnDrop<'s, T: Send + 'static> {
     work: Option<Work<T>>,
     spawner: &'s Spawner,
 }
 
-impl<T: Send + 'static> Drop for Unfinished<'_, T> {
+impl<T: Send + 'static> Drop for SpawnOnDrop<'_, T> {
     fn drop(&mut self) {
         if let Some(work) = self.work.take() {
             self.spawner.spawn_boxed(work);
@@ -352,9 +357,9 @@ impl Thread {
         let (has_stopped, stopped) = oneshot::channel();
         // Start the thread before building the runtime. Otherwise a failed spawn would drop the
         // runtime here, which panics in an async context.
-        let (hand_over, handed) = std::sync::mpsc::channel::<Runtime>();
+        let (runtime_sender, runtime_receiver) = std::sync::mpsc::channel::<Runtime>();
         let run = move || {
-            if let Ok(runtime) = handed.recv() {
+            if let Ok(runtime) = runtime_receiver.recv() {
                 runtime.block_on(stopping).ok();
                 runtime.shutdown_background();
             }
@@ -368,7 +373,7 @@ impl Thread {
         };
         let built = built.map_err(fail)?;
         let runtime = built.handle().clone();
-        hand_over.send(built).ok();
+        runtime_sender.send(built).ok();
         Ok(Arc::new(Self {
             runtime,
             stop,
@@ -400,9 +405,10 @@ mod tests {
         let (send, receive) = oneshot::channel();
         let task = spawner.spawn(receive);
         drop(spawner);
-        match closes {
-            true => background.close().await,
-            false => drop(background),
+        if closes {
+            background.close().await
+        } else {
+            drop(background)
         }
         send.send(7).expect("the task is alive");
         assert_eq!(task.await.expect("it is not cut off"), Ok(7));

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Initial and maximum interval between warnings.
-const SILENCE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
+/// Bounds of the interval between warnings.
+const MIN_WARN_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_WARN_INTERVAL: Duration = Duration::from_secs(300);
 
 /// After this long without a failure, the next failure counts as a new outage.
 const RECOVERED_AFTER: Duration = Duration::from_secs(5);
@@ -27,9 +28,9 @@ pub struct Backoff {
     longest: Duration,
     next: Duration,
     /// When the last warning was logged, and how long to suppress further ones.
-    warned: Option<(Instant, Duration)>,
+    last_warning: Option<(Instant, Duration)>,
     /// Time of the first success after the last failure.
-    works_since: Option<Instant>,
+    healthy_since: Option<Instant>,
 }
 
 impl Backoff {
@@ -40,8 +41,8 @@ impl Backoff {
             first,
             longest,
             next: first,
-            warned: None,
-            works_since: None,
+            last_warning: None,
+            healthy_since: None,
         }
     }
 
@@ -55,7 +56,7 @@ impl Backoff {
     /// Records a success, which restores the initial delay.
     pub fn reset(&mut self) {
         self.next = self.first;
-        self.works_since.get_or_insert_with(Instant::now);
+        self.healthy_since.get_or_insert_with(Instant::now);
     }
 
     /// Resets the backoff on success. On failure, passes the message to `warn` if a warning is due.
@@ -70,13 +71,16 @@ impl Backoff {
     /// Returns `true` if this failure should be logged. Warnings become rarer during an outage,
     /// down to one in five minutes.
     pub fn should_warn(&mut self) -> bool {
-        let worked = self.works_since.take().map(|since| since.elapsed());
-        let silence = match self.warned.filter(|_| worked < Some(RECOVERED_AFTER)) {
-            Some((at, silence)) if at.elapsed() < silence => return false,
-            Some((_, silence)) => (silence * 2).min(SILENCE[1]),
-            None => SILENCE[0],
+        let healthy_for = self.healthy_since.take().map(|since| since.elapsed());
+        let interval = match self
+            .last_warning
+            .filter(|_| healthy_for < Some(RECOVERED_AFTER))
+        {
+            Some((at, interval)) if at.elapsed() < interval => return false,
+            Some((_, interval)) => (interval * 2).min(MAX_WARN_INTERVAL),
+            None => MIN_WARN_INTERVAL,
         };
-        self.warned = Some((Instant::now(), silence));
+        self.last_warning = Some((Instant::now(), interval));
         true
     }
 }
@@ -111,7 +115,7 @@ mod tests {
         assert_eq!(warned_at, [0, 2, 6, 14, 30]);
         advance(RECOVERED_AFTER).await;
         assert!(backoff.should_warn());
-        advance(SILENCE[0]).await;
+        advance(MIN_WARN_INTERVAL).await;
         assert!(backoff.should_warn());
     }
 }

@@ -18,8 +18,8 @@
 //!   inline batch either finishes in its first poll or moves to the background runtime. Other
 //!   batches are spawned on their callers' runtime, which owns the connections.
 //! - A lane is never handed to a waiting call; the call has to take it while being polled. After
-//!   [`SLOW`](lanes::SLOW), another call may take the lane too, up to `MAX_IN_FLIGHT` holders.
-//!   Below that limit, an unpolled future delays the others only briefly.
+//!   [`lanes::EXCLUSIVE_PERIOD`], another call may take the lane too, up to `MAX_IN_FLIGHT`
+//!   holders. Below that limit, an unpolled future delays the others only briefly.
 //! - Every claimed job is either returned to the caller or released. If the release fails, the job
 //!   stays claimed until its lease expires.
 
@@ -47,8 +47,8 @@ use crate::error::{Error, Result};
 use crate::runtime::LONGEST_WAIT;
 
 use host::{Instant, background_runtime, callers_runtime, timeout_at};
-use lanes::{Call, Key, LaneGuard, Outcome};
-use run::{release_untaken, run_batch};
+use lanes::{Call, LaneGuard, LaneKey, Outcome, Position};
+use run::{release_undelivered, run_batch};
 
 pub(crate) use lanes::Lanes;
 pub(crate) use run::write_alone;
@@ -85,19 +85,25 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
         _ => return alone.await,
     };
     let batching = engine.batching();
-    let runtime = match batching.inline {
-        true => None,
-        false => Some(callers_runtime()?.id()),
+    let runtime = if batching.inline {
+        None
+    } else {
+        Some(callers_runtime()?.id())
     };
-    let key = (first.lane(engine), runtime);
-    let guard = lanes.enter(key)?;
+    let key = LaneKey {
+        lane: first.lane(engine),
+        runtime,
+    };
+    let guard = lanes.try_acquire_idle(key)?;
+    // Even with the lane to ourselves, yield first if other callers are likely to join us.
     let is_alone = match &guard {
-        Some(guard) => !lanes.expects_others() || !guard.others_arrive().await,
+        Some(guard) => !lanes.should_yield() || !guard.yield_to_others().await,
         None => false,
     };
     // If the caller were dropped halfway through a claim, nobody would release the jobs. So a claim
     // that takes several polls always runs as a batch, which can outlive the caller.
-    if is_alone && (batching.inline || !matches!(first, Change::Claim(_))) {
+    let must_outlive_caller = !batching.inline && matches!(first, Change::Claim(_));
+    if is_alone && !must_outlive_caller {
         return alone.await;
     }
     let deadline = deadline_after(batching.timeout);
@@ -109,7 +115,7 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
         .iter()
         .any(is_claim)
         .then(|| lanes.background.cleanups().prepare());
-    let _dropped = cleanup
+    let _cleanup_on_drop = cleanup
         .as_ref()
         .map(|cleanup| cleanup.begin_on_drop(CLEANUP_TIMEOUT));
     let call = Call {
@@ -119,7 +125,7 @@ pub(crate) async fn batched<'i, E: Batches, I: Copy, T>(
         outcome: sender,
         cleanup,
     };
-    let waiting = Waiting {
+    let waiting = PendingCall {
         lanes,
         engine,
         key,
@@ -143,14 +149,14 @@ fn deadline_after(timeout: Duration) -> Instant {
 
 /// The caller's side of a batched call. Dropping it removes the call from the lane, and releases
 /// any jobs that were delivered but not yet read.
-struct Waiting<'c, E: Batches> {
+struct PendingCall<'c, E: Batches> {
     lanes: &'c Arc<Lanes>,
     engine: &'c E,
-    key: Key,
+    key: LaneKey,
     outcome: oneshot::Receiver<Outcome>,
 }
 
-impl<E: Batches> Waiting<'_, E> {
+impl<E: Batches> PendingCall<'_, E> {
     /// Waits for the call's outcome, starting a batch whenever the lane is free.
     ///
     /// At the deadline, returns the error that is blocking the lane, or `None` if there is none.
@@ -162,6 +168,8 @@ impl<E: Batches> Waiting<'_, E> {
     ) -> Result<Option<Outcome>> {
         let deadline = call.deadline;
         let (lane_is_free, mut guard) = match guard {
+            // A lone claim. It runs on this task, and only moves to its own if we are dropped or
+            // time out. Either way, the loop below reads the outcome.
             Some(guard) if is_alone => {
                 let lane_is_free = self.lanes.free_signal(self.key);
                 let batch = run_batch(self.engine.clone(), guard, Some(call));
@@ -171,15 +179,21 @@ impl<E: Batches> Waiting<'_, E> {
                 (lane_is_free, None)
             }
             guard => {
-                let (lane_is_free, taken) = self.lanes.add(self.key, call, guard.is_some())?;
-                (lane_is_free, guard.or(taken))
+                let position = if guard.is_some() {
+                    Position::Holder
+                } else {
+                    Position::Waiter
+                };
+                let (lane_is_free, acquired) = self.lanes.push(self.key, call, position)?;
+                (lane_is_free, guard.or(acquired))
             }
         };
         loop {
             if let Some(guard) = guard {
-                self.start(guard)?;
+                self.start_batch(guard)?;
             }
             let check_at = deadline.min(Instant::now() + CHECK_INTERVAL);
+            // Check the outcome first, so that a committed call isn't reported as timed out.
             tokio::select! {
                 biased;
                 outcome = &mut self.outcome => return outcome.map(Some).map_err(|_| Error::runtime_shut_down()),
@@ -191,23 +205,25 @@ impl<E: Batches> Waiting<'_, E> {
             // The previous batch's callers often call again at once. Yield so that they can join
             // the next batch.
             yield_now().await;
-            guard = self.lanes.take(self.key);
+            guard = self.lanes.try_acquire_for_waiters(self.key);
         }
     }
 
-    fn start(&self, guard: LaneGuard) -> Result<()> {
+    /// Starts a batch of the lane's waiting calls, which finishes even if this caller is dropped.
+    fn start_batch(&self, guard: LaneGuard) -> Result<()> {
         let batching = self.engine.batching();
         let batch = run_batch(self.engine.clone(), guard, None);
         if batching.inline {
             // An inline batch only waits before it selects its calls, so the timeout can't
             // interrupt a commit. By then, the calls that it was started for have timed out.
-            let limited =
+            let with_timeout =
                 async move { drop(timeout_at(deadline_after(batching.timeout), batch).await) };
-            background_runtime(&self.lanes.background)?.start_here(limited);
+            background_runtime(&self.lanes.background)?.poll_or_spawn(with_timeout);
         } else {
-            let others_follow = self.lanes.is_concurrent();
+            let should_wait_for_others = self.lanes.is_concurrent();
             callers_runtime()?.spawn(async move {
-                if others_follow {
+                // Let the other ready callers queue up before the batch selects its calls.
+                if should_wait_for_others {
                     yield_now().await;
                 }
                 batch.await;
@@ -217,7 +233,7 @@ impl<E: Batches> Waiting<'_, E> {
     }
 }
 
-impl<E: Batches> Drop for Waiting<'_, E> {
+impl<E: Batches> Drop for PendingCall<'_, E> {
     fn drop(&mut self) {
         if self.outcome.is_terminated() {
             return;
@@ -225,7 +241,7 @@ impl<E: Batches> Drop for Waiting<'_, E> {
         // Close the channel before reading it. Either the outcome has arrived and we release its
         // jobs here, or the batch's send will fail and the batch releases them.
         self.outcome.close();
-        release_untaken(self.lanes, self.engine, self.outcome.try_recv().ok());
+        release_undelivered(self.lanes, self.engine, self.outcome.try_recv().ok());
         self.lanes.remove_dropped(self.key);
     }
 }

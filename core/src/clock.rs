@@ -14,14 +14,20 @@ const NANOS_PER_SECOND: i128 = 1_000_000_000;
 /// A clock that tests can advance manually. Pass it to `clock` in the engine's options. Clones
 /// share the same time.
 #[derive(Debug, Clone, Default)]
-pub struct Clock(Parts);
+pub struct Clock(Inner);
 
 #[derive(Debug, Clone, Default)]
-struct Parts {
+struct Inner {
     offset: Arc<AtomicI64>,
-    /// For a stopped clock, the Unix second at which it was created and the current fraction of a
-    /// second. Whole seconds advanced since then are in `offset`.
-    stopped: Option<Arc<Mutex<(i64, Duration)>>>,
+    stopped: Option<Arc<Mutex<StoppedTime>>>,
+}
+
+#[derive(Debug)]
+struct StoppedTime {
+    /// The Unix second at which the clock was created. Whole seconds since then are in `offset`.
+    start_s: i64,
+    /// The current fraction of a second.
+    subsec: Duration,
 }
 
 impl Clock {
@@ -39,9 +45,12 @@ impl Clock {
     pub fn stopped() -> Self {
         let host = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let second = i64::try_from(host.unwrap_or_default().as_secs()).unwrap_or(i64::MAX);
-        Self(Parts {
+        Self(Inner {
             offset: Arc::default(),
-            stopped: Some(Arc::new(Mutex::new((second, Duration::ZERO)))),
+            stopped: Some(Arc::new(Mutex::new(StoppedTime {
+                start_s: second,
+                subsec: Duration::ZERO,
+            }))),
         })
     }
 
@@ -54,7 +63,7 @@ impl Clock {
     /// Creates a running clock that shares an engine's existing offset, in seconds.
     #[must_use]
     pub fn from_offset(seconds: Arc<AtomicI64>) -> Self {
-        Self(Parts {
+        Self(Inner {
             offset: seconds,
             stopped: None,
         })
@@ -93,16 +102,19 @@ impl Clock {
     #[must_use]
     pub fn stands_at(&self) -> Option<(i64, Duration)> {
         let time = locked(self.0.stopped.as_ref()?);
-        Some((time.0.saturating_add(self.offset_seconds()), time.1))
+        Some((
+            time.start_s.saturating_add(self.offset_seconds()),
+            time.subsec,
+        ))
     }
 
     fn shift(&self, nanos: i128) {
         let mut time = self.0.stopped.as_ref().map(|time| locked(time));
-        let subsec = time.as_ref().map_or(0, |time| time.1.subsec_nanos());
+        let subsec = time.as_ref().map_or(0, |time| time.subsec.subsec_nanos());
         let nanos = nanos.saturating_add(subsec.into());
         if let Some(time) = &mut time {
             let subsec = u64::try_from(nanos.rem_euclid(NANOS_PER_SECOND));
-            time.1 = Duration::from_nanos(subsec.unwrap_or(0));
+            time.subsec = Duration::from_nanos(subsec.unwrap_or(0));
         }
         let seconds = i64::try_from(nanos.div_euclid(NANOS_PER_SECOND)).unwrap_or(i64::MAX);
         let moved = |offset: i64| Some(offset.saturating_add(seconds));
@@ -118,22 +130,24 @@ impl Clock {
     /// Two different clocks may show the same time, so we move this one briefly and see whether the
     /// engine follows. The move can't make anything due: a stopped clock stays within the same
     /// second, and a running clock moves backwards.
-    pub(crate) async fn check_is_of<E: Engine>(&self, engine: &E) -> Result<()> {
+    pub(crate) async fn check_used_by<E: Engine>(&self, engine: &E) -> Result<()> {
         let read = async || {
             let clock = engine.read_schedules(Scope::AutoCommit, 0).await?;
             Ok::<_, Error>((clock.now, clock.subsec.as_micros()))
         };
         let follows = match self.stands_at() {
             Some((_, subsec)) => {
-                let _moved = Moved::by(self, if subsec < SECOND / 2 { 1000 } else { -1000 });
+                let _shift =
+                    TemporaryShift::by(self, if subsec < SECOND / 2 { 1000 } else { -1000 });
                 let shown = self.stands_at();
                 Some(read().await?) == shown.map(|(second, subsec)| (second, subsec.as_micros()))
             }
             None => {
                 let mut back_s = 2;
                 loop {
-                    let (begun, before) = (Instant::now(), read().await?);
-                    let _moved = Moved::by(self, -i128::from(back_s) * NANOS_PER_SECOND);
+                    let begun = Instant::now();
+                    let before = read().await?;
+                    let _shift = TemporaryShift::by(self, -i128::from(back_s) * NANOS_PER_SECOND);
                     let went_back = read().await? < before;
                     // If the reads were slow, elapsed time may have cancelled out the backward
                     // move. Retry with a larger one in that case.
@@ -164,17 +178,20 @@ impl Clock {
 }
 
 /// A temporary clock shift in nanoseconds, undone on drop.
-struct Moved<'c>(&'c Clock, i128);
+struct TemporaryShift<'c> {
+    clock: &'c Clock,
+    nanos: i128,
+}
 
-impl<'c> Moved<'c> {
+impl<'c> TemporaryShift<'c> {
     fn by(clock: &'c Clock, nanos: i128) -> Self {
         clock.shift(nanos);
-        Self(clock, nanos)
+        Self { clock, nanos }
     }
 }
 
-impl Drop for Moved<'_> {
+impl Drop for TemporaryShift<'_> {
     fn drop(&mut self) {
-        self.0.shift(-self.1);
+        self.clock.shift(-self.nanos);
     }
 }

@@ -79,8 +79,8 @@ impl Drivers {
             check_path(target)?;
         }
         let is_same = |known: &&str| known.eq_ignore_ascii_case(scheme);
-        let answers = |driver: &&Driver| driver.schemes.iter().any(is_same);
-        match self.0.iter().find(answers) {
+        let supports_scheme = |driver: &&Driver| driver.schemes.iter().any(is_same);
+        match self.0.iter().find(supports_scheme) {
             Some(driver) => (driver.open)(target).await,
             None => Err(Error::InvalidArgument {
                 argument: "url",
@@ -112,11 +112,11 @@ impl Drivers {
 
 /// Refuses a target that is not a path, so that a wrong setting does not create a database.
 fn check_path(target: &str) -> Result<()> {
-    let of_key = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    let is_list = |(key, _): (&str, &str)| key.bytes().all(of_key);
-    let has_ending = |(name, ending): (&str, &str)| {
-        let of_ending = |byte: u8| byte.is_ascii_alphanumeric();
-        !name.is_empty() && !ending.is_empty() && ending.bytes().all(of_ending)
+    let is_key_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+    let is_list = |(key, _): (&str, &str)| key.bytes().all(is_key_byte);
+    let has_extension = |(name, extension): (&str, &str)| {
+        let is_extension_byte = |byte: u8| byte.is_ascii_alphanumeric();
+        !name.is_empty() && !extension.is_empty() && extension.bytes().all(is_extension_byte)
     };
     let reason = if target.trim().is_empty() {
         "it is blank; pass a URL or the path of a database file"
@@ -125,7 +125,7 @@ fn check_path(target: &str) -> Result<()> {
     } else if target.contains("://") {
         "it has quotes or spaces around a URL, or no scheme before the `://`"
     } else if target.contains(['/', '\\'])
-        || target.rsplit_once('.').is_some_and(has_ending)
+        || target.rsplit_once('.').is_some_and(has_extension)
         || target == ":memory:"
     {
         return Ok(());
@@ -176,12 +176,15 @@ mod tests {
     #[case(" postgres://app:secret@db/app", "quotes")]
     fn what_is_neither_a_url_nor_a_path_is_refused(#[case] target: &str, #[case] why: &str) {
         let error = check_path(target).unwrap_err();
-        let said = error.to_string();
-        assert!(said.contains("`url`") && said.contains(why), "{said}");
-        assert!(!said.contains("secret"), "{said}");
+        let message = error.to_string();
+        assert!(
+            message.contains("`url`") && message.contains(why),
+            "{message}"
+        );
+        assert!(!message.contains("secret"), "{message}");
         let opened = Drivers::new().open(target).now_or_never();
         let error = opened.expect("nothing is waited for").map(drop);
-        assert_eq!(error.unwrap_err().to_string(), said);
+        assert_eq!(error.unwrap_err().to_string(), message);
     }
 
     #[rstest]
@@ -201,11 +204,11 @@ mod tests {
         let opened = drivers.open("redis://app:secret@localhost");
         let opened = opened.now_or_never().expect("nothing is waited for");
         let error = opened.map(drop).unwrap_err();
-        let said = error.to_string();
+        let message = error.to_string();
         assert!(
-            said.contains("redis") && said.contains("registered schemes: none"),
-            "{said}"
+            message.contains("redis") && message.contains("registered schemes: none"),
+            "{message}"
         );
-        assert!(!said.contains("secret"), "{said}");
+        assert!(!message.contains("secret"), "{message}");
     }
 }

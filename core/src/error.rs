@@ -48,13 +48,13 @@ pub enum Error {
         limit: usize,
     },
     /// The name starts with `__alkstore_`, which is reserved for internal use.
-    #[error("the name {} is reserved: it starts with `__alkstore_`", Shown(name))]
+    #[error("the name {} is reserved: it starts with `__alkstore_`", Quoted(name))]
     ReservedName {
         /// The name as it was given.
         name: String,
     },
     /// The name is invalid. The rules are the same for every engine.
-    #[error("the name {} is invalid: {reason}", Shown(name))]
+    #[error("the name {} is invalid: {reason}", Quoted(name))]
     InvalidName {
         /// The rejected name, truncated to 16 MiB.
         name: String,
@@ -62,7 +62,7 @@ pub enum Error {
         reason: &'static str,
     },
     /// The interval, cron expression or time zone of a schedule is invalid.
-    #[error("the schedule spec {} is invalid: {reason}", Shown(spec))]
+    #[error("the schedule spec {} is invalid: {reason}", Quoted(spec))]
     InvalidSpec {
         /// The rejected spec or time zone, truncated to 16 MiB.
         spec: String,
@@ -70,7 +70,7 @@ pub enum Error {
         reason: &'static str,
     },
     /// An argument is invalid. The operation had no effect.
-    #[error("the argument `{argument}` is {}: {reason}", Shown(value))]
+    #[error("the argument `{argument}` is {}: {reason}", Quoted(value))]
     InvalidArgument {
         /// The argument's name.
         argument: &'static str,
@@ -307,12 +307,12 @@ pub(crate) fn truncated(text: &str, bytes: usize) -> &str {
 }
 
 /// Displays caller-supplied text quoted, escaped and truncated, so that it fits on one log line.
-struct Shown<'a>(&'a str);
+struct Quoted<'a>(&'a str);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for Quoted<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const MOST: usize = 80;
-        match self.0.char_indices().nth(MOST) {
+        const MAX_CHARS: usize = 80;
+        match self.0.char_indices().nth(MAX_CHARS) {
             None => write!(f, "{:?}", self.0),
             Some((end, _)) => write!(f, "{:?}… ({} bytes)", &self.0[..end], self.0.len()),
         }
@@ -362,7 +362,8 @@ mod tests {
     struct Repeating(#[source] StoreClosed);
 
     fn every_variant() -> Vec<Error> {
-        let (name, reason) = ("a name".to_owned(), "a reason");
+        let name = "a name".to_owned();
+        let reason = "a reason";
         let codec = crate::payload::decode::<u8>(b"[]").expect_err("a list is no number");
         let unencodable = std::collections::BTreeMap::from([((), ())]);
         let encoding = crate::payload::encode(&unencodable, 100).expect_err("keys are text");

@@ -16,7 +16,7 @@ use crate::runtime::locked;
 
 /// How long the write lock must be unavailable before the clock pauses, and the length of the grace
 /// period afterwards. Even the shortest lease survives a heartbeat that is this late.
-const GRACE: Duration = Duration::from_millis(500);
+const GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// How long we must see the write lock held, so that other processes' ordinary writes don't count.
 const MIN_HELD: Duration = Duration::from_millis(5);
@@ -39,47 +39,62 @@ pub struct LeaseClock(Mutex<State>);
 #[derive(Debug)]
 struct State {
     /// When the write lock was last known to be free.
-    free: Moment,
+    last_free: Timestamp,
     /// When the write lock was first seen to be held after that.
-    held: Option<Instant>,
-    /// Start and end of the latest pause, excluding its grace period.
-    pause: Option<(Moment, Instant)>,
+    held_since: Option<Instant>,
+    last_pause: Option<Pause>,
 }
 
+/// A long transaction that has ended. The clock stays at `start` until [`GRACE_PERIOD`] after `ended_at`.
 #[derive(Debug, Clone, Copy)]
-struct Moment {
-    at: Instant,
-    second: i64,
+struct Pause {
+    start: Timestamp,
+    ended_at: Instant,
+}
+
+/// One point in time, read from both the monotonic clock and the engine's clock.
+#[derive(Debug, Clone, Copy)]
+struct Timestamp {
+    instant: Instant,
+    engine_s: i64,
 }
 
 impl LeaseClock {
     /// Creates a running clock.
     #[must_use]
     pub fn new(now: i64) -> Self {
-        let free = Moment {
-            at: Instant::now(),
-            second: now,
+        let last_free = Timestamp {
+            instant: Instant::now(),
+            engine_s: now,
         };
         Self(Mutex::new(State {
-            free,
-            held: None,
-            pause: None,
+            last_free,
+            held_since: None,
+            last_pause: None,
         }))
     }
 
     /// Records that the write lock is held. Call this when a transaction begins or blocks a write.
     pub fn writer_is_held(&self) {
-        locked(&self.0).held.get_or_insert_with(Instant::now);
+        locked(&self.0).held_since.get_or_insert_with(Instant::now);
     }
 
     /// Records that the write lock was available. Call this when a write or transaction acquires
     /// it, and when a transaction ends.
     pub fn writer_is_free(&self, now: i64) {
-        let (mut state, at) = (locked(&self.0), Instant::now());
-        if state.is_held_long() {
-            state.pause = Some((state.free, at));
+        let mut state = locked(&self.0);
+        let instant = Instant::now();
+        if state.is_blocking_heartbeats() {
+            state.last_pause = Some(Pause {
+                start: state.last_free,
+                ended_at: instant,
+            });
         }
-        (state.free, state.held) = (Moment { at, second: now }, None);
+        state.last_free = Timestamp {
+            instant,
+            engine_s: now,
+        };
+        state.held_since = None;
     }
 
     /// Returns `true` while the clock is paused.
@@ -96,21 +111,35 @@ impl LeaseClock {
             return now;
         };
         // If the engine's clock moved further than real time did, it was adjusted. Follow the jump.
-        let was_set = now.abs_diff(paused.second) > paused.at.elapsed().as_secs() + 1;
-        if was_set { now } else { paused.second.min(now) }
+        // The extra second allows for both values being rounded down.
+        let engine_elapsed_s = now.abs_diff(paused.engine_s);
+        let real_elapsed_s = paused.instant.elapsed().as_secs();
+        let was_adjusted = engine_elapsed_s > real_elapsed_s + 1;
+        if was_adjusted {
+            now
+        } else {
+            paused.engine_s.min(now)
+        }
     }
 }
 
 impl State {
-    fn is_held_long(&self) -> bool {
-        self.held.is_some_and(|since| since.elapsed() >= MIN_HELD)
-            && self.free.at.elapsed() >= GRACE
+    /// Returns `true` if the write lock may have been blocking heartbeats for [`GRACE_PERIOD`] or longer.
+    ///
+    /// We only notice another process's transaction once it blocks one of our writes, so we assume
+    /// that it began when the lock was last free. An idle database doesn't count, since nobody has
+    /// seen the lock held.
+    fn is_blocking_heartbeats(&self) -> bool {
+        self.held_since
+            .is_some_and(|since| since.elapsed() >= MIN_HELD)
+            && self.last_free.instant.elapsed() >= GRACE_PERIOD
     }
 
-    fn paused_at(&self) -> Option<Moment> {
-        match self.pause {
-            Some((begin, end)) if end.elapsed() < GRACE => Some(begin),
-            _ => self.is_held_long().then_some(self.free),
+    /// Returns the time at which the clock is paused, or `None` if it is running.
+    fn paused_at(&self) -> Option<Timestamp> {
+        match self.last_pause {
+            Some(pause) if pause.ended_at.elapsed() < GRACE_PERIOD => Some(pause.start),
+            _ => self.is_blocking_heartbeats().then_some(self.last_free),
         }
     }
 }

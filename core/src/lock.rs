@@ -46,11 +46,11 @@ impl<E: Engine> Store<E> {
     /// ```
     pub async fn try_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Option<Lock<E>>> {
         name::check_shared(name)?;
-        self.lock_any(name, owner, ttl).await
+        self.try_lock_allowing_reserved(name, owner, ttl).await
     }
 
     /// Like [`Store::try_lock`], but allows reserved names.
-    pub(crate) async fn lock_any(
+    pub(crate) async fn try_lock_allowing_reserved(
         &self,
         name: &str,
         owner: &str,
@@ -58,7 +58,10 @@ impl<E: Engine> Store<E> {
     ) -> Result<Option<Lock<E>>> {
         name::check_local(owner)?;
         at_least("ttl", ttl, 1)?;
-        let token = self.live()?.acquire_lock(name, owner, ttl).await?;
+        let token = self
+            .engine_if_open()?
+            .acquire_lock(name, owner, ttl)
+            .await?;
         let handle = |token| Lock {
             store: self.clone(),
             name: name.into(),
@@ -97,7 +100,8 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// # }
     /// ```
     pub async fn assert_lock(&mut self, lock: &Lock<E>) -> Result<bool> {
-        let (name, token) = (&lock.name, lock.token);
+        let name = &lock.name;
+        let token = lock.token;
         self.run(async |engine, scope| engine.check_lock(scope, name, token).await)
             .await
     }
@@ -147,14 +151,14 @@ impl<E: Engine> Lock<E> {
     /// ```
     pub async fn renew(&self, ttl: i64) -> Result<bool> {
         at_least("ttl", ttl, 1)?;
-        let engine = self.store.live()?;
+        let engine = self.store.engine_if_open()?;
         engine.renew_lock(&self.name, self.token, ttl).await
     }
 
     /// Like [`Lock::renew`], but also revives an expired lease if nobody has acquired the lock
     /// since.
     pub(crate) async fn resume(&self, ttl: i64) -> Result<bool> {
-        let engine = self.store.live()?;
+        let engine = self.store.engine_if_open()?;
         engine.resume_lock(&self.name, self.token, ttl).await
     }
 
@@ -175,7 +179,7 @@ impl<E: Engine> Lock<E> {
     /// # Ok(()) }
     /// ```
     pub async fn release(self) -> Result<bool> {
-        let engine = self.store.live()?;
+        let engine = self.store.engine_if_open()?;
         engine.release_lock(&self.name, self.token).await
     }
 }

@@ -143,16 +143,16 @@ const CONTAINS_NUL: &str = "it contains a NUL character";
 #[inline]
 pub(crate) fn check_local(name: &str) -> Result<()> {
     // A name that starts with a visible ASCII character is not blank: no need to trim it.
-    let begun = name.as_bytes().first().is_some_and(u8::is_ascii_graphic);
-    if begun && name.len() <= MAX_NAME_BYTES && !name.as_bytes().contains(&0) {
+    let starts_visible = name.as_bytes().first().is_some_and(u8::is_ascii_graphic);
+    if starts_visible && name.len() <= MAX_NAME_BYTES && !name.as_bytes().contains(&0) {
         Ok(())
     } else {
-        check_closely(name)
+        check_local_slow(name)
     }
 }
 
 #[cold]
-fn check_closely(name: &str) -> Result<()> {
+fn check_local_slow(name: &str) -> Result<()> {
     let reason = if name.trim().is_empty() {
         "it is empty or blank"
     } else if name.len() > MAX_NAME_BYTES {

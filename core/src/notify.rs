@@ -41,7 +41,7 @@ impl<E: Engine> Store<E> {
         P: Serialize + Sync + ?Sized,
     {
         let payload = encode(self, channel, payload)?;
-        let engine = self.live()?;
+        let engine = self.engine_if_open()?;
         engine
             .send_notify(Scope::AutoCommit, channel, &payload)
             .await
@@ -70,7 +70,7 @@ impl<E: Engine> Store<E> {
     /// ```
     pub async fn listen(&self, channel: &str) -> Result<WakeReceiver> {
         name::check_shared(channel)?;
-        self.live()?.listen(Topic::channel(channel)).await
+        self.engine_if_open()?.listen(Topic::channel(channel)).await
     }
 }
 

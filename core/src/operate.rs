@@ -32,7 +32,7 @@ impl<E: Engine> Store<E> {
     /// }
     /// ```
     pub async fn ping(&self) -> Result<()> {
-        self.live()?.ping().await
+        self.engine_if_open()?.ping().await
     }
 }
 
@@ -60,7 +60,7 @@ impl<E: Engine> Queue<E> {
     /// # Ok(()) }
     /// ```
     pub async fn pause(&self) -> Result<bool> {
-        let engine = self.live()?;
+        let engine = self.engine_if_open()?;
         engine.pause_queue(self.shared_name(), true).await
     }
 
@@ -74,7 +74,7 @@ impl<E: Engine> Queue<E> {
     ///
     /// If the future is dropped, the queue may or may not have been resumed.
     pub async fn resume(&self) -> Result<bool> {
-        let engine = self.live()?;
+        let engine = self.engine_if_open()?;
         engine.pause_queue(self.shared_name(), false).await
     }
 
@@ -89,7 +89,7 @@ impl<E: Engine> Queue<E> {
     /// This method only reads, so it is cancel safe.
     pub async fn is_paused(&self) -> Result<bool> {
         let queue = [&**self.shared_name()];
-        let counts = self.live()?.count_jobs(&queue, 0).await?;
+        let counts = self.engine_if_open()?.count_jobs(&queue, 0).await?;
         Ok(counts.first().is_some_and(|counts| counts.is_paused))
     }
 }

@@ -206,12 +206,12 @@ impl<E: Engine> Outbox<E> {
                 user_code::panic_text(panic)
             )),
         };
-        let landed = match &failure {
-            None => job.end_ack().await?,
-            Some(error) => job.end_retry(error, None).await?,
+        let applied = match &failure {
+            None => job.ack_by_ref().await?,
+            Some(error) => job.retry_by_ref(error, None).await?,
         };
         let (report, cause) = match failure.as_deref() {
-            _ if !landed => (
+            _ if !applied => (
                 Report::Lost,
                 "the delivery took longer than its lease, or was cancelled",
             ),
@@ -221,7 +221,7 @@ impl<E: Engine> Outbox<E> {
         };
         self.queue
             .store()
-            .ends()
+            .attempt_log()
             .log(report, &job, job.attempts, cause);
         Ok(true)
     }

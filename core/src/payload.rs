@@ -24,7 +24,7 @@ use buffer::Buffer;
 const MAX_DEPTH: usize = 127;
 
 /// A death notice wraps a payload in one more object. The second extra level is for serde_json's
-/// `arbitrary_precision` feature, under which [`Readable`] sees a number as an object.
+/// `arbitrary_precision` feature, under which [`DepthCheck`] sees a number as an object.
 const MAX_STORED_DEPTH: usize = MAX_DEPTH + 2;
 
 /// Default exclusive limit on the size of an encoded payload, in bytes.
@@ -46,8 +46,10 @@ pub(crate) fn encode<P: Serialize + ?Sized>(payload: &P, limit: usize) -> Result
 
 fn write<P: Serialize + ?Sized>(buffer: &mut Buffer, payload: &P, limit: usize) -> Result<()> {
     buffer.limit_next(limit);
-    let mut serializer =
-        serde_json::Serializer::with_formatter(&mut *buffer, Shallow { levels: MAX_DEPTH });
+    let mut serializer = serde_json::Serializer::with_formatter(
+        &mut *buffer,
+        DepthLimitedFormatter { levels: MAX_DEPTH },
+    );
     let written = payload.serialize(&mut serializer);
     if buffer.has_reached_limit() {
         return Err(Error::PayloadTooLarge { limit });
@@ -134,7 +136,7 @@ fn without_depth_limit(bytes: &[u8]) -> serde_json::Deserializer<SliceRead<'_>> 
 fn has_safe_depth(bytes: &[u8]) -> bool {
     let mut values = without_depth_limit(bytes);
     let levels = MAX_STORED_DEPTH;
-    Readable { levels }.deserialize(&mut values).is_ok() && values.end().is_ok()
+    DepthCheck { levels }.deserialize(&mut values).is_ok() && values.end().is_ok()
 }
 
 /// Checks that `text` is JSON that a handler could decode. This doesn't build the value, so it uses
@@ -154,7 +156,7 @@ pub fn check_payload(text: &str) -> Result<()> {
 
 fn check(text: &str, levels: usize) -> serde_json::Result<()> {
     let mut values = serde_json::Deserializer::from_str(text);
-    Readable { levels }.deserialize(&mut values)?;
+    DepthCheck { levels }.deserialize(&mut values)?;
     values.end()
 }
 
@@ -173,12 +175,12 @@ fn enter(levels: usize) -> io::Result<usize> {
 
 /// Checks that raw JSON can be decoded again, without keeping its value: it may nest too deep, or
 /// hold numbers or strings that no decoder accepts.
-struct Readable {
+struct DepthCheck {
     /// How many more levels may be entered.
     levels: usize,
 }
 
-impl<'de> DeserializeSeed<'de> for Readable {
+impl<'de> DeserializeSeed<'de> for DepthCheck {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -186,7 +188,7 @@ impl<'de> DeserializeSeed<'de> for Readable {
     }
 }
 
-impl<'de> Visitor<'de> for Readable {
+impl<'de> Visitor<'de> for DepthCheck {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -234,12 +236,12 @@ impl<'de> Visitor<'de> for Readable {
 
 /// The compact formatter with a limit to the nesting depth. Serialization recurses only through
 /// this type, so a value of any depth is refused before it can exhaust the stack.
-struct Shallow {
+struct DepthLimitedFormatter {
     /// How many more levels may be entered.
     levels: usize,
 }
 
-impl Formatter for Shallow {
+impl Formatter for DepthLimitedFormatter {
     fn begin_array<W: io::Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
         self.levels = enter(self.levels)?;
         CompactFormatter.begin_array(writer)

@@ -13,6 +13,10 @@ use crate::runtime::{LONGEST_WAIT, locked};
 /// no longer polled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
+/// If no waiter has been polled for this long, new callers stop queueing behind them. It spans
+/// several checks, so that one late timer doesn't cost the waiters their place.
+const STALE_AFTER: Duration = CHECK_INTERVAL.saturating_mul(3);
+
 /// A semaphore that tolerates unpolled waiters, for limiting an engine's connections.
 ///
 /// Tokio's semaphore assigns a free permit to the first waiter. If that future is never polled
@@ -37,8 +41,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Permits {
     semaphore: Arc<Semaphore>,
     returned: Arc<Notify>,
-    /// When a waiter was last polled. Each waiter clones the `Arc`, so it also counts the waiters.
-    waiters: Arc<Mutex<Option<Instant>>>,
+    /// Each waiting call holds a clone, so the reference count gives the number of waiters.
+    waiters: Arc<Waiters>,
+}
+
+#[derive(Debug, Default)]
+struct Waiters {
+    /// When any waiter last tried to take a permit.
+    last_polled: Mutex<Option<Instant>>,
 }
 
 /// A permit of [`Permits`]. Dropping it returns it.
@@ -109,26 +119,31 @@ impl Permits {
     ///
     /// A dropped call takes no permit.
     pub async fn acquire(&self, limit: Duration) -> Result<Permit, NoPermit> {
-        if !self.has_waiters()
+        if !self.should_queue()
             && let Ok(permit) = self.try_acquire()
         {
             return Ok(permit);
         }
         let deadline = Instant::now() + limit.min(LONGEST_WAIT);
-        let mut is_behind = self.has_waiters();
+        // Check this before registering as a waiter, or we would queue behind ourselves.
+        let mut skip_first_try = self.should_queue();
         let waiters = Arc::clone(&self.waiters);
         let mut returned = pin!(self.returned.notified());
         loop {
-            if !std::mem::take(&mut is_behind) {
+            if skip_first_try {
+                // Leave the free permits to the earlier waiters, but only once: they may never be
+                // polled again.
+                skip_first_try = false;
+            } else {
                 match self.try_acquire() {
                     Err(NoPermit::AllInUse) if Instant::now() < deadline => {}
                     result => return result,
                 }
-                *locked(&waiters) = Some(Instant::now());
+                *locked(&waiters.last_polled) = Some(Instant::now());
             }
-            let check = (Instant::now() + CHECK_INTERVAL).min(deadline);
+            let check_at = (Instant::now() + CHECK_INTERVAL).min(deadline);
             // Reuse the `Notified` after a timeout, to keep our place in the queue.
-            if timeout_at(check, returned.as_mut()).await.is_ok() {
+            if timeout_at(check_at, returned.as_mut()).await.is_ok() {
                 returned.set(self.returned.notified());
             }
         }
@@ -136,10 +151,11 @@ impl Permits {
 
     /// Returns `true` if a new caller should queue: there is a waiter for every free permit, and at
     /// least one waiter was polled recently.
-    fn has_waiters(&self) -> bool {
+    fn should_queue(&self) -> bool {
         let waiters = Arc::strong_count(&self.waiters) - 1;
-        let is_recent = |polled: Instant| polled.elapsed() < 3 * CHECK_INTERVAL;
-        waiters >= self.available().max(1) && locked(&self.waiters).is_some_and(is_recent)
+        let is_recent = |polled: Instant| polled.elapsed() < STALE_AFTER;
+        let has_no_spare_permit = waiters >= self.available().max(1);
+        has_no_spare_permit && locked(&self.waiters.last_polled).is_some_and(is_recent)
     }
 
     /// Refuses further permits, and wakes the waiters.

@@ -36,11 +36,13 @@ impl<E: Engine> Queue<E> {
     /// ```
     pub async fn set_policy(&self, policy: Policy) -> Result<()> {
         policy.check()?;
-        if policy.group_rate.is_some() && !self.live()?.has_group_rates() {
+        if policy.group_rate.is_some() && !self.engine_if_open()?.has_group_rates() {
             let lack = "the engine lacks per-group rate limits, see `Queues::has_group_rates`";
             return Err(Error::database("setting a policy failed", lack));
         }
-        self.live()?.set_policy(self.shared_name(), policy).await
+        self.engine_if_open()?
+            .set_policy(self.shared_name(), policy)
+            .await
     }
 
     /// Returns the stored policy, which is empty if none was set.
@@ -60,7 +62,7 @@ impl<E: Engine> Queue<E> {
     /// # Ok(()) }
     /// ```
     pub async fn policy(&self) -> Result<Policy> {
-        self.live()?.read_policy(self.shared_name()).await
+        self.engine_if_open()?.read_policy(self.shared_name()).await
     }
 
     /// Lists up to `limit` groups that are blocked by a dead job, ordered by name. See
@@ -84,6 +86,8 @@ impl<E: Engine> Queue<E> {
     /// ```
     pub async fn held_groups(&self, limit: usize) -> Result<Vec<HeldGroup>> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
-        self.live()?.held_groups(self.shared_name(), limit).await
+        self.engine_if_open()?
+            .held_groups(self.shared_name(), limit)
+            .await
     }
 }

@@ -182,7 +182,7 @@ impl<E: Engine> Queue<E> {
     /// ```
     pub async fn claim_batch(&self, worker: &str, n: i64) -> Result<Vec<JobHandle<E>>> {
         name::check_local(worker)?;
-        self.store.live()?;
+        self.store.engine_if_open()?;
         if n <= 0 {
             return Ok(Vec::new());
         }
@@ -216,17 +216,17 @@ impl<E: Engine> Queue<E> {
         I: IntoIterator<Item = &'h JobHandle<E>>,
         E: 'h,
     {
-        let ends: Vec<_> = claims
+        let settlements: Vec<_> = claims
             .into_iter()
             .filter(|handle| handle.queue == *self.name)
             .map(|handle| handle.settlement(Outcome::Done))
             .collect();
-        self.store.live()?;
-        if ends.is_empty() {
+        self.store.engine_if_open()?;
+        if settlements.is_empty() {
             return Ok(0);
         }
-        let landed = self.store.settle_claims(&ends).await?;
-        Ok(landed.into_iter().filter(|landed| *landed).count())
+        let applied = self.store.settle_claims(&settlements).await?;
+        Ok(applied.into_iter().filter(|applied| *applied).count())
     }
 
     /// Looks up a job by id. Finds live jobs, dead jobs, and done jobs if the queue keeps them.
@@ -248,7 +248,9 @@ impl<E: Engine> Queue<E> {
     /// # Ok(()) }
     /// ```
     pub async fn get_job(&self, id: i64) -> Result<Option<Job>> {
-        let found = self.live()?.find_job(Scope::AutoCommit, &self.name, id);
+        let found = self
+            .engine_if_open()?
+            .find_job(Scope::AutoCommit, &self.name, id);
         Ok(found.await?.map(|job| self.named(job)))
     }
 
@@ -279,7 +281,10 @@ impl<E: Engine> Queue<E> {
     /// ```
     #[doc(alias = "prune")]
     pub async fn sweep_expired(&self) -> Result<Swept> {
-        self.store.live()?.shorten_claims(&self.name).await?;
+        self.store
+            .engine_if_open()?
+            .shorten_claims(&self.name)
+            .await?;
         let mut sweep = Sweep::new(self);
         while sweep.step().await? {
             tokio::task::yield_now().await;
@@ -315,14 +320,17 @@ impl<E: Engine> Queue<E> {
     /// # }
     /// ```
     pub async fn listen(&self) -> Result<WakeReceiver> {
-        self.store.live()?.listen(Topic::queue(&self.name)).await
+        self.store
+            .engine_if_open()?
+            .listen(Topic::queue(&self.name))
+            .await
     }
 }
 
 impl<E: Engine> Queue<E> {
     /// Returns live jobs with ids greater than `after`, ascending.
     pub(crate) async fn read_live(&self, after: i64, limit: i64) -> Result<Vec<Job>> {
-        let engine = self.store.live()?;
+        let engine = self.store.engine_if_open()?;
         let scope = Scope::AutoCommit;
         engine.read_jobs(scope, &self.name, after, limit).await
     }
@@ -344,7 +352,7 @@ impl<E: Engine> Queue<E> {
         &self.store
     }
 
-    pub(crate) fn live(&self) -> Result<&E> {
-        self.store.live()
+    pub(crate) fn engine_if_open(&self) -> Result<&E> {
+        self.store.engine_if_open()
     }
 }

@@ -5,7 +5,6 @@
 //! ([`fire`]). Leader election ([`runner`]) only avoids duplicate work, and correctness doesn't
 //! depend on it. See `docs/decisions/scheduler.md`.
 
-mod boundaries;
 pub(crate) mod builder;
 mod control;
 #[cfg(feature = "cron")]
@@ -19,6 +18,7 @@ mod runner;
 mod shift;
 mod spec;
 mod syntax;
+mod ticks;
 
 use std::time::{Duration, SystemTime};
 
@@ -34,7 +34,7 @@ use crate::store::Store;
 use crate::{name, payload};
 
 /// How long shutdown waits for an unresponsive database.
-const STOPPING: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<E: Engine> Store<E> {
     /// Creates or replaces the schedule `name`, which enqueues `payload` into `queue` at a fixed
@@ -86,7 +86,8 @@ impl<E: Engine> Store<E> {
         let settings = opts.settings()?;
         check_settings(self.engine(), settings)?;
         let payload = &payload::encode(payload, self.payload_limit())?;
-        let (priority, expires) = (opts.priority, opts.expires);
+        let priority = opts.priority;
+        let expires = opts.expires;
         let new = NewSchedule {
             name,
             spec,
@@ -97,8 +98,10 @@ impl<E: Engine> Store<E> {
             expires,
             settings,
         };
-        let next_at = self.live()?.upsert_schedule(&new).await?;
-        let (name, spec, queue) = (name.to_owned(), spec.to_owned(), queue.to_owned());
+        let next_at = self.engine_if_open()?.upsert_schedule(&new).await?;
+        let name = name.to_owned();
+        let spec = spec.to_owned();
+        let queue = queue.to_owned();
         Ok(Schedule {
             name,
             spec,
@@ -127,7 +130,7 @@ impl<E: Engine> Store<E> {
     /// ```
     pub async fn unschedule(&self, name: &str) -> Result<bool> {
         name::check_shared(name)?;
-        self.live()?.delete_schedule(name).await
+        self.engine_if_open()?.delete_schedule(name).await
     }
 
     /// Runs the scheduler until `stop` is cancelled.
@@ -177,9 +180,10 @@ impl<E: Engine> Store<E> {
     pub async fn run_schedules(&self, stop: StopToken) -> Result<()> {
         let overdue = async {
             stop.cancelled().await;
-            sleep(STOPPING).await;
+            sleep(SHUTDOWN_TIMEOUT).await;
         };
-        let (store, token) = (self.clone(), stop.clone());
+        let store = self.clone();
+        let token = stop.clone();
         let runner = async move { runner::run(&store, &token).await };
         let runner = match self.background().wait_for_spawner(&stop).await {
             Some(spawner) => spawner.run(runner.in_current_span()),
@@ -221,7 +225,7 @@ fn check_settings<E: Engine>(engine: &E, settings: JobSettings) -> Result<()> {
 
 /// Fires a batch of due schedules. Returns zero if any were due, or else the time to the next tick.
 pub(crate) async fn fire_due<E: Engine>(store: &Store<E>) -> Result<Option<Duration>> {
-    let outlook = store.live()?.schedule_outlook().await?;
+    let outlook = store.engine_if_open()?.schedule_outlook().await?;
     fire::due(store, &outlook).await?;
     Ok(outlook.until_next())
 }

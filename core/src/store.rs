@@ -2,8 +2,8 @@
 
 pub(crate) mod cancels;
 mod clock;
-mod points;
-pub(crate) mod turns;
+mod faults;
+pub(crate) mod handler_limits;
 pub(crate) mod waiters;
 mod writes;
 
@@ -13,13 +13,13 @@ use std::sync::{Arc, OnceLock};
 
 use crate::batch::Lanes;
 use crate::boxed::BoxedEngine;
-use crate::engine::log::EndLog;
+use crate::engine::log::AttemptLog;
 use crate::engine::{Background, Engine, Open};
 use crate::error::{Error, Result};
+use crate::faults::FaultInjector;
 use crate::headers::Headers;
-use crate::seam::Seam;
 use cancels::Cancels;
-use turns::Turns;
+use handler_limits::HandlerLimits;
 use waiters::Waiters;
 
 /// An open database. Cheap to clone.
@@ -56,11 +56,11 @@ struct Shared {
     closed: AtomicBool,
     background: Background,
     lanes: Arc<Lanes>,
-    turns: Turns,
-    ends: EndLog,
+    handler_limits: HandlerLimits,
+    attempt_log: AttemptLog,
     waiters: Waiters,
     cancels: Cancels,
-    seam: OnceLock<Arc<Seam>>,
+    injector: OnceLock<Arc<FaultInjector>>,
 }
 
 /// A function that adds headers, see [`Store::with_headers`].
@@ -114,11 +114,11 @@ impl<E: Engine> Store<E> {
             closed: AtomicBool::new(false),
             lanes: Arc::new(Lanes::new(background.clone())),
             background,
-            ends: EndLog::default(),
+            attempt_log: AttemptLog::default(),
             waiters: Waiters::default(),
             cancels: Cancels::default(),
-            seam: OnceLock::new(),
-            turns: Turns::new(engine.max_transactions()),
+            injector: OnceLock::new(),
+            handler_limits: HandlerLimits::new(engine.max_transactions()),
         };
         Self {
             engine,
@@ -266,12 +266,12 @@ impl<E: Engine> Store<E> {
             cleanups.ended().await;
             dropped.0 = None;
         }
-        self.refuse_calls();
+        self.reject_new_calls();
         self.engine.close().await;
         self.shared.background.close().await;
     }
 
-    pub(crate) fn refuse_calls(&self) {
+    pub(crate) fn reject_new_calls(&self) {
         self.shared.closed.store(true, Ordering::Release);
         self.shared.lanes.close();
     }
@@ -290,8 +290,8 @@ impl<E: Engine> Store<E> {
         &self.shared.background
     }
 
-    pub(crate) fn ends(&self) -> &EndLog {
-        &self.shared.ends
+    pub(crate) fn attempt_log(&self) -> &AttemptLog {
+        &self.shared.attempt_log
     }
 
     pub(crate) fn waiters(&self) -> &Waiters {
@@ -302,13 +302,13 @@ impl<E: Engine> Store<E> {
         &self.shared.cancels
     }
 
-    pub(crate) fn turns(&self) -> &Turns {
-        &self.shared.turns
+    pub(crate) fn handler_limits(&self) -> &HandlerLimits {
+        &self.shared.handler_limits
     }
 
     /// Returns the engine, or an error if the store is closed. Every operation goes through this.
     #[inline]
-    pub(crate) fn live(&self) -> Result<&E> {
+    pub(crate) fn engine_if_open(&self) -> Result<&E> {
         if self.is_closed() {
             Err(Error::store_closed())
         } else {
@@ -323,7 +323,7 @@ struct CloseOnDrop<'s, E: Engine>(Option<&'s Store<E>>);
 impl<E: Engine> Drop for CloseOnDrop<'_, E> {
     fn drop(&mut self) {
         if let Some(store) = self.0 {
-            store.refuse_calls();
+            store.reject_new_calls();
             let closing = store.clone();
             store
                 .background()

@@ -14,9 +14,9 @@ use serde::Serialize;
 
 use crate::engine::{After, Engine, Scope, StreamEvent, Topic, only};
 use crate::error::Result;
+use crate::faults::Write;
 use crate::headers::Headers;
 use crate::name;
-use crate::seam::Write;
 use crate::store::Store;
 use crate::wake::WakeReceiver;
 use events::Events;
@@ -73,8 +73,8 @@ impl<E: Engine> Stream<E> {
         &self.name
     }
 
-    pub(crate) fn live(&self) -> Result<&E> {
-        self.store.live()
+    pub(crate) fn engine_if_open(&self) -> Result<&E> {
+        self.store.engine_if_open()
     }
 
     /// Publishes an event, commits, and returns the event's offset. Offsets count up from 1 in
@@ -149,7 +149,7 @@ impl<E: Engine> Stream<E> {
     /// ```
     pub async fn read_since(&self, offset: i64, limit: i64) -> Result<Vec<StreamEvent>> {
         read(
-            self.live()?,
+            self.engine_if_open()?,
             Scope::AutoCommit,
             &self.name,
             After::Offset(offset),
@@ -182,7 +182,7 @@ impl<E: Engine> Stream<E> {
     pub async fn read_from_consumer(&self, consumer: &str, limit: i64) -> Result<Vec<StreamEvent>> {
         name::check_local(consumer)?;
         read(
-            self.live()?,
+            self.engine_if_open()?,
             Scope::AutoCommit,
             &self.name,
             After::SavedBy(consumer),
@@ -213,9 +213,9 @@ impl<E: Engine> Stream<E> {
     /// ```
     pub async fn save_offset(&self, consumer: &str, offset: i64) -> Result<bool> {
         name::check_local(consumer)?;
-        let engine = self.store.live()?;
+        let engine = self.store.engine_if_open()?;
         let call = pin!(engine.save_offset(Scope::AutoCommit, &self.name, consumer, offset));
-        self.store.at_point(Write::Offset, call).await
+        self.store.with_fault_point(Write::Offset, call).await
     }
 
     /// Returns the saved offset of `consumer`, or 0 if it has saved none.
@@ -238,7 +238,7 @@ impl<E: Engine> Stream<E> {
     pub async fn get_offset(&self, consumer: &str) -> Result<i64> {
         name::check_local(consumer)?;
         self.store
-            .live()?
+            .engine_if_open()?
             .find_offset(Scope::AutoCommit, &self.name, consumer)
             .await
     }
@@ -266,9 +266,10 @@ impl<E: Engine> Stream<E> {
     /// # Ok(()) }
     /// ```
     pub async fn trim_to(&self, up_to: i64) -> Result<u64> {
-        let (mut trimmed, mut after) = (0, 0);
+        let mut trimmed = 0;
+        let mut after = 0;
         loop {
-            let engine = self.live()?;
+            let engine = self.engine_if_open()?;
             let step = engine.trim_events(&self.name, after, up_to).await?;
             trimmed += step.trimmed;
             match step.next {
@@ -298,7 +299,9 @@ impl<E: Engine> Stream<E> {
     /// # Ok(()) }
     /// ```
     pub async fn listen(&self) -> Result<WakeReceiver> {
-        self.live()?.listen(Topic::stream(&self.name)).await
+        self.engine_if_open()?
+            .listen(Topic::stream(&self.name))
+            .await
     }
 
     /// Reads a page, see [`Streams::read_page`](crate::engine::Streams::read_page).
@@ -308,7 +311,7 @@ impl<E: Engine> Stream<E> {
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<StreamEvent>> {
-        let engine = self.live()?;
+        let engine = self.engine_if_open()?;
         engine.read_page(&self.name, offset, limit, bytes).await
     }
 

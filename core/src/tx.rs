@@ -13,8 +13,8 @@ use crate::engine::{
     Backend, Engine, Job, NewStep, Results, SavedStep, Scope, Settlement, TopicSet, Transaction,
 };
 use crate::error::{Error, Result};
+use crate::faults::Write;
 use crate::name::OWN_CANCELS;
-use crate::seam::Write;
 use crate::store::Store;
 use crate::telemetry;
 
@@ -46,7 +46,7 @@ impl<E: Engine> Store<E> {
     /// ```
     pub async fn begin_tx(&self) -> Result<Tx<E>> {
         let tx = self
-            .at_point(Write::Begin, pin!(self.live()?.begin()))
+            .with_fault_point(Write::Begin, pin!(self.engine_if_open()?.begin()))
             .await?;
         Ok(Tx::new(self.clone(), tx))
     }
@@ -198,7 +198,9 @@ impl<C: ?Sized + Send> HasConnection<C> for Joined<'_, C> {
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     fn new(store: Store<E>, inner: T) -> Self {
         Self {
-            _open: store.seam().map(|seam| seam.open_transaction()),
+            _open: store
+                .fault_injector()
+                .map(|injector| injector.open_transaction()),
             store,
             inner,
             wakes: TopicSet::default(),
@@ -214,9 +216,9 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         operation: impl AsyncFnOnce(&E, Scope<'_, E::Conn>) -> Result<R>,
     ) -> Result<R> {
         if self.in_doubt {
-            return Err(half_done("the transaction can no longer be used"));
+            return Err(interrupted_error("the transaction can no longer be used"));
         }
-        let engine = self.store.live()?;
+        let engine = self.store.engine_if_open()?;
         self.inner.check_open()?;
         self.in_doubt = true;
         let result = operation(engine, Scope::InTx(self.inner.connection())).await;
@@ -278,10 +280,10 @@ impl<E: Engine> Tx<E> {
     pub async fn commit(self) -> Result<()> {
         if self.in_doubt {
             self.inner.rollback().await?;
-            return Err(half_done("the transaction was rolled back"));
+            return Err(interrupted_error("the transaction was rolled back"));
         }
         let commit = pin!(self.inner.commit(self.wakes));
-        self.store.at_point(Write::Commit, commit).await
+        self.store.with_fault_point(Write::Commit, commit).await
     }
 
     /// Returns `true` if the handler has cancelled one of its own jobs.
@@ -325,21 +327,21 @@ impl<E: Engine> Tx<E> {
             return self.commit().instrument(span).await.map(|()| [true].into());
         }
         self.restore_role().await?;
-        let mut have_ended = self.settle(acks).await?;
-        for (own, has_ended) in std::iter::zip(own, &mut have_ended) {
-            if let (Some(id), false) = (own.cancel, *has_ended) {
+        let mut applied = self.settle(acks).await?;
+        for (own, is_applied) in std::iter::zip(own, &mut applied) {
+            if let (Some(id), false) = (own.cancel, *is_applied) {
                 // The handler cancelled this job, so there was nothing to ack. That counts as
                 // success if the marker still exists, which proves the cancel wasn't rolled back.
-                let stands = self
+                let marker_exists = self
                     .run(async |engine, scope| engine.cancel_job_in(scope, OWN_CANCELS, id).await);
-                *has_ended = Box::pin(stands).await?;
+                *is_applied = Box::pin(marker_exists).await?;
             }
         }
-        if have_ended.contains(&false) {
+        if applied.contains(&false) {
             self.rollback().await.ok();
-            return Ok(have_ended);
+            return Ok(applied);
         }
-        self.commit().await.map(|()| have_ended)
+        self.commit().await.map(|()| applied)
     }
 
     /// Rolls back.
@@ -364,7 +366,7 @@ impl<E: Engine> Tx<E> {
 }
 
 /// Creates the error of a transaction in which an operation was cancelled.
-fn half_done(context: &'static str) -> Error {
+fn interrupted_error(context: &'static str) -> Error {
     Error::transient(
         format!("{context}: an earlier operation of it was cancelled half-way"),
         "it can only be rolled back",

@@ -52,6 +52,7 @@ mod drain;
 mod failure;
 mod handler;
 mod jobs;
+mod maintenance;
 mod registration;
 mod report;
 mod retry;
@@ -60,7 +61,6 @@ mod shared;
 mod source;
 mod steps;
 mod summary;
-mod upkeep;
 
 pub use consumer::SkippedEvent;
 pub use context::{Attempt, AttemptBatch, Received, ReceivedBatch};
@@ -69,6 +69,7 @@ pub use deprecated::{ConsumerOpts, TxHandler};
 pub use drain::drained::{Drained, FailedAttempt};
 pub use failure::Failure;
 pub use handler::{AttemptResult, Done, Outcome, Outcomes, TxFn};
+pub use maintenance::trim::TrimOpts;
 pub use registration::Worker;
 #[cfg(feature = "tower")]
 #[allow(deprecated, reason = "a former name")]
@@ -78,10 +79,9 @@ pub use source::deaths::Deaths;
 pub use source::events::{ByKey, Consumer, InBatches, OneByOne};
 pub use source::jobs::{Batches, Slots};
 pub use summary::Summary;
-pub use upkeep::trim::TrimOpts;
 
 pub(crate) use failure::catch_panic;
 pub(crate) use report::Reports;
 
-use retry::caught;
+use retry::catch_engine_panic;
 use shared::Shared;

@@ -18,7 +18,10 @@ pub(crate) struct Cleanups(watch::Sender<Option<Instant>>);
 impl Cleanups {
     /// Returns a cleanup that has not begun.
     pub(crate) fn prepare(&self) -> Cleanup {
-        Cleanup(Arc::new((self.clone(), OnceLock::new())))
+        Cleanup(Arc::new(Registration {
+            cleanups: self.clone(),
+            running: OnceLock::new(),
+        }))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -38,12 +41,22 @@ impl Cleanups {
 /// The task doing the work holds one clone. The caller's future holds another, and calls `begin`
 /// when it is dropped.
 #[derive(Debug, Clone)]
-pub(crate) struct Cleanup(Arc<(Cleanups, OnceLock<watch::Receiver<Option<Instant>>>)>);
+pub(crate) struct Cleanup(Arc<Registration>);
+
+#[derive(Debug)]
+struct Registration {
+    cleanups: Cleanups,
+    /// Set when the cleanup begins. Closing the store waits for all such receivers to be dropped.
+    running: OnceLock<watch::Receiver<Option<Instant>>>,
+}
 
 impl Cleanup {
     /// Makes closing the store wait for this cleanup, for at most `limit` from now.
     pub(crate) fn begin(&self, limit: Duration) {
-        let (Cleanups(all), running) = &*self.0;
+        let Registration {
+            cleanups: Cleanups(all),
+            running,
+        } = &*self.0;
         let deadline = Some(Instant::now() + limit.min(LONGEST_WAIT));
         all.send_modify(|last| *last = deadline.max(*last));
         running.get_or_init(|| all.subscribe());
@@ -51,15 +64,21 @@ impl Cleanup {
 
     /// Returns a guard that begins the cleanup when it is dropped.
     pub(crate) fn begin_on_drop(&self, limit: Duration) -> BeginOnDrop {
-        BeginOnDrop(self.clone(), limit)
+        BeginOnDrop {
+            cleanup: self.clone(),
+            limit,
+        }
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct BeginOnDrop(Cleanup, Duration);
+pub(crate) struct BeginOnDrop {
+    cleanup: Cleanup,
+    limit: Duration,
+}
 
 impl Drop for BeginOnDrop {
     fn drop(&mut self) {
-        self.0.begin(self.1);
+        self.cleanup.begin(self.limit);
     }
 }

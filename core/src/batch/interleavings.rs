@@ -175,7 +175,8 @@ fn closing_ends_all_calls(#[case] plan: Plan) {
         };
         claims.0.lanes.close();
         closed.send(()).unwrap();
-        let (own, other) = (own.join().unwrap(), other.join().unwrap());
+        let own = own.join().unwrap();
+        let other = other.join().unwrap();
         for (number, result) in [(0, own), (1, other)] {
             assert_eq!(claims.count(number), (usize::from(result.is_ok()), 0));
         }

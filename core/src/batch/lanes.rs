@@ -19,25 +19,41 @@ use crate::background::cleanup::Cleanup;
 use crate::engine::{Background, Backoff, Change, Results, Written};
 use crate::error::{Error, Result};
 
-/// The engine's lane number and, unless the engine is inline, the callers' runtime. Each runtime
-/// has its own lanes because a batch's task dies with its runtime.
-pub(super) type Key = (u64, Option<Id>);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct LaneKey {
+    /// The lane number that the engine assigned.
+    pub(super) lane: u64,
+    /// The callers' runtime, unless the engine is inline. Each runtime has its own lanes because a
+    /// batch's task dies with its runtime.
+    pub(super) runtime: Option<Id>,
+}
 
-/// Maximum number of writes in a batch.
+/// Where a call joins its lane's queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Position {
+    /// At the front, because the caller holds the lane and so arrived before all waiting calls.
+    Holder,
+    /// At the back.
+    Waiter,
+}
+
+/// Maximum number of writes in a batch, which bounds how long one commit holds its locks.
 const MAX_WRITES: usize = 1000;
 
-/// Maximum payload bytes of a batch.
+/// Maximum payload bytes in a batch, so that a small call doesn't wait for a huge commit.
 pub(super) const MAX_BYTES: usize = 4 << 20;
 
 /// How long a holder has a lane to itself. After that another batch may start concurrently, in case
 /// the holder is stuck or no longer polled.
-pub(super) const SLOW: Duration = Duration::from_millis(50);
+pub(super) const EXCLUSIVE_PERIOD: Duration = Duration::from_millis(50);
 
-/// Maximum number of concurrent batches of a lane.
+/// Maximum number of concurrent batches in a lane. Without a limit, a stalled database would make
+/// one lane take another connection after every [`EXCLUSIVE_PERIOD`].
 const MAX_IN_FLIGHT: usize = 4;
 
-/// Initial and maximum backoff for a blocked lane.
-const PAUSES: [Duration; 2] = [Duration::from_millis(4), Duration::from_millis(40)];
+/// Bounds of the backoff for a blocked lane.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(4);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(40);
 
 /// One call in this many yields first, to discover concurrent callers. Inline calls finish in one
 /// poll, so on a single thread they would otherwise never overlap.
@@ -69,7 +85,8 @@ pub(super) enum Outcome {
 pub(crate) struct Lanes {
     state: Mutex<State>,
     pub(super) background: Background,
-    calls: AtomicU32,
+    /// Counts calls towards the next [`PROBE_INTERVAL`].
+    probe_counter: AtomicU32,
     /// Whether the latest batch had several calls, in which case yielding is likely to pay off.
     is_concurrent: AtomicBool,
 }
@@ -77,7 +94,7 @@ pub(crate) struct Lanes {
 #[derive(Debug, Default)]
 struct State {
     closed: bool,
-    lanes: FxHashMap<Key, Lane>,
+    lanes: FxHashMap<LaneKey, Lane>,
 }
 
 #[derive(Debug, Default)]
@@ -85,12 +102,20 @@ struct Lane {
     /// Number of guards that exist.
     in_flight: usize,
     /// When the newest guard was created. `None` once that guard has been dropped.
-    taken: Option<Instant>,
+    last_acquired_at: Option<Instant>,
     waiting: VecDeque<Call>,
     /// Signals that the lane is free. Allocated when a call first has to wait.
-    is_free: Option<Arc<Notify>>,
-    /// Why the lane is blocked, and the backoff for retries. Cleared when a batch succeeds.
-    blocked: Option<Box<(Error, Backoff)>>,
+    free_signal: Option<Arc<Notify>>,
+    /// Cleared when a batch succeeds.
+    blocked: Option<Box<Blocked>>,
+}
+
+/// The state of a lane whose batches are being retried because the engine reports them as blocked.
+#[derive(Debug)]
+struct Blocked {
+    /// The first error. Calls that time out in the lane report it.
+    reason: Error,
+    backoff: Backoff,
 }
 
 impl Lanes {
@@ -102,61 +127,69 @@ impl Lanes {
     }
 
     /// Takes the lane if no other call is running or waiting in it.
-    pub(super) fn enter(self: &Arc<Self>, key: Key) -> Result<Option<LaneGuard>> {
+    pub(super) fn try_acquire_idle(self: &Arc<Self>, key: LaneKey) -> Result<Option<LaneGuard>> {
         let mut state = locked(&self.state);
-        let lane = state.open(key)?;
+        let lane = state.lane_if_open(key)?;
         Ok(if lane.is_idle() {
-            lane.take(self, key)
+            lane.try_acquire(self, key)
         } else {
             None
         })
     }
 
-    /// Queues a call, at the front if the caller already `holds` the lane.
+    /// Queues a call.
     ///
     /// Returns the signal to wait on. Also returns a guard if the lane is free and no other call is
     /// waiting, since the previous holder may have left before there was anyone to wake.
-    pub(super) fn add(
+    pub(super) fn push(
         self: &Arc<Self>,
-        key: Key,
+        key: LaneKey,
         call: Call,
-        holds: bool,
+        position: Position,
     ) -> Result<(Arc<Notify>, Option<LaneGuard>)> {
         let mut state = locked(&self.state);
-        let lane = state.open(key)?;
-        let takes = !holds && lane.waiting.is_empty();
-        match holds {
-            true => lane.waiting.push_front(call),
-            false => lane.waiting.push_back(call),
+        let lane = state.lane_if_open(key)?;
+        let is_first_waiter = position == Position::Waiter && lane.waiting.is_empty();
+        match position {
+            Position::Holder => lane.waiting.push_front(call),
+            Position::Waiter => lane.waiting.push_back(call),
         }
-        let guard = takes.then(|| lane.take(self, key)).flatten();
-        Ok((Arc::clone(lane.is_free.get_or_insert_default()), guard))
+        let guard = if is_first_waiter {
+            lane.try_acquire(self, key)
+        } else {
+            None
+        };
+        Ok((Arc::clone(lane.free_signal.get_or_insert_default()), guard))
     }
 
     /// Returns the signal that wakes a waiting call when a lane is free.
-    pub(super) fn free_signal(&self, key: Key) -> Arc<Notify> {
-        self.with(key, |lane| Arc::clone(lane.is_free.get_or_insert_default()))
+    pub(super) fn free_signal(&self, key: LaneKey) -> Arc<Notify> {
+        self.with_lane(key, |lane| {
+            Arc::clone(lane.free_signal.get_or_insert_default())
+        })
     }
 
     /// Takes the lane if it is free and has waiting calls.
-    pub(super) fn take(self: &Arc<Self>, key: Key) -> Option<LaneGuard> {
-        self.with(key, |lane| {
-            lane.waiting
-                .front()
-                .is_some()
-                .then(|| lane.take(self, key))?
+    pub(super) fn try_acquire_for_waiters(self: &Arc<Self>, key: LaneKey) -> Option<LaneGuard> {
+        self.with_lane(key, |lane| {
+            if lane.waiting.is_empty() {
+                return None;
+            }
+            lane.try_acquire(self, key)
         })
     }
 
     /// Returns the error that first blocked the lane, unless a batch has succeeded since.
-    pub(super) fn blocked_by(&self, key: Key) -> Option<Error> {
-        self.with(key, |lane| {
-            lane.blocked.as_ref().map(|blocked| blocked.0.share())
+    pub(super) fn blocked_by(&self, key: LaneKey) -> Option<Error> {
+        self.with_lane(key, |lane| {
+            lane.blocked.as_ref().map(|blocked| blocked.reason.share())
         })
     }
 
-    pub(super) fn remove_dropped(&self, key: Key) {
-        self.leave(key, |lane| {
+    /// Removes the calls whose callers are gone. One of them may have consumed the wake-up for a
+    /// free lane, so this passes it on.
+    pub(super) fn remove_dropped(&self, key: LaneKey) {
+        self.update_and_wake(key, |lane| {
             lane.waiting.retain(|call| !call.outcome.is_closed())
         });
     }
@@ -171,13 +204,16 @@ impl Lanes {
             .flat_map(|lane| lane.waiting.drain(..))
             .collect();
         drop(state);
-        fail(waiting, &Error::store_closed());
+        fail_calls(waiting, &Error::store_closed());
     }
 
     /// Returns `true` if this call should let other tasks run before it starts.
-    pub(super) fn expects_others(&self) -> bool {
-        self.is_concurrent()
-            || self.calls.fetch_add(1, Ordering::Relaxed) % PROBE_INTERVAL == PROBE_INTERVAL - 1
+    pub(super) fn should_yield(&self) -> bool {
+        if self.is_concurrent() {
+            return true;
+        }
+        let calls = self.probe_counter.fetch_add(1, Ordering::Relaxed);
+        calls % PROBE_INTERVAL == PROBE_INTERVAL - 1
     }
 
     pub(super) fn is_concurrent(&self) -> bool {
@@ -191,21 +227,27 @@ impl Lanes {
     }
 
     /// Applies `change` for a departing call or guard, then wakes one waiter if the lane is free.
-    fn leave(&self, key: Key, change: impl FnOnce(&mut Lane)) {
-        let signal = self.with(key, |lane| {
+    fn update_and_wake(&self, key: LaneKey, change: impl FnOnce(&mut Lane)) {
+        let signal = self.with_lane(key, |lane| {
             change(lane);
-            let wakes = lane.taken.is_none() && !lane.waiting.is_empty();
-            lane.is_free.as_ref().filter(|_| wakes).cloned()
+            let needs_holder = lane.last_acquired_at.is_none() && !lane.waiting.is_empty();
+            if needs_holder {
+                lane.free_signal.clone()
+            } else {
+                None
+            }
         });
-        signal.inspect(|signal| signal.notify_one());
+        if let Some(signal) = signal {
+            signal.notify_one();
+        }
     }
 
-    fn with<T>(&self, key: Key, apply: impl FnOnce(&mut Lane) -> T) -> T {
+    fn with_lane<T>(&self, key: LaneKey, apply: impl FnOnce(&mut Lane) -> T) -> T {
         let mut state = locked(&self.state);
         let lane = state.lanes.entry(key).or_default();
         let result = apply(lane);
         // Runtimes come and go, so keeping their idle lanes would leak memory.
-        if key.1.is_some() && lane.is_idle() {
+        if key.runtime.is_some() && lane.is_idle() {
             state.lanes.remove(&key);
         }
         result
@@ -213,10 +255,11 @@ impl Lanes {
 }
 
 impl State {
-    fn open(&mut self, key: Key) -> Result<&mut Lane> {
-        match self.closed {
-            true => Err(Error::store_closed()),
-            false => Ok(self.lanes.entry(key).or_default()),
+    fn lane_if_open(&mut self, key: LaneKey) -> Result<&mut Lane> {
+        if self.closed {
+            Err(Error::store_closed())
+        } else {
+            Ok(self.lanes.entry(key).or_default())
         }
     }
 }
@@ -226,20 +269,20 @@ impl Lane {
         self.in_flight == 0 && self.waiting.is_empty()
     }
 
-    fn take(&mut self, lanes: &Arc<Lanes>, key: Key) -> Option<LaneGuard> {
-        let since = Instant::now();
+    fn try_acquire(&mut self, lanes: &Arc<Lanes>, key: LaneKey) -> Option<LaneGuard> {
+        let now = Instant::now();
         let is_held = self
-            .taken
-            .is_some_and(|at| since.saturating_duration_since(at) < SLOW);
+            .last_acquired_at
+            .is_some_and(|at| now.saturating_duration_since(at) < EXCLUSIVE_PERIOD);
         if is_held || self.in_flight >= MAX_IN_FLIGHT {
             return None;
         }
         self.in_flight += 1;
-        self.taken = Some(since);
+        self.last_acquired_at = Some(now);
         Some(LaneGuard {
             lanes: Arc::clone(lanes),
             key,
-            since,
+            acquired_at: now,
         })
     }
 }
@@ -248,15 +291,18 @@ impl Lane {
 #[derive(Debug)]
 pub(super) struct LaneGuard {
     pub(super) lanes: Arc<Lanes>,
-    pub(super) key: Key,
-    since: Instant,
+    pub(super) key: LaneKey,
+    acquired_at: Instant,
 }
 
 impl LaneGuard {
     /// Lets other tasks run, and returns `true` if one of them has entered the lane.
-    pub(super) async fn others_arrive(&self) -> bool {
+    pub(super) async fn yield_to_others(&self) -> bool {
         tokio::task::yield_now().await;
-        let arrived = self.lanes.with(self.key, |lane| !lane.waiting.is_empty());
+        let arrived = self
+            .lanes
+            .with_lane(self.key, |lane| !lane.waiting.is_empty());
+        // If yielding was wasted, later calls skip it.
         self.lanes
             .is_concurrent
             .fetch_and(arrived, Ordering::Relaxed);
@@ -265,25 +311,28 @@ impl LaneGuard {
 
     /// Dequeues the next batch: the first call, plus every compatible call that fits within the
     /// size limits. The remaining calls keep their order.
-    pub(super) fn gather(&self, can_share: &dyn Fn(&Change<'_>, &Change<'_>) -> bool) -> Vec<Call> {
-        let (mut writes, mut bytes) = (0, 0);
-        let batch = self.lanes.with(self.key, |lane| {
+    pub(super) fn dequeue_batch(
+        &self,
+        can_share: &dyn Fn(&Change<'_>, &Change<'_>) -> bool,
+    ) -> Vec<Call> {
+        let mut writes = 0;
+        let mut bytes = 0;
+        let batch = self.lanes.with_lane(self.key, |lane| {
             let mut batch = Vec::<Call>::with_capacity(lane.waiting.len());
             for _ in 0..lane.waiting.len() {
                 let Some(call) = lane.waiting.pop_front() else {
                     break;
                 };
                 let first = batch.first().and_then(|first| first.writes.first());
-                let joins = first.map(OwnedWrite::borrow).is_none_or(|first| {
-                    writes + call.writes.len() <= MAX_WRITES
-                        && bytes + call.bytes <= MAX_BYTES
-                        && call
-                            .writes
-                            .iter()
-                            .all(|write| can_share(&first, &write.borrow()))
+                let joins_batch = first.map(OwnedWrite::borrow).is_none_or(|first| {
+                    let fits =
+                        writes + call.writes.len() <= MAX_WRITES && bytes + call.bytes <= MAX_BYTES;
+                    let is_compatible = |write: &OwnedWrite| can_share(&first, &write.borrow());
+                    fits && call.writes.iter().all(is_compatible)
                 });
-                if joins {
-                    (writes, bytes) = (writes + call.writes.len(), bytes + call.bytes);
+                if joins_batch {
+                    writes += call.writes.len();
+                    bytes += call.bytes;
                     batch.push(call);
                 } else {
                     lane.waiting.push_back(call);
@@ -299,40 +348,44 @@ impl LaneGuard {
 
     pub(super) fn take_all(&self) -> VecDeque<Call> {
         self.lanes
-            .with(self.key, |lane| mem::take(&mut lane.waiting))
+            .with_lane(self.key, |lane| mem::take(&mut lane.waiting))
     }
 
     /// Puts a blocked batch's calls back at the front of the lane. Returns how long to back off.
-    pub(super) fn block(&self, calls: Vec<Call>, reason: Error) -> Duration {
+    pub(super) fn requeue_blocked(&self, calls: Vec<Call>, reason: Error) -> Duration {
         let mut state = locked(&self.lanes.state);
-        let Ok(lane) = state.open(self.key) else {
+        let Ok(lane) = state.lane_if_open(self.key) else {
             drop(state);
-            fail(calls, &Error::store_closed());
+            fail_calls(calls, &Error::store_closed());
             return Duration::ZERO;
         };
         let alive = calls.into_iter().filter(|call| !call.outcome.is_closed());
         alive.rev().for_each(|call| lane.waiting.push_front(call));
-        let first = || Box::new((reason, Backoff::new(PAUSES[0], PAUSES[1])));
-        lane.blocked.get_or_insert_with(first).1.pause()
+        let blocked = lane.blocked.get_or_insert_with(|| {
+            let backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+            Box::new(Blocked { reason, backoff })
+        });
+        blocked.backoff.pause()
     }
 
     pub(super) fn unblock(&self) {
-        self.lanes.with(self.key, |lane| lane.blocked = None);
+        self.lanes.with_lane(self.key, |lane| lane.blocked = None);
     }
 }
 
 impl Drop for LaneGuard {
     fn drop(&mut self) {
-        self.lanes.leave(self.key, |lane| {
+        self.lanes.update_and_wake(self.key, |lane| {
             lane.in_flight -= 1;
             // A slow holder must not free the lane if a newer guard has taken it since.
-            lane.taken.take_if(|newest| *newest == self.since);
+            lane.last_acquired_at
+                .take_if(|newest| *newest == self.acquired_at);
         });
     }
 }
 
 /// Sends the error to each call.
-pub(super) fn fail(calls: impl IntoIterator<Item = Call>, error: &Error) {
+pub(super) fn fail_calls(calls: impl IntoIterator<Item = Call>, error: &Error) {
     for call in calls {
         // A dropped call needs no result.
         call.outcome.send(Outcome::Done(Err(error.share()))).ok();

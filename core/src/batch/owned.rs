@@ -7,21 +7,21 @@ use crate::engine::{
 /// An owned [`Change`]. The strings and payload are stored separately, and `borrow` puts them back.
 #[derive(Debug)]
 pub(super) struct OwnedWrite {
-    emptied: Change<'static>,
-    texts: [String; 3],
+    template: Change<'static>,
+    strings: [String; 3],
     payload: Vec<u8>,
 }
 
 impl From<Change<'_>> for OwnedWrite {
     fn from(change: Change<'_>) -> Self {
-        let mut texts = <[String; 3]>::default();
-        let emptied = replace(&change, &[], |n, text| {
-            texts[n] = text.to_owned();
+        let mut strings = <[String; 3]>::default();
+        let template = with_contents(&change, &[], |n, text| {
+            strings[n] = text.to_owned();
             ""
         });
         Self {
-            emptied,
-            texts,
+            template,
+            strings,
             payload: change.payload().to_vec(),
         }
     }
@@ -29,13 +29,13 @@ impl From<Change<'_>> for OwnedWrite {
 
 impl OwnedWrite {
     pub(super) fn borrow(&self) -> Change<'_> {
-        replace(&self.emptied, &self.payload, |n, _| &self.texts[n])
+        with_contents(&self.template, &self.payload, |n, _| &self.strings[n])
     }
 }
 
 /// Copies a write, substituting its payload and strings. `text` maps each string's index and
 /// current value to the replacement.
-fn replace<'a>(
+fn with_contents<'a>(
     change: &Change<'_>,
     payload: &'a [u8],
     mut text: impl FnMut(usize, &str) -> &'a str,
@@ -54,12 +54,12 @@ fn replace<'a>(
             headers: event.headers.map(|headers| text(1, headers)),
             key: event.key.map(|key| text(2, key)),
         }),
-        Change::Settle(end) => Change::Settle(Settlement {
+        Change::Settle(settlement) => Change::Settle(Settlement {
             claim: ClaimId {
-                queue: text(0, end.claim.queue),
-                ..end.claim
+                queue: text(0, settlement.claim.queue),
+                ..settlement.claim
             },
-            outcome: match end.outcome {
+            outcome: match settlement.outcome {
                 Outcome::Done => Outcome::Done,
                 Outcome::Retry { delay, error } => Outcome::Retry {
                     delay,
@@ -71,7 +71,7 @@ fn replace<'a>(
                 },
             },
             output: None,
-            ..end
+            ..settlement
         }),
         Change::Claim(claim) => Change::Claim(BoundedClaim {
             request: ClaimRequest {

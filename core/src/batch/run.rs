@@ -7,32 +7,36 @@ use tokio::sync::oneshot;
 
 use super::deadline_after;
 use super::host::{Instant, background_runtime, sleep};
-use super::lanes::{Call, LaneGuard, Lanes, Outcome, fail};
+use super::lanes::{Call, LaneGuard, Lanes, Outcome, fail_calls};
 use crate::background::cleanup::{CLEANUP_TIMEOUT, Cleanup};
 use crate::engine::{Backoff, Batch, BatchError, Batches, Calls, Change, ClaimId, Job, Written};
 use crate::error::{Error, Result};
 
 /// How many times to try releasing a dropped call's jobs before leaving their leases to expire.
 const RELEASE_ATTEMPTS: u32 = 12;
-/// Initial and maximum backoff between those attempts.
-const RELEASE_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(5)];
+/// Bounds of the backoff between those attempts.
+const MIN_RELEASE_DELAY: Duration = Duration::from_millis(50);
+const MAX_RELEASE_DELAY: Duration = Duration::from_secs(5);
 
 /// The calls of a batch.
 #[derive(Debug)]
-struct Members {
+struct BatchCalls {
     lane: u64,
     /// The lane to take the calls from. `None` once they have been selected.
-    gathers: Option<Arc<LaneGuard>>,
+    source_lane: Option<Arc<LaneGuard>>,
     calls: Vec<Call>,
     has_begun: bool,
 }
 
-impl Calls for Members {
+impl Calls for BatchCalls {
     fn begin(&mut self, can_share: &dyn Fn(&Change<'_>, &Change<'_>) -> bool) {
-        if let Some(guard) = self.gathers.take() {
-            self.calls = guard.gather(can_share);
+        if let Some(guard) = self.source_lane.take() {
+            self.calls = guard.dequeue_batch(can_share);
         }
-        if !std::mem::replace(&mut self.has_begun, true) {
+        // Skip dropped callers only the first time. After that the engine may have seen the writes,
+        // and its results are matched to the calls by position.
+        if !self.has_begun {
+            self.has_begun = true;
             self.calls.retain(|call| !call.outcome.is_closed());
         }
     }
@@ -52,30 +56,34 @@ impl Calls for Members {
     }
 }
 
-/// Runs the waiting calls of a lane, or `only` one call, and sends their outcomes.
-pub(super) async fn run_batch<E: Batches>(engine: E, guard: LaneGuard, only: Option<Call>) {
+/// Runs the waiting calls of a lane, or just `single_call`, and sends their outcomes.
+pub(super) async fn run_batch<E: Batches>(engine: E, guard: LaneGuard, single_call: Option<Call>) {
     let guard = Arc::new(guard);
-    let mut members = Members {
-        lane: guard.key.0,
-        gathers: only.is_none().then(|| Arc::clone(&guard)),
-        calls: Vec::from_iter(only),
+    let mut batch = BatchCalls {
+        lane: guard.key.lane,
+        source_lane: single_call.is_none().then(|| Arc::clone(&guard)),
+        calls: Vec::from_iter(single_call),
         has_begun: false,
     };
-    let result = engine.write_batch(Batch::new(&mut members)).await;
-    let calls = members.calls;
+    let result = engine.write_batch(Batch::new(&mut batch)).await;
+    let calls = batch.calls;
     match result {
         Ok(written) => {
             guard.unblock();
             // Hold the calls' cleanups until the release has registered its own. Otherwise the
             // store could close in between and leave the jobs leased.
             let _cleanups = Vec::from_iter(calls.iter().filter_map(|call| call.cleanup.clone()));
-            release_untaken(&guard.lanes, &engine, deliver(calls, written));
+            release_undelivered(&guard.lanes, &engine, deliver(calls, written));
         }
-        Err(BatchError::Blocked(reason)) => sleep(guard.block(calls, reason)).await,
+        // Keep the guard while backing off, so that a waiting call doesn't retry at once.
+        Err(BatchError::Blocked(reason)) => sleep(guard.requeue_blocked(calls, reason)).await,
         // The engine failed before selecting any calls, so the error applies to the whole lane.
-        Err(error) if members.gathers.is_some() => fail(guard.take_all(), &cause(error)),
-        Err(BatchError::Failed(error)) => fail(calls, &error),
-        Err(BatchError::Refused(error)) if calls.len() == 1 => fail(calls, &error),
+        Err(error) if batch.source_lane.is_some() => {
+            fail_calls(guard.take_all(), &into_error(error))
+        }
+        Err(BatchError::Failed(error)) => fail_calls(calls, &error),
+        Err(BatchError::Refused(error)) if calls.len() == 1 => fail_calls(calls, &error),
+        // One call may be at fault. Running each alone keeps it from failing or delaying the rest.
         Err(BatchError::Refused(_) | BatchError::Contended(_)) => {
             for call in calls {
                 call.outcome.send(Outcome::RunAlone).ok();
@@ -96,19 +104,20 @@ pub(crate) async fn write_alone<E: Batches>(
         outcome: oneshot::channel().0,
         cleanup: None,
     };
-    let mut members = Members {
+    let mut batch = BatchCalls {
         lane: writes.first().map_or(0, |first| first.lane(engine)),
-        gathers: None,
+        source_lane: None,
         calls: vec![call],
+        // The call has no receiver, so `begin` would otherwise discard it as dropped.
         has_begun: true,
     };
     engine
-        .write_batch(Batch::new(&mut members))
+        .write_batch(Batch::new(&mut batch))
         .await
-        .map_err(cause)
+        .map_err(into_error)
 }
 
-fn cause(error: BatchError) -> Error {
+fn into_error(error: BatchError) -> Error {
     match error {
         BatchError::Refused(error)
         | BatchError::Contended(error)
@@ -120,7 +129,7 @@ fn cause(error: BatchError) -> Error {
 /// Sends each call its results. Returns the outcomes whose callers have been dropped.
 fn deliver(calls: Vec<Call>, written: Vec<Written>) -> Vec<Outcome> {
     if written.len() != calls.iter().map(|call| call.writes.len()).sum::<usize>() {
-        fail(
+        fail_calls(
             calls,
             &Error::database("the engine broke its contract", "a result is missing"),
         );
@@ -135,7 +144,7 @@ fn deliver(calls: Vec<Call>, written: Vec<Written>) -> Vec<Outcome> {
 }
 
 /// Releases, in the background, any claimed jobs in outcomes that no caller will read.
-pub(super) fn release_untaken<E: Batches>(
+pub(super) fn release_undelivered<E: Batches>(
     lanes: &Lanes,
     engine: &E,
     outcomes: impl IntoIterator<Item = Outcome>,
@@ -156,7 +165,7 @@ pub(super) fn release_untaken<E: Batches>(
     {
         let cleanup = lanes.background.cleanups().prepare();
         cleanup.begin(CLEANUP_TIMEOUT);
-        background.start_here(release(engine.clone(), jobs, cleanup));
+        background.poll_or_spawn(release(engine.clone(), jobs, cleanup));
     }
 }
 
@@ -167,7 +176,7 @@ async fn release<E: Batches>(engine: E, jobs: Vec<Job>, _cleanup: Cleanup) {
         claims: job.claims,
     });
     let claims: Vec<_> = claims.collect();
-    let mut backoff = Backoff::new(RELEASE_PAUSES[0], RELEASE_PAUSES[1]);
+    let mut backoff = Backoff::new(MIN_RELEASE_DELAY, MAX_RELEASE_DELAY);
     for attempt in 1.. {
         match engine.release_claims(&claims).await {
             Ok(()) => return,

@@ -13,8 +13,8 @@ use rstest::rstest;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, timeout};
 
-use super::lanes::{MAX_BYTES, Outcome, SLOW};
-use super::run::release_untaken;
+use super::lanes::{EXCLUSIVE_PERIOD, MAX_BYTES, Outcome};
+use super::run::release_undelivered;
 use super::{CHECK_INTERVAL, MAX_BYTES_PER_CALL, batched};
 use crate::engine::{BatchError, Change, ClaimRequest, Written};
 use crate::error::{Error, Result};
@@ -68,18 +68,23 @@ async fn a_future_that_is_not_polled_delays_others_by_tens_of_milliseconds(#[cas
     let begun = Instant::now();
     let others = timeout(Duration::from_secs(5), join_all(others)).await;
     assert!(others.expect("they go on").iter().all(Result::is_ok));
-    assert!(begun.elapsed() < SLOW * 10, "{:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() < EXCLUSIVE_PERIOD * 10,
+        "{:?}",
+        begun.elapsed()
+    );
     // Later calls are not delayed either.
     for name in 6..20 {
         ledger.write_one(name).await.expect("done");
     }
     unpolled.pop().expect("one").await.expect("done as well");
-    assert_eq!(ledger.landed().len(), 19);
+    assert_eq!(ledger.applied().len(), 19);
 }
 
 #[test]
 fn calls_finish_after_another_runtime_is_not_driven_any_more() {
-    let (one, other) = (runtime(), runtime());
+    let one = runtime();
+    let other = runtime();
     let ledger = Ledger::new(Plan::inline());
     let held = other.block_on(ledger.hold());
     let first = {
@@ -112,7 +117,8 @@ fn calls_finish_after_another_runtime_ends(#[case] plan: Plan) {
             threads.spawn(|| {
                 for round in 0..100 {
                     let ends = runtime();
-                    let (other, own) = (ledger.clone(), next.clone());
+                    let other = ledger.clone();
+                    let own = next.clone();
                     ends.spawn(async move {
                         loop {
                             other.write_one(own()).await.ok();
@@ -336,7 +342,7 @@ fn jobs_are_released_after_the_runtime_of_a_dropped_call_has_ended() {
     ending.block_on(async {
         let claimed = Written::Claimed(vec![ledger::claimed()]);
         let outcome = Outcome::Done(Ok([claimed].into()));
-        release_untaken(ledger.lanes(), &ledger, [outcome]);
+        release_undelivered(ledger.lanes(), &ledger, [outcome]);
     });
     drop(ending);
     assert_eq!(ledger.released(), 0);

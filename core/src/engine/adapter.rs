@@ -124,7 +124,8 @@ impl<'a> NewGroup<'a> {
             .place
             .map(|place| place.to_string())
             .unwrap_or_default();
-        let (name, headers) = (self.name, headers.unwrap_or_default());
+        let name = self.name;
+        let headers = headers.unwrap_or_default();
         format!("{SEPARATOR}{name}{SEPARATOR}{place}{SEPARATOR}{headers}")
     }
 }
@@ -344,7 +345,8 @@ impl<'a> Change<'a> {
 /// Returns the text for [`NewJob::headers`] if the job has a group.
 #[inline]
 fn pack(job: &Enqueue<'_>) -> Option<String> {
-    let (name, place) = (job.group?, job.requeued_to);
+    let name = job.group?;
+    let place = job.requeued_to;
     Some(NewGroup { name, place }.before(job.headers.map(str::to_owned)))
 }
 

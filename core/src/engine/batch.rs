@@ -177,7 +177,8 @@ impl<'b> Batch<'b> {
             (Change::Claim(first), Change::Claim(other)) => first.shares_with(other),
             _ => discriminant(first) == discriminant(other),
         });
-        let (changes, mut writes) = (self.0.calls.writes(), Writes::default());
+        let changes = self.0.calls.writes();
+        let mut writes = Writes::default();
         writes.positions.extend(0..changes.len());
         writes.positions.sort_by_key(|at| match changes[*at] {
             Change::Enqueue(job) => (0, Some(job.queue)),

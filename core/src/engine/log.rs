@@ -17,7 +17,8 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// Once this many windows are tracked, the expired ones are evicted.
 const MAX_WINDOWS: usize = 1024;
 
-const LAPSED: &str = "the lease expired: the worker crashed, hung, or could not reach the database";
+const LEASE_EXPIRED: &str =
+    "the lease expired: the worker crashed, hung, or could not reach the database";
 
 /// The kind of event to log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -28,16 +29,16 @@ pub(crate) enum Report {
     /// The handler's transaction couldn't begin, or backed off from another transaction's lock.
     Interrupted,
     /// The previous attempt's lease expired.
-    Lapsed,
+    LeaseExpired,
     OutputDropped,
 }
 
 /// Logs attempt outcomes, rate-limited per queue and kind. The first line in a new window reports
 /// how many lines were suppressed.
 #[derive(Debug, Default)]
-pub(crate) struct EndLog(Mutex<HashMap<(String, Report), (Instant, u64)>>);
+pub(crate) struct AttemptLog(Mutex<HashMap<(String, Report), (Instant, u64)>>);
 
-impl EndLog {
+impl AttemptLog {
     /// Logs an attempt's outcome. `attempt` can differ from `job.attempts`, because completing a
     /// workflow step resets the count.
     pub(crate) fn log(&self, report: Report, job: &Job, attempt: i64, cause: &str) {
@@ -50,7 +51,8 @@ impl EndLog {
         let mut left_out = 0;
         if since.elapsed() >= WINDOW {
             left_out = lines.saturating_sub(MAX_LINES);
-            (*since, *lines) = (Instant::now(), 0);
+            *since = Instant::now();
+            *lines = 0;
         }
         *lines += 1;
         if *lines <= MAX_LINES {
@@ -80,7 +82,7 @@ pub fn log_deaths(queue: &str, jobs: &[(i64, i64, String)]) {
     let mut left_out = (jobs.len() as u64).saturating_sub(MAX_LINES);
     for ((id, attempt, error), _) in jobs.iter().zip(0..MAX_LINES) {
         let cause = if error == MAX_ATTEMPTS_EXCEEDED {
-            LAPSED
+            LEASE_EXPIRED
         } else {
             error
         };
@@ -134,8 +136,8 @@ fn write(report: Report, queue: &str, id: i64, attempt: i64, cause: &str, left_o
                 "a job's output may not have been saved"
             );
         }
-        Report::Lapsed => {
-            let cause = LAPSED;
+        Report::LeaseExpired => {
+            let cause = LEASE_EXPIRED;
             tracing::warn!(queue, id, attempt, cause, left_out, "a job runs again");
         }
     }

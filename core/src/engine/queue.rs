@@ -69,8 +69,8 @@ pub trait Queues: Backend {
         &self,
         settlements: &[Settlement<'_>],
     ) -> impl Future<Output = Result<Results<Option<bool>>>> + Send {
-        let landed = self.settle_claims(Scope::AutoCommit, settlements);
-        async { Ok(landed.await?.into_iter().map(Some).collect()) }
+        let applied = self.settle_claims(Scope::AutoCommit, settlements);
+        async { Ok(applied.await?.into_iter().map(Some).collect()) }
     }
 
     /// Renews leases, skipping any that would have to wait for another transaction's lock. Returns
@@ -83,8 +83,8 @@ pub trait Queues: Backend {
         claims: &[ClaimId<'_>],
         extend: i64,
     ) -> impl Future<Output = Result<Results<Option<bool>>>> + Send {
-        let landed = self.extend_claims(claims, extend);
-        async { Ok(landed.await?.into_iter().map(Some).collect()) }
+        let applied = self.extend_claims(claims, extend);
+        async { Ok(applied.await?.into_iter().map(Some).collect()) }
     }
 
     /// Inserts jobs, wakes their queues, and returns their ids in ascending order.

@@ -103,9 +103,10 @@ pub enum Record {
 impl From<Job> for Record {
     /// Picks the variant so that older releases reject a job that they would otherwise misread.
     fn from(job: Job) -> Self {
-        match job.group.is_some() || job.done_at.or(job.run_id).is_some() || job.has_fan_in() {
-            true => Self::ExtendedJob(Box::new(job)),
-            false => Self::Job(Box::new(job)),
+        if job.group.is_some() || job.done_at.or(job.run_id).is_some() || job.has_fan_in() {
+            Self::ExtendedJob(Box::new(job))
+        } else {
+            Self::Job(Box::new(job))
         }
     }
 }

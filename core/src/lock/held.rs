@@ -2,7 +2,7 @@
 //!
 //! The caller may block its thread, panic or be dropped, so a task on the store's background
 //! runtime manages the lock (see `docs/decisions/background.md`). The task renews the lease after
-//! every third of its duration, and releases the lock once the caller's [`Holding`] is gone.
+//! every third of its duration, and releases the lock once the caller's [`LockGuard`] is gone.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::stop::StopToken;
 use crate::store::Store;
 
 /// Delay before retrying a failed renewal.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Minimum timeout for a renewal, however little of the lease remains.
 const MIN_TIMEOUT: Duration = Duration::from_millis(250);
@@ -100,77 +100,79 @@ impl<E: Engine> Store<E> {
         X: From<Error>,
     {
         name::check_shared(name)?;
-        let Some(holding) = self.hold_lock(name, ttl).await? else {
+        let Some(guard) = self.hold_lock(name, ttl).await? else {
             return Ok(None);
         };
-        let result = body(&holding.lock).await;
-        holding.release().await;
+        let result = body(&guard.lock).await;
+        guard.release().await;
         result.map(Some)
     }
 
     /// Acquires a lock and renews it until the guard is released or dropped. Allows reserved names.
-    pub(crate) async fn hold_lock(&self, name: &str, ttl: i64) -> Result<Option<Holding<E>>> {
+    pub(crate) async fn hold_lock(&self, name: &str, ttl: i64) -> Result<Option<LockGuard<E>>> {
         let background = self.background().spawner()?;
         let cleanup = self.background().cleanups().prepare();
         let dropped = cleanup.begin_on_drop(CLEANUP_TIMEOUT);
         let (running, ended) = oneshot::channel();
-        let (store, name) = (self.clone(), name.to_owned());
-        let here = Handle::try_current().map_or_else(|_| background.clone(), Spawner::from);
+        let store = self.clone();
+        let name = name.to_owned();
+        let spawner = Handle::try_current().map_or_else(|_| background.clone(), Spawner::from);
         // Keep going even if the caller is dropped. The statement may already have acquired the
         // lock, and we need the token from its response to release it.
-        let acquiring = here.run_to_end(async move {
+        let acquiring = spawner.run_to_end(async move {
             let owner = format!("{}-{:032x}", std::process::id(), fastrand::u128(..));
-            let asked = std::time::Instant::now().into();
-            let lock = store.lock_any(&name, &owner, ttl).await?;
+            let sent_at = std::time::Instant::now().into();
+            let lock = store.try_lock_allowing_reserved(&name, &owner, ttl).await?;
             Ok::<_, Error>(lock.map(|lock| {
                 let lost = StopToken::new();
                 let held = Arc::new(HeldLock { lost, lock });
-                let keep = Arc::clone(&held).keep(ttl, asked, ended, cleanup);
-                (held, background.spawn(keep))
+                let renew_then_release =
+                    Arc::clone(&held).renew_then_release(ttl, sent_at, ended, cleanup);
+                (held, background.spawn(renew_then_release))
             }))
         });
-        let holding = |(lock, keeper)| Holding {
+        let guard = |(lock, renewal_task)| LockGuard {
             lock,
             _dropped: dropped,
             running,
-            keeper,
+            renewal_task,
         };
-        Ok(acquiring.await??.map(holding))
+        Ok(acquiring.await??.map(guard))
     }
 }
 
 /// A guard that keeps a lock renewed. Dropping it releases the lock in the background.
-pub(crate) struct Holding<E> {
+pub(crate) struct LockGuard<E> {
     pub(crate) lock: Arc<HeldLock<E>>,
     _dropped: BeginOnDrop,
     running: oneshot::Sender<()>,
-    keeper: JoinHandle<()>,
+    renewal_task: JoinHandle<()>,
 }
 
-impl<E> Holding<E> {
+impl<E> LockGuard<E> {
     pub(crate) async fn release(self) {
         drop(self.running);
-        self.keeper.await.ok();
+        self.renewal_task.await.ok();
     }
 }
 
 impl<E: Engine> HeldLock<E> {
-    async fn keep(
+    async fn renew_then_release(
         self: Arc<Self>,
         ttl: i64,
-        asked: Instant,
+        sent_at: Instant,
         mut ended: oneshot::Receiver<()>,
         _cleanup: Cleanup,
     ) {
         tokio::select! {
             biased;
             _ = &mut ended => {}
-            () = self.renew_until_lost(ttl, asked) => {
+            () = self.renew_until_lost(ttl, sent_at) => {
                 self.lost.cancel();
                 ended.await.ok();
             }
         }
-        if let Ok(engine) = self.store.live() {
+        if let Ok(engine) = self.store.engine_if_open() {
             engine.release_lock(&self.name, self.token).await.ok();
         }
     }
@@ -182,18 +184,19 @@ impl<E: Engine> HeldLock<E> {
         let mut next = renewed + lease / 3;
         loop {
             sleep_until(next).await;
-            let (asked, ends) = (Instant::now(), renewed + lease);
-            next = match timeout_at(ends.max(asked + MIN_TIMEOUT), self.resume(ttl)).await {
+            let sent_at = Instant::now();
+            let expires_at = renewed + lease;
+            next = match timeout_at(expires_at.max(sent_at + MIN_TIMEOUT), self.resume(ttl)).await {
                 Ok(Ok(true)) => {
-                    renewed = asked;
-                    asked + lease / 3
+                    renewed = sent_at;
+                    sent_at + lease / 3
                 }
                 Ok(Ok(false)) => return,
                 _ if self.store.is_closed() => return,
                 // A transaction holds the database's only write lock. That blocks our renewal, but
                 // it also stops anyone else from taking over.
-                _ if self.store.engine().leases_are_paused() => asked + RETRY,
-                _ if Instant::now() + MIN_TIMEOUT < ends => asked + RETRY,
+                _ if self.store.engine().leases_are_paused() => sent_at + RETRY_DELAY,
+                _ if Instant::now() + MIN_TIMEOUT < expires_at => sent_at + RETRY_DELAY,
                 _ => return,
             };
         }

@@ -95,7 +95,7 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn activity(&self) -> Result<Vec<QueueActivity>> {
-        let mut rows = self.live()?.list_activity(MAX_ROWS).await?;
+        let mut rows = self.engine_if_open()?.list_activity(MAX_ROWS).await?;
         // Old rows are only deleted when a worker records activity, so an idle queue can still have
         // some.
         rows.retain(|row| {
@@ -107,7 +107,8 @@ impl<E: Engine> Store<E> {
             let queue = queues
                 .entry(row.queue)
                 .or_insert_with_key(|name| QueueActivity::new(name));
-            let (age_s, attempts) = (row.age_s.max(0), row.attempts);
+            let age_s = row.age_s.max(0);
+            let attempts = row.attempts;
             let minutes_ago = usize::try_from(age_s / 60).unwrap_or(MINUTES);
             if let Some(name) = row.worker {
                 queue.workers.push(WorkerActivity {

@@ -201,8 +201,9 @@ impl<E: Engine> Queue<E> {
             )
         };
         let first = first.ok_or_else(other_state)?;
-        let engine = self.live()?;
-        let (limit, mut bytes) = (limit.min(MAX_PAGE), bytes.max(1));
+        let engine = self.engine_if_open()?;
+        let limit = limit.min(MAX_PAGE);
+        let mut bytes = bytes.max(1);
         let mut page = JobPage {
             jobs: Vec::new(),
             next: after,
@@ -214,7 +215,9 @@ impl<E: Engine> Queue<E> {
             }
             let start = after.filter(|after| after.list == list);
             let start = start.map_or(JobList::START, |after| after.after);
-            let (queue, rows, size) = (self.shared_name(), number(missing), number(bytes));
+            let queue = self.shared_name();
+            let rows = number(missing);
+            let size = number(bytes);
             let jobs = match list {
                 List::Jobs(list) => {
                     engine

@@ -29,7 +29,9 @@ impl<E: Engine> Store<E> {
     /// ```
     pub async fn streams(&self, after: &str, limit: usize) -> Result<Vec<StreamInfo>> {
         check_after(after)?;
-        self.live()?.list_streams(after, number(limit)).await
+        self.engine_if_open()?
+            .list_streams(after, number(limit))
+            .await
     }
 
     /// Lists up to `limit` locks whose names sort after `after`. Includes both held locks and locks
@@ -53,7 +55,9 @@ impl<E: Engine> Store<E> {
     /// ```
     pub async fn locks(&self, after: &str, limit: usize) -> Result<Vec<LockInfo>> {
         check_after(after)?;
-        self.live()?.list_locks(after, number(limit)).await
+        self.engine_if_open()?
+            .list_locks(after, number(limit))
+            .await
     }
 
     /// Lists up to `limit` interval and cron schedules whose names sort after `after`.
@@ -78,7 +82,9 @@ impl<E: Engine> Store<E> {
     /// ```
     pub async fn schedules(&self, after: &str, limit: usize) -> Result<Vec<ScheduleInfo>> {
         check_after(after)?;
-        self.live()?.list_schedules(after, number(limit)).await
+        self.engine_if_open()?
+            .list_schedules(after, number(limit))
+            .await
     }
 }
 
@@ -105,7 +111,7 @@ impl<E: Engine> Stream<E> {
     /// ```
     pub async fn consumers(&self, after: &str, limit: usize) -> Result<Vec<ConsumerInfo>> {
         check_after(after)?;
-        let engine = self.live()?;
+        let engine = self.engine_if_open()?;
         let mut consumers = engine
             .list_consumers(self.name(), after, number(limit))
             .await?;
@@ -139,7 +145,9 @@ impl<E: Engine> Stream<E> {
     /// ```
     pub async fn delete_consumer(&self, consumer: &str) -> Result<bool> {
         crate::name::check_local(consumer)?;
-        self.live()?.delete_consumer(self.name(), consumer).await
+        self.engine_if_open()?
+            .delete_consumer(self.name(), consumer)
+            .await
     }
 }
 

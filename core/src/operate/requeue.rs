@@ -16,6 +16,13 @@ const PAGE: usize = 100;
 /// A page ends early once it reaches this size.
 const PAGE_BYTES: usize = 1 << 20;
 
+/// Whether requeued jobs keep their unique keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum UniqueKeys {
+    Keep,
+    Discard,
+}
+
 impl<E: Engine> Queue<E> {
     /// Atomically replaces a dead job with a new one, and returns the new job's id.
     ///
@@ -79,7 +86,9 @@ impl<E: Engine> Queue<E> {
         filter: impl Fn(&Job) -> bool + Send,
         limit: u64,
     ) -> Result<u64> {
-        let (mut requeued, mut after, mut first_new) = (0, None, i64::MAX);
+        let mut requeued = 0;
+        let mut after = None;
+        let mut first_new = i64::MAX;
         while requeued < limit {
             let JobPage { jobs, next } = self
                 .jobs_within(JobState::Dead, after, PAGE, PAGE_BYTES)
@@ -135,7 +144,8 @@ impl<E: Engine> Queue<E> {
         filter: impl Fn(&Job) -> bool + Send,
         limit: u64,
     ) -> Result<u64> {
-        let (mut purged, mut after) = (0, None);
+        let mut purged = 0;
+        let mut after = None;
         while purged < limit {
             let page = self
                 .jobs_within(JobState::Dead, after, PAGE, PAGE_BYTES)
@@ -144,7 +154,8 @@ impl<E: Engine> Queue<E> {
             let left = usize::try_from(limit - purged).unwrap_or(usize::MAX);
             let ids: Vec<_> = ids.take(left).collect();
             if !ids.is_empty() {
-                let (engine, queue) = (self.live()?, self.shared_name());
+                let engine = self.engine_if_open()?;
+                let queue = self.shared_name();
                 let purge = engine.take_dead(Scope::AutoCommit, queue, &ids);
                 purged += purge.await?.len() as u64;
             }
@@ -161,7 +172,7 @@ impl<E: Engine> Queue<E> {
     /// Requeues dead jobs in one transaction and returns the new ids. A unique key conflict leaves
     /// all of them dead, unless they are blocking their groups.
     async fn requeue_dead(&self, ids: &[i64]) -> Result<Vec<i64>> {
-        match self.requeue_with(ids, true).await? {
+        match self.requeue_with(ids, UniqueKeys::Keep).await? {
             Requeued::As(new) => return Ok(new),
             Requeued::KeyIsTaken { is_grouped }
                 if is_grouped && self.policy().await?.hold_on_dead => {}
@@ -169,13 +180,13 @@ impl<E: Engine> Queue<E> {
         }
         // The key's holder may be waiting behind this dead job in the same group. Refusing would
         // then block the group forever, so requeue without the key.
-        Ok(match self.requeue_with(ids, false).await? {
+        Ok(match self.requeue_with(ids, UniqueKeys::Discard).await? {
             Requeued::As(new) => new,
             Requeued::KeyIsTaken { .. } => Vec::new(),
         })
     }
 
-    async fn requeue_with(&self, ids: &[i64], keeps_keys: bool) -> Result<Requeued> {
+    async fn requeue_with(&self, ids: &[i64], keys: UniqueKeys) -> Result<Requeued> {
         if ids.is_empty() {
             return Ok(Requeued::As(Vec::new()));
         }
@@ -185,12 +196,19 @@ impl<E: Engine> Queue<E> {
         let dead = dead.await?;
         let headers = dead.iter().map(|job| job.headers.encode());
         let headers = headers.collect::<Result<Vec<_>>>()?;
-        let (mut plain, mut unique, mut new) = (Vec::new(), Vec::new(), Vec::new());
-        // Workflow ids, in the order that `new` is filled: follow-ups, plain jobs, unique jobs.
-        let mut runs: [Vec<_>; 3] = Default::default();
+        let mut plain = Vec::new();
+        let mut unique = Vec::new();
+        let mut new = Vec::new();
+        let mut follow_up_run_ids = Vec::new();
+        let mut plain_run_ids = Vec::new();
+        let mut unique_run_ids = Vec::new();
         for (dead, headers) in dead.iter().zip(&headers) {
-            let job = again(queue, dead, headers.as_deref());
-            match dead.unique_key.as_ref().filter(|_| keeps_keys) {
+            let job = to_enqueue(queue, dead, headers.as_deref());
+            match dead
+                .unique_key
+                .as_ref()
+                .filter(|_| keys == UniqueKeys::Keep)
+            {
                 None if dead.fan_in.is_some() => {
                     let fan_in = NewFanIn {
                         follow_up: job,
@@ -199,14 +217,14 @@ impl<E: Engine> Queue<E> {
                         requeued: dead.fan_in,
                         run_id: None,
                     };
-                    runs[0].push(dead.run_id);
+                    follow_up_run_ids.push(dead.run_id);
                     let ids =
                         tx.run(async |engine, scope| engine.enqueue_fan_in(scope, &fan_in).await);
                     new.extend(ids.await?);
                 }
                 None => {
                     plain.push(job);
-                    runs[1].push(dead.run_id);
+                    plain_run_ids.push(dead.run_id);
                 }
                 Some(key) => {
                     unique.push(KeyedEnqueue {
@@ -217,7 +235,7 @@ impl<E: Engine> Queue<E> {
                         longest_s: None,
                         gives_way: false,
                     });
-                    runs[2].push(dead.run_id);
+                    unique_run_ids.push(dead.run_id);
                 }
             }
         }
@@ -234,7 +252,9 @@ impl<E: Engine> Queue<E> {
             }
             new.push(enqueued.id);
         }
-        for (run_id, &job) in std::iter::zip(runs.concat(), &new) {
+        // This must match the order in which `new` was filled.
+        let run_ids = [follow_up_run_ids, plain_run_ids, unique_run_ids].concat();
+        for (run_id, &job) in std::iter::zip(run_ids, &new) {
             if let Some(run_id) = run_id {
                 tx.run(async |engine, scope| engine.requeue_run(scope, run_id, job).await)
                     .await?;
@@ -251,7 +271,7 @@ enum Requeued {
 }
 
 /// Builds the replacement for a dead job. Its expiry period, if any, starts over.
-fn again<'a>(queue: &'a str, dead: &'a Job, headers: Option<&'a str>) -> Enqueue<'a> {
+fn to_enqueue<'a>(queue: &'a str, dead: &'a Job, headers: Option<&'a str>) -> Enqueue<'a> {
     let lifetime = |expires_at: i64| expires_at.saturating_sub(dead.created_at);
     Enqueue {
         queue,

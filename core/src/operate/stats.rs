@@ -156,7 +156,7 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn stats(&self) -> Result<Stats> {
-        let engine = self.live()?;
+        let engine = self.engine_if_open()?;
         let mut names = engine.list_queues(MAX_ENTRIES).await?;
         names.sort_unstable();
         let limit = LIMITS.iter().find(|(queues, _)| names.len() <= *queues);

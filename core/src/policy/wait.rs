@@ -42,6 +42,14 @@ pub enum Waited {
     Unknown,
 }
 
+enum Expiry {
+    NotExpired,
+    /// While an expired job still has a valid lease, its handler may yet ack it.
+    Expired {
+        is_leased: bool,
+    },
+}
+
 impl<E: Engine> Queue<E> {
     /// Waits up to `timeout` for a job to finish, whichever process runs it.
     ///
@@ -82,7 +90,7 @@ impl<E: Engine> Queue<E> {
                     .into(),
             });
         }
-        let mut has_tried = false;
+        let mut has_seen_expiry = false;
         loop {
             // Register before reading, so that we don't miss a job finishing in between.
             let ended = (Instant::now() < deadline)
@@ -91,28 +99,31 @@ impl<E: Engine> Queue<E> {
             let Some(job) = self.get_job(id).await? else {
                 return Ok(Waited::Unknown);
             };
-            let is_last = ended.is_none() && has_tried;
+            let is_last = ended.is_none() && has_seen_expiry;
             match job.state {
                 JobState::Done => return Ok(Waited::Done(job)),
                 JobState::Dead => return Ok(Waited::Dead(job)),
                 _ if is_last => return Ok(Waited::Live(job)),
                 _ => {}
             }
-            match (self.runs_past_expiry(&job).await?, ended) {
-                (Some(runs), _) => {
-                    if std::mem::replace(&mut has_tried, true) {
+            match (self.expiry_of(&job).await?, ended) {
+                (Expiry::Expired { is_leased }, _) => {
+                    if std::mem::replace(&mut has_seen_expiry, true) {
                         timeout_at(deadline, sleep(LOCKED_PAUSE)).await.ok();
                     }
-                    if !runs {
+                    if !is_leased {
                         // If this fails or times out, the next read just finds the job still live.
                         let limit = deadline.max(Instant::now() + POLICY_REREAD);
-                        timeout_at(limit, self.live()?.expire_job(self.shared_name(), id))
-                            .await
-                            .ok();
+                        timeout_at(
+                            limit,
+                            self.engine_if_open()?.expire_job(self.shared_name(), id),
+                        )
+                        .await
+                        .ok();
                     }
                 }
-                (None, None) => return Ok(Waited::Live(job)),
-                (None, Some(ended)) => {
+                (Expiry::NotExpired, None) => return Ok(Waited::Live(job)),
+                (Expiry::NotExpired, Some(ended)) => {
                     drop(job);
                     timeout_at(deadline, ended).await.ok();
                 }
@@ -120,14 +131,17 @@ impl<E: Engine> Queue<E> {
         }
     }
 
-    /// Returns `None` if the job hasn't expired. Otherwise returns whether it still has a valid
-    /// lease, in which case the handler may yet ack it.
-    async fn runs_past_expiry(&self, job: &Job) -> Result<Option<bool>> {
+    async fn expiry_of(&self, job: &Job) -> Result<Expiry> {
         let Some(expires_at) = job.expires_at else {
-            return Ok(None);
+            return Ok(Expiry::NotExpired);
         };
-        let now = self.live()?.read_clock(Scope::AutoCommit).await?;
-        Ok((expires_at <= now).then_some(job.claim_expires_at >= Some(now)))
+        let now = self.engine_if_open()?.read_clock(Scope::AutoCommit).await?;
+        Ok(if expires_at <= now {
+            let is_leased = job.claim_expires_at >= Some(now);
+            Expiry::Expired { is_leased }
+        } else {
+            Expiry::NotExpired
+        })
     }
 
     fn add_waiter(&self, job: i64) -> Result<oneshot::Receiver<()>> {
@@ -137,7 +151,7 @@ impl<E: Engine> Queue<E> {
         let waiters = queues
             .entry(Arc::clone(self.shared_name()))
             .or_insert_with(|| {
-                background.spawn(self.clone().watch_ends());
+                background.spawn(self.clone().watch_for_finished_jobs());
                 Vec::new()
             });
         waiters.push(Waiter { job, wake });
@@ -146,8 +160,9 @@ impl<E: Engine> Queue<E> {
 
     /// The watcher task. Wakes callers whose jobs have finished or expired, and exits when no
     /// callers remain. A failed query is retried in the next round.
-    async fn watch_ends(self) {
-        let (engine, name) = (self.store().engine(), self.shared_name());
+    async fn watch_for_finished_jobs(self) {
+        let engine = self.store().engine();
+        let name = self.shared_name();
         let mut wakes = None;
         loop {
             if wakes.is_none() && !self.store().is_closed() {
@@ -157,7 +172,7 @@ impl<E: Engine> Queue<E> {
             let Some(ids) = self.awaited_jobs() else {
                 return;
             };
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let ended = match engine.ended_jobs(name, &ids).await {
                 // Wake all callers, so that their own reads report the error.
                 Err(error) if error.is_store_closed() => Ok(ids),
@@ -171,7 +186,7 @@ impl<E: Engine> Queue<E> {
             }
             // Pause in proportion to the query's duration, to leave time for the heartbeats that
             // share this thread and connection.
-            sleep((4 * begun.elapsed()).clamp(MIN_PAUSE, POLICY_REREAD)).await;
+            sleep((4 * started_at.elapsed()).clamp(MIN_PAUSE, POLICY_REREAD)).await;
             let reread = engine.reread_interval().min(POLICY_REREAD);
             match &mut wakes {
                 Some(receiver) => {

@@ -82,7 +82,14 @@ pub(crate) struct Options<'a> {
     pub(crate) unique_for: Option<Duration>,
     keys: Option<(Names<'a>, OnConflict)>,
     /// `(quiet, longest)`, as passed to [`JobBuilder::debounce`].
-    debounce: Option<(Duration, Duration)>,
+    debounce: Option<Debounce>,
+}
+
+/// The arguments of [`JobBuilder::debounce`].
+#[derive(Debug, Clone, Copy)]
+struct Debounce {
+    quiet: Duration,
+    longest: Duration,
 }
 
 impl<'a, E: Engine, T, R> JobBuilder<'a, E, T, R> {
@@ -223,7 +230,7 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T> {
         quiet: Duration,
         longest: Duration,
     ) -> JobBuilder<'a, E, T, Enqueued> {
-        self.options.debounce = Some((quiet, longest));
+        self.options.debounce = Some(Debounce { quiet, longest });
         self.unique(key, OnConflict::RunAgain)
     }
 }
@@ -261,7 +268,7 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
         quiet: Duration,
         longest: Duration,
     ) -> JobBuilder<'a, E, T, Vec<Enqueued>> {
-        self.options.debounce = Some((quiet, longest));
+        self.options.debounce = Some(Debounce { quiet, longest });
         self.unique_by(key, OnConflict::RunAgain)
     }
 }
@@ -292,9 +299,15 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
     #[doc(alias = "enqueue")]
     pub async fn send(mut self) -> Result<R> {
         let store = self.queue.store();
-        let now = match self.options.needs_clock() {
-            true => Some(store.live()?.read_clock(Scope::AutoCommit).await?),
-            false => None,
+        let now = if self.options.needs_clock() {
+            Some(
+                store
+                    .engine_if_open()?
+                    .read_clock(Scope::AutoCommit)
+                    .await?,
+            )
+        } else {
+            None
         };
         R::of(self.prepare(store, now)?.send(store).await?)
     }
@@ -344,7 +357,7 @@ impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
             // Rounding may have put the ready time and the expiry in the same second.
             seconds => Ok(seconds.max(ready_in_s.saturating_add(1))),
         });
-        let longest = |(quiet, longest): (_, Duration)| {
+        let longest = |Debounce { quiet, longest }| {
             // `longest` is measured from the start of the second of the first send, so it needs a
             // margin to avoid cutting that send's quiet period short.
             i64::try_from(longest.as_secs())
@@ -409,13 +422,13 @@ impl Options<'_> {
         match (self.delay, self.debounce, self.run_at) {
             (None, None, _) => Ok(Duration::ZERO),
             (Some(delay), None, None) => Ok(delay),
-            (None, Some((quiet, longest)), None) if quiet <= longest => Ok(quiet),
-            (None, Some((_, longest)), None) => Err(refused(
+            (None, Some(Debounce { quiet, longest }), None) if quiet <= longest => Ok(quiet),
+            (None, Some(Debounce { longest, .. }), None) => Err(refused(
                 "longest",
                 longest,
                 "it must not be shorter than `quiet`",
             )),
-            (Some(time), ..) | (_, Some((time, _)), _) => Err(refused(
+            (Some(time), ..) | (_, Some(Debounce { quiet: time, .. }), _) => Err(refused(
                 "delay",
                 time,
                 "set only one of `delay`, `run_at` and `debounce`",

@@ -12,9 +12,9 @@ use std::pin::pin;
 use super::Queue;
 use crate::engine::{Engine, Enqueue, Job, JobState, Scope, Topic, only};
 use crate::error::Result;
+use crate::faults::Write;
 use crate::name;
 use crate::options::QueueOpts;
-use crate::seam::Write;
 use crate::store::cancels::Cancel;
 use crate::tx::{HasConnection, Tx};
 
@@ -42,8 +42,8 @@ impl<E: Engine> Queue<E> {
     /// # Ok(()) }
     /// ```
     pub async fn cancel(&self, id: i64) -> Result<bool> {
-        let call = pin!(self.store.live()?.cancel_job(&self.name, id));
-        let result = self.store.at_point(Write::Cancel, call).await;
+        let call = pin!(self.store.engine_if_open()?.cancel_job(&self.name, id));
+        let result = self.store.with_fault_point(Write::Cancel, call).await;
         // Even a cancel that failed may have committed.
         let cancels = self.store.cancels();
         cancels.announce(&self.name, &[id], Cancel::IfNotStarted);
@@ -76,7 +76,7 @@ impl<E: Engine> Queue<E> {
             let cancels = self.store.cancels();
             cancels.announce(&self.name, &[id], Cancel::Interrupt);
             let channel = name::cancellations(&self.name);
-            let engine = self.store.live()?;
+            let engine = self.store.engine_if_open()?;
             // The job is already deleted, so a failed notification isn't an error. The worker will
             // find out at its next heartbeat.
             if let Err(error) = engine
@@ -172,12 +172,12 @@ impl<E: Engine> Queue<E> {
 
 impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     pub(super) async fn cancel(&mut self, queue: &str, id: i64) -> Result<bool> {
-        let holds = self.own_job(queue, id).await?.is_some();
+        let is_own_job = self.own_job(queue, id).await?.is_some();
         let cancelled =
             self.run(async |engine, scope| engine.cancel_job_in(scope, queue, id).await);
         let cancelled = cancelled.await?;
-        if cancelled && holds {
-            self.note_own_cancel(id).await?;
+        if cancelled && is_own_job {
+            self.record_own_cancel(id).await?;
         } else if cancelled {
             let cancels = self.store.cancels();
             cancels.announce(queue, &[id], Cancel::IfNotStarted);
@@ -201,22 +201,23 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     }
 
     /// Inserts the marker that lets a handler commit after cancelling its own job.
-    pub(super) async fn note_own_cancel(&mut self, id: i64) -> Result<()> {
-        let proof = [Enqueue::new(
+    pub(super) async fn record_own_cancel(&mut self, id: i64) -> Result<()> {
+        let marker = [Enqueue::new(
             name::OWN_CANCELS,
             b"null",
             QueueOpts::default().settings()?,
         )];
-        let proof = self.run(async |engine, scope| engine.enqueue_jobs(scope, &proof).await);
-        let proof = only(proof.await?)?;
+        let marker = self.run(async |engine, scope| engine.enqueue_jobs(scope, &marker).await);
+        let marker = only(marker.await?)?;
         let own = self.own.iter_mut().filter(|own| own.id == id);
-        own.for_each(|own| own.cancel = Some(proof));
+        own.for_each(|own| own.cancel = Some(marker));
         Ok(())
     }
 
     pub(super) async fn cancel_key(&mut self, queue: &str, key: &str) -> Result<bool> {
         name::check_local(key)?;
-        let (mut cancelled, mut last) = (false, None);
+        let mut cancelled = false;
+        let mut last = None;
         // When the job is cancelled here, or finishes in another transaction, a pending rerun takes
         // over the key with a new id. Repeat until no new job appears.
         loop {

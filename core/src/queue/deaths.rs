@@ -63,7 +63,9 @@ impl<E: Engine> Queue<E> {
     /// # Ok(()) }
     /// ```
     pub async fn delete_death_notices(&self) -> Result<bool> {
-        self.live()?.delete_death_notices(self.shared_name()).await
+        self.engine_if_open()?
+            .delete_death_notices(self.shared_name())
+            .await
     }
 
     /// Returns a handle to the queue that receives this queue's death notices.
@@ -92,7 +94,7 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn death_notices(&self) -> Result<Vec<DeathNotices>> {
-        self.live()?.list_death_notices().await
+        self.engine_if_open()?.list_death_notices().await
     }
 }
 

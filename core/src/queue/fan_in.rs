@@ -46,7 +46,9 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn fan_in(&self, id: i64) -> Result<Option<FanIn>> {
-        self.live()?.find_fan_in(Scope::AutoCommit, id).await
+        self.engine_if_open()?
+            .find_fan_in(Scope::AutoCommit, id)
+            .await
     }
 
     /// Lists up to `limit` fan-ins (at most 1000) with ids greater than `after`. Pass 0 as `after`
@@ -67,7 +69,9 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn fan_ins(&self, after: i64, limit: usize) -> Result<Vec<FanIn>> {
-        self.live()?.list_fan_ins(after, page(limit)).await
+        self.engine_if_open()?
+            .list_fan_ins(after, page(limit))
+            .await
     }
 
     /// Returns a page of a fan-in's finished members, in the order they were sent.
@@ -104,7 +108,7 @@ impl<E: Engine> Store<E> {
         after: i64,
         limit: usize,
     ) -> Result<Vec<EndedMember>> {
-        let engine = self.live()?;
+        let engine = self.engine_if_open()?;
         engine
             .list_ended_members(Scope::AutoCommit, id, after, page(limit))
             .await
@@ -273,7 +277,8 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     /// Cancels all members in one statement, including the handler's own job. Cancelling that job
     /// separately could deadlock with another member doing the same.
     async fn cancel_live_members(&mut self, fan_in: &FanIn) -> Result<bool> {
-        let (queue, mut held) = (&fan_in.member_queue, Vec::new());
+        let queue = &fan_in.member_queue;
+        let mut held = Vec::new();
         for own in self.own.clone() {
             held.extend(self.own_job(queue, own.id).await?.map(|job| job.id));
         }
@@ -286,7 +291,7 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
         let cancels = self.store.cancels();
         cancels.announce(queue, &others, Cancel::IfNotStarted);
         for id in own {
-            self.note_own_cancel(id).await?;
+            self.record_own_cancel(id).await?;
         }
         Ok(!cancelled.is_empty())
     }

@@ -91,7 +91,7 @@ impl<E: Engine> JobHandle<E> {
     /// # Ok(()) }
     /// ```
     pub async fn ack(self) -> Result<bool> {
-        self.end_ack().await
+        self.ack_by_ref().await
     }
 
     /// Acks the job with an output, which is stored if the queue's policy has
@@ -147,7 +147,7 @@ impl<E: Engine> JobHandle<E> {
     #[doc(alias = "nack")]
     pub async fn retry(self, error: &str, delay: Option<i64>) -> Result<bool> {
         let error = &storable(error);
-        self.end_and_log(after_failure(&self.job, self.job.attempts, error, delay))
+        self.settle_and_log(after_failure(&self.job, self.job.attempts, error, delay))
             .await
     }
 
@@ -171,7 +171,7 @@ impl<E: Engine> JobHandle<E> {
     /// ```
     pub async fn fail(self, error: Option<&str>) -> Result<bool> {
         let error = &storable(error.unwrap_or(FAILED));
-        self.end_and_log(Outcome::Dead { error }).await
+        self.settle_and_log(Outcome::Dead { error }).await
     }
 
     /// Returns the job to the queue, ready immediately. The attempt doesn't count.
@@ -214,7 +214,7 @@ impl<E: Engine> JobHandle<E> {
     /// ```
     pub async fn snooze(self, delay: i64) -> Result<bool> {
         let delay = delay.max(0);
-        self.end(Outcome::Release { delay }).await
+        self.settle(Outcome::Release { delay }).await
     }
 
     /// Sets the lease's deadline to `extend` seconds from now. This can also shorten the lease.
@@ -237,31 +237,31 @@ impl<E: Engine> JobHandle<E> {
     #[doc(alias = "extend_lease")]
     pub async fn heartbeat(&self, extend: i64) -> Result<bool> {
         at_least("extend", extend, 1)?;
-        let engine = self.store.live()?;
+        let engine = self.store.engine_if_open()?;
         only(engine.extend_claims(&[self.claim()], extend).await?)
     }
 
-    pub(crate) async fn end_ack(&self) -> Result<bool> {
-        self.end(Outcome::Done).await
+    pub(crate) async fn ack_by_ref(&self) -> Result<bool> {
+        self.settle(Outcome::Done).await
     }
 
-    pub(crate) async fn end_retry(&self, error: &str, delay: Option<i64>) -> Result<bool> {
+    pub(crate) async fn retry_by_ref(&self, error: &str, delay: Option<i64>) -> Result<bool> {
         let error = &storable(error);
-        self.end(after_failure(&self.job, self.job.attempts, error, delay))
+        self.settle(after_failure(&self.job, self.job.attempts, error, delay))
             .await
     }
 
-    async fn end_and_log(&self, outcome: Outcome<'_>) -> Result<bool> {
-        let landed = self.end(outcome).await?;
-        if let (true, Outcome::Dead { error }) = (landed, outcome) {
+    async fn settle_and_log(&self, outcome: Outcome<'_>) -> Result<bool> {
+        let applied = self.settle(outcome).await?;
+        if let (true, Outcome::Dead { error }) = (applied, outcome) {
             self.store
-                .ends()
+                .attempt_log()
                 .log(Report::Dead, &self.job, self.job.attempts, error);
         }
-        Ok(landed)
+        Ok(applied)
     }
 
-    async fn end(&self, outcome: Outcome<'_>) -> Result<bool> {
+    async fn settle(&self, outcome: Outcome<'_>) -> Result<bool> {
         only(
             self.store
                 .settle_claims(&[self.settlement(outcome)])

@@ -13,11 +13,11 @@ use crate::engine::{
     RunAt, Scope, Topic, only,
 };
 use crate::error::Result;
+use crate::faults::Write;
 use crate::headers::Headers;
 use crate::name::{self, Names};
 use crate::options::EnqueueOpts;
 use crate::payload::Encoded;
-use crate::seam::Write;
 use crate::store::Store;
 use crate::telemetry;
 use crate::tx::{HasConnection, Tx};
@@ -96,18 +96,23 @@ pub(crate) struct Prepared<'a> {
 impl Prepared<'_> {
     /// Enqueues the jobs and commits.
     pub(crate) async fn send<E: Engine>(&self, store: &Store<E>) -> Result<Enqueues> {
-        let (engine, jobs) = (store.live()?, self.jobs());
+        let engine = store.engine_if_open()?;
+        let jobs = self.jobs();
         match &self.request.unique {
             _ if jobs.is_empty() => Ok(Enqueues(Results::new())),
             None => store.enqueue_jobs(&jobs).await.map(as_new),
             Some(unique) => {
-                let (keyed, span) = (unique.of(&jobs), self.span(&jobs));
+                let keyed = unique.of(&jobs);
+                let span = self.span(&jobs);
                 let call = pin!(
                     engine
                         .enqueue_keyed(Scope::AutoCommit, &keyed)
                         .instrument(span)
                 );
-                store.at_point(Write::Enqueue, call).await.map(Enqueues)
+                store
+                    .with_fault_point(Write::Enqueue, call)
+                    .await
+                    .map(Enqueues)
             }
         }
     }
@@ -119,7 +124,7 @@ impl Prepared<'_> {
     ) -> Result<Enqueues> {
         let jobs = self.jobs();
         if jobs.is_empty() {
-            return tx.store.live().map(|_| Enqueues(Results::new()));
+            return tx.store.engine_if_open().map(|_| Enqueues(Results::new()));
         }
         tx.wakes.add(Topic::queue(self.request.queue));
         let span = self.span(&jobs);

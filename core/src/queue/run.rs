@@ -12,7 +12,7 @@ use crate::engine::{
     EXPORT_PAGE_BYTES, Engine, Job, NewSignal, RunPage, Scope, Signal, Step, Topic,
 };
 use crate::error::Result;
-use crate::seam::Write;
+use crate::faults::Write;
 use crate::store::Store;
 use crate::tx::{HasConnection, Tx};
 use crate::{name, payload};
@@ -155,8 +155,8 @@ impl<E: Engine> Queue<E> {
     }
 
     async fn send_signal(&self, to: Address<'_>, name: &str, value: &[u8]) -> Result<bool> {
-        let call = pin!(self.signal_in(self.live()?, Scope::AutoCommit, to, name, value));
-        self.store.at_point(Write::Signal, call).await
+        let call = pin!(self.signal_in(self.engine_if_open()?, Scope::AutoCommit, to, name, value));
+        self.store.with_fault_point(Write::Signal, call).await
     }
 
     async fn send_signal_tx<C: HasConnection<E::Conn>>(
@@ -182,7 +182,8 @@ impl<E: Engine> Queue<E> {
         if !engine.has_runs() {
             return Err(lacks_runs());
         }
-        let (queue, mut tried) = (&*self.name, None);
+        let queue = &*self.name;
+        let mut tried = None;
         // The job may finish between the lookup and the send, passing its key to a rerun. In that
         // case, look the key up again and signal the new job.
         loop {
@@ -235,9 +236,11 @@ impl<E: Engine> Store<E> {
 
     /// Reads all steps. The flag is `true` if that took one query, so they are from one snapshot.
     pub(crate) async fn read_steps(&self, job: &Job) -> Result<(Vec<Step>, bool)> {
-        let (mut page, mut steps) = (RunPage::of(job), Vec::new());
+        let mut page = RunPage::of(job);
+        let mut steps = Vec::new();
         loop {
-            let (is_first, more) = (steps.is_empty(), self.live()?.list_steps(page).await?);
+            let is_first = steps.is_empty();
+            let more = self.engine_if_open()?.list_steps(page).await?;
             let bytes: usize = more.iter().map(Step::page_bytes).sum();
             let reaches = |count, limit| i64::try_from(count).is_ok_and(|count| count >= limit);
             let is_full = reaches(more.len(), page.limit) || reaches(bytes, EXPORT_PAGE_BYTES);
@@ -267,6 +270,6 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn signals(&self, job: &Job) -> Result<Vec<Signal>> {
-        self.live()?.list_signals(RunPage::of(job)).await
+        self.engine_if_open()?.list_signals(RunPage::of(job)).await
     }
 }

@@ -21,7 +21,7 @@ impl<'q, E: Engine> Sweep<'q, E> {
     pub(crate) async fn step(&mut self) -> Result<bool> {
         let step = self
             .queue
-            .live()?
+            .engine_if_open()?
             .sweep_jobs(self.queue.shared_name())
             .await?;
         self.swept.expired += step.swept.expired;

@@ -93,15 +93,18 @@ impl<E: Engine, T: HasConnection<E::Conn>> Tx<E, T> {
     }
 
     /// Records the outcomes of claims, which must all be from the same queue.
-    pub(crate) async fn settle(&mut self, ends: &[Settlement<'_>]) -> Result<Results<bool>> {
-        let queue = ends.first().map_or("", |end| end.claim.queue);
-        if ends.iter().any(|end| end.has_effects) {
+    pub(crate) async fn settle(&mut self, settlements: &[Settlement<'_>]) -> Result<Results<bool>> {
+        let queue = settlements
+            .first()
+            .map_or("", |settlement| settlement.claim.queue);
+        if settlements.iter().any(|settlement| settlement.has_effects) {
             // Finishing a job may enqueue a rerun, or unblock a job that was waiting for it.
             self.wakes.add(Topic::queue(queue));
         }
-        let landed = self.run(async |engine, scope| engine.settle_claims(scope, ends).await);
-        landed
-            .instrument(telemetry::settle(queue, ends.len()))
+        let applied =
+            self.run(async |engine, scope| engine.settle_claims(scope, settlements).await);
+        applied
+            .instrument(telemetry::settle(queue, settlements.len()))
             .await
     }
 

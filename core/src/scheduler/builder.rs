@@ -70,11 +70,13 @@ impl<'a, E: Engine, T: Serialize> JobBuilder<'a, E, T> {
         name: &str,
         set_spec: impl FnOnce(&mut ScheduleInfo) -> Result<()>,
     ) -> ScheduleBuilder<'a, E> {
-        let (store, options) = (self.queue.store(), &self.options);
+        let store = self.queue.store();
+        let options = &self.options;
         let new = draft(store, name, self.queue, self.payloads[0]).and_then(|mut new| {
             check_options(options)?;
             set_spec(&mut new)?;
-            (new.priority, new.settings) = (options.priority, options.settings);
+            new.priority = options.priority;
+            new.settings = options.settings;
             // Expiry is measured from the second in which the job fires, which may be nearly over.
             new.expires = options.expires.map(seconds_from_any_time);
             Ok(new)
@@ -231,7 +233,8 @@ async fn try_register<E: Engine>(store: &Store<E>, new: &mut ScheduleInfo) -> Re
         .await?;
     let now = engine.read_clock(Scope::InTx(&mut *conn)).await?;
     if let Some(old) = &old {
-        (new.fired_at, new.is_paused) = (old.fired_at, old.is_paused);
+        new.fired_at = old.fired_at;
+        new.is_paused = old.is_paused;
     }
     match new.zone {
         #[cfg(feature = "cron")]

@@ -9,6 +9,9 @@ use crate::store::Store;
 /// Retry delay for `run_schedule` while another transaction holds the schedule's unique key.
 const KEY_PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
 
+/// The job id that an engine returns when it backs off from a locked unique key.
+const KEY_IS_LOCKED: i64 = 0;
+
 impl<E: Engine> Store<E> {
     /// Pauses a schedule, and returns `false` if it doesn't exist. Idempotent.
     ///
@@ -90,17 +93,18 @@ impl<E: Engine> Store<E> {
     #[doc(alias = "trigger")]
     pub async fn run_schedule(&self, name: &str) -> Result<Option<i64>> {
         name::check_shared(name)?;
-        let (began, limit) = (tokio::time::Instant::now(), self.live()?.batching().timeout);
+        let began = tokio::time::Instant::now();
+        let limit = self.engine_if_open()?.batching().timeout;
         loop {
             match self.try_run_schedule(name).await? {
-                Some(0) if began.elapsed() >= limit => {
+                Some(KEY_IS_LOCKED) if began.elapsed() >= limit => {
                     let reason = "another transaction is changing the schedule's previous job";
                     return Err(Error::transient("running a schedule timed out", reason));
                 }
-                // Id 0 means that another transaction is requeueing the previous job, or has locked
+                // Another transaction is requeueing the previous job, or has locked
                 // an expired one. Poll, because waiting in the database would keep the schedule's
                 // row locked against the scheduler.
-                Some(0) => tokio::time::sleep(KEY_PAUSE).await,
+                Some(KEY_IS_LOCKED) => tokio::time::sleep(KEY_PAUSE).await,
                 id => return Ok(id),
             }
         }
@@ -113,7 +117,7 @@ impl<E: Engine> Store<E> {
             return tx.rollback().await.map(|()| None);
         };
         let id = if schedule.skips_while_live {
-            let job = rules::unless_live(engine, conn, &schedule, RunAt::Now, None);
+            let job = rules::enqueue_unless_unfinished(engine, conn, &schedule, RunAt::Now, None);
             job.await?.id
         } else {
             let jobs = [fire::job_of(&schedule, RunAt::Now, None)];

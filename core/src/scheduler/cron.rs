@@ -34,7 +34,8 @@ pub(super) fn start(new: &mut ScheduleInfo, old: Option<&ScheduleInfo>, now: i64
     let is_same = |old: &&ScheduleInfo| old.spec == new.spec && old.zone == new.zone;
     match old.filter(is_same) {
         Some(old) if old.planned_at <= Some(latest_plan(now)) => {
-            (new.next_at, new.planned_at) = (old.next_at, old.planned_at);
+            new.next_at = old.next_at;
+            new.planned_at = old.planned_at;
         }
         _ => plan(new, &Calendar::of(new)?, now),
     }
@@ -54,12 +55,12 @@ pub(super) async fn fire<E: Engine>(store: &Store<E>) -> Result<()> {
 }
 
 /// The [`rules::Step`] of a cron schedule.
-fn advance(schedule: &mut ScheduleInfo, now: i64, most: usize) -> Vec<i64> {
+fn advance(schedule: &mut ScheduleInfo, now: i64, max_ticks: usize) -> Vec<i64> {
     // Honour the stored tick, even if this build's time zone data would give a different one.
     let mut passed = vec![schedule.next_at];
     match Calendar::of(schedule) {
         Ok(calendar) => {
-            passed.extend(calendar.latest(schedule.next_at, now, most));
+            passed.extend(calendar.latest(schedule.next_at, now, max_ticks));
             plan(schedule, &calendar, now);
         }
         Err(error) => {

@@ -30,7 +30,8 @@ impl<E: Engine> Store<E> {
     {
         let mut new = builder::draft(self, name, queue, payload)?;
         cron::set_spec(&mut new, spec, zone)?;
-        (new.priority, new.expires) = (opts.priority, opts.expires);
+        new.priority = opts.priority;
+        new.expires = opts.expires;
         new.catch_up = Some(opts.catch_up);
         builder::register(self, new).await
     }

@@ -40,24 +40,24 @@ async fn intervals<E: Engine>(store: &Store<E>) -> Result<()> {
     let (with_rules, plain): (Vec<_>, _) = due.into_iter().partition(ScheduleInfo::has_rules);
     let catch_ups = plain.iter().map(|due| (due, catch_up(due, now)));
     let catch_ups: Vec<_> = catch_ups.collect();
-    let steps = catch_ups.iter().map(|(due, step)| Advance {
+    let advances = catch_ups.iter().map(|(due, elapsed)| Advance {
         name: &due.name,
         from: due.next_at,
-        to: step.next_at,
+        to: elapsed.next_at,
     });
-    let steps: Vec<_> = steps.collect();
+    let advances: Vec<_> = advances.collect();
     let moved = engine
-        .advance_schedules(Scope::InTx(&mut *conn), &steps)
+        .advance_schedules(Scope::InTx(&mut *conn), &advances)
         .await?;
     let mut jobs = Vec::new();
-    for ((due, step), moved) in catch_ups.iter().zip(moved) {
+    for ((due, elapsed), moved) in catch_ups.iter().zip(moved) {
         if !moved {
             continue;
         }
-        if step.skipped > 0 {
+        if elapsed.skipped > 0 {
             tracing::warn!(
                 schedule = due.name,
-                skipped = step.skipped,
+                skipped = elapsed.skipped,
                 "skipped a schedule's missed ticks"
             );
         }
@@ -65,7 +65,7 @@ async fn intervals<E: Engine>(store: &Store<E>) -> Result<()> {
         // Use the tick rather than `now` as the ready time. If the clock is ahead and is later
         // corrected, the job would otherwise have to wait for that future time.
         let run_at = RunAt::At(due.next_at.min(now));
-        jobs.extend((0..step.fires).map(|_| job_of(due, run_at, None)));
+        jobs.extend((0..elapsed.fires).map(|_| job_of(due, run_at, None)));
     }
     insert(engine, conn, &jobs).await?;
     rules::fire(&mut tx, with_rules, now, advance).await?;
@@ -73,11 +73,15 @@ async fn intervals<E: Engine>(store: &Store<E>) -> Result<()> {
 }
 
 /// The [`rules::Step`] of an interval schedule.
-fn advance(schedule: &mut ScheduleInfo, now: i64, most: usize) -> Vec<i64> {
-    let (first, interval_s) = (schedule.next_at, schedule.interval_s.max(1));
+fn advance(schedule: &mut ScheduleInfo, now: i64, max_ticks: usize) -> Vec<i64> {
+    let first = schedule.next_at;
+    let interval_s = schedule.interval_s.max(1);
     let last = now - now.saturating_sub(first) % interval_s;
     let latest = successors(Some(last), |at| at.checked_sub(interval_s));
-    let mut passed: Vec<_> = latest.take(most).take_while(|at| *at > first).collect();
+    let mut passed: Vec<_> = latest
+        .take(max_ticks)
+        .take_while(|at| *at > first)
+        .collect();
     passed.push(first);
     passed.reverse();
     schedule.next_at = last.saturating_add(interval_s);

@@ -10,7 +10,7 @@ const MAX_STEP_BACK_S: i64 = 3 * 3600;
 
 /// How overdue a cron tick must be before a standby assumes that the leader won't fire it.
 #[cfg(feature = "cron")]
-const LEFT_AFTER_S: i64 = 3;
+const OVERDUE_AFTER_S: i64 = 3;
 
 /// Returns the latest acceptable `planned_at`. A later value means that the clock has jumped too
 /// far back since the tick was computed.
@@ -40,9 +40,9 @@ impl ScheduleOutlook {
     /// Returns whether a standby should handle a cron schedule, because the leader has left it
     /// overdue or its next tick needs recomputing.
     #[cfg(feature = "cron")]
-    pub(super) fn is_cron_left(&self) -> bool {
-        let left_by = self.intervals.now.saturating_sub(LEFT_AFTER_S);
-        self.cron_next_at.is_some_and(|at| at <= left_by)
+    pub(super) fn is_cron_overdue(&self) -> bool {
+        let overdue_at = self.intervals.now.saturating_sub(OVERDUE_AFTER_S);
+        self.cron_next_at.is_some_and(|at| at <= overdue_at)
             || self.cron_planned_at > Some(latest_plan(self.intervals.now))
     }
 

@@ -1,7 +1,7 @@
 //! Firing schedules created with the job builder, applying `catch_up` and `skip_while_live`.
 
-use super::boundaries::HEADER;
 use super::fire::{MAX_CATCH_UP, insert, job_of};
+use super::ticks::HEADER;
 use crate::engine::{
     CatchUp, Engine, EnqueueOutcome, Enqueued, KeyedEnqueue, OnConflict, RunAt, ScheduleInfo,
     Scope, Topic, only,
@@ -14,25 +14,31 @@ use crate::tx::Tx;
 /// How late a tick can be and still fire under [`CatchUp::Skip`].
 const MAX_LATE_S: i64 = 60;
 
-/// A function `(schedule, now, most)` that advances the schedule past `now`. It returns the first
-/// elapsed tick followed by up to `most` of the latest ones, oldest first.
-pub(super) type Step = fn(&mut ScheduleInfo, i64, usize) -> Vec<i64>;
+/// A function `(schedule, now, max_ticks)` that advances the schedule past `now`. It returns the first
+/// elapsed tick followed by up to `max_ticks` of the latest ones, oldest first.
+pub(super) type AdvanceFn = fn(&mut ScheduleInfo, i64, usize) -> Vec<i64>;
 
 /// Fires and stores due schedules that the transaction has locked.
 pub(super) async fn fire<E: Engine>(
     tx: &mut Tx<E>,
     mut due: Vec<ScheduleInfo>,
     now: i64,
-    step: Step,
+    advance: AdvanceFn,
 ) -> Result<()> {
     let (engine, conn, wakes) = tx.parts();
     let mut fired = Vec::new();
     for schedule in &mut due {
         let mut plain = Vec::new();
-        for at in choose(schedule, now, step) {
+        for at in ticks_to_fire(schedule, now, advance) {
             let headers = Headers::from_iter([(HEADER, at.to_string())]).encode()?;
             if schedule.skips_while_live {
-                let job = unless_live(engine, conn, schedule, RunAt::At(at), headers.as_deref());
+                let job = enqueue_unless_unfinished(
+                    engine,
+                    conn,
+                    schedule,
+                    RunAt::At(at),
+                    headers.as_deref(),
+                );
                 let Enqueued { id, outcome, .. } = job.await?;
                 if outcome != EnqueueOutcome::New {
                     tracing::info!(
@@ -70,7 +76,7 @@ pub(super) async fn fire<E: Engine>(
 ///
 /// A key that another transaction is changing counts as taken, because waiting for it would delay
 /// other schedules.
-pub(super) async fn unless_live<E: Engine>(
+pub(super) async fn enqueue_unless_unfinished<E: Engine>(
     engine: &E,
     conn: &mut E::Conn,
     schedule: &ScheduleInfo,
@@ -90,15 +96,15 @@ pub(super) async fn unless_live<E: Engine>(
 }
 
 /// Advances a schedule past `now`, and returns the ticks to fire under its [`CatchUp`] rule.
-fn choose(schedule: &mut ScheduleInfo, now: i64, step: Step) -> Vec<i64> {
-    let (most, earliest) = match schedule.catch_up.unwrap_or_default() {
+fn ticks_to_fire(schedule: &mut ScheduleInfo, now: i64, advance: AdvanceFn) -> Vec<i64> {
+    let (max_ticks, earliest) = match schedule.catch_up.unwrap_or_default() {
         CatchUp::Latest => (1, i64::MIN),
         CatchUp::All => (MAX_CATCH_UP.into(), i64::MIN),
         CatchUp::Skip => (MAX_CATCH_UP.into(), now.saturating_sub(MAX_LATE_S)),
     };
-    let mut passed = step(schedule, now, most);
+    let mut passed = advance(schedule, now, max_ticks);
     let too_late = passed.partition_point(|at| *at < earliest);
-    let fired = passed.split_off(too_late.max(passed.len().saturating_sub(most)));
+    let fired = passed.split_off(too_late.max(passed.len().saturating_sub(max_ticks)));
     if let Some(since) = passed.first() {
         tracing::warn!(
             schedule = schedule.name,

@@ -25,15 +25,16 @@ use crate::wake::WakeReceiver;
 const LEASE_S: i64 = 15;
 const LEASE: Duration = Duration::from_secs(LEASE_S.unsigned_abs());
 /// Longest time between two renewals.
-const RENEW: Duration = Duration::from_secs(5);
+const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 /// A renewal that would coincide with a tick is moved this far ahead of it.
-const AHEAD: Duration = Duration::from_millis(250);
+const RENEW_MARGIN: Duration = Duration::from_millis(250);
 /// Interval at which a standby tries to take over.
-const STAND_BY: Duration = Duration::from_secs(1);
-/// Initial and maximum backoff after a failure.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(4));
+const STANDBY_INTERVAL: Duration = Duration::from_secs(1);
+/// Bounds of the backoff after a failure.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);
 /// Maximum sleep while waiting for a tick.
-const FAR: Duration = Duration::from_secs(3600);
+const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
 /// Waits to become the leader, then fires schedules until `stop` is cancelled.
 pub(super) async fn run<E: Engine>(store: &Store<E>, stop: &StopToken) -> Result<()> {
@@ -56,11 +57,11 @@ pub(super) async fn run<E: Engine>(store: &Store<E>, stop: &StopToken) -> Result
 
 /// Listens for schedule changes. Returns `None` if `stop` is cancelled first.
 async fn listen<E: Engine>(store: &Store<E>, stop: &StopToken) -> Result<Option<WakeReceiver>> {
-    let mut failing = Failing::new();
+    let mut failures = FailureStreak::new();
     while !stop.is_cancelled() {
-        match store.live()?.listen(Topic::SCHEDULES).await {
+        match store.engine_if_open()?.listen(Topic::SCHEDULES).await {
             Err(error) if error.is_transient() => {
-                timeout(failing.pause(&error), stop.cancelled()).await.ok();
+                timeout(failures.pause(&error), stop.cancelled()).await.ok();
             }
             result => return result.map(Some),
         }
@@ -70,10 +71,10 @@ async fn listen<E: Engine>(store: &Store<E>, stop: &StopToken) -> Result<Option<
 
 /// Why a wait ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Next {
+enum Wakeup {
     Stop,
     Woken,
-    Time,
+    Timer,
 }
 
 struct Runner<'s, E: Engine> {
@@ -86,23 +87,23 @@ struct Runner<'s, E: Engine> {
 impl<E: Engine> Runner<'_, E> {
     /// Waits to become the leader. Returns `None` if `stop` is cancelled first.
     async fn stand_by(&mut self) -> Result<Option<Leadership<E>>> {
-        let mut failing = Failing::new();
+        let mut failures = FailureStreak::new();
         let mut check_at = Instant::now();
         while !self.stop.is_cancelled() {
-            let asked = Instant::now();
+            let sent_at = Instant::now();
             let next = match self.try_to_lead(&mut check_at).await {
-                Ok(Some(lock)) => return Ok(Some(Leadership::new(lock, asked))),
+                Ok(Some(lock)) => return Ok(Some(Leadership::new(lock, sent_at))),
                 Ok(None) => {
-                    failing.ended();
-                    self.wait(Instant::now() + STAND_BY).await?
+                    failures.reset();
+                    self.wait(Instant::now() + STANDBY_INTERVAL).await?
                 }
                 Err(error) if self.store.is_closed() => return Err(error),
-                Err(error) if !error.is_transient() && failing.since().elapsed() >= LEASE => {
+                Err(error) if !error.is_transient() && failures.since().elapsed() >= LEASE => {
                     return Err(given_up(error));
                 }
-                Err(error) => self.pause(Instant::now() + failing.pause(&error)).await?,
+                Err(error) => self.pause(Instant::now() + failures.pause(&error)).await?,
             };
-            if next == Next::Stop {
+            if next == Wakeup::Stop {
                 break;
             }
         }
@@ -111,11 +112,13 @@ impl<E: Engine> Runner<'_, E> {
 
     /// Tries to become the leader. Failing that, checks on the leader if `check_at` has passed.
     async fn try_to_lead(&mut self, check_at: &mut Instant) -> Result<Option<Lock<E>>> {
-        let lock = self.store.lock_any(SCHEDULER_LOCK, &self.owner, LEASE_S);
+        let lock = self
+            .store
+            .try_lock_allowing_reserved(SCHEDULER_LOCK, &self.owner, LEASE_S);
         let lock = lock.await?;
         if lock.is_none() && Instant::now() >= *check_at {
             self.check_leader().await?;
-            *check_at = Instant::now() + RENEW;
+            *check_at = Instant::now() + RENEW_INTERVAL;
         }
         Ok(lock)
     }
@@ -123,41 +126,42 @@ impl<E: Engine> Runner<'_, E> {
     /// Shortens an overlong lease, and fires cron schedules that the leader has left overdue. The
     /// leader may be an older release or lack the `cron` feature. Row locks prevent double firing.
     async fn check_leader(&self) -> Result<()> {
-        let engine = self.store.live()?;
+        let engine = self.store.engine_if_open()?;
         shorten_lease(engine).await?;
         #[cfg(feature = "cron")]
-        while !self.stop.is_cancelled() && engine.schedule_outlook().await?.is_cron_left() {
+        while !self.stop.is_cancelled() && engine.schedule_outlook().await?.is_cron_overdue() {
             super::cron::fire(self.store).await?;
         }
         Ok(())
     }
 
     async fn lead(&mut self, mut leadership: Leadership<E>) -> Result<()> {
-        let (owner, token) = (&self.owner, leadership.lock.token());
+        let owner = &self.owner;
+        let token = leadership.lock.token();
         tracing::info!(owner, token, "became the scheduler leader");
-        let mut failing = Failing::new();
+        let mut failures = FailureStreak::new();
         loop {
             let next = match leadership.work(self.store).await {
                 Ok(until) => {
-                    failing.ended();
+                    failures.reset();
                     self.wait(until).await?
                 }
                 Err(Error::LeadershipLost) => return Err(Error::LeadershipLost),
                 Err(error) if self.store.is_closed() => return Err(error),
                 Err(error) => {
                     // Cap the backoff, so that we make one last attempt as the lease expires.
-                    let last = leadership.ends_at.min(failing.since() + LEASE);
+                    let last = leadership.lease_expires_at.min(failures.since() + LEASE);
                     if Instant::now() >= last {
                         return Err(given_up(error));
                     }
-                    let until = Instant::now() + failing.pause(&error);
+                    let until = Instant::now() + failures.pause(&error);
                     self.pause(until.min(last)).await?
                 }
             };
             match next {
-                Next::Stop => break,
-                Next::Woken => leadership.renew_at = Instant::now(),
-                Next::Time => {}
+                Wakeup::Stop => break,
+                Wakeup::Woken => leadership.renew_at = Instant::now(),
+                Wakeup::Timer => {}
             }
         }
         // If the release fails, the lease will expire anyway, so shutdown still succeeds.
@@ -166,24 +170,24 @@ impl<E: Engine> Runner<'_, E> {
     }
 
     /// Waits for a wake, the cancellation or the deadline.
-    async fn wait(&mut self, until: Instant) -> Result<Next> {
+    async fn wait(&mut self, until: Instant) -> Result<Wakeup> {
         tokio::select! {
             biased;
-            () = self.stop.cancelled() => Ok(Next::Stop),
+            () = self.stop.cancelled() => Ok(Wakeup::Stop),
             wake = self.wakes.recv() => match wake {
-                Some(_) => Ok(Next::Woken),
+                Some(_) => Ok(Wakeup::Woken),
                 None if self.store.is_closed() => Err(Error::store_closed()),
                 None => Err(Error::Closed),
             },
-            () = sleep_until(until) => Ok(Next::Time),
+            () = sleep_until(until) => Ok(Wakeup::Timer),
         }
     }
 
     /// Waits after a failure. Wakes do not shorten the back-off.
-    async fn pause(&mut self, until: Instant) -> Result<Next> {
+    async fn pause(&mut self, until: Instant) -> Result<Wakeup> {
         loop {
             match self.wait(until).await? {
-                Next::Woken => {}
+                Wakeup::Woken => {}
                 next => return Ok(next),
             }
         }
@@ -216,7 +220,7 @@ async fn shorten_lease<E: Engine>(engine: &E) -> Result<()> {
 struct Leadership<E> {
     lock: Lock<E>,
     /// End of the lease, unless it is renewed.
-    ends_at: Instant,
+    lease_expires_at: Instant,
     renew_at: Instant,
     /// The last reading of the engine's clock in Unix seconds, used to detect backward jumps.
     clock: i64,
@@ -225,11 +229,11 @@ struct Leadership<E> {
 }
 
 impl<E: Engine> Leadership<E> {
-    fn new(lock: Lock<E>, asked: Instant) -> Self {
+    fn new(lock: Lock<E>, sent_at: Instant) -> Self {
         Self {
             lock,
-            ends_at: asked + LEASE,
-            renew_at: asked,
+            lease_expires_at: sent_at + LEASE,
+            renew_at: sent_at,
             clock: i64::MIN,
             has_reported_cron: false,
         }
@@ -237,12 +241,12 @@ impl<E: Engine> Leadership<E> {
 
     /// Renews the lease if needed, fires due schedules, and returns when to check again.
     async fn work(&mut self, store: &Store<E>) -> Result<Instant> {
-        let mut asked = Instant::now();
-        if asked >= self.renew_at {
-            self.renew(store, asked).await?;
-            asked = Instant::now();
+        let mut sent_at = Instant::now();
+        if sent_at >= self.renew_at {
+            self.renew(store, sent_at).await?;
+            sent_at = Instant::now();
         }
-        let outlook = store.live()?.schedule_outlook().await?;
+        let outlook = store.engine_if_open()?.schedule_outlook().await?;
         if !cfg!(feature = "cron") && outlook.is_cron_due() && !self.has_reported_cron {
             self.has_reported_cron = true;
             tracing::error!(
@@ -252,58 +256,58 @@ impl<E: Engine> Leadership<E> {
         let went_back = outlook.intervals.now < self.clock;
         self.clock = outlook.intervals.now;
         if went_back {
-            store.live()?.reset_boundaries().await?;
-            return Ok(asked);
+            store.engine_if_open()?.reset_boundaries().await?;
+            return Ok(sent_at);
         }
         match outlook.until_next() {
             None => Ok(self.renew_at),
             Some(Duration::ZERO) => {
                 fire::due(store, &outlook).await?;
-                Ok(asked)
+                Ok(sent_at)
             }
             // Measure from when the request was sent. This cancels out the latency, so the next
             // request reaches the database just as the tick is due.
-            Some(ahead) => Ok(self.next_look(asked + ahead.min(FAR))),
+            Some(until_tick) => Ok(self.next_wakeup(sent_at + until_tick.min(MAX_SLEEP))),
         }
     }
 
     /// Renews the lease, and corrects ticks displaced by a clock jump. An expired lease, for
     /// example after the host was suspended, is resumed unless another runner has led since.
-    async fn renew(&mut self, store: &Store<E>, asked: Instant) -> Result<()> {
+    async fn renew(&mut self, store: &Store<E>, sent_at: Instant) -> Result<()> {
         if !self.lock.resume(LEASE_S).await? {
             return Err(Error::LeadershipLost);
         }
-        self.ends_at = asked + LEASE;
-        store.live()?.reset_boundaries().await?;
-        self.renew_at = asked + RENEW;
+        self.lease_expires_at = sent_at + LEASE;
+        store.engine_if_open()?.reset_boundaries().await?;
+        self.renew_at = sent_at + RENEW_INTERVAL;
         Ok(())
     }
 
     /// Returns when to wake up, given a tick at `next`. Brings the renewal forward if it would
     /// otherwise delay that tick.
-    fn next_look(&mut self, next: Instant) -> Instant {
+    fn next_wakeup(&mut self, next: Instant) -> Instant {
         if next < self.renew_at {
             return next;
         }
-        let before = next.checked_sub(AHEAD).unwrap_or(next);
+        let before = next.checked_sub(RENEW_MARGIN).unwrap_or(next);
         self.renew_at = self.renew_at.min(before);
         self.renew_at
     }
 }
 
 /// Consecutive failures of a loop.
-struct Failing {
+struct FailureStreak {
     first: Option<Instant>,
     attempts: u64,
-    pauses: Backoff,
+    backoff: Backoff,
 }
 
-impl Failing {
+impl FailureStreak {
     fn new() -> Self {
         Self {
             first: None,
             attempts: 0,
-            pauses: Backoff::new(PAUSES.0, PAUSES.1),
+            backoff: Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
         }
     }
 
@@ -317,17 +321,18 @@ impl Failing {
     fn pause(&mut self, error: &Error) -> Duration {
         self.since();
         self.attempts += 1;
-        let (error, attempts) = (format!("{error:#}"), self.attempts);
+        let error = format!("{error:#}");
+        let attempts = self.attempts;
         if attempts.is_power_of_two() {
             tracing::warn!(error, attempts, "the scheduler failed, retrying");
         } else {
             tracing::debug!(error, attempts, "the scheduler failed, retrying");
         }
-        self.pauses.pause()
+        self.backoff.pause()
     }
 
     /// Records a success.
-    fn ended(&mut self) {
+    fn reset(&mut self) {
         if self.attempts > 0 {
             tracing::info!(attempts = self.attempts, "the scheduler has recovered");
             *self = Self::new();

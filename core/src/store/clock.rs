@@ -26,7 +26,10 @@ impl<E: Engine> Store<E> {
     /// # Ok(()) }
     /// ```
     pub async fn now(&self) -> Result<SystemTime> {
-        let clock = self.live()?.read_schedules(Scope::AutoCommit, 0).await?;
+        let clock = self
+            .engine_if_open()?
+            .read_schedules(Scope::AutoCommit, 0)
+            .await?;
         let second = system_time(clock.now);
         Ok(second.checked_add(clock.subsec).unwrap_or(second))
     }

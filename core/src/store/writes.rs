@@ -14,52 +14,73 @@ use crate::engine::{
     Settlement, StepKind, Written,
 };
 use crate::error::Result;
-use crate::seam::Write;
+use crate::faults::Write;
 use crate::store::Store;
 use crate::telemetry;
 
 impl<E: Engine> Store<E> {
     /// Inserts jobs and commits.
     pub(crate) async fn enqueue_jobs(&self, jobs: &[Enqueue<'_>]) -> Result<Results<i64>> {
-        let engine = self.live()?;
+        let engine = self.engine_if_open()?;
         let alone = pin!(engine.enqueue_jobs(Scope::AutoCommit, jobs));
-        let ids = |written| all(written, number);
+        let ids = |written| collect_results(written, id_or_offset);
         let span = telemetry::send(
             "enqueue",
             jobs.first().map_or("", |job| job.queue),
             jobs.len(),
         );
         let call = batched(self.lanes(), engine, jobs, Change::Enqueue, alone, ids);
-        self.at_point(Write::Enqueue, pin!(call.instrument(span)))
+        self.with_fault_point(Write::Enqueue, pin!(call.instrument(span)))
             .await
     }
 
     /// Appends events and commits.
     pub(crate) async fn append_events(&self, events: &[NewEvent<'_>]) -> Result<Results<i64>> {
-        let engine = self.live()?;
+        let engine = self.engine_if_open()?;
         let alone = pin!(engine.append_events(Scope::AutoCommit, events));
-        let offsets = |written| all(written, number);
+        let offsets = |written| collect_results(written, id_or_offset);
         let stream = events.first().map_or("", |event| event.stream);
         let span = telemetry::send("publish", stream, events.len());
         let call = batched(self.lanes(), engine, events, Change::Append, alone, offsets);
-        self.at_point(Write::Publish, pin!(call.instrument(span)))
+        self.with_fault_point(Write::Publish, pin!(call.instrument(span)))
             .await
     }
 
     /// Records the outcomes of claims and commits. Batches can't carry outputs, so a call with any
     /// output runs alone.
-    pub(crate) async fn settle_claims(&self, ends: &[Settlement<'_>]) -> Result<Results<bool>> {
-        let engine = self.live()?;
-        let alone = pin!(engine.settle_claims(Scope::AutoCommit, ends));
-        let landed = |written| all(written, finished);
-        let span = telemetry::settle(ends.first().map_or("", |end| end.claim.queue), ends.len());
+    pub(crate) async fn settle_claims(
+        &self,
+        settlements: &[Settlement<'_>],
+    ) -> Result<Results<bool>> {
+        let engine = self.engine_if_open()?;
+        let alone = pin!(engine.settle_claims(Scope::AutoCommit, settlements));
+        let applied = |written| collect_results(written, was_applied);
+        let span = telemetry::settle(
+            settlements
+                .first()
+                .map_or("", |settlement| settlement.claim.queue),
+            settlements.len(),
+        );
         let call = async {
-            match ends.iter().any(|end| end.output.is_some()) {
-                true => alone.await,
-                false => batched(self.lanes(), engine, ends, Change::Settle, alone, landed).await,
+            if settlements
+                .iter()
+                .any(|settlement| settlement.output.is_some())
+            {
+                alone.await
+            } else {
+                batched(
+                    self.lanes(),
+                    engine,
+                    settlements,
+                    Change::Settle,
+                    alone,
+                    applied,
+                )
+                .await
             }
         };
-        self.at_point(Write::End, pin!(call.instrument(span))).await
+        self.with_fault_point(Write::Settle, pin!(call.instrument(span)))
+            .await
     }
 
     /// Settles claims without waiting for locks, returning `None` for each job that is locked.
@@ -68,11 +89,20 @@ impl<E: Engine> Store<E> {
     /// doesn't wait behind a claim on the same queue.
     pub(crate) async fn try_settle_claims(
         &self,
-        ends: &[Settlement<'_>],
+        settlements: &[Settlement<'_>],
     ) -> Result<Results<Option<bool>>> {
-        let span = telemetry::settle(ends.first().map_or("", |end| end.claim.queue), ends.len());
-        let call = pin!(self.live()?.try_settle_claims(ends).instrument(span));
-        self.at_point(Write::End, call).await
+        let span = telemetry::settle(
+            settlements
+                .first()
+                .map_or("", |settlement| settlement.claim.queue),
+            settlements.len(),
+        );
+        let call = pin!(
+            self.engine_if_open()?
+                .try_settle_claims(settlements)
+                .instrument(span)
+        );
+        self.with_fault_point(Write::Settle, call).await
     }
 
     /// Saves a workflow step and commits.
@@ -80,13 +110,13 @@ impl<E: Engine> Store<E> {
     /// Waits, and steps that update the job's row, are never batched. If a batch skips the step, it
     /// is retried alone.
     pub(crate) async fn save_step(&self, step: NewStep<'_>) -> Result<SavedStep> {
-        let engine = self.live()?;
+        let engine = self.engine_if_open()?;
         let alone = || engine.save_step(Scope::AutoCommit, &step);
         let call = async {
             if step.kind == StepKind::Step && !step.changes_job && engine.step_lane().is_some() {
                 let first = pin!(async { alone().await.map(Some) });
                 let stored = |written| {
-                    let stored: Results<_> = all(written, finished);
+                    let stored: Results<_> = collect_results(written, was_applied);
                     (stored[..] == [true]).then_some(SavedStep::Ended(None))
                 };
                 let steps = &[step];
@@ -97,12 +127,12 @@ impl<E: Engine> Store<E> {
             }
             alone().await
         };
-        self.at_point(Write::Save, pin!(call)).await
+        self.with_fault_point(Write::SaveStep, pin!(call)).await
     }
 
     /// Claims jobs and commits.
     pub(crate) async fn claim_jobs(&self, claim: BoundedClaim<'_>) -> Result<Vec<Job>> {
-        let engine = self.live()?;
+        let engine = self.engine_if_open()?;
         let claims = &[claim];
         let alone = pin!(async {
             Ok(engine
@@ -122,15 +152,15 @@ impl<E: Engine> Store<E> {
     /// within a single poll and allow both kinds of write.
     pub(crate) async fn complete_and_claim(
         &self,
-        ends: &[Settlement<'_>],
+        settlements: &[Settlement<'_>],
         claim: BoundedClaim<'_>,
     ) -> Result<(Results<bool>, Vec<Job>)> {
-        let engine = self.live()?;
-        let ends = ends.iter().copied().map(Change::Settle);
-        let writes: Vec<_> = ends.chain([Change::Claim(claim)]).collect();
+        let engine = self.engine_if_open()?;
+        let settlements = settlements.iter().copied().map(Change::Settle);
+        let writes: Vec<_> = settlements.chain([Change::Claim(claim)]).collect();
         let results = |mut written: Results<Written>| {
             let jobs = written.pop().map(claimed).unwrap_or_default();
-            (all(written, finished), jobs)
+            (collect_results(written, was_applied), jobs)
         };
         let alone = pin!(async {
             write_alone(engine, &writes)
@@ -145,20 +175,23 @@ impl<E: Engine> Store<E> {
 }
 
 /// Converts the results of a call whose writes are of one kind.
-fn all<T, C: FromIterator<T>>(written: Results<Written>, one: impl Fn(Written) -> Option<T>) -> C {
-    written.into_iter().filter_map(one).collect()
+fn collect_results<T, C: FromIterator<T>>(
+    written: Results<Written>,
+    convert: impl Fn(Written) -> Option<T>,
+) -> C {
+    written.into_iter().filter_map(convert).collect()
 }
 
-fn number(written: Written) -> Option<i64> {
+fn id_or_offset(written: Written) -> Option<i64> {
     match written {
-        Written::Inserted(number) | Written::Appended(number) => Some(number),
+        Written::Inserted(id_or_offset) | Written::Appended(id_or_offset) => Some(id_or_offset),
         _ => None,
     }
 }
 
-fn finished(written: Written) -> Option<bool> {
+fn was_applied(written: Written) -> Option<bool> {
     match written {
-        Written::Completed(landed) => Some(landed),
+        Written::Completed(applied) => Some(applied),
         _ => None,
     }
 }

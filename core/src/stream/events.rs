@@ -54,7 +54,7 @@ impl<'a> Events<'a> {
     /// Publishes the events and commits. Returns their offsets.
     pub(super) async fn publish<E: Engine>(&self, store: &Store<E>) -> Result<Results<i64>> {
         match &self.all()[..] {
-            [] => store.live().map(|_| Results::new()),
+            [] => store.engine_if_open().map(|_| Results::new()),
             events => store.append_events(events).await,
         }
     }

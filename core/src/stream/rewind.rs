@@ -38,7 +38,8 @@ impl<E: Engine> Stream<E> {
     pub async fn rewind(&self, consumer: &str, offset: i64) -> Result<bool> {
         name::check_local(consumer)?;
         at_least("offset", offset, 0)?;
-        let (stream, mut tx) = (self.name(), self.store.begin_tx().await?);
+        let stream = self.name();
+        let mut tx = self.store.begin_tx().await?;
         let moved = tx
             .run(async |engine, scope| engine.rewind_offset(scope, stream, consumer, offset).await);
         if !moved.await? {
@@ -53,7 +54,9 @@ impl<E: Engine> Stream<E> {
 
     /// Returns a receiver that is woken when any of this stream's consumers is rewound.
     pub(crate) async fn listen_to_rewinds(&self) -> Result<WakeReceiver> {
-        self.live()?.listen(Topic::channel(&self.rewinds())).await
+        self.engine_if_open()?
+            .listen(Topic::channel(&self.rewinds()))
+            .await
     }
 
     /// Returns the channel that announces rewinds. If they shared the stream's topic, consumers

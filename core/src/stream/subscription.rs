@@ -25,11 +25,11 @@ use crate::wake::WakeReceiver;
 
 /// Soft limit on a page's size. The event that reaches the limit is still included.
 const PAGE_BYTES: usize = 1 << 20;
-const FIRST_PAGE: usize = 32;
-const LARGEST_PAGE: usize = 512;
+const INITIAL_PAGE_SIZE: usize = 32;
+const MAX_PAGE_SIZE: usize = 512;
 
 /// Delay before retrying a failed read, unless a wake arrives first.
-const AFTER_ERROR: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl<E: Engine> Stream<E> {
     /// Follows the stream from the saved offset of `consumer`: first the stored events, then new
@@ -114,7 +114,7 @@ impl<E: Engine> EventReceiver<E> {
             read: None,
             pause: None,
             page: Vec::new().into_iter(),
-            page_size: FIRST_PAGE,
+            page_size: INITIAL_PAGE_SIZE,
             fetched: start,
             yielded: 0,
             caught_up: false,
@@ -281,7 +281,7 @@ impl<E: Engine> EventReceiver<E> {
                     Ok(()) => continue,
                 }
             }
-            if ready!(self.as_mut().poll_rest(cx)).is_none() {
+            if ready!(self.as_mut().poll_idle(cx)).is_none() {
                 return Poll::Ready(None);
             }
         }
@@ -303,11 +303,12 @@ impl<E: Engine> EventReceiver<E> {
         self.as_mut().enter_runtime();
         let mut this = self.project();
         if this.read.is_none() {
-            let (stream, from) = (this.stream.clone(), *this.fetched);
+            let stream = this.stream.clone();
+            let from = *this.fetched;
             let limit = i64::try_from(*this.page_size).unwrap_or(i64::MAX);
             let bytes = i64::try_from(PAGE_BYTES).unwrap_or(i64::MAX);
             let read = async move { stream.read_page(from, limit, bytes).await };
-            this.read.set(Some(Box::pin(completed(read))));
+            this.read.set(Some(Box::pin(poll_or_spawn(read))));
         }
         let Some(read) = this.read.as_mut().as_pin_mut() else {
             return Poll::Ready(Ok(()));
@@ -320,8 +321,8 @@ impl<E: Engine> EventReceiver<E> {
                 *this.caught_up = events.len() < *this.page_size && bytes < PAGE_BYTES;
                 if let Some(last) = events.last() {
                     *this.fetched = last.offset;
-                    let most = PAGE_BYTES / (bytes / events.len()).max(1);
-                    *this.page_size = most.clamp(1, LARGEST_PAGE);
+                    let events_that_fit = PAGE_BYTES / (bytes / events.len()).max(1);
+                    *this.page_size = events_that_fit.clamp(1, MAX_PAGE_SIZE);
                 }
                 *this.page = events.into_iter();
                 this.pause.set(None);
@@ -330,14 +331,14 @@ impl<E: Engine> EventReceiver<E> {
             Err(error) => {
                 *this.caught_up = true;
                 this.pause
-                    .set(Some(Box::pin(tokio::time::sleep(AFTER_ERROR))));
+                    .set(Some(Box::pin(tokio::time::sleep(RETRY_DELAY))));
                 Poll::Ready(Err(error.into_database()))
             }
         }
     }
 
     /// Waits until the next read is due; `None` if the receiver is closed.
-    fn poll_rest(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<()>> {
+    fn poll_idle(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<()>> {
         self.as_mut().enter_runtime();
         let mut this = self.project();
         match this.wakes.poll_recv(cx) {
@@ -363,7 +364,7 @@ impl<E: Engine> EventReceiver<E> {
 
 /// Moves a read to a spawned task unless it finishes immediately. Otherwise a receiver that stops
 /// being polled would hold on to a pooled connection.
-async fn completed<T: Send + 'static>(
+async fn poll_or_spawn<T: Send + 'static>(
     read: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
     let mut read = Box::pin(read);

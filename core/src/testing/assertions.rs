@@ -145,7 +145,8 @@ pub fn assert_published<'a, E: Engine, T: DeserializeOwned + Send>(
 ) -> impl Future<Output = StreamEvent> + Send + 'a {
     let caller = Location::caller();
     async move {
-        let (mut events, mut offset) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut offset = 0;
         loop {
             let page = read(stream.read_since(offset, PAGE).await);
             let Some(last) = page.last() else { break };
@@ -181,7 +182,8 @@ pub fn assert_published_tx<'a, E: Engine, C: HasConnection<E::Conn>, T: Deserial
 ) -> impl Future<Output = StreamEvent> + Send + 'a {
     let caller = Location::caller();
     async move {
-        let (mut events, mut offset) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut offset = 0;
         loop {
             let after = After::Offset(offset);
             let page =
@@ -201,7 +203,8 @@ pub fn assert_published_tx<'a, E: Engine, C: HasConnection<E::Conn>, T: Deserial
 }
 
 async fn read_jobs<E: Engine, T>(queue: &TypedQueue<E, T>) -> Vec<Job> {
-    let (mut jobs, mut after) = (Vec::new(), 0);
+    let mut jobs = Vec::new();
+    let mut after = 0;
     loop {
         let page = read(queue.read_live(after, PAGE).await);
         let Some(last) = page.last() else { return jobs };
@@ -214,7 +217,8 @@ async fn read_jobs_tx<E: Engine, C: HasConnection<E::Conn>>(
     tx: &mut Tx<E, C>,
     queue: &str,
 ) -> Vec<Job> {
-    let (mut jobs, mut after) = (Vec::new(), 0);
+    let mut jobs = Vec::new();
+    let mut after = 0;
     loop {
         let page = tx.run(async |engine, scope| engine.read_jobs(scope, queue, after, PAGE).await);
         let page = read(page.await);

@@ -35,7 +35,9 @@ const NAME: &str = "test";
 /// ```
 pub fn attempt<S>(state: S) -> Attempt<S> {
     let mut job = Job::new(1, NAME, Vec::new());
-    (job.state, job.attempts, job.claims) = (JobState::Processing, 1, 1);
+    job.state = JobState::Processing;
+    job.attempts = 1;
+    job.claims = 1;
     let settings = QueueOpts::default().settings();
     job.max_attempts = settings.map_or(1, |settings| settings.max_attempts);
     let reports = Reports::without_store(NAME);

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::engine::locked;
 use crate::error::Result;
-use crate::seam::{Seam, Write};
+use crate::faults::{FaultInjector, Write};
 
 /// A log in which your mocks record calls to external systems. Clones share the same log.
 ///
@@ -21,7 +21,7 @@ use crate::seam::{Seam, Write};
 /// ```
 #[derive(Debug, Clone, Default)]
 pub struct Effects {
-    pub(super) seam: Arc<Seam>,
+    pub(super) injector: Arc<FaultInjector>,
     calls: Arc<Mutex<Vec<Call>>>,
 }
 
@@ -92,7 +92,7 @@ impl Effects {
     }
 
     async fn call(&self, name: &str, key: Option<&str>) -> Result<bool> {
-        let crash = self.seam.enter(Write::Effect(name)).await;
+        let fault_kind = self.injector.before_write(Write::Effect(name)).await;
         let has_effect = {
             let mut calls = locked(&self.calls);
             let is_same = |call: &Call| call.name == name && call.key.as_deref() == key;
@@ -104,6 +104,9 @@ impl Effects {
             });
             has_effect
         };
-        self.seam.leave(crash).await.map(|()| has_effect)
+        self.injector
+            .after_write(fault_kind)
+            .await
+            .map(|()| has_effect)
     }
 }

@@ -1,7 +1,7 @@
 //! The crash explorer: systematic fault injection for an application's handlers.
 //!
 //! A *trial* sets up a fresh database, drains a worker and runs the application's check. The first
-//! trial has no fault and collects the [fault injection points](crate::seam). Later trials each
+//! trial has no fault and collects the [fault injection points](crate::faults). Later trials each
 //! inject a fault at one point, so handlers must be deterministic for it to be reached again.
 //!
 //! Each simulated process has its own store. That lets us disconnect a crashed worker before
@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::finding::{Finding, left_in};
+use super::finding::{Finding, describe_leftovers};
 use super::{Clock, Effects};
 use crate::engine::{Engine, locked};
-use crate::seam::{Crash, Seam, Strike};
+use crate::faults::{Fault, FaultInjector, FaultKind, Recording};
 use crate::store::Store;
 use crate::times::{DAY, HOUR, MINUTE};
 use crate::worker::{FailedAttempt, Failure, Worker, catch_panic};
@@ -84,7 +84,7 @@ enum Trial {
     /// Restarts handlers after each step, at most this many times. Without the limit, a workflow
     /// that generates new step names on every replay would never finish.
     Restarts(usize),
-    Strike(Strike),
+    Fault(Fault),
 }
 
 impl fmt::Display for Trial {
@@ -92,7 +92,7 @@ impl fmt::Display for Trial {
         match self {
             Self::Clean => f.write_str("no crash"),
             Self::Restarts(_) => f.write_str("a restart after each step"),
-            Self::Strike(strike) => strike.fmt(f),
+            Self::Fault(fault) => fault.fmt(f),
         }
     }
 }
@@ -158,13 +158,14 @@ impl Explorer {
         S: Clone + Send + Sync + 'static,
     {
         let run = async |trial: &Trial| {
-            let (clock, effects, failures) =
-                (Clock::stopped(), Effects::default(), Mutex::default());
+            let clock = Clock::stopped();
+            let effects = Effects::default();
+            let failures = Mutex::default();
             tracing::debug!(%trial, "starting a trial");
-            let mut left = Vec::new();
+            let mut leftovers = Vec::new();
             let work = async {
                 let (store, world) = set_up(clock.clone(), effects.clone()).await?;
-                if !store.set_seam(&effects.seam) {
+                if !store.set_fault_injector(&effects.injector) {
                     return Err("the setup function must open a new store for each trial".into());
                 }
                 let processes = Processes {
@@ -175,12 +176,12 @@ impl Explorer {
                     failures: &failures,
                 };
                 let checked = catch_panic(async {
-                    let points = processes.run(trial, &effects.seam).await?;
-                    check(&store, &world).await.map(|()| points)
+                    let recording = processes.run(trial, &effects.injector).await?;
+                    check(&store, &world).await.map(|()| recording)
                 });
                 let checked = checked.await;
                 if checked.is_err() {
-                    left = Box::pin(left_in(&store)).await;
+                    leftovers = Box::pin(describe_leftovers(&store)).await;
                 }
                 store.close().await;
                 checked
@@ -190,13 +191,13 @@ impl Explorer {
                 result.unwrap_or_else(|_| Err("the trial did not end within a minute".into()));
             result.map_err(|failure| Finding {
                 failures: std::mem::take(&mut locked(&failures)),
-                notes: [effects.notes(), left].concat(),
+                notes: [effects.notes(), leftovers].concat(),
                 ..Finding::new(trial.to_string(), failure.message())
             })
         };
-        let (_, strikes) = run(&Trial::Clean).await?;
-        let restarts = Trial::Restarts(strikes.len());
-        let mut trials = Vec::from_iter(strikes.into_iter().map(Trial::Strike).chain([restarts]));
+        let faults = run(&Trial::Clean).await?.possible_faults;
+        let restarts = Trial::Restarts(faults.len());
+        let mut trials = Vec::from_iter(faults.into_iter().map(Trial::Fault).chain([restarts]));
         let mut missed = None;
         if let Some(only) = &self.only {
             trials.retain(|trial| trial.to_string() == *only);
@@ -205,7 +206,7 @@ impl Explorer {
             }
         }
         for trial in &trials {
-            if let (false, _) = run(trial).await? {
+            if run(trial).await?.missed_fault {
                 missed.get_or_insert(trial.to_string());
             }
         }
@@ -240,29 +241,29 @@ struct Processes<'p, E: Engine, S> {
 impl<E: Engine, S: Clone + Send + Sync + 'static> Processes<'_, E, S> {
     /// Runs the trial. Returns whether its fault was injected, and every fault that could have
     /// been.
-    async fn run(self, trial: &Trial, seam: &Seam) -> Result<(bool, Vec<Strike>), Failure> {
-        let (strike, restarts) = match trial {
+    async fn run(self, trial: &Trial, injector: &FaultInjector) -> Result<Recording, Failure> {
+        let (fault, restarts) = match trial {
             Trial::Clean => (None, 0),
-            Trial::Restarts(most) => (None, *most),
-            Trial::Strike(strike) => (Some(strike.clone()), 0),
+            Trial::Restarts(max_restarts) => (None, *max_restarts),
+            Trial::Fault(fault) => (Some(fault.clone()), 0),
         };
-        let crash = strike.as_ref().map(|strike| strike.crash);
-        seam.arm(strike, restarts);
+        let kind = fault.as_ref().map(|fault| fault.kind);
+        injector.arm(fault, restarts);
         let store = self.store.as_another_process();
         let mut first = Box::pin(self.drain(&store));
         let ended = tokio::select! {
             biased;
-            () = seam.halted.notified() => None,
+            () = injector.halted.notified() => None,
             ended = &mut first => Some(ended),
         };
         let another = async || self.drain(&self.store.as_another_process()).await;
-        let failures = match (ended, crash) {
+        let failures = match (ended, kind) {
             // A drain returns on an error that a real worker would retry, so drain again.
-            (Some(Err(_)), Some(Crash::LostAnswer)) => another().await?,
+            (Some(Err(_)), Some(FaultKind::LostResponse)) => another().await?,
             (Some(ended), _) => ended?,
-            (None, Some(Crash::Pause)) => {
+            (None, Some(FaultKind::Pause)) => {
                 let second = another().await;
-                seam.resumed.notify_one();
+                injector.resumed.notify_one();
                 // Ignore an error from the second worker. The paused one may have blocked it with a
                 // transaction on the application's own pool.
                 [second.unwrap_or_default(), first.await?].concat()
@@ -270,17 +271,18 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Processes<'_, E, S> {
             (None, _) => {
                 // Disconnect first. A dropped worker releases its jobs, which a crashed one can't
                 // do.
-                store.refuse_calls();
+                store.reject_new_calls();
                 drop(first);
                 another().await?
             }
         };
         *locked(self.failures) = failures;
-        Ok(seam.disarm())
+        Ok(injector.disarm())
     }
 
     async fn drain(&self, store: &Store<E>) -> Result<Vec<FailedAttempt>, Failure> {
-        let (worker, mut failures) = ((self.worker)(store)?, Vec::new());
+        let worker = (self.worker)(store)?;
+        let mut failures = Vec::new();
         // Drain twice, because a failed consumer isn't retried until the clock has advanced.
         let first = self.time.min(HOUR);
         for time in [first, self.time - first] {

@@ -61,8 +61,9 @@ impl fmt::Debug for Finding {
 impl std::error::Error for Finding {}
 
 /// Describes the store's unfinished work. If a read fails, reports what was read so far.
-pub(super) async fn left_in<E: Engine>(store: &Store<E>) -> Vec<String> {
-    let (mut export, mut records) = (store.export(), Vec::new());
+pub(super) async fn describe_leftovers<E: Engine>(store: &Store<E>) -> Vec<String> {
+    let mut export = store.export();
+    let mut records = Vec::new();
     while let Ok(Some(page)) = export.next().await {
         records.extend(page);
     }

@@ -1,6 +1,6 @@
 //! Reads a whole database as pages of records.
 //!
-//! The export is a state machine whose position is a `Part`. The position only advances after a
+//! The export is a state machine whose position is a `Cursor`. The position only advances after a
 //! page has been read, so a failed or cancelled call can be repeated. Pages don't share a snapshot.
 //! See `docs/decisions/operating.md`.
 
@@ -25,7 +25,7 @@ const SCHEDULES: i64 = 4;
 #[derive(Debug)]
 pub struct Export<E: Engine> {
     store: Store<E>,
-    next: Part,
+    next: Cursor,
     only_events: bool,
     /// For each stream, the last offset to skip because the target already has it.
     heads: BTreeMap<String, i64>,
@@ -33,7 +33,7 @@ pub struct Export<E: Engine> {
 
 /// The export's position: what to read next.
 #[derive(Debug)]
-enum Part {
+enum Cursor {
     LastIds,
     Policies,
     /// The done jobs in `queues[index]`. They are read before live jobs, so that a job that
@@ -106,7 +106,7 @@ impl<E: Engine> Store<E> {
     pub fn export(&self) -> Export<E> {
         Export {
             store: self.clone(),
-            next: Part::LastIds,
+            next: Cursor::LastIds,
             only_events: false,
             heads: BTreeMap::new(),
         }
@@ -138,7 +138,7 @@ impl<E: Engine> Export<E> {
     ///
     /// This method is cancel safe. If the future is dropped, the next call reads the same page.
     pub async fn next(&mut self) -> Result<Option<Vec<Record>>> {
-        while !matches!(self.next, Part::End) {
+        while !matches!(self.next, Cursor::End) {
             let (records, next) = self.page().await?;
             self.next = next;
             if !records.is_empty() {
@@ -149,98 +149,98 @@ impl<E: Engine> Export<E> {
     }
 
     /// Reads one page, which may be empty, and returns it with the next position.
-    async fn page(&self) -> Result<(Vec<Record>, Part)> {
-        let engine = self.store.live()?;
+    async fn page(&self) -> Result<(Vec<Record>, Cursor)> {
+        let engine = self.store.engine_if_open()?;
         Ok(match &self.next {
-            Part::LastIds => (
+            Cursor::LastIds => (
                 vec![Record::LastIds(engine.last_ids().await?)],
-                Part::Policies,
+                Cursor::Policies,
             ),
-            Part::Policies => self.policies().await?,
-            Part::Done {
+            Cursor::Policies => self.policies().await?,
+            Cursor::Done {
                 queues,
                 index,
                 after,
             } => self.done(queues, *index, *after).await?,
-            Part::Jobs { dead, after } => {
+            Cursor::Jobs { dead, after } => {
                 let dead = *dead;
                 let jobs = engine
                     .export_jobs(dead, *after, PAGE, EXPORT_PAGE_BYTES)
                     .await?;
                 let next = match jobs.last() {
-                    Some(last) => Part::Jobs {
+                    Some(last) => Cursor::Jobs {
                         dead,
                         after: last.id,
                     },
-                    None if dead => Part::Jobs {
+                    None if dead => Cursor::Jobs {
                         dead: false,
                         after: 0,
                     },
-                    None => Part::FanIns { after: 0 },
+                    None => Cursor::FanIns { after: 0 },
                 };
                 (records(jobs, Record::from), next)
             }
-            Part::FanIns { after } => {
+            Cursor::FanIns { after } => {
                 let next = match engine.list_fan_ins(*after, 1).await?.pop() {
-                    Some(fan_in) => Part::EndedMembers { fan_in, after: 0 },
-                    None => Part::Steps(RunPage::FIRST),
+                    Some(fan_in) => Cursor::EndedMembers { fan_in, after: 0 },
+                    None => Cursor::Steps(RunPage::FIRST),
                 };
                 (Vec::new(), next)
             }
-            Part::Steps(page) => {
+            Cursor::Steps(page) => {
                 let steps = engine.list_steps(*page).await?;
                 let next = match steps.last().map(|last| (last.run_id, last.number)) {
-                    Some(after) => Part::Steps(RunPage { after, ..*page }),
-                    None => Part::Signals(RunPage::FIRST),
+                    Some(after) => Cursor::Steps(RunPage { after, ..*page }),
+                    None => Cursor::Signals(RunPage::FIRST),
                 };
                 (records(steps, Record::Step), next)
             }
-            Part::Signals(page) => {
+            Cursor::Signals(page) => {
                 let signals = engine.list_signals(*page).await?;
                 let next = match signals.last().map(|last| (last.run_id, last.number)) {
-                    Some(after) => Part::Signals(RunPage { after, ..*page }),
-                    None => Part::Keys {
+                    Some(after) => Cursor::Signals(RunPage { after, ..*page }),
+                    None => Cursor::Keys {
                         queue: String::new(),
                         key: String::new(),
                     },
                 };
                 (records(signals, Record::Signal), next)
             }
-            Part::EndedMembers { fan_in, after } => self.ended_members(fan_in, *after).await?,
-            Part::Keys { queue, key } => {
+            Cursor::EndedMembers { fan_in, after } => self.ended_members(fan_in, *after).await?,
+            Cursor::Keys { queue, key } => {
                 let keys = engine.export_keys(queue, key, PAGE).await?;
                 let next = match keys.last() {
-                    Some(last) => Part::Keys {
+                    Some(last) => Cursor::Keys {
                         queue: last.queue.clone(),
                         key: last.key.clone(),
                     },
-                    None => Part::Consumers {
+                    None => Cursor::Consumers {
                         stream: String::new(),
                         consumer: String::new(),
                     },
                 };
                 (records(keys, |key| Record::Key(Box::new(key))), next)
             }
-            Part::Consumers { stream, consumer } => {
+            Cursor::Consumers { stream, consumer } => {
                 let consumers = engine.list_consumers(stream, consumer, PAGE).await?;
                 let next = match consumers.last() {
-                    Some(last) => Part::Consumers {
+                    Some(last) => Cursor::Consumers {
                         stream: last.stream.clone(),
                         consumer: last.consumer.clone(),
                     },
-                    None => Part::Locks {
+                    None => Cursor::Locks {
                         after: String::new(),
                     },
                 };
                 (records(consumers, Record::Consumer), next)
             }
-            Part::Locks { after } => {
+            Cursor::Locks { after } => {
                 let mut locks = engine.list_locks(after, PAGE).await?;
                 let next = match locks.last() {
-                    Some(last) => Part::Locks {
+                    Some(last) => Cursor::Locks {
                         after: last.name.clone(),
                     },
-                    None => Part::Schedules {
+                    None => Cursor::Schedules {
                         after: String::new(),
                     },
                 };
@@ -249,53 +249,54 @@ impl<E: Engine> Export<E> {
                 locks.retain(|lock| !lock.name.starts_with(RESERVED_PREFIX));
                 (records(locks, Record::Lock), next)
             }
-            Part::Schedules { after } => {
+            Cursor::Schedules { after } => {
                 let schedules = engine.list_schedules(after, SCHEDULES).await?;
                 let next = match schedules.last() {
-                    Some(last) => Part::Schedules {
+                    Some(last) => Cursor::Schedules {
                         after: last.name.clone(),
                     },
-                    None => Part::DeathNotices,
+                    None => Cursor::DeathNotices,
                 };
                 (records(schedules, Record::from), next)
             }
-            Part::DeathNotices => (
+            Cursor::DeathNotices => (
                 records(engine.list_death_notices().await?, Record::DeathNotices),
-                Part::Paused,
+                Cursor::Paused,
             ),
-            Part::Paused => (self.paused().await?, first_stream()),
-            Part::Streams { after } => {
+            Cursor::Paused => (self.paused().await?, first_stream()),
+            Cursor::Streams { after } => {
                 let stream = engine.list_streams(after, 1).await?.pop();
-                let next = stream.map_or(Part::End, |stream| Part::Events {
+                let next = stream.map_or(Cursor::End, |stream| Cursor::Events {
                     after: self.heads.get(&stream.name).copied().unwrap_or(0),
                     stream,
                 });
                 (Vec::new(), next)
             }
-            Part::Events { stream, after } => self.events(stream, *after).await?,
-            Part::End => (Vec::new(), Part::End),
+            Cursor::Events { stream, after } => self.events(stream, *after).await?,
+            Cursor::End => (Vec::new(), Cursor::End),
         })
     }
 
-    async fn ended_members(&self, fan_in: &FanIn, after: i64) -> Result<(Vec<Record>, Part)> {
-        let (engine, fan_in) = (self.store.live()?, fan_in.clone());
+    async fn ended_members(&self, fan_in: &FanIn, after: i64) -> Result<(Vec<Record>, Cursor)> {
+        let engine = self.store.engine_if_open()?;
+        let fan_in = fan_in.clone();
         let members = engine
             .list_ended_members(Scope::AutoCommit, fan_in.id, after, PAGE)
             .await?;
         Ok(match members.last().map(|last| last.id) {
             Some(after) => (
                 records(members, Record::EndedMember),
-                Part::EndedMembers { fan_in, after },
+                Cursor::EndedMembers { fan_in, after },
             ),
             None => {
                 let after = fan_in.id;
-                (vec![Record::FanIn(fan_in)], Part::FanIns { after })
+                (vec![Record::FanIn(fan_in)], Cursor::FanIns { after })
             }
         })
     }
 
-    async fn events(&self, stream: &StreamInfo, after: i64) -> Result<(Vec<Record>, Part)> {
-        let engine = self.store.live()?;
+    async fn events(&self, stream: &StreamInfo, after: i64) -> Result<(Vec<Record>, Cursor)> {
+        let engine = self.store.engine_if_open()?;
         let read = || engine.read_page(&stream.name, after, PAGE, EXPORT_PAGE_BYTES);
         let mut events = read().await?;
         if events.is_empty() && stream.first.is_some() && after < stream.head {
@@ -305,10 +306,11 @@ impl<E: Engine> Export<E> {
             events = read().await?;
         }
         if let Some(last) = events.last() {
-            let (after, stream) = (last.offset, stream.clone());
+            let after = last.offset;
+            let stream = stream.clone();
             return Ok((
                 records(events, Record::Event),
-                Part::Events { stream, after },
+                Cursor::Events { stream, after },
             ));
         }
         let after = stream.name.clone();
@@ -316,11 +318,11 @@ impl<E: Engine> Export<E> {
         // out, so that events published since the stream was listed aren't trimmed.
         let is_complete = !self.only_events;
         let last = is_complete.then(|| Record::Stream(stream.clone()));
-        Ok((last.into_iter().collect(), Part::Streams { after }))
+        Ok((last.into_iter().collect(), Cursor::Streams { after }))
     }
 
     async fn paused(&self) -> Result<Vec<Record>> {
-        let engine = self.store.live()?;
+        let engine = self.store.engine_if_open()?;
         let mut queues = engine.list_queues(i64::MAX).await?;
         queues.sort_unstable();
         let names: Vec<_> = queues.iter().map(String::as_str).collect();
@@ -329,20 +331,21 @@ impl<E: Engine> Export<E> {
         Ok(paused.map(|(queue, _)| Record::Paused { queue }).collect())
     }
 
-    async fn policies(&self) -> Result<(Vec<Record>, Part)> {
-        let engine = self.store.live()?;
+    async fn policies(&self) -> Result<(Vec<Record>, Cursor)> {
+        let engine = self.store.engine_if_open()?;
         let mut queues = engine.list_queues(i64::MAX).await?;
         queues.sort_unstable();
         let names: Vec<_> = queues.iter().map(String::as_str).collect();
         let counts = engine.count_policy_jobs(&names, 1).await?;
-        let (mut policies, mut with_done) = (Vec::new(), Vec::new());
+        let mut policies = Vec::new();
+        let mut with_done = Vec::new();
         for (queue, PolicyCounts { policy, done, .. }) in std::iter::zip(queues, counts) {
             with_done.extend((done > 0).then(|| queue.clone()));
             policies.extend((!policy.is_empty()).then_some(Record::Policy { queue, policy }));
         }
         Ok((
             policies,
-            Part::Done {
+            Cursor::Done {
                 queues: with_done.into(),
                 index: 0,
                 after: JobList::START,
@@ -355,11 +358,11 @@ impl<E: Engine> Export<E> {
         queues: &Arc<[String]>,
         index: usize,
         after: JobPosition,
-    ) -> Result<(Vec<Record>, Part)> {
+    ) -> Result<(Vec<Record>, Cursor)> {
         let Some(queue) = queues.get(index) else {
             return Ok((
                 Vec::new(),
-                Part::Jobs {
+                Cursor::Jobs {
                     dead: true,
                     after: 0,
                 },
@@ -367,7 +370,7 @@ impl<E: Engine> Export<E> {
         };
         let jobs = self
             .store
-            .live()?
+            .engine_if_open()?
             .list_policy_jobs(queue, PolicyList::Done, after, PAGE, EXPORT_PAGE_BYTES)
             .await?;
         let (index, after) = match jobs.last() {
@@ -376,7 +379,7 @@ impl<E: Engine> Export<E> {
         };
         Ok((
             records(jobs, Record::from),
-            Part::Done {
+            Cursor::Done {
                 queues: Arc::clone(queues),
                 index,
                 after,
@@ -385,8 +388,8 @@ impl<E: Engine> Export<E> {
     }
 }
 
-fn first_stream() -> Part {
-    Part::Streams {
+fn first_stream() -> Cursor {
+    Cursor::Streams {
         after: String::new(),
     }
 }

@@ -98,7 +98,7 @@ impl<E: Engine> Store<E> {
     pub async fn import(&self, source: &str) -> Result<Import<E>> {
         let mark = format!("{MARK}{source}");
         name::check_local(&mark)?;
-        let engine = self.live()?;
+        let engine = self.engine_if_open()?;
         let queues = engine.list_queues(i64::MAX).await?;
         match queues.iter().find_map(|queue| queue.strip_prefix(MARK)) {
             Some(begun) if begun == source => {}
@@ -271,7 +271,7 @@ impl<E: Engine> Import<E> {
             check_storable(self.store.engine(), record)?;
         }
         self.store
-            .live()?
+            .engine_if_open()?
             .import(Scope::AutoCommit, records)
             .await?;
         let mut written = locked(&self.written);
@@ -294,7 +294,7 @@ impl<E: Engine> Import<E> {
     ///
     /// If the future is dropped, the import may or may not have been completed.
     pub async fn finish(self) -> Result<()> {
-        let engine = self.store.live()?;
+        let engine = self.store.engine_if_open()?;
         let written = std::mem::take(&mut *locked(&self.written));
         written.check()?;
         engine
@@ -305,7 +305,7 @@ impl<E: Engine> Import<E> {
 
     /// Returns the last offset of each stream.
     pub(super) async fn heads(&self) -> Result<BTreeMap<String, i64>> {
-        let engine = self.store.live()?;
+        let engine = self.store.engine_if_open()?;
         let mut heads = BTreeMap::new();
         loop {
             let last = heads

@@ -1,34 +1,34 @@
 //! Running a stream consumer.
 //!
 //! A consumer must process events in order, although every process may run an [`Instance`] of it.
-//! Each instance reads from the saved offset and forms a [`Step`], which is the event or batch that
-//! one commit covers (unrelated to workflow steps). The commit advances the offset with a
+//! Each instance reads from the saved offset and forms a [`Chunk`], which is the event or batch that
+//! one commit covers. The commit advances the offset with a
 //! compare-and-set. An instance that loses this race reads again from the new offset.
 //!
-//! [`step`] calls the handler and commits, [`batch`] groups events, [`retry`] handles failures and
+//! [`chunk`] calls the handler and commits, [`batch`] groups events, [`retry`] handles failures and
 //! [`count`] persists attempt counts. [`drain`] replaces the main loop in tests, and [`forward`]
 //! implements `by_key` consumers. See "Stream consumers" in `docs/decisions/workers.md`.
 //!
 //! # Invariants
 //!
-//! - A step commits only if the saved offset is still the one it started from.
+//! - A chunk commits only if the saved offset is still the one it started from.
 //! - A `handle_tx` handler runs with the offset locked, and its writes commit with the offset.
 //! - A `handle` handler runs only in the instance that holds the consumer's named lock.
 
 mod batch;
+mod chunk;
 mod count;
 pub(crate) mod drain;
 pub(crate) mod forward;
 mod options;
 mod retry;
-mod step;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{Shared, caught};
+use super::{Shared, catch_engine_panic};
 use crate::backoff::Backoff;
 use crate::engine::{Engine, StreamEvent};
 use crate::error::{Error, Result};
@@ -37,22 +37,23 @@ use crate::stop::StopToken;
 use crate::stream::Stream;
 use crate::wake::WakeReceiver;
 use batch::Pending;
-use count::Count;
+use chunk::Chunk;
+use count::AttemptCount;
 use retry::Handled;
-use step::Step;
 
+pub(crate) use chunk::{Process, process, process_batch};
 pub(crate) use options::Rules;
 pub use options::SkippedEvent;
-pub(crate) use step::{Process, process, process_set};
 
-/// Initial and maximum backoff after a failure.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
+/// Bounds of the backoff after a failure.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// How long shutdown waits to refund an interrupted attempt, and then to release the lock.
-const TAKE_BACK_TIMEOUT: Duration = Duration::from_secs(5);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Lease on the lock that elects the active instance of a non-transactional consumer.
 const LEASE_S: i64 = 15;
 /// How often standby instances try to take the lock.
-const STAND_BY: Duration = Duration::from_millis(900);
+const STANDBY_INTERVAL: Duration = Duration::from_millis(900);
 
 /// A consumer with its handler.
 pub(crate) struct ConsumerPart<E: Engine> {
@@ -63,7 +64,7 @@ pub(crate) struct ConsumerPart<E: Engine> {
     pub(crate) in_tx: bool,
     pub(crate) process: Process<E>,
     /// Set while a drain is waiting out a delay that the handler requested.
-    pub(crate) put_off: Mutex<Option<drain::PutOff>>,
+    pub(crate) postponed: Mutex<Option<drain::Postponement>>,
 }
 
 impl<E: Engine> ConsumerPart<E> {
@@ -75,26 +76,29 @@ impl<E: Engine> ConsumerPart<E> {
         }
         // Without a transaction, nothing locks the offset while the handler runs. Elect one
         // instance, or all of them would handle every event.
-        let (stream, consumer) = (self.stream.name(), &*self.consumer);
-        let (name, mut pauses) = (
-            name::consumer_lock(stream, consumer),
-            Backoff::new(PAUSES.0, PAUSES.1),
-        );
+        let stream = self.stream.name();
+        let consumer = &*self.consumer;
+        let name = name::consumer_lock(stream, consumer);
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         let warn =
             |error: &str| tracing::warn!(error, stream, consumer, "locking a consumer failed");
         loop {
-            let holding = tokio::select! {
+            let guard = tokio::select! {
                 biased;
                 () = shared.stop.cancelled() => return Ok(()),
-                holding = caught(shared.store.hold_lock(&name, LEASE_S)) => holding,
+                guard = catch_engine_panic(shared.store.hold_lock(&name, LEASE_S)) => guard,
             };
-            let Some(holding) = shared.or_pause(holding, &mut pauses, warn).await?.flatten() else {
-                shared.stops_within(STAND_BY).await;
+            let Some(guard) = shared
+                .ok_or_back_off(guard, &mut backoff, warn)
+                .await?
+                .flatten()
+            else {
+                shared.stops_within(STANDBY_INTERVAL).await;
                 continue;
             };
-            let ended = self.run_until(&holding.lock.lost, shared).await;
-            if !holding.lock.lost.is_cancelled() || ended.is_err() {
-                timeout(TAKE_BACK_TIMEOUT, holding.release()).await.ok();
+            let ended = self.run_until(&guard.lock.lost, shared).await;
+            if !guard.lock.lost.is_cancelled() || ended.is_err() {
+                timeout(CLEANUP_TIMEOUT, guard.release()).await.ok();
                 return ended;
             }
         }
@@ -104,13 +108,16 @@ impl<E: Engine> ConsumerPart<E> {
         let mut instance = Instance::new(self, shared);
         let result = tokio::select! {
             result = instance.work() => result,
-            () = shared.grace_is_over() => Ok(()),
+            () = shared.grace_period_elapsed() => Ok(()),
             () = lost.cancelled() => Ok(()),
         };
         // If the refund fails, the attempt counts as though the process had crashed.
-        timeout(TAKE_BACK_TIMEOUT, caught(instance.take_back()))
-            .await
-            .ok();
+        timeout(
+            CLEANUP_TIMEOUT,
+            catch_engine_panic(instance.refund_attempt()),
+        )
+        .await
+        .ok();
         result
     }
 }
@@ -124,16 +131,16 @@ struct Instance<'w, E: Engine> {
     /// Whether to persist the next attempt before making it. True at startup and after a failure.
     stores_attempt: bool,
     /// Batching is off up to this offset, to isolate an event that may have caused a failure.
-    single_up_to: i64,
+    unbatched_up_to: i64,
     /// Attempts at the event after `offset`.
-    count: Count,
+    count: AttemptCount,
     /// The error from that event's last attempt, kept until the skip or stop has succeeded.
     final_error: Option<String>,
     /// Number of handler and database failures at this offset, used to throttle warnings.
     failures: u64,
-    pauses: Backoff,
+    backoff: Backoff,
     /// Delay that the handler requested with `Snooze` or `Retry`.
-    put_off: Duration,
+    requested_delay: Duration,
 }
 
 impl<'w, E: Engine> Instance<'w, E> {
@@ -143,12 +150,12 @@ impl<'w, E: Engine> Instance<'w, E> {
             shared,
             offset: 0,
             stores_attempt: true,
-            single_up_to: 0,
-            count: Count::default(),
+            unbatched_up_to: 0,
+            count: AttemptCount::default(),
             final_error: None,
             failures: 0,
-            pauses: Backoff::new(PAUSES.0, PAUSES.1),
-            put_off: Duration::ZERO,
+            backoff: Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
+            requested_delay: Duration::ZERO,
         }
     }
 
@@ -158,20 +165,25 @@ impl<'w, E: Engine> Instance<'w, E> {
     }
 
     async fn work(&mut self) -> Result<()> {
-        let (shared, (stream, consumer), mut rewinds) = (self.shared, self.names(), None);
+        let shared = self.shared;
+        let (stream, consumer) = self.names();
+        let mut rewinds = None;
         loop {
-            let result = caught(self.follow(&mut rewinds)).await;
-            // Warn here instead of in `or_pause`, so that read errors and handler failures share
+            let result = catch_engine_panic(self.follow(&mut rewinds)).await;
+            // Warn here instead of in `ok_or_back_off`, so that read errors and handler failures share
             // one log throttle.
             if let Err(error) = &result
                 && !shared.is_final(error)
-                && self.note_failure()
+                && self.count_failure()
             {
-                let (error, failures) = (format!("{error:#}"), self.failures);
+                let error = format!("{error:#}");
+                let failures = self.failures;
                 tracing::warn!(error, stream, consumer, failures, "reading events failed");
             }
-            let goes_on = shared.or_pause(result, &mut self.pauses, |_| {}).await?;
-            if goes_on == Some(false) || shared.stop.is_cancelled() {
+            let should_continue = shared
+                .ok_or_back_off(result, &mut self.backoff, |_| {})
+                .await?;
+            if should_continue == Some(false) || shared.stop.is_cancelled() {
                 return Ok(());
             }
         }
@@ -200,21 +212,21 @@ impl<'w, E: Engine> Instance<'w, E> {
                     continue;
                 }
             };
-            let mut step = self.step_to(event).await?;
-            self.fill(&mut step, &mut pending, Some(&mut events))
+            let mut chunk = self.start_chunk(event).await?;
+            self.fill(&mut chunk, &mut pending, Some(&mut events))
                 .await?;
-            self.split_if_suspect(&mut step, &mut pending);
-            if step.is_batch() {
-                if self.handle_batch(step, &mut pending).await? {
+            self.split_if_suspect(&mut chunk, &mut pending);
+            if chunk.is_batch() {
+                if self.handle_batch(chunk, &mut pending).await? {
                     continue;
                 }
-                let put_off = std::mem::take(&mut self.put_off);
-                return Ok(put_off.is_zero() || !self.shared.stops_within(put_off).await);
+                let delay = std::mem::take(&mut self.requested_delay);
+                return Ok(delay.is_zero() || !self.shared.stops_within(delay).await);
             }
-            let handled = self.handle(&step).await?;
+            let handled = self.handle(&chunk).await?;
             self.stores_attempt = false;
             match handled {
-                Handled::Done => self.move_to(step.last()),
+                Handled::Done => self.move_to(chunk.last()),
                 Handled::Moved => return Ok(true),
                 Handled::Stopped => return Ok(false),
             }
@@ -228,7 +240,7 @@ impl<'w, E: Engine> Instance<'w, E> {
             return Ok(());
         }
         let (stream, consumer) = self.names();
-        let engine = self.shared.store.live()?;
+        let engine = self.shared.store.engine_if_open()?;
         engine.register_consumer(stream, consumer).await
     }
 
@@ -238,8 +250,8 @@ impl<'w, E: Engine> Instance<'w, E> {
             *self = Self {
                 offset,
                 stores_attempt: self.stores_attempt,
-                single_up_to: if offset > self.offset {
-                    self.single_up_to
+                unbatched_up_to: if offset > self.offset {
+                    self.unbatched_up_to
                 } else {
                     0
                 },
@@ -248,15 +260,16 @@ impl<'w, E: Engine> Instance<'w, E> {
         }
     }
 
-    /// Creates the step for an event, and warns if unread events before it were trimmed.
-    async fn step_to(&self, event: StreamEvent) -> Result<Step> {
-        let ((stream, consumer), after) = (self.names(), self.offset);
+    /// Creates the chunk for an event, and warns if unread events before it were trimmed.
+    async fn start_chunk(&self, event: StreamEvent) -> Result<Chunk> {
+        let (stream, consumer) = self.names();
+        let after = self.offset;
         let missed = event.offset - after - 1;
         // If the saved offset has moved, another instance may have processed the missing events.
         if missed > 0 && self.part.stream.get_offset(consumer).await? == after {
             warn_trimmed(stream, consumer, after, missed);
         }
-        Ok(Step {
+        Ok(Chunk {
             after,
             event,
             rest: Vec::new(),
@@ -264,7 +277,7 @@ impl<'w, E: Engine> Instance<'w, E> {
     }
 
     /// Counts a failure and returns whether to log it.
-    fn note_failure(&mut self) -> bool {
+    fn count_failure(&mut self) -> bool {
         self.failures += 1;
         self.failures.is_power_of_two()
     }

@@ -11,6 +11,7 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use serde::de::DeserializeOwned;
 
 use super::consumer::Rules;
+use super::drain::ConsumerDelays;
 use super::handler::Handler;
 use super::jobs::state::Prefetch;
 use super::{
@@ -255,7 +256,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             run_limit: None,
         };
         if opts.check_skips().is_err() {
-            self.refusal = Some(Box::new(move || opts.check_skips()));
+            self.config_error = Some(Box::new(move || opts.check_skips()));
         }
         consumer
     }
@@ -413,6 +414,9 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Same as for [`Worker::drain_for`].
     #[deprecated(note = "use `drain_for`")]
     pub async fn drain_through(&self, clock: &Clock, time: Duration) -> Result<Summary> {
-        Ok(self.drain_with(clock, time, false).await?.summary)
+        Ok(self
+            .drain_with(clock, time, ConsumerDelays::Ignore)
+            .await?
+            .summary)
     }
 }

@@ -1,12 +1,12 @@
 //! Draining: running a worker in a test until no work is left.
 //!
 //! Tests shouldn't have to sleep through delays and backoffs. A drain runs everything that is ready
-//! ([`step`]), advances the test clock to the next due time ([`time`]), and repeats.
+//! ([`pass`]), advances the test clock to the next due time ([`time`]), and repeats.
 
 pub(super) mod drained;
 mod jobs;
 mod locked;
-mod step;
+mod pass;
 mod time;
 
 use std::sync::{Arc, Mutex};
@@ -20,13 +20,20 @@ use crate::error::Result;
 use crate::stop::StopToken;
 use drained::Drained;
 use locked::LockedJobs;
-pub(crate) use step::Turn;
-use step::{Step, Sweep};
+pub(crate) use pass::PartStatus;
+use pass::{Pass, Sweep};
 use time::Time;
 
 /// An empty claim may be retried immediately if the next job is due within this time. Unless the
 /// queue has a rate limit, such a short wait is the engine's retry delay for a possibly locked job.
-const AT_ONCE: Duration = Duration::from_millis(50);
+const MAX_LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// What a drain does when a consumer's handler asks for a delay before the next attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ConsumerDelays {
+    Wait,
+    Ignore,
+}
 
 impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// Runs the worker's handlers until nothing is ready, and returns the counts and failures.
@@ -51,7 +58,8 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # Ok(()) }
     /// ```
     pub async fn drain_now(&self) -> Result<Drained> {
-        self.drain_with(&Clock::new(), Duration::ZERO, true).await
+        self.drain_with(&Clock::new(), Duration::ZERO, ConsumerDelays::Wait)
+            .await
     }
 
     /// Advances `clock` by `time`, running everything that becomes ready along the way.
@@ -81,19 +89,19 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # Ok(()) }
     /// ```
     pub async fn drain_for(&self, clock: &Clock, time: Duration) -> Result<Drained> {
-        clock.check_is_of(self.store.live()?).await?;
-        self.drain_with(clock, time, true).await
+        clock.check_used_by(self.store.engine_if_open()?).await?;
+        self.drain_with(clock, time, ConsumerDelays::Wait).await
     }
 
     pub(super) async fn drain_with(
         &self,
         clock: &Clock,
         time: Duration,
-        keeps_pauses: bool,
+        delays: ConsumerDelays,
     ) -> Result<Drained> {
         let shared = Arc::new(Shared {
             failures: Some(Mutex::default()),
-            keeps_pauses,
+            honors_delays: delays == ConsumerDelays::Wait,
             ..self.shared(&StopToken::new())?
         });
         shared.store_death_notices().await?;
@@ -101,21 +109,23 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
         let leases = Leases::new(&shared);
         let _heartbeats = leases.start();
         let mut time = Time::new(clock, time);
-        let (mut summary, mut locked) = (Summary::default(), LockedJobs::default());
+        let mut summary = Summary::default();
+        let mut locked = LockedJobs::default();
         loop {
-            let sweep = match time.is_at_an_end() {
-                true => Sweep::All,
-                false => Sweep::WithJobs,
+            let sweep = if time.is_at_start_or_end() {
+                Sweep::All
+            } else {
+                Sweep::WithJobs
             };
             if time.left().is_zero() {
                 // This is the last chance to find a job, so allow the full number of claims again.
                 locked.empty_claims.clear();
             }
-            let step = Step::new(&leases, sweep, &mut locked.empty_claims);
-            let mut waits = step.run(&self.parts).await?;
+            let pass = Pass::new(&leases, sweep, &mut locked.empty_claims);
+            let mut waits = pass.run(&self.parts).await?;
             let before = std::mem::replace(&mut summary, shared.counters.summary());
             if summary != before {
-                locked.note_work();
+                locked.record_work();
             }
             if time.left().is_zero() {
                 return Ok(shared.drained());
@@ -125,14 +135,14 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
                 *next = time.until(*next, *queue).await?;
                 if locked.can_skip(*next, *queue).await? {
                     *next = time.until_next_second();
-                } else if *next <= AT_ONCE {
+                } else if *next <= MAX_LOCK_RETRY_DELAY {
                     // The engine's retry delay may mask a job that is due at the next whole second.
                     *next = time.until_next_second().min(*next);
                 }
                 step = step.min(*next);
             }
             for (_, queue) in waits.into_iter().filter(|(next, _)| *next == step) {
-                locked.note_wait(queue);
+                locked.record_wait(queue);
             }
             time.pass(step, &shared.queues).await?;
         }

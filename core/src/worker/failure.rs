@@ -81,7 +81,7 @@ impl Failure {
     }
 
     /// Prepends `text` to the message.
-    pub(crate) fn after_text(mut self, text: &str) -> Self {
+    pub(crate) fn with_prefix(mut self, text: &str) -> Self {
         self.error.insert_str(0, text);
         self
     }

@@ -108,13 +108,13 @@ impl<O: Into<Outcome>> From<Vec<Result<O, Failure>>> for Outcomes {
 #[allow(missing_debug_implementations, reason = "it is no part of the API")]
 pub enum Handler<E: Engine, C, I, A> {
     /// Registered with `handle`.
-    Plain(Box<dyn Fn(C, I) -> Answering<'static, A> + Send + Sync>),
+    Plain(Box<dyn Fn(C, I) -> HandlerFuture<'static, A> + Send + Sync>),
     /// Registered with `handle_tx`.
     InTx(Box<TxCall<E, C, I, A>>),
 }
 
-type TxCall<E, C, I, A> = dyn for<'t> Fn(&'t mut Tx<E>, C, I) -> Answering<'t, A> + Send + Sync;
-type Answering<'t, A> = BoxFuture<'t, Result<A, Failure>>;
+type TxCall<E, C, I, A> = dyn for<'t> Fn(&'t mut Tx<E>, C, I) -> HandlerFuture<'t, A> + Send + Sync;
+type HandlerFuture<'t, A> = BoxFuture<'t, Result<A, Failure>>;
 
 impl<E: Engine, C, I, A> Handler<E, C, I, A> {
     pub(crate) fn is_in_tx(&self) -> bool {
@@ -127,7 +127,7 @@ impl<E: Engine, C, I, A> Handler<E, C, I, A> {
         tx: Option<&'t mut Tx<E>>,
         context: C,
         input: I,
-    ) -> Answering<'t, A>
+    ) -> HandlerFuture<'t, A>
     where
         A: 't,
     {

@@ -13,10 +13,10 @@ use tracing::Span;
 
 use super::handler::AttemptResult;
 use super::jobs::state::Prefetch;
+use super::maintenance::activity::Unrecorded;
 use super::run::{Part, run};
 use super::shared::{Around, Limits, PrepareSpan, Shared};
 use super::summary::{Counters, Summary};
-use super::upkeep::activity::Unrecorded;
 use crate::engine::{Engine, Job};
 use crate::error::Result;
 use crate::headers::Headers;
@@ -51,7 +51,7 @@ impl<E: Engine> Store<E> {
             },
             prefetch: Prefetch::Jobs(0),
             max_backlog: super::consumer::forward::DEFAULT_BACKLOG,
-            refusal: None,
+            config_error: None,
             death_notices: Vec::new(),
             records_activity: true,
             around: None,
@@ -72,7 +72,7 @@ pub struct Worker<E: Engine, S> {
     pub(crate) prefetch: Prefetch,
     pub(crate) max_backlog: u32,
     /// Produces the error for an invalid source. Registration can't fail, so `check` reports it.
-    pub(crate) refusal: Option<Box<dyn Fn() -> Result<()> + Send + Sync>>,
+    pub(crate) config_error: Option<Box<dyn Fn() -> Result<()> + Send + Sync>>,
     /// The queues whose dead job notices this worker handles.
     pub(crate) death_notices: Vec<crate::engine::DeathNotices>,
     pub(crate) records_activity: bool,
@@ -232,7 +232,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
             consumers: self.parts.iter().filter_map(Part::consumer).collect(),
             suspect_event: tokio::sync::Mutex::default(),
             failures: None,
-            keeps_pauses: true,
+            honors_delays: true,
             death_notices: self.death_notices.clone(),
             around: self.around.clone(),
             prepare_span: self.prepare_span.clone(),

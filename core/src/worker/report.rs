@@ -15,10 +15,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::engine::policy::lacks_policies;
 use crate::engine::{Backoff, ClaimId, Engine, Job, Progress, locked};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::payload;
 use crate::store::Store;
-use crate::worker::caught;
+use crate::worker::catch_engine_panic;
 
 /// How long progress updates accumulate before they are saved together.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -26,7 +26,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for saving an attempt's final progress before its outcome is written.
 const LAST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for saving the remaining progress on shutdown, before the jobs are released.
-const REST_TIMEOUT: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An encoded progress value must be smaller than this.
 const PROGRESS_LIMIT: usize = 16 << 10;
@@ -110,16 +110,15 @@ impl Reports {
         if !self.has_progress.load(Ordering::Acquire) {
             return;
         }
-        let (reporter, claim) = (&self.reporter, self.claim(job));
+        let reporter = &self.reporter;
+        let claim = self.claim(job);
         let save = async {
             loop {
                 let saving = reporter.saving.read().await;
                 let last = locked(&reporter.unsaved).remove_entry(&claim);
-                if reporter
-                    .save(Vec::from_iter(last), store)
-                    .await
-                    .unwrap_or_else(|error| !error.is_transient())
-                {
+                let saved = reporter.save(Vec::from_iter(last), store).await;
+                let is_final = saved.unwrap_or_else(|error| !error.is_transient());
+                if is_final {
                     return;
                 }
                 drop(saving);
@@ -146,9 +145,10 @@ impl Reporter {
     }
 
     fn encode<T: Serialize + ?Sized>(&self, value: &T, limit: usize) -> Result<Vec<u8>> {
-        match self.has_policies {
-            true => payload::encode(value, limit),
-            false => Err(lacks_policies("reporting an output or progress failed")),
+        if self.has_policies {
+            payload::encode(value, limit)
+        } else {
+            Err(lacks_policies("reporting an output or progress failed"))
         }
     }
 
@@ -179,8 +179,8 @@ impl Reporter {
     }
 
     /// Saves the progress of attempts that were dropped during shutdown.
-    pub(crate) async fn save_rest<E: Engine>(&self, store: &Store<E>) {
-        timeout(REST_TIMEOUT, self.save_unsaved(store)).await.ok();
+    pub(crate) async fn flush<E: Engine>(&self, store: &Store<E>) {
+        timeout(FLUSH_TIMEOUT, self.save_unsaved(store)).await.ok();
     }
 
     async fn save_unsaved<E: Engine>(&self, store: &Store<E>) -> Result<bool> {
@@ -208,16 +208,19 @@ impl Reporter {
             },
             value,
         }));
-        let put_off = caught(async { store.live()?.save_progress(&reports).await }).await;
+        let postponed =
+            catch_engine_panic(async { store.engine_if_open()?.save_progress(&reports).await })
+                .await;
         for (n, (claim, value)) in values.into_iter().enumerate() {
-            if put_off
-                .as_ref()
-                .map_or_else(Error::is_transient, |put_off| put_off.get(n) == Some(&true))
-            {
+            let should_retry = match &postponed {
+                Ok(postponed) => postponed.get(n) == Some(&true),
+                Err(error) => error.is_transient(),
+            };
+            if should_retry {
                 locked(&self.unsaved).entry(claim).or_insert(value);
                 self.changed.notify_one();
             }
         }
-        put_off.map(|put_off| !put_off.contains(&true))
+        postponed.map(|postponed| !postponed.contains(&true))
     }
 }

@@ -22,10 +22,10 @@ impl<E: Engine> Shared<E> {
 
     /// Passes on a success or a fatal error. For other errors, sleeps until the backoff ends or
     /// shutdown begins, and returns `None` so that the caller can retry.
-    pub(crate) async fn or_pause<T>(
+    pub(crate) async fn ok_or_back_off<T>(
         &self,
         result: Result<T>,
-        pauses: &mut Backoff,
+        backoff: &mut Backoff,
         warn: impl FnOnce(&str),
     ) -> Result<Option<T>> {
         if self.stop.is_cancelled() {
@@ -34,9 +34,9 @@ impl<E: Engine> Shared<E> {
         if result.as_ref().is_err_and(|error| self.is_final(error)) {
             return result.map(Some);
         }
-        pauses.note(&result, warn);
+        backoff.note(&result, warn);
         if result.is_err() {
-            self.stops_within(pauses.pause()).await;
+            self.stops_within(backoff.pause()).await;
         }
         Ok(result.ok())
     }
@@ -50,22 +50,22 @@ impl<E: Engine> Shared<E> {
         warn: impl Fn(&I, &str),
     ) -> Result<()> {
         // The interval already spaces out retries, so this only throttles warnings.
-        let mut pauses = Backoff::new(Duration::ZERO, Duration::ZERO);
-        while !self.stops_within(about(interval)).await {
-            let mut have_worked = true;
+        let mut backoff = Backoff::new(Duration::ZERO, Duration::ZERO);
+        while !self.stops_within(with_jitter(interval)).await {
+            let mut all_succeeded = true;
             for item in items {
                 let result = tokio::select! {
-                    result = caught(call(item)) => result,
+                    result = catch_engine_panic(call(item)) => result,
                     () = self.stop.cancelled() => return Ok(()),
                 };
                 if result.is_err() {
-                    have_worked = false;
-                    self.or_pause(result, &mut pauses, |error| warn(item, error))
+                    all_succeeded = false;
+                    self.ok_or_back_off(result, &mut backoff, |error| warn(item, error))
                         .await?;
                 }
             }
-            if have_worked {
-                pauses.reset();
+            if all_succeeded {
+                backoff.reset();
             }
         }
         Ok(())
@@ -73,16 +73,16 @@ impl<E: Engine> Shared<E> {
 }
 
 /// Converts an engine panic into a transient error, so that the worker keeps running.
-pub(crate) async fn caught<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
-    let caught = AssertUnwindSafe(call).catch_unwind().await;
-    caught.unwrap_or_else(|panic| {
+pub(crate) async fn catch_engine_panic<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
+    let result = AssertUnwindSafe(call).catch_unwind().await;
+    result.unwrap_or_else(|panic| {
         let text = user_code::panic_text(panic);
         Err(Error::transient("the engine panicked", text))
     })
 }
 
 /// Adds up to 25% of jitter in either direction, so that processes don't all act at once.
-pub(crate) fn about(interval: Duration) -> Duration {
+pub(crate) fn with_jitter(interval: Duration) -> Duration {
     interval
         .min(LONGEST_WAIT)
         .mul_f64(0.75 + fastrand::f64() / 2.0)

@@ -9,9 +9,9 @@ use tracing::Span;
 
 use super::handler::AttemptResult;
 use super::jobs::state::Prefetch;
+use super::maintenance::activity::Unrecorded;
 use super::report::Reporter;
 use super::summary::Counters;
-use super::upkeep::activity::Unrecorded;
 use crate::engine::{Engine, Job, Spawner};
 use crate::headers::Headers;
 use crate::queue::Queue;
@@ -61,7 +61,7 @@ pub(crate) struct Shared<E: Engine> {
     /// Failed attempts, collected only during a drain.
     pub(crate) failures: Option<std::sync::Mutex<Vec<super::FailedAttempt>>>,
     /// Whether consumers honour the delay in an `Outcome`. False only in the deprecated drains.
-    pub(crate) keeps_pauses: bool,
+    pub(crate) honors_delays: bool,
     /// The queues whose dead job notices this worker handles.
     pub(crate) death_notices: Vec<crate::engine::DeathNotices>,
 }
@@ -108,7 +108,7 @@ impl<E: Engine> Shared<E> {
     }
 
     /// Waits until shutdown has begun and the grace period is over.
-    pub(crate) async fn grace_is_over(&self) {
+    pub(crate) async fn grace_period_elapsed(&self) {
         self.stop.cancelled().await;
         timeout(self.limits.grace, self.dropped.cancelled())
             .await

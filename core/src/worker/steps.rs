@@ -2,7 +2,7 @@
 //!
 //! A workflow must survive crashes and wait for days without occupying a slot. It is an ordinary
 //! job whose handler is replayed from the top on every claim. The first step loads the stored steps
-//! into [`memory`]. Completed steps return their stored values, while new steps execute and are
+//! into [`replay`]. Completed steps return their stored values, while new steps execute and are
 //! saved by the [`runner`].
 //!
 //! When the workflow has to wait, or a save fails, the step *halts* the attempt: its future stays
@@ -15,7 +15,7 @@
 //! - Steps run one at a time, and a failed step can't be skipped.
 //! - Once the attempt has halted, no step starts and the handler's result is ignored.
 
-mod memory;
+mod replay;
 mod runner;
 
 use std::any::{Any, type_name};
@@ -33,8 +33,8 @@ use super::jobs::tracker::Tracker;
 use crate::engine::Engine;
 use crate::payload;
 use crate::queue::run::VALUE_LIMIT;
-use memory::failure;
-pub(crate) use memory::{Found, Stop, in_step};
+use replay::failure;
+pub(crate) use replay::{Lookup, StepError, in_step};
 pub(crate) use runner::Runner;
 use runner::Workflow;
 
@@ -55,9 +55,9 @@ pub(crate) async fn execute<E: Engine, F>(
     let handler = handler(Steps(Some(Arc::<Workflow<E>>::downgrade(&workflow))));
     let running = Arc::clone(&workflow);
     // Boxed, because each layer around this future would hold another copy of it.
-    let handler = Box::pin(async move { running.memory().run(handler).await });
+    let handler = Box::pin(async move { running.replay().run(handler).await });
     let result = attempt::run(tracker, job, handler).await;
-    tracker.finish(job, workflow.memory().verdict(result));
+    tracker.finish(job, workflow.replay().verdict(result));
 }
 
 /// An attempt's link to its workflow. It is weak, because a handler can keep an `Attempt` forever.
@@ -89,22 +89,22 @@ impl Steps {
     /// the claim alive. Only a task that outlives the handler sees the resulting error.
     pub(crate) async fn unless_halted<T>(
         &self,
-        step: impl Future<Output = Result<T, Stop>>,
+        step: impl Future<Output = Result<T, StepError>>,
     ) -> Result<T, Failure> {
         match step.await {
             Ok(value) => return Ok(value),
-            Err(Stop::Failed(failure)) => {
+            Err(StepError::Failed(failure)) => {
                 if failure.is_permanent()
                     && let Some(runner) = self.0.as_ref().and_then(Weak::upgrade)
                 {
-                    runner.memory().note_unstorable(&failure);
+                    runner.replay().record_unstorable(&failure);
                 }
                 return Err(failure);
             }
-            Err(Stop::Halted) => {}
+            Err(StepError::Halted) => {}
         }
         let runner = self.0.as_ref().and_then(Weak::upgrade);
-        if let Some(mut alive) = runner.map(|runner| runner.memory().alive()) {
+        if let Some(mut alive) = runner.map(|runner| runner.replay().alive()) {
             alive.changed().await.ok();
         }
         Err(ENDED.into())

@@ -93,7 +93,7 @@ impl Spawner {
         on_thread(task.map(drop))
     }
 
-    pub(super) fn start_here(&self, task: impl Future + Send + 'static) {
+    pub(super) fn poll_or_spawn(&self, task: impl Future + Send + 'static) {
         let mut task = Box::pin(task);
         if task.as_mut().now_or_never().is_none() {
             self.spawn(task);
@@ -101,7 +101,7 @@ impl Spawner {
     }
 
     pub(super) async fn run_to_end(&self, task: impl Future + Send + 'static) -> Result<()> {
-        self.start_here(task);
+        self.poll_or_spawn(task);
         Ok(())
     }
 }

@@ -54,7 +54,8 @@ async fn drive(ledger: &Ledger, rng: &mut Rng) -> Vec<Called> {
     for _ in 0..rng.usize(1..20) {
         let mut calls = Vec::new();
         for _ in 0..rng.usize(1..6) {
-            let (size, book) = (rng.usize(1..4), rng.u8(..2));
+            let size = rng.usize(1..4);
+            let book = rng.u8(..2);
             let mut entry = || {
                 name += 1;
                 let bad = rng.u8(..12) == 0;
@@ -103,8 +104,9 @@ async fn call(
 }
 
 fn check(ledger: &Ledger, called: &[Called]) {
-    let (landed, lost) = (ledger.landed(), ledger.lost());
-    let times = |name: u32| landed.iter().filter(|entry| **entry == name).count();
+    let applied = ledger.applied();
+    let lost = ledger.lost();
+    let times = |name: u32| applied.iter().filter(|entry| **entry == name).count();
     for (entries, result) in called {
         let bad = entries.iter().any(|entry| entry.bad);
         match result {
@@ -112,7 +114,7 @@ fn check(ledger: &Ledger, called: &[Called]) {
             Some(Ok(places)) => {
                 assert!(!bad, "a bad call was done");
                 let place = |place: &i64| usize::try_from(*place).expect("a place");
-                let found: Vec<_> = places.iter().map(|scope| landed[place(scope)]).collect();
+                let found: Vec<_> = places.iter().map(|scope| applied[place(scope)]).collect();
                 let names: Vec<_> = entries.iter().map(|entry| entry.name).collect();
                 assert_eq!(found, names);
                 assert!(names.iter().all(|name| times(*name) == 1));

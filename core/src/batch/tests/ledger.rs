@@ -24,8 +24,8 @@ struct Inner {
     lanes: Arc<Lanes>,
     /// Taken by polling: a fair lock would be handed to a future that is not polled.
     writer: Arc<AsyncMutex<()>>,
-    landed: Mutex<Landed>,
-    pauses: AtomicBool,
+    applied: Mutex<Landed>,
+    backoff: AtomicBool,
     paused: Notify,
     go_on: Notify,
 }
@@ -102,11 +102,11 @@ impl Ledger {
             plan,
             lanes: Arc::default(),
             writer: Arc::default(),
-            landed: Mutex::new(Landed {
+            applied: Mutex::new(Landed {
                 rng: Rng::with_seed(plan.seed),
                 ..Landed::default()
             }),
-            pauses: AtomicBool::new(false),
+            backoff: AtomicBool::new(false),
             paused: Notify::new(),
             go_on: Notify::new(),
         }))
@@ -157,31 +157,31 @@ impl Ledger {
     }
 
     fn commit(&self, entries: &[Entry]) -> Result<Vec<i64>, BatchError> {
-        let mut landed = self.locked();
+        let mut applied = self.locked();
         if entries.iter().any(|entry| entry.bad) {
             let error = Error::database("bad", "an entry is bad");
             return Err(BatchError::Refused(error));
         }
-        let failing = landed.rng.usize(..self.0.plan.failing.max(1));
+        let failing = applied.rng.usize(..self.0.plan.failing.max(1));
         if self.0.plan.failing > 0 && failing == 0 {
-            landed.lost.extend(entries.iter().map(|entry| entry.name));
+            applied.lost.extend(entries.iter().map(|entry| entry.name));
             let error = Error::transient("lost", "the commit failed");
             return Err(BatchError::Failed(error));
         }
-        landed.commits += 1;
+        applied.commits += 1;
         let bytes = entries.iter().map(|entry| entry.bytes).sum();
-        landed.largest = landed.largest.max(bytes);
-        let first = landed.entries.len();
-        landed
+        applied.largest = applied.largest.max(bytes);
+        let first = applied.entries.len();
+        applied
             .entries
             .extend(entries.iter().map(|entry| entry.name));
-        Ok((first..landed.entries.len())
+        Ok((first..applied.entries.len())
             .map(|place| i64::try_from(place).expect("few"))
             .collect())
     }
 
     fn locked(&self) -> MutexGuard<'_, Landed> {
-        self.0.landed.lock().expect("landed")
+        self.0.applied.lock().expect("landed")
     }
 
     pub(super) fn plan(&self) -> Plan {
@@ -192,7 +192,7 @@ impl Ledger {
         &self.0.lanes
     }
 
-    pub(super) fn landed(&self) -> Vec<u32> {
+    pub(super) fn applied(&self) -> Vec<u32> {
         self.locked().entries.clone()
     }
 
@@ -221,7 +221,7 @@ impl Ledger {
     }
 
     pub(super) fn pause_after_begin(&self) {
-        self.0.pauses.store(true, Ordering::SeqCst);
+        self.0.backoff.store(true, Ordering::SeqCst);
     }
 
     pub(super) async fn paused(&self) {
@@ -284,7 +284,7 @@ impl Batches for Ledger {
             (Write::Insert(first), Write::Insert(job)) => first.expires == job.expires,
             _ => false,
         });
-        if self.0.pauses.swap(false, Ordering::SeqCst) {
+        if self.0.backoff.swap(false, Ordering::SeqCst) {
             self.0.paused.notify_one();
             self.0.go_on.notified().await;
         }
@@ -338,7 +338,8 @@ impl Batches for Ledger {
 pub(super) fn claimed() -> Job {
     let mut job = Job::new(1, "q", Vec::new());
     job.state = JobState::Processing;
-    (job.claims, job.attempts) = (1, 1);
+    job.claims = 1;
+    job.attempts = 1;
     job.claim_expires_at = Some(60);
     job
 }

@@ -127,7 +127,9 @@ mod tests {
                 .rate(rate.into(), Duration::from_secs(1))
                 .burst(burst.into());
             let pace = Pace::of(&policy).unwrap();
-            let (mut next, mut now, mut claims) = (i64::MIN, 0, Vec::new());
+            let mut next = i64::MIN;
+            let mut now = 0;
+            let mut claims = Vec::new();
             while now < 20_000_000 {
                 let allowed = pace.allowed(next, now);
                 claims.extend((0..allowed).map(|_| now));

@@ -207,7 +207,8 @@ impl<'a> Settlement<'a> {
     /// Creates a settlement for the job's current claim. `queue` is the name in the database.
     #[inline]
     pub(crate) fn of(queue: &'a str, job: &Job, outcome: Outcome<'a>) -> Self {
-        let (id, claims) = (job.id, job.claims);
+        let id = job.id;
+        let claims = job.claims;
         Self {
             claim: ClaimId { queue, id, claims },
             outcome,

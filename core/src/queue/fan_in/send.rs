@@ -8,8 +8,8 @@ use tracing::Instrument as _;
 use crate::engine::fan_in::lacks_fan_ins;
 use crate::engine::{Engine, Enqueue, Job, NewFanIn, Scope, Topic, only};
 use crate::error::{Result, refused};
+use crate::faults::Write;
 use crate::queue::builder::JobBuilder;
-use crate::seam::Write;
 use crate::store::Store;
 use crate::telemetry;
 use crate::tx::{HasConnection, Tx};
@@ -112,7 +112,7 @@ impl<E: Engine, T: Serialize + Sync, F: Serialize + Sync> FanInBuilder<'_, E, T,
     pub async fn send(self) -> Result<SentFanIn> {
         let store = self.members.queue.store();
         let send = pin!(self.send_in(store, Scope::AutoCommit));
-        store.at_point(Write::Enqueue, send).await
+        store.with_fault_point(Write::Enqueue, send).await
     }
 
     /// Enqueues the members and the follow-up as part of a transaction.
@@ -138,7 +138,8 @@ impl<E: Engine, T: Serialize + Sync, F: Serialize + Sync> FanInBuilder<'_, E, T,
         store: &Store<E>,
         mut scope: Scope<'_, E::Conn>,
     ) -> Result<SentFanIn> {
-        let (engine, member_queue) = (store.live()?, self.members.queue.shared_name());
+        let engine = store.engine_if_open()?;
+        let member_queue = self.members.queue.shared_name();
         if !engine.has_fan_ins() {
             return Err(lacks_fan_ins());
         }
@@ -146,10 +147,8 @@ impl<E: Engine, T: Serialize + Sync, F: Serialize + Sync> FanInBuilder<'_, E, T,
         if self.members.options.needs_clock() || self.follow_up.options.needs_clock() {
             now = Some(engine.read_clock(scope.reborrow()).await?);
         }
-        let (members, follow_up) = (
-            self.members.prepare(store, now)?,
-            self.follow_up.prepare(store, now)?,
-        );
+        let members = self.members.prepare(store, now)?;
+        let follow_up = self.follow_up.prepare(store, now)?;
         let members = members.jobs();
         let fan_in = NewFanIn {
             follow_up: only(follow_up.jobs())?,

@@ -58,9 +58,10 @@ impl Calendar {
     /// Returns the first tick after `time`, or `None` outside the years -9999 to 9999.
     pub(in crate::scheduler) fn after(&self, time: i64) -> Option<i64> {
         let time = Timestamp::from_second(time).ok()?;
-        let next = match self.expression.follows_elapsed_time() {
-            true => self.matching_after(time),
-            false => self.fixed_after(time),
+        let next = if self.expression.follows_elapsed_time() {
+            self.matching_after(time)
+        } else {
+            self.fixed_after(time)
         };
         next.map(Timestamp::as_second)
     }
@@ -68,12 +69,15 @@ impl Calendar {
     /// Returns the last `count` ticks in `(after, until]`, oldest first. Searches backwards in
     /// doubling windows, to avoid iterating over years of missed ticks.
     pub(super) fn latest(&self, after: i64, until: i64, count: usize) -> Vec<i64> {
-        let (mut found, mut end, mut span) = (Vec::new(), until, 60_i64);
+        let mut found = Vec::new();
+        let mut end = until;
+        let mut span = 60_i64;
         while end > after && found.len() < count {
             let start = end.saturating_sub(span).max(after);
             let later = successors(self.after(start), |at| self.after(*at));
             found.splice(..0, later.take_while(|at| *at <= end));
-            (end, span) = (start, span.saturating_mul(2));
+            end = start;
+            span = span.saturating_mul(2);
         }
         found.split_off(found.len().saturating_sub(count))
     }

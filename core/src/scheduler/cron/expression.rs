@@ -47,16 +47,18 @@ impl Expression {
         let day = || has(&self.days, date.day());
         let weekday = || has(&self.weekdays, date.weekday().to_sunday_zero_offset());
         self.months.has(date.month())
-            && match self.has_either_day() {
-                true => day() || weekday(),
-                false => day() && weekday(),
+            && if self.has_either_day() {
+                day() || weekday()
+            } else {
+                day() && weekday()
             }
     }
 }
 
 impl SpecialDay {
     fn is(self, date: Date) -> bool {
-        let (day, last) = (date.day(), date.days_in_month());
+        let day = date.day();
+        let last = date.days_in_month();
         let is_on = |weekday| date.weekday().to_sunday_zero_offset() == weekday;
         let number = |of| match of {
             DayOfMonth::Number(day) => day,
@@ -109,7 +111,8 @@ mod tests {
     fn a_spec_of_2176618_keeps_its_times_and_any_other_is_extended() {
         let values = "* * ? 0 1 2 06 7 12 23 31 59 sun SUN fri jul L 5L 1W 1#2";
         let values = Vec::from_iter(values.split(' '));
-        let (mut rng, mut counts) = (fastrand::Rng::with_seed(1), [0, 0]);
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut counts = [0, 0];
         for _ in 0..20_000 {
             let mut text = values[rng.usize(..values.len())].to_owned();
             for _ in 0..rng.usize(..4) {
@@ -118,7 +121,8 @@ mod tests {
             }
             let mut fields = ["0,30", "5", ["*", "9"][rng.usize(..2)], "*", "*"];
             fields[rng.usize(..5)] = &text;
-            let (old, new) = (of_2176618(fields), Expression::parse(&fields.join(" ")));
+            let old = of_2176618(fields);
+            let new = Expression::parse(&fields.join(" "));
             let is_plain = new.as_ref().is_ok_and(|new| !new.is_extended());
             assert_eq!(old.is_some(), is_plain, "{fields:?}");
             counts[usize::from(is_plain)] += usize::from(new.is_ok());

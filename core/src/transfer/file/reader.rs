@@ -122,7 +122,9 @@ impl<R: io::Read> ExportReader<R> {
     ///
     /// See [`ExportFileError`]. After an error, stop reading and don't finish the import.
     pub fn next_page(&mut self) -> Result<Option<Vec<Record>>, ExportFileError> {
-        let (mut page, mut bytes, mut line) = (Vec::new(), 0, Vec::new());
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        let mut line = Vec::new();
         while page.len() < PAGE && bytes < PAGE_BYTES {
             self.read_line(&mut line)?;
             if line.is_empty() {

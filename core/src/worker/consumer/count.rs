@@ -21,35 +21,36 @@ use crate::tx::Tx;
 /// Minimum number of attempts before we give up on an event because of a crash. The process may
 /// have been killed for an unrelated reason.
 const MIN_UNFINISHED: i64 = 3;
-/// How long to wait before trusting another instance's count: per stored attempt, and at most.
-const SETTLE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
+/// How long to wait, per stored attempt, before trusting another instance's count.
+const WAIT_PER_ATTEMPT: Duration = Duration::from_millis(500);
+const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// The attempts at one event.
 #[derive(Debug, Default)]
-pub(super) struct Count {
+pub(super) struct AttemptCount {
     /// Number of attempts that failed or crashed.
     pub(super) ended: i64,
     /// The stored count that this instance last read or wrote.
     seen: i64,
     /// Whether `seen` includes an unfinished attempt by this instance.
-    is_open: bool,
+    is_in_flight: bool,
 }
 
-impl Count {
+impl AttemptCount {
     /// Counts the running attempt as failed.
     pub(super) fn fail(&mut self) {
         self.ended = self.ended.saturating_add(1);
-        self.is_open = false;
+        self.is_in_flight = false;
     }
 
     /// Returns the stored count, excluding this instance's unfinished attempt.
-    fn without_open(&self, stored: i64) -> i64 {
-        stored - i64::from(self.is_open && stored >= self.seen)
+    fn without_in_flight(&self, stored: i64) -> i64 {
+        stored - i64::from(self.is_in_flight && stored >= self.seen)
     }
 }
 
 /// Result of storing an attempt.
-pub(super) enum Counted {
+pub(super) enum AttemptDecision {
     /// The attempt may begin.
     Begin,
     /// The count was written by another instance. Check it again after this delay.
@@ -62,50 +63,51 @@ pub(super) enum Counted {
 
 impl<E: Engine> Instance<'_, E> {
     /// Persists the next attempt, if the consumer limits attempts and `stores_attempt` is set.
-    pub(super) async fn store_attempt(&mut self) -> Result<Counted> {
+    pub(super) async fn store_attempt(&mut self) -> Result<AttemptDecision> {
         let Some(max) = self.part.rules.max_attempts.filter(|_| self.stores_attempt) else {
-            return Ok(Counted::Begin);
+            return Ok(AttemptDecision::Begin);
         };
-        self.take_back().await?;
+        self.refund_attempt().await?;
         let Some((tx, stored)) = self.lock_count().await? else {
-            return Ok(Counted::Moved);
+            return Ok(AttemptDecision::Moved);
         };
-        let counted = match stored {
-            None => Counted::Begin,
+        let decision = match stored {
+            None => AttemptDecision::Begin,
             Some(stored) if stored > 0 && stored != self.count.seen => {
                 self.count.seen = stored;
-                let pause = SETTLE.0 * u32::try_from(stored).unwrap_or(u32::MAX);
-                Counted::Wait(pause.min(SETTLE.1))
+                let pause = WAIT_PER_ATTEMPT * u32::try_from(stored).unwrap_or(u32::MAX);
+                AttemptDecision::Wait(pause.min(MAX_WAIT))
             }
             Some(stored) if stored >= i64::from(max).max(MIN_UNFINISHED) => {
                 self.count.ended = stored;
-                Counted::Exhausted
+                AttemptDecision::Exhausted
             }
             Some(stored) => {
                 let ended = self.count.ended.max(stored);
                 // Record this before committing. A commit that fails or is dropped may still take
-                // effect, and `take_back` must then refund the attempt.
-                self.count = Count {
+                // effect, and `refund_attempt` must then refund the attempt.
+                self.count = AttemptCount {
                     ended,
                     seen: ended + 1,
-                    is_open: true,
+                    is_in_flight: true,
                 };
                 self.save_count(tx, ended + 1).await?;
-                return Ok(Counted::Begin);
+                return Ok(AttemptDecision::Begin);
             }
         };
-        tx.rollback().await.map(|()| counted)
+        tx.rollback().await.map(|()| decision)
     }
 
     /// Refunds a stored attempt that neither failed nor succeeded, as after a snooze or shutdown.
-    pub(super) async fn take_back(&mut self) -> Result<()> {
-        if self.count.is_open
+    pub(super) async fn refund_attempt(&mut self) -> Result<()> {
+        if self.count.is_in_flight
             && let Some((tx, Some(stored))) = self.lock_count().await?
         {
-            self.save_count(tx, self.count.without_open(stored)).await?;
+            self.save_count(tx, self.count.without_in_flight(stored))
+                .await?;
             self.count.seen -= 1;
         }
-        self.count.is_open = false;
+        self.count.is_in_flight = false;
         Ok(())
     }
 

@@ -6,101 +6,103 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::batch::Pending;
-use super::count::Count;
+use super::chunk::Chunk;
+use super::count::AttemptCount;
 use super::retry::Handled;
-use super::step::Step;
 use super::{ConsumerPart, Instance};
 use crate::engine::{Engine, locked};
 use crate::error::Result;
 use crate::worker::Shared;
-use crate::worker::drain::Turn;
+use crate::worker::drain::PartStatus;
 
 /// Number of events that a drain reads at a time.
 const PAGE: i64 = 100;
 
 /// A consumer's state during a delay that its handler requested. Kept between drains.
-pub(crate) struct PutOff {
+pub(crate) struct Postponement {
     /// When the delay began, by the store's clock.
     since: SystemTime,
     time: Duration,
     offset: i64,
-    single_up_to: i64,
-    count: Count,
+    unbatched_up_to: i64,
+    count: AttemptCount,
 }
 
 impl<E: Engine> ConsumerPart<E> {
     /// Processes a page of events. Without an attempt limit, each event is tried once.
-    pub(crate) async fn try_page(&self, shared: &Arc<Shared<E>>) -> Result<Turn> {
+    pub(crate) async fn try_page(&self, shared: &Arc<Shared<E>>) -> Result<PartStatus> {
         let mut instance = Instance::new(self, shared);
         let start = self.stream.get_offset(&self.consumer).await?;
         instance.start_after(start).await?;
-        let put_off = locked(&self.put_off).take();
-        if let Some(put_off) =
-            put_off.filter(|put_off| put_off.offset == start && shared.keeps_pauses)
+        let postponed = locked(&self.postponed).take();
+        if let Some(postponed) =
+            postponed.filter(|postponed| postponed.offset == start && shared.honors_delays)
         {
-            let passed = shared.store.now().await?.duration_since(put_off.since);
-            let left = put_off.time.saturating_sub(passed.unwrap_or_default());
+            let passed = shared.store.now().await?.duration_since(postponed.since);
+            let left = postponed.time.saturating_sub(passed.unwrap_or_default());
             if !left.is_zero() {
-                *locked(&self.put_off) = Some(put_off);
-                return Ok(Turn::Idle(Some(left)));
+                *locked(&self.postponed) = Some(postponed);
+                return Ok(PartStatus::Idle(Some(left)));
             }
-            (instance.count, instance.single_up_to) = (put_off.count, put_off.single_up_to);
+            instance.count = postponed.count;
+            instance.unbatched_up_to = postponed.unbatched_up_to;
         }
         let batch = i64::try_from(self.rules.batch.unwrap_or(1)).unwrap_or(i64::MAX);
         let page = batch * (PAGE / batch).max(1);
         let mut pending = Pending::from(self.stream.read_since(start, page).await?);
         while let Some(event) = pending.pop_front() {
-            let mut step = instance.step_to(event).await?;
-            instance.fill(&mut step, &mut pending, None).await?;
-            if step.is_batch() {
-                let (after, last) = (step.after, step.last());
-                if !instance.handle_batch(step, &mut pending).await? {
+            let mut chunk = instance.start_chunk(event).await?;
+            instance.fill(&mut chunk, &mut pending, None).await?;
+            if chunk.is_batch() {
+                let after = chunk.after;
+                let last = chunk.last();
+                if !instance.handle_batch(chunk, &mut pending).await? {
                     // If the batch stopped because the offset moved, the first individual event
                     // will detect that.
-                    instance.single_up_to = last;
-                    if instance.pauses() {
-                        return instance.put_off().await;
+                    instance.unbatched_up_to = last;
+                    if instance.must_wait() {
+                        return instance.postpone().await;
                     }
                     pending = self.stream.read_since(after, batch).await?.into();
                 }
                 continue;
             }
-            match instance.handle_at_once(&step).await? {
-                Some(Handled::Done) => instance.move_to(step.last()),
-                Some(Handled::Moved) => return Ok(Turn::Worked),
-                Some(Handled::Stopped) => return Ok(Turn::Stopped(None)),
-                None => return instance.put_off().await,
+            match instance.handle_without_backoff(&chunk).await? {
+                Some(Handled::Done) => instance.move_to(chunk.last()),
+                Some(Handled::Moved) => return Ok(PartStatus::Worked),
+                Some(Handled::Stopped) => return Ok(PartStatus::Stopped(None)),
+                None => return instance.postpone().await,
             }
         }
-        Ok(Turn::of(instance.offset > start))
+        Ok(PartStatus::of(instance.offset > start))
     }
 }
 
 impl<E: Engine> Instance<'_, E> {
-    /// Processes a step, retrying without backoff. Returns `None` if the handler requests a delay.
-    async fn handle_at_once(&mut self, step: &Step) -> Result<Option<Handled>> {
+    /// Processes a chunk, retrying without backoff. Returns `None` if the handler requests a delay.
+    async fn handle_without_backoff(&mut self, chunk: &Chunk) -> Result<Option<Handled>> {
         for _ in 0..self.part.rules.max_attempts.unwrap_or(1) {
-            let handled = self.attempt(step).await?;
-            if handled.is_some() || self.pauses() {
+            let handled = self.attempt(chunk).await?;
+            if handled.is_some() || self.must_wait() {
                 return Ok(handled);
             }
         }
         Ok(Some(Handled::Stopped))
     }
 
-    fn pauses(&self) -> bool {
-        self.shared.keeps_pauses && !self.put_off.is_zero()
+    fn must_wait(&self) -> bool {
+        self.shared.honors_delays && !self.requested_delay.is_zero()
     }
 
-    async fn put_off(self) -> Result<Turn> {
+    async fn postpone(self) -> Result<PartStatus> {
         let since = self.shared.store.now().await?;
-        *locked(&self.part.put_off) = Some(PutOff {
+        *locked(&self.part.postponed) = Some(Postponement {
             since,
-            time: self.put_off,
+            time: self.requested_delay,
             offset: self.offset,
-            single_up_to: self.single_up_to,
+            unbatched_up_to: self.unbatched_up_to,
             count: self.count,
         });
-        Ok(Turn::Stopped(Some(self.put_off)))
+        Ok(PartStatus::Stopped(Some(self.requested_delay)))
     }
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use tracing::Instrument as _;
 
-use super::step::advance;
+use super::chunk::advance;
 use super::warn_trimmed;
 use crate::engine::{Backoff, Engine, Enqueue, LONGEST_WAIT, StreamEvent, Topic};
 use crate::error::{Error, Result};
@@ -26,7 +26,7 @@ use crate::queue::Queue;
 use crate::stream::Stream;
 use crate::telemetry;
 use crate::worker::jobs::leases::Leases;
-use crate::worker::{Shared, caught};
+use crate::worker::{Shared, catch_engine_panic};
 use backlog::Backlog;
 
 pub(crate) const DEFAULT_BACKLOG: u32 = 10_000;
@@ -34,8 +34,9 @@ pub(crate) const DEFAULT_BACKLOG: u32 = 10_000;
 const BATCH: i64 = 500;
 /// Soft limit on a batch's size. The event that reaches the limit is still included.
 const BATCH_BYTES: i64 = 4 << 20;
-/// Initial and maximum backoff after a failure.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// Bounds of the backoff after a failure.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A stream and the queue that gets its events.
 pub(crate) struct ForwardPart<E: Engine> {
@@ -46,7 +47,8 @@ pub(crate) struct ForwardPart<E: Engine> {
 
 impl<E: Engine> Clone for ForwardPart<E> {
     fn clone(&self) -> Self {
-        let (stream, queue) = (self.stream.clone(), self.queue.clone());
+        let stream = self.stream.clone();
+        let queue = self.queue.clone();
         Self {
             stream,
             queue,
@@ -74,15 +76,16 @@ impl<E: Engine> ForwardPart<E> {
     /// Forwards events until the worker stops.
     pub(crate) async fn run(&self, leases: &Leases<E>) -> Result<()> {
         let shared = &*leases.shared;
-        let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
-        let (stream, queue) = (self.stream.name(), self.queue.name());
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        let stream = self.stream.name();
+        let queue = self.queue.name();
         let warn = |error: &str| tracing::warn!(error, stream, queue, "forwarding events failed");
         loop {
             let result = tokio::select! {
-                result = caught(self.follow(leases, &mut pauses)) => result,
-                () = shared.grace_is_over() => Ok(()),
+                result = catch_engine_panic(self.follow(leases, &mut backoff)) => result,
+                () = shared.grace_period_elapsed() => Ok(()),
             };
-            shared.or_pause(result, &mut pauses, warn).await?;
+            shared.ok_or_back_off(result, &mut backoff, warn).await?;
             if shared.stop.is_cancelled() {
                 return Ok(());
             }
@@ -91,16 +94,16 @@ impl<E: Engine> ForwardPart<E> {
 
     /// Stores the ordering policy, retrying on errors. Returns `false` if shutdown begins first.
     pub(crate) async fn is_prepared(&self, shared: &Shared<E>) -> Result<bool> {
-        let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         loop {
             let result = tokio::select! {
                 biased;
                 () = shared.stop.cancelled() => return Ok(false),
-                result = caught(self.prepare()) => result,
+                result = catch_engine_panic(self.prepare()) => result,
             };
             // Don't log here: `run` also calls `prepare`, and logs the same errors.
             if shared
-                .or_pause(result, &mut pauses, |_| {})
+                .ok_or_back_off(result, &mut backoff, |_| {})
                 .await?
                 .is_some()
             {
@@ -113,10 +116,10 @@ impl<E: Engine> ForwardPart<E> {
     pub(crate) async fn drain(&self, shared: &Shared<E>) -> Result<bool> {
         self.prepare().await?;
         let mut backlog = Backlog::new(self.max_backlog.unwrap_or(shared.max_backlog), None);
-        Ok(self.step(shared, &mut backlog).await? == Forwarded::Batch)
+        Ok(self.forward_batch(shared, &mut backlog).await? == Forwarded::Batch)
     }
 
-    async fn follow(&self, leases: &Leases<E>, pauses: &mut Backoff) -> Result<()> {
+    async fn follow(&self, leases: &Leases<E>, backoff: &mut Backoff) -> Result<()> {
         let shared = &*leases.shared;
         self.prepare().await?;
         let mut publishes = self.stream.listen().await?;
@@ -125,7 +128,7 @@ impl<E: Engine> ForwardPart<E> {
         let mut backlog =
             Backlog::new(self.max_backlog.unwrap_or(shared.max_backlog), Some(leases));
         while !shared.stop.is_cancelled() {
-            match self.step(shared, &mut backlog).await? {
+            match self.forward_batch(shared, &mut backlog).await? {
                 Forwarded::Batch => tokio::task::yield_now().await,
                 Forwarded::Paused(pause) => _ = shared.stops_within(pause).await,
                 Forwarded::All => tokio::select! {
@@ -134,14 +137,15 @@ impl<E: Engine> ForwardPart<E> {
                     Some(_) = rewinds.recv() => {}
                 },
             }
-            pauses.reset();
+            backoff.reset();
         }
         Ok(())
     }
 
     /// Stores the ordering policy, and registers the consumer so that trims keep its unread events.
     async fn prepare(&self) -> Result<()> {
-        let (engine, stream) = (self.stream.live()?, self.stream.name());
+        let engine = self.stream.engine_if_open()?;
+        let stream = self.stream.name();
         // The engine applies ordering to the queue named after the consumer. An outbox is stored
         // under a different name, so for an outbox that would be the wrong queue.
         if self.consumer() == &**self.queue.shared_name()
@@ -159,16 +163,21 @@ impl<E: Engine> ForwardPart<E> {
         engine.register_consumer(stream, self.consumer()).await
     }
 
-    async fn step(&self, shared: &Shared<E>, backlog: &mut Backlog<'_, E>) -> Result<Forwarded> {
-        let (stream, consumer) = (self.stream.name(), self.consumer());
+    async fn forward_batch(
+        &self,
+        shared: &Shared<E>,
+        backlog: &mut Backlog<'_, E>,
+    ) -> Result<Forwarded> {
+        let stream = self.stream.name();
+        let consumer = self.consumer();
         let after = self.stream.get_offset(consumer).await?;
-        let room = backlog.room_after(after, &self.queue).await?;
-        if room == 0 {
+        let capacity = backlog.capacity_after(after, &self.queue).await?;
+        if capacity == 0 {
             return Ok(Forwarded::Paused(backlog.pause()));
         }
         let events = self
             .stream
-            .read_page(after, room.min(BATCH), BATCH_BYTES)
+            .read_page(after, capacity.min(BATCH), BATCH_BYTES)
             .await?;
         let Some(missed) = events.first().map(|first| first.offset - after - 1) else {
             return Ok(Forwarded::All);
@@ -190,7 +199,8 @@ impl<E: Engine> ForwardPart<E> {
         after: i64,
         mut events: Vec<StreamEvent>,
     ) -> Result<bool> {
-        let (stream, consumer) = (self.stream.name(), self.consumer());
+        let stream = self.stream.name();
+        let consumer = self.consumer();
         let queue = &**self.queue.shared_name();
         let last = events.last().map_or(after, |last| last.offset);
         let texts: Vec<_> = events.iter_mut().map(group_and_headers).collect();
@@ -201,7 +211,7 @@ impl<E: Engine> ForwardPart<E> {
                 ..Enqueue::new(queue, &event.payload, self.queue.settings)
             })
             .collect();
-        let _turn = shared.store.turns().transaction().await;
+        let _permit = shared.store.handler_limits().transaction_permit().await;
         let Some(mut tx) = advance(shared, (stream, consumer), after, last).await? else {
             return Ok(false);
         };

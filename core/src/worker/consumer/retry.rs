@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;
 
-use super::count::Counted;
-use super::step::{Processed, Step, advance};
+use super::chunk::{Chunk, Processed, advance};
+use super::count::AttemptDecision;
 use super::{Instance, SkippedEvent};
 use crate::engine::{Engine, JobSettings};
 use crate::error::Result;
@@ -20,7 +20,7 @@ const UNFINISHED: &str = "max attempts exceeded: the process ended during the la
 /// Bounds the wait for the `suspect_event` lock, because the handler that holds it may hang.
 const SUSPECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Final result of a step, after any retries.
+/// Final result of a chunk, after any retries.
 pub(super) enum Handled {
     /// The event was processed or skipped.
     Done,
@@ -31,32 +31,33 @@ pub(super) enum Handled {
 }
 
 impl<E: Engine> Instance<'_, E> {
-    /// Processes a step, with as many attempts as it takes.
-    pub(super) async fn handle(&mut self, step: &Step) -> Result<Handled> {
+    /// Processes a chunk, with as many attempts as it takes.
+    pub(super) async fn handle(&mut self, chunk: &Chunk) -> Result<Handled> {
         if let Some(error) = self.final_error.take() {
-            return self.give_up(step, error, Instant::now()).await;
+            return self.give_up(chunk, error, Instant::now()).await;
         }
-        let (shared, mut alone) = (self.shared, None);
+        let shared = self.shared;
+        let mut suspect_guard = None;
         loop {
             let (pause, is_suspect) = match self.store_attempt().await? {
-                Counted::Begin => match self.attempt(step).await? {
+                AttemptDecision::Begin => match self.attempt(chunk).await? {
                     Some(handled) => return Ok(handled),
                     None => (self.next_pause(), false),
                 },
-                Counted::Wait(pause) => (pause, true),
-                Counted::Exhausted => {
-                    return self.give_up(step, UNFINISHED.into(), Instant::now()).await;
+                AttemptDecision::Wait(pause) => (pause, true),
+                AttemptDecision::Exhausted => {
+                    return self.give_up(chunk, UNFINISHED.into(), Instant::now()).await;
                 }
-                Counted::Moved => return Ok(Handled::Moved),
+                AttemptDecision::Moved => return Ok(Handled::Moved),
             };
-            drop(alone.take());
+            drop(suspect_guard.take());
             if shared.stops_within(pause).await {
                 return Ok(Handled::Stopped);
             }
             // This event may have been running during a crash. The worker's consumers rerun such
             // events one at a time, so that only the culprit uses up its attempts.
             if is_suspect {
-                alone = tokio::select! {
+                suspect_guard = tokio::select! {
                     biased;
                     () = shared.stop.cancelled() => return Ok(Handled::Stopped),
                     guard = timeout(SUSPECT_TIMEOUT, shared.suspect_event.lock()) => guard.ok(),
@@ -65,61 +66,69 @@ impl<E: Engine> Instance<'_, E> {
         }
     }
 
-    /// Makes one attempt. Returns `None` if the step should be retried.
-    pub(super) async fn attempt(&mut self, step: &Step) -> Result<Option<Handled>> {
-        let (part, shared, begun) = (self.part, self.shared, Instant::now());
-        let (offset, attempt) = (step.event.offset, self.count.ended + 1);
+    /// Makes one attempt. Returns `None` if the chunk should be retried.
+    pub(super) async fn attempt(&mut self, chunk: &Chunk) -> Result<Option<Handled>> {
+        let part = self.part;
+        let shared = self.shared;
+        let started_at = Instant::now();
+        let offset = chunk.event.offset;
+        let attempt = self.count.ended + 1;
         let work = async {
             let span =
-                shared.process_span(part.stream.name(), offset, attempt, &step.event.headers);
-            let process = (part.process)(part, shared, step.clone());
+                shared.process_span(part.stream.name(), offset, attempt, &chunk.event.headers);
+            let process = (part.process)(part, shared, chunk.clone());
             process.instrument(span).await
         };
         let end = match catch_panic(work).await {
             Ok(Processed::Committed { .. }) => {
-                self.record(End::Done, begun);
+                self.record(End::Done, started_at);
                 return Ok(Some(Handled::Done));
             }
             Ok(Processed::Moved) => return Ok(Some(Handled::Moved)),
             Ok(Processed::Postponed(time)) => {
-                self.put_off = time;
+                self.requested_delay = time;
                 End::Snoozed
             }
-            Ok(Processed::NotBegun(error)) if shared.is_final(&error) => return Err(error),
-            Ok(Processed::NotBegun(error)) => {
+            Ok(Processed::NotStarted(error)) if shared.is_final(&error) => return Err(error),
+            Ok(Processed::NotStarted(error)) => {
                 let error = format!("{error:#}");
-                shared.list_failure(part.stream.name(), offset, attempt, &error);
+                shared.record_failure(part.stream.name(), offset, attempt, &error);
                 self.warn(&error, offset, attempt);
                 End::Retried
             }
             Err(failure) => {
                 self.count.fail();
-                self.put_off = failure.after;
+                self.requested_delay = failure.after;
                 self.stores_attempt = true;
-                let (error, max) = (failure.message(), part.rules.max_attempts);
-                shared.list_failure(part.stream.name(), offset, attempt, error);
+                let error = failure.message();
+                let max = part.rules.max_attempts;
+                shared.record_failure(part.stream.name(), offset, attempt, error);
                 if max.is_some_and(|max| attempt >= i64::from(max)) {
-                    return self.give_up(step, error.to_owned(), begun).await.map(Some);
+                    return self
+                        .give_up(chunk, error.to_owned(), started_at)
+                        .await
+                        .map(Some);
                 }
                 self.warn(error, offset, attempt);
                 End::Retried
             }
         };
-        self.record(end, begun);
-        self.take_back().await.map(|()| None)
+        self.record(end, started_at);
+        self.refund_attempt().await.map(|()| None)
     }
 
     /// Returns the delay that the handler requested, or else the next backoff.
     fn next_pause(&mut self) -> Duration {
-        match std::mem::take(&mut self.put_off) {
-            Duration::ZERO => self.pauses.pause(),
+        match std::mem::take(&mut self.requested_delay) {
+            Duration::ZERO => self.backoff.pause(),
             time => time,
         }
     }
 
     fn warn(&mut self, error: &str, offset: i64, attempt: i64) {
-        if self.note_failure() {
-            let ((stream, consumer), error) = (self.names(), payload::redacted(error));
+        if self.count_failure() {
+            let (stream, consumer) = self.names();
+            let error = payload::redacted(error);
             tracing::warn!(
                 error,
                 stream,
@@ -133,12 +142,17 @@ impl<E: Engine> Instance<'_, E> {
 
     /// Skips the event or stops the consumer, as configured. After a database error, the next call
     /// to [`Instance::handle`] resumes here without running the handler again.
-    async fn give_up(&mut self, step: &Step, error: String, begun: Instant) -> Result<Handled> {
+    async fn give_up(
+        &mut self,
+        chunk: &Chunk,
+        error: String,
+        started_at: Instant,
+    ) -> Result<Handled> {
         self.final_error = Some(error.clone());
         let skip_to = self.part.rules.skip_to.as_ref();
         let queue = skip_to.map(|(queue, _)| &**queue);
         let is_next = match skip_to {
-            Some((queue, settings)) => self.skip(step, queue, *settings, &error).await?,
+            Some((queue, settings)) => self.skip(chunk, queue, *settings, &error).await?,
             // Give the event fresh attempts after a restart, when the handler may have been fixed.
             None => self.reset_count().await?,
         };
@@ -146,8 +160,10 @@ impl<E: Engine> Instance<'_, E> {
         if !is_next {
             return Ok(Handled::Moved);
         }
-        let ((stream, consumer), error) = (self.names(), payload::redacted(&error));
-        let (offset, attempt) = (step.event.offset, self.count.ended);
+        let (stream, consumer) = self.names();
+        let error = payload::redacted(&error);
+        let offset = chunk.event.offset;
+        let attempt = self.count.ended;
         if queue.is_none() {
             tracing::error!(
                 error,
@@ -157,7 +173,7 @@ impl<E: Engine> Instance<'_, E> {
                 attempt,
                 "a consumer has stopped at an event"
             );
-            self.record(End::Stopped, begun);
+            self.record(End::Stopped, started_at);
             return Ok(Handled::Stopped);
         }
         tracing::error!(
@@ -169,7 +185,7 @@ impl<E: Engine> Instance<'_, E> {
             queue,
             "an event was skipped"
         );
-        self.record(End::Dead, begun);
+        self.record(End::Dead, started_at);
         Ok(Handled::Done)
     }
 
@@ -177,7 +193,7 @@ impl<E: Engine> Instance<'_, E> {
     /// if the offset was changed elsewhere.
     async fn skip(
         &self,
-        step: &Step,
+        chunk: &Chunk,
         queue: &str,
         settings: JobSettings,
         error: &str,
@@ -186,11 +202,11 @@ impl<E: Engine> Instance<'_, E> {
         let skipped = SkippedEvent {
             stream: stream.to_owned(),
             consumer: consumer.to_owned(),
-            offset: step.event.offset,
+            offset: chunk.event.offset,
             error: error.to_owned(),
-            event: Some(step.event.clone()),
+            event: Some(chunk.event.clone()),
         };
-        let Some(mut tx) = advance(self.shared, self.names(), step.after, step.last()).await?
+        let Some(mut tx) = advance(self.shared, self.names(), chunk.after, chunk.last()).await?
         else {
             return Ok(false);
         };
@@ -201,8 +217,8 @@ impl<E: Engine> Instance<'_, E> {
         tx.commit().await.map(|()| true)
     }
 
-    fn record(&self, end: End, begun: Instant) {
+    fn record(&self, end: End, started_at: Instant) {
         self.shared.counters.add(end, 1);
-        telemetry::ended(self.part.stream.name(), end.name(), begun.elapsed());
+        telemetry::ended(self.part.stream.name(), end.name(), started_at.elapsed());
     }
 }

@@ -11,7 +11,7 @@ use crate::name::stable_hash;
 use crate::queue::builder::JobBuilder;
 use crate::tx::Tx;
 use crate::worker::Failure;
-use crate::worker::steps::{Found, Runner as _, Steps, Stop, decode, encode, in_step};
+use crate::worker::steps::{Lookup, Runner as _, StepError, Steps, decode, encode, in_step};
 
 impl<S> Attempt<S> {
     /// Runs `body` **at least once** as a durable workflow step, and stores its result.
@@ -66,8 +66,8 @@ impl<S> Attempt<S> {
         let step = async {
             let runner = self.steps.runner(name)?;
             let running = match runner.find(name, StepKind::Step).await? {
-                Found::Ended(value) => return Ok(decode(name, value.as_deref())?),
-                Found::Open(running) => running,
+                Lookup::Completed(value) => return Ok(decode(name, value.as_deref())?),
+                Lookup::Open(running) => running,
             };
             runner.begin(name).await?;
             let value = encode(
@@ -124,10 +124,10 @@ impl<S> Attempt<S> {
         let step = async {
             let workflow = self.steps.workflow::<E>(name)?;
             let running = match workflow.find(name, StepKind::Step).await? {
-                Found::Ended(value) => return Ok(decode(name, value.as_deref())?),
-                Found::Open(running) => running,
+                Lookup::Completed(value) => return Ok(decode(name, value.as_deref())?),
+                Lookup::Open(running) => running,
             };
-            let (mut tx, _turn) = workflow.begin_step(name).await?;
+            let (mut tx, _permit) = workflow.begin_step(name).await?;
             let result = body(&mut tx)
                 .await
                 .map_err(|failure| in_step(name, failure))
@@ -298,8 +298,8 @@ impl<S> Attempt<S> {
         let join = async {
             let workflow = steps.workflow::<E>(name)?;
             let counts = match workflow.find(name, StepKind::Join).await? {
-                Found::Ended(counts) => counts,
-                Found::Open(running) => Some(workflow.join(running, children, timeout).await?),
+                Lookup::Completed(counts) => counts,
+                Lookup::Open(running) => Some(workflow.join(running, children, timeout).await?),
             };
             Ok(decode(name, counts.as_deref())?)
         };
@@ -312,10 +312,10 @@ async fn wait(
     name: &str,
     kind: StepKind,
     timeout: Duration,
-) -> Result<Option<Vec<u8>>, Stop> {
+) -> Result<Option<Vec<u8>>, StepError> {
     let runner = steps.runner(name)?;
     match runner.find(name, kind).await? {
-        Found::Ended(value) => Ok(value),
-        Found::Open(running) => runner.save(running, None, Some(timeout)).await,
+        Lookup::Completed(value) => Ok(value),
+        Lookup::Open(running) => runner.save(running, None, Some(timeout)).await,
     }
 }

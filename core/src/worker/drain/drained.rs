@@ -41,14 +41,16 @@ pub struct FailedAttempt {
 
 impl fmt::Display for FailedAttempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (queue, id, attempt) = (&self.queue, self.id, self.attempt);
+        let queue = &self.queue;
+        let id = self.id;
+        let attempt = self.attempt;
         write!(f, "{queue} {id}, attempt {attempt}: {}", self.error)
     }
 }
 
 impl<E: Engine> Shared<E> {
     /// Records a failed attempt. Does nothing outside a drain.
-    pub(crate) fn list_failure(&self, queue: &str, id: i64, attempt: i64, error: &str) {
+    pub(crate) fn record_failure(&self, queue: &str, id: i64, attempt: i64, error: &str) {
         if let Some(failures) = &self.failures {
             locked(failures).push(FailedAttempt {
                 queue: queue.to_owned(),

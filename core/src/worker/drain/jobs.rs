@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::AT_ONCE;
+use super::MAX_LOCK_RETRY_DELAY;
 use super::locked::EmptyClaims;
-use super::step::Turn;
+use super::pass::PartStatus;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::worker::jobs::QueuePart;
@@ -24,36 +24,38 @@ impl<E: Engine> QueuePart<E> {
         &'p self,
         leases: &Leases<E>,
         empty: &mut EmptyClaims<'p>,
-    ) -> Result<Turn> {
-        let (engine, name) = (leases.shared.store.live()?, &**self.queue.shared_name());
-        let (mut dead, mut next) = (None, None);
+    ) -> Result<PartStatus> {
+        let engine = leases.shared.store.engine_if_open()?;
+        let name = &**self.queue.shared_name();
+        let mut dead = None;
+        let mut next = None;
         loop {
             let earlier = empty.get(name).copied().unwrap_or(0);
             for _ in 0..EMPTY_CLAIMS.saturating_sub(earlier).max(1) {
                 if self.run_one_claim(leases).await? {
-                    return Ok(Turn::Worked);
+                    return Ok(PartStatus::Worked);
                 }
                 next = engine.next_ready(name).await?;
                 let is_ready = match next {
                     Some(Duration::ZERO) => true,
-                    Some(next) if next <= AT_ONCE => {
+                    Some(next) if next <= MAX_LOCK_RETRY_DELAY => {
                         let policy = self.queue.policy().await?;
-                        !policy.has_rate() || policy.rate.is_none() && next == AT_ONCE
+                        !policy.has_rate() || policy.rate.is_none() && next == MAX_LOCK_RETRY_DELAY
                     }
                     _ => false,
                 };
                 if !is_ready {
-                    if next.is_none_or(|next| next > AT_ONCE) {
+                    if next.is_none_or(|next| next > MAX_LOCK_RETRY_DELAY) {
                         empty.remove(name);
                     }
-                    return Ok(Turn::Idle(next));
+                    return Ok(PartStatus::Idle(next));
                 }
                 *empty.entry(name).or_default() += 1;
             }
             let counts = engine.count_jobs(&[name], i64::MAX).await?;
             let counted = counts.first().map(|counts| counts.dead);
             match std::mem::replace(&mut dead, counted) {
-                before if before == counted => return Ok(Turn::Idle(next)),
+                before if before == counted => return Ok(PartStatus::Idle(next)),
                 Some(_) => drop(empty.remove(name)),
                 None => {}
             }

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 
-use super::AT_ONCE;
+use super::MAX_LOCK_RETRY_DELAY;
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::queue::Queue;
 
 /// Number of fruitless waits allowed before we assume that a job is locked.
-const PATIENCE: u32 = 3;
+const MAX_IDLE_WAITS: u32 = 3;
 
 /// Per queue, how many claims came back empty despite a ready job since the last long wait.
 ///
@@ -26,17 +26,17 @@ pub(super) type EmptyClaims<'q> = FxHashMap<&'q str, usize>;
 pub(super) struct LockedJobs<'q> {
     pub(super) empty_claims: EmptyClaims<'q>,
     /// Per queue, the number of waits since any work was done. `None` covers all non-queue parts.
-    vain_waits: FxHashMap<Option<&'q str>, u32>,
+    idle_waits: FxHashMap<Option<&'q str>, u32>,
 }
 
 impl<'q> LockedJobs<'q> {
-    pub(super) fn note_work(&mut self) {
-        self.vain_waits.clear();
+    pub(super) fn record_work(&mut self) {
+        self.idle_waits.clear();
     }
 
     /// Counts a wait that the next clock advance will complete.
-    pub(super) fn note_wait<E: Engine>(&mut self, queue: Option<&'q Queue<E>>) {
-        let waits = self.vain_waits.entry(queue.map(name)).or_default();
+    pub(super) fn record_wait<E: Engine>(&mut self, queue: Option<&'q Queue<E>>) {
+        let waits = self.idle_waits.entry(queue.map(name)).or_default();
         *waits = waits.saturating_add(1);
     }
 
@@ -47,8 +47,9 @@ impl<'q> LockedJobs<'q> {
         wait: Duration,
         queue: Option<&'q Queue<E>>,
     ) -> Result<bool> {
-        let waits = self.vain_waits.get(&queue.map(name));
-        let is_pause = wait <= AT_ONCE && waits.is_some_and(|waits| *waits > PATIENCE);
+        let waits = self.idle_waits.get(&queue.map(name));
+        let is_pause =
+            wait <= MAX_LOCK_RETRY_DELAY && waits.is_some_and(|waits| *waits > MAX_IDLE_WAITS);
         Ok(match queue {
             Some(queue) if is_pause => queue.policy().await?.group_rate.is_none(),
             _ => is_pause,

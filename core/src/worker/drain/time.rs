@@ -31,9 +31,10 @@ impl<'c> Time<'c> {
             clock,
             is_stopped,
             passed: Duration::ZERO,
-            total: match is_stopped {
-                true => total,
-                false => Duration::from_secs(whole_seconds(total).unsigned_abs()),
+            total: if is_stopped {
+                total
+            } else {
+                Duration::from_secs(whole_seconds(total).unsigned_abs())
             },
         }
     }
@@ -43,7 +44,7 @@ impl<'c> Time<'c> {
     }
 
     /// Returns whether the drain is at the very start or end of its time span.
-    pub(super) fn is_at_an_end(&self) -> bool {
+    pub(super) fn is_at_start_or_end(&self) -> bool {
         self.passed.is_zero() || self.left().is_zero()
     }
 
@@ -75,8 +76,10 @@ impl<'c> Time<'c> {
         step: Duration,
         queues: &[Queue<E>],
     ) -> Result<()> {
-        let (before, is_exact) = (self.passed, self.is_stopped && !step.is_zero());
-        self.passed += if is_exact { step } else { step.max(MIN_STEP) }.min(self.left());
+        let before = self.passed;
+        let is_exact = self.is_stopped && !step.is_zero();
+        let step = if is_exact { step } else { step.max(MIN_STEP) };
+        self.passed += step.min(self.left());
         if self.is_stopped {
             self.clock.advance(self.passed - before);
             return Ok(());
@@ -87,7 +90,10 @@ impl<'c> Time<'c> {
         let by_us = i64::from(self.passed.subsec_micros()) - i64::from(before.subsec_micros());
         for queue in queues.iter().filter(|_| by_us != 0) {
             if queue.policy().await?.has_rate() {
-                queue.live()?.shift_rate(queue.shared_name(), by_us).await?;
+                queue
+                    .engine_if_open()?
+                    .shift_rate(queue.shared_name(), by_us)
+                    .await?;
             }
         }
         Ok(())

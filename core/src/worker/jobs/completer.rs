@@ -20,9 +20,9 @@ use super::tracker::{State, Tracker, Verdicts};
 use crate::engine::log::Report;
 use crate::engine::{self, EXPIRED, Engine, Settlement, only};
 use crate::error::Result;
+use crate::faults::Write;
 use crate::queue::handle::{after_failure, storable};
-use crate::seam::Write;
-use crate::worker::caught;
+use crate::worker::catch_engine_panic;
 use crate::worker::handler::{AttemptResult, Outcome};
 use crate::worker::summary::End;
 
@@ -75,7 +75,7 @@ pub(super) async fn try_write<E: Engine>(
     tracker: &Tracker<E>,
     settlements: &[Settlement<'_>],
 ) -> Vec<Option<bool>> {
-    match caught(tracker.shared.store.try_settle_claims(settlements)).await {
+    match catch_engine_panic(tracker.shared.store.try_settle_claims(settlements)).await {
         Ok(results) => results.into_vec(),
         // A single job may have caused the error.
         Err(_) => vec![None; settlements.len()],
@@ -104,8 +104,8 @@ async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, ve
         Verdict::Suspended { step } => {
             let claim = job.claim_id();
             let suspend = || async {
-                let call = pin!(store.live()?.suspend_run(&claim, step));
-                store.at_point(Write::Suspend, call).await
+                let call = pin!(store.engine_if_open()?.suspend_run(&claim, step));
+                store.with_fault_point(Write::Suspend, call).await
             };
             let written = Box::pin(tracker.retry_while_leased(&job, suspend)).await;
             tracker.remove(&job, End::Snoozed, written);
@@ -156,11 +156,11 @@ async fn write_result<E: Engine>(
     };
 
     if failure.is_some() {
-        shared.list_failure(&job.queue, job.id, attempts, error);
+        shared.record_failure(&job.queue, job.id, attempts, error);
     }
     let written = settle(tracker, claimed, outcome).await;
     if let (Ok(true), Some(report)) = (&written, failure) {
-        shared.store.ends().log(report, job, attempts, error);
+        shared.store.attempt_log().log(report, job, attempts, error);
     }
     tracker.remove(claimed, end, written);
 }

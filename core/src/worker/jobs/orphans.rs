@@ -22,7 +22,7 @@ pub(super) struct Orphan {
 /// The result can include a job that the worker completed during the search. That is harmless,
 /// because renewing or releasing a finished claim has no effect.
 pub(super) async fn find<E: Engine>(tracker: &Tracker<E>) -> Result<Vec<Orphan>> {
-    let engine = tracker.queue.live()?;
+    let engine = tracker.queue.engine_if_open()?;
     let queue = tracker.queue.shared_name();
     let mut orphans = Vec::new();
     let mut after = JobList::START;

@@ -108,9 +108,9 @@ impl<E: Engine> QueuePart<E> {
     pub(crate) async fn run_one_claim(&self, leases: &Leases<E>) -> Result<bool> {
         let (producer, verdicts) = Producer::new(self, leases, Prefetch::Jobs(0));
         let tracker = &*producer.tracker;
-        // A seam is the test kit's fault injection hook. It needs the same order of writes on
+        // The crash explorer, which installs the fault injector, needs the same order of writes on
         // every run, so only one slot is used.
-        let max_jobs = match tracker.shared.store.seam() {
+        let max_jobs = match tracker.shared.store.fault_injector() {
             Some(_) => self.options.batch_size,
             None => usize::MAX,
         };
@@ -167,7 +167,7 @@ impl<'a, E: Engine> Producer<'a, E> {
         };
         let mut min_work = Duration::ZERO;
         if part.in_tx {
-            let permits = store.turns().max_transactions();
+            let permits = store.handler_limits().max_transactions();
             let may_prefetch = options.prefetch != Some(Prefetch::Jobs(0));
             capacity = capacity.with_permits(permits, may_prefetch);
             if permits == 1 && store.engine().batching().inline {
@@ -244,7 +244,7 @@ impl<'a, E: Engine> Producer<'a, E> {
             }
             tracker.wait_until(|state| !state.is_releasing()).await;
         };
-        let grace = timeout(MAX_LAST_CLAIM_WAIT, shared.grace_is_over());
+        let grace = timeout(MAX_LAST_CLAIM_WAIT, shared.grace_period_elapsed());
         tokio::select! {
             () = released => {}
             _ = futures::future::join(sleep(MIN_LAST_CLAIM_WAIT), grace) => {}
@@ -261,7 +261,7 @@ impl<'a, E: Engine> Producer<'a, E> {
         tokio::select! {
             biased;
             () = finished() => return,
-            () = shared.grace_is_over() => shared.cancel.cancel(),
+            () = shared.grace_period_elapsed() => shared.cancel.cancel(),
         }
         if timeout(shared.limits.abort, finished()).await.is_err() {
             locked(&self.slots).abort_all();

@@ -11,7 +11,7 @@ use crate::engine::Engine;
 use crate::engine::policy::Policy;
 use crate::error::Result;
 use crate::queue::Queue;
-use crate::worker::caught;
+use crate::worker::catch_engine_panic;
 
 /// Jobs wait for these reads, so an unresponsive database mustn't hold them for long.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,7 +25,10 @@ pub(super) async fn policy<E: Engine>(tracker: &Tracker<E>) -> Policy {
 pub(super) async fn gone<E: Engine>(tracker: &Tracker<E>, jobs: &[Key]) -> Option<FxHashSet<i64>> {
     let ids = Vec::from_iter(jobs.iter().map(|key| key.id));
     let gone = read(tracker, async move |queue| {
-        queue.live()?.ended_jobs(queue.shared_name(), &ids).await
+        queue
+            .engine_if_open()?
+            .ended_jobs(queue.shared_name(), &ids)
+            .await
     });
     gone.await.map(FxHashSet::from_iter)
 }
@@ -40,7 +43,7 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T>> + Send + 'static,
 {
-    let query = Box::pin(caught(query(tracker.queue.clone())));
+    let query = Box::pin(catch_engine_panic(query(tracker.queue.clone())));
     let query = async { timeout(TIMEOUT, query).await.ok()?.ok() };
     tracker.shared.background.run(query).await.ok()?
 }

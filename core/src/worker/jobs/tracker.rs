@@ -25,7 +25,7 @@ use crate::store::cancels::{Cancel, CancelListener};
 use crate::telemetry;
 use crate::worker::handler::Outcome;
 use crate::worker::summary::End;
-use crate::worker::{Shared, caught};
+use crate::worker::{Shared, catch_engine_panic};
 
 /// Back-off for a job's writes while the database is unreachable. It starts low because most
 /// failures are a single dropped connection.
@@ -240,7 +240,7 @@ impl<E: Engine> Tracker<E> {
         let shared = &self.shared;
         let job = &claimed.job;
         let log = |report, cause: &str| {
-            let ends = shared.store.ends();
+            let ends = shared.store.attempt_log();
             ends.log(report, job, claimed.attempts(), cause);
         };
         let end = match written {
@@ -278,7 +278,7 @@ impl<E: Engine> Tracker<E> {
         let mut backoff = Backoff::new(FIRST_RETRY_DELAY, MAX_RETRY_DELAY);
         let has_lease = || self.read(|state| state.has_lease(job.key()));
         loop {
-            match caught(call()).await {
+            match catch_engine_panic(call()).await {
                 Err(error) if error.is_transient() && has_lease() => {
                     let error = format!("{error:#}");
                     tracing::debug!(%error, job = job.job.id, "a call for a claimed job failed");

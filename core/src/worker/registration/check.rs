@@ -21,10 +21,10 @@ pub(crate) fn check<E: Engine, S>(worker: &Worker<E, S>) -> Result<()> {
         return Err(refused("max_backlog", 0, "it must be at least 1"));
     }
     worker
-        .refusal
+        .config_error
         .as_ref()
-        .map_or(Ok(()), |refusal| refusal())?;
-    if !worker.death_notices.is_empty() && !worker.store.live()?.has_death_notices() {
+        .map_or(Ok(()), |config_error| config_error())?;
+    if !worker.death_notices.is_empty() && !worker.store.engine_if_open()?.has_death_notices() {
         return Err(crate::engine::deaths::lacks_death_notices());
     }
     let parts = &worker.parts;
@@ -91,7 +91,7 @@ fn check_forward<E: Engine>(part: &ForwardPart<E>, parts: &[Part<E>]) -> Result<
             reason: "the stream already has another consumer with this name".into(),
         });
     }
-    if !part.queue.live()?.has_policies() {
+    if !part.queue.engine_if_open()?.has_policies() {
         return Err(lacks_policies("processing a stream by key failed"));
     }
     Ok(())

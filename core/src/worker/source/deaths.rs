@@ -14,10 +14,11 @@ use crate::queue::Queue;
 use crate::queue::deaths::Death;
 use crate::queue::typed::TypedQueue;
 use crate::worker::handler::Handler;
-use crate::worker::{Attempt, Outcome, Shared, Worker, caught};
+use crate::worker::{Attempt, Outcome, Shared, Worker, catch_engine_panic};
 
-/// Initial and maximum backoff after a failure.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// Bounds of the backoff after a failure.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl<E: Engine, T> TypedQueue<E, T> {
     /// Returns a source that delivers a notice for each job that dies in this queue.
@@ -115,7 +116,7 @@ where
 
     fn add_to(self, worker: &mut Worker<E, S>, handler: Handler<E, Attempt<S>, Death<T>, Outcome>) {
         let Ok(notices) = self.notices() else {
-            worker.refusal = Some(Box::new(move || self.notices().map(drop)));
+            worker.config_error = Some(Box::new(move || self.notices().map(drop)));
             return;
         };
         let watched = DeathNotices::new(self.queue.shared_name(), notices.settings);
@@ -132,7 +133,7 @@ impl<E: Engine> Shared<E> {
         if self.death_notices.is_empty() {
             return Ok(());
         }
-        let engine = self.store.live()?;
+        let engine = self.store.engine_if_open()?;
         let stored = engine.list_death_notices().await?;
         for notices in self
             .death_notices
@@ -146,18 +147,22 @@ impl<E: Engine> Shared<E> {
 
     /// Calls [`Self::store_death_notices`], retrying transient errors until shutdown.
     pub(crate) async fn await_death_notices(&self) -> Result<()> {
-        let mut pauses = Backoff::new(PAUSES.0, PAUSES.1);
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         let warn = |error: &str| tracing::warn!(error, "enabling dead job notices failed");
         loop {
             let stored = tokio::select! {
                 biased;
-                stored = caught(self.store_death_notices()) => stored,
+                stored = catch_engine_panic(self.store_death_notices()) => stored,
                 () = self.stop.cancelled() => return Ok(()),
             };
             if stored.as_ref().is_err_and(|error| !error.is_transient()) {
                 return stored;
             }
-            if self.or_pause(stored, &mut pauses, warn).await?.is_some() || self.stop.is_cancelled()
+            if self
+                .ok_or_back_off(stored, &mut backoff, warn)
+                .await?
+                .is_some()
+                || self.stop.is_cancelled()
             {
                 return Ok(());
             }

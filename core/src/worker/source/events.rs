@@ -15,7 +15,7 @@ use crate::queue::typed::TypedQueue;
 use crate::stream::Stream;
 use crate::stream::typed::TypedStream;
 use crate::worker::consumer::forward::ForwardPart;
-use crate::worker::consumer::{ConsumerPart, Process, Rules, process, process_set};
+use crate::worker::consumer::{ConsumerPart, Process, Rules, process, process_batch};
 use crate::worker::handler::Handler;
 use crate::worker::run::Part;
 use crate::worker::{Attempt, Outcome, Received, ReceivedBatch, SkippedEvent, Worker};
@@ -178,7 +178,8 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
     /// an event gets at least 3 attempts, and may exceed the limit by one attempt per instance.
     /// Attempts that are snoozed or interrupted by shutdown don't count.
     pub fn stop_after(mut self, attempts: u32) -> Self {
-        (self.rules.max_attempts, self.rules.skip_to) = (Some(attempts), None);
+        self.rules.max_attempts = Some(attempts);
+        self.rules.skip_to = None;
         self
     }
 
@@ -203,7 +204,7 @@ impl<E: Engine, T, M> Consumer<E, T, M> {
             rules,
             in_tx,
             process,
-            put_off: Default::default(),
+            postponed: Default::default(),
         }));
     }
 }
@@ -219,12 +220,14 @@ where
     type Answer = Outcome;
 
     fn add_to(self, worker: &mut Worker<E, S>, handler: Handler<E, Received<S>, T, Outcome>) {
-        let (in_tx, state, handler) = (handler.is_in_tx(), worker.state.clone(), Arc::new(handler));
-        let process: Process<E> = Box::new(move |part, shared, step| {
+        let in_tx = handler.is_in_tx();
+        let state = worker.state.clone();
+        let handler = Arc::new(handler);
+        let process: Process<E> = Box::new(move |part, shared, chunk| {
             Box::pin(process(
                 part,
                 shared,
-                step,
+                chunk,
                 state.clone(),
                 Arc::clone(&handler),
             ))
@@ -248,12 +251,14 @@ where
         worker: &mut Worker<E, S>,
         handler: Handler<E, ReceivedBatch<S>, Vec<T>, Outcome>,
     ) {
-        let (in_tx, state, handler) = (handler.is_in_tx(), worker.state.clone(), Arc::new(handler));
-        let process: Process<E> = Box::new(move |part, shared, step| {
-            Box::pin(process_set(
+        let in_tx = handler.is_in_tx();
+        let state = worker.state.clone();
+        let handler = Arc::new(handler);
+        let process: Process<E> = Box::new(move |part, shared, chunk| {
+            Box::pin(process_batch(
                 part,
                 shared,
-                step,
+                chunk,
                 state.clone(),
                 Arc::clone(&handler),
             ))
@@ -296,10 +301,12 @@ where
     type Answer = Outcome;
 
     fn add_to(self, worker: &mut Worker<E, S>, handler: Handler<E, Attempt<S>, T, Outcome>) {
-        let (stream, queue, max_backlog) = (self.stream, self.jobs.queue.clone(), self.max_backlog);
+        let stream = self.stream;
+        let queue = self.jobs.queue.clone();
+        let max_backlog = self.max_backlog;
         if queue.name() != &**queue.shared_name() && !self.allows_outbox {
             let outbox = queue.name().to_owned();
-            worker.refusal = Some(Box::new(move || {
+            worker.config_error = Some(Box::new(move || {
                 Err(Error::InvalidArgument {
                     argument: "jobs",
                     value: outbox.clone(),

@@ -14,12 +14,12 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::memory::{Found, Halt, Memory, Running, Stop, failure};
+use super::replay::{Halt, Lookup, ReplayState, StepError, StepGuard, failure};
 use crate::engine::run::lacks_runs;
 use crate::engine::{Engine, NewStep, RunPage, SavedStep, StepKind};
 use crate::error::{Error, Result};
+use crate::faults::Write;
 use crate::queue::builder::JobBuilder;
-use crate::seam::Write;
 use crate::store::Store;
 use crate::tx::{OwnClaim, Tx};
 use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob};
@@ -32,94 +32,103 @@ use crate::worker::{Failure, Outcome};
 /// on heartbeats, which may take much longer to notice a cancel or an expired lease.
 const CONFIRMED_FOR: Duration = Duration::from_secs(1);
 
-type Stepping<'s, T> = BoxFuture<'s, Result<T, Stop>>;
+type StepFuture<'s, T> = BoxFuture<'s, Result<T, StepError>>;
 
 /// A type-erased [`Workflow`], so that `Attempt` needn't be generic over the engine.
 pub(crate) trait Runner: Any + Send + Sync {
     /// Returns a completed step's stored value, or a guard for running the step.
-    fn find<'s>(&'s self, name: &'s str, kind: StepKind) -> Stepping<'s, Found<'s>>;
+    fn find<'s>(&'s self, name: &'s str, kind: StepKind) -> StepFuture<'s, Lookup<'s>>;
 
     /// Prepares for a step with external side effects. Marks the job as a workflow, so that a
     /// requeue or replacement can't change the idempotency key or payload. Also verifies the claim,
     /// unless a recent write did.
-    fn begin<'s>(&'s self, name: &'s str) -> Stepping<'s, ()>;
+    fn begin<'s>(&'s self, name: &'s str) -> StepFuture<'s, ()>;
 
     /// Returns the job's current attempt number, which each completed step resets.
     fn attempts(&self) -> i64;
 
-    fn memory(&self) -> &Memory;
+    fn replay(&self) -> &ReplayState;
 
     /// Saves a step's value or a wait, and halts if the wait isn't over. Returns the signal's
     /// payload if one was consumed.
     fn save<'s>(
         &'s self,
-        step: Running<'s>,
+        step: StepGuard<'s>,
         value: Option<&'s [u8]>,
         timeout: Option<Duration>,
-    ) -> Stepping<'s, Option<Vec<u8>>>;
+    ) -> StepFuture<'s, Option<Vec<u8>>>;
 }
 
 /// The workflow side of one attempt.
 pub(crate) struct Workflow<E: Engine> {
     tracker: Arc<Tracker<E>>,
     claimed: Arc<ClaimedJob>,
-    memory: Memory,
+    replay: ReplayState,
 }
 
 impl<E: Engine> Runner for Workflow<E> {
-    fn find<'s>(&'s self, name: &'s str, kind: StepKind) -> Stepping<'s, Found<'s>> {
+    fn find<'s>(&'s self, name: &'s str, kind: StepKind) -> StepFuture<'s, Lookup<'s>> {
         Box::pin(async move {
             let store = self.store();
             if !store.engine().has_runs() {
                 return Err(failure(name, &lacks_runs()).into());
             }
-            let running = self
-                .memory
-                .start(name, kind, store.seam().map(|seam| &**seam))?;
-            if !self.memory.is_loaded() {
+            let running = self.replay.start(
+                name,
+                kind,
+                store.fault_injector().map(|injector| &**injector),
+            )?;
+            if !self.replay.is_loaded() {
                 let (steps, is_snapshot) = match self.claimed.job.run_id {
-                    Some(_) => self.persist(|| store.read_steps(&self.claimed.job)).await?,
+                    Some(_) => {
+                        self.with_retries(|| store.read_steps(&self.claimed.job))
+                            .await?
+                    }
                     None => Default::default(),
                 };
-                self.memory.load(steps, is_snapshot);
+                self.replay.load(steps, is_snapshot);
             }
             let found = running.find()?;
-            if matches!(found, Found::Open(_)) {
+            if matches!(found, Lookup::Open(_)) {
                 // A step may complete in a single poll. Yield, so that concurrent steps overlap and
                 // are rejected consistently on every engine.
-                give_way().await;
-                self.unless_cancelled(name)?;
+                yield_once().await;
+                self.check_not_cancelled(name)?;
             }
             Ok(found)
         })
     }
 
-    fn begin<'s>(&'s self, name: &'s str) -> Stepping<'s, ()> {
+    fn begin<'s>(&'s self, name: &'s str) -> StepFuture<'s, ()> {
         Box::pin(async move {
-            self.may_run_body(name)?;
+            self.check_can_run(name)?;
             let store = self.store();
             let claim = self.claimed.claim_id();
-            let confirm = || async { store.live()?.begin_run(&claim).await };
+            let confirm = || async { store.engine_if_open()?.begin_run(&claim).await };
             let confirmed_at = self
-                .memory
+                .replay
                 .confirmed_at()
                 .unwrap_or(self.claimed.claimed_at);
             let requested = self.tracker.shared.now();
-            let holds = if !self.memory.has_begun() {
-                self.persist(|| async { store.at_point(Write::Start, pin!(confirm())).await })
-                    .await?
+            let is_claim_valid = if !self.replay.has_begun() {
+                self.with_retries(|| async {
+                    store
+                        .with_fault_point(Write::StartWorkflow, pin!(confirm()))
+                        .await
+                })
+                .await?
             } else if requested - confirmed_at > CONFIRMED_FOR {
                 // Not a fault injection point: this call depends on real time, so the crash
                 // explorer couldn't reproduce it.
-                self.persist(confirm).await?
+                self.with_retries(confirm).await?
             } else {
                 return Ok(());
             };
-            if !holds {
+            if !is_claim_valid {
                 return Err(self.end_with(CLAIM_LOST.into()));
             }
-            self.note_write(requested);
-            self.may_run_body(name)
+            self.record_write(requested);
+            self.check_can_run(name)
         })
     }
 
@@ -127,21 +136,21 @@ impl<E: Engine> Runner for Workflow<E> {
         self.claimed.attempts()
     }
 
-    fn memory(&self) -> &Memory {
-        &self.memory
+    fn replay(&self) -> &ReplayState {
+        &self.replay
     }
 
     fn save<'s>(
         &'s self,
-        mut step: Running<'s>,
+        mut step: StepGuard<'s>,
         value: Option<&'s [u8]>,
         timeout: Option<Duration>,
-    ) -> Stepping<'s, Option<Vec<u8>>> {
+    ) -> StepFuture<'s, Option<Vec<u8>>> {
         Box::pin(async move {
             let saved = self
                 .save_without_tx(&self.new_step(&mut step, value, timeout))
                 .await?;
-            self.follow(step, value, saved)
+            self.apply_saved(step, value, saved)
         })
     }
 }
@@ -151,7 +160,7 @@ impl<E: Engine> Workflow<E> {
         Self {
             tracker: Arc::clone(tracker),
             claimed: Arc::clone(claimed),
-            memory: Memory::default(),
+            replay: ReplayState::default(),
         }
     }
 
@@ -160,19 +169,23 @@ impl<E: Engine> Workflow<E> {
     }
 
     /// A successful write proves that the claim held when the write was sent.
-    fn note_write(&self, sent_at: Instant) {
+    fn record_write(&self, sent_at: Instant) {
         let key = self.claimed.key();
         self.tracker.update(|state| state.step_saved(key, sent_at));
-        self.memory.note_write(sent_at);
+        self.replay.record_write(sent_at);
     }
 
     fn new_step<'s>(
         &'s self,
-        step: &mut Running<'s>,
+        step: &mut StepGuard<'s>,
         value: Option<&'s [u8]>,
         timeout: Option<Duration>,
     ) -> NewStep<'s> {
         let is_fresh = self.claimed.job.attempts == 1 && self.claimed.job.last_error.is_none();
+        // Saving a step marks the job as a workflow and resets its attempts. If neither is needed,
+        // the engine can leave the job's row alone.
+        let is_job_up_to_date =
+            self.replay.has_progressed() || (self.replay.has_begun() && is_fresh);
         NewStep {
             claim: self.claimed.claim_id(),
             run_id: self.claimed.job.run_or_own_id(),
@@ -182,39 +195,39 @@ impl<E: Engine> Workflow<E> {
             value,
             timeout_s: timeout.map(|time| self.store().seconds_for(time)),
             fan_in: step.fan_in,
-            changes_job: !(self.memory.has_progressed() || self.memory.has_begun() && is_fresh),
+            changes_job: !is_job_up_to_date,
         }
     }
 
-    async fn save_without_tx(&self, step: &NewStep<'_>) -> Result<SavedStep, Stop> {
+    async fn save_without_tx(&self, step: &NewStep<'_>) -> Result<SavedStep, StepError> {
         let requested = self.tracker.shared.now();
-        let saved = self.persist(|| self.store().save_step(*step)).await?;
-        Ok(self.note_if_ended(saved, requested))
+        let saved = self.with_retries(|| self.store().save_step(*step)).await?;
+        Ok(self.record_if_completed(saved, requested))
     }
 
     /// Records a completed step as proof that the claim was valid when the save was sent.
-    fn note_if_ended(&self, saved: SavedStep, requested: Instant) -> SavedStep {
+    fn record_if_completed(&self, saved: SavedStep, requested: Instant) -> SavedStep {
         if matches!(saved, SavedStep::Ended(_)) {
-            self.note_write(requested);
+            self.record_write(requested);
         }
         saved
     }
 
     /// Acts on a save's result. Returns any signal payload if the step completed, or else halts.
-    fn follow(
+    fn apply_saved(
         &self,
-        mut step: Running<'_>,
+        mut step: StepGuard<'_>,
         given: Option<&[u8]>,
         saved: SavedStep,
-    ) -> Result<Option<Vec<u8>>, Stop> {
+    ) -> Result<Option<Vec<u8>>, StepError> {
         match saved {
             SavedStep::Ended(signal) => {
                 let bytes = given.or(signal.as_deref()).map_or(0, <[u8]>::len);
-                self.memory.note_end(step.name, bytes);
+                self.replay.record_completion(step.name, bytes);
                 self.claimed.reset_attempts();
-                match self.store().seam() {
-                    Some(seam) if seam.restarts() => Err(self
-                        .memory
+                match self.store().fault_injector() {
+                    Some(injector) if injector.take_restart() => Err(self
+                        .replay
                         .halt(Halt::End(Ok(Outcome::Snooze(Duration::ZERO))))),
                     _ => Ok(signal),
                 }
@@ -222,12 +235,12 @@ impl<E: Engine> Workflow<E> {
             SavedStep::Waits(deadline) => {
                 let seconds =
                     deadline.saturating_sub(self.claimed.job.claimed_at.unwrap_or(deadline));
-                let halt = Halt::Suspend(
-                    step.number(),
-                    Duration::from_secs(seconds.max(0).unsigned_abs()),
-                );
-                step.stay();
-                Err(self.memory.halt(halt))
+                let halt = Halt::Suspend {
+                    step: step.number(),
+                    duration: Duration::from_secs(seconds.max(0).unsigned_abs()),
+                };
+                step.drop_keeping_fault_label();
+                Err(self.replay.halt(halt))
             }
             SavedStep::ClaimLost | SavedStep::Joined => Err(self.end_with(CLAIM_LOST.into())),
         }
@@ -238,39 +251,43 @@ impl<E: Engine> Workflow<E> {
     pub(crate) async fn begin_step(
         &self,
         name: &str,
-    ) -> Result<(Tx<E>, Option<OwnedSemaphorePermit>), Stop> {
+    ) -> Result<(Tx<E>, Option<OwnedSemaphorePermit>), StepError> {
         let store = self.store();
         let token = self.claimed.token();
         let begin = with_limit_paused(&self.tracker, &self.claimed, async {
-            let turn = tokio::select! {
+            let permit = tokio::select! {
                 biased;
-                turn = store.turns().transaction() => turn,
+                permit = store.handler_limits().transaction_permit() => permit,
                 () = token.cancelled() => None,
                 () = self.tracker.shared.stop.cancelled() => None,
             };
-            self.may_run_body(name)?;
-            Ok::<_, Stop>((store.begin_tx().await, turn))
+            self.check_can_run(name)?;
+            Ok::<_, StepError>((store.begin_tx().await, permit))
         });
-        let (begun, turn) = begin.await?;
+        let (begun, permit) = begin.await?;
         let mut tx = begun.map_err(|error| self.end_with(Failure::interrupted(&error)))?;
-        self.may_run_body(name)?;
+        self.check_can_run(name)?;
         tx.own.push(OwnClaim::of(&self.claimed.job));
-        Ok((tx, turn))
+        Ok((tx, permit))
     }
 
     /// Stores a step as the last write of its transaction, and commits.
     pub(crate) async fn commit_step(
         &self,
         tx: Tx<E>,
-        mut step: Running<'_>,
+        mut step: StepGuard<'_>,
         value: &[u8],
-    ) -> Result<(), Stop> {
+    ) -> Result<(), StepError> {
         let new = self.new_step(&mut step, Some(value), None);
         let saved = self.save_and_commit(tx, &new).await?;
-        self.follow(step, Some(value), saved).map(drop)
+        self.apply_saved(step, Some(value), saved).map(drop)
     }
 
-    async fn save_and_commit(&self, mut tx: Tx<E>, step: &NewStep<'_>) -> Result<SavedStep, Stop> {
+    async fn save_and_commit(
+        &self,
+        mut tx: Tx<E>,
+        step: &NewStep<'_>,
+    ) -> Result<SavedStep, StepError> {
         let failed = |error| self.fail(step.name, &error);
         let requested = self.tracker.shared.now();
         let saved = tx.save_step(step).await.map_err(failed)?;
@@ -287,21 +304,23 @@ impl<E: Engine> Workflow<E> {
         } else if tx.has_own_cancel() {
             // The step has cancelled its own job.
             let result = commit_one(&self.tracker, &self.claimed, tx).await;
-            return Err(self.memory.halt(Halt::End(result)));
+            return Err(self.replay.halt(Halt::End(result)));
         } else {
             tx.rollback().await.ok();
         }
-        Ok(self.note_if_ended(saved, requested))
+        Ok(self.record_if_completed(saved, requested))
     }
 
     /// Checks whether a commit whose reply was lost saved the step. That commit may still be in
     /// progress, so we first call `begin_run`, whose write waits for it.
     async fn is_stored(&self, step: &NewStep<'_>) -> bool {
-        let (store, mut page) = (self.store(), RunPage::of(&self.claimed.job));
-        (page.after.1, page.limit) = (step.number - 1, 1);
+        let store = self.store();
+        let mut page = RunPage::of(&self.claimed.job);
+        page.after.1 = step.number - 1;
+        page.limit = 1;
         let read = || async {
-            store.live()?.begin_run(&step.claim).await?;
-            store.live()?.list_steps(page).await
+            store.engine_if_open()?.begin_run(&step.claim).await?;
+            store.engine_if_open()?.list_steps(page).await
         };
         let stored = self.tracker.retry_while_leased(&self.claimed, read).await;
         stored.is_ok_and(|steps| !steps.is_empty())
@@ -311,15 +330,15 @@ impl<E: Engine> Workflow<E> {
     /// if the join has finished or timed out, and otherwise halts.
     pub(crate) async fn join<T: Serialize + Sync>(
         &self,
-        mut step: Running<'_>,
+        mut step: StepGuard<'_>,
         children: JobBuilder<'_, E, T, Vec<i64>>,
         timeout: Duration,
-    ) -> Result<Vec<u8>, Stop> {
+    ) -> Result<Vec<u8>, StepError> {
         let saved = if step.fan_in.is_some() {
             self.save_without_tx(&self.new_step(&mut step, None, Some(timeout)))
                 .await?
         } else {
-            let (mut tx, _turn) = self.begin_step(step.name).await?;
+            let (mut tx, _permit) = self.begin_step(step.name).await?;
             match children
                 .send_children(&mut tx, (self.claimed.claim_id().queue, &self.claimed.job))
                 .await
@@ -336,10 +355,10 @@ impl<E: Engine> Workflow<E> {
         };
         let (SavedStep::Joined, Some(id)) = (&saved, step.fan_in) else {
             return self
-                .follow(step, None, saved)
+                .apply_saved(step, None, saved)
                 .map(Option::unwrap_or_default);
         };
-        let Some(counts) = self.persist(|| self.store().fan_in(id)).await? else {
+        let Some(counts) = self.with_retries(|| self.store().fan_in(id)).await? else {
             return Err(self.end_with(failure(step.name, &"its fan-in is gone")));
         };
         let counts = super::encode(step.name, &counts)?;
@@ -348,7 +367,7 @@ impl<E: Engine> Workflow<E> {
     }
 
     /// Retries an idempotent call while the lease lasts, and halts if it still fails.
-    async fn persist<T, F>(&self, call: impl Fn() -> F) -> Result<T, Stop>
+    async fn with_retries<T, F>(&self, call: impl Fn() -> F) -> Result<T, StepError>
     where
         F: Future<Output = Result<T>>,
     {
@@ -356,7 +375,7 @@ impl<E: Engine> Workflow<E> {
         result.map_err(|error| self.end_with(error.into()))
     }
 
-    fn unless_cancelled(&self, name: &str) -> Result<(), Stop> {
+    fn check_not_cancelled(&self, name: &str) -> Result<(), StepError> {
         if self.claimed.token().is_cancelled() {
             return Err(self.end_with(failure(name, &"the attempt was cancelled before it")));
         }
@@ -365,32 +384,34 @@ impl<E: Engine> Workflow<E> {
 
     /// The check before a step's body, repeated after every wait. A step that began during
     /// shutdown could be cut off, and the next worker would repeat its effects.
-    fn may_run_body(&self, name: &str) -> Result<(), Stop> {
-        self.unless_cancelled(name)?;
+    fn check_can_run(&self, name: &str) -> Result<(), StepError> {
+        self.check_not_cancelled(name)?;
         if self.tracker.shared.stop.is_cancelled() {
-            return Err(self.memory.halt(Halt::Shutdown));
+            return Err(self.replay.halt(Halt::Shutdown));
         }
         Ok(())
     }
 
-    fn fail(&self, name: &str, error: &Error) -> Stop {
-        self.end_with(match error.is_locked() {
-            true => Failure::interrupted(error),
-            false => failure(name, error),
+    fn fail(&self, name: &str, error: &Error) -> StepError {
+        self.end_with(if error.is_locked() {
+            Failure::interrupted(error)
+        } else {
+            failure(name, error)
         })
     }
 
-    fn end_with(&self, failure: Failure) -> Stop {
-        self.memory.halt(Halt::End(Err(failure)))
+    fn end_with(&self, failure: Failure) -> StepError {
+        self.replay.halt(Halt::End(Err(failure)))
     }
 }
 
 /// Returns `Pending` once and wakes the task immediately.
-async fn give_way() {
+async fn yield_once() {
     let mut has_waited = false;
-    poll_fn(|context| match std::mem::replace(&mut has_waited, true) {
-        true => Poll::Ready(()),
-        false => {
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_waited, true) {
+            Poll::Ready(())
+        } else {
             context.waker().wake_by_ref();
             Poll::Pending
         }

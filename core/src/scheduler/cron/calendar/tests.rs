@@ -85,11 +85,9 @@ fn instant(minute: i64) -> Timestamp {
 fn walls(first_day: i64) -> impl Iterator<Item = Wall> {
     (first_day..).flat_map(|day| {
         let date = Offset::UTC.to_datetime(instant(day * DAY));
-        let (day, month, weekday) = (
-            date.day(),
-            date.month(),
-            date.weekday().to_sunday_zero_offset(),
-        );
+        let day = date.day();
+        let month = date.month();
+        let weekday = date.weekday().to_sunday_zero_offset();
         (0..DAY).map(move |n| Wall {
             minute: n % 60,
             hour: n / 60,
@@ -129,7 +127,8 @@ fn boundaries_equal_those_of_a_brute_force(#[case] name: &str, #[case] year: i16
 
     for (rules, is_fixed) in [(FIXED, true), (ELAPSED, false)] {
         for (spec, matches) in rules {
-            let (mut expected, mut reached) = (Vec::new(), shown[0].1);
+            let mut expected = Vec::new();
+            let mut reached = shown[0].1;
             for &(at, wall) in &shown[1..] {
                 let mut fires = !is_fixed && matches(&walls[wall]);
                 while is_fixed && reached < wall {
@@ -179,7 +178,8 @@ fn a_random_spec_is_refused_or_has_a_boundary() {
         "*", "0", "1", "7", "31", "99", "-", "/", ",", "sun", "feb", "WWW", "LLL", "é", "L", "W",
         "#", "?",
     ];
-    let (mut rng, mut accepted) = (fastrand::Rng::with_seed(1), 0);
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut accepted = 0;
     for _ in 0..3000 {
         let field: String = (0..rng.usize(1..6))
             .map(|_| parts[rng.usize(..parts.len())])

@@ -29,14 +29,15 @@ use crate::worker::jobs::slot_usage::SlotUsage;
 /// took. This limits the share of time spent counting.
 const PAUSE_FACTOR: u32 = 30;
 /// Minimum and maximum of that wait.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+const MIN_PAUSE: Duration = Duration::from_millis(100);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 pub(super) struct Backlog<'w, E: Engine> {
     max: i64,
     /// The running worker, or `None` in a test drain.
     worker: Option<&'w Leases<E>>,
     /// Forwarding can continue without a recount while the saved offset is in this range.
-    room: Range<i64>,
+    capacity: Range<i64>,
     /// The saved offset and the number of live jobs at the last count.
     counted: Option<(i64, i64)>,
     next_count: Instant,
@@ -58,32 +59,32 @@ impl<'w, E: Engine> Backlog<'w, E> {
         Self {
             max: max.into(),
             worker,
-            room: 0..0,
+            capacity: 0..0,
             counted: None,
             next_count: Instant::now(),
         }
     }
 
     /// Returns the number of events that may be forwarded after a saved offset.
-    pub(super) async fn room_after(&mut self, offset: i64, queue: &Queue<E>) -> Result<i64> {
-        if self.room.contains(&offset) {
+    pub(super) async fn capacity_after(&mut self, offset: i64, queue: &Queue<E>) -> Result<i64> {
+        if self.capacity.contains(&offset) {
             // Shrink the range, so that a rewind can't reuse capacity that is already spent.
-            self.room.start = offset;
+            self.capacity.start = offset;
         } else if self.pause().is_zero() {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let expected = self.counted.map_or(0, |(_, live)| live).max(self.max);
             let count = Count::of(queue, expected).await?;
-            let room = self.room_for(&count, offset, self.needs_more_keys(&count, queue));
-            self.room = offset..offset.saturating_add(room);
+            let capacity = self.capacity_for(&count, offset, self.needs_more_keys(&count, queue));
+            self.capacity = offset..offset.saturating_add(capacity);
             self.counted = Some((offset, count.live));
-            if count.live - count.held > self.max / 2 || self.room.is_empty() {
-                let pause = (begun.elapsed() * PAUSE_FACTOR).clamp(PAUSES.0, PAUSES.1);
+            if count.live - count.held > self.max / 2 || self.capacity.is_empty() {
+                let pause = (started_at.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
                 self.next_count = Instant::now() + pause;
             }
         } else {
             return Ok(0);
         }
-        Ok(self.room.end - offset)
+        Ok(self.capacity.end - offset)
     }
 
     /// Whether the backlog has too few keys to keep the slots busy, however many jobs it has.
@@ -97,7 +98,7 @@ impl<'w, E: Engine> Backlog<'w, E> {
         count.needs_more_keys(usage, self.max)
     }
 
-    fn room_for(&self, count: &Count, offset: i64, needs_more_keys: bool) -> i64 {
+    fn capacity_for(&self, count: &Count, offset: i64, needs_more_keys: bool) -> i64 {
         let jobs = (count.live - count.held).max(0);
         if needs_more_keys {
             // Double a small backlog, and grow a large one by a fixed amount.
@@ -142,7 +143,8 @@ impl Count {
     /// Counts the live jobs. The engine also counts done jobs up to the limit we pass, so we start
     /// with a low limit and double it as needed.
     async fn of<E: Engine>(queue: &Queue<E>, expected: i64) -> Result<Self> {
-        let (engine, names) = (queue.live()?, [&**queue.shared_name()]);
+        let engine = queue.engine_if_open()?;
+        let names = [&**queue.shared_name()];
         let held = queue.held_groups(usize::MAX).await?;
         let held: i64 = held.iter().map(|group| group.waiting).sum();
         let mut limit = expected.max(held);

@@ -12,7 +12,7 @@ use crate::engine::{Engine, JobState};
 use crate::error::Result;
 use crate::queue::Queue;
 use crate::tx::Tx;
-use crate::worker::caught;
+use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::reads;
 use crate::worker::jobs::state::{Revoked, Rules};
@@ -83,7 +83,7 @@ async fn recheck<E: Engine>(tracker: &Tracker<E>, job: &ClaimedJob) {
     if facts.is_none() {
         // The background thread may merely lack a connection, so try the application's pool.
         facts = tokio::select! {
-            facts = caught(read_facts(tracker.queue.clone(), ids)) => facts.ok(),
+            facts = catch_engine_panic(read_facts(tracker.queue.clone(), ids)) => facts.ok(),
             () = tracker.shared.stop.cancelled() => None,
         };
     }
@@ -104,7 +104,7 @@ async fn read_facts<E: Engine>(queue: Queue<E>, ids: Vec<i64>) -> Result<(Rules,
         is_paused: queue.is_paused().await?,
         is_limited: queue.policy().await?.is_limited(),
     };
-    let engine = queue.live()?;
+    let engine = queue.engine_if_open()?;
     let mut gone = FxHashSet::default();
     // An engine without policies lacks this read, so only heartbeats find its cancelled jobs.
     if engine.has_policies() {

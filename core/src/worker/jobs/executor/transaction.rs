@@ -78,7 +78,7 @@ pub(super) async fn acquire_permit<E: Engine>(
     }
     tokio::select! {
         biased;
-        permit = tracker.shared.store.turns().transaction() => return permit,
+        permit = tracker.shared.store.handler_limits().transaction_permit() => return permit,
         () = tracker.shared.stop.cancelled() => {}
         () = job.interrupt.cancelled() => {}
     }

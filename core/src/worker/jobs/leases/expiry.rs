@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::Leases;
 use crate::engine::{Engine, Scope};
 use crate::times::SECOND;
-use crate::worker::caught;
+use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::seconds;
 use crate::worker::jobs::tracker::State;
 
@@ -24,7 +24,12 @@ impl<E: Engine> Leases<E> {
         self.earliest(State::next_expiry)?;
         let store = &self.shared.store;
         // Reading zero schedules returns just the clock, and every engine supports it.
-        let read = caught(async { store.live()?.read_schedules(Scope::AutoCommit, 0).await });
+        let read = catch_engine_panic(async {
+            store
+                .engine_if_open()?
+                .read_schedules(Scope::AutoCommit, 0)
+                .await
+        });
         let Ok(Ok(clock)) = timeout(READ_TIME, read).await else {
             let now = self.shared.now();
             for tracker in self.trackers() {

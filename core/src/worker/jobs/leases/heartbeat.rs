@@ -8,7 +8,7 @@ use tokio::time::{timeout, timeout_at};
 use super::Leases;
 use crate::engine::{ClaimId, Engine, Results, locked};
 use crate::error::{Error, Result};
-use crate::worker::caught;
+use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::claim_id;
 use crate::worker::jobs::orphans;
 use crate::worker::jobs::state::{Renewal, STALLED_AFTER};
@@ -89,7 +89,7 @@ impl<E: Engine> Leases<E> {
         }
         // Keep searching even if nothing turns up, because the claim may commit later.
         let interval = ((now - stalls_at) / 2).clamp(STALLED_AFTER, MAX_SEARCH_INTERVAL);
-        let search = Box::pin(caught(self.renew_orphans(tracker)));
+        let search = Box::pin(catch_engine_panic(self.renew_orphans(tracker)));
         let delay = match timeout(MAX_SEARCH_INTERVAL, search).await {
             Ok(Ok(Some(shortest_lease))) => interval.min(shortest_lease / 4),
             Ok(Ok(None)) => interval,
@@ -112,7 +112,7 @@ impl<E: Engine> Leases<E> {
 
     async fn renew(&self, claims: &[ClaimId<'_>], by: Duration) -> Result<Results<Option<bool>>> {
         let seconds = i64::try_from(by.as_secs()).unwrap_or(i64::MAX);
-        let engine = self.shared.store.live()?;
-        caught(async { engine.try_extend_claims(claims, seconds).await }).await
+        let engine = self.shared.store.engine_if_open()?;
+        catch_engine_panic(async { engine.try_extend_claims(claims, seconds).await }).await
     }
 }

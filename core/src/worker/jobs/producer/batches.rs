@@ -86,7 +86,7 @@ async fn is_blocked<E: Engine>(
     batch: Vec<Arc<Job>>,
     remaining: Duration,
 ) -> Result<bool> {
-    let engine = queue.live()?;
+    let engine = queue.engine_if_open()?;
     let name = &**queue.shared_name();
     let policy = queue.policy().await?;
     if !policy.is_limited() && policy.group_limit.is_none() {

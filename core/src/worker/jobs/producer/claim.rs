@@ -11,7 +11,7 @@ use super::Producer;
 use crate::engine::{BoundedClaim, Engine, Job, locked};
 use crate::error::Result;
 use crate::telemetry;
-use crate::worker::caught;
+use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::{ClaimedJob, queue_time};
 use crate::worker::jobs::completer;
 use crate::worker::jobs::state::ClaimPlan;
@@ -40,7 +40,7 @@ impl<E: Engine> Producer<'_, E> {
         let mut reply = pin!(async {
             match acks {
                 Some(acks) => acks.commit_with(request).await,
-                None => caught(shared.store.claim_jobs(request)).await,
+                None => catch_engine_panic(shared.store.claim_jobs(request)).await,
             }
         });
         loop {
@@ -91,8 +91,8 @@ impl<E: Engine> Producer<'_, E> {
         let jobs = Vec::from_iter(jobs.into_iter().map(|job| {
             let job = queue.named(job);
             telemetry::started(&job.queue, queue_time(&job));
-            if let Some(seam) = shared.store.seam() {
-                seam.set_work(Some(("job", job.id, &job.queue)));
+            if let Some(injector) = shared.store.fault_injector() {
+                injector.set_work(Some(("job", job.id, &job.queue)));
             }
             let name = queue.shared_name();
             Arc::new(ClaimedJob::new(shared, name, job, plan.sent_at, run_limit))
@@ -130,14 +130,15 @@ impl<'a, E: Engine> CarriedAcks<'a, E> {
         // A shared commit can't carry outputs. If it fails, one of the acks may be the cause.
         if !acks.is_empty()
             && acks.iter().all(|ack| ack.output.is_none())
-            && let Ok((results, jobs)) = caught(store.complete_and_claim(&acks, claim)).await
+            && let Ok((results, jobs)) =
+                catch_engine_panic(store.complete_and_claim(&acks, claim)).await
         {
             tracker.remove_acked(zip(self.jobs.drain(..), results).collect());
             return Ok(jobs);
         }
         // The acks go first, because they may make the next jobs of their groups claimable.
         completer::write_ack_batch(tracker, &mut self.jobs).await;
-        caught(store.claim_jobs(claim)).await
+        catch_engine_panic(store.claim_jobs(claim)).await
     }
 }
 

@@ -75,7 +75,10 @@ impl<'a, E: Engine> ClaimLoop<'a, E> {
         let mut backoff = wakes::backoff();
         while !tracker.shared.stop.is_cancelled() {
             let result = self.claim_and_wait().await;
-            tracker.shared.or_pause(result, &mut backoff, warn).await?;
+            tracker
+                .shared
+                .ok_or_back_off(result, &mut backoff, warn)
+                .await?;
         }
         Ok(())
     }

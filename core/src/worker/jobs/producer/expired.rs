@@ -13,7 +13,7 @@ use super::wakes::{MAX_SLEEP, Wakes};
 use crate::engine::Engine;
 use crate::error::Result;
 use crate::times::HOUR;
-use crate::worker::caught;
+use crate::worker::catch_engine_panic;
 use crate::worker::jobs::state::Next;
 use crate::worker::jobs::tracker::{State, Tracker};
 
@@ -54,9 +54,9 @@ pub(super) async fn clear_while_busy<E: Engine>(tracker: &Tracker<E>) {
 
 /// Clears one batch, then waits until there may be another.
 async fn clear_and_wait<E: Engine>(tracker: &Tracker<E>, wakes: &mut Wakes<'_, E>) -> Result<()> {
-    let engine = tracker.queue.live()?;
+    let engine = tracker.queue.engine_if_open()?;
     let started_at = Instant::now();
-    let next = caught(engine.clear_expired(tracker.queue.shared_name())).await?;
+    let next = catch_engine_panic(engine.clear_expired(tracker.queue.shared_name())).await?;
     if next == Some(Duration::ZERO) {
         yield_now().await;
         return Ok(());

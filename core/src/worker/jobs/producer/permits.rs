@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::engine::{Engine, locked};
 use crate::error::Result;
-use crate::worker::caught;
+use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::ClaimedJob;
 use crate::worker::jobs::tracker::{State, Tracker};
 
@@ -40,8 +40,8 @@ impl Permits {
         free_slots: usize,
     ) -> Result<Option<OwnedSemaphorePermit>> {
         let store = &tracker.shared.store;
-        let permits = store.turns().transactions(free_slots).await;
-        caught(store.ping()).await?;
+        let permits = store.handler_limits().transaction_permits(free_slots).await;
+        catch_engine_panic(store.ping()).await?;
         Ok(permits)
     }
 
@@ -66,7 +66,7 @@ impl Permits {
             if !job.is_last_attempt() {
                 continue;
             }
-            let permit = tracker.shared.store.turns().transaction();
+            let permit = tracker.shared.store.handler_limits().transaction_permit();
             let Ok(permit) = timeout_at(deadline, permit).await else {
                 self.expects_last_attempts = true;
                 for job in jobs.split_off(index) {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::engine::{Engine, Settlement};
 use crate::error::Result;
-use crate::worker::caught;
+use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::claim_id;
 use crate::worker::jobs::orphans;
 use crate::worker::jobs::tracker::{State, Tracker};
@@ -55,7 +55,7 @@ impl Recovery {
 
     /// Searches once. Claiming resumes even if that fails, and the search is tried again later.
     pub(super) async fn search<E: Engine>(&mut self, tracker: &Tracker<E>) {
-        let result = caught(release_orphans(tracker)).await;
+        let result = catch_engine_panic(release_orphans(tracker)).await;
         if let Err(error) = &result {
             let error = format!("{error:#}");
             tracing::debug!(%error, "could not search for the jobs of a failed claim");

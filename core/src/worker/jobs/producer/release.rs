@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::engine::{Engine, Outcome, Scope, locked, only};
 use crate::error::{Error, Result};
-use crate::worker::caught;
+use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::{ClaimedJob, Verdict};
 use crate::worker::jobs::completer;
 use crate::worker::jobs::leases::Leases;
@@ -48,7 +48,7 @@ pub(super) async fn release_unstarted<E: Engine>(tracker: &Tracker<E>) {
 pub(crate) async fn settle_leftovers<E: Engine>(leases: &Leases<E>) {
     let shared = &leases.shared;
     let deadline = Instant::now() + FINAL_RELEASE_TIMEOUT;
-    shared.reporter.save_rest(&shared.store).await;
+    shared.reporter.flush(&shared.store).await;
     let trackers = leases.trackers();
     let writes = trackers.iter().flat_map(|tracker| {
         let leftovers = tracker.update(State::take_all);
@@ -70,9 +70,11 @@ async fn settle_by<E: Engine>(
         return;
     }
     let write = async {
-        match caught(settle(tracker, &mut jobs, end)).await {
+        match catch_engine_panic(settle(tracker, &mut jobs, end)).await {
             // A pooled connection may have died unnoticed, so a second try often works.
-            Err(error) if error.is_transient() => caught(settle(tracker, &mut jobs, end)).await,
+            Err(error) if error.is_transient() => {
+                catch_engine_panic(settle(tracker, &mut jobs, end)).await
+            }
             result => result,
         }
     };
@@ -98,7 +100,7 @@ async fn settle<E: Engine>(
     jobs: &mut Vec<Arc<ClaimedJob>>,
     end: End,
 ) -> Result<()> {
-    let engine = tracker.shared.store.live()?;
+    let engine = tracker.shared.store.engine_if_open()?;
     let outcome = match end {
         End::Done => Outcome::Done,
         _ => Outcome::Release { delay: 0 },

@@ -53,7 +53,7 @@ impl Suspects {
         for suspect in jobs.iter().filter(|job| job.job.has_lapsed()) {
             let attempts = suspect.attempts();
             let must_isolate = attempts >= ISOLATE_FROM_ATTEMPT || suspect.is_last_attempt();
-            let lock = Arc::clone(&store.turns().lapsed);
+            let lock = Arc::clone(&store.handler_limits().suspect_lock);
             let guard = if must_isolate {
                 lock.try_write_owned().map(|guard| Box::new(guard) as _)
             } else {
@@ -64,7 +64,9 @@ impl Suspects {
                 continue;
             };
             suspect.suspect_guard.set(guard).ok();
-            store.ends().log(Report::Lapsed, &suspect.job, attempts, "");
+            store
+                .attempt_log()
+                .log(Report::LeaseExpired, &suspect.job, attempts, "");
             has_admitted = true;
             has_isolated |= must_isolate;
             self.pause_until = None;
@@ -101,7 +103,7 @@ impl Suspects {
     /// After refusing suspects, waits a bounded time for the lock to become free.
     pub(super) async fn pause_claims<E: Engine>(&self, tracker: &Tracker<E>) {
         if let Some(until) = self.pause_until.filter(|_| self.has_refused) {
-            let lock = &tracker.shared.store.turns().lapsed;
+            let lock = &tracker.shared.store.handler_limits().suspect_lock;
             timeout_at(until, lock.write()).await.ok();
         }
     }

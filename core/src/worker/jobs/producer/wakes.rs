@@ -13,7 +13,7 @@ use crate::backoff::Backoff;
 use crate::engine::{Engine, Topic};
 use crate::error::{Error, Result};
 use crate::wake::WakeReceiver;
-use crate::worker::caught;
+use crate::worker::catch_engine_panic;
 use crate::worker::jobs::tracker::Tracker;
 
 /// Even with reliable wakes we look again after this long, in case the database's clock has jumped.
@@ -69,10 +69,10 @@ impl<'a, E: Engine> Wakes<'a, E> {
             return Ok(());
         }
         let queue = &self.tracker.queue;
-        let engine = queue.live()?;
+        let engine = queue.engine_if_open()?;
         // Counting from the request makes the next claim reach the database just as the job is due.
         let asked_at = Instant::now();
-        let due_in = caught(engine.next_ready(queue.shared_name())).await?;
+        let due_in = catch_engine_panic(engine.next_ready(queue.shared_name())).await?;
         let due_at = asked_at + due_in.unwrap_or(MAX_SLEEP).min(MAX_SLEEP);
         loop {
             let poll_at = Instant::now() + engine.reread_interval();
@@ -104,8 +104,9 @@ pub(super) async fn subscribe<E: Engine>(
     let warn = |error: &str| tracing::warn!(%error, queue, "listening failed");
     let mut backoff = backoff();
     while !shared.stop.is_cancelled() {
-        let result = caught(async { shared.store.live()?.listen(topic).await }).await;
-        if let Some(receiver) = shared.or_pause(result, &mut backoff, warn).await? {
+        let result =
+            catch_engine_panic(async { shared.store.engine_if_open()?.listen(topic).await }).await;
+        if let Some(receiver) = shared.ok_or_back_off(result, &mut backoff, warn).await? {
             return Ok(receiver);
         }
     }

@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 use crate::engine::Engine;
 use crate::error::Result;
-use crate::seam::{Seam, Write};
+use crate::faults::{FaultInjector, Write};
 use crate::store::Store;
 
 impl<E: Engine> Store<E> {
     #[inline]
-    pub(crate) fn seam(&self) -> Option<&Arc<Seam>> {
-        self.shared.seam.get()
+    pub(crate) fn fault_injector(&self) -> Option<&Arc<FaultInjector>> {
+        self.shared.injector.get()
     }
 
     /// Installs a fault injector on this store and its clones. Returns `false` if there already is
     /// one.
-    pub(crate) fn set_seam(&self, seam: &Arc<Seam>) -> bool {
-        self.shared.seam.set(Arc::clone(seam)).is_ok()
+    pub(crate) fn set_fault_injector(&self, injector: &Arc<FaultInjector>) -> bool {
+        self.shared.injector.set(Arc::clone(injector)).is_ok()
     }
 
     /// Simulates another process: returns a store with the same engine, settings and fault
@@ -28,24 +28,25 @@ impl<E: Engine> Store<E> {
             payload_limit: self.payload_limit,
             ..Self::new(self.engine.clone())
         };
-        self.seam().map(|seam| store.set_seam(seam));
+        self.fault_injector()
+            .map(|injector| store.set_fault_injector(injector));
         store
     }
 
     /// Runs a write as a fault injection point, where the crash explorer may simulate a failure.
     #[inline]
-    pub(crate) async fn at_point<T>(
+    pub(crate) async fn with_fault_point<T>(
         &self,
         write: Write<'_>,
         call: Pin<&mut impl Future<Output = Result<T>>>,
     ) -> Result<T> {
-        let Some(seam) = self.seam() else {
+        let Some(injector) = self.fault_injector() else {
             return call.await;
         };
         Box::pin(async {
-            let crash = seam.enter(write).await;
+            let fault_kind = injector.before_write(write).await;
             let written = call.await;
-            seam.leave(crash).await.and(written)
+            injector.after_write(fault_kind).await.and(written)
         })
         .await
     }

@@ -1,9 +1,10 @@
 //! Fault injection for the [crash explorer](crate::testing::Explorer).
 //!
-//! A store under test calls [`Seam::enter`] before each write and [`Seam::leave`] after it. Each
-//! such *point* is named after the write, job and step, so that a later trial can find it again.
-//! The [`Seam`] records the faults that are possible at every point, and injects at most one per
-//! trial. Ordinary stores have no `Seam`, and pay only for checking that.
+//! A store under test calls [`FaultInjector::before_write`] before each write and
+//! [`FaultInjector::after_write`] after it. Each such *point* is named after the write, job and
+//! step, so that a later trial can find it again. The injector records the faults that are possible
+//! at every point, and injects at most one per trial. Ordinary stores have no injector, and pay
+//! only for checking that.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -27,10 +28,10 @@ pub(crate) enum Write<'a> {
     Cancel,
     Offset,
     Signal,
-    Start,
-    Save,
+    StartWorkflow,
+    SaveStep,
     Suspend,
-    End,
+    Settle,
     Effect(&'a str),
 }
 
@@ -44,10 +45,10 @@ impl fmt::Display for Write<'_> {
             Self::Cancel => "the cancel",
             Self::Offset => "the save of an offset",
             Self::Signal => "the signal",
-            Self::Start => "the start of the run",
-            Self::Save => "the save",
+            Self::StartWorkflow => "the start of the run",
+            Self::SaveStep => "the save",
             Self::Suspend => "the suspension",
-            Self::End => "the end of the attempt",
+            Self::Settle => "the end of the attempt",
             Self::Effect(name) => return write!(f, "the effect {name:?}"),
         })
     }
@@ -55,35 +56,35 @@ impl fmt::Display for Write<'_> {
 
 /// The kind of fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Crash {
-    DeathBefore,
-    DeathAfter,
-    LostAnswer,
+pub(crate) enum FaultKind {
+    CrashBefore,
+    CrashAfter,
+    LostResponse,
     Pause,
 }
 
 /// A fault and the point at which to inject it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Strike {
-    pub(crate) crash: Crash,
+pub(crate) struct Fault {
+    pub(crate) kind: FaultKind,
     point: String,
 }
 
-impl fmt::Display for Strike {
+impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let crash = match self.crash {
-            Crash::DeathBefore => "death before",
-            Crash::DeathAfter => "death after",
-            Crash::LostAnswer => "a lost answer to",
-            Crash::Pause => "a pause before",
+        let kind = match self.kind {
+            FaultKind::CrashBefore => "death before",
+            FaultKind::CrashAfter => "death after",
+            FaultKind::LostResponse => "a lost answer to",
+            FaultKind::Pause => "a pause before",
         };
-        write!(f, "{crash} {}", self.point)
+        write!(f, "{kind} {}", self.point)
     }
 }
 
 /// The fault injector for one trial, shared by all its stores and mocks.
 #[derive(Debug, Default)]
-pub(crate) struct Seam {
+pub(crate) struct FaultInjector {
     state: Mutex<State>,
     /// Counts open transactions, each of which holds a clone.
     transactions: Arc<()>,
@@ -96,19 +97,27 @@ pub(crate) struct Seam {
 struct State {
     is_armed: bool,
     /// The fault to inject. Cleared once it has been injected.
-    planned: Option<Strike>,
+    planned: Option<Fault>,
     /// How many more times to restart a handler after it completes a step.
     restarts: usize,
     /// The current job or event. One is enough, since the explorer's workers run one at a time.
     work: Option<String>,
     step: Option<String>,
-    passed: HashMap<String, usize>,
-    possible: Vec<Strike>,
+    /// How often each point was reached, so that repeats get distinct names.
+    visits: HashMap<String, usize>,
+    possible: Vec<Fault>,
 }
 
-impl Seam {
+/// What the injector saw during one trial.
+pub(crate) struct Recording {
+    /// Whether the trial never reached the point of its planned fault.
+    pub(crate) missed_fault: bool,
+    pub(crate) possible_faults: Vec<Fault>,
+}
+
+impl FaultInjector {
     /// Starts recording points, and plans the fault to inject, if any.
-    pub(crate) fn arm(&self, planned: Option<Strike>, restarts: usize) {
+    pub(crate) fn arm(&self, planned: Option<Fault>, restarts: usize) {
         *locked(&self.state) = State {
             is_armed: true,
             planned,
@@ -117,10 +126,13 @@ impl Seam {
         };
     }
 
-    /// Stops recording. Returns whether the planned fault was injected, and all possible faults.
-    pub(crate) fn disarm(&self) -> (bool, Vec<Strike>) {
+    /// Stops recording.
+    pub(crate) fn disarm(&self) -> Recording {
         let state = std::mem::take(&mut *locked(&self.state));
-        (state.planned.is_none(), state.possible)
+        Recording {
+            missed_fault: state.planned.is_some(),
+            possible_faults: state.possible,
+        }
     }
 
     pub(crate) fn set_work(&self, work: Option<(&str, i64, &str)>) {
@@ -134,7 +146,7 @@ impl Seam {
     }
 
     /// Returns `true` if the handler should be restarted after the step that it just completed.
-    pub(crate) fn restarts(&self) -> bool {
+    pub(crate) fn take_restart(&self) -> bool {
         let restarts = &mut locked(&self.state).restarts;
         std::mem::replace(restarts, restarts.saturating_sub(1)) > 0
     }
@@ -143,25 +155,25 @@ impl Seam {
         Arc::clone(&self.transactions)
     }
 
-    /// Injects any fault that is due before a write. Pass the result to [`Seam::leave`].
-    pub(crate) async fn enter(&self, write: Write<'_>) -> Option<Crash> {
-        let crash = self.meet(write)?;
-        if matches!(crash, Crash::DeathBefore | Crash::Pause) {
+    /// Injects any fault that is due before a write. Pass the result to [`Self::after_write`].
+    pub(crate) async fn before_write(&self, write: Write<'_>) -> Option<FaultKind> {
+        let kind = self.visit_point(write)?;
+        if matches!(kind, FaultKind::CrashBefore | FaultKind::Pause) {
             self.halted.notify_one();
             // To simulate a crash, the explorer drops this future instead of resuming it.
             self.resumed.notified().await;
         }
-        Some(crash)
+        Some(kind)
     }
 
     /// Injects any fault that is due after a write.
-    pub(crate) async fn leave(&self, crash: Option<Crash>) -> Result<()> {
-        match crash {
-            Some(Crash::DeathAfter) => {
+    pub(crate) async fn after_write(&self, kind: Option<FaultKind>) -> Result<()> {
+        match kind {
+            Some(FaultKind::CrashAfter) => {
                 self.halted.notify_one();
                 pending().await
             }
-            Some(Crash::LostAnswer) => Err(Error::transient(
+            Some(FaultKind::LostResponse) => Err(Error::transient(
                 "the outcome of the operation is unknown",
                 "the explorer has dropped its answer",
             )),
@@ -169,7 +181,8 @@ impl Seam {
         }
     }
 
-    fn meet(&self, write: Write<'_>) -> Option<Crash> {
+    /// Records the faults that are possible at this point, and returns the planned one if it is due.
+    fn visit_point(&self, write: Write<'_>) -> Option<FaultKind> {
         let state = &mut *locked(&self.state);
         if !state.is_armed {
             return None;
@@ -179,21 +192,24 @@ impl Seam {
             (None, Some(work)) => format!("{write} of {work}"),
             (_, None) => format!("{write} outside of handlers"),
         };
-        let times = state.passed.entry(point.clone()).or_default();
+        let times = state.visits.entry(point.clone()).or_default();
         *times += 1;
         if *times > 1 {
             point = format!("{point}, time {times}");
         }
-        let crashes = [Crash::DeathBefore, Crash::DeathAfter, Crash::LostAnswer];
-        let crashes = crashes.into_iter().filter(|_| write != Write::Begin);
-        let pause = (Arc::strong_count(&self.transactions) == 1).then_some(Crash::Pause);
-        state
-            .possible
-            .extend(crashes.chain(pause).map(|crash| Strike {
-                crash,
-                point: point.clone(),
-            }));
-        let strike = state.planned.take_if(|strike| strike.point == point)?;
-        Some(strike.crash)
+        let kinds = [
+            FaultKind::CrashBefore,
+            FaultKind::CrashAfter,
+            FaultKind::LostResponse,
+        ];
+        let kinds = kinds.into_iter().filter(|_| write != Write::Begin);
+        let in_transaction = Arc::strong_count(&self.transactions) > 1;
+        let pause = (!in_transaction).then_some(FaultKind::Pause);
+        state.possible.extend(kinds.chain(pause).map(|kind| Fault {
+            kind,
+            point: point.clone(),
+        }));
+        let fault = state.planned.take_if(|fault| fault.point == point)?;
+        Some(fault.kind)
     }
 }

@@ -1,19 +1,21 @@
 //! A workflow's in-memory state during one attempt, and the checks on step names and limits.
 
+mod halt;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::sync::{Notify, watch};
 
 use crate::engine::{Step, StepKind, locked};
+use crate::faults::FaultInjector;
 use crate::name;
-use crate::seam::Seam;
-use crate::worker::jobs::claimed::Verdict;
-use crate::worker::jobs::executor::transaction::NOT_RUN;
-use crate::worker::{AttemptResult, Failure, Outcome};
+use crate::worker::Failure;
+pub(super) use halt::Halt;
+pub(crate) use halt::StepError;
 
 /// Limits a workflow's steps and waits, because every attempt loads all of them.
 const MAX_STEPS: i64 = 10_000;
@@ -22,7 +24,7 @@ const MAX_BYTES: usize = 16 << 20;
 
 /// The workflow state for one claim.
 #[derive(Debug, Default)]
-pub(crate) struct Memory {
+pub(crate) struct ReplayState {
     state: Mutex<State>,
     is_running: AtomicBool,
     halted: Notify,
@@ -37,7 +39,7 @@ struct State {
     has_progressed: bool,
     /// When the last successful write was sent. The claim was still valid at that time.
     confirmed_at: Option<Instant>,
-    names: BTreeMap<String, Name>,
+    names: BTreeMap<String, NameEntry>,
     /// Steps that were called but haven't completed. Only the first may run. Failures aren't
     /// stored, so that step might succeed on replay, and no other step may depend on its failure.
     unfinished: Vec<String>,
@@ -52,46 +54,25 @@ struct State {
 }
 
 #[derive(Debug)]
-struct Name {
+struct NameEntry {
     kind: StepKind,
     /// Stored steps with this name that haven't been replayed yet. Only signal waits can repeat.
     stored: VecDeque<Step>,
     is_used: bool,
 }
 
-/// Why a step ended the attempt.
-#[derive(Debug, Clone)]
-pub(super) enum Halt {
-    /// Suspend the job at the wait with this step number, for roughly this long.
-    Suspend(i64, Duration),
-    /// The worker is shutting down, so the job is released before its next step.
-    Shutdown,
-    End(AttemptResult),
-}
-
-/// Why a step returned no value.
-pub(crate) enum Stop {
-    /// The failure is returned to the handler.
-    Failed(Failure),
-    /// The handler is dropped.
-    Halted,
-}
-
-impl<X: Into<Failure>> From<X> for Stop {
-    fn from(failure: X) -> Self {
-        Self::Failed(failure.into())
-    }
-}
-
-pub(crate) enum Found<'s> {
-    Ended(Option<Vec<u8>>),
-    Open(Running<'s>),
+/// The result of looking a step up among the stored ones.
+pub(crate) enum Lookup<'s> {
+    /// The step completed earlier, with this value.
+    Completed(Option<Vec<u8>>),
+    /// The step is new, or is a wait that hasn't finished.
+    Open(StepGuard<'s>),
 }
 
 /// A guard for the step in progress. An attempt has at most one.
-pub(crate) struct Running<'s> {
-    memory: &'s Memory,
-    seam: Option<&'s Seam>,
+pub(crate) struct StepGuard<'s> {
+    replay: &'s ReplayState,
+    injector: Option<&'s FaultInjector>,
     pub(super) name: &'s str,
     pub(super) kind: StepKind,
     /// False if an earlier call with this name was left unfinished.
@@ -107,20 +88,20 @@ pub(super) fn failure(name: &str, reason: &impl Display) -> Failure {
 
 pub(crate) fn in_step(name: &str, failure: Failure) -> Failure {
     let name = crate::error::truncated(name, name::MAX_NAME_BYTES);
-    failure.after_text(&format!("step {name:?}: "))
+    failure.with_prefix(&format!("step {name:?}: "))
 }
 
-impl Memory {
+impl ReplayState {
     /// Begins a step, unless another is running.
     pub(super) fn start<'s>(
         &'s self,
         name: &'s str,
         kind: StepKind,
-        seam: Option<&'s Seam>,
-    ) -> Result<Running<'s>, Stop> {
+        injector: Option<&'s FaultInjector>,
+    ) -> Result<StepGuard<'s>, StepError> {
         let state = &mut *locked(&self.state);
         if state.halt.is_some() {
-            return Err(Stop::Halted);
+            return Err(StepError::Halted);
         }
         name::check_local(name).map_err(|error| failure(name, &error))?;
         let is_first_call = !state.unfinished.iter().any(|other| other == name);
@@ -138,10 +119,10 @@ impl Memory {
             return Err(failure(name, &reason).into());
         }
         self.is_running.store(true, Ordering::Release);
-        seam.inspect(|seam| seam.set_step(Some(name)));
-        Ok(Running {
-            memory: self,
-            seam,
+        injector.inspect(|injector| injector.set_step(Some(name)));
+        Ok(StepGuard {
+            replay: self,
+            injector,
             name,
             kind,
             is_first_call,
@@ -161,7 +142,8 @@ impl Memory {
     /// the claim before any step runs.
     pub(super) fn load(&self, steps: Vec<Step>, is_snapshot: bool) {
         let state = &mut *locked(&self.state);
-        (state.is_loaded, state.has_begun) = (true, is_snapshot && !steps.is_empty());
+        state.is_loaded = true;
+        state.has_begun = is_snapshot && !steps.is_empty();
         for step in steps {
             state.last_number = step.number;
             state.bytes += step.page_bytes();
@@ -178,12 +160,13 @@ impl Memory {
         locked(&self.state).confirmed_at
     }
 
-    pub(crate) fn note_write(&self, requested: Instant) {
+    pub(crate) fn record_write(&self, requested: Instant) {
         let state = &mut *locked(&self.state);
-        (state.has_begun, state.confirmed_at) = (true, Some(requested));
+        state.has_begun = true;
+        state.confirmed_at = Some(requested);
     }
 
-    pub(super) fn note_end(&self, name: &str, bytes: usize) {
+    pub(super) fn record_completion(&self, name: &str, bytes: usize) {
         let state = &mut *locked(&self.state);
         state.has_progressed = true;
         state.unstorable = None;
@@ -191,60 +174,18 @@ impl Memory {
         state.bytes += bytes;
     }
 
-    pub(super) fn note_unstorable(&self, failure: &Failure) {
+    pub(super) fn record_unstorable(&self, failure: &Failure) {
         locked(&self.state).unstorable = Some(failure.clone());
     }
 
     pub(crate) fn has_progressed(&self) -> bool {
         locked(&self.state).has_progressed
     }
-
-    /// Tells the worker to drop the handler. The first halt wins.
-    pub(super) fn halt(&self, halt: Halt) -> Stop {
-        locked(&self.state).halt.get_or_insert(halt);
-        self.halted.notify_one();
-        Stop::Halted
-    }
-
-    /// Returns a channel that closes when the attempt is over.
-    pub(super) fn alive(&self) -> watch::Receiver<()> {
-        let alive = &mut locked(&self.state).alive;
-        alive.get_or_insert_default().subscribe()
-    }
-
-    /// Runs a handler until it returns or a step halts it. A halt overrides the handler's result.
-    pub(crate) async fn run(&self, handler: impl Future<Output = AttemptResult>) -> AttemptResult {
-        let result = tokio::select! {
-            biased;
-            result = handler => Some(result),
-            () = self.halted.notified() => None,
-        };
-        match locked(&self.state).halt.clone() {
-            Some(Halt::Suspend(_, time)) => Ok(Outcome::Snooze(time)),
-            Some(Halt::Shutdown) => NOT_RUN,
-            Some(Halt::End(result)) => result,
-            None => result.unwrap_or_else(|| Err("the attempt was halted".into())),
-        }
-    }
-
-    /// Decides what to write for an attempt. The `around` wrapper sees a suspension or a shutdown
-    /// as a snooze, and overrides it by returning anything else.
-    pub(super) fn verdict(&self, result: AttemptResult) -> Verdict {
-        if let Ok(Outcome::Snooze(_)) = result {
-            match locked(&self.state).halt {
-                Some(Halt::Suspend(step, _)) => return Verdict::Suspended { step },
-                Some(Halt::Shutdown) => return Verdict::Released { delay_s: 0 },
-                _ => {}
-            }
-        }
-        let root_cause = |failure| locked(&self.state).unstorable.take().unwrap_or(failure);
-        Verdict::Returned(result.map_err(root_cause))
-    }
 }
 
 impl State {
-    fn name(&mut self, name: &str, kind: StepKind) -> &mut Name {
-        self.names.entry(name.to_owned()).or_insert(Name {
+    fn name(&mut self, name: &str, kind: StepKind) -> &mut NameEntry {
+        self.names.entry(name.to_owned()).or_insert(NameEntry {
             kind,
             stored: VecDeque::new(),
             is_used: false,
@@ -252,25 +193,29 @@ impl State {
     }
 }
 
-impl<'s> Running<'s> {
+impl<'s> StepGuard<'s> {
     /// Looks the step up by its name.
-    pub(super) fn find(self) -> Result<Found<'s>, Failure> {
-        let (memory, name, is_first_call) = (self.memory, self.name, self.is_first_call);
+    pub(super) fn find(self) -> Result<Lookup<'s>, Failure> {
+        let replay = self.replay;
+        let name = self.name;
+        let is_first_call = self.is_first_call;
         let found = self.look_up();
-        // A rejected lookup would be rejected on replay too, so it needn't block later steps.
-        if matches!(
-            (&found, is_first_call),
-            (Ok(Found::Ended(_)), _) | (Err(_), true)
-        ) {
-            locked(&memory.state)
+        let is_finished = match &found {
+            Ok(Lookup::Completed(_)) => true,
+            Ok(Lookup::Open(_)) => false,
+            // A rejected lookup would be rejected on replay too, so it needn't block later steps.
+            Err(_) => is_first_call,
+        };
+        if is_finished {
+            locked(&replay.state)
                 .unfinished
                 .retain(|other| other != name);
         }
         found
     }
 
-    fn look_up(mut self) -> Result<Found<'s>, Failure> {
-        let state = &mut *locked(&self.memory.state);
+    fn look_up(mut self) -> Result<Lookup<'s>, Failure> {
+        let state = &mut *locked(&self.replay.state);
         let refuse = |reason: &str| Err(failure(self.name, &reason));
         let stored = match state.names.get_mut(self.name) {
             Some(known) if known.kind != self.kind => {
@@ -289,8 +234,11 @@ impl<'s> Running<'s> {
             None => None,
         };
         match stored {
-            Some(step) if step.ended_at.is_some() => return Ok(Found::Ended(step.value)),
-            Some(wait) => (self.number, self.fan_in) = (Some(wait.number), wait.fan_in),
+            Some(step) if step.ended_at.is_some() => return Ok(Lookup::Completed(step.value)),
+            Some(wait) => {
+                self.number = Some(wait.number);
+                self.fan_in = wait.fan_in;
+            }
             None if state.last_number >= MAX_STEPS => {
                 return refuse(&format!("a run has at most {MAX_STEPS} steps"));
             }
@@ -299,14 +247,14 @@ impl<'s> Running<'s> {
             }
             None => {}
         }
-        Ok(Found::Open(self))
+        Ok(Lookup::Open(self))
     }
 
     /// Returns the step's number, assigning one if needed. The step may be saved from this point
     /// on, so its name is marked as used.
     pub(super) fn number(&mut self) -> i64 {
         *self.number.get_or_insert_with(|| {
-            let state = &mut *locked(&self.memory.state);
+            let state = &mut *locked(&self.replay.state);
             state.name(self.name, self.kind).is_used = true;
             state.last_number += 1;
             state.last_number
@@ -314,14 +262,14 @@ impl<'s> Running<'s> {
     }
 
     /// Drops the guard, but keeps the step's name on subsequent fault injection points.
-    pub(super) fn stay(mut self) {
-        self.seam = None;
+    pub(super) fn drop_keeping_fault_label(mut self) {
+        self.injector = None;
     }
 }
 
-impl Drop for Running<'_> {
+impl Drop for StepGuard<'_> {
     fn drop(&mut self) {
-        self.seam.inspect(|seam| seam.set_step(None));
-        self.memory.is_running.store(false, Ordering::Release);
+        self.injector.inspect(|injector| injector.set_step(None));
+        self.replay.is_running.store(false, Ordering::Release);
     }
 }

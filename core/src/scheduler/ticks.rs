@@ -9,7 +9,7 @@ use crate::times::system_time;
 /// The header that holds a job's scheduled time, in Unix seconds.
 pub(super) const HEADER: &str = "alkstore-boundary";
 /// Number of times that `next_boundaries` returns.
-const LISTED: usize = 5;
+const LISTED_TICKS: usize = 5;
 
 impl ScheduleInfo {
     /// Returns the next five scheduled times in Unix seconds, starting with `next_at`. They may be
@@ -29,13 +29,13 @@ impl ScheduleInfo {
         let first = Some(self.next_at);
         if self.zone.is_none() {
             return successors(first, |at| at.checked_add(self.interval_s))
-                .take(LISTED)
+                .take(LISTED_TICKS)
                 .collect();
         }
         #[cfg(feature = "cron")]
         if let Ok(calendar) = super::cron::Calendar::of(self) {
             return successors(first, |at| calendar.after(*at))
-                .take(LISTED)
+                .take(LISTED_TICKS)
                 .collect();
         }
         vec![self.next_at]

@@ -5,19 +5,19 @@ pub(crate) mod trim;
 
 use std::time::Duration;
 
-use super::{Shared, caught};
+use super::{Shared, catch_engine_panic};
 use crate::engine::{Backoff, Engine};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
 
 /// Runs the scheduler, restarting it as a standby whenever it loses leadership.
 pub(crate) async fn run_schedules<E: Engine>(shared: &Shared<E>) -> Result<()> {
-    let mut pauses = Backoff::new(Duration::from_secs(1), Duration::from_secs(1));
+    let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(1));
     let warn = |error: &str| tracing::warn!(%error, "the scheduler stopped, restarting");
     while !shared.stop.is_cancelled() {
-        let result = caught(shared.store.run_schedules(shared.stop.clone())).await;
+        let result = catch_engine_panic(shared.store.run_schedules(shared.stop.clone())).await;
         if !matches!(result, Err(Error::LeadershipLost)) {
-            shared.or_pause(result, &mut pauses, warn).await?;
+            shared.ok_or_back_off(result, &mut backoff, warn).await?;
         }
     }
     Ok(())

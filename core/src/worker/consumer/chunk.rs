@@ -23,16 +23,16 @@ const MAX_TIME: Duration = Duration::from_millis(200);
 
 /// The events that a consumer processes in one commit.
 #[derive(Clone)]
-pub(crate) struct Step {
-    /// The saved offset that this step expects to find.
+pub(crate) struct Chunk {
+    /// The saved offset that this chunk expects to find.
     pub(super) after: i64,
     pub(super) event: StreamEvent,
     /// The remaining events of a batch. Their offsets are consecutive.
     pub(super) rest: Vec<StreamEvent>,
 }
 
-impl Step {
-    /// Returns the offset of the step's last event.
+impl Chunk {
+    /// Returns the offset of the chunk's last event.
     pub(super) fn last(&self) -> i64 {
         self.rest.last().unwrap_or(&self.event).offset
     }
@@ -63,7 +63,7 @@ pub(super) async fn advance<E: Engine>(
     Ok(None)
 }
 
-/// The results of a step that don't count as a failed attempt.
+/// The results of a chunk that don't count as a failed attempt.
 pub(crate) enum Processed {
     Committed {
         /// Events left unprocessed because the batch ran out of time or shutdown began.
@@ -74,43 +74,46 @@ pub(crate) enum Processed {
     /// The handler snoozed the event for at least this long.
     Postponed(Duration),
     /// A database error that the handler can't have caused.
-    NotBegun(Error),
+    NotStarted(Error),
 }
 
-/// [`process`] or [`process_set`] with its handler, type-erased.
+/// [`process`] or [`process_batch`] with its handler, type-erased.
 pub(crate) type Process<E> = Box<
     dyn for<'p> Fn(
             &'p ConsumerPart<E>,
             &'p Shared<E>,
-            Step,
+            Chunk,
         ) -> BoxFuture<'p, Result<Processed, Failure>>
         + Send
         + Sync,
 >;
 
-/// Processes a step, calling the handler once per event.
+/// Processes a chunk, calling the handler once per event.
 ///
 /// For a single event, every `Err` counts as an attempt. That includes a transient error from
 /// committing the handler's transaction, because the handler may cause it every time.
 pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
     part: &ConsumerPart<E>,
     shared: &Shared<E>,
-    step: Step,
+    chunk: Chunk,
     state: S,
     handler: Arc<Handler<E, Received<S>, T, Outcome>>,
 ) -> Result<Processed, Failure> {
     // Hold back a decoding error until we know that the event is still the consumer's next one.
-    let mut payload = payload::decode(&step.event.payload);
+    let mut payload = payload::decode(&chunk.event.payload);
     // Advance past the first event only. The batch may end early, and a later save can't move the
     // offset back.
-    let mut commit = match Commit::begin(part, shared, step.after, step.event.offset).await {
+    let mut commit = match Commit::begin(part, shared, chunk.after, chunk.event.offset).await {
         Ok(commit) => commit,
         Err(processed) => return Ok(processed),
     };
-    let (deadline, is_batch) = (Instant::now() + MAX_TIME, step.is_batch());
-    let (mut event, mut rest) = (step.event, step.rest.into_iter());
+    let deadline = Instant::now() + MAX_TIME;
+    let is_batch = chunk.is_batch();
+    let mut event = chunk.event;
+    let mut rest = chunk.rest.into_iter();
     loop {
-        let (offset, span) = (event.offset, span_in_batch(shared, &event, is_batch));
+        let offset = event.offset;
+        let span = span_in_batch(shared, &event, is_batch);
         let call = || {
             Ok::<_, Error>(handler.call(
                 commit.tx.as_mut(),
@@ -121,9 +124,9 @@ pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
         let outcome = within_limit(part, span.in_scope(call)?)
             .instrument(span)
             .await?;
-        let goes_on =
+        let should_continue =
             outcome == Outcome::Done && Instant::now() < deadline && !shared.stop.is_cancelled();
-        let Some(next) = goes_on.then(|| rest.next()).flatten() else {
+        let Some(next) = should_continue.then(|| rest.next()).flatten() else {
             return commit.end(outcome, offset, rest.collect()).await;
         };
         payload = payload::decode(&next.payload);
@@ -132,20 +135,18 @@ pub(crate) async fn process<E: Engine, S: Clone, T: DeserializeOwned>(
 }
 
 /// Like [`process`], but passes all events to the handler in one call.
-pub(crate) async fn process_set<E: Engine, S, T: DeserializeOwned>(
+pub(crate) async fn process_batch<E: Engine, S, T: DeserializeOwned>(
     part: &ConsumerPart<E>,
     shared: &Shared<E>,
-    step: Step,
+    chunk: Chunk,
     state: S,
     handler: Arc<Handler<E, ReceivedBatch<S>, Vec<T>, Outcome>>,
 ) -> Result<Processed, Failure> {
-    let (last, span) = (
-        step.last(),
-        span_in_batch(shared, &step.event, step.is_batch()),
-    );
-    let events = Vec::from_iter(once(step.event).chain(step.rest));
+    let last = chunk.last();
+    let span = span_in_batch(shared, &chunk.event, chunk.is_batch());
+    let events = Vec::from_iter(once(chunk.event).chain(chunk.rest));
     let payloads: Result<Vec<T>> = events.iter().map(StreamEvent::payload_as).collect();
-    let mut commit = match Commit::begin(part, shared, step.after, last).await {
+    let mut commit = match Commit::begin(part, shared, chunk.after, last).await {
         Ok(commit) => commit,
         Err(processed) => return Ok(processed),
     };
@@ -172,9 +173,10 @@ async fn within_limit<E: Engine>(
 
 /// Returns a span for a handler call in a batch. A single event already has its attempt's span.
 fn span_in_batch<E: Engine>(shared: &Shared<E>, event: &StreamEvent, is_batch: bool) -> Span {
-    match is_batch {
-        true => shared.process_span(&event.stream, event.offset, 1, &event.headers),
-        false => Span::none(),
+    if is_batch {
+        shared.process_span(&event.stream, event.offset, 1, &event.headers)
+    } else {
+        Span::none()
     }
 }
 
@@ -186,7 +188,7 @@ struct Commit<'p, E: Engine> {
     /// The saved offset, as the transaction sees it.
     offset: i64,
     tx: Option<Tx<E>>,
-    turn: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl<'p, E: Engine> Commit<'p, E> {
@@ -196,15 +198,15 @@ impl<'p, E: Engine> Commit<'p, E> {
         from: i64,
         to: i64,
     ) -> Result<Self, Processed> {
-        if let Some(seam) = shared.store.seam() {
-            seam.set_work(Some(("event", to, part.stream.name())));
+        if let Some(injector) = shared.store.fault_injector() {
+            injector.set_work(Some(("event", to, part.stream.name())));
         }
         let mut commit = Self {
             part,
             shared,
             offset: from,
             tx: None,
-            turn: None,
+            permit: None,
         };
         if part.in_tx {
             commit.tx = Some(commit.advance(to).await?);
@@ -212,7 +214,7 @@ impl<'p, E: Engine> Commit<'p, E> {
             .stream
             .get_offset(&part.consumer)
             .await
-            .map_err(Processed::NotBegun)?
+            .map_err(Processed::NotStarted)?
             != from
         {
             return Err(Processed::Moved);
@@ -221,14 +223,17 @@ impl<'p, E: Engine> Commit<'p, E> {
     }
 
     async fn advance(&mut self, to: i64) -> Result<Tx<E>, Processed> {
-        self.turn = self.shared.store.turns().transaction().await;
-        let (names, from) = (
-            (self.part.stream.name(), &*self.part.consumer),
-            std::mem::replace(&mut self.offset, to),
-        );
+        self.permit = self
+            .shared
+            .store
+            .handler_limits()
+            .transaction_permit()
+            .await;
+        let names = (self.part.stream.name(), &*self.part.consumer);
+        let from = std::mem::replace(&mut self.offset, to);
         advance(self.shared, names, from, to)
             .await
-            .map_err(Processed::NotBegun)?
+            .map_err(Processed::NotStarted)?
             .ok_or(Processed::Moved)
     }
 
@@ -258,7 +263,7 @@ impl<'p, E: Engine> Commit<'p, E> {
                 Ok(tx) => tx
                     .commit()
                     .await
-                    .map_or_else(Processed::NotBegun, |()| committed),
+                    .map_or_else(Processed::NotStarted, |()| committed),
                 Err(processed) => processed,
             });
         };

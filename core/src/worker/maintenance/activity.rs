@@ -10,9 +10,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::engine::{AttemptCounts, Backoff, Engine, locked};
 use crate::stop::StopToken;
-use crate::worker::retry::about;
+use crate::worker::retry::with_jitter;
 use crate::worker::summary::End;
-use crate::worker::{Shared, Worker, caught};
+use crate::worker::{Shared, Worker, catch_engine_panic};
 
 /// Average time for which counts accumulate before they are written.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -72,7 +72,8 @@ pub(crate) struct Recorder {
 
 impl Recorder {
     pub(crate) fn start<E: Engine>(shared: &Arc<Shared<E>>) -> Self {
-        let (mut task, stop) = (JoinSet::new(), StopToken::new());
+        let mut task = JoinSet::new();
+        let stop = StopToken::new();
         task.spawn(record_all(Arc::clone(shared), stop.clone()));
         Self { task, stop }
     }
@@ -92,7 +93,7 @@ async fn record_all<E: Engine>(shared: Arc<Shared<E>>, stop: StopToken) {
     loop {
         let due = async {
             unrecorded.first_added.notified().await;
-            sleep(about(INTERVAL)).await;
+            sleep(with_jitter(INTERVAL)).await;
         };
         tokio::select! {
             biased;
@@ -100,7 +101,7 @@ async fn record_all<E: Engine>(shared: Arc<Shared<E>>, stop: StopToken) {
             () = due => {}
         }
         let queues = std::mem::take(&mut *locked(&unrecorded.queues));
-        let Ok(engine) = shared.store.live() else {
+        let Ok(engine) = shared.store.engine_if_open() else {
             return;
         };
         if queues.is_empty() && stop.is_cancelled() {
@@ -108,7 +109,7 @@ async fn record_all<E: Engine>(shared: Arc<Shared<E>>, stop: StopToken) {
         }
         let queues = Vec::from_iter(queues.iter().map(|(queue, counts)| (&**queue, *counts)));
         // Don't retry. A failed write may have committed, and would then be counted twice.
-        let recorded = caught(engine.record_activity(&shared.worker, &queues)).await;
+        let recorded = catch_engine_panic(engine.record_activity(&shared.worker, &queues)).await;
         if !recorded.as_ref().is_err_and(|error| error.is_transient()) {
             failures.note(
                 &recorded,

@@ -68,9 +68,10 @@ impl<E: Engine> TrimPart<E> {
         let last_surplus = self.opts.max_events.map_or(0, |kept| head - kept);
         let mut after = first - 1;
         while after < head {
-            let mut up_to = match after < last_surplus {
-                true => last_surplus,
-                false => self.last_old(after).await?,
+            let mut up_to = if after < last_surplus {
+                last_surplus
+            } else {
+                self.last_old(after).await?
             };
             if up_to > after && !self.opts.past_consumers {
                 up_to = up_to.min(self.slowest(shared).await?);
@@ -80,7 +81,7 @@ impl<E: Engine> TrimPart<E> {
             }
             let step = self
                 .stream
-                .live()?
+                .engine_if_open()?
                 .trim_events(self.stream.name(), after, up_to);
             after = step.await?.next.unwrap_or(up_to);
             tokio::task::yield_now().await;
@@ -90,7 +91,8 @@ impl<E: Engine> TrimPart<E> {
 
     /// Looks up the stream by listing streams, starting just before its name.
     async fn info(&self) -> Result<Option<StreamInfo>> {
-        let (engine, name) = (self.stream.live()?, self.stream.name());
+        let engine = self.stream.engine_if_open()?;
+        let name = self.stream.name();
         // The listing counts staged events, but a trim may not see them until they have offsets.
         engine.publish_staged(name).await?;
         let mut after = name.to_owned();
@@ -111,7 +113,11 @@ impl<E: Engine> TrimPart<E> {
         let Some(age) = self.opts.max_age_s else {
             return Ok(after);
         };
-        let now = self.stream.live()?.read_clock(Scope::AutoCommit).await?;
+        let now = self
+            .stream
+            .engine_if_open()?
+            .read_clock(Scope::AutoCommit)
+            .await?;
         let page = self
             .stream
             .read_page(after, MAX_PER_STEP, PAGE_BYTES)
@@ -124,7 +130,8 @@ impl<E: Engine> TrimPart<E> {
 
     /// Returns the lowest saved offset. Includes this worker's consumers even before they register.
     async fn slowest(&self, shared: &Shared<E>) -> Result<i64> {
-        let (mut slowest, mut after) = (i64::MAX, String::new());
+        let mut slowest = i64::MAX;
+        let mut after = String::new();
         for (stream, consumer) in &shared.consumers {
             if stream == self.stream.name() {
                 slowest = slowest.min(self.stream.get_offset(consumer).await?);
@@ -134,7 +141,8 @@ impl<E: Engine> TrimPart<E> {
             let page = self.stream.consumers(&after, PAGE.into()).await?;
             let is_last = page.len() < PAGE.into();
             for listed in page {
-                (slowest, after) = (slowest.min(listed.offset), listed.consumer);
+                slowest = slowest.min(listed.offset);
+                after = listed.consumer;
             }
             if is_last {
                 return Ok(slowest);

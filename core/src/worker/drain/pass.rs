@@ -1,6 +1,6 @@
 //! Running everything that is ready at one instant of a drain.
 //!
-//! A long drain has thousands of these steps, and most queues are empty in each. One engine call
+//! A long drain has thousands of these passes, and most queues are empty in each. One engine call
 //! finds the empty queues, so that we needn't claim from each of them.
 
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::worker::Shared;
 use crate::worker::jobs::leases::Leases;
 use crate::worker::run::Part;
 
-pub(super) struct Step<'s, 'p, E: Engine> {
+pub(super) struct Pass<'s, 'p, E: Engine> {
     shared: &'s Arc<Shared<E>>,
     leases: &'s Leases<E>,
     empty_claims: &'s mut EmptyClaims<'p>,
@@ -36,19 +36,20 @@ pub(super) enum Sweep {
 }
 
 /// The result of running one of the worker's parts once.
-pub(crate) enum Turn {
+pub(crate) enum PartStatus {
     Worked,
     /// There is nothing to do before this time has passed.
     Idle(Option<Duration>),
-    /// An event failed, or was delayed for this long. Its consumer sits out the rest of the step.
+    /// An event failed, or was delayed for this long. Its consumer sits out the rest of the pass.
     Stopped(Option<Duration>),
 }
 
-impl Turn {
+impl PartStatus {
     pub(crate) fn of(has_worked: bool) -> Self {
-        match has_worked {
-            true => Self::Worked,
-            false => Self::Idle(None),
+        if has_worked {
+            Self::Worked
+        } else {
+            Self::Idle(None)
         }
     }
 }
@@ -56,7 +57,7 @@ impl Turn {
 /// The time until a part has work, and its queue if it has one.
 pub(super) type Wait<'p, E> = (Duration, Option<&'p Queue<E>>);
 
-impl<'s, 'p, E: Engine> Step<'s, 'p, E> {
+impl<'s, 'p, E: Engine> Pass<'s, 'p, E> {
     pub(super) fn new(
         leases: &'s Leases<E>,
         sweep: Sweep,
@@ -78,56 +79,65 @@ impl<'s, 'p, E: Engine> Step<'s, 'p, E> {
         // Run schedules first and dead job notices last, so that new jobs of both kinds are handled
         // in the same round.
         parts.sort_by_key(|part| (!matches!(part, Part::Schedules), self.has_notices(part)));
-        let (mut put_off, mut was_idle) = (Vec::new(), false);
+        let mut postponed = Vec::new();
+        let mut was_idle = false;
         loop {
-            let (mut going, mut waits, mut is_idle) = (Vec::new(), Vec::new(), true);
+            let mut active_parts = Vec::new();
+            let mut waits = Vec::new();
+            let mut is_idle = true;
             for part in parts {
-                let turn = self.turn(part).await?;
-                match (&turn, part) {
-                    (Turn::Idle(None), _) => {}
-                    (Turn::Idle(Some(next)), Part::Queue(part)) => {
+                let status = self.run_part(part).await?;
+                match (&status, part) {
+                    (PartStatus::Idle(None), _) => {}
+                    (PartStatus::Idle(Some(next)), Part::Queue(part)) => {
                         waits.push((*next, Some(&part.queue)))
                     }
-                    (Turn::Idle(Some(next)), _) => waits.push((*next, None)),
-                    (Turn::Worked | Turn::Stopped(_), _) => (is_idle, self.empty) = (false, None),
+                    (PartStatus::Idle(Some(next)), _) => waits.push((*next, None)),
+                    (PartStatus::Worked | PartStatus::Stopped(_), _) => {
+                        is_idle = false;
+                        self.empty = None;
+                    }
                 }
-                match turn {
-                    Turn::Stopped(time) => put_off.extend(time.map(|time| (time, None))),
-                    _ => going.push(part),
+                match status {
+                    PartStatus::Stopped(time) => postponed.extend(time.map(|time| (time, None))),
+                    _ => active_parts.push(part),
                 }
             }
             // Even an empty claim can mark a fan-in's last member as dead, unblocking a queue that
             // we already visited. With several queues, we therefore need two idle rounds.
-            let is_sure = std::mem::take(&mut self.claims) < 2 || was_idle;
+            let is_confirmed = std::mem::take(&mut self.claims) < 2 || was_idle;
             was_idle = is_idle;
-            if is_idle && is_sure {
-                return Ok([waits, put_off].concat());
+            if is_idle && is_confirmed {
+                return Ok([waits, postponed].concat());
             }
-            parts = going;
+            parts = active_parts;
         }
     }
 
-    async fn turn(&mut self, part: &'p Part<E>) -> Result<Turn> {
+    async fn run_part(&mut self, part: &'p Part<E>) -> Result<PartStatus> {
         let shared = self.shared;
-        shared.store.seam().inspect(|seam| seam.set_work(None));
+        shared
+            .store
+            .fault_injector()
+            .inspect(|injector| injector.set_work(None));
         if self.has_notices(part) {
             // Even an empty claim can mark jobs as dead and enqueue notices, so drop the cache.
             self.empty = None;
         }
         Ok(match part {
-            Part::Queue(part) if self.is_empty(&part.queue).await? => Turn::Idle(None),
+            Part::Queue(part) if self.is_empty(&part.queue).await? => PartStatus::Idle(None),
             Part::Queue(part) => {
                 self.claims += 1;
                 Box::pin(part.drain(self.leases, self.empty_claims)).await?
             }
             Part::Consumer(consumer) => Box::pin(consumer.try_page(shared)).await?,
-            Part::Forward(forward) => Turn::of(Box::pin(forward.drain(shared)).await?),
+            Part::Forward(forward) => PartStatus::of(Box::pin(forward.drain(shared)).await?),
             Part::Trim(trim) => Box::pin(trim.trim(shared))
                 .await
-                .map(|()| Turn::Idle(None))?,
+                .map(|()| PartStatus::Idle(None))?,
             Part::Schedules => match Box::pin(scheduler::fire_due(&shared.store)).await? {
-                Some(Duration::ZERO) => Turn::Worked,
-                next => Turn::Idle(next),
+                Some(Duration::ZERO) => PartStatus::Worked,
+                next => PartStatus::Idle(next),
             },
             Part::Sweep(_) => {
                 let mut swept = 0;
@@ -137,7 +147,7 @@ impl<'s, 'p, E: Engine> Step<'s, 'p, E> {
                         swept += counts.expired + counts.purged;
                     }
                 }
-                Turn::of(swept > 0)
+                PartStatus::of(swept > 0)
             }
         })
     }
@@ -146,15 +156,16 @@ impl<'s, 'p, E: Engine> Step<'s, 'p, E> {
         let Part::Queue(part) = part else {
             return false;
         };
-        let of = part.queue.shared_name().strip_suffix(NOTICES);
-        (self.shared.death_notices.iter()).any(|notices| Some(&*notices.queue) == of)
+        let watched = part.queue.shared_name().strip_suffix(NOTICES);
+        (self.shared.death_notices.iter()).any(|notices| Some(&*notices.queue) == watched)
     }
 
     async fn is_empty(&mut self, queue: &Queue<E>) -> Result<bool> {
         if self.empty.is_none() {
             let queues = self.shared.queues.iter();
             let names = Vec::from_iter(queues.map(|queue| &**queue.shared_name()));
-            self.empty = Some(Box::pin(self.shared.store.live()?.empty_queues(&names)).await?);
+            self.empty =
+                Some(Box::pin(self.shared.store.engine_if_open()?.empty_queues(&names)).await?);
         }
         let mut empty = self.empty.iter().flatten();
         Ok(empty.any(|name| **name == **queue.shared_name()))

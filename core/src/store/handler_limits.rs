@@ -6,26 +6,26 @@ use tokio::sync::{OwnedSemaphorePermit, RwLock, Semaphore};
 
 /// Limits on the handlers that run at the same time.
 #[derive(Debug)]
-pub(crate) struct Turns {
+pub(crate) struct HandlerLimits {
     max_transactions: usize,
     transactions: Arc<Semaphore>,
     /// Isolates jobs whose previous lease expired. See `worker/jobs/producer/suspects.rs`.
-    pub(crate) lapsed: Arc<RwLock<()>>,
+    pub(crate) suspect_lock: Arc<RwLock<()>>,
 }
 
-impl Turns {
+impl HandlerLimits {
     /// Keeps a fifth of the connections free of handler transactions, for the application's use.
     ///
     /// A single connection has to be shared. Handlers then queue on the semaphore instead of the
     /// connection, so the application waits for at most one of them.
     pub(super) fn new(connections: Option<usize>) -> Self {
         let connections = connections.unwrap_or(usize::MAX);
-        let max_transactions =
-            (connections - connections.div_ceil(5)).clamp(1, Semaphore::MAX_PERMITS);
+        let reserved = connections.div_ceil(5);
+        let max_transactions = (connections - reserved).clamp(1, Semaphore::MAX_PERMITS);
         Self {
             max_transactions,
             transactions: Arc::new(Semaphore::new(max_transactions)),
-            lapsed: Arc::default(),
+            suspect_lock: Arc::default(),
         }
     }
 
@@ -35,16 +35,16 @@ impl Turns {
     }
 
     /// Waits for a permit to begin a handler transaction.
-    pub(crate) async fn transaction(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn transaction_permit(&self) -> Option<OwnedSemaphorePermit> {
         // The semaphore is never closed.
         Arc::clone(&self.transactions).acquire_owned().await.ok()
     }
 
-    /// Waits for one permit, then takes any others that are free, up to `most` in total.
-    pub(crate) async fn transactions(&self, most: usize) -> Option<OwnedSemaphorePermit> {
-        let mut turns = self.transaction().await?;
-        let free = (1..most).map_while(|_| Arc::clone(&self.transactions).try_acquire_owned().ok());
-        free.for_each(|turn| turns.merge(turn));
-        Some(turns)
+    /// Waits for one permit, then takes any others that are free, up to `max` in total.
+    pub(crate) async fn transaction_permits(&self, max: usize) -> Option<OwnedSemaphorePermit> {
+        let mut permits = self.transaction_permit().await?;
+        let free = (1..max).map_while(|_| Arc::clone(&self.transactions).try_acquire_owned().ok());
+        free.for_each(|permit| permits.merge(permit));
+        Some(permits)
     }
 }
