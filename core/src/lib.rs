@@ -77,6 +77,8 @@
 //!
 //! # Conventions
 //!
+//! - Topic modules such as [`queues_and_jobs`] only organize this documentation. Import their items
+//!   from the crate root, as in `use alkstore::Queue`.
 //! - Most applications only need the typed handles, [`TypedQueue`] and [`TypedStream`]. They have
 //!   builders for sending, and create the sources that you pass to
 //!   [`Worker::handle`](worker::Worker::handle) and
@@ -95,6 +97,7 @@
 //!
 //! [`Duration`]: std::time::Duration
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(missing_docs)]
 #![doc(test(attr(deny(deprecated))))]
 #![forbid(unsafe_code)]
@@ -135,53 +138,116 @@ mod user_code;
 mod wake;
 pub mod worker;
 
-pub use boxed::{BoxedEngine, BoxedTx};
 #[allow(deprecated, reason = "a former name")]
 pub use deprecated::OnConnection;
-pub use drivers::Drivers;
-pub use engine::policy::{Policy, Rate};
-pub use engine::{
-    AttemptCounts, CatchUp, ConsumerInfo, Engine, EnqueueOutcome, Enqueued, HeldGroup, Job,
-    JobState, LockInfo, Migrate, Migration, OnConflict, Open, Record, ScheduleInfo, StreamEvent,
-    StreamInfo, Swept,
-};
-pub use engine::{DeathNotices, EndedMember, FanIn, MemberEnd, Signal, Step, StepKind};
-pub use error::{CodecError, DatabaseError, Error, Result, StoreClosed};
-pub use headers::Headers;
-pub use lock::Lock;
-pub use lock::held::HeldLock;
-pub use name::{LISTENER_RECONNECTED, MAX_NAME_BYTES, RESERVED_PREFIX, SCHEDULER_LOCK};
-pub use operate::activity::{QueueActivity, WorkerActivity};
-pub use operate::jobs::{JobCursor, JobPage};
-pub use operate::stats::{ConsumerStats, Count, QueueStats, Stats, StreamStats};
-pub use options::{EnqueueOpts, QueueOpts, ScheduleOpts};
-pub use outbox::{Delivery, Outbox};
-pub use policy::wait::Waited;
-pub use queue::Queue;
-pub use queue::builder::JobBuilder;
-pub use queue::deaths::Death;
-pub use queue::fan_in::send::{FanInBuilder, SentFanIn};
-pub use queue::handle::JobHandle;
-pub use queue::request::Sent;
-pub use queue::typed::TypedQueue;
-pub use scheduler::Schedule;
-pub use scheduler::builder::ScheduleBuilder;
+pub use error::{Error, Result};
 #[cfg(all(fuzzing, feature = "cron"))]
 pub use scheduler::cron::fuzz_spec;
 #[cfg(feature = "cron")]
 #[allow(deprecated, reason = "a former name")]
 pub use scheduler::deprecated::CronOpts;
 pub use stop::StopToken;
-pub use store::{BoxedStore, Store};
-pub use stream::Stream;
-pub use stream::subscription::EventReceiver;
-pub use stream::typed::{EventBuilder, TypedStream};
+pub use store::Store;
 pub use times::{DAY, HOUR, MINUTE, SECOND};
-pub use transfer::{
-    Copied, DatabaseCopy, Export, ExportFileError, ExportReader, ExportWriter, Import,
+
+// These modules group the documentation by topic. Their names are long so that `use alkstore::*`
+// doesn't conflict with an application's own `jobs` or `errors` module.
+#[doc(no_inline)]
+pub use self::{
+    errors_and_limits::*, export_and_import::*, locks_and_schedules::*, queues_and_jobs::*,
+    stats_and_listings::*, stores_and_transactions::*, streams_and_notifications::*,
+    workflows_and_fan_ins::*,
 };
-pub use tx::{HasConnection, Joined, JoinedTx, Tx};
-pub use wake::{Wake, WakeReceiver};
+
+/// Job queues, their policies, and outboxes.
+///
+/// Start with [`Store::queue`] and [`TypedQueue::job`]. To run jobs, see [`worker`].
+pub mod queues_and_jobs {
+    pub use crate::engine::policy::{Policy, Rate};
+    pub use crate::engine::{
+        DeathNotices, EnqueueOutcome, Enqueued, HeldGroup, Job, JobState, OnConflict, Swept,
+    };
+    pub use crate::headers::Headers;
+    pub use crate::options::{EnqueueOpts, QueueOpts};
+    pub use crate::outbox::{Delivery, Outbox};
+    pub use crate::policy::wait::Waited;
+    pub use crate::queue::Queue;
+    pub use crate::queue::builder::JobBuilder;
+    pub use crate::queue::deaths::Death;
+    pub use crate::queue::handle::JobHandle;
+    pub use crate::queue::request::Sent;
+    pub use crate::queue::typed::TypedQueue;
+}
+
+/// Stored workflow steps and signals, and jobs that wait for other jobs.
+///
+/// Write a workflow with [`worker::Attempt::step`], and a fan-in with [`JobBuilder::then`].
+pub mod workflows_and_fan_ins {
+    pub use crate::engine::{EndedMember, FanIn, MemberEnd, Signal, Step, StepKind};
+    pub use crate::queue::fan_in::send::{FanInBuilder, SentFanIn};
+}
+
+/// Durable event streams and best-effort notifications.
+///
+/// Start with [`Store::stream`] or [`Store::listen`].
+pub mod streams_and_notifications {
+    pub use crate::engine::StreamEvent;
+    pub use crate::name::LISTENER_RECONNECTED;
+    pub use crate::stream::Stream;
+    pub use crate::stream::subscription::EventReceiver;
+    pub use crate::stream::typed::{EventBuilder, TypedStream};
+    pub use crate::wake::{Wake, WakeReceiver};
+}
+
+/// Distributed locks and recurring jobs.
+///
+/// Start with [`Store::run_locked`] or [`JobBuilder::every`].
+pub mod locks_and_schedules {
+    pub use crate::engine::CatchUp;
+    pub use crate::lock::Lock;
+    pub use crate::lock::held::HeldLock;
+    pub use crate::name::SCHEDULER_LOCK;
+    pub use crate::options::ScheduleOpts;
+    pub use crate::scheduler::Schedule;
+    pub use crate::scheduler::builder::ScheduleBuilder;
+}
+
+/// Choosing an engine, migrating its schema, and writing in transactions.
+///
+/// Start with [`Store::open`], then [`Store::begin_tx`] or [`Store::join_tx`].
+pub mod stores_and_transactions {
+    pub use crate::boxed::{BoxedEngine, BoxedTx};
+    pub use crate::drivers::Drivers;
+    pub use crate::engine::{Engine, Migrate, Migration, Open};
+    pub use crate::store::BoxedStore;
+    pub use crate::tx::{HasConnection, Joined, JoinedTx, Tx};
+}
+
+/// Counts, recent activity and paged listings, for monitoring.
+///
+/// Start with [`Store::stats`], [`Store::activity`] or [`Queue::jobs`].
+pub mod stats_and_listings {
+    pub use crate::engine::{AttemptCounts, ConsumerInfo, LockInfo, ScheduleInfo, StreamInfo};
+    pub use crate::operate::activity::{QueueActivity, WorkerActivity};
+    pub use crate::operate::jobs::{JobCursor, JobPage};
+    pub use crate::operate::stats::{ConsumerStats, Count, QueueStats, Stats, StreamStats};
+}
+
+/// Copying a store's contents to a file or another database.
+///
+/// Start with [`Store::export`], [`Store::import`] or [`Store::copy_to`].
+pub mod export_and_import {
+    pub use crate::engine::Record;
+    pub use crate::transfer::{
+        Copied, DatabaseCopy, Export, ExportFileError, ExportReader, ExportWriter, Import,
+    };
+}
+
+/// The causes inside an [`Error`], and the limits on names.
+pub mod errors_and_limits {
+    pub use crate::error::{CodecError, DatabaseError, StoreClosed};
+    pub use crate::name::{MAX_NAME_BYTES, RESERVED_PREFIX};
+}
 
 /// Checks that types which may grow in a minor release are non-exhaustive, so that other crates
 /// can't build them with a literal or match them without a wildcard.
