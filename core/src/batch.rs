@@ -193,7 +193,7 @@ impl<E: Batches> PendingCall<'_, E> {
                 self.start_batch(guard)?;
             }
             let check_at = deadline.min(Instant::now() + CHECK_INTERVAL);
-            // Check the outcome first, so that a committed call isn't reported as timed out.
+            // Check the outcome first, so that a delivered result isn't reported as a timeout.
             tokio::select! {
                 biased;
                 outcome = &mut self.outcome => return outcome.map(Some).map_err(|_| Error::runtime_shut_down()),

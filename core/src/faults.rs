@@ -181,7 +181,8 @@ impl FaultInjector {
         }
     }
 
-    /// Records the faults that are possible at this point, and returns the planned one if it is due.
+    /// Records the faults that are possible at this point, and returns the planned one if it is
+    /// due.
     fn visit_point(&self, write: Write<'_>) -> Option<FaultKind> {
         let state = &mut *locked(&self.state);
         if !state.is_armed {

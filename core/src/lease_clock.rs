@@ -45,7 +45,8 @@ struct State {
     last_pause: Option<Pause>,
 }
 
-/// A long transaction that has ended. The clock stays at `start` until [`GRACE_PERIOD`] after `ended_at`.
+/// A long transaction that has ended. The clock stays at `start` until [`GRACE_PERIOD`] after
+/// `ended_at`.
 #[derive(Debug, Clone, Copy)]
 struct Pause {
     start: Timestamp,
@@ -124,7 +125,8 @@ impl LeaseClock {
 }
 
 impl State {
-    /// Returns `true` if the write lock may have been blocking heartbeats for [`GRACE_PERIOD`] or longer.
+    /// Returns `true` if the write lock may have been blocking heartbeats for [`GRACE_PERIOD`] or
+    /// longer.
     ///
     /// We only notice another process's transaction once it blocks one of our writes, so we assume
     /// that it began when the lock was last free. An idle database doesn't count, since nobody has

@@ -101,9 +101,9 @@ impl<E: Engine> Store<E> {
                     let reason = "another transaction is changing the schedule's previous job";
                     return Err(Error::transient("running a schedule timed out", reason));
                 }
-                // Another transaction is requeueing the previous job, or has locked
-                // an expired one. Poll, because waiting in the database would keep the schedule's
-                // row locked against the scheduler.
+                // Another transaction is requeueing the previous job, or has locked an expired one.
+                // Poll, because waiting in the database would keep the schedule's row locked
+                // against the scheduler.
                 Some(KEY_IS_LOCKED) => tokio::time::sleep(KEY_PAUSE).await,
                 id => return Ok(id),
             }

@@ -14,8 +14,8 @@ use crate::tx::Tx;
 /// How late a tick can be and still fire under [`CatchUp::Skip`].
 const MAX_LATE_S: i64 = 60;
 
-/// A function `(schedule, now, max_ticks)` that advances the schedule past `now`. It returns the first
-/// elapsed tick followed by up to `max_ticks` of the latest ones, oldest first.
+/// A function `(schedule, now, max_ticks)` that advances the schedule past `now`. It returns the
+/// first elapsed tick followed by up to `max_ticks` of the latest ones, oldest first.
 pub(super) type AdvanceFn = fn(&mut ScheduleInfo, i64, usize) -> Vec<i64>;
 
 /// Fires and stores due schedules that the transaction has locked.

@@ -1,9 +1,9 @@
 //! Running a stream consumer.
 //!
 //! A consumer must process events in order, although every process may run an [`Instance`] of it.
-//! Each instance reads from the saved offset and forms a [`Chunk`], which is the event or batch that
-//! one commit covers. The commit advances the offset with a
-//! compare-and-set. An instance that loses this race reads again from the new offset.
+//! Each instance reads from the saved offset and forms a [`Chunk`], which is the event or batch
+//! that one commit covers. The commit advances the offset with a compare-and-set. An instance that
+//! loses this race reads again from the new offset.
 //!
 //! [`chunk`] calls the handler and commits, [`batch`] groups events, [`retry`] handles failures and
 //! [`count`] persists attempt counts. [`drain`] replaces the main loop in tests, and [`forward`]
@@ -170,8 +170,8 @@ impl<'w, E: Engine> Instance<'w, E> {
         let mut rewinds = None;
         loop {
             let result = catch_engine_panic(self.follow(&mut rewinds)).await;
-            // Warn here instead of in `ok_or_back_off`, so that read errors and handler failures share
-            // one log throttle.
+            // Warn here instead of in `ok_or_back_off`, so that read errors and handler failures
+            // share one log throttle.
             if let Err(error) = &result
                 && !shared.is_final(error)
                 && self.count_failure()

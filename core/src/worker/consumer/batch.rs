@@ -41,7 +41,8 @@ impl<E: Engine> Instance<'_, E> {
                 (next, _) => next,
             };
             let Some(event) = next else { break };
-            // A gap means that events were trimmed. End the batch, so that `start_chunk` logs the gap.
+            // A gap means that events were trimmed. End the batch, so that `start_chunk` logs the
+            // gap.
             if event.offset != chunk.last() + 1 {
                 pending.push_front(event);
                 break;

@@ -28,7 +28,7 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Worker<E, S> {
     /// # use alkstore::{Engine, Result, StopToken, Store, Stream, worker::TrimOpts};
     /// # async fn example<E: Engine>(store: Store<E>, orders: Stream<E>) -> Result<()> {
     /// let week = TrimOpts::default().max_age(Duration::from_secs(7 * 86_400));
-    /// store.worker("upkeep", ()).trim(&orders, week).run(StopToken::new()).await?;
+    /// store.worker("maintenance", ()).trim(&orders, week).run(StopToken::new()).await?;
     /// # Ok(()) }
     /// ```
     #[doc(alias = "retention")]

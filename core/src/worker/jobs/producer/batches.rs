@@ -18,7 +18,8 @@ use crate::worker::jobs::claimed::{ClaimedJob, queue_time};
 use crate::worker::jobs::reads;
 use crate::worker::jobs::tracker::{State, Tracker};
 
-/// Minimum time between checks of a growing batch, so that a trickle of jobs doesn't cause one each.
+/// Minimum time between checks of a growing batch, so that a trickle of jobs doesn't cause one
+/// each.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Engines can't list a single group's jobs, so we examine the oldest that wait in any group.

@@ -1,8 +1,8 @@
 //! Marking expired jobs as dead while the worker is busy.
 //!
 //! A follow-up or a death notice may be waiting for such a job. An idle worker wakes for the expiry
-//! and its claim clears the job. A busy worker may not claim for a long time, and a claim that finds
-//! enough ready jobs leaves a pile of expired ones alone, so it needs this separate loop.
+//! and its claim clears the job. A busy worker may not claim for a long time, and a claim that
+//! finds enough ready jobs leaves a pile of expired ones alone, so it needs this separate loop.
 
 use std::time::Duration;
 
