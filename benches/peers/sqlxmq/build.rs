@@ -8,9 +8,9 @@ use std::process::Command;
 use serde_json::Value;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // Runs offline, because cargo has downloaded the package before it builds this one.
+    // Not `--offline`: this also needs the other workspace members' dependencies.
     let output = Command::new(std::env::var("CARGO")?)
-        .args(["metadata", "--format-version", "1", "--locked", "--offline"])
+        .args(["metadata", "--format-version", "1", "--locked"])
         .args(["--filter-platform", &std::env::var("TARGET")?])
         .output()?;
     if !output.status.success() {
@@ -26,7 +26,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .and_then(|manifest| Path::new(manifest).parent())
         .ok_or("sqlxmq is missing in the output of `cargo metadata`")?
         .join("migrations");
-    println!("cargo::rerun-if-changed=Cargo.lock");
+    println!("cargo::rerun-if-changed=../workspaces/sqlx-0.8/Cargo.lock");
     println!("cargo::rustc-env=MIGRATIONS={}", migrations.display());
     Ok(())
 }

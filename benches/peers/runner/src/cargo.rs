@@ -8,6 +8,9 @@ use serde_json::Value;
 use crate::Result;
 
 /// Builds the package in a folder, and returns the path of its binary.
+///
+/// Each package needs a separate call. Cargo unifies the features of packages that are built
+/// together, which would change what is measured.
 pub(crate) fn build(folder: &Path, flags: &[&str]) -> Result<PathBuf> {
     let name = folder.file_name().unwrap_or_default().display();
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));

@@ -60,10 +60,12 @@ fn build_before(folder: &Path, checkout: &Path, package: &Path) -> Result<PathBu
         .replace("\"../", &format!("\"{}/", folder.display()));
     let main = folder.join("ours/src/main.rs");
     let binary = format!("\n[[bin]]\nname = \"transactions-before\"\npath = {main:?}\n");
+    // The copy isn't a member of the peers' workspace, so it has to repeat the profile.
+    let workspace = "\n[workspace]\n\n[profile.release]\nlto = \"thin\"\n";
     fs::create_dir_all(package)?;
-    fs::write(package.join("Cargo.toml"), manifest + &binary)?;
+    fs::write(package.join("Cargo.toml"), manifest + &binary + workspace)?;
     // Both builds get the same versions of their common dependencies.
-    fs::copy(folder.join("ours/Cargo.lock"), package.join("Cargo.lock"))?;
+    fs::copy(folder.join("../Cargo.lock"), package.join("Cargo.lock"))?;
     cargo::build(package, &["--no-default-features"])
 }
 
