@@ -1,0 +1,46 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+env:
+  # Pinned, because lints, compiler messages and rustdoc's JSON format change between versions.
+  RUSTUP_TOOLCHAIN: 1.95.0
+
+jobs:
+  stages:
+    name: ${{ matrix.name }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        # Each stage from `.ci/run --list` appears once. Stages that share a build share a job.
+        include:
+          - name: quick
+            stages: format repository
+          - name: checks
+            stages: checks
+          - name: tests
+            stages: tests pooler sessions snapshot crossings clients bank example features newest-postgres sqlite-versions
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The public API check reads the last release from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Install Rust
+        run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - run: .ci/run ${{ matrix.stages }}
