@@ -12,16 +12,16 @@ use tokio::time::{sleep, timeout};
 
 use crate::Sqlite;
 use crate::backoff::Backoff;
-use crate::begin::{Begun, PendingBegin};
-use crate::database::Database;
+use crate::begin::{BeginResult, PendingBegin};
+use crate::database::{Database, PoolOwner};
 use crate::error::{Busy, SqlResult};
 use crate::options::is_locked;
 use crate::session::Session;
 use crate::tx::SqliteTx;
-use crate::writer_lock::{GRACE, WriterGuard};
+use crate::writer_lock::{STALL_TIMEOUT, WriterGuard};
 
 /// Time allowed for opening a connection, even if the busy timeout is shorter.
-const MIN_TIMEOUT: Duration = Duration::from_secs(1);
+const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Backend for Sqlite {
     type Conn = SqliteConnection;
@@ -33,38 +33,43 @@ impl Backend for Sqlite {
         let database = self.database();
         database.check_files(OPERATION)?;
         let mut backoff = Backoff::new(database.settings.busy_timeout);
-        let mut grace = GRACE;
+        let mut stall_timeout = STALL_TIMEOUT;
         loop {
             let guard = database.lock_writer(OPERATION, &backoff).await?;
             if guard.writer().connection.is_none() {
                 return Err(Error::store_closed());
             }
-            if let Some(gap) = database
+            if let Some(delay) = database
                 .writer_lock
-                .gap()
-                .filter(|gap| *gap < backoff.left())
+                .transaction_delay()
+                .filter(|delay| *delay < backoff.remaining())
             {
                 drop(guard);
-                sleep(gap).await;
+                sleep(delay).await;
                 continue;
             }
             database.check_statistics_before_write(&guard);
-            let begin = Arc::new(PendingBegin::new(begin(Arc::clone(database)), grace));
+            let begin = Arc::new(PendingBegin::new(
+                begin(Arc::clone(database)),
+                stall_timeout,
+            ));
             guard.set_beginning(Arc::clone(&begin));
-            let begun = match timeout(backoff.left().max(MIN_TIMEOUT), begin.wait()).await {
-                Ok(begun) => begun,
-                Err(_) => return Err(timeout_reason(database, &guard).into_error(OPERATION)),
+            let limit = backoff.remaining().max(MIN_CONNECT_TIMEOUT);
+            let Ok(result) = timeout(limit, begin.wait()).await else {
+                return Err(timeout_reason(database, &guard).into_error(OPERATION));
             };
-            match begun {
+            match result {
                 Some(Ok(Some(session))) => {
                     guard.set_open();
+                    // End any pause of the lease clock caused by the previous writer, then report
+                    // this transaction, which blocks lease renewals too.
                     database.leases.writer_is_free(database.now());
                     database.leases.writer_is_held();
                     return Ok(SqliteTx {
                         session,
                         guard,
                         database: Arc::clone(database),
-                        begun: Instant::now(),
+                        started: Instant::now(),
                     });
                 }
                 Some(Ok(None)) => {
@@ -72,7 +77,7 @@ impl Backend for Sqlite {
                     // so delay all of this store's transactions. Short writes can still try.
                     database
                         .writer_lock
-                        .leave_gap(Duration::from_millis(fastrand::u64(2..=7)));
+                        .delay_transactions(Duration::from_millis(fastrand::u64(2..=7)));
                     drop(guard);
                     database.leases.writer_is_held();
                     backoff
@@ -82,7 +87,7 @@ impl Backend for Sqlite {
                 Some(Err(failure)) => return Err(failure.into_error(OPERATION)),
                 // We were polled too late and lost the lock. Allow more time, or a busy runtime
                 // could make every attempt fail this way.
-                None => grace = grace.saturating_mul(2),
+                None => stall_timeout = stall_timeout.saturating_mul(2),
             }
         }
     }
@@ -125,13 +130,13 @@ impl Backend for Sqlite {
 }
 
 /// Begins a transaction on the idle session, or on a new one.
-async fn begin(database: Arc<Database>) -> Begun {
+async fn begin(database: Arc<Database>) -> BeginResult {
     let mut idle = database.sessions.take();
     loop {
         let is_new = idle.is_none();
         let mut session = match idle.take() {
             Some(session) => session,
-            None => database.sessions.lease(connect(&database).await?),
+            None => database.sessions.guard(connect(&database).await?),
         };
         match session.get_mut()?.begin().await {
             Ok(()) => return Ok(Some(session)),
@@ -146,7 +151,7 @@ async fn begin(database: Arc<Database>) -> Begun {
 /// Opens the connection for transactions. If the application supplied a pool, the connection is
 /// detached from that pool so that it has the application's setup.
 async fn connect(database: &Database) -> SqlResult<Session> {
-    let mut connection = if database.owns_pool {
+    let mut connection = if database.pool_owner == PoolOwner::Engine {
         let connected = database.pool.connect_options().connect().await;
         connected.map_err(|error| database.location.add_open_reason(error.into()))?
     } else {
@@ -162,10 +167,10 @@ async fn connect(database: &Database) -> SqlResult<Session> {
 /// Does nothing if automatic checkpoints are disabled.
 async fn raise_autocheckpoint(connection: &mut SqliteConnection, pages: i64) -> SqlResult<()> {
     const PRAGMA: &str = "PRAGMA wal_autocheckpoint";
-    let present: i64 = sqlx::query_scalar(PRAGMA)
+    let current: i64 = sqlx::query_scalar(PRAGMA)
         .fetch_one(&mut *connection)
         .await?;
-    if (1..pages).contains(&present) {
+    if (1..pages).contains(&current) {
         let raise = sqlx::query(AssertSqlSafe(format!("{PRAGMA} = {pages}")));
         raise.execute(connection).await?;
     }

@@ -6,6 +6,7 @@ use alkstore::Result;
 use alkstore::engine::current_runtime;
 
 use crate::error::Busy;
+use crate::writer_lock::Priority;
 
 /// The retry state and deadline of one operation.
 #[derive(Debug)]
@@ -13,8 +14,7 @@ pub(crate) struct Backoff {
     /// `None` means no deadline.
     deadline: Option<Instant>,
     attempts: u32,
-    /// Set for lease renewals, which go ahead of other writers.
-    pub(crate) is_upkeep: bool,
+    pub(crate) priority: Priority,
 }
 
 impl Backoff {
@@ -22,12 +22,12 @@ impl Backoff {
         Self {
             deadline: Instant::now().checked_add(timeout),
             attempts: 0,
-            is_upkeep: false,
+            priority: Priority::Normal,
         }
     }
 
     /// Returns the time until the deadline.
-    pub(crate) fn left(&self) -> Duration {
+    pub(crate) fn remaining(&self) -> Duration {
         self.deadline.map_or(Duration::MAX, |deadline| {
             deadline.saturating_duration_since(Instant::now())
         })
@@ -40,9 +40,9 @@ impl Backoff {
         const YIELDS: u32 = 7;
         /// The longest sleep, in milliseconds. Newer writers can overtake us while we sleep, but
         /// shorter sleeps cost throughput (see `docs/decisions/sqlite.md`).
-        const MAX_PAUSE: u64 = 4;
-        let left = self.left();
-        if left.is_zero() {
+        const MAX_PAUSE_MS: u64 = 4;
+        let remaining = self.remaining();
+        if remaining.is_zero() {
             return Err(reason.into_error(operation));
         }
         let pauses = self.attempts / (YIELDS + 1);
@@ -50,9 +50,9 @@ impl Backoff {
             tokio::task::yield_now().await;
         } else {
             current_runtime(operation)?;
-            let longest = (1 << pauses.min(8)).min(MAX_PAUSE);
-            let pause = Duration::from_millis(fastrand::u64(1..=longest));
-            tokio::time::sleep(pause.min(left)).await;
+            let max_ms = (1 << pauses.min(8)).min(MAX_PAUSE_MS);
+            let pause = Duration::from_millis(fastrand::u64(1..=max_ms));
+            tokio::time::sleep(pause.min(remaining)).await;
         }
         self.attempts += 1;
         Ok(())

@@ -59,7 +59,7 @@ impl Batches for Sqlite {
         let guard = guard.await.map_err(BatchError::Failed)?;
         // Don't await from here on, or the future could stall while it holds the writer lock.
         let writes = batch.take(Sharing::AnyKinds);
-        let run = async |x: &mut Executor<'_>, now| run(x, database.time(now), &writes).await;
+        let run = async |conn: &mut Executor<'_>, now| run(conn, database.time(now), &writes).await;
         let changed = |(_, wakes): &(_, TopicSet), wake: &mut dyn FnMut(Topic<'_>)| {
             let mut topics: Vec<_> = wakes.iter().collect();
             topics.extend(writes.jobs.iter().map(|job| Topic::queue(job.queue)));
@@ -75,30 +75,32 @@ impl Batches for Sqlite {
     }
 
     async fn release_claims(&self, claims: &[ClaimId<'_>]) -> Result<()> {
-        let ends: Vec<_> = claims.iter().copied().map(Settlement::release).collect();
-        self.settle_claims(Scope::AutoCommit, &ends).await.map(drop)
+        let releases: Vec<_> = claims.iter().copied().map(Settlement::release).collect();
+        self.settle_claims(Scope::AutoCommit, &releases)
+            .await
+            .map(drop)
     }
 }
 
 /// Runs a batch, and returns the results and any additional queues to wake. Claims run after
 /// enqueues and settlements so that they can take the jobs those made ready.
 async fn run(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     time: Time,
     writes: &Writes<'_>,
 ) -> SqlResult<(Vec<Written>, TopicSet)> {
     let mut wakes = TopicSet::default();
-    let ids = insert(x, time.now, &writes.jobs).await?;
-    let offsets = append(x, time.now, &writes.events).await?;
-    let landed = settle(x, time, &writes.settlements, &mut wakes).await?;
-    let jobs = claim(x, time, &writes.claims, &mut wakes).await?;
+    let ids = insert(conn, time.now, &writes.jobs).await?;
+    let offsets = append(conn, time.now, &writes.events).await?;
+    let applied = settle(conn, time, &writes.settlements, &mut wakes).await?;
+    let jobs = claim(conn, time, &writes.claims, &mut wakes).await?;
     let mut saved = Vec::with_capacity(writes.steps.len());
     for step in &writes.steps {
-        saved.push(save(x, time, step).await? != SavedStep::ClaimLost);
+        saved.push(save(conn, time, step).await? != SavedStep::ClaimLost);
     }
     let written = (ids.into_iter().map(Written::Inserted))
         .chain(offsets.into_iter().map(Written::Appended))
-        .chain(landed.into_iter().map(Written::Completed))
+        .chain(applied.into_iter().map(Written::Completed))
         .chain(jobs.into_iter().map(Written::Claimed))
         .chain(saved.into_iter().map(Written::Completed));
     Ok((writes.results(written), wakes))

@@ -15,62 +15,73 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use crate::error::SqlResult;
-use crate::session::SessionLease;
+use crate::session::SessionGuard;
 use alkstore::engine::locked;
 
 /// The session with the new transaction, or `None` if another connection holds SQLite's write lock.
-pub(crate) type Begun = SqlResult<Option<SessionLease>>;
+pub(crate) type BeginResult = SqlResult<Option<SessionGuard>>;
 
-type Begin = Pin<Box<dyn Future<Output = Begun> + Send>>;
+type BeginFuture = Pin<Box<dyn Future<Output = BeginResult> + Send>>;
 
 /// An in-flight `BEGIN`. The caller polls it, and waiting writers may cancel it.
 pub(crate) struct PendingBegin {
     /// `None` once the future has completed or been cancelled.
-    begin: Mutex<Option<Begin>>,
-    polls: Arc<Polls>,
+    begin: Mutex<Option<BeginFuture>>,
+    waker: Arc<TrackingWaker>,
     /// How long the caller may take to poll after being woken.
-    grace: Duration,
+    stall_timeout: Duration,
 }
 
 /// A waker that forwards to the caller and records the time of the first wake since the last poll.
 #[derive(Default)]
-struct Polls(Mutex<(Option<Instant>, Option<Waker>)>);
+struct TrackingWaker(Mutex<WakeState>);
+
+#[derive(Default)]
+struct WakeState {
+    /// `None` while the future is waiting for sqlx, which doesn't count against the caller.
+    woken_at: Option<Instant>,
+    caller: Option<Waker>,
+}
 
 impl PendingBegin {
     pub(crate) fn new(
-        begin: impl Future<Output = Begun> + Send + 'static,
-        grace: Duration,
+        begin: impl Future<Output = BeginResult> + Send + 'static,
+        stall_timeout: Duration,
     ) -> Self {
         Self {
             begin: Mutex::new(Some(Box::pin(begin))),
-            polls: Arc::default(),
-            grace,
+            waker: Arc::default(),
+            stall_timeout,
         }
     }
 
     /// Drives the future to completion. Returns `None` if another writer cancelled it.
-    pub(crate) async fn wait(&self) -> Option<Begun> {
+    pub(crate) async fn wait(&self) -> Option<BeginResult> {
         poll_fn(|cx| self.poll(cx)).await
     }
 
-    fn poll(&self, cx: &Context<'_>) -> Poll<Option<Begun>> {
+    fn poll(&self, cx: &Context<'_>) -> Poll<Option<BeginResult>> {
         let mut begin = locked(&self.begin);
         let Some(pending) = begin.as_mut() else {
             return Poll::Ready(None);
         };
-        *locked(&self.polls.0) = (None, Some(cx.waker().clone()));
-        let waker = Waker::from(Arc::clone(&self.polls));
-        let begun = pending.as_mut().poll(&mut Context::from_waker(&waker));
-        if begun.is_ready() {
+        // Reset this before polling. Doing it afterwards could erase a wake from sqlx's thread.
+        *locked(&self.waker.0) = WakeState {
+            woken_at: None,
+            caller: Some(cx.waker().clone()),
+        };
+        let waker = Waker::from(Arc::clone(&self.waker));
+        let result = pending.as_mut().poll(&mut Context::from_waker(&waker));
+        if result.is_ready() {
             *begin = None;
         }
-        begun.map(Some)
+        result.map(Some)
     }
 
     /// Cancels the future if the caller is late polling it. Returns `true` if it was cancelled.
-    pub(crate) fn abandon_if_unpolled(&self) -> bool {
-        let woken = locked(&self.polls.0).0;
-        if woken.is_none_or(|at| at.elapsed() <= self.grace) {
+    pub(crate) fn cancel_if_stalled(&self) -> bool {
+        let woken_at = locked(&self.waker.0).woken_at;
+        if woken_at.is_none_or(|at| at.elapsed() <= self.stall_timeout) {
             return false;
         }
         // If the mutex is taken, the caller is polling right now.
@@ -79,12 +90,12 @@ impl PendingBegin {
     }
 }
 
-impl Wake for Polls {
+impl Wake for TrackingWaker {
     fn wake(self: Arc<Self>) {
         let caller = {
-            let mut polls = locked(&self.0);
-            polls.0.get_or_insert_with(Instant::now);
-            polls.1.take()
+            let mut state = locked(&self.0);
+            state.woken_at.get_or_insert_with(Instant::now);
+            state.caller.take()
         };
         if let Some(caller) = caller {
             caller.wake();

@@ -26,10 +26,10 @@ use self::statement::Mode;
 use crate::database::Database;
 
 /// WAL growth between passive checkpoints. Kept small because large flushes slow writers down.
-const INTERVAL: i64 = 250 * 4096;
+const PASSIVE_CHECKPOINT_BYTES: i64 = 250 * 4096;
 
 /// The length at which writers are paused so that the WAL can be restarted.
-const MAX_LENGTH: i64 = 4000 * 4096;
+const RESTART_BYTES: i64 = 4000 * 4096;
 
 /// Limits how often writes through sqlx check the WAL's file size.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(10);
@@ -39,8 +39,8 @@ const MEASURE_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct Checkpoints {
     page_size: i64,
     /// The WAL's length when a checkpoint was last requested.
-    requested: AtomicI64,
-    measured: Mutex<Option<Instant>>,
+    requested_length: AtomicI64,
+    measured_at: Mutex<Option<Instant>>,
     shared: Arc<Shared>,
     /// Started with the first checkpoint.
     thread: Mutex<Option<Thread>>,
@@ -50,9 +50,9 @@ pub(crate) struct Checkpoints {
 #[derive(Debug, Default)]
 struct Shared {
     /// The latest length reported by a commit. The thread resets it to 0 when reading it.
-    reported: AtomicI64,
-    /// How far beyond [`MAX_LENGTH`] the WAL may grow before a failed restart is retried.
-    tolerated: AtomicI64,
+    reported_length: AtomicI64,
+    /// How far beyond [`RESTART_BYTES`] the WAL may grow before a failed restart is retried.
+    extra_allowance: AtomicI64,
     /// Whether the WAL is growing faster than checkpoints can copy it.
     is_behind: AtomicBool,
     is_restarting: AtomicBool,
@@ -62,18 +62,18 @@ struct Shared {
 struct Thread {
     signals: SyncSender<()>,
     /// Closed when the thread has closed its connection.
-    ended: oneshot::Receiver<()>,
+    exited: oneshot::Receiver<()>,
 }
 
 impl Checkpoints {
     /// Replaces the automatic checkpoints of a connection.
-    pub(crate) fn take_over(connection: &Connection) -> Self {
+    pub(crate) fn install(connection: &Connection) -> Self {
         hook::set(connection);
         let page_size = connection.query_row("PRAGMA page_size", [], |row| row.get(0));
         Self {
             page_size: page_size.unwrap_or(4096),
-            requested: AtomicI64::new(0),
-            measured: Mutex::default(),
+            requested_length: AtomicI64::new(0),
+            measured_at: Mutex::default(),
             shared: Arc::default(),
             thread: Mutex::default(),
         }
@@ -82,7 +82,7 @@ impl Checkpoints {
     /// Returns the automatic checkpoint threshold for the `Tx` connection, in pages. This fallback
     /// covers attached databases, and processes that exit before the checkpoint thread runs.
     pub(crate) fn fallback_pages(&self) -> i64 {
-        3 * MAX_LENGTH / self.page_size
+        3 * RESTART_BYTES / self.page_size
     }
 
     /// Returns whether the thread is pausing the writers.
@@ -97,55 +97,56 @@ impl Checkpoints {
 
     /// Waits while the thread is behind, up to `limit`.
     pub(crate) async fn catch_up(&self, limit: Duration) {
-        let begun = Instant::now();
-        while self.is_behind() && begun.elapsed() < limit {
+        let started = Instant::now();
+        while self.is_behind() && started.elapsed() < limit {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
 
     /// Stops the thread. The returned channel closes once the thread has closed its connection.
     pub(crate) fn stop(&self) -> Option<oneshot::Receiver<()>> {
-        locked(&self.thread).take().map(|thread| thread.ended)
+        locked(&self.thread).take().map(|thread| thread.exited)
     }
 }
 
 impl Database {
     /// Requests a checkpoint if the WAL has grown enough. Must run on the thread that has just
     /// committed on the write connection, because the hook stores the length in a thread-local.
-    pub(crate) fn check_log_after_commit(&self, connection: &Connection) {
+    pub(crate) fn check_wal_after_commit(&self, connection: &Connection) {
         let Checkpoints {
             page_size,
-            requested,
+            requested_length,
             shared,
             ..
         } = &self.checkpoints;
-        let (length, last) = (hook::take_length() * page_size, requested.load(Relaxed));
-        if length == 0 || (last..last + INTERVAL).contains(&length) {
+        let length = hook::take_length() * page_size;
+        let last = requested_length.load(Relaxed);
+        if length == 0 || (last..last + PASSIVE_CHECKPOINT_BYTES).contains(&length) {
             return;
         }
-        requested.store(length, Relaxed);
-        if length < INTERVAL {
+        requested_length.store(length, Relaxed);
+        if length < PASSIVE_CHECKPOINT_BYTES {
             // SQLite has restarted the log.
             return;
         }
-        shared.reported.store(length, Relaxed);
-        let is_behind = length >= 2 * MAX_LENGTH + shared.tolerated.load(Relaxed);
+        shared.reported_length.store(length, Relaxed);
+        let is_behind = length >= 2 * RESTART_BYTES + shared.extra_allowance.load(Relaxed);
         shared.is_behind.store(is_behind, Relaxed);
-        if !self.signal_checkpointer() && length >= MAX_LENGTH {
+        if !self.signal_checkpointer() && length >= RESTART_BYTES {
             shared.is_behind.store(false, Relaxed);
             statement::run(connection, Mode::Restart, Duration::ZERO);
         }
     }
 
     /// Requests a checkpoint based on file size, since sqlx doesn't report the WAL's length.
-    pub(crate) fn check_log_for_tx(&self) {
-        let mut measured = locked(&self.checkpoints.measured);
-        if measured.is_some_and(|at| at.elapsed() < MEASURE_INTERVAL) {
+    pub(crate) fn check_wal_for_tx(&self) {
+        let mut measured_at = locked(&self.checkpoints.measured_at);
+        if measured_at.is_some_and(|at| at.elapsed() < MEASURE_INTERVAL) {
             return;
         }
-        *measured = Some(Instant::now());
-        drop(measured);
-        if self.location.identity.log_bytes() >= MAX_LENGTH {
+        *measured_at = Some(Instant::now());
+        drop(measured_at);
+        if self.location.identity.wal_bytes() >= RESTART_BYTES {
             self.signal_checkpointer();
         }
     }
@@ -166,15 +167,15 @@ impl Database {
 
 fn start(mut checkpointer: Checkpointer) -> Option<Thread> {
     let (signals, receiver) = sync_channel(1);
-    let (has_ended, ended) = oneshot::channel();
+    let (exit_sender, exited) = oneshot::channel();
     let run = move || {
         while receiver.recv().is_ok() {
             checkpointer.run();
         }
         drop(checkpointer);
-        drop(has_ended);
+        drop(exit_sender);
     };
     let name = "alkstore-sqlite-checkpoint".to_owned();
     thread::Builder::new().name(name).spawn(run).ok()?;
-    Some(Thread { signals, ended })
+    Some(Thread { signals, exited })
 }

@@ -23,7 +23,7 @@ use crate::statistics::StatisticsCheck;
 use crate::wake_versions::WakeVersions;
 use crate::watch::Watch;
 use crate::write::Writer;
-use crate::writer_lock::{WriterGuard, WriterLock};
+use crate::writer_lock::{Priority, WriterGuard, WriterLock};
 use crate::{lock, notify};
 
 /// Caps the timeout for each stage of [`Database::close`].
@@ -41,15 +41,21 @@ pub(crate) struct Database {
     pub(crate) readers: Readers,
     pub(crate) leases: LeaseClock,
     pub(crate) pool: SqlitePool,
-    /// The pool was created by this crate and is closed with the store.
-    pub(crate) owns_pool: bool,
+    pub(crate) pool_owner: PoolOwner,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) wake_versions: Arc<WakeVersions>,
     pub(crate) watch: Mutex<Option<Watch>>,
-    pub(crate) lapsed_locks: StaleRows,
+    pub(crate) expired_locks: StaleRows,
     pub(crate) old_channels: StaleRows,
     pub(crate) statistics: StatisticsCheck,
     closed: AtomicBool,
+}
+
+/// Who created the sqlx pool. Closing the store only closes the engine's own pool.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PoolOwner {
+    Engine,
+    Application,
 }
 
 /// The clock readings for one operation.
@@ -103,11 +109,11 @@ impl Database {
         settings: Settings,
         writer: Connection,
         pool: SqlitePool,
-        owns_pool: bool,
+        pool_owner: PoolOwner,
     ) -> Self {
         Self {
             readers: Readers::new(settings.readers),
-            checkpoints: Checkpoints::take_over(&writer),
+            checkpoints: Checkpoints::install(&writer),
             writer_lock: Arc::new(WriterLock::new(Writer {
                 connection: Some(writer),
             })),
@@ -115,14 +121,14 @@ impl Database {
             leases: LeaseClock::new(settings.instant().0),
             wake_versions: Arc::default(),
             watch: Mutex::new(None),
-            lapsed_locks: StaleRows::new(lock::LAPSED),
+            expired_locks: StaleRows::new(lock::EXPIRED_LOCKS),
             old_channels: StaleRows::new(notify::OLD_CHANNELS),
             statistics: StatisticsCheck::default(),
             closed: AtomicBool::new(false),
             location,
             settings,
             pool,
-            owns_pool,
+            pool_owner,
         }
     }
 
@@ -171,9 +177,12 @@ impl Database {
         operation: &str,
         backoff: &Backoff,
     ) -> Result<WriterGuard> {
-        if self.checkpoints.is_behind() && !backoff.is_upkeep && current_runtime(operation).is_ok()
+        if self.checkpoints.is_behind()
+            && backoff.priority == Priority::Normal
+            && current_runtime(operation).is_ok()
         {
-            let limit = backoff.left().min(self.settings.busy_timeout) / 4;
+            // Leave most of the timeout for the write itself.
+            let limit = backoff.remaining().min(self.settings.busy_timeout) / 4;
             Box::pin(self.checkpoints.catch_up(limit.min(MAX_THROTTLE))).await;
         }
         if let Some(guard) = self.writer_lock.try_lock() {
@@ -183,7 +192,7 @@ impl Database {
         if self.checkpoints.is_restarting() {
             self.leases.writer_is_held();
         }
-        timeout(backoff.left(), self.writer_lock.lock(backoff.is_upkeep))
+        timeout(backoff.remaining(), self.writer_lock.lock(backoff.priority))
             .await
             .map_err(|_| self.lock_timeout_reason().into_error(operation))?
     }
@@ -224,7 +233,7 @@ impl Database {
             }
             *guard.writer() = Writer::default();
         }
-        if self.owns_pool {
+        if self.pool_owner == PoolOwner::Engine {
             timeout(limit, self.pool.close()).await.ok();
         }
     }

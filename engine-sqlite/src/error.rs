@@ -9,7 +9,7 @@ type Source = Box<dyn StdError + Send + Sync>;
 
 /// An error from a statement or connection, which the engine may still decide to retry.
 #[derive(Debug)]
-pub(crate) struct Failure {
+pub(crate) struct SqlError {
     /// The extended result code, if the error came from SQLite.
     code: Option<i32>,
     /// Whether we ran out of pool connections or file descriptors.
@@ -22,11 +22,11 @@ pub(crate) struct Failure {
 }
 
 /// The message for using a `Tx` whose transaction has already been rolled back.
-pub(crate) const TRANSACTION_GONE: &str = "the transaction has ended already and nothing of it \
+pub(crate) const TRANSACTION_ABORTED: &str = "the transaction has ended already and nothing of it \
      remains: SQLite rolled it back (a full disk, RAISE(ROLLBACK), ON CONFLICT ROLLBACK), or SQL \
      of the application ended it; begin a new one";
 
-pub(crate) type SqlResult<T> = Result<T, Failure>;
+pub(crate) type SqlResult<T> = Result<T, SqlError>;
 
 /// Reason why an operation on a busy database timed out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -50,8 +50,8 @@ pub(crate) enum Busy {
          database file"
     )]
     MemoryTransaction,
-    /// An unfinished read, which blocks commits to an in-memory database. A blocked write can't tell
-    /// it from the application's own transaction.
+    /// An unfinished read, which blocks commits to an in-memory database. A blocked write can't
+    /// tell it from the application's own transaction.
     #[error(
         "this in-memory database is locked by an unfinished query or an open transaction: \
          finish it first, or use a database file"
@@ -72,7 +72,7 @@ impl Busy {
     }
 }
 
-impl Failure {
+impl SqlError {
     /// Creates a failure without a SQLite result code.
     pub(crate) fn new(source: impl Into<Source>) -> Self {
         Self {
@@ -114,9 +114,9 @@ impl Failure {
     }
 
     /// Converts the failure of an operation that ran in the caller's transaction.
-    pub(crate) fn into_joined_error(self, operation: &str) -> Error {
+    pub(crate) fn into_tx_error(self, operation: &str) -> Error {
         if self.code == Some(ffi::SQLITE_CONSTRAINT_COMMITHOOK) {
-            return Error::database(format!("{operation} failed"), TRANSACTION_GONE);
+            return Error::database(format!("{operation} failed"), TRANSACTION_ABORTED);
         }
         if self.rolled_back_tx {
             let context =
@@ -171,7 +171,7 @@ impl Failure {
     }
 }
 
-impl From<rusqlite::Error> for Failure {
+impl From<rusqlite::Error> for SqlError {
     fn from(error: rusqlite::Error) -> Self {
         let code = match &error {
             rusqlite::Error::SqliteFailure(failure, _) => Some(failure.extended_code),
@@ -190,7 +190,7 @@ impl From<rusqlite::Error> for Failure {
     }
 }
 
-impl From<sqlx::Error> for Failure {
+impl From<sqlx::Error> for SqlError {
     fn from(error: sqlx::Error) -> Self {
         let code = error
             .as_database_error()
@@ -223,9 +223,9 @@ mod tests {
             (ffi::SQLITE_CONSTRAINT_UNIQUE, false),
         ] {
             let failure = || rusqlite::Error::SqliteFailure(ffi::Error::new(code), None);
-            let own = Failure::from(failure()).into_error("writing");
+            let own = SqlError::from(failure()).into_error("writing");
             assert_eq!(own.is_transient(), transient, "{code}: {own}");
-            let joined = Failure::from(failure()).into_joined_error("writing");
+            let joined = SqlError::from(failure()).into_tx_error("writing");
             assert_eq!(joined.is_transient(), transient, "{code}: {joined}");
         }
     }

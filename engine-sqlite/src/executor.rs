@@ -5,7 +5,7 @@
 //! faster. Each operation is written once, as an async closure over an [`Executor`].
 //!
 //! Such a closure must await nothing but its statements. On rusqlite those never return `Pending`,
-//! so [`complete`] can run the whole operation in one poll. See `docs/decisions/sqlite.md`.
+//! so [`run_sync`] can run the whole operation in one poll. See `docs/decisions/sqlite.md`.
 
 use std::future::Future;
 use std::pin::pin;
@@ -17,7 +17,7 @@ use sqlx::SqliteConnection;
 use sqlx::sqlite::{SqliteArguments, SqliteRow};
 use sqlx::{Arguments as _, ColumnIndex, Decode, Executor as _, Row as _, Sqlite, Type};
 
-use crate::error::{Failure, SqlResult};
+use crate::error::{SqlError, SqlResult};
 
 /// A value that is bound to a statement.
 #[derive(Debug, Clone, Copy)]
@@ -79,7 +79,7 @@ pub(crate) use tuple;
 
 /// The effect of a statement that returns no rows.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Done {
+pub(crate) struct QueryResult {
     /// The number of rows changed, excluding changes made by triggers.
     pub(crate) changes: u64,
     /// Row id of the last insert on this connection.
@@ -129,12 +129,12 @@ impl Executor<'_> {
         &mut self,
         sql: &'static str,
         values: &[Value<'_>],
-    ) -> SqlResult<Done> {
+    ) -> SqlResult<QueryResult> {
         match self {
             Self::Sync(connection) => {
                 let values = rusqlite::params_from_iter(values);
                 let changes = connection.prepare_cached(sql)?.execute(values)?;
-                Ok(Done {
+                Ok(QueryResult {
                     changes: changes as u64,
                     last_id: connection.last_insert_rowid(),
                 })
@@ -142,7 +142,7 @@ impl Executor<'_> {
             Self::Async(connection) => {
                 let query = sqlx::query_with(sql, arguments(sql, values)?);
                 let result = (&mut **connection).execute(query).await?;
-                Ok(Done {
+                Ok(QueryResult {
                     changes: result.rows_affected(),
                     last_id: result.last_insert_rowid(),
                 })
@@ -265,10 +265,10 @@ fn arguments(sql: &str, values: &[Value<'_>]) -> SqlResult<SqliteArguments> {
 }
 
 /// Runs an operation on a rusqlite connection in a single poll. Fails if it returns `Pending`.
-pub(crate) fn complete<T>(operation: impl Future<Output = SqlResult<T>>) -> SqlResult<T> {
+pub(crate) fn run_sync<T>(operation: impl Future<Output = SqlResult<T>>) -> SqlResult<T> {
     match pin!(operation).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
-        Poll::Pending => Err(Failure::new("a synchronous operation had to wait")),
+        Poll::Pending => Err(SqlError::new("a synchronous operation had to wait")),
     }
 }
 
@@ -278,19 +278,19 @@ pub(crate) async fn in_savepoint<T>(
     connection: &mut SqliteConnection,
     operation: impl AsyncFnOnce(&mut Executor<'_>) -> SqlResult<T>,
 ) -> SqlResult<T> {
-    let mut x = Executor::Async(connection);
-    x.execute("SAVEPOINT __alkstore", &[]).await?;
-    let result = operation(&mut x).await;
+    let mut conn = Executor::Async(connection);
+    conn.execute("SAVEPOINT __alkstore", &[]).await?;
+    let result = operation(&mut conn).await;
     // If SQLite has rolled back the whole transaction, the savepoint is gone and this fails.
-    let undone = match &result {
+    let rolled_back = match &result {
         Ok(_) => true,
-        Err(_) => x.execute("ROLLBACK TO __alkstore", &[]).await.is_ok(),
+        Err(_) => conn.execute("ROLLBACK TO __alkstore", &[]).await.is_ok(),
     };
-    let released = x.execute("RELEASE __alkstore", &[]).await;
+    let released = conn.execute("RELEASE __alkstore", &[]).await;
     match result {
         Ok(value) => released.map(|_| value),
         Err(mut failure) => {
-            failure.rolled_back_tx = !undone;
+            failure.rolled_back_tx = !rolled_back;
             Err(failure)
         }
     }

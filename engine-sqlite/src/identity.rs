@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::error::{Failure, SqlResult};
+use crate::error::{SqlError, SqlResult};
 
 /// How long a successful check lets later writes skip theirs. Every write is still checked after it
 /// commits, before success is reported.
-const VALID: Duration = Duration::from_millis(2);
+const CHECK_VALID_FOR: Duration = Duration::from_millis(2);
 /// The check after a commit includes the WAL if the last full check is older than this.
-const LOG_INTERVAL: Duration = Duration::from_millis(20);
+const WAL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The process and the files that a store was opened with.
 #[derive(Debug, Clone)]
@@ -51,9 +51,9 @@ fn open_handle(database: &Path) -> Option<Arc<File>> {
 
 /// Returns the paths of a database and of its log.
 pub(crate) fn files(database: &Path) -> [PathBuf; 2] {
-    let mut log = database.as_os_str().to_owned();
-    log.push("-wal");
-    [database.to_owned(), log.into()]
+    let mut wal = database.as_os_str().to_owned();
+    wal.push("-wal");
+    [database.to_owned(), wal.into()]
 }
 
 impl Identity {
@@ -76,12 +76,13 @@ impl Identity {
     /// Fails in a forked child: it shares the file handles of its parent, but has none of its
     /// threads and locks.
     pub(crate) fn check_process(&self) -> SqlResult<()> {
-        let (opener, user) = (self.process, std::process::id());
-        if user == opener {
+        let original_pid = self.process;
+        let current_pid = std::process::id();
+        if current_pid == original_pid {
             return Ok(());
         }
-        Err(Failure::new(format!(
-            "the store was opened by process {opener} and cannot be used by process {user}: \
+        Err(SqlError::new(format!(
+            "the store was opened by process {original_pid} and cannot be used by process {current_pid}: \
              after a fork, open a new store in the child process"
         )))
     }
@@ -92,10 +93,10 @@ impl Identity {
         check_files(&self.files)
     }
 
-    /// Like [`Self::check`], but skips the files if they were checked within [`VALID`].
+    /// Like [`Self::check`], but skips the files if they were checked within [`CHECK_VALID_FOR`].
     pub(crate) fn check_before_write(&self) -> SqlResult<()> {
         self.check_process()?;
-        if self.since_check() < VALID {
+        if self.since_check() < CHECK_VALID_FOR {
             return Ok(());
         }
         check_files(&self.files)?;
@@ -105,12 +106,12 @@ impl Identity {
     }
 
     /// Checks that a commit didn't go to a deleted file. This usually covers only the database
-    /// file; see [`LOG_INTERVAL`].
+    /// file; see [`WAL_CHECK_INTERVAL`].
     pub(crate) fn check_after_write(&self) -> SqlResult<()> {
-        if self.since_check() > LOG_INTERVAL {
+        if self.since_check() > WAL_CHECK_INTERVAL {
             return self.check_before_write();
         }
-        if self.has_name() {
+        if self.is_linked() {
             return Ok(());
         }
         check_files(self.files.first())
@@ -119,7 +120,7 @@ impl Identity {
     /// Returns whether the database file still has a hard link. This costs a third as much as
     /// calling `stat` on the path.
     #[cfg(target_os = "linux")]
-    fn has_name(&self) -> bool {
+    fn is_linked(&self) -> bool {
         use std::os::unix::fs::MetadataExt as _;
         let file = self
             .handle
@@ -129,7 +130,7 @@ impl Identity {
     }
 
     #[cfg(not(target_os = "linux"))]
-    fn has_name(&self) -> bool {
+    fn is_linked(&self) -> bool {
         false
     }
 
@@ -150,11 +151,11 @@ impl Identity {
     }
 
     /// Returns the WAL's file size, or 0 if there is no WAL.
-    pub(crate) fn log_bytes(&self) -> i64 {
-        let log = self
+    pub(crate) fn wal_bytes(&self) -> i64 {
+        let wal = self
             .database()
             .and_then(|path| std::fs::metadata(&files(path)[1]).ok());
-        log.map_or(0, |log| i64::try_from(log.len()).unwrap_or(i64::MAX))
+        wal.map_or(0, |wal| i64::try_from(wal.len()).unwrap_or(i64::MAX))
     }
 
     /// Returns the path of the database, unless it is in memory.
@@ -168,7 +169,7 @@ fn check_files<'f>(files: impl IntoIterator<Item = &'f (PathBuf, FileId)>) -> Sq
     let mut files = files.into_iter();
     match files.find(|(path, id)| FileId::of(path) != Some(*id)) {
         None => Ok(()),
-        Some((path, _)) => Err(Failure::new(format!(
+        Some((path, _)) => Err(SqlError::new(format!(
             "the file {path:?} was removed or replaced while the store was open, so further \
              writes would be lost: close the store and reopen it"
         ))),
@@ -180,7 +181,9 @@ fn check_files<'f>(files: impl IntoIterator<Item = &'f (PathBuf, FileId)>) -> Sq
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct FileId {
     #[cfg(unix)]
-    file: (u64, u64),
+    device: u64,
+    #[cfg(unix)]
+    inode: u64,
     #[cfg(not(unix))]
     created: Option<std::time::SystemTime>,
 }
@@ -193,7 +196,8 @@ impl FileId {
         {
             use std::os::unix::fs::MetadataExt as _;
             Some(Self {
-                file: (metadata.dev(), metadata.ino()),
+                device: metadata.dev(),
+                inode: metadata.ino(),
             })
         }
         #[cfg(not(unix))]
@@ -209,14 +213,12 @@ mod tests {
 
     fn files() -> (tempfile::TempDir, PathBuf, PathBuf) {
         let folder = tempfile::tempdir().expect("a folder");
-        let (database, log) = (
-            folder.path().join("app.db"),
-            folder.path().join("app.db-wal"),
-        );
-        for path in [&database, &log] {
+        let database = folder.path().join("app.db");
+        let wal = folder.path().join("app.db-wal");
+        for path in [&database, &wal] {
             std::fs::write(path, "x").expect("a file");
         }
-        (folder, database, log)
+        (folder, database, wal)
     }
 
     fn message(identity: &Identity) -> String {
@@ -230,12 +232,12 @@ mod tests {
 
     #[test]
     fn the_error_names_a_removed_or_replaced_file() {
-        let (_folder, database, log) = files();
+        let (_folder, database, wal) = files();
         for (gone, replace) in [
             (&database, false),
-            (&log, false),
+            (&wal, false),
             (&database, true),
-            (&log, true),
+            (&wal, true),
         ] {
             std::fs::write(gone, "x").expect("a file");
             let identity = Identity::of(Some(database.clone()));

@@ -13,11 +13,11 @@ use rusqlite::{Connection, OpenFlags};
 use sqlx::SqliteConnection;
 use sqlx::sqlite::SqliteConnectOptions;
 
-use crate::error::{Busy, Failure, SqlResult};
+use crate::error::{Busy, SqlError, SqlResult};
 use crate::identity::Identity;
 
 /// Statement cache capacity, large enough for all of this crate's statements.
-const STATEMENTS: usize = 256;
+const STATEMENT_CACHE_CAPACITY: usize = 256;
 
 /// Size to which SQLite truncates the log after a checkpoint.
 const MAX_WAL_BYTES: i64 = 48 << 20;
@@ -77,7 +77,7 @@ impl Location {
         let path = match writer.path() {
             _ if self.memory => None,
             None => {
-                return Err(Failure::new("the absolute path of the file is not UTF-8"));
+                return Err(SqlError::new("the absolute path of the file is not UTF-8"));
             }
             Some(path) => Some(PathBuf::from(path)).filter(|_| !path.is_empty()),
         };
@@ -111,7 +111,7 @@ impl Location {
         self.identity.check()?;
         // The newest rusqlite's `busy_timeout` method doesn't link against older system libraries.
         connection.query_row("PRAGMA busy_timeout = 0", [], |_| Ok(()))?;
-        connection.set_prepared_statement_cache_capacity(STATEMENTS);
+        connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
         // Without the query planner stability guarantee, SQLite re-prepares a statement when
         // certain parameters change, such as a limit. That costs more than running it.
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
@@ -152,11 +152,11 @@ impl Location {
         connection: &mut SqliteConnection,
     ) -> SqlResult<()> {
         const FILE: &str = "SELECT file FROM pragma_database_list WHERE name = 'main'";
-        if let Some(own) = self.identity.database() {
+        if let Some(expected) = self.identity.database() {
             let found: Option<String> = sqlx::query_scalar(FILE).fetch_one(connection).await?;
-            if found.as_deref().map(Path::new) != Some(own) {
-                return Err(Failure::new(format!(
-                    "a new pool connection opened {:?}, but the store uses {own:?}: give the \
+            if found.as_deref().map(Path::new) != Some(expected) {
+                return Err(SqlError::new(format!(
+                    "a new pool connection opened {:?}, but the store uses {expected:?}: give the \
                      pool an absolute path",
                     found.unwrap_or_default()
                 )));

@@ -8,7 +8,7 @@ use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::scope::Scope;
-use crate::stale_rows::{KEPT_S, Statements};
+use crate::stale_rows::{RETENTION_S, Statements};
 
 /// For a held lock, selects the token (null unless `?3` owns it) and whether [`SHORTEN`] applies.
 const HELD: &str = "SELECT CASE owner WHEN ?3 THEN token END,
@@ -32,7 +32,7 @@ const CHECK: &str =
     "SELECT 1 FROM __alkstore_locks WHERE name = ?1 AND token = ?2 AND expires_at >= ?3";
 
 /// Deletes expired locks. Their tokens are never reused.
-pub(crate) const LAPSED: Statements = Statements {
+pub(crate) const EXPIRED_LOCKS: Statements = Statements {
     next: "SELECT name FROM __alkstore_locks WHERE name > ?1 ORDER BY name LIMIT 1 OFFSET 63",
     delete: "DELETE FROM __alkstore_locks WHERE name > ?1 AND name <= ?2 AND expires_at < ?3",
 };
@@ -41,17 +41,17 @@ impl Locks for Sqlite {
     async fn acquire_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Option<i64>> {
         const OPERATION: &str = "acquiring a lock";
         let database = self.database();
-        let held = async |x: &mut Executor<'_>, now| held(x, now, name, owner).await;
+        let held = async |conn: &mut Executor<'_>, now| held(conn, now, name, owner).await;
         // Read first, so that finding the lock taken doesn't require the writer lock.
         if let Some(held) = database.read(OPERATION, held).await?
-            && !held.is_distant
+            && !held.needs_shortening
         {
             return Ok(held.token);
         }
-        let acquire = async |x: &mut Executor<'_>, now: i64| {
-            let old = now.saturating_sub(KEPT_S);
-            database.lapsed_locks.delete_some(x, old).await?;
-            acquire(x, database.time(now), name, owner, ttl).await
+        let acquire = async |conn: &mut Executor<'_>, now: i64| {
+            let cutoff = now.saturating_sub(RETENTION_S);
+            database.expired_locks.delete_some(conn, cutoff).await?;
+            acquire(conn, database.time(now), name, owner, ttl).await
         };
         match database.write(OPERATION, acquire).await {
             // If someone acquired the lock while we waited to write, report that instead of a
@@ -65,26 +65,31 @@ impl Locks for Sqlite {
     }
 
     async fn renew_lock(&self, name: &str, token: i64, ttl: i64) -> Result<bool> {
-        let renew = async |x: &mut Executor<'_>, now: i64| {
+        let renew = async |conn: &mut Executor<'_>, now: i64| {
             let deadline = now.saturating_add(ttl);
             let leases = self.database().leases.time(now);
-            x.update(RENEW, &values![name, token, leases, deadline, ttl])
+            conn.update(RENEW, &values![name, token, leases, deadline, ttl])
                 .await
         };
-        self.database().upkeep("renewing a lock", renew).await
+        self.database()
+            .write_renewal("renewing a lock", renew)
+            .await
     }
 
     async fn resume_lock(&self, name: &str, token: i64, ttl: i64) -> Result<bool> {
-        let resume = async |x: &mut Executor<'_>, now: i64| {
+        let resume = async |conn: &mut Executor<'_>, now: i64| {
             let deadline = now.saturating_add(ttl);
-            x.update(RESUME, &values![name, token, deadline, ttl]).await
+            conn.update(RESUME, &values![name, token, deadline, ttl])
+                .await
         };
-        self.database().upkeep("resuming a lock", resume).await
+        self.database()
+            .write_renewal("resuming a lock", resume)
+            .await
     }
 
     async fn release_lock(&self, name: &str, token: i64) -> Result<bool> {
-        let release = async |x: &mut Executor<'_>, now: i64| {
-            x.update(
+        let release = async |conn: &mut Executor<'_>, now: i64| {
+            conn.update(
                 RELEASE,
                 &values![name, token, self.database().leases.time(now)],
             )
@@ -95,9 +100,9 @@ impl Locks for Sqlite {
 
     async fn check_lock(&self, scope: Scope<'_>, name: &str, token: i64) -> Result<bool> {
         // A read is enough: nobody can acquire the lock during the caller's write transaction.
-        let check = async |x: &mut Executor<'_>, now: i64| {
+        let check = async |conn: &mut Executor<'_>, now: i64| {
             let now = self.database().leases.time(now);
-            let held = x.first::<i64>(CHECK, &values![name, token, now]).await?;
+            let held = conn.first::<i64>(CHECK, &values![name, token, now]).await?;
             Ok(held.is_some())
         };
         self.database()
@@ -107,38 +112,46 @@ impl Locks for Sqlite {
 }
 
 /// A lock that is held.
-struct Held {
+struct HeldLock {
     /// The token, if the caller is the owner.
     token: Option<i64>,
     /// Whether another owner's deadline is more than one lease away. See [`SHORTEN`].
-    is_distant: bool,
+    needs_shortening: bool,
 }
 
 /// Returns `None` if the lock is free.
-async fn held(x: &mut Executor<'_>, now: i64, name: &str, owner: &str) -> SqlResult<Option<Held>> {
+async fn held(
+    conn: &mut Executor<'_>,
+    now: i64,
+    name: &str,
+    owner: &str,
+) -> SqlResult<Option<HeldLock>> {
     let read = |row: &Row<'_>| {
-        Ok(Held {
+        Ok(HeldLock {
             token: row.get(0)?,
-            is_distant: row.get(1)?,
+            needs_shortening: row.get(1)?,
         })
     };
-    Ok(x.rows(HELD, &values![name, now, owner], read).await?.pop())
+    Ok(conn
+        .rows(HELD, &values![name, now, owner], read)
+        .await?
+        .pop())
 }
 
 async fn acquire(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     Time { now, leases, .. }: Time,
     name: &str,
     owner: &str,
     ttl: i64,
 ) -> SqlResult<Option<i64>> {
-    if let Some(held) = held(x, leases, name, owner).await? {
-        if held.is_distant {
-            x.execute(SHORTEN, &values![name, now]).await?;
+    if let Some(held) = held(conn, leases, name, owner).await? {
+        if held.needs_shortening {
+            conn.execute(SHORTEN, &values![name, now]).await?;
         }
         return Ok(held.token);
     }
-    x.execute(CLEAR, &values![name]).await?;
+    conn.execute(CLEAR, &values![name]).await?;
     let acquire = values![name, owner, now.saturating_add(ttl), ttl];
-    Ok(Some(x.execute(ACQUIRE, &acquire).await?.last_id))
+    Ok(Some(conn.execute(ACQUIRE, &acquire).await?.last_id))
 }

@@ -9,10 +9,10 @@ use alkstore::engine::{Notify, Topic, TopicKind, TopicSet};
 use alkstore::{Result, WakeReceiver};
 
 use crate::Sqlite;
-use crate::error::{Failure, SqlResult};
+use crate::error::{SqlError, SqlResult};
 use crate::executor::{Executor, values};
 use crate::scope::{Scope, Statements};
-use crate::stale_rows::{self, KEPT_S};
+use crate::stale_rows::{self, RETENTION_S};
 
 const MARK_CHANGED: &str = "INSERT INTO __alkstore_topics (kind, name, version) VALUES (?1, ?2, ?3)
      ON CONFLICT (kind, name) DO UPDATE SET version = max(version + 1, excluded.version)";
@@ -29,11 +29,11 @@ impl Notify for Sqlite {
     async fn send_notify(&self, scope: Scope<'_>, channel: &str, _payload: &[u8]) -> Result<()> {
         let topic = Topic::channel(channel);
         let database = self.database();
-        let send = async |x: &mut Executor<'_>, _| {
+        let send = async |conn: &mut Executor<'_>, _| {
             // Clean up first. There is no savepoint, so a later failure couldn't undo the notify.
-            let old = oldest_version_in_use();
-            database.old_channels.delete_some(x, old).await?;
-            mark_changed(x, topic).await
+            let cutoff = oldest_version_in_use();
+            database.old_channels.delete_some(conn, cutoff).await?;
+            mark_changed(conn, topic).await
         };
         let operation = "sending a notification";
         database
@@ -47,10 +47,10 @@ impl Notify for Sqlite {
         let database = self.database();
         database.start_watching()?;
         database
-            .read("listening", async |x, _| match x {
+            .read("listening", async |conn, _| match conn {
                 Executor::Sync(connection) => database.wake_versions.attach(connection, topic),
                 Executor::Async(_) => {
-                    Err(Failure::new("cannot start listening inside a transaction"))
+                    Err(SqlError::new("cannot start listening inside a transaction"))
                 }
             })
             .await
@@ -62,25 +62,25 @@ impl Notify for Sqlite {
 }
 
 /// Raises the version of a topic, so that other processes wake its receivers after the commit.
-pub(crate) async fn mark_changed(x: &mut Executor<'_>, topic: Topic<'_>) -> SqlResult<()> {
-    let values = values![kind_id(topic.kind), topic.name, micros()];
-    x.execute(MARK_CHANGED, &values).await.map(|_| ())
+pub(crate) async fn mark_changed(conn: &mut Executor<'_>, topic: Topic<'_>) -> SqlResult<()> {
+    let values = values![kind_id(topic.kind), topic.name, unix_micros()];
+    conn.execute(MARK_CHANGED, &values).await.map(|_| ())
 }
 
 /// Wakes a queue after the commit: through its version for other processes, and `wakes` for ours.
 pub(crate) async fn wake_queue(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     queue: &str,
     wakes: &mut TopicSet,
 ) -> SqlResult<()> {
     wakes.add(Topic::queue(queue));
-    mark_changed(x, Topic::queue(queue)).await
+    mark_changed(conn, Topic::queue(queue)).await
 }
 
 /// Returns the version below which a topic's row can be deleted. Versions are timestamps, so a
 /// recreated row still gets a higher version than the deleted one.
 pub(crate) fn oldest_version_in_use() -> i64 {
-    micros().saturating_sub(KEPT_S * 1_000_000)
+    unix_micros().saturating_sub(RETENTION_S * 1_000_000)
 }
 
 /// Returns the stored representation of a topic kind.
@@ -94,7 +94,7 @@ pub(crate) fn kind_id(kind: TopicKind) -> i64 {
 }
 
 /// Returns the host's Unix time in microseconds. Versions ignore the test clock.
-fn micros() -> i64 {
+fn unix_micros() -> i64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     since.map_or(0, |since| {
         i64::try_from(since.as_micros()).unwrap_or(i64::MAX)

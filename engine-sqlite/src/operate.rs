@@ -19,7 +19,7 @@ use crate::executor::{Executor, Row, values};
 use crate::notify::wake_queue;
 use crate::queue::lease::SHORTEN;
 use crate::queue::list::count::{count_jobs, count_policy_jobs, held_groups, list_queues};
-use crate::queue::list::{of_list, of_policy_list, page};
+use crate::queue::list::{list_statements, page, policy_list_statements};
 use crate::queue::policy::MAY_START;
 use crate::queue::take_dead;
 use crate::scheduler::row;
@@ -45,7 +45,7 @@ impl Operate for Sqlite {
     async fn ping(&self) -> Result<()> {
         let database = self.database();
         database.check_files("checking the database")?;
-        let version = async |x: &mut Executor<'_>, _| x.first::<i64>(facts::PAGES, &[]).await;
+        let version = async |conn: &mut Executor<'_>, _| conn.first::<i64>(facts::PAGES, &[]).await;
         database.read("checking the database", version).await?;
         Ok(())
     }
@@ -55,14 +55,15 @@ impl Operate for Sqlite {
     }
 
     async fn list_queues(&self, limit: i64) -> Result<Vec<String>> {
-        let list = async |x: &mut Executor<'_>, _| list_queues(x, limit).await;
+        let list = async |conn: &mut Executor<'_>, _| list_queues(conn, limit).await;
         self.database().read(LISTING, list).await
     }
 
     async fn count_jobs(&self, queues: &[&str], limit: i64) -> Result<Vec<JobCounts>> {
         let mut counts = Vec::with_capacity(queues.len());
         for queue in queues {
-            let count = async |x: &mut Executor<'_>, now| count_jobs(x, now, queue, limit).await;
+            let count =
+                async |conn: &mut Executor<'_>, now| count_jobs(conn, now, queue, limit).await;
             counts.push(self.database().read("counting jobs", count).await?);
         }
         Ok(counts)
@@ -87,8 +88,8 @@ impl Operate for Sqlite {
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<Job>> {
-        let list = async |x: &mut Executor<'_>, now| {
-            page(x, now, of_list(list), queue, after, limit, bytes).await
+        let list = async |conn: &mut Executor<'_>, now| {
+            page(conn, now, list_statements(list), queue, after, limit, bytes).await
         };
         self.database().read(LISTING, list).await
     }
@@ -96,8 +97,9 @@ impl Operate for Sqlite {
     async fn count_policy_jobs(&self, queues: &[&str], limit: i64) -> Result<Vec<PolicyCounts>> {
         let mut counts = Vec::with_capacity(queues.len());
         for queue in queues {
-            let count =
-                async |x: &mut Executor<'_>, now| count_policy_jobs(x, now, queue, limit).await;
+            let count = async |conn: &mut Executor<'_>, now| {
+                count_policy_jobs(conn, now, queue, limit).await
+            };
             counts.push(self.database().read("counting jobs", count).await?);
         }
         Ok(counts)
@@ -111,41 +113,51 @@ impl Operate for Sqlite {
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<Job>> {
-        let list = async |x: &mut Executor<'_>, now| {
-            page(x, now, of_policy_list(list)?, queue, after, limit, bytes).await
+        let list = async |conn: &mut Executor<'_>, now| {
+            page(
+                conn,
+                now,
+                policy_list_statements(list)?,
+                queue,
+                after,
+                limit,
+                bytes,
+            )
+            .await
         };
         self.database().read(LISTING, list).await
     }
 
     async fn held_groups(&self, queue: &str, limit: i64) -> Result<Vec<HeldGroup>> {
-        let list = async |x: &mut Executor<'_>, _| held_groups(x, queue, limit).await;
+        let list = async |conn: &mut Executor<'_>, _| held_groups(conn, queue, limit).await;
         self.database().read(LISTING, list).await
     }
 
     async fn take_dead(&self, scope: Scope<'_>, queue: &str, ids: &[i64]) -> Result<Vec<Job>> {
         let is_requeue = matches!(scope, Scope::InTx(_));
-        let run = async |x: &mut Executor<'_>, time: Time, wakes: &mut _| {
-            take_dead(x, time.now, queue, ids, is_requeue, wakes).await
+        let run = async |conn: &mut Executor<'_>, time: Time, wakes: &mut _| {
+            take_dead(conn, time.now, queue, ids, is_requeue, wakes).await
         };
         self.database()
-            .change(scope, Statements::Several, "deleting dead jobs", run)
+            .write_with_wakes(scope, Statements::Several, "deleting dead jobs", run)
             .await
     }
 
     async fn pause_queue(&self, queue: &str, paused: bool) -> Result<bool> {
-        let (sql, operation) = match paused {
-            true => (PAUSE, "pausing a queue"),
-            false => (RESUME, "resuming a queue"),
+        let (sql, operation) = if paused {
+            (PAUSE, "pausing a queue")
+        } else {
+            (RESUME, "resuming a queue")
         };
-        let pause = async |x: &mut Executor<'_>, _, wakes: &mut _| {
-            let changed = x.update(sql, &values![queue]).await?;
+        let pause = async |conn: &mut Executor<'_>, _, wakes: &mut _| {
+            let changed = conn.update(sql, &values![queue]).await?;
             if changed && !paused {
-                wake_queue(x, queue, wakes).await?;
+                wake_queue(conn, queue, wakes).await?;
             }
             Ok(changed)
         };
         self.database()
-            .change(Scope::AutoCommit, Statements::Several, operation, pause)
+            .write_with_wakes(Scope::AutoCommit, Statements::Several, operation, pause)
             .await
     }
 
@@ -154,7 +166,7 @@ impl Operate for Sqlite {
     }
 
     async fn put_death_notices(&self, notices: &DeathNotices) -> Result<()> {
-        let put = async |x: &mut Executor<'_>, _| deaths::put(x, notices).await;
+        let put = async |conn: &mut Executor<'_>, _| deaths::put(conn, notices).await;
         self.database()
             .write("enabling dead job notices", put)
             .await
@@ -162,14 +174,14 @@ impl Operate for Sqlite {
 
     async fn delete_death_notices(&self, queue: &str) -> Result<bool> {
         let delete =
-            async |x: &mut Executor<'_>, _| x.update(deaths::DELETE, &values![queue]).await;
+            async |conn: &mut Executor<'_>, _| conn.update(deaths::DELETE, &values![queue]).await;
         self.database()
             .write("disabling dead job notices", delete)
             .await
     }
 
     async fn list_death_notices(&self) -> Result<Vec<DeathNotices>> {
-        let list = async |x: &mut Executor<'_>, _| deaths::list(x).await;
+        let list = async |conn: &mut Executor<'_>, _| deaths::list(conn).await;
         self.database().read("listing dead job notices", list).await
     }
 
@@ -180,7 +192,7 @@ impl Operate for Sqlite {
         has_passed_limit: bool,
     ) -> Result<bool> {
         let values = values![queue, i64::from(has_passed_limit)];
-        let read = async |x: &mut Executor<'_>, _| x.first::<bool>(MAY_START, &values).await;
+        let read = async |conn: &mut Executor<'_>, _| conn.first::<bool>(MAY_START, &values).await;
         let may_start = self
             .database()
             .read_in(scope, "reading a queue's settings", read);
@@ -188,14 +200,14 @@ impl Operate for Sqlite {
     }
 
     async fn shorten_claims(&self, queue: &str) -> Result<()> {
-        let shorten = async |x: &mut Executor<'_>, time: Time, wakes: &mut _| {
-            if x.update(SHORTEN, &values![queue, time.now]).await? {
-                wake_queue(x, queue, wakes).await?;
+        let shorten = async |conn: &mut Executor<'_>, time: Time, wakes: &mut _| {
+            if conn.update(SHORTEN, &values![queue, time.now]).await? {
+                wake_queue(conn, queue, wakes).await?;
             }
             Ok(())
         };
         self.database()
-            .change(Scope::AutoCommit, Statements::Several, "sweeping", shorten)
+            .write_with_wakes(Scope::AutoCommit, Statements::Several, "sweeping", shorten)
             .await
     }
 
@@ -225,16 +237,17 @@ impl Operate for Sqlite {
             saved.by_key = row.get(4)?;
             Ok(saved)
         };
-        let list = async |x: &mut Executor<'_>, _| {
-            x.rows(CONSUMERS, &values![stream, consumer, limit], read)
+        let list = async |conn: &mut Executor<'_>, _| {
+            conn.rows(CONSUMERS, &values![stream, consumer, limit], read)
                 .await
         };
         self.database().read(LISTING, list).await
     }
 
     async fn delete_consumer(&self, stream: &str, consumer: &str) -> Result<bool> {
-        let delete = async |x: &mut Executor<'_>, _| {
-            x.update(DELETE_CONSUMER, &values![stream, consumer]).await
+        let delete = async |conn: &mut Executor<'_>, _| {
+            conn.update(DELETE_CONSUMER, &values![stream, consumer])
+                .await
         };
         self.database().write("deleting a consumer", delete).await
     }
@@ -257,12 +270,12 @@ impl Operate for Sqlite {
 
     async fn record_activity(&self, worker: &str, queues: &[(&str, AttemptCounts)]) -> Result<()> {
         let record =
-            async |x: &mut Executor<'_>, now| activity::record(x, now, worker, queues).await;
+            async |conn: &mut Executor<'_>, now| activity::record(conn, now, worker, queues).await;
         self.database().write("recording activity", record).await
     }
 
     async fn list_activity(&self, limit: i64) -> Result<Vec<ActivityRow>> {
-        let list = async |x: &mut Executor<'_>, now| activity::list(x, now, limit).await;
+        let list = async |conn: &mut Executor<'_>, now| activity::list(conn, now, limit).await;
         self.database().read(LISTING, list).await
     }
 }
@@ -275,7 +288,8 @@ impl Sqlite {
         limit: i64,
         read: impl Fn(&Row<'_>) -> SqlResult<T> + Copy + Send + Sync,
     ) -> Result<Vec<T>> {
-        let list = async |x: &mut Executor<'_>, _| x.rows(sql, &values![after, limit], read).await;
+        let list =
+            async |conn: &mut Executor<'_>, _| conn.rows(sql, &values![after, limit], read).await;
         self.database().read(LISTING, list).await
     }
 }

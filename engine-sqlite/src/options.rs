@@ -15,8 +15,8 @@ use sqlx::sqlite::SqlitePoolOptions;
 
 use crate::Sqlite;
 use crate::backoff::Backoff;
-use crate::database::{Database, Settings};
-use crate::error::{Failure, SqlResult};
+use crate::database::{Database, PoolOwner, Settings};
+use crate::error::{SqlError, SqlResult};
 use crate::location::{Location, Role};
 use crate::schema::{self, Schema};
 use crate::{library, stale_rows, statistics};
@@ -223,7 +223,7 @@ impl SqliteOptions {
             .test_before_acquire(false)
             .acquire_timeout(busy_timeout.max(MIN_ACQUIRE_TIMEOUT))
             .connect_lazy_with(options);
-        let database = Database::new(location, self.settings, writer, pool, true);
+        let database = Database::new(location, self.settings, writer, pool, PoolOwner::Engine);
         Ok(Sqlite(Arc::new(database)))
     }
 
@@ -262,10 +262,16 @@ impl SqliteOptions {
     #[doc(alias = "from_pool")]
     pub async fn over_pool(self, pool: SqlitePool) -> Result<Sqlite> {
         check_runtime()?;
-        let mut location = Location::of_pool(&pool.connect_options())?;
+        let mut location = Location::from_pool(&pool.connect_options())?;
         let writer = self.prepare(&mut location).await?;
         location.check_pool(&pool.connect_options()).await?;
-        let database = Database::new(location, self.settings, writer, pool, false);
+        let database = Database::new(
+            location,
+            self.settings,
+            writer,
+            pool,
+            PoolOwner::Application,
+        );
         Ok(Sqlite(Arc::new(database)))
     }
 
@@ -294,10 +300,10 @@ impl SqliteOptions {
         let schema = schema::read(&connection)?;
         check_version(schema)?;
         if let (Schema::Older(found), Migrate::Check) = (schema, self.migrate) {
-            return Err(Failure::new(not_migrated(found, schema::NEWEST)));
+            return Err(SqlError::new(not_migrated(found, schema::NEWEST)));
         }
         if connection.is_readonly(rusqlite::MAIN_DB)? {
-            return Err(Failure::new("the database is read-only"));
+            return Err(SqlError::new("the database is read-only"));
         }
         if !location.memory {
             set_wal(&connection)?;
@@ -326,7 +332,7 @@ fn check_version(schema: Schema) -> SqlResult<()> {
     let Schema::Newer(found) = schema else {
         return Ok(());
     };
-    Err(Failure::new(format!(
+    Err(SqlError::new(format!(
         "its schema has version {found}, but this version of alkstore supports versions up to {}: \
          update alkstore; nothing was changed",
         schema::NEWEST
@@ -339,7 +345,7 @@ fn set_wal(connection: &Connection) -> SqlResult<()> {
     if mode("PRAGMA journal_mode")? == "wal" || mode("PRAGMA journal_mode = WAL")? == "wal" {
         return Ok(());
     }
-    Err(Failure::new("the database cannot be switched to WAL mode"))
+    Err(SqlError::new("the database cannot be switched to WAL mode"))
 }
 
 /// Fails if the database is read-only. A busy database counts as writable.
@@ -358,5 +364,5 @@ pub(crate) fn is_locked(connection: &Connection) -> bool {
 fn try_lock(connection: &Connection) -> SqlResult<()> {
     connection
         .execute_batch("BEGIN IMMEDIATE; ROLLBACK")
-        .map_err(Failure::from)
+        .map_err(SqlError::from)
 }

@@ -24,14 +24,14 @@ use alkstore::engine::{
 use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
 use crate::Sqlite;
+use crate::budget::let_others_write;
 use crate::database::Time;
 use crate::executor::{Executor, values};
 use crate::scope::Statements::Several;
 use crate::scope::{Scope, Statements};
-use crate::step::let_others_write;
 use claim::next_ready::next_ready;
 use end::purge::sweep;
-use end::{Which, end};
+use end::{Selection, finish};
 use insert::keyed::insert_keyed;
 use lease::settle;
 use list::{FIND, FIND_UNIQUE, IS_LIVE, READ};
@@ -47,10 +47,11 @@ impl Queues for Sqlite {
         if jobs.is_empty() {
             return Ok(Results::new());
         }
-        let insert = async |x: &mut Executor<'_>, now| insert(x, now, jobs).await;
+        let insert = async |conn: &mut Executor<'_>, now| insert(conn, now, jobs).await;
         let changed = |_: &_, wake: &mut dyn FnMut(Topic<'_>)| {
-            let runs = jobs.chunk_by(|one, next| one.queue == next.queue);
-            runs.for_each(|run| wake(Topic::queue(run[0].queue)));
+            for same_queue in jobs.chunk_by(|one, next| one.queue == next.queue) {
+                wake(Topic::queue(same_queue[0].queue));
+            }
         };
         // A grouped job needs an extra statement to insert its group check.
         let statements = Statements::for_items(jobs.len() + usize::from(jobs[0].group.is_some()));
@@ -67,11 +68,11 @@ impl Queues for Sqlite {
         if jobs.is_empty() {
             return Ok(Results::new());
         }
-        let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
-            insert_keyed(x, time, jobs, wakes).await
+        let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
+            insert_keyed(conn, time, jobs, wakes).await
         };
         self.database()
-            .change(scope, Several, "enqueueing", run)
+            .write_with_wakes(scope, Several, "enqueueing", run)
             .await
     }
 
@@ -83,10 +84,11 @@ impl Queues for Sqlite {
         if claims.is_empty() {
             return Ok(Vec::new());
         }
-        let run =
-            async |x: &mut Executor<'_>, time, wakes: &mut _| claim(x, time, claims, wakes).await;
+        let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
+            claim(conn, time, claims, wakes).await
+        };
         self.database()
-            .change(Scope::AutoCommit, Several, "claiming", run)
+            .write_with_wakes(Scope::AutoCommit, Several, "claiming", run)
             .await
     }
 
@@ -98,10 +100,11 @@ impl Queues for Sqlite {
         if ends.is_empty() {
             return Ok(Results::new());
         }
-        let run =
-            async |x: &mut Executor<'_>, time, wakes: &mut _| settle(x, time, ends, wakes).await;
+        let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
+            settle(conn, time, ends, wakes).await
+        };
         self.database()
-            .change(scope, lease::statements(ends), "ending a claim", run)
+            .write_with_wakes(scope, lease::statements(ends), "ending a claim", run)
             .await
     }
 
@@ -109,23 +112,25 @@ impl Queues for Sqlite {
         if claims.is_empty() {
             return Ok(Results::new());
         }
-        let extend = async |x: &mut Executor<'_>, now| {
-            lease::extend(x, self.database().time(now), claims, extend).await
+        let extend = async |conn: &mut Executor<'_>, now| {
+            lease::extend(conn, self.database().time(now), claims, extend).await
         };
-        self.database().upkeep("extending claims", extend).await
+        self.database()
+            .write_renewal("extending claims", extend)
+            .await
     }
 
     async fn next_ready(&self, queue: &str) -> Result<Option<Duration>> {
         let instant = || self.database().settings.instant();
-        let next = async |x: &mut Executor<'_>, _| next_ready(x, instant(), queue).await;
+        let next = async |conn: &mut Executor<'_>, _| next_ready(conn, instant(), queue).await;
         let operation = "reading the time of the next job";
         self.database().read(operation, next).await
     }
 
     async fn empty_queues(&self, queues: &[&str]) -> Result<Vec<String>> {
         let names = serde_json::Value::from(queues).to_string();
-        let read = async |x: &mut Executor<'_>, _| {
-            x.rows(list::EMPTY, &values![names.as_str()], |row| row.get(0))
+        let read = async |conn: &mut Executor<'_>, _| {
+            conn.rows(list::EMPTY, &values![names.as_str()], |row| row.get(0))
                 .await
         };
         self.database().read("reading queues", read).await
@@ -136,25 +141,27 @@ impl Queues for Sqlite {
     }
 
     async fn cancel_job_in(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<bool> {
-        let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
-            end(x, time, queue, Which::Cancelled(id), wakes).await
+        let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
+            finish(conn, time, queue, Selection::Cancelled(id), wakes).await
         };
-        let cancelled = self.database().change(scope, Several, "cancelling", run);
+        let cancelled = self
+            .database()
+            .write_with_wakes(scope, Several, "cancelling", run);
         Ok(cancelled.await? > 0)
     }
 
     async fn find_unique(&self, scope: Scope<'_>, queue: &str, key: &str) -> Result<Option<i64>> {
         self.database()
-            .read_in(scope, "reading a unique key", async |x, _| {
-                x.first(FIND_UNIQUE, &values![queue, key]).await
+            .read_in(scope, "reading a unique key", async |conn, _| {
+                conn.first(FIND_UNIQUE, &values![queue, key]).await
             })
             .await
     }
 
     async fn find_job(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<Option<Job>> {
         self.database()
-            .read_in(scope, "reading a job", async |x, now| {
-                x.row(FIND, &values![id, queue, now], job).await
+            .read_in(scope, "reading a job", async |conn, now| {
+                conn.row(FIND, &values![id, queue, now], job).await
             })
             .await
     }
@@ -167,22 +174,23 @@ impl Queues for Sqlite {
         limit: i64,
     ) -> Result<Vec<Job>> {
         self.database()
-            .read_in(scope, "reading jobs", async |x, _| {
-                x.rows(READ, &values![queue, after, limit], job).await
+            .read_in(scope, "reading jobs", async |conn, _| {
+                conn.rows(READ, &values![queue, after, limit], job).await
             })
             .await
     }
 
     async fn sweep_jobs(&self, queue: &str) -> Result<SweepStep> {
-        let begun = Instant::now();
-        let run =
-            async |x: &mut Executor<'_>, time, wakes: &mut _| sweep(x, time, queue, wakes).await;
+        let started = Instant::now();
+        let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
+            sweep(conn, time, queue, wakes).await
+        };
         let step = self
             .database()
-            .change(Scope::AutoCommit, Several, "sweeping", run)
+            .write_with_wakes(Scope::AutoCommit, Several, "sweeping", run)
             .await?;
         if step.more {
-            let_others_write(begun).await;
+            let_others_write(started).await;
         }
         Ok(step)
     }
@@ -191,27 +199,28 @@ impl Queues for Sqlite {
         let database = self.database();
         let operation = "marking expired jobs as dead";
         // Check first, so that finding nothing doesn't take the write lock.
-        let check = async |x: &mut Executor<'_>, now| claim::until_expiry(x, queue, now).await;
+        let check =
+            async |conn: &mut Executor<'_>, now| claim::until_expiry(conn, queue, now).await;
         let next = database.read(operation, check).await?;
         if next != Some(Duration::ZERO) {
             return Ok(next);
         }
-        let begun = Instant::now();
-        let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
-            claim::end_expired(x, time, queue, wakes).await
+        let started = Instant::now();
+        let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
+            claim::fail_expired_jobs(conn, time, queue, wakes).await
         };
         database
-            .change(Scope::AutoCommit, Several, operation, run)
+            .write_with_wakes(Scope::AutoCommit, Several, operation, run)
             .await?;
-        let_others_write(begun).await;
+        let_others_write(started).await;
         Ok(next)
     }
 
     async fn expire_job(&self, queue: &str, id: i64) -> Result<()> {
-        let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
-            end::end(x, time, queue, end::Which::Expired(id), wakes).await
+        let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
+            end::finish(conn, time, queue, end::Selection::Expired(id), wakes).await
         };
-        let ended = self.database().change(
+        let ended = self.database().write_with_wakes(
             Scope::AutoCommit,
             Several,
             "marking an expired job as dead",
@@ -229,7 +238,7 @@ impl Queues for Sqlite {
     }
 
     async fn set_policy(&self, queue: &str, policy: Policy) -> Result<()> {
-        let set = async |x: &mut Executor<'_>, _| set_policy(x, queue, policy).await;
+        let set = async |conn: &mut Executor<'_>, _| set_policy(conn, queue, policy).await;
         self.database()
             .write_and_wake("setting a policy", set, |(), wake| {
                 wake(Topic::queue(queue))
@@ -238,15 +247,16 @@ impl Queues for Sqlite {
     }
 
     async fn read_policy(&self, queue: &str) -> Result<Policy> {
-        let read = async |x: &mut Executor<'_>, _| policy::Gate::read(x, queue).await;
+        let read = async |conn: &mut Executor<'_>, _| policy::Limiter::read(conn, queue).await;
         Ok(self.database().read("reading a policy", read).await?.policy)
     }
 
     async fn shift_rate(&self, queue: &str, by_us: i64) -> Result<()> {
-        let shift = async |x: &mut Executor<'_>, _| {
-            x.execute(claim::rates::SHIFT, &values![queue, by_us])
+        let shift = async |conn: &mut Executor<'_>, _| {
+            conn.execute(claim::rates::SHIFT, &values![queue, by_us])
                 .await?;
-            x.update(policy::SHIFT_RATE, &values![queue, by_us]).await
+            conn.update(policy::SHIFT_RATE, &values![queue, by_us])
+                .await
         };
         self.database()
             .write("adjusting a rate limit", shift)
@@ -255,17 +265,18 @@ impl Queues for Sqlite {
     }
 
     async fn save_progress(&self, reports: &[Progress<'_>]) -> Result<Results<bool>> {
-        let save = async |x: &mut Executor<'_>, now| {
-            lease::save_progress(x, self.database().time(now), reports).await
+        let save = async |conn: &mut Executor<'_>, now| {
+            lease::save_progress(conn, self.database().time(now), reports).await
         };
         self.database().write("saving progress", save).await
     }
 
     async fn ended_jobs(&self, queue: &str, ids: &[i64]) -> Result<Vec<i64>> {
-        let read = async |x: &mut Executor<'_>, now: i64| {
+        let read = async |conn: &mut Executor<'_>, now: i64| {
             let mut ended = Vec::new();
             for id in ids {
-                if x.first::<i64>(IS_LIVE, &values![*id, queue, now])
+                if conn
+                    .first::<i64>(IS_LIVE, &values![*id, queue, now])
                     .await?
                     .is_none()
                 {
@@ -282,7 +293,7 @@ impl Queues for Sqlite {
     }
 
     async fn enqueue_fan_in(&self, scope: Scope<'_>, new: &NewFanIn<'_>) -> Result<Vec<i64>> {
-        let insert = async |x: &mut Executor<'_>, now| fan_in::enqueue(x, now, new).await;
+        let insert = async |conn: &mut Executor<'_>, now| fan_in::enqueue(conn, now, new).await;
         let changed = |_: &_, wake: &mut dyn FnMut(Topic<'_>)| {
             wake(Topic::queue(new.member_queue));
             wake(Topic::queue(new.follow_up.queue));
@@ -293,8 +304,8 @@ impl Queues for Sqlite {
     }
 
     async fn find_fan_in(&self, scope: Scope<'_>, id: i64) -> Result<Option<FanIn>> {
-        let read = async |x: &mut Executor<'_>, _| {
-            x.row(fan_in::FIND, &values![id], fan_in::counted).await
+        let read = async |conn: &mut Executor<'_>, _| {
+            conn.row(fan_in::FIND, &values![id], fan_in::from_row).await
         };
         self.database()
             .read_in(scope, "reading a fan-in", read)
@@ -302,8 +313,8 @@ impl Queues for Sqlite {
     }
 
     async fn list_fan_ins(&self, after: i64, limit: i64) -> Result<Vec<FanIn>> {
-        let read = async |x: &mut Executor<'_>, _| {
-            x.rows(fan_in::LIST, &values![after, limit], fan_in::counted)
+        let read = async |conn: &mut Executor<'_>, _| {
+            conn.rows(fan_in::LIST, &values![after, limit], fan_in::from_row)
                 .await
         };
         self.database().read("listing fan-ins", read).await
@@ -316,29 +327,30 @@ impl Queues for Sqlite {
         after: i64,
         limit: i64,
     ) -> Result<Vec<EndedMember>> {
-        let read = async |x: &mut Executor<'_>, _| fan_in::ended_members(x, id, after, limit).await;
+        let read =
+            async |conn: &mut Executor<'_>, _| fan_in::ended_members(conn, id, after, limit).await;
         self.database()
             .read_in(scope, "reading a fan-in", read)
             .await
     }
 
     async fn cancel_members(&self, scope: Scope<'_>, fan_in: &FanIn) -> Result<Vec<i64>> {
-        let run = async |x: &mut Executor<'_>, time, wakes: &mut _| {
-            let ids = x
+        let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
+            let ids = conn
                 .rows(fan_in::LIVE_MEMBERS, &values![fan_in.id], |row| row.get(0))
                 .await?;
-            end(
-                x,
+            finish(
+                conn,
                 time,
                 &fan_in.member_queue,
-                Which::Members(fan_in.id),
+                Selection::Members(fan_in.id),
                 wakes,
             )
             .await?;
             Ok(ids)
         };
         self.database()
-            .change(scope, Several, "cancelling", run)
+            .write_with_wakes(scope, Several, "cancelling", run)
             .await
     }
 
@@ -347,9 +359,10 @@ impl Queues for Sqlite {
     }
 
     async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
-        let begin = async |x: &mut Executor<'_>, time, _: &mut _| run::begin(x, time, claim).await;
+        let begin =
+            async |conn: &mut Executor<'_>, time, _: &mut _| run::begin(conn, time, claim).await;
         self.database()
-            .change(
+            .write_with_wakes(
                 Scope::AutoCommit,
                 Statements::One,
                 "starting a workflow",
@@ -359,45 +372,47 @@ impl Queues for Sqlite {
     }
 
     async fn save_step(&self, scope: Scope<'_>, step: &NewStep<'_>) -> Result<SavedStep> {
-        let save = async |x: &mut Executor<'_>, time, _: &mut _| run::save(x, time, step).await;
+        let save =
+            async |conn: &mut Executor<'_>, time, _: &mut _| run::save(conn, time, step).await;
         let statements = run::statements(&scope, step);
         self.database()
-            .change(scope, statements, "saving a step", save)
+            .write_with_wakes(scope, statements, "saving a step", save)
             .await
     }
 
     async fn suspend_run(&self, claim: &ClaimId<'_>, number: i64) -> Result<bool> {
-        let suspend = async |x: &mut Executor<'_>, time, wakes: &mut _| {
-            run::suspend(x, time, (claim, number), wakes).await
+        let suspend = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
+            run::suspend(conn, time, claim, number, wakes).await
         };
         self.database()
-            .change(Scope::AutoCommit, Several, "suspending a workflow", suspend)
+            .write_with_wakes(Scope::AutoCommit, Several, "suspending a workflow", suspend)
             .await
     }
 
     async fn send_signal(&self, scope: Scope<'_>, signal: &NewSignal<'_>) -> Result<bool> {
-        let send = async |x: &mut Executor<'_>, time: Time, wakes: &mut _| {
-            run::signal(x, time.now, signal, wakes).await
+        let send = async |conn: &mut Executor<'_>, time: Time, wakes: &mut _| {
+            run::signal(conn, time.now, signal, wakes).await
         };
         self.database()
-            .change(scope, Several, "sending a signal", send)
+            .write_with_wakes(scope, Several, "sending a signal", send)
             .await
     }
 
     async fn requeue_run(&self, scope: Scope<'_>, run_id: i64, job: i64) -> Result<()> {
-        let requeue = async |x: &mut Executor<'_>, _, _: &mut _| run::requeue(x, run_id, job).await;
+        let requeue =
+            async |conn: &mut Executor<'_>, _, _: &mut _| run::requeue(conn, run_id, job).await;
         self.database()
-            .change(scope, Several, "enqueueing", requeue)
+            .write_with_wakes(scope, Several, "enqueueing", requeue)
             .await
     }
 
     async fn list_steps(&self, page: RunPage) -> Result<Vec<Step>> {
-        let read = async |x: &mut Executor<'_>, _| run::steps(x, page).await;
+        let read = async |conn: &mut Executor<'_>, _| run::steps(conn, page).await;
         self.database().read("reading steps", read).await
     }
 
     async fn list_signals(&self, page: RunPage) -> Result<Vec<Signal>> {
-        let read = async |x: &mut Executor<'_>, _| run::signals(x, page).await;
+        let read = async |conn: &mut Executor<'_>, _| run::signals(conn, page).await;
         self.database().read("reading signals", read).await
     }
 

@@ -10,8 +10,8 @@ use tokio::task::coop::consume_budget;
 
 use crate::backoff::Backoff;
 use crate::database::Database;
-use crate::error::{Busy, Failure, SqlResult};
-use crate::executor::{Executor, complete};
+use crate::error::{Busy, SqlError, SqlResult};
+use crate::executor::{Executor, run_sync};
 use crate::location::Role;
 
 /// Read-only connections, opened on demand.
@@ -33,7 +33,7 @@ impl Readers {
         if let Ok(permit) = self.permits.try_acquire() {
             return Ok(permit);
         }
-        let acquired = self.permits.acquire(backoff.left()).await;
+        let acquired = self.permits.acquire(backoff.remaining()).await;
         acquired.map_err(|error| match error {
             NoPermit::AllInUse => Busy::Readers.into_error(operation),
             NoPermit::Closed => Error::store_closed(),
@@ -54,7 +54,7 @@ impl Database {
         run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T> + Copy + Send,
     ) -> Result<T> {
         consume_budget().await;
-        let fail = |failure: Failure| failure.into_error(operation);
+        let fail = |failure: SqlError| failure.into_error(operation);
         self.location.identity.check_process().map_err(fail)?;
         let mut backoff = Backoff::new(self.settings.busy_timeout);
         let _permit = self.readers.permit(operation, &backoff).await?;
@@ -66,7 +66,7 @@ impl Database {
         };
         self.check_statistics_before_read(&connection);
         loop {
-            match complete(run(&mut Executor::Sync(&mut connection), self.now())) {
+            match run_sync(run(&mut Executor::Sync(&mut connection), self.now())) {
                 Err(failure) if failure.is_busy() => {
                     backoff.wait(operation, self.location.lock_holder()).await?;
                 }

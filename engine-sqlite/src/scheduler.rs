@@ -34,7 +34,7 @@ const READING: &str = "reading the schedules";
 
 impl Schedules for Sqlite {
     async fn upsert_schedule(&self, schedule: &NewSchedule<'_>) -> Result<i64> {
-        let upsert = async |x: &mut Executor<'_>, now| upsert(x, now, schedule).await;
+        let upsert = async |conn: &mut Executor<'_>, now| upsert(conn, now, schedule).await;
         self.database()
             .write_and_wake("scheduling", upsert, |_, wake| wake(Topic::SCHEDULES))
             .await
@@ -49,13 +49,13 @@ impl Schedules for Sqlite {
     }
 
     async fn delete_schedule(&self, name: &str) -> Result<bool> {
-        let delete = async |x: &mut Executor<'_>, _| x.update(DELETE, &values![name]).await;
+        let delete = async |conn: &mut Executor<'_>, _| conn.update(DELETE, &values![name]).await;
         self.database().write("unscheduling", delete).await
     }
 
     async fn read_schedules(&self, scope: Scope<'_>, limit: i64) -> Result<ScheduleSnapshot> {
         let instant = || self.database().settings.instant();
-        let read = async |x: &mut Executor<'_>, _| read(x, instant(), limit).await;
+        let read = async |conn: &mut Executor<'_>, _| read(conn, instant(), limit).await;
         self.database().read_in(scope, READING, read).await
     }
 
@@ -64,10 +64,10 @@ impl Schedules for Sqlite {
         scope: Scope<'_>,
         limit: i64,
     ) -> Result<(i64, Vec<ScheduleInfo>)> {
-        let read = async |x: &mut Executor<'_>, now: i64| {
+        let read = async |conn: &mut Executor<'_>, now: i64| {
             Ok((
                 now,
-                x.rows(row::DUE, &values![now, limit], row::read).await?,
+                conn.rows(row::DUE, &values![now, limit], row::read).await?,
             ))
         };
         self.database().read_in(scope, READING, read).await
@@ -82,7 +82,7 @@ impl Schedules for Sqlite {
     }
 
     async fn schedule_outlook(&self) -> Result<ScheduleOutlook> {
-        let read = async |x: &mut Executor<'_>, _| x.rows(OUTLOOK, &[], outlook).await;
+        let read = async |conn: &mut Executor<'_>, _| conn.rows(OUTLOOK, &[], outlook).await;
         let mut outlook = self
             .database()
             .read(READING, read)
@@ -95,7 +95,7 @@ impl Schedules for Sqlite {
 
     async fn lock_schedule(&self, scope: Scope<'_>, name: &str) -> Result<Option<ScheduleInfo>> {
         let read =
-            async |x: &mut Executor<'_>, _| x.rows(row::ONE, &values![name], row::read).await;
+            async |conn: &mut Executor<'_>, _| conn.rows(row::ONE, &values![name], row::read).await;
         Ok(self.database().read_in(scope, READING, read).await?.pop())
     }
 
@@ -106,13 +106,14 @@ impl Schedules for Sqlite {
         planned_after: i64,
         limit: i64,
     ) -> Result<Vec<ScheduleInfo>> {
-        let read = async |x: &mut Executor<'_>, _| {
-            let (mut due, mut left) = (Vec::new(), limit);
+        let read = async |conn: &mut Executor<'_>, _| {
+            let mut due = Vec::new();
+            let mut remaining = limit;
             for (sql, shift) in row::DUE_CRON {
                 let due_by = due_by.saturating_add(shift);
-                let values = values![due_by, planned_after.saturating_sub(shift), left];
-                let rows = x.rows(sql, &values, row::read).await?;
-                left -= i64::try_from(rows.len()).unwrap_or(left);
+                let values = values![due_by, planned_after.saturating_sub(shift), remaining];
+                let rows = conn.rows(sql, &values, row::read).await?;
+                remaining -= i64::try_from(rows.len()).unwrap_or(remaining);
                 due.extend(rows);
             }
             Ok(due)
@@ -126,9 +127,14 @@ impl Schedules for Sqlite {
         schedule: &ScheduleInfo,
         replace: bool,
     ) -> Result<bool> {
-        let put = async |x: &mut Executor<'_>, _| {
-            mark_changed(x, Topic::SCHEDULES).await?;
-            row::put(x, schedule, replace).await
+        let put = async |conn: &mut Executor<'_>, _| {
+            mark_changed(conn, Topic::SCHEDULES).await?;
+            let if_exists = if replace {
+                row::IfExists::Replace
+            } else {
+                row::IfExists::Keep
+            };
+            row::put(conn, schedule, if_exists).await
         };
         self.database()
             .write_in(
@@ -142,7 +148,8 @@ impl Schedules for Sqlite {
     }
 
     async fn reset_boundaries(&self) -> Result<()> {
-        let reset = async |x: &mut Executor<'_>, now: i64| x.update(RESET, &values![now]).await;
+        let reset =
+            async |conn: &mut Executor<'_>, now: i64| conn.update(RESET, &values![now]).await;
         let operation = "resetting schedules after a clock change";
         self.database().write(operation, reset).await.map(|_| ())
     }
@@ -156,7 +163,7 @@ impl Schedules for Sqlite {
             return Ok(Results::new());
         }
         let statements = Statements::for_items(steps.len());
-        let advance = async |x: &mut Executor<'_>, _| advance(x, steps).await;
+        let advance = async |conn: &mut Executor<'_>, _| advance(conn, steps).await;
         let operation = "advancing schedules";
         self.database()
             .write_in(scope, statements, operation, advance, |_, _| {})
@@ -164,34 +171,38 @@ impl Schedules for Sqlite {
     }
 }
 
-async fn upsert(x: &mut Executor<'_>, now: i64, new: &NewSchedule<'_>) -> SqlResult<i64> {
+async fn upsert(conn: &mut Executor<'_>, now: i64, new: &NewSchedule<'_>) -> SqlResult<i64> {
     let mut schedule = ScheduleInfo::new(new.name, new.settings);
-    (schedule.spec, schedule.interval_s) = (new.spec.into(), new.interval_s);
-    (schedule.queue, schedule.payload) = (new.queue.into(), new.payload.into());
-    (schedule.priority, schedule.expires) = (new.priority, new.expires);
+    schedule.spec = new.spec.into();
+    schedule.interval_s = new.interval_s;
+    schedule.queue = new.queue.into();
+    schedule.payload = new.payload.into();
+    schedule.priority = new.priority;
+    schedule.expires = new.expires;
     schedule.next_at = now.saturating_add(new.interval_s);
-    if let Some(known) = x.row(row::ONE, &values![new.name], row::read).await? {
-        (schedule.fired_at, schedule.is_paused) = (known.fired_at, known.is_paused);
-        if known.spec == new.spec {
-            schedule.next_at = schedule.next_at.min(known.next_at);
+    if let Some(existing) = conn.row(row::ONE, &values![new.name], row::read).await? {
+        schedule.fired_at = existing.fired_at;
+        schedule.is_paused = existing.is_paused;
+        if existing.spec == new.spec {
+            schedule.next_at = schedule.next_at.min(existing.next_at);
         }
     }
-    row::put(x, &schedule, true).await?;
-    mark_changed(x, Topic::SCHEDULES).await?;
+    row::put(conn, &schedule, row::IfExists::Replace).await?;
+    mark_changed(conn, Topic::SCHEDULES).await?;
     Ok(schedule.next_at)
 }
 
 async fn read(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     (now, subsec): (i64, Duration),
     limit: i64,
 ) -> SqlResult<ScheduleSnapshot> {
-    let due = x.rows(row::DUE, &values![now, limit], row::read).await?;
+    let due = conn.rows(row::DUE, &values![now, limit], row::read).await?;
     let due = Vec::from_iter(due.into_iter().map(DueSchedule::from));
     // `due` is sorted by time, so its first entry has the earliest tick of all.
     let next_at = match due.first() {
         Some(earliest) => Some(earliest.next_at),
-        None => x.first(NEXT, &[]).await?.flatten(),
+        None => conn.first(NEXT, &[]).await?.flatten(),
     };
     Ok(ScheduleSnapshot {
         now,
@@ -209,11 +220,11 @@ fn outlook(row: &Row<'_>) -> SqlResult<ScheduleOutlook> {
     Ok(outlook)
 }
 
-async fn advance(x: &mut Executor<'_>, steps: &[Advance<'_>]) -> SqlResult<Results<bool>> {
+async fn advance(conn: &mut Executor<'_>, steps: &[Advance<'_>]) -> SqlResult<Results<bool>> {
     let mut advanced = Results::with_capacity(steps.len());
     for step in steps {
         let advance = values![step.name, step.from, step.to];
-        advanced.push(x.update(ADVANCE, &advance).await?);
+        advanced.push(conn.update(ADVANCE, &advance).await?);
     }
     Ok(advanced)
 }

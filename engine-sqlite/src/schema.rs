@@ -66,19 +66,21 @@ pub(crate) fn read(connection: &Connection) -> SqlResult<Schema> {
         Some(version) => meta(connection, "schema_revision")?.unwrap_or(version),
         None => restore::infer_revision(connection)?,
     };
-    Ok(match revision < NEWEST {
-        true => Schema::Older(revision),
-        false => Schema::Current,
+    Ok(if revision < NEWEST {
+        Schema::Older(revision)
+    } else {
+        Schema::Current
     })
 }
 
 pub(crate) fn migrations() -> impl Iterator<Item = Migration> {
-    (1..)
-        .zip(MIGRATIONS)
-        .map(|(number, &sql)| match number > BASE {
-            true => Migration::additive(number, sql.into()),
-            false => Migration::new(number, sql.into()),
-        })
+    (1..).zip(MIGRATIONS).map(|(number, &sql)| {
+        if number > BASE {
+            Migration::additive(number, sql.into())
+        } else {
+            Migration::new(number, sql.into())
+        }
+    })
 }
 
 /// Migrates the schema in one transaction. Several processes can do this at once.

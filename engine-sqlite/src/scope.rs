@@ -7,6 +7,7 @@ use sqlx::SqliteConnection;
 use crate::database::{Database, Time};
 use crate::error::SqlResult;
 use crate::executor::{Executor, in_savepoint};
+use crate::writer_lock::Priority;
 
 /// The transaction that an operation runs in.
 pub(crate) type Scope<'c> = alkstore::engine::Scope<'c, SqliteConnection>;
@@ -38,35 +39,35 @@ impl Database {
         changed: impl Fn(&T, &mut dyn FnMut(Topic<'_>)) + Send,
     ) -> Result<T> {
         if matches!(scope, Scope::InTx(_)) {
-            self.check_log_for_tx();
+            self.check_wal_for_tx();
         }
         match (scope, statements) {
             (Scope::AutoCommit, _) => {
-                self.commit_and_wake(statements, false, operation, run, changed)
+                self.commit_and_wake(statements, Priority::Normal, operation, run, changed)
                     .await
             }
             (Scope::InTx(connection), Statements::One) => {
-                self.join(operation, connection, run).await
+                self.run_in_callers_tx(operation, connection, run).await
             }
             (Scope::InTx(connection), Statements::Several) => {
                 let now = self.now();
-                let result = in_savepoint(connection, async |x| run(x, now).await).await;
-                result.map_err(|failure| failure.into_joined_error(operation))
+                let result = in_savepoint(connection, async |conn| run(conn, now).await).await;
+                result.map_err(|failure| failure.into_tx_error(operation))
             }
         }
     }
 
     /// Like [`Database::write_in`], but `run` collects the topics to wake as it goes.
-    pub(crate) async fn change<T>(
+    pub(crate) async fn write_with_wakes<T>(
         &self,
         scope: Scope<'_>,
         statements: Statements,
         operation: &'static str,
         run: impl AsyncFnOnce(&mut Executor<'_>, Time, &mut TopicSet) -> SqlResult<T> + Copy + Send,
     ) -> Result<T> {
-        let run = async move |x: &mut Executor<'_>, now| {
+        let run = async move |conn: &mut Executor<'_>, now| {
             let mut wakes = TopicSet::default();
-            Ok((run(x, self.time(now), &mut wakes).await?, wakes))
+            Ok((run(conn, self.time(now), &mut wakes).await?, wakes))
         };
         let changed = |(_, wakes): &(T, TopicSet), wake: &mut dyn FnMut(Topic<'_>)| {
             wakes.iter().for_each(wake)
@@ -84,17 +85,17 @@ impl Database {
     ) -> Result<T> {
         match scope {
             Scope::AutoCommit => self.read(operation, run).await,
-            Scope::InTx(connection) => self.join(operation, connection, run).await,
+            Scope::InTx(connection) => self.run_in_callers_tx(operation, connection, run).await,
         }
     }
 
-    async fn join<T>(
+    async fn run_in_callers_tx<T>(
         &self,
         operation: &'static str,
         connection: &mut SqliteConnection,
         run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T>,
     ) -> Result<T> {
         let result = run(&mut Executor::Async(connection), self.now()).await;
-        result.map_err(|failure| failure.into_joined_error(operation))
+        result.map_err(|failure| failure.into_tx_error(operation))
     }
 }

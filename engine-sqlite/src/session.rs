@@ -18,12 +18,12 @@ use sqlx::{Database, SqliteConnection};
 use sqlx_core::transaction::TransactionManager;
 use tokio::time::timeout;
 
-use crate::error::{Failure, SqlResult, TRANSACTION_GONE};
+use crate::error::{SqlError, SqlResult, TRANSACTION_ABORTED};
 
 type Manager = <Sqlite as Database>::TransactionManager;
 
 /// SQLite VM instructions between interrupt checks. `BEGIN` and `ROLLBACK` take fewer than this.
-const INTERRUPT_STEPS: i32 = 10_000;
+const INTERRUPT_CHECK_INSTRUCTIONS: i32 = 10_000;
 
 /// Selects whether the connection has just one database, in WAL mode, so that only `BEGIN` can be
 /// blocked. With an in-memory or attached database, a commit may have to wait for readers.
@@ -45,7 +45,7 @@ impl Phase {
     /// The `Tx` has requested a rollback, or was dropped.
     const ROLLING_BACK: u8 = 4;
     /// SQLite or the application's SQL ended the transaction early.
-    const GONE: u8 = 5;
+    const ABORTED: u8 = 5;
     const ROLLED_BACK: u8 = 6;
 
     fn set(&self, phase: u8) {
@@ -57,16 +57,17 @@ impl Phase {
     }
 
     /// Moves from `from` to `to`. Returns `false` if the current phase isn't `from`.
-    fn change(&self, from: u8, to: u8) -> bool {
-        let order = (Ordering::AcqRel, Ordering::Acquire);
-        let changed = self.0.compare_exchange(from, to, order.0, order.1);
+    fn transition(&self, from: u8, to: u8) -> bool {
+        let changed = self
+            .0
+            .compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire);
         changed.is_ok()
     }
 
     /// The commit hook. Returning `false` makes SQLite roll back and fail the statement. This
     /// rejects the application's own `COMMIT`, and auto-commits after an early rollback.
     fn may_commit(&self) -> bool {
-        self.is(Self::IDLE) || self.change(Self::COMMITTING, Self::COMMITTED)
+        self.is(Self::IDLE) || self.transition(Self::COMMITTING, Self::COMMITTED)
     }
 
     /// The progress handler. Returns `false` to interrupt a statement whose future was dropped and
@@ -76,8 +77,8 @@ impl Phase {
     }
 
     fn rolled_back(&self) {
-        self.change(Self::OPEN, Self::GONE);
-        self.change(Self::ROLLING_BACK, Self::ROLLED_BACK);
+        self.transition(Self::OPEN, Self::ABORTED);
+        self.transition(Self::ROLLING_BACK, Self::ROLLED_BACK);
     }
 }
 
@@ -99,15 +100,14 @@ impl Session {
         // `BEGIN` must fail immediately if the database is busy. Sleeping in SQLite would block
         // heartbeats on the writer lock, and miss short gaps between other processes' writes.
 
-        let begin = match sqlx::query_scalar(HAS_ONLY_WAL)
+        let has_only_wal: bool = sqlx::query_scalar(HAS_ONLY_WAL)
             .fetch_one(&mut connection)
-            .await?
-        {
-            true => "BEGIN IMMEDIATE".into(),
-            false => {
-                format!("PRAGMA busy_timeout = 0; BEGIN IMMEDIATE; PRAGMA busy_timeout = {limit}")
-                    .into()
-            }
+            .await?;
+        let begin = if has_only_wal {
+            "BEGIN IMMEDIATE".into()
+        } else {
+            format!("PRAGMA busy_timeout = 0; BEGIN IMMEDIATE; PRAGMA busy_timeout = {limit}")
+                .into()
         };
         connection.execute("PRAGMA busy_timeout = 0").await?;
         let phase = Arc::new(Phase::default());
@@ -117,7 +117,9 @@ impl Session {
         let rolled_back = Arc::clone(&phase);
         handle.set_rollback_hook(move || rolled_back.rolled_back());
         let progress = Arc::clone(&phase);
-        handle.set_progress_handler(INTERRUPT_STEPS, move || progress.may_continue());
+        handle.set_progress_handler(INTERRUPT_CHECK_INSTRUCTIONS, move || {
+            progress.may_continue()
+        });
         drop(handle);
         Ok(Self {
             connection,
@@ -140,13 +142,13 @@ impl Session {
 
     /// Commits. After a failure the session cannot be used again.
     pub(crate) async fn commit(&mut self) -> SqlResult<()> {
-        if !self.phase.change(Phase::OPEN, Phase::COMMITTING) {
-            return Err(Failure::new(TRANSACTION_GONE));
+        if !self.phase.transition(Phase::OPEN, Phase::COMMITTING) {
+            return Err(SqlError::new(TRANSACTION_ABORTED));
         }
         Manager::commit(&mut self.connection).await?;
         // sqlx has finished all earlier commands by now, so the depth is up to date.
         if Manager::get_transaction_depth(&self.connection) > 0 {
-            return Err(Failure::new(
+            return Err(SqlError::new(
                 "a nested transaction was neither committed nor rolled back",
             ));
         }
@@ -156,12 +158,12 @@ impl Session {
 
     /// Rolls back. After a failure the session cannot be used again.
     pub(crate) async fn rollback(&mut self) -> SqlResult<()> {
-        if !self.phase.change(Phase::OPEN, Phase::ROLLING_BACK) {
-            return Err(Failure::new(TRANSACTION_GONE));
+        if !self.phase.transition(Phase::OPEN, Phase::ROLLING_BACK) {
+            return Err(SqlError::new(TRANSACTION_ABORTED));
         }
         Manager::rollback(&mut self.connection).await?;
         if Manager::get_transaction_depth(&self.connection) > 0 {
-            return Err(Failure::new("a nested transaction is still open"));
+            return Err(SqlError::new("a nested transaction is still open"));
         }
         self.phase.set(Phase::IDLE);
         Ok(())
@@ -170,10 +172,10 @@ impl Session {
     /// Queues a rollback without waiting for it. The connection's thread runs it before any later
     /// command. Returns `None` if the connection can't be reused.
     fn abandon(mut self) -> Option<Self> {
-        if self.phase.is(Phase::GONE) {
+        if self.phase.is(Phase::ABORTED) {
             return None;
         }
-        self.phase.change(Phase::OPEN, Phase::ROLLING_BACK);
+        self.phase.transition(Phase::OPEN, Phase::ROLLING_BACK);
         // A broken connection is detected when the next transaction begins.
         Manager::start_rollback(&mut self.connection);
         Some(self)
@@ -192,20 +194,20 @@ struct Idle {
 
 impl Sessions {
     /// Takes the idle session, if there is one.
-    pub(crate) fn take(self: &Arc<Self>) -> Option<SessionLease> {
+    pub(crate) fn take(self: &Arc<Self>) -> Option<SessionGuard> {
         let session = locked(&self.0).session.take();
-        session.map(|session| self.lease(session))
+        session.map(|session| self.guard(session))
     }
 
     /// Wraps a session in a guard that returns it here after use.
-    pub(crate) fn lease(self: &Arc<Self>, session: Session) -> SessionLease {
-        SessionLease {
+    pub(crate) fn guard(self: &Arc<Self>, session: Session) -> SessionGuard {
+        SessionGuard {
             session: Some(session),
             sessions: Arc::clone(self),
         }
     }
 
-    fn give_back(&self, session: Session) {
+    fn put_back(&self, session: Session) {
         let mut idle = locked(&self.0);
         if !idle.closed {
             idle.session = Some(session);
@@ -228,24 +230,24 @@ impl Sessions {
 
 /// A session in use. Dropping it queues a rollback and keeps the session for the next transaction.
 #[derive(Debug)]
-pub(crate) struct SessionLease {
+pub(crate) struct SessionGuard {
     /// Empty once the transaction has ended.
     session: Option<Session>,
     sessions: Arc<Sessions>,
 }
 
-impl SessionLease {
+impl SessionGuard {
     /// Returns the session. Fails once its transaction has ended.
     pub(crate) fn get_mut(&mut self) -> SqlResult<&mut Session> {
         let session = self.session.as_mut();
-        session.ok_or_else(|| Failure::new(TRANSACTION_GONE))
+        session.ok_or_else(|| SqlError::new(TRANSACTION_ABORTED))
     }
 
     /// Fails once the transaction has ended.
     pub(crate) fn check_open(&self) -> SqlResult<()> {
         match &self.session {
             Some(session) if session.phase.is(Phase::OPEN) => Ok(()),
-            _ => Err(Failure::new(TRANSACTION_GONE)),
+            _ => Err(SqlError::new(TRANSACTION_ABORTED)),
         }
     }
 
@@ -266,11 +268,11 @@ impl SessionLease {
     }
 
     /// Keeps the session for reuse on success. On failure, closes the connection to roll back.
-    fn finish(&mut self, ended: SqlResult<()>) -> SqlResult<()> {
+    fn finish(&mut self, result: SqlResult<()>) -> SqlResult<()> {
         let session = self.session.take();
-        ended?;
+        result?;
         if let Some(session) = session {
-            self.sessions.give_back(session);
+            self.sessions.put_back(session);
         }
         Ok(())
     }
@@ -281,10 +283,10 @@ impl SessionLease {
     }
 }
 
-impl Drop for SessionLease {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
         if let Some(session) = self.session.take().and_then(Session::abandon) {
-            self.sessions.give_back(session);
+            self.sessions.put_back(session);
         }
     }
 }

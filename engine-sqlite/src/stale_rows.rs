@@ -13,10 +13,10 @@ use crate::executor::{Executor, Value, values};
 use crate::notify;
 
 /// Seconds to keep a row after its last use. An expired lock is resumed much sooner, if at all.
-pub(crate) const KEPT_S: i64 = 24 * 60 * 60;
+pub(crate) const RETENTION_S: i64 = 24 * 60 * 60;
 
 /// Writes per cleanup. Each cleanup examines four times as many rows, so it outpaces new ones.
-const EVERY: u32 = 16;
+const WRITES_PER_CLEANUP: u32 = 16;
 
 /// Statements that delete stale rows of one table.
 #[derive(Debug)]
@@ -31,11 +31,11 @@ pub(crate) struct Statements {
 #[derive(Debug)]
 pub(crate) struct StaleRows {
     statements: Statements,
-    position: Mutex<Position>,
+    cursor: Mutex<Cursor>,
 }
 
 #[derive(Debug, Default)]
-struct Position {
+struct Cursor {
     /// Number of writes so far.
     writes: u32,
     /// Last name that was checked.
@@ -57,7 +57,10 @@ pub(crate) fn delete_at_open(connection: &mut Connection, now: i64) -> SqlResult
                  (SELECT kind, name FROM __alkstore_topics WHERE version < ?1 LIMIT 1000)",
         ),
     ];
-    let limits = [now.saturating_sub(KEPT_S), notify::oldest_version_in_use()];
+    let limits = [
+        now.saturating_sub(RETENTION_S),
+        notify::oldest_version_in_use(),
+    ];
     for ((any, delete), limit) in TABLES.into_iter().zip(limits) {
         // Read first, to avoid taking the write lock when there is nothing to delete.
         if connection.prepare(any)?.exists([limit])? {
@@ -71,39 +74,39 @@ impl StaleRows {
     pub(crate) fn new(statements: Statements) -> Self {
         Self {
             statements,
-            position: Mutex::default(),
+            cursor: Mutex::default(),
         }
     }
 
-    /// Once per [`EVERY`] calls, advances the cursor and deletes rows last used before `before`. If
-    /// the transaction rolls back, the next pass finds those rows again.
-    pub(crate) async fn delete_some(&self, x: &mut Executor<'_>, before: i64) -> SqlResult<()> {
+    /// Once per [`WRITES_PER_CLEANUP`] calls, advances the cursor and deletes rows last used before
+    /// `before`. If the transaction rolls back, the next pass finds those rows again.
+    pub(crate) async fn delete_some(&self, conn: &mut Executor<'_>, before: i64) -> SqlResult<()> {
         let Some(after) = self.due() else {
             return Ok(());
         };
         let after = after.as_str();
-        let next: Option<String> = x.first(self.statements.next, &values![after]).await?;
+        let next: Option<String> = conn.first(self.statements.next, &values![after]).await?;
         // Blobs sort after all text in SQLite, so an empty blob means "no upper bound".
         let last = next.as_deref().map_or(Value::Blob(&[]), Value::Text);
         let range = [Value::Text(after), last, Value::Int(before)];
-        x.execute(self.statements.delete, &range).await?;
-        locked(&self.position).name = next.unwrap_or_default();
+        conn.execute(self.statements.delete, &range).await?;
+        locked(&self.cursor).name = next.unwrap_or_default();
         Ok(())
     }
 
     /// Counts a write, and returns the name to continue after if a cleanup is due.
     fn due(&self) -> Option<String> {
-        let mut position = locked(&self.position);
-        position.writes = position.writes.wrapping_add(1);
-        let due = position.writes.is_multiple_of(EVERY);
-        due.then(|| position.name.clone())
+        let mut cursor = locked(&self.cursor);
+        cursor.writes = cursor.writes.wrapping_add(1);
+        let due = cursor.writes.is_multiple_of(WRITES_PER_CLEANUP);
+        due.then(|| cursor.name.clone())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::executor::complete;
+    use crate::executor::run_sync;
     use crate::location::{Location, Role};
     use crate::{lock, schema};
 
@@ -120,7 +123,7 @@ mod tests {
         let stale_rows = StaleRows::new(statements);
         let mut write = |name: String, last_use: i64| {
             connection.execute(insert, (name, last_use)).expect("a row");
-            complete(stale_rows.delete_some(&mut Executor::Sync(connection), LIMIT))
+            run_sync(stale_rows.delete_some(&mut Executor::Sync(connection), LIMIT))
                 .expect("deleted");
         };
         for number in 0..USED {
@@ -140,9 +143,9 @@ mod tests {
     }
 
     #[test]
-    fn acquisitions_delete_lapsed_locks() {
+    fn acquisitions_delete_expired_locks() {
         check_that_only_stale_rows_are_deleted(
-            lock::LAPSED,
+            lock::EXPIRED_LOCKS,
             "INSERT INTO __alkstore_locks (name, owner, expires_at) VALUES (?1, 'o', ?2)",
             "SELECT count(*) FROM __alkstore_locks WHERE expires_at",
         );

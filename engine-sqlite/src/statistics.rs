@@ -1,9 +1,9 @@
 //! Keeping the query planner's statistics off our tables.
 //!
-//! The application's `ANALYZE` or `PRAGMA optimize` also covers our tables, which are usually almost
-//! empty at the time. SQLite then prefers to scan them, and keeps doing so under a backlog. No hint
-//! can force a search by rowid. Without statistics SQLite assumes large tables, and our statements
-//! are written for that, so we delete the statistics. See `docs/decisions/sqlite.md`.
+//! The application's `ANALYZE` or `PRAGMA optimize` also covers our tables, which are usually
+//! almost empty at the time. SQLite then prefers to scan them, and keeps doing so under a backlog.
+//! No hint can force a search by rowid. Without statistics SQLite assumes large tables, and our
+//! statements are written for that, so we delete the statistics. See `docs/decisions/sqlite.md`.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -22,8 +22,8 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// Selects the statistics tables, which only exist after the first `ANALYZE`.
 const TABLES: &str =
     "SELECT name FROM sqlite_schema WHERE name IN ('sqlite_stat1', 'sqlite_stat4')";
-const OURS: &str = "tbl GLOB '__alkstore_*'";
-const ANY: &str = formatcp!("SELECT 1 FROM sqlite_stat1 WHERE {OURS}");
+const IS_OUR_TABLE: &str = "tbl GLOB '__alkstore_*'";
+const HAS_STATISTICS: &str = formatcp!("SELECT 1 FROM sqlite_stat1 WHERE {IS_OUR_TABLE}");
 
 /// Other connections, in any process, only reload their statistics after a schema change.
 const CHANGE_SCHEMA: &str =
@@ -43,14 +43,14 @@ impl StatisticsCheck {
         is_due
     }
 
-    fn repeat(&self) {
+    fn make_due(&self) {
         *locked(&self.0) = None;
     }
 }
 
 impl Database {
-    /// Deletes any statistics if a check is due. A failure, such as a busy database, doesn't concern
-    /// the caller's operation, and the next check tries again.
+    /// Deletes any statistics if a check is due. A failure, such as a busy database, doesn't
+    /// concern the caller's operation, and the next check tries again.
     pub(crate) fn check_statistics_before_write(&self, guard: &WriterGuard) {
         if self.statistics.is_due()
             && let Some(connection) = &mut guard.writer().connection
@@ -63,7 +63,7 @@ impl Database {
     pub(crate) fn check_statistics_before_read(&self, reader: &Connection) {
         if self.statistics.is_due() && exist(reader).unwrap_or(false) {
             // If the lock is taken, the next operation tries again.
-            self.statistics.repeat();
+            self.statistics.make_due();
             if let Some(guard) = self.writer_lock.try_lock()
                 && self.location.identity.check().is_ok()
             {
@@ -75,7 +75,7 @@ impl Database {
 
 fn exist(connection: &Connection) -> SqlResult<bool> {
     Ok(connection.prepare_cached(TABLES)?.exists([])?
-        && connection.prepare_cached(ANY)?.exists([])?)
+        && connection.prepare_cached(HAS_STATISTICS)?.exists([])?)
 }
 
 /// Deletes our tables' statistics. Only takes the write lock if there are any.
@@ -89,7 +89,7 @@ pub(crate) fn delete(connection: &mut Connection) -> SqlResult<()> {
         .query_map([], |row| row.get(0))?
         .collect::<Result<_, _>>()?;
     for table in tables {
-        transaction.execute(&format!("DELETE FROM {table} WHERE {OURS}"), [])?;
+        transaction.execute(&format!("DELETE FROM {table} WHERE {IS_OUR_TABLE}"), [])?;
     }
     transaction.execute_batch(CHANGE_SCHEMA)?;
     transaction.commit()?;

@@ -10,11 +10,11 @@ use alkstore::engine::{After, NewEvent, Results, Streams, Topic, TrimStep};
 use alkstore::{Headers, Result, StreamEvent};
 
 use crate::Sqlite;
+use crate::budget::let_others_write;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, Value, values};
-use crate::queue::policy::{Gate, set_policy};
+use crate::queue::policy::{Limiter, set_policy};
 use crate::scope::{Scope, Statements};
-use crate::step::let_others_write;
 
 #[cfg(test)]
 mod tests;
@@ -93,10 +93,10 @@ impl Streams for Sqlite {
         }
         // One event needs no transaction. At worst, a failure leaves an empty stream behind.
         let statements = Statements::for_items(events.len());
-        let append = async |x: &mut Executor<'_>, now| append(x, now, events).await;
+        let append = async |conn: &mut Executor<'_>, now| append(conn, now, events).await;
         self.database()
             .write_in(scope, statements, "publishing", append, |_, wake| {
-                append::runs(events).for_each(|(stream, _)| wake(Topic::stream(stream)));
+                append::by_stream(events).for_each(|(stream, _)| wake(Topic::stream(stream)));
             })
             .await
     }
@@ -108,7 +108,7 @@ impl Streams for Sqlite {
         after: After<'_>,
         limit: i64,
     ) -> Result<Vec<StreamEvent>> {
-        let read = async |x: &mut Executor<'_>, _| read(x, stream, after, limit).await;
+        let read = async |conn: &mut Executor<'_>, _| read(conn, stream, after, limit).await;
         self.database().read_in(scope, READING, read).await
     }
 
@@ -120,15 +120,15 @@ impl Streams for Sqlite {
         bytes: i64,
     ) -> Result<Vec<StreamEvent>> {
         self.database()
-            .read(READING, async |x, _| {
-                let mut left = usize::try_from(bytes).unwrap_or(usize::MAX);
+            .read(READING, async |conn, _| {
+                let mut remaining = usize::try_from(bytes).unwrap_or(usize::MAX);
                 let name = Arc::from(stream);
-                x.rows_while(AFTER_OFFSET, &values![stream, offset, limit], |row| {
-                    if left == 0 {
+                conn.rows_while(AFTER_OFFSET, &values![stream, offset, limit], |row| {
+                    if remaining == 0 {
                         return Ok(None);
                     }
                     let event = event(&name, row)?;
-                    left = left.saturating_sub(event.size());
+                    remaining = remaining.saturating_sub(event.size());
                     Ok(Some(event))
                 })
                 .await
@@ -147,8 +147,8 @@ impl Streams for Sqlite {
         if offset < 1 {
             return Ok(false);
         }
-        let save = async |x: &mut Executor<'_>, _| {
-            x.update(SAVE, &values![stream, consumer, offset]).await
+        let save = async |conn: &mut Executor<'_>, _| {
+            conn.update(SAVE, &values![stream, consumer, offset]).await
         };
         self.database()
             .write_in(scope, Statements::One, "saving an offset", save, |_, _| {})
@@ -156,7 +156,8 @@ impl Streams for Sqlite {
     }
 
     async fn find_offset(&self, scope: Scope<'_>, stream: &str, consumer: &str) -> Result<i64> {
-        let find = async |x: &mut Executor<'_>, _| x.first(SAVED, &values![stream, consumer]).await;
+        let find =
+            async |conn: &mut Executor<'_>, _| conn.first(SAVED, &values![stream, consumer]).await;
         let saved = self.database().read_in(scope, "reading an offset", find);
         Ok(saved.await?.unwrap_or(0))
     }
@@ -170,8 +171,8 @@ impl Streams for Sqlite {
         to: i64,
     ) -> Result<bool> {
         let sql = if from == 0 { ADVANCE_FIRST } else { ADVANCE };
-        let save = async |x: &mut Executor<'_>, _| {
-            x.update(sql, &values![stream, consumer, from, to]).await
+        let save = async |conn: &mut Executor<'_>, _| {
+            conn.update(sql, &values![stream, consumer, from, to]).await
         };
         self.database()
             .write_in(scope, Statements::One, "saving an offset", save, |_, _| {})
@@ -185,8 +186,9 @@ impl Streams for Sqlite {
         consumer: &str,
         offset: i64,
     ) -> Result<bool> {
-        let rewind = async |x: &mut Executor<'_>, _| {
-            x.update(REWIND, &values![stream, consumer, offset]).await
+        let rewind = async |conn: &mut Executor<'_>, _| {
+            conn.update(REWIND, &values![stream, consumer, offset])
+                .await
         };
         self.database()
             .write_in(
@@ -200,20 +202,21 @@ impl Streams for Sqlite {
     }
 
     async fn register_consumer(&self, stream: &str, consumer: &str) -> Result<()> {
-        let register =
-            async |x: &mut Executor<'_>, _| x.update(REGISTER, &values![stream, consumer]).await;
+        let register = async |conn: &mut Executor<'_>, _| {
+            conn.update(REGISTER, &values![stream, consumer]).await
+        };
         let registered = self.database().write("registering a consumer", register);
         registered.await.map(drop)
     }
 
     async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<bool> {
-        let register = async |x: &mut Executor<'_>, _| {
-            x.execute(REGISTER_BY_KEY, &values![stream, consumer])
+        let register = async |conn: &mut Executor<'_>, _| {
+            conn.execute(REGISTER_BY_KEY, &values![stream, consumer])
                 .await?;
-            let stored = Gate::read(x, consumer).await?.policy;
+            let stored = Limiter::read(conn, consumer).await?.policy;
             let ordered = stored.group_limit(1).hold_on_dead();
             if ordered != stored {
-                set_policy(x, consumer, ordered).await?;
+                set_policy(conn, consumer, ordered).await?;
             }
             Ok(ordered != stored)
         };
@@ -235,8 +238,9 @@ impl Streams for Sqlite {
         stream: &str,
         consumer: &str,
     ) -> Result<Option<i64>> {
-        let find =
-            async |x: &mut Executor<'_>, _| x.first(ATTEMPTS, &values![stream, consumer]).await;
+        let find = async |conn: &mut Executor<'_>, _| {
+            conn.first(ATTEMPTS, &values![stream, consumer]).await
+        };
         let found = self.database().read_in(scope, "reading attempts", find);
         Ok(Some(found.await?.unwrap_or(0)))
     }
@@ -248,8 +252,8 @@ impl Streams for Sqlite {
         consumer: &str,
         attempts: i64,
     ) -> Result<()> {
-        let save = async |x: &mut Executor<'_>, _| {
-            x.update(SAVE_ATTEMPTS, &values![stream, consumer, attempts])
+        let save = async |conn: &mut Executor<'_>, _| {
+            conn.update(SAVE_ATTEMPTS, &values![stream, consumer, attempts])
                 .await
         };
         self.database()
@@ -259,18 +263,18 @@ impl Streams for Sqlite {
     }
 
     async fn trim_events(&self, stream: &str, after: i64, up_to: i64) -> Result<TrimStep> {
-        let begun = Instant::now();
-        let trim = async |x: &mut Executor<'_>, _| trim::trim(x, stream, after, up_to).await;
+        let started = Instant::now();
+        let trim = async |conn: &mut Executor<'_>, _| trim::trim(conn, stream, after, up_to).await;
         let step = self.database().write("trimming", trim).await?;
         if step.next.is_some() {
-            let_others_write(begun).await;
+            let_others_write(started).await;
         }
         Ok(step)
     }
 }
 
 async fn read(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     stream: &str,
     after: After<'_>,
     limit: i64,
@@ -281,7 +285,7 @@ async fn read(
     };
     let values = [Value::Text(stream), after, Value::Int(limit)];
     let name = Arc::from(stream);
-    x.rows(sql, &values, |row| event(&name, row)).await
+    conn.rows(sql, &values, |row| event(&name, row)).await
 }
 
 /// Reads an event from the columns of `read_after!`.

@@ -4,7 +4,7 @@ use alkstore::engine::{KeyInfo, LastIds, Record, Transfer};
 use alkstore::{Job, Result, StreamEvent, StreamInfo};
 
 use crate::Sqlite;
-use crate::error::{Failure, SqlResult};
+use crate::error::{SqlError, SqlResult};
 use crate::executor::{Executor, values};
 use crate::scope::{Scope, Statements};
 use crate::{queue, scheduler};
@@ -32,7 +32,7 @@ const LOCK: &str = "INSERT OR REPLACE INTO __alkstore_locks (name, owner, token,
      VALUES (?1, ?2, ?3, ?4)";
 const PAUSED: &str = "INSERT OR IGNORE INTO __alkstore_paused_queues VALUES (?1)";
 /// Greatest offset plus one.
-const END: i64 = 1 << 40;
+const OFFSET_LIMIT: i64 = 1 << 40;
 
 /// The statements for [`Transfer::clear`]. Triggers make the order matter: deleting jobs adds rows
 /// to `__alkstore_ended_keys`, and a `by_key` consumer preserves its queue's policy.
@@ -61,10 +61,13 @@ const RESUME_OTHERS: &str = "DELETE FROM __alkstore_paused_queues WHERE queue <>
 
 impl Transfer for Sqlite {
     async fn last_ids(&self) -> Result<LastIds> {
-        let read = async |x: &mut Executor<'_>, _| {
+        let read = async |conn: &mut Executor<'_>, _| {
             Ok(LastIds {
-                job: x.first(queue::transfer::LAST_JOB, &[]).await?.unwrap_or(0),
-                lock_token: x.first(LAST_TOKEN, &[]).await?.unwrap_or(0),
+                job: conn
+                    .first(queue::transfer::LAST_JOB, &[])
+                    .await?
+                    .unwrap_or(0),
+                lock_token: conn.first(LAST_TOKEN, &[]).await?.unwrap_or(0),
             })
         };
         self.database().read(EXPORTING, read).await
@@ -77,25 +80,27 @@ impl Transfer for Sqlite {
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<Job>> {
-        let export = async |x: &mut Executor<'_>, _| {
-            queue::transfer::export_jobs(x, dead, after, limit, bytes).await
+        let export = async |conn: &mut Executor<'_>, _| {
+            queue::transfer::export_jobs(conn, dead, after, limit, bytes).await
         };
         self.database().read(EXPORTING, export).await
     }
 
     async fn export_keys(&self, queue: &str, key: &str, limit: i64) -> Result<Vec<KeyInfo>> {
-        let export = async |x: &mut Executor<'_>, _| {
-            queue::transfer::export_keys(x, queue, key, limit).await
+        let export = async |conn: &mut Executor<'_>, _| {
+            queue::transfer::export_keys(conn, queue, key, limit).await
         };
         self.database().read(EXPORTING, export).await
     }
 
     async fn clear(&self, paused: &str) -> Result<()> {
-        let clear = async |x: &mut Executor<'_>, _| {
+        let clear = async |conn: &mut Executor<'_>, _| {
             for sql in CLEAR {
-                x.execute(sql, &[]).await?;
+                conn.execute(sql, &[]).await?;
             }
-            x.execute(RESUME_OTHERS, &values![paused]).await.map(drop)
+            conn.execute(RESUME_OTHERS, &values![paused])
+                .await
+                .map(drop)
         };
         self.database().write("deleting all entries", clear).await
     }
@@ -106,9 +111,9 @@ impl Transfer for Sqlite {
     }
 
     async fn import(&self, scope: Scope<'_>, records: &[Record]) -> Result<()> {
-        let import = async |x: &mut Executor<'_>, now| {
+        let import = async |conn: &mut Executor<'_>, now| {
             for record in records {
-                import(x, now, record).await?;
+                import(conn, now, record).await?;
             }
             Ok(())
         };
@@ -124,17 +129,21 @@ impl Transfer for Sqlite {
     }
 }
 
-async fn import(x: &mut Executor<'_>, now: i64, record: &Record) -> SqlResult<()> {
+async fn import(conn: &mut Executor<'_>, now: i64, record: &Record) -> SqlResult<()> {
     match record {
         Record::LastIds(ids) => {
-            x.execute(queue::transfer::SET_LAST_JOB, &values![ids.job])
+            conn.execute(queue::transfer::SET_LAST_JOB, &values![ids.job])
                 .await?;
-            if !x.update(SET_LAST_TOKEN, &values![ids.lock_token]).await? {
-                x.execute(ADD_LAST_TOKEN, &values![ids.lock_token]).await?;
+            if !conn
+                .update(SET_LAST_TOKEN, &values![ids.lock_token])
+                .await?
+            {
+                conn.execute(ADD_LAST_TOKEN, &values![ids.lock_token])
+                    .await?;
             }
         }
-        Record::Event(event) => import_event(x, event).await?,
-        Record::Stream(stream) => import_stream(x, stream).await?,
+        Record::Event(event) => import_event(conn, event).await?,
+        Record::Stream(stream) => import_stream(conn, stream).await?,
         Record::Consumer(saved) => {
             let saved = values![
                 &*saved.stream,
@@ -143,28 +152,30 @@ async fn import(x: &mut Executor<'_>, now: i64, record: &Record) -> SqlResult<()
                 saved.attempts,
                 i64::from(saved.by_key)
             ];
-            x.execute(CONSUMER, &saved).await?;
+            conn.execute(CONSUMER, &saved).await?;
         }
         Record::Lock(lock) => {
             let lock = values![&*lock.name, &*lock.owner, lock.token, lock.expires_at];
-            x.execute(LOCK, &lock).await?;
+            conn.execute(LOCK, &lock).await?;
         }
         Record::Schedule(schedule)
         | Record::ExtendedSchedule(schedule)
         | Record::ScheduleWithRules(schedule) => {
-            scheduler::row::put(x, schedule, true).await?;
+            scheduler::row::put(conn, schedule, scheduler::row::IfExists::Replace).await?;
         }
-        Record::Policy { queue, policy } => queue::policy::set_policy(x, queue, *policy).await?,
-        Record::Job(job) | Record::ExtendedJob(job) => queue::transfer::import_job(x, job).await?,
-        Record::DeathNotices(notices) => crate::operate::deaths::put(x, notices).await?,
-        Record::FanIn(fan_in) => queue::fan_in::import(x, fan_in).await?,
-        Record::EndedMember(member) => queue::fan_in::import_member(x, member).await?,
-        Record::Step(step) => queue::run::import_step(x, step).await?,
-        Record::Signal(signal) => queue::run::import_signal(x, now, signal).await?,
-        Record::Key(key) => queue::transfer::import_key(x, key).await?,
-        Record::Paused { queue } => drop(x.execute(PAUSED, &values![&**queue]).await?),
+        Record::Policy { queue, policy } => queue::policy::set_policy(conn, queue, *policy).await?,
+        Record::Job(job) | Record::ExtendedJob(job) => {
+            queue::transfer::import_job(conn, job).await?
+        }
+        Record::DeathNotices(notices) => crate::operate::deaths::put(conn, notices).await?,
+        Record::FanIn(fan_in) => queue::fan_in::import(conn, fan_in).await?,
+        Record::EndedMember(member) => queue::fan_in::import_member(conn, member).await?,
+        Record::Step(step) => queue::run::import_step(conn, step).await?,
+        Record::Signal(signal) => queue::run::import_signal(conn, now, signal).await?,
+        Record::Key(key) => queue::transfer::import_key(conn, key).await?,
+        Record::Paused { queue } => drop(conn.execute(PAUSED, &values![&**queue]).await?),
         other => {
-            return Err(Failure::new(format!(
+            return Err(SqlError::new(format!(
                 "this release cannot import {other:?}"
             )));
         }
@@ -172,16 +183,16 @@ async fn import(x: &mut Executor<'_>, now: i64, record: &Record) -> SqlResult<()
     Ok(())
 }
 
-async fn import_event(x: &mut Executor<'_>, event: &StreamEvent) -> SqlResult<()> {
-    if !(1..END).contains(&event.offset) {
+async fn import_event(conn: &mut Executor<'_>, event: &StreamEvent) -> SqlResult<()> {
+    if !(1..OFFSET_LIMIT).contains(&event.offset) {
         // The offset would spill into another stream's key range.
-        return Err(Failure::new(format!(
+        return Err(SqlError::new(format!(
             "the offset {} is not between 1 and 2^40 - 1",
             event.offset
         )));
     }
     let headers = event.headers.encode();
-    let headers = headers.map_err(|error| Failure::new(format!("invalid headers: {error}")))?;
+    let headers = headers.map_err(|error| SqlError::new(format!("invalid headers: {error}")))?;
     let values = values![
         &*event.stream,
         event.offset,
@@ -190,18 +201,18 @@ async fn import_event(x: &mut Executor<'_>, event: &StreamEvent) -> SqlResult<()
         &*event.payload,
         headers.as_deref(),
     ];
-    if !x.update(EVENT, &values).await? {
-        x.execute(ADD_STREAM, &values[..1]).await?;
-        x.execute(EVENT, &values).await?;
+    if !conn.update(EVENT, &values).await? {
+        conn.execute(ADD_STREAM, &values[..1]).await?;
+        conn.execute(EVENT, &values).await?;
     }
     Ok(())
 }
 
-async fn import_stream(x: &mut Executor<'_>, stream: &StreamInfo) -> SqlResult<()> {
+async fn import_stream(conn: &mut Executor<'_>, stream: &StreamInfo) -> SqlResult<()> {
     let name = &*stream.name;
-    x.execute(STREAM, &values![name, stream.head]).await?;
-    let first = stream.first.unwrap_or(END);
-    x.execute(DELETE_BEFORE, &values![name, first])
+    conn.execute(STREAM, &values![name, stream.head]).await?;
+    let first = stream.first.unwrap_or(OFFSET_LIMIT);
+    conn.execute(DELETE_BEFORE, &values![name, first])
         .await
         .map(drop)
 }

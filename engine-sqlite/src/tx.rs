@@ -10,15 +10,15 @@ use sqlx::SqliteConnection;
 
 use crate::database::Database;
 use crate::error::Busy;
-use crate::session::SessionLease;
+use crate::session::SessionGuard;
 use crate::writer_lock::WriterGuard;
 
 /// After a transaction this long, the next one is delayed so that other processes can write.
-const LONG: Duration = Duration::from_millis(100);
+const LONG_TRANSACTION: Duration = Duration::from_millis(100);
 
 /// The shortest such delay. A waiting writer retries at least twice in this time.
-pub(crate) const MIN_GAP: Duration = Duration::from_millis(10);
-const MAX_GAP: Duration = Duration::from_millis(50);
+pub(crate) const MIN_TRANSACTION_DELAY: Duration = Duration::from_millis(10);
+const MAX_TRANSACTION_DELAY: Duration = Duration::from_millis(50);
 
 /// A transaction that holds the writer lock. Dropping it rolls it back.
 ///
@@ -37,23 +37,24 @@ const MAX_GAP: Duration = Duration::from_millis(50);
 pub struct SqliteTx {
     // Declared before `guard` so that the rollback is queued before the writer lock is released.
     // The next writer retries if the rollback hasn't finished yet.
-    pub(crate) session: SessionLease,
+    pub(crate) session: SessionGuard,
     pub(crate) guard: WriterGuard,
     pub(crate) database: Arc<Database>,
-    pub(crate) begun: Instant,
+    pub(crate) started: Instant,
 }
 
 impl Drop for SqliteTx {
     fn drop(&mut self) {
-        let (database, held) = (&self.database, self.begun.elapsed());
+        let database = &self.database;
+        let held_for = self.started.elapsed();
         // Another writer may have revoked the lock during a slow or unpolled commit or rollback.
         if self.guard.is_held() {
             database.leases.writer_is_free(database.now());
         }
-        if held >= LONG {
-            database
-                .writer_lock
-                .leave_gap((held / 20).clamp(MIN_GAP, MAX_GAP));
+        if held_for >= LONG_TRANSACTION {
+            // Give other processes about 5% of the time.
+            let delay = (held_for / 20).clamp(MIN_TRANSACTION_DELAY, MAX_TRANSACTION_DELAY);
+            database.writer_lock.delay_transactions(delay);
         }
     }
 }
@@ -95,14 +96,14 @@ impl Transaction for SqliteTx {
                 failure.into_error(OPERATION)
             }
         })?;
-        self.database.check_log_for_tx();
+        self.database.check_wal_for_tx();
         let versions = &self.database.wake_versions;
         if versions.hub().is_attached()
             && let Some(connection) = &mut self.guard.writer().connection
         {
             wakes
                 .iter()
-                .for_each(|topic| versions.committed(connection, topic));
+                .for_each(|topic| versions.wake_after_commit(connection, topic));
         }
         Ok(())
     }

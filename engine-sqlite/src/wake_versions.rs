@@ -15,7 +15,7 @@ use alkstore::engine::{Topic, TopicKind, WakeHub};
 use rusqlite::Connection;
 
 use crate::error::SqlResult;
-use crate::executor::{Executor, Row, Value, complete, values};
+use crate::executor::{Executor, Row, Value, run_sync, values};
 use crate::notify::kind_id;
 use crate::stream::LAST_OFFSET;
 
@@ -75,7 +75,7 @@ fn first(
     sql: &'static str,
     values: &[Value<'_>],
 ) -> SqlResult<Option<i64>> {
-    complete(Executor::Sync(connection).first(sql, values))
+    run_sync(Executor::Sync(connection).first(sql, values))
 }
 
 fn newest_job(connection: &mut Connection) -> SqlResult<i64> {
@@ -125,7 +125,7 @@ impl WakeVersions {
     }
 
     /// Wakes the receivers of a topic after a commit, unless the watcher has done so.
-    pub(crate) fn committed(&self, connection: &mut Connection, topic: Topic<'_>) {
+    pub(crate) fn wake_after_commit(&self, connection: &mut Connection, topic: Topic<'_>) {
         let mut seen = locked(&self.seen);
         let Some(known) = seen.get_mut(topic) else {
             return;
@@ -201,7 +201,7 @@ impl WakeVersions {
         };
         let job = |row: &Row<'_>| Ok((row.get(0)?, row.get(1)?));
         let after = values![newest, JOBS_PER_READ];
-        let jobs = complete(Executor::Sync(connection).rows(JOBS_AFTER, &after, job));
+        let jobs = run_sync(Executor::Sync(connection).rows(JOBS_AFTER, &after, job));
         let jobs: Vec<(i64, String)> = jobs?;
         let mut seen = locked(&self.seen);
         for (id, queue) in &jobs {

@@ -49,7 +49,7 @@ fn recheck_pause(checks: u32) -> Option<Duration> {
 
 /// The polling interval for in-memory databases, which have no file to watch. It only matters for
 /// transactions that the application commits itself.
-const MEMORY_POLL: Duration = Duration::from_millis(25);
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Pause between events of a burst.
 const EVENT_PAUSE: Duration = Duration::from_millis(1);
@@ -79,13 +79,13 @@ pub(crate) struct Watch {
     signals: SyncSender<()>,
     stopped: Arc<AtomicBool>,
     /// Closed when the thread has closed its connection.
-    ended: Option<oneshot::Receiver<()>>,
+    exited: Option<oneshot::Receiver<()>>,
 }
 
 impl Watch {
     /// Stops the thread. The returned channel closes once the thread has closed its connection.
     pub(crate) fn stop(mut self) -> Option<oneshot::Receiver<()>> {
-        self.ended.take()
+        self.exited.take()
     }
 }
 
@@ -106,6 +106,14 @@ enum FileWatcher {
     Running {
         _watcher: RecommendedWatcher,
     },
+}
+
+/// What to do if the file watcher can't start. Only the first attempt warns, so that retries don't
+/// flood the log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnFailure {
+    Warn,
+    Ignore,
 }
 
 /// Watches the database and its write-ahead log.
@@ -154,7 +162,7 @@ struct Watcher {
     events: SyncSender<()>,
     signals: Receiver<()>,
     stopped: Arc<AtomicBool>,
-    poll: Duration,
+    poll_interval: Duration,
     debounce: Duration,
     /// Data version at the last call of [`Watcher::has_commits`].
     version: Option<i64>,
@@ -164,9 +172,9 @@ struct Watcher {
 
 impl Watcher {
     fn new(database: &Database) -> Result<Self> {
-        let mut poll = database.settings.reread_interval;
+        let mut poll_interval = database.settings.reread_interval;
         if database.location.memory {
-            poll = poll.min(MEMORY_POLL);
+            poll_interval = poll_interval.min(MEMORY_POLL_INTERVAL);
         }
         let connection = database.location.connect(Role::Reader);
         let connection = connection.map_err(|failure| failure.into_error("listening"))?;
@@ -181,29 +189,29 @@ impl Watcher {
             events,
             signals,
             stopped: Arc::default(),
-            poll,
-            debounce: database.settings.wake_debounce.min(poll),
+            poll_interval,
+            debounce: database.settings.wake_debounce.min(poll_interval),
             version: None,
             writer_version: None,
         })
     }
 
     fn start(mut self) -> std::io::Result<Watch> {
-        let (has_ended, ended) = oneshot::channel::<()>();
+        let (exit_sender, exited) = oneshot::channel::<()>();
         let watch = Watch {
             signals: self.events.clone(),
             stopped: Arc::clone(&self.stopped),
-            ended: Some(ended),
+            exited: Some(exited),
         };
         // Take a baseline before any receiver attaches. Reading also creates the WAL, which must
         // exist before we can watch it.
         self.has_commits().ok();
-        self.start_file_watcher(true);
+        self.start_file_watcher(OnFailure::Warn);
         thread::Builder::new()
             .name("alkstore-sqlite-watch".into())
             .spawn(move || {
                 self.run();
-                drop(has_ended);
+                drop(exit_sender);
             })?;
         Ok(watch)
     }
@@ -212,7 +220,9 @@ impl Watcher {
         // Start as if an event had just arrived, because a commit may already be flushing.
         let mut checks = 0;
         loop {
-            let pause = recheck_pause(checks).unwrap_or(self.poll).min(self.poll);
+            let pause = recheck_pause(checks)
+                .unwrap_or(self.poll_interval)
+                .min(self.poll_interval);
             checks = match self.signals.recv_timeout(pause) {
                 Ok(()) => 0,
                 Err(RecvTimeoutError::Timeout) => checks.saturating_add(1),
@@ -225,9 +235,9 @@ impl Watcher {
                 self.wake_versions.hub().close();
                 return;
             }
-            if pause == self.poll {
+            if pause == self.poll_interval {
                 // The check below catches any commits made before the file watcher started.
-                self.start_file_watcher(false);
+                self.start_file_watcher(OnFailure::Ignore);
             }
             let started = Instant::now();
             if self.wake_changed() {
@@ -253,7 +263,7 @@ impl Watcher {
     }
 
     /// Starts the file watcher if it is missing.
-    fn start_file_watcher(&mut self, first: bool) {
+    fn start_file_watcher(&mut self, on_failure: OnFailure) {
         if !matches!(self.files, FileWatcher::Missing) {
             return;
         }
@@ -263,7 +273,7 @@ impl Watcher {
         };
         match watch_file(path, self.events.clone()) {
             Ok(files) => self.files = files,
-            Err(error) if first => tracing::warn!(
+            Err(error) if on_failure == OnFailure::Warn => tracing::warn!(
                 error = %format_args!("{error:#}"),
                 path = %path.display(),
                 "the database file cannot be watched: wake-ups from other processes are delayed \
@@ -282,7 +292,8 @@ impl Watcher {
             && self.wake_versions.check(&mut self.connection).is_err()
         {
             // Forget the versions so that the next call retries the failed check.
-            (self.version, self.writer_version) = (None, None);
+            self.version = None;
+            self.writer_version = None;
         }
         has_commits
     }
@@ -295,7 +306,7 @@ impl Watcher {
         let Some(lock) = self.writer_lock.upgrade() else {
             return false;
         };
-        let mut writer = lock.inspect();
+        let mut writer = lock.borrow_writer();
         let connection = writer
             .as_mut()
             .and_then(|writer| writer.connection.as_mut());
@@ -363,8 +374,10 @@ mod tests {
         assert_eq!(checks(&mut watcher), all, "the first call checks all");
         let queue = store.queue("q", QueueOpts::default()).expect("a queue");
         let _jobs = queue.listen().await.expect("a receiver");
-        let (here, other) = (store.stream("1"), there.stream("2"));
-        let (here, other) = (here.expect("a stream"), other.expect("a stream"));
+        let here = store.stream("1");
+        let other = there.stream("2");
+        let here = here.expect("a stream");
+        let other = other.expect("a stream");
         for _ in 0..3 {
             for _ in 0..20 {
                 let job = queue.enqueue("x", EnqueueOpts::default()).await;

@@ -14,11 +14,11 @@ use tokio::task::coop::{consume_budget, poll_proceed};
 
 use crate::backoff::Backoff;
 use crate::database::Database;
-use crate::error::{Failure, SqlResult};
-use crate::executor::{Executor, complete};
+use crate::error::{SqlError, SqlResult};
+use crate::executor::{Executor, run_sync};
 use crate::scope::Statements;
-use crate::tx::MIN_GAP;
-use crate::writer_lock::WriterGuard;
+use crate::tx::MIN_TRANSACTION_DELAY;
+use crate::writer_lock::{Priority, WriterGuard};
 
 /// The write connection, or `None` once the database is closed.
 #[derive(Debug, Default)]
@@ -29,13 +29,13 @@ pub(crate) struct Writer {
 /// A write transaction that was rolled back.
 #[derive(Debug)]
 pub(crate) struct RolledBack {
-    failure: Failure,
+    failure: SqlError,
     /// The failure came during or after the commit, so the write may have reached the disk.
     in_doubt: bool,
 }
 
-impl From<Failure> for RolledBack {
-    fn from(failure: Failure) -> Self {
+impl From<SqlError> for RolledBack {
+    fn from(failure: SqlError) -> Self {
         Self {
             failure,
             in_doubt: false,
@@ -60,24 +60,36 @@ impl Database {
         run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T> + Copy + Send,
         changed: impl Fn(&T, &mut dyn FnMut(Topic<'_>)) + Send,
     ) -> impl Future<Output = Result<T>> {
-        self.commit_and_wake(Statements::Several, false, operation, run, changed)
+        self.commit_and_wake(
+            Statements::Several,
+            Priority::Normal,
+            operation,
+            run,
+            changed,
+        )
     }
 
     /// Runs a lease renewal, ahead of this store's other waiting writers.
-    pub(crate) fn upkeep<T>(
+    pub(crate) fn write_renewal<T>(
         &self,
         operation: &'static str,
         run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T> + Copy + Send,
     ) -> impl Future<Output = Result<T>> {
-        self.commit_and_wake(Statements::Several, true, operation, run, |_, _| {})
+        self.commit_and_wake(
+            Statements::Several,
+            Priority::LeaseRenewal,
+            operation,
+            run,
+            |_, _| {},
+        )
     }
 
     /// Backs off after `SQLITE_BUSY`. A lease renewal also delays new transactions, so that they
     /// don't take the lock before it retries.
-    async fn wait_for_other(&self, operation: &str, backoff: &mut Backoff) -> Result<()> {
+    async fn back_off(&self, operation: &str, backoff: &mut Backoff) -> Result<()> {
         self.leases.writer_is_held();
-        if backoff.is_upkeep {
-            self.writer_lock.leave_gap(MIN_GAP);
+        if backoff.priority == Priority::LeaseRenewal {
+            self.writer_lock.delay_transactions(MIN_TRANSACTION_DELAY);
         }
         backoff.wait(operation, self.busy_reason()).await
     }
@@ -89,20 +101,21 @@ impl Database {
     pub(crate) async fn commit_and_wake<T>(
         &self,
         statements: Statements,
-        is_upkeep: bool,
+        priority: Priority,
         operation: &'static str,
         run: impl AsyncFnOnce(&mut Executor<'_>, i64) -> SqlResult<T> + Copy + Send,
         changed: impl Fn(&T, &mut dyn FnMut(Topic<'_>)) + Send,
     ) -> Result<T> {
         // In-memory databases need an explicit `COMMIT` that can be retried; see `commit`.
-        let statements = match self.location.memory {
-            true => Statements::Several,
-            false => statements,
+        let statements = if self.location.memory {
+            Statements::Several
+        } else {
+            statements
         };
         // A write rarely waits: without this a loop of writes would never yield to other tasks.
         consume_budget().await;
         let mut backoff = Backoff::new(self.settings.busy_timeout);
-        backoff.is_upkeep = is_upkeep;
+        backoff.priority = priority;
         loop {
             let guard = self
                 .begin_write(operation, statements, &mut backoff)
@@ -113,7 +126,7 @@ impl Database {
             match result {
                 Ok(value) => return Ok(value),
                 Err(RolledBack { failure, .. }) if failure.is_busy() => {
-                    self.wait_for_other(operation, &mut backoff).await?;
+                    self.back_off(operation, &mut backoff).await?;
                 }
                 Err(RolledBack { failure, .. }) => return Err(failure.into_error(operation)),
             }
@@ -132,18 +145,18 @@ impl Database {
             let guard = self.lock_writer(operation, backoff).await?;
             self.check_files_before_write(operation)?;
             self.check_statistics_before_write(&guard);
-            let begun = match &guard.writer().connection {
+            let result = match &guard.writer().connection {
                 Some(connection) => begin(connection, statements),
                 None => return Err(Error::store_closed()),
             };
-            match begun {
+            match result {
                 Ok(()) => return Ok(guard),
                 Err(failure) if failure.is_busy() => {}
                 Err(failure) => return Err(failure.into_error(operation)),
             }
             // Let other writers try while we back off.
             drop(guard);
-            self.wait_for_other(operation, backoff).await?;
+            self.back_off(operation, backoff).await?;
         }
     }
 
@@ -157,20 +170,20 @@ impl Database {
     ) -> Result<T, RolledBack> {
         let writer = &mut *guard.writer();
         let Some(connection) = &mut writer.connection else {
-            return Err(Failure::new("the write connection is closed").into());
+            return Err(SqlError::new("the write connection is closed").into());
         };
         // Read the clock only now, so that time spent waiting for the lock doesn't shorten a lease.
         let now = self.now();
-        let run = || complete(run(&mut Executor::Sync(connection), now));
+        let run = || run_sync(run(&mut Executor::Sync(connection), now));
         let result = match statements {
-            Statements::One => charge_task(run),
+            Statements::One => charge_coop_budget(run),
             Statements::Several => run(),
         };
         let result = result.map_err(RolledBack::from).and_then(|value| {
             // Commit, but don't report success if the file has been deleted.
             let committed = match statements {
                 Statements::One => Ok(()),
-                Statements::Several => charge_task(|| self.commit(connection)),
+                Statements::Several => charge_coop_budget(|| self.commit(connection)),
             };
             let committed = committed.and_then(|()| self.location.identity.check_after_write());
             committed.map(|()| value).map_err(|failure| RolledBack {
@@ -186,26 +199,26 @@ impl Database {
         self.leases.writer_is_free(now);
         if self.wake_versions.hub().is_attached() {
             changed(&value, &mut |topic| {
-                self.wake_versions.committed(connection, topic);
+                self.wake_versions.wake_after_commit(connection, topic);
             });
         }
-        self.check_log_after_commit(connection);
+        self.check_wal_after_commit(connection);
         Ok(value)
     }
 
     fn commit(&self, connection: &Connection) -> SqlResult<()> {
         /// Long enough for one of the engine's own reads to finish.
-        const SPIN: Duration = Duration::from_micros(100);
-        let mut begun = None;
+        const MAX_SPIN: Duration = Duration::from_micros(100);
+        let mut started = None;
         loop {
             let result = connection.prepare_cached("COMMIT")?.execute([]);
-            match result.map_err(Failure::from) {
+            match result.map_err(SqlError::from) {
                 // In-memory databases have no WAL, so readers block commits. Spin briefly before
                 // giving up, after which the whole write is retried.
                 Err(failure)
                     if self.location.memory
                         && failure.is_busy()
-                        && begun.get_or_insert_with(Instant::now).elapsed() < SPIN =>
+                        && started.get_or_insert_with(Instant::now).elapsed() < MAX_SPIN =>
                 {
                     std::thread::yield_now();
                 }
@@ -231,15 +244,15 @@ impl Database {
 /// Runs a commit and, if it was slow, charges it to Tokio's cooperative budget so that the task
 /// yields before its next operation. Yielding now would let the caller drop the future and lose the
 /// result of a committed write.
-fn charge_task<T>(commit: impl FnOnce() -> T) -> T {
+fn charge_coop_budget<T>(commit: impl FnOnce() -> T) -> T {
     /// Longer than a commit that does not wait for the disk.
-    const SLOW: Duration = Duration::from_micros(250);
+    const SLOW_COMMIT: Duration = Duration::from_micros(250);
     /// Tokio's budget has 128 units, so a commit of 2 ms uses it up.
     const UNIT_MICROS: u128 = 15;
-    let begun = Instant::now();
+    let started = Instant::now();
     let result = commit();
-    let time = begun.elapsed();
-    if time >= SLOW {
+    let time = started.elapsed();
+    if time >= SLOW_COMMIT {
         for _ in 0..(time.as_micros() / UNIT_MICROS).min(u8::MAX.into()) {
             match poll_proceed(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(unit) => unit.made_progress(),

@@ -5,17 +5,17 @@
 //! keep a future alive without polling it, and such a future would then block every other writer.
 //!
 //! This lock is never handed over. Releasing it wakes the first waiter and reserves the lock for
-//! [`GRACE`]. If the waiter doesn't take it in that time, any writer may. The waiter keeps its
-//! place in the queue, but is skipped until it is polled again.
+//! [`STALL_TIMEOUT`]. If the waiter doesn't take it in that time, any writer may. The waiter keeps
+//! its place in the queue, but is skipped until it is polled again.
 //!
 //! Beginning or ending a transaction takes several polls, so a future can also stall while it holds
-//! the lock. Other writers can revoke the lock in those two phases; see [`Purpose`].
+//! the lock. Other writers can revoke the lock in those two phases; see [`Phase`].
 //!
 //! # Invariants
 //!
 //! - A waiter only acquires the lock while it is being polled.
 //! - The lock is never revoked from a synchronous write or an open transaction.
-//! - Each acquisition has a unique number, so a revoked guard can't release a later holder's lock.
+//! - Each acquisition has a unique id, so a revoked guard can't release a later holder's lock.
 //!
 //! See `docs/decisions/sqlite.md`.
 
@@ -36,10 +36,21 @@ use crate::write::Writer;
 #[cfg(test)]
 mod tests;
 
-/// How long an unpolled future may delay other writers before they go ahead of it.
-pub(crate) const GRACE: Duration = Duration::from_millis(5);
-/// How often waiters check the lock themselves, because nothing wakes them when [`GRACE`] runs out.
-const RECHECK: Duration = Duration::from_millis(10);
+/// How long an unpolled future may delay other writers before they overtake it. A task
+/// that is still running is normally polled well within this time, so the lock stays fair.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_millis(5);
+/// How often waiters check the lock themselves, because nothing wakes them when [`STALL_TIMEOUT`]
+/// runs out.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Where a writer joins the queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Priority {
+    /// At the back.
+    Normal,
+    /// At the front, so that leases don't expire behind a backlog of other writes.
+    LeaseRenewal,
+}
 
 /// The write connection and the queue of writers waiting for it.
 pub(crate) struct WriterLock {
@@ -52,35 +63,43 @@ struct State {
     holder: Option<Holder>,
     /// The store is closing: only [`WriterLock::close`] can still take the lock.
     closed: bool,
-    /// The waiter that the lock is reserved for, and when it was woken.
-    woken: Option<(u64, Instant)>,
+    reservation: Option<Reservation>,
     waiters: VecDeque<Waiter>,
-    /// New transactions wait until this time. See [`WriterLock::leave_gap`].
-    gap_until: Option<Instant>,
-    /// The last number assigned to a waiter or holder.
-    last: u64,
+    /// New transactions wait until this time. See [`WriterLock::delay_transactions`].
+    transactions_delayed_until: Option<Instant>,
+    /// The last id assigned to a waiter or holder.
+    last_id: u64,
+}
+
+/// Keeps the free lock for a woken waiter. Without it, a task that writes in a loop would take the
+/// lock again before any waiter was polled.
+#[derive(Clone, Copy)]
+struct Reservation {
+    waiter_id: u64,
+    woken_at: Instant,
 }
 
 struct Holder {
-    number: u64,
-    purpose: Purpose,
+    id: u64,
+    phase: Phase,
 }
 
 /// What the holder is doing, which determines whether the lock can be revoked.
-enum Purpose {
+enum Phase {
     /// A synchronous write or checkpoint. It never awaits, so it is never revoked.
     Write,
     /// Beginning a transaction. Revoked if the caller stops polling.
     Begin(Arc<PendingBegin>),
     /// An open transaction. Never revoked.
     Transaction,
-    /// Committing or rolling back since the given time. Revoked after [`GRACE`]: sqlx's thread
-    /// finishes without further polls, and SQLite's own lock excludes other writers until it does.
-    End(Instant),
+    /// Committing or rolling back since the given time. Revoked after [`STALL_TIMEOUT`]: sqlx's
+    /// thread finishes without further polls, and SQLite's own lock excludes other writers until it
+    /// does.
+    CommitOrRollback(Instant),
 }
 
 struct Waiter {
-    number: u64,
+    id: u64,
     waker: Option<Waker>,
     /// Set from when the waiter is woken until its next poll. Other writers skip such a waiter once
     /// its reservation has run out.
@@ -98,22 +117,25 @@ impl WriterLock {
     /// Takes the lock if it is free and doing so only overtakes unpolled waiters.
     pub(crate) fn try_lock(self: &Arc<Self>) -> Option<WriterGuard> {
         let mut state = self.state();
-        let first = state.waiters.iter().all(|waiter| waiter.unpolled);
-        (first && !state.closed && state.is_free()).then(|| state.take(self))
+        let has_active_waiter = state.waiters.iter().any(|waiter| !waiter.unpolled);
+        if has_active_waiter || state.closed || !state.is_free() {
+            return None;
+        }
+        Some(state.grant(self))
     }
 
-    /// Waits for the lock, and fails once the store is closed. Lease renewals set `goes_first` to
-    /// join the front of the queue.
-    pub(crate) async fn lock(self: &Arc<Self>, goes_first: bool) -> Result<WriterGuard> {
+    /// Waits for the lock, and fails once the store is closed.
+    pub(crate) async fn lock(self: &Arc<Self>, priority: Priority) -> Result<WriterGuard> {
         match self.try_lock() {
             Some(guard) => Ok(guard),
-            None => Acquire::new(self, false, goes_first).wait().await,
+            None => Acquire::new(self, priority).wait().await,
         }
     }
 
     /// Fails all current and future waiters, then takes the lock for the last time.
     pub(crate) async fn close(self: &Arc<Self>) -> Result<WriterGuard> {
-        let acquire = Acquire::new(self, true, false);
+        let mut acquire = Acquire::new(self, Priority::Normal);
+        acquire.closing = true;
         let wakers: Vec<_> = {
             let mut state = self.state();
             state.closed = true;
@@ -126,27 +148,29 @@ impl WriterLock {
 
     /// Waits for the lock on a thread without a runtime.
     pub(crate) fn lock_blocking(self: &Arc<Self>) -> Result<WriterGuard> {
-        let acquire = Acquire::new(self, false, false);
+        let acquire = Acquire::new(self, Priority::Normal);
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
         loop {
             if let Poll::Ready(guard) = acquire.poll(&Context::from_waker(&waker)) {
                 return guard;
             }
-            thread::park_timeout(RECHECK);
+            thread::park_timeout(RECHECK_INTERVAL);
         }
     }
 
-    /// Delays this store's next transaction by `time`, so that short writes and other processes can
-    /// get SQLite's write lock. `Backend::begin` enforces the delay.
-    pub(crate) fn leave_gap(&self, time: Duration) {
+    /// Delays this store's next transaction by `delay`, so that short writes and other processes
+    /// can get SQLite's write lock. `Backend::begin` enforces the delay.
+    pub(crate) fn delay_transactions(&self, delay: Duration) {
         let mut state = self.state();
-        state.gap_until = state.gap_until.max(Some(Instant::now() + time));
+        state.transactions_delayed_until = state
+            .transactions_delayed_until
+            .max(Some(Instant::now() + delay));
     }
 
-    /// Returns what remains of the delay requested by [`WriterLock::leave_gap`].
-    pub(crate) fn gap(&self) -> Option<Duration> {
+    /// Returns what remains of the delay requested by [`WriterLock::delay_transactions`].
+    pub(crate) fn transaction_delay(&self) -> Option<Duration> {
         self.state()
-            .gap_until?
+            .transactions_delayed_until?
             .checked_duration_since(Instant::now())
     }
 
@@ -154,12 +178,12 @@ impl WriterLock {
     pub(crate) fn is_held_by_tx(&self) -> bool {
         let state = self.state();
         let holder = state.holder.as_ref();
-        holder.is_some_and(|holder| !matches!(holder.purpose, Purpose::Write))
+        holder.is_some_and(|holder| !matches!(holder.phase, Phase::Write))
     }
 
     /// Borrows the write connection between two writes, without queueing for the lock. Blocks
     /// briefly, and returns `None` if the connection stays busy.
-    pub(crate) fn inspect(&self) -> Option<MutexGuard<'_, Writer>> {
+    pub(crate) fn borrow_writer(&self) -> Option<MutexGuard<'_, Writer>> {
         /// Adds up to at least 1 ms, which is many times as long as a typical write.
         const TRIES: u32 = 20;
         for _ in 0..TRIES {
@@ -180,16 +204,26 @@ impl WriterLock {
 impl State {
     /// Returns whether the lock is neither held nor reserved for a woken waiter.
     fn is_free(&mut self) -> bool {
-        !self.is_held() && self.woken.is_none_or(|(_, at)| at.elapsed() > GRACE)
+        let has_expired = |reservation: Reservation| reservation.woken_at.elapsed() > STALL_TIMEOUT;
+        !self.check_holder() && self.reservation.is_none_or(has_expired)
     }
 
-    /// Returns whether the lock is held, after revoking it from a holder that has stalled.
-    fn is_held(&mut self) -> bool {
-        let held = match self.holder.as_ref().map(|holder| &holder.purpose) {
+    fn is_reserved_for(&self, waiter_id: u64) -> bool {
+        self.reservation
+            .is_some_and(|reservation| reservation.waiter_id == waiter_id)
+    }
+
+    fn is_held_by(&self, id: u64) -> bool {
+        self.holder.as_ref().is_some_and(|holder| holder.id == id)
+    }
+
+    /// Revokes the lock if the holder has stalled. Returns whether the lock is still held.
+    fn check_holder(&mut self) -> bool {
+        let held = match self.holder.as_ref().map(|holder| &holder.phase) {
             None => false,
-            Some(Purpose::Write | Purpose::Transaction) => true,
-            Some(Purpose::Begin(begin)) => !begin.abandon_if_unpolled(),
-            Some(Purpose::End(since)) => since.elapsed() <= GRACE,
+            Some(Phase::Write | Phase::Transaction) => true,
+            Some(Phase::Begin(begin)) => !begin.cancel_if_stalled(),
+            Some(Phase::CommitOrRollback(since)) => since.elapsed() <= STALL_TIMEOUT,
         };
         if !held {
             self.holder = None;
@@ -197,27 +231,30 @@ impl State {
         held
     }
 
-    fn take(&mut self, lock: &Arc<WriterLock>) -> WriterGuard {
-        self.last += 1;
-        self.woken = None;
+    fn grant(&mut self, lock: &Arc<WriterLock>) -> WriterGuard {
+        self.last_id += 1;
+        self.reservation = None;
         self.holder = Some(Holder {
-            number: self.last,
-            purpose: Purpose::Write,
+            id: self.last_id,
+            phase: Phase::Write,
         });
         WriterGuard {
             lock: Arc::clone(lock),
-            number: self.last,
+            id: self.last_id,
         }
     }
 
     /// If the lock isn't held, reserves it for the first responsive waiter and returns the waker.
-    fn next_waker(&mut self) -> Option<Waker> {
-        if self.is_held() {
+    fn reserve_for_next_waiter(&mut self) -> Option<Waker> {
+        if self.check_holder() {
             return None;
         }
         let next = self.waiters.iter_mut().find(|waiter| !waiter.unpolled)?;
         next.unpolled = true;
-        self.woken = Some((next.number, Instant::now()));
+        self.reservation = Some(Reservation {
+            waiter_id: next.id,
+            woken_at: Instant::now(),
+        });
         next.waker.take()
     }
 }
@@ -225,20 +262,24 @@ impl State {
 /// A place in the queue of waiters. Dropping it leaves the queue and passes on any reservation.
 struct Acquire<'l> {
     lock: &'l Arc<WriterLock>,
-    number: u64,
+    id: u64,
+    /// Set by [`WriterLock::close`], the only waiter that may take a closed lock.
     closing: bool,
 }
 
 impl<'l> Acquire<'l> {
-    fn new(lock: &'l Arc<WriterLock>, closing: bool, goes_first: bool) -> Self {
+    fn new(lock: &'l Arc<WriterLock>, priority: Priority) -> Self {
         let mut state = lock.state();
-        state.last += 1;
-        let number = state.last;
-        let position = if goes_first { 0 } else { state.waiters.len() };
+        state.last_id += 1;
+        let id = state.last_id;
+        let position = match priority {
+            Priority::LeaseRenewal => 0,
+            Priority::Normal => state.waiters.len(),
+        };
         state.waiters.insert(
             position,
             Waiter {
-                number,
+                id,
                 waker: None,
                 unpolled: false,
             },
@@ -246,14 +287,14 @@ impl<'l> Acquire<'l> {
         drop(state);
         Self {
             lock,
-            number,
-            closing,
+            id,
+            closing: false,
         }
     }
 
     async fn wait(self) -> Result<WriterGuard> {
         loop {
-            if let Ok(guard) = timeout(RECHECK, poll_fn(|cx| self.poll(cx))).await {
+            if let Ok(guard) = timeout(RECHECK_INTERVAL, poll_fn(|cx| self.poll(cx))).await {
                 return guard;
             }
         }
@@ -264,13 +305,13 @@ impl<'l> Acquire<'l> {
         if state.closed && !self.closing {
             return Poll::Ready(Err(Error::store_closed()));
         }
-        let is_next = state.woken.is_some_and(|(number, _)| number == self.number);
-        if state.is_free() || is_next && !state.is_held() {
-            state.waiters.retain(|waiter| waiter.number != self.number);
-            return Poll::Ready(Ok(state.take(self.lock)));
+        let has_reservation = state.is_reserved_for(self.id);
+        if state.is_free() || (has_reservation && !state.check_holder()) {
+            state.waiters.retain(|waiter| waiter.id != self.id);
+            return Poll::Ready(Ok(state.grant(self.lock)));
         }
         let mut waiters = state.waiters.iter_mut();
-        if let Some(waiter) = waiters.find(|waiter| waiter.number == self.number) {
+        if let Some(waiter) = waiters.find(|waiter| waiter.id == self.id) {
             waiter.unpolled = false;
             waiter.waker = Some(cx.waker().clone());
         }
@@ -281,9 +322,11 @@ impl<'l> Acquire<'l> {
 impl Drop for Acquire<'_> {
     fn drop(&mut self) {
         let mut state = self.lock.state();
-        state.waiters.retain(|waiter| waiter.number != self.number);
-        if state.woken.is_some_and(|(number, _)| number == self.number) {
-            state.woken = None;
+        state.waiters.retain(|waiter| waiter.id != self.id);
+        if state.is_reserved_for(self.id) {
+            // We were woken but won't take the lock. Pass the wake on, or the lock would stay idle
+            // until another waiter's next recheck.
+            state.reservation = None;
             wake_next(state);
         }
     }
@@ -292,7 +335,7 @@ impl Drop for Acquire<'_> {
 /// Holds the writer lock, unless it has been revoked. Dropping the guard wakes the next waiter.
 pub(crate) struct WriterGuard {
     lock: Arc<WriterLock>,
-    number: u64,
+    id: u64,
 }
 
 impl WriterGuard {
@@ -304,33 +347,29 @@ impl WriterGuard {
 
     /// Returns `false` if another writer has revoked this guard.
     pub(crate) fn is_held(&self) -> bool {
-        self.lock
-            .state()
-            .holder
-            .as_ref()
-            .is_some_and(|holder| holder.number == self.number)
+        self.lock.state().is_held_by(self.id)
     }
 
     /// Lets other writers revoke the lock if `begin` stops being polled.
     pub(crate) fn set_beginning(&self, begin: Arc<PendingBegin>) {
-        self.set(Purpose::Begin(begin));
+        self.set_phase(Phase::Begin(begin));
     }
 
     /// Marks the transaction as open, so that the lock can't be revoked.
     pub(crate) fn set_open(&self) {
-        self.set(Purpose::Transaction);
+        self.set_phase(Phase::Transaction);
     }
 
-    /// Marks the start of a commit or rollback. The lock can be revoked after [`GRACE`].
+    /// Marks the start of a commit or rollback. The lock can be revoked after [`STALL_TIMEOUT`].
     pub(crate) fn set_ending(&self) {
-        self.set(Purpose::End(Instant::now()));
+        self.set_phase(Phase::CommitOrRollback(Instant::now()));
     }
 
-    fn set(&self, purpose: Purpose) {
+    fn set_phase(&self, phase: Phase) {
         let mut state = self.lock.state();
         let holder = state.holder.as_mut();
-        if let Some(holder) = holder.filter(|holder| holder.number == self.number) {
-            holder.purpose = purpose;
+        if let Some(holder) = holder.filter(|holder| holder.id == self.id) {
+            holder.phase = phase;
         }
     }
 }
@@ -338,23 +377,24 @@ impl WriterGuard {
 impl Drop for WriterGuard {
     fn drop(&mut self) {
         let mut state = self.lock.state();
-        let holder = state.holder.as_ref();
-        if holder.is_some_and(|holder| holder.number == self.number) {
+        // If this guard was revoked, the lock may belong to another writer by now.
+        if state.is_held_by(self.id) {
             state.holder = None;
             wake_next(state);
         }
     }
 }
 
-/// Unlocks the state, then wakes the next waiter.
+/// Wakes the next waiter. Unlocks the state first, because a waker can run arbitrary code.
 fn wake_next(mut state: MutexGuard<'_, State>) {
-    let next = state.next_waker();
+    let next = state.reserve_for_next_waiter();
     drop(state);
     if let Some(next) = next {
         next.wake();
     }
 }
 
+/// The waker for [`WriterLock::lock_blocking`].
 struct Unpark(Thread);
 
 impl Wake for Unpark {

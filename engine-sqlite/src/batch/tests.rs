@@ -211,8 +211,10 @@ async fn claims_acks_and_enqueues_share_a_commit() {
     let commits = store.commits().await;
     let writer = store.lock_writer().await;
     let first = store.enqueue("other");
-    let (ack, fail) = (good.ack(), bad.fail(Some("broken")));
-    let (claim, enqueue) = (store.queue.claim_batch("w", 9), store.enqueue("q"));
+    let ack = good.ack();
+    let fail = bad.fail(Some("broken"));
+    let claim = store.queue.claim_batch("w", 9);
+    let enqueue = store.enqueue("q");
     let mut calls =
         Box::pin(async { futures::future::join5(first, ack, fail, claim, enqueue).await });
     assert!(poll_immediate(&mut calls).await.is_none());
@@ -230,7 +232,8 @@ async fn claims_acks_and_enqueues_share_a_commit() {
 #[tokio::test]
 async fn a_release_and_a_next_run_in_a_batch_wake_their_queues() {
     let store = TestStore::new().await;
-    let (mut claims, mut receivers) = (Vec::new(), Vec::new());
+    let mut claims = Vec::new();
+    let mut receivers = Vec::new();
     for name in ["released", "acked"] {
         let queue = queue(&store.store, name);
         let enqueue = || {

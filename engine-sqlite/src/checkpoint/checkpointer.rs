@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::statement::{self, Log, Mode, PAUSE};
-use super::{MAX_LENGTH, Shared};
+use super::statement::{self, Mode, RETRY_INTERVAL, WalStatus};
+use super::{RESTART_BYTES, Shared};
 use crate::database::Database;
 use crate::identity::Identity;
 use crate::library::{has_noop_checkpoint, has_wal_reset_bug};
@@ -24,7 +24,7 @@ const MAX_WAIT: Duration = Duration::from_secs(1);
 
 /// The wait is split into attempts of this length. SQLite keeps waiting for a reader's slot even
 /// after newer readers have taken it over, and only a new attempt notices the change.
-const ATTEMPT: Duration = Duration::from_millis(25);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(25);
 
 /// State of the checkpoint thread.
 pub(super) struct Checkpointer {
@@ -34,12 +34,12 @@ pub(super) struct Checkpointer {
     shared: Arc<Shared>,
     page_size: i64,
     max_wait: Duration,
-    blocked: Option<Blocked>,
+    blocked: Option<BlockedRestart>,
 }
 
 /// The WAL's state when the last restart timed out.
 #[derive(Clone, Copy)]
-struct Blocked {
+struct BlockedRestart {
     length: i64,
     /// Number of copied pages. It stays the same until the oldest read ends.
     copied: i64,
@@ -50,7 +50,7 @@ struct Blocked {
 impl Checkpointer {
     pub(super) fn new(database: &Database) -> Option<Self> {
         let connection = database.location.connect(Role::Reader).ok()?;
-        statement::allow_waits(&connection);
+        statement::set_busy_handler(&connection);
         Some(Self {
             connection,
             identity: database.location.identity.clone(),
@@ -64,23 +64,25 @@ impl Checkpointer {
 
     /// Runs the checkpoints that are due.
     pub(super) fn run(&mut self) {
-        let reported = self.shared.reported.swap(0, Relaxed);
-        if reported > 0 && !has_wal_reset_bug() {
+        let reported_length = self.shared.reported_length.swap(0, Relaxed);
+        if reported_length > 0 && !has_wal_reset_bug() {
             statement::run(&self.connection, Mode::Passive, Duration::ZERO);
         }
         let (length, mode) = match self.measure() {
             Some(length) => (length, Mode::Restart),
-            None if reported > 0 => (reported, Mode::Restart),
+            None if reported_length > 0 => (reported_length, Mode::Restart),
             // Fall back on the file size, which only tracks the length if restarts truncate the
             // file.
-            None => (self.identity.log_bytes(), Mode::Truncate),
+            None => (self.identity.wal_bytes(), Mode::Truncate),
         };
         if self.blocked.is_some_and(|blocked| length < blocked.length) {
-            self.shared.tolerated.store(0, Relaxed);
+            self.shared.extra_allowance.store(0, Relaxed);
         }
-        if length >= MAX_LENGTH + self.shared.tolerated.load(Relaxed) {
+        if length >= RESTART_BYTES + self.shared.extra_allowance.load(Relaxed) {
             let next = self.restart(length, mode);
-            self.shared.tolerated.store(next - MAX_LENGTH, Relaxed);
+            self.shared
+                .extra_allowance
+                .store(next - RESTART_BYTES, Relaxed);
         }
         self.shared.is_behind.store(false, Relaxed);
     }
@@ -94,24 +96,26 @@ impl Checkpointer {
     /// Restarts the WAL, unless the read that blocked the last restart is still open. Returns the
     /// length at which the next restart is due.
     fn restart(&mut self, length: i64, mode: Mode) -> i64 {
-        const STEP: i64 = MAX_LENGTH / 2;
+        const RETRY_AFTER_BYTES: i64 = RESTART_BYTES / 2;
         if let Some(blocked) = self.blocked {
             let probe = if has_wal_reset_bug() {
                 mode
             } else {
                 Mode::Passive
             };
-            let log = self.after_other_checkpoints(probe, Duration::ZERO);
-            if log.is_some_and(|log| log.copied == blocked.copied && log.copied < log.pages) {
-                return length + STEP;
+            let status = self.after_other_checkpoints(probe, Duration::ZERO);
+            if status.is_some_and(|status| {
+                status.copied == blocked.copied && status.copied < status.pages
+            }) {
+                return length + RETRY_AFTER_BYTES;
             }
         }
         match self.after_other_checkpoints(mode, self.max_wait) {
-            Some(log) if log.is_busy => {
+            Some(status) if status.is_busy => {
                 let repeats = self.blocked.map_or(0, |blocked| blocked.repeats + 1);
-                self.blocked = Some(Blocked {
+                self.blocked = Some(BlockedRestart {
                     length,
-                    copied: log.copied,
+                    copied: status.copied,
                     repeats,
                 });
                 tracing::warn!(
@@ -120,30 +124,31 @@ impl Checkpointer {
                 );
                 // Back off exponentially, so that a series of long reads doesn't keep pausing
                 // writers.
-                length + (STEP << repeats.min(7))
+                length + (RETRY_AFTER_BYTES << repeats.min(7))
             }
             Some(_) => {
                 self.blocked = None;
-                MAX_LENGTH
+                RESTART_BYTES
             }
-            None => MAX_LENGTH,
+            None => RESTART_BYTES,
         }
     }
 
     /// Runs a checkpoint, first waiting for any that another connection is running. Returns `None`
     /// if it fails, that wait times out, or the WAL no longer needs a restart.
-    fn after_other_checkpoints(&self, mode: Mode, wait: Duration) -> Option<Log> {
-        let begun = Instant::now();
+    fn after_other_checkpoints(&self, mode: Mode, wait: Duration) -> Option<WalStatus> {
+        let started = Instant::now();
         loop {
-            let log = match mode {
+            let status = match mode {
                 Mode::Passive => statement::run(&self.connection, mode, wait)?,
                 _ => self.with_writers_paused(mode, wait)?,
             };
-            if !log.is_contended() {
-                return Some(log);
+            if !status.is_contended() {
+                return Some(status);
             }
-            std::thread::sleep(PAUSE * 5);
-            if begun.elapsed() > MAX_WAIT || self.measure().is_some_and(|now| now < MAX_LENGTH) {
+            std::thread::sleep(RETRY_INTERVAL * 5);
+            if started.elapsed() > MAX_WAIT || self.measure().is_some_and(|now| now < RESTART_BYTES)
+            {
                 return None;
             }
         }
@@ -151,21 +156,21 @@ impl Checkpointer {
 
     /// Holds the writer lock and retries a checkpoint until it succeeds or has spent `wait` waiting
     /// for other connections. Disk I/O doesn't count towards `wait`.
-    fn with_writers_paused(&self, mode: Mode, mut wait: Duration) -> Option<Log> {
+    fn with_writers_paused(&self, mode: Mode, mut wait: Duration) -> Option<WalStatus> {
         let _guard = self.writer_lock.upgrade()?.lock_blocking().ok()?;
         self.shared.is_restarting.store(true, Relaxed);
-        let begun = Instant::now();
-        let log = loop {
-            let log = statement::run(&self.connection, mode, wait.min(ATTEMPT));
-            wait = wait.saturating_sub(ATTEMPT);
+        let started = Instant::now();
+        let status = loop {
+            let status = statement::run(&self.connection, mode, wait.min(ATTEMPT_TIMEOUT));
+            wait = wait.saturating_sub(ATTEMPT_TIMEOUT);
             // However slow the disk is, writers must not reach their busy timeout.
-            let is_over = wait.is_zero() || begun.elapsed() > self.max_wait * 3 / 2;
-            if is_over || log.is_none_or(|log| !log.is_busy || log.is_contended()) {
-                break log;
+            let timed_out = wait.is_zero() || started.elapsed() > self.max_wait * 3 / 2;
+            if timed_out || status.is_none_or(|status| !status.is_busy || status.is_contended()) {
+                break status;
             }
         };
-        self.shared.reported.store(0, Relaxed);
+        self.shared.reported_length.store(0, Relaxed);
         self.shared.is_restarting.store(false, Relaxed);
-        log
+        status
     }
 }

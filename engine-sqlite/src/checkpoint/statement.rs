@@ -10,11 +10,11 @@ use crate::library::NOOP_CHECKPOINT;
 
 /// The sleep between attempts to get a lock. SQLite's default sleeps grow to 100 ms, and so miss
 /// the gaps between another process's writes.
-pub(super) const PAUSE: Duration = Duration::from_micros(200);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_micros(200);
 
 thread_local! {
     /// Time that the running checkpoint may still wait for locks.
-    static LEFT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static REMAINING_WAIT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,14 +31,14 @@ pub(super) enum Mode {
 
 /// State of the log after a checkpoint.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Log {
+pub(super) struct WalStatus {
     /// Whether another connection prevented the checkpoint from finishing.
     pub(super) is_busy: bool,
     pub(super) pages: i64,
     pub(super) copied: i64,
 }
 
-impl Log {
+impl WalStatus {
     /// Returns whether nothing was done, because another connection is running a checkpoint.
     pub(super) fn is_contended(self) -> bool {
         self.is_busy && self.pages < 0
@@ -50,12 +50,13 @@ impl Log {
     unsafe_code,
     reason = "the wrapper of the newest rusqlite does not link with an older SQLite"
 )]
-pub(super) fn allow_waits(connection: &Connection) {
+pub(super) fn set_busy_handler(connection: &Connection) {
     extern "C" fn pause(_: *mut c_void, _attempts: c_int) -> c_int {
-        let (left, begun) = (LEFT.get(), Instant::now());
-        std::thread::sleep(PAUSE.min(left));
-        LEFT.set(left.saturating_sub(begun.elapsed()));
-        c_int::from(!left.is_zero())
+        let remaining = REMAINING_WAIT.get();
+        let started = Instant::now();
+        std::thread::sleep(RETRY_INTERVAL.min(remaining));
+        REMAINING_WAIT.set(remaining.saturating_sub(started.elapsed()));
+        c_int::from(!remaining.is_zero())
     }
     // SAFETY: the connection is open and no other thread uses it. The handler never dereferences
     // its pointer argument.
@@ -63,20 +64,20 @@ pub(super) fn allow_waits(connection: &Connection) {
 }
 
 /// Runs a checkpoint, returning `None` on failure. Uncopied pages stay in the WAL for the next one.
-pub(super) fn run(connection: &Connection, mode: Mode, wait: Duration) -> Option<Log> {
-    LEFT.set(wait);
+pub(super) fn run(connection: &Connection, mode: Mode, wait: Duration) -> Option<WalStatus> {
+    REMAINING_WAIT.set(wait);
     let pragma = connection.prepare_cached(match mode {
         Mode::Noop => NOOP_CHECKPOINT,
         Mode::Passive => "PRAGMA wal_checkpoint(PASSIVE)",
         Mode::Restart => "PRAGMA wal_checkpoint(RESTART)",
         Mode::Truncate => "PRAGMA wal_checkpoint(TRUNCATE)",
     });
-    let log = pragma.ok()?.query_row([], |row| {
-        Ok(Log {
+    let status = pragma.ok()?.query_row([], |row| {
+        Ok(WalStatus {
             is_busy: row.get(0)?,
             pages: row.get(1)?,
             copied: row.get(2)?,
         })
     });
-    log.ok()
+    status.ok()
 }

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use super::Location;
-use crate::error::Failure;
+use crate::error::SqlError;
 
 impl Location {
     /// Adds the reason why SQLite cannot open the file, if it can be found.
-    pub(crate) fn add_open_reason(&self, mut failure: Failure) -> Failure {
+    pub(crate) fn add_open_reason(&self, mut failure: SqlError) -> SqlError {
         if failure.is_cannot_open() {
             failure.is_exhausted = has_no_file_handles();
             failure.reason = if failure.is_exhausted {
@@ -54,11 +54,11 @@ impl Location {
 
 /// Returns whether the process or the system has run out of file descriptors.
 fn has_no_file_handles() -> bool {
-    const SYSTEM: i32 = 23;
-    const PROCESS: i32 = 24;
+    const ENFILE: i32 = 23;
+    const EMFILE: i32 = 24;
     // Don't probe with the database file, because closing it would drop SQLite's locks.
     let opened = std::fs::File::open("/");
-    cfg!(unix) && opened.is_err_and(|error| matches!(error.raw_os_error(), Some(SYSTEM | PROCESS)))
+    cfg!(unix) && opened.is_err_and(|error| matches!(error.raw_os_error(), Some(ENFILE | EMFILE)))
 }
 
 /// Returns the file system type if `path` is on a network or FUSE mount. `mounts` is the content of

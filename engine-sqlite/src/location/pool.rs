@@ -9,7 +9,7 @@ use sqlx::{ConnectOptions as _, Connection as _, Executor as _, SqliteConnection
 use super::Location;
 use super::target::invalid_pool;
 use crate::backoff::Backoff;
-use crate::error::{Busy, Failure, SqlResult};
+use crate::error::{Busy, SqlError, SqlResult};
 
 /// If the database stays busy for this long, we assume that the pool's options are the cause.
 const TIMEOUT: Duration = Duration::from_millis(500);
@@ -66,7 +66,7 @@ async fn try_locks(connection: &mut SqliteConnection) -> SqlResult<Option<&'stat
         return Ok(Some(reason));
     }
     let written = connection.execute("DELETE FROM __alkstore_last_job WHERE 0");
-    match written.await.map_err(Failure::from) {
+    match written.await.map_err(SqlError::from) {
         Err(failure) if failure.is_read_only() => {
             let reason = "its connections cannot write: remove `read_only` and `query_only`";
             Ok(Some(reason))

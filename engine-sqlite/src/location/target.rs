@@ -28,9 +28,9 @@ impl Location {
                 &without_login(target),
                 "a URL must begin with its scheme: remove the quotes or spaces around it",
             )),
-            "" => Self::of_path(target),
+            "" => Self::from_path(target),
             scheme if scheme.eq_ignore_ascii_case("sqlite") => {
-                Self::of_url(target, &target[scheme.len()..])
+                Self::from_url(target, &target[scheme.len()..])
             }
             scheme if scheme.eq_ignore_ascii_case("file") => Err(invalid(
                 target,
@@ -47,22 +47,22 @@ impl Location {
         }
     }
 
-    fn of_path(target: &str) -> Result<Self> {
-        let of_key = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-        let parameter = target
+    fn from_path(target: &str) -> Result<Self> {
+        let is_key_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+        let has_parameter = target
             .split_once('?')
             .and_then(|(_, query)| query.split_once('='))
-            .is_some_and(|(key, _)| !key.is_empty() && key.bytes().all(of_key));
-        if parameter {
+            .is_some_and(|(key, _)| !key.is_empty() && key.bytes().all(is_key_byte));
+        if has_parameter {
             let reason = "a path takes no parameters: write it as a URL, such as \
                           sqlite://app.db?mode=rwc";
             return Err(invalid(target, reason));
         }
-        Self::at(Path::new(target), target)
+        Self::from_file(Path::new(target), target)
     }
 
     /// Parses the part of a URL after its scheme.
-    fn of_url(target: &str, rest: &str) -> Result<Self> {
+    fn from_url(target: &str, rest: &str) -> Result<Self> {
         let example = "write a URL such as sqlite://app.db?mode=rwc, or sqlite::memory:";
         let options = SqliteConnectOptions::from_str(&format!("sqlite{rest}"))
             .map_err(|error| invalid(target, format!("{error}; {example}")))?;
@@ -96,31 +96,31 @@ impl Location {
             vfs,
             create: matches!(mode, None | Some("rwc")),
             read_only: mode == Some("ro"),
-            ..Self::at(file, target)?
+            ..Self::from_file(file, target)?
         })
     }
 
     /// Returns the location of the database of an application's pool.
-    pub(crate) fn of_pool(options: &SqliteConnectOptions) -> Result<Self> {
+    pub(crate) fn from_pool(options: &SqliteConnectOptions) -> Result<Self> {
         const SUPPORTED: &str = "its filename must be a file path, or `file:/name?vfs=memdb` for a shared in-memory \
              database";
         let (mode, mut vfs) = mode_and_vfs(options);
         let name = options.get_filename();
-        let shown = name.display().to_string();
-        let memdb = shown.contains("vfs=memdb") || vfs.as_deref() == Some("memdb");
+        let display_name = name.display().to_string();
+        let memdb = display_name.contains("vfs=memdb") || vfs.as_deref() == Some("memdb");
         if (mode == "memory" && !memdb)
-            || shown.contains("mode=memory")
-            || shown == ":memory:"
-            || shown.is_empty()
+            || display_name.contains("mode=memory")
+            || display_name == ":memory:"
+            || display_name.is_empty()
         {
-            return Err(invalid_pool(&shown, SUPPORTED));
+            return Err(invalid_pool(&display_name, SUPPORTED));
         }
-        if memdb && !(shown.starts_with("file:/") || shown.starts_with('/')) {
-            return Err(invalid_pool(&shown, SUPPORTED));
+        if memdb && !(display_name.starts_with("file:/") || display_name.starts_with('/')) {
+            return Err(invalid_pool(&display_name, SUPPORTED));
         }
         let mut create = mode == "rwc";
-        if !memdb && shown.starts_with("file:") {
-            let query = shown.split_once('?').map_or("", |(_, query)| query);
+        if !memdb && display_name.starts_with("file:") {
+            let query = display_name.split_once('?').map_or("", |(_, query)| query);
             for pair in query.split('&').filter(|pair| !pair.is_empty()) {
                 match pair.split_once('=').unwrap_or((pair, "")) {
                     ("mode", mode) => create |= mode == "rwc",
@@ -128,15 +128,16 @@ impl Location {
                     _ => {
                         let reason = "a URI can only have the parameters mode and vfs: pass the path \
                                       of the file";
-                        return Err(invalid_pool(&shown, reason));
+                        return Err(invalid_pool(&display_name, reason));
                     }
                 }
             }
         }
-        let location = if shown.starts_with("file:") || memdb {
+        let location = if display_name.starts_with("file:") || memdb {
             Self::named(name.to_owned())
         } else {
-            Self::at(name, &shown).map_err(|_| invalid_pool(&shown, SUPPORTED))?
+            Self::from_file(name, &display_name)
+                .map_err(|_| invalid_pool(&display_name, SUPPORTED))?
         };
         Ok(Self {
             vfs,
@@ -148,7 +149,7 @@ impl Location {
     }
 
     /// Returns the location of a file.
-    fn at(name: &Path, target: &str) -> Result<Self> {
+    fn from_file(name: &Path, target: &str) -> Result<Self> {
         let absolute = std::path::absolute(name).map_err(|error| {
             invalid(
                 target,

@@ -27,35 +27,37 @@ const LIST: &str = "SELECT * FROM (SELECT queue, NULL, minute_at, done, retried,
          FROM __alkstore_worker_activity ORDER BY recorded_at DESC LIMIT ?1)";
 
 pub(super) async fn record(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     now: i64,
     worker: &str,
     queues: &[(&str, AttemptCounts)],
 ) -> SqlResult<()> {
     for &(queue, counts) in queues {
         let row = values![now, counts.done, counts.retried, counts.dead, queue, worker];
-        x.execute(ADD_TO_MINUTE, &row[..5]).await?;
-        x.execute(ADD_TO_WORKER, &row).await?;
-        x.execute(
+        conn.execute(ADD_TO_MINUTE, &row[..5]).await?;
+        conn.execute(ADD_TO_WORKER, &row).await?;
+        conn.execute(
             DELETE_SURPLUS,
             &values![queue, worker, ActivityRow::MAX_WORKERS],
         )
         .await?;
     }
-    let ahead = now.saturating_add(ActivityRow::MAX_AHEAD_S + 1);
-    for (delete, kept_s) in [
+    // Rows far in the future were written under a wrong clock, and would never age out.
+    let future_cutoff = now.saturating_add(ActivityRow::MAX_AHEAD_S + 1);
+    for (delete, retention_s) in [
         (DELETE_MINUTES, ActivityRow::MINUTE_KEPT_S),
         (DELETE_WORKERS, ActivityRow::WORKER_KEPT_S),
     ] {
-        x.execute(delete, &values![i64::MIN, now.saturating_sub(kept_s)])
+        conn.execute(delete, &values![i64::MIN, now.saturating_sub(retention_s)])
             .await?;
-        x.execute(delete, &values![ahead, i64::MAX]).await?;
+        conn.execute(delete, &values![future_cutoff, i64::MAX])
+            .await?;
     }
     Ok(())
 }
 
 pub(super) async fn list(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     now: i64,
     limit: i64,
 ) -> SqlResult<Vec<ActivityRow>> {
@@ -67,5 +69,5 @@ pub(super) async fn list(
         activity.attempts = AttemptCounts::new(row.get(3)?, row.get(4)?, row.get(5)?);
         Ok(activity)
     };
-    x.rows(LIST, &values![limit], read).await
+    conn.rows(LIST, &values![limit], read).await
 }

@@ -6,7 +6,7 @@ use const_format::formatcp;
 
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
-use crate::queue::row::{SETTINGS, of_settings, parameters, settings};
+use crate::queue::row::{SETTINGS, parameters, settings, settings_values};
 
 const PUT: &str = formatcp!(
     "INSERT OR REPLACE INTO __alkstore_death_notices (queue, {SETTINGS}) VALUES (?, {})",
@@ -16,16 +16,16 @@ pub(super) const DELETE: &str = "DELETE FROM __alkstore_death_notices WHERE queu
 const LIST: &str =
     formatcp!("SELECT queue, {SETTINGS} FROM __alkstore_death_notices ORDER BY queue");
 
-pub(crate) async fn put(x: &mut Executor<'_>, notices: &DeathNotices) -> SqlResult<()> {
+pub(crate) async fn put(conn: &mut Executor<'_>, notices: &DeathNotices) -> SqlResult<()> {
     let row = [
         &values![&*notices.queue][..],
-        &of_settings(notices.settings),
+        &settings_values(notices.settings),
     ]
     .concat();
-    x.execute(PUT, &row).await.map(drop)
+    conn.execute(PUT, &row).await.map(drop)
 }
 
-pub(super) async fn list(x: &mut Executor<'_>) -> SqlResult<Vec<DeathNotices>> {
+pub(super) async fn list(conn: &mut Executor<'_>) -> SqlResult<Vec<DeathNotices>> {
     let read = |row: &Row<'_>| Ok(DeathNotices::new(&row.get::<String>(0)?, settings(row)?));
-    x.rows(LIST, &[], read).await
+    conn.rows(LIST, &[], read).await
 }

@@ -18,30 +18,33 @@ const REVISION: &str = "SELECT value FROM __alkstore_meta WHERE key = 'schema_re
 impl Database {
     /// Returns the facts that the crate's documentation lists.
     pub(super) async fn facts(&self) -> Result<BTreeMap<&'static str, i64>> {
-        let read = async |x: &mut Executor<'_>, _| facts(x).await;
+        let read = async |conn: &mut Executor<'_>, _| facts(conn).await;
         let mut facts = self.read("reading database statistics", read).await?;
-        facts.insert("wal_bytes", self.location.identity.log_bytes());
+        facts.insert("wal_bytes", self.location.identity.wal_bytes());
         Ok(facts)
     }
 }
 
-async fn facts(x: &mut Executor<'_>) -> SqlResult<BTreeMap<&'static str, i64>> {
-    let pages = x.first::<i64>(PAGES, &[]).await?.unwrap_or(0);
-    let page_size = x.first::<i64>(PAGE_SIZE, &[]).await?.unwrap_or(0);
-    let free = x.first::<i64>(FREE_PAGES, &[]).await?.unwrap_or(0);
+async fn facts(conn: &mut Executor<'_>) -> SqlResult<BTreeMap<&'static str, i64>> {
+    let pages = conn.first::<i64>(PAGES, &[]).await?.unwrap_or(0);
+    let page_size = conn.first::<i64>(PAGE_SIZE, &[]).await?.unwrap_or(0);
+    let free = conn.first::<i64>(FREE_PAGES, &[]).await?.unwrap_or(0);
     let mut facts = BTreeMap::from([
         ("database_bytes", pages.saturating_mul(page_size)),
         ("free_bytes", free.saturating_mul(page_size)),
-        ("schema_version", x.first(VERSION, &[]).await?.unwrap_or(0)),
+        (
+            "schema_version",
+            conn.first(VERSION, &[]).await?.unwrap_or(0),
+        ),
         (
             "schema_revision",
-            x.first(REVISION, &[]).await?.unwrap_or(0),
+            conn.first(REVISION, &[]).await?.unwrap_or(0),
         ),
     ]);
     if has_noop_checkpoint() {
         // Both numbers are -1 if there is no WAL, as in an in-memory database.
         let read = |row: &Row<'_>| Ok((row.get::<i64>(1)?, row.get::<i64>(2)?));
-        let log = x.rows(NOOP_CHECKPOINT, &[], read).await?.pop();
+        let log = conn.rows(NOOP_CHECKPOINT, &[], read).await?.pop();
         let (length, copied) = log.unwrap_or_default();
         facts.insert("wal_pages_to_copy", length.saturating_sub(copied).max(0));
     }

@@ -27,25 +27,26 @@ use alkstore::engine::{
 use alkstore::{Job, JobState};
 use const_format::formatcp;
 
-use super::end::{Which, end};
+use super::end::{Selection, finish};
 use super::fan_in::{self, HAS_CHECKS};
-use super::lease::end_lapsed;
-use super::policy::{Gate, IS_GATED, IS_PAUSED};
-use super::row::{DUE_EXPIRING_JOBS, DUE_JOBS, LAPSED_AT, LIVE, READY_EXPIRING_JOBS, job};
+use super::lease::recover_expired_leases;
+use super::policy::{IS_GATED, IS_PAUSED, Limiter};
+use super::row::{
+    DUE_EXPIRING_JOBS, DUE_JOBS, LEASE_EXPIRED_AT, LIVE_COLUMNS, READY_EXPIRING_JOBS, job,
+};
+use crate::budget::Budget;
 use crate::database::Time;
 use crate::error::SqlResult;
-use crate::executor::{CHUNKS, Executor, Row, Value, chunk, chunked, tuple, values};
-use crate::step::Step;
+use crate::executor::{CHUNKS, Executor, Row, Value, chunk, chunked, values};
 use candidates::{READY, Search, is_ready};
 use next_ready::NEXT_EXPIRY;
 use rates::GroupRates;
 
-/// Selects the latest job expiry in the queue, followed by five flags: a lease has expired, a
-/// delayed job is due, the queue is paused, the queue is gated, and some fan-in needs checking.
+/// Selects the fields of [`Overview`], in order.
 pub(super) const OVERVIEW: &str = formatcp!(
     "SELECT (SELECT expires_at FROM __alkstore_jobs
              WHERE queue = ?1 AND expires_at IS NOT NULL ORDER BY expires_at DESC LIMIT 1),
-         EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {LAPSED_AT} ?3),
+         EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {LEASE_EXPIRED_AT} ?3),
      EXISTS (SELECT 1 FROM {DUE_JOBS} AND run_at <= ?2), {IS_PAUSED}, {IS_GATED}, {HAS_CHECKS}"
 );
 /// Selects whether any pending job with an expiry has reached its start time.
@@ -55,7 +56,7 @@ pub(super) const ANY_EXPIRING: &str = formatcp!(
 );
 pub(super) const MANY_EXPIRED: &str = "SELECT 1 FROM __alkstore_jobs
      WHERE queue = ?1 AND expires_at <= ?2 LIMIT 1 OFFSET ?3";
-pub(super) const JOB: &str = formatcp!("SELECT {LIVE} FROM __alkstore_jobs WHERE id = ?1");
+pub(super) const JOB: &str = formatcp!("SELECT {LIVE_COLUMNS} FROM __alkstore_jobs WHERE id = ?1");
 /// Leases several jobs to one worker with the same deadline.
 pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
     let head = "UPDATE __alkstore_jobs SET attempts = attempts + 1, worker_id = ?1, claimed_at = ?2, \
@@ -65,42 +66,70 @@ pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
 
 /// Under a per-group rate, retried jobs must wait in their groups again. A claim that finds one
 /// parks the following ones too, in up to [`MAX_PARKING_ROUNDS`] batches of this size.
-const PARKING_ROUND: Wanted = Wanted {
+const PARKING_ROUND: Demand = Demand {
     jobs: 128,
     bytes: 1 << 20,
     free_slots: i64::MAX,
 };
 const MAX_PARKING_ROUNDS: usize = 64;
 
+/// What a claim needs to know about a queue in order to skip unnecessary statements.
+#[derive(Default)]
+struct Overview {
+    /// The latest expiry among the queue's jobs.
+    last_expiry: Option<i64>,
+    has_expired_lease: bool,
+    /// Whether a delayed job without an expiry is due.
+    has_due_job: bool,
+    is_paused: bool,
+    is_gated: bool,
+    /// Whether a fan-in in any queue needs checking.
+    has_fan_in_checks: bool,
+}
+
+impl Overview {
+    fn from_row(row: &Row<'_>) -> SqlResult<Self> {
+        Ok(Self {
+            last_expiry: row.get(0)?,
+            has_expired_lease: row.get(1)?,
+            has_due_job: row.get(2)?,
+            is_paused: row.get(3)?,
+            is_gated: row.get(4)?,
+            has_fan_in_checks: row.get(5)?,
+        })
+    }
+}
+
 /// How much more a claim may take.
 #[derive(Debug, Clone, Copy)]
-struct Wanted {
+struct Demand {
     jobs: i64,
     bytes: usize,
     /// Jobs beyond this number are prefetched, so they must not be on their last attempt.
     free_slots: i64,
 }
 
-impl Wanted {
+impl Demand {
     fn is_met(self) -> bool {
         self.jobs <= 0 || self.bytes == 0
     }
 
-    fn count(&mut self, job: &Job) {
+    fn subtract(&mut self, job: &Job) {
         self.jobs -= 1;
         self.bytes = self.bytes.saturating_sub(job.payload.len());
         if self.free_slots > 0 {
             self.free_slots -= 1;
         } else if has_one_attempt_left(job) {
-            // Stop reading, but keep this job until `cut`: when grouped and ungrouped jobs are
+            // Stop reading, but keep this job for now: when grouped and ungrouped jobs are
             // merged, it must also hold back the later jobs of the other list.
             self.jobs = 0;
         }
     }
 
-    /// Removes the last job if [`Self::count`] stopped there to avoid prefetching a final attempt.
-    fn cut(self, jobs: &mut Vec<Job>) {
-        if jobs.len() > count(self.free_slots) {
+    /// Removes the last job if [`Self::subtract`] stopped there to avoid prefetching a final
+    /// attempt.
+    fn drop_prefetched_final_attempt(self, jobs: &mut Vec<Job>) {
+        if jobs.len() > to_usize(self.free_slots) {
             jobs.pop_if(|job| has_one_attempt_left(job));
         }
     }
@@ -108,7 +137,7 @@ impl Wanted {
     /// Reads the job in a row, unless enough have been read.
     fn read(&mut self, row: &Row<'_>) -> SqlResult<Option<Job>> {
         let job = (!self.is_met()).then(|| job(row)).transpose()?;
-        Ok(job.inspect(|job| self.count(job)))
+        Ok(job.inspect(|job| self.subtract(job)))
     }
 }
 
@@ -118,7 +147,7 @@ fn has_one_attempt_left(job: &Job) -> bool {
 
 /// Serves claims in order. Compatible claims on the same queue share one search.
 pub(crate) async fn claim(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     time: Time,
     claims: &[BoundedClaim<'_>],
     wakes: &mut TopicSet,
@@ -129,136 +158,156 @@ pub(crate) async fn claim(
             continue;
         }
         let all = claims.iter().zip(&mut claimed).enumerate();
-        let same = all.filter(|(other, (claim, _))| *other == at || claim.shares_with(first));
-        let mut requests = Vec::from_iter(same.map(|(_, (claim, jobs))| (&claim.request, jobs)));
+        let compatible = all.filter(|(other, (claim, _))| *other == at || claim.shares_with(first));
+        let mut requests =
+            Vec::from_iter(compatible.map(|(_, (claim, jobs))| (&claim.request, jobs)));
         let limits = requests.iter().map(|(request, _)| request.limit);
-        let wanted = Wanted {
+        let demand = Demand {
             jobs: limits.fold(0_i64, i64::saturating_add),
             bytes: first.max_bytes.unwrap_or(usize::MAX),
             free_slots: first.free_slots.unwrap_or(i64::MAX),
         };
-        claim_from(x, time, first.request.queue, &mut requests, wanted, wakes).await?;
+        claim_from(
+            conn,
+            time,
+            first.request.queue,
+            &mut requests,
+            demand,
+            wakes,
+        )
+        .await?;
     }
     Ok(claimed)
 }
 
 /// Claims jobs from one queue, and cleans up its expired leases and expired jobs.
 async fn claim_from(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     time @ Time { now, leases, .. }: Time,
     queue: &str,
     requests: &mut [(&ClaimRequest<'_>, &mut Vec<Job>)],
-    wanted: Wanted,
+    demand: Demand,
     wakes: &mut TopicSet,
 ) -> SqlResult<()> {
-    type Overview = (Option<i64>, bool, bool, bool, bool, bool);
-    let (values, read) = (values![queue, now, leases], tuple!(0, 1, 2, 3, 4, 5));
-    let mut overview: Option<Overview> = x.row(OVERVIEW, &values, read).await?;
-    if let Some((.., true)) = overview {
-        Box::pin(fan_in::follow(x, now, wakes)).await?;
-        overview = x.row(OVERVIEW, &values, read).await?;
+    let values = values![queue, now, leases];
+    let mut overview = conn.row(OVERVIEW, &values, Overview::from_row).await?;
+    if overview.as_ref().is_some_and(|row| row.has_fan_in_checks) {
+        // This may release a follow-up into the queue, so read the overview again.
+        Box::pin(fan_in::process_checks(conn, now, wakes)).await?;
+        overview = conn.row(OVERVIEW, &values, Overview::from_row).await?;
     }
-    let (last_expiry, any_lapsed, any_due, is_paused, is_gated, _) = overview.unwrap_or_default();
+    let Overview {
+        last_expiry,
+        has_expired_lease,
+        has_due_job,
+        is_paused,
+        is_gated,
+        ..
+    } = overview.unwrap_or_default();
     if is_paused {
         return Ok(());
     }
-    let any_died = any_lapsed && Box::pin(end_lapsed(x, time, queue, wakes)).await?;
-    let only_ready = !any_lapsed
-        && !any_due
+    let any_died =
+        has_expired_lease && Box::pin(recover_expired_leases(conn, time, queue, wakes)).await?;
+    let only_ready = !has_expired_lease
+        && !has_due_job
         && (last_expiry.is_none_or(|last| last <= now)
-            || x.first(ANY_EXPIRING, &values![queue, now]).await? == Some(false));
+            || conn.first(ANY_EXPIRING, &values![queue, now]).await? == Some(false));
     let mut jobs = if is_gated {
         // Remove expired jobs first, because they may block a group or count against the limit.
-        let any_expired = last_expiry.is_some() && end_expired(x, time, queue, wakes).await?;
+        let any_expired =
+            last_expiry.is_some() && fail_expired_jobs(conn, time, queue, wakes).await?;
         let only_ready = only_ready && !any_expired;
-        Box::pin(pick_gated(x, queue, time, wanted, only_ready)).await?
+        Box::pin(pick_gated(conn, queue, time, demand, only_ready)).await?
     } else {
-        let mut jobs = pick(x, queue, now, wanted, only_ready).await?;
-        wanted.cut(&mut jobs);
+        let mut jobs = pick(conn, queue, now, demand, only_ready).await?;
+        demand.drop_prefetched_final_attempt(&mut jobs);
         jobs
     };
-    let too_few = i64::try_from(jobs.len()).is_ok_and(|jobs| jobs < wanted.jobs);
+    let too_few = i64::try_from(jobs.len()).is_ok_and(|jobs| jobs < demand.jobs);
     let mut unassigned = &mut jobs[..];
     for (request, _) in &*requests {
-        let limit = count(request.limit).min(unassigned.len());
-        let (own, others) = unassigned.split_at_mut(limit);
-        assign(now, request.worker, own);
+        let limit = to_usize(request.limit).min(unassigned.len());
+        let (assigned, others) = unassigned.split_at_mut(limit);
+        assign(now, request.worker, assigned);
         unassigned = others;
     }
-    save_claims(x, &jobs).await?;
+    save_claims(conn, &jobs).await?;
     let mut jobs = jobs.into_iter();
     for (request, claimed) in requests {
-        **claimed = jobs.by_ref().take(count(request.limit)).collect();
+        **claimed = jobs.by_ref().take(to_usize(request.limit)).collect();
     }
     // A unique job that just died may have enqueued an expired rerun, which the overview missed.
     let any_expiry = last_expiry.is_some() || any_died;
-    if any_expiry && !is_gated && (too_few || !has_many_expired(x, queue, now).await?) {
-        end_expired(x, time, queue, wakes).await?;
+    if any_expiry && !is_gated && (too_few || !has_many_expired(conn, queue, now).await?) {
+        fail_expired_jobs(conn, time, queue, wakes).await?;
     }
     Ok(())
 }
 
 /// Returns the time until [`NEXT_EXPIRY`], unless the queue is paused.
 pub(super) async fn until_expiry(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     queue: &str,
     now: i64,
 ) -> SqlResult<Option<Duration>> {
     const FIRST: &str = formatcp!("SELECT * FROM ({NEXT_EXPIRY}) WHERE NOT {IS_PAUSED}");
-    let expiry = x.first::<i64>(FIRST, &values![queue]).await?;
+    let expiry = conn.first::<i64>(FIRST, &values![queue]).await?;
     Ok(expiry.map(|at| Duration::from_secs(at.saturating_sub(now).max(0).unsigned_abs())))
 }
 
 /// Marks a bounded number of expired jobs as dead. Returns `true` if there were any.
-pub(super) async fn end_expired(
-    x: &mut Executor<'_>,
+pub(super) async fn fail_expired_jobs(
+    conn: &mut Executor<'_>,
     time: Time,
     queue: &str,
     wakes: &mut TopicSet,
 ) -> SqlResult<bool> {
-    let step = &mut Step::new(MAX_EXPIRED_PER_CLAIM);
-    Ok(Box::pin(end(x, time, queue, Which::Overdue(step), wakes)).await? > 0)
+    let budget = &mut Budget::new(MAX_EXPIRED_PER_CLAIM);
+    Ok(Box::pin(finish(conn, time, queue, Selection::Overdue(budget), wakes)).await? > 0)
 }
 
 /// Like [`pick`], but includes grouped jobs and enforces the queue's policy.
 async fn pick_gated(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     queue: &str,
     Time { now, now_us, .. }: Time,
-    mut wanted: Wanted,
+    mut demand: Demand,
     only_ready: bool,
 ) -> SqlResult<Vec<Job>> {
-    let gate = Gate::read(x, queue).await?;
-    wanted.jobs = wanted.jobs.min(gate.allowed(x, queue, now_us).await?);
-    let rates = GroupRates::of(queue, &gate.policy, now_us);
-    let (mut jobs, mut due) = (Vec::new(), Vec::new());
-    if !wanted.is_met() {
-        jobs = pick(x, queue, now, wanted, only_ready).await?;
+    let limiter = Limiter::read(conn, queue).await?;
+    demand.jobs = demand.jobs.min(limiter.allowed(conn, queue, now_us).await?);
+    let rates = GroupRates::of(queue, &limiter.policy, now_us);
+    let mut jobs = Vec::new();
+    let mut due = Vec::new();
+    if !demand.is_met() {
+        jobs = pick(conn, queue, now, demand, only_ready).await?;
     }
     if let Some(rates) = &rates {
-        if rates::park(x, &mut jobs).await? {
+        if rates::park(conn, &mut jobs).await? {
             for _ in 0..MAX_PARKING_ROUNDS {
-                let mut more = pick(x, queue, now, PARKING_ROUND, only_ready).await?;
-                if !rates::park(x, &mut more).await? {
+                let mut more = pick(conn, queue, now, PARKING_ROUND, only_ready).await?;
+                if !rates::park(conn, &mut more).await? {
                     break;
                 }
             }
-            jobs = pick(x, queue, now, wanted, only_ready).await?;
-            rates::park(x, &mut jobs).await?;
+            jobs = pick(conn, queue, now, demand, only_ready).await?;
+            rates::park(conn, &mut jobs).await?;
         }
-        due = rates.check_due(x, now).await?;
+        due = rates.check_due(conn, now).await?;
     }
-    groups::open(x, queue, (&gate.policy, rates), now, wanted.jobs).await?;
-    if !wanted.is_met() {
-        jobs = groups::with_opened(x, queue, now, wanted, jobs).await?;
-        wanted.cut(&mut jobs);
+    groups::open(conn, queue, &limiter.policy, rates, now, demand.jobs).await?;
+    if !demand.is_met() {
+        jobs = groups::with_opened(conn, queue, now, demand, jobs).await?;
+        demand.drop_prefetched_final_attempt(&mut jobs);
     }
     if let Some(rates) = &rates {
-        rates.charge(x, &jobs, &due).await?;
+        rates.charge(conn, &jobs, &due).await?;
     }
-    gate.charge(x, queue, now_us, jobs.len()).await?;
+    limiter.charge(conn, queue, now_us, jobs.len()).await?;
     for job in &mut jobs {
-        (job.has_policy, job.is_limited) = (!gate.policy.is_empty(), gate.policy.is_limited());
+        job.has_policy = !limiter.policy.is_empty();
+        job.is_limited = limiter.policy.is_limited();
     }
     Ok(jobs)
 }
@@ -266,15 +315,18 @@ async fn pick_gated(
 /// Selects jobs in claim order. `only_ready` enables the fast path, and means that no delayed or
 /// expiring job is claimable.
 async fn pick(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     queue: &str,
     now: i64,
-    mut wanted: Wanted,
+    mut demand: Demand,
     only_ready: bool,
 ) -> SqlResult<Vec<Job>> {
     if only_ready {
-        let (values, mut left) = (values![queue, wanted.jobs], wanted);
-        let jobs = x.rows_while(READY, &values, |row| left.read(row)).await?;
+        let values = values![queue, demand.jobs];
+        let mut remaining = demand;
+        let jobs = conn
+            .rows_while(READY, &values, |row| remaining.read(row))
+            .await?;
         if jobs.iter().all(|job| is_ready(job, now)) {
             return Ok(jobs);
         }
@@ -282,17 +334,17 @@ async fn pick(
     let search = Search {
         queue,
         now,
-        wanted: wanted.jobs,
+        wanted: demand.jobs,
     };
-    let mut keys = search.run(x).await?;
-    keys.truncate(count(wanted.jobs));
+    let mut keys = search.run(conn).await?;
+    keys.truncate(to_usize(demand.jobs));
     let mut jobs = Vec::with_capacity(keys.len());
     for (_, _, id) in keys {
-        if wanted.is_met() {
+        if demand.is_met() {
             break;
         }
         jobs.extend(
-            x.rows_while(JOB, &values![id], |row| wanted.read(row))
+            conn.rows_while(JOB, &values![id], |row| demand.read(row))
                 .await?,
         );
     }
@@ -312,31 +364,31 @@ fn assign(now: i64, worker: &str, jobs: &mut [Job]) {
 }
 
 /// Stores the claims. Adjacent jobs with the same worker and deadline share a statement.
-async fn save_claims(x: &mut Executor<'_>, jobs: &[Job]) -> SqlResult<()> {
+async fn save_claims(conn: &mut Executor<'_>, jobs: &[Job]) -> SqlResult<()> {
     let is_same_claim = |one: &Job, next: &Job| {
         one.claim_expires_at == next.claim_expires_at && one.worker_id == next.worker_id
     };
     for mut jobs in jobs.chunk_by(is_same_claim) {
         while let [first, ..] = jobs {
             let (sql, size) = chunk(&CLAIM, jobs.len());
-            let (these, later) = jobs.split_at(size);
+            let (batch, rest) = jobs.split_at(size);
             let mut values = Vec::with_capacity(3 + size);
             let worker = first.worker_id.as_deref();
             values.extend(values![worker, first.claimed_at, first.claim_expires_at]);
-            values.extend(these.iter().map(|job| Value::Int(job.id)));
-            x.execute(sql, &values).await?;
-            jobs = later;
+            values.extend(batch.iter().map(|job| Value::Int(job.id)));
+            conn.execute(sql, &values).await?;
+            jobs = rest;
         }
     }
     Ok(())
 }
 
-fn count(limit: i64) -> usize {
+fn to_usize(limit: i64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
 /// Returns whether too many jobs have expired for a fully satisfied claim to clean them up.
-async fn has_many_expired(x: &mut Executor<'_>, queue: &str, now: i64) -> SqlResult<bool> {
+async fn has_many_expired(conn: &mut Executor<'_>, queue: &str, now: i64) -> SqlResult<bool> {
     let many = values![queue, now, MAX_EXPIRED_PER_FULL_CLAIM];
-    Ok(x.first::<i64>(MANY_EXPIRED, &many).await?.is_some())
+    Ok(conn.first::<i64>(MANY_EXPIRED, &many).await?.is_some())
 }

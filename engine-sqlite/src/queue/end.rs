@@ -4,11 +4,12 @@
 //! also remove jobs, so triggers record these effects. But triggers can't read the engine's clock
 //! or wake receivers, so the work has three stages:
 //!
-//! 1. [`end`] or [`ack`] deletes the job, or copies it to the dead or done table, where a trigger
-//!    deletes the live row. For a dead job, triggers also copy its progress and enqueue any notice.
+//! 1. [`finish`] or [`ack`] deletes the job, or copies it to the dead or done table, where a
+//!    trigger deletes the live row. For a dead job, triggers also copy its progress and enqueue any
+//!    notice.
 //! 2. Delete triggers on the live table record the job's unique key, insert a check for its group
 //!    and update its fan-in.
-//! 3. [`follow_ends`] processes each recorded key: it enqueues the rerun, reserves the key for
+//! 3. [`apply_effects`] processes each recorded key: it enqueues the rerun, reserves the key for
 //!    `unique_for_s`, or frees it. It also releases the follow-ups of completed fan-ins.
 //!
 //! See `docs/decisions/fan-ins.md` and `docs/decisions/deaths.md`.
@@ -25,51 +26,53 @@ use alkstore::engine::{
 use const_format::formatcp;
 
 use super::fan_in::{self, HAS_CHECKS, STORE_CANCEL, STORE_CANCELS};
-use super::insert::keyed::start_next_run;
-use super::lease::{held, statements};
-use super::row::{HELD, KEPT, LAPSED_AT};
+use super::insert::keyed::enqueue_rerun;
+use super::lease::{claim_values, statements};
+use super::row::{CLAIM_IS_VALID, LEASE_EXPIRED_AT, SHARED_COLUMNS};
+use crate::budget::Budget;
 use crate::database::Time;
 use crate::error::SqlResult;
-use crate::executor::{CHUNKS, Executor, Value, chunk, chunked, tuple, values};
+use crate::executor::{CHUNKS, Executor, Row, Value, chunk, chunked, tuple, values};
 use crate::notify::wake_queue;
 use crate::scope::Statements;
-use crate::step::Step;
-use purge::{Overdue, PURGE_DONE};
+use purge::{Chunk, Overdue, PURGE_DONE};
 
 const CANCEL: &str = "DELETE FROM __alkstore_jobs WHERE queue = ?1 AND id = ?2";
 const CANCEL_MEMBERS: &str = "DELETE FROM __alkstore_jobs WHERE member_of = ?1";
 
 /// Deletes acked jobs, unless the queue keeps done jobs. Callers append the ids, starting at `?4`.
 const ACK_WHERE: &str = formatcp!("DELETE FROM __alkstore_jobs
-     WHERE {HELD} AND (SELECT keep_done_s FROM __alkstore_policies WHERE queue = ?1) IS NULL AND id");
+     WHERE {CLAIM_IS_VALID} AND (SELECT keep_done_s FROM __alkstore_policies WHERE queue = ?1) IS NULL AND id");
 pub(super) const ACK: &str = formatcp!("{ACK_WHERE} = ?4");
-pub(super) static ACK_MANY: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| many(ACK_WHERE, 4));
+pub(super) static ACK_MANY: LazyLock<[String; CHUNKS.len()]> =
+    LazyLock::new(|| multi_row(ACK_WHERE, 4));
 
 /// Moves acked jobs to the done table with time `?4` and output `?5`, if the queue keeps done jobs.
 /// The cast makes an overflowing sum saturate.
-const KEEP_WHERE: &str = formatcp!(
-    "INSERT INTO __alkstore_done_jobs ({KEPT}, last_error, done_at, kept_until, output)
-     SELECT {KEPT}, last_error, ?4, CAST(?4 + keep_done_s AS INTEGER), ?5
+const MOVE_TO_DONE_WHERE: &str = formatcp!(
+    "INSERT INTO __alkstore_done_jobs ({SHARED_COLUMNS}, last_error, done_at, kept_until, output)
+     SELECT {SHARED_COLUMNS}, last_error, ?4, CAST(?4 + keep_done_s AS INTEGER), ?5
      FROM (SELECT keep_done_s FROM __alkstore_policies WHERE queue = ?1) CROSS JOIN __alkstore_jobs
-     WHERE keep_done_s IS NOT NULL AND {HELD} AND id"
+     WHERE keep_done_s IS NOT NULL AND {CLAIM_IS_VALID} AND id"
 );
-const KEEP: &str = formatcp!("{KEEP_WHERE} = ?6");
-static KEEP_MANY: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| many(KEEP_WHERE, 6));
+const MOVE_TO_DONE: &str = formatcp!("{MOVE_TO_DONE_WHERE} = ?6");
+static MOVE_MANY_TO_DONE: LazyLock<[String; CHUNKS.len()]> =
+    LazyLock::new(|| multi_row(MOVE_TO_DONE_WHERE, 6));
 
 /// The smallest batch for which a multi-row ack is faster than individual statements.
-const FEWEST_ACKS: usize = 16;
+const MIN_MULTI_ROW_ACKS: usize = 16;
 
-/// Builds a statement that moves the jobs matching `$which` to the dead table.
+/// Builds a statement that moves the jobs matching `$selection` to the dead table.
 macro_rules! to_dead {
-    ($now:literal, $error:literal, $which:literal) => {
+    ($now:literal, $error:literal, $selection:literal) => {
         formatcp!(
-            "INSERT INTO __alkstore_dead_jobs ({KEPT}, died_at, purge_at, last_error)
-             SELECT {KEPT}, {0}, CAST({0} + dead_letter_retention_s AS INTEGER), {1} FROM __alkstore_jobs WHERE {2}",
-            $now, formatcp!($error), formatcp!($which)
+            "INSERT INTO __alkstore_dead_jobs ({SHARED_COLUMNS}, died_at, purge_at, last_error)
+             SELECT {SHARED_COLUMNS}, {0}, CAST({0} + dead_letter_retention_s AS INTEGER), {1} FROM __alkstore_jobs WHERE {2}",
+            $now, formatcp!($error), formatcp!($selection)
         )
     };
 }
-pub(super) const FAIL: &str = to_dead!("?5", "?6", "{HELD} AND id = ?4");
+pub(super) const FAIL: &str = to_dead!("?5", "?6", "{CLAIM_IS_VALID} AND id = ?4");
 pub(super) const EXPIRE_ONE: &str = to_dead!(
     "?2",
     "'{EXPIRED}'",
@@ -77,44 +80,47 @@ pub(super) const EXPIRE_ONE: &str = to_dead!(
 );
 pub(super) const EXPIRE: Overdue = Overdue {
     sizes: "SELECT length(payload) FROM __alkstore_jobs WHERE queue = ?1 AND expires_at <= ?2 ORDER BY expires_at LIMIT ?3",
-    end: to_dead!(
+    remove: to_dead!(
         "?2",
         "'{EXPIRED}'",
         "id IN (SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND expires_at <= ?2 ORDER BY expires_at LIMIT ?3)"
     ),
 };
-const EXPIRE_AND_RETURN: &str = formatcp!("{} RETURNING id, attempts, last_error", EXPIRE.end);
-pub(super) const END_LAPSED: &str = to_dead!(
+const EXPIRE_AND_RETURN: &str = formatcp!("{} RETURNING id, attempts, last_error", EXPIRE.remove);
+pub(super) const FAIL_EXPIRED_LEASES: &str = to_dead!(
     "?2",
     "CASE WHEN expires_at <= ?2 THEN '{EXPIRED}' ELSE '{MAX_ATTEMPTS_EXCEEDED}' END",
     "(attempts >= max_attempts OR expires_at <= ?2) AND id IN (
-         SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND {LAPSED_AT} ?3
+         SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND {LEASE_EXPIRED_AT} ?3
          ORDER BY claim_expires_at LIMIT {MAX_LAPSED_PER_CLAIM}
      ) RETURNING id, attempts, last_error"
 );
 
-/// Selects the work for [`follow_ends`]. Each row has a finished job's key and `unique_for_s`, then
-/// the `unique_for_s` and group of its rerun, if any.
+const WAKE_QUEUE_FLAG: i64 = 0;
+const CHECK_FAN_INS_FLAG: i64 = 1;
+
+/// Selects the work for [`apply_effects`]. Each row has a finished job's key and `unique_for_s`,
+/// then the `unique_for_s` and group of its rerun, if any.
 ///
-/// Rows with a null key come first and act as flags. Their second column is 0 if the queue has a
-/// policy, or 1 if a fan-in needs checking.
-pub(super) const ENDED: &str = formatcp!(
+/// Rows with a null key come first and act as flags. Their second column says which
+/// [`Effect`] they stand for.
+pub(super) const PENDING_EFFECTS: &str = formatcp!(
     "SELECT e.key, coalesce(k.unique_for_s, 0), n.unique_for_s, n.group_key
     FROM __alkstore_ended_keys e
      LEFT JOIN __alkstore_unique_keys k ON k.queue = e.queue AND k.key = e.key
      LEFT JOIN __alkstore_next_runs n ON n.queue = e.queue AND n.unique_key = e.key
      WHERE e.queue = ?1
-     UNION ALL SELECT NULL, 0, NULL, NULL FROM __alkstore_policies WHERE queue = ?1
-     UNION ALL SELECT NULL, 1, NULL, NULL WHERE {HAS_CHECKS} ORDER BY 1"
+     UNION ALL SELECT NULL, {WAKE_QUEUE_FLAG}, NULL, NULL FROM __alkstore_policies WHERE queue = ?1
+     UNION ALL SELECT NULL, {CHECK_FAN_INS_FLAG}, NULL, NULL WHERE {HAS_CHECKS} ORDER BY 1"
 );
 pub(super) const FREE_KEY: &str =
     "DELETE FROM __alkstore_unique_keys WHERE queue = ?1 AND key = ?2";
-pub(super) const KEEP_KEY: &str =
+pub(super) const RESERVE_KEY: &str =
     "UPDATE __alkstore_unique_keys SET free_at = ?3 WHERE queue = ?1 AND key = ?2";
-pub(super) const FOLLOWED: &str = "DELETE FROM __alkstore_ended_keys WHERE queue = ?1";
+pub(super) const CLEAR_FINISHED_KEYS: &str = "DELETE FROM __alkstore_ended_keys WHERE queue = ?1";
 
-/// Which jobs [`end`] should cancel or mark as dead.
-pub(super) enum Which<'w> {
+/// Which jobs [`finish`] should cancel or mark as dead.
+pub(super) enum Selection<'w> {
     Cancelled(i64),
     /// Cancels all live members of this fan-in.
     Members(i64),
@@ -123,46 +129,52 @@ pub(super) enum Which<'w> {
     /// A job, if it has expired.
     Expired(i64),
     /// As many expired jobs as the budget allows, earliest expiry first.
-    Overdue(&'w mut Step),
+    Overdue(&'w mut Budget),
     /// Like `Overdue`, but without logging, because the sweep's caller logs a total.
-    Swept(&'w mut Step),
+    Swept(&'w mut Budget),
     /// Among the oldest expired leases, the jobs that are out of attempts or past their own expiry.
-    Lapsed,
+    LeaseExpired,
 }
 
 /// Cancels jobs or marks them as dead, and returns how many.
-pub(super) async fn end(
-    x: &mut Executor<'_>,
+pub(super) async fn finish(
+    conn: &mut Executor<'_>,
     time @ Time { now, .. }: Time,
     queue: &str,
-    which: Which<'_>,
+    selection: Selection<'_>,
     wakes: &mut TopicSet,
 ) -> SqlResult<u64> {
-    let has_effects = !matches!(which, Which::Failed(settlement, _) if !settlement.has_effects);
-    let dies = !matches!(which, Which::Cancelled(_) | Which::Members(_));
-    let ended = match which {
-        Which::Cancelled(id) => {
-            x.execute(STORE_CANCEL, &values![queue, id]).await?;
-            x.execute(CANCEL, &values![queue, id]).await?.changes
+    let has_effects =
+        !matches!(selection, Selection::Failed(settlement, _) if !settlement.has_effects);
+    let dies = !matches!(selection, Selection::Cancelled(_) | Selection::Members(_));
+    let finished = match selection {
+        Selection::Cancelled(id) => {
+            conn.execute(STORE_CANCEL, &values![queue, id]).await?;
+            conn.execute(CANCEL, &values![queue, id]).await?.changes
         }
-        Which::Members(fan_in) => {
-            x.execute(STORE_CANCELS, &values![fan_in]).await?;
-            x.execute(CANCEL_MEMBERS, &values![fan_in]).await?.changes
+        Selection::Members(fan_in) => {
+            conn.execute(STORE_CANCELS, &values![fan_in]).await?;
+            conn.execute(CANCEL_MEMBERS, &values![fan_in])
+                .await?
+                .changes
         }
-        Which::Failed(Settlement { claim, .. }, error) => {
+        Selection::Failed(Settlement { claim, .. }, error) => {
             let fail = values![queue, claim.claims, time.leases, claim.id, now, error];
-            x.execute(FAIL, &fail).await?.changes
+            conn.execute(FAIL, &fail).await?.changes
         }
-        Which::Expired(id) => logged(
+        Selection::Expired(id) => log_and_count(
             queue,
-            &x.rows(EXPIRE_ONE, &values![id, now, queue], tuple!(0, 1, 2))
+            &conn
+                .rows(EXPIRE_ONE, &values![id, now, queue], tuple!(0, 1, 2))
                 .await?,
         ),
-        Which::Overdue(step) => {
+        Selection::Overdue(budget) => {
             let mut died = Vec::new();
-            while let Some((rows, is_last)) = EXPIRE.next(x, queue, now, step).await? {
+            while let Some(Chunk { rows, is_last }) =
+                EXPIRE.next_chunk(conn, queue, now, budget).await?
+            {
                 died.extend(
-                    x.rows(
+                    conn.rows(
                         EXPIRE_AND_RETURN,
                         &values![queue, now, rows],
                         tuple!(0, 1, 2),
@@ -173,140 +185,216 @@ pub(super) async fn end(
                     break;
                 }
             }
-            logged(queue, &died)
+            log_and_count(queue, &died)
         }
-        Which::Swept(step) => EXPIRE.run(x, queue, now, step).await?,
-        Which::Lapsed => {
-            let lapsed = values![queue, now, time.leases];
-            logged(queue, &x.rows(END_LAPSED, &lapsed, tuple!(0, 1, 2)).await?)
+        Selection::Swept(budget) => EXPIRE.run(conn, queue, now, budget).await?,
+        Selection::LeaseExpired => {
+            let values = values![queue, now, time.leases];
+            log_and_count(
+                queue,
+                &conn
+                    .rows(FAIL_EXPIRED_LEASES, &values, tuple!(0, 1, 2))
+                    .await?,
+            )
         }
     };
-    if ended > 0 && dies {
+    if finished > 0 && dies {
         // Only a local wake is needed. Other processes detect a notice like any other new job.
         wakes.add(Topic::queue(&notices_queue(queue)));
     }
-    if ended > 0 && has_effects {
-        follow_ends(x, now, queue, wakes).await?;
+    if finished > 0 && has_effects {
+        apply_effects(conn, now, queue, wakes).await?;
     }
-    Ok(ended)
+    Ok(finished)
 }
 
 /// Logs the dead jobs and returns how many there are.
-fn logged(queue: &str, died: &[(i64, i64, String)]) -> u64 {
+fn log_and_count(queue: &str, died: &[(i64, i64, String)]) -> u64 {
     log_deaths(queue, died);
     died.len() as u64
 }
 
-/// Acks jobs with the same queue and claim count, and appends to `all` whether each took effect.
+/// Acks jobs with the same queue and claim count, and appends to `results` whether each took
+/// effect.
 pub(super) async fn ack(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     time: Time,
     acks: &[Settlement<'_>],
-    all: &mut Results<bool>,
+    results: &mut Results<bool>,
     wakes: &mut TopicSet,
 ) -> SqlResult<()> {
-    let (start, shared) = (all.len(), &held(&acks[0].claim, time)[..3]);
+    let start = results.len();
+    let shared = &claim_values(&acks[0].claim, time)[..3];
     if acks.iter().any(|ack| ack.output.is_some()) {
-        Box::pin(fan_in::store_outputs(x, time, acks)).await?;
+        Box::pin(fan_in::store_outputs(conn, time, acks)).await?;
     }
-    for ack in ack_many(x, (&ACK_MANY, FEWEST_ACKS), shared, acks, all).await? {
-        all.push(x.update(ACK, &held(&ack.claim, time)).await?);
+    for ack in ack_many(conn, &ACK_MANY, MIN_MULTI_ROW_ACKS, shared, acks, results).await? {
+        results.push(conn.update(ACK, &claim_values(&ack.claim, time)).await?);
     }
-    if !all[start..].contains(&true) {
-        all.truncate(start);
-        Box::pin(keep(x, time, acks, all)).await?;
+    if !results[start..].contains(&true) {
+        results.truncate(start);
+        Box::pin(move_to_done(conn, time, acks, results)).await?;
     }
-    if zip(acks, &all[start..]).any(|(ack, landed)| *landed && ack.has_effects) {
-        Box::pin(follow_ends(x, time.now, acks[0].claim.queue, wakes)).await?;
+    if zip(acks, &results[start..]).any(|(ack, applied)| *applied && ack.has_effects) {
+        Box::pin(apply_effects(conn, time.now, acks[0].claim.queue, wakes)).await?;
     }
     Ok(())
 }
 
 /// Handles acks that deleted nothing, because the queue keeps done jobs or the claims were lost.
-async fn keep(
-    x: &mut Executor<'_>,
+async fn move_to_done(
+    conn: &mut Executor<'_>,
     time: Time,
     mut acks: &[Settlement<'_>],
-    all: &mut Results<bool>,
+    results: &mut Results<bool>,
 ) -> SqlResult<()> {
-    let (start, may_purge) = (all.len(), statements(acks) == Statements::Several);
-    let [queue, claims, at, _] = held(&acks[0].claim, time);
+    let start = results.len();
+    let may_purge = statements(acks) == Statements::Several;
+    let [queue, claims, lease_time, _] = claim_values(&acks[0].claim, time);
     if acks.iter().all(|ack| ack.output.is_none()) {
-        let shared = values![queue, claims, at, time.now, Value::Null];
-        acks = ack_many(x, (&KEEP_MANY, 2), &shared, acks, all).await?;
+        let shared = values![queue, claims, lease_time, time.now, Value::Null];
+        acks = ack_many(conn, &MOVE_MANY_TO_DONE, 2, &shared, acks, results).await?;
     }
     for ack in acks {
-        let keep = values![queue, claims, at, time.now, ack.output, ack.claim.id];
+        let move_to_done = values![
+            queue,
+            claims,
+            lease_time,
+            time.now,
+            ack.output,
+            ack.claim.id
+        ];
         // A single ack runs without a transaction, so another process may have removed the policy
         // since `ACK` ran. Try `ACK` again before reporting the claim as lost.
-        all.push(x.update(KEEP, &keep).await? || x.update(ACK, &held(&ack.claim, time)).await?);
+        results.push(
+            conn.update(MOVE_TO_DONE, &move_to_done).await?
+                || conn.update(ACK, &claim_values(&ack.claim, time)).await?,
+        );
     }
-    let kept: i64 = all[start..].iter().map(|landed| i64::from(*landed)).sum();
+    let kept: i64 = results[start..]
+        .iter()
+        .map(|applied| i64::from(*applied))
+        .sum();
     if kept > 0 && may_purge {
         // Purge more old jobs than we added, so that any backlog shrinks.
         let purge = values![queue, time.now, 2 * kept];
-        x.execute(PURGE_DONE.end, &purge).await?;
+        conn.execute(PURGE_DONE.remove, &purge).await?;
     }
     Ok(())
 }
 
 /// Builds multi-row statements that take ids from parameter `first` on and return those affected.
-fn many(head: &str, first: usize) -> [String; CHUNKS.len()] {
+fn multi_row(head: &str, first: usize) -> [String; CHUNKS.len()] {
     let id = |row| format!("?{}", first + row);
     chunked(&format!("{head} IN ("), id, ") RETURNING id")
 }
 
-/// Acks in chunks while at least `fewest` acks remain, and returns the rest.
+/// Acks in chunks while at least `min_chunk` acks remain, and returns the rest.
 async fn ack_many<'r, 'c>(
-    x: &mut Executor<'_>,
-    (statements, fewest): (&'static [String; CHUNKS.len()], usize),
+    conn: &mut Executor<'_>,
+    statements: &'static [String; CHUNKS.len()],
+    min_chunk: usize,
     shared: &[Value<'_>],
-    mut run: &'r [Settlement<'c>],
-    all: &mut Results<bool>,
+    mut remaining: &'r [Settlement<'c>],
+    results: &mut Results<bool>,
 ) -> SqlResult<&'r [Settlement<'c>]> {
-    while run.len() >= fewest {
-        let (sql, size) = chunk(statements, run.len());
-        let (acks, rest) = run.split_at(size);
+    while remaining.len() >= min_chunk {
+        let (sql, size) = chunk(statements, remaining.len());
+        let (acks, rest) = remaining.split_at(size);
         let mut values = shared.to_vec();
         values.extend(acks.iter().map(|ack| Value::Int(ack.claim.id)));
-        let mut acked: Vec<i64> = x.rows(sql, &values, |row| row.get(0)).await?;
-        all.extend(acks.iter().map(|ack| {
+        let mut acked: Vec<i64> = conn.rows(sql, &values, |row| row.get(0)).await?;
+        results.extend(acks.iter().map(|ack| {
             let found = acked.iter().position(|id| *id == ack.claim.id);
             // Remove the id, so that a duplicate ack of the same claim reports `false`.
             found.map(|at| acked.swap_remove(at)).is_some()
         }));
-        run = rest;
+        remaining = rest;
     }
-    Ok(run)
+    Ok(remaining)
+}
+
+/// Work that is left over from finished jobs: one row of [`PENDING_EFFECTS`].
+enum Effect {
+    /// The queue has a policy, so other jobs or callers of `wait` may be waiting for a job to
+    /// finish.
+    WakeQueue,
+    CheckFanIns,
+    EnqueueRerun {
+        key: String,
+        unique_for_s: i64,
+        group: Option<String>,
+    },
+    ReserveKey {
+        key: String,
+        unique_for_s: i64,
+    },
+    FreeKey {
+        key: String,
+    },
+}
+
+impl Effect {
+    fn from_row(row: &Row<'_>) -> SqlResult<Self> {
+        let Some(key) = row.get::<Option<String>>(0)? else {
+            return Ok(match row.get::<i64>(1)? {
+                CHECK_FAN_INS_FLAG => Self::CheckFanIns,
+                _ => Self::WakeQueue,
+            });
+        };
+        let unique_for_s: i64 = row.get(1)?;
+        let rerun_unique_for_s: Option<i64> = row.get(2)?;
+        Ok(match rerun_unique_for_s {
+            Some(unique_for_s) => Self::EnqueueRerun {
+                key,
+                unique_for_s,
+                group: row.get(3)?,
+            },
+            None if unique_for_s > 0 => Self::ReserveKey { key, unique_for_s },
+            None => Self::FreeKey { key },
+        })
+    }
+
+    fn has_key(&self) -> bool {
+        !matches!(self, Self::WakeQueue | Self::CheckFanIns)
+    }
 }
 
 /// Processes the unique keys, fan-ins and wakes for jobs that have finished since the last call.
-pub(super) async fn follow_ends(
-    x: &mut Executor<'_>,
+pub(super) async fn apply_effects(
+    conn: &mut Executor<'_>,
     now: i64,
     queue: &str,
     wakes: &mut TopicSet,
 ) -> SqlResult<()> {
-    type Ended = (Option<String>, i64, Option<i64>, Option<String>);
-    let ended: Vec<Ended> = x.rows(ENDED, &values![queue], tuple!(0, 1, 2, 3)).await?;
-    for (key, unique_for_s, of_next_run, group) in &ended {
-        match (key.as_deref(), *of_next_run) {
-            (None, _) if *unique_for_s == 1 => Box::pin(fan_in::follow(x, now, wakes)).await?,
-            // Under a policy, other jobs or callers of `wait` may be waiting for a job to finish.
-            (None, _) => wake_queue(x, queue, wakes).await?,
-            (Some(key), Some(unique_for_s)) => {
-                start_next_run(x, queue, key, unique_for_s, group.as_deref()).await?;
+    let effects = conn
+        .rows(PENDING_EFFECTS, &values![queue], Effect::from_row)
+        .await?;
+    for effect in &effects {
+        match effect {
+            Effect::WakeQueue => wake_queue(conn, queue, wakes).await?,
+            Effect::CheckFanIns => Box::pin(fan_in::process_checks(conn, now, wakes)).await?,
+            Effect::EnqueueRerun {
+                key,
+                unique_for_s,
+                group,
+            } => {
+                enqueue_rerun(conn, queue, key, *unique_for_s, group.as_deref()).await?;
                 wakes.add(Topic::queue(queue));
             }
-            (Some(key), None) if *unique_for_s > 0 => {
+            Effect::ReserveKey { key, unique_for_s } => {
                 let free_at = now.saturating_add(*unique_for_s);
-                x.execute(KEEP_KEY, &values![queue, key, free_at]).await?;
+                conn.execute(RESERVE_KEY, &values![queue, key.as_str(), free_at])
+                    .await?;
             }
-            (Some(key), None) => _ = x.execute(FREE_KEY, &values![queue, key]).await?,
+            Effect::FreeKey { key } => {
+                conn.execute(FREE_KEY, &values![queue, key.as_str()])
+                    .await?;
+            }
         }
     }
-    if ended.iter().any(|(key, ..)| key.is_some()) {
-        x.execute(FOLLOWED, &values![queue]).await?;
+    if effects.iter().any(Effect::has_key) {
+        conn.execute(CLEAR_FINISHED_KEYS, &values![queue]).await?;
     }
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! Renewing, settling and recovering claims.
 //!
 //! A claim is identified by the job's id and claim count. A worker's writes only take effect if
-//! both match and the lease hasn't expired ([`HELD`]), so a stale worker can't affect a later
-//! attempt.
+//! both match and the lease hasn't expired ([`CLAIM_IS_VALID`]), so a stale worker can't affect a
+//! later attempt.
 //!
 //! Normally the worker *settles* the claim by reporting an outcome. If the lease expires first, the
 //! queue's next claim recovers the job. See `docs/decisions/claims.md`.
@@ -12,18 +12,19 @@ use alkstore::engine::{
 };
 use const_format::formatcp;
 
-use super::end::{Which, ack, end};
-use super::row::{CLAIMED, HELD, LAPSED_AT, TO_PENDING};
+use super::end::{Selection, ack, finish};
+use super::row::{CLAIM_IS_VALID, CLAIMED, LEASE_EXPIRED_AT, TO_PENDING};
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Value, values};
 use crate::notify::wake_queue;
 use crate::scope::Statements;
 
-pub(super) const EXTEND: &str =
-    formatcp!("UPDATE __alkstore_jobs SET claim_expires_at = ?5 WHERE {HELD} AND id = ?4");
+pub(super) const EXTEND: &str = formatcp!(
+    "UPDATE __alkstore_jobs SET claim_expires_at = ?5 WHERE {CLAIM_IS_VALID} AND id = ?4"
+);
 const PROGRESS: &str =
-    formatcp!("UPDATE __alkstore_jobs SET progress = ?5 WHERE {HELD} AND id = ?4");
+    formatcp!("UPDATE __alkstore_jobs SET progress = ?5 WHERE {CLAIM_IS_VALID} AND id = ?4");
 
 /// Resets deadlines to one lease after `?2` for jobs that were claimed while the clock was ahead.
 pub(crate) const SHORTEN: &str = formatcp!(
@@ -38,87 +39,100 @@ pub(crate) const SHORTEN: &str = formatcp!(
 /// `?6` is the new `run_at`, or null to keep the job's position. Setting it also caps `created_at`
 /// at the current time `?7`. Otherwise a job enqueued while the clock was ahead could have
 /// `run_at <= created_at` and be indexed as ready despite its delay.
-pub(super) const RETURN: &str = formatcp!("UPDATE __alkstore_jobs SET {TO_PENDING}, last_error = coalesce(?5, last_error),
+pub(super) const RETRY_OR_RELEASE: &str = formatcp!("UPDATE __alkstore_jobs SET {TO_PENDING}, last_error = coalesce(?5, last_error),
          attempts = attempts - (?5 IS NULL), released = released + (?5 IS NULL), run_at = coalesce(?6, run_at),
          created_at = CASE WHEN ?6 IS NULL THEN created_at ELSE min(created_at, ?7) END
-     WHERE {HELD} AND id = ?4");
+     WHERE {CLAIM_IS_VALID} AND id = ?4");
 
 /// Makes up to `?3` jobs pending if their leases expired before `?2`.
 pub(super) const RECLAIM: &str = formatcp!("UPDATE __alkstore_jobs SET {TO_PENDING},
          last_error = CASE WHEN instr(last_error, ?4) = 1 THEN last_error ELSE ?4 || last_error END
-     WHERE id IN (SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND {LAPSED_AT} ?2 ORDER BY claim_expires_at LIMIT ?3)");
+     WHERE id IN (SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND {LEASE_EXPIRED_AT} ?2 ORDER BY claim_expires_at LIMIT ?3)");
 
-/// Returns the parameters for [`HELD`], followed by the job id.
-pub(super) fn held<'a>(claim: &ClaimId<'a>, time: Time) -> [Value<'a>; 4] {
+/// Returns the parameters for [`CLAIM_IS_VALID`], followed by the job id.
+pub(super) fn claim_values<'a>(claim: &ClaimId<'a>, time: Time) -> [Value<'a>; 4] {
     values![claim.queue, claim.claims, time.leases, claim.id]
 }
 
 /// Renews leases for `extend` seconds from now, and returns whether each claim was still valid.
 pub(super) async fn extend(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     time: Time,
     claims: &[ClaimId<'_>],
     extend: i64,
 ) -> SqlResult<Results<bool>> {
-    let (mut all, deadline) = (Results::new(), time.now.saturating_add(extend).into());
+    let mut results = Results::new();
+    let deadline = time.now.saturating_add(extend).into();
     for claim in claims {
-        let [queue, claims, at, id] = held(claim, time);
-        all.push(x.update(EXTEND, &[queue, claims, at, id, deadline]).await?);
+        let [queue, claims, lease_time, id] = claim_values(claim, time);
+        results.push(
+            conn.update(EXTEND, &[queue, claims, lease_time, id, deadline])
+                .await?,
+        );
     }
-    Ok(all)
+    Ok(results)
 }
 
 /// Stores progress reports. The results say which were deferred, which never happens on SQLite.
 pub(super) async fn save_progress(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     time: Time,
     reports: &[Progress<'_>],
 ) -> SqlResult<Results<bool>> {
     for report in reports {
-        let ([queue, claims, at, id], value) = (held(&report.claim, time), report.value.into());
-        x.execute(PROGRESS, &[queue, claims, at, id, value]).await?;
+        let [queue, claims, lease_time, id] = claim_values(&report.claim, time);
+        let value = report.value.into();
+        conn.execute(PROGRESS, &[queue, claims, lease_time, id, value])
+            .await?;
     }
     Ok(Results::from_elem(false, reports.len()))
 }
 
 /// Applies each claim's outcome, and returns whether it took effect.
 pub(crate) async fn settle(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     time: Time,
     settlements: &[Settlement<'_>],
     wakes: &mut TopicSet,
 ) -> SqlResult<Results<bool>> {
-    let mut all = Results::with_capacity(settlements.len());
-    for run in settlements.chunk_by(are_similar_acks) {
-        let ClaimId { queue, id, claims } = run[0].claim;
-        let (delay, error) = match run[0].outcome {
+    let mut results = Results::with_capacity(settlements.len());
+    for chunk in settlements.chunk_by(are_similar_acks) {
+        let ClaimId { queue, id, claims } = chunk[0].claim;
+        let (delay, error) = match chunk[0].outcome {
             Outcome::Retry { delay, error } => (Some(delay), Some(error)),
             Outcome::Release { delay } => ((delay > 0).then_some(delay), None),
             Outcome::Done => {
-                ack(x, time, run, &mut all, wakes).await?;
+                ack(conn, time, chunk, &mut results, wakes).await?;
                 continue;
             }
             Outcome::Dead { error } => {
-                let failed = end(x, time, queue, Which::Failed(&run[0], error), wakes);
-                all.push(Box::pin(failed).await? > 0);
+                let failed = finish(
+                    conn,
+                    time,
+                    queue,
+                    Selection::Failed(&chunk[0], error),
+                    wakes,
+                );
+                results.push(Box::pin(failed).await? > 0);
                 continue;
             }
         };
         let run_at = delay.map(|delay| time.now.saturating_add(delay));
         let pending = values![queue, claims, time.leases, id, error, run_at, time.now];
-        let landed = x.update(RETURN, &pending).await?;
-        if landed {
-            wake_queue(x, queue, wakes).await?;
+        let applied = conn.update(RETRY_OR_RELEASE, &pending).await?;
+        if applied {
+            wake_queue(conn, queue, wakes).await?;
         }
-        all.push(landed);
+        results.push(applied);
     }
-    Ok(all)
+    Ok(results)
 }
 
 /// Returns whether one statement can ack both jobs.
 fn are_similar_acks(one: &Settlement<'_>, other: &Settlement<'_>) -> bool {
-    let is_ack = |end: &Settlement<'_>| matches!(end.outcome, Outcome::Done);
-    let (claim, next) = (&one.claim, &other.claim);
+    let is_ack = |settlement: &Settlement<'_>| matches!(settlement.outcome, Outcome::Done);
+    let claim = &one.claim;
+    let next = &other.claim;
     is_ack(one) && is_ack(other) && claim.queue == next.queue && claim.claims == next.claims
 }
 
@@ -131,15 +145,16 @@ pub(super) fn statements(settlements: &[Settlement<'_>]) -> Statements {
 }
 
 /// Recovers a bounded number of expired leases, oldest first. Returns `true` if any job died.
-pub(super) async fn end_lapsed(
-    x: &mut Executor<'_>,
+pub(super) async fn recover_expired_leases(
+    conn: &mut Executor<'_>,
     time: Time,
     queue: &str,
     wakes: &mut TopicSet,
 ) -> SqlResult<bool> {
-    let dead = end(x, time, queue, Which::Lapsed, wakes).await?;
-    // Stay within the leases that `end` examined. Only those jobs are known to have attempts left.
+    let dead = finish(conn, time, queue, Selection::LeaseExpired, wakes).await?;
+    // Stay within the leases that `finish` examined. Only those jobs are known to have attempts
+    // left.
     let rest = MAX_LAPSED_PER_CLAIM.saturating_sub_unsigned(dead);
     let reclaim = values![queue, time.leases, rest, LAPSED_AFTER];
-    x.execute(RECLAIM, &reclaim).await.map(|_| dead > 0)
+    conn.execute(RECLAIM, &reclaim).await.map(|_| dead > 0)
 }

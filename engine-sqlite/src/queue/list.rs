@@ -11,10 +11,10 @@ use alkstore::engine::{JobList, JobPosition, PolicyList};
 use const_format::formatcp;
 
 use super::row::{
-    CLAIMED, DEAD, DONE, DUE_JOBS, EXPIRING_JOBS, LIVE, NOT_PENDING_JOBS, OPENED, PENDING,
-    READY_JOBS, WAITING, job,
+    CLAIMED, DEAD_COLUMNS, DONE_COLUMNS, DUE_JOBS, EXPIRING_JOBS, LIVE_COLUMNS, NOT_PENDING_JOBS,
+    OPENED, PENDING, READY_JOBS, WAITING, job,
 };
-use crate::error::{Failure, SqlResult};
+use crate::error::{SqlError, SqlResult};
 use crate::executor::{Executor, values, within_bytes};
 
 /// Selects the queues in JSON array `?1` that have no live jobs, group checks or group rate timers.
@@ -32,48 +32,48 @@ pub(super) const EMPTY: &str = const_format::formatcp!(
 pub(super) const FIND_UNIQUE: &str =
     "SELECT job FROM __alkstore_unique_keys WHERE queue = ?1 AND key = ?2 AND free_at IS NULL";
 pub(super) const FIND: &str = formatcp!(
-    "SELECT {LIVE} FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2 UNION ALL
-     SELECT {DEAD} FROM __alkstore_dead_jobs WHERE id = ?1 AND queue = ?2
+    "SELECT {LIVE_COLUMNS} FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2 UNION ALL
+     SELECT {DEAD_COLUMNS} FROM __alkstore_dead_jobs WHERE id = ?1 AND queue = ?2
     UNION ALL
-    SELECT {DONE} FROM __alkstore_done_jobs WHERE id = ?1 AND queue = ?2 AND kept_until > ?3"
+    SELECT {DONE_COLUMNS} FROM __alkstore_done_jobs WHERE id = ?1 AND queue = ?2 AND kept_until > ?3"
 );
 pub(super) const IS_LIVE: &str =
     "SELECT 1 FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2 AND coalesce(expires_at > ?3, 1)";
 pub(super) const READ: &str = formatcp!(
-    "SELECT {LIVE} FROM __alkstore_jobs WHERE queue = ?1 AND id > ?2
+    "SELECT {LIVE_COLUMNS} FROM __alkstore_jobs WHERE queue = ?1 AND id > ?2
      ORDER BY id LIMIT ?3"
 );
 
 const READY_OF_PRIORITY: &str = formatcp!(
-    "SELECT {LIVE} FROM {READY_JOBS} AND priority = ~?2 AND (run_at, id) > (?3, ?4) ORDER BY run_at, id LIMIT ?6"
+    "SELECT {LIVE_COLUMNS} FROM {READY_JOBS} AND priority = ~?2 AND (run_at, id) > (?3, ?4) ORDER BY run_at, id LIMIT ?6"
 );
 const READY_BELOW: &str = formatcp!(
-    "SELECT {LIVE} FROM {READY_JOBS} AND priority < ~?2 ORDER BY priority DESC, run_at, id LIMIT ?6"
+    "SELECT {LIVE_COLUMNS} FROM {READY_JOBS} AND priority < ~?2 ORDER BY priority DESC, run_at, id LIMIT ?6"
 );
 const DELAYED: &str = formatcp!(
-    "SELECT {LIVE} FROM {DUE_JOBS} AND (run_at, priority, id) > (?2, ?3, ?4) ORDER BY run_at, priority, id LIMIT ?6"
+    "SELECT {LIVE_COLUMNS} FROM {DUE_JOBS} AND (run_at, priority, id) > (?2, ?3, ?4) ORDER BY run_at, priority, id LIMIT ?6"
 );
 const EXPIRING: &str = formatcp!(
-    "SELECT {LIVE} FROM {EXPIRING_JOBS} AND {PENDING} AND (expires_at, id) > (?3, ?4) ORDER BY expires_at, id LIMIT ?6"
+    "SELECT {LIVE_COLUMNS} FROM {EXPIRING_JOBS} AND {PENDING} AND (expires_at, id) > (?3, ?4) ORDER BY expires_at, id LIMIT ?6"
 );
 const PROCESSING: &str = formatcp!(
-    "SELECT {LIVE} FROM {NOT_PENDING_JOBS} AND {CLAIMED} AND (claim_expires_at, id) > (?3, ?4)
+    "SELECT {LIVE_COLUMNS} FROM {NOT_PENDING_JOBS} AND {CLAIMED} AND (claim_expires_at, id) > (?3, ?4)
      ORDER BY claim_expires_at, id LIMIT ?6"
 );
 const DEAD_JOBS: &str = formatcp!(
-    "SELECT {DEAD} FROM __alkstore_dead_jobs WHERE queue = ?1 AND id > ?4 ORDER BY id LIMIT ?6"
+    "SELECT {DEAD_COLUMNS} FROM __alkstore_dead_jobs WHERE queue = ?1 AND id > ?4 ORDER BY id LIMIT ?6"
 );
 const PARKED: &str =
-    formatcp!("SELECT {LIVE} FROM {NOT_PENDING_JOBS} AND id > ?4 AND claim_expires_at");
+    formatcp!("SELECT {LIVE_COLUMNS} FROM {NOT_PENDING_JOBS} AND id > ?4 AND claim_expires_at");
 
 /// Uses two index ranges, because a single comparison on both columns would scan every job with the
 /// same `kept_until` as the cursor.
-const DONE_JOBS: &str = formatcp!("SELECT {DONE} FROM __alkstore_done_jobs WHERE queue = ?1 AND kept_until = ~?3 AND id < ~?4 AND ~?3 > ?5
-     UNION ALL SELECT {DONE} FROM __alkstore_done_jobs WHERE queue = ?1 AND kept_until < ~?3 AND kept_until > ?5
+const DONE_JOBS: &str = formatcp!("SELECT {DONE_COLUMNS} FROM __alkstore_done_jobs WHERE queue = ?1 AND kept_until = ~?3 AND id < ~?4 AND ~?3 > ?5
+     UNION ALL SELECT {DONE_COLUMNS} FROM __alkstore_done_jobs WHERE queue = ?1 AND kept_until < ~?3 AND kept_until > ?5
      ORDER BY kept_until DESC, id DESC LIMIT ?6");
 
 /// Returns the statements of a list, for [`page`].
-pub(crate) fn of_list(list: JobList) -> &'static [&'static str] {
+pub(crate) fn list_statements(list: JobList) -> &'static [&'static str] {
     match list {
         JobList::Ready => &[READY_OF_PRIORITY, READY_BELOW],
         JobList::Delayed => &[DELAYED],
@@ -83,18 +83,18 @@ pub(crate) fn of_list(list: JobList) -> &'static [&'static str] {
     }
 }
 
-pub(crate) fn of_policy_list(list: PolicyList) -> SqlResult<&'static [&'static str]> {
+pub(crate) fn policy_list_statements(list: PolicyList) -> SqlResult<&'static [&'static str]> {
     match list {
         PolicyList::Opened => Ok(&[formatcp!("{PARKED} = '{OPENED}' ORDER BY id LIMIT ?6")]),
         PolicyList::Waiting => Ok(&[formatcp!("{PARKED} = '{WAITING}' ORDER BY id LIMIT ?6")]),
         PolicyList::Done => Ok(&[DONE_JOBS]),
-        other => Err(Failure::new(format!("this release cannot list {other:?}"))),
+        other => Err(SqlError::new(format!("this release cannot list {other:?}"))),
     }
 }
 
 /// Returns up to `limit` jobs after the cursor, ending with the job that exhausts `bytes`.
 pub(crate) async fn page(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     now: i64,
     list: &[&'static str],
     queue: &str,
@@ -102,11 +102,12 @@ pub(crate) async fn page(
     limit: i64,
     bytes: i64,
 ) -> SqlResult<Vec<Job>> {
-    let (mut jobs, mut read) = (Vec::new(), within_bytes(bytes, job, Job::page_bytes));
+    let mut jobs = Vec::new();
+    let mut read = within_bytes(bytes, job, Job::page_bytes);
     for sql in list {
         let missing = limit.saturating_sub_unsigned(jobs.len() as u64);
         let after = values![queue, first, second, id, now, missing];
-        jobs.extend(x.rows_while(sql, &after, &mut read).await?);
+        jobs.extend(conn.rows_while(sql, &after, &mut read).await?);
     }
     Ok(jobs)
 }

@@ -8,7 +8,7 @@ use alkstore::{Policy, Rate};
 use const_format::formatcp;
 
 use super::claim::{groups, rates};
-use super::row::{CLAIMED, HAS_TURN};
+use super::row::{CLAIMED, IS_OPENED};
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::notify::mark_changed;
@@ -17,7 +17,7 @@ use crate::notify::mark_changed;
 pub(super) const IS_GATED: &str = formatcp!(
     "EXISTS (SELECT 1 FROM __alkstore_policies WHERE queue = ?1)
         OR EXISTS (SELECT 1 FROM __alkstore_group_checks WHERE queue = ?1)
-        OR EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {HAS_TURN})"
+        OR EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {IS_OPENED})"
 );
 
 /// Whether queue `?1` is paused.
@@ -50,13 +50,13 @@ const CLAIMS: &str = formatcp!(
 
 /// A queue's policy and the state of its rate limiter.
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
+pub(crate) struct Limiter {
     pub(crate) policy: Policy,
     next_claim_us: i64,
 }
 
-impl Gate {
-    pub(crate) async fn read(x: &mut Executor<'_>, queue: &str) -> SqlResult<Self> {
+impl Limiter {
+    pub(crate) async fn read(conn: &mut Executor<'_>, queue: &str) -> SqlResult<Self> {
         let read = |row: &Row<'_>| {
             let mut policy = Policy::default();
             policy.keep_done_s = row.get(0)?;
@@ -73,26 +73,26 @@ impl Gate {
                 next_claim_us: row.get(7)?,
             })
         };
-        let gate = x.row(READ, &values![queue], read).await?;
-        Ok(gate.unwrap_or_default())
+        let limiter = conn.row(READ, &values![queue], read).await?;
+        Ok(limiter.unwrap_or_default())
     }
 
     /// Returns the number of claims that the limit and the rate allow now.
     pub(super) async fn allowed(
         &self,
-        x: &mut Executor<'_>,
+        conn: &mut Executor<'_>,
         queue: &str,
         now_us: i64,
     ) -> SqlResult<i64> {
         let by_rate = Pace::of(&self.policy)
             .map_or(i64::MAX, |pace| pace.allowed(self.next_claim_us, now_us));
-        Ok(self.room(x, queue).await?.min(by_rate))
+        Ok(self.capacity(conn, queue).await?.min(by_rate))
     }
 
     /// Counts claims against the rate.
     pub(super) async fn charge(
         &self,
-        x: &mut Executor<'_>,
+        conn: &mut Executor<'_>,
         queue: &str,
         now_us: i64,
         claims: usize,
@@ -104,16 +104,16 @@ impl Gate {
                 i64::try_from(claims).unwrap_or(i64::MAX),
             );
             if claims > 0 || next < self.next_claim_us {
-                x.execute(SET_NEXT_CLAIM, &values![queue, next]).await?;
+                conn.execute(SET_NEXT_CLAIM, &values![queue, next]).await?;
             }
         }
         Ok(())
     }
 
     /// Returns how long the policy makes a worker wait before claiming, unless it is woken first.
-    pub(super) async fn closed_for(
+    pub(super) async fn claim_delay(
         &self,
-        x: &mut Executor<'_>,
+        conn: &mut Executor<'_>,
         queue: &str,
         now_us: i64,
     ) -> SqlResult<Duration> {
@@ -121,25 +121,29 @@ impl Gate {
             Pace::of(&self.policy).map_or(now_us, |pace| pace.after(self.next_claim_us, now_us, 0));
         let by_rate =
             Duration::from_micros(u64::try_from(next.saturating_sub(now_us)).unwrap_or(0));
-        Ok(match self.room(x, queue).await? {
+        Ok(match self.capacity(conn, queue).await? {
             0 => by_rate.max(POLICY_REREAD),
             _ => by_rate,
         })
     }
 
-    async fn room(&self, x: &mut Executor<'_>, queue: &str) -> SqlResult<i64> {
+    async fn capacity(&self, conn: &mut Executor<'_>, queue: &str) -> SqlResult<i64> {
         let Some(limit) = self.policy.limit else {
             return Ok(i64::MAX);
         };
-        let claims: Option<i64> = x.first(CLAIMS, &values![queue]).await?;
+        let claims: Option<i64> = conn.first(CLAIMS, &values![queue]).await?;
         Ok((limit - claims.unwrap_or(0)).max(0))
     }
 }
 
-pub(crate) async fn set_policy(x: &mut Executor<'_>, queue: &str, policy: Policy) -> SqlResult<()> {
-    let old = Gate::read(x, queue).await?;
+pub(crate) async fn set_policy(
+    conn: &mut Executor<'_>,
+    queue: &str,
+    policy: Policy,
+) -> SqlResult<()> {
+    let old = Limiter::read(conn, queue).await?;
     if policy.is_empty() {
-        x.execute(DELETE, &values![queue]).await?;
+        conn.execute(DELETE, &values![queue]).await?;
     } else {
         let (rate, period_ms) = policy
             .rate
@@ -158,16 +162,18 @@ pub(crate) async fn set_policy(x: &mut Executor<'_>, queue: &str, policy: Policy
             policy.group_rate.map(|rate| rate.claims),
             policy.group_rate.map(|rate| rate.period_ms)
         ];
-        x.execute(WRITE, &row).await?;
+        conn.execute(WRITE, &row).await?;
     }
     // Read the policy back, because triggers add ordering rules for a `by_key` consumer's queue.
-    let policy = Gate::read(x, queue).await?.policy;
+    let policy = Limiter::read(conn, queue).await?.policy;
     if policy.group_rate.is_none() {
-        x.execute(rates::FORGET_ALL, &values![queue]).await?;
+        conn.execute(rates::DELETE_ALL_TIMERS, &values![queue])
+            .await?;
     }
-    let of_groups = |policy: Policy| (policy.group_limit, policy.hold_on_dead, policy.group_rate);
-    if of_groups(policy) != of_groups(old.policy) {
-        groups::check_all(x, queue).await?;
+    let group_settings =
+        |policy: Policy| (policy.group_limit, policy.hold_on_dead, policy.group_rate);
+    if group_settings(policy) != group_settings(old.policy) {
+        groups::check_all(conn, queue).await?;
     }
-    mark_changed(x, Topic::queue(queue)).await
+    mark_changed(conn, Topic::queue(queue)).await
 }

@@ -42,32 +42,53 @@ macro_rules! names {
 pub(crate) const SETTINGS: &str = with_settings!(names);
 
 /// The columns common to all three job tables, except `last_error`.
-pub(super) const KEPT: &str = formatcp!(
+pub(super) const SHARED_COLUMNS: &str = formatcp!(
     "{}, released, queue, payload, worker_id, unique_key, headers, group_key, place",
     with_numbers!(names)
 );
 
-/// A live job's columns, in the order [`job`] expects. [`DEAD`] and [`DONE`] use the same order.
-pub(super) const LIVE: &str = formatcp!(
-    "{KEPT}, last_error, claim_expires_at, NULL, progress, joined_at, NULL, member_of, fan_in, run_id"
+/// A live job's columns, in the order [`job`] expects. [`DEAD_COLUMNS`] and [`DONE_COLUMNS`] use
+/// the same order.
+pub(super) const LIVE_COLUMNS: &str = formatcp!(
+    "{SHARED_COLUMNS}, last_error, claim_expires_at, NULL, progress, joined_at, NULL, member_of, fan_in, run_id"
 );
-pub(super) const DEAD: &str =
-    formatcp!("{KEPT}, last_error, NULL, died_at, progress, NULL, NULL, NULL, fan_in, run_id");
-pub(super) const DONE: &str =
-    formatcp!("{KEPT}, last_error, 'done', NULL, output, done_at, kept_until, NULL, NULL, run_id");
+pub(super) const DEAD_COLUMNS: &str = formatcp!(
+    "{SHARED_COLUMNS}, last_error, NULL, died_at, progress, NULL, NULL, NULL, fan_in, run_id"
+);
+pub(super) const DONE_COLUMNS: &str = formatcp!(
+    "{SHARED_COLUMNS}, last_error, 'done', NULL, output, done_at, kept_until, NULL, NULL, run_id"
+);
 
-/// The columns set by an enqueue, in the order of [`inserted`]. Stored reruns have them too.
-pub(super) const INSERTED: &str = formatcp!(
+/// Positions in [`LIVE_COLUMNS`], [`DEAD_COLUMNS`] and [`DONE_COLUMNS`].
+mod column {
+    /// The first column after those that all three tables share.
+    pub(super) const LAST_ERROR: usize = super::count(super::SHARED_COLUMNS);
+    pub(super) const HEADERS: usize = LAST_ERROR - 3;
+    pub(super) const GROUP: usize = LAST_ERROR - 2;
+    pub(super) const PLACE: usize = LAST_ERROR - 1;
+    /// `claim_expires_at`, or `'done'`.
+    pub(super) const STATE: usize = LAST_ERROR + 1;
+    pub(super) const DIED_AT: usize = LAST_ERROR + 2;
+    pub(super) const PROGRESS_OR_OUTPUT: usize = LAST_ERROR + 3;
+    pub(super) const JOINED_OR_DONE_AT: usize = LAST_ERROR + 4;
+    pub(super) const KEPT_UNTIL: usize = LAST_ERROR + 5;
+    pub(super) const MEMBER_OF: usize = LAST_ERROR + 6;
+    pub(super) const FAN_IN: usize = LAST_ERROR + 7;
+    pub(super) const RUN_ID: usize = LAST_ERROR + 8;
+}
+
+/// The columns set by an enqueue, in the order of [`insert_values`]. Stored reruns have them too.
+pub(super) const INSERT_COLUMNS: &str = formatcp!(
     "payload, queue, priority, run_at, created_at, expires_at, {SETTINGS}, headers, unique_key"
 );
 
-/// The number of columns in [`INSERTED`].
-pub(super) const WIDTH: usize = count(INSERTED);
-/// How many leading columns of [`INSERTED`] are needed for a job that [`is_common`].
+/// The number of columns in [`INSERT_COLUMNS`].
+pub(super) const WIDTH: usize = count(INSERT_COLUMNS);
+/// How many leading columns of [`INSERT_COLUMNS`] are needed for a job that [`is_common`].
 pub(super) const COMMON_WIDTH: usize = 10;
 
 /// A subquery that presents stored reruns with the columns of live jobs.
-pub(super) const NEXT_RUNS: &str = "(SELECT *, 0 AS id, 0 AS attempts, 0 AS released, NULL AS claimed_at,
+pub(super) const RERUNS: &str = "(SELECT *, 0 AS id, 0 AS attempts, 0 AS released, NULL AS claimed_at,
     NULL AS worker_id, NULL AS last_error, NULL AS claim_expires_at, NULL AS progress, NULL AS joined_at,
     NULL AS member_of, NULL AS fan_in, NULL AS run_id
     FROM __alkstore_next_runs)";
@@ -81,19 +102,20 @@ pub(super) const OPENED: &str = "opened";
 
 /// The `joins_at` of a job without a delay, and the `due_at` of its check. Unlike the current time,
 /// it stays due even if the clock is set back.
-pub(super) const AT_ONCE: i64 = i64::MIN;
+pub(super) const IMMEDIATELY: i64 = i64::MIN;
 
 /// Conditions on live jobs, written so that SQLite can use the partial indexes.
 pub(super) const PENDING: &str = "claim_expires_at IS NULL";
 pub(super) const CLAIMED: &str = "claim_expires_at <= 9223372036854775807";
-pub(super) const HAS_TURN: &str = "turn IS NOT NULL";
+/// Only opened jobs have a round-robin position, which is stored in `turn`.
+pub(super) const IS_OPENED: &str = "turn IS NOT NULL";
 
 /// Matches expired leases. Append the time to compare with.
-pub(super) const LAPSED_AT: &str = "claim_expires_at <";
+pub(super) const LEASE_EXPIRED_AT: &str = "claim_expires_at <";
 
 /// Matches jobs in queue `?1` with claim count `?2` and a lease that is valid at `?3`. The `+`
 /// stops SQLite from scanning the queue's claims instead of looking up the id.
-pub(super) const HELD: &str =
+pub(super) const CLAIM_IS_VALID: &str =
     formatcp!("+queue = ?1 AND attempts + released = ?2 AND claim_expires_at >= ?3 AND {CLAIMED}");
 
 /// The assignments that make a claimed job pending.
@@ -143,9 +165,11 @@ pub(super) const NOT_PENDING_JOBS: &str = index!("claimed", "claim_expires_at IS
 
 /// Returns the number of columns in a list.
 pub(crate) const fn count(columns: &str) -> usize {
-    let (mut rest, mut count) = (columns.as_bytes(), 1);
+    let mut rest = columns.as_bytes();
+    let mut count = 1;
     while let [first, others @ ..] = rest {
-        (rest, count) = (others, count + (*first == b',') as usize);
+        rest = others;
+        count += (*first == b',') as usize;
     }
     count
 }
@@ -166,8 +190,8 @@ pub(super) fn is_common(job: &Enqueue<'_>) -> bool {
     job.headers.is_none() && job.settings.backoff_max_s.is_none()
 }
 
-/// Returns the values of [`INSERTED`].
-pub(super) fn inserted<'a>(
+/// Returns the values of [`INSERT_COLUMNS`].
+pub(super) fn insert_values<'a>(
     now: i64,
     job: &Enqueue<'a>,
     key: Option<&'a str>,
@@ -182,8 +206,11 @@ pub(super) fn inserted<'a>(
     with_settings!(bind)
 }
 
-/// Returns the values of [`KEPT`].
-pub(super) fn kept<'a>(job: &'a Job, headers: Option<&'a str>) -> [Value<'a>; count(KEPT)] {
+/// Returns the values of [`SHARED_COLUMNS`].
+pub(super) fn shared_values<'a>(
+    job: &'a Job,
+    headers: Option<&'a str>,
+) -> [Value<'a>; count(SHARED_COLUMNS)] {
     macro_rules! bind {
         ($($number:ident),*) => {
             values![$(job.$number,)* job.claims.saturating_sub(job.attempts), &*job.queue, &*job.payload,
@@ -194,7 +221,7 @@ pub(super) fn kept<'a>(job: &'a Job, headers: Option<&'a str>) -> [Value<'a>; co
 }
 
 /// Returns the values of [`SETTINGS`].
-pub(crate) fn of_settings(settings: JobSettings) -> [Value<'static>; count(SETTINGS)] {
+pub(crate) fn settings_values(settings: JobSettings) -> [Value<'static>; count(SETTINGS)] {
     macro_rules! bind {
         ($($setting:ident),*) => { values![$(settings.$setting),*] };
     }
@@ -209,41 +236,47 @@ pub(crate) fn settings(row: &Row<'_>) -> SqlResult<JobSettings> {
     Ok(with_settings!(read))
 }
 
-/// Decodes a row selected with [`LIVE`], [`DEAD`] or [`DONE`].
+/// Decodes a row selected with [`LIVE_COLUMNS`], [`DEAD_COLUMNS`] or [`DONE_COLUMNS`].
 pub(super) fn job(row: &Row<'_>) -> SqlResult<Job> {
-    let (mut job, mut next) = (Job::new(0, "", Vec::new()), 0);
+    let mut job = Job::new(0, "", Vec::new());
+    let mut next = 0;
     macro_rules! read {
         ($($field:ident),*) => {{ $(job.$field = row.get(next)?; next += 1;)* }};
     }
     with_numbers!(read);
     read!(claims, queue, payload, worker_id, unique_key);
     job.claims = job.claims.saturating_add(job.attempts);
-    job.headers = Headers::decode(row.get::<Option<String>>(next)?.as_deref());
-    job.group = row.get(next + 1)?;
+    job.headers = Headers::decode(row.get::<Option<String>>(column::HEADERS)?.as_deref());
+    debug_assert_eq!(next, column::HEADERS);
+    job.group = row.get(column::GROUP)?;
     if job.group.is_some() {
-        job.place = row.get(next + 2)?;
-        job.joined_at = row.get(next + 7)?;
+        job.place = row.get(column::PLACE)?;
+        job.joined_at = row.get(column::JOINED_OR_DONE_AT)?;
     }
-    job.last_error = row.get(next + 3)?;
-    (job.member_of, job.fan_in) = (row.get(next + 9)?, row.get(next + 10)?);
-    job.run_id = row.get(next + 11)?;
-    read_state(&mut job, row, next + 4)?;
+    job.last_error = row.get(column::LAST_ERROR)?;
+    job.member_of = row.get(column::MEMBER_OF)?;
+    job.fan_in = row.get(column::FAN_IN)?;
+    job.run_id = row.get(column::RUN_ID)?;
+    read_state(&mut job, row)?;
     Ok(job)
 }
 
-/// Decodes the state-dependent columns. `deadline` is the position of `claim_expires_at`.
-fn read_state(job: &mut Job, row: &Row<'_>, deadline: usize) -> SqlResult<()> {
-    job.progress = row.get(deadline + 2)?;
-    job.state = match row.text(deadline) {
+/// Decodes the state-dependent columns.
+fn read_state(job: &mut Job, row: &Row<'_>) -> SqlResult<()> {
+    job.progress = row.get(column::PROGRESS_OR_OUTPUT)?;
+    job.state = match row.text(column::STATE) {
         Some(WAITING) => JobState::Waiting,
         Some("done") => {
-            (job.output, job.joined_at) = (job.progress.take(), None);
-            (job.done_at, job.kept_until) = (row.get(deadline + 3)?, row.get(deadline + 4)?);
+            job.output = job.progress.take();
+            job.joined_at = None;
+            job.done_at = row.get(column::JOINED_OR_DONE_AT)?;
+            job.kept_until = row.get(column::KEPT_UNTIL)?;
             JobState::Done
         }
         Some(_) => JobState::Pending,
         None => {
-            (job.claim_expires_at, job.died_at) = (row.get(deadline)?, row.get(deadline + 1)?);
+            job.claim_expires_at = row.get(column::STATE)?;
+            job.died_at = row.get(column::DIED_AT)?;
             match (job.died_at, job.claim_expires_at) {
                 (Some(_), _) => JobState::Dead,
                 (None, Some(_)) => JobState::Processing,

@@ -13,25 +13,28 @@ use alkstore::engine::{
 use alkstore::{Signal, Step, StepKind};
 use const_format::formatcp;
 
-use super::lease::held;
-use super::row::{HELD, TO_PENDING};
+use super::lease::claim_values;
+use super::row::{CLAIM_IS_VALID, TO_PENDING};
 use crate::database::Time;
 use crate::error::SqlResult;
-use crate::executor::{Executor, Row, Value, tuple, values, within_bytes};
+use crate::executor::{Executor, Row, Value, values, within_bytes};
 use crate::notify::wake_queue;
 use crate::scope::{Scope, Statements};
 
-const BEGUN: &str = "run_id = coalesce(run_id, id), has_begun = 1";
-const BEGIN: &str = formatcp!("UPDATE __alkstore_jobs SET {BEGUN} WHERE {HELD} AND id = ?4");
-const PROGRESS: &str = formatcp!(
-    "UPDATE __alkstore_jobs SET {BEGUN}, released = released + attempts - 1, attempts = 1, last_error = NULL WHERE id = ?1"
+const SET_STARTED: &str = "run_id = coalesce(run_id, id), has_begun = 1";
+const BEGIN: &str =
+    formatcp!("UPDATE __alkstore_jobs SET {SET_STARTED} WHERE {CLAIM_IS_VALID} AND id = ?4");
+/// Gives a workflow a fresh set of attempts after it completes a step. The old attempts move to
+/// `released`, because the sum of the two identifies the claim and must not change.
+const RESET_ATTEMPTS: &str = formatcp!(
+    "UPDATE __alkstore_jobs SET {SET_STARTED}, released = released + attempts - 1, attempts = 1, last_error = NULL WHERE id = ?1"
 );
 
 /// Saves a step if the claim is valid. Otherwise the subquery yields a null key and `OR IGNORE`
 /// skips the row. An `INSERT … SELECT` would build a temporary table.
 const SAVE: &str = formatcp!(
     "INSERT OR IGNORE INTO __alkstore_steps
-    VALUES ((SELECT ?5 FROM __alkstore_jobs WHERE {HELD} AND id = ?4), ?6, ?7, ?8, ?9, ?10, ?11, NULL, ?12)
+    VALUES ((SELECT ?5 FROM __alkstore_jobs WHERE {CLAIM_IS_VALID} AND id = ?4), ?6, ?7, ?8, ?9, ?10, ?11, NULL, ?12)
     ON CONFLICT (run_id, number) DO UPDATE SET ended_at = coalesce(ended_at, ?10), suspended_by = NULL,
         value = CASE WHEN ended_at IS NULL THEN ?12 ELSE value END"
 );
@@ -45,17 +48,17 @@ const WAIT: &str = formatcp!(
     "SELECT ended_at IS NOT NULL, value, deadline, {FIRST_SIGNAL}, {IS_JOINED}
     FROM __alkstore_steps AS step WHERE run_id = ?1 AND number = ?2"
 );
-const CONSUME: &str =
+const CONSUME_SIGNAL: &str =
     "DELETE FROM __alkstore_signals WHERE run_id = ?1 AND number = ?2 RETURNING value";
-const END_WAIT: &str =
+const RESOLVE_WAIT: &str =
     "UPDATE __alkstore_steps SET ended_at = ?3, value = ?4 WHERE run_id = ?1 AND number = ?2";
 
 const SUSPEND: &str = formatcp!(
     "UPDATE __alkstore_jobs SET {TO_PENDING}, attempts = attempts - 1, released = released + 1, created_at = min(created_at, ?6),
         run_at = max(?6, coalesce((SELECT deadline FROM __alkstore_steps WHERE run_id = __alkstore_jobs.run_id AND number = ?5), ?6))
-    WHERE {HELD} AND id = ?4 RETURNING run_id"
+    WHERE {CLAIM_IS_VALID} AND id = ?4 RETURNING run_id"
 );
-const NOTE_SUSPENSION: &str =
+const RECORD_SUSPENSION: &str =
     "UPDATE __alkstore_steps SET suspended_by = ?3 WHERE run_id = ?1 AND number = ?2";
 
 /// The current job id of workflow `?1`. This is `?1` itself unless the workflow was requeued.
@@ -67,7 +70,9 @@ const WAKE: &str = formatcp!(
     )"
 );
 
-const ADDRESS: &str = formatcp!(
+/// Makes a signal's recipient a workflow, so that its signals are deleted with it, and returns the
+/// workflow's id.
+const MARK_RECIPIENT: &str = formatcp!(
     "UPDATE __alkstore_jobs SET run_id = coalesce(run_id, id)
     WHERE id = {JOB} AND +queue = ?2 AND coalesce(expires_at > ?3, 1) RETURNING run_id"
 );
@@ -76,7 +81,7 @@ const SEND: &str = "INSERT INTO __alkstore_signals
 
 /// Unlinks a dead job from its workflow, so that deleting the job for a requeue keeps the steps.
 pub(super) const DETACH: &str = "UPDATE __alkstore_dead_jobs SET run_id = NULL WHERE id = ?1";
-const PASS_ON: &str = "INSERT OR REPLACE INTO __alkstore_requeued_runs VALUES (?1, ?2)";
+const RECORD_REQUEUE: &str = "INSERT OR REPLACE INTO __alkstore_requeued_runs VALUES (?1, ?2)";
 /// Links workflow `?1` to job `?2`, in whichever table the job is. A workflow that was never
 /// claimed has only signals, so it isn't marked as begun.
 const ATTACH: [&str; 3] = [
@@ -84,7 +89,7 @@ const ATTACH: [&str; 3] = [
     "UPDATE __alkstore_dead_jobs SET run_id = ?1 WHERE id = ?2",
     "UPDATE __alkstore_done_jobs SET run_id = ?1 WHERE id = ?2",
 ];
-const FORGET_SUSPENSIONS: &str = "UPDATE __alkstore_steps SET suspended_by = NULL WHERE run_id = ?1 AND suspended_by IS NOT NULL";
+const CLEAR_SUSPENSIONS: &str = "UPDATE __alkstore_steps SET suspended_by = NULL WHERE run_id = ?1 AND suspended_by IS NOT NULL";
 
 const PAGE: &str =
     "WHERE (run_id, number) > (?1, ?2) AND run_id <= ?3 ORDER BY run_id, number LIMIT ?4";
@@ -95,7 +100,7 @@ const IMPORT_STEP: &str =
 const IMPORT_SIGNAL: &str =
     "INSERT OR REPLACE INTO __alkstore_signals VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
 /// Runs the triggers that clean up after workflow `?1`'s job, unless that job is still live.
-const LEAVE: &str = formatcp!(
+const CLEAN_UP: &str = formatcp!(
     "INSERT INTO __alkstore_leave_run SELECT ?1, {JOB} WHERE NOT EXISTS (SELECT 1 FROM __alkstore_jobs WHERE id = {JOB})"
 );
 
@@ -103,47 +108,49 @@ const LEAVE: &str = formatcp!(
 #[cfg(test)]
 pub(super) const ALL: [&str; 12] = [
     BEGIN,
-    PROGRESS,
+    RESET_ATTEMPTS,
     SAVE,
     WAIT,
-    CONSUME,
-    END_WAIT,
+    CONSUME_SIGNAL,
+    RESOLVE_WAIT,
     SUSPEND,
-    NOTE_SUSPENSION,
+    RECORD_SUSPENSION,
     WAKE,
-    ADDRESS,
+    MARK_RECIPIENT,
     SEND,
     STEPS,
 ];
 
 pub(super) async fn begin(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     time: Time,
     claim: &ClaimId<'_>,
 ) -> SqlResult<bool> {
-    x.update(BEGIN, &held(claim, time)).await
+    conn.update(BEGIN, &claim_values(claim, time)).await
 }
 
 /// Returns whether saving a step needs its own transaction. Inside an existing one it needs no
 /// savepoint, because the store rolls the whole transaction back on error.
 pub(super) fn statements(scope: &Scope<'_>, step: &NewStep<'_>) -> Statements {
-    match matches!(scope, Scope::InTx(_)) || step.value.is_some() && !step.changes_job {
-        true => Statements::One,
-        false => Statements::Several,
+    let is_single_insert = step.value.is_some() && !step.changes_job;
+    if matches!(scope, Scope::InTx(_)) || is_single_insert {
+        Statements::One
+    } else {
+        Statements::Several
     }
 }
 
 pub(crate) async fn save(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     time @ Time { now, .. }: Time,
     step: &NewStep<'_>,
 ) -> SqlResult<SavedStep> {
-    let [queue, claims, at, id] = held(&step.claim, time);
+    let [queue, claims, lease_time, id] = claim_values(&step.claim, time);
     let deadline = step.timeout_s.map(|timeout| now.saturating_add(timeout));
     let row = values![
         queue,
         claims,
-        at,
+        lease_time,
         id,
         step.run_id,
         step.number,
@@ -154,138 +161,186 @@ pub(crate) async fn save(
         step.fan_in,
         step.value
     ];
-    if !x.update(SAVE, &row).await? {
+    if !conn.update(SAVE, &row).await? {
         return Ok(SavedStep::ClaimLost);
     }
     let saved = match step.value {
         Some(_) => SavedStep::Ended(None),
-        None => decide(x, now, step).await?,
+        None => resolve_wait(conn, now, step).await?,
     };
     match saved {
         _ if !step.changes_job => {}
-        SavedStep::Ended(_) => _ = x.execute(PROGRESS, &[id]).await?,
-        _ => _ = begin(x, time, &step.claim).await?,
+        SavedStep::Ended(_) => _ = conn.execute(RESET_ATTEMPTS, &[id]).await?,
+        _ => _ = begin(conn, time, &step.claim).await?,
     }
     Ok(saved)
 }
 
+/// The stored state of a sleep, a wait for a signal, or a join.
+#[derive(Default)]
+struct Wait {
+    is_resolved: bool,
+    value: Option<Vec<u8>>,
+    deadline: i64,
+    /// The number of the oldest matching signal.
+    signal: Option<i64>,
+    /// Whether this is a join whose child jobs have all finished.
+    is_joined: bool,
+}
+
+impl Wait {
+    fn from_row(row: &Row<'_>) -> SqlResult<Self> {
+        Ok(Self {
+            is_resolved: row.get(0)?,
+            value: row.get(1)?,
+            deadline: row.get(2)?,
+            signal: row.get(3)?,
+            is_joined: row.get(4)?,
+        })
+    }
+}
+
 /// Resolves a wait if its signal has arrived, its children have finished or its deadline has
 /// passed.
-async fn decide(x: &mut Executor<'_>, now: i64, step: &NewStep<'_>) -> SqlResult<SavedStep> {
-    type Wait = (bool, Option<Vec<u8>>, i64, Option<i64>, bool);
-    let (run_id, number) = (step.run_id, step.number);
-    let wait: Option<Wait> = x
-        .row(WAIT, &values![run_id, number], tuple!(0, 1, 2, 3, 4))
-        .await?;
-    let value: Option<Vec<u8>> = match wait.unwrap_or_default() {
-        (true, value, ..) => return Ok(SavedStep::Ended(value)),
-        (.., Some(signal), _) => x
-            .rows(CONSUME, &values![run_id, signal], |row| row.get(0))
+async fn resolve_wait(
+    conn: &mut Executor<'_>,
+    now: i64,
+    step: &NewStep<'_>,
+) -> SqlResult<SavedStep> {
+    let NewStep { run_id, number, .. } = *step;
+    let wait = conn
+        .row(WAIT, &values![run_id, number], Wait::from_row)
+        .await?
+        .unwrap_or_default();
+    if wait.is_resolved {
+        return Ok(SavedStep::Ended(wait.value));
+    }
+    let value: Option<Vec<u8>> = if let Some(signal) = wait.signal {
+        conn.rows(CONSUME_SIGNAL, &values![run_id, signal], |row| row.get(0))
             .await?
-            .pop(),
-        (_, _, deadline, _, false) if deadline > now => return Ok(SavedStep::Waits(deadline)),
-        _ if step.kind == StepKind::Join => return Ok(SavedStep::Joined),
-        _ => None,
+            .pop()
+    } else if !wait.is_joined && wait.deadline > now {
+        return Ok(SavedStep::Waits(wait.deadline));
+    } else if step.kind == StepKind::Join {
+        return Ok(SavedStep::Joined);
+    } else {
+        None
     };
-    x.execute(END_WAIT, &values![run_id, number, now, value.as_deref()])
-        .await?;
+    conn.execute(
+        RESOLVE_WAIT,
+        &values![run_id, number, now, value.as_deref()],
+    )
+    .await?;
     Ok(SavedStep::Ended(value))
 }
 
 pub(super) async fn suspend(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     time: Time,
-    (claim, number): (&ClaimId<'_>, i64),
+    claim: &ClaimId<'_>,
+    number: i64,
     wakes: &mut TopicSet,
 ) -> SqlResult<bool> {
-    let [queue, claims, at, id] = held(claim, time);
-    let suspend = values![queue, claims, at, id, number, time.now];
-    let Some(run_id) = x
+    let [queue, claims, lease_time, id] = claim_values(claim, time);
+    let suspend = values![queue, claims, lease_time, id, number, time.now];
+    let Some(run_id) = conn
         .rows(SUSPEND, &suspend, |row| row.get::<i64>(0))
         .await?
         .pop()
     else {
         return Ok(false);
     };
-    x.execute(NOTE_SUSPENSION, &values![run_id, number, claims])
+    conn.execute(RECORD_SUSPENSION, &values![run_id, number, claims])
         .await?;
-    wake(x, time.now, run_id).await?;
-    wake_queue(x, claim.queue, wakes).await.map(|()| true)
+    wake(conn, time.now, run_id).await?;
+    wake_queue(conn, claim.queue, wakes).await.map(|()| true)
 }
 
 /// Makes a suspended workflow ready if its signal has arrived or its children have finished.
 /// Returns `true` if it did.
-pub(super) async fn wake(x: &mut Executor<'_>, now: i64, run_id: i64) -> SqlResult<bool> {
-    x.update(WAKE, &values![run_id, now]).await
+pub(super) async fn wake(conn: &mut Executor<'_>, now: i64, run_id: i64) -> SqlResult<bool> {
+    conn.update(WAKE, &values![run_id, now]).await
 }
 
 pub(super) async fn signal(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     now: i64,
     signal: &NewSignal<'_>,
     wakes: &mut TopicSet,
 ) -> SqlResult<bool> {
-    let address = values![signal.id, signal.queue, now];
-    let Some(run_id) = x
-        .rows(ADDRESS, &address, |row| row.get::<i64>(0))
+    let recipient = values![signal.id, signal.queue, now];
+    let Some(run_id) = conn
+        .rows(MARK_RECIPIENT, &recipient, |row| row.get::<i64>(0))
         .await?
         .pop()
     else {
         return Ok(false);
     };
-    x.execute(
+    conn.execute(
         SEND,
         &values![run_id, signal.queue, signal.name, now, signal.value],
     )
     .await?;
-    if wake(x, now, run_id).await? {
-        wake_queue(x, signal.queue, wakes).await?;
+    if wake(conn, now, run_id).await? {
+        wake_queue(conn, signal.queue, wakes).await?;
     }
     Ok(true)
 }
 
-pub(super) async fn requeue(x: &mut Executor<'_>, run_id: i64, job: i64) -> SqlResult<()> {
-    x.execute(FORGET_SUSPENSIONS, &values![run_id]).await?;
-    attach(x, run_id, job).await
+pub(super) async fn requeue(conn: &mut Executor<'_>, run_id: i64, job: i64) -> SqlResult<()> {
+    conn.execute(CLEAR_SUSPENSIONS, &values![run_id]).await?;
+    attach(conn, run_id, job).await
 }
 
-pub(super) async fn attach(x: &mut Executor<'_>, run_id: i64, job: i64) -> SqlResult<()> {
-    for statement in ATTACH.into_iter().chain((run_id != job).then_some(PASS_ON)) {
-        x.execute(statement, &values![run_id, job]).await?;
+pub(super) async fn attach(conn: &mut Executor<'_>, run_id: i64, job: i64) -> SqlResult<()> {
+    for statement in ATTACH
+        .into_iter()
+        .chain((run_id != job).then_some(RECORD_REQUEUE))
+    {
+        conn.execute(statement, &values![run_id, job]).await?;
     }
     Ok(())
 }
 
-pub(super) async fn steps(x: &mut Executor<'_>, page: RunPage) -> SqlResult<Vec<Step>> {
+pub(super) async fn steps(conn: &mut Executor<'_>, page: RunPage) -> SqlResult<Vec<Step>> {
     let read = |row: &Row<'_>| {
         let mut step = Step::default();
-        (step.run_id, step.number, step.name) = (row.get(0)?, row.get(1)?, row.get(2)?);
+        step.run_id = row.get(0)?;
+        step.number = row.get(1)?;
+        step.name = row.get(2)?;
         step.kind = StepKind::named(row.text(3).unwrap_or_default());
-        (step.deadline, step.ended_at, step.fan_in) = (row.get(4)?, row.get(5)?, row.get(6)?);
-        (step.suspended_by, step.value) = (row.get(7)?, row.get(8)?);
+        step.deadline = row.get(4)?;
+        step.ended_at = row.get(5)?;
+        step.fan_in = row.get(6)?;
+        step.suspended_by = row.get(7)?;
+        step.value = row.get(8)?;
         Ok(step)
     };
     let read = within_bytes(EXPORT_PAGE_BYTES, read, Step::page_bytes);
-    x.rows_while(STEPS, &of_page(page), read).await
+    conn.rows_while(STEPS, &page_values(page), read).await
 }
 
-pub(super) async fn signals(x: &mut Executor<'_>, page: RunPage) -> SqlResult<Vec<Signal>> {
+pub(super) async fn signals(conn: &mut Executor<'_>, page: RunPage) -> SqlResult<Vec<Signal>> {
     let read = |row: &Row<'_>| {
         let mut signal = Signal::default();
-        (signal.run_id, signal.number, signal.queue) = (row.get(0)?, row.get(1)?, row.get(2)?);
-        (signal.name, signal.sent_at, signal.value) = (row.get(3)?, row.get(4)?, row.get(5)?);
+        signal.run_id = row.get(0)?;
+        signal.number = row.get(1)?;
+        signal.queue = row.get(2)?;
+        signal.name = row.get(3)?;
+        signal.sent_at = row.get(4)?;
+        signal.value = row.get(5)?;
         Ok(signal)
     };
     let size = |signal: &Signal| signal.value.len();
     let read = within_bytes(EXPORT_PAGE_BYTES, read, size);
-    x.rows_while(SIGNALS, &of_page(page), read).await
+    conn.rows_while(SIGNALS, &page_values(page), read).await
 }
 
-fn of_page(page: RunPage) -> [Value<'static>; 4] {
+fn page_values(page: RunPage) -> [Value<'static>; 4] {
     values![page.after.0, page.after.1, page.last_run_id, page.limit]
 }
 
-pub(crate) async fn import_step(x: &mut Executor<'_>, step: &Step) -> SqlResult<()> {
+pub(crate) async fn import_step(conn: &mut Executor<'_>, step: &Step) -> SqlResult<()> {
     let row = values![
         step.run_id,
         step.number,
@@ -297,17 +352,18 @@ pub(crate) async fn import_step(x: &mut Executor<'_>, step: &Step) -> SqlResult<
         step.suspended_by,
         step.value.as_deref()
     ];
-    x.execute(IMPORT_STEP, &row).await.map(drop)
+    conn.execute(IMPORT_STEP, &row).await.map(drop)
 }
 
 /// Imports a signal and delivers it, since the source database may not have done so yet. The signal
 /// is discarded if its job no longer exists.
 pub(crate) async fn import_signal(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     now: i64,
     signal: &Signal,
 ) -> SqlResult<()> {
-    let (run_id, queue) = (signal.run_id, &*signal.queue);
+    let run_id = signal.run_id;
+    let queue = &*signal.queue;
     let row = values![
         run_id,
         signal.number,
@@ -316,9 +372,13 @@ pub(crate) async fn import_signal(
         signal.sent_at,
         &*signal.value
     ];
-    x.execute(IMPORT_SIGNAL, &row).await?;
-    x.rows(ADDRESS, &values![run_id, queue, i64::MIN], |_| Ok(()))
-        .await?;
-    wake(x, now, run_id).await?;
-    x.execute(LEAVE, &values![run_id]).await.map(drop)
+    conn.execute(IMPORT_SIGNAL, &row).await?;
+    conn.rows(
+        MARK_RECIPIENT,
+        &values![run_id, queue, i64::MIN],
+        |_| Ok(()),
+    )
+    .await?;
+    wake(conn, now, run_id).await?;
+    conn.execute(CLEAN_UP, &values![run_id]).await.map(drop)
 }

@@ -11,12 +11,13 @@ use super::claim::next_ready::NEXT;
 use super::claim::{ANY_EXPIRING, CLAIM, JOB, MANY_EXPIRED, OVERVIEW};
 use super::end::purge::{FREE_KEYS, PURGE};
 use super::end::{
-    ACK, ACK_MANY, END_LAPSED, ENDED, EXPIRE, EXPIRE_ONE, FAIL, FOLLOWED, FREE_KEY, KEEP_KEY,
+    ACK, ACK_MANY, CLEAR_FINISHED_KEYS, EXPIRE, EXPIRE_ONE, FAIL, FAIL_EXPIRED_LEASES, FREE_KEY,
+    PENDING_EFFECTS, RESERVE_KEY,
 };
-use super::insert::keyed::{DROP_NEXT_RUN, HOLDER, REPLACE, START_NEXT_RUN};
-use super::lease::{EXTEND, RECLAIM, RETURN};
+use super::insert::keyed::{DELETE_RERUN, ENQUEUE_RERUN, HOLDER, REPLACE};
+use super::lease::{EXTEND, RECLAIM, RETRY_OR_RELEASE};
 use super::*;
-use crate::executor::{CHUNKS, complete};
+use crate::executor::{CHUNKS, run_sync};
 use crate::location::{Location, Role};
 use crate::schema::{self, Schema};
 
@@ -29,7 +30,7 @@ const READY_INDEX: &str = "__alkstore_jobs_ready";
 const DELAYED_INDEX: &str = "__alkstore_jobs_delayed";
 /// Search by queue and key.
 const KEY: &str = "PRIMARY KEY";
-const NEXT_RUN_KEY: &str = "(queue=? AND unique_key=?)";
+const RERUN_KEY: &str = "(queue=? AND unique_key=?)";
 
 fn database() -> Connection {
     let location = Location::parse(":memory:").expect("a location");
@@ -79,14 +80,14 @@ fn no_statement_of_a_claim_scans_or_sorts() {
         ("job", JOB, "INTEGER PRIMARY KEY"),
         ("expired sizes", EXPIRE.sizes, "__alkstore_jobs_expiring"),
         ("purge sizes", PURGE.sizes, "__alkstore_dead_jobs_purging"),
-        ("expired", EXPIRE.end, "__alkstore_jobs_expiring"),
-        ("lapsed", END_LAPSED, "__alkstore_jobs_claimed"),
+        ("expired", EXPIRE.remove, "__alkstore_jobs_expiring"),
+        ("lapsed", FAIL_EXPIRED_LEASES, "__alkstore_jobs_claimed"),
         ("reclaim", RECLAIM, "__alkstore_jobs_claimed"),
         ("claim", &CLAIM[CHUNKS.len() - 1], "INTEGER PRIMARY KEY"),
         ("claims", &CLAIM[0], "INTEGER PRIMARY KEY"),
         ("ack", ACK, "INTEGER PRIMARY KEY"),
         ("acks", &ACK_MANY[0], "INTEGER PRIMARY KEY"),
-        ("return", RETURN, "INTEGER PRIMARY KEY"),
+        ("return", RETRY_OR_RELEASE, "INTEGER PRIMARY KEY"),
         ("fail", FAIL, "INTEGER PRIMARY KEY"),
         ("extend", EXTEND, "INTEGER PRIMARY KEY"),
         ("next lapse", NEXT, "__alkstore_jobs_claimed"),
@@ -95,14 +96,14 @@ fn no_statement_of_a_claim_scans_or_sorts() {
         ("holder", HOLDER, KEY),
         ("expired holder", EXPIRE_ONE, "INTEGER PRIMARY KEY"),
         ("replace", REPLACE, "INTEGER PRIMARY KEY"),
-        ("next run", START_NEXT_RUN, NEXT_RUN_KEY),
-        ("dropped run", DROP_NEXT_RUN, NEXT_RUN_KEY),
-        ("ended", ENDED, KEY),
+        ("next run", ENQUEUE_RERUN, RERUN_KEY),
+        ("dropped run", DELETE_RERUN, RERUN_KEY),
+        ("ended", PENDING_EFFECTS, KEY),
         ("free", FREE_KEY, KEY),
-        ("keep", KEEP_KEY, KEY),
-        ("followed", FOLLOWED, KEY),
-        ("free keys", FREE_KEYS.end, "__alkstore_unique_keys_kept"),
-        ("purge", PURGE.end, "__alkstore_dead_jobs_purging"),
+        ("keep", RESERVE_KEY, KEY),
+        ("followed", CLEAR_FINISHED_KEYS, KEY),
+        ("free keys", FREE_KEYS.remove, "__alkstore_unique_keys_kept"),
+        ("purge", PURGE.remove, "__alkstore_dead_jobs_purging"),
     ] {
         let plan = plan(&connection, sql);
         assert!(
@@ -177,7 +178,7 @@ fn steps(connection: &mut Connection, now: i64, found: Option<i64>) -> i32 {
         DELAYED_EXPIRING_BY_PRIORITY.jobs,
         JOB,
         &CLAIM[CHUNKS.len() - 1],
-        EXPIRE.end,
+        EXPIRE.remove,
         EXPIRE.sizes,
     ];
     let count = |connection: &Connection, what| {
@@ -190,7 +191,7 @@ fn steps(connection: &mut Connection, now: i64, found: Option<i64>) -> i32 {
     };
     let before = count(connection, StatementStatus::VmStep);
     for _ in 0..CLAIMS {
-        let claimed = complete(claim(
+        let claimed = run_sync(claim(
             &mut Executor::Sync(connection),
             at(now),
             &[request.into()],
@@ -211,7 +212,7 @@ fn steps(connection: &mut Connection, now: i64, found: Option<i64>) -> i32 {
 }
 
 /// Returns the VM steps per claim in a queue with many jobs of each kind.
-fn steps_beside(kinds: &[&str], found: Option<i64>) -> i32 {
+fn steps_with_backlog(kinds: &[&str], found: Option<i64>) -> i32 {
     const JOBS: i64 = 20_000;
     let connection = &mut database();
     for columns in kinds {
@@ -232,7 +233,7 @@ const DELAYED_LEVELS: &str = "n, 2000000 + n, 3, 0, 30, 5, x'00', NULL, NULL";
 fn a_claim_costs_the_same_beside_other_jobs() {
     let held = "9, n, 3, n, 30, 5, x'00', 2000000 + n, NULL";
     let kinds = [READY_LOW, DELAYED, DELAYED_LEVELS, held];
-    let steps = steps_beside(&kinds, Some(0));
+    let steps = steps_with_backlog(&kinds, Some(0));
     assert!(steps < MAX_STEPS, "{steps} steps");
 }
 
@@ -241,9 +242,10 @@ fn a_claim_costs_the_same_beside_delayed_jobs_of_many_priorities() {
     for (others, found) in [(None, None), (Some(READY_LOW), Some(0))] {
         let beside = |delayed| {
             let kinds: Vec<_> = others.into_iter().chain([delayed]).collect();
-            steps_beside(&kinds, found)
+            steps_with_backlog(&kinds, found)
         };
-        let (one, many) = (beside(DELAYED), beside(DELAYED_LEVELS));
+        let one = beside(DELAYED);
+        let many = beside(DELAYED_LEVELS);
         assert!(many <= one * 3 / 2, "{one} beside one priority, {many}");
     }
 }
@@ -259,7 +261,7 @@ fn a_claim_of_a_delayed_job_does_not_read_each_priority() {
         worker: "w",
         limit: 3,
     };
-    let claimed = complete(claim(
+    let claimed = run_sync(claim(
         &mut Executor::Sync(connection),
         at(1_000_000),
         &[request.into()],
@@ -277,15 +279,15 @@ fn a_claim_of_a_delayed_job_does_not_read_each_priority() {
 #[test]
 fn a_claim_costs_the_same_beside_expired_jobs() {
     let expired = "9, n, 3, n, 30, 5, x'00', NULL, n + 100";
-    let alone = steps_beside(&[READY_LOW], Some(0));
-    let beside = steps_beside(&[READY_LOW, expired], Some(0));
+    let alone = steps_with_backlog(&[READY_LOW], Some(0));
+    let beside = steps_with_backlog(&[READY_LOW, expired], Some(0));
     assert!(
         beside <= alone * 3 / 2,
         "{alone} alone, {beside} beside expired"
     );
     // Jobs with the same lifetime as the expired ones before them.
     let same = "9, 999900 + n, 3, 999900 + n, 30, 5, x'00', NULL, 999900 + n + 100";
-    let steps = steps_beside(&[READY_LOW, expired, same], Some(9));
+    let steps = steps_with_backlog(&[READY_LOW, expired, same], Some(9));
     assert!(steps < 2 * MAX_STEPS, "{steps} steps");
 }
 
@@ -295,7 +297,7 @@ fn a_claim_costs_the_same_in_a_backlog_with_many_lifetimes() {
     for created_at in ["n", "0"] {
         let steps = |expires_at: &str| {
             let jobs = format!("0, n, 3, {created_at}, 30, 5, x'00', NULL, {expires_at}");
-            steps_beside(&[&jobs], Some(0))
+            steps_with_backlog(&[&jobs], Some(0))
         };
         let one = steps("2000000 + n");
         let many = steps("2000000");
@@ -309,9 +311,10 @@ fn a_step_of_a_sweep_is_bounded() {
     fill(connection, 1000, "9, n, 3, n, 30, 5, x'00', NULL, n");
     let large = "9, n, 3, n, 30, 5, zeroblob(1 << 19), NULL, 2000";
     fill(connection, 5, large);
-    let (mut jobs, mut steps) = (0, 0);
+    let mut jobs = 0;
+    let mut steps = 0;
     loop {
-        let swept = complete(sweep(
+        let swept = run_sync(sweep(
             &mut Executor::Sync(connection),
             at(5000),
             "q",
@@ -319,9 +322,9 @@ fn a_step_of_a_sweep_is_bounded() {
         ));
         let step = swept.expect("swept");
         // On a slow machine a step has fewer jobs.
-        let most = if jobs < 1000 { 200 } else { 2 };
+        let max_jobs = if jobs < 1000 { 200 } else { 2 };
         assert!(
-            step.swept.expired <= most,
+            step.swept.expired <= max_jobs,
             "{} after {jobs}",
             step.swept.expired
         );
@@ -341,8 +344,8 @@ fn the_time_of_the_next_job_is_exact_beside_few_expired_jobs() {
     let connection = &mut database();
     let next = |connection: &mut Connection| {
         let instant = (1_000_000, Duration::from_millis(300));
-        let x = &mut Executor::Sync(connection);
-        complete(next_ready(x, instant, "q")).expect("read")
+        let conn = &mut Executor::Sync(connection);
+        run_sync(next_ready(conn, instant, "q")).expect("read")
     };
     fill(connection, 5, READY_LOW);
     assert_eq!(next(connection), Some(Duration::ZERO), "these are ready");

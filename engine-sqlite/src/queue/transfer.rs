@@ -5,29 +5,32 @@ use alkstore::{Headers, Job, JobState};
 use const_format::formatcp;
 
 use super::claim::groups;
-use super::row::{DEAD, INSERTED, KEPT, LIVE, NEW_ID, NEXT_RUNS, job, kept, parameters};
-use crate::error::{Failure, SqlResult};
+use super::row::{
+    DEAD_COLUMNS, INSERT_COLUMNS, LIVE_COLUMNS, NEW_ID, RERUNS, SHARED_COLUMNS, job, parameters,
+    shared_values,
+};
+use crate::error::{SqlError, SqlResult};
 use crate::executor::{Executor, Row, values, within_bytes};
 
 const EXPORT_LIVE: &str =
-    formatcp!("SELECT {LIVE} FROM __alkstore_jobs WHERE id > ?1 ORDER BY id LIMIT ?2");
+    formatcp!("SELECT {LIVE_COLUMNS} FROM __alkstore_jobs WHERE id > ?1 ORDER BY id LIMIT ?2");
 const EXPORT_DEAD: &str = formatcp!(
-    "SELECT {DEAD} FROM __alkstore_dead_jobs
+    "SELECT {DEAD_COLUMNS} FROM __alkstore_dead_jobs
      WHERE id > ?1 ORDER BY id LIMIT ?2"
 );
-const OF_KEPT: &str = parameters!(KEPT);
+const SHARED_PARAMETERS: &str = parameters!(SHARED_COLUMNS);
 const IMPORT_LIVE: &str = formatcp!(
-    "INSERT OR REPLACE INTO __alkstore_jobs ({KEPT}, last_error, claim_expires_at, progress, joined_at, member_of, fan_in)
-    VALUES ({OF_KEPT}, ?, ?, ?, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_jobs ({SHARED_COLUMNS}, last_error, claim_expires_at, progress, joined_at, member_of, fan_in)
+    VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?, ?, ?)"
 );
 const IMPORT_DEAD: &str = formatcp!(
-    "INSERT OR REPLACE INTO __alkstore_dead_jobs ({KEPT}, last_error, died_at, purge_at, progress, fan_in)
-    VALUES ({OF_KEPT}, ?, ?, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_dead_jobs ({SHARED_COLUMNS}, last_error, died_at, purge_at, progress, fan_in)
+    VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?, ?)"
 );
 
 const IMPORT_DONE: &str = formatcp!(
-    "INSERT OR REPLACE INTO __alkstore_done_jobs ({KEPT}, last_error, done_at, kept_until, output)
-    VALUES ({OF_KEPT}, ?, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_done_jobs ({SHARED_COLUMNS}, last_error, done_at, kept_until, output)
+    VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?)"
 );
 pub(crate) const LAST_JOB: &str = formatcp!("SELECT {NEW_ID} - 1");
 pub(crate) const SET_LAST_JOB: &str = "UPDATE __alkstore_last_job SET id = max(id, ?1)";
@@ -38,12 +41,12 @@ const KEYS: &str =
      FROM __alkstore_unique_keys k
      LEFT JOIN __alkstore_next_runs n ON n.queue = k.queue AND n.unique_key = k.key
      WHERE (k.queue, k.key) > (?1, ?2) ORDER BY k.queue, k.key LIMIT ?3";
-const NEXT_RUN: &str =
-    formatcp!("SELECT {LIVE} FROM {NEXT_RUNS} WHERE queue = ?1 AND unique_key = ?2");
-const IMPORT_NEXT_RUN: &str = formatcp!(
-    "WITH job ({KEPT}) AS (VALUES ({OF_KEPT}))
-     INSERT OR REPLACE INTO __alkstore_next_runs ({INSERTED}, group_key, place, unique_for_s)
-     SELECT {INSERTED}, group_key, place, ? FROM job"
+const RERUN: &str =
+    formatcp!("SELECT {LIVE_COLUMNS} FROM {RERUNS} WHERE queue = ?1 AND unique_key = ?2");
+const IMPORT_RERUN: &str = formatcp!(
+    "WITH job ({SHARED_COLUMNS}) AS (VALUES ({SHARED_PARAMETERS}))
+     INSERT OR REPLACE INTO __alkstore_next_runs ({INSERT_COLUMNS}, group_key, place, unique_for_s)
+     SELECT {INSERT_COLUMNS}, group_key, place, ? FROM job"
 );
 const IMPORT_KEY: &str = "INSERT OR REPLACE INTO __alkstore_unique_keys
          (queue, key, job, unique_for_s, free_at) VALUES (?1, ?2, ?3, ?4, ?5)";
@@ -51,7 +54,7 @@ const IMPORT_KEY: &str = "INSERT OR REPLACE INTO __alkstore_unique_keys
 /// Returns up to `limit` jobs from all queues after an id, ending with the one that exhausts
 /// `bytes`.
 pub(crate) async fn export_jobs(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     dead: bool,
     after: i64,
     limit: i64,
@@ -59,32 +62,32 @@ pub(crate) async fn export_jobs(
 ) -> SqlResult<Vec<Job>> {
     let sql = if dead { EXPORT_DEAD } else { EXPORT_LIVE };
     let read = within_bytes(bytes, job, Job::page_bytes);
-    x.rows_while(sql, &values![after, limit], read).await
+    conn.rows_while(sql, &values![after, limit], read).await
 }
 
 /// Stores a job, preserving its id and state.
-pub(crate) async fn import_job(x: &mut Executor<'_>, job: &Job) -> SqlResult<()> {
+pub(crate) async fn import_job(conn: &mut Executor<'_>, job: &Job) -> SqlResult<()> {
     let headers = encode(&job.headers)?;
-    let mut values = kept(job, headers.as_deref()).to_vec();
+    let mut values = shared_values(job, headers.as_deref()).to_vec();
     values.push(job.last_error.as_deref().into());
     if job.state == JobState::Dead {
         let died_at = job.died_at.unwrap_or(job.created_at);
         let purge_at = job
             .dead_letter_retention_s
-            .map(|kept_s| died_at.saturating_add(kept_s));
+            .map(|retention_s| died_at.saturating_add(retention_s));
         values.extend(values![
             died_at,
             purge_at,
             job.progress.as_deref(),
             job.fan_in
         ]);
-        x.execute(IMPORT_DEAD, &values).await?;
+        conn.execute(IMPORT_DEAD, &values).await?;
         // The job never passed through this database's live table, so reserve its id explicitly.
-        x.execute(SET_LAST_JOB, &values![job.id]).await?;
+        conn.execute(SET_LAST_JOB, &values![job.id]).await?;
     } else if job.state == JobState::Done {
         values.extend(values![job.done_at, job.kept_until, job.output.as_deref()]);
-        x.execute(IMPORT_DONE, &values).await?;
-        x.execute(SET_LAST_JOB, &values![job.id]).await?;
+        conn.execute(IMPORT_DONE, &values).await?;
+        conn.execute(SET_LAST_JOB, &values![job.id]).await?;
     } else {
         values.extend(values![
             job.claim_expires_at,
@@ -93,25 +96,26 @@ pub(crate) async fn import_job(x: &mut Executor<'_>, job: &Job) -> SqlResult<()>
             job.member_of,
             job.fan_in
         ]);
-        x.execute(IMPORT_LIVE, &values).await?;
+        conn.execute(IMPORT_LIVE, &values).await?;
     }
     if let Some(run_id) = job.run_id {
-        super::run::attach(x, run_id, job.id).await?;
+        super::run::attach(conn, run_id, job.id).await?;
     }
     if job.group.is_some() || job.state == JobState::Done {
-        x.execute(groups::RAISE_VERSION, &[]).await?;
+        conn.execute(groups::RAISE_VERSION, &[]).await?;
     }
     if job.fan_in.is_some() && job.state == JobState::Waiting {
-        x.execute(super::fan_in::PARK, &values![job.id]).await?;
+        conn.execute(super::fan_in::PARK, &values![job.id]).await?;
     } else if let (Some(group), JobState::Waiting) = (&job.group, job.state) {
-        x.execute(groups::JOIN, &values![job.id, &**group]).await?;
+        conn.execute(groups::JOIN, &values![job.id, &**group])
+            .await?;
     }
     Ok(())
 }
 
 /// Returns a page of unique keys after the cursor `(queue, key)`.
 pub(crate) async fn export_keys(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     queue: &str,
     key: &str,
     limit: i64,
@@ -125,13 +129,13 @@ pub(crate) async fn export_keys(
         info.free_at = row.get(4)?;
         Ok((info, row.get::<bool>(5)?))
     };
-    let keys = x.rows(KEYS, &values![queue, key, limit], read).await?;
+    let keys = conn.rows(KEYS, &values![queue, key, limit], read).await?;
     let mut all = Vec::with_capacity(keys.len());
     let mut bytes = EXPORT_PAGE_BYTES;
-    for (mut info, runs_again) in keys {
-        if runs_again {
+    for (mut info, has_rerun) in keys {
+        if has_rerun {
             let key = values![&*info.queue, &*info.key];
-            info.next_run = x.row(NEXT_RUN, &key, job).await?;
+            info.next_run = conn.row(RERUN, &key, job).await?;
             info.next_run
                 .iter_mut()
                 .for_each(|next| next.unique_key = None);
@@ -147,21 +151,23 @@ pub(crate) async fn export_keys(
 }
 
 /// Stores a unique key and its rerun, if any.
-pub(crate) async fn import_key(x: &mut Executor<'_>, info: &KeyInfo) -> SqlResult<()> {
-    let (queue, key) = (&*info.queue, &*info.key);
+pub(crate) async fn import_key(conn: &mut Executor<'_>, info: &KeyInfo) -> SqlResult<()> {
+    let queue = &*info.queue;
+    let key = &*info.key;
     let taken = values![queue, key, info.job, info.unique_for_s, info.free_at];
-    x.execute(IMPORT_KEY, &taken).await?;
+    conn.execute(IMPORT_KEY, &taken).await?;
     if let Some(mut next) = info.next_run.clone() {
-        (next.queue, next.unique_key) = (queue.into(), Some(key.into()));
+        next.queue = queue.into();
+        next.unique_key = Some(key.into());
         let headers = encode(&next.headers)?;
-        let mut values = kept(&next, headers.as_deref()).to_vec();
+        let mut values = shared_values(&next, headers.as_deref()).to_vec();
         values.push(info.unique_for_s.into());
-        x.execute(IMPORT_NEXT_RUN, &values).await?;
+        conn.execute(IMPORT_RERUN, &values).await?;
     }
     Ok(())
 }
 
 fn encode(headers: &Headers) -> SqlResult<Option<String>> {
     let encoded = headers.encode();
-    encoded.map_err(|error| Failure::new(format!("a job has invalid headers: {error}")))
+    encoded.map_err(|error| SqlError::new(format!("a job has invalid headers: {error}")))
 }

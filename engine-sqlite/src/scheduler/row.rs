@@ -10,7 +10,7 @@ use const_format::formatcp;
 
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
-use crate::queue::row::{SETTINGS, of_settings, parameters, settings};
+use crate::queue::row::{SETTINGS, parameters, settings, settings_values};
 
 const COLUMNS: &str = formatcp!(
     "name, spec, interval_s, next_at, masked_interval_s, masked_next_at, fired_at,
@@ -24,9 +24,9 @@ pub(super) const DUE: &str =
     formatcp!("{SELECT} WHERE next_at <= ?1 ORDER BY next_at, name LIMIT +?2");
 
 const SHIFT: i64 = ScheduleInfo::SHIFT;
-const HALF: i64 = SHIFT / 2;
+const SHIFT_THRESHOLD: i64 = SHIFT / 2;
 const ACTIVE_CRON: &str = "zone IS NOT NULL AND NOT is_paused";
-const IS_SHIFTED: &str = formatcp!("masked_next_at >= {HALF}");
+const IS_SHIFTED: &str = formatcp!("masked_next_at >= {SHIFT_THRESHOLD}");
 
 /// Selects the cron schedules that are due at `?1`, then those planned after `?2`. With an `OR`,
 /// SQLite would read every schedule. The arguments narrow the two index ranges.
@@ -49,7 +49,7 @@ pub(super) const DUE_CRON: [(&str, i64); 2] = [
     (
         due_cron!(
             "AND {IS_SHIFTED}",
-            "AND {IS_SHIFTED} AND planned_at <= -{HALF}"
+            "AND {IS_SHIFTED} AND planned_at <= -{SHIFT_THRESHOLD}"
         ),
         SHIFT,
     ),
@@ -59,7 +59,7 @@ pub(super) const CRON_OUTLOOK: &str = formatcp!(
     "(SELECT min(at) FROM (SELECT min(masked_next_at) AS at {FROM}
          UNION ALL SELECT min(masked_next_at) - {SHIFT} {FROM} AND {IS_SHIFTED})),
      (SELECT max(at) FROM (SELECT max(planned_at) AS at {FROM}
-         UNION ALL SELECT max(planned_at) + {SHIFT} {FROM} AND planned_at <= -{HALF}))",
+         UNION ALL SELECT max(planned_at) + {SHIFT} {FROM} AND planned_at <= -{SHIFT_THRESHOLD}))",
     FROM = formatcp!("FROM __alkstore_schedules WHERE {ACTIVE_CRON}"),
 );
 const PUT: &str = formatcp!(
@@ -68,13 +68,21 @@ const PUT: &str = formatcp!(
     parameters!(COLUMNS)
 );
 
-/// Stores a schedule. Returns `false` if it exists and `replace` is not set.
+/// What [`put`] does if a schedule with the same name exists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfExists {
+    Replace,
+    Keep,
+}
+
+/// Stores a schedule. Returns `false` if an existing one was kept instead.
 pub(crate) async fn put(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     schedule: &ScheduleInfo,
-    replace: bool,
+    if_exists: IfExists,
 ) -> SqlResult<bool> {
-    let (settings, is_masked) = (of_settings(schedule.settings), schedule.is_extended());
+    let settings = settings_values(schedule.settings);
+    let is_masked = schedule.is_extended();
     let visible = |value| if is_masked { i64::MAX } else { value };
     let (next_at, planned_at) = schedule.stored_times();
     let values = values![
@@ -95,9 +103,10 @@ pub(crate) async fn put(
         i64::from(schedule.is_paused),
         i64::from(schedule.skips_while_live),
     ];
-    let unless = values![i64::from(replace), &*schedule.name];
-    let values = [&values[..], &settings, &unless].concat();
-    x.update(PUT, &values).await
+    let replace = if_exists == IfExists::Replace;
+    let condition = values![i64::from(replace), &*schedule.name];
+    let values = [&values[..], &settings, &condition].concat();
+    conn.update(PUT, &values).await
 }
 
 /// Decodes a schedule, undoing any masking and shifting.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rusqlite::{Connection, TransactionBehavior};
 
 use super::{BASE, NEWEST, meta, migrations};
-use crate::error::{Failure, SqlResult};
+use crate::error::{SqlError, SqlResult};
 
 /// Drops the views, and their triggers, left behind after our tables were dropped. Fails if some of
 /// the tables still exist.
@@ -20,7 +20,7 @@ pub(super) fn drop_views(connection: &Connection) -> SqlResult<()> {
     let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
     for (kind, name) in rows.collect::<Result<Vec<(String, String)>, _>>()? {
         if kind == "table" {
-            return Err(Failure::new(format!(
+            return Err(SqlError::new(format!(
                 "it has the table {name}, but not __alkstore_meta: restore a backup, or drop all \
                  tables whose names begin with __alkstore_"
             )));
@@ -43,7 +43,7 @@ pub(super) fn infer_revision(connection: &Connection) -> SqlResult<i64> {
     }
     let is_later = revision == Some(NEWEST) && objects(&model)? != found;
     revision.filter(|_| !is_later).ok_or_else(|| {
-        Failure::new(
+        SqlError::new(
             "the table __alkstore_meta has no schema version, and the other tables are \
              incomplete or from a later release: open the database with the release that \
              created it",

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use alkstore::engine::{NewEvent, Results};
 
-use crate::error::{Failure, SqlResult};
+use crate::error::{SqlError, SqlResult};
 use crate::executor::{CHUNKS, Executor, Value, chunk, chunked, values};
 
 /// The highest offset, and the mask that extracts an offset from an event's `place`.
@@ -54,24 +54,24 @@ const CREATE: &str = "INSERT INTO __alkstore_streams (name) VALUES (?1) ON CONFL
 
 /// Appends events and returns their offsets.
 pub(crate) async fn append(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     now: i64,
     events: &[NewEvent<'_>],
 ) -> SqlResult<Results<i64>> {
     let mut offsets = Results::with_capacity(events.len());
-    for (_, run) in runs(events) {
-        let Some((first, mut rest)) = run.split_first() else {
+    for (_, same_stream) in by_stream(events) {
+        let Some((first, mut rest)) = same_stream.split_first() else {
             continue;
         };
-        let appends = if run.iter().all(|event| event.headers.is_none()) {
+        let appends = if same_stream.iter().all(|event| event.headers.is_none()) {
             &PLAIN
         } else {
             &WITH_HEADERS
         };
-        let mut place = append_first(x, now, appends, first).await?;
+        let mut place = append_first(conn, now, appends, first).await?;
         offsets.push(place & MAX_OFFSET);
         if MAX_OFFSET - (place & MAX_OFFSET) <= i64::try_from(rest.len()).unwrap_or(i64::MAX) {
-            return Err(Failure::new(NO_OFFSETS));
+            return Err(SqlError::new(NO_OFFSETS));
         }
         while !rest.is_empty() {
             let (sql, size) = chunk(&appends.more, rest.len());
@@ -82,7 +82,7 @@ pub(crate) async fn append(
                 place += 1;
                 offsets.push(place & MAX_OFFSET);
             }
-            x.execute(sql, &values).await?;
+            conn.execute(sql, &values).await?;
             rest = later;
         }
     }
@@ -91,7 +91,7 @@ pub(crate) async fn append(
 
 /// Appends one event, creates its stream if needed, and returns the event's place.
 async fn append_first(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     now: i64,
     appends: &Appends,
     event: &NewEvent<'_>,
@@ -99,14 +99,14 @@ async fn append_first(
     let [key, payload, headers] = columns(event);
     let values = [event.stream.into(), now.into(), key, payload, headers];
     let values = &values[..appends.bound + 2];
-    let mut appended = x.execute(appends.first, values).await?;
+    let mut appended = conn.execute(appends.first, values).await?;
     if appended.changes == 0 {
-        x.execute(CREATE, &values![event.stream]).await?;
-        appended = x.execute(appends.first, values).await?;
+        conn.execute(CREATE, &values![event.stream]).await?;
+        appended = conn.execute(appends.first, values).await?;
     }
     if appended.changes == 0 {
-        let last = x.first(super::LAST_OFFSET, &values[..1]).await?;
-        return Err(Failure::new(if last >= Some(MAX_OFFSET - 1) {
+        let last = conn.first(super::LAST_OFFSET, &values[..1]).await?;
+        return Err(SqlError::new(if last >= Some(MAX_OFFSET - 1) {
             NO_OFFSETS
         } else {
             "the database has no room for another stream"
@@ -121,9 +121,9 @@ fn columns<'a>(event: &NewEvent<'a>) -> [Value<'a>; 3] {
 }
 
 /// Groups consecutive events that belong to the same stream.
-pub(super) fn runs<'s, 'e>(
+pub(super) fn by_stream<'s, 'e>(
     events: &'s [NewEvent<'e>],
 ) -> impl Iterator<Item = (&'e str, &'s [NewEvent<'e>])> {
-    let runs = events.chunk_by(|one, next| one.stream == next.stream);
-    runs.map(|run| (run[0].stream, run))
+    let by_stream = events.chunk_by(|one, next| one.stream == next.stream);
+    by_stream.map(|same_stream| (same_stream[0].stream, same_stream))
 }

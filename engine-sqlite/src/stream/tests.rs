@@ -5,7 +5,7 @@ use rusqlite::StatementStatus;
 use super::append::{MAX_OFFSET, PLAIN};
 use super::trim::TRIM;
 use super::*;
-use crate::executor::complete;
+use crate::executor::run_sync;
 use crate::location::{Location, Role};
 use crate::schema;
 
@@ -32,14 +32,14 @@ fn a_publish_and_a_read_cost_the_same_beside_other_events() {
     let connection = &mut database();
     for stream in ["before", "here", "behind"] {
         let events = vec![new_event(stream); usize::try_from(EVENTS).expect("few")];
-        complete(append(&mut Executor::Sync(connection), 0, &events)).expect("appended");
+        run_sync(append(&mut Executor::Sync(connection), 0, &events)).expect("appended");
     }
     connection.execute_batch("ANALYZE").expect("analyzed");
-    let x = &mut Executor::Sync(connection);
-    let offsets = complete(append(x, 0, &[new_event("here")])).expect("appended");
+    let conn = &mut Executor::Sync(connection);
+    let offsets = run_sync(append(conn, 0, &[new_event("here")])).expect("appended");
     assert_eq!(offsets[..], [EVENTS + 1]);
     for after in [After::Offset(EVENTS / 2), After::SavedBy("nobody")] {
-        let read = complete(read(x, "here", after, 10)).expect("read");
+        let read = run_sync(read(conn, "here", after, 10)).expect("read");
         assert_eq!(read.len(), 10);
     }
     for sql in [PLAIN.first, AFTER_OFFSET, AFTER_SAVED] {
@@ -56,9 +56,9 @@ fn a_publish_and_a_read_cost_the_same_beside_other_events() {
 #[test]
 fn offsets_of_any_size_stay_within_their_stream() {
     let connection = &mut database();
-    let x = &mut Executor::Sync(connection);
+    let conn = &mut Executor::Sync(connection);
     for stream in ["before", "here", "behind"] {
-        complete(append(x, 0, &[new_event(stream)])).expect("appended");
+        run_sync(append(conn, 0, &[new_event(stream)])).expect("appended");
     }
     for (offset, found) in [
         (i64::MIN, 1),
@@ -68,22 +68,22 @@ fn offsets_of_any_size_stay_within_their_stream() {
         (MAX_OFFSET, 0),
         (i64::MAX, 0),
     ] {
-        let read = complete(read(x, "here", After::Offset(offset), i64::MAX)).expect("read");
+        let read = run_sync(read(conn, "here", After::Offset(offset), i64::MAX)).expect("read");
         assert_eq!(read.len(), found, "after {offset}");
     }
     for (up_to, count) in [(i64::MIN, 0), (0, 0), (i64::MAX, 1)] {
         let values = values!["here", up_to];
-        let trimmed = complete(x.execute(TRIM, &values)).expect("trimmed");
+        let trimmed = run_sync(conn.execute(TRIM, &values)).expect("trimmed");
         assert_eq!(trimmed.changes, count, "up to {up_to}");
     }
-    let left = complete(read(x, "behind", After::Offset(0), 9)).expect("read");
+    let left = run_sync(read(conn, "behind", After::Offset(0), 9)).expect("read");
     assert_eq!(left.len(), 1);
 }
 
 #[test]
 fn a_publish_fails_without_offsets_left() {
     let connection = &mut database();
-    complete(append(
+    run_sync(append(
         &mut Executor::Sync(connection),
         0,
         &[new_event("old")],
@@ -91,14 +91,14 @@ fn a_publish_fails_without_offsets_left() {
     .expect("appended");
     let near = format!("UPDATE __alkstore_streams SET head = {}", MAX_OFFSET - 2);
     connection.execute_batch(&near).expect("far on");
-    let x = &mut Executor::Sync(connection);
-    let last = complete(append(x, 0, &[new_event("old")])).expect("one is left");
+    let conn = &mut Executor::Sync(connection);
+    let last = run_sync(append(conn, 0, &[new_event("old")])).expect("one is left");
     assert_eq!(last[..], [MAX_OFFSET - 1]);
     // A single publish has no transaction that would undo its insert.
     for _ in 0..3 {
-        let failure = complete(append(x, 0, &[new_event("old")])).expect_err("none is left");
+        let failure = run_sync(append(conn, 0, &[new_event("old")])).expect_err("none is left");
         assert!(format!("{failure:?}").contains("no offsets left"));
-        let stored = complete(x.first("SELECT count(*) FROM __alkstore_events", &[]));
+        let stored = run_sync(conn.first("SELECT count(*) FROM __alkstore_events", &[]));
         assert_eq!(stored.expect("counted"), Some(2));
     }
 }
@@ -108,10 +108,10 @@ fn a_publish_fails_without_room_for_another_stream() {
     let connection = &mut database();
     let full = "INSERT INTO __alkstore_streams (id, name) VALUES ((1 << 23) - 1, 'last')";
     connection.execute_batch(full).expect("many");
-    let x = &mut Executor::Sync(connection);
+    let conn = &mut Executor::Sync(connection);
     for offset in 1..=2 {
-        let offsets = complete(append(x, 0, &[new_event("last")])).expect("appended");
+        let offsets = run_sync(append(conn, 0, &[new_event("last")])).expect("appended");
         assert_eq!(offsets[..], [offset]);
     }
-    complete(append(x, 0, &[new_event("one more")])).expect_err("too many");
+    run_sync(append(conn, 0, &[new_event("one more")])).expect_err("too many");
 }

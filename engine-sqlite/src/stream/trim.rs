@@ -1,10 +1,10 @@
-//! Deleting a stream's old events in bounded steps.
+//! Deleting a stream's old events in short time slices.
 
 use alkstore::engine::{MAX_PER_STEP, TrimStep};
 
+use crate::budget::Budget;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
-use crate::step::Step;
 
 /// Keeps the last offset in `head`, so that no offset is used again after its event is trimmed.
 const KEEP_LAST_OFFSET: &str =
@@ -20,33 +20,33 @@ const SIZES: &str = concat! {
      ORDER BY place LIMIT ?4"
 };
 
-/// Deletes events with offsets in `(after, up_to]`, until one step's budget is spent.
+/// Deletes events with offsets in `(after, up_to]`, until one time slice's budget is spent.
 pub(super) async fn trim(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     stream: &str,
     mut after: i64,
     up_to: i64,
 ) -> SqlResult<TrimStep> {
     let sized = |row: &Row<'_>| Ok((row.get::<i64>(0)?, row.get::<i64>(1)?));
-    let mut step = Step::new(MAX_PER_STEP);
+    let mut budget = Budget::new(MAX_PER_STEP);
     let mut trimmed = 0;
-    while let Some(limit) = step.next() {
+    while let Some(limit) = budget.next_limit() {
         let next = values![stream, after, up_to, limit];
-        let events = x.rows(SIZES, &next, sized).await?;
+        let events = conn.rows(SIZES, &next, sized).await?;
         let (offsets, sizes): (Vec<_>, Vec<_>) = events.into_iter().unzip();
-        let taken = usize::try_from(step.take(&sizes)).unwrap_or(0);
+        let taken = usize::try_from(budget.charge(&sizes)).unwrap_or(0);
         let Some(&last) = taken.checked_sub(1).and_then(|row| offsets.get(row)) else {
             break;
         };
         if trimmed == 0 {
-            x.execute(KEEP_LAST_OFFSET, &values![stream]).await?;
+            conn.execute(KEEP_LAST_OFFSET, &values![stream]).await?;
         }
-        trimmed += x.execute(TRIM, &values![stream, last]).await?.changes;
+        trimmed += conn.execute(TRIM, &values![stream, last]).await?.changes;
         after = last;
         if offsets.len() < usize::try_from(limit).unwrap_or(usize::MAX) {
             break;
         }
     }
-    let next = step.is_over().then_some(after);
+    let next = budget.is_exhausted().then_some(after);
     Ok(TrimStep { trimmed, next })
 }

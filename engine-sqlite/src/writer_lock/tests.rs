@@ -14,14 +14,14 @@ fn new_lock() -> Arc<WriterLock> {
 }
 
 async fn locked(lock: &Arc<WriterLock>) -> WriterGuard {
-    lock.lock(false).await.expect("the lock is open")
+    lock.lock(Priority::Normal).await.expect("the lock is open")
 }
 
 #[tokio::test]
 async fn a_waiter_that_is_not_polled_delays_others_only_once() {
     let lock = new_lock();
     let first = locked(&lock).await;
-    let mut unpolled = Box::pin(lock.lock(false));
+    let mut unpolled = Box::pin(lock.lock(Priority::Normal));
     assert!(poll_immediate(&mut unpolled).await.is_none());
     drop(first);
     let started = Instant::now();
@@ -48,7 +48,8 @@ async fn order() -> Vec<i32> {
     let lock = new_lock();
     let first = locked(&lock).await;
     let order = RefCell::new(Vec::new());
-    let (lock, taken) = (&lock, &order);
+    let lock = &lock;
+    let taken = &order;
     let mut waiting: Vec<_> = (0..5)
         .map(|number| {
             Box::pin(async move {
@@ -71,11 +72,12 @@ async fn order() -> Vec<i32> {
 async fn a_woken_waiter_that_is_dropped_wakes_the_next() {
     let lock = new_lock();
     let first = locked(&lock).await;
-    let (mut called, mut next) = (Box::pin(lock.lock(false)), Box::pin(lock.lock(false)));
-    assert!(poll_immediate(&mut called).await.is_none());
+    let mut woken = Box::pin(lock.lock(Priority::Normal));
+    let mut next = Box::pin(lock.lock(Priority::Normal));
+    assert!(poll_immediate(&mut woken).await.is_none());
     assert!(poll_immediate(&mut next).await.is_none());
     drop(first);
-    drop(called);
+    drop(woken);
     let next = poll_immediate(&mut next).await;
     next.expect("it is woken").expect("the lock is open");
     assert!(lock.state().waiters.is_empty());
@@ -85,7 +87,9 @@ async fn a_woken_waiter_that_is_dropped_wakes_the_next() {
 async fn closing_ends_all_waits_and_takes_the_lock_last() {
     let lock = new_lock();
     let first = locked(&lock).await;
-    let mut waiting: Vec<_> = (0..3).map(|_| Box::pin(lock.lock(false))).collect();
+    let mut waiting: Vec<_> = (0..3)
+        .map(|_| Box::pin(lock.lock(Priority::Normal)))
+        .collect();
     for call in &mut waiting {
         assert!(poll_immediate(call).await.is_none());
     }
@@ -105,7 +109,7 @@ async fn closing_ends_all_waits_and_takes_the_lock_last() {
     drop(first);
     drop(closing.await.expect("the closing call takes it"));
     assert!(lock.try_lock().is_none());
-    assert!(lock.lock(false).await.is_err());
+    assert!(lock.lock(Priority::Normal).await.is_err());
     assert!(lock.lock_blocking().is_err());
 }
 
@@ -127,7 +131,7 @@ async fn a_thread_can_wait() {
 }
 
 #[tokio::test]
-async fn an_end_that_is_not_polled_delays_others_shortly() {
+async fn an_unpolled_commit_delays_others_only_briefly() {
     let lock = new_lock();
     let ending = locked(&lock).await;
     ending.set_open();

@@ -20,8 +20,8 @@ use super::MANY_EXPIRED;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::queue::row::{
-    DELAYED_EXPIRING_JOBS, DELAYED_JOBS, DUE_EXPIRING_JOBS, DUE_JOBS, LIVE, ORDERED_EXPIRING_JOBS,
-    PENDING, READY_EXPIRING_JOBS, READY_JOBS,
+    DELAYED_EXPIRING_JOBS, DELAYED_JOBS, DUE_EXPIRING_JOBS, DUE_JOBS, LIVE_COLUMNS,
+    ORDERED_EXPIRING_JOBS, PENDING, READY_EXPIRING_JOBS, READY_JOBS,
 };
 
 /// Number of priorities, or jobs, that the first attempt reads.
@@ -45,8 +45,9 @@ pub(crate) fn is_ready(job: &Job, now: i64) -> bool {
 }
 
 /// Selects jobs without a delay or expiry, in claim order.
-pub(crate) const READY: &str =
-    formatcp!("SELECT {LIVE} FROM {READY_JOBS} ORDER BY priority DESC, run_at, id LIMIT ?2");
+pub(crate) const READY: &str = formatcp!(
+    "SELECT {LIVE_COLUMNS} FROM {READY_JOBS} ORDER BY priority DESC, run_at, id LIMIT ?2"
+);
 /// Selects delayed jobs that are due.
 pub(crate) const DUE: &str = formatcp!(
     "SELECT priority, run_at, id FROM {DUE_JOBS} AND run_at <= ?2 ORDER BY run_at LIMIT ?3"
@@ -156,53 +157,53 @@ pub(crate) struct Search<'q> {
 
 impl Search<'_> {
     /// Returns claimable jobs in claim order: at least `wanted`, or all if there are fewer.
-    pub(crate) async fn run(&self, x: &mut Executor<'_>) -> SqlResult<Vec<Key>> {
-        let ready = self.by_priority(x, &READY_BY_PRIORITY, i64::MAX).await?;
+    pub(crate) async fn run(&self, conn: &mut Executor<'_>) -> SqlResult<Vec<Key>> {
+        let ready = self.by_priority(conn, &READY_BY_PRIORITY, i64::MAX).await?;
         let mut keys = ready.unwrap_or_default();
-        keys.extend(self.delayed(x).await?);
-        keys.extend(self.expiring(x).await?);
+        keys.extend(self.delayed(conn).await?);
+        keys.extend(self.expiring(conn).await?);
         keys.sort_unstable();
         Ok(keys)
     }
 
-    async fn delayed(&self, x: &mut Executor<'_>) -> SqlResult<Vec<Key>> {
+    async fn delayed(&self, conn: &mut Executor<'_>) -> SqlResult<Vec<Key>> {
         let mut bound = FIRST_BOUND;
         loop {
             let due = values![self.queue, self.now, bound.saturating_add(1)];
-            let due = x.rows(DUE, &due, key).await?;
+            let due = conn.rows(DUE, &due, key).await?;
             if !exceeds(due.len(), bound) {
                 return Ok(due);
             }
-            if let Some(keys) = self.by_priority(x, &DELAYED_BY_PRIORITY, bound).await? {
+            if let Some(keys) = self.by_priority(conn, &DELAYED_BY_PRIORITY, bound).await? {
                 return Ok(keys);
             }
             bound = bound.saturating_mul(GROWTH);
         }
     }
 
-    async fn expiring(&self, x: &mut Executor<'_>) -> SqlResult<Vec<Key>> {
+    async fn expiring(&self, conn: &mut Executor<'_>) -> SqlResult<Vec<Key>> {
         let mut bound = FIRST_EXPIRING_BOUND;
         loop {
             let expired = values![self.queue, self.now, bound];
-            let few_expired = x.first::<i64>(MANY_EXPIRED, &expired).await?.is_none();
+            let few_expired = conn.first::<i64>(MANY_EXPIRED, &expired).await?.is_none();
             let ready = if few_expired {
-                self.by_priority(x, &READY_EXPIRING_BY_PRIORITY, i64::MAX)
+                self.by_priority(conn, &READY_EXPIRING_BY_PRIORITY, i64::MAX)
                     .await?
             } else {
-                self.by_lifetime(x, &READY_BY_LIFETIME, bound).await?
+                self.by_lifetime(conn, &READY_BY_LIFETIME, bound).await?
             };
-            let delayed = match self.all_claimable(x, DUE_EXPIRING, bound).await? {
+            let delayed = match self.all_claimable(conn, DUE_EXPIRING, bound).await? {
                 Some(due) => Some(due),
                 None if few_expired => {
-                    self.by_priority(x, &DELAYED_EXPIRING_BY_PRIORITY, bound)
+                    self.by_priority(conn, &DELAYED_EXPIRING_BY_PRIORITY, bound)
                         .await?
                 }
-                None => self.by_lifetime(x, &DELAYED_BY_LIFETIME, bound).await?,
+                None => self.by_lifetime(conn, &DELAYED_BY_LIFETIME, bound).await?,
             };
             if let (Some(ready), Some(delayed)) = (ready, delayed) {
                 return Ok([ready, delayed].concat());
             }
-            if let Some(keys) = self.all_claimable(x, UNEXPIRED, bound).await? {
+            if let Some(keys) = self.all_claimable(conn, UNEXPIRED, bound).await? {
                 return Ok(keys);
             }
             bound = bound.saturating_mul(GROWTH);
@@ -212,13 +213,13 @@ impl Search<'_> {
     /// Returns the jobs that `sql` marks as claimable, or `None` if it selects more than `bound`.
     async fn all_claimable(
         &self,
-        x: &mut Executor<'_>,
+        conn: &mut Executor<'_>,
         sql: &'static str,
         bound: i64,
     ) -> SqlResult<Option<Vec<Key>>> {
         let values = values![self.queue, self.now, bound.saturating_add(1)];
         let marked = |row: &Row<'_>| Ok(row.get::<bool>(3)?.then_some(key(row)?));
-        let jobs = x.rows(sql, &values, marked).await?;
+        let jobs = conn.rows(sql, &values, marked).await?;
         Ok((!exceeds(jobs.len(), bound)).then(|| jobs.into_iter().flatten().collect()))
     }
 
@@ -230,7 +231,7 @@ impl Search<'_> {
     /// that would take more than `bound` priorities.
     async fn by_priority(
         &self,
-        x: &mut Executor<'_>,
+        conn: &mut Executor<'_>,
         statements: &ByPriority,
         bound: i64,
     ) -> SqlResult<Option<Vec<Key>>> {
@@ -238,12 +239,12 @@ impl Search<'_> {
         let mut highest = i64::MAX;
         for _ in 0..bound {
             let next = values![self.queue, highest];
-            let Some(priority) = x.first::<i64>(statements.next, &next).await? else {
+            let Some(priority) = conn.first::<i64>(statements.next, &next).await? else {
                 return Ok(Some(keys));
             };
             let missing = self.wanted.saturating_sub_unsigned(keys.len() as u64);
             let jobs = values![self.queue, priority, self.now, missing];
-            keys.extend(x.rows(statements.jobs, &jobs, key).await?);
+            keys.extend(conn.rows(statements.jobs, &jobs, key).await?);
             match priority.checked_sub(1) {
                 Some(lower) if !self.is_enough(&keys) => highest = lower,
                 _ => return Ok(Some(keys)),
@@ -256,14 +257,14 @@ impl Search<'_> {
     /// because any of them could hold the first job in claim order.
     async fn by_lifetime(
         &self,
-        x: &mut Executor<'_>,
+        conn: &mut Executor<'_>,
         statements: &ByLifetime,
         bound: i64,
     ) -> SqlResult<Option<Vec<Key>>> {
         let group = |row: &Row<'_>| Ok((row.get::<i64>(0)?, row.get::<i64>(1)?));
         let mut keys = Vec::new();
         let first = values![self.queue, i64::MAX];
-        let mut next = x.row(statements.first, &first, group).await?;
+        let mut next = conn.row(statements.first, &first, group).await?;
         for _ in 0..bound {
             let Some((priority, lifetime)) = next else {
                 return Ok(Some(keys));
@@ -273,15 +274,15 @@ impl Search<'_> {
             let earliest = expired.map_or(i64::MIN, |at| at.saturating_add(1));
             let wanted = self.wanted;
             let jobs = values![self.queue, priority, lifetime, earliest, self.now, wanted];
-            keys.extend(x.rows(statements.jobs, &jobs, key).await?);
+            keys.extend(conn.rows(statements.jobs, &jobs, key).await?);
             let shorter = values![self.queue, priority, lifetime];
-            next = x.row(statements.next, &shorter, group).await?;
+            next = conn.row(statements.next, &shorter, group).await?;
             if next.is_none()
                 && !self.is_enough(&keys)
                 && let Some(lower) = priority.checked_sub(1)
             {
                 let lower = values![self.queue, lower];
-                next = x.row(statements.first, &lower, group).await?;
+                next = conn.row(statements.first, &lower, group).await?;
             }
         }
         Ok(next.is_none().then_some(keys))

@@ -15,22 +15,23 @@ use std::cmp::Reverse;
 use alkstore::{Job, Policy};
 use const_format::formatcp;
 
-use super::Wanted;
+use super::Demand;
 use super::rates::GroupRates;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, tuple, values};
 use crate::queue::row;
-use crate::queue::row::{AT_ONCE, HAS_TURN, LIVE, OPENED};
+use crate::queue::row::{IMMEDIATELY, IS_OPENED, LIVE_COLUMNS, OPENED};
 
 /// The batch size for [`open`]: groups per round, jobs per group in a round, and roughly how many
 /// jobs to open beyond those the claim wants.
-pub(super) const ROUND: i64 = 128;
+pub(super) const BATCH_SIZE: i64 = 128;
+/// Bounds how long one claim holds the writer lock. The next claim handles the remaining checks.
 const MAX_ROUNDS: usize = 40;
 
-const OF_GROUP: &str =
+const GROUP_JOBS: &str =
     "FROM __alkstore_jobs INDEXED BY __alkstore_jobs_groups WHERE queue = ?1 AND group_key = ?2";
 
-pub(crate) const CHECK: &str =
+pub(crate) const INSERT_CHECK: &str =
     "INSERT OR IGNORE INTO __alkstore_group_checks VALUES (?1, ?2, ?3, ?4)";
 /// Raises the schema version so that releases without groups refuse the database. Doing this in a
 /// trigger would slow down every check or job insert.
@@ -38,52 +39,51 @@ pub(crate) const RAISE_VERSION: &str =
     "UPDATE __alkstore_meta SET value = 7 WHERE key = 'schema_version' AND value < 7";
 /// Sets an existing job's group, which fires the trigger that parks it.
 pub(crate) const JOIN: &str = "UPDATE __alkstore_jobs SET group_key = ?2 WHERE id = ?1";
-const DUE: &str =
+const DUE_CHECKS: &str =
     "SELECT group_key FROM __alkstore_group_checks INDEXED BY __alkstore_group_checks_due
     WHERE queue = ?1 AND due_at <= ?2 ORDER BY due_at, since LIMIT +?3";
 /// Deletes all of a group's checks, including future ones whose jobs may be gone. [`next_jobs`]
 /// reinserts the one that is still needed.
-const CHECKED: &str = "DELETE FROM __alkstore_group_checks WHERE queue = ?1 AND group_key = ?2";
+const DELETE_CHECKS: &str =
+    "DELETE FROM __alkstore_group_checks WHERE queue = ?1 AND group_key = ?2";
 
 /// Selects the group's free capacity under limit `?3`, whether a dead job is blocking the group,
 /// and when its next delayed job is due.
 const STATE: &str = formatcp!(
-    "SELECT CASE WHEN ?3 THEN ?3 - (SELECT count(*) {OF_GROUP} AND joins_at IS NULL) END,
+    "SELECT CASE WHEN ?3 THEN ?3 - (SELECT count(*) {GROUP_JOBS} AND joins_at IS NULL) END,
         ?4 AND EXISTS (SELECT 1 FROM __alkstore_dead_jobs INDEXED BY __alkstore_dead_jobs_groups
             WHERE queue = ?1 AND group_key = ?2),
-        (SELECT min(joins_at) {OF_GROUP} AND joins_at > {AT_ONCE})"
+        (SELECT min(joins_at) {GROUP_JOBS} AND joins_at > {IMMEDIATELY})"
 );
 
 /// Selects the group's first waiting jobs that have no delay. Requeued jobs get the earliest
 /// possible join time, so they sort before all delayed jobs.
 const UNDELAYED: &str = formatcp!(
-    "SELECT CASE WHEN place IS NULL THEN created_at ELSE coalesce(joined_at, joins_at) END, coalesce(place, id), id {OF_GROUP} AND joins_at = {AT_ONCE} ORDER BY coalesce(place, id) LIMIT +?3"
+    "SELECT CASE WHEN place IS NULL THEN created_at ELSE coalesce(joined_at, joins_at) END, coalesce(place, id), id {GROUP_JOBS} AND joins_at = {IMMEDIATELY} ORDER BY coalesce(place, id) LIMIT +?3"
 );
 const DELAYED: &str = formatcp!(
-    "SELECT joins_at, coalesce(place, id), id {OF_GROUP} AND joins_at > {AT_ONCE}
+    "SELECT joins_at, coalesce(place, id), id {GROUP_JOBS} AND joins_at > {IMMEDIATELY}
      ORDER BY joins_at, coalesce(place, id) LIMIT +?3"
 );
 /// Gives a job the last round-robin position for its priority. `OR FAIL` saves SQLite from copying
 /// pages to a statement journal, and is safe because an error rolls back the whole claim.
 const OPEN: &str = formatcp!("UPDATE OR FAIL __alkstore_jobs AS job SET claim_expires_at = '{OPENED}', joins_at = NULL, opened_at = ?2,
     turn = 1 + coalesce((SELECT max(turn) FROM __alkstore_jobs
-        WHERE queue = job.queue AND priority = job.priority AND {HAS_TURN}), 0)
+        WHERE queue = job.queue AND priority = job.priority AND {IS_OPENED}), 0)
     WHERE id = ?1");
 const NEXT_OPENED: &str = formatcp!(
-    "SELECT {LIVE}, opened_at FROM __alkstore_jobs INDEXED BY __alkstore_jobs_turns
-    WHERE queue = ?1 AND {HAS_TURN} AND (expires_at IS NULL OR expires_at > ?2)
+    "SELECT {LIVE_COLUMNS}, opened_at FROM __alkstore_jobs INDEXED BY __alkstore_jobs_turns
+    WHERE queue = ?1 AND {IS_OPENED} AND (expires_at IS NULL OR expires_at > ?2)
     ORDER BY priority DESC, turn LIMIT +?3"
 );
-const WAIT_AGAIN: &str =
-    formatcp!("UPDATE __alkstore_jobs SET group_key = group_key WHERE queue = ?1 AND {HAS_TURN}");
+/// Assigning `group_key` to itself fires the trigger that parks the job.
+const PARK_OPENED: &str =
+    formatcp!("UPDATE __alkstore_jobs SET group_key = group_key WHERE queue = ?1 AND {IS_OPENED}");
 const CHECK_ALL: &str = formatcp!(
     "INSERT OR IGNORE INTO __alkstore_group_checks
-    SELECT queue, group_key, {AT_ONCE}, strftime('%s', 'now') FROM __alkstore_jobs
+    SELECT queue, group_key, {IMMEDIATELY}, strftime('%s', 'now') FROM __alkstore_jobs
     WHERE queue = ?1 AND group_key IS NOT NULL GROUP BY group_key"
 );
-
-/// The rules by which groups open their jobs.
-type Rules<'p> = (&'p Policy, Option<GroupRates<'p>>);
 
 /// A waiting job. The derived ordering is the order in which a group opens its jobs.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,41 +94,48 @@ struct Waiting {
 }
 
 /// Parks all opened but unclaimed jobs and adds a check for every group, after a policy change.
-pub(crate) async fn check_all(x: &mut Executor<'_>, queue: &str) -> SqlResult<()> {
-    x.execute(WAIT_AGAIN, &values![queue]).await?;
-    x.execute(CHECK_ALL, &values![queue]).await.map(drop)
+pub(crate) async fn check_all(conn: &mut Executor<'_>, queue: &str) -> SqlResult<()> {
+    conn.execute(PARK_OPENED, &values![queue]).await?;
+    conn.execute(CHECK_ALL, &values![queue]).await.map(drop)
 }
 
 /// Opens jobs in the groups whose checks are due, oldest first.
 pub(crate) async fn open(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     queue: &str,
-    rules: Rules<'_>,
+    policy: &Policy,
+    rates: Option<GroupRates<'_>>,
     now: i64,
-    wanted: i64,
+    demand: i64,
 ) -> SqlResult<()> {
-    let mut missing = wanted.saturating_add(ROUND);
+    let mut missing = demand.saturating_add(BATCH_SIZE);
     for _ in 0..MAX_ROUNDS {
-        let groups: Vec<String> = x
-            .rows(DUE, &values![queue, now, ROUND], |row| row.get(0))
+        let groups: Vec<String> = conn
+            .rows(DUE_CHECKS, &values![queue, now, BATCH_SIZE], |row| {
+                row.get(0)
+            })
             .await?;
-        let mut turns = Vec::new();
+        let mut round_robin = Vec::new();
         for group in &groups {
-            if x.update(CHECKED, &values![queue, &**group]).await? {
-                let jobs = next_jobs(x, queue, group, rules, now).await?;
-                turns.extend((0..).zip(jobs).map(|(nth, job)| (nth, job.place, job.id)));
+            if conn
+                .update(DELETE_CHECKS, &values![queue, &**group])
+                .await?
+            {
+                let jobs = next_jobs(conn, queue, group, policy, rates, now).await?;
+                round_robin.extend((0..).zip(jobs).map(|(nth, job)| (nth, job.place, job.id)));
             }
         }
         // Round-robin: every group's first job comes before any group's second.
-        turns.sort_unstable();
-        turns.dedup();
-        for (_, _, id) in &turns {
-            x.execute(OPEN, &values![*id, now]).await?;
+        round_robin.sort_unstable();
+        round_robin.dedup();
+        for (_, _, id) in &round_robin {
+            conn.execute(OPEN, &values![*id, now]).await?;
             missing -= 1;
         }
-        if missing <= 0
-            || i64::try_from(groups.len().max(turns.len())).is_ok_and(|most| most < ROUND)
-        {
+        // Only a full round can have left due checks behind, or inserted new ones.
+        let round_size = groups.len().max(round_robin.len());
+        let is_partial_round = i64::try_from(round_size).is_ok_and(|size| size < BATCH_SIZE);
+        if missing <= 0 || is_partial_round {
             break;
         }
     }
@@ -136,25 +143,28 @@ pub(crate) async fn open(
 }
 
 /// Returns the jobs that a group can open now. Inserts a new check if it reaches a job that isn't
-/// due yet, or is cut short by [`ROUND`].
+/// due yet, or is cut short by [`BATCH_SIZE`].
 async fn next_jobs(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     queue: &str,
     group: &str,
-    (policy, rates): Rules<'_>,
+    policy: &Policy,
+    rates: Option<GroupRates<'_>>,
     now: i64,
 ) -> SqlResult<Vec<Waiting>> {
-    let holds = i64::from(policy.hold_on_dead);
-    let state = values![queue, group, policy.group_limit, holds];
-    let state = x.row(STATE, &state, tuple!(0, 1, 2)).await?;
-    let (room, is_held, delayed): (Option<i64>, bool, Option<i64>) = state.unwrap_or_default();
-    let mut room = room.unwrap_or(ROUND).min(ROUND);
+    let hold_on_dead = i64::from(policy.hold_on_dead);
+    let state = values![queue, group, policy.group_limit, hold_on_dead];
+    let state = conn.row(STATE, &state, tuple!(0, 1, 2)).await?;
+    let (capacity, is_blocked, next_delayed_at): (Option<i64>, bool, Option<i64>) =
+        state.unwrap_or_default();
+    let mut capacity = capacity.unwrap_or(BATCH_SIZE).min(BATCH_SIZE);
     if let Some(rates) = rates {
-        room = room.min(rates.room(x, group).await?);
+        capacity = capacity.min(rates.capacity(conn, group).await?);
     }
-    let (Ok(most @ 1..), false) = (usize::try_from(room), is_held) else {
+    let max_jobs = usize::try_from(capacity).unwrap_or(0);
+    if max_jobs == 0 || is_blocked {
         return Ok(Vec::new());
-    };
+    }
     let read = |row: &Row<'_>| {
         Ok(Waiting {
             joined_at: row.get(0)?,
@@ -162,29 +172,32 @@ async fn next_jobs(
             id: row.get(2)?,
         })
     };
-    let first = values![queue, group, room];
-    let mut jobs = x.rows(UNDELAYED, &first, read).await?;
-    if delayed.is_some() {
+    let first = values![queue, group, capacity];
+    let mut jobs = conn.rows(UNDELAYED, &first, read).await?;
+    if next_delayed_at.is_some() {
         // Make join times monotonic, so that sorting keeps enqueue order even if the clock went
         // back.
-        let mut latest = AT_ONCE;
+        let mut latest = IMMEDIATELY;
         for job in &mut jobs {
             latest = latest.max(job.joined_at);
             job.joined_at = latest;
         }
-        for job in x.rows(DELAYED, &first, read).await? {
+        for job in conn.rows(DELAYED, &first, read).await? {
             if job.joined_at > now {
-                x.execute(CHECK, &values![queue, group, job.joined_at, job.joined_at])
-                    .await?;
+                conn.execute(
+                    INSERT_CHECK,
+                    &values![queue, group, job.joined_at, job.joined_at],
+                )
+                .await?;
                 break;
             }
             jobs.push(job);
         }
         jobs.sort_unstable();
-        jobs.truncate(most);
+        jobs.truncate(max_jobs);
     }
-    if room == ROUND && jobs.len() == most {
-        x.execute(CHECK, &values![queue, group, AT_ONCE, now])
+    if capacity == BATCH_SIZE && jobs.len() == max_jobs {
+        conn.execute(INSERT_CHECK, &values![queue, group, IMMEDIATELY, now])
             .await?;
     }
     Ok(jobs)
@@ -193,19 +206,19 @@ async fn next_jobs(
 /// Merges opened jobs with `others` in claim order, using the time a job was opened as its ready
 /// time.
 pub(super) async fn with_opened(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     queue: &str,
     now: i64,
-    mut wanted: Wanted,
+    mut demand: Demand,
     others: Vec<Job>,
 ) -> SqlResult<Vec<Job>> {
-    let mut left = wanted;
+    let mut remaining = demand;
     let read = |row: &Row<'_>| {
-        let opened_at = row.get(const { row::count(LIVE) })?;
-        Ok(left.read(row)?.map(|job| (opened_at, job)))
+        let opened_at = row.get(const { row::count(LIVE_COLUMNS) })?;
+        Ok(remaining.read(row)?.map(|job| (opened_at, job)))
     };
-    let opened: Vec<(i64, Job)> = x
-        .rows_while(NEXT_OPENED, &values![queue, now, wanted.jobs], read)
+    let opened: Vec<(i64, Job)> = conn
+        .rows_while(NEXT_OPENED, &values![queue, now, demand.jobs], read)
         .await?;
     if opened.is_empty() {
         return Ok(others);
@@ -218,8 +231,8 @@ pub(super) async fn with_opened(
     );
     jobs.sort_by_key(|(ready_at, job)| (Reverse(job.priority), *ready_at));
     let first = jobs.into_iter().map_while(|(_, job)| {
-        let is_wanted = !wanted.is_met();
-        wanted.count(&job);
+        let is_wanted = !demand.is_met();
+        demand.subtract(&job);
         is_wanted.then_some(job)
     });
     Ok(first.collect())

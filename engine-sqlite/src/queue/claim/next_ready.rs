@@ -8,9 +8,9 @@ use const_format::formatcp;
 use super::rates;
 use crate::error::SqlResult;
 use crate::executor::{Executor, tuple, values};
-use crate::queue::policy::{Gate, IS_GATED, IS_PAUSED};
+use crate::queue::policy::{IS_GATED, IS_PAUSED, Limiter};
 use crate::queue::row::{
-    CLAIMED, DUE_EXPIRING_JOBS, DUE_JOBS, EXPIRING_JOBS, HAS_TURN, READY_EXPIRING_JOBS, READY_JOBS,
+    CLAIMED, DUE_EXPIRING_JOBS, DUE_JOBS, EXPIRING_JOBS, IS_OPENED, READY_EXPIRING_JOBS, READY_JOBS,
 };
 
 /// Selects when a worker should wake for the queue's first job expiry. The `min` avoids overflow.
@@ -42,53 +42,59 @@ pub(crate) const NEXT: &str = formatcp!(
 /// Selects when a gated queue next needs a claim: now if a job is opened, or else at the next group
 /// check or job expiry. An expiry matters because it can unblock a group.
 const NEXT_GATED: &str = formatcp!("SELECT min(at) FROM (
-        SELECT ?2 AS at WHERE EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {HAS_TURN})
+        SELECT ?2 AS at WHERE EXISTS (SELECT 1 FROM __alkstore_jobs WHERE queue = ?1 AND {IS_OPENED})
         UNION ALL SELECT min(due_at) FROM __alkstore_group_checks WHERE queue = ?1
         UNION ALL SELECT min(expires_at) FROM __alkstore_jobs WHERE queue = ?1 AND expires_at IS NOT NULL)");
 
 /// Returns the time until a job is ready, a job or lease expires, or a gated queue can proceed.
 /// Returns `None` if the queue is paused or there is nothing to wait for.
 pub(crate) async fn next_ready(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     (now, subsec): (i64, Duration),
     queue: &str,
 ) -> SqlResult<Option<Duration>> {
     type Next = (Option<i64>, Option<i64>, Option<i64>, bool, bool);
-    let next = x
+    let next = conn
         .row(NEXT, &values![queue, now], tuple!(0, 1, 2, 3, 4))
         .await?;
-    let (deadline, pending, expiry, is_paused, is_gated): Next = next.unwrap_or_default();
+    let (deadline, pending_at, expiry, is_paused, is_gated): Next = next.unwrap_or_default();
     if is_paused {
         return Ok(None);
     }
     // A lease is still valid during the second of its deadline.
     let lease_expiry = deadline.map(|deadline| deadline.saturating_add(1));
-    let (mut gated, mut rated, mut closed) = (None, None, Duration::ZERO);
+    let mut gated_at = None;
+    let mut group_rate_delay = None;
+    let mut policy_delay = Duration::ZERO;
     if is_gated {
         let now_us = now
             .saturating_mul(1_000_000)
             .saturating_add(subsec.subsec_micros().into());
-        gated = x
+        gated_at = conn
             .first::<Option<i64>>(NEXT_GATED, &values![queue, now])
             .await?
             .flatten();
-        let gate = Gate::read(x, queue).await?;
-        closed = gate.closed_for(x, queue, now_us).await?;
-        if gate.policy.group_rate.is_some() {
-            let next = x
+        let limiter = Limiter::read(conn, queue).await?;
+        policy_delay = limiter.claim_delay(conn, queue, now_us).await?;
+        if limiter.policy.group_rate.is_some() {
+            let next = conn
                 .first::<Option<i64>>(rates::EARLIEST, &values![queue])
                 .await?;
             let micros = |next: i64| u64::try_from(next.saturating_sub(now_us)).unwrap_or(0);
-            rated = next.flatten().map(micros).map(Duration::from_micros);
+            group_rate_delay = next.flatten().map(micros).map(Duration::from_micros);
         }
     }
     let time_until = |at: i64| {
         let seconds = u64::try_from(at.saturating_sub(now)).unwrap_or(0);
         Duration::from_secs(seconds).saturating_sub(subsec)
     };
-    let ready = [lease_expiry, pending, gated];
-    let ready = ready.into_iter().flatten().map(time_until).chain(rated);
-    let claimable = ready.map(|until| until.max(closed));
+    let ready = [lease_expiry, pending_at, gated_at];
+    let ready = ready
+        .into_iter()
+        .flatten()
+        .map(time_until)
+        .chain(group_rate_delay);
+    let claimable = ready.map(|until| until.max(policy_delay));
     // A claim clears expired jobs even while the policy lets it take none.
     Ok(claimable.chain(expiry.map(time_until)).min())
 }

@@ -13,25 +13,26 @@ use alkstore::engine::Pace;
 use alkstore::{Job, Policy};
 use const_format::formatcp;
 
-use super::groups::{CHECK, ROUND};
+use super::groups::{BATCH_SIZE, INSERT_CHECK};
 use crate::error::SqlResult;
 use crate::executor::{Executor, tuple, values};
-use crate::queue::row::{AT_ONCE, HAS_TURN};
+use crate::queue::row::{IMMEDIATELY, IS_OPENED};
 
 const NEXT: &str =
     "SELECT next_claim_us FROM __alkstore_rated_groups WHERE queue = ?1 AND group_key = ?2";
-const ROOM: &str = formatcp!(
+const CAPACITY: &str = formatcp!(
     "SELECT ({NEXT}), count(*) FROM __alkstore_jobs INDEXED BY __alkstore_jobs_opened
-    WHERE queue = ?1 AND group_key = ?2 AND {HAS_TURN}"
+    WHERE queue = ?1 AND group_key = ?2 AND {IS_OPENED}"
 );
 const SET_NEXT: &str = "INSERT OR REPLACE INTO __alkstore_rated_groups VALUES (?1, ?2, ?3)";
-const BRING_FORWARD: &str =
+/// Pulls back timers that were set under a slower rate, or while the clock was ahead.
+const CLAMP_TIMERS: &str =
     "UPDATE __alkstore_rated_groups SET next_claim_us = ?2 WHERE queue = ?1 AND next_claim_us > ?2";
 const DUE: &str =
     "SELECT group_key FROM __alkstore_rated_groups WHERE queue = ?1 AND next_claim_us <= ?2
     ORDER BY next_claim_us LIMIT +?3";
-const FORGET: &str = "DELETE FROM __alkstore_rated_groups WHERE queue = ?1 AND group_key = ?2 AND next_claim_us <= ?3";
-pub(in crate::queue) const FORGET_ALL: &str =
+const DELETE_TIMER: &str = "DELETE FROM __alkstore_rated_groups WHERE queue = ?1 AND group_key = ?2 AND next_claim_us <= ?3";
+pub(in crate::queue) const DELETE_ALL_TIMERS: &str =
     "DELETE FROM __alkstore_rated_groups WHERE queue = ?1";
 pub(in crate::queue) const SHIFT: &str =
     "UPDATE __alkstore_rated_groups SET next_claim_us = next_claim_us - ?2 WHERE queue = ?1";
@@ -60,25 +61,32 @@ impl<'q> GroupRates<'q> {
     }
 
     /// Inserts checks for a bounded number of groups whose timers are due, and returns the groups.
-    pub(super) async fn check_due(&self, x: &mut Executor<'_>, now: i64) -> SqlResult<Vec<String>> {
-        x.execute(
-            BRING_FORWARD,
+    pub(super) async fn check_due(
+        &self,
+        conn: &mut Executor<'_>,
+        now: i64,
+    ) -> SqlResult<Vec<String>> {
+        conn.execute(
+            CLAMP_TIMERS,
             &values![self.queue, self.pace.latest(self.now_us)],
         )
         .await?;
-        let first = values![self.queue, self.now_us, 32 * ROUND];
-        let due: Vec<String> = x.rows(DUE, &first, |row| row.get(0)).await?;
+        let first = values![self.queue, self.now_us, 32 * BATCH_SIZE];
+        let due: Vec<String> = conn.rows(DUE, &first, |row| row.get(0)).await?;
         for group in &due {
-            x.execute(CHECK, &values![self.queue, &**group, AT_ONCE, now])
-                .await?;
+            conn.execute(
+                INSERT_CHECK,
+                &values![self.queue, &**group, IMMEDIATELY, now],
+            )
+            .await?;
         }
         Ok(due)
     }
 
     /// Returns the number of further jobs that a group may open.
-    pub(super) async fn room(&self, x: &mut Executor<'_>, group: &str) -> SqlResult<i64> {
-        let state = x
-            .row(ROOM, &values![self.queue, group], tuple!(0, 1))
+    pub(super) async fn capacity(&self, conn: &mut Executor<'_>, group: &str) -> SqlResult<i64> {
+        let state = conn
+            .row(CAPACITY, &values![self.queue, group], tuple!(0, 1))
             .await?;
         let (next, opened): (Option<i64>, i64) = state.unwrap_or_default();
         Ok(self.pace.allowed(next.unwrap_or(i64::MIN), self.now_us) - opened)
@@ -87,7 +95,7 @@ impl<'q> GroupRates<'q> {
     /// Charges claimed jobs to their groups, and deletes the timers of `due` groups that had none.
     pub(super) async fn charge(
         &self,
-        x: &mut Executor<'_>,
+        conn: &mut Executor<'_>,
         jobs: &[Job],
         due: &[String],
     ) -> SqlResult<()> {
@@ -96,18 +104,18 @@ impl<'q> GroupRates<'q> {
             *claims.entry(group).or_default() += 1;
         }
         for (group, claims) in &claims {
-            let next = x.first(NEXT, &values![self.queue, *group]).await?;
+            let next = conn.first(NEXT, &values![self.queue, *group]).await?;
             let next = self
                 .pace
                 .after_opened(next.unwrap_or(i64::MIN), self.now_us, *claims);
-            x.execute(SET_NEXT, &values![self.queue, *group, next])
+            conn.execute(SET_NEXT, &values![self.queue, *group, next])
                 .await?;
         }
         for group in due
             .iter()
             .filter(|group| !claims.contains_key(group.as_str()))
         {
-            x.execute(FORGET, &values![self.queue, &**group, self.now_us])
+            conn.execute(DELETE_TIMER, &values![self.queue, &**group, self.now_us])
                 .await?;
         }
         Ok(())
@@ -115,13 +123,13 @@ impl<'q> GroupRates<'q> {
 }
 
 /// Removes the grouped jobs from `jobs` and parks them. Returns `false` if there were none.
-pub(super) async fn park(x: &mut Executor<'_>, jobs: &mut Vec<Job>) -> SqlResult<bool> {
+pub(super) async fn park(conn: &mut Executor<'_>, jobs: &mut Vec<Job>) -> SqlResult<bool> {
     let grouped = Vec::from_iter(
         jobs.extract_if(.., |job| job.group.is_some())
             .map(|job| job.id),
     );
     for id in &grouped {
-        x.execute(PARK, &values![*id]).await?;
+        conn.execute(PARK, &values![*id]).await?;
     }
     Ok(!grouped.is_empty())
 }

@@ -10,93 +10,126 @@ use const_format::formatcp;
 
 use crate::database::Time;
 use crate::error::SqlResult;
-use crate::executor::{Executor, tuple, values};
+use crate::executor::{Executor, Row, tuple, values};
 use crate::notify::wake_queue;
 use crate::queue::claim::groups;
-use crate::queue::end::{Which, end, follow_ends};
-use crate::queue::row::{AT_ONCE, CLAIMED, INSERTED, NEW_ID, inserted, parameters};
+use crate::queue::end::{Selection, apply_effects, finish};
+use crate::queue::row::{CLAIMED, IMMEDIATELY, INSERT_COLUMNS, NEW_ID, insert_values, parameters};
 
 /// Selects the job that holds key `?2`, which may have finished within its `unique_for_s`. The
-/// flags say whether it is live, is claimed or a started workflow, and has expired by `?3`.
+/// columns are the fields of [`Holder`] at time `?3`.
 pub(crate) const HOLDER: &str = formatcp!(
     "SELECT job, id IS NOT NULL, coalesce(has_begun, {CLAIMED}, 0), coalesce(expires_at <= ?3, 0)
      FROM __alkstore_unique_keys k LEFT JOIN __alkstore_jobs ON id = job
      WHERE k.queue = ?1 AND key = ?2 AND (free_at IS NULL OR free_at > ?3)"
 );
 
-/// Overwrites an unclaimed job. Binds the new group twice, the [`INSERTED`] values, then the id.
+/// Overwrites an unclaimed job. Binds the new group twice, the [`INSERT_COLUMNS`] values, then the
+/// id.
 pub(crate) const REPLACE: &str = formatcp!("UPDATE __alkstore_jobs SET group_key = ?, place = CASE group_key WHEN ? THEN coalesce(place, id) END,
-         ({INSERTED}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL,
+         ({INSERT_COLUMNS}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL,
          claim_expires_at = NULL, joins_at = NULL, turn = NULL, progress = NULL
-     WHERE id = ?", parameters!(INSERTED));
+     WHERE id = ?", parameters!(INSERT_COLUMNS));
 /// Like [`REPLACE`], for an opened job that stays in its group and priority. It leaves `group_key`
-/// alone, because assigning that parks the job. Binds the values, the id, the group and the priority.
+/// alone, because assigning that parks the job. Binds the values, the id, the group and the
+/// priority.
 const REPLACE_OPENED: &str = formatcp!("UPDATE __alkstore_jobs SET place = coalesce(place, id),
-         ({INSERTED}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL, progress = NULL
-     WHERE id = ? AND +group_key = ? AND +priority = ? AND +turn IS NOT NULL", parameters!(INSERTED));
+         ({INSERT_COLUMNS}) = ({}), released = released + attempts, attempts = 0, claimed_at = NULL, last_error = NULL, progress = NULL
+     WHERE id = ? AND +group_key = ? AND +priority = ? AND +turn IS NOT NULL", parameters!(INSERT_COLUMNS));
 const RUN_AT: &str = "SELECT run_at FROM __alkstore_jobs WHERE id = ?1";
 const JOINED: &str =
     "SELECT joins_at, created_at FROM __alkstore_jobs WHERE id = ?1 AND +group_key = ?2";
 /// Allocates a job id without inserting a job.
-pub(in crate::queue) const DRAW_ID: &str =
+pub(in crate::queue) const ALLOCATE_ID: &str =
     formatcp!("UPDATE __alkstore_last_job SET id = {NEW_ID}");
-/// Moves job `?1` to the back of its group at time `?2`, using the id from [`DRAW_ID`] as its
+/// Moves job `?1` to the back of its group at time `?2`, using the id from [`ALLOCATE_ID`] as its
 /// place.
-const JOIN_LAST: &str = "UPDATE __alkstore_jobs SET place = (SELECT id FROM __alkstore_last_job), joined_at = ?2 WHERE id = ?1";
+const MOVE_TO_BACK: &str = "UPDATE __alkstore_jobs SET place = (SELECT id FROM __alkstore_last_job), joined_at = ?2 WHERE id = ?1";
 /// Selects the start of a job's debounce window, unless a handler has already run the job.
-const CREATED: &str = "SELECT created_at FROM __alkstore_jobs WHERE id = ?1 AND (claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at)";
-const NEXT_RUN_CREATED: &str =
+const DEBOUNCE_START: &str = "SELECT created_at FROM __alkstore_jobs WHERE id = ?1 AND (claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at)";
+const RERUN_DEBOUNCE_START: &str =
     "SELECT created_at FROM __alkstore_next_runs WHERE queue = ?1 AND unique_key = ?2";
-const SET_NEXT_RUN: &str = formatcp!(
-    "INSERT OR REPLACE INTO __alkstore_next_runs (group_key, unique_for_s, {INSERTED}) VALUES (?, ?, {})",
-    parameters!(INSERTED)
+const STORE_RERUN: &str = formatcp!(
+    "INSERT OR REPLACE INTO __alkstore_next_runs (group_key, unique_for_s, {INSERT_COLUMNS}) VALUES (?, ?, {})",
+    parameters!(INSERT_COLUMNS)
 );
 const TAKE_KEY: &str = "INSERT INTO __alkstore_unique_keys (queue, key, job, unique_for_s)
      VALUES (?1, ?2, ?3, ?4) ON CONFLICT (queue, key) DO UPDATE
      SET job = excluded.job, unique_for_s = excluded.unique_for_s, free_at = NULL";
-pub(crate) const DROP_NEXT_RUN: &str =
+pub(crate) const DELETE_RERUN: &str =
     "DELETE FROM __alkstore_next_runs WHERE queue = ?1 AND unique_key = ?2";
-pub(crate) const START_NEXT_RUN: &str = formatcp!(
-    "INSERT INTO __alkstore_jobs ({INSERTED}, place, joined_at, id)
-    SELECT {INSERTED}, place, CASE WHEN place IS NOT NULL THEN created_at END, {NEW_ID} FROM __alkstore_next_runs
+pub(crate) const ENQUEUE_RERUN: &str = formatcp!(
+    "INSERT INTO __alkstore_jobs ({INSERT_COLUMNS}, place, joined_at, id)
+    SELECT {INSERT_COLUMNS}, place, CASE WHEN place IS NOT NULL THEN created_at END, {NEW_ID} FROM __alkstore_next_runs
      WHERE queue = ?1 AND unique_key = ?2"
 );
 
+/// The job that holds a unique key.
+struct Holder {
+    id: i64,
+    /// `false` if the job has finished and only reserves the key.
+    is_live: bool,
+    /// Also set for a workflow that has started, even while it is suspended.
+    is_claimed: bool,
+    is_expired: bool,
+}
+
+impl Holder {
+    fn from_row(row: &Row<'_>) -> SqlResult<Self> {
+        Ok(Self {
+            id: row.get(0)?,
+            is_live: row.get(1)?,
+            is_claimed: row.get(2)?,
+            is_expired: row.get(3)?,
+        })
+    }
+}
+
 /// Inserts each job whose key is free, and applies `on_conflict` to the others.
 pub(crate) async fn insert_keyed(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     time: Time,
     jobs: &[KeyedEnqueue<'_>],
     wakes: &mut TopicSet,
 ) -> SqlResult<Results<Enqueued>> {
-    let mut all = Results::with_capacity(jobs.len());
-    for run in jobs.chunk_by(|one, next| one.job.queue == next.job.queue) {
+    let mut results = Results::with_capacity(jobs.len());
+    for same_queue in jobs.chunk_by(|one, next| one.job.queue == next.job.queue) {
         // Older releases finish jobs without freeing their keys, so catch up first.
-        follow_ends(x, time.now, run[0].job.queue, wakes).await?;
-        for new in run {
-            all.push(insert_one(x, time, new, wakes).await?);
+        apply_effects(conn, time.now, same_queue[0].job.queue, wakes).await?;
+        for new in same_queue {
+            results.push(insert_one(conn, time, new, wakes).await?);
         }
     }
-    Ok(all)
+    Ok(results)
 }
 
 async fn insert_one(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     time: Time,
     new: &KeyedEnqueue<'_>,
     wakes: &mut TopicSet,
 ) -> SqlResult<Enqueued> {
-    let (job, queue, key, now) = (new.job, new.job.queue, new.key, time.now);
-    let take = |id| values![queue, key, id, new.unique_for_s];
-    let (id, is_live, is_claimed): (i64, bool, bool) = loop {
-        let holder = values![queue, key, now];
-        match x.row(HOLDER, &holder, tuple!(0, 1, 2, 3)).await? {
-            Some((id, is_live, is_claimed, false)) => break (id, is_live, is_claimed),
+    let job = new.job;
+    let queue = new.job.queue;
+    let key = new.key;
+    let now = time.now;
+    let key_values = |id| values![queue, key, id, new.unique_for_s];
+    let Holder {
+        id,
+        is_live,
+        is_claimed,
+        ..
+    } = loop {
+        let values = values![queue, key, now];
+        match conn.row(HOLDER, &values, Holder::from_row).await? {
+            Some(holder) if !holder.is_expired => break holder,
             // Removing an expired holder may enqueue its rerun, which may also have expired.
-            Some((id, .., true)) => end(x, time, queue, Which::Expired(id), wakes).await?,
+            Some(Holder { id, .. }) => {
+                finish(conn, time, queue, Selection::Expired(id), wakes).await?
+            }
             None => {
-                let id = super::insert_each(x, now, &[job], Some(key)).await?[0];
-                x.execute(TAKE_KEY, &take(id)).await?;
+                let id = super::insert_each(conn, now, &[job], Some(key)).await?[0];
+                conn.execute(TAKE_KEY, &key_values(id)).await?;
                 wakes.add(Topic::queue(queue));
                 return Ok(Enqueued::new(id, EnqueueOutcome::New));
             }
@@ -104,21 +137,24 @@ async fn insert_one(
     };
     let outcome = match new.on_conflict {
         OnConflict::Replace | OnConflict::RunAgain if is_live && !is_claimed => {
-            replace(x, now, id, new).await?;
-            x.execute(DROP_NEXT_RUN, &values![queue, key]).await?;
-            x.execute(TAKE_KEY, &take(id)).await?;
-            wake_queue(x, queue, wakes).await?;
+            replace(conn, now, id, new).await?;
+            conn.execute(DELETE_RERUN, &values![queue, key]).await?;
+            conn.execute(TAKE_KEY, &key_values(id)).await?;
+            wake_queue(conn, queue, wakes).await?;
             EnqueueOutcome::Replaced
         }
         OnConflict::RunAgain if is_claimed => {
             let first = match new.longest_s {
-                Some(_) => x.first(NEXT_RUN_CREATED, &values![queue, key]).await?,
+                Some(_) => {
+                    conn.first(RERUN_DEBOUNCE_START, &values![queue, key])
+                        .await?
+                }
                 None => None,
             };
             let first = first.unwrap_or(now).min(now);
-            let row = inserted(first, &backdated(now, first, job, new), Some(key));
+            let row = insert_values(first, &backdated(now, first, job, new), Some(key));
             let next = [&values![job.group, new.unique_for_s][..], &row].concat();
-            x.execute(SET_NEXT_RUN, &next).await?;
+            conn.execute(STORE_RERUN, &next).await?;
             EnqueueOutcome::WillRunAgain
         }
         OnConflict::Keep | OnConflict::Replace | OnConflict::RunAgain => EnqueueOutcome::Kept,
@@ -131,19 +167,30 @@ async fn insert_one(
 ///
 /// A ready replacement also keeps the job's place in the queue, or its round-robin position.
 /// Otherwise a key that is sent more often than the backlog drains would never run.
-async fn replace(x: &mut Executor<'_>, now: i64, id: i64, new: &KeyedEnqueue<'_>) -> SqlResult<()> {
-    let (mut job, mut created_at, mut joins) = (new.job, now, false);
+async fn replace(
+    conn: &mut Executor<'_>,
+    now: i64,
+    id: i64,
+    new: &KeyedEnqueue<'_>,
+) -> SqlResult<()> {
+    let mut job = new.job;
+    let mut created_at = now;
+    let mut moves_to_back = false;
     if job.group.is_some() && job.run_at.resolve(now) <= now {
-        match x.row(JOINED, &values![id, job.group], tuple!(0, 1)).await? {
-            Some((None | Some(AT_ONCE), _)) => {}
+        match conn
+            .row(JOINED, &values![id, job.group], tuple!(0, 1))
+            .await?
+        {
+            Some((None | Some(IMMEDIATELY), _)) => {}
             Some((Some(at), first)) if at <= now => {
-                (job.run_at, created_at) = (RunAt::At(at), first)
+                job.run_at = RunAt::At(at);
+                created_at = first;
             }
-            _ => joins = true,
+            _ => moves_to_back = true,
         }
     }
     let first = match new.longest_s {
-        Some(_) => x.first(CREATED, &values![id]).await?,
+        Some(_) => conn.first(DEBOUNCE_START, &values![id]).await?,
         None => None,
     };
     let first = first.unwrap_or(created_at).min(now);
@@ -151,24 +198,24 @@ async fn replace(x: &mut Executor<'_>, now: i64, id: i64, new: &KeyedEnqueue<'_>
     let run_at = job.run_at.resolve(now);
     let is_ready = run_at <= now;
     if is_ready && job.group.is_none() {
-        let previous = x.first(RUN_AT, &values![id]).await?;
+        let previous = conn.first(RUN_AT, &values![id]).await?;
         job.run_at = RunAt::At(run_at.min(previous.unwrap_or(run_at)));
     }
-    let row = inserted(first, &job, Some(new.key));
+    let row = insert_values(first, &job, Some(new.key));
     if is_ready && job.group.is_some() {
         let values = [&row[..], &values![id, job.group, job.priority]].concat();
-        if x.update(REPLACE_OPENED, &values).await? {
+        if conn.update(REPLACE_OPENED, &values).await? {
             return Ok(());
         }
     }
-    x.execute(
+    conn.execute(
         REPLACE,
         &[&values![job.group, job.group][..], &row, &values![id]].concat(),
     )
     .await?;
-    if joins {
-        x.execute(DRAW_ID, &[]).await?;
-        x.execute(JOIN_LAST, &values![id, now]).await?;
+    if moves_to_back {
+        conn.execute(ALLOCATE_ID, &[]).await?;
+        conn.execute(MOVE_TO_BACK, &values![id, now]).await?;
     }
     Ok(())
 }
@@ -192,19 +239,19 @@ fn backdated<'j>(
 }
 
 /// Enqueues a key's stored rerun and makes it the key's holder.
-pub(crate) async fn start_next_run(
-    x: &mut Executor<'_>,
+pub(crate) async fn enqueue_rerun(
+    conn: &mut Executor<'_>,
     queue: &str,
     key: &str,
     unique_for_s: i64,
     group: Option<&str>,
 ) -> SqlResult<()> {
     let name = values![queue, key];
-    let id = x.execute(START_NEXT_RUN, &name).await?.last_id;
+    let id = conn.execute(ENQUEUE_RERUN, &name).await?.last_id;
     if group.is_some() {
-        x.execute(groups::JOIN, &values![id, group]).await?;
+        conn.execute(groups::JOIN, &values![id, group]).await?;
     }
-    x.execute(DROP_NEXT_RUN, &name).await?;
-    let take = values![queue, key, id, unique_for_s];
-    x.execute(TAKE_KEY, &take).await.map(drop)
+    conn.execute(DELETE_RERUN, &name).await?;
+    let key_values = values![queue, key, id, unique_for_s];
+    conn.execute(TAKE_KEY, &key_values).await.map(drop)
 }

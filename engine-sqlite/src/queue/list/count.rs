@@ -7,10 +7,10 @@ use const_format::{concatcp, formatcp, str_replace};
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values};
 use crate::queue::claim::candidates::READY_BY_PRIORITY;
-use crate::queue::policy::{Gate, IS_PAUSED};
+use crate::queue::policy::{IS_PAUSED, Limiter};
 use crate::queue::row::{
-    CLAIMED, DUE_JOBS, EXPIRING_JOBS, HAS_TURN, LAPSED_AT, NOT_PENDING_JOBS, OPENED, PENDING,
-    READY_JOBS, WAITING,
+    CLAIMED, DUE_JOBS, EXPIRING_JOBS, IS_OPENED, LEASE_EXPIRED_AT, NOT_PENDING_JOBS, OPENED,
+    PENDING, READY_JOBS, WAITING,
 };
 
 /// Selects the first queue after `?1` that has jobs or a policy, or is paused.
@@ -38,9 +38,9 @@ const COUNT: &str = formatcp!("SELECT {} + {} + coalesce(sum(run_at <= ?2 OR run
          (SELECT run_at FROM {DUE_JOBS} AND run_at <= ?2 ORDER BY run_at LIMIT 1)
      FROM (SELECT run_at, created_at, claim_expires_at FROM {EXPIRING_JOBS} AND expires_at > ?2 LIMIT ?3) WHERE {PENDING}",
     count!("{READY_JOBS}"), count!("{DUE_JOBS} AND run_at <= ?2"), count!("{DUE_JOBS} AND run_at > ?2"),
-    count!("{NOT_PENDING_JOBS} AND {CLAIMED} AND claim_expires_at >= ?2"), count!("{NOT_PENDING_JOBS} AND {LAPSED_AT} ?2"), count!("__alkstore_dead_jobs WHERE queue = ?1"));
+    count!("{NOT_PENDING_JOBS} AND {CLAIMED} AND claim_expires_at >= ?2"), count!("{NOT_PENDING_JOBS} AND {LEASE_EXPIRED_AT} ?2"), count!("__alkstore_dead_jobs WHERE queue = ?1"));
 const COUNT_POLICY_JOBS: &str = formatcp!("SELECT {}, {}, {},
-    (SELECT opened_at FROM __alkstore_jobs WHERE queue = ?1 AND {HAS_TURN} ORDER BY priority DESC, turn),
+    (SELECT opened_at FROM __alkstore_jobs WHERE queue = ?1 AND {IS_OPENED} ORDER BY priority DESC, turn),
     (SELECT since FROM __alkstore_group_checks WHERE queue = ?1 AND due_at <= ?2 ORDER BY due_at, since)",
     count!("__alkstore_jobs WHERE queue = ?1 AND claim_expires_at = '{OPENED}'"),
     count!("__alkstore_jobs WHERE queue = ?1 AND claim_expires_at = '{WAITING}'"),
@@ -60,11 +60,11 @@ const HELD_GROUPS: &str = "SELECT group_key, min(id), (SELECT count(*) FROM __al
 const MAX_PRIORITIES: usize = 100;
 
 /// Returns the names of queues in ascending order.
-pub(crate) async fn list_queues(x: &mut Executor<'_>, limit: i64) -> SqlResult<Vec<String>> {
+pub(crate) async fn list_queues(conn: &mut Executor<'_>, limit: i64) -> SqlResult<Vec<String>> {
     let mut queues: Vec<String> = Vec::new();
     while i64::try_from(queues.len()).is_ok_and(|found| found < limit) {
         let last = queues.last().map_or("", String::as_str);
-        let next = x
+        let next = conn
             .first::<Option<String>>(NEXT_QUEUE, &values![last])
             .await?;
         match next.flatten() {
@@ -77,12 +77,12 @@ pub(crate) async fn list_queues(x: &mut Executor<'_>, limit: i64) -> SqlResult<V
 
 /// Counts the jobs of a queue, each kind up to `limit`.
 pub(crate) async fn count_jobs(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     now: i64,
     queue: &str,
     limit: i64,
 ) -> SqlResult<JobCounts> {
-    let oldest = oldest_ready(x, queue).await?;
+    let oldest = oldest_ready(conn, queue).await?;
     let read = |row: &Row<'_>| {
         let oldest = [oldest, row.get(6)?, row.get(7)?].into_iter().flatten();
         Ok(JobCounts {
@@ -95,21 +95,22 @@ pub(crate) async fn count_jobs(
             oldest_ready_s: oldest.min().map(|run_at| now.saturating_sub(run_at).max(0)),
         })
     };
-    let counts = x.row(COUNT, &values![queue, now, limit], read).await?;
+    let counts = conn.row(COUNT, &values![queue, now, limit], read).await?;
     Ok(counts.unwrap_or_default())
 }
 
 /// Returns the earliest `run_at` among pending jobs without a delay or expiry.
-async fn oldest_ready(x: &mut Executor<'_>, queue: &str) -> SqlResult<Option<i64>> {
-    let (mut oldest, mut highest) = (None, i64::MAX);
+async fn oldest_ready(conn: &mut Executor<'_>, queue: &str) -> SqlResult<Option<i64>> {
+    let mut oldest = None;
+    let mut highest = i64::MAX;
     for _ in 0..MAX_PRIORITIES {
-        let next = x
+        let next = conn
             .first::<i64>(READY_BY_PRIORITY.next, &values![queue, highest])
             .await?;
         let Some(priority) = next else {
             break;
         };
-        let first = x
+        let first = conn
             .first::<i64>(OLDEST_READY, &values![queue, priority])
             .await?;
         oldest = [oldest, first].into_iter().flatten().min();
@@ -122,33 +123,35 @@ async fn oldest_ready(x: &mut Executor<'_>, queue: &str) -> SqlResult<Option<i64
 }
 
 pub(crate) async fn count_policy_jobs(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     now: i64,
     queue: &str,
     limit: i64,
 ) -> SqlResult<PolicyCounts> {
     let read = |row: &Row<'_>| {
         let mut counts = PolicyCounts::default();
-        (counts.opened, counts.waiting, counts.done) = (row.get(0)?, row.get(1)?, row.get(2)?);
+        counts.opened = row.get(0)?;
+        counts.waiting = row.get(1)?;
+        counts.done = row.get(2)?;
         let unchecked = row.get::<Option<i64>>(4)?.filter(|_| counts.waiting > 0);
         let since = [row.get(3)?, unchecked].into_iter().flatten().min();
         counts.unclaimed_s = since.map(|since| now.saturating_sub(since).max(0));
         Ok(counts)
     };
-    let mut counts = x
+    let mut counts = conn
         .row(COUNT_POLICY_JOBS, &values![queue, now, limit], read)
         .await?
         .unwrap_or_default();
-    counts.policy = Gate::read(x, queue).await?.policy;
+    counts.policy = Limiter::read(conn, queue).await?.policy;
     Ok(counts)
 }
 
 pub(crate) async fn held_groups(
-    x: &mut Executor<'_>,
+    conn: &mut Executor<'_>,
     queue: &str,
     limit: i64,
 ) -> SqlResult<Vec<HeldGroup>> {
-    x.rows(HELD_GROUPS, &values![queue, limit], |row| {
+    conn.rows(HELD_GROUPS, &values![queue, limit], |row| {
         Ok(HeldGroup::new(row.get(0)?, row.get(1)?, row.get(2)?))
     })
     .await
