@@ -355,7 +355,7 @@ pub(crate) struct Copy {
     pub(crate) follow: bool,
 }
 
-pub(crate) fn parse_time(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     text.parse::<Span>()
         .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
         .and_then(Duration::try_from)
@@ -365,6 +365,6 @@ pub(crate) fn parse_time(text: &str) -> Result<Duration, &'static str> {
 fn parse_delay(text: &str) -> Result<Duration, &'static str> {
     match text.parse::<u32>() {
         Ok(seconds) => Ok(Duration::from_secs(seconds.into())),
-        Err(_) => parse_time(text),
+        Err(_) => parse_duration(text),
     }
 }

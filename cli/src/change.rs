@@ -8,10 +8,10 @@ use serde_json::json;
 
 use crate::arguments::Selection;
 use crate::output::{self, Output};
-use crate::{NOT_FOUND, Result, jobs, label};
+use crate::{NOT_FOUND, Result, SUCCESS, jobs, label};
 
 /// Maximum number of jobs in a preview.
-const SHOWN: usize = 20;
+const MAX_PREVIEW_JOBS: usize = 20;
 
 impl Selection {
     /// Returns a predicate that matches the selected jobs and advances `progress` on each match.
@@ -19,9 +19,10 @@ impl Selection {
         let ids: HashSet<_> = self.ids.iter().copied().collect();
         let text = self.error.as_deref().unwrap_or_default();
         move |job| {
-            let is_selected = match ids.is_empty() {
-                true => job.last_error.as_deref().unwrap_or_default().contains(text),
-                false => ids.contains(&job.id),
+            let is_selected = if ids.is_empty() {
+                job.last_error.as_deref().unwrap_or_default().contains(text)
+            } else {
+                ids.contains(&job.id)
             };
             progress.inc(is_selected.into());
             is_selected
@@ -76,7 +77,7 @@ async fn preview(
     let mut selected = Vec::new();
     let limit = usize::try_from(selection.limit)
         .unwrap_or(usize::MAX)
-        .min(SHOWN);
+        .min(MAX_PREVIEW_JOBS);
     let filter = selection.filter(ProgressBar::hidden());
     let mut after = None;
     while selected.len() < limit {
@@ -94,32 +95,32 @@ async fn preview(
             break;
         }
     }
-    let is_all = after.is_none() && selected.len() <= limit;
+    let is_complete = after.is_none() && selected.len() <= limit;
     selected.truncate(limit);
     output.print(&selected, || {
-        let others = if is_all { "" } else { " and others" };
+        let others = if is_complete { "" } else { " and others" };
         format!(
             "{}\n\nthis would {verb} these jobs{others}: add --yes to do it",
             jobs::show(&selected, JobState::Dead)
         )
     })?;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
-fn progress(done: &'static str) -> ProgressBar {
+fn progress(verb: &'static str) -> ProgressBar {
     let progress = ProgressBar::new_spinner();
     if let Ok(style) = ProgressStyle::with_template("{spinner} {pos} {msg}, {per_sec}") {
         progress.set_style(style);
     }
-    progress.with_message(done)
+    progress.with_message(verb)
 }
 
-fn report(done: &'static str, count: u64, selection: &Selection, output: &Output) -> Result<u8> {
-    output.print(&json!({ done: count }), || {
-        format!("{done} {}", output::jobs(count))
+fn report(verb: &'static str, count: u64, selection: &Selection, output: &Output) -> Result<u8> {
+    output.print(&json!({ verb: count }), || {
+        format!("{verb} {}", output::jobs(count))
     })?;
     let missing = count < selection.limit.min(selection.ids.len() as u64);
-    Ok(if missing { NOT_FOUND } else { 0 })
+    Ok(if missing { NOT_FOUND } else { SUCCESS })
 }
 
 pub(crate) async fn cancel(
@@ -130,22 +131,26 @@ pub(crate) async fn cancel(
     output: &Output,
 ) -> Result<u8> {
     let queue = label::queue(store, queue)?;
-    let mut live = Vec::new();
+    let mut unfinished = Vec::new();
     for id in ids {
         let job = queue.get_job(*id).await?;
         let job = job.filter(|job| !matches!(job.state, JobState::Dead | JobState::Done));
-        live.extend(job.map(|job| output.listed(job)));
+        unfinished.extend(job.map(|job| output.listed(job)));
     }
-    let status = if live.len() < ids.len() { NOT_FOUND } else { 0 };
+    let status = if unfinished.len() < ids.len() {
+        NOT_FOUND
+    } else {
+        SUCCESS
+    };
     if !yes {
-        output.print(&live, || {
-            let shown = jobs::show(&live, JobState::Pending);
+        output.print(&unfinished, || {
+            let shown = jobs::show(&unfinished, JobState::Pending);
             format!("{shown}\n\nthis would cancel these jobs: add --yes to do it")
         })?;
         return Ok(status);
     }
     let mut cancelled = 0;
-    for job in &live {
+    for job in &unfinished {
         cancelled += u64::from(queue.cancel_running(job.id).await?);
     }
     let text = || format!("cancelled {}", output::jobs(cancelled));
@@ -153,17 +158,24 @@ pub(crate) async fn cancel(
     Ok(status)
 }
 
-pub(crate) async fn pause(
-    store: &BoxedStore,
-    name: &str,
-    paused: bool,
-    output: &Output,
-) -> Result<u8> {
-    let queue = label::queue(store, name)?;
-    let changed = match paused {
-        true => queue.pause().await?,
-        false => queue.resume().await?,
-    };
+pub(crate) async fn pause(store: &BoxedStore, name: &str, output: &Output) -> Result<u8> {
+    let changed = label::queue(store, name)?.pause().await?;
+    report_state(name, QueueState::Paused, changed, output)
+}
+
+pub(crate) async fn resume(store: &BoxedStore, name: &str, output: &Output) -> Result<u8> {
+    let changed = label::queue(store, name)?.resume().await?;
+    report_state(name, QueueState::Running, changed, output)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum QueueState {
+    Paused,
+    Running,
+}
+
+fn report_state(name: &str, state: QueueState, changed: bool, output: &Output) -> Result<u8> {
+    let paused = state == QueueState::Paused;
     let text = || {
         let state = if paused { "paused" } else { "running" };
         let already = if changed { "" } else { " already" };
@@ -173,5 +185,5 @@ pub(crate) async fn pause(
         &json!({ "queue": name, "paused": paused, "changed": changed }),
         text,
     )?;
-    Ok(0)
+    Ok(SUCCESS)
 }

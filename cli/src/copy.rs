@@ -10,12 +10,12 @@ use tokio::task::spawn_blocking;
 
 use crate::arguments::{Copy, Database};
 use crate::output::{Output, without_secrets};
-use crate::{Result, label, open};
+use crate::{Result, SUCCESS, label, open};
 
 /// How often `--follow` polls for new events.
-const FOLLOW: Duration = Duration::from_secs(1);
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for running jobs to finish after pausing the queues.
-const RUNNING: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> Result<u8> {
     let from = open::existing(database, &copy.from).await?;
@@ -32,21 +32,23 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
         progress.tick();
     };
     let mut copying = from.copy_to(&to, &without_secrets(&copy.from)).await?;
-    let mut paused = match copy.follow {
-        false => Vec::new(),
-        true => {
-            eprintln!("copying events: press Enter to pause the queues and copy the rest");
-            let mut entered = std::pin::pin!(spawn_blocking(
-                || std::io::stdin().read_line(&mut String::new())
-            ));
-            loop {
-                copying.copy_events(show).await?;
-                if tokio::time::timeout(FOLLOW, &mut entered).await.is_ok() {
-                    break;
-                }
+    let mut paused = if copy.follow {
+        eprintln!("copying events: press Enter to pause the queues and copy the rest");
+        let mut enter_pressed = std::pin::pin!(spawn_blocking(
+            || std::io::stdin().read_line(&mut String::new())
+        ));
+        loop {
+            copying.copy_events(show).await?;
+            if tokio::time::timeout(FOLLOW_INTERVAL, &mut enter_pressed)
+                .await
+                .is_ok()
+            {
+                break;
             }
-            pause_all(&from).await?
         }
+        pause_all(&from).await?
+    } else {
+        Vec::new()
     };
     let copied = copying.finish(show).await?;
     for queue in &paused {
@@ -54,44 +56,49 @@ pub(crate) async fn copy(database: &Database, copy: &Copy, output: &Output) -> R
     }
     // Queues paused by an earlier, interrupted copy can't be told apart from queues paused by an
     // operator. Leave both paused and list them for the user.
-    let in_target = queues(&to).await?;
-    let in_target = in_target.iter().filter(|(_, counts)| counts.is_paused);
-    let mut in_target = Vec::from_iter(in_target.map(|(queue, _)| label::of_stored(queue)));
-    in_target.sort_unstable();
+    let paused_in_target = queues(&to).await?;
+    let paused_in_target = paused_in_target
+        .iter()
+        .filter(|(_, counts)| counts.is_paused);
+    let mut paused_in_target =
+        Vec::from_iter(paused_in_target.map(|(queue, _)| label::from_stored(queue)));
+    paused_in_target.sort_unstable();
     paused.sort_unstable();
-    let paused = Vec::from_iter(paused.iter().map(|queue| label::of_stored(queue)));
+    let paused = Vec::from_iter(paused.iter().map(|queue| label::from_stored(queue)));
     progress.finish_and_clear();
-    let (jobs, events, others) = (copied.jobs, copied.events, copied.others);
-    let answer = json!({
+    let jobs = copied.jobs;
+    let events = copied.events;
+    let others = copied.others;
+    let summary = json!({
         "jobs": jobs,
         "events": events,
         "others": others,
         "paused": paused,
-        "paused_in_target": in_target,
+        "paused_in_target": paused_in_target,
     });
-    output.print(&answer, || {
+    output.print(&summary, || {
         let mut lines = vec![format!(
             "copied {jobs} jobs, {events} events and {others} other entries"
         )];
-        if copy.follow && !(paused.is_empty() && in_target.is_empty()) {
+        if copy.follow && !(paused.is_empty() && paused_in_target.is_empty()) {
             lines.push(format!(
                 "the queues of {} stay paused: start the service on the new database",
                 without_secrets(&copy.from)
             ));
         }
-        if !in_target.is_empty() {
+        if !paused_in_target.is_empty() {
             lines.push(format!(
                 "these queues were already paused, and stay paused in {} until you run \
                  `alkstore resume`:",
                 without_secrets(&copy.to)
             ));
-            lines.extend(in_target.iter().map(|queue| format!("  {queue}")));
+            lines.extend(paused_in_target.iter().map(|queue| format!("  {queue}")));
         }
         lines.join("\n")
     })?;
     from.close().await;
     to.close().await;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
 /// Returns every queue's stored name and job counts, capped at 1. `Store::stats` would stop at 1000
@@ -112,7 +119,7 @@ async fn pause_all(store: &BoxedStore) -> Result<Vec<String>> {
             paused.push(queue);
         }
     }
-    let ended = async {
+    let drained = async {
         loop {
             let queues = queues(store).await?;
             if queues.iter().all(|(_, counts)| counts.processing == 0) {
@@ -121,7 +128,7 @@ async fn pause_all(store: &BoxedStore) -> Result<Vec<String>> {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    match tokio::time::timeout(RUNNING, ended).await {
+    match tokio::time::timeout(DRAIN_TIMEOUT, drained).await {
         Ok(result) => result?,
         Err(_) => eprintln!("some jobs are still running: they will run again on the new database"),
     }

@@ -5,7 +5,7 @@ use alkstore::engine::notices_queue;
 use serde_json::json;
 
 use crate::output::{Output, table};
-use crate::{Result, label};
+use crate::{Result, SUCCESS, label};
 
 pub(crate) async fn deaths(
     store: &BoxedStore,
@@ -14,20 +14,23 @@ pub(crate) async fn deaths(
 ) -> Result<u8> {
     if let Some(name) = delete {
         let changed = label::queue(store, name)?.delete_death_notices().await?;
-        let text = || match changed {
-            true => format!(
-                "disabled dead job notices for {name} until a worker that handles them starts"
-            ),
-            false => format!("dead job notices were not enabled for {name}"),
+        let text = || {
+            if changed {
+                format!(
+                    "disabled dead job notices for {name} until a worker that handles them starts"
+                )
+            } else {
+                format!("dead job notices were not enabled for {name}")
+            }
         };
         output.print(&json!({ "queue": name, "changed": changed }), text)?;
-        return Ok(0);
+        return Ok(SUCCESS);
     }
     let all = store.death_notices().await?;
     let rows = all.iter().map(|notices| {
         [
-            label::of_stored(&notices.queue),
-            label::of_stored(&notices_queue(&notices.queue)),
+            label::from_stored(&notices.queue),
+            label::from_stored(&notices_queue(&notices.queue)),
             notices.settings.max_attempts.to_string(),
         ]
     });
@@ -40,5 +43,5 @@ pub(crate) async fn deaths(
         )
     };
     output.print(&all, text)?;
-    Ok(0)
+    Ok(SUCCESS)
 }

@@ -8,14 +8,14 @@ use serde::Serialize;
 
 use crate::output::{Output, duration, now, table};
 use crate::privacy::Privacy;
-use crate::{FINDINGS, Result};
+use crate::{FINDINGS, Result, SUCCESS};
 
 /// A schedule is reported once it is overdue by more than this many seconds.
-const LATE_FIRE_S: i64 = 60;
+const OVERDUE_SCHEDULE_S: i64 = 60;
 /// A consumer is reported as stuck once its oldest unread event is this many seconds old.
 const OLD_EVENT_S: i64 = 300;
 /// A consumer this many events behind is reported even if the events are recent.
-const GREAT_LAG: i64 = 10_000;
+const HIGH_LAG: i64 = 10_000;
 
 /// A detected problem and its suggested fix.
 #[derive(Debug, Serialize)]
@@ -42,7 +42,11 @@ pub(crate) async fn doctor(store: &BoxedStore, output: &Output) -> Result<u8> {
             "nothing found",
         )
     })?;
-    Ok(if findings.is_empty() { 0 } else { FINDINGS })
+    Ok(if findings.is_empty() {
+        SUCCESS
+    } else {
+        FINDINGS
+    })
 }
 
 /// Runs all checks. Each backlogged queue with a concurrency or rate limit can add half a second.
@@ -50,26 +54,26 @@ pub(crate) async fn examine(store: &BoxedStore, privacy: Privacy) -> Result<Vec<
     store.ping().await?;
     let stats = store.stats().await?;
     // Schedules fire by the database server's clock, so correct for clock skew.
-    let ahead = stats.facts.get("clock_ahead_s").copied().unwrap_or(0);
-    let now = now().saturating_add(ahead);
+    let clock_skew_s = stats.facts.get("clock_ahead_s").copied().unwrap_or(0);
+    let now = now().saturating_add(clock_skew_s);
     let mut findings = queues::examine(store, &stats.queues, privacy).await?;
     findings.extend(fan_ins::examine(store, now).await?);
     for stream in &stats.streams {
-        findings.extend(of_stream(store, stream, now).await?);
+        findings.extend(check_stream(store, stream, now).await?);
     }
-    let late = stats.schedules.iter().filter(|one| !one.is_paused);
-    for schedule in late.filter(|one| one.next_at < now.saturating_sub(LATE_FIRE_S)) {
+    let active = stats.schedules.iter().filter(|one| !one.is_paused);
+    for schedule in active.filter(|one| one.next_at < now.saturating_sub(OVERDUE_SCHEDULE_S)) {
         findings.push(Finding {
             subject: format!("schedule {}", schedule.name),
             finding: format!("{} late", duration(now.saturating_sub(schedule.next_at))),
             advice: "run a worker with `schedules()` enabled",
         });
     }
-    findings.extend(of_database(&stats));
+    findings.extend(check_database(&stats));
     Ok(findings)
 }
 
-async fn of_stream(store: &BoxedStore, stats: &StreamStats, now: i64) -> Result<Vec<Finding>> {
+async fn check_stream(store: &BoxedStore, stats: &StreamStats, now: i64) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     let trimmed = stats.first.map_or(stats.head, |first| first - 1);
     for consumer in stats.consumers.iter().filter(|one| one.lag > 0) {
@@ -92,8 +96,9 @@ async fn of_stream(store: &BoxedStore, stats: &StreamStats, now: i64) -> Result<
         let Some(oldest) = stream.read_since(consumer.offset, 1).await?.pop() else {
             continue;
         };
-        let (lag, age) = (consumer.lag, now.saturating_sub(oldest.created_at).max(0));
-        if age >= OLD_EVENT_S || lag >= GREAT_LAG {
+        let lag = consumer.lag;
+        let age = now.saturating_sub(oldest.created_at).max(0);
+        if age >= OLD_EVENT_S || lag >= HIGH_LAG {
             let attempts = match consumer.attempts {
                 0 => String::new(),
                 attempts => format!(" after {attempts} attempts"),
@@ -112,7 +117,7 @@ async fn of_stream(store: &BoxedStore, stats: &StreamStats, now: i64) -> Result<
 }
 
 /// Thresholds for `Stats::facts`, as `(name, lowest value to report, advice)`.
-const LIMITS: [(&str, i64, &str); 7] = [
+const THRESHOLDS: [(&str, i64, &str); 7] = [
     (
         "oldest_snapshot_s",
         600,
@@ -151,8 +156,8 @@ const LIMITS: [(&str, i64, &str); 7] = [
     ),
 ];
 
-fn of_database(stats: &Stats) -> impl Iterator<Item = Finding> + '_ {
-    LIMITS.iter().filter_map(|(name, limit, advice)| {
+fn check_database(stats: &Stats) -> impl Iterator<Item = Finding> + '_ {
+    THRESHOLDS.iter().filter_map(|(name, limit, advice)| {
         let value = stats.facts.get(name).filter(|value| *value >= limit)?;
         Some(Finding {
             subject: "database".to_owned(),

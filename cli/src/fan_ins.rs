@@ -4,13 +4,13 @@ use alkstore::{BoxedStore, FanIn, Job};
 use serde_json::json;
 
 use crate::output::{Output, table};
-use crate::{NOT_FOUND, Result, label};
+use crate::{NOT_FOUND, Result, SUCCESS, label};
 
 /// Maximum number of fan-ins in a list.
-const PAGE: usize = 100;
+const PAGE_SIZE: usize = 100;
 
 /// Returns the fan-in that `job` belongs to, as a member or as the follow-up.
-pub(crate) async fn of_job(store: &BoxedStore, job: &Job) -> alkstore::Result<Option<FanIn>> {
+pub(crate) async fn for_job(store: &BoxedStore, job: &Job) -> alkstore::Result<Option<FanIn>> {
     match job.fan_in.or(job.member_of) {
         Some(id) => store.fan_in(id).await,
         None => Ok(None),
@@ -19,28 +19,28 @@ pub(crate) async fn of_job(store: &BoxedStore, job: &Job) -> alkstore::Result<Op
 
 /// Summarizes how many members have finished, by outcome.
 pub(crate) fn progress(fan_in: &FanIn) -> String {
-    let ends = [
+    let outcomes = [
         (fan_in.done, "done"),
         (fan_in.dead, "dead"),
         (fan_in.expired, "expired"),
         (fan_in.cancelled, "cancelled"),
     ];
-    let ends = ends
+    let outcomes = outcomes
         .iter()
         .filter(|(count, _)| *count > 0)
-        .map(|(count, end)| format!(", {count} {end}"));
+        .map(|(count, outcome)| format!(", {count} {outcome}"));
     format!(
         "{} of {} members have ended{}",
         fan_in.ended(),
         fan_in.members,
-        String::from_iter(ends)
+        String::from_iter(outcomes)
     )
 }
 
 fn show(fan_ins: &[FanIn]) -> String {
     let rows = fan_ins.iter().map(|fan_in| {
         let [queue, members] =
-            [&fan_in.queue, &fan_in.member_queue].map(|queue| label::of_stored(queue));
+            [&fan_in.queue, &fan_in.member_queue].map(|queue| label::from_stored(queue));
         [
             fan_in.id.to_string(),
             fan_in
@@ -60,12 +60,12 @@ fn show(fan_ins: &[FanIn]) -> String {
 }
 
 pub(crate) async fn list(store: &BoxedStore, after: i64, output: &Output) -> Result<u8> {
-    let fan_ins = store.fan_ins(after, PAGE).await?;
-    output.print(&fan_ins, || match fan_ins.get(PAGE - 1) {
+    let fan_ins = store.fan_ins(after, PAGE_SIZE).await?;
+    output.print(&fan_ins, || match fan_ins.get(PAGE_SIZE - 1) {
         Some(last) => format!("{}\n\nmore: --after {}", show(&fan_ins), last.id),
         None => show(&fan_ins),
     })?;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
 pub(crate) async fn cancel(store: &BoxedStore, id: i64, yes: bool, output: &Output) -> Result<u8> {
@@ -83,12 +83,15 @@ pub(crate) async fn cancel(store: &BoxedStore, id: i64, yes: bool, output: &Outp
              to do it"
             )
         })?;
-        return Ok(0);
+        return Ok(SUCCESS);
     }
     let cancelled = store.cancel_fan_in(id).await?;
-    output.print(&json!({ "cancelled": cancelled }), || match cancelled {
-        true => format!("cancelled fan-in {id}"),
-        false => format!("fan-in {id} has no unfinished jobs"),
+    output.print(&json!({ "cancelled": cancelled }), || {
+        if cancelled {
+            format!("cancelled fan-in {id}")
+        } else {
+            format!("fan-in {id} has no unfinished jobs")
+        }
     })?;
-    Ok(0)
+    Ok(SUCCESS)
 }

@@ -5,19 +5,20 @@ use alkstore::{BoxedEngine, BoxedStore, Job, JobCursor, JobPage, JobState, Queue
 use serde::Serialize;
 
 use crate::arguments::Jobs;
-use crate::output::{Output, duration, now, short, sparse_table, time, visible};
-use crate::runs::Run;
-use crate::{NOT_FOUND, Result, fan_ins, label};
+use crate::output::{Output, duration, escape, now, sparse_table, time, truncate};
+use crate::workflows::Workflow;
+use crate::{NOT_FOUND, Result, SUCCESS, fan_ins, label};
 
 /// Errors and progress values in tables are truncated to this many characters.
-const MAX_TEXT: usize = 60;
+const MAX_CELL_CHARS: usize = 60;
 /// Maximum number of jobs in a list.
 const MAX_JOBS: usize = 1000;
 /// Size limit for each batch of jobs read from the database.
 pub(crate) const PAGE_BYTES: usize = 1 << 20;
 
 /// Explanation for a job that is not found.
-pub(crate) const GONE: &str = "completed jobs are deleted unless the queue's policy keeps them";
+pub(crate) const NOT_FOUND_HINT: &str =
+    "completed jobs are deleted unless the queue's policy keeps them";
 
 /// A page of jobs as JSON.
 #[derive(Serialize)]
@@ -29,11 +30,11 @@ struct Page<'p> {
 
 /// One job as JSON.
 #[derive(Serialize)]
-struct Shown<'s> {
+struct JobDetails<'s> {
     #[serde(flatten)]
     job: &'s Job,
     #[serde(flatten)]
-    run: &'s Run,
+    workflow: &'s Workflow,
 }
 
 pub(crate) async fn jobs(store: &BoxedStore, list: &Jobs, output: &Output) -> Result<u8> {
@@ -54,7 +55,7 @@ pub(crate) async fn jobs(store: &BoxedStore, list: &Jobs, output: &Output) -> Re
             None => shown,
         }
     })?;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
 /// Reads up to `limit` jobs in size-limited batches. Each job passes through `keep`, which can drop
@@ -66,15 +67,16 @@ pub(crate) async fn read(
     limit: usize,
     keep: impl Fn(Job) -> Job,
 ) -> alkstore::Result<JobPage> {
-    let (mut page, limit) = (JobPage::default(), limit.min(MAX_JOBS));
+    let mut page = JobPage::default();
+    let limit = limit.min(MAX_JOBS);
     page.next = after;
     loop {
         let missing = limit - page.jobs.len();
-        let step = queue
+        let batch = queue
             .jobs_within(state, page.next, missing, PAGE_BYTES)
             .await?;
-        page.jobs.extend(step.jobs.into_iter().map(&keep));
-        page.next = step.next;
+        page.jobs.extend(batch.jobs.into_iter().map(&keep));
+        page.next = batch.next;
         if page.next.is_none() || page.jobs.len() >= limit {
             return Ok(page);
         }
@@ -108,8 +110,8 @@ pub(crate) fn show(jobs: &[Job], state: JobState) -> String {
             format!("{}/{}", job.attempts, job.max_attempts),
             detail,
             job.group.clone().unwrap_or_default(),
-            short(&progress(job).unwrap_or_default(), MAX_TEXT),
-            short(error, MAX_TEXT),
+            truncate(&progress(job).unwrap_or_default(), MAX_CELL_CHARS),
+            truncate(error, MAX_CELL_CHARS),
         ]
     });
     let detail = match state {
@@ -132,11 +134,11 @@ pub(crate) fn show(jobs: &[Job], state: JobState) -> String {
 
 pub(crate) async fn job(store: &BoxedStore, id: i64, output: &Output) -> Result<u8> {
     let Some(job) = find(store, id).await? else {
-        eprintln!("alkstore: there is no job {id}; {GONE}");
+        eprintln!("alkstore: there is no job {id}; {NOT_FOUND_HINT}");
         return Ok(NOT_FOUND);
     };
-    let fan_in = fan_ins::of_job(store, &job).await?;
-    let run = Run::of(store, &job).await?;
+    let fan_in = fan_ins::for_job(store, &job).await?;
+    let workflow = Workflow::of(store, &job).await?;
     let details = match &fan_in {
         Some(fan_in) => {
             let role = if job.fan_in.is_some() {
@@ -153,12 +155,12 @@ pub(crate) async fn job(store: &BoxedStore, id: i64, output: &Output) -> Result<
         }
         None => details(&job),
     };
-    let shown = Shown {
+    let shown = JobDetails {
         job: &job,
-        run: &run,
+        workflow: &workflow,
     };
-    output.print(&shown, || details + &run.show(&job))?;
-    Ok(0)
+    output.print(&shown, || details + &workflow.show(&job))?;
+    Ok(SUCCESS)
 }
 
 /// Finds a job by id in any queue. The returned job's `queue` is a label, not the stored name.
@@ -169,7 +171,7 @@ pub(crate) async fn find(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
             .export_jobs(dead, id.saturating_sub(1), 1, 1)
             .await?;
         if let Some(mut job) = next.into_iter().find(|job| job.id == id) {
-            job.queue = label::of_stored(&job.queue);
+            job.queue = label::from_stored(&job.queue);
             return Ok(Some(job));
         }
     }
@@ -182,7 +184,7 @@ async fn find_done(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
     let queues: Vec<_> = queues.iter().map(String::as_str).collect();
     let counts = store.engine().count_policy_jobs(&queues, 1).await?;
     for (queue, _) in std::iter::zip(queues, counts).filter(|(_, counts)| counts.done > 0) {
-        let name = label::of_stored(queue);
+        let name = label::from_stored(queue);
         let queue = label::queue(store, &name)?;
         if let Some(mut job) = queue.get_job(id).await? {
             job.queue = name;
@@ -201,12 +203,12 @@ pub(crate) fn progress(job: &Job) -> Option<String> {
 
 /// Returns the job's last error, adding an explanation if its lease expired.
 pub(crate) fn last_error(job: &Job) -> Option<String> {
-    const LAPSED: &str =
+    const LEASE_EXPIRED: &str =
         "the lease expired: the worker crashed, hung, or could not reach the database";
     match &job.last_error {
-        None if job.has_lapsed() => Some(LAPSED.to_owned()),
+        None if job.has_lapsed() => Some(LEASE_EXPIRED.to_owned()),
         Some(error) if error == alkstore::engine::MAX_ATTEMPTS_EXCEEDED => {
-            Some(format!("{error}; {LAPSED}"))
+            Some(format!("{error}; {LEASE_EXPIRED}"))
         }
         error => error.clone(),
     }
@@ -214,14 +216,14 @@ pub(crate) fn last_error(job: &Job) -> Option<String> {
 
 fn details(job: &Job) -> String {
     let optional = |time_of: Option<i64>| time_of.map_or("-".to_owned(), time);
-    let text = |text: &Option<String>| visible(text.as_deref().unwrap_or("-"));
+    let text = |text: &Option<String>| escape(text.as_deref().unwrap_or("-"));
     let headers: Vec<_> = job
         .headers
         .iter()
         .map(|(name, value)| format!("{name}={value}"))
         .collect();
     let lines = [
-        ("queue", visible(&job.queue)),
+        ("queue", escape(&job.queue)),
         ("state", job.state.to_string()),
         ("priority", job.priority.to_string()),
         (
@@ -235,12 +237,12 @@ fn details(job: &Job) -> String {
         ("claimed until", optional(job.claim_expires_at)),
         ("died", optional(job.died_at)),
         ("unique key", text(&job.unique_key)),
-        ("headers", visible(&headers.join(", "))),
+        ("headers", escape(&headers.join(", "))),
         ("last error", text(&last_error(job))),
-        ("payload", visible(&String::from_utf8_lossy(&job.payload))),
+        ("payload", escape(&String::from_utf8_lossy(&job.payload))),
     ];
     let output = job.output.as_deref().map(String::from_utf8_lossy);
-    let further = [
+    let optional_fields = [
         ("group", job.group.clone()),
         ("run", job.run_id.map(|id| id.to_string())),
         ("progress", progress(job)),
@@ -248,12 +250,12 @@ fn details(job: &Job) -> String {
         ("kept until", job.kept_until.map(time)),
         ("output", output.map(String::from)),
     ];
-    let further = further
+    let optional_fields = optional_fields
         .into_iter()
-        .filter_map(|(name, value)| Some((name, visible(&value?))));
+        .filter_map(|(name, value)| Some((name, escape(&value?))));
     let lines: Vec<_> = lines
         .into_iter()
-        .chain(further)
+        .chain(optional_fields)
         .map(|(name, value)| format!("{name:<14} {value}"))
         .collect();
     format!("{:<14} {}\n{}", "id", job.id, lines.join("\n"))
@@ -264,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn details_say_that_a_lease_has_lapsed() {
+    fn details_say_that_a_lease_has_expired() {
         let mut job = Job::new(1, "work", Vec::new());
         assert!(!details(&job).contains("expired"));
         job.attempts = 1;

@@ -13,16 +13,16 @@ const ENCODED_QUEUE: &str = "__alkstore_queue:";
 /// Prefix for an encoded outbox label. The stored name of an outbox's queue also starts with it.
 const ENCODED_OUTBOX: &str = "__alkstore_outbox:";
 
-pub(crate) fn of_stats(queue: &QueueStats) -> String {
+pub(crate) fn from_stats(queue: &QueueStats) -> String {
     label(&queue.name, queue.is_outbox)
 }
 
-pub(crate) fn of_activity(queue: &QueueActivity) -> String {
+pub(crate) fn from_activity(queue: &QueueActivity) -> String {
     label(&queue.name, queue.is_outbox)
 }
 
 /// Returns the label for the stored name of a queue.
-pub(crate) fn of_stored(queue: &str) -> String {
+pub(crate) fn from_stored(queue: &str) -> String {
     let outbox = queue.strip_prefix(ENCODED_OUTBOX);
     label(outbox.unwrap_or(queue), outbox.is_some())
 }
@@ -34,11 +34,14 @@ fn label(name: &str, is_outbox: bool) -> String {
         .all(|word| !word.is_empty() && !word.contains(is_invisible));
     let encoded =
         || String::from_iter(form_urlencoded::byte_serialize(name.as_bytes())).replace("%3A", ":");
-    match is_outbox {
-        true if is_plain => format!("{OUTBOX}{name}"),
-        true => format!("{ENCODED_OUTBOX}{}", encoded()),
-        false if is_plain && !name.starts_with(OUTBOX) => name.to_owned(),
-        false => format!("{ENCODED_QUEUE}{}", encoded()),
+    if is_outbox && is_plain {
+        format!("{OUTBOX}{name}")
+    } else if is_outbox {
+        format!("{ENCODED_OUTBOX}{}", encoded())
+    } else if is_plain && !name.starts_with(OUTBOX) {
+        name.to_owned()
+    } else {
+        format!("{ENCODED_QUEUE}{}", encoded())
     }
 }
 

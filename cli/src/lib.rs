@@ -37,8 +37,8 @@ mod change;
 mod copy;
 mod deaths;
 mod doctor;
+mod export;
 mod fan_ins;
-mod file;
 mod jobs;
 mod label;
 mod migrate;
@@ -47,11 +47,11 @@ mod output;
 mod policy;
 mod privacy;
 mod produce;
-mod runs;
 mod schedules;
 pub mod serve;
-mod state;
+mod stats;
 mod streams;
+mod workflows;
 
 use std::process::ExitCode;
 
@@ -65,6 +65,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 type Result<T, E = BoxError> = std::result::Result<T, E>;
 
+const SUCCESS: u8 = 0;
 /// Exit status when `doctor` finds a problem.
 const FINDINGS: u8 = 3;
 /// Exit status if there is no such job, schedule or consumer.
@@ -75,7 +76,7 @@ pub async fn run() -> ExitCode {
     let arguments = Arguments::parse();
     match execute(arguments).await {
         Ok(status) => status.into(),
-        Err(error) if output::is_closed(&error) => ExitCode::SUCCESS,
+        Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("alkstore: {error:#}");
             ExitCode::FAILURE
@@ -86,23 +87,26 @@ pub async fn run() -> ExitCode {
 async fn execute(arguments: Arguments) -> Result<u8> {
     let output = Output::new(arguments.json);
     let database = arguments.database;
+    // These commands open their own databases, which may not exist yet.
     match arguments.command {
         Command::Migrate(migrate) => return migrate::migrate(&database, &migrate, &output).await,
         Command::Copy(copy) => return copy::copy(&database, &copy, &output).await,
-        Command::Import(import) => return file::import(&database, &import).await,
+        Command::Import(import) => return export::import(&database, &import).await,
         _ => {}
     }
     let store = open::existing(&database, database.url()?).await?;
-    let done = match arguments.command {
-        Command::Stats { watch } => state::stats(&store, watch, &output).await,
-        Command::Queues => state::queues(&store, &output).await,
+    let status = match arguments.command {
+        Command::Stats { watch } => stats::stats(&store, watch, &output).await,
+        Command::Queues => stats::queues(&store, &output).await,
         Command::Schedules => schedules::list(&store, &output).await,
-        Command::Schedule { name, action } => schedules::one(&store, &name, action, &output).await,
+        Command::Schedule { name, action } => {
+            schedules::schedule(&store, &name, action, &output).await
+        }
         Command::Enqueue(new) => produce::enqueue(&store, &new, &output).await,
         Command::Publish(new) => produce::publish(&store, &new, &output).await,
-        Command::Signal(new) => runs::signal(&store, &new, &output).await,
+        Command::Signal(new) => workflows::signal(&store, &new, &output).await,
         Command::Policy(rules) => policy::policy(&store, &rules, &output).await,
-        Command::Locks => state::locks(&store, &output).await,
+        Command::Locks => stats::locks(&store, &output).await,
         Command::Jobs(list) => jobs::jobs(&store, &list, &output).await,
         Command::Job { id } => jobs::job(&store, id, &output).await,
         Command::Requeue(selection) => change::requeue(&store, &selection, &output).await,
@@ -110,8 +114,8 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         Command::Cancel { queue, ids, yes } => {
             change::cancel(&store, &queue, &ids, yes, &output).await
         }
-        Command::Pause { queue } => change::pause(&store, &queue, true, &output).await,
-        Command::Resume { queue } => change::pause(&store, &queue, false, &output).await,
+        Command::Pause { queue } => change::pause(&store, &queue, &output).await,
+        Command::Resume { queue } => change::resume(&store, &queue, &output).await,
         Command::Deaths { delete } => deaths::deaths(&store, delete.as_deref(), &output).await,
         Command::FanIns {
             cancel: Some(id),
@@ -123,10 +127,10 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         Command::Tail(tail) => streams::tail(&store, &tail, &output).await,
         Command::Rewind(rewind) => streams::rewind(&store, &rewind, &output).await,
         Command::Doctor => doctor::doctor(&store, &output).await,
-        Command::Export => file::export(&store).await,
+        Command::Export => export::export(&store).await,
         Command::Serve(serve) => serve::serve(&store, serve).await,
-        Command::Migrate(_) | Command::Copy(_) | Command::Import(_) => Ok(0),
+        Command::Migrate(_) | Command::Copy(_) | Command::Import(_) => Ok(SUCCESS),
     };
     store.close().await;
-    done
+    status
 }

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::arguments::{Database, Migrate};
 use crate::output::Output;
-use crate::{Result, open};
+use crate::{Result, SUCCESS, open};
 
 pub(crate) async fn migrate(database: &Database, migrate: &Migrate, output: &Output) -> Result<u8> {
     let url = database.url()?;
@@ -18,12 +18,13 @@ pub(crate) async fn migrate(database: &Database, migrate: &Migrate, output: &Out
             Vec::from_iter(SqliteOptions::migrations().iter().map(text)).join("\n")
         };
         output.print(&json!({ "sql": sql }), || sql.clone())?;
-        return Ok(0);
+        return Ok(SUCCESS);
     }
     if migrate.print {
-        let migrations = match open::is_postgres(url) {
-            true => open::postgres_options(database).migrations()?,
-            false => SqliteOptions::migrations(),
+        let migrations = if open::is_postgres(url) {
+            open::postgres_options(database).migrations()?
+        } else {
+            SqliteOptions::migrations()
         };
         let json = |one: &Migration| json!({ "version": one.version, "additive": one.is_additive, "sql": one.sql });
         let all: Vec<_> = migrations.iter().map(json).collect();
@@ -31,22 +32,24 @@ pub(crate) async fn migrate(database: &Database, migrate: &Migrate, output: &Out
             let all: Vec<_> = migrations.iter().map(text).collect();
             all.join("\n")
         })?;
-        return Ok(0);
+        return Ok(SUCCESS);
     }
-    let mode = match migrate.dry_run {
-        true => alkstore::Migrate::Check,
-        false => alkstore::Migrate::Apply,
+    let mode = if migrate.dry_run {
+        alkstore::Migrate::Check
+    } else {
+        alkstore::Migrate::Apply
     };
     open::open(database, url, mode).await?.close().await;
     let answer = json!({ "up_to_date": true });
     output.print(&answer, || "the schema is up to date".to_owned())?;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
 fn text(migration: &Migration) -> String {
-    let note = match migration.is_additive {
-        true => "-- An additive revision: earlier releases still open the database.\n",
-        false => "",
+    let note = if migration.is_additive {
+        "-- An additive revision: earlier releases still open the database.\n"
+    } else {
+        ""
     };
     format!("-- version {}\n{note}{}", migration.version, migration.sql)
 }

@@ -57,8 +57,8 @@ pub(crate) fn summary(mut job: Job) -> Job {
     job.output = None;
     job.progress = job
         .progress
-        .map(|progress| short(&String::from_utf8_lossy(&progress), 200).into_bytes());
-    job.last_error = job.last_error.map(|error| short(&error, 2000));
+        .map(|progress| truncate(&String::from_utf8_lossy(&progress), 200).into_bytes());
+    job.last_error = job.last_error.map(|error| truncate(&error, 2000));
     job
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn print(line: &str) -> Result<()> {
 }
 
 /// Returns whether the error is a broken pipe, as when output is piped to `head`.
-pub(crate) fn is_closed(error: &BoxError) -> bool {
+pub(crate) fn is_broken_pipe(error: &BoxError) -> bool {
     error
         .downcast_ref::<io::Error>()
         .is_some_and(|error| error.kind() == ErrorKind::BrokenPipe)
@@ -101,7 +101,7 @@ pub(crate) fn sparse_table<const N: usize>(
     table
         .load_style(presets::NOTHING)
         .set_header(headings.map(str::to_uppercase));
-    table.add_rows(rows.into_iter().map(|row| row.map(|cell| visible(&cell))));
+    table.add_rows(rows.into_iter().map(|row| row.map(|cell| escape(&cell))));
     for column in table.column_iter_mut().enumerate() {
         let (index, column) = column;
         column.set_padding((0, 2));
@@ -118,7 +118,7 @@ pub(crate) fn sparse_table<const N: usize>(
 }
 
 /// Escapes control characters, so that stored data can't send commands to the terminal.
-pub(crate) fn visible(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for character in text.chars() {
         match character {
@@ -131,7 +131,7 @@ pub(crate) fn visible(text: &str) -> String {
 }
 
 /// Truncates `text` to `max` characters, adding an ellipsis if it was longer.
-pub(crate) fn short(text: &str, max: usize) -> String {
+pub(crate) fn truncate(text: &str, max: usize) -> String {
     match text.char_indices().nth(max) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
@@ -162,7 +162,8 @@ pub(crate) fn fact(name: &str, value: i64) -> String {
     if !name.ends_with("_bytes") {
         return value.to_string();
     }
-    let (mut size, mut unit) = (value, 0);
+    let mut size = value;
+    let mut unit = 0;
     while size >= 10_240 && unit + 1 < UNITS.len() {
         size /= 1024;
         unit += 1;
@@ -223,7 +224,7 @@ mod tests {
         assert_eq!(shown, ["5 s", "119 s", "119 min", "2 h", "2 d"]);
         assert_eq!(time(0), "1970-01-01T00:00:00Z");
         assert_eq!(time(i64::MAX), "never");
-        assert_eq!(short("café", 3), "caf…");
+        assert_eq!(truncate("café", 3), "caf…");
         assert_eq!(
             (fact("wal_bytes", 90_000), fact("listening", 1)),
             ("87 KiB".into(), "1".into())

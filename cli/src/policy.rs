@@ -5,9 +5,9 @@ use std::time::Duration;
 use alkstore::{BoxedStore, Policy, QueueStats, Rate};
 use clap::{Args, ValueEnum};
 
-use crate::arguments::parse_time;
+use crate::arguments::parse_duration;
 use crate::output::Output;
-use crate::{Result, label};
+use crate::{Result, SUCCESS, label};
 
 /// Changes to a policy.
 #[derive(Debug, Args)]
@@ -34,7 +34,7 @@ pub(crate) struct Rules {
     #[arg(long)]
     hold_on_dead: bool,
     /// Keep completed jobs and their outputs for this long, such as `90s` or `1d`
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     keep_done: Option<Duration>,
     /// Remove these settings, and any that depend on them, before applying the other flags
     #[arg(long, value_name = "RULE", value_delimiter = ',')]
@@ -62,11 +62,14 @@ pub(crate) async fn policy(store: &BoxedStore, rules: &Rules, output: &Output) -
         // Read back what was stored, because a by-key consumer's queue keeps its ordering settings.
         policy = queue.policy().await?;
     }
-    output.print(&policy, || match policy.is_empty() {
-        true => "no policy".to_owned(),
-        false => show(&policy),
+    output.print(&policy, || {
+        if policy.is_empty() {
+            "no policy".to_owned()
+        } else {
+            show(&policy)
+        }
     })?;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
 impl Rules {
@@ -110,7 +113,7 @@ pub(crate) fn show(policy: &Policy) -> String {
         policy.hold_on_dead.then(|| "hold-on-dead".to_owned()),
         policy
             .keep_done_s
-            .map(|seconds| format!("keep-done {}", show_time(i128::from(seconds) * 1000))),
+            .map(|seconds| format!("keep-done {}", show_duration(i128::from(seconds) * 1000))),
     ];
     Vec::from_iter(rules.into_iter().flatten()).join(", ")
 }
@@ -123,11 +126,11 @@ pub(crate) fn is_used(queues: &[QueueStats]) -> bool {
 }
 
 fn show_rate(rate: Rate) -> String {
-    format!("{}/{}", rate.claims, show_time(rate.period_ms.into()))
+    format!("{}/{}", rate.claims, show_duration(rate.period_ms.into()))
 }
 
 /// Formats a duration in the largest unit that represents it exactly.
-fn show_time(ms: i128) -> String {
+fn show_duration(ms: i128) -> String {
     let units = [
         (86_400_000, "d"),
         (3_600_000, "h"),
@@ -151,6 +154,6 @@ fn parse_rate(text: &str) -> Result<(i64, Duration), &'static str> {
     };
     Ok((
         claims.parse().map_err(|_| EXPECTED)?,
-        parse_time(&format!("{one}{period}"))?,
+        parse_duration(&format!("{one}{period}"))?,
     ))
 }

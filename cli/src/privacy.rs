@@ -24,8 +24,10 @@ impl Privacy {
     /// Redacts the job if data is hidden.
     pub(crate) fn job(self, mut job: Job) -> Job {
         if self.hides() {
-            (job.payload, job.headers) = (Vec::new(), Headers::default());
-            (job.output, job.progress) = (None, None);
+            job.payload = Vec::new();
+            job.headers = Headers::default();
+            job.output = None;
+            job.progress = None;
             for text in [&mut job.last_error, &mut job.unique_key, &mut job.group]
                 .into_iter()
                 .flatten()

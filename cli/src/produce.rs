@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 
 use crate::arguments::{Enqueue, Publish};
 use crate::output::{self, Output};
-use crate::{Result, file, label};
+use crate::{Result, SUCCESS, export, label};
 
 /// Input from stdin is limited in size and payload count, because it is all held in memory for a
 /// single commit.
@@ -17,10 +17,8 @@ const MAX_BYTES: u64 = 64 << 20;
 const MAX_PAYLOADS: usize = 1_000_000;
 
 pub(crate) async fn enqueue(store: &BoxedStore, new: &Enqueue, output: &Output) -> Result<u8> {
-    let (queue, payloads) = (
-        label::queue(store, &new.queue)?.typed(),
-        payloads(new.payload.as_deref())?,
-    );
+    let queue = label::queue(store, &new.queue)?.typed();
+    let payloads = payloads(new.payload.as_deref())?;
     let mut jobs = queue
         .each(&payloads)
         .priority(new.priority)
@@ -36,14 +34,12 @@ pub(crate) async fn enqueue(store: &BoxedStore, new: &Enqueue, output: &Output) 
         [id] => format!("enqueued job {id}"),
         _ => format!("enqueued {}", output::jobs(ids.len() as u64)),
     })?;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
 pub(crate) async fn publish(store: &BoxedStore, new: &Publish, output: &Output) -> Result<u8> {
-    let (stream, payloads) = (
-        store.stream(&new.stream)?.typed(),
-        payloads(new.payload.as_deref())?,
-    );
+    let stream = store.stream(&new.stream)?.typed();
+    let payloads = payloads(new.payload.as_deref())?;
     let mut events = stream.each(&payloads);
     if let Some(key) = &new.key {
         events = events.key(key);
@@ -53,15 +49,15 @@ pub(crate) async fn publish(store: &BoxedStore, new: &Publish, output: &Output) 
         [offset] => format!("published at offset {offset}"),
         _ => format!("published {} events", offsets.len()),
     })?;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
 /// Parses a payload given on the command line.
 pub(crate) fn argument(text: &str) -> Result<Box<RawValue>> {
-    let refused =
+    let invalid =
         |error| format!("the payload is not JSON: {error}; strings need quotes, as in '\"ada\"'");
     let payload = serde_json::from_str(text).map_err(|error| error.to_string());
-    Ok(payload.and_then(checked).map_err(refused)?)
+    Ok(payload.and_then(validate).map_err(invalid)?)
 }
 
 /// Parses the payload argument, or reads payloads from stdin if it is absent or `-`.
@@ -70,10 +66,10 @@ fn payloads(argument: Option<&str>) -> Result<Vec<Box<RawValue>>> {
         return Ok(vec![self::argument(text)?]);
     }
     let mut input = Vec::new();
-    file::text_input()
+    export::text_input()
         .take(MAX_BYTES + 1)
         .read_to_end(&mut input)?;
-    let refused = |position: usize, error: String| {
+    let invalid = |position: usize, error: String| {
         let line = input[..position].split(|byte| *byte == b'\n').count();
         // The parser's positions are relative to the payload, not to the whole input.
         let error = error.replace(" at line 1 column", " at column");
@@ -82,18 +78,19 @@ fn payloads(argument: Option<&str>) -> Result<Vec<Box<RawValue>>> {
     };
     let too_large = |position| {
         let limits = format!("{} MiB or {MAX_PAYLOADS} payloads", MAX_BYTES >> 20);
-        refused(position, format!("the input has more than {limits}"))
+        invalid(position, format!("the input has more than {limits}"))
     };
     if input.len() as u64 > MAX_BYTES {
         return Err(too_large(input.len() - 1).into());
     }
-    let (mut payloads, mut rest) = (Vec::new(), input.trim_ascii_start());
+    let mut payloads = Vec::new();
+    let mut rest = input.trim_ascii_start();
     while !rest.is_empty() {
         let position = input.len() - rest.len();
         if payloads.len() == MAX_PAYLOADS {
             return Err(too_large(position).into());
         }
-        payloads.push(take_payload(&mut rest).map_err(|error| refused(position, error))?);
+        payloads.push(take_payload(&mut rest).map_err(|error| invalid(position, error))?);
     }
     Ok(payloads)
 }
@@ -109,12 +106,12 @@ fn take_payload(input: &mut &[u8]) -> Result<Box<RawValue>, String> {
     if !input.is_empty() && !after[..after.len() - input.len()].contains(&b'\n') {
         return Err("unexpected text after the payload".to_owned());
     }
-    checked(payload)
+    validate(payload)
 }
 
 /// Checks that a handler can decode the payload. Returns the original text, because decoding and
 /// re-encoding it would round long numbers.
-fn checked(payload: Box<RawValue>) -> Result<Box<RawValue>, String> {
+fn validate(payload: Box<RawValue>) -> Result<Box<RawValue>, String> {
     check_payload(payload.get()).map_err(|error| format!("{error:#}"))?;
     Ok(payload)
 }

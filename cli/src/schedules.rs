@@ -4,8 +4,8 @@ use alkstore::{BoxedStore, CatchUp, ScheduleInfo};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::output::{Output, table, time, visible};
-use crate::{NOT_FOUND, Result, label};
+use crate::output::{Output, escape, table, time};
+use crate::{NOT_FOUND, Result, SUCCESS, label};
 
 /// A change to a schedule.
 #[derive(Debug, Clone, Copy, clap::ValueEnum, Deserialize)]
@@ -19,20 +19,36 @@ pub(crate) enum Action {
     Run,
 }
 
+/// The result of an [`Action`].
+pub(crate) enum Outcome {
+    NotFound,
+    /// The schedule was paused or resumed.
+    Updated,
+    /// The schedule was run, and this is its job's id.
+    Triggered(i64),
+}
+
 impl Action {
-    /// Applies the action. Returns `None` if the schedule doesn't exist. The inner value is the job
-    /// id for `Run`, and `None` for other actions.
-    pub(crate) async fn apply(self, store: &BoxedStore, name: &str) -> Result<Option<Option<i64>>> {
-        Ok(match self {
-            Self::Pause => store.pause_schedule(name).await?.then_some(None),
-            Self::Resume => store.resume_schedule(name).await?.then_some(None),
-            Self::Run => store.run_schedule(name).await?.map(Some),
+    /// Applies the action to the schedule `name`.
+    pub(crate) async fn apply(self, store: &BoxedStore, name: &str) -> Result<Outcome> {
+        let exists = match self {
+            Self::Pause => store.pause_schedule(name).await?,
+            Self::Resume => store.resume_schedule(name).await?,
+            Self::Run => {
+                let job = store.run_schedule(name).await?;
+                return Ok(job.map_or(Outcome::NotFound, Outcome::Triggered));
+            }
+        };
+        Ok(if exists {
+            Outcome::Updated
+        } else {
+            Outcome::NotFound
         })
     }
 }
 
 #[derive(Serialize)]
-struct Detailed<'s> {
+struct ScheduleDetails<'s> {
     #[serde(flatten)]
     schedule: &'s ScheduleInfo,
     next_boundaries: Vec<i64>,
@@ -41,34 +57,35 @@ struct Detailed<'s> {
 pub(crate) async fn list(store: &BoxedStore, output: &Output) -> Result<u8> {
     let all = all(store).await?;
     output.print(&all, || show(&all))?;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
-pub(crate) async fn one(
+pub(crate) async fn schedule(
     store: &BoxedStore,
     name: &str,
     action: Option<Action>,
     output: &Output,
 ) -> Result<u8> {
     if let Some(action) = action
-        && let Some(Some(id)) = action.apply(store, name).await?
+        && let Outcome::Triggered(id) = action.apply(store, name).await?
     {
-        let text = match skips_while_live(store, name).await? {
-            true => format!("job {id} is queued or running"),
-            false => format!("enqueued job {id}"),
+        let text = if skips_while_live(store, name).await? {
+            format!("job {id} is queued or running")
+        } else {
+            format!("enqueued job {id}")
         };
         output.print(&json!({ "ids": [id] }), || text)?;
-        return Ok(0);
+        return Ok(SUCCESS);
     }
     let all = all(store).await?;
     let Some(schedule) = all.iter().find(|schedule| schedule.name == name) else {
-        eprintln!("alkstore: there is no schedule {}", visible(name));
+        eprintln!("alkstore: there is no schedule {}", escape(name));
         return Ok(NOT_FOUND);
     };
     let next_boundaries = schedule.next_boundaries();
     let next = next_boundaries.iter().map(|at| [time(*at)]).collect();
     output.print(
-        &Detailed {
+        &ScheduleDetails {
             schedule,
             next_boundaries,
         },
@@ -77,7 +94,7 @@ pub(crate) async fn one(
             format!("{}\n\n{next}", show(std::slice::from_ref(schedule)))
         },
     )?;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
 /// Returns whether triggering the schedule may return an existing live job instead of a new one.
@@ -85,7 +102,7 @@ pub(crate) async fn skips_while_live(store: &BoxedStore, name: &str) -> Result<b
     let all = all(store).await?;
     Ok(all
         .iter()
-        .any(|one| one.name == name && one.skips_while_live))
+        .any(|schedule| schedule.name == name && schedule.skips_while_live))
 }
 
 async fn all(store: &BoxedStore) -> Result<Vec<ScheduleInfo>> {
@@ -105,7 +122,7 @@ pub(crate) fn show(schedules: &[ScheduleInfo]) -> String {
         [
             schedule.name.clone(),
             spec(schedule),
-            label::of_stored(&schedule.queue),
+            label::from_stored(&schedule.queue),
             schedule.fired_at.map_or("-".to_owned(), time),
             if schedule.is_paused {
                 "paused".to_owned()

@@ -27,10 +27,10 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 use tokio::net::TcpListener;
 
-use crate::Result;
 use crate::arguments::Serve;
 use crate::output::print;
 use crate::privacy::Privacy;
+use crate::{Result, SUCCESS};
 
 use findings::Checks;
 use history::History;
@@ -103,7 +103,7 @@ impl PageOpts {
 }
 
 /// State shared by all dashboard requests.
-struct Site {
+struct Dashboard {
     store: BoxedStore,
     opts: PageOpts,
     history: Mutex<History>,
@@ -125,13 +125,13 @@ struct Site {
 /// ```
 #[doc(alias = "dashboard")]
 pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
-    let site = Arc::new(Site {
+    let dashboard = Arc::new(Dashboard {
         store,
         opts,
         history: Mutex::default(),
         checks: Mutex::default(),
     });
-    history::record(&site);
+    history::record(&dashboard);
     Router::new()
         .route("/", get(queues::show))
         .route(&format!("/{}", page::HOME), get(queues::show))
@@ -147,7 +147,7 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
         .route("/pause", post(actions::pause))
         .route("/resume", post(actions::resume))
         .route("/login", get(guard::login_form).post(guard::login))
-        .layer(from_fn_with_state(Arc::clone(&site), guard::check))
+        .layer(from_fn_with_state(Arc::clone(&dashboard), guard::check))
         .route(
             "/style.css",
             get(|| file("text/css", include_str!("serve/style.css"))),
@@ -156,7 +156,7 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
             "/page.js",
             get(|| file("text/javascript", include_str!("serve/page.js"))),
         )
-        .layer(Extension(site))
+        .layer(Extension(dashboard))
 }
 
 async fn file(
@@ -192,5 +192,5 @@ pub(crate) async fn serve(store: &BoxedStore, serve: Serve) -> Result<u8> {
     axum::serve(listener, router(store.clone(), opts))
         .with_graceful_shutdown(interrupted)
         .await?;
-    Ok(0)
+    Ok(SUCCESS)
 }

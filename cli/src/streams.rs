@@ -5,11 +5,11 @@ use alkstore::{BoxedStore, StreamEvent};
 use serde_json::json;
 
 use crate::arguments::{Rewind, Tail};
-use crate::output::{Output, table, time, visible};
-use crate::{NOT_FOUND, Result};
+use crate::output::{Output, escape, table, time};
+use crate::{NOT_FOUND, Result, SUCCESS};
 
 /// Number of events that are read at a time.
-const PAGE: i64 = 1000;
+const PAGE_SIZE: i64 = 1000;
 /// A page of events ends early once it reaches this size.
 const PAGE_BYTES: i64 = 1 << 20;
 
@@ -57,15 +57,13 @@ pub(crate) async fn consumers(
             "no consumers",
         )
     })?;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
 pub(crate) async fn rewind(store: &BoxedStore, rewind: &Rewind, output: &Output) -> Result<u8> {
-    let (stream, consumer, to) = (
-        store.stream(&rewind.stream)?,
-        &rewind.consumer,
-        rewind.offset,
-    );
+    let stream = store.stream(&rewind.stream)?;
+    let consumer = &rewind.consumer;
+    let to = rewind.offset;
     let from = stream.get_offset(consumer).await?;
     if from == 0 {
         eprintln!(
@@ -99,7 +97,7 @@ pub(crate) async fn rewind(store: &BoxedStore, rewind: &Rewind, output: &Output)
             ),
         }
     })?;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
 pub(crate) async fn tail(store: &BoxedStore, tail: &Tail, output: &Output) -> Result<u8> {
@@ -116,7 +114,7 @@ pub(crate) async fn tail(store: &BoxedStore, tail: &Tail, output: &Output) -> Re
     loop {
         let events = store
             .engine()
-            .read_page(&tail.stream, offset, PAGE, PAGE_BYTES)
+            .read_page(&tail.stream, offset, PAGE_SIZE, PAGE_BYTES)
             .await?;
         for event in &events {
             output.print_line(event, || show(event))?;
@@ -126,13 +124,13 @@ pub(crate) async fn tail(store: &BoxedStore, tail: &Tail, output: &Output) -> Re
             continue;
         }
         if !tail.follow {
-            return Ok(0);
+            return Ok(SUCCESS);
         }
         tokio::select! {
             wake = wakes.recv() => if wake.is_none() {
-                return Ok(0);
+                return Ok(SUCCESS);
             },
-            _ = tokio::signal::ctrl_c() => return Ok(0),
+            _ = tokio::signal::ctrl_c() => return Ok(SUCCESS),
         }
     }
 }
@@ -156,12 +154,12 @@ fn show(event: &StreamEvent) -> String {
     let key = event
         .key
         .as_ref()
-        .map_or(String::new(), |key| format!("[{}] ", visible(key)));
+        .map_or(String::new(), |key| format!("[{}] ", escape(key)));
     let payload = String::from_utf8_lossy(&event.payload);
     format!(
         "{} {} {key}{}",
         event.offset,
         time(event.created_at),
-        visible(&payload)
+        escape(&payload)
     )
 }

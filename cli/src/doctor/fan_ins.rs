@@ -7,25 +7,26 @@ use crate::output::duration;
 use crate::{Result, fan_ins, label};
 
 /// How many fan-ins to check, starting with the oldest.
-const OLDEST: usize = 100;
+const MAX_FAN_INS: usize = 100;
 /// A follow-up job is reported once it has waited this many seconds.
-const OLD_S: i64 = 86_400;
+const STUCK_AFTER_S: i64 = 86_400;
 
 pub(super) async fn examine(store: &BoxedStore, now: i64) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
-    for fan_in in store.fan_ins(0, OLDEST).await? {
-        let queue = label::queue(store, &label::of_stored(&fan_in.queue))?;
+    for fan_in in store.fan_ins(0, MAX_FAN_INS).await? {
+        let queue = label::queue(store, &label::from_stored(&fan_in.queue))?;
         let Some(job) = queue.get_job(fan_in.job).await? else {
             continue;
         };
-        let (age, progress) = (now.saturating_sub(job.run_at), fan_ins::progress(&fan_in));
+        let age = now.saturating_sub(job.run_at);
+        let progress = fan_ins::progress(&fan_in);
         let (finding, advice) = match job.state {
             JobState::Dead if !fan_in.is_over() => (
                 format!("its follow-up {} is dead; {progress}", job.id),
                 "restore the follow-up with `alkstore requeue`, or cancel the members with \
                  `alkstore fan-ins --cancel`",
             ),
-            JobState::Waiting if age >= OLD_S => (
+            JobState::Waiting if age >= STUCK_AFTER_S => (
                 format!("its follow-up has waited for {}; {progress}", duration(age)),
                 "run workers for both queues, or cancel the fan-in with `alkstore fan-ins \
                  --cancel`",
@@ -35,7 +36,7 @@ pub(super) async fn examine(store: &BoxedStore, now: i64) -> Result<Vec<Finding>
         let subject = format!(
             "fan-in {} of {}",
             fan_in.id,
-            label::of_stored(&fan_in.member_queue)
+            label::from_stored(&fan_in.member_queue)
         );
         findings.push(Finding {
             subject,

@@ -14,7 +14,7 @@ use crate::{Result, label};
 const OLD_JOB_S: i64 = 300;
 /// Maximum number of blocked groups to report per queue.
 const MAX_GROUPS: usize = 20;
-/// How many times `is_served` samples a queue before concluding that it is short of workers.
+/// How many times `is_throttled` samples a queue before concluding that it is short of workers.
 const SAMPLES: usize = 10;
 const SAMPLE_PAUSE: Duration = Duration::from_millis(50);
 
@@ -28,12 +28,12 @@ pub(super) async fn examine(
         let mut backlog_s = queue
             .oldest_ready_s
             .filter(|age| *age >= OLD_JOB_S && !queue.is_paused);
-        if backlog_s.is_some() && queue.policy.is_limited() && is_served(store, queue).await? {
+        if backlog_s.is_some() && queue.policy.is_limited() && is_throttled(store, queue).await? {
             backlog_s = None;
         }
-        findings.extend(of_queue(queue, backlog_s));
+        findings.extend(check_queue(queue, backlog_s));
         if queue.policy.hold_on_dead {
-            findings.extend(of_groups(store, &label::of_stats(queue), privacy).await?);
+            findings.extend(check_groups(store, &label::from_stats(queue), privacy).await?);
         }
     }
     Ok(findings)
@@ -43,8 +43,8 @@ pub(super) async fn examine(
 /// a lack of workers.
 ///
 /// One sample isn't enough: with short jobs or a high rate, a job is claimable at most moments even
-/// though workers keep up. So a change in the queue's first job also counts as being served.
-async fn is_served(store: &BoxedStore, stats: &QueueStats) -> Result<bool> {
+/// though workers keep up. So a change in the queue's first job also counts as being throttled.
+async fn is_throttled(store: &BoxedStore, stats: &QueueStats) -> Result<bool> {
     if stats
         .policy
         .limit
@@ -52,7 +52,7 @@ async fn is_served(store: &BoxedStore, stats: &QueueStats) -> Result<bool> {
     {
         return Ok(true);
     }
-    let queue = label::queue(store, &label::of_stats(stats))?;
+    let queue = label::queue(store, &label::from_stats(stats))?;
     let mut first = None;
     for _ in 0..SAMPLES {
         let mut next = queue.jobs(JobState::Pending, None, 1).await?.jobs.pop();
@@ -69,7 +69,7 @@ async fn is_served(store: &BoxedStore, stats: &QueueStats) -> Result<bool> {
     Ok(false)
 }
 
-async fn of_groups(store: &BoxedStore, name: &str, privacy: Privacy) -> Result<Vec<Finding>> {
+async fn check_groups(store: &BoxedStore, name: &str, privacy: Privacy) -> Result<Vec<Finding>> {
     let queue = label::queue(store, name)?;
     let held = queue.held_groups(MAX_GROUPS + 1).await?;
     let mut findings = Vec::from_iter(held.iter().take(MAX_GROUPS).map(|held| Finding {
@@ -92,11 +92,11 @@ async fn of_groups(store: &BoxedStore, name: &str, privacy: Privacy) -> Result<V
     Ok(findings)
 }
 
-fn of_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<Finding> {
+fn check_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut add = |finding, advice| {
         findings.push(Finding {
-            subject: format!("queue {}", label::of_stats(queue)),
+            subject: format!("queue {}", label::from_stats(queue)),
             finding,
             advice,
         });
@@ -125,9 +125,9 @@ fn of_queue(queue: &QueueStats, backlog_s: Option<i64>) -> Vec<Finding> {
         );
     }
     if queue.lapsed.at_least > 0 {
-        let lapsed = format!("{} claims have lapsed", queue.lapsed);
+        let finding = format!("{} claims have lapsed", queue.lapsed);
         add(
-            lapsed,
+            finding,
             "their workers crashed; the jobs will be recovered when a worker next polls this queue",
         );
     }

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use serde::Deserialize;
 
-use super::page::{Page, Visit, link};
+use super::page::{Page, RequestContext, link};
 use super::search;
 use crate::{Result, label};
 
@@ -32,17 +32,25 @@ impl Change {
     }
 }
 
-/// Runs `make`, then redirects to the queue's `state` tab. `done` selects the confirmation message.
+/// Where to redirect after a change.
+struct Confirmation {
+    /// The tab of the queue's page.
+    state: &'static str,
+    /// Selects the confirmation message.
+    done: &'static str,
+}
+
+/// Runs `apply`, then redirects to the queue's page.
 async fn change(
-    Visit { site, base }: Visit,
+    RequestContext { dashboard, base }: RequestContext,
     change: &Change,
-    (state, done): (&str, &str),
-    make: impl AsyncFnOnce(Queue<BoxedEngine>) -> Result<u64>,
+    Confirmation { state, done }: Confirmation,
+    apply: impl AsyncFnOnce(Queue<BoxedEngine>) -> Result<u64>,
 ) -> Response {
-    if site.opts.privacy.hides() && !change.error.is_empty() {
-        return search::refusal(base).into_response();
+    if dashboard.opts.privacy.hides() && !change.error.is_empty() {
+        return search::rejection(base).into_response();
     }
-    let changed = async { make(label::queue(&site.store, &change.queue)?).await };
+    let changed = async { apply(label::queue(&dashboard.store, &change.queue)?).await };
     match changed.await {
         Ok(count) => {
             let count = count.to_string();
@@ -61,8 +69,12 @@ async fn change(
     }
 }
 
-pub(super) async fn requeue(visit: Visit, Form(form): Form<Change>) -> Response {
-    change(visit, &form, ("dead", "requeued"), async |queue| {
+pub(super) async fn requeue(visit: RequestContext, Form(form): Form<Change>) -> Response {
+    let confirmation = Confirmation {
+        state: "dead",
+        done: "requeued",
+    };
+    change(visit, &form, confirmation, async |queue| {
         Ok(match form.id {
             Some(id) => u64::from(queue.requeue(id).await?.is_some()),
             None => {
@@ -75,8 +87,12 @@ pub(super) async fn requeue(visit: Visit, Form(form): Form<Change>) -> Response 
     .await
 }
 
-pub(super) async fn purge(visit: Visit, Form(form): Form<Change>) -> Response {
-    change(visit, &form, ("dead", "purged"), async |queue| {
+pub(super) async fn purge(visit: RequestContext, Form(form): Form<Change>) -> Response {
+    let confirmation = Confirmation {
+        state: "dead",
+        done: "purged",
+    };
+    change(visit, &form, confirmation, async |queue| {
         let is_selected = |job: &Job| match form.id {
             Some(id) => job.id == id,
             None => form.contains(job),
@@ -86,23 +102,35 @@ pub(super) async fn purge(visit: Visit, Form(form): Form<Change>) -> Response {
     .await
 }
 
-pub(super) async fn cancel(visit: Visit, Form(form): Form<Change>) -> Response {
-    change(visit, &form, ("pending", "cancelled"), async |queue| {
+pub(super) async fn cancel(visit: RequestContext, Form(form): Form<Change>) -> Response {
+    let confirmation = Confirmation {
+        state: "pending",
+        done: "cancelled",
+    };
+    change(visit, &form, confirmation, async |queue| {
         let id = form.id.ok_or("the form is missing a job id")?;
         Ok(u64::from(queue.cancel_running(id).await?))
     })
     .await
 }
 
-pub(super) async fn pause(visit: Visit, Form(form): Form<Change>) -> Response {
-    change(visit, &form, ("pending", "paused"), async |queue| {
+pub(super) async fn pause(visit: RequestContext, Form(form): Form<Change>) -> Response {
+    let confirmation = Confirmation {
+        state: "pending",
+        done: "paused",
+    };
+    change(visit, &form, confirmation, async |queue| {
         Ok(u64::from(queue.pause().await?))
     })
     .await
 }
 
-pub(super) async fn resume(visit: Visit, Form(form): Form<Change>) -> Response {
-    change(visit, &form, ("pending", "resumed"), async |queue| {
+pub(super) async fn resume(visit: RequestContext, Form(form): Form<Change>) -> Response {
+    let confirmation = Confirmation {
+        state: "pending",
+        done: "resumed",
+    };
+    change(visit, &form, confirmation, async |queue| {
         Ok(u64::from(queue.resume().await?))
     })
     .await

@@ -7,7 +7,8 @@ use crate::output::duration;
 
 /// Draws a bar for each minute, with the failed attempts on top.
 pub(super) fn bars(activity: &QueueActivity) -> Markup {
-    let (peak, hour) = (peak(activity).max(1), activity.last_hour());
+    let peak = peak(activity).max(1);
+    let hour = activity.last_hour();
     // A minimum height of 5% keeps a single failure visible among thousands of successes.
     let height = |count: i64| {
         if count > 0 {

@@ -9,20 +9,20 @@ use std::time::{Duration, Instant};
 use maud::{Markup, html};
 use tokio::task::{AbortHandle, JoinHandle};
 
-use super::Site;
+use super::Dashboard;
 use crate::doctor::{Finding, examine};
 use crate::output::duration;
 
 /// A request starts a new check if the previous one started at least this long ago.
 const INTERVAL: Duration = Duration::from_secs(15);
 /// How long the request that starts a check waits before falling back to the cached report.
-const WAIT: Duration = Duration::from_millis(200);
+const MAX_WAIT: Duration = Duration::from_millis(200);
 /// Findings beyond this many are collapsed.
-const UNFOLDED: usize = 5;
+const MAX_EXPANDED: usize = 5;
 
 /// The result of a check.
 pub(super) struct Report {
-    ended: Instant,
+    finished_at: Instant,
     pub(super) findings: Result<Vec<Finding>, String>,
 }
 
@@ -35,12 +35,12 @@ pub(super) struct Checks {
 
 impl Checks {
     /// Marks the report as stale, so that the next request starts a check.
-    pub(super) fn outdate(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         self.started = None;
     }
 }
 
-impl Site {
+impl Dashboard {
     pub(super) fn checks(&self) -> MutexGuard<'_, Checks> {
         alkstore::engine::locked(&self.checks)
     }
@@ -48,7 +48,7 @@ impl Site {
     /// Returns the latest report; `None` during the first check.
     pub(super) async fn report(self: &Arc<Self>) -> Option<Arc<Report>> {
         if let Some(check) = self.start_due_check() {
-            tokio::time::timeout(WAIT, check).await.ok();
+            tokio::time::timeout(MAX_WAIT, check).await.ok();
         }
         self.checks().report.clone()
     }
@@ -59,16 +59,17 @@ impl Site {
         if is_running || checks.started.is_some_and(|at| at.elapsed() < INTERVAL) {
             return None;
         }
-        let site = Arc::clone(self);
+        let dashboard = Arc::clone(self);
         let task = tokio::spawn(async move {
-            let findings = examine(&site.store, site.opts.privacy).await;
+            let findings = examine(&dashboard.store, dashboard.opts.privacy).await;
             let findings = findings.map_err(|error| format!("{error:#}"));
-            site.checks().report = Some(Arc::new(Report {
-                ended: Instant::now(),
+            dashboard.checks().report = Some(Arc::new(Report {
+                finished_at: Instant::now(),
                 findings,
             }));
         });
-        (checks.started, checks.task) = (Some(Instant::now()), Some(task.abort_handle()));
+        checks.started = Some(Instant::now());
+        checks.task = Some(task.abort_handle());
         Some(task)
     }
 }
@@ -77,9 +78,9 @@ pub(super) fn show(report: Option<&Report>) -> Markup {
     let Some(report) = report else {
         return html! { section.findings { "Checking for problems…" } };
     };
-    let age = duration(i64::try_from(report.ended.elapsed().as_secs()).unwrap_or(i64::MAX));
+    let age = duration(i64::try_from(report.finished_at.elapsed().as_secs()).unwrap_or(i64::MAX));
     let findings = report.findings.as_deref().unwrap_or_default();
-    let (unfolded, folded) = findings.split_at(findings.len().min(UNFOLDED));
+    let (expanded, collapsed) = findings.split_at(findings.len().min(MAX_EXPANDED));
     let (class, title) = match report.findings.as_deref() {
         Ok([]) => ("healthy", "No problems found".to_owned()),
         Ok([_]) => ("unhealthy", "1 finding".to_owned()),
@@ -88,8 +89,8 @@ pub(super) fn show(report: Option<&Report>) -> Markup {
     };
     html! { section.findings.(class) aria-label="Findings" {
         h2 { (title) " " span.note { "checked " (age) " ago" } }
-        @if !unfolded.is_empty() { (list(unfolded)) }
-        @if !folded.is_empty() { details { summary { (folded.len()) " more" } (list(folded)) } }
+        @if !expanded.is_empty() { (list(expanded)) }
+        @if !collapsed.is_empty() { details { summary { (collapsed.len()) " more" } (list(collapsed)) } }
     } }
 }
 

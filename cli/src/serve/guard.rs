@@ -13,13 +13,13 @@ use maud::html;
 use serde::Deserialize;
 use subtle::ConstantTimeEq as _;
 
-use super::page::{HOME, Page, Visit, base};
-use super::{Site, metrics};
+use super::page::{HOME, Page, RequestContext, base};
+use super::{Dashboard, metrics};
 
 const COOKIE: &str = "alkstore_token";
 
 /// Security headers. They stop the dashboard from loading external resources or being framed.
-const HEADERS: [(header::HeaderName, &str); 5] = [
+const SECURITY_HEADERS: [(header::HeaderName, &str); 5] = [
     (
         header::CONTENT_SECURITY_POLICY,
         "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
@@ -35,17 +35,22 @@ const HEADERS: [(header::HeaderName, &str); 5] = [
 
 /// Middleware that rejects unauthenticated requests, cross-site writes, and writes in read-only
 /// mode.
-pub(super) async fn check(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
-    let mut response = match refusal(&site, &request) {
-        Some(refusal) => refusal,
+pub(super) async fn check(
+    State(dashboard): State<Arc<Dashboard>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let mut response = match rejection(&dashboard, &request) {
+        Some(rejection) => rejection,
         None if request.method() == Method::POST && request.uri().path() != "/login" => {
             let response = next.run(request).await;
-            site.checks().outdate();
+            // The change may have fixed or caused a problem.
+            dashboard.checks().invalidate();
             response
         }
         None => next.run(request).await,
     };
-    for (name, value) in HEADERS {
+    for (name, value) in SECURITY_HEADERS {
         response
             .headers_mut()
             .insert(name, HeaderValue::from_static(value));
@@ -53,37 +58,37 @@ pub(super) async fn check(State(site): State<Arc<Site>>, request: Request, next:
     response
 }
 
-fn refusal(site: &Site, request: &Request) -> Option<Response> {
-    let (headers, path) = (request.headers(), request.uri().path());
-    let refuse = |reason: &'static str| Some((StatusCode::FORBIDDEN, reason).into_response());
+fn rejection(dashboard: &Dashboard, request: &Request) -> Option<Response> {
+    let headers = request.headers();
+    let path = request.uri().path();
+    let forbid = |reason: &'static str| Some((StatusCode::FORBIDDEN, reason).into_response());
     // Prevent DNS rebinding, where another site points its own hostname at this machine.
-    if site.opts.only_local && !is_for_this_machine(headers) {
-        return refuse("use the address printed by `alkstore serve`");
+    if dashboard.opts.only_local && !has_loopback_host(headers) {
+        return forbid("use the address printed by `alkstore serve`");
     }
-    let is_change = request.method() != Method::GET && request.method() != Method::HEAD;
-    if is_change && !is_same_origin(headers) {
-        return refuse("cross-site requests are not allowed");
+    let is_write = request.method() != Method::GET && request.method() != Method::HEAD;
+    if is_write && !is_same_origin(headers) {
+        return forbid("cross-site requests are not allowed");
     }
     if path == "/login" {
         return None;
     }
-    if !has_token(site, headers) {
+    if !has_token(dashboard, headers) {
         let login = base(request.uri(), request.extensions(), headers) + "login";
-        return match is_change || path == metrics::PATH {
-            true => {
-                let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];
-                Some((StatusCode::UNAUTHORIZED, scheme, "the token is missing").into_response())
-            }
-            false => Some(Redirect::to(&login).into_response()),
+        return if is_write || path == metrics::PATH {
+            let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];
+            Some((StatusCode::UNAUTHORIZED, scheme, "the token is missing").into_response())
+        } else {
+            Some(Redirect::to(&login).into_response())
         };
     }
-    if is_change && !site.opts.allow_changes {
-        return refuse("the dashboard is read-only: start it with --allow-changes");
+    if is_write && !dashboard.opts.allow_changes {
+        return forbid("the dashboard is read-only: start it with --allow-changes");
     }
     None
 }
 
-fn is_for_this_machine(headers: &HeaderMap) -> bool {
+fn has_loopback_host(headers: &HeaderMap) -> bool {
     let host = headers
         .get(header::HOST)
         .and_then(|host| host.to_str().ok())
@@ -118,8 +123,8 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
     })
 }
 
-fn has_token(site: &Site, headers: &HeaderMap) -> bool {
-    let Some(expected) = &site.opts.token else {
+fn has_token(dashboard: &Dashboard, headers: &HeaderMap) -> bool {
+    let Some(expected) = &dashboard.opts.token else {
         return true;
     };
     let text = |name| {
@@ -133,16 +138,16 @@ fn has_token(site: &Site, headers: &HeaderMap) -> bool {
         .filter_map(|pair| pair.split_once('='))
         .find(|(name, _)| *name == COOKIE);
     let given = bearer.or(cookie.map(|(_, value)| value));
-    given.is_some_and(|given| is_equal(given, expected))
+    given.is_some_and(|given| token_matches(given, expected))
 }
 
 /// Compares in constant time, so that timing doesn't reveal how much of the token matched. An
 /// empty token never matches, since anyone could guess it.
-fn is_equal(given: &str, expected: &str) -> bool {
+fn token_matches(given: &str, expected: &str) -> bool {
     !given.is_empty() && given.as_bytes().ct_eq(expected.as_bytes()).into()
 }
 
-pub(super) async fn login_form(Visit { base, .. }: Visit) -> Page {
+pub(super) async fn login_form(RequestContext { base, .. }: RequestContext) -> Page {
     let form = html! {
         form.login method="post" action="login" {
             label for="token" { "Token" }
@@ -158,13 +163,16 @@ pub(super) struct Login {
     token: String,
 }
 
-pub(super) async fn login(Visit { site, base }: Visit, Form(login): Form<Login>) -> Response {
-    let is_right = site
+pub(super) async fn login(
+    RequestContext { dashboard, base }: RequestContext,
+    Form(login): Form<Login>,
+) -> Response {
+    let is_valid = dashboard
         .opts
         .token
         .as_ref()
-        .is_none_or(|token| is_equal(&login.token, token));
-    if !is_right {
+        .is_none_or(|token| token_matches(&login.token, token));
+    if !is_valid {
         return (StatusCode::UNAUTHORIZED, "the token is wrong").into_response();
     }
     let cookie = format!(
@@ -197,7 +205,7 @@ mod tests {
     #[test]
     fn only_names_of_this_machine_are_local() {
         for host in ["localhost:8080", "127.0.0.1", "[::1]:80", "localhost"] {
-            assert!(is_for_this_machine(&headers(&[("host", host)])), "{host}");
+            assert!(has_loopback_host(&headers(&[("host", host)])), "{host}");
         }
         for host in [
             "",
@@ -205,7 +213,7 @@ mod tests {
             "10.0.0.1:8080",
             "localhost.evil.example",
         ] {
-            assert!(!is_for_this_machine(&headers(&[("host", host)])), "{host}");
+            assert!(!has_loopback_host(&headers(&[("host", host)])), "{host}");
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use alkstore::{QueueStats, Stats};
 use tokio::runtime::Handle;
 
-use super::Site;
+use super::Dashboard;
 use crate::label;
 
 /// Time between two samples.
@@ -30,7 +30,7 @@ impl History {
         let depths = stats
             .queues
             .iter()
-            .map(|queue| (label::of_stats(queue), depth(queue)));
+            .map(|queue| (label::from_stats(queue), depth(queue)));
         self.0.push_back(depths.collect());
     }
 
@@ -44,26 +44,26 @@ impl History {
     }
 }
 
-impl Site {
+impl Dashboard {
     pub(super) fn history(&self) -> MutexGuard<'_, History> {
         alkstore::engine::locked(&self.history)
     }
 }
 
 /// Spawns a task that takes samples until the dashboard is dropped or the store is closed.
-pub(super) fn record(site: &Arc<Site>) {
+pub(super) fn record(dashboard: &Arc<Dashboard>) {
     let Ok(runtime) = Handle::try_current() else {
         return;
     };
-    let site = Arc::downgrade(site);
+    let dashboard = Arc::downgrade(dashboard);
     runtime.spawn(async move {
         loop {
-            let Some(store) = site.upgrade().map(|site| site.store.clone()) else {
+            let Some(store) = dashboard.upgrade().map(|dashboard| dashboard.store.clone()) else {
                 return;
             };
             let stats = store.stats().await;
-            if let (Ok(stats), Some(site)) = (stats, site.upgrade()) {
-                site.history().add(&stats);
+            if let (Ok(stats), Some(dashboard)) = (stats, dashboard.upgrade()) {
+                dashboard.history().add(&stats);
             }
             if store.is_closed() {
                 return;

@@ -7,9 +7,9 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::json::pretty;
-use super::page::{Page, Visit, link, or_error};
+use super::page::{Page, RequestContext, link, or_error};
 use crate::output::time;
-use crate::runs::{self, Run};
+use crate::workflows::{self, Workflow};
 use crate::{fan_ins, jobs};
 
 #[derive(Deserialize)]
@@ -21,15 +21,18 @@ pub(super) struct JobQuery {
     output: Option<String>,
 }
 
-pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQuery>) -> Page {
-    let found = or_error!(base, jobs::find(&site.store, query.id).await);
-    let Some(job) = found.map(|job| site.opts.privacy.job(job)) else {
-        let gone = format!("There is no job {}: {}.", query.id, jobs::GONE);
-        return Page::error(StatusCode::NOT_FOUND, base, &gone);
+pub(super) async fn show(
+    RequestContext { dashboard, base }: RequestContext,
+    Query(query): Query<JobQuery>,
+) -> Page {
+    let found = or_error!(base, jobs::find(&dashboard.store, query.id).await);
+    let Some(job) = found.map(|job| dashboard.opts.privacy.job(job)) else {
+        let message = format!("There is no job {}: {}.", query.id, jobs::NOT_FOUND_HINT);
+        return Page::error(StatusCode::NOT_FOUND, base, &message);
     };
-    let fan_in = or_error!(base, fan_ins::of_job(&site.store, &job).await);
-    let run = or_error!(base, Run::of(&site.store, &job).await);
-    let steps = run.rows(site.opts.privacy);
+    let fan_in = or_error!(base, fan_ins::for_job(&dashboard.store, &job).await);
+    let workflow = or_error!(base, Workflow::of(&dashboard.store, &job).await);
+    let steps = workflow.rows(dashboard.opts.privacy);
     let optional = |at: Option<i64>| at.map_or("–".to_owned(), time);
     let facts = [
         ("Queue", job.queue.clone()),
@@ -54,20 +57,20 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQue
             jobs::last_error(&job).unwrap_or("–".to_owned()),
         ),
     ];
-    let further = [
+    let optional_fields = [
         ("Group", job.group.clone()),
         ("Run", job.run_id.map(|id| id.to_string())),
-        ("Waits for", run.waits_for(&job)),
+        ("Waits for", workflow.waits_for(&job)),
         ("Progress", jobs::progress(&job)),
         ("Done", job.done_at.map(time)),
         ("Kept until", job.kept_until.map(time)),
     ];
     let id = job.id.to_string();
     let content = html! {
-        @if site.opts.allow_changes { (job_actions(&job)) }
+        @if dashboard.opts.allow_changes { (job_actions(&job)) }
         dl.details {
             @for (name, value) in &facts { dt { (name) } dd { (value) } }
-            @for (name, value) in &further { @if let Some(value) = value { dt { (name) } dd { (value) } } }
+            @for (name, value) in &optional_fields { @if let Some(value) = value { dt { (name) } dd { (value) } } }
             @for (name, value) in job.headers.iter() { dt { "Header " code { (name) } } dd { (value) } }
         }
         @if let Some(fan_in) = &fan_in {
@@ -84,12 +87,12 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<JobQue
         @if !steps.is_empty() {
             h2 { "Steps" }
             div.scroll { table {
-                thead { tr { @for heading in runs::HEADINGS { th scope="col" { (heading[..1].to_uppercase()) (heading[1..]) } } } }
+                thead { tr { @for heading in workflows::HEADINGS { th scope="col" { (heading[..1].to_uppercase()) (heading[1..]) } } } }
                 tbody { @for row in &steps { tr { @for cell in row { td { (cell) } } } } }
             } }
         }
         h2 { "Payload" }
-        @if site.opts.privacy.hides() { p.empty { "Job data is hidden on this dashboard." } }
+        @if dashboard.opts.privacy.hides() { p.empty { "Job data is hidden on this dashboard." } }
         @else { (on_request(&id, "payload", &job.payload, query.payload.is_some())) }
         @if let Some(output) = &job.output {
             h2 { "Output" }

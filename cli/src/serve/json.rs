@@ -11,11 +11,14 @@ pub(super) fn pretty(payload: &[u8]) -> String {
     if serde_json::from_str::<IgnoredAny>(&text).is_err() {
         return text.into_owned();
     }
-    let (mut shown, mut depth) = (String::new(), 0_usize);
+    let mut shown = String::new();
+    let mut depth = 0_usize;
     let mut rest = text.chars();
     while let Some(next) = rest.find(|next| !next.is_ascii_whitespace()) {
-        let (has_opened, closes) = (shown.ends_with(['{', '[']), matches!(next, '}' | ']'));
+        let has_opened = shown.ends_with(['{', '[']);
+        let closes = matches!(next, '}' | ']');
         depth = depth + usize::from(has_opened) - usize::from(closes);
+        // Break after an opening bracket and before a closing one, but keep `{}` and `[]` together.
         if has_opened != closes || shown.ends_with(',') {
             shown.push('\n');
             shown.push_str(&"  ".repeat(depth.min(MAX_INDENT)));

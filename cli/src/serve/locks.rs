@@ -3,14 +3,14 @@
 use axum::http::StatusCode;
 use maud::{Markup, html};
 
-use super::page::{Page, Visit, or_error};
+use super::page::{Page, RequestContext, or_error};
 use crate::output::{duration, now};
 
 /// Number of locks on the page.
-const LIST: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
-pub(super) async fn show(Visit { site, base }: Visit) -> Page {
-    let locks = or_error!(base, site.store.locks("", LIST).await);
+pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> Page {
+    let locks = or_error!(base, dashboard.store.locks("", PAGE_SIZE).await);
     let now = now();
     let rows = locks.iter().map(|lock| {
         let left = lock.expires_at.saturating_sub(now);

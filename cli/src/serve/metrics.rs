@@ -8,7 +8,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 
 use super::overview::{self, Overview};
-use super::page::Visit;
+use super::page::RequestContext;
 
 pub(super) const PATH: &str = "/metrics";
 
@@ -45,9 +45,9 @@ const FACT: Gauge = (
     "A statistic reported by the database engine.",
 );
 
-pub(super) async fn show(Visit { site, .. }: Visit) -> Response {
-    let read = async { tokio::try_join!(site.store.stats(), site.store.activity()) };
-    let (report, read) = tokio::join!(site.report(), read);
+pub(super) async fn show(RequestContext { dashboard, .. }: RequestContext) -> Response {
+    let read = async { tokio::try_join!(dashboard.store.stats(), dashboard.store.activity()) };
+    let (report, read) = tokio::join!(dashboard.report(), read);
     let (stats, activity) = match read {
         Ok(read) => read,
         Err(error) => {

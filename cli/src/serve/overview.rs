@@ -42,10 +42,10 @@ pub(super) fn join<'q>(
 ) -> BTreeMap<String, Overview<'q>> {
     let mut queues = BTreeMap::<_, Overview<'_>>::new();
     for queue in &stats.queues {
-        queues.entry(label::of_stats(queue)).or_default().stats = Some(queue);
+        queues.entry(label::from_stats(queue)).or_default().stats = Some(queue);
     }
     for queue in activity {
-        let label = label::of_activity(queue);
+        let label = label::from_activity(queue);
         // If the statistics were truncated, a queue missing from them may still have jobs. Omit it
         // rather than show it as empty.
         if queues.len() < MAX_QUEUES || queues.contains_key(&label) {

@@ -8,24 +8,26 @@ use axum::http::{Extensions, HeaderMap, StatusCode, Uri};
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 
-use super::Site;
-use crate::output::short;
+use super::Dashboard;
+use crate::output::truncate;
 
 /// Extractor for the dashboard's shared state and the request's base URL.
-pub(super) struct Visit {
-    pub(super) site: Arc<Site>,
+pub(super) struct RequestContext {
+    pub(super) dashboard: Arc<Dashboard>,
     /// The dashboard's base URL. See [`base`].
     pub(super) base: String,
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Visit {
+impl<S: Send + Sync> FromRequestParts<S> for RequestContext {
     type Rejection = StatusCode;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, StatusCode> {
         let base = base(&parts.uri, &parts.extensions, &parts.headers);
-        let site = parts.extensions.get::<Arc<Site>>();
-        let site = site.cloned().ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
-        Ok(Self { site, base })
+        let dashboard = parts.extensions.get::<Arc<Dashboard>>();
+        let dashboard = dashboard
+            .cloned()
+            .ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
+        Ok(Self { dashboard, base })
     }
 }
 
@@ -109,9 +111,9 @@ impl IntoResponse for Page {
 
 /// Returns the dashboard's base URL, with a trailing slash. It is relative to the request where
 /// possible, because a reverse proxy may have stripped a path prefix.
-pub(super) fn base(own: &Uri, extensions: &Extensions, headers: &HeaderMap) -> String {
+pub(super) fn base(uri: &Uri, extensions: &Extensions, headers: &HeaderMap) -> String {
     let original = extensions.get::<OriginalUri>();
-    let original = original.map_or(own, |original| &original.0).path();
+    let original = original.map_or(uri, |original| &original.0).path();
     if original == "/"
         && let Some(prefix) = forwarded_prefix(headers)
     {
@@ -119,7 +121,7 @@ pub(super) fn base(own: &Uri, extensions: &Extensions, headers: &HeaderMap) -> S
         return format!("/{prefix}/");
     }
     match original.rsplit('/').next() {
-        Some(folder) if own.path() == "/" && !folder.is_empty() => format!("./{folder}/"),
+        Some(folder) if uri.path() == "/" && !folder.is_empty() => format!("./{folder}/"),
         _ => "./".to_owned(),
     }
 }
@@ -144,21 +146,21 @@ pub(super) fn link(page: &str, query: &[(&str, &str)]) -> String {
 }
 
 /// Draws a sparkline of a queue's backlog.
-pub(super) fn curve(numbers: &[u64]) -> Markup {
+pub(super) fn sparkline(numbers: &[u64]) -> Markup {
     const WIDTH: f64 = 120.0;
     const HEIGHT: f64 = 24.0;
-    let greatest = numbers.iter().copied().max().unwrap_or(0).max(1);
+    let peak = numbers.iter().copied().max().unwrap_or(0).max(1);
     #[expect(clippy::cast_precision_loss, reason = "a pixel has fewer digits")]
     let points = numbers.iter().enumerate().map(|(index, number)| {
         let x = WIDTH * index as f64 / (numbers.len() - 1).max(1) as f64;
-        let y = HEIGHT - 1.0 - (HEIGHT - 2.0) * *number as f64 / greatest as f64;
+        let y = HEIGHT - 1.0 - (HEIGHT - 2.0) * *number as f64 / peak as f64;
         format!("{x:.1},{y:.1}")
     });
     let points: Vec<_> = points.collect();
     let last = numbers.last().copied().unwrap_or(0);
     html! {
         svg.curve viewBox="0 0 120 24" preserveAspectRatio="none" role="img"
-            aria-label=(format!("waiting jobs in the last ten minutes: now {last}, at most {greatest}")) {
+            aria-label=(format!("waiting jobs in the last ten minutes: now {last}, at most {peak}")) {
             polyline points=(points.join(" ")) {}
         }
     }
@@ -166,7 +168,7 @@ pub(super) fn curve(numbers: &[u64]) -> Markup {
 
 /// Renders truncated text, with the full text as a tooltip.
 pub(super) fn text(text: &str) -> Markup {
-    html! { span.text title=(text) { (short(text, 80)) } }
+    html! { span.text title=(text) { (truncate(text, 80)) } }
 }
 
 /// Unwraps a result, or returns an error page from the enclosing handler.

@@ -7,18 +7,18 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::job::action;
-use super::page::{Page, Visit, link, or_error, text};
-use super::{Site, activity, search};
+use super::page::{Page, RequestContext, link, or_error, text};
+use super::{Dashboard, activity, search};
 use crate::output::{self, duration, now, time};
 use crate::privacy::Privacy;
 use crate::{jobs, label, policy};
 
 /// Number of jobs on a page.
-pub(super) const PAGE: usize = 50;
+pub(super) const PAGE_SIZE: usize = 50;
 /// Payload previews are truncated to this many characters.
-const PREVIEW: usize = 200;
+const MAX_PREVIEW_CHARS: usize = 200;
 /// Maximum number of blocked groups to show.
-const GROUPS: usize = 10;
+const MAX_GROUPS: usize = 10;
 
 #[derive(Deserialize)]
 pub(super) struct QueueQuery {
@@ -48,7 +48,7 @@ impl QueueQuery {
 }
 
 /// The tabs, as `(state, query value, label)`.
-const STATES: [(JobState, &str, &str); 5] = [
+const TABS: [(JobState, &str, &str); 5] = [
     (JobState::Waiting, "waiting", "Waiting"),
     (JobState::Pending, "pending", "Pending"),
     (JobState::Processing, "processing", "Processing"),
@@ -56,8 +56,11 @@ const STATES: [(JobState, &str, &str); 5] = [
     (JobState::Done, "done", "Done"),
 ];
 
-pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<QueueQuery>) -> Page {
-    let queue = or_error!(base, label::queue(&site.store, &query.name));
+pub(super) async fn show(
+    RequestContext { dashboard, base }: RequestContext,
+    Query(query): Query<QueueQuery>,
+) -> Page {
+    let queue = or_error!(base, label::queue(&dashboard.store, &query.name));
     let state = query.state.unwrap_or(JobState::Pending);
     let after = query
         .after
@@ -65,25 +68,29 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<QueueQ
         .map(str::parse::<JobCursor>)
         .transpose();
     let after = or_error!(base, after);
-    let (privacy, text) = (site.opts.privacy, query.search.trim());
+    let privacy = dashboard.opts.privacy;
+    let text = query.search.trim();
     let (found, page) = if text.is_empty() {
-        let page = jobs::read(&queue, state, after, PAGE, |job| listed(privacy.job(job)));
+        let page = jobs::read(&queue, state, after, PAGE_SIZE, |job| {
+            listed(privacy.job(job))
+        });
         (None, or_error!(base, page.await))
     } else if privacy.hides() {
-        return search::refusal(base);
+        return search::rejection(base);
     } else {
         let found = or_error!(base, search::find(&queue, state, after, text).await);
         (Some(found.summary()), found.page)
     };
-    let active = or_error!(base, site.store.activity().await);
+    let active = or_error!(base, dashboard.store.activity().await);
     let active = active
         .iter()
-        .find(|queue| label::of_activity(queue) == query.name);
+        .find(|queue| label::from_activity(queue) == query.name);
     let is_paused = or_error!(base, queue.is_paused().await);
     let policy = or_error!(base, queue.policy().await);
-    let held = match policy.hold_on_dead {
-        true => or_error!(base, queue.held_groups(GROUPS + 1).await),
-        false => Vec::new(),
+    let held = if policy.hold_on_dead {
+        or_error!(base, queue.held_groups(MAX_GROUPS + 1).await)
+    } else {
+        Vec::new()
     };
     let content = html! {
         @if !privacy.hides() { (search::form(&query.name, state, text)) }
@@ -93,15 +100,15 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<QueueQ
             @if !policy.is_empty() { p { "Policy: " (policy::show(&policy)) } }
             @if !held.is_empty() { (held_groups(&held, privacy)) }
             @if let Some(active) = active { (activity::show(active)) }
-            nav.tabs aria-label="States" { @for (other, name, label) in STATES {
+            nav.tabs aria-label="States" { @for (other, name, label) in TABS {
                 a href=(query.link(name, "")) aria-current=[(other == state).then_some("page")] { (label) }
             } }
             // Hide bulk actions during a search, where "Delete all" would appear to apply only to
             // the results.
             @if let Some(found) = &found { (found) }
-            @else if site.opts.allow_changes { (queue_actions(&query.name, state, is_paused, privacy)) }
+            @else if dashboard.opts.allow_changes { (queue_actions(&query.name, state, is_paused, privacy)) }
             @else if is_paused { p { span.badge { "paused" } } }
-            @if found.is_none() || !page.jobs.is_empty() { (job_table(&site, &queue, &query.name, state, &page.jobs)) }
+            @if found.is_none() || !page.jobs.is_empty() { (job_table(&dashboard, &queue, &query.name, state, &page.jobs)) }
             @if let Some(next) = page.next {
                 p { a href=(query.link(&state.to_string(), &next.to_string())) {
                     @if found.is_some() { "Search further" } @else { "Next page" }
@@ -114,7 +121,7 @@ pub(super) async fn show(Visit { site, base }: Visit, Query(query): Query<QueueQ
 
 /// Drops the job's large fields, keeping a short preview of the payload.
 pub(super) fn listed(job: Job) -> Job {
-    let preview = output::short(&String::from_utf8_lossy(&job.payload), PREVIEW);
+    let preview = output::truncate(&String::from_utf8_lossy(&job.payload), MAX_PREVIEW_CHARS);
     let mut job = output::summary(job);
     job.payload = preview.into_bytes();
     job
@@ -122,11 +129,11 @@ pub(super) fn listed(job: Job) -> Job {
 
 fn held_groups(held: &[HeldGroup], privacy: Privacy) -> Markup {
     html! { div.notice {
-        @for one in held.iter().take(GROUPS) { div {
+        @for one in held.iter().take(MAX_GROUPS) { div {
             a href=(link("job", &[("id", &one.dead_job.to_string())])) { "Dead job " (one.dead_job) }
             " is blocking " (output::jobs(one.waiting.unsigned_abs())) " in group " strong { (text(privacy.text(&one.group))) } "."
         } }
-        @if held.len() > GROUPS { div { "More groups are blocked: see the dead jobs." } }
+        @if held.len() > MAX_GROUPS { div { "More groups are blocked: see the dead jobs." } }
     } }
 }
 
@@ -142,9 +149,10 @@ fn message(query: &QueueQuery) -> Markup {
 }
 
 fn queue_actions(name: &str, state: JobState, is_paused: bool, privacy: Privacy) -> Markup {
-    let (action, label) = match is_paused {
-        true => ("resume", "Resume the queue"),
-        false => ("pause", "Pause the queue"),
+    let (action, label) = if is_paused {
+        ("resume", "Resume the queue")
+    } else {
+        ("pause", "Pause the queue")
     };
     html! {
         div.actions {
@@ -166,7 +174,7 @@ fn queue_actions(name: &str, state: JobState, is_paused: bool, privacy: Privacy)
 }
 
 fn job_table(
-    site: &Site,
+    dashboard: &Dashboard,
     queue: &Queue<BoxedEngine>,
     name: &str,
     state: JobState,
@@ -182,8 +190,8 @@ fn job_table(
         JobState::Processing => "Worker",
         _ => "Ready",
     };
-    let action = action(state).filter(|_| site.opts.allow_changes);
-    let has_payloads = !site.opts.privacy.hides();
+    let action = action(state).filter(|_| dashboard.opts.allow_changes);
+    let has_payloads = !dashboard.opts.privacy.hides();
     let has_groups = jobs.iter().any(|job| job.group.is_some());
     let has_progress = jobs.iter().any(|job| job.progress.is_some());
     html! {
@@ -207,12 +215,12 @@ fn job_table(
                     @if has_groups { td { (text(job.group.as_deref().unwrap_or("–"))) } }
                     @if has_progress { td { (text(jobs::progress(job).as_deref().unwrap_or("–"))) } }
                     td { (text(job.last_error.as_deref().unwrap_or("–"))) }
-                    @if let Some(action) = action {
-                        td { form method="post" action=(action.0) {
+                    @if let Some((route, label)) = action {
+                        td { form method="post" action=(route) {
                             input type="hidden" name="queue" value=(name);
                             input type="hidden" name="id" value=(job.id);
-                            button type="submit" aria-label=(format!("{} job {}", action.1, job.id)) {
-                                (action.1)
+                            button type="submit" aria-label=(format!("{} job {}", label, job.id)) {
+                                (label)
                             }
                         } }
                     }

@@ -5,19 +5,23 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 
 use super::overview::{self, Overview};
-use super::page::{Page, Visit, curve, link, or_error};
-use super::{Site, activity, findings};
+use super::page::{Page, RequestContext, link, or_error, sparkline};
+use super::{Dashboard, activity, findings};
 use crate::output::{duration, fact};
 use crate::policy;
 
-pub(super) async fn show(Visit { site, base }: Visit) -> Page {
-    let (report, stats, activity) =
-        tokio::join!(site.report(), site.store.stats(), site.store.activity());
-    let (stats, activity) = (or_error!(base, stats), or_error!(base, activity));
+pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> Page {
+    let (report, stats, activity) = tokio::join!(
+        dashboard.report(),
+        dashboard.store.stats(),
+        dashboard.store.activity()
+    );
+    let stats = or_error!(base, stats);
+    let activity = or_error!(base, activity);
     let queues = overview::join(&stats, &activity);
     let has_policies = policy::is_used(&stats.queues);
     let content = html! {
-        @if !site.opts.privacy.hides() {
+        @if !dashboard.opts.privacy.hides() {
             form.search role="search" action="job" {
                 input type="number" name="id" aria-label="Job id" placeholder="Job id" required;
                 button { "Find" }
@@ -28,7 +32,7 @@ pub(super) async fn show(Visit { site, base }: Visit) -> Page {
             @if queues.is_empty() { p.empty { "No queues have jobs or were active in the last day." } } @else {
                 div.scroll { table.queues {
                     (headings(has_policies))
-                    tbody { @for (name, queue) in &queues { (row(&site, name, queue, has_policies)) } }
+                    tbody { @for (name, queue) in &queues { (row(&dashboard, name, queue, has_policies)) } }
                 } }
             }
             h2 { "Database" }
@@ -57,17 +61,15 @@ fn headings(has_policies: bool) -> Markup {
     } } }
 }
 
-fn row(site: &Site, name: &str, queue: &Overview<'_>, has_policies: bool) -> Markup {
+fn row(dashboard: &Dashboard, name: &str, queue: &Overview<'_>, has_policies: bool) -> Markup {
     let to = |state| link("queue", &[("name", name), ("state", state)]);
-    let history = site.history().of(name);
+    let history = dashboard.history().of(name);
     let hour = queue
         .activity
         .map(QueueActivity::last_hour)
         .unwrap_or_default();
-    let (lapsed, dead) = (
-        queue.count(|jobs| jobs.lapsed),
-        queue.count(|jobs| jobs.dead),
-    );
+    let lapsed = queue.count(|jobs| jobs.lapsed);
+    let dead = queue.count(|jobs| jobs.dead);
     let policy = queue
         .stats
         .map(|stats| &stats.policy)
@@ -83,7 +85,7 @@ fn row(site: &Site, name: &str, queue: &Overview<'_>, has_policies: bool) -> Mar
             td.chart { @if let Some(activity) = queue.activity { (activity::bars(activity)) } }
             td.number { (hour.done) }
             td.number.warn[hour.failed() > 0] { (hour.failed()) }
-            td.chart { (curve(&history)) }
+            td.chart { (sparkline(&history)) }
             td.number { (queue.count(|jobs| jobs.ready)) }
             td.number { (queue.oldest_ready_s().map_or("–".to_owned(), duration)) }
             td.number { (queue.count(|jobs| jobs.delayed)) }

@@ -8,10 +8,10 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::page::{Page, Visit, link, or_error};
+use super::page::{Page, RequestContext, link, or_error};
 use crate::label;
 use crate::output::{duration, now, time};
-use crate::schedules::{Action, skips_while_live, spec};
+use crate::schedules::{Action, Outcome, skips_while_live, spec};
 
 #[derive(Deserialize)]
 pub(super) struct Notice {
@@ -21,8 +21,11 @@ pub(super) struct Notice {
     live: Option<i64>,
 }
 
-pub(super) async fn list(Visit { site, base }: Visit, Query(notice): Query<Notice>) -> Page {
-    let schedules = or_error!(base, site.store.schedules("", 1000).await);
+pub(super) async fn list(
+    RequestContext { dashboard, base }: RequestContext,
+    Query(notice): Query<Notice>,
+) -> Page {
+    let schedules = or_error!(base, dashboard.store.schedules("", 1000).await);
     let content = html! {
         @if let Some(job) = notice.job { p.notice role="status" { "Enqueued job " (job) "." } }
         @if let Some(job) = notice.live { p.notice role="status" { "Job " (job) " is queued or running." } }
@@ -35,9 +38,9 @@ pub(super) async fn list(Visit { site, base }: Visit, Query(notice): Query<Notic
                         @for heading in ["Schedule", "Spec", "Queue", "Last fired", "Next", "Boundaries"] {
                             th scope="col" { (heading) }
                         }
-                        @if site.opts.allow_changes { th scope="col" { span.hidden { "Change" } } }
+                        @if dashboard.opts.allow_changes { th scope="col" { span.hidden { "Change" } } }
                     } }
-                    tbody { @for schedule in &schedules { (row(schedule, site.opts.allow_changes)) } }
+                    tbody { @for schedule in &schedules { (row(schedule, dashboard.opts.allow_changes)) } }
                 } }
             }
         }
@@ -46,7 +49,7 @@ pub(super) async fn list(Visit { site, base }: Visit, Query(notice): Query<Notic
 }
 
 fn row(schedule: &ScheduleInfo, allow_changes: bool) -> Markup {
-    let switch = if schedule.is_paused {
+    let toggle = if schedule.is_paused {
         ("resume", "Resume")
     } else {
         ("pause", "Pause")
@@ -55,7 +58,7 @@ fn row(schedule: &ScheduleInfo, allow_changes: bool) -> Markup {
         tr {
             th scope="row" { (schedule.name) }
             td { (spec(schedule)) }
-            td { (label::of_stored(&schedule.queue)) }
+            td { (label::from_stored(&schedule.queue)) }
             td { (schedule.fired_at.map_or("–".to_owned(), time)) }
             td {
                 @match schedule.next_at.saturating_sub(now()) {
@@ -68,7 +71,7 @@ fn row(schedule: &ScheduleInfo, allow_changes: bool) -> Markup {
             @if allow_changes {
                 // Pass the name in the URL, because browsers normalize line breaks in form fields.
                 td { form method="post" action=(link("schedules", &[("name", &schedule.name)])) {
-                    @for (action, label) in [switch, ("run", "Run now")] {
+                    @for (action, label) in [toggle, ("run", "Run now")] {
                         button name="change" value=(action) aria-label={ (label) ": " (schedule.name) } { (label) }
                     }
                 } }
@@ -78,7 +81,7 @@ fn row(schedule: &ScheduleInfo, allow_changes: bool) -> Markup {
 }
 
 #[derive(Deserialize)]
-pub(super) struct Named {
+pub(super) struct ScheduleQuery {
     name: String,
 }
 
@@ -88,22 +91,20 @@ pub(super) struct Change {
 }
 
 pub(super) async fn change(
-    Visit { site, base }: Visit,
-    Query(named): Query<Named>,
+    RequestContext { dashboard, base }: RequestContext,
+    Query(query): Query<ScheduleQuery>,
     Form(form): Form<Change>,
 ) -> Response {
-    let (status, error) = match form.change.apply(&site.store, &named.name).await {
-        Ok(Some(job)) => {
-            let notice = match job {
-                None => String::new(),
-                Some(job) => match skips_while_live(&site.store, &named.name).await {
-                    Ok(false) => format!("?job={job}"),
-                    _ => format!("?live={job}"),
-                },
+    let (status, error) = match form.change.apply(&dashboard.store, &query.name).await {
+        Ok(Outcome::Updated) => return Redirect::to(&format!("{base}schedules")).into_response(),
+        Ok(Outcome::Triggered(job)) => {
+            let notice = match skips_while_live(&dashboard.store, &query.name).await {
+                Ok(false) => format!("?job={job}"),
+                _ => format!("?live={job}"),
             };
             return Redirect::to(&format!("{base}schedules{notice}")).into_response();
         }
-        Ok(None) => (
+        Ok(Outcome::NotFound) => (
             StatusCode::NOT_FOUND,
             "There is no such schedule.".to_owned(),
         ),

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 
 use super::page::{Page, link};
-use super::queue::{PAGE, listed};
+use super::queue::{PAGE_SIZE, listed};
 use crate::jobs::PAGE_BYTES;
 use crate::output;
 
@@ -17,10 +17,10 @@ const MAX_BYTES: usize = 16 << 20;
 
 /// The result of one request.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct SearchResult {
     /// The matching jobs, and a cursor at the position where the scan stopped.
     pub(super) page: JobPage,
-    read: usize,
+    scanned: usize,
     /// The job whose id equals the search text, whatever its state.
     by_id: Option<(i64, JobState)>,
 }
@@ -30,29 +30,32 @@ pub(super) async fn find(
     state: JobState,
     after: Option<JobCursor>,
     text: &str,
-) -> alkstore::Result<Found> {
-    let (mut found, mut bytes) = (Found::default(), 0);
+) -> alkstore::Result<SearchResult> {
+    let mut found = SearchResult::default();
+    let mut bytes = 0;
     if let Ok(id) = text.parse() {
         found.by_id = queue.get_job(id).await?.map(|job| (id, job.state));
     }
-    let (page, text) = (&mut found.page, text.to_lowercase());
+    let page = &mut found.page;
+    let text = text.to_lowercase();
     page.next = after;
     loop {
-        let step = queue
-            .jobs_within(state, page.next, PAGE, PAGE_BYTES)
+        let batch = queue
+            .jobs_within(state, page.next, PAGE_SIZE, PAGE_BYTES)
             .await?;
-        found.read += step.jobs.len();
-        bytes += step.jobs.iter().map(Job::page_bytes).sum::<usize>();
+        found.scanned += batch.jobs.len();
+        bytes += batch.jobs.iter().map(Job::page_bytes).sum::<usize>();
         page.jobs.extend(
-            step.jobs
+            batch
+                .jobs
                 .into_iter()
                 .filter(|job| contains(job, &text))
                 .map(listed),
         );
-        page.next = step.next;
+        page.next = batch.next;
         if page.next.is_none()
-            || page.jobs.len() >= PAGE
-            || found.read >= MAX_JOBS
+            || page.jobs.len() >= PAGE_SIZE
+            || found.scanned >= MAX_JOBS
             || bytes >= MAX_BYTES
         {
             return Ok(found);
@@ -70,13 +73,13 @@ fn contains(job: &Job, lowercase: &str) -> bool {
         || job.headers.iter().any(|(_, value)| has(value))
 }
 
-impl Found {
+impl SearchResult {
     pub(super) fn summary(&self) -> Markup {
         html! { p role="status" {
             @if let Some((id, state)) = self.by_id {
                 a href=(link("job", &[("id", &id.to_string())])) { "Job " (id) } " is " (state) ". "
             }
-            "Found the text in " (self.page.jobs.len()) " of " (output::jobs(self.read as u64)) "."
+            "Found the text in " (self.page.jobs.len()) " of " (output::jobs(self.scanned as u64)) "."
             @if self.page.next.is_some() { " Later jobs have not been searched yet." }
         } }
     }
@@ -92,7 +95,7 @@ pub(super) fn form(queue: &str, state: JobState, text: &str) -> Markup {
 }
 
 /// The error page for a search or filter that could reveal hidden data.
-pub(super) fn refusal(base: String) -> Page {
+pub(super) fn rejection(base: String) -> Page {
     let reason = "Job data is hidden on this dashboard, so search and filters are disabled.";
     Page::error(StatusCode::FORBIDDEN, base, reason)
 }

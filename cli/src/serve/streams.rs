@@ -3,10 +3,10 @@
 use axum::http::StatusCode;
 use maud::html;
 
-use super::page::{Page, Visit, or_error};
+use super::page::{Page, RequestContext, or_error};
 
-pub(super) async fn show(Visit { site, base }: Visit) -> Page {
-    let streams = or_error!(base, site.store.stats().await).streams;
+pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> Page {
+    let streams = or_error!(base, dashboard.store.stats().await).streams;
     let content = html! { div.live {
         @if streams.is_empty() { p.empty { "No events have been published." } }
         @for stream in &streams {

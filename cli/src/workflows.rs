@@ -5,12 +5,12 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::arguments::NewSignal;
-use crate::output::{Output, short, table, time};
+use crate::output::{Output, table, time, truncate};
 use crate::privacy::Privacy;
-use crate::{NOT_FOUND, Result, label, produce};
+use crate::{NOT_FOUND, Result, SUCCESS, label, produce};
 
 /// Longest value in a table, in characters.
-const MAX_TEXT: usize = 100;
+const MAX_CELL_CHARS: usize = 100;
 /// A table shows at most this many of the latest steps, and this many of the oldest signals.
 const MAX_ROWS: usize = 200;
 
@@ -18,14 +18,14 @@ pub(crate) const HEADINGS: [&str; 5] = ["step", "name", "kind", "state", "value"
 
 /// A job's workflow state. Empty for ordinary jobs.
 #[derive(Serialize)]
-pub(crate) struct Run {
+pub(crate) struct Workflow {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     steps: Vec<Step>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     signals: Vec<Signal>,
 }
 
-impl Run {
+impl Workflow {
     pub(crate) async fn of(store: &BoxedStore, job: &Job) -> alkstore::Result<Self> {
         Ok(Self {
             steps: store.steps(job).await?,
@@ -36,7 +36,8 @@ impl Run {
     /// Describes what the job is waiting for, if it is suspended.
     pub(crate) fn waits_for(&self, job: &Job) -> Option<String> {
         let wait = self.steps.iter().find(|step| step.suspends(job))?;
-        let (name, until) = (&wait.name, time(wait.deadline?));
+        let name = &wait.name;
+        let until = time(wait.deadline?);
         Some(match wait.kind {
             StepKind::Signal => format!("the signal \"{name}\", until {until}"),
             StepKind::Join => format!("the jobs of \"{name}\", until {until}"),
@@ -46,7 +47,12 @@ impl Run {
 
     /// Returns table rows matching [`HEADINGS`]: the steps, followed by any unconsumed signals.
     pub(crate) fn rows(&self, privacy: Privacy) -> Vec<[String; 5]> {
-        let text = |value: &[u8]| short(privacy.text(&String::from_utf8_lossy(value)), MAX_TEXT);
+        let text = |value: &[u8]| {
+            truncate(
+                privacy.text(&String::from_utf8_lossy(value)),
+                MAX_CELL_CHARS,
+            )
+        };
         let earlier = self.steps.len().saturating_sub(MAX_ROWS);
         let steps = self.steps[earlier..].iter().map(|step| {
             let state = match (step.ended_at, step.deadline) {
@@ -85,7 +91,7 @@ impl Run {
     pub(crate) fn show(&self, job: &Job) -> String {
         let waits_for = self
             .waits_for(job)
-            .map(|wait| format!("\n{:<14} {}", "waits for", crate::output::visible(&wait)));
+            .map(|wait| format!("\n{:<14} {}", "waits for", crate::output::escape(&wait)));
         let rows = self.rows(Privacy::Shown);
         let rows = (!rows.is_empty()).then(|| format!("\n\n{}", table(HEADINGS, &[0], rows, "")));
         waits_for.into_iter().chain(rows).collect()
@@ -93,10 +99,8 @@ impl Run {
 }
 
 pub(crate) async fn signal(store: &BoxedStore, new: &NewSignal, output: &Output) -> Result<u8> {
-    let (queue, value) = (
-        label::queue(store, &new.queue)?,
-        produce::argument(&new.value)?,
-    );
+    let queue = label::queue(store, &new.queue)?;
+    let value = produce::argument(&new.value)?;
     let is_sent = match (&new.key, new.id) {
         (Some(key), _) => queue.signal_unique(key, &new.name, &value).await?,
         (None, id) => queue.signal(id.unwrap_or(0), &new.name, &value).await?,
@@ -106,5 +110,5 @@ pub(crate) async fn signal(store: &BoxedStore, new: &NewSignal, output: &Output)
         return Ok(NOT_FOUND);
     }
     output.print(&json!({ "sent": true }), || "sent the signal".to_owned())?;
-    Ok(0)
+    Ok(SUCCESS)
 }

@@ -5,25 +5,25 @@ use std::time::Duration;
 use alkstore::{BoxedStore, Count, QueueStats, Stats};
 
 use crate::output::{Output, duration, fact, now, sparse_table, table};
-use crate::{Result, label, policy, schedules};
+use crate::{Result, SUCCESS, label, policy, schedules};
 
 /// Refresh interval for `--watch`.
-const WATCH: Duration = Duration::from_secs(2);
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of entries that are listed at a time.
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
 pub(crate) async fn stats(store: &BoxedStore, watch: bool, output: &Output) -> Result<u8> {
     loop {
         let stats = store.stats().await?;
         if !watch {
             output.print(&stats, || show(&stats))?;
-            return Ok(0);
+            return Ok(SUCCESS);
         }
         // Clears the screen, as `watch` does.
         output.print_line(&stats, || format!("\u{1b}[H\u{1b}[2J{}", show(&stats)))?;
         tokio::select! {
-            () = tokio::time::sleep(WATCH) => {}
-            _ = tokio::signal::ctrl_c() => return Ok(0),
+            () = tokio::time::sleep(WATCH_INTERVAL) => {}
+            _ = tokio::signal::ctrl_c() => return Ok(SUCCESS),
         }
     }
 }
@@ -62,18 +62,21 @@ fn show(stats: &Stats) -> String {
 pub(crate) async fn queues(store: &BoxedStore, output: &Output) -> Result<u8> {
     let queues = store.stats().await?.queues;
     output.print(&queues, || show_queues(&queues))?;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
 fn show_queues(queues: &[QueueStats]) -> String {
     let has_policies = policy::is_used(queues);
-    let optional = |count: Count| match has_policies {
-        true => count.to_string(),
-        false => String::new(),
+    let optional = |count: Count| {
+        if has_policies {
+            count.to_string()
+        } else {
+            String::new()
+        }
     };
     let rows = queues.iter().map(|queue| {
         [
-            label::of_stats(queue),
+            label::from_stats(queue),
             queue.ready.to_string(),
             queue.oldest_ready_s.map_or("-".to_owned(), duration),
             queue.delayed.to_string(),
@@ -112,7 +115,7 @@ pub(crate) async fn locks(store: &BoxedStore, output: &Output) -> Result<u8> {
     let mut all = Vec::<alkstore::LockInfo>::new();
     loop {
         let last = all.last().map_or("", |lock| &lock.name);
-        let page = store.locks(last, PAGE).await?;
+        let page = store.locks(last, PAGE_SIZE).await?;
         if page.is_empty() {
             break;
         }
@@ -141,5 +144,5 @@ pub(crate) async fn locks(store: &BoxedStore, output: &Output) -> Result<u8> {
         )
     };
     output.print(&all, rows)?;
-    Ok(0)
+    Ok(SUCCESS)
 }

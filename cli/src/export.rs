@@ -9,15 +9,16 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 use crate::arguments::{Database, Import};
 use crate::copy::progress;
 use crate::output::print;
-use crate::{BoxError, Result, open};
+use crate::{BoxError, Result, SUCCESS, open};
 
 pub(crate) async fn export(store: &BoxedStore) -> Result<u8> {
-    let (mut export, mut file) = (store.export(), ExportWriter::new(stdout()));
+    let mut export = store.export();
+    let mut file = ExportWriter::new(stdout());
     while let Some(records) = export.next().await? {
         file.write(&records)?;
     }
     file.finish()?;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
 pub(crate) async fn import(database: &Database, arguments: &Import) -> Result<u8> {
@@ -30,7 +31,8 @@ pub(crate) async fn import(database: &Database, arguments: &Import) -> Result<u8
     let mut page = file.next_page().map_err(explain)?;
     let store = open::open(database, url, Migrate::Apply).await?;
     let import = store.import(&arguments.name).await?;
-    let (progress, mut written) = (progress(), 0);
+    let progress = progress();
+    let mut written = 0;
     let mut missing = BTreeSet::new();
     while let Some(records) = page {
         import.write(&records).await?;
@@ -57,7 +59,7 @@ pub(crate) async fn import(database: &Database, arguments: &Import) -> Result<u8
     }
     print(&format!("imported {written} records"))?;
     store.close().await;
-    Ok(0)
+    Ok(SUCCESS)
 }
 
 /// Returns stdin transcoded to UTF-8, because PowerShell's `>` writes files as UTF-16.
