@@ -31,7 +31,7 @@ const CHANNEL: &str = "prices";
 #[derive(Parser)]
 struct Arguments {
     /// Number of notifications to send.
-    #[arg(long, default_value_t = 200)]
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
     /// How long to measure the idle listener's CPU use, in seconds.
     #[arg(long, default_value_t = 30)]
@@ -148,7 +148,8 @@ async fn listen(path: &str, idle: u64) -> Result<(), BoxError> {
             }
         }
     }
-    let (start, used) = (Instant::now(), cpu_nanos()?);
+    let start = Instant::now();
+    let used = cpu_nanos()?;
     let seconds = Duration::from_secs(idle);
     let woken = tokio::time::timeout(seconds, wakes.recv()).await.is_ok();
     let used = Duration::from_nanos(cpu_nanos()? - used);

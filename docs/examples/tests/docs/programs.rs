@@ -87,3 +87,14 @@ fn deliveries_with_a_byte_order_mark_and_escapes_are_ingested() {
         );
     }
 }
+
+#[test]
+fn the_latency_program_refuses_zero_rounds() {
+    let output = Command::new(env!("CARGO_BIN_EXE_wakes"))
+        .args(["--rounds", "0", "--idle", "0"])
+        .output()
+        .expect("the program starts");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{error}");
+    assert!(error.contains("--rounds"), "{error}");
+}
