@@ -116,7 +116,7 @@ impl<E: Shop> App<E> {
     /// Creates the queue and stream handles for an open store.
     pub fn new(pool: E::Pool, store: Store<E>, partner: SocketAddr) -> alkstore::Result<Arc<Self>> {
         // With 30 attempts, retries cover a ten-hour outage at the partner.
-        let patient = QueueOpts::outbox().max_attempts(30);
+        let billing_opts = QueueOpts::outbox().max_attempts(30);
         Ok(Arc::new(Self {
             checkouts: store.queue("checkouts", QueueOpts::default())?.typed(),
             packing: store.queue("packing", QueueOpts::default())?.typed(),
@@ -126,7 +126,7 @@ impl<E: Shop> App<E> {
             rows: store.queue("rows", QueueOpts::default())?.typed(),
             imports: store.queue("imports", QueueOpts::default())?.typed(),
             orders: store.stream("orders")?.typed(),
-            bills: store.outbox_with("bills", patient)?.typed(),
+            bills: store.outbox_with("bills", billing_opts)?.typed(),
             pool,
             store,
             partner,
@@ -147,12 +147,12 @@ impl<E: Shop> App<E> {
     /// Saves the policies and the schedule, which all instances share.
     async fn configure(&self) -> alkstore::Result<()> {
         // The partner allows five requests per second and needs each customer's bills in order.
-        let paced = Policy::default().rate(5, SECOND);
-        let in_order = paced.group_limit(1).hold_on_dead();
+        let rate_limited = Policy::default().rate(5, SECOND);
+        let in_order = rate_limited.group_limit(1).hold_on_dead();
         self.bills.set_policy(in_order).await?;
 
-        let kept = Policy::default().keep_done(DAY);
-        self.exports.set_policy(kept).await?;
+        let keep_results = Policy::default().keep_done(DAY);
+        self.exports.set_policy(keep_results).await?;
 
         let closing = self.closing.job(&());
         closing

@@ -27,7 +27,8 @@ async fn main() -> Result<(), BoxError> {
 
     let orders = store.stream("orders")?.typed::<u32>();
     let offsets = orders.each(&Vec::from_iter(1..=100)).send().await?;
-    let (last, stop) = (offsets.last().copied(), StopToken::new());
+    let last = offsets.last().copied();
+    let stop = StopToken::new();
 
     // The count and the consumer's offset commit together.
     let instance = || {

@@ -20,42 +20,46 @@ pub struct Charge {
 /// Saves the order, charges the card and waits up to a day for the payment webhook. If it arrives,
 /// enqueues packing and asks for a review three days later.
 pub async fn checkout<E: Shop>(
-    mut run: Attempt<Arc<App<E>>>,
+    mut workflow: Attempt<Arc<App<E>>>,
     mut order: Order,
 ) -> Result<(), Failure> {
-    let app = Arc::clone(&run.state);
+    let app = Arc::clone(&workflow.state);
     let book = async |tx: &mut Tx<E>| Ok(E::insert_order(tx.connection(), &order).await?);
-    order.id = run.step_tx("book", book).await?;
+    order.id = workflow.step_tx("book", book).await?;
 
-    let (key, cents) = (run.step_key("charge"), order.cents);
+    let key = workflow.step_key("charge");
+    let cents = order.cents;
     let charge =
         async || match partner::post(app.partner, "/charges", &Charge { key, cents }).await? {
             200..300 => Ok(()),
             status => Err(format!("the partner answered {status}").into()),
         };
-    run.step("charge", charge).await?;
+    workflow.step("charge", charge).await?;
 
-    let text = match run.signal::<()>("paid", DAY).await? {
+    let text = match workflow.signal::<()>("paid", DAY).await? {
         Some(()) => {
-            run.step_tx("pack", async |tx| {
-                app.packing.job(&order).send_tx(tx).await?;
-                Ok(app
-                    .orders
-                    .event(&order)
-                    .key(&order.customer)
-                    .send_tx(tx)
-                    .await?)
-            })
-            .await?;
-            run.sleep("before the review", 3 * DAY).await?;
+            workflow
+                .step_tx("pack", async |tx| {
+                    app.packing.job(&order).send_tx(tx).await?;
+                    Ok(app
+                        .orders
+                        .event(&order)
+                        .key(&order.customer)
+                        .send_tx(tx)
+                        .await?)
+                })
+                .await?;
+            workflow.sleep("before the review", 3 * DAY).await?;
             "how do you like it?"
         }
         None => "your payment has not arrived",
     };
-    let (to, text) = (order.customer, text.to_owned());
-    run.step_tx("mail", async |tx| {
-        Ok(app.mail.job(&Mail { to, text }).send_tx(tx).await?)
-    })
-    .await?;
+    let to = order.customer;
+    let text = text.to_owned();
+    workflow
+        .step_tx("mail", async |tx| {
+            Ok(app.mail.job(&Mail { to, text }).send_tx(tx).await?)
+        })
+        .await?;
     Ok(())
 }

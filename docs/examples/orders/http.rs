@@ -34,7 +34,7 @@ pub fn router<E: Shop>(app: Arc<App<E>>) -> Router {
 async fn create_order<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Json(mut order): Json<Order>,
-) -> Result<Response, Failed> {
+) -> Result<Response, InternalError> {
     if !order.is_valid() {
         return Ok(StatusCode::UNPROCESSABLE_ENTITY.into_response());
     }
@@ -47,7 +47,7 @@ async fn create_order<E: Shop>(
 async fn start_checkout<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Json(order): Json<Order>,
-) -> Result<Response, Failed> {
+) -> Result<Response, InternalError> {
     if !order.is_valid() {
         return Ok(StatusCode::UNPROCESSABLE_ENTITY.into_response());
     }
@@ -60,17 +60,18 @@ async fn start_checkout<E: Shop>(
 async fn confirm_payment<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Path(id): Path<i64>,
-) -> Result<StatusCode, Failed> {
-    Ok(match app.checkouts.signal(id, "paid", &()).await? {
-        true => StatusCode::NO_CONTENT,
-        false => StatusCode::NOT_FOUND,
+) -> Result<StatusCode, InternalError> {
+    Ok(if app.checkouts.signal(id, "paid", &()).await? {
+        StatusCode::NO_CONTENT
+    } else {
+        StatusCode::NOT_FOUND
     })
 }
 
 async fn read_customer<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Path(name): Path<String>,
-) -> Result<Response, Failed> {
+) -> Result<Response, InternalError> {
     Ok(match E::customer(&app.pool, &name).await? {
         Some(customer) => Json(customer).into_response(),
         None => StatusCode::NOT_FOUND.into_response(),
@@ -80,7 +81,7 @@ async fn read_customer<E: Shop>(
 async fn start_export<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Path(customer): Path<String>,
-) -> Result<Response, Failed> {
+) -> Result<Response, InternalError> {
     let id = app.exports.job(&Export { customer }).send().await?;
     let location = [("location", format!("/exports/{id}"))];
     Ok((StatusCode::ACCEPTED, location).into_response())
@@ -98,7 +99,7 @@ async fn read_export<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Path(id): Path<i64>,
     Query(query): Query<ExportQuery>,
-) -> Result<Response, Failed> {
+) -> Result<Response, InternalError> {
     let timeout = Duration::from_secs(query.wait.min(5));
     Ok(match app.exports.wait(id, timeout).await? {
         Waited::Done(job) => Json(job.output_as::<Vec<Order>>()?).into_response(),
@@ -106,7 +107,7 @@ async fn read_export<E: Shop>(
             let exported = job.progress_as::<usize>()?.unwrap_or(0);
             (StatusCode::ACCEPTED, Json(json!({ "exported": exported }))).into_response()
         }
-        Waited::Dead(job) => Failed(job.last_error.unwrap_or_default()).into_response(),
+        Waited::Dead(job) => InternalError(job.last_error.unwrap_or_default()).into_response(),
         _ => StatusCode::NOT_FOUND.into_response(),
     })
 }
@@ -116,7 +117,7 @@ async fn start_import<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Path(by): Path<String>,
     Json(orders): Json<Vec<Order>>,
-) -> Result<Response, Failed> {
+) -> Result<Response, InternalError> {
     let imported = Imported { by };
     let import = app.rows.each(&orders).then(app.imports.job(&imported));
     let location = [("location", format!("/imports/{}", import.send().await?.id))];
@@ -127,7 +128,7 @@ async fn start_import<E: Shop>(
 async fn read_import<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Path(id): Path<i64>,
-) -> Result<Response, Failed> {
+) -> Result<Response, InternalError> {
     Ok(match app.store.fan_in(id).await? {
         Some(rows) => Json(json!({ "rows": rows.members, "ended": rows.ended() })).into_response(),
         None => StatusCode::NOT_FOUND.into_response(),
@@ -135,15 +136,15 @@ async fn read_import<E: Shop>(
 }
 
 /// Converts any error into a 500 response.
-struct Failed(String);
+struct InternalError(String);
 
-impl<X: Display> From<X> for Failed {
+impl<X: Display> From<X> for InternalError {
     fn from(error: X) -> Self {
         Self(format!("{error:#}"))
     }
 }
 
-impl IntoResponse for Failed {
+impl IntoResponse for InternalError {
     fn into_response(self) -> Response {
         eprintln!("a request failed: {}", self.0);
         StatusCode::INTERNAL_SERVER_ERROR.into_response()

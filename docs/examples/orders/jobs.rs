@@ -38,7 +38,8 @@ async fn pack<E: Shop>(
     E::add_parcel(tx.connection(), order.id).await?;
     // Debounce, so that several parcels share one email. It is sent a minute after the customer's
     // last parcel, but no later than ten minutes after the first.
-    let (to, text) = (order.customer, "your parcels are on their way".to_owned());
+    let to = order.customer;
+    let text = "your parcels are on their way".to_owned();
     let mail = Mail { to, text };
     let job = attempt.state.mail.job(&mail);
     job.debounce(&mail.to, MINUTE, 10 * MINUTE)
@@ -53,7 +54,8 @@ async fn refund<E: Shop>(
     notice: Attempt<Arc<App<E>>>,
     dead: Death<Order>,
 ) -> Result<(), Failure> {
-    let (app, mut credit) = (&notice.state, dead.payload);
+    let app = &notice.state;
+    let mut credit = dead.payload;
     credit.cents = -credit.cents;
     credit.id = E::insert_order(tx.connection(), &credit).await?;
     let name = &credit.customer;
@@ -83,8 +85,10 @@ async fn sum_up<E: Shop>(
     attempt: Attempt<Arc<App<E>>>,
     import: Imported,
 ) -> Result<(), Failure> {
-    let (mut cents, mut missing) = (0_i64, Vec::new());
-    let (mut row, mut after) = (0, 0);
+    let mut cents = 0_i64;
+    let mut missing = Vec::new();
+    let mut row = 0;
+    let mut after = 0;
     while let page @ [.., last] = &tx.ended_members_tx(attempt.id, after, 1000).await?[..] {
         for member in page {
             row += 1;

@@ -55,7 +55,7 @@ async fn serve<E: Shop>(
     let mut terminate = signal(SignalKind::terminate())?;
     #[cfg(windows)]
     let mut terminate = tokio::signal::windows::ctrl_shutdown()?;
-    let stopped = async move {
+    let shutdown_signal = async move {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = ctrl_c() => {}
@@ -71,7 +71,7 @@ async fn serve<E: Shop>(
     let stop = StopToken::new();
     let requests = async {
         axum::serve(listener, routes)
-            .with_graceful_shutdown(stopped)
+            .with_graceful_shutdown(shutdown_signal)
             .await?;
         stop.cancel();
         Ok::<_, BoxError>(())

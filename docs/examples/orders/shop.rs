@@ -83,7 +83,8 @@ macro_rules! shop {
                 pool: &Self::Pool,
                 options: Self::Options,
             ) -> Result<Store<Self>, BoxError> {
-                let (name, kind) = ("orders".into(), MigrationType::Simple);
+                let name = "orders".into();
+                let kind = MigrationType::Simple;
                 let sql = include_str!($schema).into_sql_str();
                 let migrations = vec![Migration::new(1, name, kind, sql, false)];
                 Migrator::with_migrations(migrations).run(pool).await?;

@@ -97,7 +97,7 @@ impl Counters {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         match lock_owner.take() {
-            Some(alone) if alone == owner => Ok(()),
+            Some(current) if current == owner => Ok(()),
             _ => Err("two owners were in the guarded section at once".into()),
         }
     }
@@ -135,14 +135,14 @@ pub(crate) async fn run(
     // Spawn separate tasks, so that one with an open transaction never waits on another's work.
     let mut tasks = JoinSet::new();
     tasks.spawn(workers::work(service.clone()));
-    tasks.spawn(workers::guard(service.clone(), 1));
-    tasks.spawn(workers::guard(service.clone(), 2));
+    tasks.spawn(workers::compete_for_lock(service.clone(), 1));
+    tasks.spawn(workers::compete_for_lock(service.clone(), 2));
     ingest::ingest(&service, lines).await?;
     service.counters.set_ingested();
     watch(&service, &mut tasks).await?;
     service.stop.cancel();
-    while let Some(ended) = tasks.join_next().await {
-        ended??;
+    while let Some(result) = tasks.join_next().await {
+        result??;
     }
     Ok(service.counters)
 }
@@ -163,8 +163,8 @@ async fn watch(
         if report.is_complete() {
             break;
         }
-        if let Some(ended) = tasks.try_join_next() {
-            ended??;
+        if let Some(result) = tasks.try_join_next() {
+            result??;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

@@ -93,7 +93,7 @@ async fn tick(tx: &mut Tx<BoxedEngine>, attempt: Attempt<Service>, (): ()) -> Re
 }
 
 /// Repeatedly competes for a lock, and checks that two owners never hold it at once.
-pub(crate) async fn guard(service: Service, number: u32) -> Result<(), BoxError> {
+pub(crate) async fn compete_for_lock(service: Service, number: u32) -> Result<(), BoxError> {
     let Service {
         store,
         counters,
