@@ -99,6 +99,7 @@
 //! - `postgres-server` (default): the `postgres_server` module, which runs Postgres servers for
 //!   tests (Unix only). Disable it if your engine doesn't use Postgres.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(missing_docs)]
 #![forbid(unsafe_code)]
 #![allow(

@@ -107,6 +107,7 @@
 //!
 //! [`Store::join_tx`]: alkstore::Store::join_tx
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(missing_docs)]
 
 mod backend;

@@ -80,6 +80,7 @@
 //! While a process has the database open, it must not open or copy the file except through SQLite.
 //! Closing any handle to the file drops all of that process's SQLite locks on it.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![deny(missing_docs)]
 
 mod backend;
