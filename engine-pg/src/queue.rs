@@ -3,6 +3,7 @@
 //! Start with `row.rs`, which explains how jobs and their states are stored. The logic for unique
 //! jobs, groups, fan-ins and workflows is mostly in `schema/functions.sql`.
 
+pub(crate) mod check;
 mod claim;
 mod end;
 mod fan_in;

@@ -46,9 +46,10 @@ use statements::{claim, claim_top};
 /// worker with a linear search of the picked ids, so the cost is quadratic.
 const MAX_SEARCHED: i64 = 128;
 
-/// What to do after a claim statement. The numbers must match those in `claim_bounded`.
+/// What to do after a claim statement. `claim_bounded` returns the same numbers to older
+/// releases, so they can't change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+pub(super) enum Step {
     /// Nothing is left to do, or the queue is paused.
     Finished = 0,
     /// A statement for plain queues may find more.

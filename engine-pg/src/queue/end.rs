@@ -27,6 +27,7 @@ use super::lease::{GIVEN, ORDINAL, SETTLING, add_claims, held};
 use super::row::{AT_ONCE, EXPIRED_AT, IN_QUEUE, KEPT, NO_PLACE, claim_holds};
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_if};
+use crate::queue::check::{CLEANUP_CHECK, NO_GROUP};
 use crate::sql::{
     NOW, READ_NOW, SAME_NOW, add_duration, changed, get, literal, saturating_add, set_lock_timeout,
 };
@@ -81,7 +82,7 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
         ), checks AS (
             INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in, first_place)
             SELECT queue, group_key, {AT_ONCE}, {SAME_NOW}, NULL, {NO_PLACE} FROM ended WHERE group_key IS NOT NULL
-            UNION ALL SELECT queue, '', 1, {SAME_NOW}, fan_in, NULL FROM ended WHERE fan_in IS NOT NULL
+            UNION ALL SELECT queue, {NO_GROUP}, {CLEANUP_CHECK}, {SAME_NOW}, fan_in, NULL FROM ended WHERE fan_in IS NOT NULL
             UNION ALL SELECT queue, group_key, due_at, since, fan_in, NULL FROM {schema}.check_members(
                 {SAME_NOW}, (SELECT array_agg(DISTINCT member_of) FROM ended WHERE member_of IS NOT NULL)
             )

@@ -14,6 +14,7 @@ use super::end::waking;
 use super::row::{CLAIMED, CLAIMED_FOR_EVER, NEAR_QUEUE, OPENED, WAITING};
 use super::watermark::{Line, Origin, Scans};
 use crate::Postgres;
+use crate::queue::check::NO_GROUP;
 use crate::sql::{NOW, get, set_lock_timeout};
 use crate::statement::{Scope, Statement, arguments};
 
@@ -49,7 +50,7 @@ impl Policies {
                     "WITH groups AS (UPDATE {schema}.rated_groups SET next_claim_us = next_claim_us - $2 WHERE queue = $1),
                     marked AS (
                         UPDATE {schema}.bookmarks SET next_claim_us = next_claim_us - $2, rated_from = rated_from - $2
-                        WHERE queue = $1 AND group_key = ''
+                        WHERE queue = $1 AND group_key = {NO_GROUP}
                     )
                     UPDATE {schema}.policies SET next_claim_us = next_claim_us - $2 WHERE queue = $1"
                 ),
@@ -90,7 +91,7 @@ pub(super) fn has_groups(scans: Scans<'_>) -> String {
 /// Selects queue `$2`'s bookmark, which tracks its limit and rates while an old snapshot is held.
 pub(super) fn bookmark(schema: &str) -> String {
     format!(
-        "SELECT * FROM {schema}.bookmarks WHERE queue = $2 AND group_key = '' ORDER BY number DESC LIMIT 1"
+        "SELECT * FROM {schema}.bookmarks WHERE queue = $2 AND group_key = {NO_GROUP} ORDER BY number DESC LIMIT 1"
     )
 }
 

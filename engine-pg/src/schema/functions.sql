@@ -4,7 +4,8 @@
 -- its body or an SQL fragment that it shares with the engine, list it in the unreleased migration.
 -- See "Adding a migration" in docs/decisions/compatibility.md.
 --
--- Names in braces are placeholders, filled in by `functions.rs` and `Schema::text`.
+-- Names in braces are placeholders, filled in by `queue/functions.rs`, `schema/functions.rs` and
+-- `Schema::text`. Parameters keep their released names, which CREATE OR REPLACE can't change.
 
 -- Returns whether triggers should fire for the current write.
 --
@@ -114,8 +115,8 @@ END
 -- `next_runs` for that job to finish. Application transactions can hold these rows for a long time,
 -- and must not deadlock with workers or starve them. To that end:
 --
--- - Locks are taken in a fixed order: the key's advisory lock (its "turn" in the code), the job's
---   row, then the key's and rerun's rows.
+-- - Locks are taken in a fixed order: the key's advisory lock, the job's row, then the key's and
+--   rerun's rows.
 -- - A transaction can defer a change until commit by writing a "note" to `key_notes`, which locks
 --   no rows. Notes never outlive their transaction.
 -- - A claim that skips a locked job marks its key, so that later calls stop locking the job.
@@ -126,7 +127,7 @@ END
 --
 -- In this section, a `run` argument is a job that hasn't been stored yet, and its `created_at` is
 -- the time of the enqueue call. `taken_s` is how long the key stays reserved after the job
--- finishes. Raising and catching AK001 rolls back a block, which releases the locks taken in it.
+-- finishes. Raising and catching {release_locks} rolls back a block, which releases its locks.
 
 -- Takes a key's advisory lock until the end of the transaction. Callers take it before the job's
 -- and key's rows, so a commit that applies a note never waits for another application transaction.
@@ -145,40 +146,41 @@ END
 CREATE OR REPLACE FUNCTION {schema}.lock_key(of_queue text, of_key text, waits boolean) RETURNS boolean
 LANGUAGE plpgsql AS {quote}
 DECLARE
-    turn bigint := hashtextextended(of_key COLLATE "C", hashtextextended({name} || ' key ' || of_queue COLLATE "C", 0));
+    lock_id bigint := hashtextextended(of_key COLLATE "C", hashtextextended({name} || ' key ' || of_queue COLLATE "C", 0));
     held text := coalesce(current_setting('alkstore.key_turns', true), '');
-    list text := 'alkstore.key_turns_' || (turn & 63);
-    passed text := coalesce(current_setting(list, true), '');
-    entry text := lpad(to_hex(turn), 16, '0') || ' ';
+    bucket text := 'alkstore.key_turns_' || (lock_id & 63);
+    unlocked text := coalesce(current_setting(bucket, true), '');
+    -- 17 characters per key, so the length of `held` gives the number of locks.
+    entry text := lpad(to_hex(lock_id), 16, '0') || ' ';
     is_busy boolean;
 BEGIN
     IF strpos(held, entry) > 0 THEN
         RETURN true;
-    ELSIF strpos(passed, entry) > 0 THEN
+    ELSIF strpos(unlocked, entry) > 0 THEN
         RETURN NULL;
     ELSIF length(held) < 32 * 17 THEN
-        IF (CASE WHEN waits THEN pg_advisory_xact_lock(turn) IS NOT NULL ELSE pg_try_advisory_xact_lock(turn) END) THEN
+        IF (CASE WHEN waits THEN pg_advisory_xact_lock(lock_id) IS NOT NULL ELSE pg_try_advisory_xact_lock(lock_id) END) THEN
             RETURN set_config('alkstore.key_turns', held || entry, true) IS NOT NULL;
         ELSIF NOT waits THEN
             RETURN false;
         END IF;
     ELSIF waits IS NOT NULL THEN
         BEGIN
-            is_busy := NOT pg_try_advisory_xact_lock(turn);
+            is_busy := NOT pg_try_advisory_xact_lock(lock_id);
             IF is_busy AND NOT waits THEN
                 RETURN false;
             ELSIF is_busy THEN
-                PERFORM pg_advisory_xact_lock(turn);
+                PERFORM pg_advisory_xact_lock(lock_id);
                 IF length(held) < 64 * 17 THEN
                     RETURN set_config('alkstore.key_turns', held || entry, true) IS NOT NULL;
                 END IF;
             END IF;
-            RAISE SQLSTATE 'AK001';
-        EXCEPTION WHEN SQLSTATE 'AK001' THEN
+            RAISE {release_locks};
+        EXCEPTION WHEN {release_locks} THEN
             NULL;
         END;
     END IF;
-    PERFORM set_config(list, passed || entry, true);
+    PERFORM set_config(bucket, unlocked || entry, true);
     RETURN NULL;
 END
 {quote};
@@ -260,8 +262,8 @@ BEGIN
         RETURN;
     END IF;
     SELECT wakes INTO has_changed FROM {schema}.put_keyed(
-        note.run, CASE WHEN note.replaces THEN 'noted replace' ELSE 'noted run' END, note.unique_for_s, false, false,
-        note.longest_s);
+        note.run, CASE WHEN note.replaces THEN {deferred_replace} ELSE {deferred_rerun} END, note.unique_for_s,
+        may_note => false, may_wake => false, longest_s => note.longest_s);
     -- A replacement already sent its wake when it was requested.
     IF has_changed AND note.may_wake AND NOT note.replaces AND {has_room} THEN
         PERFORM pg_notify({channel}, {queue_wake} || of_queue);
@@ -353,7 +355,7 @@ DECLARE
 BEGIN
     -- A replacement without a delay joins its group now, unless the job had already joined.
     IF run.group_key IS NOT NULL AND run.run_at <= run.created_at THEN
-        SELECT joins_at, created_at INTO delayed FROM {schema}.jobs WHERE id = of_job AND joins_at > {at_once};
+        SELECT joins_at, created_at INTO delayed FROM {schema}.jobs WHERE id = of_job AND joins_at > {immediately};
         IF its_group IS DISTINCT FROM run.group_key OR delayed.joins_at > run.created_at THEN
             new_place := nextval({job_ids});
         ELSIF FOUND THEN
@@ -391,7 +393,7 @@ BEGIN
         END IF;
         IF its_group IS NOT NULL THEN
             INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
-            VALUES (run.queue, its_group, {at_once}, run.created_at, {no_place});
+            VALUES (run.queue, its_group, {immediately}, run.created_at, {no_place});
         END IF;
         IF run.group_key IS NOT NULL THEN
             PERFORM {schema}.join_group(of_job, run.group_key, NULL);
@@ -423,18 +425,18 @@ END
 CREATE OR REPLACE FUNCTION {schema}.hold_job(job bigint, of_queue text, of_key text) RETURNS boolean
 LANGUAGE plpgsql AS {quote}
 DECLARE
-    has_turn boolean := CASE WHEN {takes_notes} THEN {schema}.lock_key(of_queue, of_key, false) ELSE false END;
-    until timestamptz := clock_timestamp() + interval '250 ms';
-    is_there boolean;
+    has_key_lock boolean := CASE WHEN {takes_notes} THEN {schema}.lock_key(of_queue, of_key, {no_wait}) ELSE false END;
+    deadline timestamptz := clock_timestamp() + interval '250 ms';
+    is_pending boolean;
 BEGIN
-    WHILE has_turn IS NOT FALSE LOOP
+    WHILE has_key_lock IS NOT FALSE LOOP
         PERFORM FROM {schema}.jobs WHERE id = job AND {is_replaceable} FOR NO KEY UPDATE SKIP LOCKED;
         IF FOUND THEN
             RETURN true;
         END IF;
         EXIT WHEN current_setting('alkstore.met_held_job', true) = 'yes'
             OR NOT EXISTS (SELECT FROM {schema}.jobs WHERE id = job AND {is_replaceable});
-        IF clock_timestamp() > until THEN
+        IF clock_timestamp() > deadline THEN
             PERFORM set_config('alkstore.met_held_job', 'yes', true);
         END IF;
         PERFORM pg_sleep(0.002);
@@ -442,10 +444,10 @@ BEGIN
     -- Wait for any cancel in progress, then release the lock.
     BEGIN
         PERFORM FROM {schema}.jobs WHERE id = job AND {is_replaceable} FOR KEY SHARE;
-        is_there := FOUND;
-        RAISE SQLSTATE 'AK001';
-    EXCEPTION WHEN SQLSTATE 'AK001' THEN
-        RETURN is_there;
+        is_pending := FOUND;
+        RAISE {release_locks};
+    EXCEPTION WHEN {release_locks} THEN
+        RETURN is_pending;
     END;
 END
 {quote};
@@ -491,6 +493,78 @@ BEGIN
 END
 {quote};
 
+-- Inserts `run` and its key without reading the key first, which would make a serializable
+-- transaction conflict with inserts of other keys. Returns the job's id, or null if the key exists.
+CREATE OR REPLACE FUNCTION {schema}.put_keyed_serializable(run {schema}.next_runs, taken_s bigint)
+RETURNS bigint LANGUAGE plpgsql AS {quote}
+DECLARE
+    new_job bigint;
+BEGIN
+    -- Wait for the advisory lock, but only keep it if the insert succeeds.
+    BEGIN
+        PERFORM {schema}.lock_key(run.queue, run.key, {wait});
+        RAISE {release_locks};
+    EXCEPTION WHEN {release_locks} THEN
+        NULL;
+    END;
+    INSERT INTO {schema}.unique_keys (queue, key, unique_for_s) VALUES (run.queue, run.key, taken_s)
+    ON CONFLICT DO NOTHING RETURNING job INTO new_job;
+    IF FOUND THEN
+        PERFORM {schema}.lock_key(run.queue, run.key, {rows_held}), {schema}.insert_run(run.created_at, new_job, run, NULL);
+    END IF;
+    RETURN new_job;
+END
+{quote};
+
+-- Stores `run` as a running job's rerun. Returns false if that job has meanwhile finished.
+CREATE OR REPLACE FUNCTION {schema}.put_keyed_rerun(of_job bigint, run {schema}.next_runs, taken_s bigint, longest_s bigint)
+RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    -- This lock stops the job from finishing, but allows claims and lease renewals.
+    PERFORM FROM {schema}.jobs WHERE id = of_job FOR KEY SHARE;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    RETURN {schema}.set_next_run(of_job, run, taken_s, longest_s);
+END
+{quote};
+
+-- Defers a replacement or rerun until commit by writing a note, and returns the enqueue's outcome.
+-- `previous_note` is the number of this transaction's latest note on the key, or null.
+CREATE OR REPLACE FUNCTION {schema}.put_keyed_deferred(
+    of_job bigint, run {schema}.next_runs, taken_s bigint, longest_s bigint, may_wake boolean,
+    replaces boolean, previous_note bigint
+) RETURNS text LANGUAGE plpgsql AS {quote}
+BEGIN
+    IF previous_note IS NULL THEN
+        -- The application may have made all constraints immediate.
+        SET CONSTRAINTS {schema}.note_commits DEFERRED;
+    END IF;
+    -- Take the position in the group now, rather than at commit.
+    run.place := CASE WHEN run.group_key IS NOT NULL THEN nextval({job_ids}) END;
+    INSERT INTO {schema}.key_notes (writer, queue, key, number, job, unique_for_s, replaces, may_wake, run, longest_s)
+    VALUES (pg_current_xact_id(), run.queue, run.key, coalesce(previous_note, 0) + 1, of_job, taken_s, replaces,
+        may_wake, run, longest_s);
+    RETURN CASE WHEN replaces THEN 'replaced' ELSE 'will_run_again' END;
+END
+{quote};
+
+-- Waits for any transaction that has locked a key's row, without keeping a lock. Returns true if
+-- there may have been one, in which case the caller must read the key again.
+CREATE OR REPLACE FUNCTION {schema}.wait_for_key_row(of_queue text, of_key text) RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    IF (SELECT xmax <> 0 FROM {schema}.unique_keys WHERE queue = of_queue AND key = of_key) IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+    BEGIN
+        PERFORM FROM {schema}.unique_keys WHERE queue = of_queue AND key = of_key FOR SHARE;
+        RAISE {release_locks};
+    EXCEPTION WHEN {release_locks} THEN
+        RETURN true;
+    END;
+END
+{quote};
+
 -- Enqueues a unique job. Returns the id of the key's job, the outcome (`new`, `kept`, `replaced` or
 -- `will_run_again`), and whether to wake the queue.
 --
@@ -502,7 +576,11 @@ END
 --   see no unexpired job, it returns the id 0.
 -- - `replace` overwrites a pending job, and keeps a running one.
 -- - `run_again` overwrites a pending job, and stores a rerun for a running one.
--- - `noted replace` and `noted run` are used by `apply_note` to carry out a deferred call.
+-- - {deferred_replace} and {deferred_rerun} are used by `apply_note` to carry out a deferred call.
+--
+-- This function does what all modes share: it inserts the job if the key is free, and otherwise
+-- finds the key's live job. It then calls `hold_job`, `replace_job`, `put_keyed_rerun` or
+-- `put_keyed_deferred`, which inherit its planner settings.
 --
 -- With `may_note`, two kinds of call only write a note for the commit to apply. One is a rerun
 -- request, whose row locks would stop the running job from finishing. The other is a repeated
@@ -515,27 +593,30 @@ CREATE OR REPLACE FUNCTION {schema}.put_keyed(
 #variable_conflict use_column
 DECLARE
     now bigint := run.created_at;
-    is_noted boolean := starts_with(policy, 'noted');
-    takes_notes boolean := may_note AND {takes_notes};
-    gives_way boolean := policy = 'try';
-    has_turn boolean;
+    is_applying_note boolean := policy IN ({deferred_replace}, {deferred_rerun});
+    can_defer boolean := may_note AND {takes_notes};
+    -- Null until we ask for the advisory lock, or if we must rely on row locks (see `lock_key`).
+    has_key_lock boolean;
     note {schema}.key_notes;
-    taken {schema}.unique_keys;
+    key_row {schema}.unique_keys;
     live record;
     is_pending boolean;
+    must_defer boolean := false;
     has_waited boolean := false;
 BEGIN
     wakes := false;
     -- Lock before allocating an id. Watermarks use this lock to find the transactions that may still
     -- insert lower ids.
     LOCK TABLE {schema}.jobs IN ROW EXCLUSIVE MODE;
-    IF takes_notes THEN
+    IF can_defer THEN
         SELECT * INTO note FROM {schema}.key_notes WHERE {is_own_note} AND queue = run.queue AND key = run.key
         ORDER BY number DESC LIMIT 1;
     ELSIF may_note THEN
         PERFORM {schema}.apply_note(run.queue, run.key);
     END IF;
     IF note.replaces THEN
+        -- Only the latest note is applied at commit. Apply this one now if skipping it would matter:
+        -- either job has expired, or the group, reservation or position in the group changes.
         IF least((note.run).expires_at, run.expires_at) <= now
             OR ((note.run).group_key, note.unique_for_s) IS DISTINCT FROM (run.group_key, taken_s)
             OR run.group_key IS NOT NULL AND ((note.run).run_at > (note.run).created_at) <> (run.run_at > now)
@@ -545,9 +626,8 @@ BEGIN
         END IF;
     END IF;
 
-    IF gives_way THEN
-        policy := 'keep';
-        IF NOT {schema}.lock_key(run.queue, run.key, false) THEN
+    IF policy = 'try' THEN
+        IF NOT {schema}.lock_key(run.queue, run.key, {no_wait}) THEN
             id := coalesce((
                 SELECT id FROM {schema}.jobs WHERE (expires_at <= now) IS NOT TRUE
                     AND id = (SELECT job FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key)
@@ -556,135 +636,132 @@ BEGIN
             RETURN;
         END IF;
     ELSIF note.job IS NULL AND policy IN ('replace', 'run_again') THEN
-        has_turn := {schema}.lock_key(run.queue, run.key, true);
+        has_key_lock := {schema}.lock_key(run.queue, run.key, {wait});
     END IF;
-    -- Reading first would make a serializable transaction conflict with inserts of other keys. Try the
-    -- insert instead, and only keep the advisory lock if it succeeds.
+
+    -- An earlier call in this transaction has already found the job and deferred a change to it.
+    IF note.job IS NOT NULL THEN
+        id := note.job;
+        IF policy IN ('keep', 'try', 'hold') OR policy = 'replace' AND NOT note.replaces THEN
+            outcome := 'kept';
+        ELSE
+            outcome := {schema}.put_keyed_deferred(
+                note.job, run, taken_s, longest_s, may_wake, replaces => note.replaces, previous_note => note.number);
+            wakes := note.replaces;
+        END IF;
+        RETURN;
+    END IF;
+
     IF current_setting('transaction_isolation') = 'serializable' THEN
-        BEGIN
-            PERFORM {schema}.lock_key(run.queue, run.key, true);
-            RAISE SQLSTATE 'AK001';
-        EXCEPTION WHEN SQLSTATE 'AK001' THEN
-            NULL;
-        END;
-        INSERT INTO {schema}.unique_keys (queue, key, unique_for_s) VALUES (run.queue, run.key, taken_s)
-        ON CONFLICT DO NOTHING RETURNING job INTO id;
-        IF FOUND THEN
-            PERFORM {schema}.lock_key(run.queue, run.key, NULL), {schema}.insert_run(now, id, run, NULL);
+        id := {schema}.put_keyed_serializable(run, taken_s);
+        IF id IS NOT NULL THEN
             outcome := 'new';
             wakes := true;
             RETURN;
         END IF;
     END IF;
+
     -- Retry whenever the key or its job has changed since we read it.
-    WHILE note.job IS NULL LOOP
-        SELECT * INTO taken FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key;
+    LOOP
+        SELECT * INTO key_row FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key;
         -- A deferred rerun was requested before the job finished, so it ignores the key's reservation.
-        IF taken.job IS NULL OR taken.free_at <= now OR is_noted AND taken.free_at IS NOT NULL THEN
-            has_turn := coalesce(has_turn, is_noted OR {schema}.lock_key(run.queue, run.key, true));
-            IF taken.job IS NOT NULL THEN
-                DELETE FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key AND job = taken.job;
+        IF key_row.job IS NULL OR key_row.free_at <= now OR is_applying_note AND key_row.free_at IS NOT NULL THEN
+            has_key_lock := coalesce(has_key_lock, is_applying_note OR {schema}.lock_key(run.queue, run.key, {wait}));
+            IF key_row.job IS NOT NULL THEN
+                DELETE FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key AND job = key_row.job;
             END IF;
             -- Waits for a transaction that has inserted the key.
             INSERT INTO {schema}.unique_keys (queue, key, unique_for_s) VALUES (run.queue, run.key, taken_s)
             ON CONFLICT DO NOTHING RETURNING job INTO id;
             CONTINUE WHEN NOT FOUND;
-            PERFORM {schema}.insert_run(now, id, run, CASE WHEN is_noted THEN now END);
+            PERFORM {schema}.insert_run(now, id, run, CASE WHEN is_applying_note THEN now END);
             outcome := 'new';
             wakes := true;
             RETURN;
         END IF;
 
-        id := taken.job;
+        id := key_row.job;
         outcome := 'kept';
-        IF taken.free_at > now THEN
+        IF key_row.free_at > now THEN
             RETURN;
         END IF;
         SELECT group_key, CASE WHEN claimed_at IS NULL OR attempts = 0 AND run_at <= claimed_at THEN created_at END AS created_at,
             {is_replaceable} AS is_replaceable, expires_at <= now AS has_expired, run_at > created_at AS is_delayed,
-            attempts + released = taken.skipped_claims AND run_at <= now AS was_skipped,
+            attempts + released = key_row.skipped_claims AND run_at <= now AS was_skipped,
             replaced_by = pg_current_xact_id_if_assigned() AS is_own
-        INTO live FROM {schema}.jobs WHERE id = taken.job;
+        INTO live FROM {schema}.jobs WHERE id = key_row.job;
         IF NOT FOUND THEN
             -- The job has just finished, or was deleted by a release that predates unique keys.
-            wakes := {schema}.end_key(now, run.queue, run.key, taken.job) OR wakes;
+            wakes := {schema}.end_key(now, run.queue, run.key, key_row.job) OR wakes;
             CONTINUE;
-        ELSIF live.has_expired AND policy <> 'noted replace' THEN
-            IF gives_way THEN
+        ELSIF live.has_expired AND policy <> {deferred_replace} THEN
+            IF policy = 'try' THEN
                 -- Another transaction may have locked the job without holding the advisory lock.
-                PERFORM FROM {schema}.jobs WHERE id = taken.job FOR UPDATE SKIP LOCKED;
+                PERFORM FROM {schema}.jobs WHERE id = key_row.job FOR UPDATE SKIP LOCKED;
                 IF NOT FOUND THEN
                     id := 0;
                     RETURN;
                 END IF;
             END IF;
-            has_turn := coalesce(has_turn, is_noted OR {schema}.lock_key(run.queue, run.key, true));
-            wakes := ({schema}.end_job(now, run.queue, taken.job, 'expired')).wakes OR wakes;
+            has_key_lock := coalesce(has_key_lock, is_applying_note OR {schema}.lock_key(run.queue, run.key, {wait}));
+            wakes := ({schema}.end_job(now, run.queue, key_row.job, 'expired')).wakes OR wakes;
             CONTINUE;
         END IF;
-        -- Treat a marked job as running, unless this call postpones it (see `mark_skipped`). That makes
-        -- `replace` discard its payload, so `replace` only respects a recent mark.
-        is_pending := live.is_replaceable AND (live.is_own OR live.was_skipped IS NOT TRUE
-            OR policy <> 'hold' AND least(run.run_at, live.created_at::numeric + longest_s) > now
-            OR policy = 'replace' AND taken.skipped_at < now - 1) IS TRUE;
 
-        IF is_pending AND policy = 'hold' THEN
-            CONTINUE WHEN NOT {schema}.hold_job(taken.job, run.queue, run.key);
-            wakes := true;
+        IF policy IN ('keep', 'try') THEN
             RETURN;
-        ELSIF policy IN ('keep', 'hold') OR policy = 'replace' AND NOT is_pending THEN
+        END IF;
+
+        -- Treat a job that a claim has marked as running (see `mark_skipped`).
+        is_pending := live.is_replaceable AND (live.is_own OR live.was_skipped IS NOT TRUE) IS TRUE;
+        IF policy = 'hold' THEN
+            IF is_pending THEN
+                CONTINUE WHEN NOT {schema}.hold_job(key_row.job, run.queue, run.key);
+                wakes := true;
+            END IF;
             RETURN;
-        ELSIF takes_notes AND (has_turn AND NOT is_pending OR live.is_own AND NOT taken.runs_again
-            AND (live.group_key, taken.unique_for_s) IS NOT DISTINCT FROM (run.group_key, taken_s)
-            -- Adding or removing a delay moves the job in its group, which can't be deferred.
-            AND (run.group_key IS NULL OR live.is_delayed = (run.run_at > now))
-            AND (run.expires_at <= now) IS NOT TRUE)
-        THEN
+        END IF;
+
+        -- Ignore the mark if this call postpones the job. `replace` also ignores an old mark, because
+        -- respecting one discards the new payload.
+        IF live.is_replaceable AND NOT is_pending THEN
+            is_pending := (least(run.run_at, live.created_at::numeric + longest_s) > now
+                OR policy = 'replace' AND key_row.skipped_at < now - 1) IS TRUE;
+        END IF;
+        IF policy = 'replace' AND NOT is_pending THEN
+            RETURN;
+        END IF;
+
+        -- Defer a rerun, or a further replacement of a job that this transaction has already replaced.
+        IF can_defer THEN
+            must_defer := (has_key_lock AND NOT is_pending) OR (
+                live.is_own AND NOT key_row.runs_again
+                AND (live.group_key, key_row.unique_for_s) IS NOT DISTINCT FROM (run.group_key, taken_s)
+                -- Adding or removing a delay moves the job in its group, which can't be deferred.
+                AND (run.group_key IS NULL OR live.is_delayed = (run.run_at > now))
+                AND (run.expires_at <= now) IS NOT TRUE
+            );
+        END IF;
+        IF must_defer THEN
             -- A transaction with many keys may hold the key's row without the advisory lock. Wait for
             -- it now, because by commit we may hold application rows that it needs.
-            IF NOT is_pending AND NOT has_waited AND (
-                SELECT xmax <> 0 FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key
-            ) THEN
-                BEGIN
-                    PERFORM FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key FOR SHARE;
-                    RAISE SQLSTATE 'AK001';
-                EXCEPTION WHEN SQLSTATE 'AK001' THEN
-                    has_waited := true;
-                END;
-                CONTINUE;
+            IF NOT is_pending AND NOT has_waited THEN
+                has_waited := {schema}.wait_for_key_row(run.queue, run.key);
+                CONTINUE WHEN has_waited;
             END IF;
-            note.job := taken.job;
-            note.replaces := is_pending;
+            outcome := {schema}.put_keyed_deferred(
+                key_row.job, run, taken_s, longest_s, may_wake, replaces => is_pending, previous_note => NULL);
+            wakes := wakes OR is_pending;
         ELSIF is_pending THEN
-            CONTINUE WHEN NOT {schema}.replace_job(taken.job, live.group_key, run, taken_s, longest_s);
+            CONTINUE WHEN NOT {schema}.replace_job(key_row.job, live.group_key, run, taken_s, longest_s);
             outcome := 'replaced';
             wakes := true;
-            RETURN;
         ELSE
-            -- This lock stops the job from finishing, but allows claims and lease renewals.
-            PERFORM FROM {schema}.jobs WHERE id = taken.job FOR KEY SHARE;
-            CONTINUE WHEN NOT FOUND;
-            CONTINUE WHEN NOT {schema}.set_next_run(taken.job, run, taken_s, longest_s);
+            CONTINUE WHEN NOT {schema}.put_keyed_rerun(key_row.job, run, taken_s, longest_s);
             outcome := 'will_run_again';
-            RETURN;
         END IF;
+        RETURN;
     END LOOP;
-
-    id := note.job;
-    outcome := CASE WHEN policy IN ('keep', 'hold') THEN 'kept' WHEN note.replaces THEN 'replaced'
-        WHEN policy = 'replace' THEN 'kept' ELSE 'will_run_again' END;
-    IF outcome <> 'kept' THEN
-        IF note.number IS NULL THEN
-            -- The application may have made all constraints immediate.
-            SET CONSTRAINTS {schema}.note_commits DEFERRED;
-        END IF;
-        -- Take the position in the group now, rather than at commit.
-        run.place := CASE WHEN run.group_key IS NOT NULL THEN nextval({job_ids}) END;
-        INSERT INTO {schema}.key_notes (writer, queue, key, number, job, unique_for_s, replaces, may_wake, run, longest_s)
-        VALUES (pg_current_xact_id(), run.queue, run.key, coalesce(note.number, 0) + 1, note.job, taken_s, note.replaces,
-            put_keyed.may_wake, put_keyed.run, put_keyed.longest_s);
-        wakes := wakes OR note.replaces;
-    END IF;
 END
 {quote};
 
@@ -723,7 +800,7 @@ DECLARE
     keeps_done boolean;
 BEGIN
     IF takes_turn THEN
-        PERFORM {schema}.lock_key(of_queue, unique_key, true) FROM {schema}.jobs
+        PERFORM {schema}.lock_key(of_queue, unique_key, {wait}) FROM {schema}.jobs
         WHERE id = job AND unique_key IS NOT NULL AND queue IS NOT DISTINCT FROM of_queue;
     END IF;
     WHILE gives_way LOOP
@@ -742,7 +819,7 @@ BEGIN
         SET CONSTRAINTS {schema}.live_run_gone DEFERRED;
     END IF;
     DELETE FROM {schema}.jobs WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND CASE how
-        WHEN 'done' THEN attempts + released = claims AND {claim_holds} WHEN 'expired' THEN expires_at <= now ELSE true END
+        WHEN 'done' THEN attempts + released = claims AND {lease_is_valid} WHEN 'expired' THEN expires_at <= now ELSE true END
     RETURNING * INTO ended;
     has_ended := FOUND;
     wakes := false;
@@ -765,7 +842,8 @@ BEGIN
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
         SELECT queue, group_key, due_at, since, fan_in FROM {schema}.check_members(now, ARRAY[ended.member_of]);
     ELSIF ended.fan_in IS NOT NULL THEN
-        INSERT INTO {schema}.group_checks VALUES (of_queue, '', 1, now, DEFAULT, ended.fan_in);
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
+        VALUES (of_queue, {no_group}, {cleanup_check}, now, ended.fan_in);
     END IF;
     IF ended.group_key IS NOT NULL OR keeps_done IS NOT NULL THEN
         wakes := {schema}.end_gated(now, ended, how = 'done' AND keeps_done IS TRUE);
@@ -788,7 +866,7 @@ BEGIN
         RETURN QUERY WITH held AS MATERIALIZED (
             SELECT job, min(nth) AS nth FROM unnest(ids, numbers) WITH ORDINALITY AS given (job, claims, nth) CROSS JOIN LATERAL (
                 SELECT FROM {schema}.jobs
-                WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {claim_holds}
+                WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {lease_is_valid}
                     AND num_nonnulls(unique_key, group_key, member_of, fan_in) = 0
                 FOR UPDATE SKIP LOCKED
             ) AS locked GROUP BY job
@@ -847,6 +925,10 @@ GRANT EXECUTE ON FUNCTION {schema}.lock_key(text, text, boolean), {schema}.debou
     {schema}.insert_keyed(bigint, text, text, text, bigint, bytea, bigint, bigint, bigint, bigint, bigint, bigint, bigint, bigint, text, text, bigint),
     {schema}.end_job(bigint, text, bigint, text, bigint, bytea, bigint, boolean, boolean),
     {schema}.ack_plain(bigint, text, bigint[], bigint[]), {schema}.find_job(bigint), {schema}.find_key(text, text) TO PUBLIC;
+GRANT EXECUTE ON FUNCTION {schema}.put_keyed_serializable({schema}.next_runs, bigint),
+    {schema}.put_keyed_rerun(bigint, {schema}.next_runs, bigint, bigint),
+    {schema}.put_keyed_deferred(bigint, {schema}.next_runs, bigint, bigint, boolean, boolean, bigint),
+    {schema}.wait_for_key_row(text, text) TO PUBLIC;
 
 -- Groups (see docs/decisions/groups.md)
 --
@@ -907,7 +989,7 @@ BEGIN
     )
     INSERT INTO {schema}.bookmarks (queue, group_key, number, jobs, place)
     SELECT of_queue, name, greatest(number + 1, {microsecond}), ids[:100], least(coalesce(pg_sequence_last_value({job_ids}), start), places[101], (
-        SELECT coalesce(place, id) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {at_once}
+        SELECT coalesce(place, id) FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {immediately}
             AND coalesce(place, id) >= start ORDER BY 1 LIMIT 1
     )) FROM given CROSS JOIN LATERAL (
         SELECT array_agg(id ORDER BY place, id) AS ids, array_agg(place ORDER BY place, id) AS places FROM ({first_open_jobs}) AS open_jobs
@@ -939,11 +1021,11 @@ BEGIN
             DELETE FROM {schema}.group_checks WHERE ctid = ANY (ARRAY(
                 SELECT found.ctid FROM (SELECT DISTINCT unnest(due) AS name) AS names CROSS JOIN LATERAL (
                     SELECT ctid FROM {schema}.group_checks
-                    WHERE queue = of_queue AND group_key = name AND (due_at, id) >= ({at_once}, first_check) ORDER BY due_at, id OFFSET 0
+                    WHERE queue = of_queue AND group_key = name AND (due_at, id) >= ({immediately}, first_check) ORDER BY due_at, id OFFSET 0
                 ) AS found
-            )) RETURNING group_key, coalesce(first_place, {at_once}) AS arrived
+            )) RETURNING group_key, coalesce(first_place, {immediately}) AS arrived
         ), groups AS MATERIALIZED (
-            SELECT name, marked, listed, least(coalesce(marked, {at_once}), arrived) AS start
+            SELECT name, marked, listed, least(coalesce(marked, {immediately}), arrived) AS start
             FROM (SELECT group_key AS name, min(arrived) AS arrived FROM taken GROUP BY group_key) AS checked LEFT JOIN LATERAL (
                 SELECT place AS marked, jobs AS listed FROM {schema}.bookmarks
                 WHERE has_bookmarks AND queue = of_queue AND group_key = name ORDER BY number DESC LIMIT 1
@@ -971,12 +1053,12 @@ BEGIN
                     (SELECT id, coalesce(place, id) AS place, joins_at,
                         max(CASE WHEN place IS NULL THEN created_at ELSE coalesce(joined_at, joins_at) END)
                             OVER (ORDER BY coalesce(place, id) ROWS UNBOUNDED PRECEDING) AS joined_at
-                    FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {at_once}
+                    FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at = {immediately}
                         AND coalesce(place, id) >= start
                     ORDER BY 2 LIMIT room)
                     UNION ALL
                     (SELECT id, coalesce(place, id), joins_at, joins_at
-                    FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at > {at_once}
+                    FROM {schema}.jobs WHERE queue = of_queue AND group_key = name AND joins_at > {immediately}
                     ORDER BY 3, 2 LIMIT room)
                 ) AS lines
             ) AS first
@@ -1022,7 +1104,7 @@ BEGIN
     END LOOP;
     IF blocked <> '{}' THEN
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
-        SELECT of_queue, unnest(blocked), {at_once}, now, {no_place};
+        SELECT of_queue, unnest(blocked), {immediately}, now, {no_place};
         PERFORM {schema}.mark_skipped(now, skipped, '{}', 1);
     END IF;
 END
@@ -1032,7 +1114,7 @@ END
 CREATE OR REPLACE FUNCTION {schema}.free_group() RETURNS trigger LANGUAGE plpgsql AS {quote}
 BEGIN
     INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
-    VALUES (old.queue, old.group_key, {at_once}, floor(date_part('epoch', clock_timestamp())), {no_place});
+    VALUES (old.queue, old.group_key, {immediately}, floor(date_part('epoch', clock_timestamp())), {no_place});
     RETURN NULL;
 END
 {quote};
@@ -1077,7 +1159,7 @@ BEGIN
         END IF;
         SELECT queue INTO its_queue FROM {schema}.fan_ins WHERE id = this;
         CONTINUE WHEN NOT FOUND;
-        RETURN NEXT ROW(its_queue, '', {at_once}, now, NULL, this, NULL, NULL)::{schema}.group_checks;
+        RETURN NEXT ROW(its_queue, {no_group}, {new_check}, now, NULL, this, NULL, NULL)::{schema}.group_checks;
         IF {has_room} THEN
             PERFORM pg_notify({channel}, {queue_wake} || its_queue);
         END IF;
@@ -1096,35 +1178,35 @@ LANGUAGE plpgsql AS {quote}
 DECLARE
     checked bigint[];
     runs bigint[];
-    this bigint;
+    checked_id bigint;
     state record;
-    room bigint := 1000;
+    delete_budget bigint := 1000;
     deleted bigint;
-    is_settled boolean;
-    is_behind boolean;
+    is_handled boolean;
+    has_more boolean;
 BEGIN
     WITH taken AS (
         DELETE FROM {schema}.group_checks WHERE ctid = ANY (ARRAY({other_checks} LIMIT 1024)) RETURNING fan_in, run_id, due_at
     )
     SELECT array_agg(DISTINCT fan_in) FILTER (WHERE fan_in IS NOT NULL), array_agg(DISTINCT run_id) FILTER (WHERE run_id IS NOT NULL),
-        count(*) FILTER (WHERE due_at < 0) = 1024
-    INTO checked, runs, is_behind FROM taken;
-    FOREACH this IN ARRAY coalesce(checked, '{}') LOOP
-        CONTINUE WHEN {schema}.has_untouched_member(this);
+        count(*) FILTER (WHERE due_at < {blocked_check}) = 1024
+    INTO checked, runs, has_more FROM taken;
+    FOREACH checked_id IN ARRAY coalesce(checked, '{}') LOOP
+        CONTINUE WHEN {schema}.has_untouched_member(checked_id);
         -- Use one statement, because dying or being requeued moves the follow-up between tables.
         SELECT job, run_id, live.waits, live.group_key,
-            ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = this ORDER BY id + 0 DESC LIMIT 8) AS members,
+            ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = checked_id ORDER BY id + 0 DESC LIMIT 8) AS members,
             live.waits IS NULL AND NOT EXISTS (SELECT FROM {schema}.dead_jobs WHERE id = job) AS is_gone
         INTO state FROM {schema}.fan_ins LEFT JOIN LATERAL (
             SELECT group_key, ({awaits_members}) IS TRUE AS waits FROM {schema}.jobs WHERE id = job OFFSET 0
-        ) AS live ON true WHERE id = this;
+        ) AS live ON true WHERE id = checked_id;
         CONTINUE WHEN NOT FOUND;
-        is_settled := true;
+        is_handled := true;
         IF state.members <> '{}' THEN
             -- A member also looks touched after a rollback or a mere lock. If we can lock one, it is
             -- still live and will insert its own check.
             PERFORM FROM {schema}.jobs WHERE id = ANY (state.members) LIMIT 1 FOR KEY SHARE SKIP LOCKED;
-            is_settled := FOUND;
+            is_handled := FOUND;
         ELSIF state.run_id IS NOT NULL THEN
             runs := runs || state.run_id;
         ELSIF state.waits THEN
@@ -1135,35 +1217,38 @@ BEGIN
                 place = CASE WHEN group_key IS NOT NULL THEN coalesce(place, id) END,
                 joined_at = CASE WHEN group_key IS NOT NULL AND place IS NULL THEN created_at ELSE joined_at END
             WHERE id = (SELECT id FROM {schema}.jobs WHERE id = state.job FOR NO KEY UPDATE SKIP LOCKED);
-            is_settled := FOUND;
-            IF is_settled AND state.group_key IS NOT NULL THEN
+            is_handled := FOUND;
+            IF is_handled AND state.group_key IS NOT NULL THEN
                 PERFORM {schema}.join_group(state.job, state.group_key, NULL);
             END IF;
         ELSIF state.is_gone THEN
             DELETE FROM {schema}.ended_members WHERE ctid = ANY (ARRAY(
-                SELECT ctid FROM {schema}.ended_members WHERE fan_in = this ORDER BY job LIMIT room
+                SELECT ctid FROM {schema}.ended_members WHERE fan_in = checked_id ORDER BY job LIMIT delete_budget
             ));
             GET DIAGNOSTICS deleted = ROW_COUNT;
-            is_settled := deleted < room;
-            room := room - deleted;
-            DELETE FROM {schema}.fan_ins WHERE is_settled AND id = this;
+            is_handled := deleted < delete_budget;
+            delete_budget := delete_budget - deleted;
+            DELETE FROM {schema}.fan_ins WHERE is_handled AND id = checked_id;
         END IF;
-        IF NOT is_settled THEN
-            INSERT INTO {schema}.group_checks VALUES (of_queue, '', CASE WHEN state.waits OR state.run_id IS NOT NULL THEN 0 ELSE 1 END, now, DEFAULT, this);
+        IF NOT is_handled THEN
+            INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
+            VALUES (of_queue, {no_group}, CASE WHEN state.waits OR state.run_id IS NOT NULL THEN {blocked_check} ELSE {cleanup_check} END, now, checked_id);
         END IF;
     END LOOP;
-    FOREACH this IN ARRAY coalesce(runs, '{}') LOOP
-        CONTINUE WHEN {schema}.follow_run(now, this);
-        INSERT INTO {schema}.group_checks VALUES (of_queue, '', 0, now, DEFAULT, NULL, this);
+    FOREACH checked_id IN ARRAY coalesce(runs, '{}') LOOP
+        CONTINUE WHEN {schema}.follow_run(now, checked_id);
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, run_id)
+        VALUES (of_queue, {no_group}, {blocked_check}, now, checked_id);
     END LOOP;
-    RETURN is_behind;
+    RETURN has_more;
 END
 {quote};
 
+-- Inserts a check when a dead follow-up is purged or requeued, so that a claim re-examines its fan-in.
 CREATE OR REPLACE FUNCTION {schema}.check_fan_in() RETURNS trigger LANGUAGE plpgsql AS {quote}
 BEGIN
-    INSERT INTO {schema}.group_checks
-    VALUES (old.queue, '', {at_once}, floor(date_part('epoch', clock_timestamp())), DEFAULT, old.fan_in);
+    INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
+    VALUES (old.queue, {no_group}, {new_check}, floor(date_part('epoch', clock_timestamp())), old.fan_in);
     RETURN NULL;
 END
 {quote};
@@ -1189,12 +1274,12 @@ DECLARE
 BEGIN
     LOOP
         SELECT coalesce(run_id, id) AS id, has_begun, claim_expires_at - now <= visibility_timeout_s / 2 AS is_old INTO held FROM {schema}.jobs
-        WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {claim_holds}
+        WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {lease_is_valid}
         FOR NO KEY UPDATE SKIP LOCKED;
         EXIT WHEN FOUND;
         IF NOT EXISTS (
             SELECT FROM {schema}.jobs
-            WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {claim_holds}
+            WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {lease_is_valid}
         ) THEN
             RETURN NULL;
         ELSIF clock_timestamp() > statement_timestamp() + interval '500 ms' THEN
@@ -1222,14 +1307,14 @@ CREATE OR REPLACE FUNCTION {schema}.save_step(
     its_fan_in bigint, changes_job boolean, OUT state text, OUT result bytea, OUT until bigint
 ) LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
-    this bigint;
+    workflow_id bigint;
     has_ended boolean;
 BEGIN
     -- Fast path for an ordinary step that needn't update its job.
     IF its_kind = 'step' AND NOT changes_job THEN
         INSERT INTO {schema}.steps (run_id, number, ended_at, name, kind, value)
         SELECT run_id, nth, now, its_name, its_kind, given FROM {schema}.jobs
-        WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {claim_holds}
+        WHERE id = job AND queue IS NOT DISTINCT FROM of_queue AND attempts + released = claims AND {lease_is_valid}
             AND has_begun AND {lease_is_fresh}
         FOR NO KEY UPDATE SKIP LOCKED ON CONFLICT DO NOTHING;
         IF FOUND THEN
@@ -1237,19 +1322,19 @@ BEGIN
             RETURN;
         END IF;
     END IF;
-    this := {schema}.hold_run(now, of_queue, job, claims);
-    IF this IS NULL THEN
+    workflow_id := {schema}.hold_run(now, of_queue, job, claims);
+    IF workflow_id IS NULL THEN
         state := 'lost';
         RETURN;
     END IF;
     INSERT INTO {schema}.steps AS stored (run_id, number, deadline, ended_at, fan_in, name, kind, value)
-    VALUES (this, nth, CASE WHEN timeout_s IS NOT NULL THEN now + least(timeout_s, 9223372036854775807 - greatest(now, 0)) END,
+    VALUES (workflow_id, nth, CASE WHEN timeout_s IS NOT NULL THEN now + least(timeout_s, 9223372036854775807 - greatest(now, 0)) END,
         CASE WHEN given IS NOT NULL THEN now END, its_fan_in, its_name, its_kind, given)
     ON CONFLICT (run_id, number) DO UPDATE SET ended_at = excluded.ended_at, value = excluded.value, suspended_by = NULL
     WHERE stored.ended_at IS NULL AND excluded.ended_at IS NOT NULL;
     IF given IS NULL THEN
         SELECT ended_at IS NOT NULL, value, deadline INTO has_ended, result, until FROM {schema}.steps
-        WHERE run_id = this AND number = nth;
+        WHERE run_id = workflow_id AND number = nth;
     END IF;
     IF NOT has_ended THEN
         IF its_kind = 'join' THEN
@@ -1257,14 +1342,14 @@ BEGIN
             RETURN;
         ELSIF its_kind = 'signal' THEN
             DELETE FROM {schema}.signals WHERE ctid = (
-                SELECT ctid FROM {schema}.signals WHERE run_id = this AND name = its_name ORDER BY number LIMIT 1
+                SELECT ctid FROM {schema}.signals WHERE run_id = workflow_id AND name = its_name ORDER BY number LIMIT 1
             ) RETURNING value INTO result;
         END IF;
         IF result IS NULL AND until > now THEN
             state := 'waits';
             RETURN;
         END IF;
-        UPDATE {schema}.steps SET ended_at = now, value = result, suspended_by = NULL WHERE run_id = this AND number = nth;
+        UPDATE {schema}.steps SET ended_at = now, value = result, suspended_by = NULL WHERE run_id = workflow_id AND number = nth;
     END IF;
     state := 'ended';
     IF changes_job THEN
@@ -1339,7 +1424,7 @@ BEGIN
         RETURN false;
     END IF;
     INSERT INTO {schema}.signals VALUES (this, nextval({job_ids}), now, of_queue, its_name, given);
-    INSERT INTO {schema}.group_checks VALUES (of_queue, '', {at_once}, now, DEFAULT, NULL, this);
+    INSERT INTO {schema}.group_checks VALUES (of_queue, {no_group}, {new_check}, now, DEFAULT, NULL, this);
     RETURN true;
 END
 {quote};
@@ -1364,7 +1449,7 @@ BEGIN
     SELECT array_agg(fan_in) INTO joins FROM gone WHERE fan_in IS NOT NULL;
     IF joins IS NOT NULL THEN
         WITH given_up AS (UPDATE {schema}.fan_ins SET run_id = NULL WHERE id = ANY (joins) RETURNING queue, id)
-        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in) SELECT queue, '', 1, now, id FROM given_up;
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in) SELECT queue, {no_group}, {cleanup_check}, now, id FROM given_up;
     END IF;
     RETURN true;
 END
@@ -1412,7 +1497,8 @@ BEGIN
     IF current_setting('transaction_isolation') = 'read committed' THEN
         PERFORM {schema}.forget_run(now, old.run_id);
     ELSE
-        INSERT INTO {schema}.group_checks VALUES (old.queue, '', 1, now, DEFAULT, NULL, old.run_id);
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, run_id)
+        VALUES (old.queue, {no_group}, {cleanup_check}, now, old.run_id);
     END IF;
     RETURN NULL;
 END
@@ -1435,7 +1521,7 @@ CREATE OR REPLACE FUNCTION {schema}.check_groups(now bigint, of_queue text) RETU
 BEGIN
     UPDATE {schema}.jobs SET claim_expires_at = {waiting}, turn = NULL, joins_at = {joins_at}
     WHERE queue = of_queue AND turn IS NOT NULL;
-    INSERT INTO {schema}.group_checks SELECT DISTINCT queue, group_key, {at_once}, now FROM {schema}.jobs
+    INSERT INTO {schema}.group_checks SELECT DISTINCT queue, group_key, {immediately}, now FROM {schema}.jobs
     WHERE queue = of_queue AND group_key IS NOT NULL;
 END
 {quote};
@@ -1471,7 +1557,7 @@ BEGIN
     END IF;
     DELETE FROM {schema}.policies WHERE queue = given.queue RETURNING * INTO stored;
     IF NOT FOUND THEN
-        UPDATE {schema}.bookmarks SET next_claim_us = NULL WHERE queue = given.queue AND group_key = '';
+        UPDATE {schema}.bookmarks SET next_claim_us = NULL WHERE queue = given.queue AND group_key = {no_group};
     END IF;
     given.next_claim_us := coalesce(stored.next_claim_us, 0);
     INSERT INTO {schema}.policies SELECT given.*
@@ -1517,7 +1603,7 @@ RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
 BEGIN
     IF job.group_key IS NOT NULL THEN
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
-        VALUES (job.queue, job.group_key, {at_once}, now, {no_place});
+        VALUES (job.queue, job.group_key, {immediately}, now, {no_place});
     END IF;
     IF is_done THEN
         INSERT INTO {schema}.done_jobs ({kept}, last_error, done_at, kept_until)
@@ -1609,12 +1695,12 @@ BEGIN
         WHERE ctid = ANY (ARRAY(
             SELECT ctid FROM {schema}.rated_groups
             WHERE hashtextextended(queue, 0) = hashtextextended(rate.queue, 0) AND next_claim_us <= now_us
-                AND next_claim_us >= coalesce(rated_from, {at_once}) AND queue IS NOT DISTINCT FROM rate.queue
+                AND next_claim_us >= coalesce(rated_from, {immediately}) AND queue IS NOT DISTINCT FROM rate.queue
             ORDER BY next_claim_us LIMIT 4096
         )) RETURNING group_key
     ), checks AS (
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
-        SELECT rate.queue, group_key, {at_once}, div(now_us, 1000000), {no_place} FROM allowed
+        SELECT rate.queue, group_key, {immediately}, div(now_us, 1000000), {no_place} FROM allowed
     )
     SELECT array_agg(group_key) INTO due FROM allowed;
     RETURN due;
@@ -1626,7 +1712,7 @@ END
 CREATE OR REPLACE FUNCTION {schema}.park_retries(now bigint, ids bigint[]) RETURNS boolean LANGUAGE plpgsql AS {quote}
 BEGIN
     WITH parked AS (
-        UPDATE {schema}.jobs SET claim_expires_at = {waiting}, joins_at = {at_once}, run_at = least(run_at, created_at)
+        UPDATE {schema}.jobs SET claim_expires_at = {waiting}, joins_at = {immediately}, run_at = least(run_at, created_at)
         WHERE id = ANY (ARRAY(
             SELECT id FROM unnest(ids) AS candidate CROSS JOIN LATERAL (
                 SELECT id FROM {schema}.jobs WHERE id = candidate AND num_nulls(claim_expires_at) > num_nulls(group_key)
@@ -1636,7 +1722,7 @@ BEGIN
         )) RETURNING queue, group_key, coalesce(place, id) AS place
     )
     INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
-    SELECT queue, group_key, {at_once}, now, min(place) FROM parked GROUP BY queue, group_key;
+    SELECT queue, group_key, {immediately}, now, min(place) FROM parked GROUP BY queue, group_key;
     RETURN FOUND;
 END
 {quote};
@@ -1674,10 +1760,10 @@ END
 -- Claims jobs from a gated queue, enforcing its limit, rates and groups. Returns the jobs in claim
 -- order, divided among `workers` according to `totals`, the running totals of their limits.
 --
--- It may instead return one row with no job and a `step` (see `Step` in queue/claim.rs):
+-- It may instead return one row with no job and a `step` (see `ClaimStatus` in queue/claim.rs):
 --
--- - 1: the queue isn't gated, so the caller should use the plain statements.
--- - 2: the caller should clean up expired leases and expired jobs, then call again.
+-- - {claim_plain}: the queue isn't gated, so the caller should use the plain statements.
+-- - {claim_overdue}: the caller should clean up expired leases and expired jobs, then call again.
 --
 -- `done` is the last step that the caller took. Only higher steps are returned.
 --
@@ -1702,7 +1788,7 @@ DECLARE
     writers text[];
     first_check uuid;
     group_rate {schema}.group_rates;
-    due text[];
+    due_groups text[];
     may_open boolean := true;
     state record;
     now bigint;
@@ -1710,8 +1796,8 @@ DECLARE
     first_us numeric;
     next_us numeric;
     allowed bigint := least(totals[cardinality(totals)], 1000000);
-    reach bigint;
-    others bigint[];
+    search_limit bigint;
+    pending_ids bigint[];
     merged bigint[];
     picked bigint[] := '{}';
     locked_at timestamptz;
@@ -1739,9 +1825,9 @@ BEGIN
         has_bookmarks := NOT {schema}.drop_bookmarks(bookmark);
     END IF;
     is_limited := coalesce(policy.claim_limit, policy.interval_us) IS NOT NULL;
-    IF NOT is_limited AND policy.group_limit IS NULL AND done < 1 THEN
+    IF NOT is_limited AND policy.group_limit IS NULL AND done < {claim_plain} THEN
         IF NOT ({has_groups}) THEN
-            step := 1;
+            step := {claim_plain};
             RETURN NEXT;
             RETURN;
         END IF;
@@ -1755,15 +1841,15 @@ BEGIN
         {validate_starts};
     END IF;
     SELECT EXISTS (SELECT FROM {schema}.paused_queues WHERE queue = of_queue) AS is_paused,
-        EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND claim_expires_at < now {from_deadline})
-            OR EXISTS (SELECT FROM {schema}.jobs WHERE {near_queue} AND expires_at <= now {from_expiry}) AS is_overdue,
+        EXISTS (SELECT FROM {schema}.jobs WHERE {same_queue_hash} AND claim_expires_at < now {from_deadline})
+            OR EXISTS (SELECT FROM {schema}.jobs WHERE {same_queue_hash} AND expires_at <= now {from_expiry}) AS is_overdue,
         {has_expiring} AS has_expiring,
         ARRAY(SELECT id FROM {due} ORDER BY run_at, priority, id LIMIT 16) AS delayed
     INTO state;
     IF state.is_paused THEN
         RETURN;
-    ELSIF state.is_overdue AND done < 2 THEN
-        step := 2;
+    ELSIF state.is_overdue AND done < {claim_overdue} THEN
+        step := {claim_overdue};
         RETURN NEXT;
         RETURN;
     END IF;
@@ -1793,7 +1879,7 @@ BEGIN
     IF policy.interval_us IS NOT NULL THEN
         SELECT * INTO group_rate FROM {schema}.group_rates WHERE queue = of_queue;
         IF FOUND THEN
-            due := {schema}.check_rated_groups(now_us, group_rate, bookmark.rated_from);
+            due_groups := {schema}.check_rated_groups(now_us, group_rate, bookmark.rated_from);
         END IF;
     END IF;
     -- With a per-group rate, the loop below opens the groups, after it has parked the retries.
@@ -1802,31 +1888,31 @@ BEGIN
     END IF;
 
     -- Widen the search if too many candidates are locked.
-    reach := allowed + 2;
-    WHILE cardinality(picked) < allowed AND reach < 8 * allowed + 100000 LOOP
+    search_limit := allowed + 2;
+    WHILE cardinality(picked) < allowed AND search_limit < 8 * allowed + 100000 LOOP
         -- The query over all indexes has a high startup cost, so avoid it for just a few delayed jobs.
         IF state.has_expiring OR cardinality(state.delayed) = 16 THEN
-            others := ARRAY(WITH RECURSIVE {candidates} SELECT id FROM candidates LIMIT reach);
+            pending_ids := ARRAY(WITH RECURSIVE {candidates} SELECT id FROM candidates LIMIT search_limit);
         ELSIF state.delayed <> '{}' THEN
-            others := ARRAY(
+            pending_ids := ARRAY(
                 SELECT id FROM (
                     ({first_ready})
                     UNION ALL
                     SELECT priority, run_at, id FROM {schema}.jobs WHERE id = ANY (state.delayed) AND num_nulls(claim_expires_at) = 1
-                ) AS pending ORDER BY priority DESC, run_at, id LIMIT reach
+                ) AS pending ORDER BY priority DESC, run_at, id LIMIT search_limit
             );
         ELSE
-            others := ARRAY(SELECT id FROM ({first_ready}) AS ready);
+            pending_ids := ARRAY(SELECT id FROM ({first_ready}) AS ready);
         END IF;
         IF may_open AND group_rate.claims IS NOT NULL THEN
-            IF (CASE WHEN others <> '{}' THEN {schema}.park_retries(now, others) END) OR reach = allowed + 2 THEN
+            IF (CASE WHEN pending_ids <> '{}' THEN {schema}.park_retries(now, pending_ids) END) OR search_limit = allowed + 2 THEN
                 PERFORM {schema}.open_groups(now, of_queue, policy.group_limit, policy.hold_on_dead IS TRUE, allowed, first_check, has_bookmarks);
             END IF;
         END IF;
         merged := ARRAY(
             SELECT id FROM (
                 SELECT id, priority, run_at, 0 AS turn FROM {schema}.jobs
-                WHERE id = ANY (others) AND (group_rate.claims IS NULL OR group_key IS NULL)
+                WHERE id = ANY (pending_ids) AND (group_rate.claims IS NULL OR group_key IS NULL)
                 UNION ALL
                 ({first_opened})
             ) AS both_kinds ORDER BY priority DESC, run_at, turn, id
@@ -1840,8 +1926,8 @@ BEGIN
             ) AS locked
             LIMIT allowed
         );
-        EXIT WHEN greatest(cardinality(others), cardinality(merged)) < reach;
-        reach := 8 * reach;
+        EXIT WHEN greatest(cardinality(pending_ids), cardinality(merged)) < search_limit;
+        search_limit := 8 * search_limit;
     END LOOP;
     IF merged[1] IS DISTINCT FROM picked[1] THEN
         PERFORM {schema}.mark_skipped(now, merged, picked, allowed);
@@ -1858,23 +1944,23 @@ BEGIN
                 worker_id = workers[1 + width_bucket(((SELECT of_id FROM positions) -> id::text)::bigint, totals)]
             WHERE id = ANY (picked) RETURNING jobs, id
         )
-        SELECT jobs, 0, has_policy, is_limited FROM claimed
+        SELECT jobs, {claim_finished}, has_policy, is_limited FROM claimed
         ORDER BY ((SELECT of_id FROM positions) -> id::text)::bigint;
     END IF;
-    IF group_rate.claims IS NOT NULL AND (picked <> '{}' OR due IS NOT NULL) THEN
-        PERFORM {schema}.charge_groups(now_us, group_rate, picked, due);
+    IF group_rate.claims IS NOT NULL AND (picked <> '{}' OR due_groups IS NOT NULL) THEN
+        PERFORM {schema}.charge_groups(now_us, group_rate, picked, due_groups);
     END IF;
     next_us := CASE WHEN picked <> '{}' OR first_us < policy.next_claim_us THEN first_us + cardinality(picked)::numeric * policy.interval_us END;
     IF is_held AND NOT has_bookmarks OR has_bookmarks AND (
         next_us IS NOT NULL OR group_rate.claims IS NOT NULL
         OR claims IS NOT NULL AND (picked <> '{}' OR bookmark.jobs IS NULL OR bookmark.policy_xmin <> policy.xmin)
     ) THEN
-        WITH earlier AS (DELETE FROM {schema}.bookmarks WHERE queue = of_queue AND group_key = '' AND number = bookmark.number)
+        WITH earlier AS (DELETE FROM {schema}.bookmarks WHERE queue = of_queue AND group_key = {no_group} AND number = bookmark.number)
         INSERT INTO {schema}.bookmarks (queue, group_key, number, policy_xmin, writers, jobs, next_claim_us, rated_from)
-        VALUES (of_queue, '', greatest(bookmark.number + 1, {microsecond}), policy.xmin, writers,
+        VALUES (of_queue, {no_group}, greatest(bookmark.number + 1, {microsecond}), policy.xmin, writers,
             CASE WHEN writers IS NULL AND cardinality(claims) <= 1000 THEN claims || picked END, coalesce(next_us, policy.next_claim_us),
             -- `charge_groups` has updated or deleted every due group, so later scans can start here.
-            CASE WHEN coalesce(cardinality(due), 0) < 4096 THEN now_us - group_rate.tolerance_us END);
+            CASE WHEN coalesce(cardinality(due_groups), 0) < 4096 THEN now_us - group_rate.tolerance_us END);
     ELSIF next_us IS NOT NULL THEN
         UPDATE {schema}.policies SET next_claim_us = next_us WHERE queue = of_queue;
     END IF;

@@ -3,8 +3,9 @@
 use alkstore::engine::EXPORT_PAGE_BYTES;
 
 use crate::queue::IDS_PER_DRAW;
+use crate::queue::check::{NEW_CHECK, NO_GROUP};
 use crate::queue::row::{
-    AT_ONCE, JOINS_AT, KEPT, LIVE, NEVER, NEXT_RUN, NOT_IN_NEXT_RUN, SETTINGS, WAITING,
+    JOINS_AT, KEPT, LIVE, NEVER, NEXT_RUN, NOT_IN_NEXT_RUN, SETTINGS, WAITING,
 };
 use crate::queue::watermark::late_jobs;
 use crate::sql::{literal, names, replacing, saturating_add, within_bytes};
@@ -261,7 +262,7 @@ fn with_checks(schema: &str, import: &Statement, id: &str, checked: &str) -> Sta
     importing(format!(
         "WITH imported AS ({text} RETURNING queue, {id})
         INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, {checked})
-        SELECT DISTINCT queue, '', {AT_ONCE}, {NEVER}, {id} FROM imported"
+        SELECT DISTINCT queue, {NO_GROUP}, {NEW_CHECK}, {NEVER}, {id} FROM imported"
     ))
 }
 

@@ -12,8 +12,9 @@ use super::{WAKES, expire, expired, waking};
 use crate::Postgres;
 use crate::notify::wake_deferred;
 use crate::queue::MAX_BYTES_PER_STEP;
+use crate::queue::check::{NEW_CHECK, NO_GROUP};
 use crate::queue::policy::is_paused;
-use crate::queue::row::{AT_ONCE, AWAITS_MEMBERS, CLEAR_AT, DEAD, NEAR_QUEUE, WAITING, job};
+use crate::queue::row::{AWAITS_MEMBERS, CLEAR_AT, DEAD, NEAR_QUEUE, WAITING, job};
 use crate::sql::{MAX, NOW, READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Scope, Statement, arguments};
 
@@ -78,13 +79,13 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
          ),
          stranded AS (
              INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
-             SELECT queue, '', {AT_ONCE}, {SAME_NOW}, fan_in FROM (
+             SELECT queue, {NO_GROUP}, {NEW_CHECK}, {SAME_NOW}, fan_in FROM (
                  SELECT queue, fan_in, claim_expires_at, joins_at FROM {schema}.jobs
                  WHERE {NEAR_QUEUE} AND claim_expires_at >= {WAITING} ORDER BY claim_expires_at, id LIMIT {MAX_PER_STEP}
              ) AS waiting
              WHERE fan_in IS NOT NULL AND {AWAITS_MEMBERS}
                  AND (SELECT true FROM {schema}.jobs WHERE member_of = waiting.fan_in ORDER BY id + 0 DESC LIMIT 1) IS NULL
-                 AND NOT EXISTS (SELECT FROM {schema}.group_checks WHERE queue = $2 AND group_key = '')
+                 AND NOT EXISTS (SELECT FROM {schema}.group_checks WHERE queue = $2 AND group_key = {NO_GROUP})
              RETURNING fan_in
          )
          SELECT {waking}, (SELECT count(*) FROM ended) AS expired,

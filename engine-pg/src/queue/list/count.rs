@@ -7,6 +7,7 @@ use sqlx::postgres::PgRow;
 
 use super::unblocked;
 use crate::Postgres;
+use crate::queue::check::NO_GROUP;
 use crate::queue::policy::{policy, policy_of};
 use crate::queue::row::{
     CLAIMED, CLAIMED_FOR_EVER, DELAYED, HAS_TURN, LAPSED_AT, NEAR_QUEUE, NOT_PENDING, OPENED,
@@ -139,7 +140,7 @@ fn count_policy_jobs(schema: &str) -> Statement {
             {done} AS done, {NOW} AS now, due.ready_at,
             (SELECT opened_at FROM {schema}.jobs WHERE queue = name AND {HAS_TURN}
             ORDER BY priority DESC, turn LIMIT 1),
-            (SELECT since FROM {schema}.group_checks WHERE {near} AND due_at <= {NOW} AND group_key <> '' ORDER BY due_at, id LIMIT 1)
+            (SELECT since FROM {schema}.group_checks WHERE {near} AND due_at <= {NOW} AND group_key <> {NO_GROUP} ORDER BY due_at, id LIMIT 1)
         FROM unnest($2::text[]) WITH ORDINALITY AS given (name, ordinal) LEFT JOIN LATERAL ({policy}) AS policies ON true
         CROSS JOIN LATERAL (
             SELECT count(*) FILTER (WHERE is_pending) AS jobs, min(ready_at) AS ready_at FROM ({follow_ups}) AS follow_ups

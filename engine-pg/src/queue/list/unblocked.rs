@@ -5,6 +5,7 @@
 //! reads work out what the checks will do, without writing. The conditions must match
 //! `follow_fan_ins` and `wake_run` in `schema/functions.sql`.
 
+use crate::queue::check::NO_GROUP;
 use crate::queue::fan_in::has_member;
 use crate::queue::row::{AWAITS_MEMBERS, PENDING};
 use crate::sql::NOW;
@@ -25,7 +26,7 @@ fn is_due_follow_up(schema: &str) -> String {
 
 fn checks(schema: &str, queue: &str) -> String {
     format!(
-        "(SELECT fan_in, run_id, since FROM {schema}.group_checks WHERE queue = {queue} AND group_key = ''
+        "(SELECT fan_in, run_id, since FROM {schema}.group_checks WHERE queue = {queue} AND group_key = {NO_GROUP}
             ORDER BY due_at, id LIMIT {MAX_CHECKS}) AS checks"
     )
 }

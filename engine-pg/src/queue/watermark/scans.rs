@@ -4,6 +4,7 @@
 //! server and falls back to scanning from the start.
 
 use super::statements::{SERVER, late, late_jobs};
+use crate::queue::check::{BLOCKED_CHECK, CLEANUP_CHECK, NEW_CHECK};
 use crate::queue::claim::candidates;
 use crate::queue::row::HAS_TURN;
 use crate::sql::{MAX, MIN, NOW};
@@ -175,7 +176,7 @@ impl<'s> Scans<'s> {
 
     /// Selects the checks due by `until` in index order. An `until` of `NULL` means no time limit.
     ///
-    /// Immediately due checks have one of three constant `due_at` values: `i64::MIN`, 0 or 1. Dead
+    /// Immediately due checks have one of three [constant](crate::queue::check) `due_at` values. Dead
     /// entries pile up at each, so we scan three ranges and apply the watermark at the start of
     /// each one. `limit` applies per range.
     pub(in crate::queue) fn checks(
@@ -187,7 +188,7 @@ impl<'s> Scans<'s> {
     ) -> String {
         let (schema, first_check) = (self.schema, self.start(Start::Check));
         format!(
-            "SELECT found.* FROM (VALUES ({MIN}, -1), (0, 0), (1, {MAX})) AS ranges (first_due, last_due) CROSS JOIN LATERAL (
+            "SELECT found.* FROM (VALUES ({NEW_CHECK}, -1), ({BLOCKED_CHECK}, {BLOCKED_CHECK}), ({CLEANUP_CHECK}, {MAX})) AS ranges (first_due, last_due) CROSS JOIN LATERAL (
                 SELECT {columns} FROM {schema}.group_checks WHERE {condition}
                     AND (due_at, id) >= (first_due, {first_check}) AND due_at <= least(last_due, {until})
                 ORDER BY due_at, id LIMIT {limit}

@@ -64,6 +64,14 @@ REVOKE ALL ON FUNCTION {schema}.raise_version() FROM PUBLIC;
 {function raise_for_groups}
 {function require_staged_events}
 {function lock_key}
+{function put_keyed_serializable}
+{function put_keyed_rerun}
+{function put_keyed_deferred}
+{function wait_for_key_row}
+GRANT EXECUTE ON FUNCTION {schema}.put_keyed_serializable({schema}.next_runs, bigint),
+    {schema}.put_keyed_rerun(bigint, {schema}.next_runs, bigint, bigint),
+    {schema}.put_keyed_deferred(bigint, {schema}.next_runs, bigint, bigint, boolean, boolean, bigint),
+    {schema}.wait_for_key_row(text, text) TO PUBLIC;
 {function put_keyed}
 {function fit_claim}
 GRANT EXECUTE ON FUNCTION {schema}.fit_claim(bigint[], bigint, bigint) TO PUBLIC;
