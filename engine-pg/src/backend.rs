@@ -60,7 +60,7 @@ impl Backend for Postgres {
 
     async fn close(&self) {
         let closing = Closing(self.inner());
-        if closing.0.live().is_ok() {
+        if closing.0.check_accepting_work().is_ok() {
             self.inner().flush_wakes().await;
         }
         drop(closing);
@@ -81,6 +81,6 @@ impl Drop for Closing<'_> {
     fn drop(&mut self) {
         self.0.closed.store(true, Ordering::Release);
         self.0.hub().close();
-        self.0.notifier.look_again();
+        self.0.notifier.wake_sender();
     }
 }

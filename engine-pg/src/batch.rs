@@ -27,10 +27,10 @@ use crate::execute::single_attempt;
 const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// Set in a lane's number if it may use the reserved connection when transactions fill the pool.
-const UPKEEP: u64 = 1;
+const MAY_USE_RESERVED: u64 = 1;
 
-/// The lane for workflow steps. [`UPKEEP`] is unset to keep the reserved connection free for acks
-/// and heartbeats.
+/// The lane for workflow steps. [`MAY_USE_RESERVED`] is unset to keep the reserved connection free
+/// for acks and heartbeats.
 const STEPS: u64 = 2;
 
 impl Batches for Postgres {
@@ -44,9 +44,9 @@ impl Batches for Postgres {
     fn lane(&self, write: &Write<'_>) -> u64 {
         match write {
             Write::Insert(_) => 0,
-            Write::Append(event) => lane_of(event.stream) & !UPKEEP,
-            Write::Complete(completion) => lane_of(completion.claim.queue) | UPKEEP,
-            Write::Claim(request) => lane_of(request.queue) | UPKEEP,
+            Write::Append(event) => lane_of(event.stream) & !MAY_USE_RESERVED,
+            Write::Complete(completion) => lane_of(completion.claim.queue) | MAY_USE_RESERVED,
+            Write::Claim(request) => lane_of(request.queue) | MAY_USE_RESERVED,
         }
     }
 
@@ -61,8 +61,8 @@ impl Batches for Postgres {
     async fn write_batch(&self, mut batch: Batch<'_>) -> Result<Vec<Written>, BatchError> {
         let inner = self.inner();
         inner.check_open().map_err(BatchError::Failed)?;
-        if batch.lane() & UPKEEP == 0 {
-            let room = inner.pool.wait_for_room().await;
+        if batch.lane() & MAY_USE_RESERVED == 0 {
+            let room = inner.pool.wait_for_capacity().await;
             room.map_err(BatchError::Failed)?;
         }
         let writes = batch.take(Sharing::OneKind);
@@ -86,7 +86,7 @@ impl Postgres {
             );
         }
         if !writes.events.is_empty() {
-            return written(self.append(scope, &writes.events).await, Written::Appended);
+            return written(self.publish(scope, &writes.events).await, Written::Appended);
         }
         if !writes.settlements.is_empty() {
             let completed = self.settle_claims(scope, &writes.settlements).await;

@@ -14,7 +14,7 @@ use crate::old_snapshot::OldSnapshot;
 use crate::pool::Pool;
 use crate::pooler::Sessions;
 use crate::queue::KnownQueues;
-use crate::queue::watermark::Watermarks;
+use crate::queue::watermark::WatermarkCache;
 use crate::schema::Statements;
 use crate::statement::{Arguments, Scope, Statement};
 use crate::thresholds::Thresholds;
@@ -27,7 +27,7 @@ pub(crate) struct Inner {
     pub(crate) settings: Settings,
     pub(crate) notifier: Notifier,
     pub(crate) listener: Listener,
-    pub(crate) watermarks: Watermarks,
+    pub(crate) watermarks: WatermarkCache,
     pub(crate) known_queues: KnownQueues,
     pub(crate) old_snapshot: OldSnapshot,
     pub(crate) closed: AtomicBool,
@@ -59,7 +59,7 @@ pub(crate) struct Settings {
 
 impl Inner {
     /// Fails if the store or the application's pool is closed.
-    pub(crate) fn live(&self) -> Result<()> {
+    pub(crate) fn check_accepting_work(&self) -> Result<()> {
         if self.pool.is_closed_by_application() {
             return Err(Error::store_closed());
         }
@@ -67,11 +67,11 @@ impl Inner {
     }
 
     /// Fails if `statement` can no longer run outside a transaction.
-    pub(crate) fn live_for(&self, statement: &Statement) -> Result<()> {
+    pub(crate) fn check_can_run(&self, statement: &Statement) -> Result<()> {
         if statement.outlives_pool {
             self.check_open()
         } else {
-            self.live()
+            self.check_accepting_work()
         }
     }
 

@@ -8,8 +8,9 @@ use std::time::Duration;
 use alkstore::Error;
 use sqlx::postgres::{PgDatabaseError, PgSeverity};
 
-/// Serialization failure and deadlock.
-const CONFLICTS: [&str; 2] = ["40001", "40P01"];
+const SERIALIZATION_FAILURE: &str = "40001";
+const DEADLOCK: &str = "40P01";
+const CONFLICTS: [&str; 2] = [SERIALIZATION_FAILURE, DEADLOCK];
 const LOCK_NOT_AVAILABLE: &str = "55P03";
 const QUERY_CANCELED: &str = "57014";
 const READ_ONLY_TRANSACTION: &str = "25006";
@@ -40,7 +41,7 @@ pub(crate) fn failed(operation: &str, error: sqlx::Error) -> Error {
         Some(hint) => format!("{operation} failed, {hint}"),
         None => format!("{operation} failed"),
     };
-    if is_lock_timeout(&error) || code(&error) == Some(CONFLICTS[1]) {
+    if is_lock_timeout(&error) || code(&error) == Some(DEADLOCK) {
         Error::locked(context, error)
     } else if is_transient(&error) {
         Error::transient(context, error)
@@ -112,7 +113,7 @@ pub(crate) fn is_stale(error: &sqlx::Error) -> bool {
 
 /// Returns whether the session's state caused the error. The statement changed nothing and may
 /// succeed on another connection.
-pub(crate) fn is_of_session(error: &sqlx::Error) -> bool {
+pub(crate) fn is_session_error(error: &sqlx::Error) -> bool {
     let codes = [FAILED_TRANSACTION, IDLE_SESSION_TIMEOUT];
     is_stale(error) || is_read_only(error) || code(error).is_some_and(|code| codes.contains(&code))
 }
@@ -258,7 +259,7 @@ fn hint(error: &sqlx::Error) -> Option<&'static str> {
         "54000" | "54001" => "a server limit was exceeded",
         "53100" => "the server's disk is full",
         TOO_MANY_CONNECTIONS => "the server has no free connection: raise max_connections",
-        "40001" | "40P01" => "it conflicted with another transaction",
+        SERIALIZATION_FAILURE | DEADLOCK => "it conflicted with another transaction",
         LOCK_NOT_AVAILABLE => {
             "another transaction, possibly in the same task, holds the lock that it needs"
         }

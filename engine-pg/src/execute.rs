@@ -40,7 +40,8 @@ const MAX_READ_PAUSE_MS: u64 = 20;
 const FIRST_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 const LATER_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 /// Shortest and longest pause between attempts that hit their lock timeout.
-const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(200)];
+const MIN_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_millis(200);
 /// Time limit for a session to deallocate its prepared statements.
 const DEALLOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -57,7 +58,7 @@ pub(crate) async fn single_attempt<T>(lock_timeout: Duration, work: impl Future<
 
 /// The result of one attempt. `None` means that the pool is full or closed, and the statement should
 /// use the reserved connection.
-type Answer = Result<Option<sqlx::Result<Vec<PgRow>>>>;
+type AttemptResult = Result<Option<sqlx::Result<Vec<PgRow>>>>;
 
 impl Inner {
     /// Runs a statement and returns its rows.
@@ -71,7 +72,7 @@ impl Inner {
         arguments: impl Fn() -> Arguments + Send,
     ) -> Result<Vec<PgRow>> {
         match scope {
-            Scope::AutoCommit => self.live_for(statement)?,
+            Scope::AutoCommit => self.check_can_run(statement)?,
             Scope::InTx(_) => self.check_open()?,
         }
         current_runtime(statement.operation)?;
@@ -94,7 +95,7 @@ impl Inner {
     }
 
     /// Runs a statement and returns `true` if it returned a row.
-    pub(crate) async fn run_any(
+    pub(crate) async fn returns_row(
         self: &Arc<Self>,
         scope: Scope<'_>,
         statement: &Statement,
@@ -127,7 +128,7 @@ impl Inner {
         match timeout(limit, attempt).await {
             Ok(Ok(rows)) => Ok(rows),
             Ok(Err(error)) => {
-                self.learn(&error);
+                self.note_error(&error);
                 Err(failed(statement.operation, error))
             }
             Err(_) => Err(error::timed_out_in_tx(statement.operation, limit)),
@@ -142,7 +143,7 @@ impl Inner {
         let deadline = Instant::now() + self.settings.operation_timeout;
         let single = SINGLE_ATTEMPT.try_with(|lock_timeout| *lock_timeout).ok();
         let mut lock_timeout = single.unwrap_or(FIRST_LOCK_TIMEOUT);
-        let mut pause = PAUSES[0];
+        let mut pause = MIN_BACKOFF;
         loop {
             let attempt = self.run_once(statement, arguments, lock_timeout, deadline);
             let blocked = match attempt.await {
@@ -155,7 +156,7 @@ impl Inner {
             }
             sleep(jittered).await;
             lock_timeout = LATER_LOCK_TIMEOUT;
-            pause = (pause * 2).min(PAUSES[1]);
+            pause = (pause * 2).min(MAX_BACKOFF);
         }
     }
 
@@ -168,8 +169,11 @@ impl Inner {
         lock_timeout: Duration,
         deadline: Instant,
     ) -> Result<Vec<PgRow>> {
-        let (mut retries, mut repeats_cancelled) = (0, true);
-        let mut route = self.pool.route(statement.operation, statement.is_upkeep)?;
+        let mut retries = 0;
+        let mut repeats_cancelled = true;
+        let mut route = self
+            .pool
+            .route(statement.operation, statement.may_use_reserved)?;
         loop {
             let arguments = arguments();
             // An explicit transaction holds row locks and a pooler's session across several round
@@ -189,19 +193,20 @@ impl Inner {
                     continue;
                 }
             };
-            self.learn(&error);
+            self.note_error(&error);
             let lost_read =
                 statement.reads_only && error::is_lost(&error) && error::is_transient(&error);
             retries += u32::from(!lost_read);
             // The first read-only error makes the pool check its sessions, so a second is final.
-            let max = match error::is_read_only(&error) {
-                true => 1,
-                false => MAX_RETRIES,
+            let max = if error::is_read_only(&error) {
+                1
+            } else {
+                MAX_RETRIES
             };
             // If a lock is granted just as its timeout fires and the statement then waits for
             // another, Postgres reports a cancellation instead of a lock timeout.
             let repeat = error::is_cancel(&error) && std::mem::take(&mut repeats_cancelled);
-            let retry = lost_read || repeat || error::is_of_session(&error) && retries <= max;
+            let retry = lost_read || repeat || error::is_session_error(&error) && retries <= max;
             if !retry || Instant::now() >= deadline {
                 return Err(failed(statement.operation, error));
             }
@@ -218,8 +223,10 @@ impl Inner {
         arguments: Arguments,
         lock_timeout: Duration,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Answer>> + use<> {
-        let (inner, own, statement) = (Arc::clone(self), route.clone(), statement.clone());
+    ) -> impl Future<Output = Result<AttemptResult>> + use<> {
+        let inner = Arc::clone(self);
+        let own = route.clone();
+        let statement = statement.clone();
         let attempt = async move {
             inner
                 .attempt(&own, &statement, arguments, lock_timeout, deadline)
@@ -235,12 +242,12 @@ impl Inner {
         arguments: Arguments,
         lock_timeout: Duration,
         deadline: Instant,
-    ) -> Answer {
+    ) -> AttemptResult {
         let limit = self.settings.operation_timeout;
         let checkout = tokio::select! {
             biased;
             checkout = timeout_at(deadline, self.acquire(route, statement)) => checkout,
-            () = self.pool.held_by_transactions(), if statement.is_upkeep && !route.is_reserved => return Ok(None),
+            () = self.pool.held_by_transactions(), if statement.may_use_reserved && !route.is_reserved => return Ok(None),
         };
         // Check after acquiring, because the pool may have closed while we waited for it.
         if statement.outlives_pool && !route.is_reserved && self.pool.is_closed_by_application() {
@@ -249,7 +256,7 @@ impl Inner {
         let mut checkout =
             checkout.map_err(|_| error::no_free_connection(statement.operation, limit))??;
         let _counted = Arc::clone(&checkout.pool.statements);
-        self.live_for(statement)?;
+        self.check_can_run(statement)?;
         let waiting = statement.waits.then(|| checkout.pool.count_lock_wait());
         let lock_timeout = match waiting {
             Some(None) => lock_timeout.min(LATER_LOCK_TIMEOUT),
@@ -266,7 +273,7 @@ impl Inner {
             // Not calling `finish` closes the connection, which may be in a failed transaction.
             // `fetch_and_commit` has already called it if it rolled back.
             Err(_) if self.settings.begin_statement.is_some() => {}
-            Err(error) if error::is_of_session(error) && !error::is_stale(error) => {}
+            Err(error) if error::is_session_error(error) && !error::is_stale(error) => {}
             Err(_) => checkout.finish(),
         }
         Ok(Some(rows))
@@ -329,9 +336,10 @@ impl Inner {
         // `lock_timeout` is `None` only in the caller's transaction. sqlx caches prepared
         // statements by their text, so a leading space bypasses the cached one.
         let is_replanned = statement.is_replanned && lock_timeout.is_none();
-        let text = match is_replanned {
-            true => format!(" {}", statement.text).into(),
-            false => Arc::clone(&statement.text),
+        let text = if is_replanned {
+            format!(" {}", statement.text).into()
+        } else {
+            Arc::clone(&statement.text)
         };
         let text = AssertSqlSafe(crate::clock::text(&self.settings.clock, text));
         let rows = sqlx::query_with(text, arguments.0.map_err(sqlx::Error::Encode)?)
@@ -347,7 +355,7 @@ impl Inner {
     }
 
     /// Tells the pool to check its sessions if the server may have become read-only.
-    fn learn(&self, error: &sqlx::Error) {
+    fn note_error(&self, error: &sqlx::Error) {
         if error::is_read_only(error) {
             self.pool.suspect_read_only();
         }

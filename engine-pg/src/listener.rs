@@ -155,7 +155,8 @@ impl Listener {
         };
         let (requests, receiver) = mpsc::unbounded_channel();
         requests.send(request).ok();
-        let (config, hub) = (self.config.clone(), self.hub.clone());
+        let config = self.config.clone();
+        let hub = self.hub.clone();
         if config.is_behind_pooler {
             tracing::warn!(
                 interval = ?config.reread_interval,

@@ -12,7 +12,7 @@ use crate::sql::{CLOCK, NOW, get, saturating_add, set_lock_timeout};
 use crate::statement::{Scope, Statement};
 
 /// How long an expired lock's row is kept before it may be deleted.
-const KEEP_LAPSED_S: i64 = 24 * 3600;
+const KEEP_EXPIRED_S: i64 = 24 * 3600;
 /// Maximum number of expired rows that one acquisition cleans up.
 const MAX_DELETED: i64 = 8;
 
@@ -33,16 +33,16 @@ impl Statements {
     pub(crate) fn new(schema: &str, seed: i64) -> Self {
         let release = format!(
             "DELETE FROM {schema}.locks
-             WHERE name = $2 AND token = $3 AND {EXPIRY} >= (SELECT {NOW}) AND {wait}
+             WHERE name = $2 AND token = $3 AND {EXPIRY} >= (SELECT {NOW}) AND {lock_timeout}
              RETURNING token",
-            wait = set_lock_timeout(4)
+            lock_timeout = set_lock_timeout(4)
         );
         Self {
             acquire: acquire(schema, seed),
             renew: extend(schema, "renewing a lock", &format!("{EXPIRY} >= clock.now")),
             resume: extend(schema, "resuming a lock", &format!("{EXPIRY} IS NOT NULL")),
             release: Statement::waiting("releasing a lock", release)
-                .upkeep()
+                .allow_reserved()
                 .outliving_pool(),
             check: check(schema, seed),
         }
@@ -57,9 +57,10 @@ fn order_key(seed: i64) -> String {
 /// Returns a row if lock `$2` is still held with token `$3`. Until the transaction ends, nobody
 /// else can acquire the lock, but the holder can still renew it.
 fn check(schema: &str, seed: i64) -> Statement {
-    let (key, wait) = (order_key(seed), set_lock_timeout(4));
+    let key = order_key(seed);
+    let lock_timeout = set_lock_timeout(4);
     let text = format!(
-        "WITH ordered AS MATERIALIZED (SELECT pg_advisory_xact_lock_shared({key}) WHERE {wait})
+        "WITH ordered AS MATERIALIZED (SELECT pg_advisory_xact_lock_shared({key}) WHERE {lock_timeout})
          SELECT 1 FROM ordered CROSS JOIN LATERAL (
              SELECT FROM {schema}.locks WHERE name = $2 AND token = $3 AND {EXPIRY} >= {CLOCK}
          ) AS held"
@@ -83,10 +84,11 @@ fn check(schema: &str, seed: i64) -> Statement {
 fn acquire(schema: &str, seed: i64) -> Statement {
     let is_own = "known.owner = excluded.owner AND known.expires_at >= clock.now";
     let deadline = saturating_add("clock.now", "$4");
-    let (key, wait) = (order_key(seed), set_lock_timeout(5));
+    let key = order_key(seed);
+    let lock_timeout = set_lock_timeout(5);
     let text = format!(
         "WITH ordered AS MATERIALIZED (
-             SELECT pg_advisory_xact_lock({key}) WHERE {wait} AND NOT EXISTS (
+             SELECT pg_advisory_xact_lock({key}) WHERE {lock_timeout} AND NOT EXISTS (
                  SELECT FROM {schema}.locks
                  WHERE name = $2 AND owner <> $3 AND {EXPIRY} >= (SELECT {NOW})
              )
@@ -105,7 +107,7 @@ fn acquire(schema: &str, seed: i64) -> Statement {
          deleted AS (
              DELETE FROM {schema}.locks WHERE name = ANY (ARRAY(
                  SELECT name FROM {schema}.locks
-                 WHERE expires_at < (SELECT {NOW}) - {KEEP_LAPSED_S} AND name <> $2
+                 WHERE expires_at < (SELECT {NOW}) - {KEEP_EXPIRED_S} AND name <> $2
                  ORDER BY expires_at LIMIT {MAX_DELETED}
                  FOR UPDATE SKIP LOCKED
              ))
@@ -133,10 +135,10 @@ fn acquire(schema: &str, seed: i64) -> Statement {
 /// is read after locking the row, so waiting doesn't shorten the lease.
 fn extend(schema: &str, operation: &'static str, condition: &str) -> Statement {
     let deadline = saturating_add("clock.now", "$4");
-    let wait = set_lock_timeout(5);
+    let lock_timeout = set_lock_timeout(5);
     let text = format!(
         "WITH held AS MATERIALIZED (
-             SELECT name FROM {schema}.locks WHERE name = $2 AND token = $3 AND {wait} FOR UPDATE
+             SELECT name FROM {schema}.locks WHERE name = $2 AND token = $3 AND {lock_timeout} FOR UPDATE
          ),
          clock AS MATERIALIZED (SELECT {CLOCK} AS now FROM held)
          UPDATE {schema}.locks SET expires_at = {deadline}, lease_end = {deadline}, lease_s = $4
@@ -144,39 +146,48 @@ fn extend(schema: &str, operation: &'static str, condition: &str) -> Statement {
          RETURNING token"
     );
     Statement::waiting(operation, text)
-        .upkeep()
+        .allow_reserved()
         .outliving_pool()
 }
 
 impl Locks for Postgres {
     async fn acquire_lock(&self, name: &str, owner: &str, ttl: i64) -> Result<Option<i64>> {
-        let (inner, acquire) = (self.inner(), &self.inner().statements.lock.acquire);
+        let inner = self.inner();
+        let acquire = &inner.statements.lock.acquire;
         let arguments = || inner.arguments().add(name).add(owner).add(ttl);
         let rows = inner.run(Scope::AutoCommit, acquire, arguments).await?;
         rows.first().map(|row| get(row, "token")).transpose()
     }
 
     async fn renew_lock(&self, name: &str, token: i64, ttl: i64) -> Result<bool> {
-        let (inner, renew) = (self.inner(), &self.inner().statements.lock.renew);
+        let inner = self.inner();
+        let renew = &inner.statements.lock.renew;
         let arguments = || inner.arguments().add(name).add(token).add(ttl);
-        inner.run_any(Scope::AutoCommit, renew, arguments).await
+        inner.returns_row(Scope::AutoCommit, renew, arguments).await
     }
 
     async fn resume_lock(&self, name: &str, token: i64, ttl: i64) -> Result<bool> {
-        let (inner, resume) = (self.inner(), &self.inner().statements.lock.resume);
+        let inner = self.inner();
+        let resume = &inner.statements.lock.resume;
         let arguments = || inner.arguments().add(name).add(token).add(ttl);
-        inner.run_any(Scope::AutoCommit, resume, arguments).await
+        inner
+            .returns_row(Scope::AutoCommit, resume, arguments)
+            .await
     }
 
     async fn release_lock(&self, name: &str, token: i64) -> Result<bool> {
-        let (inner, release) = (self.inner(), &self.inner().statements.lock.release);
+        let inner = self.inner();
+        let release = &inner.statements.lock.release;
         let arguments = || inner.arguments().add(name).add(token);
-        inner.run_any(Scope::AutoCommit, release, arguments).await
+        inner
+            .returns_row(Scope::AutoCommit, release, arguments)
+            .await
     }
 
     async fn check_lock(&self, scope: Scope<'_>, name: &str, token: i64) -> Result<bool> {
-        let (inner, check) = (self.inner(), &self.inner().statements.lock.check);
+        let inner = self.inner();
+        let check = &inner.statements.lock.check;
         let arguments = || inner.arguments().add(name).add(token);
-        inner.run_any(scope, check, arguments).await
+        inner.returns_row(scope, check, arguments).await
     }
 }

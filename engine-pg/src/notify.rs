@@ -37,7 +37,7 @@ const NOTIFYING: &str = "notifying";
 #[derive(Debug)]
 pub(crate) struct Statements {
     notify: Statement,
-    send_marked: Statement,
+    send_pending: Statement,
 }
 
 impl Statements {
@@ -48,7 +48,7 @@ impl Statements {
         );
         Self {
             notify: Statement::new(NOTIFYING, notify),
-            send_marked: sender::statement(channel),
+            send_pending: sender::statement(channel),
         }
     }
 }
@@ -68,7 +68,7 @@ const TRANSACTION: &str = "pg_current_xact_id()::text";
 fn is_sent(channel: &str, wake: &str) -> String {
     format!(
         "CASE left({wake}, 8)
-            WHEN '{GIVES_WAY:08x}' THEN pg_try_advisory_xact_lock(hashtextextended('{channel}', 0))
+            WHEN '{DEFERRABLE:08x}' THEN pg_try_advisory_xact_lock(hashtextextended('{channel}', 0))
             WHEN '{NO_SENDER:08x}' THEN true
             ELSE {WAITS_FOR_QUEUE} END AND {HAS_ROOM}"
     )
@@ -130,7 +130,8 @@ pub(crate) fn notify_channel<'a>(topic: &Topic<'a>) -> Option<&'a str> {
 
 impl Notify for Postgres {
     async fn send_notify(&self, scope: Scope<'_>, channel: &str, payload: &[u8]) -> Result<()> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.notify);
+        let inner = self.inner();
+        let statements = &inner.statements.notify;
         let auto_commit = matches!(scope, Scope::AutoCommit);
         let topic = Topic::channel(channel);
         let wake = encode(NO_SENDER, topic);
@@ -162,14 +163,14 @@ impl Notify for Postgres {
 
     async fn listen(&self, topic: Topic<'_>) -> Result<WakeReceiver> {
         let inner = self.inner();
-        inner.live()?;
+        inner.check_accepting_work()?;
         // The new receiver must not be woken for earlier changes.
         inner.flush_wakes().await;
         // Attach a temporary receiver, or the listener could drop the channel as unused. The real
         // one is attached afterwards, so that it sees no earlier wakes.
         let attached = inner.hub().attach(topic);
         inner.listener.listen(topic).await?;
-        inner.live()?;
+        inner.check_accepting_work()?;
         let receiver = inner.hub().attach(topic);
         drop(attached);
         Ok(receiver)
@@ -185,7 +186,7 @@ pub(crate) const NO_SENDER: u32 = 0;
 
 /// Like [`NO_SENDER`], but the wake is deferred if another open transaction holds the advisory lock
 /// for notifying.
-const GIVES_WAY: u32 = u32::MAX;
+const DEFERRABLE: u32 = u32::MAX;
 
 /// Encodes a wake for the internal channel. The engine with the id `sender` ignores the
 /// notification, because it wakes its own receivers directly.

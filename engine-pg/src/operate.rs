@@ -16,6 +16,7 @@ use sqlx::postgres::PgRow;
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_all};
 use crate::old_snapshot::{AGE, HOLDERS};
+use crate::queue::Page;
 use crate::scheduler::row;
 use crate::schema::NEWEST;
 use crate::sql::{get, literal};
@@ -101,7 +102,8 @@ fn streams(schema: &str) -> String {
             "(SELECT stream FROM {schema}.staged_events WHERE stream > {after} ORDER BY stream LIMIT 1)"
         )
     };
-    let (first, next) = (next("$1"), next("name"));
+    let first = next("$1");
+    let next = next("name");
     format!(
         "WITH RECURSIVE staging (name) AS (
              SELECT {first} UNION ALL SELECT {next} FROM staging WHERE name IS NOT NULL
@@ -155,13 +157,15 @@ const FACTS: [&str; 7] = [
 
 impl Operate for Postgres {
     async fn ping(&self) -> Result<()> {
-        let (inner, ping) = (self.inner(), &self.inner().statements.operate.ping);
+        let inner = self.inner();
+        let ping = &inner.statements.operate.ping;
         let pinged = inner.run(Scope::AutoCommit, ping, Arguments::default);
         pinged.await.map(drop)
     }
 
     async fn facts(&self) -> Result<BTreeMap<&'static str, i64>> {
-        let (inner, facts) = (self.inner(), &self.inner().statements.operate.facts);
+        let inner = self.inner();
+        let facts = &inner.statements.operate.facts;
         let rows = inner.run(Scope::AutoCommit, facts, Arguments::default);
         let rows = rows.await?;
         let mut facts = inner.pool.facts();
@@ -205,7 +209,13 @@ impl Operate for Postgres {
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<Job>> {
-        self.read_list(list, (queue, after, limit, bytes)).await
+        let page = Page {
+            queue,
+            after,
+            limit,
+            bytes,
+        };
+        self.read_list(list, page).await
     }
 
     async fn count_policy_jobs(&self, queues: &[&str], limit: i64) -> Result<Vec<PolicyCounts>> {
@@ -220,8 +230,13 @@ impl Operate for Postgres {
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<Job>> {
-        self.read_policy_list(list, (queue, after, limit, bytes))
-            .await
+        let page = Page {
+            queue,
+            after,
+            limit,
+            bytes,
+        };
+        self.read_policy_list(list, page).await
     }
 
     async fn held_groups(&self, queue: &str, limit: i64) -> Result<Vec<HeldGroup>> {
@@ -233,10 +248,11 @@ impl Operate for Postgres {
     }
 
     async fn pause_queue(&self, queue: &str, paused: bool) -> Result<bool> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.operate);
+        let inner = self.inner();
+        let statements = &inner.statements.operate;
         if paused {
             let arguments = || Arguments::default().add(queue);
-            let pause = inner.run_any(Scope::AutoCommit, &statements.pause, arguments);
+            let pause = inner.returns_row(Scope::AutoCommit, &statements.pause, arguments);
             return pause.await;
         }
         let wakes = OperationWakes::new(inner, &Scope::AutoCommit, [Topic::queue(queue)]);
@@ -268,11 +284,10 @@ impl Operate for Postgres {
         queue: &str,
         has_passed_limit: bool,
     ) -> Result<bool> {
-        let (inner, arguments) = (self.inner(), || {
-            Arguments::default().add(queue).add(has_passed_limit)
-        });
+        let inner = self.inner();
+        let arguments = || Arguments::default().add(queue).add(has_passed_limit);
         let is_stopped = inner
-            .run_any(
+            .returns_row(
                 reborrow(&mut scope),
                 &inner.statements.operate.is_stopped,
                 arguments,
@@ -308,7 +323,8 @@ impl Operate for Postgres {
         consumer: &str,
         limit: i64,
     ) -> Result<Vec<ConsumerInfo>> {
-        let (inner, consumers) = (self.inner(), &self.inner().statements.operate.consumers);
+        let inner = self.inner();
+        let consumers = &inner.statements.operate.consumers;
         let arguments = || Arguments::default().add(stream).add(consumer).add(limit);
         let rows = inner.run(Scope::AutoCommit, consumers, arguments).await?;
         let read = |row| {
@@ -324,7 +340,8 @@ impl Operate for Postgres {
     }
 
     async fn delete_consumer(&self, stream: &str, consumer: &str) -> Result<bool> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.operate);
+        let inner = self.inner();
+        let statements = &inner.statements.operate;
         let arguments = || Arguments::default().add(stream).add(consumer);
         let delete = &statements.delete_consumer;
         let rows = inner.run(Scope::AutoCommit, delete, arguments).await?;

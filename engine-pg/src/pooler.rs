@@ -24,7 +24,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// the pooler picks its newest or its oldest free backend.
 const PROBES: [usize; 12] = [0, 0, 1, 1, 0, 1, 0, 0, 0, 1, 1, 0];
 
-/// Maximum number of application types that [`learn_types`] preloads.
+/// Maximum number of application types that [`preload_types`] preloads.
 const MAX_TYPES: usize = 500;
 
 /// How client connections map to server sessions.
@@ -86,22 +86,24 @@ async fn keep_their_backends(
     first: &mut PgConnection,
     second: &mut PgConnection,
 ) -> sqlx::Result<bool> {
-    let (mark, mut pids) = (fastrand::u64(..), [None; 2]);
-    for asks in PROBES {
-        let other: i32 = pids[1 - asks].unwrap_or(0);
+    let mark = fastrand::u64(..);
+    let mut pids = [None; 2];
+    for prober in PROBES {
+        let other: i32 = pids[1 - prober].unwrap_or(0);
         let probe = sqlx::raw_sql(AssertSqlSafe(format!(
             "SELECT /* {mark} */ pg_backend_pid(), EXISTS (SELECT FROM pg_stat_activity
                 WHERE pid = {other} AND state <> 'disabled' AND strpos(query, '{mark}') = 0)"
         )));
-        let row = match asks {
+        let row = match prober {
             0 => probe.fetch_one(&mut *first).await?,
             _ => match timeout(PROBE_TIMEOUT, probe.fetch_one(&mut *second)).await {
                 Ok(Ok(row)) => row,
                 _ => return Ok(false),
             },
         };
-        let (pid, other_was_used): (i32, bool) = (row.try_get(0)?, row.try_get(1)?);
-        if other_was_used || pid == other || *pids[asks].get_or_insert(pid) != pid {
+        let pid: i32 = row.try_get(0)?;
+        let other_was_used: bool = row.try_get(1)?;
+        if other_was_used || pid == other || *pids[prober].get_or_insert(pid) != pid {
             return Ok(false);
         }
     }
@@ -128,7 +130,7 @@ async fn keeps_statements(connection: &mut PgConnection) -> sqlx::Result<bool> {
 ///
 /// Without a statement cache, queries use the unnamed prepared statement. Looking a type up on
 /// first use would overwrite the very query that needs it.
-pub(crate) async fn learn_types(connection: &mut PgConnection) -> sqlx::Result<()> {
+pub(crate) async fn preload_types(connection: &mut PgConnection) -> sqlx::Result<()> {
     let text = format!(
         "BEGIN;
         SELECT 'SELECT ' || string_agg(format('(NULL::%s[])[1], NULL::%1$s[]', oid::regtype), ', ') || ' WHERE false'

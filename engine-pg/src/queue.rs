@@ -13,8 +13,10 @@ mod lease;
 mod list;
 mod policy;
 pub(crate) mod row;
-mod run;
+#[cfg(test)]
+mod snapshots;
 pub(crate) mod watermark;
+mod workflow;
 
 use std::time::Duration;
 
@@ -29,12 +31,13 @@ use crate::Postgres;
 use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 pub(crate) use end::waking;
-pub(crate) use functions::complete_functions;
-pub(crate) use insert::IDS_PER_DRAW;
+pub(crate) use functions::expand_placeholders;
+pub(crate) use insert::IDS_PER_BLOCK;
+pub(crate) use list::Page;
 pub(crate) use policy::KnownQueues;
 
 /// Payload byte budget for one step of a sweep or trim. A step always takes at least one row.
-pub(crate) const MAX_BYTES_PER_STEP: i64 = 8 << 20;
+pub(crate) const MAX_BYTES_PER_CHUNK: i64 = 8 << 20;
 
 /// All queue statements for one schema.
 #[derive(Debug)]
@@ -46,7 +49,7 @@ pub(crate) struct Statements {
     fan_ins: fan_in::FanIns,
     lists: list::Lists,
     policies: policy::Policies,
-    runs: run::Runs,
+    workflows: workflow::Workflows,
     survey: Statement,
 }
 
@@ -60,8 +63,8 @@ impl Statements {
             fan_ins: fan_in::FanIns::new(schema),
             lists: list::Lists::new(schema),
             policies: policy::Policies::new(schema, channel),
-            runs: run::Runs::new(schema, channel),
-            survey: watermark::survey(schema).upkeep(),
+            workflows: workflow::Workflows::new(schema, channel),
+            survey: watermark::survey(schema).allow_reserved(),
         }
     }
 }
@@ -130,7 +133,8 @@ impl Queues for Postgres {
     }
 
     async fn find_unique(&self, scope: Scope<'_>, queue: &str, key: &str) -> Result<Option<i64>> {
-        let (find, arguments) = (&self.sql().lists.find_unique, || arguments![queue, key]);
+        let find = &self.sql().lists.find_unique;
+        let arguments = || arguments![queue, key];
         let rows = self.inner().run(scope, find, arguments).await?;
         rows.first().map_or(Ok(None), |row| get(row, "job"))
     }
@@ -152,7 +156,8 @@ impl Queues for Postgres {
                 .run(reborrow(&mut scope), apply, Arguments::default)
                 .await?;
         }
-        let (live, arguments) = (&self.sql().lists.live, || arguments![after, queue, limit]);
+        let live = &self.sql().lists.live;
+        let arguments = || arguments![after, queue, limit];
         self.inner().read(scope, live, arguments, row::job).await
     }
 
@@ -185,7 +190,8 @@ impl Queues for Postgres {
     }
 
     async fn shift_rate(&self, queue: &str, by_us: i64) -> Result<()> {
-        let (shift, arguments) = (&self.sql().policies.shift_rate, || arguments![queue, by_us]);
+        let shift = &self.sql().policies.shift_rate;
+        let arguments = || arguments![queue, by_us];
         self.inner()
             .run(Scope::AutoCommit, shift, arguments)
             .await
@@ -197,10 +203,8 @@ impl Queues for Postgres {
     }
 
     async fn ended_jobs(&self, queue: &str, ids: &[i64]) -> Result<Vec<i64>> {
-        let (ended, arguments) = (
-            &self.sql().lists.ended,
-            || arguments![self.inner().arguments(); queue, ids],
-        );
+        let ended = &self.sql().lists.ended;
+        let arguments = || arguments![self.inner().arguments(); queue, ids];
         self.inner()
             .read(Scope::AutoCommit, ended, arguments, |row| get(row, "job"))
             .await
@@ -241,7 +245,7 @@ impl Queues for Postgres {
     }
 
     async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
-        self.hold_run(claim).await
+        self.begin_workflow(claim).await
     }
 
     async fn save_step(&self, scope: Scope<'_>, step: &NewStep<'_>) -> Result<SavedStep> {
@@ -257,7 +261,7 @@ impl Queues for Postgres {
     }
 
     async fn requeue_run(&self, scope: Scope<'_>, run_id: i64, job: i64) -> Result<()> {
-        self.pass_on_run(scope, run_id, job).await
+        self.requeue_workflow(scope, run_id, job).await
     }
 
     async fn list_steps(&self, page: RunPage) -> Result<Vec<Step>> {

@@ -1,4 +1,4 @@
-//! Storing schedules and advancing their ticks, which identifiers call *boundaries*.
+//! Storing schedules and advancing their ticks, which the engine traits call *boundaries*.
 //!
 //! The scheduler loop is in core. See `docs/decisions/scheduler.md`.
 
@@ -39,9 +39,10 @@ pub(crate) struct Statements {
 
 impl Statements {
     pub(crate) fn new(schema: &str, channel: &str) -> Self {
-        let wait = set_lock_timeout(2);
-        let delete =
-            format!("DELETE FROM {schema}.schedules WHERE name = $1 AND {wait} RETURNING name");
+        let lock_timeout = set_lock_timeout(2);
+        let delete = format!(
+            "DELETE FROM {schema}.schedules WHERE name = $1 AND {lock_timeout} RETURNING name"
+        );
         let reading = "reading the schedules";
         Self {
             upsert: upsert(schema, channel),
@@ -63,15 +64,16 @@ impl Statements {
 fn upsert(schema: &str, channel: &str) -> Statement {
     let next_at = saturating_add(SAME_NOW, "$3");
     let notify = notify_all(channel, "$5::text[]");
-    let wait = set_lock_timeout(6 + names(FIRED).count());
-    let (values, replace) = (parameters(6, FIRED), replacing(FIRED));
+    let lock_timeout = set_lock_timeout(6 + names(FIRED).count());
+    let values = parameters(6, FIRED);
+    let replace = replacing(FIRED);
     let kept = "CASE WHEN known.spec = excluded.spec
          THEN least(known.next_at, known.masked_next_at, excluded.next_at) ELSE excluded.next_at END";
     let text = format!(
         "WITH {READ_NOW},
          stored AS (
              INSERT INTO {schema}.schedules AS known (name, interval_s, spec, next_at, {FIRED})
-             SELECT $2, $3, $4, {next_at}, {values} WHERE {wait}
+             SELECT $2, $3, $4, {next_at}, {values} WHERE {lock_timeout}
              ON CONFLICT (name) DO UPDATE SET
                  spec = excluded.spec,
                  interval_s = CASE WHEN known.is_paused THEN known.interval_s ELSE excluded.interval_s END,
@@ -138,7 +140,7 @@ fn reset(schema: &str) -> Statement {
 /// Advances each schedule in `$1` to its tick in `$3`, provided that its stored tick still matches
 /// `$2`. This keeps a tick from firing twice. Returns the 1-based positions of those advanced.
 fn advance(schema: &str) -> Statement {
-    let wait = set_lock_timeout(4);
+    let lock_timeout = set_lock_timeout(4);
     let text = format!(
         "WITH held AS MATERIALIZED (
              SELECT schedules.name, given.next_at, ordinal
@@ -146,7 +148,7 @@ fn advance(schema: &str) -> Statement {
                  WITH ORDINALITY AS given (name, from_at, next_at, ordinal)
              JOIN {schema}.schedules ON schedules.name = given.name
                  AND schedules.next_at = given.from_at
-             WHERE {wait}
+             WHERE {lock_timeout}
              ORDER BY schedules.next_at, schedules.name
              FOR UPDATE OF schedules
          ),
@@ -163,7 +165,8 @@ fn advance(schema: &str) -> Statement {
 
 impl Schedules for Postgres {
     async fn upsert_schedule(&self, schedule: &NewSchedule<'_>) -> Result<i64> {
-        let (inner, upsert) = (self.inner(), &self.inner().statements.schedule.upsert);
+        let inner = self.inner();
+        let upsert = &inner.statements.schedule.upsert;
         let wakes = OperationWakes::new(inner, &Scope::AutoCommit, [Topic::SCHEDULES]);
         let arguments = |wakes: &[String]| {
             let arguments = arguments![inner.arguments(); schedule.name, schedule.interval_s, schedule.spec, wakes,
@@ -183,9 +186,12 @@ impl Schedules for Postgres {
     }
 
     async fn delete_schedule(&self, name: &str) -> Result<bool> {
-        let (inner, delete) = (self.inner(), &self.inner().statements.schedule.delete);
+        let inner = self.inner();
+        let delete = &inner.statements.schedule.delete;
         let arguments = || Arguments::default().add(name);
-        inner.run_any(Scope::AutoCommit, delete, arguments).await
+        inner
+            .returns_row(Scope::AutoCommit, delete, arguments)
+            .await
     }
 
     async fn read_schedules(&self, scope: Scope<'_>, limit: i64) -> Result<ScheduleSnapshot> {
@@ -212,7 +218,8 @@ impl Schedules for Postgres {
     }
 
     async fn schedule_outlook(&self) -> Result<ScheduleOutlook> {
-        let (inner, read) = (self.inner(), &self.inner().statements.schedule.outlook);
+        let inner = self.inner();
+        let read = &inner.statements.schedule.outlook;
         let rows = inner
             .run(Scope::AutoCommit, read, || inner.arguments())
             .await?;
@@ -226,7 +233,8 @@ impl Schedules for Postgres {
     }
 
     async fn lock_schedule(&self, scope: Scope<'_>, name: &str) -> Result<Option<ScheduleInfo>> {
-        let (inner, lock) = (self.inner(), &self.inner().statements.schedule.lock);
+        let inner = self.inner();
+        let lock = &inner.statements.schedule.lock;
         let arguments = || Arguments::default().add(name);
         let rows = inner.run(scope, lock, arguments).await?;
         rows.first().map(row::read).transpose()
@@ -239,7 +247,9 @@ impl Schedules for Postgres {
         planned_after: i64,
         limit: i64,
     ) -> Result<Vec<ScheduleInfo>> {
-        let (inner, mut due, mut left) = (self.inner(), Vec::new(), limit);
+        let inner = self.inner();
+        let mut due = Vec::new();
+        let mut left = limit;
         for (lock, shift) in &inner.statements.schedule.lock_cron {
             let arguments = || {
                 Arguments::default()
@@ -260,14 +270,16 @@ impl Schedules for Postgres {
         schedule: &ScheduleInfo,
         replace: bool,
     ) -> Result<bool> {
-        let (inner, put) = (self.inner(), &self.inner().statements.schedule.put);
+        let inner = self.inner();
+        let put = &inner.statements.schedule.put;
         let wakes = OperationWakes::new(inner, &scope, [Topic::SCHEDULES]);
         let arguments = |wakes: &[String]| row::arguments(schedule, replace, wakes);
         Ok(!wakes.run(scope, &[put], arguments).await?.is_empty())
     }
 
     async fn reset_boundaries(&self) -> Result<()> {
-        let (inner, reset) = (self.inner(), &self.inner().statements.schedule.reset);
+        let inner = self.inner();
+        let reset = &inner.statements.schedule.reset;
         let arguments = || inner.arguments();
         let done = inner.run(Scope::AutoCommit, reset, arguments).await;
         done.map(drop)
@@ -281,7 +293,8 @@ impl Schedules for Postgres {
         if steps.is_empty() {
             return Ok(Results::new());
         }
-        let (inner, advance) = (self.inner(), &self.inner().statements.schedule.advance);
+        let inner = self.inner();
+        let advance = &inner.statements.schedule.advance;
         let arguments = || {
             let arguments = Arguments::default().add_column(steps, |step| step.name);
             let arguments = arguments.add_column(steps, |step| step.from);
@@ -299,14 +312,16 @@ impl Postgres {
         scope: Scope<'_>,
         limit: i64,
     ) -> Result<(ScheduleSnapshot, Vec<ScheduleInfo>)> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.schedule);
+        let inner = self.inner();
+        let statements = &inner.statements.schedule;
         let statement = match scope {
             Scope::AutoCommit => &statements.read,
             Scope::InTx(_) => &statements.read_in_tx,
         };
         let arguments = || inner.arguments().add(limit);
         let rows = inner.run(scope, statement, arguments).await?;
-        let (mut snapshot, mut due) = (ScheduleSnapshot::default(), Vec::new());
+        let mut snapshot = ScheduleSnapshot::default();
+        let mut due = Vec::new();
         for row in &rows {
             read_times(row, &mut snapshot)?;
             if get::<Option<String>>(row, "name")?.is_some() {

@@ -78,7 +78,8 @@ impl Schema {
     }
 
     pub(crate) fn statements(&self) -> Statements {
-        let (schema, channel) = (&self.quoted(), &notify::internal_channel(self));
+        let schema = &self.quoted();
+        let channel = &notify::internal_channel(self);
         Statements {
             queue: queue::Statements::new(schema, channel),
             stream: stream::Statements::new(schema, channel),

@@ -32,7 +32,7 @@ pub(crate) struct Statement {
     pub(crate) reads_only: bool,
     /// Whether the last parameter is for [`set_lock_timeout`](crate::sql::set_lock_timeout).
     pub(crate) waits: bool,
-    pub(crate) is_upkeep: bool,
+    pub(crate) may_use_reserved: bool,
     pub(crate) outlives_pool: bool,
     pub(crate) is_replanned: bool,
     pub(crate) needs_planner: bool,
@@ -46,7 +46,7 @@ impl Statement {
             operation,
             reads_only: false,
             waits: false,
-            is_upkeep: false,
+            may_use_reserved: false,
             outlives_pool: false,
             is_replanned: false,
             needs_planner: true,
@@ -55,9 +55,9 @@ impl Statement {
 
     /// Lets the statement use the reserved connection when transactions fill the pool, as lease
     /// operations must.
-    pub(crate) fn upkeep(self) -> Self {
+    pub(crate) fn allow_reserved(self) -> Self {
         Self {
-            is_upkeep: true,
+            may_use_reserved: true,
             ..self
         }
     }

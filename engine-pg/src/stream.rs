@@ -1,13 +1,13 @@
 //! Event streams and consumer offsets.
 //!
 //! There are two ways to write an event. A *publish* locks the stream and assigns an offset
-//! immediately; despite the name, it is implemented in [`append`]. The public API's *append* takes
-//! no lock and gets its offset later; see [`staged`].
+//! immediately; see [`publish`]. The public API's *append* takes no lock and gets its offset later;
+//! see [`staged`].
 //!
 //! See `docs/decisions/postgres-offsets.md`.
 
-mod append;
 mod consumer;
+mod publish;
 mod read;
 mod staged;
 
@@ -15,17 +15,17 @@ use alkstore::engine::{After, MAX_PER_STEP, NewEvent, Results, Streams, TrimStep
 use alkstore::{Result, StreamEvent};
 
 use crate::Postgres;
-use crate::queue::MAX_BYTES_PER_STEP;
+use crate::queue::MAX_BYTES_PER_CHUNK;
 use crate::sql::{count, get, set_lock_timeout};
 use crate::statement::{Arguments, Scope, Statement};
-use append::Appends;
+use publish::Publishes;
 use read::{Range, Reads};
 use staged::{Moved, Staging, may_have_staged};
 
 #[derive(Debug)]
 pub(crate) struct Statements {
-    appends: Appends,
-    appends_after_move: Appends,
+    publishes: Publishes,
+    publishes_after_move: Publishes,
     staging: Staging,
     reads: Reads,
     save: Statement,
@@ -42,8 +42,8 @@ impl Statements {
         let finding = "reading an offset";
         let find_held = format!("SELECT {schema}.hold_offset($1, $2) AS \"offset\"");
         Self {
-            appends: Appends::unless_staged(schema, channel),
-            appends_after_move: Appends::after_move(schema, channel),
+            publishes: Publishes::unless_staged(schema, channel),
+            publishes_after_move: Publishes::after_move(schema, channel),
             staging: Staging::new(schema, channel),
             reads: Reads::new(schema, &saved),
             save: save(schema),
@@ -56,9 +56,9 @@ impl Statements {
 }
 
 /// Fills in the placeholders in `schema/functions.sql` for SQL shared with this module.
-pub(crate) fn complete_functions(sql: &str) -> String {
+pub(crate) fn expand_placeholders(sql: &str) -> String {
     let read = read::select("{schema}", "wanted", "after", "max_rows");
-    let take = append::take_offsets("{schema}", "wanted", "events", "guarded");
+    let take = publish::take_offsets("{schema}", "wanted", "events", "guarded");
     sql.replace("{read_events}", &read)
         .replace("{take_offsets}", &take)
 }
@@ -77,10 +77,10 @@ fn newest(schema: &str, column: &str, name: &str) -> String {
 }
 
 fn save(schema: &str) -> Statement {
-    let wait = set_lock_timeout(4);
+    let lock_timeout = set_lock_timeout(4);
     let text = format!(
         "INSERT INTO {schema}.offsets AS saved (stream, consumer, \"offset\")
-         SELECT $1::text, $2::text, $3::bigint WHERE {wait}
+         SELECT $1::text, $2::text, $3::bigint WHERE {lock_timeout}
          ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = excluded.\"offset\"
          WHERE saved.\"offset\" < excluded.\"offset\"
          RETURNING true"
@@ -95,7 +95,8 @@ fn save(schema: &str) -> Statement {
 /// that the caller can move them first.
 fn trim(schema: &str) -> Statement {
     let id = newest(schema, "id", "$1");
-    let (head, staged) = (newest(schema, "head", "$1"), may_have_staged(schema, "$1"));
+    let head = newest(schema, "head", "$1");
+    let staged = may_have_staged(schema, "$1");
     let events = format!(
         "{schema}.events WHERE stream = ({id})
              AND \"offset\" > $2"
@@ -116,7 +117,7 @@ fn trim(schema: &str) -> Statement {
          ),
          step AS MATERIALIZED (
              SELECT max(\"offset\") AS last, count(*) AS rows FROM summed
-             WHERE before < {MAX_BYTES_PER_STEP}
+             WHERE before < {MAX_BYTES_PER_CHUNK}
          ),
          trimmed AS (
              DELETE FROM {events} AND \"offset\" <= (SELECT last FROM step)
@@ -135,7 +136,7 @@ impl Streams for Postgres {
         scope: Scope<'_>,
         events: &[NewEvent<'_>],
     ) -> Result<Results<i64>> {
-        self.append(scope, events).await
+        self.publish(scope, events).await
     }
 
     async fn stage_event(&self, scope: Scope<'_>, event: &NewEvent<'_>) -> Result<()> {
@@ -183,16 +184,18 @@ impl Streams for Postgres {
         consumer: &str,
         offset: i64,
     ) -> Result<bool> {
-        let (inner, save) = (self.inner(), &self.inner().statements.stream.save);
+        let inner = self.inner();
+        let save = &inner.statements.stream.save;
         if offset < 1 {
             return inner.check_open().map(|()| false);
         }
         let arguments = || Arguments::default().add(stream).add(consumer).add(offset);
-        inner.run_any(scope, save, arguments).await
+        inner.returns_row(scope, save, arguments).await
     }
 
     async fn find_offset(&self, scope: Scope<'_>, stream: &str, consumer: &str) -> Result<i64> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.stream);
+        let inner = self.inner();
+        let statements = &inner.statements.stream;
         let statement = match scope {
             Scope::AutoCommit => &statements.find,
             Scope::InTx(_) => &statements.find_in_tx,
@@ -210,7 +213,8 @@ impl Streams for Postgres {
         from: i64,
         to: i64,
     ) -> Result<bool> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.stream.consumer);
+        let inner = self.inner();
+        let statements = &inner.statements.stream.consumer;
         let arguments = || {
             Arguments::default()
                 .add(stream)
@@ -222,7 +226,7 @@ impl Streams for Postgres {
             0 => &statements.advance_first,
             _ => &statements.advance,
         };
-        inner.run_any(scope, advance, arguments).await
+        inner.returns_row(scope, advance, arguments).await
     }
 
     async fn rewind_offset(
@@ -232,20 +236,25 @@ impl Streams for Postgres {
         consumer: &str,
         offset: i64,
     ) -> Result<bool> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.stream.consumer);
+        let inner = self.inner();
+        let statements = &inner.statements.stream.consumer;
         let arguments = || Arguments::default().add(stream).add(consumer).add(offset);
-        inner.run_any(scope, &statements.rewind, arguments).await
+        inner
+            .returns_row(scope, &statements.rewind, arguments)
+            .await
     }
 
     async fn register_consumer(&self, stream: &str, consumer: &str) -> Result<()> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.stream.consumer);
+        let inner = self.inner();
+        let statements = &inner.statements.stream.consumer;
         let arguments = || Arguments::default().add(stream).add(consumer);
         let registered = inner.run(Scope::AutoCommit, &statements.register, arguments);
         registered.await.map(drop)
     }
 
     async fn register_consumer_by_key(&self, stream: &str, consumer: &str) -> Result<bool> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.stream.consumer);
+        let inner = self.inner();
+        let statements = &inner.statements.stream.consumer;
         let arguments = || inner.arguments().add(stream).add(consumer);
         let register = &statements.register_by_key;
         self.run_waking(Scope::AutoCommit, register, &[consumer], arguments)
@@ -259,7 +268,8 @@ impl Streams for Postgres {
         stream: &str,
         consumer: &str,
     ) -> Result<Option<i64>> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.stream.consumer);
+        let inner = self.inner();
+        let statements = &inner.statements.stream.consumer;
         let arguments = || Arguments::default().add(stream).add(consumer);
         let rows = inner
             .run(scope, &statements.find_attempts, arguments)
@@ -274,14 +284,16 @@ impl Streams for Postgres {
         consumer: &str,
         attempts: i64,
     ) -> Result<()> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.stream.consumer);
+        let inner = self.inner();
+        let statements = &inner.statements.stream.consumer;
         let arguments = || Arguments::default().add(stream).add(consumer).add(attempts);
         let saved = inner.run(scope, &statements.save_attempts, arguments);
         saved.await.map(drop)
     }
 
     async fn trim_events(&self, stream: &str, after: i64, up_to: i64) -> Result<TrimStep> {
-        let (inner, trim) = (self.inner(), &self.inner().statements.stream.trim);
+        let inner = self.inner();
+        let trim = &inner.statements.stream.trim;
         let arguments = || Arguments::default().add(stream).add(after).add(up_to);
         let step =
             |guarded: bool| inner.run(Scope::AutoCommit, trim, move || arguments().add(guarded));
@@ -293,7 +305,8 @@ impl Streams for Postgres {
         let Some(row) = rows.first() else {
             return Ok(TrimStep::default());
         };
-        let (last, more): (Option<i64>, bool) = (get(row, "last")?, get(row, "more")?);
+        let last: Option<i64> = get(row, "last")?;
+        let more: bool = get(row, "more")?;
         Ok(TrimStep {
             trimmed: count(row, "trimmed")?,
             next: last.filter(|_| more),

@@ -9,12 +9,13 @@ pub(crate) struct Thresholds {
     pub(crate) snapshot_age: i64,
     /// Number of publishes between two checks for an old snapshot.
     pub(crate) publishes_per_check: u64,
-    /// Initial and maximum survey thresholds. The threshold doubles with each survey.
+    /// The initial survey threshold. It doubles with each survey, up to `max_survey_interval`.
     ///
     /// A survey is due when `claims * jobs` since the last one reaches the threshold. Each claim
     /// steps over the entries left by earlier claims, so this product tracks the wasted work, which
     /// by then costs about as much as a survey.
-    pub(crate) survey_intervals: [u64; 2],
+    pub(crate) first_survey_interval: u64,
+    pub(crate) max_survey_interval: u64,
     /// Dead tuple count above which watermarks are used even without an old snapshot. Each finished
     /// job leaves two.
     pub(crate) dead_tuples: i64,
@@ -26,7 +27,8 @@ impl Thresholds {
     pub(crate) const DEFAULT: Self = Self {
         snapshot_age: 1000,
         publishes_per_check: 1000,
-        survey_intervals: [1 << 8, 1 << 14],
+        first_survey_interval: 1 << 8,
+        max_survey_interval: 1 << 14,
         dead_tuples: 40_000,
         full_survey_interval: Duration::from_secs(60),
     };
@@ -35,7 +37,8 @@ impl Thresholds {
     pub(crate) const LOW: Self = Self {
         snapshot_age: 100,
         publishes_per_check: 50,
-        survey_intervals: [1 << 4, 1 << 6],
+        first_survey_interval: 1 << 4,
+        max_survey_interval: 1 << 6,
         dead_tuples: 1000,
         full_survey_interval: Duration::from_millis(50),
     };

@@ -19,7 +19,8 @@ pub(crate) use statements::Statements;
 
 impl Transfer for Postgres {
     async fn last_ids(&self) -> Result<LastIds> {
-        let (inner, last_ids) = (self.inner(), &self.inner().statements.transfer.last_ids);
+        let inner = self.inner();
+        let last_ids = &inner.statements.transfer.last_ids;
         let rows = inner.run(Scope::AutoCommit, last_ids, Arguments::default);
         let last_ids = |row: &PgRow| {
             Ok(LastIds {
@@ -41,14 +42,16 @@ impl Transfer for Postgres {
     }
 
     async fn export_keys(&self, queue: &str, key: &str, limit: i64) -> Result<Vec<KeyInfo>> {
-        let (inner, keys) = (self.inner(), &self.inner().statements.transfer.keys);
+        let inner = self.inner();
+        let keys = &inner.statements.transfer.keys;
         let arguments = || Arguments::default().add(queue).add(key).add(limit);
         let rows = inner.run(Scope::AutoCommit, keys, arguments).await?;
         rows.iter().map(key_info).collect()
     }
 
     async fn clear(&self, paused: &str) -> Result<()> {
-        let (inner, clear) = (self.inner(), &self.inner().statements.transfer.clear);
+        let inner = self.inner();
+        let clear = &inner.statements.transfer.clear;
         let arguments = || Arguments::default().add(paused);
         let cleared = inner.run(Scope::AutoCommit, clear, arguments);
         cleared.await.map(drop)
@@ -111,7 +114,7 @@ impl Postgres {
                 let jobs: Vec<_> = records.iter().filter_map(job_of).collect();
                 let payloads: Vec<_> = jobs.iter().map(|job| &*job.payload).collect();
                 let last = jobs.iter().map(|job| job.id).max().unwrap_or(0);
-                self.pass_ids(scope, last, 0).await?;
+                self.advance_sequences(scope, last, 0).await?;
                 let table = match first.state {
                     JobState::Dead => &statements.dead_jobs,
                     JobState::Done => &statements.done_jobs,
@@ -166,7 +169,7 @@ impl Postgres {
                 let mut signals = Vec::from_iter(entries!(records, Signal).into_iter().cloned());
                 // Signal numbers come from the job id sequence, so advance it past them.
                 let last = signals.iter().map(|signal| signal.number).max();
-                self.pass_ids(scope, last.unwrap_or(0), 0).await?;
+                self.advance_sequences(scope, last.unwrap_or(0), 0).await?;
                 let values = Vec::from_iter(
                     signals
                         .iter_mut()
@@ -217,7 +220,7 @@ impl Postgres {
             [Record::Lock(_), ..] => {
                 let locks = entries!(records, Lock);
                 let last = locks.iter().map(|lock| lock.token).max().unwrap_or(0);
-                self.pass_ids(scope, 0, last).await?;
+                self.advance_sequences(scope, 0, last).await?;
                 self.import_entries(scope, &statements.locks, &locks, &[])
                     .await
             }
@@ -226,7 +229,8 @@ impl Postgres {
                 | Record::ExtendedSchedule(schedule)
                 | Record::ScheduleWithRules(schedule),
             ] => {
-                let (inner, put) = (self.inner(), &self.inner().statements.schedule.put);
+                let inner = self.inner();
+                let put = &inner.statements.schedule.put;
                 let arguments = || row::arguments(schedule, true, &[]);
                 inner.run(reborrow(scope), put, arguments).await.map(drop)
             }
@@ -242,7 +246,12 @@ impl Postgres {
     }
 
     /// Ensures that future job ids and lock tokens are greater than the given values.
-    async fn pass_ids(&self, scope: &mut Scope<'_>, job: i64, lock_token: i64) -> Result<()> {
+    async fn advance_sequences(
+        &self,
+        scope: &mut Scope<'_>,
+        job: i64,
+        lock_token: i64,
+    ) -> Result<()> {
         let set = &self.inner().statements.transfer.set_last_ids;
         let ids = [LastIds { job, lock_token }];
         self.import_entries(scope, set, &ids, &[]).await

@@ -103,13 +103,12 @@ impl fmt::Debug for PostgresTx {
 impl PostgresTx {
     pub(crate) async fn begin(inner: &Arc<Inner>) -> Result<Self> {
         let route = inner.pool.route(BEGINNING, false)?;
-        let (runtime, beginning) = (
-            route.runtime.clone(),
-            Self::begin_on(Arc::clone(inner), route),
-        );
-        match runtime.is_current() {
-            true => Box::pin(beginning).await,
-            false => runtime.run(beginning).await?,
+        let runtime = route.runtime.clone();
+        let beginning = Self::begin_on(Arc::clone(inner), route);
+        if runtime.is_current() {
+            Box::pin(beginning).await
+        } else {
+            runtime.run(beginning).await?
         }
     }
 
@@ -118,8 +117,9 @@ impl PostgresTx {
         let deadline = Instant::now() + limit;
         loop {
             let mut checkout = inner.pool.acquire(&route, false).await?;
-            inner.live()?;
-            let (inner, runtime) = (Arc::clone(&inner), route.runtime.clone());
+            inner.check_accepting_work()?;
+            let inner = Arc::clone(&inner);
+            let runtime = route.runtime.clone();
             // If the caller is dropped, finish beginning and then roll back. Stopping halfway would
             // force us to close the connection.
             let beginning = route.runtime.run_to_end(timeout(limit, async move {
@@ -189,9 +189,10 @@ impl PostgresTx {
     /// is another current-thread runtime, which might no longer be driven.
     fn ending_runtime(&self) -> Result<Spawner> {
         let is_driven = self.runtime.handle().runtime_flavor() != RuntimeFlavor::CurrentThread;
-        match is_driven || self.runtime.is_current() {
-            true => Ok(self.runtime.clone()),
-            false => self.inner.pool.background.spawner(),
+        if is_driven || self.runtime.is_current() {
+            Ok(self.runtime.clone())
+        } else {
+            self.inner.pool.background.spawner()
         }
     }
 }
@@ -234,7 +235,8 @@ impl Transaction for PostgresTx {
     async fn commit(mut self, wakes: TopicSet) -> Result<()> {
         let runtime = self.ending_runtime()?;
         let committing = async move {
-            let (inner, limit) = (&self.inner, self.inner.settings.operation_timeout);
+            let inner = &self.inner;
+            let limit = self.inner.settings.operation_timeout;
             let Some(mut checkout) = self.checkout.take() else {
                 return Ok(());
             };
@@ -256,12 +258,13 @@ impl Transaction for PostgresTx {
                 }
                 // Discard the connection if its `last_writes` statements may not be prepared.
                 checkout.lost |= !prepare.is_empty() || error::is_stale(&error);
-                return Err(match last_writes::is_claim_lost(&error) {
-                    true => Error::database(
+                return Err(if last_writes::is_claim_lost(&error) {
+                    Error::database(
                         "the claim is lost",
                         "its lease lapsed, or the job was cancelled",
-                    ),
-                    false => failed(COMMITTING, error),
+                    )
+                } else {
+                    failed(COMMITTING, error)
                 });
             }
             checkout.finish();
@@ -275,10 +278,8 @@ impl Transaction for PostgresTx {
     }
 
     async fn rollback(mut self) -> Result<()> {
-        let (runtime, limit) = (
-            self.ending_runtime()?,
-            self.inner.settings.operation_timeout,
-        );
+        let runtime = self.ending_runtime()?;
+        let limit = self.inner.settings.operation_timeout;
         match self.checkout.take() {
             Some(mut checkout) => {
                 runtime
@@ -312,7 +313,8 @@ async fn begin(checkout: &mut Checkout, settings: &Settings) -> sqlx::Result<()>
     checkout
         .process
         .take_if(|_| settings.sessions != Sessions::Own);
-    let (is_shared, knows_pid) = (checkout.is_shared(), checkout.process.is_some());
+    let is_shared = checkout.is_shared();
+    let knows_pid = checkout.process.is_some();
     let connection = checkout.start();
     // sqlx must know about this transaction in order to turn the application's nested ones into
     // savepoints. On the engine's own connections we end transactions with raw SQL, so sqlx's depth
@@ -360,7 +362,8 @@ async fn commit(
 
 /// Rolls back, cancelling any earlier statement that delays the rollback.
 async fn roll_back(checkout: &mut Checkout, limit: Duration) -> Result<()> {
-    let (pool, process) = (Arc::clone(&checkout.pool), checkout.process);
+    let pool = Arc::clone(&checkout.pool);
+    let process = checkout.process;
     let mut rollback = Box::pin(send_rollback(checkout));
     let mut rolled_back = timeout(CANCEL_AFTER, &mut rollback).await;
     let is_cancelled = rolled_back.is_err();

@@ -28,9 +28,10 @@ use crate::sql::identifier;
 pub(super) const MAX_CHANNELS: usize = 500;
 
 /// Lower and upper bounds for the response timeout.
-const ANSWER_LIMITS: [Duration; 2] = [Duration::from_millis(1500), Duration::from_secs(60)];
+const MIN_RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
+const MAX_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The response timeout as a multiple of the connect time, which is itself several round trips.
-const ANSWER_FACTOR: u32 = 3;
+const RESPONSE_TIMEOUT_FACTOR: u32 = 3;
 
 /// How long to process notifications before yielding to other tasks.
 const TIME_SLICE: Duration = Duration::from_millis(1);
@@ -39,26 +40,27 @@ const CLOCK_EVERY: usize = 64;
 /// Reading this many notifications without catching up counts as a flood.
 const FLOOD: usize = 50_000;
 /// A burst starts when more than this many notifications arrive within this window.
-const BURST: (u32, Duration) = (300, Duration::from_millis(100));
+const BURST_THRESHOLD: u32 = 300;
+const BURST_WINDOW: Duration = Duration::from_millis(100);
 /// A burst ends after this long without a notification.
 const BURST_END: Duration = Duration::from_millis(20);
 
 /// A response timeout that adapts to network latency. A session that exceeds it is treated as lost.
 #[derive(Debug)]
-pub(super) struct AnswerLimit {
+pub(super) struct ResponseTimeout {
     current: Duration,
     max: Duration,
 }
 
-impl AnswerLimit {
+impl ResponseTimeout {
     /// Starts at `max`, until the first connection gives a latency measurement.
     pub(super) fn new(max: Duration) -> Self {
-        let max = max.clamp(ANSWER_LIMITS[0], ANSWER_LIMITS[1]);
+        let max = max.clamp(MIN_RESPONSE_TIMEOUT, MAX_RESPONSE_TIMEOUT);
         Self { current: max, max }
     }
 
     fn set_from_connect(&mut self, elapsed: Duration) {
-        self.current = (elapsed * ANSWER_FACTOR).clamp(ANSWER_LIMITS[0], self.max);
+        self.current = (elapsed * RESPONSE_TIMEOUT_FACTOR).clamp(MIN_RESPONSE_TIMEOUT, self.max);
     }
 
     async fn apply<T>(&mut self, answer: impl Future<Output = sqlx::Result<T>>) -> Result<T> {
@@ -89,15 +91,16 @@ pub(super) struct Session {
     /// The pool that sqlx returns the connection to when the session is dropped.
     pub(super) pool: PgPool,
     channels: HashSet<String>,
-    /// The start of the current [`BURST`] window, and the notifications counted in it.
-    count: (Instant, u32),
+    /// The start of the current [`BURST_WINDOW`], and the notifications counted in it.
+    window_start: Instant,
+    window_count: u32,
     burst_until: Instant,
 }
 
 impl Session {
     pub(super) async fn connect(
         options: PgConnectOptions,
-        limit: &mut AnswerLimit,
+        limit: &mut ResponseTimeout,
     ) -> Result<Self> {
         let began = Instant::now();
         let pool = PgPoolOptions::new()
@@ -121,7 +124,8 @@ impl Session {
             driver,
             pool,
             channels: HashSet::new(),
-            count: (now, 0),
+            window_start: now,
+            window_count: 0,
             burst_until: now,
         })
     }
@@ -160,7 +164,7 @@ impl Session {
     pub(super) async fn listen(
         &mut self,
         channels: &[String],
-        limit: &mut AnswerLimit,
+        limit: &mut ResponseTimeout,
     ) -> Result<()> {
         let listen = channels
             .iter()
@@ -177,7 +181,7 @@ impl Session {
     pub(super) async fn unlisten_some(
         &mut self,
         wanted: &HashSet<String>,
-        limit: &mut AnswerLimit,
+        limit: &mut ResponseTimeout,
     ) -> Result<bool> {
         let unwanted = self
             .channels
@@ -229,11 +233,12 @@ impl Session {
 
     fn count(&mut self) {
         let now = Instant::now();
-        if now - self.count.0 > BURST.1 {
-            self.count = (now, 0);
+        if now - self.window_start > BURST_WINDOW {
+            self.window_start = now;
+            self.window_count = 0;
         }
-        self.count.1 = self.count.1.saturating_add(1);
-        if self.count.1 > BURST.0 || self.burst_until > now {
+        self.window_count = self.window_count.saturating_add(1);
+        if self.window_count > BURST_THRESHOLD || self.burst_until > now {
             self.burst_until = now + BURST_END;
         }
     }

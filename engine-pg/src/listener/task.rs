@@ -14,14 +14,15 @@ use sqlx::postgres::PgNotification;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::session::{AnswerLimit, MAX_CHANNELS, Received, Session};
+use super::session::{MAX_CHANNELS, Received, ResponseTimeout, Session};
 use super::{Config, Request};
 
 use crate::connect_options::ConnectTarget;
 use crate::notify::{decode, notify_channel};
 
 /// Initial and maximum backoff before reconnecting.
-const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(1200)];
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_millis(1200);
 
 /// How long a listen request waits for a burst to end. After that, we open a new session, which
 /// skips the backlog.
@@ -35,7 +36,7 @@ struct Task {
     waiting: Vec<Request>,
     /// Whether the engine was dropped. Receivers can outlive it.
     engine_dropped: bool,
-    limit: AnswerLimit,
+    limit: ResponseTimeout,
 }
 
 /// Why a working session was closed.
@@ -54,7 +55,7 @@ pub(super) async fn listen(
     requests: mpsc::UnboundedReceiver<Request>,
 ) {
     let task = Task {
-        limit: AnswerLimit::new(config.listen_timeout),
+        limit: ResponseTimeout::new(config.listen_timeout),
         config,
         hub,
         requests,
@@ -66,7 +67,7 @@ pub(super) async fn listen(
 
 impl Task {
     async fn run(mut self, target: ConnectTarget) {
-        let mut backoff = Backoff::new(PAUSES[0], PAUSES[1]);
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         let mut was_connected = false;
         loop {
             let error = match self.connect(&target).await {

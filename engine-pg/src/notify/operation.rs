@@ -69,9 +69,11 @@ impl<'a> OperationWakes<'a> {
         statements: &[&Statement],
         arguments: impl Fn(&[String]) -> Arguments + Send + Sync,
     ) -> Result<Vec<PgRow>> {
-        let (inner, auto_commit) = (self.inner, matches!(scope, Scope::AutoCommit));
+        let inner = self.inner;
+        let auto_commit = matches!(scope, Scope::AutoCommit);
         let mut wakes = std::mem::take(&mut self.in_statement);
-        let (mut rows, mut next) = (Ok(Vec::new()), 0);
+        let mut rows = Ok(Vec::new());
+        let mut next = 0;
         while let Some(statement) = statements.get(next) {
             rows = inner
                 .run(reborrow(&mut scope), statement, || arguments(&wakes))

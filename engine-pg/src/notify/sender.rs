@@ -1,6 +1,6 @@
 //! The background sender for wakes that weren't sent with their commit.
 //!
-//! Deferred wakes are *marked*, meaning added to a pending set. One task on the background runtime
+//! Deferred wakes are added to a pending set. One task on the background runtime
 //! sends them, and exits when the set is empty.
 //!
 //! A transaction's wake must not be sent before its changes are visible, or receivers would find
@@ -19,7 +19,7 @@ use alkstore::engine::{Backoff, Scope, Topic, locked};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, timeout_at};
 
-use super::{GIVES_WAY, HAS_ROOM, NO_SENDER, NOTIFYING, WAITS_FOR_QUEUE, encode, queue_full};
+use super::{DEFERRABLE, HAS_ROOM, NO_SENDER, NOTIFYING, WAITS_FOR_QUEUE, encode, queue_full};
 use crate::database::Inner;
 use crate::sql::get;
 use crate::statement::{Arguments, Statement};
@@ -34,14 +34,17 @@ const REMINDER: &str = "pending";
 const FIRST_WAKES: u32 = 4;
 
 /// Minimum and maximum interval for polling the status of open transactions.
-const CHECKS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(100)];
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A slower polling interval, and the number of pending transactional wakes at which it applies.
 /// Under such load, the transactions that do send their own `NOTIFY` keep receivers awake.
-const BUSY_CHECKS: (Duration, usize) = (Duration::from_millis(25), 3);
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(25);
+const BUSY_WAKES: usize = 3;
 
 /// Initial and maximum backoff after a failed `NOTIFY`.
-const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Timeout for [`Inner::flush_wakes`], which delays `listen` and `close`.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -69,11 +72,11 @@ struct State {
     /// End of the debounce interval of each wake.
     intervals: HashMap<String, Instant>,
     /// Pending wakes, each with the id of the transaction that must commit first.
-    marked: HashSet<(String, i64)>,
+    pending: HashSet<(String, i64)>,
     due: Option<Instant>,
     is_running: bool,
     reminded: Option<Instant>,
-    /// The earliest time to poll transactions again; see [`BUSY_CHECKS`].
+    /// The earliest time to poll transactions again; see [`BUSY_POLL_INTERVAL`].
     next_check: Option<Instant>,
     /// The time of the latest transactional wake, and the count since the last quiet period.
     in_transactions: Option<(Instant, u32)>,
@@ -82,7 +85,7 @@ struct State {
 impl Notifier {
     pub(crate) fn new(debounce: Duration) -> Self {
         Self {
-            sender: fastrand::u32(NO_SENDER + 1..GIVES_WAY),
+            sender: fastrand::u32(NO_SENDER + 1..DEFERRABLE),
             debounce,
             state: Mutex::default(),
             changed: Notify::new(),
@@ -93,10 +96,11 @@ impl Notifier {
     /// Starts a debounce interval for `wakes`, and returns whether the caller should send them.
     /// Does nothing and returns `false` if each is already debounced or pending.
     pub(super) fn begin_interval(&self, wakes: &[String]) -> bool {
-        let (mut state, now) = (locked(&self.state), Instant::now());
+        let mut state = locked(&self.state);
+        let now = Instant::now();
         let is_busy = |wake: &String| {
             state.intervals.get(wake).is_some_and(|end| now < *end)
-                || state.marked.contains(&(wake.clone(), COMMITTED))
+                || state.pending.contains(&(wake.clone(), COMMITTED))
         };
         if wakes.iter().all(is_busy) {
             return false;
@@ -128,7 +132,7 @@ impl Notifier {
         if before < FIRST_WAKES {
             NO_SENDER
         } else {
-            GIVES_WAY
+            DEFERRABLE
         }
     }
 
@@ -141,16 +145,17 @@ impl Notifier {
 
     /// Takes the pending wakes, adding a reminder if one is due. Also returns the time since the
     /// latest transactional wake.
-    fn take_marked(&self) -> (Vec<(String, i64)>, Duration) {
-        let (mut state, now) = (locked(&self.state), Instant::now());
+    fn take_pending(&self) -> (Vec<(String, i64)>, Duration) {
+        let mut state = locked(&self.state);
+        let now = Instant::now();
         state.due = None;
-        let mut wakes: Vec<_> = state.marked.drain().collect();
+        let mut wakes: Vec<_> = state.pending.drain().collect();
         let committed = wakes.iter().filter(|(_, id)| *id == COMMITTED);
         state
             .intervals
             .extend(committed.map(|(wake, _)| (wake.clone(), now + self.debounce)));
         let transactions = wakes.iter().filter(|(_, id)| *id != COMMITTED).count();
-        state.next_check = (transactions >= BUSY_CHECKS.1).then(|| now + BUSY_CHECKS.0);
+        state.next_check = (transactions >= BUSY_WAKES).then(|| now + BUSY_POLL_INTERVAL);
         if transactions > 0
             && state
                 .reminded
@@ -163,12 +168,12 @@ impl Notifier {
             wakes,
             state
                 .in_transactions
-                .map_or(CHECKS[1], |(last, _)| now - last),
+                .map_or(MAX_POLL_INTERVAL, |(last, _)| now - last),
         )
     }
 
     /// Makes the sender task recheck its deadline, and exit if the store is closed.
-    pub(crate) fn look_again(&self) {
+    pub(crate) fn wake_sender(&self) {
         self.changed.notify_one();
     }
 }
@@ -179,7 +184,7 @@ pub(crate) fn wake_deferred(inner: &Arc<Inner>, topic: Topic<'_>) {
     inner.hub().wake(topic);
     let wake = encode(inner.notifier.sender, topic);
     let end = locked(&inner.notifier.state).intervals.get(&wake).copied();
-    inner.mark([(wake, COMMITTED)], end.unwrap_or_else(Instant::now));
+    inner.schedule([(wake, COMMITTED)], end.unwrap_or_else(Instant::now));
 }
 
 /// Sends each wake in `$1` whose transaction in `$2` has committed, and returns the ids of the
@@ -208,9 +213,9 @@ impl Inner {
         transaction: i64,
         wakes: impl IntoIterator<Item = String>,
     ) {
-        self.mark(
+        self.schedule(
             wakes.into_iter().map(|wake| (wake, transaction)),
-            self.notifier.next_check(CHECKS[0]),
+            self.notifier.next_check(MIN_POLL_INTERVAL),
         );
     }
 
@@ -219,7 +224,7 @@ impl Inner {
         let is_running = locked(&self.notifier.state).is_running;
         if is_running && let Ok(background) = self.pool.background.spawner() {
             let inner = Arc::clone(self);
-            let flush = background.spawn(async move { inner.send_marked().await });
+            let flush = background.spawn(async move { inner.send_pending().await });
             background
                 .run(async { timeout(FLUSH_TIMEOUT, flush).await })
                 .await
@@ -227,16 +232,16 @@ impl Inner {
         }
     }
 
-    fn mark(self: &Arc<Self>, wakes: impl IntoIterator<Item = (String, i64)>, due: Instant) {
+    fn schedule(self: &Arc<Self>, wakes: impl IntoIterator<Item = (String, i64)>, due: Instant) {
         let mut state = locked(&self.notifier.state);
-        let before = state.marked.len();
-        state.marked.extend(wakes);
-        if state.marked.len() == before || self.live().is_err() {
+        let before = state.pending.len();
+        state.pending.extend(wakes);
+        if state.pending.len() == before || self.check_accepting_work().is_err() {
             return;
         }
         if state.due.is_none_or(|known| due < known) {
             state.due = Some(due);
-            self.notifier.look_again();
+            self.notifier.wake_sender();
         }
         if !state.is_running
             && let Ok(background) = self.pool.background.spawner()
@@ -247,8 +252,8 @@ impl Inner {
     }
 
     async fn run_sender(self: Arc<Self>) {
-        let mut backoff = Backoff::new(RETRY_PAUSES[0], RETRY_PAUSES[1]);
-        while self.live().is_ok() {
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
+        while self.check_accepting_work().is_ok() {
             let due = {
                 let mut state = locked(&self.notifier.state);
                 state.is_running = state.due.is_some();
@@ -261,10 +266,12 @@ impl Inner {
             {
                 continue;
             }
-            match self.send_marked().await {
+            match self.send_pending().await {
                 Ok(()) => backoff.reset(),
                 // The engine is closed or dropped.
-                Err(_) if self.live().is_err() || Arc::strong_count(&self) == 1 => return,
+                Err(_) if self.check_accepting_work().is_err() || Arc::strong_count(&self) == 1 => {
+                    return;
+                }
                 Err(error) => {
                     if backoff.should_warn() {
                         tracing::warn!(error = %format_args!("{error:#}"), "could not send pending wake-up notifications, retrying");
@@ -277,9 +284,9 @@ impl Inner {
 
     /// Sends pending wakes, keeping those whose transaction is still open. On error, keeps them
     /// all.
-    async fn send_marked(self: &Arc<Self>) -> Result<()> {
+    async fn send_pending(self: &Arc<Self>) -> Result<()> {
         let _sending = self.notifier.sending.lock().await;
-        let (mut wakes, quiet) = self.notifier.take_marked();
+        let (mut wakes, quiet) = self.notifier.take_pending();
         if wakes.is_empty() {
             return Ok(());
         }
@@ -287,10 +294,10 @@ impl Inner {
         if let Ok(open) = &open {
             wakes.retain(|(_, transaction)| open.contains(transaction));
         }
-        self.mark(
+        self.schedule(
             wakes,
             self.notifier
-                .next_check((quiet / 10).clamp(CHECKS[0], CHECKS[1])),
+                .next_check((quiet / 10).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)),
         );
         open.map(drop)
     }
@@ -304,7 +311,7 @@ impl Inner {
         let rows = self
             .run(
                 Scope::AutoCommit,
-                &self.statements.notify.send_marked,
+                &self.statements.notify.send_pending,
                 arguments,
             )
             .await?;

@@ -59,12 +59,13 @@ fn add(schema: &str) -> Statement {
 /// Deletes old rows, and workers beyond the per-queue limit for the queues in `$3`. It skips locked
 /// rows and commits separately, so it can't deadlock with [`add`].
 fn trim(schema: &str) -> Statement {
-    let (ahead, most) = (ActivityRow::MAX_AHEAD_S, ActivityRow::MAX_WORKERS);
+    let max_skew_s = ActivityRow::MAX_AHEAD_S;
+    let max_workers = ActivityRow::MAX_WORKERS;
     // With `OR`, only a bitmap scan could use the index for both ranges.
     let outside = |table, time, kept_s| {
         format!(
             "SELECT ctid FROM {schema}.{table} WHERE {time} <= {NOW} - {kept_s}
-             UNION ALL SELECT ctid FROM {schema}.{table} WHERE {time} > {NOW} + {ahead}"
+             UNION ALL SELECT ctid FROM {schema}.{table} WHERE {time} > {NOW} + {max_skew_s}"
         )
     };
     let old_minutes = outside("queue_activity", "minute_at", ActivityRow::MINUTE_KEPT_S);
@@ -80,7 +81,7 @@ fn trim(schema: &str) -> Statement {
         "{old_workers}
              UNION SELECT surplus.ctid FROM unnest($3::text[]) AS name CROSS JOIN LATERAL (
                  SELECT ctid FROM {schema}.worker_activity WHERE queue = name
-                 ORDER BY worker <> $2, recorded_at DESC, worker OFFSET {most}
+                 ORDER BY worker <> $2, recorded_at DESC, worker OFFSET {max_workers}
              ) AS surplus"
     );
     let minutes = delete("queue_activity", &old_minutes);
@@ -94,7 +95,8 @@ impl Postgres {
         worker: &str,
         queues: &[(&str, AttemptCounts)],
     ) -> Result<()> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.operate.activity);
+        let inner = self.inner();
+        let statements = &inner.statements.operate.activity;
         let names = || {
             inner
                 .arguments()
@@ -117,7 +119,8 @@ impl Postgres {
     }
 
     pub(super) async fn read_activity(&self, limit: i64) -> Result<Vec<ActivityRow>> {
-        let (inner, statements) = (self.inner(), &self.inner().statements.operate.activity);
+        let inner = self.inner();
+        let statements = &inner.statements.operate.activity;
         let arguments = || inner.arguments().add(limit);
         let rows = inner
             .run(Scope::AutoCommit, &statements.list, arguments)

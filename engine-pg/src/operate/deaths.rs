@@ -19,7 +19,8 @@ pub(super) struct Statements {
 
 impl Statements {
     pub(super) fn new(schema: &str) -> Self {
-        let (table, replace) = (format!("{schema}.death_notices"), replacing(SETTINGS));
+        let table = format!("{schema}.death_notices");
+        let replace = replacing(SETTINGS);
         let values = parameters(2, SETTINGS);
         let put = format!(
             "INSERT INTO {table} (queue, {SETTINGS}) VALUES ($1, {values}) ON CONFLICT (queue) DO UPDATE SET {replace}"
@@ -40,20 +41,23 @@ impl Postgres {
         scope: Scope<'_>,
         notices: &DeathNotices,
     ) -> Result<()> {
-        let (inner, put) = (self.inner(), &self.inner().statements.operate.deaths.put);
+        let inner = self.inner();
+        let put = &inner.statements.operate.deaths.put;
         let arguments = || add_settings(arguments![&*notices.queue], notices.settings);
         inner.run(scope, put, arguments).await.map(drop)
     }
 
     pub(super) async fn delete_notices(&self, queue: &str) -> Result<bool> {
-        let (inner, delete) = (self.inner(), &self.inner().statements.operate.deaths.delete);
+        let inner = self.inner();
+        let delete = &inner.statements.operate.deaths.delete;
         inner
-            .run_any(Scope::AutoCommit, delete, || arguments![queue])
+            .returns_row(Scope::AutoCommit, delete, || arguments![queue])
             .await
     }
 
     pub(super) async fn list_notices(&self) -> Result<Vec<DeathNotices>> {
-        let (inner, list) = (self.inner(), &self.inner().statements.operate.deaths.list);
+        let inner = self.inner();
+        let list = &inner.statements.operate.deaths.list;
         let read = |row: &PgRow| {
             let queue: String = get(row, "queue")?;
             Ok(DeathNotices::new(&queue, settings(row)?))

@@ -21,7 +21,7 @@ use crate::notify::{Notifier, internal_channel};
 use crate::old_snapshot::OldSnapshot;
 use crate::pool::{Connector, PLANNER, Pool, Process, Source, disconnect};
 use crate::pooler::Sessions;
-use crate::queue::watermark::Watermarks;
+use crate::queue::watermark::WatermarkCache;
 use crate::schema::Schema;
 use crate::tx::{BEGIN, GUARD, last_writes};
 
@@ -87,7 +87,7 @@ impl PostgresOptions {
             disconnect(connection).await;
             prepared
         };
-        let (settings, can_listen) = self.limited(opening).await?;
+        let (settings, can_listen) = self.with_timeout(opening).await?;
         let connector = if settings.sessions == Sessions::Own {
             let isolation = ("default_transaction_isolation", "read committed");
             let settings = PLANNER.into_iter().chain([isolation, LOCK_TIMEOUT]);
@@ -96,7 +96,7 @@ impl PostgresOptions {
             Connector::pooled(target.clone())
         } else {
             let mut connector = Connector::pooled(self.target(options.statement_cache_capacity(0)));
-            connector.learns_types = true;
+            connector.preloads_types = true;
             connector
         };
         let source = Source::Own(Arc::new(connector), self.pool as usize);
@@ -155,7 +155,7 @@ impl PostgresOptions {
             connection.close_on_drop();
             self.prepare(&mut connection, &schema, &target).await
         };
-        let (settings, can_listen) = self.limited(opening).await?;
+        let (settings, can_listen) = self.with_timeout(opening).await?;
         self.build(
             &schema,
             Source::Shared(pool),
@@ -183,11 +183,12 @@ impl PostgresOptions {
         let found = Sessions::detect(connection, &Connector::pooled(target.clone()))
             .await
             .map_err(fail)?;
-        let sessions = match self.statement_cache {
-            true => found,
-            false => Sessions::Shared {
+        let sessions = if self.statement_cache {
+            found
+        } else {
+            Sessions::Shared {
                 keeps_statements: false,
-            },
+            }
         };
         let over_pool = matches!(target, ConnectTarget::Pool(_));
         let settings = self.settings(connection, schema, sessions, over_pool).await;
@@ -201,7 +202,8 @@ impl PostgresOptions {
         sessions: Sessions,
         over_pool: bool,
     ) -> sqlx::Result<Settings> {
-        let (limit, is_own) = (self.operation_timeout, sessions == Sessions::Own);
+        let limit = self.operation_timeout;
+        let is_own = sessions == Sessions::Own;
         let (begin, prepare_last_writes, implicit_commit) = if over_pool {
             let isolation = setting(connection, "default_transaction_isolation").await?;
             (
@@ -274,7 +276,8 @@ impl PostgresOptions {
         if is_behind_pooler {
             settings.reread_interval = self.reread_interval.unwrap_or(POLL_INTERVAL);
         }
-        let (notifier, background) = (Notifier::new(self.wake_debounce), Background::new());
+        let notifier = Notifier::new(self.wake_debounce);
+        let background = Background::new();
         let sender = notifier.sender;
         let application_pool = source.shared().cloned();
         Ok(Postgres(Arc::new(Inner {
@@ -297,7 +300,7 @@ impl PostgresOptions {
             }),
             settings,
             known_queues: crate::queue::KnownQueues::default(),
-            watermarks: Watermarks::new(self.thresholds),
+            watermarks: WatermarkCache::new(self.thresholds),
             old_snapshot: OldSnapshot::default(),
             closed: AtomicBool::new(false),
         })))
@@ -322,7 +325,7 @@ impl PostgresOptions {
         Schema::new(&self.schema)
     }
 
-    async fn limited<T>(&self, opening: impl Future<Output = Result<T>>) -> Result<T> {
+    async fn with_timeout<T>(&self, opening: impl Future<Output = Result<T>>) -> Result<T> {
         match timeout(self.operation_timeout, opening).await {
             Ok(opened) => opened,
             Err(_) => Err(error::timed_out(OPENING, self.operation_timeout)),

@@ -42,7 +42,7 @@ pub(crate) fn parse(url: &str) -> Result<PgConnectOptions> {
     parsed
         .query_pairs_mut()
         .clear()
-        .extend_pairs(parameters.of_driver());
+        .extend_pairs(parameters.for_driver());
     let options = PgConnectOptions::from_url(&parsed).map_err(|error| malformed(&error))?;
     let options = tls::configure(options, &parameters).map_err(invalid)?;
     parameters.warn_of_ignored();

@@ -20,7 +20,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many unusable connections from the application's pool a call replaces before failing.
 const MAX_REPLACED: u32 = 10;
 /// Initial and maximum backoff when the server has reached its connection limit.
-const SERVER_FULL_PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
+const MIN_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
 const ACQUIRING: &str = "acquiring a connection";
 const CHECKING: &str = "checking a connection from the application's pool";
@@ -37,7 +38,7 @@ impl Pool {
     }
 
     /// Waits until the pool has a free connection.
-    pub(crate) async fn wait_for_room(self: &Arc<Self>) -> Result<()> {
+    pub(crate) async fn wait_for_capacity(self: &Arc<Self>) -> Result<()> {
         match &self.source {
             Source::Own(..) => self.permit().await.map(drop),
             Source::Shared(_) => Ok(()),
@@ -70,7 +71,7 @@ impl Pool {
         permit: Permit,
     ) -> Result<Checkout> {
         let deadline = Instant::now() + self.acquire_timeout;
-        let mut pause = SERVER_FULL_PAUSES[0];
+        let mut pause = MIN_BACKOFF;
         loop {
             let returned = self.returned.notified();
             // If a firewall has silently dropped one idle connection, the older ones are probably
@@ -90,7 +91,7 @@ impl Pool {
                 Err(error) if error.server_full && Instant::now() + pause < deadline => {
                     timeout(pause, returned).await.ok();
                     pause = pause.mul_f32(1.0 + fastrand::f32());
-                    pause = pause.min(SERVER_FULL_PAUSES[1]);
+                    pause = pause.min(MAX_BACKOFF);
                 }
                 Err(error) => return Err(error.error),
             }
@@ -148,9 +149,10 @@ impl Pool {
             let mut connection = connection
                 .map_err(|_| error::no_free_connection(ACQUIRING, self.acquire_timeout))?
                 .map_err(|error| session::connect_failed(&pool.connect_options(), error))?;
-            let pid = match reads_only {
-                true => Ok(None),
-                false => self.check_shared(&mut connection).await.map(Some),
+            let pid = if reads_only {
+                Ok(None)
+            } else {
+                self.check_shared(&mut connection).await.map(Some)
             };
             match pid {
                 Ok(pid) => {
@@ -174,14 +176,14 @@ impl Pool {
         let state = state
             .map_err(|_| error::timed_out(CHECKING, CHECK_TIMEOUT))?
             .map_err(|error| failed(CHECKING, error))?;
-        match self.objection_to(&state, false) {
+        match self.unusable_reason(&state, false) {
             Some(reason) => Err(Error::transient(CHECKING, reason)),
             None => Ok(state.pid),
         }
     }
 
     /// Returns why a session of the application's pool must be replaced, if it must.
-    pub(super) fn objection_to(
+    pub(super) fn unusable_reason(
         &self,
         state: &session::State,
         reads_only: bool,

@@ -82,7 +82,8 @@ impl Pool {
         else {
             return;
         };
-        let (pool, runtime) = (Arc::clone(self), route.runtime.clone());
+        let pool = Arc::clone(self);
+        let runtime = route.runtime.clone();
         let request = runtime.run(async move {
             let mut checkout = pool.acquire(&route, true).await?;
             let text = AssertSqlSafe(process.cancel());

@@ -61,7 +61,7 @@ impl Pool {
         // Skip the separate check, because changing the settings also reports the session's state.
         let mut checkout = self.acquire(route, true).await?;
         if let Ok(state) = checkout.override_planner().await
-            && self.objection_to(&state, reads_only).is_none()
+            && self.unusable_reason(&state, reads_only).is_none()
         {
             return Ok(checkout);
         }

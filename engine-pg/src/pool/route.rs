@@ -42,11 +42,11 @@ pub(crate) struct Route {
 }
 
 impl Pool {
-    pub(crate) fn route(&self, operation: &str, is_upkeep: bool) -> Result<Route> {
+    pub(crate) fn route(&self, operation: &str, may_use_reserved: bool) -> Result<Route> {
         let caller = current_runtime(operation)?;
         let has_one_thread = caller.runtime_flavor() == RuntimeFlavor::CurrentThread;
         if has_one_thread && self.background.is_current()
-            || is_upkeep && self.is_held_by_transactions()
+            || may_use_reserved && self.is_held_by_transactions()
         {
             return self.reserved_route();
         }
@@ -66,6 +66,7 @@ impl Pool {
     /// reserved connection would delay heartbeats.
     fn is_held_by_transactions(&self) -> bool {
         match self.source {
+            // Each count includes the pool's own reference.
             Source::Own(..) => Arc::strong_count(&self.transactions) > self.max_connections,
             Source::Shared(_) => {
                 self.in_use() >= self.max_connections && Arc::strong_count(&self.statements) == 1

@@ -38,8 +38,8 @@ pub(crate) struct Connector {
     settings: Vec<(&'static str, &'static str)>,
     /// Whether each connection keeps the same backend.
     dedicated: bool,
-    /// Whether to call [`pooler::learn_types`], which is needed without a statement cache.
-    pub(crate) learns_types: bool,
+    /// Whether to call [`pooler::preload_types`], which is needed without a statement cache.
+    pub(crate) preloads_types: bool,
     /// Whether to apply settings with `SET`, because a pooler rejected or ignored them at startup.
     set_later: AtomicBool,
 }
@@ -70,7 +70,7 @@ impl Connector {
             target,
             settings: Vec::new(),
             dedicated: false,
-            learns_types: false,
+            preloads_types: false,
             set_later: AtomicBool::new(false),
         }
     }
@@ -91,12 +91,13 @@ impl Connector {
 
     async fn establish(&self, options: &PgConnectOptions) -> sqlx::Result<Session> {
         let mut connection = self.log_in(options).await?;
-        let pid = match self.dedicated {
-            true => Some(self.apply_settings(&mut connection).await?),
-            false => None,
+        let pid = if self.dedicated {
+            Some(self.apply_settings(&mut connection).await?)
+        } else {
+            None
         };
-        if self.learns_types {
-            pooler::learn_types(&mut connection).await?;
+        if self.preloads_types {
+            pooler::preload_types(&mut connection).await?;
         }
         Ok(Session {
             connection,
@@ -181,7 +182,8 @@ pub(super) async fn state(connection: &mut PgConnection) -> sqlx::Result<State> 
 /// Converts a connection failure to an error that names the server and role.
 pub(super) fn connect_failed(options: &PgConnectOptions, error: sqlx::Error) -> Error {
     if error::is_login_refused(&error) {
-        let (role, address) = (options.get_username(), address(options));
+        let role = options.get_username();
+        let address = address(options);
         let context = format!("authentication failed for role {role} at {address}");
         return Error::database(context, error);
     }

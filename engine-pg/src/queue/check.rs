@@ -5,13 +5,13 @@
 //! workflow's check has [`NO_GROUP`], and uses `due_at` as a rank, so that checks which can make a
 //! job ready are processed first. Older releases read these values, so they can't change.
 
-use super::row::AT_ONCE;
+use super::row::IMMEDIATELY;
 
 /// The `group_key` of a check or bookmark that doesn't belong to a group.
 pub(crate) const NO_GROUP: &str = "''";
 
 /// The rank of a check that no claim has examined yet.
-pub(crate) const NEW_CHECK: &str = AT_ONCE;
+pub(crate) const NEW_CHECK: &str = IMMEDIATELY;
 
 /// The rank of a check that a claim put back because a job was locked.
 pub(super) const BLOCKED_CHECK: &str = "0";

@@ -3,9 +3,9 @@
 //! A claim has to handle priorities, delays, expiry, limits and groups. A query that covers all of
 //! them is slow to start, and most queues use none, so there are three statements:
 //!
-//! - [`claim_top`] is the fast path. It takes immediately ready jobs from the highest priority, and
-//!   returns a [`Step`] saying whether more work is needed.
-//! - [`claim`] is the general query, which searches all the pending indexes.
+//! - [`fast_path`] takes immediately ready jobs from the highest priority, and
+//!   returns a [`ClaimStatus`] saying whether more work is needed.
+//! - [`general`] searches all the pending indexes.
 //! - The SQL function `claim_bounded` serves *gated* queues: those with a limit, a rate, groups or
 //!   unprocessed *checks* (rows that ask a claim to re-examine a group, fan-in or workflow). It
 //!   serializes their claims with an advisory lock. Claims on other, *plain* queues run
@@ -14,12 +14,14 @@
 //! A process remembers which queues are gated and goes straight to `claim_bounded` for them. That
 //! is only a hint, since each statement reads the policy itself. See `docs/decisions/claims.md`.
 //!
+//! The assembled SQL is in the `snapshots` folder.
+//!
 //! # Invariants
 //!
 //! - A claim skips locked jobs instead of waiting for them.
 //! - Each statement commits separately. If a later one fails, the jobs already claimed are
 //!   still returned, unless the failed statement may have committed and the callers can recover
-//!   their jobs (see [`Wanted::handle_partial_failure`]).
+//!   their jobs (see [`CombinedClaim::handle_partial_failure`]).
 
 pub(super) mod candidates;
 pub(super) mod expiring;
@@ -33,23 +35,24 @@ use alkstore::engine::{BoundedClaim, EXPIRED, Scope, Topic, log_deaths};
 use alkstore::{Job, Result};
 use sqlx::postgres::PgRow;
 
+use super::policy::QueueKind;
 use super::row::job;
-use super::watermark::{Origin, Scans, Starts};
+use super::watermark::{Origin, Scans, Watermarks};
 use crate::Postgres;
 use crate::error::may_have_committed;
 use crate::notify::wake_deferred;
 use crate::sql::get;
 use crate::statement::{Arguments, Statement, arguments};
-use statements::{claim, claim_top};
+use statements::{fast_path, general};
 
-/// Maximum number of jobs that [`claim_top`] divides among several workers. It finds each job's
+/// Maximum number of jobs that [`fast_path`] divides among several workers. It finds each job's
 /// worker with a linear search of the picked ids, so the cost is quadratic.
-const MAX_SEARCHED: i64 = 128;
+const MAX_FAST_PATH_JOBS: i64 = 128;
 
 /// What to do after a claim statement. `claim_bounded` returns the same numbers to older
 /// releases, so they can't change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum ClaimStatus {
     /// Nothing is left to do, or the queue is paused.
     Finished = 0,
     /// A statement for plain queues may find more.
@@ -60,35 +63,62 @@ pub(super) enum Step {
     Gated = 3,
 }
 
-impl Step {
+impl ClaimStatus {
     const ALL: [Self; 4] = [Self::Finished, Self::Plain, Self::Overdue, Self::Gated];
 
     fn read(rows: &[PgRow]) -> Result<Self> {
         let number = rows.first().map_or(Ok(0), |row| get(row, "step"))?;
-        let step = Self::ALL.into_iter().find(|step| *step as i32 == number);
-        Ok(step.unwrap_or(Self::Finished))
+        let status = Self::ALL
+            .into_iter()
+            .find(|status| *status as i32 == number);
+        Ok(status.unwrap_or(Self::Finished))
     }
 }
 
 #[derive(Debug)]
 pub(super) struct Claims {
-    /// [`claim_top`] and [`claim`], indexed by whether they use watermarks.
-    plain: [(Statement, Statement); 2],
-    gated: Statement,
-    /// Indexed by whether the queue is gated, then by whether the statement uses watermarks.
-    next_ready: [[Statement; 2]; 2],
+    pub(super) from_start: ScanStatements,
+    from_watermarks: ScanStatements,
+    pub(super) gated: Statement,
+}
+
+/// The statements that exist both with and without watermarks.
+#[derive(Debug)]
+pub(super) struct ScanStatements {
+    pub(super) fast_path: Statement,
+    pub(super) general: Statement,
+    next_ready: Statement,
+    next_ready_gated: Statement,
 }
 
 impl Claims {
     pub(super) fn new(schema: &str) -> Self {
-        let scans = |starts| {
-            [Origin::Beginning, Origin::Arguments(starts)].map(|origin| Scans::new(schema, origin))
-        };
         Self {
-            plain: scans(7).map(|scans| (claim_top(scans), claim(scans))),
+            from_start: ScanStatements::new(schema, |_| Origin::Beginning),
+            from_watermarks: ScanStatements::new(schema, Origin::Arguments),
             gated: statements::gated(schema).with_any_planner(),
-            next_ready: [false, true]
-                .map(|gated| scans(3).map(|scans| next_ready::next_ready(scans, gated).upkeep())),
+        }
+    }
+
+    fn scanning_from(&self, watermarks: Option<&Watermarks>) -> &ScanStatements {
+        match watermarks {
+            Some(_) => &self.from_watermarks,
+            None => &self.from_start,
+        }
+    }
+}
+
+impl ScanStatements {
+    /// `origin` receives the number of the first parameter after a statement's own.
+    fn new(schema: &str, origin: fn(usize) -> Origin) -> Self {
+        let claim_scans = Scans::new(schema, origin(7));
+        let next_ready_scans = Scans::new(schema, origin(3));
+        Self {
+            fast_path: fast_path(claim_scans),
+            general: general(claim_scans),
+            next_ready: next_ready::next_ready(next_ready_scans, QueueKind::Plain).allow_reserved(),
+            next_ready_gated: next_ready::next_ready(next_ready_scans, QueueKind::Gated)
+                .allow_reserved(),
         }
     }
 }
@@ -99,7 +129,7 @@ fn claim_order(job: &Job) -> (Reverse<i64>, i64, i64) {
 }
 
 /// Returns the claimed jobs in claim order, skipping rows that only carry a status.
-fn jobs_of(rows: &[PgRow]) -> Result<Vec<Job>> {
+fn claimed_jobs(rows: &[PgRow]) -> Result<Vec<Job>> {
     let mut jobs = Vec::with_capacity(rows.len());
     for row in rows {
         if get::<Option<i64>>(row, "id")?.is_some() {
@@ -110,7 +140,7 @@ fn jobs_of(rows: &[PgRow]) -> Result<Vec<Job>> {
     Ok(jobs)
 }
 
-/// Logs the expired jobs that [`claim`] moved to `dead_jobs`. Returns whether to wake the queue.
+/// Logs the expired jobs that [`general`] moved to `dead_jobs`. Returns whether to wake the queue.
 fn log_expired(queue: &str, rows: &[PgRow]) -> Result<bool> {
     for row in rows {
         if let Some(ids) = get::<Option<Vec<i64>>>(row, "dead")? {
@@ -126,7 +156,7 @@ fn log_expired(queue: &str, rows: &[PgRow]) -> Result<bool> {
 }
 
 /// Claim requests for one queue, combined so that one statement can serve them all.
-struct Wanted<'a> {
+struct CombinedClaim<'a> {
     queue: &'a str,
     workers: Vec<&'a str>,
     /// Running totals of the workers' limits. Limits of 2 and 3 give `[2, 5]`.
@@ -137,7 +167,7 @@ struct Wanted<'a> {
     can_recover: bool,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> CombinedClaim<'a> {
     fn new(queue: &'a str, claims: &[BoundedClaim<'a>], can_recover: bool) -> Self {
         let add = |total: &mut i64, claim: &BoundedClaim<'_>| {
             *total = total.saturating_add(claim.request.limit);
@@ -182,7 +212,8 @@ impl<'a> Wanted<'a> {
 
     /// Binds `$2` to `$6`, including only the first `workers` requests.
     fn add_to(&self, arguments: Arguments, workers: usize) -> Arguments {
-        let (totals, workers) = (&self.totals[..workers], &self.workers[..workers]);
+        let totals = &self.totals[..workers];
+        let workers = &self.workers[..workers];
         arguments![arguments; self.queue, workers, totals, self.max_bytes, self.free_slots]
     }
 }
@@ -198,11 +229,11 @@ impl Postgres {
                 continue;
             }
             // Combine this request with the later ones that can share its statement.
-            let same =
-                (first..claims.len()).filter(|at| *at == first || claims[*at].shares_with(claim));
-            let same: Vec<_> = same.inspect(|at| served[*at] = true).collect();
-            let together = Vec::from_iter(same.iter().map(|at| claims[*at]));
-            let wanted = Wanted::new(claim.request.queue, &together, can_recover);
+            let indices = (first..claims.len())
+                .filter(|index| *index == first || claims[*index].shares_with(claim));
+            let indices: Vec<_> = indices.inspect(|index| served[*index] = true).collect();
+            let together = Vec::from_iter(indices.iter().map(|index| claims[*index]));
+            let wanted = CombinedClaim::new(claim.request.queue, &together, can_recover);
             let mut jobs = match self.claim_from(&wanted).await {
                 Ok(jobs) => jobs.into_iter(),
                 Err(error) if claimed.iter().all(Vec::is_empty) => return Err(error),
@@ -211,35 +242,40 @@ impl Postgres {
                     break;
                 }
             };
-            for at in same {
-                let limit = usize::try_from(claims[at].request.limit).unwrap_or(usize::MAX);
-                claimed[at].extend(jobs.by_ref().take(limit));
+            for index in indices {
+                let limit = usize::try_from(claims[index].request.limit).unwrap_or(usize::MAX);
+                claimed[index].extend(jobs.by_ref().take(limit));
             }
         }
         Ok(claimed)
     }
 
-    async fn claim_from(&self, wanted: &Wanted<'_>) -> Result<Vec<Job>> {
-        let (starts, begun) = (self.scan_starts(wanted.queue).await, Instant::now());
-        let jobs = self.claim_at(wanted, starts.as_deref()).await?;
+    async fn claim_from(&self, wanted: &CombinedClaim<'_>) -> Result<Vec<Job>> {
+        let watermarks = self.watermarks_for_claim(wanted.queue).await;
+        let started = Instant::now();
+        let jobs = self.claim_at(wanted, watermarks.as_deref()).await?;
         self.inner()
             .watermarks
-            .record(wanted.queue, &jobs, begun.elapsed());
+            .record(wanted.queue, &jobs, started.elapsed());
         Ok(jobs)
     }
 
-    async fn claim_at(&self, wanted: &Wanted<'_>, starts: Option<&Starts>) -> Result<Vec<Job>> {
+    async fn claim_at(
+        &self,
+        wanted: &CombinedClaim<'_>,
+        watermarks: Option<&Watermarks>,
+    ) -> Result<Vec<Job>> {
         let queue = wanted.queue;
         let known = &self.inner().known_queues;
-        let gated = |done| Box::pin(self.claim_gated(wanted, starts, done));
+        let gated = |handled| Box::pin(self.claim_gated(wanted, watermarks, handled));
         if known.is_gated(queue)
-            && let Some(jobs) = gated(Step::Finished).await?
+            && let Some(jobs) = gated(ClaimStatus::Finished).await?
         {
             return Ok(jobs);
         }
-        let Some(mut jobs) = self.claim_ungated(wanted, starts).await? else {
-            known.note(queue, true);
-            return Ok(gated(Step::Plain).await?.unwrap_or_default());
+        let Some(mut jobs) = self.claim_ungated(wanted, watermarks).await? else {
+            known.note(queue, QueueKind::Gated);
+            return Ok(gated(ClaimStatus::Plain).await?.unwrap_or_default());
         };
         // A job enqueued between the two statements can outrank jobs from the first, so sort each
         // worker's share again. Jobs for free slots are sorted separately, so that a job on its
@@ -257,36 +293,42 @@ impl Postgres {
 
     /// Claims through `claim_bounded`. Returns `None` if the queue turns out not to be gated.
     ///
-    /// `done` is the last step already taken, which the function won't ask for again. Pass
-    /// [`Step::Plain`] to claim even if the queue isn't gated.
+    /// `handled` is the last status acted on, which the function won't return again. Pass
+    /// [`ClaimStatus::Plain`] to claim even if the queue isn't gated.
     async fn claim_gated(
         &self,
-        wanted: &Wanted<'_>,
-        starts: Option<&Starts>,
-        mut done: Step,
+        wanted: &CombinedClaim<'_>,
+        watermarks: Option<&Watermarks>,
+        mut handled: ClaimStatus,
     ) -> Result<Option<Vec<Job>>> {
-        let (inner, claim, queue) = (self.inner(), &self.sql().claims.gated, wanted.queue);
+        let inner = self.inner();
+        let claim = &self.sql().claims.gated;
+        let queue = wanted.queue;
         let read = |row: &PgRow| {
             let mut job = job(row)?;
-            (job.has_policy, job.is_limited) = (get(row, "has_policy")?, get(row, "is_limited")?);
+            job.has_policy = get(row, "has_policy")?;
+            job.is_limited = get(row, "is_limited")?;
             Ok(job)
         };
-        let (no_starts, is_held) = (Starts::default(), self.is_held(queue));
+        let no_watermarks = Watermarks::default();
+        let saw_old_snapshot = self.saw_old_snapshot(queue);
         loop {
             let arguments = || {
                 let claims = wanted.add_to(inner.arguments(), wanted.workers.len());
-                let starts = starts.unwrap_or(&no_starts).add_to(claims.add(done as i32));
-                starts.add(is_held)
+                let watermarks = watermarks
+                    .unwrap_or(&no_watermarks)
+                    .add_to(claims.add(handled as i32));
+                watermarks.add(saw_old_snapshot)
             };
             let rows = inner.run(Scope::AutoCommit, claim, arguments).await?;
-            done = Step::read(&rows)?;
-            match done {
-                Step::Plain => {
-                    inner.known_queues.note(queue, false);
+            handled = ClaimStatus::read(&rows)?;
+            match handled {
+                ClaimStatus::Plain => {
+                    inner.known_queues.note(queue, QueueKind::Plain);
                     return Ok(None);
                 }
-                Step::Overdue => self.end_overdue(queue, true).await?,
-                Step::Finished | Step::Gated => {
+                ClaimStatus::Overdue => self.clean_up_expired(queue, QueueKind::Gated).await?,
+                ClaimStatus::Finished | ClaimStatus::Gated => {
                     return rows.iter().map(read).collect::<Result<_>>().map(Some);
                 }
             }
@@ -299,47 +341,57 @@ impl Postgres {
     /// candidates were locked and only that function searches further.
     async fn claim_ungated(
         &self,
-        wanted: &Wanted<'_>,
-        starts: Option<&Starts>,
+        wanted: &CombinedClaim<'_>,
+        watermarks: Option<&Watermarks>,
     ) -> Result<Option<Vec<Job>>> {
-        let (queue, totals) = (wanted.queue, &wanted.totals);
-        let first = totals
-            .partition_point(|total| *total <= MAX_SEARCHED)
+        let queue = wanted.queue;
+        let totals = &wanted.totals;
+        let fast_path_workers = totals
+            .partition_point(|total| *total <= MAX_FAST_PATH_JOBS)
             .max(1);
         let inner = self.inner();
-        let add_claims = |wanted: &Wanted<'_>, workers| {
+        let add_claims = |wanted: &CombinedClaim<'_>, workers| {
             let arguments = wanted.add_to(inner.arguments(), workers);
-            match starts {
-                Some(starts) => starts.add_to(arguments),
+            match watermarks {
+                Some(watermarks) => watermarks.add_to(arguments),
                 None => arguments,
             }
         };
-        let (top, any) = &self.sql().claims.plain[usize::from(starts.is_some())];
-        let arguments = || add_claims(wanted, first);
-        let rows = inner.run(Scope::AutoCommit, top, arguments).await?;
-        let (mut jobs, step) = (jobs_of(&rows)?, Step::read(&rows)?);
+        let statements = self.sql().claims.scanning_from(watermarks);
+        let arguments = || add_claims(wanted, fast_path_workers);
+        let rows = inner
+            .run(Scope::AutoCommit, &statements.fast_path, arguments)
+            .await?;
+        let mut jobs = claimed_jobs(&rows)?;
+        let status = ClaimStatus::read(&rows)?;
         let has_policy = rows
             .first()
             .map_or(Ok(false), |row| get(row, "has_policy"))?;
-        match step {
-            Step::Gated => return Ok(None),
-            Step::Overdue => self.end_overdue(queue, false).await?,
-            Step::Finished | Step::Plain => {}
+        match status {
+            ClaimStatus::Gated => return Ok(None),
+            ClaimStatus::Overdue => self.clean_up_expired(queue, QueueKind::Plain).await?,
+            ClaimStatus::Finished | ClaimStatus::Plain => {}
         }
         let claimed = i64::try_from(jobs.len()).unwrap_or(i64::MAX);
-        // Continue if the fast path may have missed jobs, or if it satisfied the first workers and
-        // `MAX_SEARCHED` excluded the rest.
-        if (step != Step::Finished || first < totals.len() && claimed >= totals[first - 1])
+        let may_have_missed_jobs = status != ClaimStatus::Finished;
+        // The fast path satisfied the first workers, but `MAX_FAST_PATH_JOBS` excluded the rest.
+        let has_unserved_workers =
+            fast_path_workers < totals.len() && claimed >= totals[fast_path_workers - 1];
+        if (may_have_missed_jobs || has_unserved_workers)
             && let rest = wanted.without(&jobs)
             && rest.max_bytes != Some(0)
         {
             let arguments = || add_claims(&rest, totals.len());
-            match inner.run(Scope::AutoCommit, any, arguments).await {
+            match inner
+                .run(Scope::AutoCommit, &statements.general, arguments)
+                .await
+            {
                 Ok(rows) => {
                     let before = jobs.len();
-                    jobs.extend(jobs_of(&rows)?);
-                    if rows.len() > jobs.len() - before {
-                        // There is a status row, so expired jobs may have died and left notices.
+                    jobs.extend(claimed_jobs(&rows)?);
+                    let has_status_row = rows.len() > jobs.len() - before;
+                    if has_status_row {
+                        // Expired jobs may have died and left notices.
                         self.wake_notices(queue);
                     }
                     if log_expired(queue, &rows)? {
@@ -356,7 +408,7 @@ impl Postgres {
             }
         }
         if has_policy {
-            inner.known_queues.note(queue, false);
+            inner.known_queues.note(queue, QueueKind::Plain);
             jobs.iter_mut().for_each(|job| job.has_policy = true);
         }
         Ok(Some(jobs))

@@ -11,7 +11,7 @@
 //!
 //! `end_job` in `schema/functions.sql` does the same for a single job, and the two must stay in
 //! sync. It handles cancels, acks in a transaction, and enqueues that find their key's job expired.
-//! Acks that need none of these effects use [`short_ack`].
+//! Acks that need none of these effects use [`fast_ack`].
 //!
 //! See `docs/decisions/locking.md` for the lock order.
 
@@ -24,7 +24,7 @@ use alkstore::{FanIn, Result};
 use sqlx::postgres::PgRow;
 
 use super::lease::{GIVEN, ORDINAL, SETTLING, add_claims, held};
-use super::row::{AT_ONCE, EXPIRED_AT, IN_QUEUE, KEPT, NO_PLACE, claim_holds};
+use super::row::{IMMEDIATELY, IN_QUEUE, JOB_EXPIRED_AT, KEPT, NO_PLACE, lease_is_valid};
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_if};
 use crate::queue::check::{CLEANUP_CHECK, NO_GROUP};
@@ -81,7 +81,7 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
             ) AS wakes
         ), checks AS (
             INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in, first_place)
-            SELECT queue, group_key, {AT_ONCE}, {SAME_NOW}, NULL, {NO_PLACE} FROM ended WHERE group_key IS NOT NULL
+            SELECT queue, group_key, {IMMEDIATELY}, {SAME_NOW}, NULL, {NO_PLACE} FROM ended WHERE group_key IS NOT NULL
             UNION ALL SELECT queue, {NO_GROUP}, {CLEANUP_CHECK}, {SAME_NOW}, fan_in, NULL FROM ended WHERE fan_in IS NOT NULL
             UNION ALL SELECT queue, group_key, due_at, since, fan_in, NULL FROM {schema}.check_members(
                 {SAME_NOW}, (SELECT array_agg(DISTINCT member_of) FROM ended WHERE member_of IS NOT NULL)
@@ -123,14 +123,15 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
 /// appended to the `WHERE` clause.
 pub(super) fn expired(schema: &str, columns: &str, more: &str, limit: i64) -> String {
     format!(
-        "SELECT {columns} FROM {schema}.jobs WHERE {IN_QUEUE} AND {EXPIRED_AT} {SAME_NOW} {more}
+        "SELECT {columns} FROM {schema}.jobs WHERE {IN_QUEUE} AND {JOB_EXPIRED_AT} {SAME_NOW} {more}
         ORDER BY expires_at, id LIMIT {limit} FOR UPDATE SKIP LOCKED"
     )
 }
 
 /// Like [`end`], for the expired jobs that the query `ids` selects.
 pub(super) fn expire(schema: &str, ids: &str, is_stored: &str) -> String {
-    let (which, error) = (format!("WHERE id = ANY (ARRAY({ids}))"), &literal(EXPIRED));
+    let which = format!("WHERE id = ANY (ARRAY({ids}))");
+    let error = &literal(EXPIRED);
     end(schema, &which, End::Dead { error, is_stored })
 }
 
@@ -143,9 +144,9 @@ pub(crate) fn waking(channel: &str, condition: &str, wakes: usize) -> String {
 
 #[derive(Debug)]
 pub(super) struct Ends {
-    short_ack: Statement,
-    short_acks: Statement,
-    ack: Statement,
+    pub(super) fast_ack: Statement,
+    fast_acks: Statement,
+    pub(super) ack: Statement,
     ack_and_purge: Statement,
     ack_in_tx: Statement,
     acks_in_tx: Statement,
@@ -162,15 +163,15 @@ impl Ends {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
         let purge = purge_done(schema, "$3[1]", SAME_NOW, "$6");
         Self {
-            short_ack: short_ack(schema, "id = $2"),
-            short_acks: short_ack(schema, "id = ANY ($2::bigint[])"),
+            fast_ack: fast_ack(schema, "id = $2"),
+            fast_acks: fast_ack(schema, "id = ANY ($2::bigint[])"),
             ack: ack(schema, channel, ""),
             ack_and_purge: ack(schema, channel, &format!(", purged AS ({purge})")),
             ack_in_tx: end_one(
                 SETTLING,
                 schema,
                 channel,
-                "'done', $4, $5, $6, $7, NOT $7",
+                "'done', $4, $5, $6, gives_way => $7, takes_turn => NOT $7",
                 8,
             ),
             acks_in_tx: acks_in_tx(schema, channel),
@@ -196,15 +197,16 @@ impl Ends {
 ///
 /// Acks don't lock their rows in id order. If one deadlocks with another statement settling the
 /// same claims, one of the two fails and is retried.
-fn short_ack(schema: &str, jobs: &str) -> Statement {
-    let (holds, wait) = (claim_holds(&format!("(SELECT {NOW})")), set_lock_timeout(5));
+fn fast_ack(schema: &str, jobs: &str) -> Statement {
+    let holds = lease_is_valid(&format!("(SELECT {NOW})"));
+    let lock_timeout = set_lock_timeout(5);
     let text = format!(
-        "DELETE FROM {schema}.jobs WHERE {jobs} AND {wait} AND queue = $3 AND attempts + released = $4 AND {holds}
+        "DELETE FROM {schema}.jobs WHERE {jobs} AND {lock_timeout} AND queue = $3 AND attempts + released = $4 AND {holds}
         RETURNING id, CASE WHEN group_key IS NOT NULL OR (SELECT true FROM {schema}.policies WHERE policies.queue = $3)
             THEN {schema}.end_gated({NOW}, jobs, true) END"
     );
     Statement::waiting(SETTLING, text)
-        .upkeep()
+        .allow_reserved()
         .outliving_pool()
         .replanned()
 }
@@ -217,7 +219,7 @@ fn ack(schema: &str, channel: &str, purge: &str) -> Statement {
     let waking = waking(channel, WAKES, 7);
     let text = format!("WITH {GIVEN}, {end}{purge} SELECT ordinal, {waking} FROM ended");
     Statement::waiting(SETTLING, text)
-        .upkeep()
+        .allow_reserved()
         .outliving_pool()
         .replanned()
 }
@@ -231,9 +233,10 @@ fn end_one(
     how: &str,
     wakes: usize,
 ) -> Statement {
-    let (waking, wait) = (waking(channel, "wakes", wakes), set_lock_timeout(wakes + 1));
+    let waking = waking(channel, "wakes", wakes);
+    let lock_timeout = set_lock_timeout(wakes + 1);
     let text = format!(
-        "SELECT {waking} FROM {schema}.end_job(CASE WHEN {wait} THEN {NOW} END, $3, $2, {how}) WHERE has_ended"
+        "SELECT {waking} FROM {schema}.end_job(CASE WHEN {lock_timeout} THEN {NOW} END, $3, $2, {how}) WHERE has_ended"
     );
     Statement::waiting(operation, text)
 }
@@ -244,10 +247,8 @@ fn cancel_members(schema: &str, channel: &str) -> Statement {
         "WHERE id = ANY (ARRAY(SELECT id FROM {schema}.jobs WHERE member_of = $2 AND {} ORDER BY id + 0 FOR UPDATE))",
         set_lock_timeout(4)
     );
-    let (end, waking) = (
-        end(schema, &which, End::Cancelled),
-        waking(channel, WAKES, 3),
-    );
+    let end = end(schema, &which, End::Cancelled);
+    let waking = waking(channel, WAKES, 3);
     let text = format!("WITH {READ_NOW}, {end} SELECT id, {waking} FROM ended");
     Statement::waiting("cancelling a job", text).replanned()
 }
@@ -256,9 +257,10 @@ fn cancel_members(schema: &str, channel: &str) -> Statement {
 /// only need deleting are acked together. The rest go through `end_job`, which backs off if a job
 /// stays locked.
 fn acks_in_tx(schema: &str, channel: &str) -> Statement {
-    let (waking, wait) = (waking(channel, "wakes", 7), set_lock_timeout(8));
+    let waking = waking(channel, "wakes", 7);
+    let lock_timeout = set_lock_timeout(8);
     let text = format!(
-        "WITH clock AS MATERIALIZED (SELECT CASE WHEN {wait} THEN {NOW} END AS now), given AS MATERIALIZED (
+        "WITH clock AS MATERIALIZED (SELECT CASE WHEN {lock_timeout} THEN {NOW} END AS now), given AS MATERIALIZED (
             SELECT *, ordinal IN (SELECT {schema}.ack_plain({SAME_NOW}, ($3::text[])[1], $2::bigint[], $4::bigint[])) AS is_acked
             FROM unnest($2, $3, $4, $5::bytea[]) WITH ORDINALITY AS given (job, queue, claims, output, ordinal)
         )
@@ -286,23 +288,24 @@ impl Postgres {
         if let (Scope::InTx(_), [ack]) = (&scope, acks) {
             return Ok([Box::pin(self.ack_in_tx(scope, ack)).await?].into());
         }
-        let is_short = |ack: &Settlement<'_>| {
+        let fits_fast_path = |ack: &Settlement<'_>| {
             !ack.has_effects
                 && !ack.gives_way
                 && ack.output.is_none()
                 && (ack.claim.queue, ack.claim.claims) == (queue, claims)
         };
-        if !acks.iter().all(is_short) {
-            return Box::pin(self.ack_any(scope, acks)).await;
+        if !acks.iter().all(fits_fast_path) {
+            return Box::pin(self.ack_general(scope, acks)).await;
         }
-        let (inner, ends) = (self.inner(), &self.sql().ends);
+        let inner = self.inner();
+        let ends = &self.sql().ends;
         if let [_] = acks {
             let arguments = || arguments![inner.arguments(); id, queue, claims];
-            return Ok([inner.run_any(scope, &ends.short_ack, arguments).await?].into());
+            return Ok([inner.returns_row(scope, &ends.fast_ack, arguments).await?].into());
         }
         let arguments =
             || arguments![inner.arguments().add_column(acks, |ack| ack.claim.id); queue, claims];
-        let acked = inner.read(scope, &ends.short_acks, arguments, |row| get(row, "id"));
+        let acked = inner.read(scope, &ends.fast_acks, arguments, |row| get(row, "id"));
         let mut acked = HashSet::<i64>::from_iter(acked.await?);
         Ok(acks.iter().map(|ack| acked.remove(&ack.claim.id)).collect())
     }
@@ -312,13 +315,19 @@ impl Postgres {
         let quota = self.purge_quota(queue, 1);
         let arguments =
             || arguments![inner.arguments(); id, queue, claims, ack.output, quota, ack.gives_way];
-        let queues = &[queue][..usize::from(ack.has_effects || ack.output.is_some())];
+        let may_wake = ack.has_effects || ack.output.is_some();
+        let queues: &[&str] = if may_wake { &[queue] } else { &[] };
         let rows = self.run_waking(scope, &self.sql().ends.ack_in_tx, queues, arguments);
         Ok(!rows.await?.is_empty())
     }
 
-    async fn ack_any(&self, scope: Scope<'_>, acks: &[Settlement<'_>]) -> Result<Results<bool>> {
-        let (inner, ends) = (self.inner(), &self.sql().ends);
+    async fn ack_general(
+        &self,
+        scope: Scope<'_>,
+        acks: &[Settlement<'_>],
+    ) -> Result<Results<bool>> {
+        let inner = self.inner();
+        let ends = &self.sql().ends;
         let quota = self.purge_quota(acks[0].claim.queue, acks.len());
         let statement = if acks[0].gives_way {
             &ends.acks_in_tx
@@ -349,7 +358,8 @@ impl Postgres {
     }
 
     pub(super) async fn cancel(&self, scope: Scope<'_>, queue: &str, id: i64) -> Result<bool> {
-        let (cancel, in_tx) = (&self.sql().ends.cancel, matches!(scope, Scope::InTx(_)));
+        let cancel = &self.sql().ends.cancel;
+        let in_tx = matches!(scope, Scope::InTx(_));
         let arguments = || arguments![self.inner().arguments(); id, queue, in_tx];
         let rows = self.run_waking(scope, cancel, &[queue], arguments).await?;
         Ok(!rows.is_empty())
@@ -360,7 +370,8 @@ impl Postgres {
         scope: Scope<'_>,
         fan_in: &FanIn,
     ) -> Result<Vec<i64>> {
-        let (cancel, queues) = (&self.sql().ends.cancel_members, [&*fan_in.member_queue]);
+        let cancel = &self.sql().ends.cancel_members;
+        let queues = [&*fan_in.member_queue];
         let arguments = || self.inner().arguments().add(fan_in.id);
         let rows = self.run_waking(scope, cancel, &queues, arguments).await?;
         rows.iter().map(|row| get(row, "id")).collect()

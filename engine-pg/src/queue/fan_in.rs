@@ -62,11 +62,15 @@ pub(super) fn has_member(schema: &str, fan_in: &str) -> String {
 
 fn fan_in(row: &PgRow) -> Result<FanIn> {
     let mut fan_in = FanIn::default();
-    (fan_in.id, fan_in.job, fan_in.members) =
-        (get(row, "id")?, get(row, "job")?, get(row, "members")?);
-    (fan_in.queue, fan_in.member_queue) = (get(row, "queue")?, get(row, "member_queue")?);
-    (fan_in.done, fan_in.dead) = (get(row, "done")?, get(row, "dead")?);
-    (fan_in.expired, fan_in.cancelled) = (get(row, "expired")?, get(row, "cancelled")?);
+    fan_in.id = get(row, "id")?;
+    fan_in.job = get(row, "job")?;
+    fan_in.members = get(row, "members")?;
+    fan_in.queue = get(row, "queue")?;
+    fan_in.member_queue = get(row, "member_queue")?;
+    fan_in.done = get(row, "done")?;
+    fan_in.dead = get(row, "dead")?;
+    fan_in.expired = get(row, "expired")?;
+    fan_in.cancelled = get(row, "cancelled")?;
     fan_in.run_id = get(row, "run_id")?;
     Ok(fan_in)
 }
@@ -74,7 +78,8 @@ fn fan_in(row: &PgRow) -> Result<FanIn> {
 fn member(row: &PgRow) -> Result<EndedMember> {
     let end = MemberEnd::named(&get::<String>(row, "how")?);
     let mut member = EndedMember::new(get(row, "fan_in")?, get(row, "job")?, end);
-    (member.error, member.output) = (get(row, "error")?, get(row, "output")?);
+    member.error = get(row, "error")?;
+    member.output = get(row, "output")?;
     member.payload = get(row, "payload")?;
     Ok(member)
 }
@@ -90,7 +95,8 @@ impl Postgres {
     }
 
     pub(super) async fn read_fan_ins(&self, after: i64, limit: i64) -> Result<Vec<FanIn>> {
-        let (list, arguments) = (&self.sql().fan_ins.list, || arguments![after, limit]);
+        let list = &self.sql().fan_ins.list;
+        let arguments = || arguments![after, limit];
         self.inner()
             .read(Scope::AutoCommit, list, arguments, fan_in)
             .await
@@ -103,7 +109,8 @@ impl Postgres {
         after: i64,
         limit: i64,
     ) -> Result<Vec<EndedMember>> {
-        let (members, arguments) = (&self.sql().fan_ins.members, || arguments![id, after, limit]);
+        let members = &self.sql().fan_ins.members;
+        let arguments = || arguments![id, after, limit];
         self.inner().read(scope, members, arguments, member).await
     }
 }

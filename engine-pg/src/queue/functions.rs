@@ -3,8 +3,8 @@
 //! These become part of the stored function bodies, so changing one requires a migration.
 
 use super::check::{BLOCKED_CHECK, CLEANUP_CHECK, NEW_CHECK, NO_GROUP};
-use super::claim::{Step, candidates, expiring};
-use super::watermark::{Line, Origin, Scans, Start};
+use super::claim::{ClaimStatus, candidates, expiring};
+use super::watermark::{JobIndex, Origin, Scans, Start};
 use super::{end, policy, row};
 use crate::old_snapshot::{AGE, HOLDERS};
 use crate::sql::replacing;
@@ -36,20 +36,23 @@ fn group_jobs(condition: &str, bound: &str) -> String {
 }
 
 /// Fills in the parts that `schema/functions.sql` shares with the engine's statements.
-pub(crate) fn complete_functions(sql: &str) -> String {
+pub(crate) fn expand_placeholders(sql: &str) -> String {
     let schema = "{schema}";
     let scans = Scans::new(schema, Origin::Variables);
     let without_group = &format!("queue = of_queue AND group_key = {NO_GROUP}");
-    let of_groups = format!("{} AND num_nonnulls(fan_in, run_id) = 0", row::NEAR_QUEUE);
-    let status = |status: Step| (status as i32).to_string();
+    let of_groups = format!(
+        "{} AND num_nonnulls(fan_in, run_id) = 0",
+        row::SAME_QUEUE_HASH
+    );
+    let status = |status: ClaimStatus| (status as i32).to_string();
     let parts = [
         ("{no_group}", NO_GROUP.into()),
         ("{new_check}", NEW_CHECK.into()),
         ("{blocked_check}", BLOCKED_CHECK.into()),
         ("{cleanup_check}", CLEANUP_CHECK.into()),
-        ("{claim_finished}", status(Step::Finished)),
-        ("{claim_plain}", status(Step::Plain)),
-        ("{claim_overdue}", status(Step::Overdue)),
+        ("{claim_finished}", status(ClaimStatus::Finished)),
+        ("{claim_plain}", status(ClaimStatus::Plain)),
+        ("{claim_overdue}", status(ClaimStatus::Overdue)),
         // The modes of `put_keyed` that apply a note.
         ("{deferred_replace}", "'noted replace'".into()),
         ("{deferred_rerun}", "'noted run'".into()),
@@ -63,13 +66,13 @@ pub(crate) fn complete_functions(sql: &str) -> String {
         ("{opened}", row::OPENED.to_string()),
         ("{is_replaceable}", row::REPLACEABLE.into()),
         ("{to_pending}", row::TO_PENDING.into()),
-        ("{immediately}", row::AT_ONCE.into()),
+        ("{immediately}", row::IMMEDIATELY.into()),
         ("{joins_at}", row::JOINS_AT.into()),
         ("{kept}", row::KEPT.into()),
         ("{next_run}", row::NEXT_RUN.into()),
         ("{replacing_next_run}", replacing(row::NEXT_RUN)),
         ("{replaced}", row::REPLACED.into()),
-        ("{lease_is_valid}", row::claim_holds("now")),
+        ("{lease_is_valid}", row::lease_is_valid("now")),
         (
             "{purge_done}",
             end::purge_done(schema, "of_queue", "now", "purges"),
@@ -82,7 +85,7 @@ pub(crate) fn complete_functions(sql: &str) -> String {
             "{is_own_note}",
             "writer = pg_current_xact_id_if_assigned()".into(),
         ),
-        ("{same_queue_hash}", row::NEAR_QUEUE.into()),
+        ("{same_queue_hash}", row::SAME_QUEUE_HASH.into()),
         ("{bookmark}", policy::bookmark(schema)),
         ("{claims}", policy::claims(schema, "claims")),
         ("{has_groups}", policy::has_groups(scans)),
@@ -104,8 +107,8 @@ pub(crate) fn complete_functions(sql: &str) -> String {
         ("{candidates}", candidates::candidates(scans, "search_limit")),
         ("{search_ready_expiring}", expiring::search_ready(schema)),
         ("{search_delayed_expiring}", expiring::search_delayed(schema)),
-        ("{first_ready}", scans.first(Line::Ready, "priority, run_at, id", "true", "search_limit")),
-        ("{first_opened}", scans.first(Line::Opened, "id, priority, opened_at, turn", "true", "search_limit")),
+        ("{first_ready}", scans.first(JobIndex::Ready, "priority, run_at, id", "true", "search_limit")),
+        ("{first_opened}", scans.first(JobIndex::Opened, "id, priority, opened_at, turn", "true", "search_limit")),
         ("{is_ready}", candidates::is_ready()),
     ];
     parts

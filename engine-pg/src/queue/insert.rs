@@ -1,7 +1,7 @@
 //! Enqueueing jobs.
 //!
 //! Every enqueue is a single statement. To send as little as possible, we choose the simplest of
-//! [`one`], [`alike`] and [`any`], with the narrowest [`Width`] that covers the jobs' options.
+//! [`one`], [`uniform`] and [`any`], with the narrowest [`Width`] that covers the jobs' options.
 //! Fan-ins use [`fan_in`]. See `docs/decisions/postgres-enqueue.md`.
 //!
 //! A grouped job is inserted parked, together with a check that tells the next claim to examine its
@@ -25,10 +25,10 @@ use crate::statement::{Scope, Statement, arguments};
 const ENQUEUEING: &str = "enqueueing";
 
 /// How many ids one `nextval` reserves. Must match the job id sequence's increment.
-pub(crate) const IDS_PER_DRAW: usize = 1000;
+pub(crate) const IDS_PER_BLOCK: usize = 1000;
 
 /// Durations up to this size, about 34,000 years, can be added without checking for overflow.
-const MAX_PLAIN_S: i64 = 1 << 40;
+const MAX_UNCHECKED_S: i64 = 1 << 40;
 
 /// The columns that an insert computes.
 const TIMES: &str = "run_at, created_at, expires_at";
@@ -40,7 +40,7 @@ const IS_LATE: &str = "run_at < created_at OR expires_at <= created_at";
 #[derive(Debug)]
 pub(super) struct Inserts {
     one: [Statement; 2],
-    alike: [Statement; 2],
+    uniform: [Statement; 2],
     any: [Statement; 3],
     keyed: Statement,
     fan_in: Statement,
@@ -52,8 +52,8 @@ impl Inserts {
         Self {
             one: [Common, Rare]
                 .map(|width| one(schema, channel, width.copied()).with_any_planner()),
-            alike: [Common, Rare]
-                .map(|width| alike(schema, channel, width.copied()).with_any_planner()),
+            uniform: [Common, Rare]
+                .map(|width| uniform(schema, channel, width.copied()).with_any_planner()),
             any: [Common, Rare, Grouped]
                 .map(|width| any(schema, channel, width).with_any_planner()),
             keyed: keyed(schema, channel).with_any_planner(),
@@ -71,29 +71,30 @@ impl Postgres {
         let Some(width) = jobs.iter().map(Width::of).max() else {
             return Ok(Results::new());
         };
-        let (inserts, offset) = (&self.sql().inserts, self.inner().clock_offset());
-        let once =
+        let inserts = &self.sql().inserts;
+        let offset = self.inner().clock_offset();
+        let as_scalars =
             width < Width::Grouped && cannot_overflow(&jobs[0], offset) && Enqueue::are_alike(jobs);
         let statement = match jobs {
-            [_] if once => &inserts.one[width as usize],
-            _ if once => &inserts.alike[width as usize],
+            [_] if as_scalars => &inserts.one[width as usize],
+            _ if as_scalars => &inserts.uniform[width as usize],
             _ => &inserts.any[width as usize],
         };
         let arguments = |wakes: &[String]| {
             let wake = wakes.first().map_or("", String::as_str);
             let first = match jobs {
-                [job] if once => arguments![offset, wake, job.payload],
-                _ if once => arguments![offset, wake].add_column(jobs, |job| job.payload),
+                [job] if as_scalars => arguments![offset, wake, job.payload],
+                _ if as_scalars => arguments![offset, wake].add_column(jobs, |job| job.payload),
                 _ => arguments![offset, wakes].add_column(jobs, |job| job.payload),
             };
-            width.add(first, jobs, once)
+            width.add(first, jobs, as_scalars)
         };
-        let topics = if once { &jobs[..1] } else { jobs };
+        let topics = if as_scalars { &jobs[..1] } else { jobs };
         let topics = topics.iter().map(|job| Topic::queue(job.queue));
         let wakes = OperationWakes::new(self.inner(), &scope, topics);
         let rows = wakes.run(scope, &[statement], arguments).await?;
         let mut ids = Results::with_capacity(jobs.len());
-        let blocks = jobs.chunks(if once { IDS_PER_DRAW } else { 1 });
+        let blocks = jobs.chunks(if as_scalars { IDS_PER_BLOCK } else { 1 });
         for (row, block) in rows.iter().zip(blocks) {
             ids.extend((get::<i64>(row, "id")?..=i64::MAX).take(block.len()));
         }
@@ -105,7 +106,8 @@ impl Postgres {
         scope: Scope<'_>,
         new: &NewFanIn<'_>,
     ) -> Result<Vec<i64>> {
-        let (inner, jobs) = (self.inner(), [&[new.follow_up], new.members].concat());
+        let inner = self.inner();
+        let jobs = [&[new.follow_up], new.members].concat();
         let arguments = |wakes: &[String]| {
             let first = inner
                 .arguments()
@@ -114,10 +116,8 @@ impl Postgres {
             arguments![Width::Grouped.add(first, &jobs, false); new.member_queue, new.requeued, new.run_id]
         };
         let topics = [new.follow_up.queue, new.member_queue].map(Topic::queue);
-        let (wakes, insert) = (
-            OperationWakes::new(inner, &scope, topics),
-            [&self.sql().inserts.fan_in],
-        );
+        let wakes = OperationWakes::new(inner, &scope, topics);
+        let insert = [&self.sql().inserts.fan_in];
         let rows = wakes.run(scope, &insert, arguments).await?;
         rows.iter().map(|row| get(row, "id")).collect()
     }
@@ -130,7 +130,8 @@ impl Postgres {
         if keyed.is_empty() {
             return Ok(Results::new());
         }
-        let (inner, in_tx) = (self.inner(), matches!(scope, Scope::InTx(_)));
+        let inner = self.inner();
+        let in_tx = matches!(scope, Scope::InTx(_));
         let jobs: Results<_> = keyed.iter().map(|keyed| keyed.job).collect();
         let arguments = |wakes: &[String]| {
             let first = inner.arguments().add(wakes);
@@ -158,7 +159,7 @@ impl Postgres {
 
 /// Returns whether the non-saturating additions in [`shared_values`] are safe for this job.
 fn cannot_overflow(job: &Enqueue<'_>, offset: i64) -> bool {
-    let plain = |seconds: i64| (-MAX_PLAIN_S..=MAX_PLAIN_S).contains(&seconds);
+    let plain = |seconds: i64| (-MAX_UNCHECKED_S..=MAX_UNCHECKED_S).contains(&seconds);
     let is_far = matches!(job.run_at, RunAt::After(delay) if !plain(delay));
     plain(offset) && !is_far && job.expires.is_none_or(plain)
 }
@@ -181,7 +182,8 @@ fn shared_values(now: &str, copied: &str) -> String {
 
 /// Inserts one job, which is the most frequent enqueue.
 fn one(schema: &str, channel: &str, copied: &str) -> Statement {
-    let (values, notify) = (shared_values(NOW, copied), notify_one(channel, "$2"));
+    let values = shared_values(NOW, copied);
+    let notify = notify_one(channel, "$2");
     let late = count_late(schema, IS_LATE);
     let text = format!(
         "INSERT INTO {schema}.jobs (payload, {TIMES}, {copied}) VALUES ($3, {values}) RETURNING id, {notify}, {late}"
@@ -190,11 +192,11 @@ fn one(schema: &str, channel: &str, copied: &str) -> Statement {
 }
 
 /// Inserts jobs that differ only in their payloads `$3`. Returns the first id of each block of
-/// [`IDS_PER_DRAW`] jobs.
+/// [`IDS_PER_BLOCK`] jobs.
 ///
 /// One id is drawn for each block, and all other values are sent once. `unnest` in the select list
 /// streams the payloads in their order.
-fn alike(schema: &str, channel: &str, copied: &str) -> Statement {
+fn uniform(schema: &str, channel: &str, copied: &str) -> Statement {
     // The subquery makes the server compute the time once instead of for every row.
     let values = shared_values(&format!("(SELECT {NOW})"), copied);
     let notify = notify_one(channel, "$2");
@@ -204,11 +206,11 @@ fn alike(schema: &str, channel: &str, copied: &str) -> Statement {
     let text = format!(
         "WITH heads AS MATERIALIZED (
              SELECT nextval({sequence}) AS id
-             FROM generate_series(0, (cardinality($3) - 1) / {IDS_PER_DRAW})
+             FROM generate_series(0, (cardinality($3) - 1) / {IDS_PER_BLOCK})
          ),
          inserted AS (
              INSERT INTO {schema}.jobs (id, payload, {TIMES}, {copied}) OVERRIDING SYSTEM VALUE
-             SELECT (ARRAY(SELECT id FROM heads))[1 + nth / {IDS_PER_DRAW}] + nth % {IDS_PER_DRAW},
+             SELECT (ARRAY(SELECT id FROM heads))[1 + nth / {IDS_PER_BLOCK}] + nth % {IDS_PER_BLOCK},
                  payload, {values}
              FROM (
                  SELECT unnest($3::bytea[]) AS payload,
@@ -223,7 +225,8 @@ fn alike(schema: &str, channel: &str, copied: &str) -> Statement {
 /// A subquery that unpacks the array arguments into one row per job, adding [`TIMES`] and the job's
 /// one-based `ordinal`.
 fn given(columns: &str) -> String {
-    let (run_at, arrays) = (saturating_add("now", "run_at"), parameters(7, columns));
+    let run_at = saturating_add("now", "run_at");
+    let arrays = parameters(7, columns);
     let expires_at = saturating_add("now", "expires");
     format!(
         "(SELECT payload, CASE WHEN is_relative THEN {run_at} ELSE run_at END AS run_at, now AS created_at,
@@ -246,8 +249,10 @@ fn checks(schema: &str, has_joined: &str) -> String {
 
 /// Inserts jobs with differing options. Parks grouped jobs as the SQL function `insert_run` does.
 fn any(schema: &str, channel: &str, width: Width) -> Statement {
-    let (copied, given) = (width.copied(), given(width.copied()));
-    let (notify, late) = (notify_all(channel, "$2"), count_late(schema, IS_LATE));
+    let copied = width.copied();
+    let given = given(width.copied());
+    let notify = notify_all(channel, "$2");
+    let late = count_late(schema, IS_LATE);
     let (parking, parked, checks) = match width {
         Width::Common | Width::Rare => Default::default(),
         Width::Grouped => (
@@ -282,13 +287,14 @@ fn any(schema: &str, channel: &str, width: Width) -> Statement {
 ///    inserted the necessary check.
 /// 3. The workflow's id, for a join. No follow-up is inserted in that case.
 fn fan_in(schema: &str, channel: &str) -> Statement {
-    let (copied, given) = (Width::Grouped.copied(), given(Width::Grouped.copied()));
-    let (notify, late) = (notify_all(channel, "$2"), count_late(schema, IS_LATE));
-    let (sequence, last) = (
-        literal(&format!("{schema}.jobs_id_seq")),
-        7 + names(copied).count(),
-    );
-    let (member_queue, requeued) = (format!("${last}::text"), format!("${}::bigint", last + 1));
+    let copied = Width::Grouped.copied();
+    let given = given(Width::Grouped.copied());
+    let notify = notify_all(channel, "$2");
+    let late = count_late(schema, IS_LATE);
+    let sequence = literal(&format!("{schema}.jobs_id_seq"));
+    let last = 7 + names(copied).count();
+    let member_queue = format!("${last}::text");
+    let requeued = format!("${}::bigint", last + 1);
     let run_id = format!("${}::bigint", last + 2);
     let waits = format!("ordinal = 1 AND (cardinality($3) > 1 OR {requeued} IS NOT NULL)");
     let checks = checks(schema, &format!("joins_at < {NEVER}"));
@@ -324,7 +330,8 @@ fn keyed(schema: &str, channel: &str) -> Statement {
         Width::Grouped.copied()
     );
     let in_tx = 7 + names(&columns).count();
-    let (given, wait) = (given(&columns), set_lock_timeout(in_tx + 1));
+    let given = given(&columns);
+    let lock_timeout = set_lock_timeout(in_tx + 1);
     let changed = "EXISTS (SELECT FROM inserted WHERE (result).wakes)";
     let notify = notify_if(channel, changed, "$2");
     // Lock keys in sorted order so that batches can't deadlock. Grouped jobs are the exception,
@@ -332,7 +339,7 @@ fn keyed(schema: &str, channel: &str) -> Statement {
     // lock timeout and is retried.
     let text = format!(
         "WITH sorted AS MATERIALIZED (
-            SELECT * FROM {given} WHERE {wait}
+            SELECT * FROM {given} WHERE {lock_timeout}
             ORDER BY CASE WHEN group_key IS NOT NULL THEN ordinal END, queue COLLATE \"C\", key COLLATE \"C\", ordinal
         ), inserted AS MATERIALIZED (
             SELECT ordinal, {schema}.put_keyed(ROW(

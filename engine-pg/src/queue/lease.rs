@@ -20,7 +20,8 @@ use alkstore::engine::{
 use const_format::formatcp;
 
 use super::end::{End, WAKES, end, expired, waking};
-use super::row::{CLAIMED, EXPIRED_AT, IN_QUEUE, LAPSED_AT, TO_PENDING, claim_holds};
+use super::policy::QueueKind;
+use super::row::{CLAIMED, IN_QUEUE, JOB_EXPIRED_AT, LEASE_EXPIRED_AT, TO_PENDING, lease_is_valid};
 use crate::Postgres;
 use crate::error::was_blocked;
 use crate::execute::single_attempt;
@@ -41,23 +42,24 @@ pub(super) struct Leases {
     progress: Statement,
     settle: Statement,
     locked: Statement,
-    /// For a plain queue, and for a gated one.
-    overdue: [Statement; 2],
+    overdue_plain: Statement,
+    overdue_gated: Statement,
 }
 
 impl Leases {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
         Self {
-            extend: extend(schema).upkeep().outliving_pool(),
-            extend_all: extend_all(schema).upkeep().outliving_pool(),
+            extend: extend(schema).allow_reserved().outliving_pool(),
+            extend_all: extend_all(schema).allow_reserved().outliving_pool(),
             shorten: shorten(schema, channel),
             progress: progress(schema).outliving_pool(),
             settle: settle(schema, channel)
-                .upkeep()
+                .allow_reserved()
                 .outliving_pool()
                 .replanned(),
-            locked: locked(schema).upkeep().outliving_pool(),
-            overdue: [false, true].map(|is_gated| overdue(schema, channel, is_gated).upkeep()),
+            locked: locked(schema).allow_reserved().outliving_pool(),
+            overdue_plain: overdue(schema, channel, QueueKind::Plain).allow_reserved(),
+            overdue_gated: overdue(schema, channel, QueueKind::Gated).allow_reserved(),
         }
     }
 }
@@ -68,13 +70,17 @@ impl Postgres {
         claims: &[ClaimId<'_>],
         extend: i64,
     ) -> Result<Results<bool>> {
-        let (inner, leases) = (self.inner(), &self.sql().leases);
+        let inner = self.inner();
+        let leases = &self.sql().leases;
         match claims {
             [] => Ok(Results::new()),
             [one] => {
                 let arguments =
                     || arguments![inner.arguments(); one.id, one.queue, one.claims, extend];
-                Ok([inner.run_any(AutoCommit, &leases.extend, arguments).await?].into())
+                Ok([inner
+                    .returns_row(AutoCommit, &leases.extend, arguments)
+                    .await?]
+                .into())
             }
             _ => {
                 let extended = self.try_extend(claims, extend).await?;
@@ -88,7 +94,8 @@ impl Postgres {
         claims: &[ClaimId<'_>],
         extend: i64,
     ) -> Result<Results<Option<bool>>> {
-        let (inner, extend_all) = (self.inner(), &self.sql().leases.extend_all);
+        let inner = self.inner();
+        let extend_all = &self.sql().leases.extend_all;
         let arguments = || add_claims(inner.arguments(), claims, |claim| claim).add(extend);
         let extended = inner.read(AutoCommit, extend_all, arguments, |row| {
             get(row, "extended")
@@ -111,26 +118,27 @@ impl Postgres {
         .await
         {
             Err(error) if was_blocked(&error) => Ok(None),
-            landed => landed.map(Some),
+            applied => applied.map(Some),
         };
-        if let Some(landed) = attempt(ends).await? {
-            return Ok(landed.into_iter().map(Some).collect());
+        if let Some(applied) = attempt(ends).await? {
+            return Ok(applied.into_iter().map(Some).collect());
         }
-        let (inner, locked) = (self.inner(), &self.sql().leases.locked);
+        let inner = self.inner();
+        let locked = &self.sql().leases.locked;
         let arguments = || Arguments::default().add_column(ends, |end| end.claim.id);
         let is_locked = changed(&inner.run(AutoCommit, locked, arguments).await?, ends.len())?;
-        let free = Vec::from_iter(
+        let unlocked = Vec::from_iter(
             zip(ends, &is_locked)
-                .filter(|(_, is)| !**is)
+                .filter(|(_, is_locked)| !**is_locked)
                 .map(|(end, _)| *end),
         );
-        let mut landed = Box::pin(attempt(&free))
+        let mut applied = Box::pin(attempt(&unlocked))
             .await?
             .unwrap_or_default()
             .into_iter();
         Ok(is_locked
             .iter()
-            .map(|is| if *is { None } else { landed.next() })
+            .map(|is_locked| if *is_locked { None } else { applied.next() })
             .collect())
     }
 
@@ -143,7 +151,8 @@ impl Postgres {
     }
 
     pub(super) async fn store_progress(&self, reports: &[Progress<'_>]) -> Result<Results<bool>> {
-        let (inner, progress) = (self.inner(), &self.sql().leases.progress);
+        let inner = self.inner();
+        let progress = &self.sql().leases.progress;
         let arguments = || {
             add_claims(inner.arguments(), reports, |report| &report.claim)
                 .add_column(reports, |report| report.value)
@@ -185,8 +194,11 @@ impl Postgres {
     }
 
     /// Runs [`overdue`], and logs the jobs that have died.
-    pub(super) async fn end_overdue(&self, queue: &str, is_gated: bool) -> Result<()> {
-        let overdue = &self.sql().leases.overdue[usize::from(is_gated)];
+    pub(super) async fn clean_up_expired(&self, queue: &str, kind: QueueKind) -> Result<()> {
+        let overdue = match kind {
+            QueueKind::Plain => &self.sql().leases.overdue_plain,
+            QueueKind::Gated => &self.sql().leases.overdue_gated,
+        };
         let arguments = || self.inner().arguments().add(queue);
         let died = self
             .run_waking(AutoCommit, overdue, &[queue], arguments)
@@ -232,19 +244,19 @@ pub(super) const ORDINAL: &str =
 pub(super) fn held() -> String {
     format!(
         "id = ANY ($2) AND {ORDINAL} IS NOT NULL AND {}",
-        claim_holds(SAME_NOW)
+        lease_is_valid(SAME_NOW)
     )
 }
 
 /// Sets one lease to expire in `$5` seconds. The clock is read after waiting for the row lock.
 fn extend(schema: &str) -> Statement {
-    let holds = claim_holds("clock.now");
+    let holds = lease_is_valid("clock.now");
     let deadline = saturating_add("clock.now", "$5");
-    let wait = set_lock_timeout(6);
+    let lock_timeout = set_lock_timeout(6);
     let claim = "id = $2 AND queue = $3 AND attempts + released = $4";
     let text = format!(
         "WITH held AS MATERIALIZED (
-             SELECT id FROM {schema}.jobs WHERE {claim} AND {wait} FOR NO KEY UPDATE
+             SELECT id FROM {schema}.jobs WHERE {claim} AND {lock_timeout} FOR NO KEY UPDATE
          ),
          clock AS MATERIALIZED (SELECT {CLOCK} AS now FROM held)
          UPDATE {schema}.jobs SET claim_expires_at = {deadline}
@@ -260,11 +272,9 @@ fn extend(schema: &str) -> Statement {
 /// Waiting for a locked job could let the other leases in the batch expire, so it is left for the
 /// next heartbeat. Nobody else can claim it while it is locked.
 fn extend_all(schema: &str) -> Statement {
-    let (held, holds, deadline) = (
-        held(),
-        claim_holds(SAME_NOW),
-        saturating_add(SAME_NOW, "$5"),
-    );
+    let held = held();
+    let holds = lease_is_valid(SAME_NOW);
+    let deadline = saturating_add(SAME_NOW, "$5");
     let text = format!(
         "WITH {GIVEN}, extended AS (
             UPDATE {schema}.jobs SET claim_expires_at = {deadline}
@@ -327,8 +337,10 @@ fn progress(schema: &str) -> Statement {
 ///
 /// Returns the positions of the settled claims. A duplicate claim only counts the first time.
 fn settle(schema: &str, channel: &str) -> Statement {
-    let (held, wait) = (held(), set_lock_timeout(8));
-    let (delay, error) = (&format!("$5[{ORDINAL}]"), &format!("$6[{ORDINAL}]"));
+    let held = held();
+    let lock_timeout = set_lock_timeout(8);
+    let delay = &format!("$5[{ORDINAL}]");
+    let error = &format!("$6[{ORDINAL}]");
     let which = "WHERE id = ANY (ARRAY(SELECT id FROM settled WHERE NOT stays_live))";
     let end = end(schema, which, End::DoneOrDead { error });
     let run_at = saturating_add(SAME_NOW, "delay");
@@ -344,7 +356,7 @@ fn settle(schema: &str, channel: &str) -> Statement {
     // have `run_at <= created_at` and count as immediately ready.
     let text = format!(
         "WITH {GIVEN}, settled AS MATERIALIZED (
-            SELECT id, {ORDINAL} AS ordinal, {delay} IS NOT NULL AS stays_live FROM {schema}.jobs WHERE {held} AND {wait}
+            SELECT id, {ORDINAL} AS ordinal, {delay} IS NOT NULL AS stays_live FROM {schema}.jobs WHERE {held} AND {lock_timeout}
             ORDER BY id FOR UPDATE
         ), {end}, freed AS (
             UPDATE {schema}.jobs SET {TO_PENDING}, (last_error, attempts, released, run_at, created_at) = (
@@ -365,26 +377,29 @@ fn settle(schema: &str, channel: &str) -> Statement {
 /// It also moves expired jobs to `dead_jobs` if there are only a few, or if the queue is gated,
 /// where they could block other jobs. Locked jobs are skipped, since another operation is changing
 /// them.
-fn overdue(schema: &str, channel: &str, is_gated: bool) -> Statement {
-    let most = match is_gated {
-        true => MAX_EXPIRED_PER_CLAIM,
-        false => MAX_EXPIRED_PER_FULL_CLAIM + 1,
+fn overdue(schema: &str, channel: &str, kind: QueueKind) -> Statement {
+    let is_gated = kind == QueueKind::Gated;
+    let limit = if is_gated {
+        MAX_EXPIRED_PER_CLAIM
+    } else {
+        MAX_EXPIRED_PER_FULL_CLAIM + 1
     };
     let others = "AND id <> ALL (ARRAY(SELECT id FROM lapsed))";
-    let expired = expired(schema, "id", others, most);
+    let expired = expired(schema, "id", others, limit);
     let error = &format!(
-        "CASE WHEN {EXPIRED_AT} {SAME_NOW} THEN '{EXPIRED}' ELSE '{MAX_ATTEMPTS_EXCEEDED}' END"
+        "CASE WHEN {JOB_EXPIRED_AT} {SAME_NOW} THEN '{EXPIRED}' ELSE '{MAX_ATTEMPTS_EXCEEDED}' END"
     );
-    let (which, is_stored) = ("WHERE id = ANY (ARRAY(SELECT id FROM dying))", "true");
+    let which = "WHERE id = ANY (ARRAY(SELECT id FROM dying))";
+    let is_stored = "true";
     let end = end(schema, which, End::Dead { error, is_stored });
     let waking = waking(channel, WAKES, 3);
     let text = format!(
         "WITH {READ_NOW}, lapsed AS MATERIALIZED (
-            SELECT id, {EXPIRED_AT} {SAME_NOW} OR attempts >= max_attempts AS dies
-            FROM {schema}.jobs WHERE {IN_QUEUE} AND {LAPSED_AT} {SAME_NOW}
+            SELECT id, {JOB_EXPIRED_AT} {SAME_NOW} OR attempts >= max_attempts AS dies
+            FROM {schema}.jobs WHERE {IN_QUEUE} AND {LEASE_EXPIRED_AT} {SAME_NOW}
             ORDER BY claim_expires_at, id LIMIT {MAX_LAPSED_PER_CLAIM} FOR UPDATE SKIP LOCKED
         ), expired AS MATERIALIZED ({expired}), dying AS (
-            SELECT id FROM expired WHERE {is_gated} OR (SELECT count(*) FROM expired) < {most}
+            SELECT id FROM expired WHERE {is_gated} OR (SELECT count(*) FROM expired) < {limit}
             UNION ALL SELECT id FROM lapsed WHERE dies
         ), {end}, freed AS (
             -- Naming run_at fires the trigger that counts late jobs.

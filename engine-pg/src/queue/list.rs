@@ -13,7 +13,7 @@ use alkstore::{Error, Job, JobState, Result};
 use sqlx::postgres::PgRow;
 
 use super::row::{
-    CLAIMED, CLAIMED_FOR_EVER, DEAD, DELAYED, DONE, IN_QUEUE, LIVE, NOT_PENDING, OPENED, PENDING,
+    CLAIMED, CLAIMED_FOREVER, DEAD, DELAYED, DONE, IN_QUEUE, LIVE, NOT_PENDING, OPENED, PENDING,
     READY, WAITING, any_job, job,
 };
 use crate::Postgres;
@@ -40,8 +40,9 @@ pub(super) struct Lists {
     waiting: Statement,
     dead: Statement,
     done: Statement,
-    /// The jobs of all queues: live ones, and dead ones.
-    all: [Statement; 2],
+    /// These two list the jobs of all queues, for exports.
+    all_live: Statement,
+    all_dead: Statement,
     counts: count::Counts,
 }
 
@@ -83,7 +84,7 @@ impl Lists {
             "{live} AND {PENDING} AND expires_at IS NOT NULL AND (expires_at, id) > ($4, $5)"
         );
         let by_deadline = |jobs| format!("{live} AND {jobs} AND (claim_expires_at, id) > ($4, $5)");
-        let processing = [CLAIMED, CLAIMED_FOR_EVER].map(by_deadline);
+        let processing = [CLAIMED, CLAIMED_FOREVER].map(by_deadline);
         // With `=` instead of `<=`, the planner could scan the primary key to get this order.
         let parked = by_deadline("claim_expires_at <= $4");
         let follow_ups = format!(
@@ -127,7 +128,8 @@ impl Lists {
             waiting: page(&[waiting], "claim_expires_at, id", SIZE),
             dead: page(&[dead_in_queue], "queue, id", SIZE),
             done: page(&[done], "kept_until DESC, id DESC", &done_size),
-            all: [all, format!("{dead} id > $5")].map(|jobs| page(&[jobs], "id", SIZE)),
+            all_live: page(&[all], "id", SIZE),
+            all_dead: page(&[format!("{dead} id > $5")], "id", SIZE),
             counts: count::Counts::new(schema),
         }
     }
@@ -155,8 +157,14 @@ fn page(ranges: &[String], order: &str, size: &str) -> Statement {
     Statement::reading("listing jobs", within_bytes(&jobs, order, size, "$7"))
 }
 
-/// A page request: queue, cursor, maximum jobs and maximum bytes.
-type Page<'q> = (&'q str, JobPosition, i64, i64);
+/// A request for one page of a list.
+#[derive(Clone, Copy)]
+pub(crate) struct Page<'q> {
+    pub(crate) queue: &'q str,
+    pub(crate) after: JobPosition,
+    pub(crate) limit: i64,
+    pub(crate) bytes: i64,
+}
 
 impl Postgres {
     pub(super) async fn read_job(
@@ -165,7 +173,8 @@ impl Postgres {
         queue: &str,
         id: i64,
     ) -> Result<Option<Job>> {
-        let (inner, lists) = (self.inner(), &self.sql().lists);
+        let inner = self.inner();
+        let lists = &self.sql().lists;
         let find = if inner.has_application_planner(&scope) {
             &lists.find_by_function
         } else {
@@ -177,7 +186,9 @@ impl Postgres {
         if let Some(job) = &mut found
             && job.state == JobState::Waiting
             && job.group.is_none()
-            && inner.run_any(scope, &lists.due_follow_up, by_id).await?
+            && inner
+                .returns_row(scope, &lists.due_follow_up, by_id)
+                .await?
         {
             job.state = JobState::Pending;
         }
@@ -201,9 +212,12 @@ impl Postgres {
         list: PolicyList,
         page: Page<'_>,
     ) -> Result<Vec<Job>> {
-        let (lists, (queue, [_, _, id], limit, bytes)) = (&self.sql().lists, page);
-        let parked =
-            |list, state| self.read_job_page(list, (queue, [0, state, id], limit, bytes), job);
+        let lists = &self.sql().lists;
+        let [_, _, id] = page.after;
+        let parked = |list, state| {
+            let after = [0, state, id];
+            self.read_job_page(list, Page { after, ..page }, job)
+        };
         match list {
             PolicyList::Opened => {
                 let mut jobs = parked(&lists.opened, OPENED).await?;
@@ -229,17 +243,33 @@ impl Postgres {
         limit: i64,
         bytes: i64,
     ) -> Result<Vec<Job>> {
-        let all = &self.sql().lists.all[usize::from(dead)];
-        self.read_job_page(all, ("", [0, 0, after], limit, bytes), job)
-            .await
+        let lists = &self.sql().lists;
+        let all = if dead {
+            &lists.all_dead
+        } else {
+            &lists.all_live
+        };
+        let page = Page {
+            queue: "",
+            after: [0, 0, after],
+            limit,
+            bytes,
+        };
+        self.read_job_page(all, page, job).await
     }
 
     async fn read_job_page(
         &self,
         list: &Statement,
-        (queue, [first, second, id], limit, bytes): Page<'_>,
+        page: Page<'_>,
         read: fn(&PgRow) -> Result<Job>,
     ) -> Result<Vec<Job>> {
+        let Page {
+            queue,
+            after: [first, second, id],
+            limit,
+            bytes,
+        } = page;
         let arguments =
             || arguments![self.inner().arguments(); queue, first, second, id, limit, bytes];
         self.inner().read(AutoCommit, list, arguments, read).await

@@ -11,21 +11,21 @@ use alkstore::{Policy, Rate, Result};
 use sqlx::postgres::PgRow;
 
 use super::end::waking;
-use super::row::{CLAIMED, CLAIMED_FOR_EVER, NEAR_QUEUE, OPENED, WAITING};
-use super::watermark::{Line, Origin, Scans};
+use super::row::{CLAIMED, CLAIMED_FOREVER, OPENED, SAME_QUEUE_HASH, WAITING};
+use super::watermark::{JobIndex, Origin, Scans};
 use crate::Postgres;
 use crate::queue::check::NO_GROUP;
 use crate::sql::{NOW, get, set_lock_timeout};
 use crate::statement::{Scope, Statement, arguments};
 
-/// [`KnownQueues`] is cleared when it grows beyond this size.
+/// [`KnownQueues`] is cleared beyond this size, so that short-lived queues can't leak memory.
 const MAX_QUEUES: usize = 10_000;
 
 /// How often a queue's acks also purge done jobs. Purges are spaced out because each one has to
 /// step over all the rows deleted since the last vacuum.
 const PURGE_INTERVAL: Duration = Duration::from_millis(200);
 /// The purge interval while an old snapshot stops vacuum from removing those rows.
-const HELD_PURGE_INTERVAL: Duration = Duration::from_secs(2);
+const OLD_SNAPSHOT_PURGE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Policies {
@@ -36,11 +36,12 @@ pub(super) struct Policies {
 
 impl Policies {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let (waking, wait) = (waking(channel, "true", 17), set_lock_timeout(18));
+        let waking = waking(channel, "true", 17);
+        let lock_timeout = set_lock_timeout(18);
         let set = format!(
             "SELECT {schema}.set_queue_policy({NOW}, ROW($2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, 0)),
                 {schema}.set_group_rate({NOW}, ROW($2, $13, $14, $15, $16)), {waking}
-            WHERE {wait}"
+            WHERE {lock_timeout}"
         );
         Self {
             set: Statement::waiting("setting a policy", set),
@@ -82,9 +83,9 @@ pub(super) fn is_paused(schema: &str) -> String {
 pub(super) fn has_groups(scans: Scans<'_>) -> String {
     let checks = match scans.origin {
         Origin::Beginning => format!("SELECT FROM {}.group_checks WHERE queue = $2", scans.schema),
-        _ => scans.checks("", NEAR_QUEUE, "NULL", "1"),
+        _ => scans.checks("", SAME_QUEUE_HASH, "NULL", "1"),
     };
-    let opened = scans.first(Line::Opened, "", "true", "1");
+    let opened = scans.first(JobIndex::Opened, "", "true", "1");
     format!("EXISTS ({checks}) OR EXISTS ({opened})")
 }
 
@@ -103,7 +104,7 @@ pub(super) fn claims(schema: &str, known: &str) -> String {
     let ids = format!("SELECT id FROM {schema}.jobs WHERE");
     format!(
         "CASE WHEN {known} IS NULL
-            THEN ARRAY({ids} {NEAR_QUEUE} AND {CLAIMED} UNION ALL {ids} {NEAR_QUEUE} AND {CLAIMED_FOR_EVER})
+            THEN ARRAY({ids} {SAME_QUEUE_HASH} AND {CLAIMED} UNION ALL {ids} {SAME_QUEUE_HASH} AND {CLAIMED_FOREVER})
             ELSE ARRAY({ids} id = ANY ({known}) AND coalesce(claim_expires_at, {WAITING}) NOT IN ({OPENED}, {WAITING})) END"
     )
 }
@@ -123,6 +124,15 @@ pub(super) fn policy(row: &PgRow) -> Result<Policy> {
     Ok(policy)
 }
 
+/// Which statements can claim from a queue. See [`super::claim`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum QueueKind {
+    /// Claims run concurrently.
+    Plain,
+    /// Claims are serialized, because the queue has a limit, a rate, groups or checks.
+    Gated,
+}
+
 /// Queues where this process has seen a policy or groups, or has sent a signal.
 ///
 /// This is a hint for which statement to try first. Stale entries are harmless, because each
@@ -140,12 +150,12 @@ struct Known {
 }
 
 impl KnownQueues {
-    pub(super) fn note(&self, queue: &str, is_gated: bool) {
+    pub(super) fn note(&self, queue: &str, kind: QueueKind) {
         let mut queues = locked(&self.0);
         if queues.len() > MAX_QUEUES {
             queues.clear();
         }
-        queues.entry(queue.to_owned()).or_default().is_gated = is_gated;
+        queues.entry(queue.to_owned()).or_default().is_gated = kind == QueueKind::Gated;
     }
 
     pub(super) fn is_gated(&self, queue: &str) -> bool {
@@ -159,9 +169,10 @@ impl Postgres {
     /// Records acks and returns how many done jobs they may purge, or 0 if no purge is due. The
     /// quota is twice the acks since the last purge, so that purging outpaces new done jobs.
     pub(super) fn purge_quota(&self, queue: &str, acks: usize) -> i64 {
-        let interval = match self.is_held(queue) {
-            true => HELD_PURGE_INTERVAL,
-            false => PURGE_INTERVAL,
+        let interval = if self.saw_old_snapshot(queue) {
+            OLD_SNAPSHOT_PURGE_INTERVAL
+        } else {
+            PURGE_INTERVAL
         };
         let mut queues = locked(&self.inner().known_queues.0);
         let Some(known) = queues.get_mut(queue) else {
@@ -181,8 +192,10 @@ impl Postgres {
         queue: &str,
         policy: Policy,
     ) -> Result<()> {
-        let (inner, pace) = (self.inner(), Pace::of(&policy));
-        let (rate, groups) = (policy.group_rate, Pace::of_groups(&policy));
+        let inner = self.inner();
+        let pace = Pace::of(&policy);
+        let rate = policy.group_rate;
+        let groups = Pace::of_groups(&policy);
         let arguments = || {
             arguments![inner.arguments(); queue, policy.keep_done_s, policy.limit, policy.rate.map(|rate| rate.claims),
                 policy.rate.map(|rate| rate.period_ms), policy.burst, policy.group_limit, policy.hold_on_dead,
@@ -196,7 +209,8 @@ impl Postgres {
     }
 
     pub(super) async fn stored_policy(&self, queue: &str) -> Result<Policy> {
-        let (inner, read) = (self.inner(), &self.sql().policies.read);
+        let inner = self.inner();
+        let read = &self.sql().policies.read;
         let stored = inner.read(Scope::AutoCommit, read, || arguments![queue], policy);
         Ok(stored.await?.pop().unwrap_or_default())
     }

@@ -61,9 +61,9 @@ pub(super) const OPENED: i64 = i64::MAX - 2;
 
 /// The `joins_at` of a grouped job without a delay, and the `due_at` of its check. Using the
 /// minimum keeps them due however far the clock moves backwards.
-pub(crate) const AT_ONCE: &str = MIN;
+pub(crate) const IMMEDIATELY: &str = MIN;
 pub(crate) const JOINS_AT: &str =
-    formatcp!("CASE WHEN run_at > created_at THEN run_at ELSE {AT_ONCE} END");
+    formatcp!("CASE WHEN run_at > created_at THEN run_at ELSE {IMMEDIATELY} END");
 
 /// The `joins_at` of a grouped follow-up, which only joins its group once its members finish.
 pub(crate) const NEVER: i64 = i64::MAX;
@@ -104,11 +104,11 @@ pub(super) const NOT_PENDING: &str = "claim_expires_at IS NOT NULL";
 
 /// Claimed jobs occupy two ranges of the lease deadline index, on either side of the parked jobs.
 pub(super) const CLAIMED: &str = formatcp!("claim_expires_at < {OPENED}");
-pub(super) const CLAIMED_FOR_EVER: &str = formatcp!("claim_expires_at > {WAITING}");
+pub(super) const CLAIMED_FOREVER: &str = formatcp!("claim_expires_at > {WAITING}");
 
 /// When a worker should wake to mark an expired job as dead. It is `numeric` to avoid overflow.
 pub(super) const CLEAR_AT: &str = formatcp!(
-    "(expires_at::numeric + CASE WHEN {CLAIMED} OR {CLAIMED_FOR_EVER} THEN {EXPIRY_GRACE_S} ELSE 0 END)"
+    "(expires_at::numeric + CASE WHEN {CLAIMED} OR {CLAIMED_FOREVER} THEN {EXPIRY_GRACE_S} ELSE 0 END)"
 );
 
 /// Matches pending and parked jobs that haven't started a workflow. Unique enqueues treat all other
@@ -117,11 +117,11 @@ pub(super) const REPLACEABLE: &str =
     formatcp!("coalesce(NOT has_begun, claim_expires_at IN ({OPENED}, {WAITING}), true)");
 
 /// Matches opened jobs. This is the predicate of the round-robin index, `jobs_turns`.
-pub(super) const HAS_TURN: &str = "turn IS NOT NULL";
+pub(super) const IN_ROUND_ROBIN: &str = "turn IS NOT NULL";
 
 /// Incomplete predicates for expired leases and expired jobs. Append the current time.
-pub(super) const LAPSED_AT: &str = formatcp!("{NOT_PENDING} AND claim_expires_at <");
-pub(super) const EXPIRED_AT: &str = "expires_at IS NOT NULL AND expires_at <=";
+pub(super) const LEASE_EXPIRED_AT: &str = formatcp!("{NOT_PENDING} AND claim_expires_at <");
+pub(super) const JOB_EXPIRED_AT: &str = "expires_at IS NOT NULL AND expires_at <=";
 
 /// The assignments that make a claimed job pending.
 pub(super) const TO_PENDING: &str = "worker_id = NULL, claim_expires_at = NULL";
@@ -132,21 +132,21 @@ pub(super) const TO_PENDING: &str = "worker_id = NULL, claim_expires_at = NULL";
 /// Hashes can collide, so [`IN_QUEUE`] compares the name too. Avoid that when reading only the
 /// first row: the planner treats the two conditions as independent, expects almost no rows, and may
 /// sort the whole queue.
-pub(super) const NEAR_QUEUE: &str =
+pub(super) const SAME_QUEUE_HASH: &str =
     "hashtextextended(queue, 0) = hashtextextended($2::text COLLATE \"C\", 0)";
 
 /// A condition on jobs of the queue `$2`.
-pub(super) const IN_QUEUE: &str = formatcp!("{NEAR_QUEUE} AND queue = $2");
+pub(super) const IN_QUEUE: &str = formatcp!("{SAME_QUEUE_HASH} AND queue = $2");
 
 /// Matches claimed jobs whose lease is still valid at `now`.
 ///
 /// The `coalesce` makes the planner use the primary key. A plain comparison would match the lease
 /// deadline index, and a plan cached while that index was empty would scan every claimed job.
-pub(super) fn claim_holds(now: &str) -> String {
+pub(super) fn lease_is_valid(now: &str) -> String {
     format!("coalesce(claim_expires_at, {MIN}) >= {now} AND worker_id IS NOT NULL")
 }
 
-/// Matches claimed jobs with more than half of their lease left. See [`claim_holds`] for the
+/// Matches claimed jobs with more than half of their lease left. See [`lease_is_valid`] for the
 /// `coalesce`.
 pub(super) fn lease_is_fresh(now: &str) -> String {
     format!("coalesce(claim_expires_at - {now} > visibility_timeout_s / 2, false)")
@@ -182,12 +182,17 @@ impl Width {
     }
 
     /// Binds `is_relative`, `run_at`, `expires` and the [copied](Self::copied) columns as arrays.
-    /// With `once`, binds only the first job's values, as scalars.
-    pub(super) fn add(self, mut all: Arguments, jobs: &[Enqueue<'_>], once: bool) -> Arguments {
+    /// With `as_scalars`, binds only the first job's values, as scalars.
+    pub(super) fn add(
+        self,
+        mut all: Arguments,
+        jobs: &[Enqueue<'_>],
+        as_scalars: bool,
+    ) -> Arguments {
         macro_rules! add {
             ($job:ident => $($value:expr),*) => {$(
                 all = match jobs {
-                    [$job, ..] if once => all.add($value),
+                    [$job, ..] if as_scalars => all.add($value),
                     _ => all.add_column(jobs, |$job| $value),
                 };
             )*};
@@ -225,7 +230,8 @@ pub(crate) fn settings(row: &PgRow) -> Result<JobSettings> {
 /// Decodes a job. The row must start with the [`LIVE`] or [`DEAD`] columns, in order.
 pub(crate) fn job(row: &PgRow) -> Result<Job> {
     let mut columns = Columns::new(row);
-    let (id, queue) = (columns.get("id")?, columns.get::<String>("queue")?);
+    let id = columns.get("id")?;
+    let queue = columns.get::<String>("queue")?;
     let mut job = Job::new(id, queue, columns.get("payload")?);
     job.priority = columns.get("priority")?;
     job.run_at = columns.get("run_at")?;
@@ -268,11 +274,9 @@ pub(crate) fn job(row: &PgRow) -> Result<Job> {
 /// Reads a job in any state from the columns [`DONE`].
 pub(super) fn any_job(row: &PgRow) -> Result<Job> {
     let mut job = job(row)?;
-    (job.output, job.done_at, job.kept_until) = (
-        get(row, "output")?,
-        get(row, "done_at")?,
-        get(row, "kept_until")?,
-    );
+    job.output = get(row, "output")?;
+    job.done_at = get(row, "done_at")?;
+    job.kept_until = get(row, "kept_until")?;
     if job.done_at.is_some() {
         job.state = JobState::Done;
     }

@@ -22,12 +22,12 @@
 //!
 //! If the server's clock moves backwards, a job can still be hidden until the next full survey.
 //!
-//! [`progress`] schedules surveys and computes the watermarks, and [`scans`] builds the SQL that
+//! [`tracker`] schedules surveys and computes the watermarks, and [`scans`] builds the SQL that
 //! uses them. See `docs/decisions/postgres-watermarks.md`.
 
-mod progress;
 mod scans;
 mod statements;
+mod tracker;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -40,24 +40,24 @@ use tokio::runtime::Handle;
 use crate::Postgres;
 use crate::statement::Scope;
 use crate::thresholds::Thresholds;
-use progress::{Begun, Progress, Survey};
+use tracker::{StartedSurvey, Survey, Tracker};
 
-pub(super) use progress::Starts;
-pub(super) use scans::{Line, Origin, Scans, Start};
+pub(super) use scans::{JobIndex, Origin, Scans, Start};
 pub(crate) use statements::{TOOK_LONG, late_jobs};
 pub(super) use statements::{count_late, survey};
+pub(super) use tracker::Watermarks;
 
 /// Maximum number of queues to track. The least recently surveyed queue is evicted.
 const MAX_QUEUES: usize = 1000;
 
 /// Watermarks for the queues that this process claims from.
 #[derive(Debug)]
-pub(crate) struct Watermarks {
-    queues: Mutex<HashMap<String, Progress>>,
+pub(crate) struct WatermarkCache {
+    queues: Mutex<HashMap<String, Tracker>>,
     thresholds: Thresholds,
 }
 
-impl Watermarks {
+impl WatermarkCache {
     pub(crate) fn new(thresholds: Thresholds) -> Self {
         Self {
             queues: Mutex::default(),
@@ -65,76 +65,81 @@ impl Watermarks {
         }
     }
 
-    fn progress(&self) -> MutexGuard<'_, HashMap<String, Progress>> {
+    fn trackers(&self) -> MutexGuard<'_, HashMap<String, Tracker>> {
         locked(&self.queues)
     }
 
     /// Records a claim's jobs and duration, which determine when the next survey is due.
     pub(super) fn record(&self, queue: &str, jobs: &[Job], took: Duration) {
-        let mut queues = self.progress();
+        let mut queues = self.trackers();
         if !queues.contains_key(queue) {
             if queues.len() >= MAX_QUEUES {
-                let oldest = queues.values().map(|progress| progress.surveyed).min();
-                queues.retain(|_, progress| Some(progress.surveyed) != oldest);
+                let oldest = queues.values().map(|tracker| tracker.surveyed_at).min();
+                queues.retain(|_, tracker| Some(tracker.surveyed_at) != oldest);
             }
-            queues.insert(queue.to_owned(), Progress::new(self.thresholds));
+            queues.insert(queue.to_owned(), Tracker::new(self.thresholds));
         }
-        let Some(progress) = queues.get_mut(queue) else {
+        let Some(tracker) = queues.get_mut(queue) else {
             return;
         };
-        progress.record(jobs, took);
+        tracker.record(jobs, took);
     }
 }
 
 impl Postgres {
     /// Returns the watermarks for a claim, or `None` to scan from the start. Runs a survey if due.
-    pub(super) async fn scan_starts(&self, queue: &str) -> Option<Arc<Starts>> {
+    pub(super) async fn watermarks_for_claim(&self, queue: &str) -> Option<Arc<Watermarks>> {
         let inner = self.inner();
         // Late jobs are detected with the server's clock, so a test clock disables watermarks.
         if inner.clock_offset() != 0 {
             return None;
         }
-        let begun = match inner.watermarks.progress().get_mut(queue) {
+        let started = match inner.watermarks.trackers().get_mut(queue) {
             None => return None,
-            Some(progress) if !progress.is_survey_due() => return progress.starts(),
-            Some(progress) => progress.begin_survey(),
+            Some(tracker) if !tracker.is_survey_due() => return tracker.watermarks(),
+            Some(tracker) => tracker.begin_survey(),
         };
         // A full survey can be slow, so don't wait for it. The current watermarks remain valid.
         match Handle::try_current() {
-            Ok(runtime) if begun.is_full => {
-                let (engine, queue) = (self.clone(), queue.to_owned());
-                runtime.spawn(async move { engine.run_survey(&queue, begun).await });
+            Ok(runtime) if started.is_full => {
+                let engine = self.clone();
+                let queue = queue.to_owned();
+                runtime.spawn(async move { engine.run_survey(&queue, started).await });
             }
-            _ => self.run_survey(queue, begun).await,
+            _ => self.run_survey(queue, started).await,
         }
-        inner.watermarks.progress().get(queue)?.starts()
+        inner.watermarks.trackers().get(queue)?.watermarks()
     }
 
     /// Returns whether the queue's last survey found that an old snapshot is held.
-    pub(super) fn is_held(&self, queue: &str) -> bool {
-        let queues = self.inner().watermarks.progress();
-        queues.get(queue).is_some_and(|progress| progress.is_held)
+    pub(super) fn saw_old_snapshot(&self, queue: &str) -> bool {
+        let queues = self.inner().watermarks.trackers();
+        queues
+            .get(queue)
+            .is_some_and(|tracker| tracker.saw_old_snapshot)
     }
 
     /// Returns the queue's watermarks, but only while an old snapshot is held. Never runs a survey.
-    pub(super) fn held_starts(&self, queue: &str) -> Option<Arc<Starts>> {
-        let queues = self.inner().watermarks.progress();
-        let is_useful = |progress: &&Progress| progress.is_held && self.inner().clock_offset() == 0;
-        queues.get(queue).filter(is_useful)?.starts()
+    pub(super) fn watermarks_if_old_snapshot(&self, queue: &str) -> Option<Arc<Watermarks>> {
+        let queues = self.inner().watermarks.trackers();
+        let is_useful =
+            |tracker: &&Tracker| tracker.saw_old_snapshot && self.inner().clock_offset() == 0;
+        queues.get(queue).filter(is_useful)?.watermarks()
     }
 
-    async fn run_survey(&self, queue: &str, begun: Begun) {
-        let survey = self.survey(queue, &begun.from).await;
+    async fn run_survey(&self, queue: &str, started: StartedSurvey) {
+        let survey = self.survey(queue, &started.from).await;
         if let Err(error) = &survey {
             tracing::debug!(error = %format_args!("{error:#}"), queue, "reading positions of live jobs failed");
         }
-        if let Some(progress) = self.inner().watermarks.progress().get_mut(queue) {
-            progress.end_survey(begun.number, survey.ok());
+        if let Some(tracker) = self.inner().watermarks.trackers().get_mut(queue) {
+            tracker.end_survey(started.number, survey.ok());
         }
     }
 
-    async fn survey(&self, queue: &str, from: &Starts) -> Result<Survey> {
-        let (inner, survey) = (self.inner(), &self.inner().statements.queue.survey);
+    async fn survey(&self, queue: &str, from: &Watermarks) -> Result<Survey> {
+        let inner = self.inner();
+        let survey = &inner.statements.queue.survey;
         let arguments = || from.add_to(inner.arguments().add(queue));
         let rows = inner.run(Scope::AutoCommit, survey, arguments).await?;
         let row = rows.first().ok_or_else(|| {

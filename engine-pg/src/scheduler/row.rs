@@ -52,9 +52,10 @@ pub(super) fn cron_outlook(schema: &str) -> String {
 
 /// Locks the schedule `$1`.
 pub(super) fn lock(schema: &str) -> Statement {
-    let wait = set_lock_timeout(2);
-    let text =
-        format!("SELECT {COLUMNS} FROM {schema}.schedules WHERE name = $1 AND {wait} FOR UPDATE");
+    let lock_timeout = set_lock_timeout(2);
+    let text = format!(
+        "SELECT {COLUMNS} FROM {schema}.schedules WHERE name = $1 AND {lock_timeout} FOR UPDATE"
+    );
     Statement::waiting("locking a schedule", text)
 }
 
@@ -63,7 +64,7 @@ pub(super) fn lock(schema: &str) -> Statement {
 /// There is one statement for unshifted rows and one for shifted rows. Each is paired with the
 /// shift that the caller must apply to the time arguments.
 pub(super) fn lock_cron(schema: &str) -> [(Statement, i64); 2] {
-    let wait = set_lock_timeout(4);
+    let lock_timeout = set_lock_timeout(4);
     let names = format!("SELECT name FROM {schema}.schedules WHERE {IS_ACTIVE_CRON}");
     [("true", "true", 0), (IS_SHIFTED, PLANNED_IS_SHIFTED, SHIFT)].map(|(rows, planned, shift)| {
         // Each range is read from its own index. With both bounds hidden in subqueries, the planner
@@ -75,7 +76,7 @@ pub(super) fn lock_cron(schema: &str) -> [(Statement, i64); 2] {
                      ORDER BY masked_next_at, name LIMIT $3)
                  UNION ALL ({names} AND {planned} AND planned_at > (SELECT $2) AND planned_at <= (SELECT {MAX})
                      ORDER BY planned_at DESC LIMIT $3)
-             ) AND coalesce({IS_ACTIVE_CRON} AND {rows} AND (masked_next_at <= $1 OR planned_at > $2), false) AND {wait}
+             ) AND coalesce({IS_ACTIVE_CRON} AND {rows} AND (masked_next_at <= $1 OR planned_at > $2), false) AND {lock_timeout}
              ORDER BY masked_next_at, name LIMIT $3 FOR UPDATE"
         );
         let lock = Statement::waiting("locking cron schedules", text);
@@ -85,12 +86,13 @@ pub(super) fn lock_cron(schema: &str) -> [(Statement, i64); 2] {
 
 /// Stores a schedule from [`arguments()`]. Returns no row if it exists and `replace` is false.
 pub(crate) fn put(schema: &str, channel: &str) -> Statement {
-    let (values, replace) = (parameters(3, COLUMNS), replacing(COLUMNS));
-    let wait = set_lock_timeout(3 + names(COLUMNS).count());
+    let values = parameters(3, COLUMNS);
+    let replace = replacing(COLUMNS);
+    let lock_timeout = set_lock_timeout(3 + names(COLUMNS).count());
     let notify = notify_all(channel, "$2::text[]");
     let text = format!(
         "WITH stored AS (
-             INSERT INTO {schema}.schedules ({COLUMNS}) SELECT {values} WHERE {wait}
+             INSERT INTO {schema}.schedules ({COLUMNS}) SELECT {values} WHERE {lock_timeout}
              ON CONFLICT (name) DO UPDATE SET {replace} WHERE $1
              RETURNING name
          )
@@ -100,7 +102,8 @@ pub(crate) fn put(schema: &str, channel: &str) -> Statement {
 }
 
 pub(crate) fn arguments(schedule: &ScheduleInfo, replace: bool, wakes: &[String]) -> Arguments {
-    let (settings, is_masked) = (schedule.settings, schedule.is_extended());
+    let settings = schedule.settings;
+    let is_masked = schedule.is_extended();
     let visible = |value| if is_masked { i64::MAX } else { value };
     let (next_at, planned_at) = schedule.stored_times();
     let arguments = arguments![replace, wakes]

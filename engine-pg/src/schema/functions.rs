@@ -27,8 +27,8 @@ const CREATE: &str = "CREATE OR REPLACE FUNCTION {schema}.";
 /// placeholders for [`Schema::text`].
 pub(super) static FUNCTIONS: LazyLock<String> = LazyLock::new(|| {
     let wake = |topic| literal(&encode(NO_SENDER, topic));
-    let functions = queue::complete_functions(include_str!("functions.sql"));
-    let functions = stream::complete_functions(&functions)
+    let functions = queue::expand_placeholders(include_str!("functions.sql"));
+    let functions = stream::expand_placeholders(&functions)
         .replace("{reserved_ids}", &RESERVED_IDS.to_string())
         .replace("{statement_tag}", statement::TAG)
         .replace("{took_long}", TOOK_LONG)

@@ -712,7 +712,7 @@ BEGIN
             RETURN;
         END IF;
 
-        -- Treat a job that a claim has marked as running (see `mark_skipped`).
+        -- If a claim has marked the job, treat it as running (see `mark_skipped`).
         is_pending := live.is_replaceable AND (live.is_own OR live.was_skipped IS NOT TRUE) IS TRUE;
         IF policy = 'hold' THEN
             IF is_pending THEN

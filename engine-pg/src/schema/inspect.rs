@@ -48,7 +48,7 @@ const SEQUENCES: [&str; 3] = ["jobs_id_seq", "streams_id_seq", TOKEN_SEQUENCE];
 
 /// State of a schema.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct SchemaState {
     /// Last migration that was applied; 0 if there is no schema.
     pub(super) revision: i64,
     /// The version table lacks its primary key, and this role may add it.
@@ -58,7 +58,7 @@ pub(super) struct Found {
     /// The pending indexes or lock tokens still have their earliest layout, and need repair.
     pub(super) is_early: bool,
     /// All tables were dropped, but sequences and functions remain.
-    pub(super) has_remains: bool,
+    pub(super) has_leftovers: bool,
     /// Some [`triggers`](super::triggers) are no longer enabled as we created them.
     pub(super) has_altered_triggers: bool,
     /// Functions to repair. Empty unless this role owns the tables and the revision is [`NEWEST`].
@@ -79,26 +79,26 @@ struct Relation {
 
 impl Schema {
     /// Inspects the schema. Fails if it has relations that the library did not make.
-    pub(super) async fn inspect(&self, connection: &mut PgConnection) -> Result<Found> {
+    pub(super) async fn inspect(&self, connection: &mut PgConnection) -> Result<SchemaState> {
         let fail = |error| failed(MIGRATING, error);
         let relations = self.relations(connection).await.map_err(fail)?;
         let Some(first) = relations.first() else {
-            return Ok(Found::default());
+            return Ok(SchemaState::default());
         };
         if relations.len() == 1
             && first.name == LATE_JOBS
             && self.counts_late_jobs(connection).await.map_err(fail)?
         {
-            return Ok(Found {
-                has_remains: true,
-                ..Found::default()
+            return Ok(SchemaState {
+                has_leftovers: true,
+                ..SchemaState::default()
             });
         }
         let exists = |name: &str| relations.iter().any(|relation| relation.name == name);
         let version_table = relations.iter().find(|table| table.name == VERSION_TABLE);
         let complete = TABLES.iter().all(|name| exists(name));
         let Some(version_table) = version_table.filter(|table| table.marked || complete) else {
-            return Err(self.occupied(&first.name));
+            return Err(self.name_conflict(&first.name));
         };
         let (version, revision) = match self.stored_version(connection).await.map_err(fail)? {
             Some(stored) => stored,
@@ -114,14 +114,14 @@ impl Schema {
             None => (0, 0),
         };
         if version == 0 {
-            return Err(self.occupied(VERSION_TABLE));
+            return Err(self.name_conflict(VERSION_TABLE));
         }
         if version > NEWEST {
             return Err(too_new(version));
         }
         let is_foreign = |(added, name): &&(i64, &str)| version < *added && exists(name);
         if let Some((_, name)) = LATER_RELATIONS.iter().find(is_foreign) {
-            return Err(self.occupied(name));
+            return Err(self.name_conflict(name));
         }
         let functions = self.compare_functions(connection).await.map_err(fail)?;
         if version_table.owned && revision > NEWEST && !functions.missing.is_empty() {
@@ -132,20 +132,22 @@ impl Schema {
                 ),
             ));
         }
-        Ok(Found {
+        Ok(SchemaState {
             revision,
-            has_remains: false,
+            has_leftovers: false,
             has_altered_triggers: !self.trigger_repairs(connection).await?.is_empty(),
             lacks_key: version_table.owned && !version_table.has_key,
             can_reserve: !functions.missing.contains(&"reserve_ids"),
             is_early: OLD_PENDING_INDEXES.into_iter().any(exists) || !exists(TOKEN_SEQUENCE),
-            functions: match version_table.owned && revision == NEWEST {
-                true => functions,
-                false => Functions::default(),
+            functions: if version_table.owned && revision == NEWEST {
+                functions
+            } else {
+                Functions::default()
             },
-            revocations: match version_table.owned {
-                true => self.revocations(connection).await.map_err(fail)?,
-                false => String::new(),
+            revocations: if version_table.owned {
+                self.revocations(connection).await.map_err(fail)?
+            } else {
+                String::new()
             },
         })
     }
@@ -229,7 +231,7 @@ impl Schema {
         rows.await?.iter().map(relation).collect()
     }
 
-    fn occupied(&self, relation: &str) -> Error {
+    fn name_conflict(&self, relation: &str) -> Error {
         Error::database(
             "the schema has relations that alkstore did not create",
             format!(

@@ -12,7 +12,7 @@ use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 
 use super::batches::batches;
 use super::functions::FUNCTIONS;
-use super::inspect::{Found, MARK, VERSION_TABLE, check_encoding, check_server};
+use super::inspect::{MARK, SchemaState, VERSION_TABLE, check_encoding, check_server};
 use super::migrations::{self, NEWEST, early_repairs};
 use super::{Schema, reserve};
 use crate::error::failed;
@@ -66,7 +66,7 @@ impl Schema {
         }
         if !is_current {
             begin(connection).await?;
-            let migrated = self.migrate_alone(connection, limit).await;
+            let migrated = self.migrate_under_lock(connection, limit).await;
             replacements = end(connection, migrated).await?;
         }
         if !replacements.is_empty() {
@@ -93,7 +93,7 @@ impl Schema {
     }
 
     /// Takes the migration lock until the transaction ends, then inspects the schema.
-    async fn lock(&self, connection: &mut PgConnection, limit: Duration) -> Result<Found> {
+    async fn lock(&self, connection: &mut PgConnection, limit: Duration) -> Result<SchemaState> {
         let fail = |error| failed(MIGRATING, error);
         // Unlike session locks, transaction locks work through a pooler.
         let lock = sqlx::query("SELECT pg_advisory_xact_lock($1)")
@@ -110,7 +110,7 @@ impl Schema {
 
     /// Installs or upgrades the schema and recreates missing functions, under the migration lock.
     /// Returns SQL to replace any functions that still differ.
-    async fn migrate_alone(
+    async fn migrate_under_lock(
         &self,
         connection: &mut PgConnection,
         limit: Duration,
@@ -118,25 +118,25 @@ impl Schema {
         let found = self.lock(connection, limit).await?;
         // Functions that outlived their tables may be from any release, and only the migrations
         // remove the obsolete ones.
-        if found.revision == 0 && !found.has_remains {
+        if found.revision == 0 && !found.has_leftovers {
             self.apply(connection, &migrations::install()).await?;
             return Ok(String::new());
         }
         let mut sql = String::from_iter(found.is_early.then(early_repairs));
         sql.extend(migrations::after(found.revision));
-        if found.has_remains {
+        if found.has_leftovers {
             sql = sql
                 .replace("CREATE FUNCTION {", "CREATE OR REPLACE FUNCTION {")
                 .replace("CREATE SEQUENCE {", "CREATE SEQUENCE IF NOT EXISTS {");
         }
         self.apply(connection, &sql).await?;
         let functions = self.inspect(connection).await?.functions;
-        match functions.missing.is_empty() {
-            true => Ok(functions.replacements),
-            false => self
-                .apply(connection, &FUNCTIONS)
+        if functions.missing.is_empty() {
+            Ok(functions.replacements)
+        } else {
+            self.apply(connection, &FUNCTIONS)
                 .await
-                .map(|()| String::new()),
+                .map(|()| String::new())
         }
     }
 

@@ -80,9 +80,12 @@ impl Schema {
     }
 
     pub(crate) fn migrations(&self) -> Vec<Migration> {
-        let migration = |(number, sql): (_, String)| match number > BASE {
-            true => Migration::additive(number, self.text(&sql)),
-            false => Migration::new(number, self.text(&sql)),
+        let migration = |(number, sql): (_, String)| {
+            if number > BASE {
+                Migration::additive(number, self.text(&sql))
+            } else {
+                Migration::new(number, self.text(&sql))
+            }
         };
         (1..).zip(after(0)).map(migration).collect()
     }

@@ -41,10 +41,10 @@ fn advance(schema: &str) -> Statement {
 
 /// Advances from offset 0, at which the consumer may have no row.
 fn advance_first(schema: &str) -> Statement {
-    let wait = set_lock_timeout(5);
+    let lock_timeout = set_lock_timeout(5);
     let text = format!(
         "INSERT INTO {schema}.offsets AS saved (stream, consumer, \"offset\")
-         SELECT $1::text, $2::text, $4::bigint WHERE {wait}
+         SELECT $1::text, $2::text, $4::bigint WHERE {lock_timeout}
          ON CONFLICT (stream, consumer) DO UPDATE SET \"offset\" = $4 WHERE saved.\"offset\" = $3
          RETURNING true"
     );
@@ -65,11 +65,11 @@ fn rewind(schema: &str) -> Statement {
 
 /// Locks a consumer's row and updates it if its offset satisfies `comparison`. This is an upsert
 /// because `ON CONFLICT` always uses the index, whereas an `UPDATE` might be planned as a scan.
-fn update(schema: &str, comparison: &str, changes: &str, lock_timeout: usize) -> String {
-    let wait = set_lock_timeout(lock_timeout);
+fn update(schema: &str, comparison: &str, changes: &str, timeout_parameter: usize) -> String {
+    let lock_timeout = set_lock_timeout(timeout_parameter);
     format!(
         "INSERT INTO {schema}.offsets (stream, consumer, \"offset\")
-         SELECT $1::text, $2::text, 0 WHERE CASE WHEN {wait} THEN {schema}.hold_offset($1, $2) {comparison} END
+         SELECT $1::text, $2::text, 0 WHERE CASE WHEN {lock_timeout} THEN {schema}.hold_offset($1, $2) {comparison} END
          ON CONFLICT (stream, consumer) DO UPDATE SET {changes}
          RETURNING true"
     )
@@ -77,10 +77,10 @@ fn update(schema: &str, comparison: &str, changes: &str, lock_timeout: usize) ->
 
 /// Registers a consumer. If it is already registered, this doesn't wait for its row lock.
 fn register(schema: &str) -> Statement {
-    let wait = set_lock_timeout(3);
+    let lock_timeout = set_lock_timeout(3);
     let text = format!(
         "INSERT INTO {schema}.offsets (stream, consumer, \"offset\", registered)
-         SELECT $1::text, $2::text, 0, true WHERE {wait} AND NOT EXISTS (
+         SELECT $1::text, $2::text, 0, true WHERE {lock_timeout} AND NOT EXISTS (
              SELECT FROM {schema}.offsets WHERE stream = $1 AND consumer = $2 AND registered
          )
          ON CONFLICT (stream, consumer) DO UPDATE SET registered = true"
@@ -90,20 +90,21 @@ fn register(schema: &str) -> Statement {
 
 /// Registers `$3` as a `by_key` consumer of stream `$2`, and wakes its queue if anything changed.
 fn register_by_key(schema: &str, channel: &str) -> Statement {
-    let (waking, wait) = (waking(channel, "has_changed", 4), set_lock_timeout(5));
+    let waking = waking(channel, "has_changed", 4);
+    let lock_timeout = set_lock_timeout(5);
     let text = format!(
-        "WITH registered AS MATERIALIZED (SELECT {schema}.register_by_key({NOW}, $2, $3) AS has_changed WHERE {wait})
+        "WITH registered AS MATERIALIZED (SELECT {schema}.register_by_key({NOW}, $2, $3) AS has_changed WHERE {lock_timeout})
          SELECT {waking} FROM registered"
     );
     Statement::waiting("registering a consumer", text)
 }
 
 fn save_attempts(schema: &str) -> Statement {
-    let wait = set_lock_timeout(4);
+    let lock_timeout = set_lock_timeout(4);
     let text = format!(
         "INSERT INTO {schema}.offsets AS saved
              (stream, consumer, \"offset\", registered, attempts, attempts_after)
-         SELECT $1::text, $2::text, 0, true, $3::bigint, 0 WHERE {wait}
+         SELECT $1::text, $2::text, 0, true, $3::bigint, 0 WHERE {lock_timeout}
          ON CONFLICT (stream, consumer) DO UPDATE
          SET registered = true, attempts = $3, attempts_after = saved.\"offset\""
     );

@@ -20,15 +20,15 @@ const STAGED: i64 = 0;
 /// The statements that read up to `$3` events of the stream `$1`.
 #[derive(Debug)]
 pub(super) struct Reads {
-    plain: Forms,
+    plain: Variants,
     /// Used only when necessary: the function materializes its rows, which doubles server time.
-    by_function: Forms,
+    by_function: Variants,
     after_saved: Statement,
     after_held: Statement,
 }
 
 #[derive(Debug)]
-struct Forms {
+struct Variants {
     after_offset: Statement,
     page: Statement,
 }
@@ -40,11 +40,11 @@ impl Reads {
         let plain = |offset: &str| select(schema, "$1", offset, "$3");
         let reading = |events| Statement::reading(READING, events);
         Self {
-            plain: Forms {
+            plain: Variants {
                 after_offset: reading(plain("$2")),
                 page: reading(page(&plain("$2"))),
             },
-            by_function: Forms {
+            by_function: Variants {
                 after_offset: reading(call("$2")).with_any_planner(),
                 page: reading(page(&call("$2"))).with_any_planner(),
             },
@@ -88,7 +88,7 @@ pub(super) struct Range<'a> {
 }
 
 impl Range<'_> {
-    fn pass(&mut self, event: &StreamEvent) {
+    fn advance_past(&mut self, event: &StreamEvent) {
         self.after = After::Offset(event.offset);
         self.limit -= 1;
         if let Some(bytes) = &mut self.bytes {
@@ -120,13 +120,16 @@ impl Postgres {
         stream: &str,
         mut range: Range<'_>,
     ) -> Result<Vec<StreamEvent>> {
-        let (inner, reads) = (self.inner(), &self.inner().statements.stream.reads);
+        let inner = self.inner();
+        let reads = &inner.statements.stream.reads;
         let forms = if inner.has_application_planner(&scope) {
             &reads.by_function
         } else {
             &reads.plain
         };
-        let (name, mut events, mut may_move) = (Arc::from(stream), Vec::new(), true);
+        let name = Arc::from(stream);
+        let mut events = Vec::new();
+        let mut may_move = true;
         loop {
             let statement = match (range.after, &scope) {
                 (After::Offset(_), _) if range.bytes.is_some() => &forms.page,
@@ -135,14 +138,15 @@ impl Postgres {
                 (After::SavedBy(_), Scope::InTx(_)) => &reads.after_held,
             };
             let rows = inner.run(reborrow(&mut scope), statement, || range.arguments(stream));
-            let (rows, mut has_staged) = (rows.await?, false);
+            let rows = rows.await?;
+            let mut has_staged = false;
             events.reserve(rows.len());
             for row in rows {
                 let event = event(&name, &row)?;
                 if event.offset == STAGED {
                     has_staged = true;
                 } else {
-                    range.pass(&event);
+                    range.advance_past(&event);
                     events.push(event);
                 }
             }
@@ -161,8 +165,10 @@ impl Postgres {
 
 fn event(stream: &Arc<str>, row: &PgRow) -> Result<StreamEvent> {
     let mut columns = Columns::new(row);
-    let (offset, key) = (columns.get("offset")?, columns.get("key")?);
-    let (payload, created_at) = (columns.get("payload")?, columns.get("created_at")?);
+    let offset = columns.get("offset")?;
+    let key = columns.get("key")?;
+    let payload = columns.get("payload")?;
+    let created_at = columns.get("created_at")?;
     let mut event = StreamEvent::new(Arc::clone(stream), offset, payload, created_at);
     event.key = key;
     event.headers = Headers::decode(columns.get("headers")?);

@@ -22,7 +22,7 @@ use sqlx::postgres::PgRow;
 
 use crate::Postgres;
 use crate::notify::{OperationWakes, notify_one};
-use crate::queue::MAX_BYTES_PER_STEP;
+use crate::queue::MAX_BYTES_PER_CHUNK;
 use crate::schema::STAGED_EVENTS;
 use crate::sql::{NOW, get, literal, set_lock_timeout};
 use crate::statement::{Arguments, Scope, Statement, reborrow};
@@ -40,7 +40,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const READ_ONLY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The number of staged events that justifies moving them in a separate commit.
-const MANY: i64 = 1000;
+const LARGE_BACKLOG: i64 = 1000;
 /// Delays before each attempt at a background move. There are several attempts because the
 /// appending transaction may still be open.
 const BACKGROUND_PAUSES_MS: [u64; 3] = [100, 1000, 10_000];
@@ -66,7 +66,7 @@ pub(super) struct Staging {
     /// Moves events unless the stream is locked. Returns no row if the session can't write.
     try_move: Statement,
     /// Like `try_move`, but moves a smaller chunk and may use the reserved connection.
-    try_move_beside: Statement,
+    try_move_outside_tx: Statement,
     /// For background moves. Returns no row if nothing is staged.
     try_move_unread: Statement,
     in_tx: in_tx::Statements,
@@ -95,11 +95,18 @@ impl Staging {
             insert: Statement::new(APPENDING, insert),
             move_waiting: Statement::waiting(
                 MOVING,
-                step(schema, true, MAX_PER_STEP, &set_lock_timeout(2)),
+                move_sql(schema, true, MAX_PER_STEP, &set_lock_timeout(2)),
             ),
-            try_move: Statement::new(MOVING, step(schema, false, MAX_PER_STEP, &may_write)),
-            try_move_beside: Statement::new(MOVING, step(schema, false, MANY, &may_write)).upkeep(),
-            try_move_unread: Statement::new(MOVING, step(schema, false, MANY, &has_staged)),
+            try_move: Statement::new(MOVING, move_sql(schema, false, MAX_PER_STEP, &may_write)),
+            try_move_outside_tx: Statement::new(
+                MOVING,
+                move_sql(schema, false, LARGE_BACKLOG, &may_write),
+            )
+            .allow_reserved(),
+            try_move_unread: Statement::new(
+                MOVING,
+                move_sql(schema, false, LARGE_BACKLOG, &has_staged),
+            ),
             in_tx: in_tx::Statements::new(schema),
             retries: Mutex::default(),
             appends: Mutex::default(),
@@ -107,12 +114,12 @@ impl Staging {
         }
     }
 
-    /// Counts an append, and returns `true` after every [`MANY`] appends to the stream.
+    /// Counts an append, and returns `true` after every [`LARGE_BACKLOG`] appends to the stream.
     fn count_append(&self, stream: &str) -> bool {
         let mut appends = locked(&self.appends);
         if let Some(count) = appends.get_mut(stream) {
             *count += 1;
-            return *count % MANY == 0;
+            return *count % LARGE_BACKLOG == 0;
         }
         if appends.len() >= MAX_COUNTED {
             appends.clear();
@@ -123,9 +130,9 @@ impl Staging {
 }
 
 /// Moves one chunk of stream `$1`'s staged events, if `condition` holds.
-fn step(schema: &str, waits: bool, rows: i64, condition: &str) -> String {
+fn move_sql(schema: &str, waits: bool, rows: i64, condition: &str) -> String {
     format!(
-        "SELECT {schema}.move_staged($1, {waits}, {rows}, {MAX_BYTES_PER_STEP}) AS more WHERE {condition}"
+        "SELECT {schema}.move_staged($1, {waits}, {rows}, {MAX_BYTES_PER_CHUNK}) AS more WHERE {condition}"
     )
 }
 
@@ -162,7 +169,8 @@ impl Postgres {
     }
 
     pub(super) async fn stage(&self, scope: Scope<'_>, event: &NewEvent<'_>) -> Result<()> {
-        let (inner, staging) = (self.inner(), self.staging());
+        let inner = self.inner();
+        let staging = self.staging();
         let wakes = OperationWakes::new(inner, &scope, [Topic::stream(event.stream)]);
         let arguments = |wakes: &[String]| {
             let arguments = inner.arguments().add(event.stream).add(event.key);
@@ -179,7 +187,8 @@ impl Postgres {
     /// Schedules a move, so that a stream with no readers doesn't build up a backlog for its next
     /// publish.
     fn move_in_background(&self, stream: &str) {
-        let (inner, stream) = (Arc::downgrade(self.inner()), stream.to_owned());
+        let inner = Arc::downgrade(self.inner());
+        let stream = stream.to_owned();
         self.inner().pool.background.spawn(async move {
             for pause in BACKGROUND_PAUSES_MS {
                 tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -189,10 +198,10 @@ impl Postgres {
                 let staging = engine.staging();
                 // Moves share the reserved connection with heartbeats. Run one at a time, so that a
                 // heartbeat waits for at most one chunk.
-                let _turn = staging.background.lock().await;
+                let _guard = staging.background.lock().await;
                 // Errors can be ignored, because the next read or publish moves the events.
                 while let Ok(Some(true)) = engine
-                    .move_step(Scope::AutoCommit, &staging.try_move_unread, &stream)
+                    .move_chunk(Scope::AutoCommit, &staging.try_move_unread, &stream)
                     .await
                 {}
             }
@@ -202,7 +211,7 @@ impl Postgres {
     /// Moves all of a stream's staged events in chunks, waiting for the stream's lock.
     pub(super) async fn move_all(&self, mut scope: Scope<'_>, stream: &str) -> Result<()> {
         let step = &self.staging().move_waiting;
-        while self.move_step(reborrow(&mut scope), step, stream).await? == Some(true) {}
+        while self.move_chunk(reborrow(&mut scope), step, stream).await? == Some(true) {}
         Ok(())
     }
 
@@ -244,7 +253,7 @@ impl Postgres {
         Moved::Last
     }
 
-    async fn move_step(
+    async fn move_chunk(
         &self,
         scope: Scope<'_>,
         step: &Statement,
@@ -267,7 +276,8 @@ impl Postgres {
         if !locked(&self.staging().retries).insert(stream.to_owned()) {
             return;
         }
-        let (inner, stream) = (Arc::downgrade(self.inner()), stream.to_owned());
+        let inner = Arc::downgrade(self.inner());
+        let stream = stream.to_owned();
         self.inner().pool.background.spawn(async move {
             tokio::time::sleep(pause).await;
             if let Some(inner) = inner.upgrade() {

@@ -2,7 +2,7 @@
 
 use alkstore::engine::EXPORT_PAGE_BYTES;
 
-use crate::queue::IDS_PER_DRAW;
+use crate::queue::IDS_PER_BLOCK;
 use crate::queue::check::{NEW_CHECK, NO_GROUP};
 use crate::queue::row::{
     JOINS_AT, KEPT, LIVE, NEVER, NEXT_RUN, NOT_IN_NEXT_RUN, SETTINGS, WAITING,
@@ -94,9 +94,10 @@ fn entries(fields: &str, payloads: bool) -> String {
     let names: Vec<_> = names.collect();
     let names = names.join(", ");
     let rows = format!("json_to_recordset($1::json) AS ({fields})");
-    match payloads {
-        true => format!("ROWS FROM ({rows}, unnest($2::bytea[])) AS given ({names}, payload)"),
-        false => format!("ROWS FROM ({rows}) AS given ({names})"),
+    if payloads {
+        format!("ROWS FROM ({rows}, unnest($2::bytea[])) AS given ({names}, payload)")
+    } else {
+        format!("ROWS FROM ({rows}) AS given ({names})")
     }
 }
 
@@ -243,7 +244,8 @@ impl Statements {
 /// jobs keep their ids and times, so they may lie behind the watermarks where claims start
 /// scanning.
 fn count_late(schema: &str, import: &Statement) -> Statement {
-    let (text, sequence) = (&import.text, late_jobs(schema));
+    let text = &import.text;
+    let sequence = late_jobs(schema);
     importing(format!(
         "WITH imported AS ({text} RETURNING queue, group_key, joins_at, created_at), checks AS (
             INSERT INTO {schema}.group_checks SELECT queue, group_key, joins_at, min(created_at) FROM imported
@@ -284,7 +286,7 @@ fn last_value(schema: &str, sequence: &str) -> String {
 fn last_ids(schema: &str) -> Statement {
     let [job, token] = SEQUENCES.map(|sequence| last_value(schema, sequence));
     let text = format!(
-        "SELECT coalesce({job} + {IDS_PER_DRAW} - 1, 0) AS job, coalesce({token}, 0) AS lock_token"
+        "SELECT coalesce({job} + {IDS_PER_BLOCK} - 1, 0) AS job, coalesce({token}, 0) AS lock_token"
     );
     Statement::reading("reading the last ids", text)
 }

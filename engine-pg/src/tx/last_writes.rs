@@ -30,7 +30,10 @@ pub(crate) fn prepare(schema: &str, clock: &Clock) -> String {
 
 /// Returns a write that acks a job, or raises an error if the claim was lost.
 pub(super) fn ack(clock_offset: i64, claim: &ClaimId<'_>) -> LastWrites {
-    let sql = format!("EXECUTE alkstore_ack ({}); ", of_claim(clock_offset, claim));
+    let sql = format!(
+        "EXECUTE alkstore_ack ({}); ",
+        claim_arguments(clock_offset, claim)
+    );
     LastWrites { sql, value: None }
 }
 
@@ -61,7 +64,7 @@ pub(super) fn step(clock_offset: i64, step: &NewStep<'_>) -> Option<LastWrites> 
             Some(bytes.to_vec()),
         )
     };
-    let claim = of_claim(clock_offset, &step.claim);
+    let claim = claim_arguments(clock_offset, &step.claim);
     let name = literal(step.name);
     let sql = format!(
         "EXECUTE alkstore_step ({claim}, {}, {name}, {argument}, {}); ",
@@ -78,7 +81,9 @@ pub(super) fn is_claim_lost(error: &sqlx::Error) -> bool {
     })
 }
 
-fn of_claim(clock_offset: i64, claim: &ClaimId<'_>) -> String {
-    let (id, queue, claims) = (claim.id, literal(claim.queue), claim.claims);
+fn claim_arguments(clock_offset: i64, claim: &ClaimId<'_>) -> String {
+    let id = claim.id;
+    let queue = literal(claim.queue);
+    let claims = claim.claims;
     format!("{clock_offset}, {id}, {queue}, {claims}")
 }

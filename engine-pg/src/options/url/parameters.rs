@@ -55,7 +55,7 @@ impl Parameters {
                 "ssl-key" => "sslkey",
                 name => name,
             };
-            if !is_of_driver(name) && !known().any(|known| known == name) {
+            if !is_driver_parameter(name) && !known().any(|known| known == name) {
                 let unknown = format!("it has the unknown parameter {name:?}");
                 if let Some(meant) = similar(name) {
                     return Err(format!("{unknown}; did you mean {meant}?"));
@@ -77,14 +77,14 @@ impl Parameters {
         found.map(|(_, value)| value.as_str())
     }
 
-    pub(super) fn of_driver(&self) -> impl Iterator<Item = &(String, String)> {
-        self.0.iter().filter(|(name, _)| is_of_driver(name))
+    pub(super) fn for_driver(&self) -> impl Iterator<Item = &(String, String)> {
+        self.0.iter().filter(|(name, _)| is_driver_parameter(name))
     }
 
     pub(super) fn warn_of_ignored(&self) {
         for (name, _) in &self.0 {
             let advice = match name.as_str() {
-                name if is_of_driver(name) || ENGINE.contains(&name) => continue,
+                name if is_driver_parameter(name) || ENGINE.contains(&name) => continue,
                 "channel_binding" => "authenticate the server with sslmode=verify-full",
                 "connect_timeout" | "pool_timeout" => "set `PostgresOptions::acquire_timeout`",
                 "connection_limit" => "set `PostgresOptions::pool`",
@@ -100,7 +100,7 @@ pub(super) fn warn_ignored(parameter: &str, advice: &str) {
     tracing::warn!(parameter, advice, "a URL parameter has no effect");
 }
 
-fn is_of_driver(name: &str) -> bool {
+fn is_driver_parameter(name: &str) -> bool {
     DRIVER.contains(&name) || name.starts_with("options[")
 }
 

@@ -17,7 +17,8 @@ pub(super) fn configure(
         let value = parameters.get(name).map(str::to_owned).or_else(variable);
         value.filter(|value| !value.is_empty())
     };
-    let (mut mode, has_mode) = (options.get_ssl_mode(), setting("sslmode").is_some());
+    let mut mode = options.get_ssl_mode();
+    let has_mode = setting("sslmode").is_some();
     for name in ["ssl", "requiressl"] {
         match parameters.get(name) {
             Some("true" | "1" | "require") if !has_mode => mode = PgSslMode::Require,

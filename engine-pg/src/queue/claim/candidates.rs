@@ -12,14 +12,16 @@
 //! See `docs/decisions/claims.md`.
 
 use super::expiring::LIFETIME;
-use crate::queue::row::{DELAYED, DELAYED_EXPIRING_BY_TIME, NEAR_QUEUE, READY, READY_EXPIRING};
-use crate::queue::watermark::{Line, Scans, Start};
+use crate::queue::row::{
+    DELAYED, DELAYED_EXPIRING_BY_TIME, READY, READY_EXPIRING, SAME_QUEUE_HASH,
+};
+use crate::queue::watermark::{JobIndex, Scans, Start};
 use crate::sql::NOW;
 
 /// How many due jobs or priorities a search reads before switching strategy.
 const MAX_SCANNED: i64 = 256;
 /// Number of candidates beyond the wanted ones, in case other claims lock some of them.
-pub(super) const SPARE: i64 = 64;
+pub(super) const SPARE_CANDIDATES: i64 = 64;
 
 /// Matches jobs that are ready to run.
 ///
@@ -34,7 +36,7 @@ pub(super) fn is_ready_at(now: &str) -> String {
 }
 
 pub(super) fn pending(schema: &str, condition: &str) -> String {
-    format!("{schema}.jobs WHERE {NEAR_QUEUE} AND {condition}")
+    format!("{schema}.jobs WHERE {SAME_QUEUE_HASH} AND {condition}")
 }
 
 /// A table and `WHERE` clause for immediately ready jobs without an expiry. It matches queue `$2`
@@ -82,7 +84,7 @@ pub(super) fn due_expiring(schema: &str, now: &str) -> String {
 /// A condition that is true if some live job has an expiry that hasn't passed.
 fn has_unexpired(schema: &str) -> String {
     format!(
-        "EXISTS (SELECT FROM {schema}.jobs WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL AND expires_at > {NOW})"
+        "EXISTS (SELECT FROM {schema}.jobs WHERE {SAME_QUEUE_HASH} AND expires_at IS NOT NULL AND expires_at > {NOW})"
     )
 }
 
@@ -96,7 +98,7 @@ pub(in crate::queue) fn has_expiring(schema: &str) -> String {
 }
 
 /// A condition that is true if a delayed or an expiring job may be ready.
-pub(in crate::queue) fn has_others(scans: Scans<'_>) -> String {
+pub(in crate::queue) fn has_delayed_or_expiring(scans: Scans<'_>) -> String {
     format!(
         "EXISTS (SELECT FROM {}) OR {}",
         due(scans),
@@ -105,12 +107,15 @@ pub(in crate::queue) fn has_others(scans: Scans<'_>) -> String {
 }
 
 /// CTEs for a `WITH RECURSIVE`. The last is `candidates (priority, run_at, id)`, which lists
-/// claimable jobs in claim order. Each search looks for `wanted` plus [`SPARE`] jobs.
+/// claimable jobs in claim order. Each search looks for `wanted` plus [`SPARE_CANDIDATES`] jobs.
 pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
-    let (schema, from_start) = (scans.schema, scans.start_bound("run_at", Start::Due));
-    let (ready, delayed) = (pending(schema, READY), pending(schema, DELAYED));
-    let (is_ready, is_due) = (is_ready(), format!("run_at <= {NOW}"));
-    let limit = format!("least({wanted}, 1000000) + {SPARE}");
+    let schema = scans.schema;
+    let from_start = scans.start_bound("run_at", Start::Due);
+    let ready = pending(schema, READY);
+    let delayed = pending(schema, DELAYED);
+    let is_ready = is_ready();
+    let is_due = format!("run_at <= {NOW}");
+    let limit = format!("least({wanted}, 1000000) + {SPARE_CANDIDATES}");
     let key = "priority, run_at, id";
     let first_delayed = |condition: &str| {
         format!(
@@ -135,9 +140,9 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
     };
     let ready_priorities = priorities(
         "ready_priorities",
-        &scans.first(Line::Ready, key, "true", "1"),
+        &scans.first(JobIndex::Ready, key, "true", "1"),
         &scans.first(
-            Line::Ready,
+            JobIndex::Ready,
             key,
             "priority < ready_priorities.priority",
             "1",
@@ -151,10 +156,8 @@ pub(in crate::queue) fn candidates(scans: Scans<'_>, wanted: &str) -> String {
     // Start at the priority's first live job, to skip the dead index entries before it.
     let from_first =
         format!("{is_ready} AND (run_at, id) >= (ready_priorities.run_at, ready_priorities.id)");
-    let (ready_top, delayed_top) = (
-        top("ready_priorities", &ready, &from_first),
-        top("delayed_priorities", &delayed, &is_due),
-    );
+    let ready_top = top("ready_priorities", &ready, &from_first);
+    let delayed_top = top("delayed_priorities", &delayed, &is_due);
     let has_unexpired = has_unexpired(schema);
     format!(
         "{ready_priorities},

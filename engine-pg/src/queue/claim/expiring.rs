@@ -23,7 +23,7 @@ use crate::sql::MIN;
 /// How many jobs a search may read in vain. Starting small wastes little on an unsuitable search.
 const BUDGETS: &str = "ARRAY[256, 4096]";
 /// How many priorities or lifetimes a search may visit. Each takes several index lookups.
-const MAX_STEPS: &str = "budget / 16";
+const MAX_VISITS: &str = "budget / 16";
 /// The lower bound to which [`LIFETIME`] clamps timestamps.
 const EARLIEST: &str = "(-2305843009213693952)";
 /// Seconds from `run_at` to expiry, clamped to avoid overflow. Must match the index expression.
@@ -129,7 +129,7 @@ fn delayed_in_order(schema: &str) -> Search {
                 SELECT {KEY} FROM {jobs} AND priority < heads.priority {CLAIM_ORDER} LIMIT 1
             ) AS below
         ),
-        visited AS MATERIALIZED (SELECT * FROM heads LIMIT {MAX_STEPS} + 1),
+        visited AS MATERIALIZED (SELECT * FROM heads LIMIT {MAX_VISITS} + 1),
         scanned AS MATERIALIZED (
             SELECT top.* FROM visited CROSS JOIN LATERAL (
                 SELECT {KEY}, queue = $2 AND expires_at > now AS is_hit FROM {jobs}
@@ -141,7 +141,7 @@ fn delayed_in_order(schema: &str) -> Search {
     );
     let is_complete = format!(
         "count(*) = most
-            OR (SELECT count(*) FROM scanned) < most + budget AND (SELECT count(*) FROM visited) <= {MAX_STEPS}"
+            OR (SELECT count(*) FROM scanned) < most + budget AND (SELECT count(*) FROM visited) <= {MAX_VISITS}"
     );
     Search { ctes, is_complete }
 }
@@ -163,7 +163,7 @@ fn by_lifetime(jobs: &str, is_ready: &str) -> Search {
     // The pair's jobs have expired if `run_at` is at or before this time. Clamping avoids overflow.
     let expired =
         "(greatest(least(now, 4611686018427387903), -4611686018427387904) - visited.lifetime)";
-    let is_complete = format!("(SELECT count(*) FROM visited) <= {MAX_STEPS}");
+    let is_complete = format!("(SELECT count(*) FROM visited) <= {MAX_VISITS}");
     let ctes = format!(
         "pairs AS (
             ({first})
@@ -172,7 +172,7 @@ fn by_lifetime(jobs: &str, is_ready: &str) -> Search {
                 SELECT * FROM (({shorter}) UNION ALL ({lower})) AS either ORDER BY priority DESC LIMIT 1
             ) AS below
         ),
-        visited AS MATERIALIZED (SELECT * FROM pairs LIMIT {MAX_STEPS} + 1),
+        visited AS MATERIALIZED (SELECT * FROM pairs LIMIT {MAX_VISITS} + 1),
         hits AS (
             SELECT top.* FROM visited CROSS JOIN LATERAL (
                 SELECT {KEY} FROM {jobs} AND queue = $2

@@ -2,12 +2,12 @@
 
 use alkstore::engine::{MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM};
 
-use super::Step;
-use super::candidates::{self, SPARE};
+use super::ClaimStatus;
+use super::candidates::{self, SPARE_CANDIDATES};
 use crate::queue::end::{WAKES, expire, expired};
 use crate::queue::policy::{has_groups, is_paused};
-use crate::queue::row::{EXPIRED_AT, LAPSED_AT, LIVE, NEAR_QUEUE, PENDING};
-use crate::queue::watermark::{Line, Scans, Start};
+use crate::queue::row::{JOB_EXPIRED_AT, LEASE_EXPIRED_AT, LIVE, PENDING, SAME_QUEUE_HASH};
+use crate::queue::watermark::{JobIndex, Scans, Start};
 use crate::sql::{NOW, READ_NOW, add_duration};
 use crate::statement::Statement;
 
@@ -40,7 +40,7 @@ fn update(schema: &str, worker: &str) -> String {
 /// An expression that marks the unique keys of skipped jobs if the `first` candidate wasn't picked.
 /// Without the marks, overlapping transactions could keep those jobs locked forever.
 ///
-/// It evaluates to true if there were more than [`SPARE`] candidates and all were locked.
+/// It evaluates to true if there were more than [`SPARE_CANDIDATES`] candidates and all were locked.
 fn mark_skipped(schema: &str, first: &str, candidates: &str, picked: &str) -> String {
     format!(
         "CASE WHEN ({first}) <> coalesce({picked}[1], 0)
@@ -48,7 +48,7 @@ fn mark_skipped(schema: &str, first: &str, candidates: &str, picked: &str) -> St
     )
 }
 
-/// The fast path: claims immediately ready jobs from the highest priority only.
+/// Claims immediately ready jobs from the highest priority only.
 ///
 /// - `$1` is the clock offset and `$2` the queue.
 /// - `$3` lists the workers, and `$4` the running totals of their limits.
@@ -56,16 +56,18 @@ fn mark_skipped(schema: &str, first: &str, candidates: &str, picked: &str) -> St
 /// - `$7` and `$8` are the watermarks, if `scans` uses them.
 ///
 /// Nothing is claimed if a delayed or expiring job may be ready, because it could come first. Every
-/// row includes the next [`Step`] and `has_policy`. If no job was claimed, they come in a status
-/// row with a null id, which is omitted if there is nothing to report.
+/// row includes the next [`ClaimStatus`] and `has_policy`. If no job was claimed, they come in a
+/// status row with a null id, which is omitted if there is nothing to report.
 ///
 /// The ids are collected in an array because the planner could rerun a subquery for each row,
 /// locking more jobs each time. That scan starts at the job found by `top`, so that it doesn't read
 /// the dead index entries a second time.
-pub(super) fn claim_top(scans: Scans<'_>) -> Statement {
+pub(super) fn fast_path(scans: Scans<'_>) -> Statement {
     let schema = scans.schema;
-    let (ready, others) = (candidates::ready(schema), candidates::has_others(scans));
-    let (is_ready, is_paused) = (candidates::is_ready(), is_paused(schema));
+    let ready = candidates::ready(schema);
+    let others = candidates::has_delayed_or_expiring(scans);
+    let is_ready = candidates::is_ready();
+    let is_paused = is_paused(schema);
     let update = update(
         schema,
         "CASE WHEN cardinality($4) = 1 THEN ($3::text[])[1] ELSE ($3::text[])[
@@ -74,22 +76,20 @@ pub(super) fn claim_top(scans: Scans<'_>) -> Statement {
     );
     let expired = format!(
         "SELECT FROM {schema}.jobs
-         WHERE {NEAR_QUEUE} AND {EXPIRED_AT} {NOW}
+         WHERE {SAME_QUEUE_HASH} AND {JOB_EXPIRED_AT} {NOW}
              {}",
         scans.start_bound("expires_at", Start::Expiry)
     );
-    let (starts, top) = (
-        scans.subqueries(),
-        scans.first(Line::Ready, "priority, run_at, id", "true", "1"),
-    );
+    let watermark_ctes = scans.subqueries();
+    let top = scans.first(JobIndex::Ready, "priority, run_at, id", "true", "1");
     let lower = scans.first(
-        Line::Ready,
+        JobIndex::Ready,
         "priority",
         "priority < (SELECT priority FROM top)",
         "1",
     );
     let has_groups = has_groups(scans);
-    let [finished, plain, overdue, gated] = Step::ALL.map(|step| step as i32);
+    let [finished, plain, overdue, gated] = ClaimStatus::ALL.map(|status| status as i32);
     let from_deadline = scans.start_bound("claim_expires_at", Start::Deadline);
     let first = format!(
         "SELECT id FROM {ready} AND queue = $2 AND priority = (SELECT priority FROM top)
@@ -101,7 +101,7 @@ pub(super) fn claim_top(scans: Scans<'_>) -> Statement {
     let near_top = format!(
         "SELECT id FROM {ready} AND priority = (SELECT priority FROM top)
             AND (run_at, id) >= ((SELECT run_at FROM top), (SELECT id FROM top))
-        ORDER BY run_at, id LIMIT least({WANTED}, 1000000) + {SPARE}"
+        ORDER BY run_at, id LIMIT least({WANTED}, 1000000) + {SPARE_CANDIDATES}"
     );
     let mark = mark_skipped(
         schema,
@@ -112,7 +112,7 @@ pub(super) fn claim_top(scans: Scans<'_>) -> Statement {
     let fit = fit(schema, "ids");
     let is_cut = "(SELECT count(*) FROM claimed) < (SELECT cardinality(ids) FROM picked)";
     let text = format!(
-        "WITH {starts}
+        "WITH {watermark_ctes}
          policy AS MATERIALIZED (
             SELECT {GATES} AS gates
             FROM {schema}.policies WHERE queue = $2
@@ -122,7 +122,7 @@ pub(super) fn claim_top(scans: Scans<'_>) -> Statement {
          overdue AS MATERIALIZED (
              SELECT WHERE EXISTS (
                  SELECT FROM {schema}.jobs
-                 WHERE {NEAR_QUEUE} AND {LAPSED_AT} {NOW}
+                 WHERE {SAME_QUEUE_HASH} AND {LEASE_EXPIRED_AT} {NOW}
                      {from_deadline}
              ) OR EXISTS ({expired}) AND NOT EXISTS (
                  {expired} OFFSET {MAX_EXPIRED_PER_FULL_CLAIM} LIMIT 1
@@ -147,10 +147,10 @@ pub(super) fn claim_top(scans: Scans<'_>) -> Statement {
          SELECT claimed.*, step, has_policy FROM remaining LEFT JOIN claimed ON true
          WHERE claimed.id IS NOT NULL OR step <> {finished} OR has_policy"
     );
-    Statement::new(CLAIMING, text).upkeep()
+    Statement::new(CLAIMING, text).allow_reserved()
 }
 
-/// The general query: claims from all pending indexes, with the same arguments as [`claim_top`]. If
+/// The general query: claims from all pending indexes, with the same arguments as [`fast_path`]. If
 /// it finds too few jobs, it also moves expired jobs to `dead_jobs`.
 ///
 /// An extra status row with a null id is returned if there is any of this to report:
@@ -158,13 +158,14 @@ pub(super) fn claim_top(scans: Scans<'_>) -> Statement {
 /// - `dead` and `dead_attempts`: the expired jobs' ids and attempt counts.
 /// - `wakes`: removing those jobs requires waking the queue.
 /// - `needs_gate`: the queue is now gated, or locked jobs filled the whole candidate list.
-pub(super) fn claim(scans: Scans<'_>) -> Statement {
+pub(super) fn general(scans: Scans<'_>) -> Statement {
     let schema = scans.schema;
     // A policy may have been set since the fast path ran.
     let is_gated = format!("EXISTS (SELECT FROM {schema}.policies WHERE queue = $2 AND {GATES})");
     let is_stopped = format!("({} OR {is_gated})", is_paused(schema));
     let is_ready = candidates::is_ready();
-    let (starts, candidates) = (scans.subqueries(), candidates::candidates(scans, WANTED));
+    let watermark_ctes = scans.subqueries();
+    let candidates = candidates::candidates(scans, WANTED);
     let update = update(schema, "($3::text[])[1 + width_bucket(ordinal - 1, $4)]");
     let from_expiry = scans.start_bound("expires_at", Start::Expiry);
     let if_too_few = format!("{from_expiry} AND (SELECT count(*) FROM picked) < {WANTED}");
@@ -180,7 +181,7 @@ pub(super) fn claim(scans: Scans<'_>) -> Statement {
     let fit = fit(schema, "ids");
     let text = format!(
         "WITH RECURSIVE {READ_NOW},
-         {starts}
+         {watermark_ctes}
          {candidates},
          -- Locked one by one, up to the wanted number.
          picked AS MATERIALIZED (
@@ -208,7 +209,7 @@ pub(super) fn claim(scans: Scans<'_>) -> Statement {
                  {WAKES} AS wakes, {is_gated} OR {mark} AS needs_gate OFFSET 0
          ) AS died LEFT JOIN claimed ON false WHERE died.wakes OR died.needs_gate OR died.ids <> '{{}}'"
     );
-    Statement::new(CLAIMING, text).upkeep()
+    Statement::new(CLAIMING, text).allow_reserved()
 }
 
 /// Claims from a gated queue by calling `claim_bounded`.
@@ -226,5 +227,5 @@ pub(super) fn gated(schema: &str) -> Statement {
             FROM (SELECT (job).*, step, has_policy, is_limited
                 FROM {schema}.claim_bounded($1, $2, $3, $4, {max_bytes}, $7, $8, $9, $10)) AS claimed"
     );
-    Statement::new(CLAIMING, text).upkeep()
+    Statement::new(CLAIMING, text).allow_reserved()
 }

@@ -11,10 +11,10 @@ use sqlx::postgres::PgRow;
 use super::{WAKES, expire, expired, waking};
 use crate::Postgres;
 use crate::notify::wake_deferred;
-use crate::queue::MAX_BYTES_PER_STEP;
+use crate::queue::MAX_BYTES_PER_CHUNK;
 use crate::queue::check::{NEW_CHECK, NO_GROUP};
 use crate::queue::policy::is_paused;
-use crate::queue::row::{AWAITS_MEMBERS, CLEAR_AT, DEAD, NEAR_QUEUE, WAITING, job};
+use crate::queue::row::{AWAITS_MEMBERS, CLEAR_AT, DEAD, SAME_QUEUE_HASH, WAITING, job};
 use crate::sql::{MAX, NOW, READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Scope, Statement, arguments};
 
@@ -39,7 +39,7 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
         "",
         MAX_PER_STEP,
     );
-    let [first, first_past, first_done] = ["expired", "past", "done"].map(within_step);
+    let [first, first_past, first_done] = ["expired", "past", "done"].map(within_chunk);
     let has_notices =
         format!("EXISTS (SELECT FROM {schema}.death_notices WHERE death_notices.queue = $2)");
     let is_stored = format!(
@@ -70,7 +70,7 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
         ),
          free_keys AS MATERIALIZED (
              SELECT ctid FROM {schema}.unique_keys
-             WHERE {NEAR_QUEUE} AND queue IS NOT DISTINCT FROM $2 AND num_nonnulls(free_at) = 1 AND coalesce(free_at, 0) <= {SAME_NOW}
+             WHERE {SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $2 AND num_nonnulls(free_at) = 1 AND coalesce(free_at, 0) <= {SAME_NOW}
              ORDER BY coalesce(free_at, 0) LIMIT {MAX_PER_STEP}
              FOR UPDATE SKIP LOCKED
          ),
@@ -81,7 +81,7 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
              INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in)
              SELECT queue, {NO_GROUP}, {NEW_CHECK}, {SAME_NOW}, fan_in FROM (
                  SELECT queue, fan_in, claim_expires_at, joins_at FROM {schema}.jobs
-                 WHERE {NEAR_QUEUE} AND claim_expires_at >= {WAITING} ORDER BY claim_expires_at, id LIMIT {MAX_PER_STEP}
+                 WHERE {SAME_QUEUE_HASH} AND claim_expires_at >= {WAITING} ORDER BY claim_expires_at, id LIMIT {MAX_PER_STEP}
              ) AS waiting
              WHERE fan_in IS NOT NULL AND {AWAITS_MEMBERS}
                  AND (SELECT true FROM {schema}.jobs WHERE member_of = waiting.fan_in ORDER BY id + 0 DESC LIMIT 1) IS NULL
@@ -101,13 +101,13 @@ pub(super) fn sweep(schema: &str, channel: &str) -> Statement {
     Statement::new("sweeping", text)
 }
 
-/// Selects the earliest ids from `rows (id, at, size)` until they reach [`MAX_BYTES_PER_STEP`].
-fn within_step(rows: &str) -> String {
+/// Selects the earliest ids from `rows (id, at, size)` until they reach [`MAX_BYTES_PER_CHUNK`].
+fn within_chunk(rows: &str) -> String {
     format!(
         "SELECT id FROM (
              SELECT id, sum(size) OVER (ORDER BY at, id ROWS UNBOUNDED PRECEDING) - size AS before
              FROM {rows}
-         ) AS summed WHERE before < {MAX_BYTES_PER_STEP}"
+         ) AS summed WHERE before < {MAX_BYTES_PER_CHUNK}"
     )
 }
 
@@ -167,10 +167,10 @@ pub(super) fn until_expiry(schema: &str) -> Statement {
     let is_paused = is_paused(schema);
     let text = format!(
         "SELECT least(greatest({CLEAR_AT} - {NOW}, 0), {MAX})::bigint AS seconds FROM {schema}.jobs
-        WHERE {NEAR_QUEUE} AND expires_at IS NOT NULL AND NOT {is_paused}
+        WHERE {SAME_QUEUE_HASH} AND expires_at IS NOT NULL AND NOT {is_paused}
         ORDER BY expires_at, id LIMIT 1"
     );
-    Statement::reading("reading the time of the next expiry", text).upkeep()
+    Statement::reading("reading the time of the next expiry", text).allow_reserved()
 }
 
 /// Moves a bounded number of expired jobs of queue `$2` to `dead_jobs`.
@@ -179,7 +179,7 @@ pub(super) fn expire_batch(schema: &str, channel: &str) -> Statement {
     let end = expire(schema, &expired, "true");
     let waking = waking(channel, WAKES, 3);
     let text = format!("WITH {READ_NOW}, {end} SELECT id, attempts, {waking} FROM ended");
-    Statement::new("marking expired jobs as dead", text).upkeep()
+    Statement::new("marking expired jobs as dead", text).allow_reserved()
 }
 
 impl Postgres {
@@ -222,9 +222,8 @@ impl Postgres {
     }
 
     pub(crate) async fn sweep(&self, queue: &str) -> Result<SweepStep> {
-        let (sweep, arguments) = (&self.sql().ends.sweep, || {
-            self.inner().arguments().add(queue)
-        });
+        let sweep = &self.sql().ends.sweep;
+        let arguments = || self.inner().arguments().add(queue);
         let rows = self
             .run_waking(Scope::AutoCommit, sweep, &[queue], arguments)
             .await?;
@@ -244,7 +243,8 @@ impl Postgres {
         queue: &str,
         ids: &[i64],
     ) -> Result<Vec<Job>> {
-        let (inner, take) = (self.inner(), &self.sql().ends.take_dead);
+        let inner = self.inner();
+        let take = &self.sql().ends.take_dead;
         // In a transaction this is part of a requeue, whose enqueue will wake the queue.
         let is_purge = matches!(scope, Scope::AutoCommit);
         let read = |row: &PgRow| {

@@ -10,8 +10,8 @@ use crate::Postgres;
 use crate::queue::check::NO_GROUP;
 use crate::queue::policy::{policy, policy_of};
 use crate::queue::row::{
-    CLAIMED, CLAIMED_FOR_EVER, DELAYED, HAS_TURN, LAPSED_AT, NEAR_QUEUE, NOT_PENDING, OPENED,
-    PENDING, READY, WAITING,
+    CLAIMED, CLAIMED_FOREVER, DELAYED, IN_ROUND_ROBIN, LEASE_EXPIRED_AT, NOT_PENDING, OPENED,
+    PENDING, READY, SAME_QUEUE_HASH, WAITING,
 };
 use crate::sql::{NOW, add_duration, get};
 use crate::statement::{Statement, arguments};
@@ -34,7 +34,7 @@ impl Counts {
                 SELECT count(*) FROM {schema}.jobs WHERE queue = $2 AND group_key = held.group_key AND joins_at IS NOT NULL
             ) AS waiting FROM (
                 SELECT group_key, min(id) AS id FROM {schema}.dead_jobs
-                WHERE {NEAR_QUEUE} AND queue IS NOT DISTINCT FROM $2 AND group_key IS NOT NULL
+                WHERE {SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $2 AND group_key IS NOT NULL
                     AND (SELECT hold_on_dead FROM {schema}.policies WHERE queue = $2)
                 GROUP BY group_key ORDER BY group_key LIMIT $1
             ) AS held ORDER BY group_key"
@@ -61,35 +61,37 @@ fn count_without(rows: &str, moved: &str) -> String {
 /// Queues whose hashes collide are counted together. Comparing names too would make the planner
 /// read all the jobs.
 fn count(schema: &str) -> Statement {
-    let near = "hashtextextended(queue, 0) = hash";
+    let same_hash = "hashtextextended(queue, 0) = hash";
     let up_to =
         |from: String| format!("(SELECT count(*) FROM (SELECT FROM {from} LIMIT $3) AS kind)");
-    let jobs = |condition: String| up_to(format!("{schema}.jobs WHERE {near} AND {condition}"));
+    let jobs =
+        |condition: String| up_to(format!("{schema}.jobs WHERE {same_hash} AND {condition}"));
     let ready = jobs(READY.into());
     let due = jobs(format!("{DELAYED} AND run_at <= now"));
     let delayed = count_without(
-        &format!("{schema}.jobs WHERE {near} AND {DELAYED} AND run_at > now"),
+        &format!("{schema}.jobs WHERE {same_hash} AND {DELAYED} AND run_at > now"),
         "resumed.jobs",
     );
     let resumed = unblocked::workflows(schema, "given.queue");
-    let lapsed = jobs(format!("{LAPSED_AT} now"));
+    let lapsed = jobs(format!("{LEASE_EXPIRED_AT} now"));
     let processing = jobs(format!("claim_expires_at >= now AND {CLAIMED}"));
-    let endless = jobs(CLAIMED_FOR_EVER.into());
+    let endless = jobs(CLAIMED_FOREVER.into());
     let dead = up_to(format!("{schema}.dead_jobs WHERE queue = given.queue"));
     let first = |condition: &str| {
         format!(
-            "SELECT priority, run_at FROM {schema}.jobs WHERE {near} AND {READY}
+            "SELECT priority, run_at FROM {schema}.jobs WHERE {same_hash} AND {READY}
              {condition} ORDER BY priority DESC, run_at, id LIMIT 1"
         )
     };
-    let (top, below) = (first(""), first("AND priority < tops.priority"));
+    let top = first("");
+    let below = first("AND priority < tops.priority");
     let text = format!(
         "SELECT {ready} + {due} + expiring.ready + resumed.jobs AS ready,
              greatest({delayed} + expiring.delayed, 0) AS delayed,
              least({processing} + {endless}, $3) AS processing, {lapsed} AS lapsed, {dead} AS dead,
              now, least(now, expiring.oldest, resumed.oldest, (
                  SELECT run_at FROM {schema}.jobs
-                 WHERE {near} AND {DELAYED} AND run_at <= now
+                 WHERE {same_hash} AND {DELAYED} AND run_at <= now
                  ORDER BY run_at, priority, id LIMIT 1
              ), (
                  WITH RECURSIVE tops AS (
@@ -110,7 +112,7 @@ fn count(schema: &str) -> Statement {
                  min(run_at) FILTER (WHERE run_at <= now) AS oldest
              FROM (
                  SELECT run_at, created_at, claim_expires_at FROM {schema}.jobs
-                 WHERE {near} AND expires_at IS NOT NULL AND expires_at > now LIMIT $3
+                 WHERE {same_hash} AND expires_at IS NOT NULL AND expires_at > now LIMIT $3
              ) AS first WHERE {PENDING}
          ) AS expiring
          CROSS JOIN LATERAL (
@@ -123,11 +125,11 @@ fn count(schema: &str) -> Statement {
 
 /// Selects the policies of the queues `$2`, and counts each kind of job up to `$3`.
 fn count_policy_jobs(schema: &str) -> Statement {
-    let near = "hashtextextended(queue, 0) = hashtextextended(name COLLATE \"C\", 0)";
+    let same_hash = "hashtextextended(queue, 0) = hashtextextended(name COLLATE \"C\", 0)";
     let up_to = |from: String| {
         format!("(SELECT count(*) FROM (SELECT FROM {schema}.{from} LIMIT $3) AS kind)")
     };
-    let parked = format!("jobs WHERE {near} AND claim_expires_at =");
+    let parked = format!("jobs WHERE {same_hash} AND claim_expires_at =");
     let opened = up_to(format!("{parked} {OPENED}"));
     let waiting = count_without(&format!("{schema}.{parked} {WAITING}"), "due.jobs");
     let follow_ups = unblocked::follow_ups(schema, "name");
@@ -138,9 +140,9 @@ fn count_policy_jobs(schema: &str) -> Statement {
     let text = format!(
         "SELECT policies.*, least({opened} + due.jobs, $3) AS opened, {waiting} AS waiting,
             {done} AS done, {NOW} AS now, due.ready_at,
-            (SELECT opened_at FROM {schema}.jobs WHERE queue = name AND {HAS_TURN}
+            (SELECT opened_at FROM {schema}.jobs WHERE queue = name AND {IN_ROUND_ROBIN}
             ORDER BY priority DESC, turn LIMIT 1),
-            (SELECT since FROM {schema}.group_checks WHERE {near} AND due_at <= {NOW} AND group_key <> {NO_GROUP} ORDER BY due_at, id LIMIT 1)
+            (SELECT since FROM {schema}.group_checks WHERE {same_hash} AND due_at <= {NOW} AND group_key <> {NO_GROUP} ORDER BY due_at, id LIMIT 1)
         FROM unnest($2::text[]) WITH ORDINALITY AS given (name, ordinal) LEFT JOIN LATERAL ({policy}) AS policies ON true
         CROSS JOIN LATERAL (
             SELECT count(*) FILTER (WHERE is_pending) AS jobs, min(ready_at) AS ready_at FROM ({follow_ups}) AS follow_ups
@@ -161,7 +163,8 @@ fn queues(schema: &str) -> Statement {
                  ORDER BY {hash} LIMIT 1"
             )
         };
-        let (first, later) = (next(""), next(&format!("AND {hash} > {name}.hash")));
+        let first = next("");
+        let later = next(&format!("AND {hash} > {name}.hash"));
         format!(
             "{name} AS (
                  ({first})
@@ -177,7 +180,8 @@ fn queues(schema: &str) -> Statement {
     let next_dead = |after: &str| {
         format!("SELECT queue FROM {schema}.dead_jobs {after} ORDER BY queue, id LIMIT 1")
     };
-    let (first_dead, later_dead) = (next_dead(""), next_dead("WHERE queue > dead.queue"));
+    let first_dead = next_dead("");
+    let later_dead = next_dead("WHERE queue > dead.queue");
     let text = format!(
         "WITH RECURSIVE {ready}, {delayed}, {expiring}, {claimed},
          dead AS (
@@ -205,7 +209,8 @@ fn queues(schema: &str) -> Statement {
 
 impl Postgres {
     pub(crate) async fn count(&self, queues: &[&str], limit: i64) -> Result<Vec<JobCounts>> {
-        let (inner, count) = (self.inner(), &self.sql().lists.counts.jobs);
+        let inner = self.inner();
+        let count = &self.sql().lists.counts.jobs;
         let arguments = || arguments![inner.arguments(); queues, limit];
         let read = |row: &PgRow| counts(row, limit);
         inner.read(AutoCommit, count, arguments, read).await
@@ -216,13 +221,16 @@ impl Postgres {
         queues: &[&str],
         limit: i64,
     ) -> Result<Vec<PolicyCounts>> {
-        let (inner, count) = (self.inner(), &self.sql().lists.counts.policy_jobs);
+        let inner = self.inner();
+        let count = &self.sql().lists.counts.policy_jobs;
         let arguments = || arguments![inner.arguments(); queues, limit];
         let read = |row: &PgRow| {
-            let (mut counts, now) = (PolicyCounts::default(), get::<i64>(row, "now")?);
+            let mut counts = PolicyCounts::default();
+            let now = get::<i64>(row, "now")?;
             counts.policy = policy(row)?;
-            (counts.opened, counts.waiting, counts.done) =
-                (get(row, "opened")?, get(row, "waiting")?, get(row, "done")?);
+            counts.opened = get(row, "opened")?;
+            counts.waiting = get(row, "waiting")?;
+            counts.done = get(row, "done")?;
             let unchecked = get::<Option<i64>>(row, "since")?.filter(|_| counts.waiting > 0);
             let since = [get(row, "opened_at")?, get(row, "ready_at")?, unchecked]
                 .into_iter()
@@ -235,15 +243,19 @@ impl Postgres {
     }
 
     pub(crate) async fn queue_names(&self, limit: i64) -> Result<Vec<String>> {
-        let (inner, queues) = (self.inner(), &self.sql().lists.counts.queues);
-        let (arguments, read) = (|| arguments![limit], |row: &PgRow| get(row, "queue"));
+        let inner = self.inner();
+        let queues = &self.sql().lists.counts.queues;
+        let arguments = || arguments![limit];
+        let read = |row: &PgRow| get(row, "queue");
         inner.read(AutoCommit, queues, arguments, read).await
     }
 
     pub(crate) async fn read_held_groups(&self, queue: &str, limit: i64) -> Result<Vec<HeldGroup>> {
-        let (held, arguments) = (&self.sql().lists.counts.held, || arguments![limit, queue]);
+        let held = &self.sql().lists.counts.held;
+        let arguments = || arguments![limit, queue];
         let read = |row: &PgRow| {
-            let (group, dead_job) = (get(row, "group_key")?, get(row, "id")?);
+            let group = get(row, "group_key")?;
+            let dead_job = get(row, "id")?;
             Ok(HeldGroup::new(group, dead_job, get(row, "waiting")?))
         };
         self.inner().read(AutoCommit, held, arguments, read).await

@@ -48,7 +48,8 @@ pub(super) fn follow_up(schema: &str) -> String {
 /// Selects the `id`, `ready_at` and `is_pending` of a queue's due follow-ups. A grouped one isn't
 /// pending until its group admits it.
 pub(super) fn follow_ups(schema: &str, queue: &str) -> String {
-    let (checks, is_due) = (checks(schema, queue), is_due_follow_up(schema));
+    let checks = checks(schema, queue);
+    let is_due = is_due_follow_up(schema);
     let job = job(
         schema,
         &format!("(SELECT job FROM {schema}.fan_ins WHERE id = checks.fan_in)"),

@@ -6,7 +6,7 @@
 use super::statements::{SERVER, late, late_jobs};
 use crate::queue::check::{BLOCKED_CHECK, CLEANUP_CHECK, NEW_CHECK};
 use crate::queue::claim::candidates;
-use crate::queue::row::HAS_TURN;
+use crate::queue::row::IN_ROUND_ROBIN;
 use crate::sql::{MAX, MIN, NOW};
 
 /// The columns of a *level*. Together the levels cover every possible priority, highest first.
@@ -26,8 +26,8 @@ pub(super) fn check_id(number: &str) -> String {
 pub(in crate::queue) enum Origin {
     /// No watermarks. Scans start at the first index entry.
     Beginning,
-    /// From this parameter number and the next, bound by [`Starts`](super::Starts). The statement
-    /// must begin with [`Scans::subqueries`].
+    /// From this parameter number and the next, bound by [`Watermarks`](super::Watermarks). The
+    /// statement must begin with [`Scans::subqueries`].
     Arguments(usize),
     /// From a function's `starts`, `levels` and `first_check` variables. The function must run
     /// [`Scans::validation`] first.
@@ -45,7 +45,7 @@ pub(in crate::queue) enum Start {
 
 /// An index in claim order, with a watermark for each priority.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::queue) enum Line {
+pub(in crate::queue) enum JobIndex {
     /// Immediately ready jobs without an expiry. See [`candidates::ready`].
     Ready,
     /// Jobs admitted by their groups, in round-robin order.
@@ -66,7 +66,7 @@ impl<'s> Scans<'s> {
 
     /// A condition that the watermarks are still valid: there has been no late job or server
     /// restart, and the clock isn't behind the mark.
-    fn holds(starts: &str, sequence: &str) -> String {
+    fn are_valid(starts: &str, sequence: &str) -> String {
         let late = late(sequence);
         format!(
             "coalesce({starts}::bigint[] <> '{{}}' AND {starts}[1] = {late} AND {starts}[2] = {SERVER} AND {starts}[3] <= {NOW}, false)"
@@ -79,10 +79,10 @@ impl<'s> Scans<'s> {
         let Origin::Arguments(starts) = self.origin else {
             return String::new();
         };
-        let holds = Self::holds(&format!("${starts}"), &late_jobs(self.schema));
+        let are_valid = Self::are_valid(&format!("${starts}"), &late_jobs(self.schema));
         let levels = starts + 1;
         format!(
-            "valid AS MATERIALIZED (SELECT ${starts}::bigint[] AS starts, ${levels}::bigint[] AS levels WHERE {holds}),
+            "valid AS MATERIALIZED (SELECT ${starts}::bigint[] AS starts, ${levels}::bigint[] AS levels WHERE {are_valid}),
             levels AS MATERIALIZED ({}),",
             Self::levels_of("(SELECT levels FROM valid)")
         )
@@ -96,7 +96,7 @@ impl<'s> Scans<'s> {
         levels := NULL;
     END IF;
     first_check := {}",
-            Self::holds("starts", "{late_jobs}"),
+            Self::are_valid("starts", "{late_jobs}"),
             check_id(&format!("coalesce(starts[{}], 0)", Start::Check as u8))
         )
     }
@@ -114,16 +114,18 @@ impl<'s> Scans<'s> {
 
     /// An expression for a watermark, or for the lowest possible value if there is none.
     pub(in crate::queue) fn start(self, start: Start) -> String {
-        let (at, is_check) = (start as u8, matches!(start, Start::Check));
+        let at = start as u8;
+        let is_check = matches!(start, Start::Check);
         let value = match self.origin {
             Origin::Variables if is_check => return "first_check".to_owned(),
             Origin::Variables => format!("starts[{at}]"),
             Origin::Arguments(_) => format!("(SELECT starts[{at}] FROM valid)"),
             Origin::Beginning => "NULL".to_owned(),
         };
-        match is_check {
-            true => check_id(&format!("coalesce({value}, 0)")),
-            false => format!("coalesce({value}, {MIN})"),
+        if is_check {
+            check_id(&format!("coalesce({value}, 0)"))
+        } else {
+            format!("coalesce({value}, {MIN})")
         }
     }
 
@@ -138,27 +140,25 @@ impl<'s> Scans<'s> {
     /// Selects the first `limit` jobs whose priority satisfies `condition`, in claim order.
     pub(in crate::queue) fn first(
         self,
-        line: Line,
+        index: JobIndex,
         columns: &str,
         condition: &str,
         limit: &str,
     ) -> String {
-        let (jobs, key, start) = match line {
-            Line::Ready => (
+        let (jobs, key, start) = match index {
+            JobIndex::Ready => (
                 candidates::ready(self.schema),
                 "run_at, id",
                 "levels.run_at, levels.id",
             ),
-            Line::Opened => (
-                format!("{}.jobs WHERE queue = $2 AND {HAS_TURN}", self.schema),
+            JobIndex::Opened => (
+                format!("{}.jobs WHERE queue = $2 AND {IN_ROUND_ROBIN}", self.schema),
                 "turn",
                 "levels.turn",
             ),
         };
-        let (jobs, order) = (
-            format!("SELECT {columns} FROM {jobs} AND {condition}"),
-            format!("ORDER BY priority DESC, {key} LIMIT {limit}"),
-        );
+        let jobs = format!("SELECT {columns} FROM {jobs} AND {condition}");
+        let order = format!("ORDER BY priority DESC, {key} LIMIT {limit}");
         let levels = match self.origin {
             Origin::Beginning => return format!("{jobs} {order}"),
             Origin::Arguments(_) => "levels".to_owned(),
@@ -186,7 +186,8 @@ impl<'s> Scans<'s> {
         until: &str,
         limit: &str,
     ) -> String {
-        let (schema, first_check) = (self.schema, self.start(Start::Check));
+        let schema = self.schema;
+        let first_check = self.start(Start::Check);
         format!(
             "SELECT found.* FROM (VALUES ({NEW_CHECK}, -1), ({BLOCKED_CHECK}, {BLOCKED_CHECK}), ({CLEANUP_CHECK}, {MAX})) AS ranges (first_due, last_due) CROSS JOIN LATERAL (
                 SELECT {columns} FROM {schema}.group_checks WHERE {condition}

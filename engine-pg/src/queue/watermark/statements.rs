@@ -2,13 +2,13 @@
 
 use crate::old_snapshot::{AGE, HOLDERS};
 use crate::queue::claim::candidates;
-use crate::queue::insert::IDS_PER_DRAW;
-use crate::queue::row::{EXPIRED_AT, LAPSED_AT, NEAR_QUEUE};
+use crate::queue::insert::IDS_PER_BLOCK;
+use crate::queue::row::{JOB_EXPIRED_AT, LEASE_EXPIRED_AT, SAME_QUEUE_HASH};
 use crate::sql::{MAX, MIN, NOW, literal};
 use crate::statement::Statement;
 
-use super::progress::MAX_LEVELS;
-use super::scans::{Line, Origin, Scans, Start, check_id};
+use super::scans::{JobIndex, Origin, Scans, Start, check_id};
+use super::tracker::MAX_LEVELS;
 
 /// The name of the sequence that counts late jobs, as a literal.
 pub(crate) fn late_jobs(schema: &str) -> String {
@@ -41,34 +41,33 @@ pub(super) const SERVER: &str = "(date_part('epoch', pg_postmaster_start_time())
 /// index. `$3` and `$4` are the current watermarks.
 pub(in crate::queue) fn survey(schema: &str) -> Statement {
     let scans = Scans::new(schema, Origin::Arguments(3));
-    let (starts, late) = (scans.subqueries(), late(&late_jobs(schema)));
-    let heads = |name: &str, line: Line, key: &str| {
-        let first = scans.first(line, key, "true", "1");
-        let next = scans.first(line, key, &format!("priority < {name}.priority"), "1");
+    let watermark_ctes = scans.subqueries();
+    let late = late(&late_jobs(schema));
+    let heads_cte = |name: &str, index: JobIndex, key: &str| {
+        let first = scans.first(index, key, "true", "1");
+        let next = scans.first(index, key, &format!("priority < {name}.priority"), "1");
         format!(
             "{name} AS (({first}) UNION ALL SELECT below.* FROM {name} CROSS JOIN LATERAL ({next}) AS below),
             first_{name} AS MATERIALIZED (SELECT * FROM {name} LIMIT {MAX_LEVELS} + 1)"
         )
     };
-    let (heads, turns) = (
-        heads("heads", Line::Ready, "priority, run_at, id"),
-        heads("turns", Line::Opened, "priority, turn"),
-    );
+    let ready_heads = heads_cte("heads", JobIndex::Ready, "priority, run_at, id");
+    let opened_heads = heads_cte("turns", JobIndex::Opened, "priority, turn");
     let [due, deadline, expiry] =
         [Start::Due, Start::Deadline, Start::Expiry].map(|start| scans.start(start));
     // Ignore checks created under an older schema, which have random UUIDs instead of numbers.
-    let is_numbered = format!("{NEAR_QUEUE} AND id <= {}", check_id(MAX));
+    let is_numbered = format!("{SAME_QUEUE_HASH} AND id <= {}", check_id(MAX));
     let checks = scans.checks("id", &is_numbered, "first_due", "1");
     let delayed = candidates::delayed(schema);
     let [jobs, group_checks, ids] =
         ["jobs", "group_checks", "jobs_id_seq"].map(|name| literal(&format!("{schema}.{name}")));
     let text = format!(
-        "WITH RECURSIVE {starts} {heads}, {turns}
+        "WITH RECURSIVE {watermark_ctes} {ready_heads}, {opened_heads}
          SELECT
-             -- A little earlier: the time of a statement that has just begun may be before it.
+             -- Backdated, because an insert that has just started may not hold its table lock yet.
              floor(date_part('epoch', statement_timestamp() - interval '40 ms'))::bigint + $1
                  AS time,
-             coalesce(pg_sequence_last_value({ids}::regclass) + {IDS_PER_DRAW}, {MIN}) AS id,
+             coalesce(pg_sequence_last_value({ids}::regclass) + {IDS_PER_BLOCK}, {MIN}) AS id,
              {late} AS late, {SERVER} AS server,
              ARRAY(
                  SELECT DISTINCT virtualtransaction FROM pg_locks
@@ -80,11 +79,11 @@ pub(in crate::queue) fn survey(schema: &str) -> Statement {
                   AND run_at >= {due}
               ORDER BY run_at, priority, id LIMIT 1) AS due,
              (SELECT claim_expires_at FROM {schema}.jobs
-              WHERE {NEAR_QUEUE} AND {LAPSED_AT} {NOW}
+              WHERE {SAME_QUEUE_HASH} AND {LEASE_EXPIRED_AT} {NOW}
                   AND claim_expires_at >= {deadline}
               ORDER BY claim_expires_at, id LIMIT 1) AS deadline,
              (SELECT expires_at FROM {schema}.jobs
-              WHERE {NEAR_QUEUE} AND {EXPIRED_AT} {NOW}
+              WHERE {SAME_QUEUE_HASH} AND {JOB_EXPIRED_AT} {NOW}
                   AND expires_at >= {expiry}
               ORDER BY expires_at, id LIMIT 1) AS expiry,
              (SELECT min(('x' || right(replace(id::text, '-', ''), 16))::bit(64)::bigint) FROM ({checks}) AS firsts) AS check_id,

@@ -18,22 +18,22 @@ use sqlx::postgres::PgRow;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-use super::{MANY, MOVING, Moved, has_more};
+use super::{LARGE_BACKLOG, MOVING, Moved, has_more};
 use crate::Postgres;
 use crate::execute::single_attempt;
 use crate::sql::get;
 use crate::statement::{Arguments, Scope, Statement, reborrow};
 
 /// How long a transaction waits for a statement on another connection.
-const BESIDE_TIMEOUT: Duration = Duration::from_secs(1);
+const OUTSIDE_TX_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Statements {
     view: Statement,
     /// Returns a row if any staged event is invisible to snapshot `$2`.
     find_unseen: Statement,
-    /// Held during [`Postgres::move_slowly`].
-    slow_move: Arc<tokio::sync::Mutex<()>>,
+    /// Held during [`Postgres::move_detached`].
+    detached_move: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Statements {
@@ -41,8 +41,8 @@ impl Statements {
         let own = "pg_current_xact_id_if_assigned()";
         let view = format!(
             "SELECT {own} IS NOT NULL AND EXISTS (SELECT FROM {schema}.staged_writers($1, {own}, 1)) AS has_own,
-                 (SELECT count(*) = {MANY} AND count(*) FILTER (WHERE writer = {own}) < {MANY} / 2
-                     FROM {schema}.staged_writers($1, NULL, {MANY}) AS writer) AS has_many,
+                 (SELECT count(*) = {LARGE_BACKLOG} AND count(*) FILTER (WHERE writer = {own}) < {LARGE_BACKLOG} / 2
+                     FROM {schema}.staged_writers($1, NULL, {LARGE_BACKLOG}) AS writer) AS has_many,
                  CASE WHEN current_setting('transaction_isolation') IN ('repeatable read', 'serializable')
                      THEN pg_current_snapshot()::text END AS snapshot"
         );
@@ -51,9 +51,9 @@ impl Statements {
              WHERE NOT pg_visible_in_snapshot(writer, $2::text::pg_snapshot) LIMIT 1"
         );
         Self {
-            slow_move: Arc::default(),
+            detached_move: Arc::default(),
             view: Statement::reading(MOVING, view),
-            find_unseen: Statement::reading(MOVING, find_unseen).upkeep(),
+            find_unseen: Statement::reading(MOVING, find_unseen).allow_reserved(),
         }
     }
 }
@@ -63,7 +63,7 @@ impl Statements {
 struct View {
     /// Whether this transaction appended any of the events.
     has_own: bool,
-    /// Whether there are at least [`MANY`], of which most come from other transactions.
+    /// Whether there are at least [`LARGE_BACKLOG`], of which most come from other transactions.
     has_many: bool,
     /// `None` in READ COMMITTED.
     snapshot: Option<String>,
@@ -89,16 +89,16 @@ impl Postgres {
         mut scope: Scope<'_>,
         stream: &str,
     ) -> Result<Moved> {
-        let (view, staging) = (
-            self.view(reborrow(&mut scope), stream).await?,
-            self.staging(),
-        );
+        let view = self.view(reborrow(&mut scope), stream).await?;
+        let staging = self.staging();
         if view.has_own {
             self.prepare_own_offsets(&view, stream).await?;
-            let more = self.move_step(scope, &staging.move_waiting, stream).await?;
+            let more = self
+                .move_chunk(scope, &staging.move_waiting, stream)
+                .await?;
             return Ok(self.moved(more, stream));
         }
-        let Some(rows) = self.move_beside(stream).await? else {
+        let Some(rows) = self.move_outside_tx(stream).await? else {
             return Ok(Moved::Unseen);
         };
         Ok(match has_more(&rows)? {
@@ -120,7 +120,7 @@ impl Postgres {
                 &self.staging().in_tx.find_unseen,
                 arguments,
             );
-            let Some(unseen) = briefly(Box::pin(unseen)).await? else {
+            let Some(unseen) = with_short_timeout(Box::pin(unseen)).await? else {
                 return Err(Error::transient(
                     format!("{MOVING} timed out"),
                     "no connection was free to check for events newer than the transaction's \
@@ -130,13 +130,14 @@ impl Postgres {
             is_stale = !unseen.is_empty();
         }
         if view.has_many || is_stale {
-            while let Some(rows) = self.move_beside(stream).await?
+            while let Some(rows) = self.move_outside_tx(stream).await?
                 && has_more(&rows)? == Some(true)
             {}
         }
-        match is_stale {
-            true => Err(stale_snapshot(MOVING)),
-            false => Ok(()),
+        if is_stale {
+            Err(stale_snapshot(MOVING))
+        } else {
+            Ok(())
         }
     }
 
@@ -154,40 +155,47 @@ impl Postgres {
     }
 
     /// Moves some events on another connection, which may be the reserved one.
-    async fn move_beside(&self, stream: &str) -> Result<Option<Vec<PgRow>>> {
-        let step = self.run_on_stream(Scope::AutoCommit, &self.staging().try_move_beside, stream);
-        let rows = briefly(step).await?;
+    async fn move_outside_tx(&self, stream: &str) -> Result<Option<Vec<PgRow>>> {
+        let step = self.run_on_stream(
+            Scope::AutoCommit,
+            &self.staging().try_move_outside_tx,
+            stream,
+        );
+        let rows = with_short_timeout(step).await?;
         if rows.is_none() {
-            self.move_slowly(stream);
+            self.move_detached(stream);
         }
         Ok(rows)
     }
 
     /// Moves one chunk on a detached task. Otherwise, a move that takes longer than
-    /// [`BESIDE_TIMEOUT`] would be cancelled on every retry of the transaction and never finish.
+    /// [`OUTSIDE_TX_TIMEOUT`] would be cancelled on every retry of the transaction and never finish.
     ///
     /// The task uses a pooled connection, leaving the reserved one for heartbeats. It queues for
     /// the stream's lock so that it gets ahead of further retries.
-    fn move_slowly(&self, stream: &str) {
-        let turn = Arc::clone(&self.staging().in_tx.slow_move).try_lock_owned();
-        let (Ok(turn), Ok(runtime)) = (turn, Handle::try_current()) else {
+    fn move_detached(&self, stream: &str) {
+        let guard = Arc::clone(&self.staging().in_tx.detached_move).try_lock_owned();
+        let (Ok(guard), Ok(runtime)) = (guard, Handle::try_current()) else {
             return;
         };
-        let (engine, stream) = (self.clone(), stream.to_owned());
+        let engine = self.clone();
+        let stream = stream.to_owned();
         runtime.spawn(async move {
             let step = &engine.staging().move_waiting;
-            let step = engine.move_step(Scope::AutoCommit, step, &stream);
+            let step = engine.move_chunk(Scope::AutoCommit, step, &stream);
             // One long attempt keeps our place in the lock queue until a competing retry's move is
             // cancelled. If it fails, the next retry spawns a new task.
-            single_attempt(2 * BESIDE_TIMEOUT, step).await.ok();
-            drop(turn);
+            single_attempt(2 * OUTSIDE_TX_TIMEOUT, step).await.ok();
+            drop(guard);
         });
     }
 }
 
 /// Awaits a statement on another connection. Returns `None` on a timeout or transient error.
-async fn briefly(rows: impl Future<Output = Result<Vec<PgRow>>>) -> Result<Option<Vec<PgRow>>> {
-    match timeout(BESIDE_TIMEOUT, rows).await {
+async fn with_short_timeout(
+    rows: impl Future<Output = Result<Vec<PgRow>>>,
+) -> Result<Option<Vec<PgRow>>> {
+    match timeout(OUTSIDE_TX_TIMEOUT, rows).await {
         Ok(Err(error)) if !error.is_transient() => Err(error),
         rows => Ok(rows.ok().and_then(Result::ok)),
     }

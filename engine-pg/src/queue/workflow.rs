@@ -1,4 +1,4 @@
-//! Statements for workflows, which the code calls *runs*.
+//! Statements for workflows, which the schema and the engine traits call *runs*.
 //!
 //! Most of the logic is in `schema/functions.sql`. See `docs/decisions/workflows.md`.
 
@@ -10,13 +10,14 @@ use sqlx::postgres::PgRow;
 
 use super::end::waking;
 use super::lease::{GIVEN, ORDINAL, add_claims, held};
+use super::policy::QueueKind;
 use super::row::lease_is_fresh;
 use crate::Postgres;
 use crate::sql::{NOW, SAME_NOW, changed, get, within_bytes};
 use crate::statement::{Arguments, Scope, Statement, arguments};
 
 #[derive(Debug)]
-pub(super) struct Runs {
+pub(super) struct Workflows {
     begin: Statement,
     save: Statement,
     save_all: Statement,
@@ -27,7 +28,7 @@ pub(super) struct Runs {
     signals: Statement,
 }
 
-impl Runs {
+impl Workflows {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
         let page = |operation, table| {
             let rows = format!(
@@ -67,7 +68,7 @@ impl Runs {
                 ),
             ).outliving_pool(),
             save_all: save_all(schema).outliving_pool(),
-            suspend: Statement::new("suspending a workflow", if_true("suspend_run")).upkeep().outliving_pool(),
+            suspend: Statement::new("suspending a workflow", if_true("suspend_run")).allow_reserved().outliving_pool(),
             signal: Statement::new("sending a signal", if_true("send_signal")),
             requeue: Statement::new("enqueueing", requeue).replanned(),
             steps: page("reading steps", "steps"),
@@ -97,14 +98,15 @@ fn save_all(schema: &str) -> Statement {
 }
 
 impl Postgres {
-    fn of_claim(&self, claim: &ClaimId<'_>) -> Arguments {
+    fn claim_arguments(&self, claim: &ClaimId<'_>) -> Arguments {
         arguments![self.inner().arguments(); claim.queue, claim.id, claim.claims]
     }
 
-    pub(super) async fn hold_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
-        let (begin, arguments) = (&self.sql().runs.begin, || self.of_claim(claim));
+    pub(super) async fn begin_workflow(&self, claim: &ClaimId<'_>) -> Result<bool> {
+        let begin = &self.sql().workflows.begin;
+        let arguments = || self.claim_arguments(claim);
         self.inner()
-            .run_any(Scope::AutoCommit, begin, arguments)
+            .returns_row(Scope::AutoCommit, begin, arguments)
             .await
     }
 
@@ -114,7 +116,7 @@ impl Postgres {
         step: &NewStep<'_>,
     ) -> Result<SavedStep> {
         let arguments = || {
-            arguments![self.of_claim(&step.claim); step.number, step.name, step.kind.name(), step.value, step.timeout_s,
+            arguments![self.claim_arguments(&step.claim); step.number, step.name, step.kind.name(), step.value, step.timeout_s,
                 step.fan_in, step.changes_job]
         };
         let read = |row: &PgRow| {
@@ -127,13 +129,14 @@ impl Postgres {
         };
         let mut saved = self
             .inner()
-            .read(scope, &self.sql().runs.save, arguments, read)
+            .read(scope, &self.sql().workflows.save, arguments, read)
             .await?;
         Ok(saved.pop().unwrap_or(SavedStep::ClaimLost))
     }
 
     pub(crate) async fn store_steps(&self, steps: &[NewStep<'_>]) -> Result<Results<bool>> {
-        let (inner, save) = (self.inner(), &self.sql().runs.save_all);
+        let inner = self.inner();
+        let save = &self.sql().workflows.save_all;
         let arguments = || {
             add_claims(inner.arguments(), steps, |step| &step.claim)
                 .add_column(steps, |step| step.number)
@@ -145,9 +148,8 @@ impl Postgres {
     }
 
     pub(super) async fn suspend(&self, claim: &ClaimId<'_>, number: i64) -> Result<bool> {
-        let (suspend, arguments) = (&self.sql().runs.suspend, || {
-            self.of_claim(claim).add(number)
-        });
+        let suspend = &self.sql().workflows.suspend;
+        let arguments = || self.claim_arguments(claim).add(number);
         let rows = self
             .run_waking(Scope::AutoCommit, suspend, &[claim.queue], arguments)
             .await?;
@@ -161,34 +163,51 @@ impl Postgres {
     ) -> Result<bool> {
         // The signal's check will gate the queue. Remembering that saves our next claim a round
         // trip.
-        self.inner().known_queues.note(signal.queue, true);
+        self.inner()
+            .known_queues
+            .note(signal.queue, QueueKind::Gated);
         let arguments = || arguments![self.inner().arguments(); signal.queue, signal.id, signal.name, signal.value];
         let rows = self
-            .run_waking(scope, &self.sql().runs.signal, &[signal.queue], arguments)
+            .run_waking(
+                scope,
+                &self.sql().workflows.signal,
+                &[signal.queue],
+                arguments,
+            )
             .await?;
         Ok(!rows.is_empty())
     }
 
-    pub(super) async fn pass_on_run(&self, scope: Scope<'_>, run_id: i64, job: i64) -> Result<()> {
-        let (requeue, arguments) = (&self.sql().runs.requeue, || arguments![run_id, job]);
+    pub(super) async fn requeue_workflow(
+        &self,
+        scope: Scope<'_>,
+        run_id: i64,
+        job: i64,
+    ) -> Result<()> {
+        let requeue = &self.sql().workflows.requeue;
+        let arguments = || arguments![run_id, job];
         self.inner().run(scope, requeue, arguments).await.map(drop)
     }
 
     pub(super) async fn read_steps(&self, page: RunPage) -> Result<Vec<Step>> {
         let read = |row: &PgRow| {
             let mut step = Step::default();
-            (step.run_id, step.number) = (get(row, "run_id")?, get(row, "number")?);
-            (step.name, step.value) = (get(row, "name")?, get(row, "value")?);
+            step.run_id = get(row, "run_id")?;
+            step.number = get(row, "number")?;
+            step.name = get(row, "name")?;
+            step.value = get(row, "value")?;
             step.kind = StepKind::named(&get::<String>(row, "kind")?);
-            (step.deadline, step.ended_at) = (get(row, "deadline")?, get(row, "ended_at")?);
-            (step.fan_in, step.suspended_by) = (get(row, "fan_in")?, get(row, "suspended_by")?);
+            step.deadline = get(row, "deadline")?;
+            step.ended_at = get(row, "ended_at")?;
+            step.fan_in = get(row, "fan_in")?;
+            step.suspended_by = get(row, "suspended_by")?;
             Ok(step)
         };
         self.inner()
             .read(
                 Scope::AutoCommit,
-                &self.sql().runs.steps,
-                || of_page(page),
+                &self.sql().workflows.steps,
+                || page_arguments(page),
                 read,
             )
             .await
@@ -197,22 +216,25 @@ impl Postgres {
     pub(super) async fn read_signals(&self, page: RunPage) -> Result<Vec<Signal>> {
         let read = |row: &PgRow| {
             let mut signal = Signal::default();
-            (signal.run_id, signal.number) = (get(row, "run_id")?, get(row, "number")?);
-            (signal.queue, signal.name) = (get(row, "queue")?, get(row, "name")?);
-            (signal.sent_at, signal.value) = (get(row, "sent_at")?, get(row, "value")?);
+            signal.run_id = get(row, "run_id")?;
+            signal.number = get(row, "number")?;
+            signal.queue = get(row, "queue")?;
+            signal.name = get(row, "name")?;
+            signal.sent_at = get(row, "sent_at")?;
+            signal.value = get(row, "value")?;
             Ok(signal)
         };
         self.inner()
             .read(
                 Scope::AutoCommit,
-                &self.sql().runs.signals,
-                || of_page(page),
+                &self.sql().workflows.signals,
+                || page_arguments(page),
                 read,
             )
             .await
     }
 }
 
-fn of_page(page: RunPage) -> Arguments {
+fn page_arguments(page: RunPage) -> Arguments {
     arguments![page.after.0, page.after.1, page.last_run_id, page.limit]
 }

@@ -23,16 +23,16 @@ use crate::stream::staged::may_have_staged;
 
 const PUBLISHING: &str = "publishing";
 
-/// The statements that append events.
+/// The statements that publish events.
 #[derive(Debug)]
-pub(super) struct Appends {
+pub(super) struct Publishes {
     /// Faster variants for events without headers.
-    plain: Forms,
+    plain: Variants,
     /// Variants that take the headers as `$6`.
-    with_headers: Forms,
+    with_headers: Variants,
 }
 
-impl Appends {
+impl Publishes {
     /// Creates statements that do nothing and return no row if a stream has staged events.
     pub(super) fn unless_staged(schema: &str, channel: &str) -> Self {
         Self::new(schema, channel, true)
@@ -46,14 +46,14 @@ impl Appends {
 
     fn new(schema: &str, channel: &str, guarded: bool) -> Self {
         Self {
-            plain: Forms::new(schema, channel, false, guarded),
-            with_headers: Forms::new(schema, channel, true, guarded),
+            plain: Variants::new(schema, channel, false, guarded),
+            with_headers: Variants::new(schema, channel, true, guarded),
         }
     }
 }
 
 #[derive(Debug)]
-struct Forms {
+struct Variants {
     /// For one existing stream.
     known: Statement,
     /// Like `known`, for when the engine's planner settings aren't in effect.
@@ -66,32 +66,35 @@ struct Forms {
     any: Statement,
 }
 
-impl Forms {
+impl Variants {
     fn new(schema: &str, channel: &str, headers: bool, guarded: bool) -> Self {
-        let unless = |staged: String| match guarded {
-            true => format!("NOT {staged}"),
-            false => "true".to_owned(),
+        let unless = |staged: String| {
+            if guarded {
+                format!("NOT {staged}")
+            } else {
+                "true".to_owned()
+            }
         };
-        let call = |by_newest| call_for_known(schema, channel, headers, guarded, by_newest);
+        let call = |by_newest| publish_by_function(schema, channel, headers, guarded, by_newest);
         let staged = may_have_staged(schema, "wanted");
         let any = format!("EXISTS (SELECT FROM unnest($2::text[]) AS wanted WHERE {staged})");
         Self {
-            known: append_to_known(schema, channel, headers, guarded),
+            known: publish_to_existing(schema, channel, headers, guarded),
             known_by_function: call(false),
             known_by_newest: call(true),
-            new: append_to_new(
+            new: publish_to_new(
                 schema,
                 channel,
                 headers,
                 &unless(may_have_staged(schema, "$2")),
             ),
-            any: append(schema, channel, headers, &unless(any)),
+            any: publish(schema, channel, headers, &unless(any)),
         }
     }
 }
 
 /// Sets the lock timeout from the last parameter, whose number depends on `headers`.
-fn wait(headers: bool) -> String {
+fn lock_timeout(headers: bool) -> String {
     set_lock_timeout(if headers { 7 } else { 6 })
 }
 
@@ -111,21 +114,21 @@ pub(super) fn take_offsets(schema: &str, wanted: &str, events: &str, guarded: &s
     )
 }
 
-/// Appends events with keys `$3` and payloads `$4` to stream `$2`, and returns the last offset. If
-/// the stream doesn't exist, it returns no row and the caller tries [`append_to_new`].
-fn append_to_known(schema: &str, channel: &str, headers: bool, guarded: bool) -> Statement {
+/// Publishes events with keys `$3` and payloads `$4` to stream `$2`, and returns the last offset. If
+/// the stream doesn't exist, it returns no row and the caller tries [`publish_to_new`].
+fn publish_to_existing(schema: &str, channel: &str, headers: bool, guarded: bool) -> Statement {
     let take = take_offsets(
         schema,
         "$2",
         "cardinality($4::bytea[])",
         &guarded.to_string(),
     );
-    let head = format!("{take} AND {} RETURNING id, head", wait(headers));
-    append_after(schema, channel, &head, headers)
+    let head = format!("{take} AND {} RETURNING id, head", lock_timeout(headers));
+    insert_events(schema, channel, &head, headers)
 }
 
-/// Like [`append_to_known`], but calls the SQL function `take_offsets`.
-fn call_for_known(
+/// Like [`publish_to_existing`], but calls the SQL function `take_offsets`.
+fn publish_by_function(
     schema: &str,
     channel: &str,
     headers: bool,
@@ -134,31 +137,33 @@ fn call_for_known(
 ) -> Statement {
     let events = format!(
         "CASE WHEN {} THEN cardinality($4::bytea[]) END",
-        wait(headers)
+        lock_timeout(headers)
     );
     let head = format!("SELECT * FROM {schema}.take_offsets($2, {events}, {guarded}, {by_newest})");
-    append_after(schema, channel, &head, headers)
+    insert_events(schema, channel, &head, headers)
 }
 
-/// Like [`append_to_known`], but creates the stream if necessary. This uses up a stream id even if
-/// the stream exists.
-fn append_to_new(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement {
-    let (wait, generation) = (wait(headers), generation("known.head + excluded.head"));
+/// Like [`publish_to_existing`], but creates the stream if necessary. This uses up a stream id even
+/// if the stream exists.
+fn publish_to_new(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement {
+    let lock_timeout = lock_timeout(headers);
+    let generation = generation("known.head + excluded.head");
     let head = format!(
         "INSERT INTO {schema}.streams AS known (name, head)
-         SELECT $2::text, cardinality($4) WHERE {wait} AND {guard}
+         SELECT $2::text, cardinality($4) WHERE {lock_timeout} AND {guard}
          ON CONFLICT (name) DO UPDATE
          SET head = known.head + excluded.head, generation = {generation}
          RETURNING id, head"
     );
-    append_after(schema, channel, &head, headers)
+    insert_events(schema, channel, &head, headers)
 }
 
-fn append_after(schema: &str, channel: &str, head: &str, headers: bool) -> Statement {
+fn insert_events(schema: &str, channel: &str, head: &str, headers: bool) -> Statement {
     let notify = notify_one(channel, "$5");
-    let (column, values) = match headers {
-        false => ("", ""),
-        true => (", headers", ", unnest($6::text[]) AS headers"),
+    let (column, values) = if headers {
+        (", headers", ", unnest($6::text[]) AS headers")
+    } else {
+        ("", "")
     };
     let text = format!(
         "WITH locked AS MATERIALIZED ({head}),
@@ -179,14 +184,16 @@ fn append_after(schema: &str, channel: &str, head: &str, headers: bool) -> State
     Statement::waiting(PUBLISHING, text)
 }
 
-/// Appends events with keys `$3` and payloads `$4` to the streams in `$2`, and returns their
+/// Publishes events with keys `$3` and payloads `$4` to the streams in `$2`, and returns their
 /// offsets. Streams are locked in name order, so that two batches can't deadlock.
-fn append(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement {
+fn publish(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement {
     let notify = notify_all(channel, "$5::text[]");
-    let (wait, generation) = (wait(headers), generation("known.head + excluded.head"));
-    let (column, values) = match headers {
-        false => ("", ""),
-        true => (", headers", ", $6::text[]"),
+    let lock_timeout = lock_timeout(headers);
+    let generation = generation("known.head + excluded.head");
+    let (column, values) = if headers {
+        (", headers", ", $6::text[]")
+    } else {
+        ("", "")
     };
     let text = format!(
         "WITH given AS MATERIALIZED (
@@ -201,7 +208,7 @@ fn append(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement 
              INSERT INTO {schema}.streams AS known (name, head)
              SELECT stream, size
              FROM (
-                 SELECT stream, count(*) AS size FROM given WHERE {wait} AND {guard}
+                 SELECT stream, count(*) AS size FROM given WHERE {lock_timeout} AND {guard}
                  GROUP BY stream ORDER BY stream COLLATE \"C\"
              ) AS sizes
              ON CONFLICT (name) DO UPDATE
@@ -224,14 +231,14 @@ fn append(schema: &str, channel: &str, headers: bool, guard: &str) -> Statement 
 }
 
 impl Postgres {
-    pub(crate) async fn append(
+    pub(crate) async fn publish(
         &self,
         mut scope: Scope<'_>,
         events: &[NewEvent<'_>],
     ) -> Result<Results<i64>> {
         let statements = &self.inner().statements.stream;
         let offsets = self
-            .append_by(&statements.appends, reborrow(&mut scope), events)
+            .publish_with(&statements.publishes, reborrow(&mut scope), events)
             .await?;
         if offsets.len() == events.len() {
             return Ok(offsets);
@@ -240,14 +247,14 @@ impl Postgres {
             self.move_before_publish(reborrow(&mut scope), stream)
                 .await?;
         }
-        self.append_by(&statements.appends_after_move, scope, events)
+        self.publish_with(&statements.publishes_after_move, scope, events)
             .await
     }
 
     /// Returns the events' offsets, or an empty list if staged events must be moved first.
-    async fn append_by(
+    async fn publish_with(
         &self,
-        appends: &Appends,
+        publishes: &Publishes,
         mut scope: Scope<'_>,
         events: &[NewEvent<'_>],
     ) -> Result<Results<i64>> {
@@ -260,36 +267,42 @@ impl Postgres {
         let topics = topics.iter().map(|event| Topic::stream(event.stream));
         let wakes = OperationWakes::new(inner, &scope, topics);
         let has_headers = events.iter().any(|event| event.headers.is_some());
-        let appends = match has_headers {
-            false => &appends.plain,
-            true => &appends.with_headers,
+        let publishes = if has_headers {
+            &publishes.with_headers
+        } else {
+            &publishes.plain
         };
         let arguments = |wakes: &[String]| {
-            let arguments = match one_stream {
-                true => inner.arguments().add(*stream),
-                false => inner.arguments().add_column(events, |event| event.stream),
+            let arguments = if one_stream {
+                inner.arguments().add(*stream)
+            } else {
+                inner.arguments().add_column(events, |event| event.stream)
             };
             let arguments = arguments.add_column(events, |event| event.key);
             let arguments = arguments.add_column(events, |event| event.payload);
-            let arguments = match one_stream {
-                true => arguments.add(wakes.first().map_or("", String::as_str)),
-                false => arguments.add(wakes),
+            let arguments = if one_stream {
+                arguments.add(wakes.first().map_or("", String::as_str))
+            } else {
+                arguments.add(wakes)
             };
-            match has_headers {
-                false => arguments,
-                true => arguments.add_column(events, |event| event.headers),
+            if has_headers {
+                arguments.add_column(events, |event| event.headers)
+            } else {
+                arguments
             }
         };
         if !one_stream {
-            let rows = wakes.run(scope, &[&appends.any], arguments).await?;
+            let rows = wakes.run(scope, &[&publishes.any], arguments).await?;
             return rows.iter().map(|row| get(row, "offset")).collect();
         }
-        let known = match inner.has_old_snapshot(reborrow(&mut scope)).await {
-            true => &appends.known_by_newest,
-            false if matches!(scope, Scope::InTx(_)) => &appends.known_by_function,
-            false => &appends.known,
+        let known = if inner.has_old_snapshot(reborrow(&mut scope)).await {
+            &publishes.known_by_newest
+        } else if matches!(scope, Scope::InTx(_)) {
+            &publishes.known_by_function
+        } else {
+            &publishes.known
         };
-        let known_or_new = [known, &appends.new];
+        let known_or_new = [known, &publishes.new];
         let rows = wakes.run(scope, &known_or_new, arguments).await?;
         let Some(row) = rows.first() else {
             return Ok(Results::new());
