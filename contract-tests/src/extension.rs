@@ -78,7 +78,8 @@ pub enum Extension {
 
 impl Extension {
     /// Returns `true` if the engine lacks this extension, and then reports the running case as
-    /// skipped on standard error. A case of an extension begins with this call.
+    /// skipped on standard error. [`contract!`](crate::contract) calls this before each case that
+    /// needs an extension.
     ///
     /// ```
     /// use alkstore_contract_tests::{Extension, Harness};

@@ -77,7 +77,7 @@
 //!     }
 //! }
 //!
-//! alkstore_contract_tests::contract!(my_engine: MyHarness);
+//! alkstore_contract_tests::contract!(my_engine: MyHarness, extensions: []);
 //! # fn main() {}
 //! ```
 //!
@@ -87,8 +87,9 @@
 //! contract! { my_engine: MyHarness, skip: { notify::a_case = "the reason" } }
 //! ```
 //!
-//! The cases of an [`Extension`] run only if [`Harness::has`] says that the engine has it. Otherwise
-//! each prints a line that begins with `skipped`.
+//! The cases of an [`Extension`] run only if [`Harness::has`] says that the engine has it. List the
+//! same ones in `extensions: [Upkeep, Cron]` to have the other cases reported as ignored. Without a
+//! list, those cases print `skipped` and count as passed.
 //!
 //! [`mod@reference`] is that engine: the contract as a program, in memory. Its mutants, which each
 //! break one rule, test the suite itself. [`model`] compares an engine with it over random

@@ -19,7 +19,7 @@ alkstore_macros::cases! {
     a_lock_has_one_owner_until_it_is_released,
     a_lock_holds_through_its_deadline_and_lapses_after_it,
     renew_counts_from_now,
-    a_lock_of_a_clock_ahead_lapses_after_its_ttl,
+    #[needs(LeaseCorrection)] a_lock_of_a_clock_ahead_lapses_after_its_ttl,
     a_lapsed_lock_cannot_be_renewed_or_released,
     a_previous_holder_cannot_renew_or_release_the_lock,
     a_released_lock_cannot_be_renewed_or_released_again,
@@ -37,7 +37,7 @@ alkstore_macros::cases! {
     locks_of_different_names_are_separate,
     with_lock_runs_alone_and_releases_at_any_end,
     with_lock_renews_while_its_body_blocks,
-    with_lock_outlasts_a_transaction_of_its_body,
+    #[needs(Upkeep)] with_lock_outlasts_a_transaction_of_its_body,
     with_lock_cancels_its_token_when_the_lock_is_lost,
 }
 

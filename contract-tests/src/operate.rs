@@ -18,12 +18,12 @@ use stats::*;
 
 alkstore_macros::cases! {
     operate:
-    each_death_leaves_one_notice,
-    the_notice_of_the_deepest_payload_can_be_decoded,
-    notices_last_from_the_first_start_to_their_deletion,
-    a_notice_shares_the_commit_of_its_death,
-    a_worker_handles_each_death_once,
-    a_drain_handles_the_deaths_that_it_causes,
+    #[needs(DeathNotices)] each_death_leaves_one_notice,
+    #[needs(DeathNotices)] the_notice_of_the_deepest_payload_can_be_decoded,
+    #[needs(DeathNotices)] notices_last_from_the_first_start_to_their_deletion,
+    #[needs(DeathNotices)] a_notice_shares_the_commit_of_its_death,
+    #[needs(DeathNotices)] a_worker_handles_each_death_once,
+    #[needs(DeathNotices)] a_drain_handles_the_deaths_that_it_causes,
     senseless_deaths_are_refused,
     a_paused_queue_hands_out_nothing,
     a_paused_queue_has_no_next_job,
@@ -50,11 +50,11 @@ alkstore_macros::cases! {
     statistics_have_the_lag_of_consumers,
     a_closed_store_has_no_statistics,
 
-    a_worker_records_its_activity_at_its_stop,
-    concurrent_records_of_activity_add_up,
-    activity_keeps_the_latest_workers,
-    old_activity_is_deleted,
-    activity_is_not_copied_and_prevents_no_import,
+    #[needs(Activity)] a_worker_records_its_activity_at_its_stop,
+    #[needs(Activity)] concurrent_records_of_activity_add_up,
+    #[needs(Activity)] activity_keeps_the_latest_workers,
+    #[needs(Activity)] old_activity_is_deleted,
+    #[needs(Activity)] activity_is_not_copied_and_prevents_no_import,
 }
 
 fn queue<E: Engine>(store: &Store<E>) -> Queue<E> {

@@ -16,8 +16,8 @@ use alkstore::{
     Store,
 };
 
+use crate::Harness;
 use crate::support::{error_of, eventually, is_store_closed, never, refused, within};
-use crate::{Extension, Harness};
 use group_rates::*;
 use groups::*;
 use limits::*;
@@ -26,55 +26,52 @@ use stored::*;
 
 alkstore_macros::cases! {
     policy:
-    a_group_opens_its_jobs_in_order,
-    a_retried_job_keeps_its_place,
-    a_delayed_job_joins_when_it_is_ready,
-    groups_survive_a_clock_that_is_set_back,
-    waiting_jobs_expire_and_are_cancelled_and_replaced,
-    a_dead_job_frees_its_group,
-    a_dead_job_can_hold_its_group,
-    groups_take_turns,
-    open_transactions_strand_no_job,
-    concurrent_groups_run_in_order,
-    waiting_jobs_are_visible,
-    unique_jobs_keep_the_order_of_their_enqueues,
-    no_use_of_a_key_passes_a_delayed_job_that_is_ready,
-    a_job_that_loses_its_delay_passes_none_that_has_joined,
-    replacements_in_a_transaction_keep_the_order_of_their_calls,
-    a_held_job_is_requeued_although_its_key_is_taken,
-    locked_jobs_hold_up_only_those_behind_them,
-    a_limit_holds_over_all_stores,
-    a_rate_spaces_claims_evenly,
-    a_worker_follows_a_fast_rate,
-    a_limited_queue_is_not_prefetched,
-    each_group_has_its_own_rate,
-    retries_and_late_claims_keep_the_rate_of_their_group,
-    many_rated_groups_and_jobs_hide_no_other,
-    a_changed_group_rate_strands_no_job,
-    workers_follow_the_rates_of_groups,
+    #[needs(Policies)] a_group_opens_its_jobs_in_order,
+    #[needs(Policies)] a_retried_job_keeps_its_place,
+    #[needs(Policies)] a_delayed_job_joins_when_it_is_ready,
+    #[needs(Policies)] groups_survive_a_clock_that_is_set_back,
+    #[needs(Policies)] waiting_jobs_expire_and_are_cancelled_and_replaced,
+    #[needs(Policies)] a_dead_job_frees_its_group,
+    #[needs(Policies)] a_dead_job_can_hold_its_group,
+    #[needs(Policies)] groups_take_turns,
+    #[needs(Policies)] open_transactions_strand_no_job,
+    #[needs(Policies)] concurrent_groups_run_in_order,
+    #[needs(Policies)] waiting_jobs_are_visible,
+    #[needs(Policies)] unique_jobs_keep_the_order_of_their_enqueues,
+    #[needs(JoinTimes, Policies)] no_use_of_a_key_passes_a_delayed_job_that_is_ready,
+    #[needs(JoinTimes, Policies)] a_job_that_loses_its_delay_passes_none_that_has_joined,
+    #[needs(JoinTimes, Policies)] replacements_in_a_transaction_keep_the_order_of_their_calls,
+    #[needs(Policies)] a_held_job_is_requeued_although_its_key_is_taken,
+    #[needs(Policies)] locked_jobs_hold_up_only_those_behind_them,
+    #[needs(Policies)] a_limit_holds_over_all_stores,
+    #[needs(Policies)] a_rate_spaces_claims_evenly,
+    #[needs(Policies)] a_worker_follows_a_fast_rate,
+    #[needs(Policies)] a_limited_queue_is_not_prefetched,
+    #[needs(GroupRates, Policies)] each_group_has_its_own_rate,
+    #[needs(GroupRates, Policies)] retries_and_late_claims_keep_the_rate_of_their_group,
+    #[needs(GroupRates, Policies)] many_rated_groups_and_jobs_hide_no_other,
+    #[needs(GroupRates, Policies)] a_changed_group_rate_strands_no_job,
+    #[needs(GroupRates, StoppedClock)] workers_follow_the_rates_of_groups,
     a_group_rate_is_stored_or_refused,
-    acks_keep_done_jobs,
-    a_handler_sets_the_output,
-    wait_answers_with_the_end_of_a_job,
-    progress_is_visible_during_the_attempt,
-    done_jobs_end_with_their_retention,
-    the_last_valid_policy_holds,
-    a_changed_policy_strands_no_job,
-    a_copy_has_policies_groups_and_done_jobs,
+    #[needs(Policies)] acks_keep_done_jobs,
+    #[needs(Policies)] a_handler_sets_the_output,
+    #[needs(Policies)] wait_answers_with_the_end_of_a_job,
+    #[needs(Policies)] progress_is_visible_during_the_attempt,
+    #[needs(Policies)] done_jobs_end_with_their_retention,
+    #[needs(Policies)] the_last_valid_policy_holds,
+    #[needs(Policies)] a_changed_policy_strands_no_job,
+    #[needs(Policies)] a_copy_has_policies_groups_and_done_jobs,
     groups_and_policies_are_never_ignored,
 }
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Opens the queue of the cases with a policy. Returns `None`, and reports the case as skipped, without the extension.
-async fn open<H: Harness>(h: &H, policy: Policy) -> Option<(Store<H::Engine>, Queue<H::Engine>)> {
-    if Extension::Policies.skips(h) {
-        return None;
-    }
+/// Opens the queue of the cases with a policy.
+async fn open<H: Harness>(h: &H, policy: Policy) -> (Store<H::Engine>, Queue<H::Engine>) {
     let store = h.open().await;
     let queue = work(&store);
     queue.set_policy(policy).await.unwrap();
-    Some((store, queue))
+    (store, queue)
 }
 
 fn work<E: Engine>(store: &Store<E>) -> Queue<E> {

@@ -16,8 +16,8 @@ use alkstore::{
 };
 use tokio::sync::Notify;
 
+use crate::Harness;
 use crate::support::{count_rows, error_of, eventually, within};
-use crate::{Extension, Harness};
 use life::*;
 use remembered::*;
 use time_limit::*;
@@ -25,38 +25,38 @@ use waits::*;
 
 alkstore_macros::cases! {
     steps:
-    a_step_that_has_ended_is_not_run_again,
-    a_step_commits_with_its_effects,
-    a_lost_claim_stores_no_step,
-    steps_of_many_runs_stay_apart,
-    a_late_attempt_does_not_start_an_ended_run_again,
-    steps_go_by_name,
-    no_step_builds_on_a_failure,
-    failed_steps_are_called_again_in_their_order,
-    steps_outside_of_the_handlers_flow_do_no_harm,
-    a_run_has_limits,
-    a_step_whose_value_cannot_be_stored_is_not_retried,
+    #[needs(Runs, StoppedClock)] a_step_that_has_ended_is_not_run_again,
+    #[needs(Runs, StoppedClock)] a_step_commits_with_its_effects,
+    #[needs(Runs, StoppedClock)] a_lost_claim_stores_no_step,
+    #[needs(Runs, StoppedClock)] steps_of_many_runs_stay_apart,
+    #[needs(Runs, StoppedClock)] a_late_attempt_does_not_start_an_ended_run_again,
+    #[needs(Runs, StoppedClock)] steps_go_by_name,
+    #[needs(Runs, StoppedClock)] no_step_builds_on_a_failure,
+    #[needs(Runs, StoppedClock)] failed_steps_are_called_again_in_their_order,
+    #[needs(Runs, StoppedClock)] steps_outside_of_the_handlers_flow_do_no_harm,
+    #[needs(Runs, StoppedClock)] a_run_has_limits,
+    #[needs(Runs, StoppedClock)] a_step_whose_value_cannot_be_stored_is_not_retried,
     steps_are_refused_where_they_cannot_work,
-    a_sleep_costs_no_attempt_and_has_one_deadline,
-    a_signal_is_consumed_once_whenever_it_comes,
-    a_signal_wakes_another_instance,
-    a_signal_shortens_no_backoff,
-    a_signal_in_an_open_transaction_holds_up_nothing,
-    a_join_waits_for_its_children,
-    members_can_be_cancelled_while_any_is_live,
-    a_signalled_workflow_counts_as_ready,
-    a_requeue_keeps_the_run,
-    a_begun_run_keeps_its_payload,
-    a_sleeper_keeps_its_group_and_frees_a_limit,
-    a_run_goes_with_the_last_trace_of_its_job,
+    #[needs(Runs, StoppedClock)] a_sleep_costs_no_attempt_and_has_one_deadline,
+    #[needs(Runs, StoppedClock)] a_signal_is_consumed_once_whenever_it_comes,
+    #[needs(Runs)] a_signal_wakes_another_instance,
+    #[needs(Runs, StoppedClock)] a_signal_shortens_no_backoff,
+    #[needs(Runs, StoppedClock)] a_signal_in_an_open_transaction_holds_up_nothing,
+    #[needs(Runs, StoppedClock)] a_join_waits_for_its_children,
+    #[needs(Liveness, Runs, StoppedClock)] members_can_be_cancelled_while_any_is_live,
+    #[needs(Liveness, Runs, StoppedClock)] a_signalled_workflow_counts_as_ready,
+    #[needs(Runs, StoppedClock)] a_requeue_keeps_the_run,
+    #[needs(Runs, StoppedClock)] a_begun_run_keeps_its_payload,
+    #[needs(Runs, StoppedClock)] a_sleeper_keeps_its_group_and_frees_a_limit,
+    #[needs(Runs, StoppedClock)] a_run_goes_with_the_last_trace_of_its_job,
     runs_are_copied_or_refused,
 
     // These wait in real time. They come last because the mutant tests try the cases in order.
-    a_late_attempt_asks_before_its_next_effect,
-    a_step_waits_for_its_turn_as_a_transaction_does,
-    a_blocked_thread_counts_as_the_wait_of_its_step,
-    a_dropped_step_does_not_put_off_the_limit,
-    a_step_that_is_not_polled_does_not_put_off_the_limit,
+    #[needs(Runs, StoppedClock)] a_late_attempt_asks_before_its_next_effect,
+    #[needs(Runs, StoppedClock)] a_step_waits_for_its_turn_as_a_transaction_does,
+    #[needs(Runs, StoppedClock)] a_blocked_thread_counts_as_the_wait_of_its_step,
+    #[needs(Runs, StoppedClock)] a_dropped_step_does_not_put_off_the_limit,
+    #[needs(Runs, StoppedClock)] a_step_that_is_not_polled_does_not_put_off_the_limit,
 }
 
 /// The record of what handlers have done.
@@ -159,13 +159,9 @@ impl<E: Engine> Runs<E> {
 
 const NOW: Duration = Duration::ZERO;
 
-/// Returns `None`, and reports the case as skipped, without the extensions.
-async fn open<H: Harness>(h: &H) -> Option<Runs<H::Engine>> {
-    if Extension::Runs.skips(h) || Extension::StoppedClock.skips(h) {
-        return None;
-    }
+async fn open<H: Harness>(h: &H) -> Runs<H::Engine> {
     let clock = Clock::stopped();
-    Some(Runs::of(h.open_with_stopped_clock(&clock).await, &clock))
+    Runs::of(h.open_with_stopped_clock(&clock).await, &clock)
 }
 
 /// A step that inserts a business row with its name.

@@ -49,9 +49,9 @@ alkstore_macros::cases! {
     an_offset_beyond_the_last_event_can_be_saved,
     consumers_do_not_share_offsets,
     concurrent_saves_keep_the_greatest_offset,
-    a_rewind_moves_one_offset_back,
-    a_rewind_resets_attempts,
-    a_rewind_meets_the_first_save,
+    #[needs(Rewind)] a_rewind_moves_one_offset_back,
+    #[needs(Rewind, ConsumerState)] a_rewind_resets_attempts,
+    #[needs(Rewind)] a_rewind_meets_the_first_save,
     a_trim_deletes_events_up_to_and_including_its_offset,
     a_trim_before_the_first_event_deletes_nothing,
     a_trim_beyond_the_last_event_deletes_existing_events_only,
@@ -104,7 +104,7 @@ alkstore_macros::cases! {
     an_appended_event_is_published_by_its_commit,
     appends_and_publishes_keep_their_order,
     every_reader_sees_appended_events,
-    an_open_append_holds_up_nobody,
+    #[needs(StagedEvents)] an_open_append_holds_up_nobody,
 }
 
 /// The offsets of each stream are 1, 2, 3 and so on.

@@ -83,14 +83,14 @@ alkstore_macros::cases! {
     a_dropped_with_tx_leaves_all_or_nothing,
     an_applications_rollback_is_complete_after_a_dropped_operation,
     a_dropped_write_leaves_all_or_nothing,
-    sql_commits_and_rolls_back_with_its_transaction,
-    sql_wakes_queues_and_streams,
-    sql_can_leave_out_the_wake,
-    json_from_sql_that_cannot_be_decoded_fails_its_job_alone,
-    sql_stores_the_same_rows_as_the_api,
-    sql_resolves_unique_keys_like_the_api,
-    sql_ends_an_expired_job_that_has_its_key,
-    sql_refuses_the_same_arguments_as_the_api,
+    #[needs(SqlProducers)] sql_commits_and_rolls_back_with_its_transaction,
+    #[needs(SqlProducers)] sql_wakes_queues_and_streams,
+    #[needs(SqlProducers)] sql_can_leave_out_the_wake,
+    #[needs(SqlProducers)] json_from_sql_that_cannot_be_decoded_fails_its_job_alone,
+    #[needs(SqlProducers)] sql_stores_the_same_rows_as_the_api,
+    #[needs(SqlProducers)] sql_resolves_unique_keys_like_the_api,
+    #[needs(SqlProducers)] sql_ends_an_expired_job_that_has_its_key,
+    #[needs(SqlProducers)] sql_refuses_the_same_arguments_as_the_api,
 }
 
 /// Reads in a transaction return its own writes.

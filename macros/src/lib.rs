@@ -82,6 +82,9 @@ pub fn facade(arguments: TokenStream, item: TokenStream) -> TokenStream {
 /// list a case causes an unused function warning, and listing one that doesn't exist is a compile
 /// error.
 ///
+/// Put `#[needs(Policies, Cron)]` before a case in the list to run it only on engines with those
+/// variants of `crate::Extension`.
+///
 /// The macro generates:
 ///
 /// - `CASES`, a constant with all the case names;
@@ -143,6 +146,11 @@ pub fn cases(input: TokenStream) -> TokenStream {
 ///
 /// Add `only: boxed` after `crate` and before `skip` to omit the statically dispatched tests. They
 /// account for most of the build time, because they are compiled separately for each engine.
+///
+/// If the engine implements only some extensions, list them just before `skip`:
+/// `extensions: [Upkeep, Cron]`. Cases that need any other are then reported as ignored. Without
+/// the list, they print `skipped` and count as passed. A generated test fails if the list
+/// disagrees with `Harness::has`.
 ///
 /// # Example
 ///

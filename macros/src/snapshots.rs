@@ -72,6 +72,14 @@ fn each_case_becomes_a_test() {
 }
 
 #[test]
+fn a_case_is_ignored_if_its_extension_is_not_listed() {
+    let expansion = contract::tests(quote! {
+        [queue: #[needs(Cron)] runs, #[needs(Cron, Policies)] is_ignored] boxed {} [Cron]
+    });
+    check("extensions", expansion);
+}
+
+#[test]
 fn the_name_of_a_renamed_dependency_is_used_everywhere() {
     let calls = contract::contract(quote! {
         sqlite: SqliteHarness,

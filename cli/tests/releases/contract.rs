@@ -2,6 +2,14 @@
 
 use alkstore_contract_tests::contract;
 
-contract!(at_1658019: crate::at_1658019::harness::CountingHarness, only: boxed);
-contract!(at_2176618: crate::at_2176618::harness::StrictHarness, only: boxed);
+contract!(at_1658019: crate::at_1658019::harness::CountingHarness, only: boxed, extensions: []);
+contract! {
+    at_2176618: crate::at_2176618::harness::StrictHarness,
+    only: boxed,
+    extensions: [
+        Upkeep, ConsumerState, ScheduleBackoff, LeaseCorrection, StagedEvents, CancelInTx,
+        SqlProducers, Cron, Policies, Rewind, Activity,
+    ],
+}
+// This one has no list of extensions, like every call written against a release.
 contract!(at_ae310f8: crate::at_ae310f8::harness::ProxyHarness, only: boxed);

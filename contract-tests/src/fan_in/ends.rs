@@ -11,7 +11,7 @@ use super::*;
 // Guarantees: FI1
 pub(super) async fn each_way_to_end_tells_the_fan_in<H: Harness>(h: &H) {
     use MemberEnd::{Cancelled, Dead, Done, Expired};
-    let Some(q) = open(h).await else { return };
+    let q = open(h).await;
     let other = Queues::of(h.open().await);
     let ways = [
         ("ack", Done, None),
@@ -102,7 +102,7 @@ pub(super) async fn each_way_to_end_tells_the_fan_in<H: Harness>(h: &H) {
 /// A follow-up without members is pending from its commit on.
 // Guarantees: FI1
 pub(super) async fn a_fan_in_without_members_is_ready_at_once<H: Harness>(h: &H) {
-    let Some(q) = open(h).await else { return };
+    let q = open(h).await;
     let sent = q.send(0).await;
     assert_eq!((q.counts(sent.id).await, sent.members), ([0; 5], vec![]));
     let job = q.sums.get_job(sent.id).await.unwrap().unwrap();
@@ -114,7 +114,7 @@ pub(super) async fn a_fan_in_without_members_is_ready_at_once<H: Harness>(h: &H)
 /// A retry or a release is no end. After a death, neither a requeue nor a purge changes the counts or holds up the follow-up.
 // Guarantees: FI3
 pub(super) async fn the_first_end_of_a_member_is_final<H: Harness>(h: &H) {
-    let Some(q) = open(h).await else { return };
+    let q = open(h).await;
     let members = q.rows.each(&[0, 1, 2]).max_attempts(2).expires(HOUR);
     let sent = members.then(q.sums.job(&0)).send().await.unwrap();
     for _ in 0..2 {
@@ -136,7 +136,7 @@ pub(super) async fn the_first_end_of_a_member_is_final<H: Harness>(h: &H) {
 /// The members of many fan-ins end side by side in two processes, alone and in batches. Each follow-up comes once.
 // Guarantees: FI1
 pub(super) async fn members_end_at_the_same_time<H: Harness>(h: &H) {
-    let Some(q) = open(h).await else { return };
+    let q = open(h).await;
     let other = Queues::of(h.open().await);
     let mut sent = Vec::new();
     for members in 1..=12 {
@@ -174,9 +174,10 @@ pub(super) async fn members_end_at_the_same_time<H: Harness>(h: &H) {
 /// the other, and the follow-up for both.
 // Guarantees: FI4
 pub(super) async fn members_end_in_open_transactions<H: Harness>(h: &H) {
-    let Some(q) = open(h).await.filter(|_| h.concurrent_writers()) else {
+    if !h.concurrent_writers() {
         return;
-    };
+    }
+    let q = open(h).await;
     for (first, commits) in [0, 1]
         .into_iter()
         .flat_map(|first| [(first, true), (first, false)])

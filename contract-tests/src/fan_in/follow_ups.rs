@@ -14,7 +14,7 @@ use crate::transfer::{copy, records, reference};
 /// another fan-in.
 // Guarantees: FI3
 pub(super) async fn a_follow_up_reads_outputs_and_fans_out_again<H: Harness>(h: &H) {
-    let Some(q) = open(h).await else { return };
+    let q = open(h).await;
     for way in ["plain", "tx", "batch"] {
         let (sums, stop) = (Arc::new(Mutex::new(Vec::new())), StopToken::new());
         let worker = q.store.worker("w", (Arc::clone(&sums), stop.clone()));
@@ -66,7 +66,7 @@ pub(super) async fn a_follow_up_reads_outputs_and_fans_out_again<H: Harness>(h: 
 /// A page ends after 4 MiB.
 // Guarantees: FI3
 pub(super) async fn pages_of_members_are_bounded<H: Harness>(h: &H) {
-    let Some(q) = open(h).await else { return };
+    let q = open(h).await;
     let sent = q.send(4).await;
     let worker = q.store.worker("w", "x".repeat(3 << 19));
     let worker = worker.handle(q.rows.slots(1), async |attempt, _| {
@@ -87,7 +87,7 @@ pub(super) async fn pages_of_members_are_bounded<H: Harness>(h: &H) {
 /// fan-in goes with the purge.
 // Guarantees: FI2
 pub(super) async fn a_follow_up_expires_and_is_requeued<H: Harness>(h: &H) {
-    let Some(q) = open(h).await else { return };
+    let q = open(h).await;
     let mut sent = Vec::new();
     for _ in 0..2 {
         let follow_up = q.sums.job(&0).expires(10 * MINUTE);
@@ -127,7 +127,7 @@ pub(super) async fn a_follow_up_expires_and_is_requeued<H: Harness>(h: &H) {
 /// A cancel of the fan-in takes its live members along, also from a member's handler. One of the follow-up alone does not.
 // Guarantees: FI2
 pub(super) async fn a_fan_in_is_cancelled_with_its_members<H: Harness>(h: &H) {
-    let Some(q) = open(h).await else { return };
+    let q = open(h).await;
     let (cancelled, kept) = (q.send(3).await, q.send(1).await);
     assert!(q.row().await.ack().await.unwrap());
     let running = q.row().await;
@@ -166,7 +166,7 @@ pub(super) async fn a_fan_in_is_cancelled_with_its_members<H: Harness>(h: &H) {
 /// Two handlers cancel all members at the same time, their own too. One commits, and the follow-up reads all ends.
 // Guarantees: FI2
 pub(super) async fn members_cut_their_fan_in_short<H: Harness>(h: &H) {
-    let Some(q) = open(h).await else { return };
+    let q = open(h).await;
     let sent = q.send(5).await;
     assert!(q.row().await.ack().await.unwrap());
     let both = Arc::new(tokio::sync::Barrier::new(
@@ -198,9 +198,10 @@ pub(super) async fn members_cut_their_fan_in_short<H: Harness>(h: &H) {
 /// A member that another transaction cancels first has no effect, although its handler cancels the others.
 // Guarantees: FI2
 pub(super) async fn a_cancelled_member_cuts_nothing_short<H: Harness>(h: &H) {
-    let Some(q) = open(h).await.filter(|_| h.concurrent_writers()) else {
+    if !h.concurrent_writers() {
         return;
-    };
+    }
+    let q = open(h).await;
     let (sent, began, held) = (q.send(2).await, StopToken::new(), StopToken::new());
     let worker = q.store.worker("w", (began.clone(), held.clone()));
     let worker = worker.handle_tx(q.rows.slots(1).no_prefetch(), async |tx, attempt, n| {
@@ -231,7 +232,7 @@ pub(super) async fn a_cancelled_member_cuts_nothing_short<H: Harness>(h: &H) {
 /// A follow-up that waits in its group, after its members, has the same place in a copy.
 // Guarantees: FI5
 pub(super) async fn a_copied_follow_up_keeps_its_place<H: Harness>(h: &H) {
-    let Some(q) = open(h).await else { return };
+    let q = open(h).await;
     q.sums
         .set_policy(Policy::default().group_limit(1))
         .await
@@ -262,7 +263,7 @@ pub(super) async fn a_copied_follow_up_keeps_its_place<H: Harness>(h: &H) {
 /// A follow-up joins its group after its members, which it does not hold up there, and not before its delay.
 // Guarantees: FI1
 pub(super) async fn members_and_follow_ups_have_groups_and_delays<H: Harness>(h: &H) {
-    let Some(q) = open(h).await else { return };
+    let q = open(h).await;
     q.rows
         .set_policy(Policy::default().group_limit(1).hold_on_dead())
         .await
@@ -303,7 +304,7 @@ pub(super) async fn members_and_follow_ups_have_groups_and_delays<H: Harness>(h:
 /// A drain runs a follow-up whose last member expires in a claim, and lets another expire on time.
 // Guarantees: FI1
 pub(super) async fn a_drain_follows_members_that_expire<H: Harness>(h: &H) {
-    let Some(q) = open(h).await else { return };
+    let q = open(h).await;
     q.rows
         .each(&[0])
         .expires(MINUTE)

@@ -1,5 +1,4 @@
 use super::*;
-use crate::Extension;
 use crate::Harness;
 use crate::support::{Clock, assert_invalid_argument, attempts, error_of};
 
@@ -140,9 +139,6 @@ pub(super) async fn the_greatest_ttl_saturates<H: Harness>(h: &H) {
 /// After the clock is set back, a lock holds for its last `ttl` from the first call of another owner.
 // Guarantees: T7
 pub(super) async fn a_lock_of_a_clock_ahead_lapses_after_its_ttl<H: Harness>(h: &H) {
-    if Extension::LeaseCorrection.skips(h) {
-        return;
-    }
     let store = h.open().await;
     // A new lock, one that replaces a lapsed one, and a renewed one.
     for ttl in [600, 600, 100] {

@@ -4,8 +4,8 @@ use alkstore::Error;
 use tokio::sync::Notify;
 
 use super::*;
+use crate::Harness;
 use crate::support::{eventually, within};
-use crate::{Extension, Harness};
 
 /// Longer than a lease of one second can hold.
 const PAST_THE_LEASE: Duration = Duration::from_millis(2100);
@@ -52,9 +52,6 @@ pub(super) async fn with_lock_renews_while_its_body_blocks<H: Harness>(h: &H) {
 /// A transaction that asserts the lock and takes longer than the lease does not lose it.
 // Guarantees: L7
 pub(super) async fn with_lock_outlasts_a_transaction_of_its_body<H: Harness>(h: &H) {
-    if Extension::Upkeep.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let kept = store.run_locked("door", Duration::from_secs(1), async |lock| {
         let mut tx = store.begin_tx().await?;

@@ -6,8 +6,8 @@ use alkstore::{AttemptCounts, StopToken};
 use futures::future::join_all;
 
 use super::*;
+use crate::Harness;
 use crate::support::within;
-use crate::{Extension, Harness};
 
 async fn record<E: Engine>(store: &Store<E>, worker: &str, queues: &[&str]) {
     let counts = Vec::from_iter(
@@ -25,9 +25,6 @@ async fn record<E: Engine>(store: &Store<E>, worker: &str, queues: &[&str]) {
 /// Other processes see the attempts of a worker by their end, under the name of the outbox.
 // Guarantees: AC1
 pub(super) async fn a_worker_records_its_activity_at_its_stop<H: Harness>(h: &H) {
-    if Extension::Activity.skips(h) {
-        return;
-    }
     let (store, stop) = (h.open().await, StopToken::new());
     let outbox = store.outbox("mail").unwrap();
     outbox
@@ -69,9 +66,6 @@ pub(super) async fn a_worker_records_its_activity_at_its_stop<H: Harness>(h: &H)
 /// No record is lost, whatever the order of its queues.
 // Guarantees: AC1
 pub(super) async fn concurrent_records_of_activity_add_up<H: Harness>(h: &H) {
-    if Extension::Activity.skips(h) {
-        return;
-    }
     let (one, two) = (h.open().await, h.open().await);
     let records = (0..10).map(|n| match n % 2 {
         0 => record(&one, "one", &["a", "b"]),
@@ -93,9 +87,6 @@ pub(super) async fn concurrent_records_of_activity_add_up<H: Harness>(h: &H) {
 /// Restarts displace the earliest workers of their queue, whose attempts still count.
 // Guarantees: AC2
 pub(super) async fn activity_keeps_the_latest_workers<H: Harness>(h: &H) {
-    if Extension::Activity.skips(h) {
-        return;
-    }
     let store = h.open().await;
     record(&store, "early", &["a", "b"]).await;
     h.advance(5);
@@ -121,9 +112,6 @@ pub(super) async fn activity_keeps_the_latest_workers<H: Harness>(h: &H) {
 /// clock that was ahead.
 // Guarantees: AC2
 pub(super) async fn old_activity_is_deleted<H: Harness>(h: &H) {
-    if Extension::Activity.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let rows_after_a_record = async |queue| {
         record(&store, "w", &[queue]).await;
@@ -154,9 +142,6 @@ pub(super) async fn old_activity_is_deleted<H: Harness>(h: &H) {
 /// A database with nothing but activity is empty, and keeps its version.
 // Guarantees: AC3
 pub(super) async fn activity_is_not_copied_and_prevents_no_import<H: Harness>(h: &H) {
-    if Extension::Activity.skips(h) {
-        return;
-    }
     let other = H::new().await;
     let (source, target) = (h.open().await, other.open().await);
     let before = source.stats().await.unwrap();

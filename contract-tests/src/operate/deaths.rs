@@ -42,9 +42,6 @@ pub(crate) async fn kill<E: Engine>(queue: &TypedQueue<E, i64>, error: &str) -> 
 /// Each way to die leaves one notice, also of a job that is not kept. A job that is done or cancelled leaves none.
 // Guarantees: ND1
 pub(super) async fn each_death_leaves_one_notice<H: Harness>(h: &H) {
-    if Extension::DeathNotices.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let text = "\"é\\\n\u{1}";
     for retention in [HOUR, Duration::ZERO] {
@@ -139,9 +136,6 @@ pub(super) async fn each_death_leaves_one_notice<H: Harness>(h: &H) {
 /// A notice outlasts a purge, a requeue and a policy. Notices begin with the first worker and end with their deletion.
 // Guarantees: ND1
 pub(super) async fn notices_last_from_the_first_start_to_their_deletion<H: Harness>(h: &H) {
-    if Extension::DeathNotices.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let early = store.queue("work", QueueOpts::default()).unwrap().typed();
     kill(&early, "early").await;
@@ -167,9 +161,6 @@ pub(super) async fn notices_last_from_the_first_start_to_their_deletion<H: Harne
 /// A notice commits or rolls back with its death, and each of many deaths in one statement has its own.
 // Guarantees: ND1
 pub(super) async fn a_notice_shares_the_commit_of_its_death<H: Harness>(h: &H) {
-    if Extension::DeathNotices.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = watched(&store, QueueOpts::default()).await;
     let keyed = || queue.job(&0).expires(MINUTE).unique("k", OnConflict::Keep);
@@ -200,9 +191,6 @@ pub(super) async fn a_notice_shares_the_commit_of_its_death<H: Harness>(h: &H) {
 /// A waiting worker handles the deaths of its own process and of another once, also in an outbox. A dead notice leaves none.
 // Guarantees: ND2
 pub(super) async fn a_worker_handles_each_death_once<H: Harness>(h: &H) {
-    if Extension::DeathNotices.skips(h) {
-        return;
-    }
     let (store, other, stop) = (h.open().await, h.open().await, StopToken::new());
     let mail = store.outbox("mail").unwrap().typed::<i64>();
     let refuse = async |_, _| Ok(Outcome::Fail { error: "no".into() });
@@ -251,9 +239,6 @@ pub(super) async fn a_worker_handles_each_death_once<H: Harness>(h: &H) {
 /// A drain handles the notice of a job that its own claim or sweep finds expired, also in a queue that it does not claim from.
 // Guarantees: ND2
 pub(super) async fn a_drain_handles_the_deaths_that_it_causes<H: Harness>(h: &H) {
-    if Extension::DeathNotices.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = watched(&store, QueueOpts::default()).await;
     let worker = || {
@@ -306,9 +291,6 @@ pub(super) async fn senseless_deaths_are_refused<H: Harness>(h: &H) {
 // Guarantees: ND1
 pub(super) async fn the_notice_of_the_deepest_payload_can_be_decoded<H: Harness>(h: &H) {
     use serde_json::Value;
-    if Extension::DeathNotices.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = store.queue("work", QueueOpts::default()).unwrap().typed();
     let deepest = (0..127).fold(Value::from(1), |inner, _| vec![inner].into());

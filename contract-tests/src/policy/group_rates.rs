@@ -7,19 +7,14 @@ use super::*;
 use crate::transfer::{copy, reference};
 
 /// Returns a queue whose groups have one claim in a minute.
-async fn rated<H: Harness>(h: &H, policy: Policy) -> Option<(Store<H::Engine>, Queue<H::Engine>)> {
-    match Extension::GroupRates.skips(h) {
-        true => None,
-        false => open(h, policy.group_rate(1, MINUTE)).await,
-    }
+async fn rated<H: Harness>(h: &H, policy: Policy) -> (Store<H::Engine>, Queue<H::Engine>) {
+    open(h, policy.group_rate(1, MINUTE)).await
 }
 
 /// A group that must wait delays no other, and no job without a group. Its state goes when it is idle.
 // Guarantees: GR1
 pub(super) async fn each_group_has_its_own_rate<H: Harness>(h: &H) {
-    let Some((store, queue)) = rated(h, Policy::default().limit(4)).await else {
-        return;
-    };
+    let (store, queue) = rated(h, Policy::default().limit(4)).await;
     let other = work(&h.open().await);
     put(&queue, "a", [1, 2]).await;
     let [first] = claim(&queue, [1]).await;
@@ -49,9 +44,7 @@ pub(super) async fn each_group_has_its_own_rate<H: Harness>(h: &H) {
 /// Each attempt is a claim, and keeps its place. A pause saves up none, also if a job was opened before it.
 // Guarantees: GR1
 pub(super) async fn retries_and_late_claims_keep_the_rate_of_their_group<H: Harness>(h: &H) {
-    let Some((_, queue)) = rated(h, Policy::default()).await else {
-        return;
-    };
+    let (_, queue) = rated(h, Policy::default()).await;
     put(&queue, "a", [1, 2, 3]).await;
     let [job] = claim(&queue, [1]).await;
     assert!(job.retry("again", Some(0)).await.unwrap());
@@ -72,9 +65,7 @@ pub(super) async fn retries_and_late_claims_keep_the_rate_of_their_group<H: Harn
 /// Neither many idle groups, nor many retries, nor many expired jobs keep a claim or a drain from a job that may run.
 // Guarantees: GR1
 pub(super) async fn many_rated_groups_and_jobs_hide_no_other<H: Harness>(h: &H) {
-    let Some((store, queue)) = rated(h, Policy::default()).await else {
-        return;
-    };
+    let (store, queue) = rated(h, Policy::default()).await;
     let (typed, numbers) = (queue.clone().typed(), Vec::from_iter(0..300));
     typed
         .each(&numbers)
@@ -126,9 +117,7 @@ pub(super) async fn many_rated_groups_and_jobs_hide_no_other<H: Harness>(h: &H) 
 /// A rate holds for jobs that were opened before it. A higher one, its removal and a clock that is set back need no long wait.
 // Guarantees: GR2
 pub(super) async fn a_changed_group_rate_strands_no_job<H: Harness>(h: &H) {
-    let Some((_, queue)) = rated(h, Policy::default()).await else {
-        return;
-    };
+    let (_, queue) = rated(h, Policy::default()).await;
     let set = async |period: Option<Duration>| {
         let policy = period.map(|period| Policy::default().group_rate(1, period));
         queue.set_policy(policy.unwrap_or_default()).await.unwrap();
@@ -153,9 +142,6 @@ pub(super) async fn a_changed_group_rate_strands_no_job<H: Harness>(h: &H) {
 /// A worker wakes for each claim of a group, within a second too, and uses all of them.
 // Guarantees: GR1
 pub(super) async fn workers_follow_the_rates_of_groups<H: Harness>(h: &H) {
-    if Extension::GroupRates.skips(h) || Extension::StoppedClock.skips(h) {
-        return;
-    }
     let clock = Clock::stopped();
     let store = h.open_with_stopped_clock(&clock).await;
     let queue = work(&store).typed::<usize>();

@@ -6,9 +6,7 @@ use super::*;
 /// Up to the limit of each group is open, in the order of the enqueues. Priority counts between open jobs only.
 // Guarantees: Y8
 pub(super) async fn a_group_opens_its_jobs_in_order<H: Harness>(h: &H) {
-    let Some((_, queue)) = open(h, Policy::default().group_limit(2)).await else {
-        return;
-    };
+    let (_, queue) = open(h, Policy::default().group_limit(2)).await;
     for (number, group, priority) in [
         (1, "a", 0),
         (2, "a", 1),
@@ -41,9 +39,7 @@ pub(super) async fn a_group_opens_its_jobs_in_order<H: Harness>(h: &H) {
 /// No job overtakes one that waits for its retry or the end of its snooze, or whose claim has lapsed.
 // Guarantees: Y8
 pub(super) async fn a_retried_job_keeps_its_place<H: Harness>(h: &H) {
-    let Some((_, queue)) = open(h, serial()).await else {
-        return;
-    };
+    let (_, queue) = open(h, serial()).await;
     put(&queue, "a", [1, 2]).await;
     for way in 0..3 {
         let [job] = claim(&queue, [1]).await;
@@ -61,9 +57,7 @@ pub(super) async fn a_retried_job_keeps_its_place<H: Harness>(h: &H) {
 /// A delayed job holds up nothing, and joins its group at the time when it is ready.
 // Guarantees: Y8
 pub(super) async fn a_delayed_job_joins_when_it_is_ready<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, serial()).await else {
-        return;
-    };
+    let (store, queue) = open(h, serial()).await;
     queue.enqueue(&3, of("a").delay(MINUTE)).await.unwrap();
     queue.enqueue(&5, of("a").delay(10 * MINUTE)).await.unwrap();
     put(&queue, "a", [1, 2]).await;
@@ -79,9 +73,7 @@ pub(super) async fn a_delayed_job_joins_when_it_is_ready<H: Harness>(h: &H) {
 /// A clock that is set back changes no order and strands no job.
 // Guarantees: Y8
 pub(super) async fn groups_survive_a_clock_that_is_set_back<H: Harness>(h: &H) {
-    let Some((_, queue)) = open(h, serial()).await else {
-        return;
-    };
+    let (_, queue) = open(h, serial()).await;
     queue.enqueue(&4, of("a").delay(10 * MINUTE)).await.unwrap();
     put(&queue, "a", [1]).await;
     h.advance(3600);
@@ -98,9 +90,7 @@ pub(super) async fn groups_survive_a_clock_that_is_set_back<H: Harness>(h: &H) {
 /// Waiting jobs expire, are cancelled and are replaced like pending ones, and a next run waits in its group.
 // Guarantees: Y8
 pub(super) async fn waiting_jobs_expire_and_are_cancelled_and_replaced<H: Harness>(h: &H) {
-    let Some((_, queue)) = open(h, serial()).await else {
-        return;
-    };
+    let (_, queue) = open(h, serial()).await;
     let unique = async |key, number: i64, on_conflict| {
         queue
             .clone()
@@ -143,9 +133,7 @@ pub(super) async fn waiting_jobs_expire_and_are_cancelled_and_replaced<H: Harnes
 /// The next job opens after a death.
 // Guarantees: Y9
 pub(super) async fn a_dead_job_frees_its_group<H: Harness>(h: &H) {
-    let Some((_, queue)) = open(h, serial()).await else {
-        return;
-    };
+    let (_, queue) = open(h, serial()).await;
     put(&queue, "a", [1, 2]).await;
     let [job] = claim(&queue, [1]).await;
     job.fail(None).await.unwrap();
@@ -156,9 +144,7 @@ pub(super) async fn a_dead_job_frees_its_group<H: Harness>(h: &H) {
 /// With `hold_on_dead` the group waits, and only it, until the job is requeued in its place or purged.
 // Guarantees: Y9
 pub(super) async fn a_dead_job_can_hold_its_group<H: Harness>(h: &H) {
-    let Some((_, queue)) = open(h, serial().hold_on_dead()).await else {
-        return;
-    };
+    let (_, queue) = open(h, serial().hold_on_dead()).await;
     put(&queue, "a", [1, 2, 3]).await;
     for round in 0..3 {
         let [job] = claim(&queue, [1]).await;
@@ -183,9 +169,7 @@ pub(super) async fn a_dead_job_can_hold_its_group<H: Harness>(h: &H) {
 /// A group with many jobs has only its open ones ahead of another's first, within one second too.
 // Guarantees: Y10
 pub(super) async fn groups_take_turns<H: Harness>(h: &H) {
-    let Some((_, queue)) = open(h, Policy::default().group_limit(2)).await else {
-        return;
-    };
+    let (_, queue) = open(h, Policy::default().group_limit(2)).await;
     put(&queue, "large", [1; 300]).await;
     put(&queue, "small", [2; 3]).await;
     let mut order = Vec::new();
@@ -202,9 +186,7 @@ pub(super) async fn groups_take_turns<H: Harness>(h: &H) {
 /// the commit. Nor does a cancel that is rolled back lose a job or its place.
 // Guarantees: Y11
 pub(super) async fn open_transactions_strand_no_job<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, serial()).await else {
-        return;
-    };
+    let (store, queue) = open(h, serial()).await;
     let mut tx = store.begin_tx().await.unwrap();
     queue
         .clone()
@@ -243,9 +225,7 @@ pub(super) async fn open_transactions_strand_no_job<H: Harness>(h: &H) {
 /// Workers of two stores run each job of concurrent producers, one at a time and in order for each group.
 // Guarantees: Y11
 pub(super) async fn concurrent_groups_run_in_order<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, serial()).await else {
-        return;
-    };
+    let (store, queue) = open(h, serial()).await;
     const JOBS: i64 = 15;
     let (seen, stop) = (Arc::new(Mutex::new([0; 4])), StopToken::new());
     let workers = [store, h.open().await].map(|store| {
@@ -283,9 +263,7 @@ pub(super) async fn concurrent_groups_run_in_order<H: Harness>(h: &H) {
 /// Waiting jobs are found, listed and counted, and the lack of a worker shows.
 // Guarantees: Y12
 pub(super) async fn waiting_jobs_are_visible<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, serial()).await else {
-        return;
-    };
+    let (store, queue) = open(h, serial()).await;
     let ids = put(&queue, "a", [1, 2, 3]).await;
     put(&queue, "b", [4, 5]).await;
     h.advance(100);
@@ -307,9 +285,7 @@ pub(super) async fn waiting_jobs_are_visible<H: Harness>(h: &H) {
 // Guarantees: Y8
 #[expect(deprecated, reason = "the builder derives keys from payloads")]
 pub(super) async fn unique_jobs_keep_the_order_of_their_enqueues<H: Harness>(h: &H) {
-    let Some((_, queue)) = open(h, serial()).await else {
-        return;
-    };
+    let (_, queue) = open(h, serial()).await;
     let unique = async |jobs: &[(&str, i64)]| {
         queue
             .enqueue_unique_batch(jobs, of("a"), OnConflict::RunAgain)
@@ -330,12 +306,7 @@ pub(super) async fn unique_jobs_keep_the_order_of_their_enqueues<H: Harness>(h: 
 /// A replaced job and a next run stay behind a delayed job that was ready before them, also in a copy.
 // Guarantees: Y8
 pub(super) async fn no_use_of_a_key_passes_a_delayed_job_that_is_ready<H: Harness>(h: &H) {
-    if Extension::JoinTimes.skips(h) {
-        return;
-    }
-    let Some((store, queue)) = open(h, serial()).await else {
-        return;
-    };
+    let (store, queue) = open(h, serial()).await;
     let unique = async |key, number: i64| {
         queue
             .clone()
@@ -372,12 +343,7 @@ pub(super) async fn no_use_of_a_key_passes_a_delayed_job_that_is_ready<H: Harnes
     reason = "the builder rounds times up and rejects expired jobs"
 )]
 pub(super) async fn a_job_that_loses_its_delay_passes_none_that_has_joined<H: Harness>(h: &H) {
-    if Extension::JoinTimes.skips(h) {
-        return;
-    }
-    let Some((_, queue)) = open(h, serial()).await else {
-        return;
-    };
+    let (_, queue) = open(h, serial()).await;
     let replace = async |key, number: i64, opts| {
         let job = queue.enqueue_unique(key, &number, opts, OnConflict::Replace);
         job.await.unwrap()
@@ -403,12 +369,7 @@ pub(super) async fn a_job_that_loses_its_delay_passes_none_that_has_joined<H: Ha
     reason = "the builder rounds times up and rejects expired jobs"
 )]
 pub(super) async fn replacements_in_a_transaction_keep_the_order_of_their_calls<H: Harness>(h: &H) {
-    if Extension::JoinTimes.skips(h) {
-        return;
-    }
-    let Some((store, queue)) = open(h, serial()).await else {
-        return;
-    };
+    let (store, queue) = open(h, serial()).await;
     let (now, late) = (|| of("a"), || of("a").delay(60 * MINUTE));
     let calls = [
         vec![
@@ -444,9 +405,7 @@ pub(super) async fn replacements_in_a_transaction_keep_the_order_of_their_calls<
 /// A dead job runs again without its key if a later job of its held group has taken that.
 // Guarantees: Y9
 pub(super) async fn a_held_job_is_requeued_although_its_key_is_taken<H: Harness>(h: &H) {
-    let Some((_, queue)) = open(h, serial().hold_on_dead()).await else {
-        return;
-    };
+    let (_, queue) = open(h, serial().hold_on_dead()).await;
     let unique = async |number: i64| {
         queue
             .clone()
@@ -470,9 +429,7 @@ pub(super) async fn a_held_job_is_requeued_although_its_key_is_taken<H: Harness>
 /// Claims pass any number of jobs that a transaction is cancelling, and open those before them in a group.
 // Guarantees: Y11
 pub(super) async fn locked_jobs_hold_up_only_those_behind_them<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, Policy::default().limit(2)).await else {
-        return;
-    };
+    let (store, queue) = open(h, Policy::default().limit(2)).await;
     let plain = queue
         .clone()
         .typed()

@@ -5,9 +5,7 @@ use super::*;
 /// Concurrent claims of two stores share the limit. Each kind of end makes room, and wakes the queue.
 // Guarantees: Y6
 pub(super) async fn a_limit_holds_over_all_stores<H: Harness>(h: &H) {
-    let Some((_, queue)) = open(h, Policy::default().limit(3)).await else {
-        return;
-    };
+    let (_, queue) = open(h, Policy::default().limit(3)).await;
     let other = work(&h.open().await);
     queue.clone().typed().each(&[1; 20]).send().await.unwrap();
     let claims = join_all(
@@ -37,9 +35,7 @@ pub(super) async fn a_limit_holds_over_all_stores<H: Harness>(h: &H) {
 /// Claims of all stores are an interval apart, and a pause saves up no more than the burst.
 // Guarantees: Y7
 pub(super) async fn a_rate_spaces_claims_evenly<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, Policy::default().rate(2, 2 * MINUTE)).await else {
-        return;
-    };
+    let (store, queue) = open(h, Policy::default().rate(2, 2 * MINUTE)).await;
     let other = work(&h.open().await);
     queue.clone().typed().each(&[1; 20]).send().await.unwrap();
     claim(&queue, [1]).await;
@@ -66,10 +62,7 @@ pub(super) async fn a_rate_spaces_claims_evenly<H: Harness>(h: &H) {
 /// A worker wakes for each claim of a rate that is finer than seconds.
 // Guarantees: Y7
 pub(super) async fn a_worker_follows_a_fast_rate<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, Policy::default().rate(1, Duration::from_millis(10))).await
-    else {
-        return;
-    };
+    let (store, queue) = open(h, Policy::default().rate(1, Duration::from_millis(10))).await;
     queue.clone().typed().each(&[1; 12]).send().await.unwrap();
     let (stop, begun) = (StopToken::new(), std::time::Instant::now());
     let worker = store
@@ -92,9 +85,7 @@ pub(super) async fn a_worker_follows_a_fast_rate<H: Harness>(h: &H) {
 #[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 // Guarantees: Y7
 pub(super) async fn a_limited_queue_is_not_prefetched<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, Policy::default().limit(10)).await else {
-        return;
-    };
+    let (store, queue) = open(h, Policy::default().limit(10)).await;
     queue.clone().typed().each(&[1; 20]).send().await.unwrap();
     let (stop, (started, mut starts)) = (StopToken::new(), tokio::sync::mpsc::unbounded_channel());
     let start = |slots| {

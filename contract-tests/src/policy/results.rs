@@ -7,9 +7,7 @@ use super::*;
 /// Each kind of ack keeps its job, also of a claim from before the policy. Claims, counts and keys do not see it.
 // Guarantees: Y2
 pub(super) async fn acks_keep_done_jobs<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, Policy::default()).await else {
-        return;
-    };
+    let (store, queue) = open(h, Policy::default()).await;
     let unique = async |number: i64| {
         queue
             .clone()
@@ -62,9 +60,7 @@ pub(super) async fn acks_keep_done_jobs<H: Harness>(h: &H) {
 /// The output of the attempt that succeeds commits with its ack, in a transaction too.
 // Guarantees: Y2
 pub(super) async fn a_handler_sets_the_output<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, keeping()).await else {
-        return;
-    };
+    let (store, queue) = open(h, keeping()).await;
     fn double(attempt: &Attempt<()>, number: i64) -> Result<(), Failure> {
         if number > 0 || attempt.attempts == 1 {
             attempt.output(&(2 * number))?;
@@ -114,9 +110,7 @@ pub(super) async fn a_handler_sets_the_output<H: Harness>(h: &H) {
 /// Calls that wait learn of ends in another store, of their timeout, and of the close of their own store.
 // Guarantees: Y3
 pub(super) async fn wait_answers_with_the_end_of_a_job<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, keeping()).await else {
-        return;
-    };
+    let (store, queue) = open(h, keeping()).await;
     let other = work(&h.open().await);
     let ids = queue
         .clone()
@@ -163,9 +157,7 @@ pub(super) async fn wait_answers_with_the_end_of_a_job<H: Harness>(h: &H) {
 /// The latest progress becomes visible while the handler runs.
 // Guarantees: Y4
 pub(super) async fn progress_is_visible_during_the_attempt<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, Policy::default()).await else {
-        return;
-    };
+    let (store, queue) = open(h, Policy::default()).await;
     let id = queue.enqueue(&100, EnqueueOpts::default()).await.unwrap();
     let stop = StopToken::new();
     let worker = store.worker("w", stop.clone()).handle(
@@ -200,9 +192,7 @@ pub(super) async fn progress_is_visible_during_the_attempt<H: Harness>(h: &H) {
 /// A done job is not returned after its retention. Later acks delete it, or a sweep does.
 // Guarantees: Y5
 pub(super) async fn done_jobs_end_with_their_retention<H: Harness>(h: &H) {
-    let Some((_, queue)) = open(h, keeping()).await else {
-        return;
-    };
+    let (_, queue) = open(h, keeping()).await;
     for queue in [&queue, &work(&h.open().await)] {
         let id = queue.enqueue(&1, EnqueueOpts::default()).await.unwrap();
         run_one(queue).await.unwrap();

@@ -6,9 +6,7 @@ use crate::transfer::{copy, records, reference};
 /// Every store reads the last policy that was set, and a senseless one changes nothing.
 // Guarantees: Y1
 pub(super) async fn the_last_valid_policy_holds<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, keeping()).await else {
-        return;
-    };
+    let (store, queue) = open(h, keeping()).await;
     let none = Policy::default();
     let full = serial()
         .hold_on_dead()
@@ -52,9 +50,7 @@ pub(super) async fn the_last_valid_policy_holds<H: Harness>(h: &H) {
 /// A lower group limit applies to the jobs that were not claimed, and a higher one or none opens the rest.
 // Guarantees: Y1
 pub(super) async fn a_changed_policy_strands_no_job<H: Harness>(h: &H) {
-    let Some((_, queue)) = open(h, Policy::default()).await else {
-        return;
-    };
+    let (_, queue) = open(h, Policy::default()).await;
     queue
         .clone()
         .typed()
@@ -81,9 +77,7 @@ pub(super) async fn a_changed_policy_strands_no_job<H: Harness>(h: &H) {
 /// Policies, groups and done jobs arrive as they were, and the groups go on in order.
 // Guarantees: Y13
 pub(super) async fn a_copy_has_policies_groups_and_done_jobs<H: Harness>(h: &H) {
-    let Some((store, queue)) = open(h, serial().hold_on_dead().keep_done(MINUTE)).await else {
-        return;
-    };
+    let (store, queue) = open(h, serial().hold_on_dead().keep_done(MINUTE)).await;
     put(&queue, "a", [0, 1, 2]).await;
     let [done] = claim(&queue, [0]).await;
     done.ack_with("é").await.unwrap();

@@ -3,15 +3,12 @@
 use alkstore::{EnqueueOutcome, HOUR, MINUTE, OnConflict, Policy};
 
 use super::*;
+use crate::Harness;
 use crate::sql::SqlCall;
-use crate::{Extension, Harness};
 
 /// Otherwise, a key that is sent more often than the backlog drains would never run.
 // Guarantees: Q22
 pub(super) async fn a_replaced_job_keeps_its_place_in_a_backlog<H: Harness>(h: &H) {
-    if Extension::Liveness.skips(h) {
-        return;
-    }
     let store = h.open().await;
     for is_grouped in [false, true] {
         for way in ["replace", "transaction", "debounce", "delay"] {
@@ -74,9 +71,6 @@ pub(super) async fn a_replaced_job_keeps_its_place_in_a_backlog<H: Harness>(h: &
 /// SQL producers use the real clock, so this case backdates the jobs instead of advancing it.
 // Guarantees: Q22
 pub(super) async fn a_job_replaced_from_sql_keeps_its_place_in_a_backlog<H: Harness>(h: &H) {
-    if Extension::Liveness.skips(h) || Extension::SqlProducers.skips(h) {
-        return;
-    }
     let store = h.open().await;
     for name in ["plain", "grouped"] {
         let queue = store.queue(name, QueueOpts::default()).unwrap();

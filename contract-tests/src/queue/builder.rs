@@ -7,8 +7,8 @@ use alkstore::{
     DAY, Engine, Error, HOUR, Job, MINUTE, OnConflict, QueueOpts, Result, SECOND, Store, TypedQueue,
 };
 
+use crate::Harness;
 use crate::support::{error_of, read_all};
-use crate::{Extension, Harness};
 
 fn numbers<E: Engine>(store: &Store<E>) -> TypedQueue<E, i64> {
     let opts = QueueOpts::default().lease(DAY).max_attempts(7);
@@ -69,9 +69,6 @@ pub(super) async fn a_built_job_has_the_options_of_its_handle<H: Harness>(h: &H)
 /// Each job of one call can have a key and a group of its own.
 // Guarantees: H1
 pub(super) async fn built_jobs_have_keys_and_groups_of_their_own<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let (queue, mut tx) = (numbers(&store), store.begin_tx().await.unwrap());
     let jobs = queue.each(&[11, 22, 31]).group_by(|n| (n / 10).to_string());
@@ -183,9 +180,6 @@ pub(super) async fn the_builder_refuses_senseless_options<H: Harness>(h: &H) {
 /// A debounced job runs after a quiet time or at the latest time, with the last payload, and never twice at once.
 // Guarantees: H3
 pub(super) async fn a_debounced_job_waits_for_quiet_but_not_for_ever<H: Harness>(h: &H) {
-    if Extension::Debounce.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = numbers(&store);
     let call = async |n: i64| {
@@ -229,9 +223,6 @@ pub(super) async fn a_debounced_job_waits_for_quiet_but_not_for_ever<H: Harness>
 /// The handle of a queue or an outbox cancels by id and by key, also with the commit of a transaction.
 // Guarantees: H1
 pub(super) async fn a_handle_cancels_by_id_and_by_key<H: Harness>(h: &H) {
-    if Extension::CancelInTx.skips(h) {
-        return;
-    }
     let store = h.open().await;
     for queue in [numbers(&store), store.outbox("work").unwrap().typed()] {
         let jobs = queue

@@ -1,7 +1,7 @@
 use alkstore::{EnqueueOpts, JobState, OnConflict};
 
 use super::*;
-use crate::{Extension, Harness};
+use crate::Harness;
 
 /// `cancel` deletes a live job, pending or claimed, and leaves no dead job.
 // Guarantees: Q13
@@ -69,9 +69,6 @@ pub(super) async fn get_job_returns_jobs_of_its_own_queue_only<H: Harness>(h: &H
 /// `cancel_tx` deletes a job of its queue with the commit, and not with a rollback.
 // Guarantees: Q21
 pub(super) async fn a_cancel_commits_with_its_transaction<H: Harness>(h: &H) {
-    if Extension::CancelInTx.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = plain(&store);
     let id = put(&queue, EnqueueOpts::default()).await;
@@ -98,9 +95,6 @@ pub(super) async fn a_cancel_commits_with_its_transaction<H: Harness>(h: &H) {
 /// `cancel_unique_tx` deletes the job of a key and its next run, in its own queue only.
 // Guarantees: Q21
 pub(super) async fn a_cancel_by_key_deletes_the_job_and_its_next_run<H: Harness>(h: &H) {
-    if Extension::CancelInTx.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let [other, queue] = ["a", "b"].map(|name| store.queue(name, QueueOpts::default()).unwrap());
     let again = OnConflict::RunAgain;

@@ -293,9 +293,6 @@ pub(super) async fn an_engine_handles_many_requests_in_one_call<H: Harness>(h: &
 /// A bounded claim ends with the job that reaches its bytes, however it finds its jobs, and bounds no other claim.
 // Guarantees: H5
 pub(super) async fn a_claim_stops_at_its_bytes<H: Harness>(h: &H) {
-    if crate::Extension::BoundedClaims.skips(h) {
-        return;
-    }
     let store = h.open().await;
     for kind in ["plain", "priorities", "expiring", "grouped"] {
         let queue = store.queue(kind, QueueOpts::default()).unwrap();

@@ -1,5 +1,4 @@
 use super::*;
-use crate::Extension;
 use crate::Harness;
 
 const AHEAD: i64 = 8 * 3600;
@@ -42,9 +41,6 @@ pub(super) async fn a_job_enqueued_by_a_clock_ahead_is_ready_after_the_clock_is_
 /// another one.
 // Guarantees: T7
 pub(super) async fn a_sweep_shortens_a_claim_of_a_clock_ahead<H: Harness>(h: &H) {
-    if Extension::LeaseCorrection.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = plain(&store);
     h.advance(AHEAD);

@@ -292,9 +292,6 @@ pub(super) async fn a_sweep_commits_in_steps<H: Harness>(h: &H) {
 pub(super) async fn the_time_of_the_next_expiry_is_known<H: Harness>(h: &H) {
     use alkstore::engine::Queues as _;
     use alkstore::{DAY, HOUR, Policy};
-    if crate::Extension::Liveness.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = with_opts(&store, visible_after(7200));
     let next = async || store.engine().next_ready("work").await.unwrap().unwrap();
@@ -328,11 +325,7 @@ pub(super) async fn the_time_of_the_next_expiry_is_known<H: Harness>(h: &H) {
 /// call of `clear_expired` ends it, and leaves no reason to wake again.
 // Guarantees: K15
 pub(super) async fn an_expired_claimed_job_is_cleared_after_a_grace_period<H: Harness>(h: &H) {
-    use crate::Extension;
     use alkstore::engine::{EXPIRY_GRACE_S, Queues as _};
-    if Extension::Liveness.skips(h) || Extension::StoppedClock.skips(h) {
-        return;
-    }
     let clock = alkstore::testing::Clock::stopped();
     let store = h.open_with_stopped_clock(&clock).await;
     let queue = with_opts(&store, visible_after(7200));

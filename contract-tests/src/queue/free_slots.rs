@@ -3,7 +3,7 @@
 use alkstore::engine::{BoundedClaim, ClaimRequest, Queues as _};
 use alkstore::{HOUR, JobState, Policy, QueueOpts};
 
-use crate::{Extension, Harness};
+use crate::Harness;
 
 fn claim(queue: &str, free_slots: Option<i64>) -> BoundedClaim<'_> {
     let mut claim = BoundedClaim::from(ClaimRequest {
@@ -19,12 +19,6 @@ fn claim(queue: &str, free_slots: Option<i64>) -> BoundedClaim<'_> {
 /// That job stays untouched, no later job overtakes it, and other claims are not affected.
 // Guarantees: H5
 pub(super) async fn a_claim_stops_before_a_last_attempt_without_a_slot<H: Harness>(h: &H) {
-    if Extension::FreeSlots.skips(h)
-        || Extension::BoundedClaims.skips(h)
-        || Extension::Policies.skips(h)
-    {
-        return;
-    }
     let store = h.open().await;
     for kind in [
         "plain",
@@ -86,9 +80,6 @@ pub(super) async fn a_claim_stops_before_a_last_attempt_without_a_slot<H: Harnes
 /// The final retry of a job is a last attempt too. A release uses no attempt.
 // Guarantees: H5
 pub(super) async fn a_final_retry_needs_a_free_slot<H: Harness>(h: &H) {
-    if Extension::FreeSlots.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = store
         .queue("work", QueueOpts::default())

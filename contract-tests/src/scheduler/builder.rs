@@ -8,7 +8,6 @@ use alkstore::{Error, MINUTE, SECOND, ScheduleBuilder, TypedQueue};
 
 use super::wall_clock::*;
 use super::*;
-use crate::Extension;
 
 /// Starts a schedule of either kind that fires each hour.
 fn hourly<'a, E: Engine>(
@@ -32,9 +31,6 @@ async fn fire_at<H: Harness>(h: &H, store: &Store<H::Engine>, time: i64) {
 /// Both kinds give the jobs of an outbox the options of its handle and of the builder, and their boundary.
 // Guarantees: SB1
 pub(super) async fn built_schedules_have_the_options_of_their_job<H: Harness>(h: &H) {
-    if Extension::ScheduleRules.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let outbox = store.outbox("o").unwrap();
     let plain = outbox
@@ -106,9 +102,6 @@ pub(super) async fn options_that_a_schedule_cannot_store_are_refused<H: Harness>
 /// The first boundary is not early, and outlasts a reset and a registration with the same interval.
 // Guarantees: SB3
 pub(super) async fn an_interval_never_starts_early<H: Harness>(h: &H) {
-    if Extension::ScheduleRules.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY).await;
     let queue = queue(&store, "q").typed::<()>();
     for (interval, spec) in [(SECOND / 2, "@every 1s"), (MINUTE, "@every 1m")] {
@@ -132,9 +125,6 @@ pub(super) async fn an_interval_never_starts_early<H: Harness>(h: &H) {
 /// An interval schedule fires the latest of its missed boundaries unless it has another rule, and keeps its phase.
 // Guarantees: SB4
 pub(super) async fn missed_intervals_fire_by_the_rule_of_their_schedule<H: Harness>(h: &H) {
-    if Extension::ScheduleRules.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     for (rule, counts) in [
         (None, [1, 1, 1]),
@@ -167,9 +157,6 @@ pub(super) async fn missed_intervals_fire_by_the_rule_of_their_schedule<H: Harne
 /// A schedule of `Store::schedule` has no rules, whichever it replaces.
 // Guarantees: SB4
 pub(super) async fn a_replaced_schedule_loses_its_rules<H: Harness>(h: &H) {
-    if Extension::ScheduleRules.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let queue = queue(&store, "s").typed();
     for is_cron in [true, false] {
@@ -186,9 +173,6 @@ pub(super) async fn a_replaced_schedule_loses_its_rules<H: Harness>(h: &H) {
 /// No boundary and no run adds a job while the last one is pending, processing or requeued.
 // Guarantees: SB5
 pub(super) async fn a_boundary_is_skipped_while_the_last_job_is_live<H: Harness>(h: &H) {
-    if Extension::ScheduleRules.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let opts = QueueOpts::default().lease(alkstore::DAY);
     let queue = store.queue("q", opts).unwrap().typed();
@@ -228,9 +212,6 @@ pub(super) async fn a_boundary_is_skipped_while_the_last_job_is_live<H: Harness>
 /// An expired job holds up no boundary, and neither does that of another schedule with nearly the same name.
 // Guarantees: SB5
 pub(super) async fn only_a_live_job_of_its_own_holds_up_a_schedule<H: Harness>(h: &H) {
-    if Extension::ScheduleRules.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let queue = queue(&store, "q").typed::<()>();
     for last in ["a", "b"] {
@@ -249,7 +230,7 @@ pub(super) async fn only_a_live_job_of_its_own_holds_up_a_schedule<H: Harness>(h
 /// A transaction that is ending the last job of a schedule, expired or not, holds up no other schedule.
 // Guarantees: SB5
 pub(super) async fn a_held_job_stops_only_its_own_schedule<H: Harness>(h: &H) {
-    if Extension::ScheduleRules.skips(h) || !h.concurrent_writers() {
+    if !h.concurrent_writers() {
         return;
     }
     let store = open_at(h, MONDAY + 10).await;

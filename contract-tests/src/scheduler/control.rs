@@ -6,7 +6,6 @@ use alkstore::engine::{Advance, Notify as _, Schedules as _, Scope, Topic};
 
 use super::wall_clock::*;
 use super::*;
-use crate::Extension;
 
 const KINDS: [&str; 2] = ["cron", "interval"];
 
@@ -21,9 +20,6 @@ async fn register<E: Engine>(store: &Store<E>) -> [i64; 2] {
 /// A pause outlasts a registration. After it, missed boundaries fire and the phase stays.
 // Guarantees: CR11
 pub(super) async fn a_paused_schedule_fires_nothing_until_it_is_resumed<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let firsts = register(&store).await;
     for name in KINDS.repeat(2) {
@@ -44,9 +40,6 @@ pub(super) async fn a_paused_schedule_fires_nothing_until_it_is_resumed<H: Harne
 /// A pause outlasts a change of the kind, and ends with the deletion of its schedule.
 // Guarantees: CR11
 pub(super) async fn a_replaced_schedule_stays_paused<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     register(&store).await;
     for name in KINDS {
@@ -72,9 +65,6 @@ pub(super) async fn a_replaced_schedule_stays_paused<H: Harness>(h: &H) {
 /// The runners of other processes learn of a new cron schedule and of a resume at once.
 // Guarantees: CR12
 pub(super) async fn a_cron_schedule_and_a_resume_wake_the_runners<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let other = h.open().await;
     let mut wakes = other.engine().listen(Topic::SCHEDULES).await.unwrap();
@@ -89,9 +79,6 @@ pub(super) async fn a_cron_schedule_and_a_resume_wake_the_runners<H: Harness>(h:
 /// Running a schedule enqueues one job without a boundary, also during a pause.
 // Guarantees: CR13
 pub(super) async fn running_a_schedule_now_changes_no_boundary<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     register(&store).await;
     for name in KINDS.repeat(2) {
@@ -124,9 +111,6 @@ pub(super) async fn running_a_schedule_now_changes_no_boundary<H: Harness>(h: &H
 /// A runner that knows only intervals neither fires nor changes cron and paused schedules.
 // Guarantees: CR14
 pub(super) async fn a_runner_of_intervals_leaves_other_schedules_alone<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let firsts = register(&store).await;
     store.pause_schedule("interval").await.unwrap();

@@ -5,14 +5,10 @@ use alkstore::Error;
 
 use super::wall_clock::*;
 use super::*;
-use crate::Extension;
 
 /// A spec is read on the wall clock of its zone.
 // Guarantees: CR1
 pub(super) async fn cron_specs_have_their_boundaries_in_their_zone<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     for (spec, first, days) in [
         ("30 8 * * tue-FRI", 8 * HOUR + 1800, [1, 2, 3, 4, 8]),
@@ -41,9 +37,6 @@ pub(super) async fn cron_specs_have_their_boundaries_in_their_zone<H: Harness>(h
 /// The refusal of a spec or zone names its cause, and nothing is stored.
 // Guarantees: CR3
 pub(super) async fn invalid_cron_specs_are_refused_with_their_cause<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let queue = queue(&store, "q").typed();
     for (spec, zone, cause) in [
@@ -90,9 +83,6 @@ pub(super) async fn invalid_cron_specs_are_refused_with_their_cause<H: Harness>(
 /// A skipped time fires at the end of the gap and a repeated one the first time. `*` follows elapsed time.
 // Guarantees: CR4
 pub(super) async fn cron_boundaries_follow_clock_changes<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     for (change, spec, minutes) in [
         (SPRING, "30 2 * * *", [0, 1410, 2850]),
@@ -115,9 +105,6 @@ pub(super) async fn cron_boundaries_follow_clock_changes<H: Harness>(h: &H) {
 /// An overdue boundary outlasts a registration with the same spec and zone, and no other.
 // Guarantees: CR8
 pub(super) async fn the_same_cron_spec_and_zone_keep_the_boundary<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let first = cron(&store, "s", "@daily", Latest).await;
     h.advance(2 * DAY);
@@ -137,9 +124,6 @@ pub(super) async fn the_same_cron_spec_and_zone_keep_the_boundary<H: Harness>(h:
 /// A name has one schedule, of the kind that was registered last.
 // Guarantees: CR10
 pub(super) async fn both_kinds_of_schedules_share_their_names<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let other = h.open().await;
     tokio::join!(

@@ -9,15 +9,11 @@ use alkstore::{Error, SCHEDULER_LOCK};
 
 use super::wall_clock::*;
 use super::*;
-use crate::Extension;
 use crate::support::eventually;
 
 /// A job has the options of the queue's handle and of its schedule, and wakes its queue.
 // Guarantees: CR2
 pub(super) async fn a_cron_job_has_the_options_of_its_queue<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let seconds = Duration::from_secs;
     let opts = QueueOpts::default()
@@ -51,9 +47,6 @@ pub(super) async fn a_cron_job_has_the_options_of_its_queue<H: Harness>(h: &H) {
 /// A drain stops at each boundary, and the handler reads it in each attempt.
 // Guarantees: CR6
 pub(super) async fn a_handler_reads_its_boundary_in_each_attempt<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let first = cron(&store, "s", "0 12 * * *", Skip).await;
     let seen = Arc::new(Mutex::new(Vec::new()));
@@ -83,9 +76,6 @@ pub(super) async fn a_handler_reads_its_boundary_in_each_attempt<H: Harness>(h: 
 /// Each day of a year has one job, also while the lead changes between two runners.
 // Guarantees: CR5
 pub(super) async fn two_runners_fire_each_cron_boundary_of_a_year_once<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     cron(&store, "s", "30 2 * * *", All).await;
     let runners = [h.open().await, h.open().await].map(|store| {
@@ -129,9 +119,6 @@ pub(super) async fn two_runners_fire_each_cron_boundary_of_a_year_once<H: Harnes
 /// A boundary fires once even if two processes act as leaders while a third call registers the schedule.
 // Guarantees: CR5
 pub(super) async fn two_leaders_fire_a_cron_boundary_once<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let other = h.open().await;
     set_clock(h, &store, AUTUMN - 4 * HOUR).await;
@@ -150,9 +137,6 @@ pub(super) async fn two_leaders_fire_a_cron_boundary_once<H: Harness>(h: &H) {
 /// After a time without a runner, and after a pause, the rule of a schedule chooses the boundaries.
 // Guarantees: CR7
 pub(super) async fn missed_cron_boundaries_fire_by_the_rule_of_their_schedule<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let rules = [Latest, All, Skip];
     for rule in rules {
@@ -185,9 +169,6 @@ pub(super) async fn missed_cron_boundaries_fire_by_the_rule_of_their_schedule<H:
 /// A boundary that other zone data has set fires as it is. An unknown zone then pauses the schedule.
 // Guarantees: CR8
 pub(super) async fn a_stored_cron_boundary_fires_as_stored<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let engine = store.engine();
     for (zone, is_unknown) in [(BERLIN, false), ("Europe/Atlantis", true)] {
@@ -220,9 +201,6 @@ pub(super) async fn a_stored_cron_boundary_fires_as_stored<H: Harness>(h: &H) {
 /// A small step back of the clock repeats no boundary. After a great one, the schedule continues.
 // Guarantees: CR9
 pub(super) async fn a_cron_schedule_outlasts_a_clock_that_goes_back<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     for spec in ["@hourly", "0 0/1 * * ?"] {
         let first = cron(&store, "s", spec, All).await;
@@ -241,9 +219,6 @@ pub(super) async fn a_cron_schedule_outlasts_a_clock_that_goes_back<H: Harness>(
 /// A leader of an earlier release, or one without the feature `cron`, keeps the lead and leaves schedules overdue.
 // Guarantees: CR16
 pub(super) async fn a_standby_fires_cron_schedules_that_the_leader_leaves<H: Harness>(h: &H) {
-    if Extension::Cron.skips(h) {
-        return;
-    }
     let store = open_at(h, MONDAY + 10).await;
     let specs = [("plain", "@hourly"), ("extended", "0 0/1 * * ?")];
     for (name, spec) in specs {

@@ -1,7 +1,6 @@
 use alkstore::JobState;
 
 use super::*;
-use crate::Extension;
 use crate::support::{Clock, attempts, default_job, job_of, never};
 
 /// Without a runner no schedule fires, however overdue it is.
@@ -296,9 +295,6 @@ async fn assert_looked_at_once<H: Harness>(h: &H, store: &Store<H::Engine>, now:
 /// A schedule keeps all queue options, also when it is replaced or copied, and its jobs have them.
 // Guarantees: C9
 pub(super) async fn a_fired_job_has_the_queue_options_of_its_schedule<H: Harness>(h: &H) {
-    if Extension::ScheduleBackoff.skips(h) {
-        return;
-    }
     let (source, seconds) = (H::new().await, Duration::from_secs);
     let (first, store) = (source.open().await, h.open().await);
     let opts = QueueOpts::default()

@@ -11,7 +11,7 @@ use crate::transfer::{copy, records, reference};
 /// Steps, keys and signals outlast two requeues, also those of a run whose first step has never ended.
 // Guarantees: RU7
 pub(super) async fn a_requeue_keeps_the_run<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let first = runs.queue.job(&1).max_attempts(1).send().await.unwrap();
     let worker = runs.worker(async |mut run, _, log| {
         let charge = async || match log.add(run.step_key("charge")) {
@@ -64,7 +64,7 @@ pub(super) async fn a_requeue_keeps_the_run<H: Harness>(h: &H) {
 /// For its key, a sleeper counts as processing: in the library, in SQL, and after a requeue. A signal alone begins no run.
 // Guarantees: RU7
 pub(super) async fn a_begun_run_keeps_its_payload<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let send = async |payload, on_conflict| {
         let job = runs
             .queue
@@ -123,7 +123,7 @@ pub(super) async fn a_begun_run_keeps_its_payload<H: Harness>(h: &H) {
 /// The next job of its group waits for the end of the run, and a job of another group takes its place in the limit.
 // Guarantees: RU7
 pub(super) async fn a_sleeper_keeps_its_group_and_frees_a_limit<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     runs.queue
         .set_policy(Policy::default().limit(1).group_limit(1))
         .await
@@ -149,7 +149,7 @@ pub(super) async fn a_sleeper_keeps_its_group_and_frees_a_limit<H: Harness>(h: &
 /// has only had a signal.
 // Guarantees: RU8
 pub(super) async fn a_run_goes_with_the_last_trace_of_its_job<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let children = runs.queue.clone();
     let worker = runs.worker(async move |mut run, payload, log| {
         if payload > 0 {

@@ -11,7 +11,7 @@ use crate::reference::Reference;
 /// back.
 // Guarantees: RU1, RU4
 pub(super) async fn a_step_that_has_ended_is_not_run_again<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let id = runs.send(1).await;
     let left = Log::default();
     let worker = runs.worker(async move |run, _, log| {
@@ -60,7 +60,7 @@ pub(super) async fn a_step_that_has_ended_is_not_run_again<H: Harness>(h: &H) {
 /// Rows, jobs and the step commit together or not at all. A step may cancel its own job.
 // Guarantees: RU2
 pub(super) async fn a_step_commits_with_its_effects<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let labels = runs
         .store
         .queue("labels", QueueOpts::default())
@@ -138,7 +138,7 @@ async fn overtake<H: Harness>(
 /// Of two workers on one run, the one whose claim has lapsed stores nothing, and its handler gets no error to act on.
 // Guarantees: RU2
 pub(super) async fn a_lost_claim_stores_no_step<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     for call in 0..4 {
         let (id, resume) = (runs.send(call).await, Arc::new(Notify::new()));
         let (resumed, children) = (Arc::clone(&resume), runs.queue.clone());
@@ -189,7 +189,7 @@ pub(super) async fn steps_of_many_runs_stay_apart<H: Harness>(h: &H) {
         ]);
         values[step].clone()
     }
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let payloads = Vec::from_iter(0..12);
     let ids = runs.queue.each(&payloads).send().await.unwrap();
     let (log, go_on) = (runs.log.clone(), alkstore::StopToken::new());
@@ -235,7 +235,7 @@ pub(super) async fn steps_of_many_runs_stay_apart<H: Harness>(h: &H) {
 /// The steps of a run that has ended are gone. An attempt that finds none does not take that for the start.
 // Guarantees: RU1
 pub(super) async fn a_late_attempt_does_not_start_an_ended_run_again<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let charge = async |mut run: Attempt<()>, _, log: Log| {
         log.step(&run, "charge").await?;
         run.sleep("pause", SECOND).await
@@ -257,7 +257,7 @@ pub(super) async fn a_late_attempt_does_not_start_an_ended_run_again<H: Harness>
 /// An attempt that was held up between two steps asks before the second, even if no heartbeat was due.
 // Guarantees: RU2
 pub(super) async fn a_late_attempt_asks_before_its_next_effect<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     runs.send(1).await;
     let resume = Arc::new(Notify::new());
     let resumed = Arc::clone(&resume);
@@ -275,7 +275,7 @@ pub(super) async fn a_late_attempt_asks_before_its_next_effect<H: Harness>(h: &H
 /// A new version of a handler adds, removes, renames and reorders steps. What it cannot use fails with the step's name.
 // Guarantees: RU3
 pub(super) async fn steps_go_by_name<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     runs.send(1).await;
     let old = runs.worker(async |mut run, _, log| {
         for name in ["kept", "removed", "old name", "moved", "typed", "no sleep"] {
@@ -322,7 +322,7 @@ pub(super) async fn steps_go_by_name<H: Harness>(h: &H) {
 /// A step that has failed or was dropped runs again after a restart. So a handler cannot make up for it, and then get both.
 // Guarantees: RU1
 pub(super) async fn no_step_builds_on_a_failure<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     runs.send(1).await;
     let worker = runs.worker(async |mut run, _, log| {
         let dropped = StopToken::new();
@@ -360,7 +360,7 @@ pub(super) async fn no_step_builds_on_a_failure<H: Harness>(h: &H) {
 /// A step that was refused after a failure has failed too, and waits for the first.
 // Guarantees: RU1
 pub(super) async fn failed_steps_are_called_again_in_their_order<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     runs.send(1).await;
     let worker = runs.worker(async |run, _, log| {
         let busy = async || Err::<(), _>("busy".into());
@@ -380,7 +380,7 @@ pub(super) async fn failed_steps_are_called_again_in_their_order<H: Harness>(h: 
 /// A call that is dropped before its body counts as failed too. One in a task of its own returns when the attempt is over.
 // Guarantees: RU1
 pub(super) async fn steps_outside_of_the_handlers_flow_do_no_harm<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     runs.send(1).await;
     let worker = runs.worker(async |mut run, _, log| {
         if run.claims == 1 {
@@ -403,7 +403,7 @@ pub(super) async fn steps_outside_of_the_handlers_flow_do_no_harm<H: Harness>(h:
 /// A step beyond a limit does not run, and those before it are read in pages.
 // Guarantees: RU3
 pub(super) async fn a_run_has_limits<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let large = format!("{:?}", "x".repeat((1 << 20) - 3));
     let error = error_of(runs.queue.signal(1, "paid", &large).await);
     assert!(
@@ -507,7 +507,7 @@ pub(super) async fn steps_are_refused_where_they_cannot_work<H: Harness>(h: &H) 
 /// A retry would repeat the step's effect, only to fail in the same way.
 // Guarantees: RU3
 pub(super) async fn a_step_whose_value_cannot_be_stored_is_not_retried<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let ids = [runs.send(0).await, runs.send(1).await];
     let worker = runs.worker(async |run, payload, log| {
         let step = run.step("export", async || {

@@ -9,7 +9,7 @@ use super::*;
 /// The wait for the turn of a transaction is outside of the time limit. An attempt that is cancelled in it begins no step.
 // Guarantees: RU2
 pub(super) async fn a_step_waits_for_its_turn_as_a_transaction_does<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let Some(connections) = runs.store.engine().max_transactions() else {
         return;
     };
@@ -100,7 +100,7 @@ pub(super) async fn a_step_that_is_not_polled_does_not_put_off_the_limit<H: Harn
 
 async fn assert_is_cancelled<H: Harness>(h: &H, meanwhile: Meanwhile, is_cancelled: bool) {
     const MOMENT: Duration = Duration::from_millis(1);
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let Some(connections) = runs.store.engine().max_transactions() else {
         return;
     };

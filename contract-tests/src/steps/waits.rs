@@ -8,7 +8,7 @@ use super::*;
 /// A job with one attempt sleeps twice. Neither a handler that ignores the result nor a new time changes a sleep that has begun.
 // Guarantees: RU4
 pub(super) async fn a_sleep_costs_no_attempt_and_has_one_deadline<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let id = runs.queue.job(&1).max_attempts(1).send().await.unwrap();
     let worker = runs.worker(async |mut run, _, log| {
         run.sleep("none", NOW).await?;
@@ -49,7 +49,7 @@ pub(super) async fn a_sleep_costs_no_attempt_and_has_one_deadline<H: Harness>(h:
 /// timeout that a signal has followed.
 // Guarantees: RU5
 pub(super) async fn a_signal_is_consumed_once_whenever_it_comes<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let job = runs.queue.job(&1).unique("order", OnConflict::Keep);
     let id = job.send().await.unwrap().id;
     assert!(runs.signal(id, "paid", 1).await && runs.signal(id, "paid", 2).await);
@@ -96,9 +96,6 @@ pub(super) async fn a_signal_is_consumed_once_whenever_it_comes<H: Harness>(h: &
 /// An idle worker resumes a run at the commit of a signal, and at the end of a child, in another instance.
 // Guarantees: RU5
 pub(super) async fn a_signal_wakes_another_instance<H: Harness>(h: &H) {
-    if Extension::Runs.skips(h) {
-        return;
-    }
     let [runs, sender] = [h.open().await, h.open().await].map(|store| Runs::of(store, &h.clock()));
     let [children, claimed] = [&runs, &sender].map(|of| {
         of.store
@@ -160,7 +157,7 @@ pub(super) async fn a_signal_wakes_another_instance<H: Harness>(h: &H) {
 /// A job that waits for its retry, or for its delay, goes on waiting. The deadline of its wait stays.
 // Guarantees: RU5
 pub(super) async fn a_signal_shortens_no_backoff<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let id = runs.queue.job(&1).delay(MINUTE).send().await.unwrap();
     let worker = runs.worker(async |mut run, _, log| {
         if log.add("start") == 2 {
@@ -182,9 +179,10 @@ pub(super) async fn a_signal_shortens_no_backoff<H: Harness>(h: &H) {
 /// While a transaction that has sent a signal is open, the run is suspended, times out or ends.
 // Guarantees: RU5
 pub(super) async fn a_signal_in_an_open_transaction_holds_up_nothing<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await.filter(|_| h.concurrent_writers()) else {
+    if !h.concurrent_writers() {
         return;
-    };
+    }
+    let runs = open(h).await;
     let worker = runs.worker(async |mut run, _, log| {
         let first = run.signal::<i64>("paid", HOUR).await?;
         let second = run.signal::<i64>("paid", HOUR).await?;
@@ -210,7 +208,7 @@ pub(super) async fn a_signal_in_an_open_transaction_holds_up_nothing<H: Harness>
 /// Children start once. The counts of a join that has timed out stay, and so do its children.
 // Guarantees: RU6
 pub(super) async fn a_join_waits_for_its_children<H: Harness>(h: &H) {
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let children = runs
         .store
         .queue("children", QueueOpts::default().max_attempts(1))
@@ -270,10 +268,7 @@ pub(super) async fn a_join_waits_for_its_children<H: Harness>(h: &H) {
 /// The children of a cancelled workflow, like the members of a cancelled follow-up, can still be cancelled.
 // Guarantees: FI2
 pub(super) async fn members_can_be_cancelled_while_any_is_live<H: Harness>(h: &H) {
-    if Extension::Liveness.skips(h) {
-        return;
-    }
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let children = runs.store.queue("children", QueueOpts::default());
     let children = children.unwrap().typed::<i64>();
     let parent = runs.send(0).await;
@@ -301,10 +296,7 @@ pub(super) async fn members_can_be_cancelled_while_any_is_live<H: Harness>(h: &H
 /// An alert on `oldest_ready_s` fires for a signalled workflow, even though no worker is claiming.
 // Guarantees: K15
 pub(super) async fn a_signalled_workflow_counts_as_ready<H: Harness>(h: &H) {
-    if Extension::Liveness.skips(h) {
-        return;
-    }
-    let Some(runs) = open(h).await else { return };
+    let runs = open(h).await;
     let id = runs.send(0).await;
     let worker = runs.worker(async |mut run, _, _| run.signal::<i64>("paid", DAY).await.map(drop));
     assert_eq!(runs.done(&worker, NOW).await, 0);

@@ -2,7 +2,6 @@ use alkstore::testing::assert_published_tx;
 use alkstore::{Engine, Store};
 
 use super::*;
-use crate::Extension;
 use crate::support::{number, within};
 
 async fn append<E: Engine>(store: &Store<E>, stream: &str, n: i64) {
@@ -135,7 +134,7 @@ pub(super) async fn every_reader_sees_appended_events<H: Harness>(h: &H) {
 /// An open append holds up no append, publish or read, and is not lost behind many later events.
 // Guarantees: M11
 pub(super) async fn an_open_append_holds_up_nobody<H: Harness>(h: &H) {
-    if Extension::StagedEvents.skips(h) || !h.concurrent_writers() {
+    if !h.concurrent_writers() {
         return;
     }
     let (store, other) = (h.open().await, h.open().await);

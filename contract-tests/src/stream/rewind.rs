@@ -1,15 +1,11 @@
 use alkstore::engine::{Scope, Streams as _};
 
 use super::*;
-use crate::Extension;
 use crate::support::{assert_invalid_argument, filled, within};
 
 /// A rewind moves one consumer, never forwards, and leaves it listed. Saves stay monotone.
 // Guarantees: KC6
 pub(super) async fn a_rewind_moves_one_offset_back<H: Harness>(h: &H) {
-    if Extension::Rewind.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let (stream, other) = (filled(&store, 5).await, store.stream("other").unwrap());
     for (stream, consumer) in [(&stream, "a"), (&stream, "b"), (&other, "a")] {
@@ -39,9 +35,6 @@ pub(super) async fn a_rewind_moves_one_offset_back<H: Harness>(h: &H) {
 /// Attempts from before a rewind count for no event, not even for the one that had them.
 // Guarantees: KC6
 pub(super) async fn a_rewind_resets_attempts<H: Harness>(h: &H) {
-    if Extension::Rewind.skips(h) || Extension::ConsumerState.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let stream = filled(&store, 3).await;
     stream.save_offset("a", 2).await.unwrap();
@@ -58,9 +51,6 @@ pub(super) async fn a_rewind_resets_attempts<H: Harness>(h: &H) {
 /// A rewind beside the transaction that saves the first offset of a consumer comes before or after it.
 // Guarantees: KC6
 pub(super) async fn a_rewind_meets_the_first_save<H: Harness>(h: &H) {
-    if Extension::Rewind.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let stream = filled(&store, 5).await;
     let mut tx = store.begin_tx().await.unwrap();

@@ -2,9 +2,9 @@ use alkstore::engine::Transfer as _;
 use alkstore::worker::Done;
 use alkstore::{QueueOpts, Result, StopToken, Store};
 
+use crate::Harness;
 use crate::sql::SqlCall;
 use crate::support::{count_rows, eventually, never, numbers, offsets, read_all, within};
-use crate::{Extension, Harness};
 
 /// Runs a call in a transaction of its own.
 pub(super) async fn commit_sql<H: Harness>(store: &Store<H::Engine>, call: &SqlCall) -> Result<()> {
@@ -40,9 +40,6 @@ async fn produce<H: Harness>(h: &H, commit: bool, payload: &'static str, wake: b
 /// Jobs and events from SQL share the outcome of the business write, and wake only after a commit.
 // Guarantees: SQL2
 pub(super) async fn sql_commits_and_rolls_back_with_its_transaction<H: Harness>(h: &H) {
-    if Extension::SqlProducers.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = store.queue("q", QueueOpts::default()).unwrap();
     let mut wakes = queue.listen().await.unwrap();
@@ -66,9 +63,6 @@ pub(super) async fn sql_commits_and_rolls_back_with_its_transaction<H: Harness>(
 /// A new job, a replaced job and an event wake the receivers of this store and of others.
 // Guarantees: SQL3
 pub(super) async fn sql_wakes_queues_and_streams<H: Harness>(h: &H) {
-    if Extension::SqlProducers.skips(h) {
-        return;
-    }
     let stores = [h.open().await, h.open().await];
     let unique = SqlCall::enqueue("q", "1")
         .with("unique_key", "k")
@@ -103,9 +97,6 @@ pub(super) async fn sql_wakes_queues_and_streams<H: Harness>(h: &H) {
 /// Without `wake`, the rows are stored and the producer sends no wake.
 // Guarantees: SQL3
 pub(super) async fn sql_can_leave_out_the_wake<H: Harness>(h: &H) {
-    if Extension::SqlProducers.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = store.queue("q", QueueOpts::default()).unwrap();
     let receivers = [
@@ -126,9 +117,6 @@ pub(super) async fn sql_can_leave_out_the_wake<H: Harness>(h: &H) {
 /// A worker fails the jobs whose JSON it cannot decode, and runs the others.
 // Guarantees: SQL4
 pub(super) async fn json_from_sql_that_cannot_be_decoded_fails_its_job_alone<H: Harness>(h: &H) {
-    if Extension::SqlProducers.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = store.queue("q", QueueOpts::default()).unwrap();
     let deep = "[".repeat(200) + &"]".repeat(200);

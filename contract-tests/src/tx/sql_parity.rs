@@ -162,9 +162,6 @@ fn random_enqueue(queue: &str, rng: &mut Rng) -> SqlCall {
 /// Random names, payloads and options are stored or refused alike.
 // Guarantees: SQL1
 pub(super) async fn sql_stores_the_same_rows_as_the_api<H: Harness>(h: &H) {
-    if Extension::SqlProducers.skips(h) {
-        return;
-    }
     let (pair, (mut rng, calls)) = (Pair::new(h).await, seeded());
     let mut accepted = 0;
     for _ in 0..calls {
@@ -189,9 +186,6 @@ pub(super) async fn sql_stores_the_same_rows_as_the_api<H: Harness>(h: &H) {
 /// Each policy acts alike on a key whose job is pending, claimed, retried, expired or done.
 // Guarantees: SQL1
 pub(super) async fn sql_resolves_unique_keys_like_the_api<H: Harness>(h: &H) {
-    if Extension::SqlProducers.skips(h) {
-        return;
-    }
     let (pair, (mut rng, calls)) = (Pair::new(h).await, seeded());
     for round in 0..calls / 4 {
         let (name, mut claims) = (round.to_string(), [None, None]);
@@ -228,9 +222,6 @@ pub(super) async fn sql_resolves_unique_keys_like_the_api<H: Harness>(h: &H) {
 /// The expiry of a claimed job starts its next run, which may have expired as well.
 // Guarantees: SQL1
 pub(super) async fn sql_ends_an_expired_job_that_has_its_key<H: Harness>(h: &H) {
-    if Extension::SqlProducers.skips(h) {
-        return;
-    }
     let pair = Pair::new(h).await;
     let clocks = [h, &pair.second];
     for (name, expires_s) in [("live", MAX), ("expired", 0)] {
@@ -264,9 +255,6 @@ pub(super) async fn sql_ends_an_expired_job_that_has_its_key<H: Harness>(h: &H) 
 /// Values on both sides of each limit have the same result, and a refused call stores nothing.
 // Guarantees: SQL4
 pub(super) async fn sql_refuses_the_same_arguments_as_the_api<H: Harness>(h: &H) {
-    if Extension::SqlProducers.skips(h) {
-        return;
-    }
     let pair = Pair::new(h).await;
     let (job, event) = (SqlCall::enqueue("q", "1"), SqlCall::append("s", "1"));
     let unique = job.clone().with("unique_key", "k");

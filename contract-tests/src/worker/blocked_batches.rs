@@ -4,7 +4,7 @@ use alkstore::{Engine, HOUR, Policy, Store};
 
 use super::sources::Calls;
 use super::{Running, jobs, put};
-use crate::{Extension, Harness};
+use crate::Harness;
 
 /// Starts a worker whose batches neither fill up nor time out during a test.
 fn start_worker<E: Engine>(store: &Store<E>, name: &str, calls: &Calls) -> Running {
@@ -23,9 +23,6 @@ fn start_worker<E: Engine>(store: &Store<E>, name: &str, calls: &Calls) -> Runni
 /// A batch starts as soon as it holds all the jobs that the queue's `limit` allows.
 // Guarantees: H6
 pub(super) async fn a_batch_starts_at_the_queue_limit<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = jobs(&store);
     queue.set_policy(Policy::default().limit(10)).await.unwrap();
@@ -42,9 +39,6 @@ pub(super) async fn a_batch_starts_at_the_queue_limit<H: Harness>(h: &H) {
 /// Batches also start at the queue's `limit` when other workers hold part of it.
 // Guarantees: H6
 pub(super) async fn a_batch_starts_at_a_limit_shared_with_other_workers<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let other_store = h.open().await;
     let queue = jobs(&store);
@@ -64,9 +58,6 @@ pub(super) async fn a_batch_starts_at_a_limit_shared_with_other_workers<H: Harne
 /// A batch starts when all remaining jobs wait behind its own jobs under `group_limit`.
 // Guarantees: H6
 pub(super) async fn a_batch_starts_when_it_blocks_all_groups<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = jobs(&store);
     queue
@@ -92,9 +83,6 @@ pub(super) async fn a_batch_starts_when_it_blocks_all_groups<H: Harness>(h: &H) 
 /// A group with a backlog makes progress even if a larger backlog in another group hides it.
 // Guarantees: H6
 pub(super) async fn a_batch_starts_behind_the_backlog_of_another_group<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = jobs(&store);
     let policy = Policy::default().group_limit(1);

@@ -122,10 +122,7 @@ pub(super) async fn a_prefetched_job_does_not_start_after_a_local_cancel<H: Harn
 )]
 // Guarantees: K3
 pub(super) async fn a_prefetched_job_does_not_start_long_after_a_remote_cancel<H: Harness>(h: &H) {
-    // The worker finds cancelled jobs with `ended_jobs`, which is part of this extension.
-    if Extension::Policies.skips(h) {
-        return;
-    }
+    // The worker finds cancelled jobs with `ended_jobs`, which is part of the `Policies` extension.
     let store = h.open().await;
     let other_store = h.open().await;
     let queue = jobs(&store);
@@ -158,10 +155,7 @@ pub(super) async fn a_prefetched_job_does_not_start_long_after_a_remote_cancel<H
 /// running jobs. It still interrupts a job that is running.
 // Guarantees: K3
 pub(super) async fn cancelling_pending_jobs_renews_no_lease<H: Harness>(h: &H) {
-    // The worker finds cancelled jobs with `ended_jobs`, which is part of this extension.
-    if Extension::Policies.skips(h) {
-        return;
-    }
+    // The worker finds cancelled jobs with `ended_jobs`, which is part of the `Policies` extension.
     let store = h.open().await;
     let other_store = h.open().await;
     let queue = jobs(&store);

@@ -2,7 +2,6 @@ use alkstore::Tx;
 use alkstore::worker::{Failure, Received, SkippedEvent};
 
 use super::*;
-use crate::Extension;
 use crate::support::{count_rows, filled};
 
 /// Inserts a row for an event in its transaction. The state is the number of times that the event 3
@@ -150,9 +149,6 @@ pub(super) async fn note<E: Engine>(
 /// A consumer that has not got past its first event is listed, so that a trim can wait for it.
 // Guarantees: K9
 pub(super) async fn a_consumer_is_listed_from_its_start<H: Harness>(h: &H) {
-    if Extension::ConsumerState.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
     stream.publish("no number").await.unwrap();
@@ -222,9 +218,6 @@ pub(super) async fn a_skipped_event_has_the_queue_options_of_its_consumer<H: Har
 /// they are at work.
 // Guarantees: KC7
 pub(super) async fn a_running_consumer_follows_a_rewind<H: Harness>(h: &H) {
-    if Extension::Rewind.skips(h) {
-        return;
-    }
     let (store, seen) = (h.open().await, Seen::default());
     let stream = filled(&store, 30).await;
     let running = [(h.open().await, 1), (h.open().await, 4)].map(|(store, batch)| {

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::*;
-use crate::Extension;
 
 /// Long enough for the worker to fall asleep first.
 const SOON: Duration = Duration::from_secs(2);
@@ -67,15 +66,12 @@ struct Scenarios<E: Engine> {
 }
 
 impl<E: Engine> Scenarios<E> {
-    async fn new(h: &impl Harness<Engine = E>) -> Option<Self> {
-        if Extension::Liveness.skips(h) {
-            return None;
-        }
-        Some(Self {
+    async fn new(h: &impl Harness<Engine = E>) -> Self {
+        Self {
             store: h.open().await,
             queues: Vec::new(),
             watched: Vec::new(),
-        })
+        }
     }
 
     /// Adds a queue. `NAME:anything` belongs to the scenario `NAME`.
@@ -138,9 +134,7 @@ async fn abandon<E: Engine>(queue: &TypedQueue<E, Task>) {
 // Guarantees: K15
 pub(super) async fn an_idle_worker_wakes_for_every_job_that_becomes_ready<H: Harness>(h: &H) {
     use Task::*;
-    let Some(mut all) = Scenarios::new(h).await else {
-        return;
-    };
+    let mut all = Scenarios::new(h).await;
     for task in [FailOnce, SnoozeOnce, Sleep, MissSignal] {
         let queue = all.queue(&format!("{task:?}"));
         queue.job(&task).send().await.unwrap();
@@ -184,9 +178,7 @@ pub(super) async fn an_idle_worker_wakes_for_every_job_that_becomes_ready<H: Har
 // Guarantees: K15
 pub(super) async fn an_idle_worker_wakes_for_every_expiry<H: Harness>(h: &H) {
     use Task::*;
-    let Some(mut all) = Scenarios::new(h).await else {
-        return;
-    };
+    let mut all = Scenarios::new(h).await;
     for task in [SnoozeForever, AwaitSignalForever] {
         let queue = all.watched_queue(&format!("{task:?}"));
         queue.job(&task).expires(SOON).send().await.unwrap();
@@ -225,9 +217,7 @@ pub(super) async fn an_idle_worker_wakes_for_every_expiry<H: Harness>(h: &H) {
 // Guarantees: K15
 pub(super) async fn a_worker_detects_the_expiry_of_a_crashed_workers_job<H: Harness>(h: &H) {
     use Task::*;
-    let Some(mut all) = Scenarios::new(h).await else {
-        return;
-    };
+    let mut all = Scenarios::new(h).await;
     let idle = all.watched_queue("idle");
     let busy = all.watched_queue("busy");
     let rated = all.watched_queue("behind a rate");
@@ -254,9 +244,7 @@ pub(super) async fn a_worker_detects_the_expiry_of_a_crashed_workers_job<H: Harn
 /// A worker doesn't go to sleep while expired jobs remain.
 // Guarantees: K15
 pub(super) async fn an_idle_worker_clears_all_expired_jobs<H: Harness>(h: &H) {
-    let Some(mut all) = Scenarios::new(h).await else {
-        return;
-    };
+    let mut all = Scenarios::new(h).await;
     all.expired_members(h).await;
     all.assert_all_finish(h).await;
 }
@@ -264,9 +252,7 @@ pub(super) async fn an_idle_worker_clears_all_expired_jobs<H: Harness>(h: &H) {
 /// Expired jobs are cleared even if the worker never runs out of ready ones.
 // Guarantees: K15
 pub(super) async fn a_busy_worker_clears_all_expired_jobs<H: Harness>(h: &H) {
-    let Some(mut all) = Scenarios::new(h).await else {
-        return;
-    };
+    let mut all = Scenarios::new(h).await;
     let members = all.expired_members(h).await;
     members.each(&[Task::Block; 3]).send().await.unwrap();
     all.assert_all_finish(h).await;

@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep};
 
 use super::sources::{Calls, with_attempts};
 use super::{Running, all_ended, jobs, put};
+use crate::Harness;
 use crate::support::{count_rows, eventually, never};
-use crate::{Extension, Harness};
 
 /// A batch starts when it is full, or its time after the first job. A stop releases one that still fills.
 // Guarantees: H6
@@ -78,9 +78,6 @@ pub(super) async fn a_batch_has_no_job_twice<H: Harness>(h: &H) {
 /// A batch fills although a rate hands out its jobs one by one.
 // Guarantees: H6
 pub(super) async fn a_batch_fills_under_a_rate<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let (store, calls) = (h.open().await, Calls::default());
     let (queue, seen) = (jobs(&store), calls.clone());
     queue
@@ -127,9 +124,6 @@ pub(super) async fn one_bad_job_kills_no_other_of_its_batch<H: Harness>(h: &H) {
 /// A batch in a transaction commits only the effects of jobs that are done and still claimed.
 // Guarantees: H4
 pub(super) async fn a_batch_in_a_transaction_commits_only_what_is_done<H: Harness>(h: &H) {
-    if Extension::CancelInTx.skips(h) {
-        return;
-    }
     let (store, calls) = (h.open().await, Calls::default());
     let queue = with_attempts(&store, "work", 1);
     let (ids, seen, own) = (put(&queue, 1..=5).await, calls.clone(), queue.clone());
@@ -165,9 +159,6 @@ pub(super) async fn a_batch_in_a_transaction_commits_only_what_is_done<H: Harnes
 /// A batch leaves out a job that was cancelled while it filled or that its wrapper refuses, and does not wait for an expiry.
 // Guarantees: H6
 pub(super) async fn a_batch_has_only_jobs_that_may_run<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let (store, calls) = (h.open().await, Calls::default());
     let (queue, seen) = (jobs(&store), calls.clone());
     let worker = store.worker("w", ()).around(|job, attempt| async move {

@@ -8,7 +8,6 @@ use tokio::sync::{Barrier, Semaphore};
 
 use super::consumer::{Seen, note};
 use super::*;
-use crate::Extension;
 use crate::support::{filled, numbers, read_all};
 
 async fn forwarded<H: Harness>(h: &H, stream: &Stream<H::Engine>, offset: i64) {
@@ -35,9 +34,6 @@ async fn copy<E: Engine>(tx: &mut Tx<E>, attempt: Attempt<i64>, n: i64) -> Resul
 )]
 // Guarantees: KC1
 pub(super) async fn keyed_events_run_side_by_side_and_in_order<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) || Extension::Rewind.skips(h) {
-        return;
-    }
     let (seen, all_keys) = (Seen::default(), Arc::new(Barrier::new(4)));
     let running = [h.open().await, h.open().await].map(|store| {
         let worker = store.worker("w", (Arc::clone(&seen), Arc::clone(&all_keys)));
@@ -76,9 +72,6 @@ pub(super) async fn keyed_events_run_side_by_side_and_in_order<H: Harness>(h: &H
 /// Payload bytes, key, offset and headers reach the handler at any valid size, also after a requeue.
 // Guarantees: KC2
 pub(super) async fn keyed_jobs_have_the_values_of_their_events<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let (long, filler) = ("k".repeat(1 << 20), "h".repeat((16 << 10) - 8));
     let headers = Headers::from_iter([("h", &filler)]).encode().unwrap();
@@ -148,9 +141,6 @@ pub(super) async fn keyed_jobs_have_the_values_of_their_events<H: Harness>(h: &H
 /// for. The queue keeps its other rules.
 // Guarantees: KC3
 pub(super) async fn keyed_consumers_hold_up_only_the_bad_key<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = store
         .queue("work", QueueOpts::default().max_attempts(1))
@@ -229,9 +219,6 @@ async fn publish<E: Engine>(store: &Store<E>, key: &str, numbers: &[i64]) {
 /// Keys whose first event is postponed or still running hold up no other, in a drain and in a run.
 // Guarantees: KC3
 pub(super) async fn keyed_consumers_pass_keys_that_wait<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let (store, seen, wait) = (h.open().await, Seen::default(), Arc::new(Semaphore::new(0)));
     for (key, n) in [("a", 0), ("b", 1), ("c", 0), ("d", 0), ("e", 0), ("f", 0)] {
         publish(&store, key, &[n; 5]).await;
@@ -250,9 +237,6 @@ pub(super) async fn keyed_consumers_pass_keys_that_wait<H: Harness>(h: &H) {
 /// Keys that work off more than the backlog, as after a requeue, hold up no other even if they fill all slots.
 // Guarantees: KC3
 pub(super) async fn keyed_consumers_pass_keys_that_catch_up<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let (store, seen, wait) = (h.open().await, Seen::default(), Arc::new(Semaphore::new(0)));
     let (queue, stream) = (jobs(&store), store.stream("stream").unwrap());
     for key in ["a", "b", "c"] {
@@ -291,9 +275,6 @@ pub(super) async fn keyed_consumers_pass_keys_that_catch_up<H: Harness>(h: &H) {
 /// Events stay in the stream while jobs wait for a slot.
 // Guarantees: KC4
 pub(super) async fn keyed_consumers_pause_while_their_slots_are_busy<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let (store, seen, wait) = (h.open().await, Seen::default(), Arc::new(Semaphore::new(0)));
     for key in 0..9 {
         publish(&store, &key.to_string(), &[-1]).await;
@@ -312,9 +293,6 @@ pub(super) async fn keyed_consumers_pause_while_their_slots_are_busy<H: Harness>
 /// No policy removes the order, in a copy either, until the consumer is deleted.
 // Guarantees: KC10
 pub(super) async fn keyed_order_outlasts_every_policy<H: Harness>(h: &H) {
-    if Extension::ConsumerOrder.skips(h) {
-        return;
-    }
     let target = H::new().await;
     let (store, copied) = (h.open().await, target.open().await);
     let (seen, wait, none) = (
@@ -355,9 +333,6 @@ pub(super) async fn keyed_order_outlasts_every_policy<H: Harness>(h: &H) {
 /// A worker that finds jobs without their order claims none of them before it has stored the order.
 // Guarantees: KC10
 pub(super) async fn keyed_order_is_stored_before_the_first_claim<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let (store, seen, wait) = (h.open().await, Seen::default(), Arc::new(Semaphore::new(0)));
     let queue = store.queue("work", QueueOpts::default()).unwrap();
     for (key, numbers) in [("a", &[0, 1][..]), ("b", &[2])] {
@@ -384,9 +359,6 @@ pub(super) async fn keyed_order_is_stored_before_the_first_claim<H: Harness>(h: 
 /// All instances together forward no more than the backlog, and continue when it has room.
 // Guarantees: KC4
 pub(super) async fn keyed_consumers_pause_at_their_backlog<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let stream = filled(&store, 8).await;
     jobs(&store).pause().await.unwrap();
@@ -447,9 +419,6 @@ pub(super) async fn keyed_consumers_that_cannot_work_are_refused<H: Harness>(h: 
 /// A key that makes steady progress keeps the backlog just below its limit. Later keys still get the idle slots.
 // Guarantees: KC3
 pub(super) async fn a_key_that_fills_the_backlog_blocks_no_other<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = jobs(&store);
     queue.each(&[0; 480]).group("busy").send().await.unwrap();

@@ -146,9 +146,6 @@ pub(super) async fn a_drain_keeps_its_claims<H: Harness>(h: &H) {
 /// On a stopped clock a delay and a snooze end exactly, and the store shows its time.
 // Guarantees: K8
 pub(super) async fn a_drain_on_a_stopped_clock_is_exact<H: Harness>(h: &H) {
-    if Extension::StoppedClock.skips(h) {
-        return;
-    }
     let clock = Clock::stopped();
     let store = h.open_with_stopped_clock(&clock).await;
     let (queue, start) = (jobs(&store), store.now().await.unwrap());
@@ -186,9 +183,6 @@ pub(super) async fn a_drain_on_a_stopped_clock_is_exact<H: Harness>(h: &H) {
 /// drains. The deprecated drain does not wait.
 // Guarantees: K8
 pub(super) async fn a_drain_waits_for_the_outcome_of_a_consumer<H: Harness>(h: &H) {
-    if Extension::StoppedClock.skips(h) {
-        return;
-    }
     let clock = Clock::stopped();
     let store = h.open_with_stopped_clock(&clock).await;
     let (stream, queue) = (filled(&store, 2).await.typed::<i64>(), jobs(&store));
@@ -243,9 +237,6 @@ pub(super) async fn a_drain_waits_for_the_outcome_of_a_consumer<H: Harness>(h: &
 /// A rate follows the fractions of a stopped clock.
 // Guarantees: K8
 pub(super) async fn a_drain_on_a_stopped_clock_follows_a_rate<H: Harness>(h: &H) {
-    if Extension::StoppedClock.skips(h) || Extension::Policies.skips(h) {
-        return;
-    }
     let clock = Clock::stopped();
     let store = h.open_with_stopped_clock(&clock).await;
     let queue = jobs(&store);
@@ -268,9 +259,6 @@ pub(super) async fn a_drain_on_a_stopped_clock_follows_a_rate<H: Harness>(h: &H)
 /// While a clock stands, real time ends no lease and no job. A lease lapses when the clock has passed it.
 // Guarantees: K8
 pub(super) async fn a_drain_on_a_stopped_clock_loses_no_claim<H: Harness>(h: &H) {
-    if Extension::StoppedClock.skips(h) {
-        return;
-    }
     let clock = Clock::stopped();
     let store = h.open_with_stopped_clock(&clock).await;
     let queue = store

@@ -7,15 +7,12 @@ use alkstore::{JobState, QueueOpts, SECOND};
 
 use super::sources::Calls;
 use super::{Running, all_ended, job, jobs};
-use crate::{Extension, Harness};
+use crate::Harness;
 
 /// A last attempt is claimed only when it has a slot, even if the sender set `max_attempts`.
 /// Otherwise a worker crash would kill jobs that never started.
 // Guarantees: H5
 pub(super) async fn a_last_attempt_is_never_prefetched<H: Harness>(h: &H) {
-    if Extension::FreeSlots.skips(h) || Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let mut failures = Vec::new();
     for (kind, single_attempt_every) in [("all", 1), ("mixed", 5), ("grouped", 5)] {

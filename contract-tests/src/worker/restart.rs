@@ -2,7 +2,6 @@ use alkstore::Tx;
 use alkstore::worker::{Failure, Received, SkippedEvent};
 
 use super::*;
-use crate::Extension;
 use crate::run::current_thread;
 use crate::support::{filled, on_thread};
 
@@ -46,9 +45,6 @@ async fn stored_attempts<E: Engine>(store: &Store<E>) -> i64 {
 /// follows another event.
 // Guarantees: K10
 pub(super) async fn an_event_that_ends_the_process_is_skipped<H: Harness>(h: &H) {
-    if Extension::ConsumerState.skips(h) {
-        return;
-    }
     let source = H::new().await;
     let (first, store) = (source.open().await, h.open().await);
     filled(&first, 3).await;
@@ -79,9 +75,6 @@ pub(super) async fn an_event_that_ends_the_process_is_skipped<H: Harness>(h: &H)
 /// use up its only attempt.
 // Guarantees: K10
 pub(super) async fn restarts_do_not_skip_a_healthy_event<H: Harness>(h: &H) {
-    if Extension::ConsumerState.skips(h) {
-        return;
-    }
     let store = h.open().await;
     filled(&store, 2).await;
     for _ in 0..4 {
@@ -108,9 +101,6 @@ pub(super) async fn restarts_do_not_skip_a_healthy_event<H: Harness>(h: &H) {
 /// The first end of the process is in the middle of the second batch. Only its cause is skipped.
 // Guarantees: K14
 pub(super) async fn an_event_that_ends_the_process_in_a_batch_is_skipped_alone<H: Harness>(h: &H) {
-    if Extension::ConsumerState.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let stream = store.stream("stream").unwrap();
     let consumer = || skipping(&store, 1).per_commit(4);

@@ -42,9 +42,6 @@ pub(super) async fn an_expiry_cancels_its_attempt<H: Harness>(h: &H) {
 /// No job of a rate is claimed while other handlers have all turns, or requests all connections.
 // Guarantees: Y7
 pub(super) async fn a_rated_job_is_claimed_when_it_can_start<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let (store, queue) = (h.open().await, jobs(&h.open().await));
     let connections = store.engine().max_transactions().unwrap_or(0);
     let rate = Policy::default().rate(100, Duration::from_secs(1));
@@ -94,9 +91,6 @@ pub(super) async fn a_rated_job_is_claimed_when_it_can_start<H: Harness>(h: &H) 
 #[expect(deprecated, reason = "only `prefetch(n)` holds a known number of jobs")]
 // Guarantees: Y7
 pub(super) async fn a_prefetch_wastes_no_burst<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     for name in ["before", "after"] {
         let queue = store.queue(name, QueueOpts::default()).unwrap().typed();
@@ -164,9 +158,6 @@ pub(super) async fn prefetched_jobs_follow_a_pause_and_a_new_rate<H: Harness>(h:
 /// The last progress stays with a job that is retried, snoozed, dead, or released by a stop.
 // Guarantees: Y4
 pub(super) async fn the_last_progress_outlasts_its_attempt<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = jobs(&store);
     let ids = put(&queue, 0..4).await;
@@ -202,9 +193,6 @@ pub(super) async fn the_last_progress_outlasts_its_attempt<H: Harness>(h: &H) {
 /// Without any worker, `wait` answers with the death of a job that expires before the call or during it.
 // Guarantees: Y3
 pub(super) async fn wait_answers_with_an_expiry<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) || Extension::ExpiryEndsWaits.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = jobs(&store);
     queue
@@ -254,9 +242,6 @@ pub(super) async fn wait_answers_with_an_expiry<H: Harness>(h: &H) {
 /// A drain through time uses all claims of a rate, although its clock moves by whole seconds.
 // Guarantees: K8
 pub(super) async fn a_drain_follows_a_rate<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) || Extension::RateShift.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let mut total = 0;
     for (claims, period, seconds) in [(5, 1, 10), (40, 60, 75)] {
@@ -287,9 +272,6 @@ pub(super) async fn a_drain_follows_a_rate<H: Harness>(h: &H) {
 /// A drain goes on while its claims do nothing but end the expired jobs before one that can run.
 // Guarantees: K8
 pub(super) async fn a_drain_passes_expired_jobs<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = jobs(&store);
     queue

@@ -9,8 +9,8 @@ use alkstore::{Engine, HOUR, JobState, Policy, QueueOpts, SECOND, Store, TypedQu
 use tokio::time::sleep;
 
 use super::{Running, all_ended, jobs, put};
+use crate::Harness;
 use crate::support::{count_rows, eventually};
-use crate::{Extension, Harness};
 
 /// The inputs of the calls of a handler.
 #[derive(Clone, Default)]
@@ -50,9 +50,6 @@ pub(super) fn with_attempts<E: Engine>(
 /// The effects of `handle_tx` happen once for each source, although a first call fails or snoozes after them.
 // Guarantees: H4
 pub(super) async fn each_source_has_its_effects_once_in_a_transaction<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let [single, batched, keyed] = ["a", "b", "c"].map(|name| with_attempts(&store, name, 3));
     let stream = store.stream("s").unwrap().typed::<i64>();
@@ -199,9 +196,6 @@ pub(super) async fn a_source_claims_ahead_unless_that_could_kill_a_job<H: Harnes
 /// The bytes of the jobs that wait in a worker are bounded, for each way in which a claim finds jobs.
 // Guarantees: H5
 pub(super) async fn large_jobs_after_small_ones_are_not_claimed_far_ahead<H: Harness>(h: &H) {
-    if Extension::BoundedClaims.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let (small, large) = (vec![String::new(); 300], vec!["x".repeat(1 << 20); 24]);
     for kind in ["plain", "expiring", "grouped"] {
@@ -303,9 +297,6 @@ pub(super) async fn a_stuck_consumer_follows_its_saved_offset<H: Harness>(h: &H)
 #[expect(deprecated)]
 // Guarantees: H4
 pub(super) async fn only_the_former_consumer_by_key_takes_an_outbox<H: Harness>(h: &H) {
-    if Extension::Policies.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let (stream, outbox) = (
         store.stream("s").unwrap().typed::<i64>(),

@@ -4,16 +4,13 @@ use alkstore::{JobState, StopToken, Tx};
 
 use super::sources::Calls;
 use super::{Running, job, jobs};
+use crate::Harness;
 use crate::support::{never, within};
-use crate::{Extension, Harness};
 
 /// On shutdown the current step finishes, and the job is released before the next step starts.
 /// The next worker resumes there, in the same attempt.
 // Guarantees: K4
 pub(super) async fn shutdown_releases_a_workflow_between_steps<H: Harness>(h: &H) {
-    if Extension::Runs.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = jobs(&store);
     for in_tx in [false, true] {

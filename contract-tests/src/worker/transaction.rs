@@ -125,9 +125,6 @@ async fn cancel_itself<H: Harness>(
 /// The cancel, by id or by key, takes the place of the ack.
 // Guarantees: K5
 pub(super) async fn a_handler_that_cancels_its_own_job_commits_once<H: Harness>(h: &H) {
-    if crate::Extension::CancelInTx.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = jobs(&store);
     put(&queue, [1]).await;

@@ -12,10 +12,10 @@ use alkstore::{Engine, QueueOpts, StopToken, Store, Tx, TypedQueue};
 use futures::future::try_join_all;
 use tokio::time::sleep;
 
+use crate::Harness;
 use crate::run::current_thread;
 use crate::support::{count_rows, eventually, on_thread, within};
 use crate::worker::{Running, all_ended, job, put};
-use crate::{Extension, Harness};
 
 pub(super) use lapsed::*;
 
@@ -59,9 +59,6 @@ async fn repeated<T, F: Future<Output = alkstore::Result<T>>>(call: impl Fn() ->
 /// A heartbeat, an ack and a renewal that are asked for in time succeed, however long transactions take.
 // Guarantees: K11
 pub(super) async fn leases_are_kept_while_transactions_hold_all_connections<H: Harness>(h: &H) {
-    if Extension::Upkeep.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = leased(&store, 2);
     let all = store.engine().max_transactions().unwrap_or(1);
@@ -89,9 +86,6 @@ pub(super) async fn leases_are_kept_while_transactions_hold_all_connections<H: H
 /// Transactions that outlast their lease and outnumber the connections run once, beside a rival worker.
 // Guarantees: K11
 pub(super) async fn transactions_longer_than_their_lease_run_once<H: Harness>(h: &H) {
-    if Extension::Upkeep.skips(h) {
-        return;
-    }
     let (store, rival, runs) = (h.open().await, h.open().await, Runs::default());
     let long = if h.concurrent_writers() { 10 } else { 1 };
     let ids = put(
@@ -119,9 +113,6 @@ pub(super) async fn transactions_longer_than_their_lease_run_once<H: Harness>(h:
 /// Handlers that wait for a connection do not queue up ahead of the requests of any process.
 // Guarantees: K11
 pub(super) async fn a_request_waits_for_one_handler_at_most<H: Harness>(h: &H) {
-    if Extension::Upkeep.skips(h) {
-        return;
-    }
     let (store, other, runs) = (h.open().await, h.open().await, Runs::default());
     put(&leased(&store, 60), [700; 100]).await;
     let worker = store
@@ -145,9 +136,6 @@ pub(super) async fn a_request_waits_for_one_handler_at_most<H: Harness>(h: &H) {
 pub(super) async fn a_handler_that_blocks_its_thread_keeps_its_claim_up_to_its_limit<H: Harness>(
     h: &H,
 ) {
-    if Extension::Upkeep.skips(h) {
-        return;
-    }
     let (store, runs, stop) = (h.open().await, Runs::default(), StopToken::new());
     let queue = leased(&store, 1);
     let ids = put(&queue, [0]).await;

@@ -1,17 +1,27 @@
 //! Code generation for the contract matrix.
 
+use std::collections::BTreeSet;
+
 use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens, format_ident, quote};
 use syn::ext::IdentExt;
 
 use super::MECHANISMS;
-use super::parse::{CaseList, Contract, MechanismTests, Skip, default_path};
+use super::parse::{Case, CaseList, Contract, Extensions, MechanismTests, Skip, default_path};
 
 /// Generates a public wrapper for each listed case. A case that is not listed stays private, so the
 /// compiler reports it as unused.
 pub(super) fn cases(list: &CaseList) -> TokenStream {
     let CaseList { mechanism, cases } = list;
-    let paths = cases.iter().map(|case| case_path(mechanism, case));
+    let names = Vec::from_iter(cases.iter().map(|case| &case.name));
+    let paths = names.iter().map(|name| case_path(mechanism, name));
+    let guards = cases.iter().map(|Case { needs, .. }| {
+        quote! {#(
+            if crate::Extension::#needs.skips(harness) {
+                return ::std::boxed::Box::pin(::std::future::ready(()));
+            }
+        )*}
+    });
     let cases_macro = cases_macro(mechanism);
     let future = quote! {
         ::std::pin::Pin<::std::boxed::Box<dyn ::std::future::Future<Output = ()> + ::std::marker::Send + '_>>
@@ -23,15 +33,16 @@ pub(super) fn cases(list: &CaseList) -> TokenStream {
         #[doc(hidden)]
         pub mod cases {
             #(
-                pub fn #cases<H: crate::Harness>(harness: &H) -> #future {
-                    ::std::boxed::Box::pin(super::#cases(harness))
+                pub fn #names<H: crate::Harness>(harness: &H) -> #future {
+                    #guards
+                    ::std::boxed::Box::pin(super::#names(harness))
                 }
             )*
         }
 
         #[doc(hidden)]
         pub fn table<H: crate::Harness>() -> ::std::vec::Vec<(&'static str, crate::CaseFn<H>)> {
-            let cases: [crate::CaseFn<H>; CASES.len()] = [#(cases::#cases),*];
+            let cases: [crate::CaseFn<H>; CASES.len()] = [#(cases::#names),*];
             ::std::iter::zip(CASES.iter().copied(), cases).collect()
         }
 
@@ -54,8 +65,14 @@ pub(super) fn contract(contract: &Contract) -> TokenStream {
     let alias = format_ident!("{}UnderTest", camel_case(engine));
     let unboxed = (!contract.only_boxed).then(|| variant(contract, &alias, "static_dispatch"));
     let boxed = variant(contract, &alias, "boxed");
+    // Naming the variants makes a misspelled extension a compile error.
+    let extensions = contract.extensions.as_ref().map(|Extensions(names)| {
+        let path = contract.path.clone().unwrap_or_else(default_path);
+        quote! { const _: &[#path::Extension] = &[#(#path::Extension::#names),*]; }
+    });
     quote! {
         type #alias = #harness;
+        #extensions
         // Cargo builds the tests again when the variable changes.
         const _: ::std::option::Option<&str> = ::std::option_env!("ALKSTORE_CASES");
 
@@ -69,6 +86,7 @@ pub(super) fn contract(contract: &Contract) -> TokenStream {
 /// Generates the `static_dispatch` or `boxed` module, which calls each mechanism's macro.
 fn variant(contract: &Contract, alias: &Ident, variant: &str) -> TokenStream {
     let variant = format_ident!("{variant}");
+    let extensions = &contract.extensions;
     let given = &contract.path;
     let path = given.clone().unwrap_or_else(default_path);
     let calls = MECHANISMS.iter().map(|mechanism| {
@@ -76,7 +94,7 @@ fn variant(contract: &Contract, alias: &Ident, variant: &str) -> TokenStream {
         let skips = contract.skips.iter();
         let skips = skips.filter(|skip| skip.mechanism == mechanism);
         quote! {
-            #path::#cases_macro! { #variant { #(#skips),* } #given }
+            #path::#cases_macro! { #variant { #(#skips),* } #extensions #given }
         }
     });
     quote! {
@@ -91,14 +109,16 @@ fn variant(contract: &Contract, alias: &Ident, variant: &str) -> TokenStream {
 pub(super) fn tests(tests: &MechanismTests) -> TokenStream {
     let CaseList { mechanism, cases } = &tests.list;
     let crate_path = &tests.path;
-    let run = match tests.is_boxed() {
-        true => quote! { #crate_path::Erased::run },
-        false => quote! { #crate_path::run },
+    let run = if tests.is_boxed() {
+        quote! { #crate_path::Erased::run }
+    } else {
+        quote! { #crate_path::run }
     };
     let cases = cases.iter().map(|case| {
         let ignore = tests
             .skip_reason(case)
             .map(|reason| quote! { #[ignore = #reason] });
+        let case = &case.name;
         let path = case_path(mechanism, case);
         if !is_selected(&path) {
             return quote! {
@@ -119,7 +139,35 @@ pub(super) fn tests(tests: &MechanismTests) -> TokenStream {
             }
         }
     });
-    quote! { mod #mechanism { #(#cases)* } }
+    let extensions_test = extensions_test(tests);
+    quote! { mod #mechanism { #(#cases)* #extensions_test } }
+}
+
+/// Generates a test that compares the `extensions` list with `Harness::has`. Without it, an
+/// outdated list would silently keep cases from running.
+fn extensions_test(tests: &MechanismTests) -> Option<TokenStream> {
+    let Extensions(listed) = tests.extensions.as_ref()?;
+    let needed = BTreeSet::from_iter(tests.list.cases.iter().flat_map(|case| &case.needs));
+    if needed.is_empty() || !tests.is_boxed() {
+        return None;
+    }
+    let crate_path = &tests.path;
+    let is_listed = needed.iter().map(|name| listed.contains(name));
+    Some(quote! {
+        #[test]
+        fn the_listed_extensions_match_the_harness() {
+            #crate_path::run::<super::Harness>("extensions", |harness| {
+                for (extension, is_listed) in [#((#crate_path::Extension::#needed, #is_listed)),*] {
+                    ::std::assert!(
+                        #crate_path::Harness::has(harness, extension) == is_listed,
+                        "`Harness::has` and the `extensions` list disagree about {:?}",
+                        extension,
+                    );
+                }
+                ::std::boxed::Box::pin(::std::future::ready(()))
+            });
+        }
+    })
 }
 
 /// Returns whether `path` contains one of the comma-separated filters in `ALKSTORE_CASES`. Every
@@ -146,6 +194,21 @@ fn camel_case(name: &Ident) -> String {
         first.to_uppercase() + rest
     });
     words.collect()
+}
+
+impl ToTokens for Case {
+    fn to_tokens(&self, tokens: &mut TokenStream) {
+        let Self { name, needs } = self;
+        let attribute = (!needs.is_empty()).then(|| quote! { #[needs(#(#needs),*)] });
+        tokens.extend(quote! { #attribute #name });
+    }
+}
+
+impl ToTokens for Extensions {
+    fn to_tokens(&self, tokens: &mut TokenStream) {
+        let Self(names) = self;
+        tokens.extend(quote! { [#(#names),*] });
+    }
 }
 
 impl ToTokens for Skip {

@@ -3,12 +3,16 @@
 use proc_macro2::Ident;
 use syn::parse::{Parse, ParseStream};
 use syn::punctuated::Punctuated;
-use syn::{LitStr, Path, Result, Token, Type, braced, bracketed, parse_quote};
+use syn::{
+    LitStr, Path, Result, Token, Type, braced, bracketed, parenthesized, parse_quote, token,
+};
 
 use crate::errors::Errors;
 
 mod keyword {
     syn::custom_keyword!(boxed);
+    syn::custom_keyword!(extensions);
+    syn::custom_keyword!(needs);
     syn::custom_keyword!(only);
     syn::custom_keyword!(skip);
 }
@@ -16,14 +20,49 @@ mod keyword {
 /// `queue: a_case, another_case`
 pub(super) struct CaseList {
     pub(super) mechanism: Ident,
-    pub(super) cases: Vec<Ident>,
+    pub(super) cases: Vec<Case>,
+}
+
+/// `#[needs(Policies, Cron)] a_case`
+pub(super) struct Case {
+    pub(super) name: Ident,
+    /// The extensions without which the case can't run.
+    pub(super) needs: Vec<Ident>,
+}
+
+impl Parse for Case {
+    fn parse(input: ParseStream) -> Result<Self> {
+        let mut needs = Vec::new();
+        if input.parse::<Option<Token![#]>>()?.is_some() {
+            let attribute;
+            bracketed!(attribute in input);
+            attribute.parse::<keyword::needs>()?;
+            let list;
+            parenthesized!(list in attribute);
+            needs.extend(list.parse_terminated(Ident::parse, Token![,])?);
+        }
+        let name = input.parse()?;
+        Ok(Self { name, needs })
+    }
+}
+
+/// `[Policies, Cron]`: the extensions that an engine implements.
+pub(super) struct Extensions(pub(super) Vec<Ident>);
+
+impl Parse for Extensions {
+    fn parse(input: ParseStream) -> Result<Self> {
+        let list;
+        bracketed!(list in input);
+        let names = list.parse_terminated(Ident::parse, Token![,])?;
+        Ok(Self(names.into_iter().collect()))
+    }
 }
 
 impl Parse for CaseList {
     fn parse(input: ParseStream) -> Result<Self> {
         let mechanism = input.parse()?;
         input.parse::<Token![:]>()?;
-        let cases = Punctuated::<Ident, Token![,]>::parse_terminated(input)?;
+        let cases = Punctuated::<Case, Token![,]>::parse_terminated(input)?;
         Ok(Self {
             mechanism,
             cases: cases.into_iter().collect(),
@@ -34,10 +73,10 @@ impl Parse for CaseList {
 impl CaseList {
     /// Removes cases that are listed more than once, and reports them.
     pub(super) fn remove_duplicates(&mut self, errors: &mut Errors) {
-        let mut seen = Vec::with_capacity(self.cases.len());
+        let mut seen: Vec<Case> = Vec::with_capacity(self.cases.len());
         for case in self.cases.drain(..) {
-            if seen.contains(&case) {
-                errors.add(&case, "this case is already listed; remove it here");
+            if seen.iter().any(|seen| seen.name == case.name) {
+                errors.add(&case.name, "this case is already listed; remove it here");
             } else {
                 seen.push(case);
             }
@@ -46,13 +85,14 @@ impl CaseList {
     }
 }
 
-/// `sqlite: SqliteHarness, crate: renamed, only: boxed, skip: { notify::a_case = "reason" }`
+/// `sqlite: SqliteHarness, crate: renamed, only: boxed, extensions: [..], skip: {..}`
 pub(super) struct Contract {
     pub(super) engine: Ident,
     pub(super) harness: Type,
     /// Path of the crate with the cases, if not the default.
     pub(super) path: Option<Path>,
     pub(super) only_boxed: bool,
+    pub(super) extensions: Option<Extensions>,
     pub(super) skips: Vec<Skip>,
 }
 
@@ -71,7 +111,7 @@ impl Parse for Contract {
         }
         input.parse::<Token![:]>()?;
         let harness = input.parse()?;
-        let (mut path, mut skips) = (None, Vec::new());
+        let mut path = None;
         let mut more = input.parse::<Option<Token![,]>>()?.is_some();
         if more && input.peek(Token![crate]) {
             input.parse::<Token![crate]>()?;
@@ -86,6 +126,14 @@ impl Parse for Contract {
             input.parse::<keyword::boxed>()?;
             more = input.parse::<Option<Token![,]>>()?.is_some();
         }
+        let mut extensions = None;
+        if more && input.peek(keyword::extensions) {
+            input.parse::<keyword::extensions>()?;
+            input.parse::<Token![:]>()?;
+            extensions = Some(input.parse()?);
+            more = input.parse::<Option<Token![,]>>()?.is_some();
+        }
+        let mut skips = Vec::new();
         if more && !input.is_empty() {
             input.parse::<keyword::skip>()?;
             input.parse::<Token![:]>()?;
@@ -97,6 +145,7 @@ impl Parse for Contract {
             harness,
             path,
             only_boxed,
+            extensions,
             skips,
         })
     }
@@ -144,11 +193,12 @@ impl Contract {
     }
 }
 
-/// `[queue: a_case, another_case] static_dispatch { queue::a_case = "reason" } renamed`
+/// `[queue: a_case, another_case] static_dispatch { queue::a_case = "reason" } [Cron] renamed`
 pub(super) struct MechanismTests {
     pub(super) list: CaseList,
     variant: Ident,
     skips: Vec<Skip>,
+    pub(super) extensions: Option<Extensions>,
     pub(super) path: Path,
 }
 
@@ -160,9 +210,14 @@ impl Parse for MechanismTests {
             list: list.parse()?,
             variant: input.parse()?,
             skips: parse_skips(input)?,
-            path: match input.is_empty() {
-                true => default_path(),
-                false => input.call(Path::parse_mod_style)?,
+            extensions: input
+                .peek(token::Bracket)
+                .then(|| input.parse())
+                .transpose()?,
+            path: if input.is_empty() {
+                default_path()
+            } else {
+                input.call(Path::parse_mod_style)?
             },
         })
     }
@@ -180,9 +235,13 @@ impl MechanismTests {
     }
 
     /// Returns the reason if a case is skipped.
-    pub(super) fn skip_reason(&self, case: &Ident) -> Option<&LitStr> {
-        let skip = self.skips.iter().find(|skip| skip.case == *case)?;
-        Some(&skip.reason)
+    pub(super) fn skip_reason(&self, case: &Case) -> Option<String> {
+        if let Some(skip) = self.skips.iter().find(|skip| skip.case == case.name) {
+            return Some(skip.reason.value());
+        }
+        let Extensions(implemented) = self.extensions.as_ref()?;
+        let missing = case.needs.iter().find(|name| !implemented.contains(name))?;
+        Some(format!("the engine lacks the extension {missing}"))
     }
 
     /// Reports skips that name unknown cases. Both variants receive the same skips, so only the
@@ -193,13 +252,14 @@ impl MechanismTests {
         }
         let CaseList { mechanism, cases } = &self.list;
         for Skip { case, .. } in &self.skips {
-            if cases.contains(case) {
+            if cases.iter().any(|listed| listed.name == *case) {
                 continue;
             }
             let similar = similar_names(&case.to_string(), cases);
-            let advice = match similar.is_empty() {
-                true => " and none with a similar name; remove the skip".to_owned(),
-                false => format!("; did you mean `{}`?", similar.join("` or `")),
+            let advice = if similar.is_empty() {
+                " and none with a similar name; remove the skip".to_owned()
+            } else {
+                format!("; did you mean `{}`?", similar.join("` or `"))
             };
             errors.add(case, &format!("`{mechanism}` has no case `{case}`{advice}"));
         }
@@ -207,8 +267,8 @@ impl MechanismTests {
 }
 
 /// Returns up to three cases whose names differ little from `name`, the most similar first.
-fn similar_names(name: &str, cases: &[Ident]) -> Vec<String> {
-    let cases = cases.iter().map(ToString::to_string);
+fn similar_names(name: &str, cases: &[Case]) -> Vec<String> {
+    let cases = cases.iter().map(|case| case.name.to_string());
     let mut similar: Vec<_> = cases
         .map(|case| (edit_distance(name, &case), case))
         .filter(|(distance, case)| *distance <= case.len().max(name.len()) / 3)

@@ -7,9 +7,6 @@ use super::*;
 /// A job tells a lapse from a failure, in each state and after an earlier error.
 // Guarantees: K13
 pub(in crate::worker) async fn a_job_shows_that_its_lease_has_lapsed<H: Harness>(h: &H) {
-    if Extension::Upkeep.skips(h) {
-        return;
-    }
     let store = h.open().await;
     let queue = store
         .queue("work", QueueOpts::default().max_attempts(5))
@@ -40,9 +37,6 @@ pub(in crate::worker) async fn a_job_shows_that_its_lease_has_lapsed<H: Harness>
 /// The jobs that run beside one that ends its process each time are done, and only that one dies.
 // Guarantees: K13
 pub(in crate::worker) async fn a_job_that_kills_its_process_dies_alone<H: Harness>(h: &H) {
-    if Extension::Upkeep.skips(h) {
-        return;
-    }
     let queue = leased(&h.open().await, 300);
     let ids = put(&queue, [0, 0, -1, 0]).await;
     let worker = |store: Store<H::Engine>, killed: &StopToken| {
