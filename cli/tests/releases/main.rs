@@ -1,6 +1,6 @@
 //! Tests that the programs and the stored data of earlier releases keep working.
 //!
-//! The folders `at_<commit>` and the files in `stored` are frozen. If one of their tests fails,
+//! The folders `at_<commit>` and the data files in `stored` are frozen. If one of their tests fails,
 //! change the library.
 
 #![forbid(unsafe_code)]

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::engine::{EngineUnderTest, Known};
 use super::observation::Observation;
-use super::step::{Step, Stepper, step};
+use super::step::{Stepper, TxOperation, step};
 use crate::Harness;
 
 /// The beginning and the end of a transaction.
@@ -26,7 +26,7 @@ pub(super) enum Frame {
 #[derive(Debug, Clone)]
 pub(super) struct TxOperation {
     frame: Frame,
-    steps: Vec<Step>,
+    steps: Vec<TxOperation>,
 }
 
 pub(super) fn operation() -> impl Strategy<Value = TxOperation> {

@@ -10,7 +10,8 @@ use super::ast::{Argument, EngineTrait, Method, Returns};
 /// Generates a module with the object-safe trait, its implementation for every engine, and the
 /// implementation of the engine trait for `BoxedEngine`.
 pub(super) fn expand(engine_trait: &EngineTrait) -> TokenStream {
-    let (name, methods) = (&engine_trait.name, &engine_trait.methods);
+    let name = &engine_trait.name;
+    let methods = &engine_trait.methods;
     let (module, dyn_trait) = names(name);
     let doc = format!(" Object-safe variant of `{name}`.");
     let declared = methods.iter().map(declare);

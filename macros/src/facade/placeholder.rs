@@ -48,7 +48,8 @@ fn implement(item: &TraitItem) -> Option<TokenStream> {
             Some(quote! { #signature { #body } })
         }
         TraitItem::Const(it) => {
-            let (name, ty) = (&it.ident, &it.ty);
+            let name = &it.ident;
+            let ty = &it.ty;
             Some(quote! { const #name: #ty = ::std::unimplemented!(); })
         }
         _ => None,

@@ -8,7 +8,7 @@ use alkstore::{BoxedEngine, BoxedStore, Job, Policy, Result};
 use fastrand::Rng;
 use futures::future::{LocalBoxFuture, ready};
 
-use super::request::{Request, Step};
+use super::request::{Request, TxAction};
 use super::round::Round;
 
 pub(super) type RoundWorker = Worker<BoxedEngine, Arc<Round>>;
@@ -18,7 +18,7 @@ pub(super) type Task<'a, T = ()> = LocalBoxFuture<'a, Result<T>>;
 /// The calls and the result of an attempt at a job of the queue `work`.
 pub(super) struct Plan {
     /// Calls on the job's own key. Only a handler in a transaction makes them.
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<TxAction>,
     pub(super) outcome: Outcome,
 }
 

@@ -75,7 +75,7 @@ mod prelude {
     pub(super) use super::super::attempts::{PLANNED, check_last_error, most_at_once};
     pub(super) use super::super::events::{self, STREAM};
     pub(super) use super::super::feature::{Feature, Plan, RoundWorker, Task};
-    pub(super) use super::super::request::{Call, Commit, NewJob, Request, Step};
+    pub(super) use super::super::request::{Call, Commit, NewJob, Request, TxAction};
     pub(super) use super::super::round::Round;
     pub(super) use super::super::work::{History, QUEUE};
 

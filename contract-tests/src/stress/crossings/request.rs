@@ -13,7 +13,7 @@ use crate::sql::SqlCall;
 
 /// A call in a request or in a handler.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Step {
+pub(super) enum TxAction {
     Enqueue(NewJob),
     Cancel(i64),
     CancelKey,
@@ -34,13 +34,13 @@ pub(super) struct NewJob {
 
 pub(super) struct Request {
     pub(super) key: Option<String>,
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<TxAction>,
 }
 
 impl Request {
     pub(super) fn jobs(&mut self) -> impl Iterator<Item = &mut NewJob> {
         self.steps.iter_mut().filter_map(|step| match step {
-            Step::Enqueue(job) => Some(job),
+            TxAction::Enqueue(job) => Some(job),
             _ => None,
         })
     }
@@ -60,7 +60,7 @@ pub(super) enum Commit {
 /// The record of a step. Its index is the payload of its job.
 #[derive(Debug, Clone)]
 pub(super) struct Call {
-    pub(super) step: Step,
+    pub(super) step: TxAction,
     pub(super) key: Option<String>,
     pub(super) began: Instant,
     /// A time after the end of its transaction, if one is known.
@@ -79,7 +79,7 @@ pub(super) async fn run_client(round: &Round, mut rng: Rng) -> Result<()> {
     while round.goes_on(&mut rng, 60).await {
         let mut request = Request {
             key: None,
-            steps: vec![Step::Enqueue(NewJob::default()); 1 + usize::from(rng.u8(..4) == 0)],
+            steps: vec![TxAction::Enqueue(NewJob::default()); 1 + usize::from(rng.u8(..4) == 0)],
         };
         for feature in &round.features {
             feature.request(round, &mut rng, &mut request);
@@ -102,9 +102,9 @@ pub(super) async fn run_client(round: &Round, mut rng: Rng) -> Result<()> {
 
 async fn send(round: &Round, rng: &mut Rng, calls: &[usize]) -> Result<Commit> {
     let needs_tx = match round.work.call(calls[0]).step {
-        Step::Enqueue(job) => job.in_sql,
-        Step::Cancel(_) => false,
-        Step::CancelKey | Step::LockRow => true,
+        TxAction::Enqueue(job) => job.in_sql,
+        TxAction::Cancel(_) => false,
+        TxAction::CancelKey | TxAction::LockRow => true,
     };
     if calls.len() == 1 && !needs_tx && rng.u8(..3) == 0 {
         let alone = async || perform(round, None, calls[0]).await;
@@ -132,26 +132,26 @@ pub(super) async fn perform(
     let key = key.as_deref();
     let (mut enqueued, mut has_cancelled) = (None, false);
     match (step, tx) {
-        (Step::Enqueue(job), Some(tx)) if job.in_sql => {
+        (TxAction::Enqueue(job), Some(tx)) if job.in_sql => {
             let call = job.sql(key, number);
             round.database.call_sql(tx.connection(), &call).await?;
         }
-        (Step::Enqueue(job), tx) => {
+        (TxAction::Enqueue(job), tx) => {
             let queue = round.queue(QUEUE);
             enqueued = Some(job.enqueue(&queue, tx, key, number).await?);
         }
-        (Step::Cancel(id), None) => has_cancelled = round.queue(QUEUE).cancel(id).await?,
-        (Step::Cancel(id), Some(tx)) => {
+        (TxAction::Cancel(id), None) => has_cancelled = round.queue(QUEUE).cancel(id).await?,
+        (TxAction::Cancel(id), Some(tx)) => {
             has_cancelled = round.queue(QUEUE).cancel_tx(tx, id).await?
         }
-        (Step::CancelKey, Some(tx)) => {
+        (TxAction::CancelKey, Some(tx)) => {
             has_cancelled = round
                 .queue(QUEUE)
                 .cancel_unique_tx(tx, key.unwrap())
                 .await?;
         }
         // This read locks a row on every engine, as an update of the application would.
-        (Step::LockRow, Some(tx)) => drop(tx.get_offset_tx("rows", key.unwrap()).await?),
+        (TxAction::LockRow, Some(tx)) => drop(tx.get_offset_tx("rows", key.unwrap()).await?),
         (step, None) => panic!("{step:?} needs a transaction"),
     }
     round.work.update(number, |call| {

@@ -11,7 +11,7 @@ use fastrand::Rng;
 
 use super::attempts::{Run, check_last_error};
 use super::feature::{Plan, RoundWorker};
-use super::request::{Call, Commit, NewJob, Request, Step, perform};
+use super::request::{Call, Commit, NewJob, Request, TxAction, perform};
 use super::round::Round;
 
 pub(super) const QUEUE: &str = "work";
@@ -198,7 +198,7 @@ impl History {
 impl Call {
     pub(super) fn job(&self) -> Option<&NewJob> {
         match &self.step {
-            Step::Enqueue(job) => Some(job),
+            TxAction::Enqueue(job) => Some(job),
             _ => None,
         }
     }
@@ -221,7 +221,8 @@ impl Call {
 
     fn may_cancel(&self, other: &Self) -> bool {
         let id = other.enqueued.map(|enqueued| enqueued.id);
-        let has_id = self.commit != Commit::No && Some(&self.step) == id.map(Step::Cancel).as_ref();
+        let has_id =
+            self.commit != Commit::No && Some(&self.step) == id.map(TxAction::Cancel).as_ref();
         self.has_cancelled && (has_id || self.may_follow(other))
     }
 }
@@ -242,7 +243,7 @@ pub(super) fn audit(round: &Round) {
             round.report("a job ends twice", (run, call));
         }
         let is_cancel = |cancel: &Call| {
-            cancel.step == Step::Cancel(run.id)
+            cancel.step == TxAction::Cancel(run.id)
                 && cancel.has_cancelled
                 && cancel.commit == Commit::Yes
         };

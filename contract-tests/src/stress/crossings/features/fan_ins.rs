@@ -32,7 +32,7 @@ impl FanIns {
             expires_s,
             ..NewJob::default()
         };
-        let steps = vec![Step::Enqueue(job); rng.usize(..5)];
+        let steps = vec![TxAction::Enqueue(job); rng.usize(..5)];
         let calls = round.work.record(Request { key: None, steps }, Commit::No);
         let (work, sums) = (round.queue(QUEUE).typed(), round.queue(SUMS).typed());
         let mut members = work.each(&calls);
@@ -121,7 +121,7 @@ impl Feature for FanIns {
                     MemberEnd::Done => has_run && !has_died,
                     MemberEnd::Cancelled => calls
                         .iter()
-                        .any(|call| call.step == Step::Cancel(member.id) && call.has_cancelled),
+                        .any(|call| call.step == TxAction::Cancel(member.id) && call.has_cancelled),
                     _ => has_died,
                 };
                 if !is_right {

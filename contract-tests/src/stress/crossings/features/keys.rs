@@ -27,7 +27,7 @@ impl Feature for Keys {
 
     fn attempt(&self, rng: &mut Rng, job: &Job, plan: &mut Plan) {
         if self.in_handlers && job.unique_key.is_some() && one_in(rng, 3) {
-            plan.steps.push(Step::Enqueue(NewJob {
+            plan.steps.push(TxAction::Enqueue(NewJob {
                 on_conflict: pick(rng, &RULES),
                 ..NewJob::default()
             }));

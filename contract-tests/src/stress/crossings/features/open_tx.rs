@@ -5,16 +5,16 @@ use super::prelude::*;
 const HELD: &str = "held";
 
 #[derive(Debug)]
-pub(super) struct OpenTx(Step);
+pub(super) struct OpenTx(TxAction);
 
 impl OpenTx {
     pub(super) fn draw(rng: &mut Rng) -> Self {
-        let enqueue = Step::Enqueue(NewJob {
+        let enqueue = TxAction::Enqueue(NewJob {
             on_conflict: pick(rng, &RULES),
             ..NewJob::default()
         });
         Self(
-            rng.choice([Step::Cancel(0), Step::CancelKey, enqueue])
+            rng.choice([TxAction::Cancel(0), TxAction::CancelKey, enqueue])
                 .unwrap(),
         )
     }
@@ -22,14 +22,16 @@ impl OpenTx {
     async fn hold(&self, round: &Round, touched: &StopToken, commits: bool) -> Result<()> {
         let (queue, job) = (round.queue(HELD), NewJob::default());
         // Jobs without a key share their acks.
-        let key = (self.0 != Step::Cancel(0)).then_some(HELD);
+        let key = (self.0 != TxAction::Cancel(0)).then_some(HELD);
         let id = job.enqueue(&queue, None, key, 0).await?.id;
         let has_started = async || Ok(round.attempts.count(HELD, 0) > 0);
         round.expect("a job does not start", has_started).await?;
         let mut tx = round.store().begin_tx().await?;
         match &self.0 {
-            Step::Enqueue(job) => drop(job.enqueue(&queue, Some(&mut tx), Some(HELD), 0).await?),
-            Step::CancelKey => drop(round.queue(HELD).cancel_unique_tx(&mut tx, HELD).await?),
+            TxAction::Enqueue(job) => {
+                drop(job.enqueue(&queue, Some(&mut tx), Some(HELD), 0).await?)
+            }
+            TxAction::CancelKey => drop(round.queue(HELD).cancel_unique_tx(&mut tx, HELD).await?),
             _ => drop(round.queue(HELD).cancel_tx(&mut tx, id).await?),
         }
         touched.cancel();

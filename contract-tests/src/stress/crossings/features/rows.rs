@@ -14,9 +14,9 @@ impl Rows {
         Self { before_the_key }
     }
 
-    fn add_to(&self, steps: &mut Vec<Step>) {
+    fn add_to(&self, steps: &mut Vec<TxAction>) {
         let position = if self.before_the_key { 0 } else { steps.len() };
-        steps.insert(position, Step::LockRow);
+        steps.insert(position, TxAction::LockRow);
     }
 }
 
