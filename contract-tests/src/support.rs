@@ -10,6 +10,7 @@ use std::future::Future;
 use alkstore::{Engine, Error, Job, JobState, Result, Store, StoreClosed, Stream, StreamEvent};
 use futures::FutureExt;
 use serde::{Serialize, Serializer};
+use serde_json::value::RawValue;
 use tokio::task::spawn_blocking;
 
 use crate::Harness;
@@ -34,6 +35,12 @@ macro_rules! job_of {
     };
 }
 pub(crate) use job_of;
+
+/// Returns a JSON string of `len` letters. In a debug build, this encodes many times faster than a
+/// `String`, whose every byte is checked for escaping.
+pub(crate) fn large_text(len: usize) -> Box<RawValue> {
+    RawValue::from_string(format!("\"{}\"", "x".repeat(len))).expect("it is valid JSON")
+}
 
 /// Returns the error of a call that must fail.
 #[track_caller]

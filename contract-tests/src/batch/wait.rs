@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::{SOON, assert_soon, fill, work};
 use crate::Harness;
 use crate::run::current_thread;
-use crate::support::{error_of, is_store_closed, never, on_thread, within};
+use crate::support::{error_of, is_store_closed, large_text, never, on_thread, within};
 
 /// A retry that waits for a transaction with an ack of the same claim blocks no other call of the
 /// queue. If the database has one writer, all of them wait for the transaction.
@@ -69,14 +69,14 @@ pub(super) async fn concurrent_large_payloads_are_all_stored<H: Harness>(h: &H) 
     let store = h.open().await;
     let queue = work(&store, QueueOpts::default());
     for (count, size) in SIZES {
-        let payloads: Vec<_> = (0..count).map(|n| "x".repeat(size - n)).collect();
+        let payloads: Vec<_> = (0..count).map(|n| large_text(size - n)).collect();
         let enqueue = |payload| queue.enqueue(payload, EnqueueOpts::default());
         let ids = join_all(payloads.iter().map(enqueue)).await;
         for (id, payload) in std::iter::zip(ids, &payloads) {
             let job = queue.get_job(id.unwrap()).await.unwrap();
             assert_eq!(
                 job.expect("the job exists").payload.len(),
-                payload.len() + 2
+                payload.get().len()
             );
         }
     }

@@ -68,7 +68,7 @@ pub(super) async fn a_follow_up_reads_outputs_and_fans_out_again<H: Harness>(h: 
 pub(super) async fn pages_of_members_are_bounded<H: Harness>(h: &H) {
     let q = open(h).await;
     let sent = q.send(4).await;
-    let worker = q.store.worker("w", "x".repeat(3 << 19));
+    let worker = q.store.worker("w", crate::support::large_text(3 << 19));
     let worker = worker.handle(q.rows.slots(1), async |attempt, _| {
         Ok(attempt.output(&attempt.state)?)
     });

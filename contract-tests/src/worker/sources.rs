@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::{Running, all_ended, jobs, put};
 use crate::Harness;
-use crate::support::{count_rows, eventually};
+use crate::support::{count_rows, eventually, large_text};
 
 /// The inputs of the calls of a handler.
 #[derive(Clone, Default)]
@@ -197,10 +197,12 @@ pub(super) async fn a_source_claims_ahead_unless_that_could_kill_a_job<H: Harnes
 // Guarantees: H5
 pub(super) async fn large_jobs_after_small_ones_are_not_claimed_far_ahead<H: Harness>(h: &H) {
     let store = h.open().await;
-    let (small, large) = (vec![String::new(); 300], vec!["x".repeat(1 << 20); 24]);
+    let small = vec![large_text(0); 300];
+    let large = vec![large_text(1 << 20); 24];
     for kind in ["plain", "expiring", "grouped"] {
         let queue = store.queue(kind, QueueOpts::default()).unwrap();
-        let (queue, calls) = (queue.typed::<String>(), Calls::default());
+        let queue = queue.typed::<Box<serde_json::value::RawValue>>();
+        let calls = Calls::default();
         let mut ids = queue.each(&small).send().await.unwrap();
         for (n, text) in large.iter().enumerate() {
             let (job, group) = (queue.job(text), n.to_string());
@@ -215,7 +217,7 @@ pub(super) async fn large_jobs_after_small_ones_are_not_claimed_far_ahead<H: Har
         let large_ids = ids[small.len()..].to_vec();
         let worker = store.worker("w", ());
         let running = Running::start(worker.handle(queue.slots(1), async move |_, text| {
-            if !text.is_empty() && seen.add(&[]) == 1 {
+            if text.get().len() > 2 && seen.add(&[]) == 1 {
                 let beyond = claimed.get_job(large_ids[12]).await?;
                 assert_eq!(beyond.map(|job| job.claims), Some(0), "{kind}");
             }

@@ -9,7 +9,7 @@ use alkstore_postgres::{Postgres, PostgresOptions};
 use futures::future::{join_all, poll_immediate};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
-use crate::support::{database, enqueue, eventually, open, queue, soon};
+use crate::support::{database, enqueue, open, poll_sql, queue, soon};
 
 /// Makes an enqueue into the queue `held` wait until [`Held::release`], and one into `bad` fail.
 struct Held(PgConnection);
@@ -50,7 +50,7 @@ async fn hold_enqueue(
     let holding = tokio::spawn(async move { enqueue(&queue(&store, "held"), 0).await });
     let waits = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted
          AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
-    eventually(async || database.sql(waits) == "1").await;
+    poll_sql(database, waits, |value| value == "1").await;
     holding
 }
 

@@ -10,7 +10,7 @@ use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 
 use crate::cost::options;
-use crate::support::{database, eventually, open, open_with, queue};
+use crate::support::{database, eventually, open, open_with, poll_sql, queue};
 use crate::watermark::hold_old_snapshot;
 
 /// Sends jobs to a number of groups, or as members, and ends them.
@@ -297,7 +297,7 @@ async fn a_claim_follows_a_limit_that_commits_between_its_statements() {
     let limit = async {
         let waiting = "SELECT count(*) FROM pg_locks WHERE relation = 'alkstore.dead_jobs'::regclass AND NOT granted
             AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
-        eventually(async || database.sql(waiting) == "1").await;
+        poll_sql(&database, waiting, |value| value == "1").await;
         queue.set_policy(Policy::default().limit(2)).await.unwrap();
         other.execute("COMMIT").await.unwrap();
     };

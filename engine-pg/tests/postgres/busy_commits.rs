@@ -9,7 +9,7 @@ use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::{Connection as _, Executor as _, PgConnection};
 use tokio::time::sleep;
 
-use crate::support::{database, enqueue, eventually, open, open_with, queue, soon};
+use crate::support::{database, enqueue, open, open_with, poll_sql, queue, soon};
 
 const QUIET: Duration = Duration::from_millis(200);
 
@@ -151,7 +151,7 @@ async fn writes_wait_for_slow_commits_that_notify() {
         });
     }
     let waiting = "SELECT count(*) > 1 FROM pg_locks WHERE locktype = 'object' AND NOT granted";
-    eventually(async || database.sql(waiting) == "t").await;
+    poll_sql(&database, waiting, |value| value == "t").await;
     soon(async {
         enqueue(&queue(&store, "work"), 1).await;
         store.stream("events").unwrap().publish(&1).await.unwrap();

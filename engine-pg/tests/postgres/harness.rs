@@ -68,6 +68,10 @@ impl PostgresHarness {
     }
 
     async fn open_as_is(&self, options: PostgresOptions) -> Store<Postgres> {
+        self.try_open(options).await.expect("the database opens")
+    }
+
+    async fn try_open(&self, options: PostgresOptions) -> Result<Store<Postgres>> {
         let url = self.url();
         let engine = match std::env::var(MODE).as_deref() {
             Err(_) | Ok("repeatable-read" | "serializable" | "grants") => options.open(&url).await,
@@ -83,7 +87,7 @@ impl PostgresHarness {
             }
             Ok(other) => panic!("{MODE} has no mode `{other}`"),
         };
-        Store::new(engine.expect("the database opens"))
+        engine.map(Store::new)
     }
 
     fn database(error: sqlx::Error) -> Error {
@@ -151,7 +155,14 @@ impl Harness for PostgresHarness {
         // The migration would exceed the timeout.
         self.open().await.close().await;
         let options = PostgresOptions::new().operation_timeout(Duration::from_millis(800));
-        self.open_with(options).await
+        let options = options.clock(&self.clock());
+        // On a busy machine, opening alone can exceed it too.
+        for _ in 0..10 {
+            if let Ok(store) = self.try_open(options.clone()).await {
+                return store;
+            }
+        }
+        self.open_as_is(options).await
     }
 
     async fn open_with_stopped_clock(&self, clock: &Clock) -> Store<Postgres> {

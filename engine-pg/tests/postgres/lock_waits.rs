@@ -10,8 +10,8 @@ use sqlx::{Connection as _, Executor as _, PgConnection, PgPool};
 use tokio::time::timeout;
 
 use crate::support::{
-    database, enqueue, eventually, in_time, open, open_migrated, open_transactions, queue, soon,
-    within,
+    database, enqueue, eventually, in_time, open, open_migrated, open_transactions, poll_sql,
+    queue, soon, within,
 };
 
 /// A transaction of another process that holds locks.
@@ -35,12 +35,8 @@ impl Holder {
 }
 
 /// Returns the number of the engine's sessions that wait for a lock.
-fn waiting(database: &Database<'_>) -> String {
-    database.sql(
-        "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
-         AND application_name = 'alkstore' AND wait_event_type = 'Lock'",
-    )
-}
+const WAITING: &str = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
+    AND application_name = 'alkstore' AND wait_event_type = 'Lock'";
 
 fn sessions(database: &Database<'_>) -> usize {
     let sessions = database.sql(
@@ -101,7 +97,7 @@ async fn an_abandoned_publish_does_not_take_effect_later() {
         }
         assert!(sessions(&database) <= 2);
     }
-    eventually(async || waiting(&database) == "0").await;
+    eventually(async || database.sql(WAITING) == "0").await;
     holder.release().await;
     assert!(in_time(async || stream.publish(&9).await).await >= 2);
     assert_eq!(payloads(&database), "9");
@@ -248,7 +244,7 @@ async fn publishes_that_wait_leave_connections_to_others() {
         tokio::spawn(async move { stream.publish(&1).await.unwrap() })
     };
     let publishers: Vec<_> = streams.into_iter().map(publish).collect();
-    eventually(async || waiting(&database) != "0").await;
+    poll_sql(&database, WAITING, |value| value != "0").await;
     let work = queue(&store, "work");
     // The first calls also connect and prepare statements, which takes long on a busy machine.
     eventually(async || {
@@ -289,7 +285,7 @@ async fn a_wait_that_was_cancelled_is_tried_again() {
              SELECT pid FROM pg_stat_activity WHERE datname = current_database()
              AND application_name = 'alkstore' AND wait_event_type = 'Lock')
          SELECT count(pg_cancel_backend(pid)) FROM waiting";
-    eventually(async || database.sql(cancel) != "0").await;
+    poll_sql(&database, cancel, |value| value != "0").await;
     holder.release().await;
     assert_eq!(soon(publishing).await.unwrap().unwrap(), 2);
 }
@@ -375,7 +371,7 @@ async fn a_locked_table_holds_up_only_its_own_mechanism() {
             async move { stream.save_offset(&format!("consumer {n}"), 1).await }
         };
         let saves = tokio::spawn(join_all((0..8).map(|n| save(&stream, n))));
-        eventually(async || waiting(&database) != "0").await;
+        poll_sql(&database, WAITING, |value| value != "0").await;
         soon(async {
             for n in 0..10 {
                 enqueue(&queue(&store, "work"), n).await;

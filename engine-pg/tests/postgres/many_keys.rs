@@ -8,7 +8,7 @@ use rstest::rstest;
 
 use crate::progress::{WAITS, ask, put};
 use crate::staged_sessions::{begin, run};
-use crate::support::{database, eventually, open, queue, soon};
+use crate::support::{database, eventually, open, poll_sql, queue, soon};
 
 /// Returns SQL that enqueues the keys from `first` to `last`.
 fn keys((first, last): (i64, i64), how: &str, more: &str) -> String {
@@ -19,7 +19,7 @@ fn keys((first, last): (i64, i64), how: &str, more: &str) -> String {
 }
 
 async fn until_one_waits(database: &Database<'_>) {
-    eventually(async || database.sql(WAITS) == "1").await;
+    poll_sql(database, WAITS, |value| value == "1").await;
 }
 
 #[rstest]

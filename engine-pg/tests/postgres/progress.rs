@@ -11,7 +11,7 @@ use rstest::rstest;
 use sqlx::Executor as _;
 use tokio::task::JoinHandle;
 
-use crate::support::{database, enqueue, eventually, open, queue, soon};
+use crate::support::{database, enqueue, eventually, open, poll_sql, queue, soon};
 use EnqueueOutcome::{Kept, Replaced, WillRunAgain};
 use OnConflict::{Keep, Replace, RunAgain};
 
@@ -159,7 +159,7 @@ async fn requests_that_lock_a_key_and_a_row_in_one_order_commit(
         tx.commit().await.unwrap();
     };
     tokio::join!(second, async {
-        eventually(async || database.sql(WAITS) == "1").await;
+        poll_sql(&database, WAITS, |value| value == "1").await;
         first.commit().await.unwrap();
     });
     let left = work
@@ -318,7 +318,7 @@ async fn a_handler_gives_way_to_a_request(#[values(false, true)] has_key: bool) 
     let mut tx = store.begin_tx().await.unwrap();
     assert!(work.cancel_tx(&mut tx, id).await.unwrap());
     let (deleted, ()) = tokio::join!(tx.connection().execute("DELETE FROM bookings"), async {
-        eventually(async || database.sql(WAITS) == "1").await;
+        poll_sql(&database, WAITS, |value| value == "1").await;
         go.cancel();
     });
     deleted.unwrap();
@@ -355,7 +355,7 @@ async fn a_handler_and_a_request_both_let_a_job_run_again() {
     soon(asked.cancelled()).await;
     let mut tx = store.begin_tx().await.unwrap();
     tokio::join!(ask(&mut tx, &work, 2, RunAgain), async {
-        eventually(async || database.sql(WAITS) == "1").await;
+        poll_sql(&database, WAITS, |value| value == "1").await;
         go.cancel();
     });
     tx.commit().await.unwrap();

@@ -194,6 +194,22 @@ pub(crate) async fn eventually<F: AsyncFnMut() -> bool>(mut done: F) {
     .await;
 }
 
+/// Repeats a query until `accepts` returns `true` for its value.
+///
+/// Use this to see a statement wait for a lock. [`Database::sql`] blocks the runtime while it
+/// connects, which on a busy machine takes longer than the statement's lock timeout.
+pub(crate) async fn poll_sql(database: &Database<'_>, query: &str, accepts: fn(&str) -> bool) {
+    use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _};
+
+    let mut connection = PgConnection::connect(&database.socket_url()).await.unwrap();
+    eventually(async || {
+        let row = sqlx::raw_sql(AssertSqlSafe(query)).fetch_one(&mut connection);
+        accepts(row.await.unwrap().get_unchecked(0))
+    })
+    .await;
+    connection.close().await.unwrap();
+}
+
 /// Returns the number of sessions that idle in a transaction.
 pub(crate) fn open_transactions(database: &Database<'_>) -> String {
     database.sql(

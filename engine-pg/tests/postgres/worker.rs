@@ -10,7 +10,9 @@ use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::postgres::PgPoolOptions;
 
 use crate::progress::Running;
-use crate::support::{Warnings, database, enqueue, eventually, open, open_with, queue, within};
+use crate::support::{
+    Warnings, database, enqueue, eventually, open, open_with, poll_sql, queue, within,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn healthy_jobs_run_once() {
@@ -203,7 +205,7 @@ async fn a_job_that_is_claimed_again_for_a_blocked_runtime_keeps_its_lease() {
     work.job(&2).delay(hour).send().await.unwrap();
     let sleeping = "SELECT count(*) FROM pg_stat_activity
         WHERE wait_event = 'PgSleep' AND datname = current_database()";
-    eventually(async || database.sql(sleeping) == "1").await;
+    poll_sql(&database, sleeping, |value| value == "1").await;
     clock.advance(Duration::from_secs(100));
     let blocked = Instant::now();
     while !holds("attempts = 2 AND claim_expires_at - claimed_at >= 390") {
@@ -284,7 +286,7 @@ async fn a_stop_releases_the_jobs_of_a_slow_claim() {
     has_begun.cancelled().await;
     let id = enqueue(&work, 1).await;
     let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'";
-    eventually(async || database.sql(sleeping) == "1").await;
+    poll_sql(&database, sleeping, |value| value == "1").await;
     stop.cancel();
     eventually(async || {
         let job = work.get_job(id).await.unwrap().unwrap();
