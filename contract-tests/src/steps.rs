@@ -1,5 +1,6 @@
 //! Runs: steps that are remembered, sleeps, signals and joins.
 
+mod failures;
 mod life;
 mod remembered;
 mod time_limit;
@@ -18,6 +19,7 @@ use tokio::sync::Notify;
 
 use crate::Harness;
 use crate::support::{count_rows, error_of, eventually, within};
+use failures::*;
 use life::*;
 use remembered::*;
 use time_limit::*;

@@ -7,6 +7,7 @@ use alkstore::worker::{Failure, Outcome};
 use alkstore::{Error, Record, SECOND, StopToken};
 
 use super::*;
+use crate::Extension;
 use crate::support::count_rows;
 use crate::transfer::{copy, records, reference};
 

@@ -14,7 +14,7 @@ use crate::{Conn, Harness};
 
 /// One operation in a transaction.
 #[derive(Debug, Clone)]
-pub(super) enum TxOperation {
+pub(super) enum TxCall {
     Enqueue(usize, EnqueueOpts, Payload),
     EnqueueWith(usize, QueueOpts, EnqueueOpts, Payload),
     OutboxEnqueue(usize, EnqueueOpts, Payload),
@@ -33,40 +33,40 @@ pub(super) enum TxOperation {
     ReadOutside(usize, usize, usize),
 }
 
-pub(super) fn step() -> impl Strategy<Value = TxOperation> {
+pub(super) fn step() -> impl Strategy<Value = TxCall> {
     prop_oneof![
         2 => (mostly_first(), enqueue_opts(), payload())
-            .prop_map(|(queue, opts, payload)| TxOperation::Enqueue(queue, opts, payload)),
+            .prop_map(|(queue, opts, payload)| TxCall::Enqueue(queue, opts, payload)),
         1 => (mostly_first(), queue_opts(), enqueue_opts(), payload())
             .prop_map(|(queue, settings, opts, payload)| {
-                TxOperation::EnqueueWith(queue, settings, opts, payload)
+                TxCall::EnqueueWith(queue, settings, opts, payload)
             }),
         2 => (mostly_first(), enqueue_opts(), payload())
-            .prop_map(|(outbox, opts, payload)| TxOperation::OutboxEnqueue(outbox, opts, payload)),
+            .prop_map(|(outbox, opts, payload)| TxCall::OutboxEnqueue(outbox, opts, payload)),
         3 => (mostly_first(), key(), payload())
-            .prop_map(|(stream, key, payload)| TxOperation::PublishWithKey(stream, key, payload)),
+            .prop_map(|(stream, key, payload)| TxCall::PublishWithKey(stream, key, payload)),
         2 => (mostly_first(), either(), offset())
-            .prop_map(|(stream, consumer, offset)| TxOperation::SaveOffset(stream, consumer, offset)),
-        2 => pick().prop_map(TxOperation::Ack),
+            .prop_map(|(stream, consumer, offset)| TxCall::SaveOffset(stream, consumer, offset)),
+        2 => pick().prop_map(TxCall::Ack),
         4 => read(),
-        1 => select(vec!["r0", "r1", "r2", "r3", "r4"]).prop_map(TxOperation::InsertRow),
-        1 => seconds().prop_map(TxOperation::Advance),
+        1 => select(vec!["r0", "r1", "r2", "r3", "r4"]).prop_map(TxCall::InsertRow),
+        1 => seconds().prop_map(TxCall::Advance),
         1 => (mostly_first(), pick(), either())
-            .prop_map(|(queue, job, stream)| TxOperation::ReadOutside(queue, job, stream)),
+            .prop_map(|(queue, job, stream)| TxCall::ReadOutside(queue, job, stream)),
     ]
 }
 
-fn read() -> impl Strategy<Value = TxOperation> {
+fn read() -> impl Strategy<Value = TxCall> {
     prop_oneof![
-        (mostly_first(), pick()).prop_map(|(queue, job)| TxOperation::GetJob(queue, job)),
+        (mostly_first(), pick()).prop_map(|(queue, job)| TxCall::GetJob(queue, job)),
         (mostly_first(), either())
-            .prop_map(|(stream, consumer)| TxOperation::GetOffset(stream, consumer)),
+            .prop_map(|(stream, consumer)| TxCall::GetOffset(stream, consumer)),
         (mostly_first(), offset(), limit())
-            .prop_map(|(stream, offset, limit)| TxOperation::ReadSince(stream, offset, limit)),
+            .prop_map(|(stream, offset, limit)| TxCall::ReadSince(stream, offset, limit)),
         (mostly_first(), either(), limit()).prop_map(|(stream, consumer, limit)| {
-            TxOperation::ReadFromConsumer(stream, consumer, limit)
+            TxCall::ReadFromConsumer(stream, consumer, limit)
         }),
-        Just(TxOperation::CountRows),
+        Just(TxCall::CountRows),
     ]
 }
 
@@ -94,18 +94,18 @@ impl<H: Harness> Stepper<H> {
     pub(super) async fn run<T>(
         &mut self,
         tx: &mut Tx<H::Engine, T>,
-        steps: &[TxOperation],
+        steps: &[TxCall],
         h: Option<&H>,
     ) -> bool
     where
         T: HasConnection<Conn<H>>,
     {
         for step in steps {
-            if let (TxOperation::Advance(seconds), Some(h)) = (step, h) {
+            if let (TxCall::Advance(seconds), Some(h)) = (step, h) {
                 h.advance(*seconds);
             }
             let result = self.try_to(tx, step).await;
-            let broken = result.is_err() && matches!(step, TxOperation::InsertRow(_));
+            let broken = result.is_err() && matches!(step, TxCall::InsertRow(_));
             self.observed.push(Observation::of(result));
             if broken {
                 return false;
@@ -114,20 +114,16 @@ impl<H: Harness> Stepper<H> {
         true
     }
 
-    async fn try_to<T>(
-        &mut self,
-        tx: &mut Tx<H::Engine, T>,
-        step: &TxOperation,
-    ) -> Result<Observation>
+    async fn try_to<T>(&mut self, tx: &mut Tx<H::Engine, T>, step: &TxCall) -> Result<Observation>
     where
         T: HasConnection<Conn<H>>,
     {
         match step {
-            TxOperation::Enqueue(queue, opts, payload) => {
+            TxCall::Enqueue(queue, opts, payload) => {
                 let id = tx.enqueue_tx(QUEUES[*queue], opts.clone(), payload).await?;
                 Ok(self.known.enqueued(&[id]))
             }
-            TxOperation::EnqueueWith(queue, settings, opts, payload) => {
+            TxCall::EnqueueWith(queue, settings, opts, payload) => {
                 let queue = self.outside.queue(QUEUES[*queue], settings.clone())?;
                 #[expect(
                     deprecated,
@@ -136,59 +132,59 @@ impl<H: Harness> Stepper<H> {
                 let id = queue.enqueue_tx(tx, payload, opts.clone()).await?;
                 Ok(self.known.enqueued(&[id]))
             }
-            TxOperation::OutboxEnqueue(outbox, opts, payload) => {
+            TxCall::OutboxEnqueue(outbox, opts, payload) => {
                 let outbox = OUTBOXES[*outbox];
                 let id = tx.outbox_enqueue_tx(outbox, opts.clone(), payload).await?;
                 Ok(self.known.enqueued(&[id]))
             }
-            TxOperation::PublishWithKey(stream, key, payload) => {
+            TxCall::PublishWithKey(stream, key, payload) => {
                 let stream = STREAMS[*stream];
                 let offset = tx.publish_with_key_tx(stream, *key, payload).await?;
                 Ok(Observation::Offsets(vec![offset]))
             }
-            TxOperation::SaveOffset(stream, consumer, offset) => {
+            TxCall::SaveOffset(stream, consumer, offset) => {
                 let (stream, consumer) = (STREAMS[*stream], CONSUMERS[*consumer]);
                 let moved = tx.save_offset_tx(stream, consumer, *offset).await?;
                 Ok(Observation::Flag(moved))
             }
-            TxOperation::Ack(pick) => match self.known.handle(*pick) {
+            TxCall::Ack(pick) => match self.known.handle(*pick) {
                 Some(handle) => Ok(Observation::Flag(tx.ack_tx(handle).await?)),
                 None => Ok(Observation::Nothing),
             },
-            TxOperation::InsertRow(key) => {
+            TxCall::InsertRow(key) => {
                 H::insert_row(tx.connection(), key).await?;
                 Ok(Observation::Nothing)
             }
-            TxOperation::CountRows => Ok(Observation::Count(H::count_rows(tx.connection()).await?)),
-            TxOperation::ReadOutside(queue, pick, stream) => {
+            TxCall::CountRows => Ok(Observation::Count(H::count_rows(tx.connection()).await?)),
+            TxCall::ReadOutside(queue, pick, stream) => {
                 self.read_outside(*queue, *pick, *stream).await
             }
-            TxOperation::Advance(_) => Ok(Observation::Nothing),
+            TxCall::Advance(_) => Ok(Observation::Nothing),
             read => self.read(tx, read).await,
         }
     }
 
     /// Runs a step that reads.
-    async fn read<T>(&self, tx: &mut Tx<H::Engine, T>, step: &TxOperation) -> Result<Observation>
+    async fn read<T>(&self, tx: &mut Tx<H::Engine, T>, step: &TxCall) -> Result<Observation>
     where
         T: HasConnection<Conn<H>>,
     {
         match *step {
-            TxOperation::GetJob(queue, pick) => {
+            TxCall::GetJob(queue, pick) => {
                 let job = tx.get_job_tx(QUEUES[queue], self.known.id(pick)).await?;
                 Ok(self.known.found(job.as_ref()))
             }
-            TxOperation::GetOffset(stream, consumer) => {
+            TxCall::GetOffset(stream, consumer) => {
                 let (stream, consumer) = (STREAMS[stream], CONSUMERS[consumer]);
                 Ok(Observation::Count(
                     tx.get_offset_tx(stream, consumer).await?,
                 ))
             }
-            TxOperation::ReadSince(stream, offset, limit) => {
+            TxCall::ReadSince(stream, offset, limit) => {
                 let events = tx.read_since_tx(STREAMS[stream], offset, limit).await?;
                 Ok(Observation::Events(events))
             }
-            TxOperation::ReadFromConsumer(stream, consumer, limit) => {
+            TxCall::ReadFromConsumer(stream, consumer, limit) => {
                 let (stream, consumer) = (STREAMS[stream], CONSUMERS[consumer]);
                 let events = tx.read_from_consumer_tx(stream, consumer, limit).await?;
                 Ok(Observation::Events(events))

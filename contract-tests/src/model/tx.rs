@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::engine::{EngineUnderTest, Known};
 use super::observation::Observation;
-use super::step::{Stepper, TxOperation, step};
+use super::step::{Stepper, TxCall, step};
 use crate::Harness;
 
 /// The beginning and the end of a transaction.
@@ -26,7 +26,7 @@ pub(super) enum Frame {
 #[derive(Debug, Clone)]
 pub(super) struct TxOperation {
     frame: Frame,
-    steps: Vec<TxOperation>,
+    steps: Vec<TxCall>,
 }
 
 pub(super) fn operation() -> impl Strategy<Value = TxOperation> {

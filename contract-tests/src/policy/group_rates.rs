@@ -4,6 +4,7 @@ use alkstore::testing::Clock;
 use alkstore::{HOUR, SECOND};
 
 use super::*;
+use crate::Extension;
 use crate::transfer::{copy, reference};
 
 /// Returns a queue whose groups have one claim in a minute.

@@ -5,6 +5,7 @@ use alkstore::{EnqueueOutcome, Record};
 use alkstore::engine::{Scope, Transfer as _};
 
 use super::*;
+use crate::Extension;
 use crate::sql::SqlCall;
 use crate::transfer::{copy, records, reference};
 
