@@ -48,7 +48,7 @@ impl Statements {
         );
         Self {
             notify: Statement::new(NOTIFYING, notify),
-            send_pending: sender::statement(channel),
+            send_pending: sender::statement(channel).outliving_pool(),
         }
     }
 }

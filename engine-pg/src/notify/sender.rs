@@ -236,7 +236,7 @@ impl Inner {
         let mut state = locked(&self.notifier.state);
         let before = state.pending.len();
         state.pending.extend(wakes);
-        if state.pending.len() == before || self.check_accepting_work().is_err() {
+        if state.pending.len() == before || self.check_open().is_err() {
             return;
         }
         if state.due.is_none_or(|known| due < known) {
@@ -253,7 +253,8 @@ impl Inner {
 
     async fn run_sender(self: Arc<Self>) {
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
-        while self.check_accepting_work().is_ok() {
+        // Open transactions can still commit after the application has closed its pool.
+        while self.check_open().is_ok() {
             let due = {
                 let mut state = locked(&self.notifier.state);
                 state.is_running = state.due.is_some();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use alkstore::worker::Outcome;
 use alkstore::{EnqueueOpts, HOUR, QueueOpts, StopToken, Store};
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::{Postgres, PostgresOptions};
@@ -10,7 +11,9 @@ use sqlx::PgPool;
 use sqlx::postgres::PgPoolOptions;
 use tokio::sync::{Barrier, mpsc};
 
-use crate::support::{database, enqueue, eventually, queue, soon, use_reserved_connection};
+use crate::support::{
+    database, enqueue, eventually, open_with, queue, soon, use_reserved_connection,
+};
 
 async fn open(database: &Database<'_>, listen: bool) -> (PgPool, Store<Postgres>) {
     // The pools of `#[sqlx::test]` have a parent, which stays open.
@@ -170,5 +173,62 @@ async fn held_jobs_and_locks_can_be_finished_but_no_new_ones_taken() {
     assert!(lock.release().await.unwrap());
     work.claim_one("w").await.unwrap_err();
     store.try_lock("new", "me", 300).await.unwrap_err();
+    extra_sessions_end(&database).await;
+}
+
+#[tokio::test]
+async fn a_workflow_that_cannot_read_its_steps_keeps_its_attempt() {
+    let database = database();
+    let (pool, store) = open(&database, true).await;
+    let work = queue(&store, "work").typed::<i64>();
+    work.job(&1).max_attempts(1).send().await.unwrap();
+    let worker = store.worker("w", pool).grace(HOUR);
+    let worker = worker.handle(work.slots(1), async |job, _| {
+        let is_resumed = job.run_id.is_some();
+        if is_resumed {
+            job.state.close().await;
+        }
+        job.step("first", async || Ok(())).await?;
+        Ok(Outcome::Snooze(Duration::ZERO))
+    });
+
+    soon(worker.run(StopToken::new())).await.unwrap_err();
+    let pending = "SELECT attempts FROM alkstore.jobs WHERE claim_expires_at IS NULL";
+    assert_eq!(database.sql(pending), "0");
+}
+
+#[tokio::test]
+async fn open_transactions_still_wake_other_processes() {
+    let database = database();
+    let (pool, store) = open(&database, true).await;
+    let other = open_with(&database, PostgresOptions::new().reread_interval(HOUR)).await;
+    let (sender, mut handled) = mpsc::unbounded_channel();
+    let source = queue(&other, "work").typed::<i64>().slots(1);
+    let worker = other
+        .worker("w", sender)
+        .handle(source, async |job, n| Ok(job.state.send(n)?));
+    let stop = StopToken::new();
+    let worker = tokio::spawn(worker.run(stop.clone()));
+    let mut transactions = Vec::new();
+    for _ in 0..3 {
+        transactions.push(store.begin_tx().await.unwrap());
+    }
+    // Of several wakes in quick succession, only the first is sent by its own transaction.
+    let enqueues = transactions
+        .iter_mut()
+        .map(|tx| tx.enqueue_tx("work", EnqueueOpts::default(), &1));
+    futures::future::try_join_all(enqueues).await.unwrap();
+
+    let closing = pool.close();
+    for tx in transactions {
+        // Let the worker go idle, so that it needs a wake.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        tx.commit().await.unwrap();
+        assert_eq!(soon(handled.recv()).await, Some(1));
+    }
+    soon(closing).await;
+    stop.cancel();
+    soon(worker).await.unwrap().unwrap();
+    other.close().await;
     extra_sessions_end(&database).await;
 }

@@ -372,7 +372,14 @@ impl<E: Engine> Workflow<E> {
         F: Future<Output = Result<T>>,
     {
         let result = self.tracker.retry_while_leased(&self.claimed, call).await;
-        result.map_err(|error| self.end_with(error.into()))
+        result.map_err(|error| {
+            // A closed store or pool stops the worker, which mustn't cost the workflow an attempt.
+            if self.tracker.shared.is_final(&error) {
+                self.replay.halt(Halt::Shutdown)
+            } else {
+                self.end_with(error.into())
+            }
+        })
     }
 
     fn check_not_cancelled(&self, name: &str) -> Result<(), StepError> {

@@ -29,7 +29,7 @@ impl OpenTx {
         let mut tx = round.store().begin_tx().await?;
         match &self.0 {
             TxAction::Enqueue(job) => {
-                drop(job.enqueue(&queue, Some(&mut tx), Some(HELD), 0).await?)
+                job.enqueue(&queue, Some(&mut tx), Some(HELD), 0).await?;
             }
             TxAction::CancelKey => drop(round.queue(HELD).cancel_unique_tx(&mut tx, HELD).await?),
             _ => drop(round.queue(HELD).cancel_tx(&mut tx, id).await?),
