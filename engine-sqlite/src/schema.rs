@@ -107,12 +107,28 @@ fn apply_migrations(connection: &mut Connection) -> SqlResult<Schema> {
         transaction.execute_batch(CURRENT)?;
         restore::insert_missing_rows(&transaction)?;
     } else {
+        let additions = application_additions(&transaction)?;
         for migration in migrations().filter(|migration| migration.version > from) {
             transaction.execute_batch(&migration.sql)?;
+        }
+        // Rebuilding a table drops its indexes and triggers.
+        let remaining = application_additions(&transaction)?;
+        for sql in additions.iter().filter(|sql| !remaining.contains(sql)) {
+            transaction.execute_batch(sql)?;
         }
     }
     transaction.commit()?;
     Ok(Schema::Current)
+}
+
+/// Returns the SQL of the indexes and triggers that the application has added to our tables.
+fn application_additions(connection: &Connection) -> SqlResult<Vec<String>> {
+    let mut query = connection.prepare(
+        "SELECT sql FROM sqlite_schema WHERE type IN ('index', 'trigger') AND sql IS NOT NULL
+             AND lower(tbl_name) GLOB '__alkstore_*' AND name NOT GLOB '__alkstore_*'",
+    )?;
+    let additions = query.query_map([], |row| row.get(0))?;
+    Ok(additions.collect::<Result<_, _>>()?)
 }
 
 /// Reads the schema version. Returns 0 if there is no schema yet, or `None` if the row was deleted.

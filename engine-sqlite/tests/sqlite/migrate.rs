@@ -371,7 +371,7 @@ fn tables_are_rebuilt_under_a_running_process_and_next_to_a_broken_view() -> rus
 }
 
 #[tokio::test]
-async fn rebuilding_a_table_keeps_the_rows_that_refer_to_it() {
+async fn rebuilding_a_table_keeps_referring_rows_and_added_triggers() {
     let files = Files::new();
     let mut file = rusqlite::Connection::open(files.database()).unwrap();
     let migrations = SqliteOptions::migrations();
@@ -382,6 +382,9 @@ async fn rebuilding_a_table_keeps_the_rows_that_refer_to_it() {
         INSERT INTO __alkstore_schedules (name, spec, interval_s, next_at, queue, priority, max_attempts,
             visibility_timeout_s, backoff_base_s, payload) VALUES ('daily', '@every 1d', 86400, 5, 'q', 0, 3, 30, 5, x'31');
         CREATE TABLE reports (schedule TEXT REFERENCES __alkstore_schedules (name) ON DELETE CASCADE);
+        CREATE INDEX my_index ON __alkstore_steps (name);
+        CREATE INDEX my_other_index ON __alkstore_jobs (worker_id);
+        CREATE TRIGGER my_trigger AFTER DELETE ON __alkstore_schedules BEGIN DELETE FROM reports; END;
         INSERT INTO reports VALUES ('daily')";
     file.execute_batch(rows).unwrap();
 
@@ -395,6 +398,8 @@ async fn rebuilding_a_table_keeps_the_rows_that_refer_to_it() {
     files.open().await.close().await;
     let count = "SELECT count(*) FROM reports JOIN __alkstore_schedules ON name = schedule";
     assert_eq!(file.query_row(count, [], |row| row.get(0)), Ok(1));
+    let added = "SELECT count(*) FROM sqlite_schema WHERE name GLOB 'my_*'";
+    assert_eq!(file.query_row(added, [], |row| row.get(0)), Ok(3));
 }
 
 #[test]
