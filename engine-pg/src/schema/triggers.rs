@@ -105,7 +105,7 @@ impl Schema {
             let sql = Vec::from_iter(repairs[done..].iter().map(TriggerRepair::sql)).join(" ");
             if repair.is_required {
                 return Err(Error::database(
-                    "the schema's triggers are disabled for this session's session_replication_role",
+                    "the schema's triggers are disabled, or skipped because of session_replication_role",
                     format!("run `alkstore migrate` as the tables' owner, or execute: {sql}"),
                 ));
             }

@@ -20,7 +20,7 @@ use crate::queue::row::{
 };
 use crate::sql::MIN;
 
-/// How many jobs a search may read in vain. Starting small wastes little on an unsuitable search.
+/// Maximum unclaimable jobs to scan. Starting small wastes little on an unsuitable search.
 const BUDGETS: &str = "ARRAY[256, 4096]";
 /// How many priorities or lifetimes a search may visit. Each takes several index lookups.
 const MAX_VISITS: &str = "budget / 16";
