@@ -215,7 +215,7 @@ impl<E: Batches> PendingCall<'_, E> {
         let batch = run_batch(self.engine.clone(), guard, None);
         if batching.inline {
             // An inline batch only waits before it selects its calls, so the timeout can't
-            // interrupt a commit. By then, the calls that it was started for have timed out.
+            // interrupt a commit. If it fires, the calls that started this batch have timed out too.
             let with_timeout =
                 async move { drop(timeout_at(deadline_after(batching.timeout), batch).await) };
             background_runtime(&self.lanes.background)?.poll_or_spawn(with_timeout);

@@ -131,6 +131,7 @@ fn trim(schema: &str) -> Statement {
 }
 
 impl Streams for Postgres {
+    /// Implements the public `publish`. The public `append` uses `stage_event`.
     async fn append_events(
         &self,
         scope: Scope<'_>,
@@ -297,6 +298,7 @@ impl Streams for Postgres {
         let arguments = || Arguments::default().add(stream).add(after).add(up_to);
         let step =
             |guarded: bool| inner.run(Scope::AutoCommit, trim, move || arguments().add(guarded));
+        // The first chunk returns no row if staged events must get their offsets first.
         let mut rows = step(after == 0).await?;
         if rows.is_empty() {
             while self.move_some(Scope::AutoCommit, stream).await? == Moved::Some {}

@@ -53,7 +53,8 @@ impl Queues for Sqlite {
                 wake(Topic::queue(same_queue[0].queue));
             }
         };
-        // A grouped job needs an extra statement to insert its group check.
+        // A grouped job needs an extra statement to insert its group check. Only the first job
+        // matters, because two jobs already count as several statements.
         let statements = Statements::for_items(jobs.len() + usize::from(jobs[0].group.is_some()));
         self.database()
             .write_in(scope, statements, "enqueueing", insert, changed)

@@ -9,6 +9,7 @@ pub(super) fn interval(spec: &str) -> Result<i64> {
         spec: excerpt(spec),
         reason,
     };
+    // The spec is stored as written, and leading zeros could make it arbitrarily long.
     if spec.len() > MAX_NAME_BYTES {
         return Err(invalid("it is longer than 255 bytes"));
     }

@@ -121,7 +121,8 @@ impl Notifier {
         }
     }
 
-    /// Counts a transactional wake and returns the sender id to encode it with.
+    /// Counts a transactional wake. Returns `NO_SENDER` if it must be sent with the commit, or
+    /// `DEFERRABLE` if it may be sent later.
     pub(super) fn sender_in_transaction(&self) -> u32 {
         let mut state = locked(&self.state);
         let recent = state
@@ -265,6 +266,7 @@ impl Inner {
                 .await
                 .is_ok()
             {
+                // The deadline moved or the store closed.
                 continue;
             }
             match self.send_pending().await {

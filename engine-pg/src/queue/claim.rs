@@ -267,6 +267,7 @@ impl Postgres {
     ) -> Result<Vec<Job>> {
         let queue = wanted.queue;
         let known = &self.inner().known_queues;
+        // With `Finished`, this claims only if the queue is still gated. With `Plain`, it always does.
         let gated = |handled| Box::pin(self.claim_gated(wanted, watermarks, handled));
         if known.is_gated(queue)
             && let Some(jobs) = gated(ClaimStatus::Finished).await?
@@ -278,8 +279,8 @@ impl Postgres {
             return Ok(gated(ClaimStatus::Plain).await?.unwrap_or_default());
         };
         // A job enqueued between the two statements can outrank jobs from the first, so sort each
-        // worker's share again. Jobs for free slots are sorted separately, so that a job on its
-        // last attempt can't lose its slot.
+        // worker's share again. Sort prefetched jobs separately from those that start now, so
+        // that a last attempt is never prefetched.
         let mut start = 0;
         for total in wanted.free_slots.iter().chain(&wanted.totals) {
             let end = usize::try_from(*total)
@@ -391,7 +392,7 @@ impl Postgres {
                     jobs.extend(claimed_jobs(&rows)?);
                     let has_status_row = rows.len() > jobs.len() - before;
                     if has_status_row {
-                        // Expired jobs may have died and left notices.
+                        // Expired jobs may have died, so wake the workers of `<queue>:deaths`.
                         self.wake_notices(queue);
                     }
                     if log_expired(queue, &rows)? {

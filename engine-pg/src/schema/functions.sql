@@ -582,7 +582,9 @@ END
 -- finds the key's live job. It then calls `hold_job`, `replace_job`, `put_keyed_rerun` or
 -- `put_keyed_deferred`, which inherit its planner settings.
 --
--- With `may_note`, two kinds of call only write a note for the commit to apply. One is a rerun
+-- `run` is the job to enqueue, and `taken_s` is the key's `unique_for_s`.
+--
+-- With `may_note`, two kinds of call are deferred until commit, in `key_notes`. One is a rerun
 -- request, whose row locks would stop the running job from finishing. The other is a repeated
 -- replacement in one transaction, where each new row version would slow the later calls. `may_wake`
 -- says whether applying the note may send a wake. `longest_s` is passed to `debounce`.
@@ -667,6 +669,7 @@ BEGIN
         -- A deferred rerun was requested before the job finished, so it ignores the key's reservation.
         IF key_row.job IS NULL OR key_row.free_at <= now OR is_applying_note AND key_row.free_at IS NOT NULL THEN
             has_key_lock := coalesce(has_key_lock, is_applying_note OR {schema}.lock_key(run.queue, run.key, {wait}));
+            -- Delete the finished job's reservation, or the insert would conflict forever.
             IF key_row.job IS NOT NULL THEN
                 DELETE FROM {schema}.unique_keys WHERE queue = run.queue AND key = run.key AND job = key_row.job;
             END IF;
@@ -722,8 +725,8 @@ BEGIN
             RETURN;
         END IF;
 
-        -- Ignore the mark if this call postpones the job. `replace` also ignores an old mark, because
-        -- respecting one discards the new payload.
+        -- A job that a claim has skipped can still be replaced if this call postpones it. `replace` also
+        -- overwrites one that was skipped a while ago, or the new payload would be lost.
         IF live.is_replaceable AND NOT is_pending THEN
             is_pending := (least(run.run_at, live.created_at::numeric + longest_s) > now
                 OR policy = 'replace' AND key_row.skipped_at < now - 1) IS TRUE;
@@ -1765,7 +1768,7 @@ END
 -- - {claim_plain}: the queue isn't gated, so the caller should use the plain statements.
 -- - {claim_overdue}: the caller should clean up expired leases and expired jobs, then call again.
 --
--- `done` is the last step that the caller took. Only higher steps are returned.
+-- `done` is the last `ClaimStatus` that the caller handled. Only higher ones are returned, so its loop ends.
 --
 -- `starts` and `levels` are the caller's watermarks, which are ignored if no longer valid.
 -- `is_held` means that the caller has detected an old snapshot. The queue then gets a bookmark,

@@ -65,7 +65,7 @@ pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
 });
 
 /// Under a per-group rate, retried jobs must wait in their groups again. A claim that finds one
-/// parks the following ones too, in up to [`MAX_PARKING_ROUNDS`] batches of this size.
+/// also returns later retries to their groups, in up to [`MAX_PARKING_ROUNDS`] batches of this size.
 const PARKING_ROUND: Demand = Demand {
     jobs: 128,
     bytes: 1 << 20,
@@ -121,7 +121,7 @@ impl Demand {
             self.free_slots -= 1;
         } else if has_one_attempt_left(job) {
             // Stop reading, but keep this job for now: when grouped and ungrouped jobs are
-            // merged, it must also hold back the later jobs of the other list.
+            // merged, it marks where to cut the list so that no later job overtakes it.
             self.jobs = 0;
         }
     }

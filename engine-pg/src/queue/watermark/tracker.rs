@@ -1,5 +1,8 @@
 //! Scheduling one queue's surveys, and turning their results into watermarks.
 //!
+//! A *watermark* is where a claim starts an index scan, to skip the entries of finished jobs. A
+//! *survey* is the query that finds each index's first live entry.
+//!
 //! It takes at least three surveys to make a [`Mark`] safe to use:
 //!
 //! 1. One survey reads the mark (`last_mark`).
@@ -75,11 +78,11 @@ pub(super) struct Survey {
     first_due: Option<i64>,
     first_lease_deadline: Option<i64>,
     first_job_expiry: Option<i64>,
-    /// The lowest number among the checks that were due as soon as they were inserted.
+    /// The lowest number of an undelayed check (a request to re-examine a group, fan-in or workflow).
     first_check: Option<i64>,
     /// The first immediately ready job of each priority.
     ready_heads: BTreeMap<i64, Position>,
-    /// The round-robin position of the first opened job of each priority.
+    /// The round-robin position of each priority's first claimable grouped job.
     opened_heads: BTreeMap<i64, i64>,
     /// Whether the trigger that counts late jobs is enabled. Watermarks are unsafe without it.
     counts_late: bool,
@@ -214,7 +217,8 @@ pub(super) struct Tracker {
     jobs_since_survey: u64,
     /// Total time spent claiming since the last survey.
     claim_time: Duration,
-    /// The current threshold for `claims * jobs`. See [`Thresholds::first_survey_interval`].
+    /// A survey is due when `claims * jobs`, an estimate of the dead entries scanned, reaches this.
+    /// See [`Thresholds::first_survey_interval`].
     interval: u64,
     /// Number of surveys started, which also identifies the latest.
     surveys: u64,
@@ -304,11 +308,11 @@ impl Tracker {
         self.claim_time = Duration::ZERO;
         self.interval = (self.interval * 2).min(self.thresholds.max_survey_interval);
         self.surveys += 1;
-        let is_over = |full: &FullSurvey| {
+        let is_next_due = |full: &FullSurvey| {
             let pause = full.took.map_or(FULL_TIMEOUT, |took| took * FULL_RATIO);
             full.started.elapsed() >= pause.max(self.thresholds.full_survey_interval)
         };
-        let is_full = self.safe_mark.is_some() && self.full.as_ref().is_none_or(is_over);
+        let is_full = self.safe_mark.is_some() && self.full.as_ref().is_none_or(is_next_due);
         if is_full {
             self.full = Some(FullSurvey {
                 number: self.surveys,
@@ -367,7 +371,8 @@ impl Tracker {
             self.safe_mark = Some(*pending_mark);
             self.pending_mark = None;
         }
-        // Pair these writers with the previous mark, which was certainly read before them.
+        // Pair these writers with the previous mark, which was certainly read before them. Keep an
+        // existing pending mark, or overlapping transactions could stop any from becoming safe.
         if self.pending_mark.is_none()
             && let Some(last_mark) = self.last_mark
         {
