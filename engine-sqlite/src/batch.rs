@@ -17,7 +17,7 @@ use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::Executor;
 use crate::queue::lease::settle;
-use crate::queue::run::save;
+use crate::queue::workflow::save;
 use crate::queue::{claim, insert};
 use crate::scope::Statements;
 use crate::stream::append;

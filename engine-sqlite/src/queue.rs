@@ -9,10 +9,10 @@ pub(crate) mod lease;
 pub(crate) mod list;
 pub(crate) mod policy;
 pub(crate) mod row;
-pub(crate) mod run;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transfer;
+pub(crate) mod workflow;
 
 use std::time::{Duration, Instant};
 
@@ -360,8 +360,9 @@ impl Queues for Sqlite {
     }
 
     async fn begin_run(&self, claim: &ClaimId<'_>) -> Result<bool> {
-        let begin =
-            async |conn: &mut Executor<'_>, time, _: &mut _| run::begin(conn, time, claim).await;
+        let begin = async |conn: &mut Executor<'_>, time, _: &mut _| {
+            workflow::begin(conn, time, claim).await
+        };
         self.database()
             .write_with_wakes(
                 Scope::AutoCommit,
@@ -374,8 +375,8 @@ impl Queues for Sqlite {
 
     async fn save_step(&self, scope: Scope<'_>, step: &NewStep<'_>) -> Result<SavedStep> {
         let save =
-            async |conn: &mut Executor<'_>, time, _: &mut _| run::save(conn, time, step).await;
-        let statements = run::statements(&scope, step);
+            async |conn: &mut Executor<'_>, time, _: &mut _| workflow::save(conn, time, step).await;
+        let statements = workflow::statements(&scope, step);
         self.database()
             .write_with_wakes(scope, statements, "saving a step", save)
             .await
@@ -383,7 +384,7 @@ impl Queues for Sqlite {
 
     async fn suspend_run(&self, claim: &ClaimId<'_>, number: i64) -> Result<bool> {
         let suspend = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
-            run::suspend(conn, time, claim, number, wakes).await
+            workflow::suspend(conn, time, claim, number, wakes).await
         };
         self.database()
             .write_with_wakes(Scope::AutoCommit, Several, "suspending a workflow", suspend)
@@ -392,7 +393,7 @@ impl Queues for Sqlite {
 
     async fn send_signal(&self, scope: Scope<'_>, signal: &NewSignal<'_>) -> Result<bool> {
         let send = async |conn: &mut Executor<'_>, time: Time, wakes: &mut _| {
-            run::signal(conn, time.now, signal, wakes).await
+            workflow::signal(conn, time.now, signal, wakes).await
         };
         self.database()
             .write_with_wakes(scope, Several, "sending a signal", send)
@@ -400,20 +401,21 @@ impl Queues for Sqlite {
     }
 
     async fn requeue_run(&self, scope: Scope<'_>, run_id: i64, job: i64) -> Result<()> {
-        let requeue =
-            async |conn: &mut Executor<'_>, _, _: &mut _| run::requeue(conn, run_id, job).await;
+        let requeue = async |conn: &mut Executor<'_>, _, _: &mut _| {
+            workflow::requeue(conn, run_id, job).await
+        };
         self.database()
             .write_with_wakes(scope, Several, "enqueueing", requeue)
             .await
     }
 
     async fn list_steps(&self, page: RunPage) -> Result<Vec<Step>> {
-        let read = async |conn: &mut Executor<'_>, _| run::steps(conn, page).await;
+        let read = async |conn: &mut Executor<'_>, _| workflow::steps(conn, page).await;
         self.database().read("reading steps", read).await
     }
 
     async fn list_signals(&self, page: RunPage) -> Result<Vec<Signal>> {
-        let read = async |conn: &mut Executor<'_>, _| run::signals(conn, page).await;
+        let read = async |conn: &mut Executor<'_>, _| workflow::signals(conn, page).await;
         self.database().read("reading signals", read).await
     }
 

@@ -170,8 +170,8 @@ async fn import(conn: &mut Executor<'_>, now: i64, record: &Record) -> SqlResult
         Record::DeathNotices(notices) => crate::operate::deaths::put(conn, notices).await?,
         Record::FanIn(fan_in) => queue::fan_in::import(conn, fan_in).await?,
         Record::EndedMember(member) => queue::fan_in::import_member(conn, member).await?,
-        Record::Step(step) => queue::run::import_step(conn, step).await?,
-        Record::Signal(signal) => queue::run::import_signal(conn, now, signal).await?,
+        Record::Step(step) => queue::workflow::import_step(conn, step).await?,
+        Record::Signal(signal) => queue::workflow::import_signal(conn, now, signal).await?,
         Record::Key(key) => queue::transfer::import_key(conn, key).await?,
         Record::Paused { queue } => drop(conn.execute(PAUSED, &values![&**queue]).await?),
         other => {

@@ -15,7 +15,7 @@ pub(super) async fn show(RequestContext { dashboard, base }: RequestContext) -> 
     let rows = locks.iter().map(|lock| {
         let left = lock.expires_at.saturating_sub(now);
         let left = if left < 0 {
-            "lapsed".to_owned()
+            "expired".to_owned()
         } else {
             format!("{} left", duration(left))
         };

@@ -237,7 +237,7 @@ fn when(job: &Job, now: i64) -> Markup {
         (None, Some(until)) => {
             let left = until.saturating_sub(now);
             let left = if left < 0 {
-                "lapsed".to_owned()
+                "lease expired".to_owned()
             } else {
                 format!("{} left", duration(left))
             };

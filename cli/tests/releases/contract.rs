@@ -11,5 +11,5 @@ contract! {
         SqlProducers, Cron, Policies, Rewind, Activity,
     ],
 }
-// This one has no list of extensions, like every call written against a release.
+// Earlier releases had no `extensions` list, so this call checks that it stays optional.
 contract!(at_ae310f8: crate::at_ae310f8::harness::ProxyHarness, only: boxed);

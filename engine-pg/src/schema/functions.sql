@@ -618,7 +618,7 @@ BEGIN
     END IF;
     IF note.replaces THEN
         -- Only the latest note is applied at commit. Apply this one now if skipping it would matter:
-        -- either job has expired, or the group, reservation or position in the group changes.
+        -- the old or new job has expired, or the group, reservation or position in the group changes.
         IF least((note.run).expires_at, run.expires_at) <= now
             OR ((note.run).group_key, note.unique_for_s) IS DISTINCT FROM (run.group_key, taken_s)
             OR run.group_key IS NOT NULL AND ((note.run).run_at > (note.run).created_at) <> (run.run_at > now)

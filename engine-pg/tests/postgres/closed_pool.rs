@@ -210,10 +210,10 @@ async fn open_transactions_still_wake_other_processes() {
     let stop = StopToken::new();
     let worker = tokio::spawn(worker.run(stop.clone()));
     let mut transactions = Vec::new();
-    for _ in 0..3 {
+    for _ in 0..5 {
         transactions.push(store.begin_tx().await.unwrap());
     }
-    // Of several wakes in quick succession, only the first is sent by its own transaction.
+    // Of several wakes in quick succession, only the first four are sent by their transactions.
     let enqueues = transactions
         .iter_mut()
         .map(|tx| tx.enqueue_tx("work", EnqueueOpts::default(), &1));

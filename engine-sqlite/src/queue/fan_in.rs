@@ -207,7 +207,7 @@ pub(super) async fn process_checks(
             _ if *has_live_members => {}
             Some((job, queue)) => {
                 let is_ready = match run_id {
-                    Some(run_id) => super::run::wake(conn, now, *run_id).await?,
+                    Some(run_id) => super::workflow::wake(conn, now, *run_id).await?,
                     None => conn.update(RELEASE, &values![job, now]).await?,
                 };
                 if is_ready {

@@ -126,7 +126,7 @@ fn no_statement_of_a_claim_scans_or_sorts() {
 #[test]
 fn no_statement_of_a_run_scans_or_sorts() {
     let connection = database();
-    for sql in run::ALL {
+    for sql in workflow::ALL {
         let is_slow = |step: &String| {
             step.starts_with("SCAN") && step != "SCAN CONSTANT ROW" || step.contains("TEMP B-TREE")
         };

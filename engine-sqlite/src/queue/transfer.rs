@@ -99,7 +99,7 @@ pub(crate) async fn import_job(conn: &mut Executor<'_>, job: &Job) -> SqlResult<
         conn.execute(IMPORT_LIVE, &values).await?;
     }
     if let Some(run_id) = job.run_id {
-        super::run::attach(conn, run_id, job.id).await?;
+        super::workflow::attach(conn, run_id, job.id).await?;
     }
     if job.group.is_some() || job.state == JobState::Done {
         conn.execute(groups::RAISE_VERSION, &[]).await?;

@@ -203,7 +203,7 @@ impl<'s> StepGuard<'s> {
         let is_finished = match &found {
             Ok(Lookup::Completed(_)) => true,
             Ok(Lookup::Open(_)) => false,
-            // A rejected lookup would be rejected on replay too, so it needn't block later steps.
+            // An error such as a duplicate name recurs on replay, so it needn't block later steps.
             Err(_) => is_first_call,
         };
         if is_finished {

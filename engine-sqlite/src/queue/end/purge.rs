@@ -11,7 +11,7 @@ use crate::error::SqlResult;
 use crate::executor::{Executor, values};
 use crate::notify::wake_queue;
 use crate::queue::row::{DEAD_COLUMNS, job};
-use crate::queue::{fan_in, run};
+use crate::queue::{fan_in, workflow};
 
 /// Maximum number of jobs in one time slice.
 const MAX_JOBS: i64 = 200;
@@ -140,7 +140,7 @@ pub(crate) async fn take_dead(
             continue;
         };
         if is_requeue && dead.run_id.is_some() {
-            conn.execute(run::DETACH, &values![*id]).await?;
+            conn.execute(workflow::DETACH, &values![*id]).await?;
         }
         conn.execute(DELETE_DEAD, &values![*id]).await?;
         if let Some(key) = &dead.unique_key {
