@@ -209,23 +209,24 @@ async fn open_transactions_still_wake_other_processes() {
         .handle(source, async |job, n| Ok(job.state.send(n)?));
     let stop = StopToken::new();
     let worker = tokio::spawn(worker.run(stop.clone()));
-    let mut transactions = Vec::new();
-    for _ in 0..5 {
-        transactions.push(store.begin_tx().await.unwrap());
+    let mut busy = store.begin_tx().await.unwrap();
+    let mut tx = store.begin_tx().await.unwrap();
+    // While one transaction sends many wakes, those of others are deferred until after their commit.
+    for _ in 0..8 {
+        busy.enqueue_tx("other", EnqueueOpts::default(), &0)
+            .await
+            .unwrap();
     }
-    // Of several wakes in quick succession, only the first four are sent by their transactions.
-    let enqueues = transactions
-        .iter_mut()
-        .map(|tx| tx.enqueue_tx("work", EnqueueOpts::default(), &1));
-    futures::future::try_join_all(enqueues).await.unwrap();
+    tx.enqueue_tx("work", EnqueueOpts::default(), &1)
+        .await
+        .unwrap();
 
     let closing = pool.close();
-    for tx in transactions {
-        // Let the worker go idle, so that it needs a wake.
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        tx.commit().await.unwrap();
-        assert_eq!(soon(handled.recv()).await, Some(1));
-    }
+    // Let the worker go idle, so that it needs the wake.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    busy.rollback().await.unwrap();
+    tx.commit().await.unwrap();
+    assert_eq!(soon(handled.recv()).await, Some(1));
     soon(closing).await;
     stop.cancel();
     soon(worker).await.unwrap().unwrap();
