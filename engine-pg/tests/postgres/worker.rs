@@ -126,7 +126,9 @@ async fn a_death_by_a_lapse_is_logged() {
     database.sql("UPDATE alkstore.jobs SET claim_expires_at = 1");
     assert!(work.claim_one("w").await.unwrap().is_none());
     assert_eq!(
-        log.count(&format!(r#"a job is dead "work" {id} 1 "its lease lapsed"#)),
+        log.count(&format!(
+            r#"a job is dead "work" {id} 1 "the lease expired"#
+        )),
         1
     );
 }
