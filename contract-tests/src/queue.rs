@@ -143,7 +143,7 @@ alkstore_macros::cases! {
     heartbeats_of_many_claims_are_one_call,
     the_time_of_the_next_ready_job_is_known,
     #[needs(Liveness)] the_time_of_the_next_expiry_is_known,
-    #[needs(Liveness, StoppedClock)] an_expired_claimed_job_is_cleared_after_a_grace_period,
+    #[needs(Liveness)] an_expired_job_is_not_cleared_while_it_is_leased,
 
     a_key_has_one_live_job,
     the_end_of_a_job_frees_its_key,

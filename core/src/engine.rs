@@ -163,9 +163,9 @@ pub use operate::{
 };
 pub use policy::{HeldGroup, POLICY_REREAD, Pace, PolicyCounts, PolicyList, Progress};
 pub use queue::{
-    BoundedClaim, ClaimId, ClaimRequest, EXPIRED, EXPIRY_GRACE_S, Enqueue, LAPSED_AFTER,
-    MAX_ATTEMPTS_EXCEEDED, MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM,
-    Outcome, Queues, RunAt, Settlement, SweepStep, Swept,
+    BoundedClaim, ClaimId, ClaimRequest, EXPIRED, Enqueue, LAPSED_AFTER, MAX_ATTEMPTS_EXCEEDED,
+    MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, Outcome, Queues,
+    RunAt, Settlement, SweepStep, Swept,
 };
 pub use run::{NewSignal, NewStep, RunPage, SavedStep, Signal, Step, StepKind};
 pub use scheduler::{

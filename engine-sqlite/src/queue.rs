@@ -17,13 +17,14 @@ pub(crate) mod workflow;
 use std::time::{Duration, Instant};
 
 use alkstore::engine::{
-    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue, NewFanIn,
-    NewJob, NewSignal, NewStep, Progress, Queues, Results, RunPage, SavedStep, Settlement,
-    SweepStep, Topic, UniqueJob,
+    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue,
+    MAX_EXPIRED_PER_CLAIM, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, Results,
+    RunPage, SavedStep, Settlement, SweepStep, Topic, UniqueJob,
 };
 use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
 use crate::Sqlite;
+use crate::budget::Budget;
 use crate::budget::let_others_write;
 use crate::database::Time;
 use crate::executor::{Executor, values};
@@ -208,7 +209,9 @@ impl Queues for Sqlite {
         }
         let started = Instant::now();
         let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
-            claim::fail_expired_jobs(conn, time, queue, wakes).await
+            let budget = &mut Budget::new(MAX_EXPIRED_PER_CLAIM);
+            let unleased = end::Selection::Overdue(&end::UNLEASED_EXPIRED, budget);
+            end::finish(conn, time, queue, unleased, wakes).await
         };
         database
             .write_with_wakes(Scope::AutoCommit, Several, operation, run)

@@ -299,7 +299,7 @@ pub(super) async fn the_time_of_the_next_expiry_is_known<H: Harness>(h: &H) {
 
     let id = put(&queue, expiring(600)).await;
     let claim = take(&queue, "w").await;
-    assert!(next().await < HOUR, "the job expires before its lease");
+    assert!(next().await > HOUR, "a leased job is left to its worker");
     assert!(claim.retry("later", Some(3600)).await.unwrap());
     assert!(is_expiry(next().await));
 
@@ -321,35 +321,38 @@ pub(super) async fn the_time_of_the_next_expiry_is_known<H: Harness>(h: &H) {
     assert_eq!(job(&queue, id).await.state, JobState::Dead);
 }
 
-/// A claimed job is left to its worker for a grace period after it expires. Then one claim or one
-/// call of `clear_expired` ends it, and leaves no reason to wake again.
+/// An expired job is left to its worker for as long as the lease is valid. After that, one claim or
+/// one call of `clear_expired` ends the job.
 // Guarantees: K15
-pub(super) async fn an_expired_claimed_job_is_cleared_after_a_grace_period<H: Harness>(h: &H) {
-    use alkstore::engine::{EXPIRY_GRACE_S, Queues as _};
-    let clock = alkstore::testing::Clock::stopped();
-    let store = h.open_with_stopped_clock(&clock).await;
+pub(super) async fn an_expired_job_is_not_cleared_while_it_is_leased<H: Harness>(h: &H) {
+    use alkstore::HOUR;
+    use alkstore::engine::Queues as _;
+    let store = h.open().await;
     let queue = with_opts(&store, visible_after(7200));
     let next = async || store.engine().next_ready("work").await.unwrap();
     let clear = async || store.engine().clear_expired("work").await.unwrap();
-    let grace = Duration::from_secs(EXPIRY_GRACE_S.unsigned_abs());
 
-    for is_busy in [false, true] {
-        let id = put(&queue, expiring(600)).await;
-        let claim = take(&queue, "crashed").await;
-        clock.advance(Duration::from_secs(600));
-        let sleep = next().await.unwrap();
-        assert!(grace / 2 < sleep && sleep <= grace, "{sleep:?}");
-        assert_eq!(clear().await, Some(grace));
-        assert_eq!(job(&queue, id).await.state, JobState::Processing);
+    for is_busy in [true, false] {
+        put(&queue, expiring(600)).await;
+        let slow = take(&queue, "slow").await;
+        put(&queue, expiring(600)).await;
+        let crashed = take(&queue, "crashed").await;
+        let unclaimed = put(&queue, expiring(700)).await;
+        h.advance(1000);
 
-        clock.advance(grace);
+        assert_eq!(clear().await, Some(Duration::ZERO));
+        assert_eq!(job(&queue, unclaimed).await.state, JobState::Dead);
+        assert!(clear().await.unwrap() > HOUR);
+        assert!(next().await.unwrap() > HOUR);
+        assert!(slow.ack().await.unwrap());
+
+        h.advance(7200);
         if is_busy {
             assert_eq!(clear().await, Some(Duration::ZERO));
         } else {
             none_ready(&queue).await;
         }
-        assert_eq!(job(&queue, id).await.state, JobState::Dead);
+        assert_eq!(job(&queue, crashed.id).await.state, JobState::Dead);
         assert_eq!([next().await, clear().await], [None, None]);
-        assert!(!claim.ack().await.unwrap());
     }
 }

@@ -9,9 +9,8 @@ mod unique;
 use std::time::Duration;
 
 use alkstore::engine::{
-    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, EXPIRY_GRACE_S, KeyedEnqueue,
-    NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, Results, RunPage, SavedStep, Scope,
-    SweepStep, UniqueJob,
+    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, KeyedEnqueue, NewFanIn, NewJob,
+    NewSignal, NewStep, Progress, Queues, Results, RunPage, SavedStep, Scope, SweepStep, UniqueJob,
 };
 use alkstore::{EndedMember, Enqueued, FanIn, Job, JobState, Policy, Result, Signal, Step};
 
@@ -195,7 +194,9 @@ impl Queues for Reference {
             Some(seconds @ 1..) => Ok(Some(Duration::from_secs(seconds.unsigned_abs()))),
             Some(_) => {
                 self.write(Scope::AutoCommit, |work| {
-                    work.move_expired(queue, to_usize(alkstore::engine::MAX_EXPIRED_PER_CLAIM));
+                    let now = work.rules.now;
+                    let limit = to_usize(alkstore::engine::MAX_EXPIRED_PER_CLAIM);
+                    work.move_expired_if(queue, limit, |job| job.claim_expires_at < Some(now));
                     work.settle_keys();
                     work.wake_after_end(queue);
                     Some(Duration::ZERO)
@@ -478,15 +479,15 @@ impl Work<'_> {
 
     /// Returns when a worker should next clear expired jobs.
     fn next_expiry(&self, queue: &str) -> Option<i64> {
-        let expiring = self.state.jobs.values().filter(|job| {
-            job.queue == queue && job.state != JobState::Dead && job.expires_at.is_some()
-        });
-        let first = expiring.min_by_key(|job| (job.expires_at, job.id))?;
-        let grace = match first.state {
-            JobState::Processing => EXPIRY_GRACE_S,
-            _ => 0,
+        let live = (self.state.jobs.values())
+            .filter(|job| job.queue == queue && job.state != JobState::Dead);
+        let clear_at = |job: &Job| {
+            let lease_expiry = job
+                .claim_expires_at
+                .map_or(i64::MIN, |last| last.saturating_add(1));
+            Some(job.expires_at?.max(lease_expiry))
         };
-        Some(first.expires_at?.saturating_add(grace))
+        live.filter_map(clear_at).min()
     }
 }
 

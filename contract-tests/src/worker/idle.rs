@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use alkstore::engine::EXPIRY_GRACE_S;
 use alkstore::worker::{Attempt, Failure};
 use alkstore::{DAY, HOUR, Policy, SECOND};
 use serde::{Deserialize, Serialize};
@@ -115,8 +114,7 @@ impl<E: Engine> Scenarios<E> {
             });
         }
         let running = Running::start(worker);
-        let grace = Duration::from_secs(EXPIRY_GRACE_S.unsigned_abs());
-        let limit = grace + 2 * (SOON + h.event_timeout());
+        let limit = 2 * (SOON + h.event_timeout());
         drop(tokio::time::timeout(limit, unfinished.wait_for(BTreeSet::is_empty)).await);
         let stalled = unfinished.borrow().clone();
         assert!(stalled.is_empty(), "stalled: {stalled:?}");
@@ -213,7 +211,7 @@ pub(super) async fn an_idle_worker_wakes_for_every_expiry<H: Harness>(h: &H) {
     all.assert_all_finish(h).await;
 }
 
-/// A job that expires while it is leased to a crashed worker dies long before the lease expires.
+/// A job that expires while it is leased to a crashed worker dies as soon as the lease expires.
 // Guarantees: K15
 pub(super) async fn a_worker_detects_the_expiry_of_a_crashed_workers_job<H: Harness>(h: &H) {
     use Task::*;
@@ -233,7 +231,7 @@ pub(super) async fn a_worker_detects_the_expiry_of_a_crashed_workers_job<H: Harn
     jobs.then(members.job(&Report)).send().await.unwrap();
     for queue in &all.queues {
         let claim = queue.claim_one("crashed").await.unwrap().unwrap();
-        assert!(claim.heartbeat(2 * 3600).await.unwrap());
+        assert!(claim.heartbeat(3601).await.unwrap());
     }
     busy.each(&[Block; 3]).send().await.unwrap();
 

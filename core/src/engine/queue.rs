@@ -178,9 +178,9 @@ pub trait Queues: Backend {
     ///
     /// Return zero if a job can be claimed now, and `None` if the queue has no live jobs.
     ///
-    /// If the queue's first job expiry is sooner, return that time instead, regardless of limits.
-    /// Add [`EXPIRY_GRACE_S`] to the expiry if that job is claimed. The claim that follows marks
-    /// the job as dead, which a notice or a follow-up may be waiting for.
+    /// If a job expires sooner, return that time instead, regardless of limits. The claim that
+    /// follows marks the job as dead, which a notice or a follow-up may be waiting for. For a claimed
+    /// job, also wait for the lease, unless the job's expiry could free a limit or a group.
     fn next_ready(&self, queue: &str) -> impl Future<Output = Result<Option<Duration>>> + Send;
 
     /// Returns which of `queues` have no live jobs, so that a draining worker needn't query each
@@ -266,9 +266,8 @@ pub trait Queues: Backend {
         async { Ok(()) }
     }
 
-    /// Once the queue's first job expiry has passed, moves a bounded number of expired jobs to dead
-    /// storage, including claimed ones. As in [`Queues::next_ready`], add [`EXPIRY_GRACE_S`] if the
-    /// first job is claimed. A paused queue is left alone.
+    /// Moves a bounded number of the queue's expired jobs to dead storage, except those with a
+    /// valid lease. A paused queue is left alone.
     ///
     /// **Optional** (prompt expiry). The default leaves the jobs for a later claim or sweep.
     ///

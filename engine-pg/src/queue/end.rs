@@ -15,7 +15,7 @@
 //!
 //! See `docs/decisions/locking.md` for the lock order.
 
-mod purge;
+pub(super) mod purge;
 
 use std::collections::HashSet;
 

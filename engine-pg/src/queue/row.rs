@@ -12,7 +12,7 @@
 //!
 //! Waiting and opened jobs are *parked*: the sentinel keeps them out of the pending indexes.
 
-use alkstore::engine::{EXPIRY_GRACE_S, Enqueue, JobSettings, RunAt};
+use alkstore::engine::{Enqueue, JobSettings, RunAt};
 use alkstore::{Headers, Job, JobState, Result};
 use const_format::formatcp;
 use sqlx::postgres::PgRow;
@@ -106,10 +106,9 @@ pub(super) const NOT_PENDING: &str = "claim_expires_at IS NOT NULL";
 pub(super) const CLAIMED: &str = formatcp!("claim_expires_at < {OPENED}");
 pub(super) const CLAIMED_FOREVER: &str = formatcp!("claim_expires_at > {WAITING}");
 
-/// When a worker should wake to mark an expired job as dead. It is `numeric` to avoid overflow.
-pub(super) const CLEAR_AT: &str = formatcp!(
-    "(expires_at::numeric + CASE WHEN {CLAIMED} OR {CLAIMED_FOREVER} THEN {EXPIRY_GRACE_S} ELSE 0 END)"
-);
+/// The last second of a job's lease, or null if the job isn't claimed.
+pub(super) const LEASED_UNTIL: &str =
+    formatcp!("CASE WHEN {CLAIMED} OR {CLAIMED_FOREVER} THEN claim_expires_at END");
 
 /// Matches pending and parked jobs that haven't started a workflow. Unique enqueues treat all other
 /// live jobs as running.

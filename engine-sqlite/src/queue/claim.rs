@@ -27,7 +27,7 @@ use alkstore::engine::{
 use alkstore::{Job, JobState};
 use const_format::formatcp;
 
-use super::end::{Selection, finish};
+use super::end::{ALL_EXPIRED, Selection, finish};
 use super::fan_in::{self, HAS_CHECKS};
 use super::lease::recover_expired_leases;
 use super::policy::{IS_GATED, IS_PAUSED, Limiter};
@@ -252,19 +252,30 @@ pub(super) async fn until_expiry(
     now: i64,
 ) -> SqlResult<Option<Duration>> {
     const FIRST: &str = formatcp!("SELECT * FROM ({NEXT_EXPIRY}) WHERE NOT {IS_PAUSED}");
-    let expiry = conn.first::<i64>(FIRST, &values![queue]).await?;
+    let expiry = conn
+        .first::<Option<i64>>(FIRST, &values![queue, now])
+        .await?
+        .flatten();
     Ok(expiry.map(|at| Duration::from_secs(at.saturating_sub(now).max(0).unsigned_abs())))
 }
 
 /// Marks a bounded number of expired jobs as dead. Returns `true` if there were any.
-pub(super) async fn fail_expired_jobs(
+async fn fail_expired_jobs(
     conn: &mut Executor<'_>,
     time: Time,
     queue: &str,
     wakes: &mut TopicSet,
 ) -> SqlResult<bool> {
     let budget = &mut Budget::new(MAX_EXPIRED_PER_CLAIM);
-    Ok(Box::pin(finish(conn, time, queue, Selection::Overdue(budget), wakes)).await? > 0)
+    Ok(Box::pin(finish(
+        conn,
+        time,
+        queue,
+        Selection::Overdue(&ALL_EXPIRED, budget),
+        wakes,
+    ))
+    .await?
+        > 0)
 }
 
 /// Like [`pick`], but includes grouped jobs and enforces the queue's policy.

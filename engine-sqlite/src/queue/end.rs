@@ -28,7 +28,7 @@ use const_format::formatcp;
 use super::fan_in::{self, HAS_CHECKS, STORE_CANCEL, STORE_CANCELS};
 use super::insert::keyed::enqueue_rerun;
 use super::lease::{claim_values, statements};
-use super::row::{CLAIM_IS_VALID, LEASE_EXPIRED_AT, SHARED_COLUMNS};
+use super::row::{CLAIM_IS_VALID, LEASE_EXPIRED_AT, NOT_LEASED, SHARED_COLUMNS};
 use crate::budget::Budget;
 use crate::database::Time;
 use crate::error::SqlResult;
@@ -86,7 +86,21 @@ pub(super) const EXPIRE: Overdue = Overdue {
         "id IN (SELECT id FROM __alkstore_jobs WHERE queue = ?1 AND expires_at <= ?2 ORDER BY expires_at LIMIT ?3)"
     ),
 };
-const EXPIRE_AND_RETURN: &str = formatcp!("{} RETURNING id, attempts, last_error", EXPIRE.remove);
+pub(super) const ALL_EXPIRED: Overdue = Overdue {
+    sizes: EXPIRE.sizes,
+    remove: formatcp!("{} RETURNING id, attempts, last_error", EXPIRE.remove),
+};
+const FIRST_UNLEASED: &str = formatcp!(
+    "__alkstore_jobs WHERE queue = ?1 AND expires_at <= ?2 AND {NOT_LEASED} ORDER BY expires_at LIMIT ?3"
+);
+pub(super) const UNLEASED_EXPIRED: Overdue = Overdue {
+    sizes: formatcp!("SELECT length(payload) FROM {FIRST_UNLEASED}"),
+    remove: to_dead!(
+        "?2",
+        "'{EXPIRED}'",
+        "id IN (SELECT id FROM {FIRST_UNLEASED}) RETURNING id, attempts, last_error"
+    ),
+};
 pub(super) const FAIL_EXPIRED_LEASES: &str = to_dead!(
     "?2",
     "CASE WHEN expires_at <= ?2 THEN '{EXPIRED}' ELSE '{MAX_ATTEMPTS_EXCEEDED}' END",
@@ -128,8 +142,8 @@ pub(super) enum Selection<'w> {
     Failed(&'w Settlement<'w>, &'w str),
     /// A job, if it has expired.
     Expired(i64),
-    /// As many expired jobs as the budget allows, earliest expiry first.
-    Overdue(&'w mut Budget),
+    /// As many of [`ALL_EXPIRED`] or [`UNLEASED_EXPIRED`] as the budget allows, earliest first.
+    Overdue(&'static Overdue, &'w mut Budget),
     /// Like `Overdue`, but without logging, because the sweep's caller logs a total.
     Swept(&'w mut Budget),
     /// Among the oldest expired leases, the jobs that are out of attempts or past their own expiry.
@@ -168,18 +182,14 @@ pub(super) async fn finish(
                 .rows(EXPIRE_ONE, &values![id, now, queue], tuple!(0, 1, 2))
                 .await?,
         ),
-        Selection::Overdue(budget) => {
+        Selection::Overdue(expired, budget) => {
             let mut died = Vec::new();
             while let Some(Chunk { rows, is_last }) =
-                EXPIRE.next_chunk(conn, queue, now, budget).await?
+                expired.next_chunk(conn, queue, now, budget).await?
             {
                 died.extend(
-                    conn.rows(
-                        EXPIRE_AND_RETURN,
-                        &values![queue, now, rows],
-                        tuple!(0, 1, 2),
-                    )
-                    .await?,
+                    conn.rows(expired.remove, &values![queue, now, rows], tuple!(0, 1, 2))
+                        .await?,
                 );
                 if is_last {
                     break;

@@ -110,6 +110,10 @@ pub(super) const CLAIMED: &str = "claim_expires_at <= 9223372036854775807";
 /// Only opened jobs have a round-robin position, which is stored in `turn`.
 pub(super) const IS_OPENED: &str = "turn IS NOT NULL";
 
+/// Matches jobs without a valid lease at time `?2`.
+pub(super) const NOT_LEASED: &str =
+    "(typeof(claim_expires_at) <> 'integer' OR +claim_expires_at < ?2)";
+
 /// Matches expired leases. Append the time to compare with.
 pub(super) const LEASE_EXPIRED_AT: &str = "claim_expires_at <";
 

@@ -58,6 +58,15 @@ impl Work<'_> {
 
     /// Moves at most `limit` expired jobs to dead, the most overdue first.
     pub(super) fn move_expired(&mut self, queue: &str, limit: usize) -> usize {
+        self.move_expired_if(queue, limit, |_| true)
+    }
+
+    pub(super) fn move_expired_if(
+        &mut self,
+        queue: &str,
+        limit: usize,
+        filter: impl Fn(&Job) -> bool,
+    ) -> usize {
         let rules = self.rules;
         let past = |job: &&mut Job| {
             let state_fits = match rules.fault {
@@ -65,6 +74,7 @@ impl Work<'_> {
                 _ => job.state != JobState::Dead,
             };
             state_fits
+                && filter(job)
                 && rules.has_expired(job)
                 && (job.queue == queue || rules.breaks(Fault::SweepCrossesQueues))
         };

@@ -254,11 +254,6 @@ pub const MAX_EXPIRED_PER_CLAIM: i64 = 200;
 /// there are more, it moves none, so that a backlog of expired jobs doesn't slow down claims.
 pub const MAX_EXPIRED_PER_FULL_CLAIM: i64 = 16;
 
-/// Seconds after a claimed job's expiry at which workers wake to mark it as dead, in case the
-/// worker that claimed it has crashed. Until then a live worker can save the handler's result: this
-/// is the default `abort_after` plus a second for the write.
-pub const EXPIRY_GRACE_S: i64 = 6;
-
 /// The last error of a job whose lease expired on its final attempt.
 pub const MAX_ATTEMPTS_EXCEEDED: &str = "max attempts exceeded";
 

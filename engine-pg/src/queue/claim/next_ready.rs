@@ -7,8 +7,9 @@ use alkstore::engine::POLICY_REREAD;
 
 use super::candidates;
 use crate::Postgres;
+use crate::queue::end::purge::next_expiry;
 use crate::queue::policy::{QueueKind, bookmark, claims, has_groups, is_paused};
-use crate::queue::row::{CLEAR_AT, IMMEDIATELY, NOT_PENDING, SAME_QUEUE_HASH};
+use crate::queue::row::{IMMEDIATELY, NOT_PENDING, SAME_QUEUE_HASH};
 use crate::queue::watermark::{JobIndex, Origin, Scans, Start};
 use crate::sql::{EXACT_CLOCK, NOW, get};
 use crate::statement::{Scope, Statement};
@@ -26,7 +27,7 @@ const LOCKED_POLL_S: &str = "0.05";
 /// The gated variant also accounts for groups, limits and rates. If the plain variant is used on a
 /// gated queue, the worker may wake early, and its claim then discovers that the queue is gated.
 ///
-/// Both variants wake for the first job expiry (see [`CLEAR_AT`]), whatever the policy allows.
+/// Both variants wake for [`next_expiry`], whatever the policy allows.
 ///
 /// With watermarks, the statement looks only one second ahead and has the worker ask again then.
 /// Finished jobs leave dead index entries at future times too, which watermarks can't skip.
@@ -49,6 +50,7 @@ pub(super) fn next_ready(scans: Scans<'_>, kind: QueueKind) -> Statement {
     let expires = within("expires_at", Start::Expiry);
     let expiring =
         format!("{schema}.jobs WHERE {SAME_QUEUE_HASH} AND expires_at IS NOT NULL {expires}");
+    let next_expiry = next_expiry(&expiring);
     let (group_times, min_wait) = match kind {
         QueueKind::Gated => gated(scans, &expiring),
         QueueKind::Plain => (
@@ -92,9 +94,7 @@ pub(super) fn next_ready(scans: Scans<'_>, kind: QueueKind) -> Statement {
             UNION ALL
             SELECT now + 1, false FROM clock WHERE {uses_watermarks}
          ),
-         expiry (at) AS (
-             SELECT {CLEAR_AT} FROM {expiring} ORDER BY expires_at, id LIMIT 1
-         )
+         expiry AS ({next_expiry})
          SELECT least(
              (SELECT min(greatest(at - now, {min_wait})) FROM times),
              (SELECT greatest(at - now, {LOCKED_POLL_S}) FROM expiry)

@@ -6,6 +6,7 @@ use alkstore::engine::{
     EXPIRED, MAX_EXPIRED_PER_CLAIM, MAX_PER_STEP, SweepStep, Topic, log_deaths,
 };
 use alkstore::{Job, Result, Swept};
+use const_format::formatcp;
 use sqlx::postgres::PgRow;
 
 use super::{WAKES, expire, expired, waking};
@@ -14,7 +15,7 @@ use crate::notify::wake_deferred;
 use crate::queue::MAX_BYTES_PER_CHUNK;
 use crate::queue::check::{NEW_CHECK, NO_GROUP};
 use crate::queue::policy::is_paused;
-use crate::queue::row::{AWAITS_MEMBERS, CLEAR_AT, DEAD, SAME_QUEUE_HASH, WAITING, job};
+use crate::queue::row::{AWAITS_MEMBERS, DEAD, LEASED_UNTIL, SAME_QUEUE_HASH, WAITING, job};
 use crate::sql::{MAX, NOW, READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Scope, Statement, arguments};
 
@@ -162,20 +163,42 @@ pub(super) fn expire_one(schema: &str, channel: &str) -> Statement {
     )
 }
 
-/// Selects the seconds until [`CLEAR_AT`] for the first expiry in queue `$2`, unless it is paused.
+const NOT_LEASED: &str = formatcp!("({LEASED_UNTIL} >= {NOW}) IS NOT TRUE");
+
+/// Selects the time `at` which a worker should next clear some of the `expiring` jobs, if any.
+///
+/// A leased job is left to its worker, whose handler may still succeed. In case that worker has
+/// crashed, we also watch the lease of the first job to expire.
+pub(in crate::queue) fn next_expiry(expiring: &str) -> String {
+    format!(
+        "SELECT min(at) AS at FROM (
+            (SELECT expires_at FROM {expiring} AND {NOT_LEASED} ORDER BY expires_at, id LIMIT 1)
+            UNION ALL
+            (SELECT greatest(expires_at, {LEASED_UNTIL}::numeric + 1) FROM {expiring} ORDER BY expires_at, id LIMIT 1)
+        ) AS first (at) HAVING count(*) > 0"
+    )
+}
+
+/// Selects the seconds until [`next_expiry`] in queue `$2`, unless the queue is paused.
 pub(super) fn until_expiry(schema: &str) -> Statement {
     let is_paused = is_paused(schema);
+    let next = next_expiry(&format!(
+        "{schema}.jobs WHERE {SAME_QUEUE_HASH} AND expires_at IS NOT NULL"
+    ));
     let text = format!(
-        "SELECT least(greatest({CLEAR_AT} - {NOW}, 0), {MAX})::bigint AS seconds FROM {schema}.jobs
-        WHERE {SAME_QUEUE_HASH} AND expires_at IS NOT NULL AND NOT {is_paused}
-        ORDER BY expires_at, id LIMIT 1"
+        "SELECT least(greatest(at - {NOW}, 0), {MAX})::bigint AS seconds FROM ({next}) AS next WHERE NOT {is_paused}"
     );
     Statement::reading("reading the time of the next expiry", text).allow_reserved()
 }
 
-/// Moves a bounded number of expired jobs of queue `$2` to `dead_jobs`.
+/// Moves a bounded number of expired jobs of queue `$2` to `dead_jobs`, except leased ones.
 pub(super) fn expire_batch(schema: &str, channel: &str) -> Statement {
-    let expired = expired(schema, "id", "", MAX_EXPIRED_PER_CLAIM);
+    let expired = expired(
+        schema,
+        "id",
+        formatcp!("AND {NOT_LEASED}"),
+        MAX_EXPIRED_PER_CLAIM,
+    );
     let end = expire(schema, &expired, "true");
     let waking = waking(channel, WAKES, 3);
     let text = format!("WITH {READ_NOW}, {end} SELECT id, attempts, {waking} FROM ended");

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use alkstore::engine::EXPIRY_GRACE_S;
 use const_format::formatcp;
 
 use super::rates;
@@ -10,14 +9,19 @@ use crate::error::SqlResult;
 use crate::executor::{Executor, tuple, values};
 use crate::queue::policy::{IS_GATED, IS_PAUSED, Limiter};
 use crate::queue::row::{
-    CLAIMED, DUE_EXPIRING_JOBS, DUE_JOBS, EXPIRING_JOBS, IS_OPENED, READY_EXPIRING_JOBS, READY_JOBS,
+    CLAIMED, DUE_EXPIRING_JOBS, DUE_JOBS, EXPIRING_JOBS, IS_OPENED, NOT_LEASED,
+    READY_EXPIRING_JOBS, READY_JOBS,
 };
 
-/// Selects when a worker should wake for the queue's first job expiry. The `min` avoids overflow.
+/// Selects when a worker should next clear expired jobs, or null.
+///
+/// A leased job is left to its worker, whose handler may still succeed. In case that worker has
+/// crashed, we also watch the lease of the first job to expire. The cast saturates.
 pub(super) const NEXT_EXPIRY: &str = formatcp!(
-    "SELECT CASE WHEN {CLAIMED} THEN min(expires_at, {}) + {EXPIRY_GRACE_S} ELSE expires_at END
-     FROM {EXPIRING_JOBS} ORDER BY expires_at LIMIT 1",
-    i64::MAX - EXPIRY_GRACE_S
+    "SELECT min(at) FROM (
+         SELECT (SELECT expires_at FROM {EXPIRING_JOBS} AND {NOT_LEASED} ORDER BY expires_at LIMIT 1) AS at
+         UNION ALL SELECT (SELECT CASE WHEN {CLAIMED} THEN max(expires_at, CAST(claim_expires_at + 1 AS INTEGER)) END
+             FROM {EXPIRING_JOBS} ORDER BY expires_at LIMIT 1))"
 );
 
 /// Selects, in order:
