@@ -31,7 +31,7 @@ jobs:
           - name: checks
             stages: checks
           - name: tests
-            stages: tests pooler sessions snapshot crossings clients bank example features newest-postgres sqlite-versions
+            stages: tests slow-tests pooler sessions snapshot crossings clients bank example features newest-postgres sqlite-versions
     steps:
       - uses: actions/checkout@v5
         with:
