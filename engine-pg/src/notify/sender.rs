@@ -272,7 +272,7 @@ impl Inner {
             match self.send_pending().await {
                 Ok(()) => backoff.reset(),
                 // The engine is closed or dropped.
-                Err(_) if self.check_accepting_work().is_err() || Arc::strong_count(&self) == 1 => {
+                Err(_) if self.check_open().is_err() || Arc::strong_count(&self) == 1 => {
                     return;
                 }
                 Err(error) => {

@@ -224,6 +224,15 @@ async fn open_transactions_still_wake_other_processes() {
     let closing = pool.close();
     // Let the worker go idle, so that it needs the wake.
     tokio::time::sleep(Duration::from_secs(1)).await;
+    // The sender must also survive an outage.
+    for allowed in [false, true] {
+        let alter = format!(
+            "ALTER DATABASE {} ALLOW_CONNECTIONS {allowed}",
+            database.name()
+        );
+        database.server().sql("postgres", &alter);
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
     busy.rollback().await.unwrap();
     tx.commit().await.unwrap();
     assert_eq!(soon(handled.recv()).await, Some(1));

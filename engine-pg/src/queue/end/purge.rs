@@ -165,7 +165,7 @@ pub(super) fn expire_one(schema: &str, channel: &str) -> Statement {
 
 const NOT_LEASED: &str = formatcp!("({LEASED_UNTIL} >= {NOW}) IS NOT TRUE");
 
-/// Selects the time `at` which a worker should next clear some of the `expiring` jobs, if any.
+/// Selects `at`, the next time to clear some of the `expiring` jobs, if any.
 ///
 /// A leased job is left to its worker, whose handler may still succeed. In case that worker has
 /// crashed, we also watch the lease of the first job to expire.
