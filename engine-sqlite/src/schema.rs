@@ -114,7 +114,9 @@ fn apply_migrations(connection: &mut Connection) -> SqlResult<Schema> {
         // Rebuilding a table drops its indexes and triggers.
         let remaining = application_additions(&transaction)?;
         for sql in additions.iter().filter(|sql| !remaining.contains(sql)) {
-            transaction.execute_batch(sql)?;
+            transaction
+                .execute_batch(sql)
+                .map_err(|error| not_recreated(sql, &error))?;
         }
     }
     transaction.commit()?;
@@ -124,11 +126,36 @@ fn apply_migrations(connection: &mut Connection) -> SqlResult<Schema> {
 /// Returns the SQL of the indexes and triggers that the application has added to our tables.
 fn application_additions(connection: &Connection) -> SqlResult<Vec<String>> {
     let mut query = connection.prepare(
-        "SELECT sql FROM sqlite_schema WHERE type IN ('index', 'trigger') AND sql IS NOT NULL
-             AND lower(tbl_name) GLOB '__alkstore_*' AND name NOT GLOB '__alkstore_*'",
+        "SELECT name, sql FROM sqlite_schema WHERE type IN ('index', 'trigger') AND sql IS NOT NULL
+             AND lower(tbl_name) GLOB '__alkstore_*'",
     )?;
-    let additions = query.query_map([], |row| row.get(0))?;
-    Ok(additions.collect::<Result<_, _>>()?)
+    let mut additions = Vec::new();
+    for row in query.query_map([], |row| <(String, String)>::try_from(row))? {
+        let (name, sql) = row?;
+        if !is_own_name(&name) {
+            additions.push(sql);
+        }
+    }
+    Ok(additions)
+}
+
+/// The prefix alone doesn't tell, because people name an index after its table.
+fn is_own_name(name: &str) -> bool {
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+    let mut words = MIGRATIONS.iter().flat_map(|sql| sql.split(is_separator));
+    name.starts_with("__alkstore_") && words.any(|word| word == name)
+}
+
+/// An addition may use a function or collation that only the application's connections have.
+fn not_recreated(sql: &str, error: &rusqlite::Error) -> rusqlite::Error {
+    let generic = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_ERROR);
+    let message = format!(
+        "could not restore `{sql}`: {error}; drop it before upgrading and recreate it afterwards"
+    );
+    rusqlite::Error::SqliteFailure(
+        error.sqlite_error().copied().unwrap_or(generic),
+        Some(message),
+    )
 }
 
 /// Reads the schema version. Returns 0 if there is no schema yet, or `None` if the row was deleted.

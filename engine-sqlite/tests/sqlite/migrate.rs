@@ -383,6 +383,7 @@ async fn rebuilding_a_table_keeps_referring_rows_and_added_triggers() {
             visibility_timeout_s, backoff_base_s, payload) VALUES ('daily', '@every 1d', 86400, 5, 'q', 0, 3, 30, 5, x'31');
         CREATE TABLE reports (schedule TEXT REFERENCES __alkstore_schedules (name) ON DELETE CASCADE);
         CREATE INDEX my_index ON __alkstore_steps (name);
+        CREATE INDEX __alkstore_steps_my_index ON __alkstore_steps (kind);
         CREATE INDEX my_other_index ON __alkstore_jobs (worker_id);
         CREATE TRIGGER my_trigger AFTER DELETE ON __alkstore_schedules BEGIN DELETE FROM reports; END;
         INSERT INTO reports VALUES ('daily')";
@@ -398,8 +399,8 @@ async fn rebuilding_a_table_keeps_referring_rows_and_added_triggers() {
     files.open().await.close().await;
     let count = "SELECT count(*) FROM reports JOIN __alkstore_schedules ON name = schedule";
     assert_eq!(file.query_row(count, [], |row| row.get(0)), Ok(1));
-    let added = "SELECT count(*) FROM sqlite_schema WHERE name GLOB 'my_*'";
-    assert_eq!(file.query_row(added, [], |row| row.get(0)), Ok(3));
+    let added = "SELECT count(*) FROM sqlite_schema WHERE name GLOB '*my_*'";
+    assert_eq!(file.query_row(added, [], |row| row.get(0)), Ok(4));
 }
 
 #[test]
