@@ -17,7 +17,7 @@ use crate::Harness;
 
 pub(crate) use clock::{Clock, attempts, since_epoch};
 pub(crate) use drops::{DropPoint, drop_when_woken};
-pub(crate) use wait::{eventually, never, within};
+pub(crate) use wait::{despite_timeouts, eventually, never, within};
 
 /// Creates a job from another one, or from the default, with the given fields.
 macro_rules! job_of {

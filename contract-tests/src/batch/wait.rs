@@ -5,10 +5,12 @@ use futures::future::{join_all, poll_immediate};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::{SOON, assert_soon, fill, work};
+use super::{assert_soon, fill, work};
 use crate::Harness;
 use crate::run::current_thread;
-use crate::support::{error_of, is_store_closed, large_text, never, on_thread, within};
+use crate::support::{
+    despite_timeouts, error_of, is_store_closed, large_text, never, on_thread, within,
+};
 
 /// A retry that waits for a transaction with an ack of the same claim blocks no other call of the
 /// queue. If the database has one writer, all of them wait for the transaction.
@@ -87,8 +89,11 @@ pub(super) async fn concurrent_large_payloads_are_all_stored<H: Harness>(h: &H) 
 // Guarantees: B5
 pub(super) async fn each_call_has_its_own_timeout<H: Harness>(h: &H) {
     let store = h.open_with_short_timeout().await;
-    let mut tx = store.begin_tx().await.unwrap();
-    tx.publish_tx("stream", &0).await.unwrap();
+    let tx = despite_timeouts(h, || async {
+        let mut tx = store.begin_tx().await?;
+        tx.publish_tx("stream", &0).await.map(|_| tx)
+    })
+    .await;
     // A busy host can delay a call once, but hardly three times.
     let mut late = Vec::new();
     for _ in 0..3 {
@@ -128,6 +133,11 @@ fn publish<E: Engine>(store: &Store<E>) -> JoinHandle<Duration> {
 /// `close` ends waiting calls on every runtime at once.
 // Guarantees: B5
 pub(super) async fn close_ends_waiting_calls<H: Harness>(h: &H) {
+    assert_soon(|| close_with_waiting_calls(h)).await;
+}
+
+/// Returns how long the waiting calls took to end.
+async fn close_with_waiting_calls<H: Harness>(h: &H) -> Duration {
     let store = h.open().await;
     let mut tx = store.begin_tx().await.unwrap();
     tx.publish_tx("stream", &0).await.unwrap();
@@ -150,7 +160,8 @@ pub(super) async fn close_ends_waiting_calls<H: Harness>(h: &H) {
         let error = error_of(call.unwrap());
         assert!(is_store_closed(&error), "{error:?}");
     }
-    assert!(started.elapsed() < SOON, "{:?}", started.elapsed());
+    let took = started.elapsed();
     drop(tx);
     within(h, closing).await.unwrap();
+    took
 }

@@ -58,3 +58,18 @@ where
         }
     })
 }
+
+/// Repeats a setup step while it fails with a transient error. On a busy host, a short timeout that
+/// is meant for another call also ends one that has to connect or to prepare statements.
+pub(crate) async fn despite_timeouts<T, R>(h: &impl Harness, step: impl Fn() -> R) -> T
+where
+    R: Future<Output = alkstore::Result<T>>,
+{
+    eventually(h, || async {
+        match step().await {
+            Err(error) if error.is_transient() => None,
+            result => Some(result.expect("the setup works")),
+        }
+    })
+    .await
+}

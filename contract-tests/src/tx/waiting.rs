@@ -7,7 +7,7 @@ use alkstore::{Engine, EnqueueOpts, Error, JobHandle, QueueOpts, Result, Store, 
 use futures::future::poll_immediate;
 
 use crate::Harness;
-use crate::support::{attempts, error_of, within};
+use crate::support::{attempts, despite_timeouts, error_of, within};
 
 /// The time limit for a store with a short timeout.
 const LIMIT: Duration = Duration::from_secs(4);
@@ -51,8 +51,11 @@ pub(super) async fn two_transactions_in_one_task_do_not_deadlock<H: Harness>(h: 
         for round in 0..2 {
             let name = format!("{need:?}");
             let job = claimed(&patient, 300).await;
-            let mut first = store.begin_tx().await.unwrap();
-            need.take(&mut first, &name, &job).await.unwrap();
+            let first = despite_timeouts(h, || async {
+                let mut tx = store.begin_tx().await?;
+                need.take(&mut tx, &name, &job).await.map(|()| tx)
+            })
+            .await;
             let started = Instant::now();
             let second = async {
                 let mut second = store.begin_tx().await?;

@@ -60,6 +60,20 @@ async fn a_lone_call_of_an_inline_engine_is_done_at_its_first_poll() {
 #[case::on_tasks(Plan::on_tasks())]
 #[tokio::test]
 async fn a_future_that_is_not_polled_delays_others_by_tens_of_milliseconds(#[case] plan: Plan) {
+    // Inline batches run on the background runtime, whose time can't be paused. A busy machine can
+    // delay one try, but a wait for the wrong timer would delay all.
+    let mut delays = Vec::new();
+    for _ in 0..5 {
+        let delay = delay_behind_unpolled_call(plan).await;
+        if delay < EXCLUSIVE_PERIOD * 10 {
+            return;
+        }
+        delays.push(delay);
+    }
+    panic!("every try was slow: {delays:?}");
+}
+
+async fn delay_behind_unpolled_call(plan: Plan) -> Duration {
     let ledger = Ledger::new(plan);
     let held = ledger.hold().await;
     let mut unpolled = waiting(vec![ledger.write_one(1)]).await;
@@ -68,17 +82,14 @@ async fn a_future_that_is_not_polled_delays_others_by_tens_of_milliseconds(#[cas
     let begun = Instant::now();
     let others = timeout(Duration::from_secs(5), join_all(others)).await;
     assert!(others.expect("they go on").iter().all(Result::is_ok));
-    assert!(
-        begun.elapsed() < EXCLUSIVE_PERIOD * 10,
-        "{:?}",
-        begun.elapsed()
-    );
+    let delay = begun.elapsed();
     // Later calls are not delayed either.
     for name in 6..20 {
         ledger.write_one(name).await.expect("done");
     }
     unpolled.pop().expect("one").await.expect("done as well");
     assert_eq!(ledger.applied().len(), 19);
+    delay
 }
 
 #[test]

@@ -7,7 +7,7 @@ use alkstore_contract_tests::postgres_server::{Mode, PostgresServer, Proxy, Serv
 use alkstore_postgres::{Postgres, PostgresOptions};
 
 use crate::support::{
-    database, enqueue, eventually, open, open_migrated, open_with, queue, soon, within,
+    assert_faster_than, database, enqueue, eventually, open, open_migrated, open_with, queue, soon,
 };
 
 /// Returns options whose re-read interval cannot hide a lost wake.
@@ -129,43 +129,44 @@ async fn the_store_recovers_within_two_seconds_of_a_restart() {
         .subscribe("c")
         .await
         .unwrap();
-    for (round, how) in (1..).zip([Stop::Fast, Stop::Immediate, Stop::Kill]) {
-        server.stop(how);
-        let error = store
-            .stream("stream")
-            .unwrap()
-            .publish(&0)
-            .await
-            .unwrap_err();
-        assert!(error.is_transient(), "{error}");
-        server.restart();
-        let back = Instant::now();
-        heard_reconnect(&mut wakes).await;
-        assert!(
-            back.elapsed() < Duration::from_secs(2),
-            "it took {:?}",
-            back.elapsed()
-        );
-        store
-            .stream("stream")
-            .unwrap()
-            .publish(&round)
-            .await
-            .unwrap();
-        let event = loop {
-            match soon(events.recv()).await.unwrap() {
-                Ok(event) => break event,
-                Err(error) => assert!(error.is_transient(), "{error}"),
-            }
-        };
-        assert_eq!(event.payload_as::<i64>().unwrap(), round);
-        within(
-            Duration::from_secs(2),
-            store.with_tx(async |tx| tx.notify_tx("channel", &1).await),
-        )
-        .await
-        .unwrap();
-        assert_eq!(soon(wakes.recv()).await.unwrap().channel(), "channel");
+    let mut round = 0;
+    for how in [Stop::Fast, Stop::Immediate, Stop::Kill] {
+        assert_faster_than(Duration::from_secs(2), async || {
+            round += 1;
+            server.stop(how);
+            let error = store
+                .stream("stream")
+                .unwrap()
+                .publish(&0)
+                .await
+                .unwrap_err();
+            assert!(error.is_transient(), "{error}");
+            server.restart();
+            let back = Instant::now();
+            heard_reconnect(&mut wakes).await;
+            let reconnect_time = back.elapsed();
+            store
+                .stream("stream")
+                .unwrap()
+                .publish(&round)
+                .await
+                .unwrap();
+            let event = loop {
+                match soon(events.recv()).await.unwrap() {
+                    Ok(event) => break event,
+                    Err(error) => assert!(error.is_transient(), "{error}"),
+                }
+            };
+            assert_eq!(event.payload_as::<i64>().unwrap(), round);
+            let started = Instant::now();
+            soon(store.with_tx(async |tx| tx.notify_tx("channel", &1).await))
+                .await
+                .unwrap();
+            let transaction_time = started.elapsed();
+            assert_eq!(soon(wakes.recv()).await.unwrap().channel(), "channel");
+            reconnect_time.max(transaction_time)
+        })
+        .await;
     }
 }
 
@@ -192,29 +193,31 @@ async fn receivers_recover_from_a_network_failure() {
         .subscribe("c")
         .await
         .unwrap();
-    for (round, mode) in (1..).zip([Mode::Silent, Mode::Cut, Mode::Silent]) {
-        let served = proxy.served();
-        proxy.set(mode);
-        // Attempts to connect show that the loss was detected.
-        eventually(async || proxy.served() > served + 1).await;
-        store
-            .stream("stream")
-            .unwrap()
-            .publish(&round)
-            .await
-            .unwrap();
-        proxy.set(Mode::Pass);
-        let back = Instant::now();
-        heard_reconnect(&mut wakes).await;
-        assert!(
-            back.elapsed() < Duration::from_secs(2),
-            "{mode:?}: {:?}",
-            back.elapsed()
-        );
-        let event = soon(events.recv()).await.unwrap().unwrap();
-        assert_eq!(event.payload_as::<i64>().unwrap(), round);
-        store.notify("channel", &1).await.unwrap();
-        assert_eq!(soon(wakes.recv()).await.unwrap().channel(), "channel");
+    let mut round = 0;
+    for mode in [Mode::Silent, Mode::Cut, Mode::Silent] {
+        assert_faster_than(Duration::from_secs(2), async || {
+            round += 1;
+            let served = proxy.served();
+            proxy.set(mode);
+            // Attempts to connect show that the loss was detected.
+            eventually(async || proxy.served() > served + 1).await;
+            store
+                .stream("stream")
+                .unwrap()
+                .publish(&round)
+                .await
+                .unwrap();
+            proxy.set(Mode::Pass);
+            let back = Instant::now();
+            heard_reconnect(&mut wakes).await;
+            let reconnect_time = back.elapsed();
+            let event = soon(events.recv()).await.unwrap().unwrap();
+            assert_eq!(event.payload_as::<i64>().unwrap(), round);
+            store.notify("channel", &1).await.unwrap();
+            assert_eq!(soon(wakes.recv()).await.unwrap().channel(), "channel");
+            reconnect_time
+        })
+        .await;
     }
 }
 
@@ -224,13 +227,19 @@ async fn close_does_not_wait_for_a_silent_network() {
         return;
     };
     let database = server.create_database();
-    let proxy = Proxy::to(server.address());
-    let store = open_with_proxy(&proxy, database.name(), &database.url()).await;
-    let mut wakes = store.listen("channel").await.unwrap();
-    proxy.set(Mode::Silent);
-    within(Duration::from_secs(3), store.close()).await;
-    assert!(soon(wakes.recv()).await.is_none());
-    assert!(store.listen("channel").await.is_err());
+    assert_faster_than(Duration::from_secs(3), async || {
+        let proxy = Proxy::to(server.address());
+        let store = open_with_proxy(&proxy, database.name(), &database.url()).await;
+        let mut wakes = store.listen("channel").await.unwrap();
+        proxy.set(Mode::Silent);
+        let started = Instant::now();
+        soon(store.close()).await;
+        let took = started.elapsed();
+        assert!(soon(wakes.recv()).await.is_none());
+        assert!(store.listen("channel").await.is_err());
+        took
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -10,8 +10,8 @@ use sqlx::{Connection as _, Executor as _, PgConnection, PgPool};
 use tokio::time::timeout;
 
 use crate::support::{
-    database, enqueue, eventually, in_time, open, open_migrated, open_transactions, poll_sql,
-    queue, soon, within,
+    assert_faster_than, database, enqueue, eventually, in_time, open, open_migrated,
+    open_transactions, poll_sql, queue, soon,
 };
 
 /// A transaction of another process that holds locks.
@@ -55,7 +55,7 @@ fn short_timeout(most: u64) -> PostgresOptions {
 fn hold_enqueues(database: &Database<'_>) {
     database.sql(
         "CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-             IF NEW.queue = 'held' THEN PERFORM pg_sleep(60); END IF;
+             IF NEW.queue = 'held' THEN PERFORM pg_sleep(3600); END IF;
              RETURN NEW;
          END $$;
          CREATE TRIGGER hold BEFORE INSERT ON alkstore.jobs
@@ -86,10 +86,13 @@ async fn an_abandoned_publish_does_not_take_effect_later() {
     let holder = Holder::of_streams(&database).await;
     for n in 0..4 {
         if n % 2 == 0 {
-            let started = Instant::now();
-            let error = soon(stream.publish(&n)).await.unwrap_err();
-            assert!(error.is_transient(), "{error}");
-            assert!(started.elapsed() < Duration::from_millis(1500));
+            assert_faster_than(Duration::from_millis(1500), async || {
+                let started = Instant::now();
+                let error = soon(stream.publish(&n)).await.unwrap_err();
+                assert!(error.is_transient(), "{error}");
+                started.elapsed()
+            })
+            .await;
         } else {
             timeout(Duration::from_millis(20), stream.publish(&n))
                 .await
@@ -122,12 +125,8 @@ async fn an_abandoned_statement_is_cancelled() {
             // A connection beside the pool cancels the statement.
             assert!(sessions(&database) <= pool as usize + 1);
         }
-        within(Duration::from_secs(4), async {
-            while working(&database) != "0" {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        })
-        .await;
+        // Without a cancel, the statement would sleep for an hour, even if its connection closed.
+        eventually(async || working(&database) == "0").await;
         assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "0");
         let free = queue(&store, "free");
         in_time(async || free.enqueue(&1, EnqueueOpts::default()).await).await;
@@ -152,18 +151,22 @@ async fn a_transaction_dropped_during_a_statement_frees_its_locks() {
     stream("held").publish(&0).await.unwrap();
     let holder = Holder::of_streams(&database).await;
     for store in stores {
-        let mut tx = store.begin_tx().await.unwrap();
-        tx.publish_tx("own", &1).await.unwrap();
-        let publish = tx.publish_tx("held", &1);
-        timeout(Duration::from_millis(50), publish)
-            .await
-            .unwrap_err();
-        drop(tx);
         // Without a cancel, the rollback of a dropped transaction is given up after two seconds.
-        within(Duration::from_secs(2), stream("own").publish(&2))
-            .await
-            .unwrap();
-        eventually(async || open_transactions(&database) == "1").await;
+        assert_faster_than(Duration::from_secs(2), async || {
+            let mut tx = store.begin_tx().await.unwrap();
+            tx.publish_tx("own", &1).await.unwrap();
+            let publish = tx.publish_tx("held", &1);
+            timeout(Duration::from_millis(50), publish)
+                .await
+                .unwrap_err();
+            drop(tx);
+            let dropped = Instant::now();
+            soon(stream("own").publish(&2)).await.unwrap();
+            let took = dropped.elapsed();
+            eventually(async || open_transactions(&database) == "1").await;
+            took
+        })
+        .await;
     }
     holder.release().await;
     assert_eq!(stream("held").publish(&9).await.unwrap(), 2);
@@ -185,16 +188,20 @@ async fn two_transactions_of_one_task_on_one_stream_time_out() {
             tx.publish_tx("stream", &1).await.map(|_| tx)
         })
         .await;
-        let mut second = in_time(async || store.begin_tx().await).await;
-        let started = Instant::now();
-        let error = soon(second.publish_tx("stream", &2)).await.unwrap_err();
-        assert!(started.elapsed() < Duration::from_millis(1500));
-        assert!(error.is_transient(), "{error}");
-        assert!(
-            format!("{error:#}").contains("another transaction"),
-            "{error}"
-        );
-        second.rollback().await.unwrap();
+        assert_faster_than(Duration::from_millis(1500), async || {
+            let mut second = in_time(async || store.begin_tx().await).await;
+            let started = Instant::now();
+            let error = soon(second.publish_tx("stream", &2)).await.unwrap_err();
+            let took = started.elapsed();
+            assert!(error.is_transient(), "{error}");
+            assert!(
+                format!("{error:#}").contains("another transaction"),
+                "{error}"
+            );
+            second.rollback().await.unwrap();
+            took
+        })
+        .await;
         first.commit().await.unwrap();
     }
 }

@@ -10,7 +10,7 @@ use sqlx::Executor as _;
 use sqlx::postgres::PgPoolOptions;
 use tokio::runtime::Runtime;
 
-use crate::support::{database, enqueue, open_with, queue, within};
+use crate::support::{database, enqueue, open_with, queue, soon, within};
 
 /// Time limit for the cleanup after a stopped runtime.
 const SOON: Duration = Duration::from_secs(5);
@@ -171,7 +171,7 @@ fn a_runtime_that_is_no_longer_driven_delays_no_wake() {
         lives.block_on(async {
             let mut claimed = 0;
             while claimed < 2 {
-                within(SOON, wakes.recv()).await.expect("it is open");
+                soon(wakes.recv()).await.expect("it is open");
                 claimed += there.claim_batch("w", 9).await.unwrap().len();
             }
         });

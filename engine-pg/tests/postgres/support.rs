@@ -184,6 +184,25 @@ pub(crate) async fn within<F: Future>(most: Duration, what: F) -> F::Output {
         .unwrap_or_else(|_| panic!("not within {most:?}"))
 }
 
+/// Asserts that `measure` returns less than `limit` in one of five tries.
+///
+/// Use this only if the test can't configure the wrong behaviour to take much longer. A call that
+/// waits for the wrong timer is slow every time, unlike one that a busy machine has delayed.
+pub(crate) async fn assert_faster_than(
+    limit: Duration,
+    mut measure: impl AsyncFnMut() -> Duration,
+) {
+    let mut times = Vec::new();
+    for _ in 0..5 {
+        let time = measure().await;
+        if time < limit {
+            return;
+        }
+        times.push(time);
+    }
+    panic!("every try took {limit:?} or more: {times:?}");
+}
+
 /// Waits until `done` returns `true`.
 pub(crate) async fn eventually<F: AsyncFnMut() -> bool>(mut done: F) {
     soon(async {

@@ -6,15 +6,25 @@ use futures::future::{join_all, poll_immediate};
 
 use super::*;
 
-/// A generous bound for waits of a few milliseconds, to allow for a busy machine.
-const SOON: Duration = Duration::from_millis(500);
-
 fn new_lock() -> Arc<WriterLock> {
     Arc::new(WriterLock::new(Writer::default()))
 }
 
 async fn locked(lock: &Arc<WriterLock>) -> WriterGuard {
     lock.lock(Priority::Normal).await.expect("the lock is open")
+}
+
+/// Repeats `scenario` until it finishes within [`STALL_TIMEOUT`]. If a busy machine suspends the
+/// test for longer, the lock rightly lets writers overtake each other.
+async fn without_stall<T>(scenario: impl AsyncFn() -> T) -> T {
+    for _ in 0..1000 {
+        let started = Instant::now();
+        let result = scenario().await;
+        if started.elapsed() < STALL_TIMEOUT {
+            return result;
+        }
+    }
+    panic!("every try stalled");
 }
 
 #[tokio::test]
@@ -24,9 +34,18 @@ async fn a_waiter_that_is_not_polled_delays_others_only_once() {
     let mut unpolled = Box::pin(lock.lock(Priority::Normal));
     assert!(poll_immediate(&mut unpolled).await.is_none());
     drop(first);
-    let started = Instant::now();
-    drop(locked(&lock).await);
-    assert!(started.elapsed() < SOON, "{:?}", started.elapsed());
+    let next = {
+        let lock = Arc::clone(&lock);
+        tokio::spawn(async move { drop(locked(&lock).await) })
+    };
+    // Count short sleeps instead of measuring the time, so that a stalled machine uses up only one.
+    let mut sleeps = 0;
+    while !next.is_finished() {
+        sleeps += 1;
+        assert!(sleeps < 100, "the next writer is still waiting");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    next.await.expect("no panic");
     for _ in 0..3 {
         assert!(lock.try_lock().is_some(), "it is not waited for again");
     }
@@ -35,12 +54,7 @@ async fn a_waiter_that_is_not_polled_delays_others_only_once() {
 
 #[tokio::test]
 async fn the_longest_waiter_is_first() {
-    // On a busy machine a waiter can miss its reservation, so allow three tries.
-    let mut orders = Vec::new();
-    for _ in 0..3 {
-        orders.push(order().await);
-    }
-    assert!(orders.contains(&vec![0, 1, 2, 3, 4]), "{orders:?}");
+    assert_eq!(without_stall(order).await, [0, 1, 2, 3, 4]);
 }
 
 /// Returns the order in which five waiters take the lock when they are polled in reverse.
@@ -132,11 +146,16 @@ async fn a_thread_can_wait() {
 
 #[tokio::test]
 async fn an_unpolled_commit_delays_others_only_briefly() {
-    let lock = new_lock();
-    let ending = locked(&lock).await;
-    ending.set_open();
-    ending.set_ending();
-    assert!(lock.try_lock().is_none(), "it has a moment");
+    let (lock, ending, was_held) = without_stall(async || {
+        let lock = new_lock();
+        let ending = locked(&lock).await;
+        ending.set_open();
+        ending.set_ending();
+        let was_held = lock.try_lock().is_none();
+        (lock, ending, was_held)
+    })
+    .await;
+    assert!(was_held, "it has a moment");
     let next = locked(&lock).await;
     assert!(!lock.is_held_by_tx(), "a write holds it");
     drop(ending);

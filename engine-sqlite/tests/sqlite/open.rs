@@ -1,6 +1,6 @@
 //! Opening databases.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use alkstore::engine::Open as _;
 use alkstore::{EnqueueOpts, Error, QueueOpts, Store};
@@ -9,17 +9,13 @@ use futures::FutureExt as _;
 use sqlx::Executor as _;
 use sqlx::sqlite::SqlitePoolOptions;
 
-use crate::support::{Files, chain};
+use crate::support::{Files, chain, long_timeout, soon};
 
 async fn refused(target: &str) -> String {
-    let started = Instant::now();
-    let error = Sqlite::open(target).await.expect_err("it does not open");
+    let opened = soon(long_timeout().open(target)).await;
+    let error = opened.expect_err("it does not open");
     assert!(matches!(error, Error::Database(_)), "{error:?}");
     assert!(!error.is_transient(), "{error:?}");
-    assert!(
-        started.elapsed() < Duration::from_secs(2),
-        "it is refused at once"
-    );
     chain(&error)
 }
 

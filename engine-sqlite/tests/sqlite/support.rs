@@ -66,6 +66,17 @@ pub(crate) fn short_timeout() -> SqliteOptions {
     SqliteOptions::new().busy_timeout(Duration::from_millis(200))
 }
 
+/// Options with a busy timeout of an hour. A call that ends within [`PATIENCE`] didn't wait for it.
+pub(crate) fn long_timeout() -> SqliteOptions {
+    SqliteOptions::new().busy_timeout(alkstore::HOUR)
+}
+
+/// Waits for a future that must be ready within [`PATIENCE`].
+pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
+    let output = tokio::time::timeout(PATIENCE, future).await;
+    output.expect("the future is ready in time")
+}
+
 /// Returns the messages of the error and of all its sources.
 pub(crate) fn chain(error: &Error) -> String {
     let mut text = error.to_string();

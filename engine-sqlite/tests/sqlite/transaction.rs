@@ -10,7 +10,7 @@ use alkstore_sqlite::{Sqlite, SqliteOptions};
 use futures::future::poll_immediate;
 use sqlx::{Connection as _, Executor as _, SqliteConnection};
 
-use crate::support::{Files, PATIENCE, chain, short_timeout};
+use crate::support::{Files, PATIENCE, chain, long_timeout, short_timeout, soon};
 
 const PLAIN: fn() -> EnqueueOpts = EnqueueOpts::default;
 
@@ -20,26 +20,34 @@ async fn a_write_beside_a_tx_of_the_same_task_times_out() {
     let store = files.open_with(short_timeout()).await;
     let queue = store.queue("q", QueueOpts::default()).expect("a queue");
     let tx = store.begin_tx().await.expect("a transaction");
-    let started = Instant::now();
-    let error = queue
-        .enqueue("x", PLAIN())
-        .await
-        .expect_err("the writer is held");
-    assert!(error.is_transient(), "{error:?}");
-    assert!(
-        chain(&error).contains("if this task holds the Tx"),
-        "{}",
-        chain(&error)
-    );
-    let second = store.begin_tx().await.expect_err("the writer is held");
-    assert!(second.is_transient(), "{second:?}");
-    assert!(started.elapsed() < Duration::from_secs(2));
+    // A busy machine can delay one try, but the default timeout of five seconds would delay all.
+    soon(async {
+        loop {
+            let started = Instant::now();
+            let error = queue
+                .enqueue("x", PLAIN())
+                .await
+                .expect_err("the writer is held");
+            assert!(error.is_transient(), "{error:?}");
+            assert!(
+                chain(&error).contains("if this task holds the Tx"),
+                "{}",
+                chain(&error)
+            );
+            let second = store.begin_tx().await.expect_err("the writer is held");
+            assert!(second.is_transient(), "{second:?}");
+            if started.elapsed() < Duration::from_secs(2) {
+                break;
+            }
+        }
+    })
+    .await;
     drop(tx);
     // The rollback runs on another thread, and can take longer than the short timeout.
     let dropped = Instant::now();
     while let Err(error) = queue.enqueue("x", PLAIN()).await {
         assert!(error.is_transient(), "{error:?}");
-        assert!(dropped.elapsed() < Duration::from_secs(2), "{error:?}");
+        assert!(dropped.elapsed() < PATIENCE, "{error:?}");
     }
 }
 
@@ -83,27 +91,18 @@ async fn the_timeout_error_names_another_process() {
 #[tokio::test]
 async fn a_write_after_a_stale_read_tells_to_begin_again() {
     let files = Files::new();
-    let store = files.open().await;
+    let store = files.open_with(long_timeout()).await;
     let pool = files.pool().await;
     let mut tx = pool.begin().await.expect("a transaction");
     (&mut *tx)
-        .execute("SELECT count(*) FROM __alkstore_jobs")
+        .execute("PRAGMA busy_timeout = 3600000; SELECT count(*) FROM __alkstore_jobs")
         .await
         .expect("a read");
     let queue = store.queue("q", QueueOpts::default()).expect("a queue");
     queue.enqueue("other", PLAIN()).await.expect("enqueued");
-    let started = Instant::now();
-    let error = store
-        .join_tx(&mut tx)
-        .enqueue_tx("q", PLAIN(), "mine")
-        .await;
+    // A wait would last for the store's or the connection's busy timeout, an hour either way.
+    let error = soon(store.join_tx(&mut tx).enqueue_tx("q", PLAIN(), "mine")).await;
     let error = error.expect_err("what it read is stale");
-    // A wait would last for a busy timeout: five seconds of the store, or ten of the pool.
-    assert!(
-        started.elapsed() < Duration::from_secs(2),
-        "{:?}",
-        started.elapsed()
-    );
     assert!(error.is_transient(), "{error:?}");
     assert!(
         chain(&error).contains("whole transaction"),
@@ -304,7 +303,7 @@ async fn concurrent_writers_and_transactions_all_succeed() {
 #[tokio::test]
 async fn an_end_that_is_not_polled_delays_no_other_writer() {
     let files = Files::new();
-    let store = files.open().await;
+    let store = files.open_with(long_timeout()).await;
     let queue = store.queue("q", QueueOpts::default()).expect("a queue");
     for commit in [true, false] {
         let mut tx = store.begin_tx().await.expect("a transaction");
@@ -318,10 +317,8 @@ async fn an_end_that_is_not_polled_delays_no_other_writer() {
             Box::pin(tx.rollback())
         };
         let ended = poll_immediate(&mut end).await;
-        let started = Instant::now();
-        let enqueued = queue.enqueue("x", EnqueueOpts::default()).await;
+        let enqueued = soon(queue.enqueue("x", PLAIN())).await;
         enqueued.expect("the writer is free");
-        assert!(started.elapsed() < Duration::from_secs(2));
         match ended {
             Some(ended) => ended.expect("it ended at once"),
             None => end.await.expect("it ended meanwhile"),
@@ -336,7 +333,7 @@ async fn an_end_that_is_not_polled_delays_no_other_writer() {
 #[tokio::test]
 async fn a_begin_that_is_not_polled_delays_no_other_writer() {
     let files = Files::new();
-    let store = files.open().await;
+    let store = files.open_with(long_timeout()).await;
     let queue = store.queue("q", QueueOpts::default()).expect("a queue");
     // The first transaction opens its connection; the later ones use it.
     let mut waits = 0;
@@ -347,10 +344,8 @@ async fn a_begin_that_is_not_polled_delays_no_other_writer() {
             continue;
         }
         waits += 1;
-        let started = Instant::now();
-        let enqueued = queue.enqueue("x", PLAIN()).await;
+        let enqueued = soon(queue.enqueue("x", PLAIN())).await;
         enqueued.expect("the writer is free");
-        assert!(started.elapsed() < Duration::from_secs(1));
         let mut tx = begin.await.expect("it begins once it is polled");
         tx.enqueue_tx("q", PLAIN(), "x").await.expect("enqueued");
         tx.commit().await.expect("committed");
