@@ -74,6 +74,10 @@ pub enum Extension {
     /// detect expiries, and a fan-in can be found while it has live members. These cases also use
     /// workflows, fan-ins, policies, debouncing and death notices.
     Liveness,
+    /// Retried steps, workflow handles, graceful cancellation, continuations and the workflow
+    /// policies. These cases also need everything that [`Extension::Liveness`] does, and a stopped
+    /// clock.
+    RunControl,
 }
 
 impl Extension {

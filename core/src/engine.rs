@@ -60,6 +60,9 @@
 //! - **Workflows** (which need fan-ins): [`Queues::has_runs`], [`Queues::begin_run`],
 //!   [`Queues::save_step`], [`Queues::suspend_run`], [`Queues::send_signal`],
 //!   [`Queues::requeue_run`], [`Queues::list_steps`], [`Queues::list_signals`].
+//! - **Workflow control** (which needs workflows): [`Queues::has_run_control`],
+//!   [`Queues::locate_run`], [`Queues::record_requeues`], [`Queues::request_cancel`],
+//!   [`Queues::end_run`], [`Queues::count_signals`].
 //! - **Debouncing**: [`Queues::enqueue_keyed`].
 //! - **Cancelling in a transaction**: [`Queues::cancel_job_in`].
 //! - **Cancelling and signalling by unique key**: [`Queues::find_unique`].
@@ -167,7 +170,10 @@ pub use queue::{
     MAX_EXPIRED_PER_CLAIM, MAX_EXPIRED_PER_FULL_CLAIM, MAX_LAPSED_PER_CLAIM, Outcome, Queues,
     RunAt, Settlement, SweepStep, Swept,
 };
-pub use run::{NewSignal, NewStep, RunPage, SavedStep, Signal, Step, StepKind};
+pub use run::{
+    CancelOutcome, CancelTarget, NewSignal, NewStep, RunAddress, RunEnd, RunIds, RunPage,
+    SavedStep, Signal, Step, StepKind,
+};
 pub use scheduler::{
     Advance, CatchUp, DueSchedule, NewSchedule, ScheduleOutlook, ScheduleSnapshot, Schedules,
 };

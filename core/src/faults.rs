@@ -106,6 +106,7 @@ struct State {
     /// How often each point was reached, so that repeats get distinct names.
     visits: HashMap<String, usize>,
     possible: Vec<Fault>,
+    mistake: Option<String>,
 }
 
 /// What the injector saw during one trial.
@@ -113,6 +114,8 @@ pub(crate) struct Recording {
     /// Whether the trial never reached the point of its planned fault.
     pub(crate) missed_fault: bool,
     pub(crate) possible_faults: Vec<Fault>,
+    /// The first misuse of the API, which fails the trial whatever its final state.
+    pub(crate) mistake: Option<String>,
 }
 
 impl FaultInjector {
@@ -132,6 +135,7 @@ impl FaultInjector {
         Recording {
             missed_fault: state.planned.is_some(),
             possible_faults: state.possible,
+            mistake: state.mistake,
         }
     }
 
@@ -139,6 +143,10 @@ impl FaultInjector {
         let mut state = locked(&self.state);
         state.work = work.map(|(kind, id, place)| format!("{kind} {id} in {place:?}"));
         state.step = None;
+    }
+
+    pub(crate) fn report_mistake(&self, mistake: String) {
+        locked(&self.state).mistake.get_or_insert(mistake);
     }
 
     pub(crate) fn set_step(&self, step: Option<&str>) {

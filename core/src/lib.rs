@@ -179,12 +179,13 @@ pub mod queues_and_jobs {
     pub use crate::queue::typed::TypedQueue;
 }
 
-/// Stored workflow steps and signals, and jobs that wait for other jobs.
+/// Workflow handles, stored steps and signals, and jobs that wait for other jobs.
 ///
 /// Write a workflow with [`worker::Attempt::step`], and a fan-in with [`JobBuilder::then`].
 pub mod workflows_and_fan_ins {
-    pub use crate::engine::{EndedMember, FanIn, MemberEnd, Signal, Step, StepKind};
+    pub use crate::engine::{CancelOutcome, EndedMember, FanIn, MemberEnd, Signal, Step, StepKind};
     pub use crate::queue::fan_in::send::{FanInBuilder, SentFanIn};
+    pub use crate::queue::workflow::{SignalName, SignalOutcome, Workflow};
 }
 
 /// Durable event streams and best-effort notifications.
@@ -318,6 +319,16 @@ mod spawnable {
         send(async move {
             let queue = store.queue("q", QueueOpts::default())?.typed();
             queue.each(&[1]).then(queue.job(&2)).send().await
+        });
+        send(async move {
+            let workflow = store.queue("q", QueueOpts::default())?.workflow(1);
+            let mut tx = store.begin_tx().await?;
+            workflow
+                .signal_tx(&mut tx, SignalName::new("s"), &1)
+                .await?;
+            workflow.request_cancel_tx(&mut tx).await?;
+            workflow.get_tx(&mut tx).await?;
+            workflow.wait(SECOND).await
         });
         send(tx.commit());
         send(async move {

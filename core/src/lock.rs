@@ -1,5 +1,6 @@
 //! Named locks with a lease and fencing tokens.
 
+pub(crate) mod dropped;
 pub(crate) mod held;
 
 use std::sync::Arc;

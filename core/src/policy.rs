@@ -3,6 +3,7 @@
 pub(crate) mod wait;
 
 use crate::engine::policy::Policy;
+use crate::engine::run::LACKS_RUN_CONTROL;
 use crate::engine::{Engine, HeldGroup};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
@@ -36,6 +37,12 @@ impl<E: Engine> Queue<E> {
     /// ```
     pub async fn set_policy(&self, policy: Policy) -> Result<()> {
         policy.check()?;
+        if policy.needs_run_control() && !self.engine_if_open()?.has_run_control() {
+            return Err(Error::database(
+                "setting a policy failed",
+                LACKS_RUN_CONTROL,
+            ));
+        }
         if policy.group_rate.is_some() && !self.engine_if_open()?.has_group_rates() {
             let lack = "the engine lacks per-group rate limits, see `Queues::has_group_rates`";
             return Err(Error::database("setting a policy failed", lack));

@@ -12,6 +12,7 @@ pub(crate) mod run;
 mod sweep;
 mod tx;
 pub(crate) mod typed;
+pub(crate) mod workflow;
 
 use std::iter::once;
 use std::sync::Arc;

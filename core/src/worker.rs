@@ -78,6 +78,7 @@ pub use source::Source;
 pub use source::deaths::Deaths;
 pub use source::events::{ByKey, Consumer, InBatches, OneByOne};
 pub use source::jobs::{Batches, Slots};
+pub use steps::{CallError, StepRetry};
 pub use summary::Summary;
 
 pub(crate) use failure::catch_panic;

@@ -11,8 +11,7 @@ use crate::headers::Headers;
 use crate::options::JobSettings;
 use crate::payload;
 
-/// The state of a job. Cancelled jobs are deleted, so they have no state. The same goes for acked
-/// jobs, unless the queue keeps them.
+/// The state of a job. Acked and cancelled jobs are normally deleted, and then have no state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -28,6 +27,16 @@ pub enum JobState {
     Waiting,
     /// Acked, and kept by [`Policy::keep_done`](crate::Policy::keep_done).
     Done,
+    /// Ended by [`Workflow::request_cancel`](crate::Workflow::request_cancel), and kept by
+    /// [`Policy::keep_done`](crate::Policy::keep_done).
+    Cancelled,
+}
+
+impl JobState {
+    /// Returns `true` for the final states that only `keep_done` retains.
+    pub(crate) fn is_kept(self) -> bool {
+        matches!(self, Self::Done | Self::Cancelled)
+    }
 }
 
 impl fmt::Display for JobState {
@@ -38,6 +47,7 @@ impl fmt::Display for JobState {
             Self::Dead => "dead",
             Self::Waiting => "waiting",
             Self::Done => "done",
+            Self::Cancelled => "cancelled",
         })
     }
 }
@@ -119,10 +129,10 @@ pub struct Job {
         with = "payload::text::optional"
     )]
     pub output: Option<Vec<u8>>,
-    /// When a done job was acked.
+    /// When a done or cancelled job finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub done_at: Option<i64>,
-    /// When a done job's retention ends. From then on, reads no longer return it.
+    /// When such a job's retention ends. From then on, reads no longer return it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_until: Option<i64>,
     /// The [fan-in](crate::FanIn::id) of which a live job is a member.
@@ -131,10 +141,14 @@ pub struct Job {
     /// The [fan-in](crate::FanIn::id) of which a live or dead job is the follow-up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fan_in: Option<i64>,
-    /// The workflow id, if the job has steps or signals. It equals the job's original id, and stays
-    /// the same if the job is requeued.
+    /// The workflow id, if the job has steps or signals or was requeued. It equals the job's
+    /// original id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_id: Option<i64>,
+    /// Whether a live or dead job was requeued but has never begun a workflow. Only set in exports
+    /// and by [`Operate::take_dead`](super::Operate::take_dead).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_plain_requeue: bool,
     /// Whether the queue has a policy. Only set on jobs returned by a claim.
     #[serde(skip)]
     pub has_policy: bool,
@@ -188,6 +202,7 @@ impl Job {
             member_of: None,
             fan_in: None,
             run_id: None,
+            is_plain_requeue: false,
             has_policy: false,
             is_limited: false,
         }
@@ -210,7 +225,7 @@ impl Job {
     pub fn has_lapsed(&self) -> bool {
         match (self.state, self.last_error.as_deref()) {
             (JobState::Dead, error) => error == Some(MAX_ATTEMPTS_EXCEEDED),
-            (JobState::Done, _) => false,
+            (JobState::Done | JobState::Cancelled, _) => false,
             (_, Some(error)) => error.starts_with(LAPSED_AFTER),
             (state, None) => self.attempts > i64::from(state == JobState::Processing),
         }

@@ -37,6 +37,8 @@ pub enum PolicyList {
     Waiting,
     /// Done jobs within their retention period, latest `kept_until` first.
     Done,
+    /// The same for cancelled jobs. Needs [workflow control](super::Queues::has_run_control).
+    Cancelled,
 }
 
 impl PolicyList {
@@ -45,7 +47,7 @@ impl PolicyList {
     pub fn position(self, job: &Job) -> JobPosition {
         match self {
             Self::Opened | Self::Waiting => [0, 0, job.id],
-            Self::Done => [0, !job.kept_until.unwrap_or(0), !job.id],
+            Self::Done | Self::Cancelled => [0, !job.kept_until.unwrap_or(0), !job.id],
         }
     }
 }
@@ -62,6 +64,8 @@ pub struct PolicyCounts {
     pub waiting: i64,
     /// Number of done jobs.
     pub done: i64,
+    /// Number of cancelled jobs that are kept.
+    pub cancelled: i64,
     /// How many seconds a claimable grouped job has gone unclaimed, if there is such a job.
     pub unclaimed_s: Option<i64>,
 }

@@ -13,7 +13,10 @@ use crate::engine::fan_in::{EndedMember, FanIn, NewFanIn, lacks_fan_ins};
 use crate::engine::job::Job;
 use crate::engine::policy::Policy;
 use crate::engine::policy::{Progress, lacks_policies};
-use crate::engine::run::{NewSignal, NewStep, RunPage, SavedStep, Signal, Step, lacks_runs};
+use crate::engine::run::{
+    CancelOutcome, CancelTarget, NewSignal, NewStep, RunAddress, RunEnd, RunIds, RunPage,
+    SavedStep, Signal, Step, lacks_run_control, lacks_runs,
+};
 use crate::engine::unique::{Enqueued, KeyedEnqueue};
 use crate::error::{Error, Result};
 pub use values::*;
@@ -515,7 +518,7 @@ pub trait Queues: Backend {
     }
 
     /// Stores a signal without locking the target job, and wakes the queue. Returns `false` if the
-    /// job isn't live or has expired.
+    /// job isn't live or has expired, except as [`NewSignal::reaches_dead`] allows.
     ///
     /// **Optional** (workflows). The default returns an error.
     fn send_signal(
@@ -556,5 +559,91 @@ pub trait Queues: Backend {
     fn list_signals(&self, page: RunPage) -> impl Future<Output = Result<Vec<Signal>>> + Send {
         let _ = page;
         async { Ok(Vec::new()) }
+    }
+
+    /// Returns `true` if the engine supports retried steps, workflow handles, graceful cancellation,
+    /// continuations, [`Policy::resume_priority()`] and [`Policy::free_group_on_wait()`].
+    ///
+    /// **Optional** (workflow control). The default returns `false`.
+    ///
+    /// Such an engine implements the methods below and the additional rules on [`NewStep`].
+    fn has_run_control(&self) -> bool {
+        false
+    }
+
+    /// Finds a workflow's job in one snapshot. The job needn't have any steps.
+    ///
+    /// **Optional** (workflow control). The default returns an error.
+    ///
+    /// An id finds a job in any state. A key finds the live job that has it, even if that has
+    /// expired, or else the dead job with this key and the highest id.
+    fn locate_run(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        queue: &str,
+        address: RunAddress<'_>,
+    ) -> impl Future<Output = Result<Option<RunIds>>> + Send {
+        let _ = (scope, queue, address);
+        async { Err(lacks_run_control()) }
+    }
+
+    /// Records the original ids of requeued jobs that haven't begun a workflow.
+    ///
+    /// **Optional** (workflow control). The default does nothing.
+    ///
+    /// Set each job's [`Job::run_id`] as [`Queues::requeue_run`] does, but don't mark the workflow
+    /// as begun. See [`Job::is_plain_requeue`].
+    fn record_requeues(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        jobs: &[RunIds],
+    ) -> impl Future<Output = Result<()>> + Send {
+        let _ = (scope, jobs);
+        async { Ok(()) }
+    }
+
+    /// Requests the cancellation of jobs without waiting for their locks, and wakes the queue. The
+    /// result is ignored for [`CancelTarget::Members`].
+    ///
+    /// **Optional** (workflow control). The default returns an error.
+    ///
+    /// End a live job at once, as for [`RunEnd::Cancelled`], if it isn't claimed or locked and
+    /// hasn't begun a workflow. For any other live or dead job, store the request as a [`Signal`]
+    /// with a negative number, the name `cancel` and the value `null`. No wait consumes it.
+    ///
+    /// A cancellation is *pending* while a workflow has such a request and no
+    /// [cancelled step](super::StepKind::Cancelled). It resumes a job that is suspended at a sleep,
+    /// signal wait or join, just as an awaited signal would. It doesn't resume a
+    /// [`Retry`](super::StepKind::Retry).
+    fn request_cancel(
+        &self,
+        scope: Scope<'_, Self::Conn>,
+        target: CancelTarget<'_>,
+    ) -> impl Future<Output = Result<CancelOutcome>> + Send {
+        let _ = (scope, target);
+        async { Err(lacks_run_control()) }
+    }
+
+    /// Ends a workflow's claim, commits, and wakes the queue. Returns `false` and changes nothing
+    /// if the claim is no longer valid.
+    ///
+    /// **Optional** (workflow control). The default returns an error.
+    fn end_run(
+        &self,
+        claim: &ClaimId<'_>,
+        end: RunEnd<'_>,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        let _ = (claim, end);
+        async { Err(lacks_run_control()) }
+    }
+
+    /// Counts each workflow's unconsumed signals, excluding cancellation requests.
+    ///
+    /// **Optional** (workflow control). The default returns zeros.
+    ///
+    /// A worker calls this before it acks workflows, so it must be cheap, and should use the same
+    /// connections as an ack.
+    fn count_signals(&self, run_ids: &[i64]) -> impl Future<Output = Result<Vec<u64>>> + Send {
+        async { Ok(vec![0; run_ids.len()]) }
     }
 }

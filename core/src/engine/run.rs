@@ -1,6 +1,8 @@
 //! Types for workflows, which the API calls *runs*. See
 //! [`Queues::has_runs`](super::Queues::has_runs).
 
+mod control;
+
 use std::fmt;
 
 use serde::de::DeserializeOwned;
@@ -9,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::{ClaimId, Job, JobState};
 use crate::error::{Error, Result};
 use crate::payload;
+pub use control::*;
 
-/// The method that recorded a [`Step`].
+/// The method that recorded a [`Step`], or the way in which it failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -23,8 +26,16 @@ pub enum StepKind {
     Sleep,
     /// [`Attempt::signal`](crate::worker::Attempt::signal).
     Signal,
-    /// [`Attempt::join`](crate::worker::Attempt::join).
+    /// [`Attempt::join`](crate::worker::Attempt::join) or
+    /// [`Attempt::call`](crate::worker::Attempt::call).
     Join,
+    /// An unfinished [`Attempt::try_step`](crate::worker::Attempt::try_step), whose next try is due
+    /// at the deadline. The value is an object with the number of `tries` and the last `error`.
+    Retry,
+    /// A `try_step` that has failed for good. The value has the same form as for `Retry`.
+    Failed,
+    /// A wait that was ended by a cancellation request. The value is the wait's original kind.
+    Cancelled,
 }
 
 impl StepKind {
@@ -36,14 +47,24 @@ impl StepKind {
             Self::Sleep => "sleep",
             Self::Signal => "signal",
             Self::Join => "join",
+            Self::Retry => "retry",
+            Self::Failed => "failed",
+            Self::Cancelled => "cancelled",
         }
     }
 
     /// Parses a [name](Self::name), for engines. Unknown names map to [`Self::Step`].
     #[must_use]
     pub fn named(name: &str) -> Self {
-        let waits = [Self::Sleep, Self::Signal, Self::Join];
-        let found = waits.into_iter().find(|kind| kind.name() == name);
+        let others = [
+            Self::Sleep,
+            Self::Signal,
+            Self::Join,
+            Self::Retry,
+            Self::Failed,
+            Self::Cancelled,
+        ];
+        let found = others.into_iter().find(|kind| kind.name() == name);
         found.unwrap_or(Self::Step)
     }
 }
@@ -102,7 +123,8 @@ impl Step {
     /// ```
     #[must_use]
     pub fn suspends(&self, job: &Job) -> bool {
-        job.state == JobState::Pending && self.suspended_by == Some(job.claims)
+        matches!(job.state, JobState::Pending | JobState::Waiting)
+            && self.suspended_by == Some(job.claims)
     }
 
     /// Decodes the value, if there is one.
@@ -133,7 +155,8 @@ impl Step {
 pub struct Signal {
     /// The [workflow's id](Job::run_id).
     pub run_id: i64,
-    /// A positive number that orders the workflow's signals.
+    /// A positive number that orders the workflow's signals. In an export, a negative number marks
+    /// a cancellation request.
     pub number: i64,
     /// The queue that the workflow's job is in.
     pub queue: String,
@@ -158,10 +181,20 @@ pub struct NewSignal<'a> {
     pub name: &'a str,
     /// The encoded value.
     pub value: &'a [u8],
+    /// Whether to store the signal even if the job is dead or expired. Always `false` unless the
+    /// engine has [workflow control](super::Queues::has_run_control).
+    pub reaches_dead: bool,
 }
 
 /// A workflow step or wait to store. If it has a value, it is complete. Otherwise the engine
 /// determines its state, as described on [`SavedStep`].
+///
+/// An engine with [workflow control](super::Queues::has_run_control) has three more rules:
+///
+/// - A [`StepKind::Retry`] stays unfinished although it has a value. Return [`SavedStep::Waits`].
+/// - A step with a value replaces the kind and value of an unfinished step with the same number.
+///   If that was a `Retry`, it replaces the deadline too, and `changes_job` is `true`.
+/// - Storing a [`StepKind::Cancelled`] deletes the workflow's cancellation requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NewStep<'a> {
@@ -202,6 +235,10 @@ pub enum SavedStep {
     Joined,
     /// The step is still waiting, until this unix second at the latest.
     Waits(i64),
+    /// The step is an unfinished wait that was saved without a value, and a
+    /// [cancellation is pending](super::Queues::request_cancel). This takes precedence over
+    /// signals, finished members and the deadline. The step stays unfinished.
+    CancelRequested,
 }
 
 /// A request for a page of steps or signals, ordered by workflow id and then number.

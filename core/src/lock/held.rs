@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Lock;
+use super::dropped::Holding;
 use crate::background::cleanup::{BeginOnDrop, CLEANUP_TIMEOUT, Cleanup};
 use crate::engine::{Engine, LONGEST_WAIT, Spawner};
 use crate::error::{Error, Result};
@@ -55,6 +56,9 @@ impl<E: Engine> Store<E> {
     ///
     /// `body` keeps running if the lock is lost. It should watch [`HeldLock::lost`] and protect its
     /// writes with [`Tx::assert_lock`](crate::Tx::assert_lock).
+    ///
+    /// A workflow can't hold a lock across a wait: suspending releases the lock and logs an error.
+    /// Use a [group](crate::Policy::group_limit()) to run workflows one at a time.
     ///
     /// # Errors
     ///
@@ -103,6 +107,7 @@ impl<E: Engine> Store<E> {
         let Some(guard) = self.hold_lock(name, ttl).await? else {
             return Ok(None);
         };
+        let _holding = Holding(name);
         let result = body(&guard.lock).await;
         guard.release().await;
         result.map(Some)

@@ -48,10 +48,11 @@ pub struct JobPage {
 }
 
 /// The name of each list in a cursor's string form.
-const LISTS: [(List, &str); 8] = [
+const LISTS: [(List, &str); 9] = [
     (List::Policy(PolicyList::Opened), "opened"),
     (List::Policy(PolicyList::Waiting), "waiting"),
     (List::Policy(PolicyList::Done), "done"),
+    (List::Policy(PolicyList::Cancelled), "cancelled"),
     (List::Jobs(JobList::Ready), "ready"),
     (List::Jobs(JobList::Delayed), "delayed"),
     (List::Jobs(JobList::Expiring), "expiring"),
@@ -180,6 +181,7 @@ impl<E: Engine> Queue<E> {
         let lists: &[List] = match state {
             JobState::Waiting => &[List::Policy(PolicyList::Waiting)],
             JobState::Done => &[List::Policy(PolicyList::Done)],
+            JobState::Cancelled => &[List::Policy(PolicyList::Cancelled)],
             JobState::Pending => &[
                 List::Jobs(JobList::Ready),
                 List::Policy(PolicyList::Opened),
@@ -224,6 +226,7 @@ impl<E: Engine> Queue<E> {
                         .list_jobs_within(queue, list, start, rows, size)
                         .await?
                 }
+                List::Policy(PolicyList::Cancelled) if !engine.has_run_control() => Vec::new(),
                 List::Policy(list) => {
                     engine
                         .list_policy_jobs(queue, list, start, rows, size)

@@ -6,7 +6,7 @@
 use super::jobs::JobPage;
 use crate::engine::{
     Engine, Enqueue, EnqueueOutcome, Job, JobState, KeyedEnqueue, NewFanIn, OnConflict, RunAt,
-    Scope, Topic,
+    RunIds, Scope, Topic,
 };
 use crate::error::Result;
 use crate::queue::Queue;
@@ -29,7 +29,8 @@ impl<E: Engine> Queue<E> {
     /// The new job keeps the payload, headers, options and position in its group, and its attempt
     /// count starts over. A [workflow](crate::worker::Attempt::step) also keeps its steps, step
     /// keys and signals. A [follow-up](crate::JobBuilder::then) stays attached to its fan-in, but a
-    /// requeued member is no longer part of one.
+    /// requeued member is no longer part of one. [`Queue::workflow`] still finds the job by its
+    /// original id.
     ///
     /// Returns `None` and changes nothing if there is no dead job with this id, or if a live job
     /// holds the same unique key. As an exception, a dead job that is blocking its group is
@@ -199,9 +200,9 @@ impl<E: Engine> Queue<E> {
         let mut plain = Vec::new();
         let mut unique = Vec::new();
         let mut new = Vec::new();
-        let mut follow_up_run_ids = Vec::new();
-        let mut plain_run_ids = Vec::new();
-        let mut unique_run_ids = Vec::new();
+        let mut follow_up_origins = Vec::new();
+        let mut plain_origins = Vec::new();
+        let mut unique_origins = Vec::new();
         for (dead, headers) in dead.iter().zip(&headers) {
             let job = to_enqueue(queue, dead, headers.as_deref());
             match dead
@@ -217,14 +218,14 @@ impl<E: Engine> Queue<E> {
                         requeued: dead.fan_in,
                         run_id: None,
                     };
-                    follow_up_run_ids.push(dead.run_id);
+                    follow_up_origins.push(dead);
                     let ids =
                         tx.run(async |engine, scope| engine.enqueue_fan_in(scope, &fan_in).await);
                     new.extend(ids.await?);
                 }
                 None => {
                     plain.push(job);
-                    plain_run_ids.push(dead.run_id);
+                    plain_origins.push(dead);
                 }
                 Some(key) => {
                     unique.push(KeyedEnqueue {
@@ -235,7 +236,7 @@ impl<E: Engine> Queue<E> {
                         longest_s: None,
                         gives_way: false,
                     });
-                    unique_run_ids.push(dead.run_id);
+                    unique_origins.push(dead);
                 }
             }
         }
@@ -253,13 +254,19 @@ impl<E: Engine> Queue<E> {
             new.push(enqueued.id);
         }
         // This must match the order in which `new` was filled.
-        let run_ids = [follow_up_run_ids, plain_run_ids, unique_run_ids].concat();
-        for (run_id, &job) in std::iter::zip(run_ids, &new) {
-            if let Some(run_id) = run_id {
+        let origins = [follow_up_origins, plain_origins, unique_origins].concat();
+        let mut not_begun = Vec::new();
+        for (dead, &job) in std::iter::zip(origins, &new) {
+            let run_id = dead.run_or_own_id();
+            if dead.run_id.is_none() || dead.is_plain_requeue {
+                not_begun.push(RunIds { run_id, job });
+            } else {
                 tx.run(async |engine, scope| engine.requeue_run(scope, run_id, job).await)
                     .await?;
             }
         }
+        tx.run(async |engine, scope| engine.record_requeues(scope, &not_begun).await)
+            .await?;
         tx.commit().await?;
         Ok(Requeued::As(new))
     }

@@ -37,9 +37,11 @@ pub enum Waited {
     Dead(Job),
     /// The wait timed out before the job finished. [`Job::progress`] has the latest progress.
     Live(Job),
-    /// The queue has no such job. It was cancelled, requeued or never committed, or is past its
+    /// The queue has no such job. It was deleted, requeued or never committed, or is past its
     /// retention.
     Unknown,
+    /// The job was ended by [`Workflow::request_cancel`](crate::Workflow::request_cancel).
+    Cancelled(Job),
 }
 
 enum Expiry {
@@ -81,15 +83,7 @@ impl<E: Engine> Queue<E> {
     /// ```
     pub async fn wait(&self, id: i64, timeout: Duration) -> Result<Waited> {
         let deadline = Instant::now() + timeout.min(LONGEST_WAIT);
-        if self.policy().await?.keep_done_s.is_none() {
-            return Err(Error::InvalidArgument {
-                argument: "queue",
-                value: self.name().to_owned(),
-                reason: "this queue deletes completed jobs; set a policy with `keep_done` to \
-                     wait for them"
-                    .into(),
-            });
-        }
+        self.check_keeps_done().await?;
         let mut has_seen_expiry = false;
         loop {
             // Register before reading, so that we don't miss a job finishing in between.
@@ -102,6 +96,7 @@ impl<E: Engine> Queue<E> {
             let is_last = ended.is_none() && has_seen_expiry;
             match job.state {
                 JobState::Done => return Ok(Waited::Done(job)),
+                JobState::Cancelled => return Ok(Waited::Cancelled(job)),
                 JobState::Dead => return Ok(Waited::Dead(job)),
                 _ if is_last => return Ok(Waited::Live(job)),
                 _ => {}
@@ -129,6 +124,19 @@ impl<E: Engine> Queue<E> {
                 }
             }
         }
+    }
+
+    pub(crate) async fn check_keeps_done(&self) -> Result<()> {
+        if self.policy().await?.keep_done_s.is_none() {
+            return Err(Error::InvalidArgument {
+                argument: "queue",
+                value: self.name().to_owned(),
+                reason: "this queue deletes completed jobs; set a policy with `keep_done` to \
+                     wait for them"
+                    .into(),
+            });
+        }
+        Ok(())
     }
 
     async fn expiry_of(&self, job: &Job) -> Result<Expiry> {

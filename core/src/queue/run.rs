@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::Queue;
 use crate::engine::run::lacks_runs;
 use crate::engine::{
-    EXPORT_PAGE_BYTES, Engine, Job, NewSignal, RunPage, Scope, Signal, Step, Topic,
+    EXPORT_PAGE_BYTES, Engine, Job, NewSignal, RunAddress, RunPage, Scope, Signal, Step, Topic,
 };
 use crate::error::Result;
 use crate::faults::Write;
@@ -20,19 +20,13 @@ use crate::{name, payload};
 /// Exclusive limit on the encoded size of a step's or signal's value, in bytes.
 pub(crate) const VALUE_LIMIT: usize = 1 << 20;
 
-/// The job that a signal is for.
-#[derive(Clone, Copy)]
-enum Address<'a> {
-    Id(i64),
-    Key(&'a str),
-}
-
 impl<E: Engine> Queue<E> {
     /// Sends a signal to a workflow, whose handler receives it from
     /// [`Attempt::signal`](crate::worker::Attempt::signal).
     ///
     /// `id` is the job's id or its [workflow id](Job::run_id). If the queue has no such live job,
-    /// this stores nothing and returns `false`.
+    /// this stores nothing and returns `false`. Prefer [`Workflow::signal`](crate::Workflow::signal),
+    /// which is typed and also reaches a dead workflow.
     ///
     /// If the handler isn't waiting for `name` yet, the signal is kept until it does. Every call
     /// sends a separate signal. Unconsumed signals are deleted with the job.
@@ -60,7 +54,7 @@ impl<E: Engine> Queue<E> {
     where
         V: Serialize + Sync + ?Sized,
     {
-        self.send_signal(Address::Id(id), name, &encode(name, value)?)
+        self.send_signal(RunAddress::Id(id), name, &encode_signal(name, value)?)
             .await
     }
 
@@ -85,7 +79,7 @@ impl<E: Engine> Queue<E> {
         V: Serialize + Sync + ?Sized,
     {
         name::check_local(key)?;
-        self.send_signal(Address::Key(key), name, &encode(name, value)?)
+        self.send_signal(RunAddress::Key(key), name, &encode_signal(name, value)?)
             .await
     }
 
@@ -118,7 +112,7 @@ impl<E: Engine> Queue<E> {
         C: HasConnection<E::Conn>,
         V: Serialize + Sync + ?Sized,
     {
-        self.send_signal_tx(tx, Address::Id(id), name, &encode(name, value)?)
+        self.send_signal_tx(tx, RunAddress::Id(id), name, &encode_signal(name, value)?)
             .await
     }
 
@@ -150,11 +144,11 @@ impl<E: Engine> Queue<E> {
         V: Serialize + Sync + ?Sized,
     {
         name::check_local(key)?;
-        self.send_signal_tx(tx, Address::Key(key), name, &encode(name, value)?)
+        self.send_signal_tx(tx, RunAddress::Key(key), name, &encode_signal(name, value)?)
             .await
     }
 
-    async fn send_signal(&self, to: Address<'_>, name: &str, value: &[u8]) -> Result<bool> {
+    async fn send_signal(&self, to: RunAddress<'_>, name: &str, value: &[u8]) -> Result<bool> {
         let call = pin!(self.signal_in(self.engine_if_open()?, Scope::AutoCommit, to, name, value));
         self.store.with_fault_point(Write::Signal, call).await
     }
@@ -162,7 +156,7 @@ impl<E: Engine> Queue<E> {
     async fn send_signal_tx<C: HasConnection<E::Conn>>(
         &self,
         tx: &mut Tx<E, C>,
-        to: Address<'_>,
+        to: RunAddress<'_>,
         name: &str,
         value: &[u8],
     ) -> Result<bool> {
@@ -175,7 +169,7 @@ impl<E: Engine> Queue<E> {
         &self,
         engine: &E,
         mut scope: Scope<'_, E::Conn>,
-        to: Address<'_>,
+        to: RunAddress<'_>,
         name: &str,
         value: &[u8],
     ) -> Result<bool> {
@@ -188,8 +182,8 @@ impl<E: Engine> Queue<E> {
         // case, look the key up again and signal the new job.
         loop {
             let found = match to {
-                Address::Id(id) => Some(id),
-                Address::Key(key) => engine.find_unique(scope.reborrow(), queue, key).await?,
+                RunAddress::Id(id) => Some(id),
+                RunAddress::Key(key) => engine.find_unique(scope.reborrow(), queue, key).await?,
             };
             let Some(id) = found.filter(|id| Some(*id) != tried) else {
                 return Ok(false);
@@ -199,6 +193,7 @@ impl<E: Engine> Queue<E> {
                 id,
                 name,
                 value,
+                reaches_dead: false,
             };
             if engine.send_signal(scope.reborrow(), &signal).await? {
                 return Ok(true);
@@ -208,7 +203,7 @@ impl<E: Engine> Queue<E> {
     }
 }
 
-fn encode<V: Serialize + ?Sized>(name: &str, value: &V) -> Result<Vec<u8>> {
+pub(super) fn encode_signal<V: Serialize + ?Sized>(name: &str, value: &V) -> Result<Vec<u8>> {
     name::check_local(name)?;
     payload::encode(value, VALUE_LIMIT)
 }

@@ -140,6 +140,7 @@ impl Explorer {
     /// Returns a [`Finding`]:
     ///
     /// - for the first trial that fails or takes longer than a minute of real time;
+    /// - if a workflow suspends inside [`Store::run_locked`];
     /// - if no trial fails but one never reached its point, which means that the handlers aren't
     ///   deterministic;
     /// - if no trial has the name given to [`Explorer::only`].
@@ -277,7 +278,11 @@ impl<E: Engine, S: Clone + Send + Sync + 'static> Processes<'_, E, S> {
             }
         };
         *locked(self.failures) = failures;
-        Ok(injector.disarm())
+        let recording = injector.disarm();
+        match recording.mistake {
+            Some(mistake) => Err(mistake.into()),
+            None => Ok(recording),
+        }
     }
 
     async fn drain(&self, store: &Store<E>) -> Result<Vec<FailedAttempt>, Failure> {

@@ -70,7 +70,7 @@ pub(super) async fn describe_leftovers<E: Engine>(store: &Store<E>) -> Vec<Strin
     let live_run = |record: &Record| match record {
         Record::Job(job) | Record::ExtendedJob(job) => job
             .run_id
-            .filter(|_| !matches!(job.state, JobState::Dead | JobState::Done)),
+            .filter(|_| job.state != JobState::Dead && !job.state.is_kept()),
         _ => None,
     };
     let live_runs = Vec::from_iter(records.iter().filter_map(live_run));
@@ -83,7 +83,7 @@ pub(super) async fn describe_leftovers<E: Engine>(store: &Store<E>) -> Vec<Strin
 
 fn describe(record: &Record, live_runs: &[i64]) -> Option<String> {
     Some(match record {
-        Record::Job(job) | Record::ExtendedJob(job) if job.state != JobState::Done => {
+        Record::Job(job) | Record::ExtendedJob(job) if !job.state.is_kept() => {
             format!("job {} in {:?} is still {}", job.id, job.queue, job.state)
         }
         Record::Step(wait) if wait.ended_at.is_none() && live_runs.contains(&wait.run_id) => {
@@ -92,6 +92,10 @@ fn describe(record: &Record, live_runs: &[i64]) -> Option<String> {
                 wait.run_id, wait.kind, wait.name
             )
         }
+        Record::Signal(request) if request.number < 0 => format!(
+            "workflow {} has not seen a cancellation request",
+            request.run_id
+        ),
         Record::Signal(signal) => {
             format!(
                 "workflow {} has not consumed a signal {:?}",

@@ -36,10 +36,10 @@ pub struct Export<E: Engine> {
 enum Cursor {
     LastIds,
     Policies,
-    /// The done jobs in `queues[index]`. They are read before live jobs, so that a job that
-    /// completes during the export doesn't appear as both.
+    /// The done or cancelled jobs in `queues[index]`. They are read before live jobs, so that a job
+    /// that completes during the export doesn't appear as both.
     Done {
-        queues: Arc<[String]>,
+        queues: Arc<[(String, PolicyList)]>,
         index: usize,
         after: JobPosition,
     },
@@ -339,8 +339,18 @@ impl<E: Engine> Export<E> {
         let counts = engine.count_policy_jobs(&names, 1).await?;
         let mut policies = Vec::new();
         let mut with_done = Vec::new();
-        for (queue, PolicyCounts { policy, done, .. }) in std::iter::zip(queues, counts) {
-            with_done.extend((done > 0).then(|| queue.clone()));
+        for (
+            queue,
+            PolicyCounts {
+                policy,
+                done,
+                cancelled,
+                ..
+            },
+        ) in std::iter::zip(queues, counts)
+        {
+            with_done.extend((done > 0).then(|| (queue.clone(), PolicyList::Done)));
+            with_done.extend((cancelled > 0).then(|| (queue.clone(), PolicyList::Cancelled)));
             policies.extend((!policy.is_empty()).then_some(Record::Policy { queue, policy }));
         }
         Ok((
@@ -355,11 +365,11 @@ impl<E: Engine> Export<E> {
 
     async fn done(
         &self,
-        queues: &Arc<[String]>,
+        queues: &Arc<[(String, PolicyList)]>,
         index: usize,
         after: JobPosition,
     ) -> Result<(Vec<Record>, Cursor)> {
-        let Some(queue) = queues.get(index) else {
+        let Some((queue, list)) = queues.get(index) else {
             return Ok((
                 Vec::new(),
                 Cursor::Jobs {
@@ -371,10 +381,10 @@ impl<E: Engine> Export<E> {
         let jobs = self
             .store
             .engine_if_open()?
-            .list_policy_jobs(queue, PolicyList::Done, after, PAGE, EXPORT_PAGE_BYTES)
+            .list_policy_jobs(queue, *list, after, PAGE, EXPORT_PAGE_BYTES)
             .await?;
         let (index, after) = match jobs.last() {
-            Some(last) => (index, PolicyList::Done.position(last)),
+            Some(last) => (index, list.position(last)),
             None => (index + 1, JobList::START),
         };
         Ok((

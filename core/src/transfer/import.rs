@@ -8,7 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use crate::engine::{Engine, JobState, MemberEnd, Record, Scope, StepKind, locked};
+use crate::engine::run::LACKS_RUN_CONTROL;
+use crate::engine::{Engine, JobState, MemberEnd, Record, Scope, Step, StepKind, locked};
 use crate::error::{Error, Result};
 use crate::name;
 use crate::store::Store;
@@ -187,14 +188,11 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
         Record::Step(_) | Record::Signal(_) if !engine.has_runs() => LACKS_RUNS,
         Record::ExtendedJob(job) if job.run_id.is_some() && !engine.has_runs() => LACKS_RUNS,
         Record::FanIn(fan_in) if fan_in.run_id.is_some() && !engine.has_runs() => LACKS_RUNS,
-        Record::Step(step)
-            if step.number < 1
-                || step.deadline.is_some() == (step.kind == StepKind::Step)
-                || step.fan_in.is_some() != (step.kind == StepKind::Join)
-                || step.deadline.or(step.ended_at).is_none() =>
-        {
+        _ if needs_run_control(record) && !engine.has_run_control() => LACKS_RUN_CONTROL,
+        Record::Step(step) if !is_consistent(step) => {
             "`number` must be at least 1, a plain step needs `ended_at`, `deadline` must be set \
-             for waits only, and `fan_in` for joins only"
+             for waits only, and `fan_in` for joins only; a retried, failed or cancelled step \
+             needs a `value`"
         }
         Record::Job(job) if job.has_fan_in() || job.run_id.is_some() => {
             "a fan-in or workflow job must have the kind `extended_job`"
@@ -213,7 +211,7 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
             return crate::scheduler::check_storable(engine, schedule);
         }
         Record::Job(job)
-            if job.group.is_some() || matches!(job.state, JobState::Waiting | JobState::Done) =>
+            if job.group.is_some() || job.state == JobState::Waiting || job.state.is_kept() =>
         {
             "a grouped or done job must have the kind `extended_job`"
         }
@@ -223,7 +221,7 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
             "a waiting job must have a group or be a fan-in's follow-up"
         }
         Record::ExtendedJob(job)
-            if job.state == JobState::Done && job.done_at.and(job.kept_until).is_none() =>
+            if job.state.is_kept() && job.done_at.and(job.kept_until).is_none() =>
         {
             "a done job must have `done_at` and `kept_until`"
         }
@@ -241,6 +239,35 @@ fn check_storable<E: Engine>(engine: &E, record: &Record) -> Result<()> {
         value: format!("of the kind {}", fields["record"]),
         reason: reason.into(),
     })
+}
+
+fn needs_run_control(record: &Record) -> bool {
+    match record {
+        Record::ExtendedJob(job) => job.state == JobState::Cancelled,
+        Record::Policy { policy, .. } => policy.needs_run_control(),
+        Record::Step(step) => matches!(
+            step.kind,
+            StepKind::Retry | StepKind::Failed | StepKind::Cancelled
+        ),
+        Record::Signal(signal) => signal.number < 0,
+        _ => false,
+    }
+}
+
+fn is_consistent(step: &Step) -> bool {
+    let has_ended = step.ended_at.is_some();
+    let has_value = step.value.is_some();
+    let is_plain = step.deadline.is_none() && step.fan_in.is_none() && has_ended;
+    let is_timer = step.deadline.is_some() && step.fan_in.is_none();
+    let fits_kind = match step.kind {
+        StepKind::Step => is_plain,
+        StepKind::Failed => is_plain && has_value,
+        StepKind::Sleep | StepKind::Signal => is_timer,
+        StepKind::Retry => is_timer && has_value && !has_ended,
+        StepKind::Join => step.deadline.is_some() && step.fan_in.is_some(),
+        StepKind::Cancelled => step.deadline.is_some() && has_value && has_ended,
+    };
+    step.number >= 1 && fits_kind
 }
 
 fn refused(reason: String) -> Error {

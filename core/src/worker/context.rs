@@ -1,6 +1,7 @@
 //! The context that a handler receives along with its payload.
 
 mod steps;
+mod waits;
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -40,6 +40,8 @@ enum Kind {
     Interrupted,
     /// A retry would fail in the same way, so the job dies at once.
     Permanent,
+    /// A wait was ended by a cancellation request.
+    Cancelled,
 }
 
 impl Failure {
@@ -94,9 +96,52 @@ impl Failure {
         self.kind == Kind::Interrupted
     }
 
-    pub(crate) fn into_permanent(mut self) -> Self {
-        self.kind = Kind::Permanent;
-        self
+    /// Marks an error as not worth retrying.
+    ///
+    /// Returned from a handler, it makes the job die at once. Returned from the body of a
+    /// [`try_step`](super::Attempt::try_step), it skips the remaining tries. A stream consumer
+    /// that has a maximum number of attempts treats it as the event's last.
+    ///
+    /// ```
+    /// # use alkstore::worker::{Attempt, Failure};
+    /// async fn send(_: Attempt<()>, port: String) -> Result<(), Failure> {
+    ///     let port: u16 = port.parse().map_err(Failure::permanent)?;
+    ///     Ok(())
+    /// }
+    /// ```
+    #[doc(alias = "non_retryable")]
+    pub fn permanent(error: impl Into<Self>) -> Self {
+        Self {
+            kind: Kind::Permanent,
+            ..error.into()
+        }
+    }
+
+    pub(crate) fn into_cancelled(self) -> Self {
+        Self {
+            kind: Kind::Cancelled,
+            ..self
+        }
+    }
+
+    /// Returns `true` if a wait failed because of
+    /// [`Workflow::request_cancel`](crate::Workflow::request_cancel).
+    ///
+    /// After cleaning up, return the error to end the workflow as cancelled.
+    ///
+    /// ```
+    /// # use alkstore::worker::{Attempt, Failure};
+    /// async fn hold_seat(mut run: Attempt<()>, seat: u32) -> Result<(), Failure> {
+    ///     let slept = run.sleep("hold", alkstore::HOUR).await;
+    ///     if slept.as_ref().is_err_and(Failure::is_cancelled) {
+    ///         run.step("apologize", async || Ok(println!("seat {seat} is gone"))).await?;
+    ///     }
+    ///     slept
+    /// }
+    /// ```
+    #[must_use]
+    pub fn is_cancelled(&self) -> bool {
+        self.kind == Kind::Cancelled
     }
 
     pub(crate) fn is_permanent(&self) -> bool {

@@ -32,6 +32,7 @@ mod orphans;
 mod producer;
 mod reads;
 mod run_limit;
+mod signals;
 pub(crate) mod slot_usage;
 pub(crate) mod state;
 pub(crate) mod tracker;

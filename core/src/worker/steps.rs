@@ -12,10 +12,12 @@
 //! # Invariants
 //!
 //! - A step is saved only while the claim is valid.
-//! - Steps run one at a time, and a failed step can't be skipped.
+//! - Steps run one at a time, and a step can't be skipped unless its failure is stored.
 //! - Once the attempt has halted, no step starts and the handler's result is ignored.
 
+pub(crate) mod continuation;
 mod replay;
+mod retry;
 mod runner;
 
 use std::any::{Any, type_name};
@@ -33,10 +35,12 @@ use super::jobs::tracker::Tracker;
 use crate::engine::Engine;
 use crate::payload;
 use crate::queue::run::VALUE_LIMIT;
-use replay::failure;
-pub(crate) use replay::{Lookup, StepError, in_step};
+pub(crate) use replay::{Lookup, StepError, failure, in_step};
+pub use retry::StepRetry;
 pub(crate) use runner::Runner;
-use runner::Workflow;
+pub use runner::children::CallError;
+pub(crate) use runner::children::JoinValue;
+use runner::{CheckPayload, WorkflowRunner};
 
 const ENDED: &str = "the attempt has ended";
 
@@ -44,6 +48,7 @@ const ENDED: &str = "the attempt has ended";
 pub(crate) async fn execute<E: Engine, F>(
     tracker: &Arc<Tracker<E>>,
     job: &Arc<ClaimedJob>,
+    check_payload: CheckPayload,
     handler: impl FnOnce(Steps) -> F,
 ) where
     F: Future<Output = AttemptResult> + Send + 'static,
@@ -51,11 +56,11 @@ pub(crate) async fn execute<E: Engine, F>(
     if !gate::pass(tracker, job).await {
         return;
     }
-    let workflow = Arc::new(Workflow::new(tracker, job));
-    let handler = handler(Steps(Some(Arc::<Workflow<E>>::downgrade(&workflow))));
+    let workflow = Arc::new(WorkflowRunner::new(tracker, job, check_payload));
+    let handler = handler(Steps(Some(Arc::<WorkflowRunner<E>>::downgrade(&workflow))));
     let running = Arc::clone(&workflow);
     // Boxed, because each layer around this future would hold another copy of it.
-    let handler = Box::pin(async move { running.replay().run(handler).await });
+    let handler = Box::pin(async move { running.run(handler).await });
     let result = attempt::run(tracker, job, handler).await;
     tracker.finish(job, workflow.replay().verdict(result));
 }
@@ -89,15 +94,14 @@ impl Steps {
     /// the claim alive. Only a task that outlives the handler sees the resulting error.
     pub(crate) async fn unless_halted<T>(
         &self,
+        name: &str,
         step: impl Future<Output = Result<T, StepError>>,
     ) -> Result<T, Failure> {
         match step.await {
             Ok(value) => return Ok(value),
             Err(StepError::Failed(failure)) => {
-                if failure.is_permanent()
-                    && let Some(runner) = self.0.as_ref().and_then(Weak::upgrade)
-                {
-                    runner.replay().record_unstorable(&failure);
+                if let Some(runner) = self.0.as_ref().and_then(Weak::upgrade) {
+                    runner.replay().record_failure(name, &failure);
                 }
                 return Err(failure);
             }
@@ -110,7 +114,10 @@ impl Steps {
         Err(ENDED.into())
     }
 
-    pub(crate) fn workflow<E: Engine>(&self, name: &str) -> Result<Arc<Workflow<E>>, Failure> {
+    pub(crate) fn workflow<E: Engine>(
+        &self,
+        name: &str,
+    ) -> Result<Arc<WorkflowRunner<E>>, Failure> {
         let runner: Arc<dyn Any + Send + Sync> = self.runner(name)?;
         runner.downcast().map_err(|_| {
             let engine = type_name::<E>();
@@ -125,7 +132,7 @@ impl Steps {
 /// Encodes a step's value. A failure is permanent, because each retry would repeat the step's
 /// effect and still store nothing.
 pub(crate) fn encode<T: Serialize>(name: &str, value: &T) -> Result<Vec<u8>, Failure> {
-    payload::encode(value, VALUE_LIMIT).map_err(|error| failure(name, &error).into_permanent())
+    payload::encode(value, VALUE_LIMIT).map_err(|error| Failure::permanent(failure(name, &error)))
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(name: &str, value: Option<&[u8]>) -> Result<T, Failure> {

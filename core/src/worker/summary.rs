@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct Summary {
     /// Jobs that were done, and events that were processed.
     pub done: u64,
-    /// Attempts that snoozed their job or event.
+    /// Attempts that snoozed their job or event, or that suspended or continued their workflow.
     pub snoozed: u64,
     /// Attempts that failed and will be retried.
     pub retried: u64,
@@ -22,6 +22,10 @@ pub struct Summary {
     pub lost: u64,
     /// Consumers that stopped because an event ran out of attempts. The event remains unprocessed.
     pub stopped: u64,
+    /// Workflows whose handler returned a cancellation.
+    pub cancelled: u64,
+    /// Signals that done or cancelled workflows never received.
+    pub unconsumed_signals: u64,
 }
 
 /// How an attempt ended.
@@ -35,6 +39,7 @@ pub(crate) enum End {
     Lost,
     /// The last attempt at an event has failed, and its consumer stops.
     Stopped,
+    Cancelled,
 }
 
 impl End {
@@ -48,21 +53,30 @@ impl End {
             Self::Released => "released",
             Self::Lost => "lost",
             Self::Stopped => "stopped",
+            Self::Cancelled => "cancelled",
         }
     }
 }
 
 /// Counters behind a [`Summary`].
 #[derive(Debug, Default)]
-pub(crate) struct Counters([AtomicU64; 7]);
+pub(crate) struct Counters {
+    by_end: [AtomicU64; 8],
+    unconsumed_signals: AtomicU64,
+}
 
 impl Counters {
     pub(crate) fn add(&self, end: End, attempts: u64) {
-        self.0[end as usize].fetch_add(attempts, Ordering::Relaxed);
+        self.by_end[end as usize].fetch_add(attempts, Ordering::Relaxed);
+    }
+
+    pub(crate) fn add_unconsumed_signals(&self, signals: u64) {
+        self.unconsumed_signals
+            .fetch_add(signals, Ordering::Relaxed);
     }
 
     pub(crate) fn summary(&self) -> Summary {
-        let count = |end: End| self.0[end as usize].load(Ordering::Relaxed);
+        let count = |end: End| self.by_end[end as usize].load(Ordering::Relaxed);
         Summary {
             done: count(End::Done),
             snoozed: count(End::Snoozed),
@@ -71,6 +85,8 @@ impl Counters {
             released: count(End::Released),
             lost: count(End::Lost),
             stopped: count(End::Stopped),
+            cancelled: count(End::Cancelled),
+            unconsumed_signals: self.unconsumed_signals.load(Ordering::Relaxed),
         }
     }
 }

@@ -38,6 +38,12 @@ pub struct Policy {
     /// The rate limit for each group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_rate: Option<Rate>,
+    /// The lowest priority with which a suspended workflow resumes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resume_priority: Option<i64>,
+    /// Whether a workflow stops counting towards `group_limit` during a wait.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub free_group_on_wait: bool,
 }
 
 /// A number of claims in a period, see [`Policy::rate()`].
@@ -146,6 +152,39 @@ impl Policy {
         self
     }
 
+    /// Raises a workflow's priority to at least this value when it suspends, so that it resumes
+    /// ahead of a backlog of new jobs. The job keeps the raised priority.
+    ///
+    /// ```
+    /// // New jobs have priority 0 by default.
+    /// let finish_first = alkstore::Policy::default().resume_priority(1);
+    /// ```
+    #[must_use]
+    pub fn resume_priority(mut self, priority: i64) -> Self {
+        self.resume_priority = Some(priority);
+        self
+    }
+
+    /// Lets a group's next job start while a workflow sleeps or waits for a signal or a child.
+    /// Requires [`Policy::group_limit()`].
+    ///
+    /// The workflow becomes a [waiting](crate::JobState::Waiting) job. When its wait ends, it joins
+    /// the back of the group like a delayed job, and resumes once the group has room. A workflow
+    /// still keeps its place during a retry backoff, and in the queue of a by-key consumer.
+    ///
+    /// ```
+    /// let per_tenant = alkstore::Policy::default().group_limit(5).free_group_on_wait();
+    /// ```
+    #[must_use]
+    pub fn free_group_on_wait(mut self) -> Self {
+        self.free_group_on_wait = true;
+        self
+    }
+
+    pub(crate) fn needs_run_control(&self) -> bool {
+        self.resume_priority.is_some() || self.free_group_on_wait
+    }
+
     /// Returns `true` if a concurrency limit, rate limit or per-group rate limit is set.
     #[must_use]
     pub fn is_limited(&self) -> bool {
@@ -178,6 +217,11 @@ impl Policy {
             (None, Some(burst)) => ("burst", burst.to_string(), "it requires `rate` to be set"),
             _ if self.hold_on_dead && self.group_limit.is_none() => (
                 "hold_on_dead",
+                true.to_string(),
+                "it requires `group_limit` to be set",
+            ),
+            _ if self.free_group_on_wait && self.group_limit.is_none() => (
+                "free_group_on_wait",
                 true.to_string(),
                 "it requires `group_limit` to be set",
             ),

@@ -10,6 +10,7 @@ use crate::engine::{Engine, Enqueue, Job, NewFanIn, Scope, Topic, only};
 use crate::error::{Result, refused};
 use crate::faults::Write;
 use crate::queue::builder::JobBuilder;
+use crate::queue::request::Sent;
 use crate::store::Store;
 use crate::telemetry;
 use crate::tx::{HasConnection, Tx};
@@ -46,7 +47,7 @@ impl<'a, E: Engine, T> JobBuilder<'a, E, T, Vec<i64>> {
     }
 }
 
-impl<E: Engine, T: Serialize + Sync> JobBuilder<'_, E, T, Vec<i64>> {
+impl<E: Engine, T: Serialize + Sync, R: Sent> JobBuilder<'_, E, T, R> {
     /// Enqueues these jobs as children of the workflow `parent`, and returns the id of the fan-in
     /// that tracks them.
     pub(crate) async fn send_children(

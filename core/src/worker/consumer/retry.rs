@@ -103,7 +103,7 @@ impl<E: Engine> Instance<'_, E> {
                 let error = failure.message();
                 let max = part.rules.max_attempts;
                 shared.record_failure(part.stream.name(), offset, attempt, error);
-                if max.is_some_and(|max| attempt >= i64::from(max)) {
+                if max.is_some_and(|max| attempt >= i64::from(max) || failure.is_permanent()) {
                     return self
                         .give_up(chunk, error.to_owned(), started_at)
                         .await

@@ -1,17 +1,17 @@
-//! The workflow methods of [`Attempt`].
-
-use std::time::Duration;
+//! The methods of [`Attempt`] that run workflow steps.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Attempt;
-use crate::engine::{Engine, FanIn, StepKind};
+use crate::engine::{Engine, StepKind};
 use crate::name::stable_hash;
-use crate::queue::builder::JobBuilder;
+use crate::payload;
 use crate::tx::Tx;
 use crate::worker::Failure;
-use crate::worker::steps::{Lookup, Runner as _, StepError, Steps, decode, encode, in_step};
+use crate::worker::steps::{
+    Lookup, Runner as _, StepRetry, continuation, decode, encode, failure, in_step,
+};
 
 impl<S> Attempt<S> {
     /// Runs `body` **at least once** as a durable workflow step, and stores its result.
@@ -33,8 +33,8 @@ impl<S> Attempt<S> {
     ///
     /// Returns the error from `body`. You can call a failed step again, but no other step can start
     /// in this attempt until it succeeds. Failures aren't stored, so the step might succeed on
-    /// replay and send the handler down a different path. Return expected failures, such as a
-    /// declined card, as values.
+    /// replay and send the handler down a different path. To carry on after a failure, use
+    /// [`Attempt::try_step`].
     ///
     /// Also fails if the name is invalid or was already completed in this attempt, another step is
     /// running, a limit is reached, or the value doesn't decode as `T`. Every error includes the
@@ -67,6 +67,7 @@ impl<S> Attempt<S> {
             let runner = self.steps.runner(name)?;
             let running = match runner.find(name, StepKind::Step).await? {
                 Lookup::Completed(value) => return Ok(decode(name, value.as_deref())?),
+                Lookup::Failed(failure) => return Err(failure.into()),
                 Lookup::Open(running) => running,
             };
             runner.begin(name).await?;
@@ -77,7 +78,72 @@ impl<S> Attempt<S> {
             runner.save(running, Some(&value), None).await?;
             Ok(decode(name, Some(&value))?)
         };
-        self.steps.unless_halted(step).await
+        self.steps.unless_halted(name, step).await
+    }
+
+    /// Runs a step with its own retries and stores its final failure, so that the workflow can
+    /// compensate.
+    ///
+    /// The inner result is the body's, and is the same on every replay. Between tries the workflow
+    /// is suspended as in [`Attempt::sleep`]. A [permanent](Failure::permanent) error skips the
+    /// remaining tries. Crashes and panics use the job's attempts instead of tries.
+    ///
+    /// All tries share one [`step_key`](Attempt::step_key). You can change a `step` into a
+    /// `try_step` while workflows are running. A stored error is cut off at 16 KiB.
+    ///
+    /// # Errors
+    ///
+    /// The outer error covers the same cases as [`Attempt::step`], except for the body's errors.
+    /// It is also returned if `retry` is invalid or the engine can't retry steps.
+    ///
+    /// # Cancel safety
+    ///
+    /// Same as for [`Attempt::sleep`]. Use [`StepRetry::timeout`] to limit a try.
+    ///
+    /// ```
+    /// # use alkstore::worker::{Attempt, Failure, StepRetry};
+    /// # async fn book_flight(trip: u64) -> Result<(), Failure> { Ok(()) }
+    /// # async fn cancel_hotel(trip: u64) -> Result<(), Failure> { Ok(()) }
+    /// async fn book(run: Attempt<()>, trip: u64) -> Result<(), Failure> {
+    ///     let flight = run.try_step("flight", StepRetry::attempts(5), async || book_flight(trip).await);
+    ///     if let Err(error) = flight.await? {
+    ///         run.step("cancel hotel", async || cancel_hotel(trip).await).await?;
+    ///         return Err(Failure::permanent(error));
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    #[doc(alias = "saga")]
+    pub async fn try_step<T, F>(
+        &self,
+        name: &str,
+        retry: StepRetry,
+        body: F,
+    ) -> Result<Result<T, Failure>, Failure>
+    where
+        T: Serialize + DeserializeOwned,
+        F: AsyncFnOnce() -> Result<T, Failure>,
+    {
+        let step = async {
+            let runner = self.steps.runner(name)?;
+            let checked = retry.check().and(runner.check_control());
+            checked.map_err(|error| failure(name, &error))?;
+            let running = match runner.find(name, StepKind::Step).await? {
+                Lookup::Completed(value) => return Ok(Ok(decode(name, value.as_deref())?)),
+                Lookup::Failed(failure) => return Ok(Err(failure)),
+                Lookup::Open(running) => running,
+            };
+            runner.begin(name).await?;
+            // Encode at once, so that a value that isn't `Send` is never held across an `await`.
+            let result = retry.run(body()).await.map(|value| encode(name, &value));
+            let value = match result {
+                Ok(encoded) => encoded?,
+                Err(failure) => return runner.fail_try(running, retry, failure).await.map(Err),
+            };
+            runner.save(running, Some(&value), None).await?;
+            Ok(Ok(decode(name, Some(&value))?))
+        };
+        self.steps.unless_halted(name, step).await
     }
 
     /// Runs a workflow step in a transaction, so that its writes happen **exactly once**.
@@ -125,6 +191,7 @@ impl<S> Attempt<S> {
             let workflow = self.steps.workflow::<E>(name)?;
             let running = match workflow.find(name, StepKind::Step).await? {
                 Lookup::Completed(value) => return Ok(decode(name, value.as_deref())?),
+                Lookup::Failed(failure) => return Err(failure.into()),
                 Lookup::Open(running) => running,
             };
             let (mut tx, _permit) = workflow.begin_step(name).await?;
@@ -146,7 +213,7 @@ impl<S> Attempt<S> {
                 }
             }
         };
-        self.steps.unless_halted(step).await
+        self.steps.unless_halted(name, step).await
     }
 
     /// Returns how many attempts would remain if this one failed now.
@@ -169,7 +236,8 @@ impl<S> Attempt<S> {
     ///
     /// The key differs between steps and is the same on every attempt, even after the job is
     /// requeued or the database is copied. It consists of the workflow's id and a hash of the
-    /// queue, the payload and `name`, and has at most 36 letters, digits and hyphens.
+    /// queue, the payload and `name`, and has at most 36 letters, digits and hyphens. After each
+    /// [`continue_with`](Attempt::continue_with), every step gets a new key.
     ///
     /// ```
     /// let run = alkstore::testing::attempt(());
@@ -178,144 +246,51 @@ impl<S> Attempt<S> {
     #[doc(alias = "idempotency_key")]
     #[must_use]
     pub fn step_key(&self, name: &str) -> String {
-        let parts = [self.queue.as_bytes(), name.as_bytes(), &self.payload];
+        let mut hashed = [self.queue.as_bytes(), name.as_bytes(), &self.payload].join(&0);
+        if let Some(count) = continuation::count(&self.job) {
+            hashed.push(0);
+            hashed.extend(count.to_be_bytes());
+        }
         let run_id = self.job.run_or_own_id();
-        format!("{run_id}-{:016x}", stable_hash(parts.join(&0)))
+        format!("{run_id}-{:016x}", stable_hash(hashed))
     }
 
-    /// Suspends the workflow until `time` has passed since the first call with this name.
+    /// Starts the workflow over with a new payload and no steps. Use this instead of an endless
+    /// loop, whose history would keep growing.
     ///
-    /// The sleep can last up to a second longer. It occupies no slot and uses no attempt: the
-    /// worker drops the handler and replays it after the deadline, when this call returns.
+    /// On success the call never returns. The job becomes ready again with fresh attempts. It keeps
+    /// its id, unique key, position in its group, fan-in membership, expiry, unconsumed signals and
+    /// any pending cancellation. Continuations are counted in the header `alkstore-continuation`.
     ///
     /// # Errors
     ///
-    /// Same as for [`Attempt::step`].
+    /// Fails and changes nothing if a child job is still live, a step is running or has failed, the
+    /// payload is too large or doesn't decode as the handler's input, or the engine doesn't support
+    /// continuations.
     ///
     /// # Cancel safety
     ///
-    /// Not cancel safe, so don't use it in `select!`. A dropped future may already have stored the
-    /// deadline and suspended the job.
+    /// Not cancel safe. The workflow may start over even if the future is dropped.
     ///
     /// ```
-    /// # use alkstore::DAY;
     /// # use alkstore::worker::{Attempt, Failure};
-    /// async fn follow_up(mut run: Attempt<()>, _order: u64) -> Result<(), Failure> {
-    ///     run.sleep("before the review", 3 * DAY).await
+    /// async fn subscription(mut run: Attempt<()>, month: u32) -> Result<(), Failure> {
+    ///     run.step("bill", async || Ok(println!("billing month {month}"))).await?;
+    ///     run.sleep("month", 30 * alkstore::DAY).await?;
+    ///     run.continue_with(&(month + 1)).await
     /// }
     /// ```
-    pub async fn sleep(&mut self, name: &str, time: Duration) -> Result<(), Failure> {
-        let steps = &self.steps;
-        steps
-            .unless_halted(wait(steps, name, StepKind::Sleep, time))
-            .await?;
-        Ok(())
-    }
-
-    /// Waits for a [signal](crate::Queue::signal) with this name, or returns `None` after
-    /// `timeout`.
-    ///
-    /// Each call consumes the oldest matching signal, and returns the same result on replay. If
-    /// there is no signal yet, the workflow is suspended as in [`Attempt::sleep`]. You can wait for
-    /// the same name repeatedly, for example in a loop.
-    ///
-    /// A signal that arrives after the timeout is still returned if it is stored by the time the
-    /// handler checks.
-    ///
-    /// # Errors
-    ///
-    /// Same as for [`Attempt::step`]. A signal that doesn't decode as `T` is still consumed, so the
-    /// call fails on every attempt.
-    ///
-    /// # Cancel safety
-    ///
-    /// Same as for [`Attempt::sleep`]. A dropped future may have consumed a signal, which the call
-    /// then returns on replay.
-    ///
-    /// ```
-    /// # use alkstore::DAY;
-    /// # use alkstore::worker::{Attempt, Failure};
-    /// async fn checkout(mut run: Attempt<()>, order: u64) -> Result<(), Failure> {
-    ///     match run.signal::<u64>("paid", DAY).await? {
-    ///         Some(cents) => println!("{cents} for order {order}"),
-    ///         None => println!("order {order} was not paid"),
-    ///     }
-    ///     Ok(())
-    /// }
-    /// ```
-    pub async fn signal<T: DeserializeOwned>(
+    #[doc(alias = "continue_as_new")]
+    pub async fn continue_with<T: Serialize + ?Sized>(
         &mut self,
-        name: &str,
-        timeout: Duration,
-    ) -> Result<Option<T>, Failure> {
+        payload: &T,
+    ) -> Result<(), Failure> {
+        const NAME: &str = "continue_with";
         let steps = &self.steps;
-        let signal = async {
-            match wait(steps, name, StepKind::Signal, timeout).await? {
-                None => Ok(None),
-                value => Ok(Some(decode(name, value.as_deref())?)),
-            }
-        };
-        steps.unless_halted(signal).await
-    }
-
-    /// Enqueues child jobs and waits until they have all finished or `timeout` has passed.
-    ///
-    /// The children are enqueued once, as members of a [fan-in](JobBuilder::then), and the workflow
-    /// is suspended as in [`Attempt::sleep`]. Returns the fan-in's counts at the end of the wait.
-    /// Replays get the same counts.
-    ///
-    /// [`Store::ended_members`](crate::Store::ended_members) returns the children's final states
-    /// and outputs for as long as the workflow is kept. Children keep running after the timeout,
-    /// and after the workflow finishes, unless you call
-    /// [`Store::cancel_members`](crate::Store::cancel_members).
-    ///
-    /// # Errors
-    ///
-    /// Same as for [`Attempt::step_tx`] and [`JobBuilder::send`]. Also fails if a child has the
-    /// same queue and group as the workflow, because it would wait behind its parent.
-    ///
-    /// # Cancel safety
-    ///
-    /// Same as for [`Attempt::sleep`]. Either all children are enqueued or none are.
-    ///
-    /// ```
-    /// # use alkstore::{Engine, HOUR, Store, TypedQueue};
-    /// # fn example<E: Engine>(store: Store<E>, albums: TypedQueue<E, Vec<u64>>, photos: TypedQueue<E, u64>) {
-    /// let worker = store.worker("albums", ()).handle(albums.slots(8), async move |mut run, album| {
-    ///     let resized = run.join("resize", photos.each(&album), HOUR).await?;
-    ///     println!("{} of {} photos are done", resized.done, resized.members);
-    ///     Ok(())
-    /// });
-    /// # }
-    /// ```
-    pub async fn join<E: Engine, T: Serialize + Sync>(
-        &mut self,
-        name: &str,
-        children: JobBuilder<'_, E, T, Vec<i64>>,
-        timeout: Duration,
-    ) -> Result<FanIn, Failure> {
-        let steps = &self.steps;
-        let join = async {
-            let workflow = steps.workflow::<E>(name)?;
-            let counts = match workflow.find(name, StepKind::Join).await? {
-                Lookup::Completed(counts) => counts,
-                Lookup::Open(running) => Some(workflow.join(running, children, timeout).await?),
-            };
-            Ok(decode(name, counts.as_deref())?)
-        };
-        steps.unless_halted(join).await
-    }
-}
-
-async fn wait(
-    steps: &Steps,
-    name: &str,
-    kind: StepKind,
-    timeout: Duration,
-) -> Result<Option<Vec<u8>>, StepError> {
-    let runner = steps.runner(name)?;
-    match runner.find(name, kind).await? {
-        Lookup::Completed(value) => Ok(value),
-        Lookup::Open(running) => runner.save(running, None, Some(timeout)).await,
+        let runner = steps.runner(NAME)?;
+        let payload = payload::encode(payload, runner.payload_limit());
+        let restart = async move { runner.continue_with(payload?).await };
+        let refused = steps.unless_halted(NAME, restart).await;
+        refused.map_err(|failure| failure.with_prefix("can't continue the workflow: "))
     }
 }

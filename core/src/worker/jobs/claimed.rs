@@ -1,6 +1,6 @@
 //! The data and resources of a claimed job. Its progress is tracked in [`state`](super::state).
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use crate::times::SECOND;
 use crate::worker::Shared;
 use crate::worker::handler::AttemptResult;
 use crate::worker::report::Reports;
+use crate::worker::steps::continuation::Continuation;
 
 /// The error of an attempt whose claim no longer holds.
 pub(crate) const CLAIM_LOST: &str = "its lease lapsed, or the job was cancelled";
@@ -25,6 +26,10 @@ pub(crate) enum Verdict {
     Returned(AttemptResult),
     /// A workflow is waiting at the step with this number.
     Suspended { step: i64 },
+    /// A workflow starts over with a new payload.
+    Continued(Arc<Continuation>),
+    /// A workflow has returned its cancellation.
+    Cancelled,
     /// The job goes back to the queue without using an attempt.
     Released { delay_s: i64 },
 }
@@ -41,6 +46,8 @@ pub(crate) struct ClaimedJob {
     pub(super) permit: Mutex<Option<OwnedSemaphorePermit>>,
     /// Keeps other jobs that may have crashed a worker from running; see `producer/suspects.rs`.
     pub(super) suspect_guard: OnceLock<Box<dyn Send + Sync>>,
+    pub(crate) is_workflow: AtomicBool,
+    pub(super) unconsumed_signals: AtomicU64,
     attempts: AtomicI64,
     output: OnceLock<Option<Vec<u8>>>,
 }
@@ -56,6 +63,8 @@ impl ClaimedJob {
         let interrupt = shared.cancel.child();
         Self {
             attempts: AtomicI64::new(job.attempts),
+            is_workflow: AtomicBool::new(job.run_id.is_some()),
+            unconsumed_signals: AtomicU64::new(0),
             job: Arc::new(job),
             claimed_at,
             reports: Arc::new(Reports::new(&shared.reporter, queue)),

@@ -9,16 +9,18 @@
 
 use std::iter::zip;
 use std::pin::pin;
+use std::slice::from_ref;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
 use tokio::task::yield_now;
 
 use super::claimed::{ClaimedJob, Verdict};
+use super::signals::count_unconsumed;
 use super::state::Revoked;
 use super::tracker::{State, Tracker, Verdicts};
 use crate::engine::log::Report;
-use crate::engine::{self, EXPIRED, Engine, Settlement, only};
+use crate::engine::{self, EXPIRED, Engine, RunEnd, Settlement, only};
 use crate::error::Result;
 use crate::faults::Write;
 use crate::queue::handle::{after_failure, storable};
@@ -54,6 +56,7 @@ pub(super) async fn write_ack_batch<E: Engine>(
     if jobs.is_empty() {
         return;
     }
+    count_unconsumed(&tracker.shared, jobs).await;
     let results = try_write(tracker, &acks(jobs)).await;
     let mut acked = Vec::with_capacity(jobs.len());
     for (job, written) in zip(jobs.drain(..), results) {
@@ -91,7 +94,12 @@ pub(super) async fn write_verdicts<E: Engine>(tracker: &Tracker<E>, mut inbox: V
 
 async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, verdict: Verdict) {
     let store = &tracker.shared.store;
-    if !matches!(verdict, Verdict::Returned(Ok(Outcome::Done))) {
+    if matches!(
+        verdict,
+        Verdict::Returned(Ok(Outcome::Done)) | Verdict::Cancelled
+    ) {
+        count_unconsumed(&tracker.shared, from_ref(&job)).await;
+    } else {
         // Progress can only be saved while the claim holds.
         job.reports.save_last(&job.job, store).await;
     }
@@ -110,7 +118,32 @@ async fn write_verdict<E: Engine>(tracker: &Tracker<E>, job: Arc<ClaimedJob>, ve
             let written = Box::pin(tracker.retry_while_leased(&job, suspend)).await;
             tracker.remove(&job, End::Snoozed, written);
         }
+        Verdict::Continued(next) => {
+            let end = RunEnd::Continue {
+                payload: &next.payload,
+                headers: &next.headers,
+            };
+            tracker.remove(&job, End::Snoozed, end_workflow(tracker, &job, end).await);
+        }
+        Verdict::Cancelled => {
+            let written = end_workflow(tracker, &job, RunEnd::Cancelled).await;
+            tracker.remove(&job, End::Cancelled, written);
+        }
     }
+}
+
+async fn end_workflow<E: Engine>(
+    tracker: &Tracker<E>,
+    job: &ClaimedJob,
+    end: RunEnd<'_>,
+) -> Result<bool> {
+    let store = &tracker.shared.store;
+    let claim = job.claim_id();
+    let write = || async {
+        let call = pin!(store.engine_if_open()?.end_run(&claim, end));
+        store.with_fault_point(Write::Settle, call).await
+    };
+    Box::pin(tracker.retry_while_leased(job, write)).await
 }
 
 async fn write_result<E: Engine>(

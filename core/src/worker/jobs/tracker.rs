@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::alarms::Alarms;
 use super::claimed::{CLAIM_LOST, ClaimedJob, Verdict};
+use super::signals::report_unconsumed;
 use super::slot_usage::SlotUsage;
 use super::state::{self, Action, Revoked, Uptime};
 use crate::backoff::Backoff;
@@ -258,6 +259,9 @@ impl<E: Engine> Tracker<E> {
         if end == End::Done && !keeps_output && claimed.output().is_some() {
             let cause = "its queue had no `keep_done` policy when the job was claimed";
             log(Report::OutputDropped, cause);
+        }
+        if matches!(end, End::Done | End::Cancelled) {
+            report_unconsumed(shared, claimed);
         }
         shared.counters.add(end, 1);
         if let Some(activity) = &shared.activity {

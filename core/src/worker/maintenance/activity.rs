@@ -53,7 +53,7 @@ impl Unrecorded {
             End::Done => AttemptCounts::new(1, 0, 0),
             End::Retried => AttemptCounts::new(0, 1, 0),
             End::Dead => AttemptCounts::new(0, 0, 1),
-            End::Snoozed | End::Released | End::Lost | End::Stopped => return,
+            End::Snoozed | End::Released | End::Lost | End::Stopped | End::Cancelled => return,
         };
         let mut queues = locked(&self.queues);
         if queues.is_empty() {

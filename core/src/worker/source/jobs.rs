@@ -146,11 +146,17 @@ where
             if in_tx {
                 return Box::pin(transaction::execute(tracker, job, attempt, handler));
             }
-            Box::pin(steps::execute(tracker, job, |steps| async move {
-                attempt.steps = steps;
-                let payload = payload::decode(&attempt.payload)?;
-                handler.call(None, attempt, payload).await
-            }))
+            let check_payload = |bytes: &[u8]| payload::decode::<T>(bytes).map(drop);
+            Box::pin(steps::execute(
+                tracker,
+                job,
+                check_payload,
+                |steps| async move {
+                    attempt.steps = steps;
+                    let payload = payload::decode(&attempt.payload)?;
+                    handler.call(None, attempt, payload).await
+                },
+            ))
         });
         worker.parts.push(Part::Queue(QueuePart {
             queue: self.queue,

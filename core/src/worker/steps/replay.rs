@@ -10,6 +10,8 @@ use std::time::Instant;
 
 use tokio::sync::{Notify, watch};
 
+use super::decode;
+use super::retry::FailedTries;
 use crate::engine::{Step, StepKind, locked};
 use crate::faults::FaultInjector;
 use crate::name;
@@ -46,9 +48,12 @@ struct State {
     last_number: i64,
     bytes: usize,
     halt: Option<Halt>,
-    /// Why the unfinished step's value couldn't be stored. Kept here because a handler that adds
-    /// context to the failure turns it into an ordinary one.
-    unstorable: Option<Failure>,
+    /// Why the first unfinished step last failed.
+    blocking_failure: Option<Failure>,
+    /// The error that a cancelled wait has returned to the handler.
+    cancellation: Option<Failure>,
+    /// The fan-ins of the joins that may still have live children.
+    fan_ins: Vec<i64>,
     /// Dropped when the attempt ends, which wakes any task still waiting in a halted step.
     alive: Option<watch::Sender<()>>,
 }
@@ -65,6 +70,8 @@ struct NameEntry {
 pub(crate) enum Lookup<'s> {
     /// The step completed earlier, with this value.
     Completed(Option<Vec<u8>>),
+    /// The step failed for good or was cancelled, and every replay gets this error.
+    Failed(Failure),
     /// The step is new, or is a wait that hasn't finished.
     Open(StepGuard<'s>),
 }
@@ -79,10 +86,13 @@ pub(crate) struct StepGuard<'s> {
     is_first_call: bool,
     /// The fan-in's id, if this is a join whose children have been enqueued.
     pub(super) fan_in: Option<i64>,
+    pub(super) failed_tries: i64,
+    /// Set if the step is stored as a [`StepKind::Retry`].
+    pub(super) next_try_at: Option<i64>,
     number: Option<i64>,
 }
 
-pub(super) fn failure(name: &str, reason: &impl Display) -> Failure {
+pub(crate) fn failure(name: &str, reason: &impl Display) -> Failure {
     in_step(name, format!("{reason:#}").into())
 }
 
@@ -108,16 +118,8 @@ impl ReplayState {
         if is_first_call {
             state.unfinished.push(name.to_owned());
         }
-        if self.is_running.load(Ordering::Acquire) {
-            let reason = "another step is running; steps run one after the other";
-            return Err(failure(name, &reason).into());
-        }
-        if let Some(other) = state.unfinished.first().filter(|other| *other != name) {
-            let reason = format!(
-                "step {other:?} has failed or was dropped, and would run again after a restart; to go on without it, let its body return a value"
-            );
-            return Err(failure(name, &reason).into());
-        }
+        self.check_not_blocked(state, Some(name))
+            .map_err(|reason| failure(name, &reason))?;
         self.is_running.store(true, Ordering::Release);
         injector.inspect(|injector| injector.set_step(Some(name)));
         Ok(StepGuard {
@@ -127,8 +129,35 @@ impl ReplayState {
             kind,
             is_first_call,
             fan_in: None,
+            failed_tries: 0,
+            next_try_at: None,
             number: None,
         })
+    }
+
+    /// Fails if a step is running, or if any step other than `next` is left unfinished.
+    fn check_not_blocked(&self, state: &State, next: Option<&str>) -> Result<(), String> {
+        if self.is_running.load(Ordering::Acquire) {
+            return Err("another step is running; steps run one after the other".to_owned());
+        }
+        let Some(other) = state
+            .unfinished
+            .first()
+            .filter(|other| Some(other.as_str()) != next)
+        else {
+            return Ok(());
+        };
+        let cause = state
+            .blocking_failure
+            .as_ref()
+            .map_or(String::new(), |cause| format!(" ({cause})"));
+        Err(format!(
+            "step {other:?} has failed or was dropped{cause}, and would run again after a restart; to go on without it, use `try_step`"
+        ))
+    }
+
+    pub(super) fn check_can_continue(&self) -> Result<(), String> {
+        self.check_not_blocked(&locked(&self.state), None)
     }
 
     pub(super) fn is_loaded(&self) -> bool {
@@ -147,7 +176,11 @@ impl ReplayState {
         for step in steps {
             state.last_number = step.number;
             state.bytes += step.page_bytes();
-            let name = state.name(&step.name, step.kind);
+            // A join only completes before its deadline if all of its children have finished.
+            let is_joined = step.kind == StepKind::Join
+                && step.ended_at.is_some_and(|at| Some(at) < step.deadline);
+            state.fan_ins.extend(step.fan_in.filter(|_| !is_joined));
+            let name = state.name(&step.name, called_as(&step));
             name.stored.push_back(step);
         }
     }
@@ -169,13 +202,30 @@ impl ReplayState {
     pub(super) fn record_completion(&self, name: &str, bytes: usize) {
         let state = &mut *locked(&self.state);
         state.has_progressed = true;
-        state.unstorable = None;
+        state.blocking_failure = None;
         state.unfinished.retain(|other| other != name);
         state.bytes += bytes;
     }
 
-    pub(super) fn record_unstorable(&self, failure: &Failure) {
-        locked(&self.state).unstorable = Some(failure.clone());
+    /// Remembers a step's failure if that step now blocks the others.
+    pub(super) fn record_failure(&self, name: &str, failure: &Failure) {
+        let state = &mut *locked(&self.state);
+        if state.unfinished.first().is_some_and(|first| first == name) {
+            state.blocking_failure = Some(failure.clone());
+        }
+    }
+
+    /// Returns the error of a wait that has just been stored as cancelled.
+    pub(super) fn record_cancellation(&self, name: &str) -> Failure {
+        locked(&self.state).cancel(name)
+    }
+
+    pub(super) fn add_fan_in(&self, id: i64) {
+        locked(&self.state).fan_ins.push(id);
+    }
+
+    pub(super) fn fan_ins(&self) -> Vec<i64> {
+        locked(&self.state).fan_ins.clone()
     }
 
     pub(crate) fn has_progressed(&self) -> bool {
@@ -183,7 +233,21 @@ impl ReplayState {
     }
 }
 
+/// Returns the kind that a stored step had before it failed or was cancelled.
+fn called_as(step: &Step) -> StepKind {
+    match step.kind {
+        StepKind::Retry | StepKind::Failed => StepKind::Step,
+        StepKind::Cancelled => step.value_as().ok().flatten().unwrap_or(step.kind),
+        kind => kind,
+    }
+}
+
 impl State {
+    fn cancel(&mut self, name: &str) -> Failure {
+        let error = failure(name, &"the workflow was cancelled").into_cancelled();
+        self.cancellation.insert(error).clone()
+    }
+
     fn name(&mut self, name: &str, kind: StepKind) -> &mut NameEntry {
         self.names.entry(name.to_owned()).or_insert(NameEntry {
             kind,
@@ -201,7 +265,7 @@ impl<'s> StepGuard<'s> {
         let is_first_call = self.is_first_call;
         let found = self.look_up();
         let is_finished = match &found {
-            Ok(Lookup::Completed(_)) => true,
+            Ok(Lookup::Completed(_) | Lookup::Failed(_)) => true,
             Ok(Lookup::Open(_)) => false,
             // An error such as a duplicate name recurs on replay, so it needn't block later steps.
             Err(_) => is_first_call,
@@ -233,14 +297,28 @@ impl<'s> StepGuard<'s> {
             }
             None => None,
         };
+        let failed_tries = |step: &Step| decode::<FailedTries>(self.name, step.value.as_deref());
         match stored {
+            Some(step) if step.kind == StepKind::Cancelled => {
+                return Ok(Lookup::Failed(state.cancel(self.name)));
+            }
+            Some(step) if step.kind == StepKind::Failed => {
+                return Ok(Lookup::Failed(failed_tries(&step)?.into_failure(self.name)));
+            }
+            Some(step) if step.kind == StepKind::Retry => {
+                self.number = Some(step.number);
+                self.failed_tries = failed_tries(&step)?.tries;
+                self.next_try_at = step.deadline;
+            }
             Some(step) if step.ended_at.is_some() => return Ok(Lookup::Completed(step.value)),
             Some(wait) => {
                 self.number = Some(wait.number);
                 self.fan_in = wait.fan_in;
             }
             None if state.last_number >= MAX_STEPS => {
-                return refuse(&format!("a run has at most {MAX_STEPS} steps"));
+                return refuse(&format!(
+                    "a run has at most {MAX_STEPS} steps; use `continue_with` in long loops"
+                ));
             }
             None if state.bytes >= MAX_BYTES => {
                 return refuse("the values of the run have reached 16 MiB");

@@ -3,30 +3,35 @@
 //! Database errors halt the attempt instead of being returned, so that the handler can't mistake an
 //! outage for a failed step.
 
+pub(super) mod children;
+mod tries;
+
 use std::any::Any;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use futures::future::BoxFuture;
-use serde::Serialize;
+use futures::future::{BoxFuture, OptionFuture};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::continuation::Continuation;
 use super::replay::{Halt, Lookup, ReplayState, StepError, StepGuard, failure};
-use crate::engine::run::lacks_runs;
-use crate::engine::{Engine, NewStep, RunPage, SavedStep, StepKind};
+use super::retry::StepRetry;
+use crate::engine::run::{lacks_run_control, lacks_runs};
+use crate::engine::{Engine, NewStep, RunPage, SavedStep, Scope, StepKind};
 use crate::error::{Error, Result};
 use crate::faults::Write;
-use crate::queue::builder::JobBuilder;
+use crate::lock::dropped::locks_dropped_by;
 use crate::store::Store;
 use crate::tx::{OwnClaim, Tx};
 use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob};
 use crate::worker::jobs::executor::attempt::with_limit_paused;
 use crate::worker::jobs::executor::transaction::commit_one;
 use crate::worker::jobs::tracker::Tracker;
-use crate::worker::{Failure, Outcome};
+use crate::worker::{AttemptResult, Failure, Outcome};
 
 /// How long after a successful write a step may start without rechecking the claim. We can't rely
 /// on heartbeats, which may take much longer to notice a cancel or an expired lease.
@@ -34,7 +39,10 @@ const CONFIRMED_FOR: Duration = Duration::from_secs(1);
 
 type StepFuture<'s, T> = BoxFuture<'s, Result<T, StepError>>;
 
-/// A type-erased [`Workflow`], so that `Attempt` needn't be generic over the engine.
+/// Fails unless the handler can decode these bytes as its payload.
+pub(super) type CheckPayload = fn(&[u8]) -> Result<()>;
+
+/// A type-erased [`WorkflowRunner`], so that `Attempt` needn't be generic over the engine.
 pub(crate) trait Runner: Any + Send + Sync {
     /// Returns a completed step's stored value, or a guard for running the step.
     fn find<'s>(&'s self, name: &'s str, kind: StepKind) -> StepFuture<'s, Lookup<'s>>;
@@ -57,16 +65,36 @@ pub(crate) trait Runner: Any + Send + Sync {
         value: Option<&'s [u8]>,
         timeout: Option<Duration>,
     ) -> StepFuture<'s, Option<Vec<u8>>>;
+
+    /// Fails if the engine can't retry steps or continue workflows.
+    fn check_control(&self) -> Result<()>;
+
+    fn payload_limit(&self) -> usize;
+
+    /// Saves a sleep until this unix second, and halts if it isn't over.
+    fn sleep_until<'s>(&'s self, step: StepGuard<'s>, second: i64) -> StepFuture<'s, ()>;
+
+    /// Saves a failed try. Returns the stored failure if it is final, and otherwise halts.
+    fn fail_try<'s>(
+        &'s self,
+        step: StepGuard<'s>,
+        retry: StepRetry,
+        failure: Failure,
+    ) -> StepFuture<'s, Failure>;
+
+    /// Halts the attempt so that the workflow starts over, or says why it can't.
+    fn continue_with(&self, payload: Vec<u8>) -> StepFuture<'_, ()>;
 }
 
 /// The workflow side of one attempt.
-pub(crate) struct Workflow<E: Engine> {
+pub(crate) struct WorkflowRunner<E: Engine> {
     tracker: Arc<Tracker<E>>,
     claimed: Arc<ClaimedJob>,
     replay: ReplayState,
+    check_payload: CheckPayload,
 }
 
-impl<E: Engine> Runner for Workflow<E> {
+impl<E: Engine> Runner for WorkflowRunner<E> {
     fn find<'s>(&'s self, name: &'s str, kind: StepKind) -> StepFuture<'s, Lookup<'s>> {
         Box::pin(async move {
             let store = self.store();
@@ -78,24 +106,16 @@ impl<E: Engine> Runner for Workflow<E> {
                 kind,
                 store.fault_injector().map(|injector| &**injector),
             )?;
-            if !self.replay.is_loaded() {
-                let (steps, is_snapshot) = match self.claimed.job.run_id {
-                    Some(_) => {
-                        self.with_retries(|| store.read_steps(&self.claimed.job))
-                            .await?
-                    }
-                    None => Default::default(),
-                };
-                self.replay.load(steps, is_snapshot);
-            }
-            let found = running.find()?;
-            if matches!(found, Lookup::Open(_)) {
-                // A step may complete in a single poll. Yield, so that concurrent steps overlap and
-                // are rejected consistently on every engine.
-                yield_once().await;
-                self.check_not_cancelled(name)?;
-            }
-            Ok(found)
+            self.load_steps().await?;
+            let step = match running.find()? {
+                Lookup::Open(step) => step,
+                stored => return Ok(stored),
+            };
+            // A step may complete in a single poll. Yield, so that concurrent steps overlap and
+            // are rejected consistently on every engine.
+            yield_once().await;
+            self.check_not_cancelled(name)?;
+            self.finish_backoff(step).map(Lookup::Open)
         })
     }
 
@@ -150,22 +170,121 @@ impl<E: Engine> Runner for Workflow<E> {
             let saved = self
                 .save_without_tx(&self.new_step(&mut step, value, timeout))
                 .await?;
-            self.apply_saved(step, value, saved)
+            self.apply_or_cancel(step, value, saved).await
+        })
+    }
+
+    fn check_control(&self) -> Result<()> {
+        self.store()
+            .engine()
+            .has_run_control()
+            .then_some(())
+            .ok_or_else(lacks_run_control)
+    }
+
+    fn payload_limit(&self) -> usize {
+        self.store().payload_limit()
+    }
+
+    fn sleep_until<'s>(&'s self, mut step: StepGuard<'s>, second: i64) -> StepFuture<'s, ()> {
+        Box::pin(async move {
+            let read_clock = || async {
+                self.store()
+                    .engine_if_open()?
+                    .read_clock(Scope::AutoCommit)
+                    .await
+            };
+            let now = self.with_retries(read_clock).await?;
+            let mut sleep = self.new_step(&mut step, None, None);
+            sleep.timeout_s = Some(second.saturating_sub(now).max(0));
+            let saved = self.save_without_tx(&sleep).await?;
+            self.apply_or_cancel(step, None, saved).await.map(drop)
+        })
+    }
+
+    fn fail_try<'s>(
+        &'s self,
+        step: StepGuard<'s>,
+        retry: StepRetry,
+        failure: Failure,
+    ) -> StepFuture<'s, Failure> {
+        Box::pin(self.store_failed_try(step, retry, failure))
+    }
+
+    fn continue_with(&self, payload: Vec<u8>) -> StepFuture<'_, ()> {
+        Box::pin(async move {
+            self.check_control()?;
+            (self.check_payload)(&payload)?;
+            let next = Continuation::new(&self.claimed.job, payload)?;
+            self.replay.check_can_continue()?;
+            self.load_steps().await?;
+            if let Some((id, _)) = self.live_fan_ins().await?.first() {
+                return Err(
+                    format!("fan-in {id} still has live children; cancel them first").into(),
+                );
+            }
+            Err(self.replay.halt(Halt::Continue(Arc::new(next))))
         })
     }
 }
 
-impl<E: Engine> Workflow<E> {
-    pub(super) fn new(tracker: &Arc<Tracker<E>>, claimed: &Arc<ClaimedJob>) -> Self {
+impl<E: Engine> WorkflowRunner<E> {
+    pub(super) fn new(
+        tracker: &Arc<Tracker<E>>,
+        claimed: &Arc<ClaimedJob>,
+        check_payload: CheckPayload,
+    ) -> Self {
         Self {
             tracker: Arc::clone(tracker),
             claimed: Arc::clone(claimed),
             replay: ReplayState::default(),
+            check_payload,
         }
     }
 
     fn store(&self) -> &Store<E> {
         &self.tracker.shared.store
+    }
+
+    /// Runs a handler until it returns or a step halts it.
+    pub(super) async fn run(&self, handler: impl Future<Output = AttemptResult>) -> AttemptResult {
+        // The `Option` lets us choose the moment at which the pinned handler is dropped.
+        let mut handler = pin!(OptionFuture::from(Some(handler)));
+        let result = self.replay.run(handler.as_mut()).await;
+        if matches!(result, Ok(Outcome::Snooze(_))) && self.replay.is_suspending() {
+            for lock in locks_dropped_by(|| handler.set(None.into())) {
+                self.report_released_lock(&lock);
+            }
+        }
+        result
+    }
+
+    fn report_released_lock(&self, lock: &str) {
+        tracing::error!(
+            lock,
+            "a workflow released a lock by suspending; use a group to run workflows one at a time"
+        );
+        if let Some(injector) = self.store().fault_injector() {
+            injector.report_mistake(format!(
+                "a workflow released the lock {lock:?} by suspending inside `run_locked`; use a \
+                 group to run workflows one at a time"
+            ));
+        }
+    }
+
+    async fn load_steps(&self) -> Result<(), StepError> {
+        if !self.replay.is_loaded() {
+            let (steps, is_snapshot) = match self.claimed.job.run_id {
+                Some(_) => {
+                    self.with_retries(|| self.store().read_steps(&self.claimed.job))
+                        .await?
+                }
+                None => Default::default(),
+            };
+            self.claimed.is_workflow.store(true, Ordering::Relaxed);
+            self.replay.load(steps, is_snapshot);
+        }
+        Ok(())
     }
 
     /// A successful write proves that the claim held when the write was sent.
@@ -175,9 +294,9 @@ impl<E: Engine> Workflow<E> {
         self.replay.record_write(sent_at);
     }
 
-    fn new_step<'s>(
+    fn new_step<'s, 'g: 's>(
         &'s self,
-        step: &mut StepGuard<'s>,
+        step: &mut StepGuard<'g>,
         value: Option<&'s [u8]>,
         timeout: Option<Duration>,
     ) -> NewStep<'s> {
@@ -195,7 +314,8 @@ impl<E: Engine> Workflow<E> {
             value,
             timeout_s: timeout.map(|time| self.store().seconds_for(time)),
             fan_in: step.fan_in,
-            changes_job: !is_job_up_to_date,
+            // The engines' fast paths only insert, so they can't overwrite a retry.
+            changes_job: !is_job_up_to_date || step.next_try_at.is_some(),
         }
     }
 
@@ -216,7 +336,7 @@ impl<E: Engine> Workflow<E> {
     /// Acts on a save's result. Returns any signal payload if the step completed, or else halts.
     fn apply_saved(
         &self,
-        mut step: StepGuard<'_>,
+        step: StepGuard<'_>,
         given: Option<&[u8]>,
         saved: SavedStep,
     ) -> Result<Option<Vec<u8>>, StepError> {
@@ -232,18 +352,34 @@ impl<E: Engine> Workflow<E> {
                     _ => Ok(signal),
                 }
             }
-            SavedStep::Waits(deadline) => {
-                let seconds =
-                    deadline.saturating_sub(self.claimed.job.claimed_at.unwrap_or(deadline));
-                let halt = Halt::Suspend {
-                    step: step.number(),
-                    duration: Duration::from_secs(seconds.max(0).unsigned_abs()),
-                };
-                step.drop_keeping_fault_label();
-                Err(self.replay.halt(halt))
+            SavedStep::Waits(deadline) => Err(self.suspend(step, deadline)),
+            SavedStep::ClaimLost | SavedStep::Joined | SavedStep::CancelRequested => {
+                Err(self.end_with(CLAIM_LOST.into()))
             }
-            SavedStep::ClaimLost | SavedStep::Joined => Err(self.end_with(CLAIM_LOST.into())),
         }
+    }
+
+    /// Like [`Self::apply_saved`], for a step that may be a wait and can therefore be cancelled.
+    async fn apply_or_cancel(
+        &self,
+        step: StepGuard<'_>,
+        given: Option<&[u8]>,
+        saved: SavedStep,
+    ) -> Result<Option<Vec<u8>>, StepError> {
+        if saved == SavedStep::CancelRequested {
+            return Err(Box::pin(self.cancel_wait(step)).await?.into());
+        }
+        self.apply_saved(step, given, saved)
+    }
+
+    fn suspend(&self, mut step: StepGuard<'_>, deadline: i64) -> StepError {
+        let seconds = deadline.saturating_sub(self.claimed.job.claimed_at.unwrap_or(deadline));
+        let halt = Halt::Suspend {
+            step: step.number(),
+            duration: Duration::from_secs(seconds.max(0).unsigned_abs()),
+        };
+        step.drop_keeping_fault_label();
+        self.replay.halt(halt)
     }
 
     /// Waits for a transaction permit and begins the step's transaction. As with `handle_tx`, the
@@ -291,7 +427,7 @@ impl<E: Engine> Workflow<E> {
         let failed = |error| self.fail(step.name, &error);
         let requested = self.tracker.shared.now();
         let saved = tx.save_step(step).await.map_err(failed)?;
-        if saved != SavedStep::ClaimLost {
+        if !matches!(saved, SavedStep::ClaimLost | SavedStep::CancelRequested) {
             match tx.commit().await {
                 // The commit succeeded but its reply was lost. End the attempt without counting it.
                 Err(error)
@@ -324,46 +460,6 @@ impl<E: Engine> Workflow<E> {
         };
         let stored = self.tracker.retry_while_leased(&self.claimed, read).await;
         stored.is_ok_and(|steps| !steps.is_empty())
-    }
-
-    /// Enqueues a join's children, unless an earlier attempt did. Returns the encoded fan-in counts
-    /// if the join has finished or timed out, and otherwise halts.
-    pub(crate) async fn join<T: Serialize + Sync>(
-        &self,
-        mut step: StepGuard<'_>,
-        children: JobBuilder<'_, E, T, Vec<i64>>,
-        timeout: Duration,
-    ) -> Result<Vec<u8>, StepError> {
-        let saved = if step.fan_in.is_some() {
-            self.save_without_tx(&self.new_step(&mut step, None, Some(timeout)))
-                .await?
-        } else {
-            let (mut tx, _permit) = self.begin_step(step.name).await?;
-            match children
-                .send_children(&mut tx, (self.claimed.claim_id().queue, &self.claimed.job))
-                .await
-            {
-                Ok(id) => step.fan_in = Some(id),
-                Err(error @ Error::Database(_)) => return Err(self.fail(step.name, &error)),
-                Err(error) => {
-                    tx.rollback().await.ok();
-                    return Err(failure(step.name, &error).into());
-                }
-            }
-            self.save_and_commit(tx, &self.new_step(&mut step, None, Some(timeout)))
-                .await?
-        };
-        let (SavedStep::Joined, Some(id)) = (&saved, step.fan_in) else {
-            return self
-                .apply_saved(step, None, saved)
-                .map(Option::unwrap_or_default);
-        };
-        let Some(counts) = self.with_retries(|| self.store().fan_in(id)).await? else {
-            return Err(self.end_with(failure(step.name, &"its fan-in is gone")));
-        };
-        let counts = super::encode(step.name, &counts)?;
-        self.save(step, Some(&counts), Some(timeout)).await?;
-        Ok(counts)
     }
 
     /// Retries an idempotent call while the lease lasts, and halts if it still fails.

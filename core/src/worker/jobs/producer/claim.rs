@@ -14,6 +14,7 @@ use crate::telemetry;
 use crate::worker::catch_engine_panic;
 use crate::worker::jobs::claimed::{ClaimedJob, queue_time};
 use crate::worker::jobs::completer;
+use crate::worker::jobs::signals::count_unconsumed;
 use crate::worker::jobs::state::ClaimPlan;
 use crate::worker::jobs::tracker::{State, Tracker};
 
@@ -126,6 +127,7 @@ impl<'a, E: Engine> CarriedAcks<'a, E> {
         let tracker = self.tracker;
         let store = &tracker.shared.store;
         self.jobs.extend(tracker.update(State::take_acks));
+        count_unconsumed(&tracker.shared, &self.jobs).await;
         let acks = completer::acks(&self.jobs);
         // A shared commit can't carry outputs. If it fails, one of the acks may be the cause.
         if !acks.is_empty()

@@ -1,8 +1,9 @@
 //! Ending an attempt from inside a step.
 //!
 //! A handler could catch an error and carry on. So the step records a [`Halt`] and stays pending,
-//! and [`ReplayState::run`] drops the handler.
+//! and [`ReplayState::run`] stops polling the handler.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -11,6 +12,7 @@ use super::ReplayState;
 use crate::engine::locked;
 use crate::worker::jobs::claimed::Verdict;
 use crate::worker::jobs::executor::transaction::NOT_RUN;
+use crate::worker::steps::continuation::Continuation;
 use crate::worker::{AttemptResult, Failure, Outcome};
 
 /// Why a step ended the attempt.
@@ -23,6 +25,7 @@ pub(crate) enum Halt {
     },
     /// The worker is shutting down, so the job is released before its next step.
     Shutdown,
+    Continue(Arc<Continuation>),
     End(AttemptResult),
 }
 
@@ -55,31 +58,58 @@ impl ReplayState {
     }
 
     /// Runs a handler until it returns or a step halts it. A halt overrides the handler's result.
-    pub(crate) async fn run(&self, handler: impl Future<Output = AttemptResult>) -> AttemptResult {
+    pub(crate) async fn run(
+        &self,
+        handler: impl Future<Output = Option<AttemptResult>>,
+    ) -> AttemptResult {
         let result = tokio::select! {
             biased;
-            result = handler => Some(result),
+            result = handler => result,
             () = self.halted.notified() => None,
         };
         match locked(&self.state).halt.clone() {
             Some(Halt::Suspend { duration, .. }) => Ok(Outcome::Snooze(duration)),
-            Some(Halt::Shutdown) => NOT_RUN,
+            Some(Halt::Shutdown | Halt::Continue(_)) => NOT_RUN,
             Some(Halt::End(result)) => result,
             None => result.unwrap_or_else(|| Err("the attempt was halted".into())),
         }
     }
 
-    /// Decides what to write for an attempt. The `around` wrapper sees a suspension or a shutdown
-    /// as a snooze, and overrides it by returning anything else.
+    pub(crate) fn is_suspending(&self) -> bool {
+        matches!(locked(&self.state).halt, Some(Halt::Suspend { .. }))
+    }
+
+    /// Decides what to write for an attempt. The `around` wrapper sees a suspension, continuation
+    /// or shutdown as a snooze, and overrides it by returning anything else.
     pub(crate) fn verdict(&self, result: AttemptResult) -> Verdict {
         if let Ok(Outcome::Snooze(_)) = result {
             match locked(&self.state).halt {
                 Some(Halt::Suspend { step, .. }) => return Verdict::Suspended { step },
                 Some(Halt::Shutdown) => return Verdict::Released { delay_s: 0 },
+                Some(Halt::Continue(ref next)) => return Verdict::Continued(Arc::clone(next)),
                 _ => {}
             }
         }
-        let root_cause = |failure| locked(&self.state).unstorable.take().unwrap_or(failure);
-        Verdict::Returned(result.map_err(root_cause))
+        match result {
+            Err(failure) => self.verdict_for_failure(failure),
+            result => Verdict::Returned(result),
+        }
+    }
+
+    /// Adding context to a failure turns it into an ordinary one with a longer text. So we compare
+    /// it with what the steps returned, instead of relying on its kind.
+    fn verdict_for_failure(&self, failure: Failure) -> Verdict {
+        let state = &mut *locked(&self.state);
+        let wraps = |cause: &Failure| failure.message().contains(cause.message());
+        if !failure.is_permanent() && state.cancellation.as_ref().is_some_and(wraps) {
+            return Verdict::Cancelled;
+        }
+        Verdict::Returned(Err(
+            match state.blocking_failure.take().filter(Failure::is_permanent) {
+                Some(cause) if wraps(&cause) => Failure::permanent(failure),
+                Some(cause) => cause,
+                None => failure,
+            },
+        ))
     }
 }

@@ -1,0 +1,385 @@
+//! The handle through which an application signals, cancels and inspects one workflow.
+//!
+//! A requeue gives a workflow a new job, and a unique key passes from job to job. So every call
+//! looks the job up anew, and does so again if the job is gone by the time it is used.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::pin::pin;
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::Queue;
+use super::run::encode_signal;
+use crate::engine::run::lacks_run_control;
+use crate::engine::{
+    CancelOutcome, CancelTarget, Engine, Job, NewSignal, RunAddress, RunIds, Scope, Step, Topic,
+};
+use crate::error::Result;
+use crate::faults::Write;
+use crate::name;
+use crate::policy::wait::Waited;
+use crate::tx::{HasConnection, Tx};
+
+/// A signal's name and the type of its value. Declare it once for both the sender and the workflow.
+///
+/// ```
+/// const PAID: alkstore::SignalName<u64> = alkstore::SignalName::new("paid");
+/// assert_eq!(PAID.name(), "paid");
+/// ```
+pub struct SignalName<T> {
+    name: &'static str,
+    value: PhantomData<fn(T) -> T>,
+}
+
+impl<T> SignalName<T> {
+    /// Declares a signal. The name is validated when the signal is sent or awaited.
+    #[must_use]
+    pub const fn new(name: &'static str) -> Self {
+        Self {
+            name,
+            value: PhantomData,
+        }
+    }
+
+    /// Returns the name.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        self.name
+    }
+}
+
+// Deriving these traits would require `T` to implement them.
+impl<T> Copy for SignalName<T> {}
+
+impl<T> Clone for SignalName<T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> fmt::Debug for SignalName<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("SignalName").field(&self.name).finish()
+    }
+}
+
+/// The result of [`Workflow::signal`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SignalOutcome {
+    /// The workflow is live, and the signal is stored.
+    Live,
+    /// The workflow is dead or expired. The signal is stored, and is received after a requeue.
+    Dead,
+    /// There is no such live or dead workflow. Nothing was stored.
+    NotFound,
+}
+
+/// A handle to one workflow, which keeps working after the workflow is requeued.
+///
+/// # Errors
+///
+/// Every method returns [`Error::InvalidName`](crate::Error::InvalidName) if the handle's key is
+/// invalid, and [`Error::Database`](crate::Error::Database) if the database call fails or the
+/// engine doesn't support workflow handles.
+///
+/// # Cancel safety
+///
+/// The methods that only read are cancel safe. A dropped `signal` or `request_cancel` may or may
+/// not have taken effect. After a `_tx` method is dropped, the transaction can only be rolled back.
+///
+/// ```
+/// # use alkstore::{Engine, MINUTE, Queue, Result, SignalName, SignalOutcome, Waited};
+/// const PAID: SignalName<u64> = SignalName::new("paid");
+///
+/// # async fn example<E: Engine>(trips: Queue<E>, id: i64) -> Result<()> {
+/// let trip = trips.workflow(id);
+/// if trip.signal(PAID, &250).await? == SignalOutcome::NotFound {
+///     println!("the trip is over, so refund the payment");
+/// }
+/// if let Waited::Live(_) = trip.wait(MINUTE).await? {
+///     println!("still running after {} steps", trip.steps().await?.len());
+///     trip.request_cancel().await?;
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+pub struct Workflow<E> {
+    queue: Queue<E>,
+    address: Address,
+}
+
+impl<E: Engine> Clone for Workflow<E> {
+    fn clone(&self) -> Self {
+        Self {
+            queue: self.queue.clone(),
+            address: self.address.clone(),
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+enum Address {
+    Id(i64),
+    Key(String),
+}
+
+impl<E: Engine> Queue<E> {
+    /// Returns a handle to a workflow, without querying the database.
+    ///
+    /// `id` is the id that `send` returned. The id from the latest requeue works too, but only
+    /// until the next requeue.
+    #[must_use]
+    pub fn workflow(&self, id: i64) -> Workflow<E> {
+        Workflow {
+            queue: self.clone(),
+            address: Address::Id(id),
+        }
+    }
+
+    /// Returns a handle to the workflow with a unique key, without querying the database.
+    ///
+    /// Each call on the handle uses the live job with this key, or else the latest dead one. A done
+    /// or cancelled workflow can only be found [by id](Queue::workflow).
+    #[must_use]
+    pub fn workflow_by_key(&self, key: &str) -> Workflow<E> {
+        Workflow {
+            queue: self.clone(),
+            address: Address::Key(key.to_owned()),
+        }
+    }
+}
+
+impl<E: Engine> Workflow<E> {
+    /// Returns the workflow's current job, or `None` if there is none.
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`].
+    pub async fn get(&self) -> Result<Option<Job>> {
+        self.get_in(self.queue.engine_if_open()?, Scope::AutoCommit)
+            .await
+    }
+
+    /// Like [`Workflow::get`], but as part of a transaction.
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`].
+    pub async fn get_tx<C: HasConnection<E::Conn>>(
+        &self,
+        tx: &mut Tx<E, C>,
+    ) -> Result<Option<Job>> {
+        tx.run(async |engine, scope| self.get_in(engine, scope).await)
+            .await
+    }
+
+    /// Returns the workflow's recorded steps in order, or none if the workflow doesn't exist.
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`].
+    pub async fn steps(&self) -> Result<Vec<Step>> {
+        match self.get().await? {
+            Some(job) => self.queue.store.steps(&job).await,
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Waits up to `timeout` for the workflow to finish or die, like [`Queue::wait`].
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`]. Also returns [`Error::InvalidArgument`](crate::Error::InvalidArgument) if
+    /// the queue's policy doesn't have [`keep_done`](crate::Policy::keep_done).
+    pub async fn wait(&self, timeout: Duration) -> Result<Waited> {
+        let started_at = Instant::now();
+        let engine = self.queue.engine_if_open()?;
+        let Some(mut ids) = self.locate(engine, Scope::AutoCommit).await? else {
+            return self
+                .queue
+                .check_keeps_done()
+                .await
+                .map(|()| Waited::Unknown);
+        };
+        // Stay with this workflow, even if its key passes to another.
+        let by_id = self.queue.workflow(ids.run_id);
+        loop {
+            let remaining = timeout.saturating_sub(started_at.elapsed());
+            let waited = self.queue.wait(ids.job, remaining).await?;
+            if waited != Waited::Unknown {
+                return Ok(waited);
+            }
+            match by_id.locate(engine, Scope::AutoCommit).await? {
+                Some(requeued) if requeued != ids => ids = requeued,
+                _ => return Ok(waited),
+            }
+        }
+    }
+
+    /// Sends a signal, which the handler gets from [`receive`](crate::worker::Attempt::receive).
+    ///
+    /// The signal is kept until the workflow receives it or is deleted. Every call sends a separate
+    /// signal. The job isn't locked, so a live workflow may finish without receiving the signal.
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`]. Also fails if the name is invalid, or if the value can't be encoded in
+    /// less than 1 MiB.
+    pub async fn signal<V: Serialize + Sync>(
+        &self,
+        name: SignalName<V>,
+        value: &V,
+    ) -> Result<SignalOutcome> {
+        let value = encode_signal(name.name, value)?;
+        let engine = self.queue.engine_if_open()?;
+        let call = pin!(self.signal_in(engine, Scope::AutoCommit, name.name, &value));
+        self.queue.store.with_fault_point(Write::Signal, call).await
+    }
+
+    /// Like [`Workflow::signal`], but as part of a transaction.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Workflow::signal`].
+    pub async fn signal_tx<C, V>(
+        &self,
+        tx: &mut Tx<E, C>,
+        name: SignalName<V>,
+        value: &V,
+    ) -> Result<SignalOutcome>
+    where
+        C: HasConnection<E::Conn>,
+        V: Serialize + Sync,
+    {
+        let value = encode_signal(name.name, value)?;
+        tx.wakes.add(Topic::queue(&self.queue.name));
+        tx.run(async |engine, scope| self.signal_in(engine, scope, name.name, &value).await)
+            .await
+    }
+
+    /// Asks the workflow to clean up and stop. To delete it instead, use [`Queue::cancel`].
+    ///
+    /// The workflow's current or next wait (a sleep, signal wait, join or call) fails with an error
+    /// for which [`is_cancelled`](crate::worker::Failure::is_cancelled) is true. At that moment the
+    /// request is passed on to the workflow's children. Steps and backoffs are never interrupted,
+    /// so a workflow with no wait left completes normally.
+    ///
+    /// Only one wait fails, however often you call this, so a repeated request can't interrupt the
+    /// clean-up. An unclaimed job that hasn't started any step or wait is cancelled immediately.
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`].
+    pub async fn request_cancel(&self) -> Result<CancelOutcome> {
+        let call = pin!(self.request_cancel_in(self.queue.engine_if_open()?, Scope::AutoCommit));
+        self.queue.store.with_fault_point(Write::Cancel, call).await
+    }
+
+    /// Like [`Workflow::request_cancel`], but as part of a transaction.
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`].
+    pub async fn request_cancel_tx<C: HasConnection<E::Conn>>(
+        &self,
+        tx: &mut Tx<E, C>,
+    ) -> Result<CancelOutcome> {
+        tx.wakes.add(Topic::queue(&self.queue.name));
+        tx.run(async |engine, scope| self.request_cancel_in(engine, scope).await)
+            .await
+    }
+
+    async fn locate(&self, engine: &E, scope: Scope<'_, E::Conn>) -> Result<Option<RunIds>> {
+        let address = match &self.address {
+            Address::Id(id) => RunAddress::Id(*id),
+            Address::Key(key) => name::check_local(key).map(|()| RunAddress::Key(key))?,
+        };
+        engine.locate_run(scope, &self.queue.name, address).await
+    }
+
+    /// Returns the id to write to, unless that is the one already `tried`.
+    async fn next_target(
+        &self,
+        engine: &E,
+        scope: Scope<'_, E::Conn>,
+        tried: Option<i64>,
+    ) -> Result<Option<i64>> {
+        let id = match self.address {
+            Address::Id(id) => Some(id),
+            Address::Key(_) => self.locate(engine, scope).await?.map(|ids| ids.run_id),
+        };
+        Ok(id.filter(|_| id != tried))
+    }
+
+    async fn get_in(&self, engine: &E, mut scope: Scope<'_, E::Conn>) -> Result<Option<Job>> {
+        let mut tried = None;
+        loop {
+            let found = self.locate(engine, scope.reborrow()).await?;
+            let Some(ids) = found.filter(|_| found != tried) else {
+                return Ok(None);
+            };
+            if let Some(job) = engine
+                .find_job(scope.reborrow(), &self.queue.name, ids.job)
+                .await?
+            {
+                return Ok(Some(self.queue.named(job)));
+            }
+            tried = found;
+        }
+    }
+
+    async fn signal_in(
+        &self,
+        engine: &E,
+        mut scope: Scope<'_, E::Conn>,
+        name: &str,
+        value: &[u8],
+    ) -> Result<SignalOutcome> {
+        if !engine.has_run_control() {
+            return Err(lacks_run_control());
+        }
+        let queue = &*self.queue.name;
+        let mut tried = None;
+        while let Some(id) = self.next_target(engine, scope.reborrow(), tried).await? {
+            let mut signal = NewSignal {
+                queue,
+                id,
+                name,
+                value,
+                reaches_dead: false,
+            };
+            if engine.send_signal(scope.reborrow(), &signal).await? {
+                return Ok(SignalOutcome::Live);
+            }
+            signal.reaches_dead = true;
+            if engine.send_signal(scope.reborrow(), &signal).await? {
+                return Ok(SignalOutcome::Dead);
+            }
+            tried = Some(id);
+        }
+        Ok(SignalOutcome::NotFound)
+    }
+
+    async fn request_cancel_in(
+        &self,
+        engine: &E,
+        mut scope: Scope<'_, E::Conn>,
+    ) -> Result<CancelOutcome> {
+        let queue = &*self.queue.name;
+        let mut tried = None;
+        while let Some(id) = self.next_target(engine, scope.reborrow(), tried).await? {
+            match engine
+                .request_cancel(scope.reborrow(), CancelTarget::Run { queue, id })
+                .await?
+            {
+                CancelOutcome::NotFound => tried = Some(id),
+                outcome => return Ok(outcome),
+            }
+        }
+        Ok(CancelOutcome::NotFound)
+    }
+}

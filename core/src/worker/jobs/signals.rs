@@ -1,0 +1,48 @@
+//! Reporting signals that a workflow never received, such as a payment that came too late.
+//!
+//! Finishing the job deletes its signals, so we count them just before and report them afterwards.
+//! Jobs that are acked together share one query, and jobs that aren't workflows need none.
+
+use std::iter::zip;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::claimed::ClaimedJob;
+use crate::engine::Engine;
+use crate::telemetry;
+use crate::worker::{Shared, catch_engine_panic};
+
+pub(super) async fn count_unconsumed<E: Engine>(shared: &Shared<E>, jobs: &[Arc<ClaimedJob>]) {
+    let workflows = Vec::from_iter(
+        jobs.iter()
+            .filter(|job| job.is_workflow.load(Ordering::Relaxed)),
+    );
+    if workflows.is_empty() {
+        return;
+    }
+    let ids = Vec::from_iter(workflows.iter().map(|claimed| claimed.job.run_or_own_id()));
+    let count = async { shared.store.engine_if_open()?.count_signals(&ids).await };
+    // A missing report is no reason to hold back the ack.
+    let counts = Box::pin(catch_engine_panic(count))
+        .await
+        .unwrap_or_default();
+    for (job, count) in zip(workflows, counts) {
+        job.unconsumed_signals.store(count, Ordering::Relaxed);
+    }
+}
+
+pub(super) fn report_unconsumed<E: Engine>(shared: &Shared<E>, claimed: &ClaimedJob) {
+    let signals = claimed.unconsumed_signals.load(Ordering::Relaxed);
+    if signals > 0 {
+        let queue = &claimed.job.queue;
+        let workflow = claimed.job.run_or_own_id();
+        tracing::warn!(
+            queue,
+            workflow,
+            signals,
+            "a workflow finished with unconsumed signals"
+        );
+        telemetry::unconsumed_signals(queue, signals);
+        shared.counters.add_unconsumed_signals(signals);
+    }
+}

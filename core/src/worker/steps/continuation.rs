@@ -1,0 +1,36 @@
+//! Counting a workflow's continuations, so that each gets its own idempotency keys.
+//!
+//! `step_key` is synchronous, so the count must arrive with the claim. A header does that, survives
+//! requeues and exports, and costs other jobs nothing. Its value is `<workflow id>/<count>`, so
+//! that it has no effect on another job to which the application copies the headers.
+
+use crate::engine::Job;
+use crate::error::Result;
+
+const HEADER: &str = "alkstore-continuation";
+
+/// The job's next payload and headers, both encoded.
+#[derive(Debug, Clone)]
+pub(crate) struct Continuation {
+    pub(crate) payload: Vec<u8>,
+    pub(crate) headers: String,
+}
+
+impl Continuation {
+    pub(super) fn new(job: &Job, payload: Vec<u8>) -> Result<Self> {
+        let count = count(job).unwrap_or(0).wrapping_add(1);
+        let mut headers = job.headers.clone();
+        headers.insert(HEADER, format!("{}/{count}", job.run_or_own_id()));
+        let headers = headers.encode()?.unwrap_or_default();
+        Ok(Self { payload, headers })
+    }
+}
+
+/// Returns how often the workflow has continued, or `None` if it never has.
+pub(crate) fn count(job: &Job) -> Option<u64> {
+    let (run_id, count) = job.headers.get(HEADER)?.split_once('/')?;
+    count
+        .parse()
+        .ok()
+        .filter(|_| run_id.parse() == Ok(job.run_or_own_id()))
+}

@@ -1,0 +1,185 @@
+//! Waiting for child jobs, and passing a cancellation on to them.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Runner as _, WorkflowRunner};
+use crate::engine::{CancelTarget, Engine, MemberEnd, SavedStep, Scope, StepKind, Topic};
+use crate::error::Error;
+use crate::queue::builder::JobBuilder;
+use crate::queue::request::Sent;
+use crate::queue::run::VALUE_LIMIT;
+use crate::worker::Failure;
+use crate::worker::steps::encode;
+use crate::worker::steps::replay::{StepError, StepGuard, failure};
+use crate::worker::steps::retry::shortened;
+
+/// Why [`Attempt::call`](crate::worker::Attempt::call) got no output from its child job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum CallError {
+    /// The child died with this error.
+    #[error("the child job died: {0}")]
+    Dead(String),
+    /// The child expired.
+    #[error("the child job expired")]
+    Expired,
+    /// The child was cancelled. This doesn't cancel the parent.
+    #[error("the child job was cancelled")]
+    Cancelled,
+    /// The timeout passed first. The child keeps running.
+    #[error("the child job did not finish in time")]
+    TimedOut {
+        /// Pass this to [`Store::cancel_members`](crate::Store::cancel_members) to delete the child.
+        fan_in: i64,
+    },
+}
+
+/// What a join stores as its value.
+#[derive(Clone, Copy)]
+pub(crate) enum JoinValue {
+    /// The [`FanIn`](crate::FanIn).
+    Counts,
+    /// A `Result` with the only child's output or a [`CallError`].
+    Output,
+}
+
+impl<E: Engine> WorkflowRunner<E> {
+    /// Enqueues a join's children, unless an earlier attempt did. Returns the encoded value if the
+    /// join has finished or timed out, and otherwise halts.
+    pub(crate) async fn join<T: Serialize + Sync, R: Sent>(
+        &self,
+        mut step: StepGuard<'_>,
+        children: JobBuilder<'_, E, T, R>,
+        timeout: Duration,
+        value: JoinValue,
+    ) -> Result<Vec<u8>, StepError> {
+        if step.fan_in.is_some() {
+            let saved = self
+                .save_without_tx(&self.new_step(&mut step, None, Some(timeout)))
+                .await?;
+            return self.finish_join(step, saved, timeout, value).await;
+        }
+
+        let (mut tx, permit) = self.begin_step(step.name).await?;
+        let parent = (self.claimed.claim_id().queue, &*self.claimed.job);
+        let fan_in = match children.send_children(&mut tx, parent).await {
+            Ok(id) => id,
+            Err(error @ Error::Database(_)) => return Err(self.fail(step.name, &error)),
+            Err(error) => {
+                tx.rollback().await.ok();
+                return Err(failure(step.name, &error).into());
+            }
+        };
+        step.fan_in = Some(fan_in);
+        let saved = self
+            .save_and_commit(tx, &self.new_step(&mut step, None, Some(timeout)))
+            .await?;
+        drop(permit);
+        if saved == SavedStep::CancelRequested {
+            // The children were rolled back.
+            step.fan_in = None;
+        } else {
+            self.replay.add_fan_in(fan_in);
+        }
+        self.finish_join(step, saved, timeout, value).await
+    }
+
+    async fn finish_join(
+        &self,
+        step: StepGuard<'_>,
+        saved: SavedStep,
+        timeout: Duration,
+        value: JoinValue,
+    ) -> Result<Vec<u8>, StepError> {
+        let (SavedStep::Joined, Some(fan_in)) = (&saved, step.fan_in) else {
+            return self
+                .apply_or_cancel(step, None, saved)
+                .await
+                .map(Option::unwrap_or_default);
+        };
+        let value = match value {
+            JoinValue::Counts => match self.with_retries(|| self.store().fan_in(fan_in)).await? {
+                Some(counts) => encode(step.name, &counts)?,
+                None => return Err(self.end_with(failure(step.name, &"its fan-in is gone"))),
+            },
+            JoinValue::Output => self.result_of_child(step.name, fan_in).await?,
+        };
+        self.save(step, Some(&value), Some(timeout)).await?;
+        Ok(value)
+    }
+
+    async fn result_of_child(&self, name: &str, fan_in: i64) -> Result<Vec<u8>, StepError> {
+        let mut ended = self
+            .with_retries(|| self.store().ended_members(fan_in, 0, 1))
+            .await?;
+        let error = match ended.pop() {
+            None => CallError::TimedOut { fan_in },
+            Some(child) => match child.end {
+                MemberEnd::Done => return Ok(encode_output(name, child.output.as_deref())?),
+                MemberEnd::Dead => CallError::Dead(shortened(&child.error.unwrap_or_default())),
+                MemberEnd::Expired => CallError::Expired,
+                MemberEnd::Cancelled => CallError::Cancelled,
+            },
+        };
+        Ok(encode(name, &Err::<(), _>(error))?)
+    }
+
+    /// Returns the id and member queue of each fan-in that still has live children. A finished
+    /// child never becomes live again, so the list can be stale but not incomplete.
+    pub(super) async fn live_fan_ins(&self) -> Result<Vec<(i64, String)>, StepError> {
+        let mut live = Vec::new();
+        for id in self.replay.fan_ins() {
+            let find = || async {
+                let engine = self.store().engine_if_open()?;
+                engine.find_fan_in(Scope::AutoCommit, id).await
+            };
+            let fan_in = self
+                .with_retries(find)
+                .await?
+                .filter(|fan_in| !fan_in.is_over());
+            live.extend(fan_in.map(|fan_in| (id, fan_in.member_queue)));
+        }
+        Ok(live)
+    }
+
+    /// Stores a wait as cancelled and forwards the request to all children, in one commit. Returns
+    /// the error for the handler.
+    ///
+    /// Only the claim's holder can add children, so none can be missed. Forwarding when the request
+    /// is made would race with a join.
+    pub(super) async fn cancel_wait(&self, mut step: StepGuard<'_>) -> Result<Failure, StepError> {
+        let name = step.name;
+        let fan_ins = self.live_fan_ins().await?;
+        let (mut tx, _permit) = self.begin_step(name).await?;
+        for (fan_in, queue) in &fan_ins {
+            tx.wakes.add(Topic::queue(queue));
+            let members = CancelTarget::Members {
+                queue,
+                fan_in: *fan_in,
+            };
+            let forwarded =
+                tx.run(async |engine, scope| engine.request_cancel(scope, members).await);
+            forwarded.await.map_err(|error| self.fail(name, &error))?;
+        }
+        let original_kind = encode(name, &step.kind)?;
+        let mut cancelled = self.new_step(&mut step, Some(&original_kind), Some(Duration::ZERO));
+        cancelled.kind = StepKind::Cancelled;
+        let saved = self.save_and_commit(tx, &cancelled).await?;
+        self.apply_saved(step, Some(&original_kind), saved)?;
+        Ok(self.replay.record_cancellation(name))
+    }
+}
+
+/// Wraps the child's JSON without parsing it, which could round its numbers.
+fn encode_output(name: &str, output: Option<&[u8]>) -> Result<Vec<u8>, Failure> {
+    let value = [br#"{"Ok":"#, output.unwrap_or(b"null"), b"}"].concat();
+    if value.len() >= VALUE_LIMIT {
+        let reason =
+            "the child's output must be under 1 MiB; use `join` and `ended_members` instead";
+        return Err(Failure::permanent(failure(name, &reason)));
+    }
+    Ok(value)
+}

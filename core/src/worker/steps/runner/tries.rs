@@ -1,0 +1,56 @@
+//! Storing the failed tries of a `try_step`.
+//!
+//! The step has one row. Between tries its kind is `Retry`, and the workflow is suspended on it as
+//! on a sleep. The row ends up as an ordinary step, or as `Failed`.
+
+use super::WorkflowRunner;
+use crate::engine::{Engine, StepKind};
+use crate::payload;
+use crate::worker::Failure;
+use crate::worker::steps::encode;
+use crate::worker::steps::replay::{StepError, StepGuard, in_step};
+use crate::worker::steps::retry::{FailedTries, StepRetry};
+
+impl<E: Engine> WorkflowRunner<E> {
+    /// Suspends again if the job was claimed before the next try is due. That happens after a crash
+    /// between saving a try and suspending.
+    pub(super) fn finish_backoff<'s>(
+        &self,
+        step: StepGuard<'s>,
+    ) -> Result<StepGuard<'s>, StepError> {
+        match step.next_try_at {
+            Some(at) if Some(at) > self.claimed.job.claimed_at => Err(self.suspend(step, at)),
+            _ => Ok(step),
+        }
+    }
+
+    pub(super) async fn store_failed_try(
+        &self,
+        mut step: StepGuard<'_>,
+        retry: StepRetry,
+        failure: Failure,
+    ) -> Result<Failure, StepError> {
+        let name = step.name;
+        // The body may have failed only because we told it to stop, for example during a deploy.
+        // That mustn't make the workflow compensate.
+        if self.claimed.token().is_cancelled() {
+            return Err(self.end_with(in_step(name, failure)));
+        }
+        let failed = FailedTries::new(step.failed_tries.saturating_add(1), &failure);
+        let value = encode(name, &failed)?;
+        let mut new = self.new_step(&mut step, Some(&value), None);
+        new.timeout_s = retry.delay_after(&failed);
+        new.kind = new.timeout_s.map_or(StepKind::Failed, |_| StepKind::Retry);
+        let saved = self.save_without_tx(&new).await?;
+        self.apply_saved(step, Some(&value), saved)?;
+
+        let error = payload::redacted(&failed.error);
+        tracing::warn!(
+            error,
+            step = name,
+            tries = failed.tries,
+            "a step failed for the last time"
+        );
+        Ok(failed.into_failure(name))
+    }
+}
