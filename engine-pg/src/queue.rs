@@ -21,9 +21,9 @@ mod workflow;
 use std::time::Duration;
 
 use alkstore::engine::{
-    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue, NewFanIn,
-    NewJob, NewSignal, NewStep, Progress, Queues, Results, RunPage, SavedStep, Settlement,
-    SweepStep, UniqueJob,
+    Adapter, BoundedClaim, CancelOutcome, CancelTarget, ClaimId, ClaimRequest, Completion, Enqueue,
+    KeyedEnqueue, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, Results, RunAddress,
+    RunEnd, RunIds, RunPage, SavedStep, Settlement, SweepStep, UniqueJob,
 };
 use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
@@ -270,6 +270,39 @@ impl Queues for Postgres {
 
     async fn list_signals(&self, page: RunPage) -> Result<Vec<Signal>> {
         self.read_signals(page).await
+    }
+
+    fn has_run_control(&self) -> bool {
+        true
+    }
+
+    async fn locate_run(
+        &self,
+        scope: Scope<'_>,
+        queue: &str,
+        address: RunAddress<'_>,
+    ) -> Result<Option<RunIds>> {
+        self.find_workflow(scope, queue, address).await
+    }
+
+    async fn record_requeues(&self, scope: Scope<'_>, jobs: &[RunIds]) -> Result<()> {
+        self.store_requeues(scope, jobs).await
+    }
+
+    async fn request_cancel(
+        &self,
+        scope: Scope<'_>,
+        target: CancelTarget<'_>,
+    ) -> Result<CancelOutcome> {
+        self.cancel_gracefully(scope, target).await
+    }
+
+    async fn end_run(&self, claim: &ClaimId<'_>, end: RunEnd<'_>) -> Result<bool> {
+        self.end_workflow(claim, end).await
+    }
+
+    async fn count_signals(&self, run_ids: &[i64]) -> Result<Vec<u64>> {
+        self.read_signal_counts(run_ids).await
     }
 
     async fn insert_jobs(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {

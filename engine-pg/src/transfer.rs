@@ -4,7 +4,7 @@ mod entry;
 mod statements;
 
 use alkstore::engine::{KeyInfo, LastIds, Record, Transfer};
-use alkstore::{Error, Job, JobState, Result};
+use alkstore::{Error, Job, JobState, Result, StepKind};
 use serde::Serialize;
 use serde_json::json;
 use sqlx::postgres::PgRow;
@@ -72,6 +72,12 @@ impl Transfer for Postgres {
             | Record::ScheduleWithRules(_) => false,
             _ => std::mem::discriminant(a) == std::mem::discriminant(b),
         };
+        if records.iter().any(needs_run_control) {
+            let raise = &self.inner().statements.transfer.require_run_control;
+            self.inner()
+                .run(reborrow(&mut scope), raise, Arguments::default)
+                .await?;
+        }
         for records in records.chunk_by(same_kind) {
             self.import_kind(&mut scope, records).await?;
         }
@@ -105,7 +111,11 @@ impl Postgres {
             }
             [Record::DeathNotices(notices)] => self.store_notices(reborrow(scope), notices).await,
             [Record::Job(first) | Record::ExtendedJob(first), ..] => {
-                if !entries!(records, ExtendedJob).is_empty() {
+                // A requeue alone makes a job's record extended, but mustn't raise the version.
+                if entries!(records, ExtendedJob)
+                    .into_iter()
+                    .any(|job| job.group.is_some() || !job.is_plain_requeue)
+                {
                     let raise = &statements.require_policies;
                     self.inner()
                         .run(reborrow(scope), raise, Arguments::default)
@@ -117,14 +127,14 @@ impl Postgres {
                 self.advance_sequences(scope, last, 0).await?;
                 let table = match first.state {
                     JobState::Dead => &statements.dead_jobs,
-                    JobState::Done => &statements.done_jobs,
+                    JobState::Done | JobState::Cancelled => &statements.done_jobs,
                     _ => &statements.jobs,
                 };
                 let requeued = jobs
                     .iter()
                     .filter(|job| job.run_id.is_some_and(|id| id != job.id));
                 let requeued =
-                    Vec::from_iter(requeued.map(|job| json!({"run_id": job.run_id, "id": job.id})));
+                    Vec::from_iter(requeued.map(|job| json!({"run_id": job.run_id, "id": job.id, "is_plain": job.is_plain_requeue})));
                 if !requeued.is_empty() {
                     self.import_entries(scope, &statements.requeued_runs, &requeued, &[])
                         .await?;
@@ -168,7 +178,10 @@ impl Postgres {
             [Record::Signal(_), ..] => {
                 let mut signals = Vec::from_iter(entries!(records, Signal).into_iter().cloned());
                 // Signal numbers come from the job id sequence, so advance it past them.
-                let last = signals.iter().map(|signal| signal.number).max();
+                let last = signals
+                    .iter()
+                    .map(|signal| signal.number.saturating_abs())
+                    .max();
                 self.advance_sequences(scope, last.unwrap_or(0), 0).await?;
                 let values = Vec::from_iter(
                     signals
@@ -273,10 +286,26 @@ impl Postgres {
     }
 }
 
+/// Returns `true` if releases without workflow control would mishandle this record. Storing a
+/// policy makes its own check.
+fn needs_run_control(record: &Record) -> bool {
+    match record {
+        Record::ExtendedJob(job) => {
+            job.state == JobState::Cancelled || job.headers.get("alkstore-continuation").is_some()
+        }
+        Record::Step(step) => matches!(
+            step.kind,
+            StepKind::Retry | StepKind::Failed | StepKind::Cancelled
+        ),
+        Record::Signal(signal) => signal.number < 0,
+        _ => false,
+    }
+}
+
 /// Identifies the table that a job belongs in. `Pending` stands for all live jobs.
 fn table_of(record: &Record) -> Option<JobState> {
     job_of(record).map(|job| match job.state {
-        JobState::Dead | JobState::Done => job.state,
+        JobState::Dead | JobState::Done | JobState::Cancelled => job.state,
         _ => JobState::Pending,
     })
 }

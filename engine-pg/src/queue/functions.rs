@@ -5,6 +5,7 @@
 use super::check::{BLOCKED_CHECK, CLEANUP_CHECK, NEW_CHECK, NO_GROUP};
 use super::claim::{ClaimStatus, candidates, expiring};
 use super::watermark::{JobIndex, Origin, Scans, Start};
+use super::workflow::control;
 use super::{end, policy, row};
 use crate::old_snapshot::{AGE, HOLDERS};
 use crate::sql::replacing;
@@ -109,6 +110,8 @@ pub(crate) fn expand_placeholders(sql: &str) -> String {
         ("{search_delayed_expiring}", expiring::search_delayed(schema)),
         ("{first_ready}", scans.first(JobIndex::Ready, "priority, run_at, id", "true", "search_limit")),
         ("{first_opened}", scans.first(JobIndex::Opened, "id, priority, opened_at, turn", "true", "search_limit")),
+        ("{cancel_requested_at}", control::cancel_requested_at(schema)),
+        ("{keep_cancelled}", control::keep_cancelled(schema, "now")),
         ("{is_ready}", candidates::is_ready()),
     ];
     parts

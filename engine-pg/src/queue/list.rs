@@ -14,7 +14,7 @@ use sqlx::postgres::PgRow;
 
 use super::row::{
     CLAIMED, CLAIMED_FOREVER, DEAD, DELAYED, DONE, IN_QUEUE, LIVE, NOT_PENDING, OPENED, PENDING,
-    READY, WAITING, any_job, job,
+    READY, SAME_QUEUE_HASH, WAITING, any_job, is_plain_requeue, job, job_with_origin,
 };
 use crate::Postgres;
 use crate::sql::{NOW, within_bytes};
@@ -40,6 +40,7 @@ pub(super) struct Lists {
     waiting: Statement,
     dead: Statement,
     done: Statement,
+    cancelled: Statement,
     /// These two list the jobs of all queues, for exports.
     all_live: Statement,
     all_dead: Statement,
@@ -53,8 +54,8 @@ impl Lists {
             format!(
                 "SELECT {DONE} FROM (SELECT * FROM {done} WHERE id BETWEEN $2 AND $2 ORDER BY id LIMIT 1) AS by_id
                 WHERE queue = $3 AND kept_until > {NOW}
-                UNION ALL SELECT {LIVE}, NULL, NULL, NULL FROM {live} WHERE id = $2 AND queue = $3
-                UNION ALL SELECT {DEAD}, NULL, NULL, NULL FROM {dead} WHERE id = $2 AND queue = $3"
+                UNION ALL SELECT {LIVE}, NULL, NULL, NULL, NULL FROM {live} WHERE id = $2 AND queue = $3
+                UNION ALL SELECT {DEAD}, NULL, NULL, NULL, NULL FROM {dead} WHERE id = $2 AND queue = $3"
             )
         };
         let found = find(
@@ -101,12 +102,18 @@ impl Lists {
         let dead = format!("SELECT {DEAD} FROM {schema}.dead_jobs WHERE");
         // This avoids `=` for the same reason as `parked`.
         let dead_in_queue = format!("{dead} (queue, id) > ($2, $5) AND queue <= $2");
-        let done = format!(
-            "SELECT {DONE} FROM {schema}.done_jobs
-            WHERE queue = $2 AND (kept_until, id) < (~$4, ~$5) AND kept_until > {NOW}"
+        let kept = format!(
+            "SELECT {DONE} FROM {schema}.done_jobs WHERE (kept_until, id) < (~$4, ~$5) AND kept_until > {NOW}"
+        );
+        let done = format!("{kept} AND queue = $2 AND is_cancelled IS NOT TRUE");
+        let cancelled = format!(
+            "{kept} AND {SAME_QUEUE_HASH} AND queue IS NOT DISTINCT FROM $2 AND is_cancelled"
         );
         let done_size = format!("{SIZE} + coalesce(octet_length(output), 0)");
-        let all = format!("SELECT {LIVE} FROM {schema}.jobs WHERE id > $5");
+        let is_plain_requeue = is_plain_requeue(schema);
+        let all = |columns, table| {
+            format!("SELECT {columns}, {is_plain_requeue} FROM {schema}.{table} WHERE id > $5")
+        };
         Self {
             find: Statement::reading("reading a job", find),
             find_by_function: Statement::reading("reading a job", find_by_function)
@@ -128,8 +135,9 @@ impl Lists {
             waiting: page(&[waiting], "claim_expires_at, id", SIZE),
             dead: page(&[dead_in_queue], "queue, id", SIZE),
             done: page(&[done], "kept_until DESC, id DESC", &done_size),
-            all_live: page(&[all], "id", SIZE),
-            all_dead: page(&[format!("{dead} id > $5")], "id", SIZE),
+            cancelled: page(&[cancelled], "kept_until DESC, id DESC", SIZE),
+            all_live: page(&[all(LIVE, "jobs")], "id", SIZE),
+            all_dead: page(&[all(DEAD, "dead_jobs")], "id", SIZE),
             counts: count::Counts::new(schema),
         }
     }
@@ -229,6 +237,7 @@ impl Postgres {
             }
             PolicyList::Waiting => parked(&lists.waiting, WAITING).await,
             PolicyList::Done => self.read_job_page(&lists.done, page, any_job).await,
+            PolicyList::Cancelled => self.read_job_page(&lists.cancelled, page, any_job).await,
             other => Err(Error::database(
                 "this release lacks the list",
                 format!("{other:?}"),
@@ -255,7 +264,7 @@ impl Postgres {
             limit,
             bytes,
         };
-        self.read_job_page(all, page, job).await
+        self.read_job_page(all, page, job_with_origin).await
     }
 
     async fn read_job_page(

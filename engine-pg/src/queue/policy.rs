@@ -36,10 +36,11 @@ pub(super) struct Policies {
 
 impl Policies {
     pub(super) fn new(schema: &str, channel: &str) -> Self {
-        let waking = waking(channel, "true", 17);
-        let lock_timeout = set_lock_timeout(18);
+        let waking = waking(channel, "true", 19);
+        let lock_timeout = set_lock_timeout(20);
         let set = format!(
-            "SELECT {schema}.set_queue_policy({NOW}, ROW($2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, 0)),
+            "SELECT {schema}.set_workflow_policy($2, $17, $18),
+                {schema}.set_queue_policy({NOW}, ROW($2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, 0)),
                 {schema}.set_group_rate({NOW}, ROW($2, $13, $14, $15, $16)), {waking}
             WHERE {lock_timeout}"
         );
@@ -64,12 +65,13 @@ impl Policies {
     }
 }
 
-/// Selects a queue's policy with its per-group rate, as [`policy`] expects. `OFFSET 0` keeps a
+/// Selects a queue's policy from its three tables, as [`policy`] expects. `OFFSET 0` keeps a
 /// caller's join from reading all policies.
 pub(super) fn policy_of(schema: &str, queue: &str) -> String {
     format!(
-        "SELECT policies.*, claims AS group_rate, group_rates.period_ms AS group_period_ms
+        "SELECT policies.*, claims AS group_rate, group_rates.period_ms AS group_period_ms, resume_priority, free_group_on_wait
         FROM {schema}.policies LEFT JOIN {schema}.group_rates ON group_rates.queue = {queue}
+            LEFT JOIN {schema}.workflow_policies ON workflow_policies.queue = {queue}
         WHERE policies.queue = {queue} OFFSET 0"
     )
 }
@@ -121,6 +123,8 @@ pub(super) fn policy(row: &PgRow) -> Result<Policy> {
     policy.hold_on_dead = get::<Option<bool>>(row, "hold_on_dead")? == Some(true);
     let rate = Option::zip(get(row, "group_rate")?, get(row, "group_period_ms")?);
     policy.group_rate = rate.map(|(claims, period_ms)| Rate::new(claims, period_ms));
+    policy.resume_priority = get(row, "resume_priority")?;
+    policy.free_group_on_wait = get::<Option<bool>>(row, "free_group_on_wait")? == Some(true);
     Ok(policy)
 }
 
@@ -201,7 +205,8 @@ impl Postgres {
                 policy.rate.map(|rate| rate.period_ms), policy.burst, policy.group_limit, policy.hold_on_dead,
                 pace.or(groups).map(|pace| pace.interval_us), pace.map(|pace| pace.credit_us), pace.map(|pace| pace.tolerance_us),
                 rate.map(|rate| rate.claims), rate.map(|rate| rate.period_ms),
-                groups.map(|pace| pace.interval_us), groups.map(|pace| pace.tolerance_us)]
+                groups.map(|pace| pace.interval_us), groups.map(|pace| pace.tolerance_us),
+                policy.resume_priority, policy.free_group_on_wait]
         };
         let set = &self.sql().policies.set;
         self.run_waking(scope, set, &[queue], arguments).await?;

@@ -36,7 +36,7 @@ pub(super) const DEAD: &str = formatcp!(
 
 /// The columns of a done job for [`any_job`].
 pub(super) const DONE: &str = formatcp!("{KEPT}, last_error, NULL::bigint AS claim_expires_at, NULL::bigint AS died_at, NULL::bytea AS progress,
-    NULL::bigint AS joined_at, NULL::bigint AS member_of, NULL::bigint AS fan_in, output, done_at, kept_until");
+    NULL::bigint AS joined_at, NULL::bigint AS member_of, NULL::bigint AS fan_in, output, done_at, kept_until, is_cancelled");
 
 /// The [`JobSettings`] columns, shared by jobs and schedules. Rarely used ones come last.
 const COMMON_SETTINGS: &str =
@@ -270,13 +270,30 @@ pub(crate) fn job(row: &PgRow) -> Result<Job> {
     Ok(job)
 }
 
+/// The extra column that [`job_with_origin`] needs.
+pub(super) fn is_plain_requeue(schema: &str) -> String {
+    format!(
+        "CASE WHEN run_id <> id THEN (SELECT plain_job = job FROM {schema}.requeued_runs WHERE requeued_runs.id = run_id) END IS TRUE
+            AS is_plain_requeue"
+    )
+}
+
+/// Like [`job`], but also reads [`Job::is_plain_requeue`], for exports and requeues.
+pub(super) fn job_with_origin(row: &PgRow) -> Result<Job> {
+    let mut job = job(row)?;
+    job.is_plain_requeue = get(row, "is_plain_requeue")?;
+    Ok(job)
+}
+
 /// Reads a job in any state from the columns [`DONE`].
 pub(super) fn any_job(row: &PgRow) -> Result<Job> {
     let mut job = job(row)?;
     job.output = get(row, "output")?;
     job.done_at = get(row, "done_at")?;
     job.kept_until = get(row, "kept_until")?;
-    if job.done_at.is_some() {
+    if get::<Option<bool>>(row, "is_cancelled")? == Some(true) {
+        job.state = JobState::Cancelled;
+    } else if job.done_at.is_some() {
         job.state = JobState::Done;
     }
     Ok(job)

@@ -2,6 +2,8 @@
 //!
 //! Most of the logic is in `schema/functions.sql`. See `docs/decisions/workflows.md`.
 
+pub(super) mod control;
+
 use alkstore::engine::{
     ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, Results, RunPage, SavedStep,
 };
@@ -23,9 +25,11 @@ pub(super) struct Workflows {
     save_all: Statement,
     suspend: Statement,
     signal: Statement,
+    signal_live_or_dead: Statement,
     requeue: Statement,
     steps: Statement,
     signals: Statement,
+    control: control::Control,
 }
 
 impl Workflows {
@@ -40,6 +44,10 @@ impl Workflows {
                 within_bytes(&rows, "run_id, number", "octet_length(value)", &bytes),
             )
         };
+        let signal_live_or_dead = format!(
+            "SELECT {} FROM {schema}.signal_live_or_dead({NOW}, $2, $3, $4, $5, $6) AS done WHERE done",
+            waking(channel, "true", 7)
+        );
         let waking = waking(channel, "true", 6);
         let if_true = |function| {
             format!(
@@ -70,9 +78,11 @@ impl Workflows {
             save_all: save_all(schema).outliving_pool(),
             suspend: Statement::new("suspending a workflow", if_true("suspend_run")).allow_reserved().outliving_pool(),
             signal: Statement::new("sending a signal", if_true("send_signal")),
+            signal_live_or_dead: Statement::new("sending a signal", signal_live_or_dead),
             requeue: Statement::new("enqueueing", requeue).replanned(),
             steps: page("reading steps", "steps"),
             signals: page("reading signals", "signals"),
+            control: control::Control::new(schema, channel),
         }
     }
 }
@@ -123,6 +133,7 @@ impl Postgres {
             Ok(match &*get::<String>(row, "state")? {
                 "ended" => SavedStep::Ended(get(row, "result")?),
                 "joined" => SavedStep::Joined,
+                "cancel" => SavedStep::CancelRequested,
                 "waits" => SavedStep::Waits(get(row, "until")?),
                 _ => SavedStep::ClaimLost,
             })
@@ -167,14 +178,17 @@ impl Postgres {
             .known_queues
             .note(signal.queue, QueueKind::Gated);
         let arguments = || arguments![self.inner().arguments(); signal.queue, signal.id, signal.name, signal.value];
-        let rows = self
-            .run_waking(
-                scope,
-                &self.sql().workflows.signal,
-                &[signal.queue],
-                arguments,
-            )
-            .await?;
+        let workflows = &self.sql().workflows;
+        let queues = &[signal.queue];
+        let rows = if signal.reaches_dead {
+            let in_tx = matches!(scope, Scope::InTx(_));
+            let arguments = || arguments().add(in_tx);
+            self.run_waking(scope, &workflows.signal_live_or_dead, queues, arguments)
+                .await?
+        } else {
+            self.run_waking(scope, &workflows.signal, queues, arguments)
+                .await?
+        };
         Ok(!rows.is_empty())
     }
 

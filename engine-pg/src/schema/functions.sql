@@ -957,7 +957,8 @@ END
 CREATE OR REPLACE FUNCTION {schema}.raise_for_groups() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {quote}
 BEGIN
-    PERFORM {schema}.require_version(10);
+    -- `require_run_control` passes a higher version in `due_at`.
+    PERFORM {schema}.require_version(greatest(10, new.due_at));
     DELETE FROM {schema}.group_checks WHERE queue = '' AND group_key = new.group_key;
     RETURN NULL;
 END
@@ -1294,6 +1295,9 @@ BEGIN
         UPDATE {schema}.jobs SET run_id = held.id, has_begun = true, claim_expires_at = CASE WHEN held.is_old
             THEN now + least(visibility_timeout_s, 9223372036854775807 - greatest(now, 0)) ELSE claim_expires_at END
         WHERE id = job;
+        IF held.has_begun IS NULL AND held.id <> job THEN
+            UPDATE {schema}.requeued_runs SET plain_job = NULL WHERE id = held.id;
+        END IF;
     END IF;
     RETURN held.id;
 END
@@ -1305,6 +1309,7 @@ END
 -- - `ended`: the step is complete. For a signal, `result` is its value.
 -- - `joined`: the join's members have all finished, or its deadline has passed.
 -- - `waits`: the workflow must wait, and `until` is the deadline.
+-- - `cancel`: the wait is unfinished, and a cancellation is pending.
 CREATE OR REPLACE FUNCTION {schema}.save_step(
     now bigint, of_queue text, job bigint, claims bigint, nth bigint, its_name text, its_kind text, given bytea, timeout_s bigint,
     its_fan_in bigint, changes_job boolean, OUT state text, OUT result bytea, OUT until bigint
@@ -1312,6 +1317,7 @@ CREATE OR REPLACE FUNCTION {schema}.save_step(
 DECLARE
     workflow_id bigint;
     has_ended boolean;
+    must_cancel boolean;
 BEGIN
     -- Fast path for an ordinary step that needn't update its job.
     IF its_kind = 'step' AND NOT changes_job THEN
@@ -1332,20 +1338,32 @@ BEGIN
     END IF;
     INSERT INTO {schema}.steps AS stored (run_id, number, deadline, ended_at, fan_in, name, kind, value)
     VALUES (workflow_id, nth, CASE WHEN timeout_s IS NOT NULL THEN now + least(timeout_s, 9223372036854775807 - greatest(now, 0)) END,
-        CASE WHEN given IS NOT NULL THEN now END, its_fan_in, its_name, its_kind, given)
-    ON CONFLICT (run_id, number) DO UPDATE SET ended_at = excluded.ended_at, value = excluded.value, suspended_by = NULL
-    WHERE stored.ended_at IS NULL AND excluded.ended_at IS NOT NULL;
+        CASE WHEN given IS NOT NULL AND its_kind <> 'retry' THEN now END, its_fan_in, its_name, its_kind, given)
+    ON CONFLICT (run_id, number) DO UPDATE SET ended_at = excluded.ended_at, value = excluded.value, suspended_by = NULL,
+        kind = excluded.kind, deadline = CASE stored.kind WHEN 'retry' THEN excluded.deadline ELSE stored.deadline END
+    WHERE stored.ended_at IS NULL AND excluded.value IS NOT NULL;
     IF given IS NULL THEN
-        SELECT ended_at IS NOT NULL, value, deadline INTO has_ended, result, until FROM {schema}.steps
-        WHERE run_id = workflow_id AND number = nth;
+        SELECT ended_at IS NOT NULL, value, deadline, {cancel_requested_at} IS NOT NULL
+        INTO has_ended, result, until, must_cancel FROM {schema}.steps WHERE run_id = workflow_id AND number = nth;
+    ELSIF its_kind IN ('retry', 'failed', 'cancelled') THEN
+        PERFORM {schema}.require_run_control();
+        DELETE FROM {schema}.signals WHERE its_kind = 'cancelled' AND run_id = workflow_id AND number < 0;
+        SELECT deadline INTO until FROM {schema}.steps WHERE run_id = workflow_id AND number = nth AND ended_at IS NULL;
+        IF FOUND THEN
+            state := 'waits';
+            RETURN;
+        END IF;
     END IF;
     IF NOT has_ended THEN
-        IF its_kind = 'join' THEN
+        IF must_cancel THEN
+            state := 'cancel';
+            RETURN;
+        ELSIF its_kind = 'join' THEN
             state := CASE WHEN until <= now OR NOT {schema}.has_member(its_fan_in) THEN 'joined' ELSE 'waits' END;
             RETURN;
         ELSIF its_kind = 'signal' THEN
             DELETE FROM {schema}.signals WHERE ctid = (
-                SELECT ctid FROM {schema}.signals WHERE run_id = workflow_id AND name = its_name ORDER BY number LIMIT 1
+                SELECT ctid FROM {schema}.signals WHERE run_id = workflow_id AND number > 0 AND name = its_name ORDER BY number LIMIT 1
             ) RETURNING value INTO result;
         END IF;
         IF result IS NULL AND until > now THEN
@@ -1368,8 +1386,8 @@ BEGIN
 END
 {quote};
 
--- Makes a suspended job ready if its signal has arrived or its join is complete. The caller must
--- have locked the job.
+-- Makes a suspended job ready if its signal has arrived, its join is complete or a cancellation is
+-- pending. A parked job rejoins its group instead. The caller must have locked the job.
 --
 -- The job becomes a delayed job that is due now, which means moving `created_at` back if it was
 -- enqueued this second. It then sorts after the watermark for delayed jobs, so the `late_job`
@@ -1377,38 +1395,73 @@ END
 CREATE OR REPLACE FUNCTION {schema}.wake_run(now bigint, this bigint, job bigint) RETURNS void LANGUAGE plpgsql AS {quote}
 DECLARE
     suspension bigint := (
-        SELECT CASE WHEN claim_expires_at IS NULL AND run_at > now THEN attempts + released END FROM {schema}.jobs WHERE id = job
+        SELECT CASE WHEN coalesce(claim_expires_at, {waiting}) = {waiting} AND run_at > now THEN attempts + released END
+        FROM {schema}.jobs WHERE id = job
     );
     wait record;
+    woken record;
 BEGIN
     IF suspension IS NULL THEN
         RETURN;
     END IF;
-    SELECT name, kind, fan_in INTO wait FROM {schema}.steps WHERE run_id = this AND suspended_by = suspension
+    SELECT name, kind, fan_in, {cancel_requested_at} IS NOT NULL AS must_cancel
+    INTO wait FROM {schema}.steps WHERE run_id = this AND suspended_by = suspension
     ORDER BY number DESC LIMIT 1;
-    IF wait.kind = 'signal' AND EXISTS (SELECT FROM {schema}.signals WHERE run_id = this AND name = wait.name)
+    IF wait.must_cancel
+        OR wait.kind = 'signal' AND EXISTS (SELECT FROM {schema}.signals WHERE run_id = this AND number > 0 AND name = wait.name)
         OR wait.kind = 'join' AND NOT {schema}.has_member(wait.fan_in)
     THEN
-        UPDATE {schema}.jobs SET run_at = now, created_at = least(created_at, now - 1) WHERE id = job;
+        UPDATE {schema}.jobs SET run_at = now, created_at = least(created_at, now - 1), joins_at = CASE WHEN joins_at IS NOT NULL THEN now END
+        WHERE id = job RETURNING queue, group_key, joins_at INTO woken;
+        IF woken.joins_at IS NOT NULL THEN
+            INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+            VALUES (woken.queue, woken.group_key, {immediately}, now, {no_place});
+        END IF;
     END IF;
 END
 {quote};
 
 -- Releases a job until the wait in step `nth` is over. Returns false if the claim was lost.
+--
+-- With `free_group_on_wait`, the job is parked as a delayed member of its group.
 CREATE OR REPLACE FUNCTION {schema}.suspend_run(now bigint, of_queue text, job bigint, claims bigint, nth bigint)
 RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
 DECLARE
     this bigint := {schema}.hold_run(now, of_queue, job, claims);
     until bigint;
+    its_kind text;
+    policy {schema}.workflow_policies;
 BEGIN
     IF this IS NULL THEN
         RETURN false;
     END IF;
-    UPDATE {schema}.steps SET suspended_by = claims WHERE run_id = this AND number = nth RETURNING deadline INTO until;
+    UPDATE {schema}.steps SET suspended_by = claims WHERE run_id = this AND number = nth RETURNING deadline, kind INTO until, its_kind;
+    SELECT * INTO policy FROM {schema}.workflow_policies WHERE queue = of_queue;
     UPDATE {schema}.jobs SET {to_pending}, attempts = attempts - 1, released = released + 1,
-        run_at = greatest(until, now), created_at = least(created_at, now)
+        run_at = greatest(until, now), created_at = least(created_at, now), priority = greatest(priority, policy.resume_priority)
     WHERE id = job;
+    IF policy.free_group_on_wait AND its_kind <> 'retry' THEN
+        -- Policy changes and imports recognize a delayed job by `run_at > created_at`.
+        WITH parked AS (
+            UPDATE {schema}.jobs SET claim_expires_at = {waiting}, joins_at = run_at, created_at = least(created_at, run_at - 1)
+            WHERE id = job AND num_nonnulls(group_key) = 1
+                AND NOT EXISTS (SELECT FROM {schema}.offsets WHERE consumer = of_queue AND by_key)
+            RETURNING group_key
+        )
+        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, first_place)
+        SELECT of_queue, group_key, {immediately}, now, {no_place} FROM parked;
+    END IF;
     PERFORM {schema}.wake_run(now, this, job);
+    RETURN true;
+END
+{quote};
+
+-- Inserts a signal and the check that makes a claim act on it. Always returns true.
+CREATE OR REPLACE FUNCTION {schema}.store_signal(now bigint, of_queue text, workflow_id bigint, nth bigint, its_name text, given bytea)
+RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    INSERT INTO {schema}.signals VALUES (workflow_id, nth, now, of_queue, its_name, given);
+    INSERT INTO {schema}.group_checks VALUES (of_queue, {no_group}, {new_check}, now, DEFAULT, NULL, workflow_id);
     RETURN true;
 END
 {quote};
@@ -1426,9 +1479,15 @@ BEGIN
     IF this IS NULL THEN
         RETURN false;
     END IF;
-    INSERT INTO {schema}.signals VALUES (this, nextval({job_ids}), now, of_queue, its_name, given);
-    INSERT INTO {schema}.group_checks VALUES (of_queue, {no_group}, {new_check}, now, DEFAULT, NULL, this);
-    RETURN true;
+    RETURN {schema}.store_signal(now, of_queue, this, nextval({job_ids}), its_name, given);
+END
+{quote};
+
+-- Detaches fan-ins from their workflow, so that a claim deletes them once their members finish.
+CREATE OR REPLACE FUNCTION {schema}.release_joins(now bigint, joins bigint[]) RETURNS void LANGUAGE plpgsql STRICT AS {quote}
+BEGIN
+    WITH released AS (UPDATE {schema}.fan_ins SET run_id = NULL WHERE id = ANY (joins) RETURNING queue, id)
+    INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in) SELECT queue, {no_group}, {cleanup_check}, now, id FROM released;
 END
 {quote};
 
@@ -1451,8 +1510,7 @@ BEGIN
         address AS (DELETE FROM {schema}.requeued_runs WHERE id = this)
     SELECT array_agg(fan_in) INTO joins FROM gone WHERE fan_in IS NOT NULL;
     IF joins IS NOT NULL THEN
-        WITH given_up AS (UPDATE {schema}.fan_ins SET run_id = NULL WHERE id = ANY (joins) RETURNING queue, id)
-        INSERT INTO {schema}.group_checks (queue, group_key, due_at, since, fan_in) SELECT queue, {no_group}, {cleanup_check}, now, id FROM given_up;
+        PERFORM {schema}.release_joins(now, joins);
     END IF;
     RETURN true;
 END
@@ -1514,6 +1572,191 @@ GRANT EXECUTE ON FUNCTION {schema}.hold_run(bigint, text, bigint, bigint),
     {schema}.suspend_run(bigint, text, bigint, bigint, bigint), {schema}.send_signal(bigint, text, bigint, text, bytea),
     {schema}.forget_run(bigint, bigint), {schema}.follow_run(bigint, bigint) TO PUBLIC;
 
+-- Finding, cancelling and continuing workflows
+--
+-- A cancellation request is a signal with a negative number, so it resumes its workflow in the same
+-- way. Both are stored under the workflow's id, which survives a death, a requeue and a
+-- continuation. A sender therefore needs no lock, and may act on an outdated snapshot.
+
+-- Raises the schema version at commit, like `require_policies`. Triggers on `steps` and `jobs`
+-- would slow down every write to those tables.
+CREATE OR REPLACE FUNCTION {schema}.require_run_control() RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    IF EXISTS (SELECT FROM {schema}.schema_version WHERE version < 25) THEN
+        INSERT INTO {schema}.group_checks VALUES ('', gen_random_uuid(), 25, 0);
+    END IF;
+    RETURN true;
+END
+{quote};
+
+-- Finds a job by its own id or its workflow's. `state` is `live`, `dead` (which includes expired),
+-- `kept` (done or cancelled), or null if there is no such job.
+--
+-- STABLE gives all lookups one snapshot, so that we can't miss a job that moves between tables.
+CREATE OR REPLACE FUNCTION {schema}.find_run(
+    now bigint, of_queue text, address bigint, OUT workflow_id bigint, OUT job_id bigint, OUT state text
+) LANGUAGE plpgsql STABLE {generic_planner} AS {quote}
+BEGIN
+    job_id := coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = address), address);
+    SELECT coalesce(run_id, id), CASE WHEN expires_at <= now THEN 'dead' ELSE 'live' END INTO workflow_id, state
+    FROM {schema}.jobs WHERE id = job_id AND queue IS NOT DISTINCT FROM of_queue;
+    IF NOT FOUND THEN
+        SELECT coalesce(run_id, id), 'dead' INTO workflow_id, state
+        FROM {schema}.dead_jobs WHERE id BETWEEN job_id AND job_id AND queue IS NOT DISTINCT FROM of_queue ORDER BY id LIMIT 1;
+    END IF;
+    IF NOT FOUND THEN
+        SELECT coalesce(run_id, id), 'kept' INTO workflow_id, state
+        FROM {schema}.done_jobs WHERE id BETWEEN job_id AND job_id AND (queue = of_queue AND kept_until > now) IS TRUE ORDER BY id LIMIT 1;
+    END IF;
+END
+{quote};
+
+-- Finds a key's live job, or else its latest dead job.
+CREATE OR REPLACE FUNCTION {schema}.find_run_by_key(of_queue text, of_key text, OUT workflow_id bigint, OUT job_id bigint)
+LANGUAGE plpgsql {generic_planner} AS {quote}
+BEGIN
+    -- This enqueues a rerun that our transaction has deferred, if its predecessor has finished.
+    PERFORM {schema}.find_key(of_queue, of_key);
+    -- Use one statement, because dying or being requeued moves the job between tables.
+    SELECT coalesce(run_id, id), id INTO workflow_id, job_id FROM (
+        SELECT run_id, id, false AS is_dead FROM {schema}.jobs
+        WHERE id = (SELECT job FROM {schema}.unique_keys WHERE queue = of_queue AND key = of_key)
+        UNION ALL
+        (SELECT run_id, id, true FROM {schema}.dead_jobs
+        WHERE hashtextextended(unique_key, hashtextextended(queue, 0))
+                = hashtextextended(of_key COLLATE "C", hashtextextended(of_queue COLLATE "C", 0))
+            AND num_nonnulls(unique_key) = 1 AND (queue, unique_key) IS NOT DISTINCT FROM (of_queue, of_key)
+        ORDER BY id + 0 DESC LIMIT 1)
+    ) AS candidates ORDER BY is_dead LIMIT 1;
+END
+{quote};
+
+-- Gives a dead job its `run_id`, so that a purge deletes its signals. A sender in a transaction
+-- leaves this to `follow_run`, because its lock would block a requeue.
+CREATE OR REPLACE FUNCTION {schema}.link_dead_job(job bigint) RETURNS void LANGUAGE plpgsql AS {quote}
+BEGIN
+    UPDATE {schema}.dead_jobs SET run_id = id
+    WHERE id = (SELECT id FROM {schema}.dead_jobs WHERE id = job AND run_id IS NULL FOR NO KEY UPDATE SKIP LOCKED);
+END
+{quote};
+
+-- Like `send_signal`, but also accepts a dead or expired job.
+CREATE OR REPLACE FUNCTION {schema}.signal_live_or_dead(
+    now bigint, of_queue text, address bigint, its_name text, given bytea, in_tx boolean
+) RETURNS boolean LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    target record := {schema}.find_run(now, of_queue, address);
+BEGIN
+    IF (target.state IN ('live', 'dead')) IS NOT TRUE THEN
+        RETURN false;
+    ELSIF NOT in_tx THEN
+        PERFORM {schema}.link_dead_job(target.job_id);
+    END IF;
+    RETURN {schema}.store_signal(now, of_queue, target.workflow_id, nextval({job_ids}), its_name, given);
+END
+{quote};
+
+-- Each request gets its own row. With a shared row, senders would wait for each other, and for the
+-- handler that is deleting it.
+CREATE OR REPLACE FUNCTION {schema}.store_cancel_request(now bigint, of_queue text, workflow_id bigint)
+RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    PERFORM {schema}.require_run_control();
+    RETURN {schema}.store_signal(now, of_queue, workflow_id, -nextval({job_ids}), 'cancel', 'null');
+END
+{quote};
+
+-- Finishes a job as cancelled, and keeps it if the policy says so. The caller must have locked it.
+CREATE OR REPLACE FUNCTION {schema}.end_cancelled(now bigint, job bigint) RETURNS void LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    cancelled {schema}.jobs := ({schema}.find_job(job)).live;
+BEGIN
+    -- Store it first, or with immediate constraints the deletion would take the steps with it.
+    WITH ended AS (SELECT cancelled.*) {keep_cancelled};
+    PERFORM {schema}.end_job(now, cancelled.queue, job, 'cancelled', cancelled.attempts + cancelled.released, gives_way => true);
+END
+{quote};
+
+-- Cancels a job that is unclaimed, has begun no workflow, and can be locked without waiting.
+-- Otherwise returns false and keeps no lock.
+CREATE OR REPLACE FUNCTION {schema}.cancel_unstarted(now bigint, job bigint) RETURNS boolean LANGUAGE plpgsql AS {quote}
+BEGIN
+    IF (
+        SELECT CASE WHEN unique_key IS NOT NULL THEN {schema}.lock_key(queue, unique_key, {no_wait}) END IS NOT FALSE
+        FROM {schema}.jobs WHERE id = job AND {is_replaceable}
+    ) THEN
+        PERFORM FROM {schema}.jobs WHERE id = job AND {is_replaceable} FOR UPDATE SKIP LOCKED;
+        IF FOUND THEN
+            PERFORM {schema}.end_cancelled(now, job);
+            RETURN true;
+        END IF;
+        -- If a claim has just committed, Postgres has locked the row although it no longer matches.
+        RAISE {release_locks};
+    END IF;
+    RETURN false;
+-- Above READ COMMITTED, a claim since our snapshot causes a serialization failure instead.
+EXCEPTION WHEN {release_locks} OR serialization_failure THEN
+    RETURN false;
+END
+{quote};
+
+-- Cancels a job at once and returns `cancelled`, or stores a request and returns `live` or `dead`.
+-- Returns null if there is no such live or dead job.
+CREATE OR REPLACE FUNCTION {schema}.request_cancel(now bigint, of_queue text, address bigint, in_tx boolean)
+RETURNS text LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    target record := {schema}.find_run(now, of_queue, address);
+BEGIN
+    IF target.state = 'live' THEN
+        IF {schema}.cancel_unstarted(now, target.job_id) THEN
+            RETURN 'cancelled';
+        END IF;
+    ELSIF target.state IS DISTINCT FROM 'dead' THEN
+        RETURN NULL;
+    ELSIF NOT in_tx THEN
+        PERFORM {schema}.link_dead_job(target.job_id);
+    END IF;
+    PERFORM {schema}.store_cancel_request(now, of_queue, target.workflow_id);
+    RETURN target.state;
+END
+{quote};
+
+-- Restarts a workflow in the same job, keeping its signals. The caller must have called `hold_run`.
+CREATE OR REPLACE FUNCTION {schema}.continue_run(now bigint, workflow_id bigint, job bigint, new_payload bytea, new_headers text)
+RETURNS void LANGUAGE plpgsql {generic_planner} AS {quote}
+DECLARE
+    joins bigint[];
+BEGIN
+    WITH gone AS (DELETE FROM {schema}.steps WHERE run_id = workflow_id RETURNING fan_in)
+    SELECT array_agg(fan_in) INTO joins FROM gone WHERE fan_in IS NOT NULL;
+    PERFORM {schema}.release_joins(now, joins), {schema}.require_run_control();
+    UPDATE {schema}.jobs SET {to_pending}, payload = new_payload, headers = new_headers, run_at = now,
+        attempts = 0, released = released + attempts, last_error = NULL, progress = NULL
+    WHERE id = job;
+END
+{quote};
+
+-- Stores or deletes a policy's workflow options. Call `set_queue_policy` afterwards.
+CREATE OR REPLACE FUNCTION {schema}.set_workflow_policy(of_queue text, priority bigint, frees_group boolean)
+RETURNS boolean LANGUAGE plpgsql {planner} AS {quote}
+BEGIN
+    PERFORM pg_advisory_xact_lock(hashtextextended({name} || ' queue ' || of_queue, 0));
+    DELETE FROM {schema}.workflow_policies WHERE queue = of_queue;
+    IF priority IS NOT NULL OR frees_group THEN
+        INSERT INTO {schema}.workflow_policies VALUES (of_queue, priority, frees_group);
+        PERFORM {schema}.require_run_control();
+    END IF;
+    RETURN true;
+END
+{quote};
+
+GRANT EXECUTE ON FUNCTION {schema}.require_run_control(), {schema}.release_joins(bigint, bigint[]),
+    {schema}.store_signal(bigint, text, bigint, bigint, text, bytea), {schema}.store_cancel_request(bigint, text, bigint),
+    {schema}.find_run(bigint, text, bigint), {schema}.find_run_by_key(text, text), {schema}.link_dead_job(bigint),
+    {schema}.signal_live_or_dead(bigint, text, bigint, text, bytea, boolean), {schema}.end_cancelled(bigint, bigint),
+    {schema}.cancel_unstarted(bigint, bigint), {schema}.request_cancel(bigint, text, bigint, boolean),
+    {schema}.continue_run(bigint, bigint, bigint, bytea, text), {schema}.set_workflow_policy(text, bigint, boolean) TO PUBLIC;
+
 -- Policies (see docs/decisions/groups.md)
 --
 -- An advisory lock serializes a gated queue's claims. Under READ COMMITTED, every statement after
@@ -1564,7 +1807,8 @@ BEGIN
     END IF;
     given.next_claim_us := coalesce(stored.next_claim_us, 0);
     INSERT INTO {schema}.policies SELECT given.*
-    WHERE num_nonnulls(given.keep_done_s, given.claim_limit, given.interval_us, given.group_limit) > 0;
+    WHERE num_nonnulls(given.keep_done_s, given.claim_limit, given.interval_us, given.group_limit) > 0
+        OR EXISTS (SELECT FROM {schema}.workflow_policies WHERE queue = given.queue);
     IF (given.group_limit, given.hold_on_dead) IS DISTINCT FROM (stored.group_limit, stored.hold_on_dead IS TRUE) THEN
         PERFORM {schema}.check_groups(now, given.queue);
     END IF;

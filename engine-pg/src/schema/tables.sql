@@ -72,7 +72,7 @@ CREATE TABLE {schema}.jobs (
     member_of bigint,
     -- The fan-in that this job is the follow-up of.
     fan_in bigint,
-    -- The workflow id, if the job has steps or signals.
+    -- The workflow id, if the job has steps or signals or was requeued.
     run_id bigint,
     -- Set once the workflow has started. The job can't be replaced after that.
     has_begun boolean,
@@ -166,8 +166,11 @@ CREATE INDEX dead_jobs_purging ON {schema}.dead_jobs (queue, purge_at, id)
     WHERE purge_at IS NOT NULL;
 CREATE INDEX dead_jobs_groups ON {schema}.dead_jobs (hashtextextended(queue, 0), group_key, id)
     WHERE group_key IS NOT NULL;
+-- Finds a key's latest dead job. The expressions keep other queries off this index.
+CREATE INDEX dead_jobs_keys ON {schema}.dead_jobs (hashtextextended(unique_key, hashtextextended(queue, 0)), (id + 0))
+    WHERE num_nonnulls(unique_key) = 1;
 
--- Completed jobs and their results, for queues whose policy keeps them.
+-- Completed and cancelled jobs, for queues whose policy keeps them.
 CREATE TABLE {schema}.done_jobs (
     id bigint NOT NULL,
     done_at bigint NOT NULL,
@@ -194,9 +197,11 @@ CREATE TABLE {schema}.done_jobs (
     output bytea,
     payload bytea NOT NULL,
     run_id bigint,
+    is_cancelled boolean,
     PRIMARY KEY (id)
 ) WITH (vacuum_truncate = false);
 CREATE INDEX done_jobs_kept ON {schema}.done_jobs (queue, kept_until, id);
+CREATE INDEX done_jobs_cancelled ON {schema}.done_jobs (hashtextextended(queue, 0), kept_until, id) WHERE is_cancelled;
 
 -- Queues that enqueue a notice for each dead job, and the notices' job options.
 CREATE TABLE {schema}.death_notices (
@@ -309,6 +314,14 @@ CREATE TABLE {schema}.group_rates (
     PRIMARY KEY (queue)
 ) WITH (vacuum_truncate = false);
 
+-- A policy's options for workflows. Older releases depend on the row type of `policies`.
+CREATE TABLE {schema}.workflow_policies (
+    queue text COLLATE "C" NOT NULL,
+    resume_priority bigint,
+    free_group_on_wait boolean NOT NULL,
+    PRIMARY KEY (queue)
+) WITH (vacuum_truncate = false);
+
 -- Groups that are waiting for their rate limit.
 CREATE TABLE {schema}.rated_groups (
     -- How many jobs the group may start. Only non-zero during a claim.
@@ -399,7 +412,7 @@ CREATE TABLE {schema}.steps (
     PRIMARY KEY (run_id, number)
 ) WITH (vacuum_truncate = false);
 
--- Signals that their workflow hasn't consumed yet.
+-- Signals that their workflow hasn't consumed yet. A negative number marks a cancellation request.
 CREATE TABLE {schema}.signals (
     run_id bigint NOT NULL,
     number bigint NOT NULL,
@@ -414,6 +427,9 @@ CREATE TABLE {schema}.signals (
 CREATE TABLE {schema}.requeued_runs (
     id bigint NOT NULL,
     job bigint NOT NULL,
+    -- Equals `job` until a workflow begins. It isn't a flag, because older releases update only
+    -- `job` when they requeue, and treat the new job as begun.
+    plain_job bigint,
     PRIMARY KEY (id)
 ) WITH (vacuum_truncate = false);
 

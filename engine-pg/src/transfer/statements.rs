@@ -16,7 +16,7 @@ const JOB: &str = "id bigint, queue text, priority bigint, run_at bigint, claims
     worker_id text, claimed_at bigint, claim_expires_at bigint, created_at bigint, expires_at bigint,
     stored_headers text, unique_key text, last_error text, died_at bigint,
     \"group\" text, place bigint, joined_at bigint, state text, done_at bigint, kept_until bigint, value bytea,
-    member_of bigint, fan_in bigint, run_id bigint";
+    member_of bigint, fan_in bigint, run_id bigint, is_plain_requeue boolean";
 
 /// The sequences of job ids and of fencing tokens.
 const SEQUENCES: [&str; 2] = ["jobs_id_seq", "locks_token_seq"];
@@ -31,6 +31,7 @@ pub(crate) struct Statements {
     pub(super) dead_jobs: Statement,
     pub(super) done_jobs: Statement,
     pub(super) require_policies: Statement,
+    pub(super) require_run_control: Statement,
     pub(super) fan_ins: Statement,
     pub(super) ended_members: Statement,
     pub(super) requeued_runs: Statement,
@@ -123,7 +124,8 @@ impl Statements {
             values: &format!(
                 "{values}, CASE state WHEN 'waiting' THEN {WAITING} ELSE claim_expires_at END,
                 CASE WHEN state <> 'waiting' OR \"group\" IS NULL THEN NULL WHEN fan_in IS NULL THEN {JOINS_AT} ELSE {NEVER} END,
-                joined_at, value, member_of, fan_in, nullif(run_id IS NOT NULL AND (run_id <> id OR claims > 0), false)"
+                joined_at, value, member_of, fan_in,
+                nullif(run_id IS NOT NULL AND is_plain_requeue IS NOT TRUE AND (run_id <> id OR claims > 0), false)"
             ),
             fields: &format!("{JOB}, {} bigint", SETTINGS.replace(',', " bigint,")),
             payloads: true,
@@ -136,8 +138,10 @@ impl Statements {
         };
         let done_jobs = Table {
             name: "done_jobs",
-            columns: &format!("{kept}, done_at, kept_until, output"),
-            values: &format!("{values}, done_at, kept_until, value"),
+            columns: &format!("{kept}, done_at, kept_until, output, is_cancelled"),
+            values: &format!(
+                "{values}, done_at, kept_until, value, nullif(state = 'cancelled', false)"
+            ),
             ..jobs
         };
         let next_runs = Table {
@@ -194,8 +198,13 @@ impl Statements {
             payloads: true,
         };
         let requeued_runs = Table {
-            values: "run_id, id",
-            ..plain("requeued_runs", "id", "id, job", "run_id bigint, id bigint")
+            values: "run_id, id, CASE WHEN is_plain THEN id END",
+            ..plain(
+                "requeued_runs",
+                "id",
+                "id, job, plain_job",
+                "run_id bigint, id bigint, is_plain boolean",
+            )
         };
         let steps = Table {
             name: "steps",
@@ -223,6 +232,7 @@ impl Statements {
             dead_jobs: without_notices(&dead_jobs.import(schema)),
             done_jobs: done_jobs.import(schema),
             require_policies: importing(format!("SELECT {schema}.require_policies()")),
+            require_run_control: importing(format!("SELECT {schema}.require_run_control()")),
             fan_ins: with_checks(schema, &fan_ins.import(schema), "id", "fan_in"),
             ended_members: ended_members.import(schema),
             requeued_runs: requeued_runs.import(schema),
@@ -334,6 +344,7 @@ fn clear(schema: &str) -> Statement {
         "signals",
         "rated_groups",
         "policies",
+        "workflow_policies",
         "group_checks",
         "bookmarks",
         "unique_keys",

@@ -70,6 +70,7 @@ mod unique;
 mod watermark;
 mod worker;
 mod workers_down;
+mod workflow_races;
 
 use alkstore_contract_tests::contract;
 use harness::PostgresHarness;

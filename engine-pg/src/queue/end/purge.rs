@@ -15,7 +15,9 @@ use crate::notify::wake_deferred;
 use crate::queue::MAX_BYTES_PER_CHUNK;
 use crate::queue::check::{NEW_CHECK, NO_GROUP};
 use crate::queue::policy::is_paused;
-use crate::queue::row::{AWAITS_MEMBERS, DEAD, LEASED_UNTIL, SAME_QUEUE_HASH, WAITING, job};
+use crate::queue::row::{
+    AWAITS_MEMBERS, DEAD, LEASED_UNTIL, SAME_QUEUE_HASH, WAITING, is_plain_requeue, job_with_origin,
+};
 use crate::sql::{MAX, NOW, READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Scope, Statement, arguments};
 
@@ -132,6 +134,7 @@ pub(in crate::queue) fn purge_done(schema: &str, queue: &str, now: &str, limit: 
 pub(super) fn take_dead(schema: &str) -> Statement {
     // Only the primary keys may match, or a plan made for small tables reads the whole queue's rows.
     let given = "id = ANY ($2) AND queue IS NOT DISTINCT FROM $1";
+    let is_plain_requeue = is_plain_requeue(schema);
     let text = format!(
         "WITH turns AS MATERIALIZED (
              SELECT count({schema}.lock_key($1, unique_key, true)) FROM (
@@ -148,7 +151,8 @@ pub(super) fn take_dead(schema: &str) -> Statement {
                  ) AS found WHERE job = taken.id AND free_at IS NOT NULL
              ))
          )
-         SELECT {DEAD}, (SELECT run_id FROM {schema}.signals WHERE run_id = taken.id LIMIT 1) AS signalled FROM taken ORDER BY id"
+         SELECT {DEAD}, {is_plain_requeue},
+             (SELECT run_id FROM {schema}.signals WHERE run_id = taken.id LIMIT 1) AS signalled FROM taken ORDER BY id"
     );
     Statement::new("deleting dead jobs", text).replanned()
 }
@@ -271,7 +275,7 @@ impl Postgres {
         // In a transaction this is part of a requeue, whose enqueue will wake the queue.
         let is_purge = matches!(scope, Scope::AutoCommit);
         let read = |row: &PgRow| {
-            let mut job = job(row)?;
+            let mut job = job_with_origin(row)?;
             job.run_id = job.run_id.or(get(row, "signalled")?);
             Ok(job)
         };

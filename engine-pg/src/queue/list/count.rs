@@ -72,7 +72,7 @@ fn count(schema: &str) -> Statement {
         &format!("{schema}.jobs WHERE {same_hash} AND {DELAYED} AND run_at > now"),
         "resumed.jobs",
     );
-    let resumed = unblocked::workflows(schema, "given.queue");
+    let resumed = unblocked::workflows(schema, "given.queue", PENDING);
     let lapsed = jobs(format!("{LEASE_EXPIRED_AT} now"));
     let processing = jobs(format!("claim_expires_at >= now AND {CLAIMED}"));
     let endless = jobs(CLAIMED_FOREVER.into());
@@ -134,12 +134,21 @@ fn count_policy_jobs(schema: &str) -> Statement {
     let waiting = count_without(&format!("{schema}.{parked} {WAITING}"), "due.jobs");
     let follow_ups = unblocked::follow_ups(schema, "name");
     let done = up_to(format!(
-        "done_jobs WHERE queue = name AND kept_until > {NOW}"
+        "done_jobs WHERE queue = name AND kept_until > {NOW} AND is_cancelled IS NOT TRUE"
     ));
+    let cancelled = up_to(format!(
+        "done_jobs WHERE {same_hash} AND kept_until > {NOW} AND is_cancelled"
+    ));
+    let rejoining = unblocked::workflows(
+        schema,
+        "given.name",
+        &format!("claim_expires_at = {WAITING}"),
+    );
     let policy = policy_of(schema, "name");
     let text = format!(
         "SELECT policies.*, least({opened} + due.jobs, $3) AS opened, {waiting} AS waiting,
-            {done} AS done, {NOW} AS now, due.ready_at,
+            {done} AS done, {cancelled} AS cancelled, {NOW} AS now,
+            least(due.ready_at, CASE WHEN group_limit IS NOT NULL THEN (SELECT min(ready_at) FROM ({rejoining}) AS workflows) END) AS ready_at,
             (SELECT opened_at FROM {schema}.jobs WHERE queue = name AND {IN_ROUND_ROBIN}
             ORDER BY priority DESC, turn LIMIT 1),
             (SELECT since FROM {schema}.group_checks WHERE {same_hash} AND due_at <= {NOW} AND group_key <> {NO_GROUP} ORDER BY due_at, id LIMIT 1)
@@ -231,6 +240,7 @@ impl Postgres {
             counts.opened = get(row, "opened")?;
             counts.waiting = get(row, "waiting")?;
             counts.done = get(row, "done")?;
+            counts.cancelled = get(row, "cancelled")?;
             let unchecked = get::<Option<i64>>(row, "since")?.filter(|_| counts.waiting > 0);
             let since = [get(row, "opened_at")?, get(row, "ready_at")?, unchecked]
                 .into_iter()

@@ -7,7 +7,8 @@
 
 use crate::queue::check::NO_GROUP;
 use crate::queue::fan_in::has_member;
-use crate::queue::row::{AWAITS_MEMBERS, PENDING};
+use crate::queue::row::AWAITS_MEMBERS;
+use crate::queue::workflow::control::cancel_requested_at;
 use crate::sql::NOW;
 
 /// How many of a queue's checks to read. This is one more than the highest count in statistics.
@@ -61,8 +62,10 @@ pub(super) fn follow_ups(schema: &str, queue: &str) -> String {
 }
 
 /// Selects the stored `run_at` and the actual `ready_at` of a queue's suspended workflows whose
-/// signal has arrived or whose join is complete.
-pub(super) fn workflows(schema: &str, queue: &str) -> String {
+/// signal has arrived, whose join is complete or whose cancellation is pending. `state` is a
+/// condition on the job.
+pub(super) fn workflows(schema: &str, queue: &str, state: &str) -> String {
+    let cancel_requested_at = cancel_requested_at(schema);
     let checks = checks(schema, queue);
     let job = job(
         schema,
@@ -77,11 +80,11 @@ pub(super) fn workflows(schema: &str, queue: &str) -> String {
         ) AS checked
         CROSS JOIN LATERAL {job}
         CROSS JOIN LATERAL (
-            SELECT CASE WHEN kind = 'signal' THEN (
-                SELECT sent_at FROM {schema}.signals WHERE run_id = run AND name = steps.name ORDER BY number LIMIT 1
-            ) WHEN steps.fan_in = checks.fan_in AND NOT {has_member} THEN since END AS ready_at
+            SELECT least({cancel_requested_at}, CASE WHEN kind = 'signal' THEN (
+                SELECT sent_at FROM {schema}.signals WHERE run_id = run AND number > 0 AND name = steps.name ORDER BY number LIMIT 1
+            ) WHEN steps.fan_in = checks.fan_in AND NOT {has_member} THEN since END) AS ready_at
             FROM {schema}.steps WHERE run_id = run AND suspended_by = attempts + released ORDER BY number DESC LIMIT 1
         ) AS wait
-        WHERE {PENDING} AND {is_unexpired} AND ready_at IS NOT NULL GROUP BY id, run_at"
+        WHERE {state} AND {is_unexpired} AND ready_at IS NOT NULL GROUP BY id, run_at"
     )
 }

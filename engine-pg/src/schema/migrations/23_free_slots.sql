@@ -3,7 +3,7 @@ DO {quote}
 DECLARE
     deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
     tables regclass[] := ARRAY(
-        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('dead_jobs death_notices done_jobs fan_ins group_checks group_rates jobs key_notes offsets policies schedules signals steps unique_keys', ' '))
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('dead_jobs death_notices done_jobs fan_ins group_checks group_rates jobs key_notes offsets policies requeued_runs schedules signals steps unique_keys', ' '))
             AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
     );
     altered regclass;
@@ -50,9 +50,15 @@ CREATE INDEX IF NOT EXISTS unique_keys_due ON {schema}.unique_keys (hashtextexte
     WHERE num_nonnulls(free_at) = 1;
 CREATE INDEX IF NOT EXISTS offsets_by_key ON {schema}.offsets (consumer) WHERE by_key;
 
+-- Migration 25 needs these. Adding them here means that an upgrade locks the job tables only once.
+ALTER TABLE {schema}.done_jobs ADD COLUMN IF NOT EXISTS is_cancelled boolean;
+ALTER TABLE {schema}.requeued_runs ADD COLUMN IF NOT EXISTS plain_job bigint;
+CREATE INDEX IF NOT EXISTS dead_jobs_keys ON {schema}.dead_jobs (hashtextextended(unique_key, hashtextextended(queue, 0)), (id + 0))
+    WHERE num_nonnulls(unique_key) = 1;
+CREATE INDEX IF NOT EXISTS done_jobs_cancelled ON {schema}.done_jobs (hashtextextended(queue, 0), kept_until, id) WHERE is_cancelled;
+
 {function mark_groups}
 {function open_groups}
-{function save_step}
 {function expiring_candidates}
 GRANT EXECUTE ON FUNCTION {schema}.expiring_candidates(bigint, text, bigint) TO PUBLIC;
 {function claim_bounded}
@@ -84,7 +90,6 @@ GRANT EXECUTE ON FUNCTION {schema}.fit_claim(bigint[], bigint, bigint) TO PUBLIC
 {function end_job}
 {function find_job}
 {function follow_fan_ins}
-{function forget_run}
 {function register_by_key}
 {function check_rated_groups}
 {function check_name_argument}

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use alkstore::{Migrate, QueueOpts, ScheduleOpts};
+use alkstore::engine::Transfer as _;
+use alkstore::worker::StepRetry;
+use alkstore::{DAY, Migrate, Policy, QueueOpts, ScheduleOpts};
 use alkstore_postgres::PostgresOptions;
 
-use crate::support::{empty_database, open};
+use crate::support::{database, empty_database, open, queue};
 
 /// Earlier releases check only the version, and this one accepts later revisions.
 #[tokio::test]
@@ -101,5 +103,82 @@ async fn the_first_cron_schedule_or_pause_raises_the_version() {
             .unwrap_err()
             .to_string();
         assert!(error.contains("schedule_needs_a_later_release"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn workflow_control_raises_the_version_when_stored_or_imported() {
+    let source = database();
+    let target = database();
+    let store = open(&source).await;
+    let copy = open(&target).await;
+    let flows = queue(&store, "flows").typed::<String>();
+    let worker = store
+        .worker("w", ())
+        .handle(flows.slots(1), async |mut run, feature| {
+            let retry = StepRetry::attempts(if feature == "retry" { 2 } else { 1 }).backoff(DAY);
+            match &*feature {
+                "continuation" => return run.continue_with(&"").await,
+                "retry" | "failure" => run
+                    .try_step::<(), _>("try", retry, async || Err("no".into()))
+                    .await?
+                    .unwrap_or(()),
+                _ => run.try_step("try", retry, async || Ok(())).await??,
+            }
+            run.sleep("pause", DAY).await
+        });
+    let features = [
+        ("requeue", 4),
+        ("success", 21),
+        ("retry", 25),
+        ("failure", 25),
+        ("continuation", 25),
+        ("request", 25),
+        ("kept", 25),
+        ("policy", 25),
+    ];
+    for (feature, expected) in features {
+        let id = flows.job(&feature.to_owned()).send().await.unwrap();
+        match feature {
+            "requeue" => {
+                flows
+                    .claim_one("w")
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    .fail(None)
+                    .await
+                    .unwrap();
+                flows.requeue(id).await.unwrap().unwrap();
+            }
+            "kept" => flows
+                .set_policy(Policy::default().keep_done(DAY))
+                .await
+                .unwrap(),
+            "policy" => flows
+                .set_policy(Policy::default().resume_priority(1))
+                .await
+                .unwrap(),
+            _ => drop(worker.drain_now().await.unwrap()),
+        }
+        if matches!(feature, "request" | "kept") {
+            flows.workflow(id).request_cancel().await.unwrap();
+        }
+        store
+            .copy_to(&copy, feature)
+            .await
+            .unwrap()
+            .finish(drop)
+            .await
+            .unwrap();
+        for (store, database) in [(&store, &source), (&copy, &target)] {
+            assert_eq!(
+                store.stats().await.unwrap().facts["schema_version"],
+                expected,
+                "{feature}"
+            );
+            store.engine().clear("").await.unwrap();
+            database.sql("UPDATE alkstore.schema_version SET version = 4");
+        }
     }
 }

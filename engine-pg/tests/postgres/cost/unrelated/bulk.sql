@@ -49,14 +49,14 @@ BEGIN
         (14, 'grouped', 'groups', n, NULL, waiting, name)
     ) AS kinds (nth, kind, queue, run_at, expires_at, state, group_key) ORDER BY 1;
 
-    INSERT INTO dead_jobs (id, queue, group_key, purge_at, priority, run_at, attempts, max_attempts, created_at,
+    INSERT INTO dead_jobs (id, queue, group_key, unique_key, purge_at, priority, run_at, attempts, max_attempts, created_at,
         visibility_timeout_s, backoff_base_s, died_at, payload)
-    SELECT base + nth, queue, name, purge_at, 0, n, 3, 3, n, 300, 5, n, '0'
+    SELECT base + nth, queue, name, name, purge_at, 0, n, 3, 3, n, 300, 5, n, '0'
     FROM numbers, (VALUES (20, 'other', 1), (21, 'work', far), (22, 'groups', far)) AS kinds (nth, queue, purge_at) ORDER BY 1;
-    INSERT INTO done_jobs (id, queue, kept_until, done_at, priority, run_at, attempts, released, max_attempts, created_at,
+    INSERT INTO done_jobs (id, queue, is_cancelled, kept_until, done_at, priority, run_at, attempts, released, max_attempts, created_at,
         visibility_timeout_s, backoff_base_s, payload)
-    SELECT base + nth, queue, kept_until, n, 0, n, 1, 0, 3, n, 300, 5, '0'
-    FROM numbers, (VALUES (30, 'other', 1), (31, 'groups', far)) AS kinds (nth, queue, kept_until) ORDER BY 1;
+    SELECT base + nth, queue, nullif(nth > 31, false), kept_until, n, 0, n, 1, 0, 3, n, 300, 5, '0'
+    FROM numbers, (VALUES (30, 'other', 1), (31, 'groups', far), (32, 'other', far)) AS kinds (nth, queue, kept_until) ORDER BY 1;
 
     INSERT INTO unique_keys (job, unique_for_s, queue, key) SELECT base + 2, 0, 'work', name FROM numbers;
     INSERT INTO unique_keys (job, unique_for_s, free_at, queue, key) SELECT base + 21, far, far, 'work', name || ' ended' FROM numbers;
@@ -67,6 +67,7 @@ BEGIN
     INSERT INTO rated_groups (next_claim_us, queue, group_key) SELECT n, 'other', name FROM numbers;
     INSERT INTO policies (queue, hold_on_dead, interval_us) SELECT name, false, 1 FROM numbers;
     INSERT INTO group_rates SELECT name, 1, 1, 1, 1 FROM numbers;
+    INSERT INTO workflow_policies SELECT name || padding, 1, true FROM numbers;
     INSERT INTO paused_queues SELECT name || padding FROM numbers;
 
     INSERT INTO fan_ins (id, job, members, queue, member_queue) SELECT base, base, 2, 'other', padding FROM numbers;

@@ -4,9 +4,10 @@ use alkstore::engine::{
     Advance, AttemptCounts, ClaimId, Operate as _, Queues as _, Schedules as _, Scope, Streams as _,
 };
 use alkstore::testing::Clock;
+use alkstore::worker::StepRetry;
 use alkstore::{
-    DAY, JobHandle, JobState, OnConflict, Policy, Rate, Result, SECOND, ScheduleOpts, Store, Tx,
-    TypedQueue,
+    DAY, JobHandle, JobState, OnConflict, Policy, Rate, Result, SECOND, ScheduleOpts, SignalName,
+    Store, Tx, TypedQueue,
 };
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::Postgres;
@@ -33,6 +34,7 @@ pub(super) const OPERATIONS: &[(&str, Operation)] = operations![
     group_rates,
     fan_ins,
     workflows,
+    workflow_control,
     streams,
     locks,
     schedules,
@@ -88,6 +90,8 @@ impl Client {
         ordered.group_limit = Some(1);
         ordered.hold_on_dead = true;
         ordered.keep_done_s = Some(86_400);
+        ordered.resume_priority = Some(1);
+        ordered.free_group_on_wait = true;
         queue(&store, "groups").set_policy(ordered).await.unwrap();
         let mut rated = Policy::default();
         rated.group_rate = Some(Rate::new(10, 1000));
@@ -236,6 +240,50 @@ impl Client {
         Ok(())
     }
 
+    async fn workflow_control(&self) -> Result<()> {
+        let groups = self.queue("groups");
+        let worker = self.store.worker("w", self.queue("children"));
+        let worker = worker.handle(groups.slots(1), async |mut run, continuations| {
+            if continuations == 0 {
+                let retry = StepRetry::attempts(2).backoff(std::time::Duration::ZERO);
+                run.try_step::<(), _>("fails", retry, async || Err("no".into()))
+                    .await?
+                    .ok();
+                return run.continue_with(&1).await;
+            }
+            let children = run.state.clone();
+            run.join("children", children.each(&[0; 2]), DAY)
+                .await
+                .map(drop)
+        });
+        let id = groups
+            .job(&0)
+            .group("b")
+            .unique("flow", OnConflict::Keep)
+            .send()
+            .await?
+            .id;
+        claim(&groups).await?.fail(None).await?;
+        groups
+            .workflow_by_key("flow")
+            .signal(SignalName::new("go"), &0)
+            .await?;
+        groups.requeue(id).await?;
+        worker.drain_now().await?;
+        groups.workflow(id).request_cancel().await?;
+        worker.drain_now().await?;
+        assert_eq!(
+            groups.workflow(id).get().await?.unwrap().state,
+            JobState::Cancelled
+        );
+        groups.jobs(JobState::Cancelled, None, 1).await?;
+        groups
+            .workflow(groups.job(&0).send().await?)
+            .request_cancel()
+            .await
+            .map(drop)
+    }
+
     async fn streams(&self) -> Result<()> {
         let engine = self.store.engine();
         let events = self.store.stream("events")?;
@@ -338,7 +386,7 @@ impl Client {
 
     /// Uses a queue without bulk data, since counts and lists have to read their queue's jobs.
     async fn administration(&self) -> Result<()> {
-        use JobState::{Dead, Done, Pending, Processing, Waiting};
+        use JobState::{Cancelled, Dead, Done, Pending, Processing, Waiting};
         let engine = self.store.engine();
         let quiet = self.queue("quiet");
         let id = quiet.each(&[0]).then(quiet.job(&0)).send().await?.id;
@@ -355,7 +403,7 @@ impl Client {
             .may_start_in(Scope::AutoCommit, "quiet", false)
             .await?;
         quiet.resume().await?;
-        for state in [Waiting, Pending, Processing, Dead, Done] {
+        for state in [Waiting, Pending, Processing, Dead, Done, Cancelled] {
             quiet.jobs(state, None, 10).await?;
         }
         engine.read_jobs(Scope::AutoCommit, "quiet", 0, 10).await?;

@@ -1,0 +1,250 @@
+//! Statements that find, cancel and continue workflows.
+
+use alkstore::engine::{CancelTarget, ClaimId, RunAddress, RunEnd, RunIds};
+use alkstore::{CancelOutcome, Result};
+use sqlx::postgres::PgRow;
+
+use crate::Postgres;
+use crate::queue::end::{End, end, waking};
+use crate::queue::lease::SETTLING;
+use crate::queue::policy::QueueKind;
+use crate::queue::row::{KEPT, REPLACEABLE};
+use crate::sql::{NOW, READ_NOW, SAME_NOW, add_duration, count, get};
+use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
+
+const REQUESTING: &str = "requesting a cancellation";
+
+#[derive(Debug)]
+pub(super) struct Control {
+    find_by_id: Statement,
+    find_by_key: Statement,
+    record_requeues: Statement,
+    request_cancel: Statement,
+    cancel_unstarted_members: Statement,
+    request_cancel_of_members: Statement,
+    end_cancelled: Statement,
+    continue_run: Statement,
+    count_signals: Statement,
+}
+
+impl Control {
+    pub(super) fn new(schema: &str, channel: &str) -> Self {
+        let waking = |parameter| waking(channel, "true", parameter);
+        let find = |call: &str| {
+            let text = format!(
+                "SELECT workflow_id, job_id FROM {schema}.{call} WHERE workflow_id IS NOT NULL"
+            );
+            Statement::reading("finding a workflow", text).with_any_planner()
+        };
+        let end_claim = |call: String, wakes| {
+            let text = format!(
+                "SELECT {schema}.{call} IS NULL, {} FROM {schema}.hold_run({NOW}, $2, $3, $4) AS workflow_id WHERE workflow_id IS NOT NULL",
+                waking(wakes)
+            );
+            Statement::new(SETTLING, text)
+                .allow_reserved()
+                .outliving_pool()
+        };
+        let request_cancel = format!(
+            "SELECT outcome, {} FROM {schema}.request_cancel({NOW}, $2, $3, $4) AS outcome WHERE outcome IS NOT NULL",
+            waking(5)
+        );
+        let request_cancel_of_members = format!(
+            "SELECT count({schema}.store_cancel_request({NOW}, queue, coalesce(run_id, id))), {}
+            FROM {schema}.jobs WHERE member_of = $2",
+            waking(3)
+        );
+        let count_signals = format!(
+            "SELECT (SELECT count(*) FROM {schema}.signals WHERE run_id = id AND number > 0) AS signals
+            FROM unnest($1::bigint[]) WITH ORDINALITY AS given (id, ordinal) ORDER BY ordinal"
+        );
+        Self {
+            find_by_id: find(&format!("find_run({NOW}, $2, $3)")),
+            find_by_key: find("find_run_by_key($1, $2)"),
+            record_requeues: record_requeues(schema),
+            request_cancel: Statement::new(REQUESTING, request_cancel),
+            cancel_unstarted_members: cancel_unstarted_members(schema),
+            request_cancel_of_members: Statement::new(REQUESTING, request_cancel_of_members)
+                .replanned(),
+            end_cancelled: end_claim(format!("end_cancelled({NOW}, $3)"), 5),
+            continue_run: end_claim(format!("continue_run({NOW}, workflow_id, $3, $5, $6)"), 7),
+            count_signals: Statement::reading("counting signals", count_signals)
+                .allow_reserved()
+                .outliving_pool(),
+        }
+    }
+}
+
+/// For a row of `steps`, the time of the pending cancellation request that ends this wait, or null.
+///
+/// The `CASE` ensures that the workflow's other steps are only read if it has a request.
+pub(in crate::queue) fn cancel_requested_at(schema: &str) -> String {
+    format!(
+        "(SELECT CASE WHEN steps.kind <> 'retry' AND (
+                SELECT true FROM {schema}.steps AS other WHERE other.run_id = request.run_id AND other.kind = 'cancelled' LIMIT 1
+            ) IS NULL THEN sent_at END
+            FROM {schema}.signals AS request WHERE request.run_id = steps.run_id AND request.number < 0
+            ORDER BY request.number DESC LIMIT 1)"
+    )
+}
+
+/// Stores the jobs in the CTE `ended` as cancelled, if their policy keeps done jobs.
+pub(in crate::queue) fn keep_cancelled(schema: &str, now: &str) -> String {
+    let kept_until = add_duration(now, "keep_done_s");
+    format!(
+        "INSERT INTO {schema}.done_jobs ({KEPT}, last_error, done_at, kept_until, is_cancelled)
+        SELECT {KEPT}, last_error, {now}, {kept_until}, true FROM (
+            SELECT *, (SELECT keep_done_s FROM {schema}.policies WHERE policies.queue = ended.queue) FROM ended OFFSET 0
+        ) AS with_policy WHERE CASE WHEN keep_done_s IS NOT NULL THEN (SELECT {schema}.require_run_control()) END"
+    )
+}
+
+/// Gives the jobs `$2` the workflow ids `$1`. The `jsonb` map avoids a join, which the planner might
+/// run by comparing every job with every id.
+fn record_requeues(schema: &str) -> Statement {
+    let text = format!(
+        "WITH recorded AS (
+            INSERT INTO {schema}.requeued_runs (id, job, plain_job) SELECT * FROM unnest($1::bigint[], $2::bigint[], $2)
+            ON CONFLICT (id) DO UPDATE SET job = excluded.job, plain_job = excluded.job RETURNING id, job
+        )
+        UPDATE {schema}.jobs SET run_id = ((SELECT jsonb_object_agg(job, id) FROM recorded) -> id::text)::bigint WHERE id = ANY ($2)"
+    );
+    Statement::new("enqueueing", text).replanned()
+}
+
+/// The bulk form of the SQL function `cancel_unstarted`, for the members of fan-in `$2`. It needs no
+/// subtransactions, because it only runs in a worker's own short transaction.
+fn cancel_unstarted_members(schema: &str) -> Statement {
+    let which = format!(
+        "WHERE id = ANY (ARRAY(
+            SELECT id FROM {schema}.jobs WHERE member_of = $2 AND {REPLACEABLE} AND (expires_at <= {SAME_NOW}) IS NOT TRUE
+            FOR UPDATE SKIP LOCKED
+        ))"
+    );
+    let end = end(schema, &which, End::Cancelled);
+    let keep = keep_cancelled(schema, SAME_NOW);
+    Statement::new(REQUESTING, format!("WITH {READ_NOW}, {end} {keep}")).replanned()
+}
+
+impl Postgres {
+    fn control(&self) -> &Control {
+        &self.sql().workflows.control
+    }
+
+    pub(in crate::queue) async fn find_workflow(
+        &self,
+        scope: Scope<'_>,
+        queue: &str,
+        address: RunAddress<'_>,
+    ) -> Result<Option<RunIds>> {
+        let find = match address {
+            RunAddress::Id(_) => &self.control().find_by_id,
+            RunAddress::Key(_) => &self.control().find_by_key,
+        };
+        let arguments = || match address {
+            RunAddress::Id(id) => arguments![self.inner().arguments(); queue, id],
+            RunAddress::Key(key) => arguments![queue, key],
+        };
+        let read = |row: &PgRow| {
+            Ok(RunIds {
+                run_id: get(row, "workflow_id")?,
+                job: get(row, "job_id")?,
+            })
+        };
+        Ok(self.inner().read(scope, find, arguments, read).await?.pop())
+    }
+
+    pub(in crate::queue) async fn store_requeues(
+        &self,
+        scope: Scope<'_>,
+        jobs: &[RunIds],
+    ) -> Result<()> {
+        if jobs.is_empty() {
+            return Ok(());
+        }
+        let record = &self.control().record_requeues;
+        let arguments = || {
+            Arguments::default()
+                .add_column(jobs, |ids| ids.run_id)
+                .add_column(jobs, |ids| ids.job)
+        };
+        self.inner().run(scope, record, arguments).await.map(drop)
+    }
+
+    pub(in crate::queue) async fn cancel_gracefully(
+        &self,
+        mut scope: Scope<'_>,
+        target: CancelTarget<'_>,
+    ) -> Result<CancelOutcome> {
+        let inner = self.inner();
+        let control = self.control();
+        match target {
+            CancelTarget::Run { queue, id } => {
+                let in_tx = matches!(scope, Scope::InTx(_));
+                let arguments = || arguments![inner.arguments(); queue, id, in_tx];
+                let rows = self
+                    .run_waking(scope, &control.request_cancel, &[queue], arguments)
+                    .await?;
+                let Some(row) = rows.first() else {
+                    return Ok(CancelOutcome::NotFound);
+                };
+                let outcome = match &*get::<String>(row, "outcome")? {
+                    "cancelled" => return Ok(CancelOutcome::Cancelled),
+                    "dead" => CancelOutcome::Dead,
+                    _ => CancelOutcome::Requested,
+                };
+                // As with a signal, the request's check gates the queue.
+                inner.known_queues.note(queue, QueueKind::Gated);
+                Ok(outcome)
+            }
+            CancelTarget::Members { queue, fan_in } => {
+                let arguments = || inner.arguments().add(fan_in);
+                inner
+                    .run(
+                        reborrow(&mut scope),
+                        &control.cancel_unstarted_members,
+                        arguments,
+                    )
+                    .await?;
+                // This wakes the queue even if no members are left.
+                self.run_waking(
+                    scope,
+                    &control.request_cancel_of_members,
+                    &[queue],
+                    arguments,
+                )
+                .await?;
+                Ok(CancelOutcome::Requested)
+            }
+        }
+    }
+
+    pub(in crate::queue) async fn end_workflow(
+        &self,
+        claim: &ClaimId<'_>,
+        end: RunEnd<'_>,
+    ) -> Result<bool> {
+        let statement = match end {
+            RunEnd::Cancelled => &self.control().end_cancelled,
+            RunEnd::Continue { .. } => &self.control().continue_run,
+        };
+        let arguments = || match end {
+            RunEnd::Cancelled => self.claim_arguments(claim),
+            RunEnd::Continue { payload, headers } => {
+                arguments![self.claim_arguments(claim); payload, headers]
+            }
+        };
+        let rows = self
+            .run_waking(Scope::AutoCommit, statement, &[claim.queue], arguments)
+            .await?;
+        Ok(!rows.is_empty())
+    }
+
+    pub(in crate::queue) async fn read_signal_counts(&self, run_ids: &[i64]) -> Result<Vec<u64>> {
+        let statement = &self.control().count_signals;
+        let read = |row: &PgRow| count(row, "signals");
+        self.inner()
+            .read(Scope::AutoCommit, statement, || arguments![run_ids], read)
+            .await
+    }
+}

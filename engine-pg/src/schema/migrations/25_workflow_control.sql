@@ -1,0 +1,96 @@
+-- Locks all tables that the migration alters, before it alters any.
+DO {quote}
+DECLARE
+    deadlock_ms bigint := (SELECT setting FROM pg_settings WHERE name = 'deadlock_timeout');
+    tables regclass[] := ARRAY(
+        SELECT oid FROM pg_class WHERE relkind = 'r' AND relname = ANY (string_to_array('schema_version', ' '))
+            AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name}) ORDER BY relname
+    );
+    altered regclass;
+    began timestamptz;
+    left_ms bigint;
+BEGIN
+    -- Autovacuum gives way to a lock after deadlock_timeout. This lock delays no reader or writer.
+    PERFORM set_config('lock_timeout', least(deadlock_ms + 2000, 2147483647)::text, true);
+    FOREACH altered IN ARRAY tables LOOP
+        EXECUTE format('LOCK TABLE %s IN SHARE UPDATE EXCLUSIVE MODE', altered);
+    END LOOP;
+    -- They do wait behind the next locks, so those have short timeouts. While the migration holds one, it gives
+    -- all of them up before the server would end a business transaction as a deadlock.
+    PERFORM set_config('lock_timeout', '1s', true);
+    FOR attempt IN 1..20 LOOP
+        began := clock_timestamp();
+        BEGIN
+            FOREACH altered IN ARRAY tables LOOP
+                EXECUTE format('LOCK TABLE %s IN ACCESS EXCLUSIVE MODE', altered);
+                -- A transaction may have been queued behind us since this attempt began.
+                left_ms := deadlock_ms * 0.8 - 1000 * date_part('epoch', clock_timestamp() - began);
+                PERFORM set_config('lock_timeout', greatest(least(deadlock_ms / 10, 100, left_ms), 1)::text, true);
+            END LOOP;
+            EXIT;
+        EXCEPTION WHEN lock_not_available THEN
+            IF altered = tables[1] OR attempt = 20 THEN
+                RAISE;
+            END IF;
+            tables := altered || array_remove(tables, altered);
+        END;
+    END LOOP;
+    PERFORM set_config('lock_timeout', '1s', true);
+END
+{quote};
+
+CREATE TABLE IF NOT EXISTS {schema}.workflow_policies (
+    queue text COLLATE "C" NOT NULL,
+    resume_priority bigint,
+    free_group_on_wait boolean NOT NULL,
+    PRIMARY KEY (queue)
+) WITH (vacuum_truncate = false);
+
+-- A role that may use the jobs may use this table too.
+DO {quote}
+DECLARE
+    granted record;
+BEGIN
+    FOR granted IN
+        SELECT DISTINCT privilege_type AS privilege,
+            CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END AS role
+        FROM pg_class CROSS JOIN LATERAL aclexplode(relacl)
+        WHERE relname = 'jobs'
+            AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name})
+    LOOP
+        EXECUTE format('GRANT %1$s ON %2$I.workflow_policies TO %3$s',
+            granted.privilege, {name}, granted.role);
+    END LOOP;
+END
+{quote};
+
+{function require_run_control}
+{function release_joins}
+{function store_signal}
+{function store_cancel_request}
+{function find_run}
+{function find_run_by_key}
+{function link_dead_job}
+{function signal_live_or_dead}
+{function end_cancelled}
+{function cancel_unstarted}
+{function request_cancel}
+{function continue_run}
+{function set_workflow_policy}
+GRANT EXECUTE ON FUNCTION {schema}.require_run_control(), {schema}.release_joins(bigint, bigint[]),
+    {schema}.store_signal(bigint, text, bigint, bigint, text, bytea), {schema}.store_cancel_request(bigint, text, bigint),
+    {schema}.find_run(bigint, text, bigint), {schema}.find_run_by_key(text, text), {schema}.link_dead_job(bigint),
+    {schema}.signal_live_or_dead(bigint, text, bigint, text, bytea, boolean), {schema}.end_cancelled(bigint, bigint),
+    {schema}.cancel_unstarted(bigint, bigint), {schema}.request_cancel(bigint, text, bigint, boolean),
+    {schema}.continue_run(bigint, bigint, bigint, bytea, text), {schema}.set_workflow_policy(text, bigint, boolean) TO PUBLIC;
+
+{function hold_run}
+{function save_step}
+{function wake_run}
+{function suspend_run}
+{function send_signal}
+{function forget_run}
+{function set_queue_policy}
+
+ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 25;
+UPDATE {schema}.schema_version SET revision = DEFAULT;
