@@ -17,11 +17,11 @@ pub(crate) mod workflow;
 use std::time::{Duration, Instant};
 
 use alkstore::engine::{
-    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue,
+    Adapter, BoundedClaim, CancelTarget, ClaimId, ClaimRequest, Completion, Enqueue, KeyedEnqueue,
     MAX_EXPIRED_PER_CLAIM, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, Results,
-    RunPage, SavedStep, Settlement, SweepStep, Topic, UniqueJob,
+    RunAddress, RunEnd, RunIds, RunPage, SavedStep, Settlement, SweepStep, Topic, UniqueJob,
 };
-use alkstore::{EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
+use alkstore::{CancelOutcome, EndedMember, Enqueued, FanIn, Job, Policy, Result, Signal, Step};
 
 use crate::Sqlite;
 use crate::budget::Budget;
@@ -38,6 +38,7 @@ use lease::settle;
 use list::{FIND, FIND_UNIQUE, IS_LIVE, READ};
 use policy::set_policy;
 use row::job;
+use workflow::{control, suspension};
 
 pub(crate) use claim::claim;
 pub(crate) use end::purge::take_dead;
@@ -387,7 +388,7 @@ impl Queues for Sqlite {
 
     async fn suspend_run(&self, claim: &ClaimId<'_>, number: i64) -> Result<bool> {
         let suspend = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
-            workflow::suspend(conn, time, claim, number, wakes).await
+            suspension::suspend(conn, time, claim, number, wakes).await
         };
         self.database()
             .write_with_wakes(Scope::AutoCommit, Several, "suspending a workflow", suspend)
@@ -420,6 +421,62 @@ impl Queues for Sqlite {
     async fn list_signals(&self, page: RunPage) -> Result<Vec<Signal>> {
         let read = async |conn: &mut Executor<'_>, _| workflow::signals(conn, page).await;
         self.database().read("reading signals", read).await
+    }
+
+    fn has_run_control(&self) -> bool {
+        true
+    }
+
+    async fn locate_run(
+        &self,
+        scope: Scope<'_>,
+        queue: &str,
+        address: RunAddress<'_>,
+    ) -> Result<Option<RunIds>> {
+        let locate =
+            async |conn: &mut Executor<'_>, now| control::locate(conn, now, queue, address).await;
+        self.database()
+            .read_in(scope, "finding a workflow", locate)
+            .await
+    }
+
+    async fn record_requeues(&self, scope: Scope<'_>, jobs: &[RunIds]) -> Result<()> {
+        if jobs.is_empty() {
+            return Ok(());
+        }
+        let record = async |conn: &mut Executor<'_>, _, _: &mut _| {
+            workflow::record_plain_requeues(conn, jobs).await
+        };
+        self.database()
+            .write_with_wakes(scope, Several, "enqueueing", record)
+            .await
+    }
+
+    async fn request_cancel(
+        &self,
+        scope: Scope<'_>,
+        target: CancelTarget<'_>,
+    ) -> Result<CancelOutcome> {
+        let request = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
+            control::request_cancel(conn, time, target, wakes).await
+        };
+        self.database()
+            .write_with_wakes(scope, Several, "cancelling", request)
+            .await
+    }
+
+    async fn end_run(&self, claim: &ClaimId<'_>, end: RunEnd<'_>) -> Result<bool> {
+        let run = async |conn: &mut Executor<'_>, time, wakes: &mut _| {
+            control::end(conn, time, claim, end, wakes).await
+        };
+        self.database()
+            .write_with_wakes(Scope::AutoCommit, Several, "ending a claim", run)
+            .await
+    }
+
+    async fn count_signals(&self, run_ids: &[i64]) -> Result<Vec<u64>> {
+        let count = async |conn: &mut Executor<'_>, _| workflow::count_signals(conn, run_ids).await;
+        self.database().read("reading signals", count).await
     }
 
     async fn insert_jobs(&self, scope: Scope<'_>, jobs: &[NewJob<'_>]) -> Result<Results<i64>> {

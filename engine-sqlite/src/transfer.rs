@@ -36,7 +36,7 @@ const OFFSET_LIMIT: i64 = 1 << 40;
 
 /// The statements for [`Transfer::clear`]. Triggers make the order matter: deleting jobs adds rows
 /// to `__alkstore_ended_keys`, and a `by_key` consumer preserves its queue's policy.
-const CLEAR: [&str; 19] = [
+const CLEAR: [&str; 20] = [
     "DELETE FROM __alkstore_steps",
     "DELETE FROM __alkstore_signals",
     "DELETE FROM __alkstore_requeued_runs",
@@ -45,6 +45,7 @@ const CLEAR: [&str; 19] = [
     "DELETE FROM __alkstore_jobs",
     "DELETE FROM __alkstore_dead_jobs",
     "DELETE FROM __alkstore_done_jobs",
+    "DELETE FROM __alkstore_cancelled_jobs",
     "DELETE FROM __alkstore_ended_members",
     "DELETE FROM __alkstore_fan_in_checks",
     "DELETE FROM __alkstore_rated_groups",

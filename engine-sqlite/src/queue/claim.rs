@@ -56,6 +56,8 @@ pub(super) const ANY_EXPIRING: &str = formatcp!(
 );
 pub(super) const MANY_EXPIRED: &str = "SELECT 1 FROM __alkstore_jobs
      WHERE queue = ?1 AND expires_at <= ?2 LIMIT 1 OFFSET ?3";
+pub(super) const NEXT_UNPAUSED_EXPIRY: &str =
+    formatcp!("SELECT * FROM ({NEXT_EXPIRY}) WHERE NOT {IS_PAUSED}");
 pub(super) const JOB: &str = formatcp!("SELECT {LIVE_COLUMNS} FROM __alkstore_jobs WHERE id = ?1");
 /// Leases several jobs to one worker with the same deadline.
 pub(super) static CLAIM: LazyLock<[String; CHUNKS.len()]> = LazyLock::new(|| {
@@ -251,9 +253,8 @@ pub(super) async fn until_expiry(
     queue: &str,
     now: i64,
 ) -> SqlResult<Option<Duration>> {
-    const FIRST: &str = formatcp!("SELECT * FROM ({NEXT_EXPIRY}) WHERE NOT {IS_PAUSED}");
     let expiry = conn
-        .first::<Option<i64>>(FIRST, &values![queue, now])
+        .first::<Option<i64>>(NEXT_UNPAUSED_EXPIRY, &values![queue, now])
         .await?
         .flatten();
     Ok(expiry.map(|at| Duration::from_secs(at.saturating_sub(now).max(0).unsigned_abs())))

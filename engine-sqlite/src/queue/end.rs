@@ -6,7 +6,7 @@
 //!
 //! 1. [`finish`] or [`ack`] deletes the job, or copies it to the dead or done table, where a
 //!    trigger deletes the live row. For a dead job, triggers also copy its progress and enqueue any
-//!    notice.
+//!    notice. A graceful cancellation may copy the job to the cancelled table before deleting it.
 //! 2. Delete triggers on the live table record the job's unique key, insert a check for its group
 //!    and update its fan-in.
 //! 3. [`apply_effects`] processes each recorded key: it enqueues the rerun, reserves the key for
@@ -25,20 +25,53 @@ use alkstore::engine::{
 };
 use const_format::formatcp;
 
-use super::fan_in::{self, HAS_CHECKS, STORE_CANCEL, STORE_CANCELS};
+use super::fan_in::{self, HAS_CHECKS, STORE_CANCEL, STORE_CANCELS, store_outcomes};
 use super::insert::keyed::enqueue_rerun;
 use super::lease::{claim_values, statements};
 use super::row::{CLAIM_IS_VALID, LEASE_EXPIRED_AT, NOT_LEASED, SHARED_COLUMNS};
+use super::workflow::JOB;
 use crate::budget::Budget;
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{CHUNKS, Executor, Row, Value, chunk, chunked, tuple, values};
 use crate::notify::wake_queue;
 use crate::scope::Statements;
-use purge::{Chunk, Overdue, PURGE_DONE};
+use purge::{Chunk, Overdue, PURGE_CANCELLED, PURGE_DONE};
 
 const CANCEL: &str = "DELETE FROM __alkstore_jobs WHERE queue = ?1 AND id = ?2";
 const CANCEL_MEMBERS: &str = "DELETE FROM __alkstore_jobs WHERE member_of = ?1";
+
+/// Statements that cancel jobs and retain them if the queue keeps done jobs. They take the same
+/// parameters, except that `keep` takes the current time as an additional last one.
+pub(super) struct GracefulCancel {
+    pub(super) keep: &'static str,
+    pub(super) store_outcomes: &'static str,
+    pub(super) delete: &'static str,
+}
+
+macro_rules! graceful_cancel {
+    ($now:literal, $selection:literal) => {
+        GracefulCancel {
+            keep: formatcp!(
+                "INSERT INTO __alkstore_cancelled_jobs ({SHARED_COLUMNS}, last_error, done_at, kept_until)
+                 SELECT {SHARED_COLUMNS}, last_error, {0}, CAST({0} + keep_done_s AS INTEGER)
+                 FROM __alkstore_jobs CROSS JOIN __alkstore_policies USING (queue) WHERE keep_done_s IS NOT NULL AND {1}",
+                $now, formatcp!($selection)
+            ),
+            store_outcomes: store_outcomes!("cancelled", "NULL, payload", $selection),
+            delete: formatcp!("DELETE FROM __alkstore_jobs WHERE {}", formatcp!($selection)),
+        }
+    };
+}
+/// Matches unclaimed jobs in queue `?2` that haven't begun a workflow. A job that has expired at
+/// `?3` is treated as dead, so that the outcome doesn't depend on whether a sweep came first.
+const IS_UNSTARTED: &str = "+queue = ?2 AND has_begun IS NULL AND typeof(claim_expires_at) <> 'integer' AND coalesce(expires_at > ?3, 1)";
+pub(super) const CANCEL_UNSTARTED: GracefulCancel =
+    graceful_cancel!("?4", "id = {JOB} AND {IS_UNSTARTED}");
+pub(super) const CANCEL_UNSTARTED_MEMBERS: GracefulCancel =
+    graceful_cancel!("?4", "member_of = ?1 AND {IS_UNSTARTED}");
+pub(super) const CANCEL_CLAIMED: GracefulCancel =
+    graceful_cancel!("?5", "{CLAIM_IS_VALID} AND id = ?4");
 
 /// Deletes acked jobs, unless the queue keeps done jobs. Callers append the ids, starting at `?4`.
 const ACK_WHERE: &str = formatcp!("DELETE FROM __alkstore_jobs
@@ -138,6 +171,8 @@ pub(super) enum Selection<'w> {
     Cancelled(i64),
     /// Cancels all live members of this fan-in.
     Members(i64),
+    /// Cancels the jobs that these statements match, given these parameters.
+    Gracefully(&'static GracefulCancel, &'w [Value<'w>]),
     /// A claimed job that failed permanently, and its error.
     Failed(&'w Settlement<'w>, &'w str),
     /// A job, if it has expired.
@@ -160,7 +195,10 @@ pub(super) async fn finish(
 ) -> SqlResult<u64> {
     let has_effects =
         !matches!(selection, Selection::Failed(settlement, _) if !settlement.has_effects);
-    let dies = !matches!(selection, Selection::Cancelled(_) | Selection::Members(_));
+    let dies = !matches!(
+        selection,
+        Selection::Cancelled(_) | Selection::Members(_) | Selection::Gracefully(..)
+    );
     let finished = match selection {
         Selection::Cancelled(id) => {
             conn.execute(STORE_CANCEL, &values![queue, id]).await?;
@@ -171,6 +209,19 @@ pub(super) async fn finish(
             conn.execute(CANCEL_MEMBERS, &values![fan_in])
                 .await?
                 .changes
+        }
+        Selection::Gracefully(cancel, values) => {
+            let keep = [values, &values![now]].concat();
+            let kept = conn.execute(cancel.keep, &keep).await?.changes;
+            conn.execute(cancel.store_outcomes, values).await?;
+            let cancelled = conn.execute(cancel.delete, values).await?.changes;
+            if kept > 0 {
+                // As acks do, purge more old jobs than we added.
+                let limit = i64::try_from(2 * kept).unwrap_or(i64::MAX);
+                conn.execute(PURGE_CANCELLED.remove, &values![queue, now, limit])
+                    .await?;
+            }
+            cancelled
         }
         Selection::Failed(Settlement { claim, .. }, error) => {
             let fail = values![queue, claim.claims, time.leases, claim.id, now, error];

@@ -15,6 +15,7 @@ use super::insert::insert;
 use super::insert::keyed::ALLOCATE_ID;
 use super::lease::claim_values;
 use super::row::{CLAIM_IS_VALID, WAITING};
+use super::workflow::suspension;
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, values, within_bytes};
@@ -73,6 +74,8 @@ macro_rules! store_outcomes {
         )
     };
 }
+pub(super) use store_outcomes;
+
 const STORE_OUTPUT: &str = store_outcomes!("done", "?5, NULL", "{CLAIM_IS_VALID} AND id = ?4");
 pub(super) const STORE_CANCEL: &str =
     store_outcomes!("cancelled", "NULL, payload", "queue = ?1 AND id = ?2");
@@ -207,7 +210,7 @@ pub(super) async fn process_checks(
             _ if *has_live_members => {}
             Some((job, queue)) => {
                 let is_ready = match run_id {
-                    Some(run_id) => super::workflow::wake(conn, now, *run_id).await?,
+                    Some(run_id) => suspension::wake(conn, now, *run_id).await?,
                     None => conn.update(RELEASE, &values![job, now]).await?,
                 };
                 if is_ready {

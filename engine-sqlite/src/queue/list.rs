@@ -11,8 +11,8 @@ use alkstore::engine::{JobList, JobPosition, PolicyList};
 use const_format::formatcp;
 
 use super::row::{
-    CLAIMED, DEAD_COLUMNS, DONE_COLUMNS, DUE_JOBS, EXPIRING_JOBS, LIVE_COLUMNS, NOT_PENDING_JOBS,
-    OPENED, PENDING, READY_JOBS, WAITING, job,
+    CANCELLED_COLUMNS, CLAIMED, DEAD_COLUMNS, DONE_COLUMNS, DUE_JOBS, EXPIRING_JOBS, LIVE_COLUMNS,
+    NOT_PENDING_JOBS, OPENED, PENDING, READY_JOBS, WAITING, job,
 };
 use crate::error::{SqlError, SqlResult};
 use crate::executor::{Executor, values, within_bytes};
@@ -35,7 +35,9 @@ pub(super) const FIND: &str = formatcp!(
     "SELECT {LIVE_COLUMNS} FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2 UNION ALL
      SELECT {DEAD_COLUMNS} FROM __alkstore_dead_jobs WHERE id = ?1 AND queue = ?2
     UNION ALL
-    SELECT {DONE_COLUMNS} FROM __alkstore_done_jobs WHERE id = ?1 AND queue = ?2 AND kept_until > ?3"
+    SELECT {DONE_COLUMNS} FROM __alkstore_done_jobs WHERE id = ?1 AND queue = ?2 AND kept_until > ?3
+    UNION ALL
+    SELECT {CANCELLED_COLUMNS} FROM __alkstore_cancelled_jobs WHERE id = ?1 AND queue = ?2 AND kept_until > ?3"
 );
 pub(super) const IS_LIVE: &str =
     "SELECT 1 FROM __alkstore_jobs WHERE id = ?1 AND queue = ?2 AND coalesce(expires_at > ?3, 1)";
@@ -68,9 +70,19 @@ const PARKED: &str =
 
 /// Uses two index ranges, because a single comparison on both columns would scan every job with the
 /// same `kept_until` as the cursor.
-const DONE_JOBS: &str = formatcp!("SELECT {DONE_COLUMNS} FROM __alkstore_done_jobs WHERE queue = ?1 AND kept_until = ~?3 AND id < ~?4 AND ~?3 > ?5
-     UNION ALL SELECT {DONE_COLUMNS} FROM __alkstore_done_jobs WHERE queue = ?1 AND kept_until < ~?3 AND kept_until > ?5
-     ORDER BY kept_until DESC, id DESC LIMIT ?6");
+macro_rules! kept_jobs {
+    ($select:literal) => {
+        formatcp!(
+            "{0} WHERE queue = ?1 AND kept_until = ~?3 AND id < ~?4 AND ~?3 > ?5
+             UNION ALL {0} WHERE queue = ?1 AND kept_until < ~?3 AND kept_until > ?5
+             ORDER BY kept_until DESC, id DESC LIMIT ?6",
+            formatcp!($select)
+        )
+    };
+}
+const DONE_JOBS: &str = kept_jobs!("SELECT {DONE_COLUMNS} FROM __alkstore_done_jobs");
+const CANCELLED_JOBS: &str =
+    kept_jobs!("SELECT {CANCELLED_COLUMNS} FROM __alkstore_cancelled_jobs");
 
 /// Returns the statements of a list, for [`page`].
 pub(crate) fn list_statements(list: JobList) -> &'static [&'static str] {
@@ -88,6 +100,7 @@ pub(crate) fn policy_list_statements(list: PolicyList) -> SqlResult<&'static [&'
         PolicyList::Opened => Ok(&[formatcp!("{PARKED} = '{OPENED}' ORDER BY id LIMIT ?6")]),
         PolicyList::Waiting => Ok(&[formatcp!("{PARKED} = '{WAITING}' ORDER BY id LIMIT ?6")]),
         PolicyList::Done => Ok(&[DONE_JOBS]),
+        PolicyList::Cancelled => Ok(&[CANCELLED_JOBS]),
         other => Err(SqlError::new(format!("this release cannot list {other:?}"))),
     }
 }

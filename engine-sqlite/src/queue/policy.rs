@@ -32,11 +32,12 @@ pub(crate) const MAY_START: &str = formatcp!(
 );
 
 const READ: &str = "SELECT keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us,
-        group_rate, group_period_ms
+        group_rate, group_period_ms, resume_priority, free_group_on_wait
     FROM __alkstore_policies WHERE queue = ?1";
 const WRITE: &str = "INSERT OR REPLACE INTO __alkstore_policies
-    (queue, keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us, group_rate, group_period_ms)
-    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
+    (queue, keep_done_s, claim_limit, rate, period_ms, burst, group_limit, hold_on_dead, next_claim_us, group_rate, group_period_ms,
+        resume_priority, free_group_on_wait)
+    VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)";
 const DELETE: &str = "DELETE FROM __alkstore_policies WHERE queue = ?1";
 const SET_NEXT_CLAIM: &str = "UPDATE __alkstore_policies SET next_claim_us = ?2 WHERE queue = ?1";
 pub(super) const SHIFT_RATE: &str =
@@ -68,6 +69,8 @@ impl Limiter {
             policy.hold_on_dead = row.get(6)?;
             let rate = Option::zip(row.get(8)?, row.get(9)?);
             policy.group_rate = rate.map(|(claims, period_ms)| Rate::new(claims, period_ms));
+            policy.resume_priority = row.get(10)?;
+            policy.free_group_on_wait = row.get(11)?;
             Ok(Self {
                 policy,
                 next_claim_us: row.get(7)?,
@@ -160,7 +163,9 @@ pub(crate) async fn set_policy(
             i64::from(policy.hold_on_dead),
             old.next_claim_us,
             policy.group_rate.map(|rate| rate.claims),
-            policy.group_rate.map(|rate| rate.period_ms)
+            policy.group_rate.map(|rate| rate.period_ms),
+            policy.resume_priority,
+            i64::from(policy.free_group_on_wait)
         ];
         conn.execute(WRITE, &row).await?;
     }

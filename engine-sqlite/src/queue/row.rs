@@ -1,7 +1,7 @@
 //! How jobs are stored: column lists, SQL conditions and row decoding.
 //!
-//! A job is a row in `__alkstore_jobs` (live), `__alkstore_dead_jobs` or `__alkstore_done_jobs`. A
-//! live job's state is encoded in `claim_expires_at`:
+//! A job is a row in `__alkstore_jobs` (live), `__alkstore_dead_jobs`, `__alkstore_done_jobs` or
+//! `__alkstore_cancelled_jobs`. A live job's state is encoded in `claim_expires_at`:
 //!
 //! | value | state |
 //! |---|---|
@@ -41,14 +41,13 @@ macro_rules! names {
 /// The columns of [`JobSettings`], which schedules have too.
 pub(crate) const SETTINGS: &str = with_settings!(names);
 
-/// The columns common to all three job tables, except `last_error`.
+/// The columns common to all job tables, except `last_error`.
 pub(super) const SHARED_COLUMNS: &str = formatcp!(
     "{}, released, queue, payload, worker_id, unique_key, headers, group_key, place",
     with_numbers!(names)
 );
 
-/// A live job's columns, in the order [`job`] expects. [`DEAD_COLUMNS`] and [`DONE_COLUMNS`] use
-/// the same order.
+/// A live job's columns, in the order [`job`] expects. The other tables' lists use the same order.
 pub(super) const LIVE_COLUMNS: &str = formatcp!(
     "{SHARED_COLUMNS}, last_error, claim_expires_at, NULL, progress, joined_at, NULL, member_of, fan_in, run_id"
 );
@@ -58,15 +57,18 @@ pub(super) const DEAD_COLUMNS: &str = formatcp!(
 pub(super) const DONE_COLUMNS: &str = formatcp!(
     "{SHARED_COLUMNS}, last_error, 'done', NULL, output, done_at, kept_until, NULL, NULL, run_id"
 );
+pub(super) const CANCELLED_COLUMNS: &str = formatcp!(
+    "{SHARED_COLUMNS}, last_error, 'cancelled', NULL, NULL, done_at, kept_until, NULL, NULL, run_id"
+);
 
-/// Positions in [`LIVE_COLUMNS`], [`DEAD_COLUMNS`] and [`DONE_COLUMNS`].
+/// Positions in [`LIVE_COLUMNS`] and the other tables' lists.
 mod column {
-    /// The first column after those that all three tables share.
+    /// The first column after those that all job tables share.
     pub(super) const LAST_ERROR: usize = super::count(super::SHARED_COLUMNS);
     pub(super) const HEADERS: usize = LAST_ERROR - 3;
     pub(super) const GROUP: usize = LAST_ERROR - 2;
     pub(super) const PLACE: usize = LAST_ERROR - 1;
-    /// `claim_expires_at`, or `'done'`.
+    /// `claim_expires_at`, `'done'` or `'cancelled'`.
     pub(super) const STATE: usize = LAST_ERROR + 1;
     pub(super) const DIED_AT: usize = LAST_ERROR + 2;
     pub(super) const PROGRESS_OR_OUTPUT: usize = LAST_ERROR + 3;
@@ -240,7 +242,7 @@ pub(crate) fn settings(row: &Row<'_>) -> SqlResult<JobSettings> {
     Ok(with_settings!(read))
 }
 
-/// Decodes a row selected with [`LIVE_COLUMNS`], [`DEAD_COLUMNS`] or [`DONE_COLUMNS`].
+/// Decodes a row selected with [`LIVE_COLUMNS`] or another table's list.
 pub(super) fn job(row: &Row<'_>) -> SqlResult<Job> {
     let mut job = Job::new(0, "", Vec::new());
     let mut next = 0;
@@ -265,17 +267,28 @@ pub(super) fn job(row: &Row<'_>) -> SqlResult<Job> {
     Ok(job)
 }
 
+/// Like [`job`], for a row that has [`Job::is_plain_requeue`] as an additional last column.
+pub(super) fn job_with_requeue_flag(row: &Row<'_>) -> SqlResult<Job> {
+    let mut job = job(row)?;
+    job.is_plain_requeue = row.get(const { count(LIVE_COLUMNS) })?;
+    Ok(job)
+}
+
 /// Decodes the state-dependent columns.
 fn read_state(job: &mut Job, row: &Row<'_>) -> SqlResult<()> {
     job.progress = row.get(column::PROGRESS_OR_OUTPUT)?;
     job.state = match row.text(column::STATE) {
         Some(WAITING) => JobState::Waiting,
-        Some("done") => {
+        Some(state @ ("done" | "cancelled")) => {
             job.output = job.progress.take();
             job.joined_at = None;
             job.done_at = row.get(column::JOINED_OR_DONE_AT)?;
             job.kept_until = row.get(column::KEPT_UNTIL)?;
-            JobState::Done
+            if state == "done" {
+                JobState::Done
+            } else {
+                JobState::Cancelled
+            }
         }
         Some(_) => JobState::Pending,
         None => {

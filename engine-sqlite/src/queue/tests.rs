@@ -8,11 +8,12 @@ use super::claim::candidates::{
     READY, READY_BY_LIFETIME, READY_BY_PRIORITY, READY_EXPIRING_BY_PRIORITY, UNEXPIRED,
 };
 use super::claim::next_ready::NEXT;
-use super::claim::{ANY_EXPIRING, CLAIM, JOB, MANY_EXPIRED, OVERVIEW};
-use super::end::purge::{FREE_KEYS, PURGE};
+use super::claim::{ANY_EXPIRING, CLAIM, JOB, MANY_EXPIRED, NEXT_UNPAUSED_EXPIRY, OVERVIEW};
+use super::end::purge::{FREE_KEYS, PURGE, PURGE_CANCELLED};
 use super::end::{
-    ACK, ACK_MANY, CLEAR_FINISHED_KEYS, EXPIRE, EXPIRE_ONE, FAIL, FAIL_EXPIRED_LEASES, FREE_KEY,
-    PENDING_EFFECTS, RESERVE_KEY,
+    ACK, ACK_MANY, ALL_EXPIRED, CANCEL_CLAIMED, CANCEL_UNSTARTED, CANCEL_UNSTARTED_MEMBERS,
+    CLEAR_FINISHED_KEYS, EXPIRE, EXPIRE_ONE, FAIL, FAIL_EXPIRED_LEASES, FREE_KEY, PENDING_EFFECTS,
+    RESERVE_KEY, UNLEASED_EXPIRED,
 };
 use super::insert::keyed::{DELETE_RERUN, ENQUEUE_RERUN, HOLDER, REPLACE};
 use super::lease::{EXTEND, RECLAIM, RETRY_OR_RELEASE};
@@ -28,6 +29,7 @@ const MAX_STEPS: i32 = 600;
 // These prefixes also match the `_expiring` indexes.
 const READY_INDEX: &str = "__alkstore_jobs_ready";
 const DELAYED_INDEX: &str = "__alkstore_jobs_delayed";
+const EXPIRY_INDEX: &str = "__alkstore_jobs_expiring";
 /// Search by queue and key.
 const KEY: &str = "PRIMARY KEY";
 const RERUN_KEY: &str = "(queue=? AND unique_key=?)";
@@ -81,6 +83,11 @@ fn no_statement_of_a_claim_scans_or_sorts() {
         ("expired sizes", EXPIRE.sizes, "__alkstore_jobs_expiring"),
         ("purge sizes", PURGE.sizes, "__alkstore_dead_jobs_purging"),
         ("expired", EXPIRE.remove, "__alkstore_jobs_expiring"),
+        ("all expired", ALL_EXPIRED.remove, EXPIRY_INDEX),
+        ("unleased sizes", UNLEASED_EXPIRED.sizes, EXPIRY_INDEX),
+        ("unleased", UNLEASED_EXPIRED.remove, EXPIRY_INDEX),
+        ("next expiry", NEXT, EXPIRY_INDEX),
+        ("next unpaused expiry", NEXT_UNPAUSED_EXPIRY, EXPIRY_INDEX),
         ("lapsed", FAIL_EXPIRED_LEASES, "__alkstore_jobs_claimed"),
         ("reclaim", RECLAIM, "__alkstore_jobs_claimed"),
         ("claim", &CLAIM[CHUNKS.len() - 1], "INTEGER PRIMARY KEY"),
@@ -126,7 +133,12 @@ fn no_statement_of_a_claim_scans_or_sorts() {
 #[test]
 fn no_statement_of_a_run_scans_or_sorts() {
     let connection = database();
-    for sql in workflow::ALL {
+    let mut all = [workflow::ALL, suspension::ALL, control::ALL].concat();
+    all.extend([PURGE_CANCELLED.sizes, PURGE_CANCELLED.remove]);
+    for cancel in [CANCEL_CLAIMED, CANCEL_UNSTARTED, CANCEL_UNSTARTED_MEMBERS] {
+        all.extend([cancel.keep, cancel.store_outcomes, cancel.delete]);
+    }
+    for sql in all {
         let is_slow = |step: &String| {
             step.starts_with("SCAN") && step != "SCAN CONSTANT ROW" || step.contains("TEMP B-TREE")
         };

@@ -6,16 +6,18 @@ use const_format::formatcp;
 
 use super::claim::groups;
 use super::row::{
-    DEAD_COLUMNS, INSERT_COLUMNS, LIVE_COLUMNS, NEW_ID, RERUNS, SHARED_COLUMNS, job, parameters,
-    shared_values,
+    DEAD_COLUMNS, INSERT_COLUMNS, LIVE_COLUMNS, NEW_ID, RERUNS, SHARED_COLUMNS, job,
+    job_with_requeue_flag, parameters, shared_values,
 };
 use crate::error::{SqlError, SqlResult};
 use crate::executor::{Executor, Row, values, within_bytes};
 
-const EXPORT_LIVE: &str =
-    formatcp!("SELECT {LIVE_COLUMNS} FROM __alkstore_jobs WHERE id > ?1 ORDER BY id LIMIT ?2");
+const EXPORT_LIVE: &str = formatcp!(
+    "SELECT {LIVE_COLUMNS}, has_begun IS NULL AND coalesce(run_id, id) <> id
+     FROM __alkstore_jobs WHERE id > ?1 ORDER BY id LIMIT ?2"
+);
 const EXPORT_DEAD: &str = formatcp!(
-    "SELECT {DEAD_COLUMNS} FROM __alkstore_dead_jobs
+    "SELECT {DEAD_COLUMNS}, is_plain_requeue FROM __alkstore_dead_jobs
      WHERE id > ?1 ORDER BY id LIMIT ?2"
 );
 const SHARED_PARAMETERS: &str = parameters!(SHARED_COLUMNS);
@@ -24,13 +26,17 @@ const IMPORT_LIVE: &str = formatcp!(
     VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?, ?, ?)"
 );
 const IMPORT_DEAD: &str = formatcp!(
-    "INSERT OR REPLACE INTO __alkstore_dead_jobs ({SHARED_COLUMNS}, last_error, died_at, purge_at, progress, fan_in)
-    VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?, ?)"
+    "INSERT OR REPLACE INTO __alkstore_dead_jobs ({SHARED_COLUMNS}, last_error, died_at, purge_at, progress, fan_in, is_plain_requeue)
+    VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?, ?, ?)"
 );
 
 const IMPORT_DONE: &str = formatcp!(
     "INSERT OR REPLACE INTO __alkstore_done_jobs ({SHARED_COLUMNS}, last_error, done_at, kept_until, output)
     VALUES ({SHARED_PARAMETERS}, ?, ?, ?, ?)"
+);
+const IMPORT_CANCELLED: &str = formatcp!(
+    "INSERT OR REPLACE INTO __alkstore_cancelled_jobs ({SHARED_COLUMNS}, last_error, done_at, kept_until)
+    VALUES ({SHARED_PARAMETERS}, ?, ?, ?)"
 );
 pub(crate) const LAST_JOB: &str = formatcp!("SELECT {NEW_ID} - 1");
 pub(crate) const SET_LAST_JOB: &str = "UPDATE __alkstore_last_job SET id = max(id, ?1)";
@@ -61,7 +67,7 @@ pub(crate) async fn export_jobs(
     bytes: i64,
 ) -> SqlResult<Vec<Job>> {
     let sql = if dead { EXPORT_DEAD } else { EXPORT_LIVE };
-    let read = within_bytes(bytes, job, Job::page_bytes);
+    let read = within_bytes(bytes, job_with_requeue_flag, Job::page_bytes);
     conn.rows_while(sql, &values![after, limit], read).await
 }
 
@@ -79,7 +85,8 @@ pub(crate) async fn import_job(conn: &mut Executor<'_>, job: &Job) -> SqlResult<
             died_at,
             purge_at,
             job.progress.as_deref(),
-            job.fan_in
+            job.fan_in,
+            i64::from(job.is_plain_requeue)
         ]);
         conn.execute(IMPORT_DEAD, &values).await?;
         // The job never passed through this database's live table, so reserve its id explicitly.
@@ -87,6 +94,10 @@ pub(crate) async fn import_job(conn: &mut Executor<'_>, job: &Job) -> SqlResult<
     } else if job.state == JobState::Done {
         values.extend(values![job.done_at, job.kept_until, job.output.as_deref()]);
         conn.execute(IMPORT_DONE, &values).await?;
+        conn.execute(SET_LAST_JOB, &values![job.id]).await?;
+    } else if job.state == JobState::Cancelled {
+        values.extend(values![job.done_at, job.kept_until]);
+        conn.execute(IMPORT_CANCELLED, &values).await?;
         conn.execute(SET_LAST_JOB, &values![job.id]).await?;
     } else {
         values.extend(values![
@@ -99,7 +110,7 @@ pub(crate) async fn import_job(conn: &mut Executor<'_>, job: &Job) -> SqlResult<
         conn.execute(IMPORT_LIVE, &values).await?;
     }
     if let Some(run_id) = job.run_id {
-        super::workflow::attach(conn, run_id, job.id).await?;
+        super::workflow::attach(conn, run_id, job).await?;
     }
     if job.group.is_some() || job.state == JobState::Done {
         conn.execute(groups::RAISE_VERSION, &[]).await?;

@@ -1,25 +1,32 @@
 //! Durable workflows (*runs* in the code): steps, waits and signals.
 //!
 //! A workflow is an ordinary job with extra rows, which triggers delete once the job is gone from
-//! all three job tables. A suspended workflow is a pending job delayed until its wait's deadline.
-//!
-//! [`wake`] resumes it early, in the transaction that sends a signal or finishes the last child
-//! job. Suspending also calls [`wake`], in case that event came while the job was still claimed.
-//! See `docs/decisions/workflows.md`.
+//! all job tables. See `docs/decisions/workflows.md`.
+
+pub(super) mod control;
+pub(super) mod suspension;
 
 use alkstore::engine::{
-    ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, RunPage, SavedStep, TopicSet,
+    ClaimId, EXPORT_PAGE_BYTES, NewSignal, NewStep, RunIds, RunPage, SavedStep, TopicSet,
 };
-use alkstore::{Signal, Step, StepKind};
+use alkstore::{Job, Signal, Step, StepKind};
 use const_format::formatcp;
 
 use super::lease::claim_values;
-use super::row::{CLAIM_IS_VALID, TO_PENDING};
+use super::row::CLAIM_IS_VALID;
 use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, Row, Value, values, within_bytes};
 use crate::notify::wake_queue;
 use crate::scope::{Scope, Statements};
+use suspension::wake;
+
+/// Makes releases without workflow control refuse the database. Steps and continuations run this
+/// themselves, because a trigger would slow down every step or job update.
+const RAISE_VERSION: &str =
+    "UPDATE __alkstore_meta SET value = 19 WHERE key = 'schema_version' AND value < 19";
+/// The header in which the worker counts a workflow's continuations.
+const CONTINUATION_HEADER: &str = "alkstore-continuation";
 
 const SET_STARTED: &str = "run_id = coalesce(run_id, id), has_begun = 1";
 const BEGIN: &str =
@@ -36,16 +43,25 @@ const SAVE: &str = formatcp!(
     "INSERT OR IGNORE INTO __alkstore_steps
     VALUES ((SELECT ?5 FROM __alkstore_jobs WHERE {CLAIM_IS_VALID} AND id = ?4), ?6, ?7, ?8, ?9, ?10, ?11, NULL, ?12)
     ON CONFLICT (run_id, number) DO UPDATE SET ended_at = coalesce(ended_at, ?10), suspended_by = NULL,
-        value = CASE WHEN ended_at IS NULL THEN ?12 ELSE value END"
+        value = CASE WHEN ended_at IS NULL THEN ?12 ELSE value END,
+        kind = CASE WHEN ended_at IS NULL AND ?12 IS NOT NULL THEN ?8 ELSE kind END,
+        deadline = CASE kind WHEN 'retry' THEN ?9 ELSE deadline END"
 );
+const DELETE_CANCEL_REQUESTS: &str =
+    "DELETE FROM __alkstore_signals WHERE run_id = ?1 AND number < 0";
 
 /// The number of the oldest signal that matches the wait in row `step`.
 const FIRST_SIGNAL: &str = "(SELECT number FROM __alkstore_signals WHERE run_id = step.run_id AND name = step.name AND step.kind = 'signal'
-    ORDER BY number LIMIT 1)";
+    AND number > 0 ORDER BY number LIMIT 1)";
 const IS_JOINED: &str = "step.kind = 'join' AND NOT EXISTS (SELECT 1 FROM __alkstore_jobs WHERE member_of = step.fan_in)";
+/// Whether a cancellation request should end the wait in row `step`. The `CASE` ensures that the
+/// workflow's other steps are only read if there is a request.
+const IS_CANCEL_PENDING: &str = "CASE WHEN EXISTS (SELECT 1 FROM __alkstore_signals WHERE run_id = step.run_id AND number < 0)
+    THEN step.kind <> 'retry' AND NOT EXISTS (SELECT 1 FROM __alkstore_steps WHERE run_id = step.run_id AND kind = 'cancelled')
+    ELSE 0 END";
 
 const WAIT: &str = formatcp!(
-    "SELECT ended_at IS NOT NULL, value, deadline, {FIRST_SIGNAL}, {IS_JOINED}
+    "SELECT ended_at IS NOT NULL, value, deadline, {FIRST_SIGNAL}, {IS_JOINED}, {IS_CANCEL_PENDING}
     FROM __alkstore_steps AS step WHERE run_id = ?1 AND number = ?2"
 );
 const CONSUME_SIGNAL: &str =
@@ -53,42 +69,38 @@ const CONSUME_SIGNAL: &str =
 const RESOLVE_WAIT: &str =
     "UPDATE __alkstore_steps SET ended_at = ?3, value = ?4 WHERE run_id = ?1 AND number = ?2";
 
-const SUSPEND: &str = formatcp!(
-    "UPDATE __alkstore_jobs SET {TO_PENDING}, attempts = attempts - 1, released = released + 1, created_at = min(created_at, ?6),
-        run_at = max(?6, coalesce((SELECT deadline FROM __alkstore_steps WHERE run_id = __alkstore_jobs.run_id AND number = ?5), ?6))
-    WHERE {CLAIM_IS_VALID} AND id = ?4 RETURNING run_id"
-);
-const RECORD_SUSPENSION: &str =
-    "UPDATE __alkstore_steps SET suspended_by = ?3 WHERE run_id = ?1 AND number = ?2";
-
 /// The current job id of workflow `?1`. This is `?1` itself unless the workflow was requeued.
-const JOB: &str = "coalesce((SELECT job FROM __alkstore_requeued_runs WHERE id = ?1), ?1)";
-const WAKE: &str = formatcp!(
-    "UPDATE __alkstore_jobs SET run_at = ?2 WHERE id = {JOB} AND +claim_expires_at IS NULL AND +run_at > ?2 AND (
-        SELECT {FIRST_SIGNAL} IS NOT NULL OR {IS_JOINED} FROM __alkstore_steps AS step
-        WHERE run_id = ?1 AND suspended_by = attempts + released ORDER BY number DESC LIMIT 1
-    )"
-);
+pub(super) const JOB: &str =
+    "coalesce((SELECT job FROM __alkstore_requeued_runs WHERE id = ?1), ?1)";
 
 /// Makes a signal's recipient a workflow, so that its signals are deleted with it, and returns the
-/// workflow's id.
+/// workflow's id. Skips a job that has expired at `?3`, unless that is null.
 const MARK_RECIPIENT: &str = formatcp!(
     "UPDATE __alkstore_jobs SET run_id = coalesce(run_id, id)
     WHERE id = {JOB} AND +queue = ?2 AND coalesce(expires_at > ?3, 1) RETURNING run_id"
 );
+const MARK_DEAD_RECIPIENT: &str = formatcp!(
+    "UPDATE __alkstore_dead_jobs SET run_id = coalesce(run_id, id) WHERE id = {JOB} AND +queue = ?2 RETURNING run_id"
+);
 const SEND: &str = "INSERT INTO __alkstore_signals
-    VALUES (?1, coalesce((SELECT max(number) FROM __alkstore_signals WHERE run_id = ?1), 0) + 1, ?2, ?3, ?4, ?5)";
+    VALUES (?1, coalesce((SELECT max(number) FROM __alkstore_signals WHERE run_id = ?1 AND number > 0), 0) + 1, ?2, ?3, ?4, ?5)";
+const COUNT_SIGNALS: &str =
+    "SELECT count(*) FROM __alkstore_signals WHERE run_id = ?1 AND number > 0";
 
 /// Unlinks a dead job from its workflow, so that deleting the job for a requeue keeps the steps.
 pub(super) const DETACH: &str = "UPDATE __alkstore_dead_jobs SET run_id = NULL WHERE id = ?1";
 const RECORD_REQUEUE: &str = "INSERT OR REPLACE INTO __alkstore_requeued_runs VALUES (?1, ?2)";
-/// Links workflow `?1` to job `?2`, in whichever table the job is. A workflow that was never
-/// claimed has only signals, so it isn't marked as begun.
-const ATTACH: [&str; 3] = [
-    "UPDATE __alkstore_jobs SET run_id = ?1, has_begun = nullif(id <> ?1 OR attempts + released > 0, 0) WHERE id = ?2",
-    "UPDATE __alkstore_dead_jobs SET run_id = ?1 WHERE id = ?2",
-    "UPDATE __alkstore_done_jobs SET run_id = ?1 WHERE id = ?2",
+/// Links live jobs to their original ids, given a JSON array of pairs of workflow id and job id.
+const RECORD_PLAIN_REQUEUES: [&str; 2] = [
+    "INSERT OR REPLACE INTO __alkstore_requeued_runs SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]') FROM json_each(?1)",
+    "UPDATE __alkstore_jobs AS job SET run_id = json_extract(value, '$[0]') FROM json_each(?1) WHERE job.id = json_extract(value, '$[1]')",
 ];
+/// Links workflow `?1` to live job `?2`. It isn't marked as begun if it is a plain requeue (`?3`),
+/// or if it was never claimed and so has only signals.
+const ATTACH_LIVE: &str = "UPDATE __alkstore_jobs
+    SET run_id = ?1, has_begun = nullif(NOT ?3 AND (id <> ?1 OR attempts + released > 0), 0) WHERE id = ?2";
+/// Links workflow `?1` to the dead, done or cancelled job `?2`, as if that had just finished.
+const ATTACH_FINISHED: &str = "INSERT INTO __alkstore_leave_run VALUES (?1, ?2)";
 const CLEAR_SUSPENSIONS: &str = "UPDATE __alkstore_steps SET suspended_by = NULL WHERE run_id = ?1 AND suspended_by IS NOT NULL";
 
 const PAGE: &str =
@@ -106,16 +118,16 @@ const CLEAN_UP: &str = formatcp!(
 
 /// The frequently used statements, for the query plan test.
 #[cfg(test)]
-pub(super) const ALL: [&str; 12] = [
+pub(super) const ALL: &[&str] = &[
     BEGIN,
     RESET_ATTEMPTS,
     SAVE,
     WAIT,
     CONSUME_SIGNAL,
     RESOLVE_WAIT,
-    SUSPEND,
-    RECORD_SUSPENSION,
-    WAKE,
+    DELETE_CANCEL_REQUESTS,
+    COUNT_SIGNALS,
+    MARK_DEAD_RECIPIENT,
     MARK_RECIPIENT,
     SEND,
     STEPS,
@@ -132,12 +144,19 @@ pub(super) async fn begin(
 /// Returns whether saving a step needs its own transaction. Inside an existing one it needs no
 /// savepoint, because the store rolls the whole transaction back on error.
 pub(super) fn statements(scope: &Scope<'_>, step: &NewStep<'_>) -> Statements {
-    let is_single_insert = step.value.is_some() && !step.changes_job;
+    let is_single_insert = step.value.is_some() && !step.changes_job && !raises_version(step.kind);
     if matches!(scope, Scope::InTx(_)) || is_single_insert {
         Statements::One
     } else {
         Statements::Several
     }
+}
+
+fn raises_version(kind: StepKind) -> bool {
+    matches!(
+        kind,
+        StepKind::Retry | StepKind::Failed | StepKind::Cancelled
+    )
 }
 
 pub(crate) async fn save(
@@ -147,6 +166,7 @@ pub(crate) async fn save(
 ) -> SqlResult<SavedStep> {
     let [queue, claims, lease_time, id] = claim_values(&step.claim, time);
     let deadline = step.timeout_s.map(|timeout| now.saturating_add(timeout));
+    let is_complete = step.value.is_some() && step.kind != StepKind::Retry;
     let row = values![
         queue,
         claims,
@@ -157,15 +177,23 @@ pub(crate) async fn save(
         step.name,
         step.kind.name(),
         deadline,
-        step.value.and(Some(now)),
+        is_complete.then_some(now),
         step.fan_in,
         step.value
     ];
     if !conn.update(SAVE, &row).await? {
         return Ok(SavedStep::ClaimLost);
     }
+    if raises_version(step.kind) {
+        conn.execute(RAISE_VERSION, &[]).await?;
+    }
+    if step.kind == StepKind::Cancelled {
+        conn.execute(DELETE_CANCEL_REQUESTS, &values![step.run_id])
+            .await?;
+    }
     let saved = match step.value {
-        Some(_) => SavedStep::Ended(None),
+        Some(_) if is_complete => SavedStep::Ended(None),
+        Some(_) => SavedStep::Waits(deadline.unwrap_or(now)),
         None => resolve_wait(conn, now, step).await?,
     };
     match saved {
@@ -186,6 +214,7 @@ struct Wait {
     signal: Option<i64>,
     /// Whether this is a join whose child jobs have all finished.
     is_joined: bool,
+    is_cancel_pending: bool,
 }
 
 impl Wait {
@@ -196,6 +225,7 @@ impl Wait {
             deadline: row.get(2)?,
             signal: row.get(3)?,
             is_joined: row.get(4)?,
+            is_cancel_pending: row.get(5)?,
         })
     }
 }
@@ -214,6 +244,9 @@ async fn resolve_wait(
         .unwrap_or_default();
     if wait.is_resolved {
         return Ok(SavedStep::Ended(wait.value));
+    }
+    if wait.is_cancel_pending {
+        return Ok(SavedStep::CancelRequested);
     }
     let value: Option<Vec<u8>> = if let Some(signal) = wait.signal {
         conn.rows(CONSUME_SIGNAL, &values![run_id, signal], |row| row.get(0))
@@ -234,32 +267,29 @@ async fn resolve_wait(
     Ok(SavedStep::Ended(value))
 }
 
-pub(super) async fn suspend(
+/// Prepares an unexpired live job for a signal, and returns its workflow id.
+async fn mark_live_recipient(
     conn: &mut Executor<'_>,
-    time: Time,
-    claim: &ClaimId<'_>,
-    number: i64,
-    wakes: &mut TopicSet,
-) -> SqlResult<bool> {
-    let [queue, claims, lease_time, id] = claim_values(claim, time);
-    let suspend = values![queue, claims, lease_time, id, number, time.now];
-    let Some(run_id) = conn
-        .rows(SUSPEND, &suspend, |row| row.get::<i64>(0))
-        .await?
-        .pop()
-    else {
-        return Ok(false);
-    };
-    conn.execute(RECORD_SUSPENSION, &values![run_id, number, claims])
-        .await?;
-    wake(conn, time.now, run_id).await?;
-    wake_queue(conn, claim.queue, wakes).await.map(|()| true)
+    now: i64,
+    queue: &str,
+    id: i64,
+) -> SqlResult<Option<i64>> {
+    conn.first(MARK_RECIPIENT, &values![id, queue, now]).await
 }
 
-/// Makes a suspended workflow ready if its signal has arrived or its children have finished.
-/// Returns `true` if it did.
-pub(super) async fn wake(conn: &mut Executor<'_>, now: i64, run_id: i64) -> SqlResult<bool> {
-    conn.update(WAKE, &values![run_id, now]).await
+/// Like [`mark_live_recipient`], but the job may also be expired or dead.
+async fn mark_any_recipient(
+    conn: &mut Executor<'_>,
+    queue: &str,
+    id: i64,
+) -> SqlResult<Option<i64>> {
+    match conn
+        .first(MARK_RECIPIENT, &values![id, queue, Value::Null])
+        .await?
+    {
+        None => conn.first(MARK_DEAD_RECIPIENT, &values![id, queue]).await,
+        live => Ok(live),
+    }
 }
 
 pub(super) async fn signal(
@@ -268,12 +298,12 @@ pub(super) async fn signal(
     signal: &NewSignal<'_>,
     wakes: &mut TopicSet,
 ) -> SqlResult<bool> {
-    let recipient = values![signal.id, signal.queue, now];
-    let Some(run_id) = conn
-        .rows(MARK_RECIPIENT, &recipient, |row| row.get::<i64>(0))
-        .await?
-        .pop()
-    else {
+    let recipient = if signal.reaches_dead {
+        mark_any_recipient(conn, signal.queue, signal.id).await?
+    } else {
+        mark_live_recipient(conn, now, signal.queue, signal.id).await?
+    };
+    let Some(run_id) = recipient else {
         return Ok(false);
     };
     conn.execute(
@@ -287,17 +317,48 @@ pub(super) async fn signal(
     Ok(true)
 }
 
-pub(super) async fn requeue(conn: &mut Executor<'_>, run_id: i64, job: i64) -> SqlResult<()> {
-    conn.execute(CLEAR_SUSPENSIONS, &values![run_id]).await?;
-    attach(conn, run_id, job).await
+pub(super) async fn count_signals(conn: &mut Executor<'_>, run_ids: &[i64]) -> SqlResult<Vec<u64>> {
+    let mut counts = Vec::with_capacity(run_ids.len());
+    for run_id in run_ids {
+        let count = conn.first(COUNT_SIGNALS, &values![*run_id]).await?;
+        counts.push(count.map_or(0, i64::unsigned_abs));
+    }
+    Ok(counts)
 }
 
-pub(super) async fn attach(conn: &mut Executor<'_>, run_id: i64, job: i64) -> SqlResult<()> {
-    for statement in ATTACH
-        .into_iter()
-        .chain((run_id != job).then_some(RECORD_REQUEUE))
-    {
-        conn.execute(statement, &values![run_id, job]).await?;
+pub(super) async fn requeue(conn: &mut Executor<'_>, run_id: i64, job: i64) -> SqlResult<()> {
+    conn.execute(CLEAR_SUSPENSIONS, &values![run_id]).await?;
+    conn.execute(ATTACH_LIVE, &values![run_id, job, 0]).await?;
+    conn.execute(RECORD_REQUEUE, &values![run_id, job])
+        .await
+        .map(drop)
+}
+
+pub(super) async fn record_plain_requeues(
+    conn: &mut Executor<'_>,
+    jobs: &[RunIds],
+) -> SqlResult<()> {
+    let pairs = jobs.iter().map(|ids| vec![ids.run_id, ids.job]);
+    let pairs = serde_json::Value::from_iter(pairs).to_string();
+    for statement in RECORD_PLAIN_REQUEUES {
+        conn.execute(statement, &values![pairs.as_str()]).await?;
+    }
+    Ok(())
+}
+
+/// Links a job that has just been imported to its workflow.
+pub(super) async fn attach(conn: &mut Executor<'_>, run_id: i64, job: &Job) -> SqlResult<()> {
+    if run_id != job.id {
+        conn.execute(RECORD_REQUEUE, &values![run_id, job.id])
+            .await?;
+    }
+    let live = values![run_id, job.id, i64::from(job.is_plain_requeue)];
+    if !conn.update(ATTACH_LIVE, &live).await? {
+        conn.execute(ATTACH_FINISHED, &values![run_id, job.id])
+            .await?;
+    }
+    if job.headers.get(CONTINUATION_HEADER).is_some() {
+        conn.execute(RAISE_VERSION, &[]).await?;
     }
     Ok(())
 }
@@ -352,6 +413,9 @@ pub(crate) async fn import_step(conn: &mut Executor<'_>, step: &Step) -> SqlResu
         step.suspended_by,
         step.value.as_deref()
     ];
+    if raises_version(step.kind) {
+        conn.execute(RAISE_VERSION, &[]).await?;
+    }
     conn.execute(IMPORT_STEP, &row).await.map(drop)
 }
 
@@ -373,12 +437,7 @@ pub(crate) async fn import_signal(
         &*signal.value
     ];
     conn.execute(IMPORT_SIGNAL, &row).await?;
-    conn.rows(
-        MARK_RECIPIENT,
-        &values![run_id, queue, i64::MIN],
-        |_| Ok(()),
-    )
-    .await?;
+    mark_any_recipient(conn, queue, run_id).await?;
     wake(conn, now, run_id).await?;
     conn.execute(CLEAN_UP, &values![run_id]).await.map(drop)
 }

@@ -33,6 +33,10 @@ const GROUP_JOBS: &str =
 
 pub(crate) const INSERT_CHECK: &str =
     "INSERT OR IGNORE INTO __alkstore_group_checks VALUES (?1, ?2, ?3, ?4)";
+/// Inserts an immediate check for the group of job `?1`, at time `?2`.
+pub(crate) const CHECK_GROUP_OF_JOB: &str = formatcp!(
+    "INSERT OR IGNORE INTO __alkstore_group_checks SELECT queue, group_key, {IMMEDIATELY}, ?2 FROM __alkstore_jobs WHERE id = ?1"
+);
 /// Raises the schema version so that releases without groups refuse the database. Doing this in a
 /// trigger would slow down every check or job insert.
 pub(crate) const RAISE_VERSION: &str =

@@ -1,4 +1,4 @@
-//! Sweeping a queue in short time slices, and deleting dead and done jobs.
+//! Sweeping a queue in short time slices, and deleting dead, done and cancelled jobs.
 
 use alkstore::engine::{SweepStep, TopicSet};
 use alkstore::{Job, Swept};
@@ -10,7 +10,7 @@ use crate::database::Time;
 use crate::error::SqlResult;
 use crate::executor::{Executor, values};
 use crate::notify::wake_queue;
-use crate::queue::row::{DEAD_COLUMNS, job};
+use crate::queue::row::{DEAD_COLUMNS, job_with_requeue_flag};
 use crate::queue::{fan_in, workflow};
 
 /// Maximum number of jobs in one time slice.
@@ -39,6 +39,13 @@ pub(crate) const PURGE_DONE: Overdue = Overdue {
         SELECT id FROM __alkstore_done_jobs WHERE queue = ?1 AND kept_until <= ?2 ORDER BY kept_until LIMIT +?3)",
 };
 
+pub(crate) const PURGE_CANCELLED: Overdue = Overdue {
+    sizes: "SELECT length(payload) FROM __alkstore_cancelled_jobs
+        WHERE queue = ?1 AND kept_until <= ?2 ORDER BY kept_until LIMIT ?3",
+    remove: "DELETE FROM __alkstore_cancelled_jobs WHERE id IN (
+        SELECT id FROM __alkstore_cancelled_jobs WHERE queue = ?1 AND kept_until <= ?2 ORDER BY kept_until LIMIT +?3)",
+};
+
 pub(crate) const FREE_KEYS: Overdue = Overdue {
     sizes: "SELECT length(key) FROM __alkstore_unique_keys
          WHERE queue = ?1 AND free_at <= ?2 ORDER BY free_at LIMIT ?3",
@@ -47,8 +54,9 @@ pub(crate) const FREE_KEYS: Overdue = Overdue {
              WHERE queue = ?1 AND free_at <= ?2 ORDER BY free_at LIMIT ?3)",
 };
 
-const FIND_DEAD: &str =
-    formatcp!("SELECT {DEAD_COLUMNS} FROM __alkstore_dead_jobs WHERE id = ?1 AND queue = ?2");
+const FIND_DEAD: &str = formatcp!(
+    "SELECT {DEAD_COLUMNS}, is_plain_requeue FROM __alkstore_dead_jobs WHERE id = ?1 AND queue = ?2"
+);
 const DELETE_DEAD: &str = "DELETE FROM __alkstore_dead_jobs WHERE id = ?1";
 const FREE_ENDED_KEY: &str = "DELETE FROM __alkstore_unique_keys
      WHERE queue = ?1 AND key = ?2 AND job = ?3 AND free_at IS NOT NULL";
@@ -116,11 +124,12 @@ pub(crate) async fn sweep(
     // the queue in case the purge below unblocks a group.
     apply_effects(conn, now, queue, wakes).await?;
     let dead = PURGE.run(conn, queue, now, budget).await?;
+    let cancelled = PURGE_CANCELLED.run(conn, queue, now, budget).await?;
     fan_in::process_checks(conn, now, wakes).await?;
     let done = PURGE_DONE.run(conn, queue, now, budget).await?;
     FREE_KEYS.run(conn, queue, now, budget).await?;
     Ok(SweepStep {
-        swept: Swept::new(expired, dead + done),
+        swept: Swept::new(expired, dead + cancelled + done),
         more: budget.is_exhausted(),
     })
 }
@@ -136,7 +145,10 @@ pub(crate) async fn take_dead(
 ) -> SqlResult<Vec<Job>> {
     let mut jobs = Vec::with_capacity(ids.len());
     for id in ids {
-        let Some(dead) = conn.row(FIND_DEAD, &values![*id, queue], job).await? else {
+        let Some(dead) = conn
+            .row(FIND_DEAD, &values![*id, queue], job_with_requeue_flag)
+            .await?
+        else {
             continue;
         };
         if is_requeue && dead.run_id.is_some() {

@@ -19,6 +19,7 @@ const NEXT_QUEUE: &str = str_replace!(formatcp!("SELECT min(queue) FROM (
              UNION ALL SELECT min(queue) FROM {EXPIRING_JOBS} UNION ALL SELECT min(queue) FROM {NOT_PENDING_JOBS}
              UNION ALL SELECT min(queue) FROM __alkstore_dead_jobs WHERE queue > ?1
              UNION ALL SELECT min(queue) FROM __alkstore_done_jobs WHERE queue > ?1
+             UNION ALL SELECT min(queue) FROM __alkstore_cancelled_jobs WHERE queue > ?1
              UNION ALL SELECT min(queue) FROM __alkstore_policies WHERE queue > ?1
              UNION ALL SELECT min(queue) FROM __alkstore_paused_queues WHERE queue > ?1)"), "queue = ?1", "queue > ?1");
 
@@ -41,10 +42,11 @@ const COUNT: &str = formatcp!("SELECT {} + {} + coalesce(sum(run_at <= ?2 OR run
     count!("{NOT_PENDING_JOBS} AND {CLAIMED} AND claim_expires_at >= ?2"), count!("{NOT_PENDING_JOBS} AND {LEASE_EXPIRED_AT} ?2"), count!("__alkstore_dead_jobs WHERE queue = ?1"));
 const COUNT_POLICY_JOBS: &str = formatcp!("SELECT {}, {}, {},
     (SELECT opened_at FROM __alkstore_jobs WHERE queue = ?1 AND {IS_OPENED} ORDER BY priority DESC, turn),
-    (SELECT since FROM __alkstore_group_checks WHERE queue = ?1 AND due_at <= ?2 ORDER BY due_at, since)",
+    (SELECT since FROM __alkstore_group_checks WHERE queue = ?1 AND due_at <= ?2 ORDER BY due_at, since), {}",
     count!("__alkstore_jobs WHERE queue = ?1 AND claim_expires_at = '{OPENED}'"),
     count!("__alkstore_jobs WHERE queue = ?1 AND claim_expires_at = '{WAITING}'"),
-    count!("__alkstore_done_jobs WHERE queue = ?1 AND kept_until > ?2"));
+    count!("__alkstore_done_jobs WHERE queue = ?1 AND kept_until > ?2"),
+    count!("__alkstore_cancelled_jobs WHERE queue = ?1 AND kept_until > ?2"));
 
 /// Selects the earliest `run_at` of a priority.
 const OLDEST_READY: &str =
@@ -133,6 +135,7 @@ pub(crate) async fn count_policy_jobs(
         counts.opened = row.get(0)?;
         counts.waiting = row.get(1)?;
         counts.done = row.get(2)?;
+        counts.cancelled = row.get(5)?;
         let unchecked = row.get::<Option<i64>>(4)?.filter(|_| counts.waiting > 0);
         let since = [row.get(3)?, unchecked].into_iter().flatten().min();
         counts.unclaimed_s = since.map(|since| now.saturating_sub(since).max(0));

@@ -1,0 +1,96 @@
+ALTER TABLE __alkstore_policies ADD resume_priority INTEGER;
+ALTER TABLE __alkstore_policies ADD free_group_on_wait INTEGER NOT NULL DEFAULT 0;
+
+CREATE TRIGGER __alkstore_workflow_policy_added AFTER INSERT ON __alkstore_policies
+    WHEN new.resume_priority IS NOT NULL OR new.free_group_on_wait
+BEGIN
+    UPDATE __alkstore_meta SET value = 19 WHERE key = 'schema_version' AND value < 19;
+END;
+
+-- A cancellation request is a signal with a negative number.
+CREATE TRIGGER __alkstore_cancel_requested AFTER INSERT ON __alkstore_signals WHEN new.number < 0 BEGIN
+    UPDATE __alkstore_meta SET value = 19 WHERE key = 'schema_version' AND value < 19;
+END;
+
+-- Set if the job was requeued but never began a workflow.
+ALTER TABLE __alkstore_dead_jobs ADD is_plain_requeue INTEGER NOT NULL DEFAULT 0;
+
+CREATE INDEX __alkstore_dead_jobs_keys ON __alkstore_dead_jobs (queue, unique_key) WHERE unique_key IS NOT NULL;
+
+-- Cancelled jobs that `keep_done` retains. If they shared the table of done jobs, listing either
+-- kind would need another index, which every ack would have to update.
+CREATE TABLE __alkstore_cancelled_jobs (
+    id INTEGER PRIMARY KEY,
+    queue TEXT NOT NULL,
+    run_id INTEGER,
+    done_at INTEGER NOT NULL,
+    kept_until INTEGER NOT NULL,
+    priority INTEGER NOT NULL,
+    run_at INTEGER NOT NULL,
+    attempts INTEGER NOT NULL,
+    released INTEGER NOT NULL,
+    max_attempts INTEGER NOT NULL,
+    worker_id TEXT,
+    claimed_at INTEGER,
+    created_at INTEGER NOT NULL,
+    expires_at INTEGER,
+    visibility_timeout_s INTEGER NOT NULL,
+    backoff_base_s INTEGER NOT NULL,
+    backoff_max_s INTEGER,
+    dead_letter_retention_s INTEGER,
+    unique_key TEXT,
+    group_key TEXT,
+    place INTEGER,
+    headers TEXT,
+    last_error TEXT,
+    payload BLOB NOT NULL
+);
+
+CREATE INDEX __alkstore_cancelled_jobs_kept ON __alkstore_cancelled_jobs (queue, kept_until);
+
+CREATE TRIGGER __alkstore_cancelled_job_added AFTER INSERT ON __alkstore_cancelled_jobs BEGIN
+    UPDATE __alkstore_meta SET value = 19 WHERE key = 'schema_version' AND value < 19;
+END;
+
+CREATE TRIGGER __alkstore_cancelled_run_gone AFTER DELETE ON __alkstore_cancelled_jobs WHEN old.run_id IS NOT NULL BEGIN
+    INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
+END;
+
+-- Deletes a workflow's steps and gives up their fan-ins, when the workflow is deleted or continues.
+CREATE VIEW __alkstore_clear_steps (run_id) AS SELECT NULL WHERE false;
+
+CREATE TRIGGER __alkstore_clear_steps_call INSTEAD OF INSERT ON __alkstore_clear_steps BEGIN
+    INSERT INTO __alkstore_fan_in_checks SELECT DISTINCT fan_in FROM __alkstore_steps AS step
+    WHERE run_id = new.run_id AND fan_in IS NOT NULL
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_fan_in_checks WHERE fan_in = step.fan_in);
+    UPDATE __alkstore_fan_ins SET run_id = NULL
+    WHERE id IN (SELECT fan_in FROM __alkstore_steps WHERE run_id = new.run_id AND fan_in IS NOT NULL);
+    DELETE FROM __alkstore_steps WHERE run_id = new.run_id;
+END;
+
+DROP TRIGGER __alkstore_run_goes;
+CREATE TRIGGER __alkstore_run_goes INSTEAD OF INSERT ON __alkstore_leave_run
+    WHEN NOT EXISTS (SELECT 1 FROM __alkstore_dead_jobs WHERE id = new.job)
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_done_jobs WHERE id = new.job)
+        AND NOT EXISTS (SELECT 1 FROM __alkstore_cancelled_jobs WHERE id = new.job)
+BEGIN
+    INSERT INTO __alkstore_clear_steps VALUES (new.run_id);
+    DELETE FROM __alkstore_signals WHERE run_id = new.run_id;
+    DELETE FROM __alkstore_requeued_runs WHERE id = new.run_id;
+END;
+
+DROP TRIGGER __alkstore_run_stays;
+CREATE TRIGGER __alkstore_run_stays INSTEAD OF INSERT ON __alkstore_leave_run BEGIN
+    UPDATE __alkstore_dead_jobs SET run_id = new.run_id WHERE id = new.job;
+    UPDATE __alkstore_done_jobs SET run_id = new.run_id WHERE id = new.job;
+    UPDATE __alkstore_cancelled_jobs SET run_id = new.run_id WHERE id = new.job;
+END;
+
+DROP TRIGGER __alkstore_live_run_gone;
+CREATE TRIGGER __alkstore_live_run_gone AFTER DELETE ON __alkstore_jobs WHEN old.run_id IS NOT NULL BEGIN
+    INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
+    UPDATE __alkstore_dead_jobs SET is_plain_requeue = 1
+    WHERE old.has_begun IS NULL AND old.run_id <> old.id AND id = old.id;
+END;
+
+INSERT OR REPLACE INTO __alkstore_meta (key, value) VALUES ('schema_revision', 19);
