@@ -235,6 +235,9 @@ pub(crate) struct Jobs {
     /// List completed jobs retained by the queue's policy instead of pending ones
     #[arg(long, group = "state")]
     done: bool,
+    /// List cancelled jobs retained by the queue's policy instead of pending ones
+    #[arg(long, group = "state")]
+    cancelled: bool,
     /// Maximum number of jobs
     #[arg(long, default_value_t = 50)]
     pub(crate) limit: usize,
@@ -252,6 +255,9 @@ impl Jobs {
             } => JobState::Processing,
             Self { waiting: true, .. } => JobState::Waiting,
             Self { done: true, .. } => JobState::Done,
+            Self {
+                cancelled: true, ..
+            } => JobState::Cancelled,
             _ => JobState::Pending,
         }
     }

@@ -134,7 +134,12 @@ pub(crate) async fn cancel(
     let mut unfinished = Vec::new();
     for id in ids {
         let job = queue.get_job(*id).await?;
-        let job = job.filter(|job| !matches!(job.state, JobState::Dead | JobState::Done));
+        let job = job.filter(|job| {
+            !matches!(
+                job.state,
+                JobState::Dead | JobState::Done | JobState::Cancelled
+            )
+        });
         unfinished.extend(job.map(|job| output.listed(job)));
     }
     let status = if unfinished.len() < ids.len() {

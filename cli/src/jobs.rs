@@ -88,7 +88,7 @@ pub(crate) fn show(jobs: &[Job], state: JobState) -> String {
     let now = now();
     let rows = jobs.iter().map(|job| {
         let detail = match job.state {
-            JobState::Done => job.done_at.map_or(String::new(), time),
+            JobState::Done | JobState::Cancelled => job.done_at.map_or(String::new(), time),
             JobState::Waiting if job.fan_in.is_some() => "after its members".to_owned(),
             JobState::Waiting if job.run_at <= now => "when its group has capacity".to_owned(),
             JobState::Dead => job.died_at.map_or(String::new(), time),
@@ -117,6 +117,7 @@ pub(crate) fn show(jobs: &[Job], state: JobState) -> String {
     let detail = match state {
         JobState::Dead => "died",
         JobState::Done => "done",
+        JobState::Cancelled => "cancelled",
         JobState::Processing => "worker",
         _ => "runs",
     };
@@ -148,12 +149,12 @@ pub(crate) async fn job(store: &BoxedStore, id: i64, output: &Output) -> Result<
             };
             format!(
                 "{}\n{role:<14} fan-in {}: {}",
-                details(&job),
+                details(&job, &workflow),
                 fan_in.id,
                 fan_ins::progress(fan_in)
             )
         }
-        None => details(&job),
+        None => details(&job, &workflow),
     };
     let shown = JobDetails {
         job: &job,
@@ -175,15 +176,17 @@ pub(crate) async fn find(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
             return Ok(Some(job));
         }
     }
-    find_done(store, id).await
+    find_retained(store, id).await
 }
 
-/// Looks for the job in each queue that has retained done jobs.
-async fn find_done(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
+/// Looks for the job in each queue that has retained done or cancelled jobs.
+async fn find_retained(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
     let queues = store.engine().list_queues(i64::MAX).await?;
     let queues: Vec<_> = queues.iter().map(String::as_str).collect();
     let counts = store.engine().count_policy_jobs(&queues, 1).await?;
-    for (queue, _) in std::iter::zip(queues, counts).filter(|(_, counts)| counts.done > 0) {
+    for (queue, _) in
+        std::iter::zip(queues, counts).filter(|(_, counts)| counts.done + counts.cancelled > 0)
+    {
         let name = label::from_stored(queue);
         let queue = label::queue(store, &name)?;
         if let Some(mut job) = queue.get_job(id).await? {
@@ -214,7 +217,7 @@ pub(crate) fn last_error(job: &Job) -> Option<String> {
     }
 }
 
-fn details(job: &Job) -> String {
+fn details(job: &Job, workflow: &Workflow) -> String {
     let optional = |time_of: Option<i64>| time_of.map_or("-".to_owned(), time);
     let text = |text: &Option<String>| escape(text.as_deref().unwrap_or("-"));
     let headers: Vec<_> = job
@@ -242,11 +245,21 @@ fn details(job: &Job) -> String {
         ("payload", escape(&String::from_utf8_lossy(&job.payload))),
     ];
     let output = job.output.as_deref().map(String::from_utf8_lossy);
+    let id_label = if workflow.is_plain_requeue(job) {
+        "original id"
+    } else {
+        "run"
+    };
+    let end_label = if job.state == JobState::Cancelled {
+        "cancelled"
+    } else {
+        "done"
+    };
     let optional_fields = [
         ("group", job.group.clone()),
-        ("run", job.run_id.map(|id| id.to_string())),
+        (id_label, job.run_id.map(|id| id.to_string())),
         ("progress", progress(job)),
-        ("done", job.done_at.map(time)),
+        (end_label, job.done_at.map(time)),
         ("kept until", job.kept_until.map(time)),
         ("output", output.map(String::from)),
     ];
@@ -267,6 +280,7 @@ mod tests {
 
     #[test]
     fn details_say_that_a_lease_has_expired() {
+        let details = |job: &Job| details(job, &Workflow::default());
         let mut job = Job::new(1, "work", Vec::new());
         assert!(!details(&job).contains("expired"));
         job.attempts = 1;

@@ -33,6 +33,12 @@ pub(crate) struct Rules {
     /// Block a group until its dead jobs are requeued or purged
     #[arg(long)]
     hold_on_dead: bool,
+    /// Let a group's next job start while a workflow sleeps or waits
+    #[arg(long)]
+    free_group_on_wait: bool,
+    /// Raise a workflow's priority to at least this value when it suspends
+    #[arg(long, value_name = "N")]
+    resume_priority: Option<i64>,
     /// Keep completed jobs and their outputs for this long, such as `90s` or `1d`
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     keep_done: Option<Duration>,
@@ -49,6 +55,8 @@ enum Rule {
     GroupLimit,
     GroupRate,
     HoldOnDead,
+    FreeGroupOnWait,
+    ResumePriority,
     KeepDone,
     All,
 }
@@ -79,9 +87,15 @@ impl Rules {
                 Rule::Limit => policy.limit = None,
                 Rule::Rate => (policy.rate, policy.burst) = (None, None),
                 Rule::Burst => policy.burst = None,
-                Rule::GroupLimit => (policy.group_limit, policy.hold_on_dead) = (None, false),
+                Rule::GroupLimit => {
+                    policy.group_limit = None;
+                    policy.hold_on_dead = false;
+                    policy.free_group_on_wait = false;
+                }
                 Rule::GroupRate => policy.group_rate = None,
                 Rule::HoldOnDead => policy.hold_on_dead = false,
+                Rule::FreeGroupOnWait => policy.free_group_on_wait = false,
+                Rule::ResumePriority => policy.resume_priority = None,
                 Rule::KeepDone => policy.keep_done_s = None,
                 Rule::All => policy = Policy::default(),
             }
@@ -90,6 +104,8 @@ impl Rules {
         policy.burst = self.burst.or(policy.burst);
         policy.group_limit = self.group_limit.or(policy.group_limit);
         policy.hold_on_dead |= self.hold_on_dead;
+        policy.free_group_on_wait |= self.free_group_on_wait;
+        policy.resume_priority = self.resume_priority.or(policy.resume_priority);
         if let Some((claims, period)) = self.rate {
             policy = policy.rate(claims, period);
         }
@@ -111,6 +127,12 @@ pub(crate) fn show(policy: &Policy) -> String {
             .group_rate
             .map(|rate| format!("group-rate {}", show_rate(rate))),
         policy.hold_on_dead.then(|| "hold-on-dead".to_owned()),
+        policy
+            .free_group_on_wait
+            .then(|| "free-group-on-wait".to_owned()),
+        policy
+            .resume_priority
+            .map(|priority| format!("resume-priority {priority}")),
         policy
             .keep_done_s
             .map(|seconds| format!("keep-done {}", show_duration(i128::from(seconds) * 1000))),

@@ -1,11 +1,11 @@
 //! Display of workflow steps, and the `signal` command.
 
-use alkstore::{BoxedStore, Job, Signal, Step, StepKind};
-use serde::Serialize;
+use alkstore::{BoxedStore, Job, JobState, Signal, Step, StepKind};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::arguments::NewSignal;
-use crate::output::{Output, table, time, truncate};
+use crate::output::{Output, now, table, time, truncate};
 use crate::privacy::Privacy;
 use crate::{NOT_FOUND, Result, SUCCESS, label, produce};
 
@@ -17,12 +17,19 @@ const MAX_ROWS: usize = 200;
 pub(crate) const HEADINGS: [&str; 5] = ["step", "name", "kind", "state", "value"];
 
 /// A job's workflow state. Empty for ordinary jobs.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(crate) struct Workflow {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     steps: Vec<Step>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     signals: Vec<Signal>,
+}
+
+/// The value of a step whose kind is `Retry` or `Failed`.
+#[derive(Deserialize)]
+struct FailedTries {
+    tries: i64,
+    error: String,
 }
 
 impl Workflow {
@@ -33,14 +40,26 @@ impl Workflow {
         })
     }
 
+    /// Returns `true` if a requeue is the only visible reason for the job's `run_id`.
+    /// `Job::is_plain_requeue` won't do, because it isn't set on done or cancelled jobs.
+    pub(crate) fn is_plain_requeue(&self, job: &Job) -> bool {
+        job.run_id.is_some_and(|id| id != job.id)
+            && self.steps.is_empty()
+            && self.signals.is_empty()
+    }
+
     /// Describes what the job is waiting for, if it is suspended.
     pub(crate) fn waits_for(&self, job: &Job) -> Option<String> {
         let wait = self.steps.iter().find(|step| step.suspends(job))?;
+        if job.state == JobState::Waiting && job.run_at <= now() {
+            return Some("room in its group".to_owned());
+        }
         let name = &wait.name;
         let until = time(wait.deadline?);
         Some(match wait.kind {
             StepKind::Signal => format!("the signal \"{name}\", until {until}"),
             StepKind::Join => format!("the jobs of \"{name}\", until {until}"),
+            StepKind::Retry => format!("the next try of \"{name}\" at {until}"),
             _ => format!("the end of the sleep \"{name}\" at {until}"),
         })
     }
@@ -55,22 +74,22 @@ impl Workflow {
         };
         let earlier = self.steps.len().saturating_sub(MAX_ROWS);
         let steps = self.steps[earlier..].iter().map(|step| {
-            let state = match (step.ended_at, step.deadline) {
-                (Some(at), _) if step.kind == StepKind::Signal && step.value.is_none() => {
-                    format!("timed out {}", time(at))
-                }
-                (Some(at), _) => format!("ended {}", time(at)),
-                (None, until) => format!("waiting until {}", until.map(time).unwrap_or_default()),
-            };
-            let value = match (&step.value, step.fan_in) {
+            let value = match (step.kind, step.fan_in) {
                 (_, Some(id)) => format!("fan-in {id}"),
-                (value, None) => value.as_deref().map(text).unwrap_or_default(),
+                (StepKind::Cancelled, None) => String::new(),
+                (StepKind::Retry | StepKind::Failed, None) => match step.value_as() {
+                    Ok(Some(FailedTries { tries, error })) => {
+                        format!("try {tries}: {}", text(error.as_bytes()))
+                    }
+                    _ => String::new(),
+                },
+                _ => step.value.as_deref().map(text).unwrap_or_default(),
             };
             [
                 step.number.to_string(),
                 step.name.clone(),
-                step.kind.to_string(),
-                state,
+                original_kind(step).to_string(),
+                state(step),
                 value,
             ]
         });
@@ -96,6 +115,28 @@ impl Workflow {
         let rows = (!rows.is_empty()).then(|| format!("\n\n{}", table(HEADINGS, &[0], rows, "")));
         waits_for.into_iter().chain(rows).collect()
     }
+}
+
+/// Returns the kind that a step had before it failed or was cancelled.
+fn original_kind(step: &Step) -> StepKind {
+    match step.kind {
+        StepKind::Retry | StepKind::Failed => StepKind::Step,
+        StepKind::Cancelled => step.value_as().ok().flatten().unwrap_or(step.kind),
+        kind => kind,
+    }
+}
+
+fn state(step: &Step) -> String {
+    let label = match step.kind {
+        StepKind::Retry => "next try at",
+        StepKind::Failed => "failed",
+        StepKind::Cancelled => "cancelled",
+        _ if step.ended_at.is_none() => "waiting until",
+        StepKind::Signal if step.value.is_none() => "timed out",
+        _ => "ended",
+    };
+    let at = step.ended_at.or(step.deadline);
+    format!("{label} {}", at.map(time).unwrap_or_default())
 }
 
 pub(crate) async fn signal(store: &BoxedStore, new: &NewSignal, output: &Output) -> Result<u8> {

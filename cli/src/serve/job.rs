@@ -57,12 +57,22 @@ pub(super) async fn show(
             jobs::last_error(&job).unwrap_or("–".to_owned()),
         ),
     ];
+    let id_label = if workflow.is_plain_requeue(&job) {
+        "Original id"
+    } else {
+        "Run"
+    };
+    let end_label = if job.state == JobState::Cancelled {
+        "Cancelled"
+    } else {
+        "Done"
+    };
     let optional_fields = [
         ("Group", job.group.clone()),
-        ("Run", job.run_id.map(|id| id.to_string())),
+        (id_label, job.run_id.map(|id| id.to_string())),
         ("Waits for", workflow.waits_for(&job)),
         ("Progress", jobs::progress(&job)),
-        ("Done", job.done_at.map(time)),
+        (end_label, job.done_at.map(time)),
         ("Kept until", job.kept_until.map(time)),
     ];
     let id = job.id.to_string();
@@ -129,7 +139,7 @@ fn job_actions(job: &Job) -> Markup {
 /// Returns the route and button label for the action available in this state, if any.
 pub(super) fn action(state: JobState) -> Option<(&'static str, &'static str)> {
     match state {
-        JobState::Done => None,
+        JobState::Done | JobState::Cancelled => None,
         JobState::Dead => Some(("requeue", "Run again")),
         _ => Some(("cancel", "Cancel")),
     }

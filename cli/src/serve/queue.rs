@@ -48,12 +48,13 @@ impl QueueQuery {
 }
 
 /// The tabs, as `(state, query value, label)`.
-const TABS: [(JobState, &str, &str); 5] = [
+const TABS: [(JobState, &str, &str); 6] = [
     (JobState::Waiting, "waiting", "Waiting"),
     (JobState::Pending, "pending", "Pending"),
     (JobState::Processing, "processing", "Processing"),
     (JobState::Dead, "dead", "Dead"),
     (JobState::Done, "done", "Done"),
+    (JobState::Cancelled, "cancelled", "Cancelled"),
 ];
 
 pub(super) async fn show(
@@ -187,6 +188,7 @@ fn job_table(
     let detail = match state {
         JobState::Dead => "Died",
         JobState::Done => "Done",
+        JobState::Cancelled => "Cancelled",
         JobState::Processing => "Worker",
         _ => "Ready",
     };

@@ -1,6 +1,6 @@
 //! Runs in the command and on the page.
 
-use alkstore::worker::Failure;
+use alkstore::worker::{Failure, StepRetry};
 use alkstore::{BoxedEngine, BoxedStore, DAY, OnConflict, QueueOpts, Tx, TypedQueue};
 use alkstore_cli::serve::{PageOpts, router};
 
@@ -97,4 +97,77 @@ async fn a_run_is_shown_signalled_and_moved_to_the_other_engine() {
         assert!(imported.status.success(), "{imported:?}");
         assert_eq!(drain(&other.open().await, false).await, 1);
     }
+}
+
+/// Fails a step. The second job then waits to retry it, and the third dies before any step.
+async fn drain_failing(store: &BoxedStore) {
+    let worker = store.worker("w", ());
+    let worker = worker.handle(checkouts(store).slots(1), async |mut run, ()| {
+        if run.id == 3 {
+            return Err(Failure::permanent("invalid"));
+        }
+        let retry = StepRetry::attempts(run.id).backoff(DAY).backoff_max(DAY);
+        let charge = async || Err::<(), _>("secret".into());
+        assert!(run.try_step("charge", retry, charge).await?.is_err());
+        run.sleep("nap", DAY).await
+    });
+    worker.drain_now().await.expect("a drain");
+}
+
+#[tokio::test]
+async fn failed_parked_cancelled_and_requeued_jobs_are_shown() -> alkstore::Result<()> {
+    let target = Target::sqlite();
+    let store = target.open().await;
+    let shows = |line: &str, expected: &str| check(&target, line, 0, expected);
+    let rules = "group-limit 1, free-group-on-wait, resume-priority 2";
+    shows(
+        "policy checkouts --group-limit 1 --free-group-on-wait --resume-priority 2",
+        rules,
+    );
+    shows("policy checkouts --keep-done 1d", rules);
+
+    let queue = checkouts(&store);
+    queue.job(&()).group("ada").send().await?;
+    queue.each(&[(), ()]).send().await?;
+    drain_failing(&store).await;
+    let parked = shows("job 1", "waits for the end of the sleep \"nap\"");
+    for expected in ["state waiting", "charge step failed", "try 1: secret"] {
+        assert!(parked.contains(expected), "{parked}");
+    }
+    shows("job 2", "waits for the next try of \"charge\"");
+
+    queue.workflow(1).request_cancel().await?;
+    drain_failing(&store).await;
+    let cancelled = shows("job 1", "nap sleep cancelled");
+    assert!(
+        cancelled.contains("state cancelled") && !cancelled.contains("done"),
+        "{cancelled}"
+    );
+    shows("jobs checkouts --cancelled", "ada");
+    shows("jobs checkouts --done", "no jobs");
+    check(&target, "cancel checkouts 1", 4, "no jobs");
+    for hides in [false, true] {
+        let opts = PageOpts::default().allow_changes(true).hide_data(hides);
+        let site = router(store.clone(), opts);
+        for (path, is_live) in [("/job?id=1", false), ("/job?id=2", true)] {
+            let (_, page) = get(&site, path).await;
+            assert_eq!(page.contains("secret"), !hides, "{page}");
+            assert_eq!(page.contains("action=\"cancel\""), is_live, "{page}");
+        }
+        let (_, page) = get(&site, "/queue?name=checkouts&state=cancelled").await;
+        assert!(page.contains("job?id=1"), "{page}");
+    }
+
+    let requeued = queue.requeue(3).await?.expect("a dead job");
+    shows(&format!("job {requeued}"), "original id 3");
+    let other = Target::sqlite();
+    let copied = target.run(&["copy", &target.url(), &other.url()]);
+    assert!(copied.contains("copied 3 jobs"), "{copied}");
+    check(&other, "job 1", 0, "state cancelled");
+    let policy = shows(
+        "policy checkouts --remove group-limit,resume-priority",
+        "keep-done",
+    );
+    assert_eq!(policy, "keep-done 1d");
+    Ok(())
 }
