@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use alkstore::worker::{Attempt, Failure};
-use alkstore::{DAY, Tx};
+use alkstore::{DAY, SignalName, Tx};
 use serde::{Deserialize, Serialize};
 
 use super::{App, Mail, Order, Shop, partner};
+
+/// Sent by the payment webhook.
+pub const PAID: SignalName<()> = SignalName::new("paid");
 
 /// A request to charge a card.
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,7 +39,7 @@ pub async fn checkout<E: Shop>(
         };
     workflow.step("charge", charge).await?;
 
-    let text = match workflow.signal::<()>("paid", DAY).await? {
+    let text = match workflow.receive(PAID, DAY).await? {
         Some(()) => {
             workflow
                 .step_tx("pack", async |tx| {

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use alkstore::Waited;
+use alkstore::{SignalOutcome, Waited};
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -13,6 +13,7 @@ use axum::{Json, Router};
 use serde::Deserialize;
 use serde_json::json;
 
+use super::checkout::PAID;
 use super::{App, Export, Imported, Order, Shop};
 
 /// Creates the routes of the service.
@@ -56,15 +57,14 @@ async fn start_checkout<E: Shop>(
 }
 
 /// Handles the payment webhook. Signals are stored, so it can safely arrive before the checkout
-/// workflow starts waiting.
+/// workflow starts waiting, or while the workflow is dead.
 async fn confirm_payment<E: Shop>(
     State(app): State<Arc<App<E>>>,
     Path(id): Path<i64>,
 ) -> Result<StatusCode, InternalError> {
-    Ok(if app.checkouts.signal(id, "paid", &()).await? {
-        StatusCode::NO_CONTENT
-    } else {
-        StatusCode::NOT_FOUND
+    Ok(match app.checkouts.workflow(id).signal(PAID, &()).await? {
+        SignalOutcome::NotFound => StatusCode::NOT_FOUND,
+        _ => StatusCode::NO_CONTENT,
     })
 }
 

@@ -14,4 +14,5 @@ mod guarantees;
 mod links;
 mod orders;
 mod programs;
+mod recipes;
 mod telemetry;

@@ -1,0 +1,45 @@
+//! The workflow recipes of the guide. Each file has a recipe, followed by its crash tests.
+
+// The recipes are formatted for the page, where rustfmt would spread each step over four lines.
+#[rustfmt::skip]
+mod approval;
+#[rustfmt::skip]
+mod cancellation;
+#[rustfmt::skip]
+mod cart;
+#[rustfmt::skip]
+mod child;
+#[rustfmt::skip]
+mod fan_out;
+#[rustfmt::skip]
+mod new_code;
+#[rustfmt::skip]
+mod polling;
+#[rustfmt::skip]
+mod saga;
+#[rustfmt::skip]
+mod subscription;
+mod support;
+
+#[test]
+fn the_page_shows_the_tested_code() {
+    let files = [
+        include_str!("recipes/saga.rs"),
+        include_str!("recipes/approval.rs"),
+        include_str!("recipes/cancellation.rs"),
+        include_str!("recipes/subscription.rs"),
+        include_str!("recipes/cart.rs"),
+        include_str!("recipes/polling.rs"),
+        include_str!("recipes/child.rs"),
+        include_str!("recipes/fan_out.rs"),
+        include_str!("recipes/new_code.rs"),
+    ];
+    let page = include_str!("../../../guide/recipes.md");
+    let blocks = Vec::from_iter(page.split("```").skip(1).step_by(2));
+    assert_eq!(blocks.len(), files.len());
+    for (block, file) in std::iter::zip(blocks, files) {
+        let (_, rest) = file.split_once("// Recipe").expect("a start marker");
+        let (recipe, _) = rest.split_once("// Tests").expect("an end marker");
+        assert_eq!(block.trim_start_matches("rust").trim(), recipe.trim());
+    }
+}

@@ -1,0 +1,49 @@
+//! Polling another service.
+
+use alkstore::JobState;
+use alkstore::testing::Finding;
+
+use super::support::*;
+
+// Recipe
+
+use alkstore::MINUTE;
+use alkstore::worker::{Attempt, Failure, StepRetry};
+
+async fn export(run: Attempt<App>, id: u64) -> Result<(), Failure> {
+    let api = &run.state.api;
+    let path = format!("/exports/{id}");
+    run.step("start", async || api.post(&path, &run.step_key("start")).await).await?;
+
+    // The request fails until the export is ready.
+    let poll = async || api.get(&format!("{path}/link")).await;
+    let every_minute = StepRetry::attempts(60).backoff(MINUTE).backoff_max(MINUTE);
+    let link = run.try_step("poll", every_minute, poll).await?.map_err(Failure::permanent)?;
+    Ok(run.output(&link)?)
+}
+
+// Tests
+
+#[tokio::test]
+async fn polling_ends_with_the_result_or_the_last_try() -> Result<(), Finding> {
+    for (explorer, failures, state, link) in [
+        (all_faults(), 1, JobState::Done, Some("reply to /exports/7/link")),
+        (restarts(), 60, JobState::Dead, None),
+    ] {
+        explore(
+            explorer,
+            async |app| {
+                app.api.fail("/exports/7/link", failures);
+                workflows(app).job(&7_u64).send().await?;
+                Ok(())
+            },
+            |app| worker(app).handle(workflows(app).slots(1), export),
+            |api, job| {
+                assert_eq!(job.state, state);
+                assert_eq!(job.output_as::<String>().expect("a string").as_deref(), link);
+                assert_eq!(api.counts(["/exports/7"]), [1]);
+            },
+        ).await?;
+    }
+    Ok(())
+}
