@@ -13,6 +13,9 @@ const MAX_BYTES: usize = 16 << 10;
 pub(crate) const EVENT_OFFSET: &str = "alkstore-offset";
 pub(crate) const EVENT_KEY: &str = "alkstore-key";
 
+/// Header that counts a workflow's continuations, as `<workflow id>/<count>`.
+pub(crate) const CONTINUATION: &str = "alkstore-continuation";
+
 /// String key-value pairs stored alongside the payload of a job, outbox message or event. Use them
 /// for small metadata such as a tenant, content type or trace context.
 ///
@@ -106,6 +109,25 @@ impl Headers {
         )
     }
 
+    /// Returns the workflow id and the count from the continuation header, if it is valid.
+    pub(crate) fn continuation(&self) -> Option<(i64, u64)> {
+        let value = self.get(CONTINUATION)?;
+        let (run_id, count) = value.split_once('/')?;
+        let run_id = run_id.parse().ok()?;
+        let count = count.parse().ok()?;
+        // The header is exempt from the size limit, so it must not be padded with zeros.
+        (value == format!("{run_id}/{count}")).then_some((run_id, count))
+    }
+
+    fn without_continuation(&self) -> Option<Self> {
+        self.continuation()?;
+        Some(
+            self.iter()
+                .filter(|(name, _)| *name != CONTINUATION)
+                .collect(),
+        )
+    }
+
     fn to_json(&self) -> String {
         // Encoding a map of strings can't fail.
         serde_json::to_string(&self.0).unwrap_or_default()
@@ -116,7 +138,8 @@ impl Headers {
     /// # Errors
     ///
     /// [`Error::InvalidArgument`] if the JSON is larger than 16 KiB. The offset and key added by
-    /// [`TypedStream::by_key`](crate::TypedStream::by_key) don't count towards the limit.
+    /// [`TypedStream::by_key`](crate::TypedStream::by_key) don't count towards the limit, and neither
+    /// does a workflow's continuation count.
     ///
     /// ```
     /// let headers: alkstore::Headers = [("tenant", "acme")].into_iter().collect();
@@ -127,7 +150,10 @@ impl Headers {
         if self.is_empty() {
             return Ok(None);
         }
-        if let Some(others) = self.without_origin() {
+        if let Some(others) = self
+            .without_origin()
+            .or_else(|| self.without_continuation())
+        {
             return others.encode().map(|_| Some(self.to_json()));
         }
         let check = |bytes: usize| match bytes {

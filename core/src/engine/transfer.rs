@@ -78,6 +78,7 @@ pub enum Record {
     /// A cron schedule, or a paused schedule of either kind.
     ExtendedSchedule(ScheduleInfo),
     /// A job that is done, or has a group, fan-in or workflow.
+    #[serde(alias = "continued_job")]
     ExtendedJob(Box<Job>),
     /// The policy of a queue.
     Policy {
@@ -97,6 +98,7 @@ pub enum Record {
     /// A workflow step. Follows all jobs.
     Step(super::Step),
     /// A signal that its workflow hasn't consumed. Follows all steps.
+    #[serde(alias = "cancel_request")]
     Signal(super::Signal),
 }
 

@@ -256,9 +256,12 @@ impl<E: Engine> Queue<E> {
         // This must match the order in which `new` was filled.
         let origins = [follow_up_origins, plain_origins, unique_origins].concat();
         let mut not_begun = Vec::new();
+        // An engine that wraps a newer one can report a plain requeue, but can't record one. The
+        // job would lose its signals.
+        let can_record = self.store().engine().has_run_control();
         for (dead, &job) in std::iter::zip(origins, &new) {
             let run_id = dead.run_or_own_id();
-            if dead.run_id.is_none() || dead.is_plain_requeue {
+            if dead.run_id.is_none() || (dead.is_plain_requeue && can_record) {
                 not_begun.push(RunIds { run_id, job });
             } else {
                 tx.run(async |engine, scope| engine.requeue_run(scope, run_id, job).await)

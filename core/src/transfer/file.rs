@@ -10,7 +10,8 @@ use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
-use crate::engine::{LastIds, Record};
+use crate::engine::{Job, LastIds, Record, Signal};
+use crate::headers::CONTINUATION;
 
 pub use reader::{ExportFileError, ExportReader};
 
@@ -27,9 +28,20 @@ struct Marks {
 #[derive(Serialize)]
 struct Line<'r> {
     #[serde(flatten)]
-    record: &'r Record,
+    record: FileRecord<'r>,
     #[serde(flatten)]
     marks: Marks,
+}
+
+/// Gives new kinds to the records that release 0.1.3 must reject. It would take a cancellation
+/// request for a signal, and give a continued workflow the step keys of an earlier round.
+#[derive(Serialize)]
+#[serde(tag = "record", rename_all = "snake_case")]
+enum FileRecord<'r> {
+    CancelRequest(&'r Signal),
+    ContinuedJob(&'r Job),
+    #[serde(untagged)]
+    Other(&'r Record),
 }
 
 /// Writes an export file that `alkstore import` and [`ExportReader`] can read.
@@ -100,6 +112,13 @@ impl<W: Write> ExportWriter<W> {
     }
 
     fn write_line(&mut self, record: &Record, marks: Marks) -> io::Result<()> {
+        let record = match record {
+            Record::Signal(request) if request.number < 0 => FileRecord::CancelRequest(request),
+            Record::ExtendedJob(job) if job.headers.get(CONTINUATION).is_some() => {
+                FileRecord::ContinuedJob(job)
+            }
+            other => FileRecord::Other(other),
+        };
         serde_json::to_writer(&mut self.output, &Line { record, marks })?;
         self.output.write_all(b"\n")
     }

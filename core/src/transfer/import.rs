@@ -5,6 +5,7 @@
 //! a database with that marker. A restarted import keeps the events, which never change, and clears
 //! everything else. `finish` removes the marker. See `docs/decisions/operating.md`.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
@@ -158,6 +159,25 @@ fn check_names(record: &Record) -> Result<()> {
     }
 }
 
+/// Drops the original ids of requeued jobs if the engine has no workflows, so that a requeue
+/// doesn't prevent a copy. Real workflows are still refused because of their steps and signals.
+fn without_unusable_run_ids<'r>(engine: &impl Engine, records: &'r [Record]) -> Cow<'r, [Record]> {
+    if engine.has_runs() {
+        return Cow::Borrowed(records);
+    }
+    let convert = |record| match record {
+        Record::ExtendedJob(mut job)
+            if job.run_id.is_some() && (job.is_plain_requeue || job.state.is_kept()) =>
+        {
+            job.run_id = None;
+            job.is_plain_requeue = false;
+            Record::from(*job)
+        }
+        other => other,
+    };
+    records.iter().cloned().map(convert).collect()
+}
+
 const LACKS_FAN_INS: &str = "the engine lacks fan-ins, see `Queues::has_fan_ins`";
 const LACKS_RUNS: &str = "the engine lacks workflows, see `Queues::has_runs`";
 
@@ -293,6 +313,7 @@ impl<E: Engine> Import<E> {
     ///
     /// If the future is dropped, some records may have been stored. Retry with the same records.
     pub async fn write(&self, records: &[Record]) -> Result<()> {
+        let records = &*without_unusable_run_ids(self.store.engine(), records);
         for record in records {
             check_names(record)?;
             check_storable(self.store.engine(), record)?;

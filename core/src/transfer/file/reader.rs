@@ -242,11 +242,11 @@ fn record(line: &[u8]) -> serde_json::Result<Record> {
     match &*from_slice::<Kind>(line)?.record {
         "event" => from_slice(line).map(Record::Event),
         "job" => from_slice(line).map(Record::Job),
-        "extended_job" => from_slice(line).map(Record::ExtendedJob),
+        "extended_job" | "continued_job" => from_slice(line).map(Record::ExtendedJob),
         "ended_member" => from_slice(line).map(Record::EndedMember),
         "key" => from_slice(line).map(Record::Key),
         "step" => from_slice(line).map(Record::Step),
-        "signal" => from_slice(line).map(Record::Signal),
+        "signal" | "cancel_request" => from_slice(line).map(Record::Signal),
         "schedule" => from_slice(line).map(Record::Schedule),
         "extended_schedule" => from_slice(line).map(Record::ExtendedSchedule),
         "schedule_with_rules" => from_slice(line).map(Record::ScheduleWithRules),

@@ -6,8 +6,7 @@
 
 use crate::engine::Job;
 use crate::error::Result;
-
-const HEADER: &str = "alkstore-continuation";
+use crate::headers::CONTINUATION;
 
 /// The job's next payload and headers, both encoded.
 #[derive(Debug, Clone)]
@@ -20,7 +19,7 @@ impl Continuation {
     pub(super) fn new(job: &Job, payload: Vec<u8>) -> Result<Self> {
         let count = count(job).unwrap_or(0).wrapping_add(1);
         let mut headers = job.headers.clone();
-        headers.insert(HEADER, format!("{}/{count}", job.run_or_own_id()));
+        headers.insert(CONTINUATION, format!("{}/{count}", job.run_or_own_id()));
         let headers = headers.encode()?.unwrap_or_default();
         Ok(Self { payload, headers })
     }
@@ -28,9 +27,6 @@ impl Continuation {
 
 /// Returns how often the workflow has continued, or `None` if it never has.
 pub(crate) fn count(job: &Job) -> Option<u64> {
-    let (run_id, count) = job.headers.get(HEADER)?.split_once('/')?;
-    count
-        .parse()
-        .ok()
-        .filter(|_| run_id.parse() == Ok(job.run_or_own_id()))
+    let (run_id, count) = job.headers.continuation()?;
+    (run_id == job.run_or_own_id()).then_some(count)
 }

@@ -101,7 +101,12 @@ impl ReplayState {
     fn verdict_for_failure(&self, failure: Failure) -> Verdict {
         let state = &mut *locked(&self.state);
         let wraps = |cause: &Failure| failure.message().contains(cause.message());
-        if !failure.is_permanent() && state.cancellation.as_ref().is_some_and(wraps) {
+        // A failed clean-up step must be retried, even if the error also quotes the cancellation.
+        let is_step_failure = state.blocking_failure.as_ref().is_some_and(wraps);
+        if !failure.is_permanent()
+            && !is_step_failure
+            && state.cancellation.as_ref().is_some_and(wraps)
+        {
             return Verdict::Cancelled;
         }
         Verdict::Returned(Err(
