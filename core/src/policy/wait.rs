@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::engine::{Engine, Job, JobState, LONGEST_WAIT, POLICY_REREAD, Scope, Topic, locked};
 use crate::error::{Error, Result};
 use crate::queue::Queue;
+use crate::queue::workflow::Workflow;
 use crate::store::waiters::Waiter;
 
 /// Minimum interval between the watcher's queries on a busy queue.
@@ -40,7 +41,7 @@ pub enum Waited {
     /// The queue has no such job. It was deleted, requeued or never committed, or is past its
     /// retention.
     Unknown,
-    /// The job was ended by [`Workflow::request_cancel`](crate::Workflow::request_cancel).
+    /// The job was ended by [`Workflow::request_cancel`].
     Cancelled(Job),
 }
 
@@ -126,7 +127,7 @@ impl<E: Engine> Queue<E> {
         }
     }
 
-    pub(crate) async fn check_keeps_done(&self) -> Result<()> {
+    async fn check_keeps_done(&self) -> Result<()> {
         if self.policy().await?.keep_done_s.is_none() {
             return Err(Error::InvalidArgument {
                 argument: "queue",
@@ -218,5 +219,38 @@ impl<E: Engine> Queue<E> {
             return None;
         }
         Some(waiters.iter().map(|waiter| waiter.job).collect())
+    }
+}
+
+impl<E: Engine> Workflow<E> {
+    /// Waits up to `timeout` for the workflow to finish or die, like [`Queue::wait`].
+    ///
+    /// # Errors
+    ///
+    /// See [`Workflow`]. Also returns [`Error::InvalidArgument`] if
+    /// the queue's policy doesn't have [`keep_done`](crate::Policy::keep_done).
+    pub async fn wait(&self, timeout: Duration) -> Result<Waited> {
+        let started_at = Instant::now();
+        let engine = self.queue.engine_if_open()?;
+        let Some(mut ids) = self.locate(engine, Scope::AutoCommit).await? else {
+            return self
+                .queue
+                .check_keeps_done()
+                .await
+                .map(|()| Waited::Unknown);
+        };
+        // Stay with this workflow, even if its key passes to another.
+        let by_id = self.queue.workflow(ids.run_id);
+        loop {
+            let remaining = timeout.saturating_sub(started_at.elapsed());
+            let waited = self.queue.wait(ids.job, remaining).await?;
+            if waited != Waited::Unknown {
+                return Ok(waited);
+            }
+            match by_id.locate(engine, Scope::AutoCommit).await? {
+                Some(requeued) if requeued != ids => ids = requeued,
+                _ => return Ok(waited),
+            }
+        }
     }
 }

@@ -6,10 +6,8 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::pin;
-use std::time::Duration;
 
 use serde::Serialize;
-use tokio::time::Instant;
 
 use super::Queue;
 use super::run::encode_signal;
@@ -20,7 +18,6 @@ use crate::engine::{
 use crate::error::Result;
 use crate::faults::Write;
 use crate::name;
-use crate::policy::wait::Waited;
 use crate::tx::{HasConnection, Tx};
 
 /// A signal's name and the type of its value. Declare it once for both the sender and the workflow.
@@ -108,7 +105,7 @@ pub enum SignalOutcome {
 /// ```
 #[derive(Debug)]
 pub struct Workflow<E> {
-    queue: Queue<E>,
+    pub(crate) queue: Queue<E>,
     address: Address,
 }
 
@@ -189,37 +186,6 @@ impl<E: Engine> Workflow<E> {
         }
     }
 
-    /// Waits up to `timeout` for the workflow to finish or die, like [`Queue::wait`].
-    ///
-    /// # Errors
-    ///
-    /// See [`Workflow`]. Also returns [`Error::InvalidArgument`](crate::Error::InvalidArgument) if
-    /// the queue's policy doesn't have [`keep_done`](crate::Policy::keep_done).
-    pub async fn wait(&self, timeout: Duration) -> Result<Waited> {
-        let started_at = Instant::now();
-        let engine = self.queue.engine_if_open()?;
-        let Some(mut ids) = self.locate(engine, Scope::AutoCommit).await? else {
-            return self
-                .queue
-                .check_keeps_done()
-                .await
-                .map(|()| Waited::Unknown);
-        };
-        // Stay with this workflow, even if its key passes to another.
-        let by_id = self.queue.workflow(ids.run_id);
-        loop {
-            let remaining = timeout.saturating_sub(started_at.elapsed());
-            let waited = self.queue.wait(ids.job, remaining).await?;
-            if waited != Waited::Unknown {
-                return Ok(waited);
-            }
-            match by_id.locate(engine, Scope::AutoCommit).await? {
-                Some(requeued) if requeued != ids => ids = requeued,
-                _ => return Ok(waited),
-            }
-        }
-    }
-
     /// Sends a signal, which the handler gets from [`receive`](crate::worker::Attempt::receive).
     ///
     /// The signal is kept until the workflow receives it or is deleted. Every call sends a separate
@@ -293,7 +259,11 @@ impl<E: Engine> Workflow<E> {
             .await
     }
 
-    async fn locate(&self, engine: &E, scope: Scope<'_, E::Conn>) -> Result<Option<RunIds>> {
+    pub(crate) async fn locate(
+        &self,
+        engine: &E,
+        scope: Scope<'_, E::Conn>,
+    ) -> Result<Option<RunIds>> {
         let address = match &self.address {
             Address::Id(id) => RunAddress::Id(*id),
             Address::Key(key) => name::check_local(key).map(|()| RunAddress::Key(key))?,
