@@ -35,6 +35,7 @@ mod policy;
 mod queue;
 mod rules;
 mod run;
+mod run_control;
 mod scheduler;
 mod stream;
 mod transfer;

@@ -1,28 +1,48 @@
 //! Runs: steps that are remembered, sleeps, signals and joins.
 
+mod calls;
+mod cancellation;
+mod continuation;
+mod copies;
 mod failures;
+mod fairness;
+mod handle;
 mod life;
+mod locks;
 mod remembered;
+mod support;
 mod time_limit;
+mod tries;
 mod waits;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use alkstore::engine::{Operate as _, Queues as _};
 use alkstore::testing::Clock;
-use alkstore::worker::{Attempt, Drained, Failure, Worker};
+use alkstore::worker::{Attempt, Drained, Failure, StepRetry, Worker};
 use alkstore::{
-    DAY, Engine, HOUR, Job, JobState, MINUTE, OnConflict, Policy, QueueOpts, SECOND, Store, Tx,
-    TypedQueue,
+    CancelOutcome, DAY, Engine, HOUR, Job, JobState, MINUTE, OnConflict, Policy, QueueOpts, SECOND,
+    SignalName, SignalOutcome, StepKind, Store, Tx, TypedQueue, Waited,
 };
+use futures::future::BoxFuture;
 use tokio::sync::Notify;
 
 use crate::Harness;
 use crate::support::{count_rows, error_of, eventually, within};
+use calls::*;
+use cancellation::*;
+use continuation::*;
+use copies::*;
 use failures::*;
+use fairness::*;
+use handle::*;
 use life::*;
+use locks::*;
 use remembered::*;
+use support::*;
 use time_limit::*;
+use tries::*;
 use waits::*;
 
 alkstore_macros::cases! {
@@ -53,6 +73,40 @@ alkstore_macros::cases! {
     #[needs(Runs, StoppedClock)] a_run_goes_with_the_last_trace_of_its_job,
     runs_are_copied_or_refused,
 
+    #[needs(RunControl)] a_final_failure_is_stored_for_every_replay,
+    #[needs(RunControl)] only_errors_and_timeouts_use_tries,
+    #[needs(RunControl)] try_step_accepts_a_stored_step,
+    #[needs(RunControl)] a_permanent_failure_is_not_retried,
+    #[needs(RunControl)] skipping_a_failed_step_reports_its_cause,
+    #[needs(RunControl)] the_original_id_survives_requeues,
+    #[needs(RunControl)] a_key_finds_the_live_or_latest_dead_workflow,
+    #[needs(RunControl)] a_workflow_handle_joins_a_transaction,
+    #[needs(RunControl)] a_dead_workflow_keeps_what_it_is_sent,
+    #[needs(RunControl)] no_signal_is_dropped_silently,
+    #[needs(RunControl)] invalid_workflow_input_stores_nothing,
+    workflow_control_is_refused_if_the_engine_lacks_it,
+    #[needs(RunControl)] a_cancellation_ends_exactly_one_wait,
+    #[needs(RunControl)] a_signal_named_cancel_cancels_nothing,
+    #[needs(RunControl)] a_cancellation_interrupts_no_step_or_backoff,
+    #[needs(RunControl)] a_cancellation_reaches_all_descendants,
+    #[needs(RunControl)] a_cancelled_workflow_is_neither_done_nor_dead,
+    #[needs(RunControl)] a_failed_clean_up_is_retried,
+    #[needs(RunControl)] only_an_unstarted_job_is_cancelled_at_once,
+    #[needs(RunControl)] a_continuation_updates_its_job_in_place,
+    #[needs(RunControl)] a_continuation_keeps_its_fan_in_and_cancellation,
+    #[needs(RunControl)] a_continuation_is_refused_while_children_are_live,
+    #[needs(RunControl)] each_continuation_has_its_own_step_keys,
+    #[needs(RunControl)] a_call_stores_how_its_child_ended,
+    #[needs(RunControl)] a_sleep_can_end_at_a_point_in_time,
+    #[needs(RunControl)] a_resumed_workflow_can_overtake_the_backlog,
+    #[needs(RunControl)] a_wait_can_free_its_place_in_the_group,
+    #[needs(RunControl)] a_workflow_outside_its_group_is_never_stranded,
+    #[needs(RunControl)] backoffs_and_keyed_events_keep_their_place,
+    #[needs(RunControl)] workflow_control_survives_a_copy,
+    a_plain_requeue_stays_plain_in_a_copy,
+    an_import_refuses_workflow_state_that_it_cannot_keep,
+    #[needs(RunControl)] the_explorer_reports_a_wait_inside_a_lock,
+
     // These wait in real time. They come last because the mutant tests try the cases in order.
     #[needs(Runs, StoppedClock)] a_late_attempt_asks_before_its_next_effect,
     #[needs(Runs, StoppedClock)] a_step_waits_for_its_turn_as_a_transaction_does,
@@ -82,6 +136,10 @@ impl Log {
         run.step(name, async || Ok(self.add(name))).await
     }
 }
+
+/// All cases share this handler type, so that the worker is compiled only once for each engine.
+type Handler =
+    dyn Fn(Attempt<()>, i64, Log) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync;
 
 /// A store with a stopped clock and a queue of runs. These have three attempts, ten seconds apart.
 struct Runs<E: Engine> {
@@ -125,6 +183,12 @@ impl<E: Engine> Runs<E> {
         F: FnOnce(Attempt<()>, i64, Log) -> Fut + Clone + Send + Sync + 'static,
         Fut: Future<Output = Result<(), Failure>> + Send + 'static,
     {
+        self.boxed_worker(Arc::new(move |run, payload, log| {
+            Box::pin(handler.clone()(run, payload, log))
+        }))
+    }
+
+    fn boxed_worker(&self, handler: Arc<Handler>) -> Worker<E, ()> {
         let log = self.log.clone();
         let handler = move |run, payload| handler(run, payload, log);
         let worker = self.store.worker("w", ());

@@ -87,6 +87,8 @@ impl<E: Engine> Known<E> {
             id: position.map_or(-1, to_i64),
             place: job.place.map(|_| 0),
             joined_at: None,
+            // Only an engine with workflow control records a requeued job's original id.
+            run_id: None,
             // An engine need not note lapses.
             last_error: job.last_error.as_ref().map(|error| error.replace(LAPSED_AFTER, "")),
             ..job.clone()

@@ -593,4 +593,20 @@ faults! {
     PageIgnoresLimit,
     /// A trim deletes one event too many.
     TrimTakesOneMore,
+
+    // Workflow control.
+    /// Every requeued job counts as a workflow that has begun.
+    PlainRequeueBeginsRun,
+    /// A cancellation isn't forwarded to child jobs.
+    CancellationSkipsChildren,
+    /// A cancellation request wakes a workflow during a step's backoff.
+    CancellationEndsBackoff,
+    /// A second cancellation request interrupts the clean-up.
+    CancellationRepeats,
+    /// A cancelled job is retained as done.
+    CancelledIsKeptAsDone,
+    /// A continuation deletes unconsumed signals.
+    ContinuationLosesSignals,
+    /// `free_group_on_wait` also applies to a step's backoff.
+    StepBackoffFreesGroup,
 }

@@ -300,7 +300,7 @@ impl Work<'_> {
         if !is_taken {
             return None;
         }
-        let job = job.clone();
+        let job = self.exported(job);
         self.wake_after_end(queue);
         if !self.rules.breaks(Fault::TakeDeadKeepsJob) {
             self.state.jobs.remove(&id);

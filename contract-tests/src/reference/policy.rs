@@ -229,19 +229,24 @@ impl Work<'_> {
 
     /// Deletes an acked job, and keeps it if its queue says so.
     pub(super) fn ack(&mut self, id: i64) {
-        let mut job = self.state.jobs.remove(&id).expect("its claim holds");
+        let job = self.state.jobs.remove(&id).expect("its claim holds");
         self.member_ended(&job, alkstore::MemberEnd::Done);
+        self.keep(job, JobState::Done);
+    }
+
+    /// Retains a finished job in this state, if its queue has `keep_done`.
+    pub(super) fn keep(&mut self, mut job: Job, state: JobState) {
         let Some(kept_s) = self.policy(&job.queue).keep_done_s else {
             return;
         };
         if !self.rules.breaks(Fault::AcksPurgeNothing) {
             self.purge_done(&job.queue, 2);
         }
-        (job.state, job.claim_expires_at, job.progress) = (JobState::Done, None, None);
+        (job.state, job.claim_expires_at, job.progress) = (state, None, None);
         (job.joined_at, job.member_of, job.fan_in) = (None, None, None);
         (job.done_at, job.kept_until) = (Some(self.rules.now), Some(self.rules.after(kept_s)));
         if !self.rules.breaks(Fault::DoneJobsAreDeleted) {
-            self.state.done.insert(id, job);
+            self.state.done.insert(job.id, job);
         }
     }
 
@@ -271,11 +276,12 @@ impl Work<'_> {
                 .collect(),
             PolicyList::Waiting if self.rules.breaks(Fault::WaitingJobsAreHidden) => Vec::new(),
             PolicyList::Waiting => self.in_state(queue, JobState::Waiting).collect(),
-            PolicyList::Done => self
+            PolicyList::Done | PolicyList::Cancelled => self
                 .state
                 .done
                 .values()
                 .filter(|job| self.is_kept(queue, job))
+                .filter(|job| (job.state == JobState::Done) == (list == PolicyList::Done))
                 .collect(),
             other => unreachable!("the reference engine knows every list: {other:?}"),
         };
@@ -284,8 +290,13 @@ impl Work<'_> {
     }
 
     pub(super) fn count_policy_jobs(&self, queue: &str, limit: i64) -> PolicyCounts {
-        let lists = [PolicyList::Opened, PolicyList::Waiting, PolicyList::Done]
-            .map(|list| self.policy_list(queue, list));
+        let lists = [
+            PolicyList::Opened,
+            PolicyList::Waiting,
+            PolicyList::Done,
+            PolicyList::Cancelled,
+        ]
+        .map(|list| self.policy_list(queue, list));
         let opened = lists[0].iter().map(|job| self.state.opened[&job.id].0);
         let unopened = self
             .jobs_to_open(queue)
@@ -296,7 +307,8 @@ impl Work<'_> {
             .chain(unopened)
             .min()
             .map(|since| self.rules.now.saturating_sub(since).max(0));
-        [counts.opened, counts.waiting, counts.done] = lists.map(|jobs| count(jobs).min(limit));
+        [counts.opened, counts.waiting, counts.done, counts.cancelled] =
+            lists.map(|jobs| count(jobs).min(limit));
         counts.policy = self.policy(queue);
         counts
     }

@@ -9,8 +9,9 @@ mod unique;
 use std::time::Duration;
 
 use alkstore::engine::{
-    Adapter, BoundedClaim, ClaimId, ClaimRequest, Completion, KeyedEnqueue, NewFanIn, NewJob,
-    NewSignal, NewStep, Progress, Queues, Results, RunPage, SavedStep, Scope, SweepStep, UniqueJob,
+    Adapter, BoundedClaim, CancelOutcome, CancelTarget, ClaimId, ClaimRequest, Completion,
+    KeyedEnqueue, NewFanIn, NewJob, NewSignal, NewStep, Progress, Queues, Results, RunAddress,
+    RunEnd, RunIds, RunPage, SavedStep, Scope, SweepStep, UniqueJob,
 };
 use alkstore::{EndedMember, Enqueued, FanIn, Job, JobState, Policy, Result, Signal, Step};
 
@@ -400,6 +401,53 @@ impl Queues for Reference {
         let size = |signal: &Signal| signal.value.len();
         self.read(Scope::AutoCommit, |work| {
             run::page(&work.state.signals, page, size)
+        })
+        .await
+    }
+
+    fn has_run_control(&self) -> bool {
+        true
+    }
+
+    async fn locate_run(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        queue: &str,
+        address: RunAddress<'_>,
+    ) -> Result<Option<RunIds>> {
+        self.read(scope, |work| work.locate_run(queue, address))
+            .await
+    }
+
+    async fn record_requeues(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        jobs: &[RunIds],
+    ) -> Result<()> {
+        self.write(scope, |work| {
+            jobs.iter().for_each(|ids| work.record_requeue(*ids))
+        })
+        .await
+    }
+
+    async fn request_cancel(
+        &self,
+        scope: Scope<'_, ReferenceConn>,
+        target: CancelTarget<'_>,
+    ) -> Result<CancelOutcome> {
+        self.write(scope, |work| work.request_cancel(target)).await
+    }
+
+    async fn end_run(&self, claim: &ClaimId<'_>, end: RunEnd<'_>) -> Result<bool> {
+        self.write(Scope::AutoCommit, |work| work.end_run(claim, end))
+            .await
+    }
+
+    async fn count_signals(&self, run_ids: &[i64]) -> Result<Vec<u64>> {
+        self.read(Scope::AutoCommit, |work| {
+            let count =
+                |&id: &i64| work.state.signals.range((id, 0)..=(id, i64::MAX)).count() as u64;
+            run_ids.iter().map(count).collect()
         })
         .await
     }

@@ -26,15 +26,21 @@ impl Work<'_> {
             return SavedStep::ClaimLost;
         }
         let mut step = self.state.steps.get(&key).cloned().unwrap_or_default();
+        let was_retry = step.kind == StepKind::Retry;
         (step.run_id, step.number) = key;
         (step.name, step.kind, step.fan_in) = (new.name.into(), new.kind, new.fan_in);
-        if step.deadline.is_none() || rules.breaks(Fault::DeadlineStartsAgain) {
+        if step.deadline.is_none() || was_retry || rules.breaks(Fault::DeadlineStartsAgain) {
             step.deadline = new.timeout_s.map(|timeout| rules.after(timeout));
         }
         let deadline = step.deadline.unwrap_or(i64::MAX);
         let value = match (new.value, self.first_signal(&step)) {
             _ if step.ended_at.is_some() => return SavedStep::Ended(step.value),
+            (Some(value), _) if step.kind == StepKind::Retry => {
+                step.value = Some(value.to_vec());
+                Err(SavedStep::Waits(deadline))
+            }
             (Some(value), _) => Ok(Some(value.to_vec())),
+            _ if self.is_cancelling(&step) => Err(SavedStep::CancelRequested),
             (None, Some(signal)) if rules.breaks(Fault::SignalIsNotConsumed) => {
                 Ok(Some(self.state.signals[&signal].value.clone()))
             }
@@ -53,6 +59,11 @@ impl Work<'_> {
             if !rules.breaks(Fault::StepKeepsAttempts) {
                 (job.attempts, job.last_error) = (1, None);
             }
+        }
+        if step.kind == StepKind::Cancelled {
+            self.state
+                .signals
+                .retain(|_, signal| signal.run_id != new.run_id || signal.number > 0);
         }
         self.state.steps.insert(key, step);
         value.map_or_else(|open| open, SavedStep::Ended)
@@ -89,6 +100,8 @@ impl Work<'_> {
         job.attempts += i64::from(rules.breaks(Fault::SuspensionUsesAttempt));
         job.run_at = wait.deadline.unwrap_or(0).max(rules.now);
         job.created_at = job.created_at.min(rules.now);
+        let kind = wait.kind;
+        self.apply_wait_policy(claim, kind);
         self.wakes.add(Topic::queue(claim.queue));
         true
     }
@@ -99,8 +112,7 @@ impl Work<'_> {
             (job.id == new.id
                 || job.run_id == Some(new.id) && !rules.breaks(Fault::RequeueLosesAddress))
                 && job.queue == new.queue
-                && job.state != JobState::Dead
-                && !rules.has_expired(job)
+                && (new.reaches_dead || job.state != JobState::Dead && !rules.has_expired(job))
         };
         let Some(job) = self.state.jobs.values_mut().find(is_addressed) else {
             return false;
@@ -110,13 +122,7 @@ impl Work<'_> {
         }
         let mut signal = Signal::default();
         signal.run_id = *job.run_id.get_or_insert(job.id);
-        signal.number = 1 + self
-            .state
-            .signals
-            .keys()
-            .map(|key| key.1)
-            .max()
-            .unwrap_or(0);
+        signal.number = 1 + self.state.signals.keys().map(|key| key.1).fold(0, i64::max);
         (signal.queue, signal.name) = (new.queue.into(), new.name.into());
         (signal.sent_at, signal.value) = (rules.now, new.value.to_vec());
         self.state
@@ -147,7 +153,9 @@ impl Work<'_> {
             job.run_at > self.rules.now
                 && steps.any(|(_, wait)| {
                     wait.suspends(job)
-                        && (self.first_signal(wait).is_some() || self.is_joined(wait))
+                        && (self.first_signal(wait).is_some()
+                            || self.is_joined(wait)
+                            || self.is_cancelling(wait))
                 })
         };
         let woken = Vec::from_iter(jobs().filter(is_over).map(|job| job.id));

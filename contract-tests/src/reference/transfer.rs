@@ -31,7 +31,7 @@ impl Transfer for Reference {
                     break;
                 }
                 left = left.saturating_sub(job.payload.len());
-                exported.push(job.clone());
+                exported.push(work.exported(job));
             }
             exported
         })
@@ -122,12 +122,13 @@ impl Work<'_> {
                 if job.fan_in.is_some() && job.state == JobState::Waiting {
                     state.awaiting.insert(job.id);
                 }
-                let has_begun = |run_id: &i64| *run_id != job.id || job.claims > 0;
+                let is_plain = std::mem::take(&mut job.is_plain_requeue);
+                let has_begun = |run_id: &i64| !is_plain && (*run_id != job.id || job.claims > 0);
                 state
                     .begun
                     .extend(job.run_id.filter(has_begun).and(Some(job.id)));
                 match job.state {
-                    JobState::Done => state.done.insert(job.id, job),
+                    JobState::Done | JobState::Cancelled => state.done.insert(job.id, job),
                     _ => state.jobs.insert(job.id, job),
                 };
             }

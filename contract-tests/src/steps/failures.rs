@@ -212,8 +212,11 @@ pub(super) async fn a_step_whose_value_cannot_be_stored_is_not_retried<H: Harnes
     });
     assert_eq!(runs.drain(&worker, HOUR).await.dead, 2);
     assert_eq!(runs.log.all(), ["0", "1"]);
-    for id in ids {
+    for (id, context) in std::iter::zip(ids, ["", "with context: "]) {
         let error = runs.job(id).await.last_error.unwrap();
-        assert!(error.starts_with("step \"export\""), "{error}");
+        assert!(
+            error.starts_with(&format!("{context}step \"export\"")),
+            "{error}"
+        );
     }
 }

@@ -44,6 +44,17 @@ worker_cases! {
     trims: ["a_worker_trims"];
 }
 
+/// The cases on workflow control, without the slower workflow cases that precede them.
+mod control {
+    pub(super) fn table<H: alkstore_contract_tests::Harness>()
+    -> Vec<(&'static str, super::CaseFn<H>)> {
+        let cases = super::steps::table::<H>().into_iter();
+        cases
+            .skip_while(|(name, _)| !name.contains("a_final_failure"))
+            .collect()
+    }
+}
+
 macro_rules! mutants {
     ($($mechanisms:tt $($fault:ident)*;)*) => {
         $($(
@@ -156,6 +167,8 @@ mutants! {
     [steps] StepIgnoresClaim StepKeepsAttempts SuspensionUsesAttempt DeadlineStartsAgain SignalIsNotConsumed
         SignalShortensBackoff SignalWakesNobody BegunRunIsReplaced RequeueLosesSteps RequeueLosesAddress
         RunOutlastsJob ImportForgetsSteps;
+    [control] PlainRequeueBeginsRun CancellationSkipsChildren CancellationEndsBackoff
+        CancellationRepeats CancelledIsKeptAsDone ContinuationLosesSignals StepBackoffFreesGroup;
     [transfer] ImportForgetsIds ImportForgetsAttempts;
 }
 

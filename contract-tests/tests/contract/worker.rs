@@ -8,6 +8,7 @@
 
 mod call_counts;
 mod outages;
+mod workflows;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

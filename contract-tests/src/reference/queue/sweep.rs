@@ -6,7 +6,7 @@ use alkstore::{Job, JobState, MemberEnd, Swept};
 use super::{Fault, Work, to_usize};
 
 impl Work<'_> {
-    pub(super) fn cancel_job(&mut self, queue: &str, id: i64) -> bool {
+    pub(in crate::reference) fn cancel_job(&mut self, queue: &str, id: i64) -> bool {
         let rules = self.rules;
         let found = self.state.jobs.get(&id).is_some_and(|job| {
             let state_fits = match rules.fault {

@@ -1,0 +1,60 @@
+//! What the matrix can't observe about workflows: database outages, call counts and the log.
+
+use alkstore::worker::StepRetry;
+use alkstore::{MINUTE, SignalName};
+
+use super::*;
+use crate::scheduler::Warnings;
+
+/// If the workflow saw the outage as the step's failure, it would compensate for a step that worked.
+#[tokio::test(start_paused = true)]
+async fn an_outage_is_not_reported_as_a_failed_try() {
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let jobs = queue(&store, "work");
+    jobs.job(&1).send().await.unwrap();
+    let returned = Arc::new(AtomicUsize::new(0));
+    let results = Arc::clone(&returned);
+    let worker = store.worker("w", Arc::clone(&database));
+    let (stop, running) = start(worker.handle(jobs.slots(1), async move |run, _| {
+        let book = async || {
+            if run.claims == 1 {
+                run.state
+                    .set_connectivity(Connectivity::Failing { transient: true });
+            }
+            Ok(())
+        };
+        let booked = run.try_step("book", StepRetry::attempts(1), book).await;
+        results.fetch_add(1, Ordering::SeqCst);
+        booked?
+    }));
+    sleep(2 * MINUTE).await;
+    database.set_connectivity(Connectivity::Up);
+    sleep(2 * MINUTE).await;
+    stop.cancel();
+    assert_eq!(running.await.unwrap().unwrap().done, 1);
+    assert_eq!(returned.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_worker_reports_unconsumed_signals() {
+    let warnings = Warnings::default();
+    let _guard = crate::log_to(warnings.clone());
+    let database = Database::on_tokio_time();
+    let store = process(&database);
+    let jobs = queue(&store, "work");
+    for id in jobs.each(&[1, 2, 3]).send().await.unwrap() {
+        let calls = database.calls();
+        let order = jobs.workflow(id);
+        assert_eq!(database.calls(), calls, "a handle needs no query");
+        order.signal(SignalName::new("paid"), &5).await.unwrap();
+    }
+    let worker = store
+        .worker("w", ())
+        .handle(jobs.slots(1), async |_, _| Ok(()));
+    let (stop, running) = start(worker);
+    sleep(SECOND).await;
+    stop.cancel();
+    assert_eq!(running.await.unwrap().unwrap().unconsumed_signals, 3);
+    assert_eq!(warnings.0.load(Ordering::SeqCst), 3);
+}
