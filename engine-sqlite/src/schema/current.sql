@@ -158,12 +158,6 @@ BEGIN
     INSERT INTO __alkstore_group_checks VALUES (old.queue, old.group_key, -9223372036854775808, strftime('%s', 'now'));
 END;
 
-CREATE TRIGGER __alkstore_job_died AFTER INSERT ON __alkstore_dead_jobs BEGIN
-    UPDATE __alkstore_dead_jobs SET progress = (SELECT progress FROM __alkstore_jobs WHERE id = new.id)
-    WHERE id = (SELECT id FROM __alkstore_jobs WHERE id = new.id AND progress IS NOT NULL);
-    DELETE FROM __alkstore_jobs WHERE id = new.id;
-END;
-
 CREATE TRIGGER __alkstore_death_leaves_notice BEFORE INSERT ON __alkstore_dead_jobs
     WHEN EXISTS (SELECT 1 FROM __alkstore_death_notices WHERE queue = new.queue)
         AND EXISTS (SELECT 1 FROM __alkstore_jobs WHERE id = new.id)
@@ -186,6 +180,13 @@ END;
 
 CREATE TRIGGER __alkstore_dead_run_gone AFTER DELETE ON __alkstore_dead_jobs WHEN old.run_id IS NOT NULL BEGIN
     INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
+END;
+
+CREATE TRIGGER __alkstore_job_died AFTER INSERT ON __alkstore_dead_jobs BEGIN
+    UPDATE __alkstore_dead_jobs SET (progress, is_plain_requeue) =
+        (SELECT progress, has_begun IS NULL AND coalesce(run_id, id) <> id FROM __alkstore_jobs WHERE id = new.id)
+    WHERE id = (SELECT id FROM __alkstore_jobs WHERE id = new.id AND (progress IS NOT NULL OR run_id <> id));
+    DELETE FROM __alkstore_jobs WHERE id = new.id;
 END;
 
 CREATE TABLE __alkstore_death_notices (
@@ -438,8 +439,6 @@ END;
 
 CREATE TRIGGER __alkstore_live_run_gone AFTER DELETE ON __alkstore_jobs WHEN old.run_id IS NOT NULL BEGIN
     INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
-    UPDATE __alkstore_dead_jobs SET is_plain_requeue = 1
-    WHERE old.has_begun IS NULL AND old.run_id <> old.id AND id = old.id;
 END;
 
 CREATE TABLE __alkstore_last_job (

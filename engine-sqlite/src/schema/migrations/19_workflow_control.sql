@@ -15,6 +15,14 @@ END;
 -- Set if the job was requeued but never began a workflow.
 ALTER TABLE __alkstore_dead_jobs ADD is_plain_requeue INTEGER NOT NULL DEFAULT 0;
 
+DROP TRIGGER __alkstore_job_died;
+CREATE TRIGGER __alkstore_job_died AFTER INSERT ON __alkstore_dead_jobs BEGIN
+    UPDATE __alkstore_dead_jobs SET (progress, is_plain_requeue) =
+        (SELECT progress, has_begun IS NULL AND coalesce(run_id, id) <> id FROM __alkstore_jobs WHERE id = new.id)
+    WHERE id = (SELECT id FROM __alkstore_jobs WHERE id = new.id AND (progress IS NOT NULL OR run_id <> id));
+    DELETE FROM __alkstore_jobs WHERE id = new.id;
+END;
+
 CREATE INDEX __alkstore_dead_jobs_keys ON __alkstore_dead_jobs (queue, unique_key) WHERE unique_key IS NOT NULL;
 
 -- Cancelled jobs that `keep_done` retains. If they shared the table of done jobs, listing either
@@ -84,13 +92,6 @@ CREATE TRIGGER __alkstore_run_stays INSTEAD OF INSERT ON __alkstore_leave_run BE
     UPDATE __alkstore_dead_jobs SET run_id = new.run_id WHERE id = new.job;
     UPDATE __alkstore_done_jobs SET run_id = new.run_id WHERE id = new.job;
     UPDATE __alkstore_cancelled_jobs SET run_id = new.run_id WHERE id = new.job;
-END;
-
-DROP TRIGGER __alkstore_live_run_gone;
-CREATE TRIGGER __alkstore_live_run_gone AFTER DELETE ON __alkstore_jobs WHEN old.run_id IS NOT NULL BEGIN
-    INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
-    UPDATE __alkstore_dead_jobs SET is_plain_requeue = 1
-    WHERE old.has_begun IS NULL AND old.run_id <> old.id AND id = old.id;
 END;
 
 INSERT OR REPLACE INTO __alkstore_meta (key, value) VALUES ('schema_revision', 19);
