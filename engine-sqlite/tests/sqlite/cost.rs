@@ -122,6 +122,7 @@ async fn measure(opened: Opened, fill: &dyn Fn(&Files)) -> Costs {
 #[case::sleeping("sleeping", MANY)]
 #[case::long_workflow("long workflow", MANY)]
 #[case::dead_and_done("dead and done", MANY)]
+#[case::cancelled("cancelled", MANY)]
 #[case::keys("keys", MANY)]
 #[case::fan_ins("fan-ins", MANY)]
 #[case::members("members", MANY)]

@@ -38,5 +38,6 @@ mod tx_end;
 mod unique;
 mod wake;
 mod worker;
+mod workflow_control;
 
 alkstore_contract_tests::contract!(sqlite: crate::harness::SqliteHarness);

@@ -1,6 +1,6 @@
 -- Bulk data for the cost test. Each section inserts rows for all `numbers`.
 --
--- The operations use the queues `q`, `ordered` and `rated`. Jobs that they can't claim go into those
+-- The operations use the queues `q`, `ordered`, `rated` and `fair`. Jobs that they can't claim go into those
 -- queues where possible. Names that start with `bulk` sort before theirs, so a scan has to pass them.
 
 -- # setup
@@ -55,6 +55,16 @@ SELECT n, 'bulk', 0, 1, 1, 1, 1, 30, 5, x'31', 1, later, 'g' FROM numbers;
 INSERT INTO __alkstore_done_jobs (id, queue, done_at, kept_until, priority, run_at, attempts, released,
     max_attempts, created_at, visibility_timeout_s, backoff_base_s, payload)
 SELECT 10000 + n, 'ordered', 1, later, 0, 1, 1, 0, 1, 1, 30, 5, x'31' FROM numbers;
+
+-- # cancelled
+INSERT INTO __alkstore_cancelled_jobs (id, queue, run_id, done_at, kept_until, priority, run_at, attempts, released,
+    max_attempts, created_at, visibility_timeout_s, backoff_base_s, payload)
+SELECT n, 'fair', n, 1, later, 0, 1, 1, 0, 1, 1, 30, 5, x'31' FROM numbers;
+INSERT INTO __alkstore_steps SELECT n, 1, 'nap', 'cancelled', 1, 1, NULL, NULL, x'31' FROM numbers;
+INSERT INTO __alkstore_dead_jobs (id, queue, priority, run_at, attempts, max_attempts, created_at,
+    visibility_timeout_s, backoff_base_s, payload, died_at, unique_key, run_id)
+SELECT 10000 + n, 'fair', 0, 1, 1, 1, 1, 30, 5, x'31', 1, CASE WHEN n % 2 THEN 'k' ELSE n END, 10000 + n FROM numbers;
+INSERT INTO __alkstore_signals SELECT 10000 + n, -1, 'fair', 'cancel', 1, x'31' FROM numbers;
 
 -- # keys
 INSERT INTO __alkstore_unique_keys SELECT 'q', n, n, 60, later FROM numbers;

@@ -7,9 +7,10 @@ use alkstore::engine::{
     Streams as _, Transfer as _,
 };
 use alkstore::testing::Clock;
+use alkstore::worker::StepRetry;
 use alkstore::{
-    HOUR, JobHandle, JobState, MINUTE, OnConflict, Policy, QueueOpts, ScheduleOpts, Store,
-    TypedQueue,
+    CancelOutcome, HOUR, JobHandle, JobState, MINUTE, OnConflict, Policy, QueueOpts, ScheduleOpts,
+    SignalName, SignalOutcome, Store, TypedQueue,
 };
 use alkstore_sqlite::Sqlite;
 use sqlx::{Connection as _, Executor as _, SqliteConnection};
@@ -71,6 +72,7 @@ pub(super) async fn run(store: &Store<Sqlite>, clock: &Clock, meter: &Meter) -> 
     Box::pin(service.streams()).await?;
     Box::pin(service.locks_and_schedules(q)).await?;
     Box::pin(service.workflows(q)).await?;
+    Box::pin(service.workflow_control()).await?;
     Ok(service.costs)
 }
 
@@ -141,6 +143,8 @@ impl Service<'_> {
             .may_start_in(Scope::AutoCommit, "q", false)
             .await?;
         self.record("idle");
+        self.store.engine().clear_expired("q").await?;
+        self.record("find the next expiry");
         q.each(&[1; 21]).send().await?;
         self.record("send many");
         let job = claim(q).await?;
@@ -176,6 +180,10 @@ impl Service<'_> {
         // A slow machine splits a sweep in two. With this second sweep, that can't double the cost.
         q.sweep_expired().await?;
         self.record("purge");
+        q.job(&1).expires(MINUTE).send().await?;
+        self.clock.advance(2 * MINUTE);
+        self.store.engine().clear_expired("q").await?;
+        self.record("clear an expired job");
         Ok(())
     }
 
@@ -378,6 +386,68 @@ impl Service<'_> {
         self.record("requeue a workflow");
         finish(q, 1).await?;
         self.record("finish a workflow");
+        Ok(())
+    }
+
+    async fn workflow_control(&mut self) -> Result {
+        let fair: Queue = self.store.queue("fair", QueueOpts::default())?.typed();
+        let policy = Policy::default().keep_done(MINUTE).group_limit(1);
+        fair.set_policy(policy.free_group_on_wait().resume_priority(1))
+            .await?;
+        let children: Queue = self.store.queue("children", QueueOpts::default())?.typed();
+        let worker = self.store.worker("w", children.clone());
+        let worker = worker.handle(fair.slots(1), async |mut run, round| {
+            if round == 1 {
+                let retry = StepRetry::attempts(2).backoff(MINUTE);
+                let decline = async || Err::<(), _>("declined".into());
+                run.try_step("charge", retry, decline).await?.ok();
+                return run.continue_with(&2).await;
+            }
+            let children = run.state.clone();
+            run.join("all", children.each(&[1, 2]), HOUR)
+                .await
+                .map(drop)
+        });
+        let id = fair
+            .job(&1)
+            .group("g")
+            .unique("k", OnConflict::Keep)
+            .send()
+            .await?
+            .id;
+        assert!(claim(&fair).await?.fail(None).await?);
+        self.record("fail a unique job");
+        let workflow = fair.workflow_by_key("k");
+        assert_eq!(workflow.get().await?.map(|job| job.id), Some(id));
+        assert!(fair.workflow_by_key("unused").get().await?.is_none());
+        self.record("find a dead workflow");
+        assert_eq!(
+            workflow.signal(SignalName::new("go"), &1).await?,
+            SignalOutcome::Dead
+        );
+        self.store.engine().count_signals(&[id]).await?;
+        self.record("signal a dead workflow");
+        fair.requeue(id).await?.expect("a dead workflow");
+        worker.drain_now().await?;
+        self.record("retry a step");
+        self.clock.advance(2 * MINUTE);
+        worker.drain_now().await?;
+        self.record("continue and park");
+        let _running_child = claim(&children).await?;
+        assert_eq!(workflow.request_cancel().await?, CancelOutcome::Requested);
+        self.record("request a cancellation");
+        worker.drain_now().await?;
+        self.record("cancel a workflow and its children");
+        let state = fair.workflow(id).get().await?.map(|job| job.state);
+        assert_eq!(state, Some(JobState::Cancelled));
+        fair.jobs(JobState::Cancelled, None, 1).await?;
+        fair.jobs(JobState::Done, None, 1).await?;
+        self.store.engine().count_policy_jobs(&["fair"], 1).await?;
+        self.record("list cancelled jobs");
+        self.clock.advance(2 * MINUTE);
+        let unstarted = fair.workflow(fair.job(&1).send().await?);
+        assert_eq!(unstarted.request_cancel().await?, CancelOutcome::Cancelled);
+        self.record("cancel at once and purge");
         Ok(())
     }
 }
