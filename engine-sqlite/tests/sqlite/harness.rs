@@ -128,7 +128,14 @@ impl Harness for SqliteHarness {
         let mut counts = Vec::new();
         for table in tables.await.expect("the schema is read") {
             if !LASTING.split(' ').any(|lasting| lasting == table) {
-                let count = sqlx::AssertSqlSafe(format!("SELECT count(*) FROM __alkstore_{table}"));
+                // A kept job needs its row, so that it can still be found by its original id.
+                let filter = match &*table {
+                    "requeued_runs" => "WHERE job NOT IN (SELECT id FROM __alkstore_done_jobs)",
+                    _ => "",
+                };
+                let count = sqlx::AssertSqlSafe(format!(
+                    "SELECT count(*) FROM __alkstore_{table} {filter}"
+                ));
                 let count = sqlx::query_scalar(count).fetch_one(&self.pool).await;
                 counts.push((table, count.expect("the table is read")));
             }

@@ -18,14 +18,19 @@ mod reminders;
 mod restarts;
 mod rows;
 mod runs;
+mod sagas;
 
 use fastrand::Rng;
 
 use super::feature::Feature;
+use super::round::Database;
+use crate::Extension;
 
 /// Draws the features of a round. Their hooks run in this order.
-pub(super) fn draw(rng: &mut Rng, has_liveness: bool) -> Vec<Box<dyn Feature>> {
-    let backlog_chance = if has_liveness { 35 } else { 0 };
+pub(super) fn draw(rng: &mut Rng, database: &dyn Database) -> Vec<Box<dyn Feature>> {
+    let chance_with = |extension, chance| if database.has(extension) { chance } else { 0 };
+    let backlog_chance = chance_with(Extension::Liveness, 35);
+    let saga_chance = chance_with(Extension::RunControl, 50);
     // Each with its chance in percent.
     let all: Vec<(u8, Box<dyn Feature>)> = vec![
         (70, Box::new(keys::Keys::draw(rng))),
@@ -53,6 +58,7 @@ pub(super) fn draw(rng: &mut Rng, has_liveness: bool) -> Vec<Box<dyn Feature>> {
         (35, Box::new(group_rates::GroupRates::draw(rng))),
         (50, Box::new(runs::Runs::draw(rng))),
         (backlog_chance, Box::new(backlog::Backlog::draw(rng))),
+        (saga_chance, Box::new(sagas::Sagas::draw(rng))),
     ];
     let drawn = all
         .into_iter()

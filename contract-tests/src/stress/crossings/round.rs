@@ -60,7 +60,7 @@ impl Round {
         // Consecutive seeds of this generator begin with similar numbers.
         let mut rng = Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let round = Arc::new(Self {
-            features: features::draw(&mut rng, database.has(Extension::Liveness)),
+            features: features::draw(&mut rng, &*database),
             processes: Processes::new([database.open().await, database.open().await]),
             attempts: Attempts::default(),
             events: Events::default(),
@@ -165,7 +165,9 @@ impl Round {
         let engine = self.processes.stores[0].engine();
         let mut jobs = engine.export_jobs(false, 0, 100_000, i64::MAX).await?;
         jobs.extend(engine.export_jobs(true, 0, 100_000, i64::MAX).await?);
-        jobs.retain(|job| job.state != JobState::Done && job.queue != pace::QUEUE);
+        jobs.retain(|job| {
+            !matches!(job.state, JobState::Done | JobState::Cancelled) && job.queue != pace::QUEUE
+        });
         Ok(jobs)
     }
 
