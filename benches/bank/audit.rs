@@ -1,6 +1,7 @@
 //! The checks of the books, in themselves and against the journal.
 
 mod notes;
+mod sagas;
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
@@ -65,6 +66,7 @@ pub(crate) fn check(books: &Books, epochs: &[Epoch], findings: &mut Findings) {
     transfers(books, findings);
     accounts(books, findings);
     payrolls(books, findings);
+    sagas::check(books, findings);
     for kind in [Kind::Published, Kind::Limited, Kind::Rated] {
         for entry in books.of(kind) {
             let is_whole =
@@ -155,10 +157,12 @@ fn accounts(books: &Books, findings: &mut Findings) {
         let received = books
             .of(Kind::Transfer)
             .iter()
+            .chain(books.of(Kind::Settlement))
             .filter(|entry| entry.payee == account);
+        let spent = paid(Kind::Transfer).chain(paid(Kind::Hold));
         let changes = received
             .map(|entry| entry.value)
-            .chain(paid(Kind::Transfer).map(|entry| -entry.value));
+            .chain(spent.map(|entry| -entry.value));
         findings.require(
             changes.sum::<i64>() == balance,
             "a balance is wrong",

@@ -13,6 +13,7 @@ use alkstore_sqlite::{SqliteOptions, Synchronous};
 use crate::books::{Books, Entry, Kind};
 use crate::client::Config;
 use crate::load::Load;
+use crate::saga::{self, Scenario};
 use crate::{EngineName, Plant, Result};
 
 pub(crate) const CHANNEL: &str = "balances";
@@ -61,8 +62,8 @@ impl Bank {
         })
     }
 
-    /// Creates the tables, policies and schedules. Returns the first boundaries of the interval
-    /// schedule and the cron schedule.
+    /// Creates the tables, policies, schedules and first sagas. Returns the first boundaries of the
+    /// interval schedule and the cron schedule.
     pub(crate) async fn create(config: &Config) -> Result<[i64; 2]> {
         // A minute in the past, so that both schedules fire in the shortest run.
         let bank = Self::open(config, -60).await?;
@@ -98,6 +99,11 @@ impl Bank {
             .job(&entry)
             .cron(queue.name(), "* * * * *", "Europe/Berlin");
         let cron = cron.catch_up(CatchUp::All).await?;
+        // Even the shortest run must have a saga of each kind.
+        let mut rng = fastrand::Rng::new();
+        for scenario in Scenario::ALL {
+            saga::start(&bank, &mut rng, scenario).await?;
+        }
         store.close().await;
         Ok([interval.next_at, cron.next_at])
     }

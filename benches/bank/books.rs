@@ -42,10 +42,18 @@ pub(crate) enum Kind {
     Payslip,
     /// A debounced job.
     Statement,
+    /// The transaction that starts a [saga](crate::saga), whose queue has this name.
+    Purchase,
+    /// The saga's first step, which takes the money from the payer.
+    Hold,
+    /// The job that confirms or cancels a purchase.
+    Decision,
+    /// The end of a purchase, which pays the held money out or back.
+    Settlement,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 23] = [
+    pub(crate) const ALL: [Self; 27] = [
         Self::Transfer,
         Self::Fee,
         Self::Grouped,
@@ -69,6 +77,10 @@ impl Kind {
         Self::Refund,
         Self::Payslip,
         Self::Statement,
+        Self::Purchase,
+        Self::Hold,
+        Self::Decision,
+        Self::Settlement,
     ];
 
     /// Returns the name of its queue, stream, consumer or schedule.
@@ -86,6 +98,7 @@ pub(crate) struct Entry {
     /// Cents of a transfer, size of a batch, or fencing token of a lock.
     pub(crate) value: i64,
     /// Position among the payer's transfers, in a batch, or among the holders of the lock.
+    /// Sagas store their scenario or ending here.
     pub(crate) serial: i64,
 }
 
@@ -98,6 +111,13 @@ impl Entry {
     }
 
     pub(crate) async fn book(self, tx: &mut Tx, kind: Kind) -> Result {
+        self.insert(tx, kind).await?;
+        crate::journal::Note::Attempted(kind).send();
+        Ok(())
+    }
+
+    /// Books the entry without a note in the journal, which only clients can write to.
+    pub(crate) async fn insert(self, tx: &mut Tx, kind: Kind) -> Result {
         let Self {
             id,
             payer,
@@ -109,9 +129,7 @@ impl Entry {
             "INSERT INTO entries (kind, id, payer, payee, value, serial)
              VALUES ('{kind:?}', {id}, {payer}, {payee}, {value}, {serial})"
         );
-        execute(tx, insert).await?;
-        crate::journal::Note::Attempted(kind).send();
-        Ok(())
+        execute(tx, insert).await
     }
 }
 

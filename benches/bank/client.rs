@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::bank::{Bank, CHANNEL};
 use crate::books::Kind;
 use crate::journal::Note;
-use crate::{Arguments, Plant, Result, block_on, disk, handlers, load, teller};
+use crate::{Arguments, Plant, Result, block_on, disk, handlers, load, saga, teller};
 
 /// Variable with the [`Config`] of a client, as JSON.
 pub(crate) const VARIABLE: &str = "ALKSTORE_BANK_CLIENT";
@@ -109,6 +109,7 @@ async fn serve(bank: &Bank, closed: &StopToken) {
         transfers,
         every(250 + 2 * pause_ms, closed).run(async |bank, _| load::watch_backlog(bank).await),
         every(pause_ms * 16, closed).run(teller::payroll),
+        every(pause_ms * 8, closed).run(saga::purchase),
         every(pause_ms * 8, closed).run(teller::request),
         every(pause_ms * 8, closed).run(teller::pay_once),
         every(1500, closed).run(teller::count_under_lock),

@@ -8,13 +8,13 @@ use alkstore::worker::{
 };
 use alkstore::{BoxedEngine, DAY};
 
-use crate::Result;
 use crate::bank::{Bank, KEPT_EVENTS, queue_opts};
 use crate::books::{Entry, Kind, Tx};
 use crate::client::pause;
 use crate::journal::{Note, SECOND, now};
 use crate::load::Load;
 use crate::teller::new_id;
+use crate::{Result, saga};
 
 pub(crate) fn worker(bank: &Bank) -> Result<Worker<BoxedEngine, Load>> {
     let (transfers, published) = (bank.stream(Kind::Transfer)?, bank.stream(Kind::Published)?);
@@ -69,7 +69,7 @@ pub(crate) fn worker(bank: &Bank) -> Result<Worker<BoxedEngine, Load>> {
     ] {
         worker = worker.handle_tx(bank.queue(kind)?.slots(1).no_prefetch(), book_job);
     }
-    Ok(worker)
+    saga::register(bank, worker)
 }
 
 /// Books a job. Some attempts then fail, and some grouped jobs die.
@@ -170,7 +170,7 @@ async fn deliver(attempt: Attempt<Load>, entry: Entry) -> AttemptResult {
     Ok(Outcome::Done)
 }
 
-fn mostly_done(load: Load) -> AttemptResult {
+pub(crate) fn mostly_done(load: Load) -> AttemptResult {
     match load.once_in(100) {
         true => Err("a planned failure".into()),
         false => Ok(Outcome::Done),
@@ -214,7 +214,12 @@ pub(crate) async fn claim(bank: &Bank, kind: Kind) -> Result {
 
 /// Requeues the dead jobs that hold up their groups, and dead runs.
 pub(crate) async fn requeue(bank: &Bank) -> Result {
-    for kind in [Kind::Grouped, Kind::KeyConsumer, Kind::Debit] {
+    for kind in [
+        Kind::Grouped,
+        Kind::KeyConsumer,
+        Kind::Debit,
+        Kind::Purchase,
+    ] {
         Note::Requeued(bank.queue(kind)?.requeue_where(|_| true, 100).await?).send();
     }
     Ok(())

@@ -21,6 +21,7 @@ mod journal;
 mod load;
 mod resources;
 mod run;
+mod saga;
 mod servers;
 mod teller;
 
@@ -67,6 +68,8 @@ enum Plant {
     DoubleJob,
     /// Leaves out the messages of the outbox.
     NoMessage,
+    /// Keeps the money of declined and cancelled purchases.
+    NoCompensation,
     /// Sets no limit, rate or group limit.
     NoPolicy,
     /// Gives each caller a lock of its own.

@@ -24,6 +24,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Findings> {
         Kind::ALL.into_iter().all(|kind| {
             notes.iter().any(|note| match kind {
                 Kind::Transfer | Kind::Lock | Kind::Output => note.acks(kind),
+                // `Bank::create` has booked the first ones.
+                Kind::Purchase => true,
                 _ => matches!(note, Note::Attempted(of) if *of == kind),
             })
         })
