@@ -8,12 +8,13 @@ mod expected;
 
 use std::fs;
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
+use alkstore::worker::{Failure, StepRetry};
 use alkstore::{
-    BoxedStore, DAY, EnqueueOpts, EnqueueOutcome, ExportReader, MemberEnd, OnConflict, QueueOpts,
-    Result, Store, Waited,
+    BoxedEngine, BoxedStore, DAY, EnqueueOpts, EnqueueOutcome, ExportReader, MemberEnd, OnConflict,
+    QueueOpts, Result, Store, Tx, Waited,
 };
 use alkstore_contract_tests::postgres_server::{Database, PostgresServer};
 use alkstore_postgres::PostgresOptions;
@@ -302,6 +303,56 @@ async fn finish_workflow(store: &BoxedStore) -> Result<()> {
     Ok(())
 }
 
+/// Resumes the same workflow through a retried step, a death and a requeue. No replay may change a
+/// step key or repeat a transaction.
+async fn check_replays(target: Target, id: i64) -> Result<()> {
+    let store = target.open(NOW_AE310F8).await?;
+    let checkouts = store
+        .queue("checkouts", QueueOpts::default())?
+        .typed::<i64>();
+    let worker = store.worker("new", Arc::new(AtomicI64::new(0)));
+    let worker = worker.handle(checkouts.slots(1), async move |mut run, _| {
+        // In ae310f8, a key is the id and the FNV-1a hash of "{queue}\0{step}\0{payload}".
+        assert_eq!(run.step_key("charge"), format!("{id}-f733a3be7bd8aa5b"));
+        assert_eq!(run.step_key("ship"), format!("{id}-aed1cace0744e075"));
+        // "charge" is already stored. `step` and `step_tx` store the same row.
+        for (name, expected) in [("charge", "chärge 7"), ("invoice", "new")] {
+            let value = run.step_tx(name, async |tx: &mut Tx<BoxedEngine>| {
+                tx.enqueue_tx("effects", EnqueueOpts::default(), name)
+                    .await?;
+                Ok("new".to_owned())
+            });
+            assert_eq!(value.await?, expected);
+            if name == "charge" {
+                assert_eq!(run.signal("paid", DAY).await?, Some(250));
+            }
+        }
+        let retry = StepRetry::attempts(2).backoff(Duration::ZERO);
+        run.try_step("ship", retry, async || {
+            match run.state.fetch_add(1, Ordering::Relaxed) {
+                0 => Err("no courier".into()),
+                _ => Ok(()),
+            }
+        })
+        .await??;
+        if run.id == id {
+            return Err(Failure::permanent("outage"));
+        }
+        assert_eq!(run.signal("note", DAY).await?, Some("early".to_owned()));
+        Ok(())
+    });
+    assert!(checkouts.signal(id, "paid", &250).await?);
+    let drained = worker.drain_now().await?;
+    let dead = checkouts.workflow(id).get().await?.expect("the dead job");
+    assert_eq!(dead.last_error.as_deref(), Some("outage"), "{drained:?}");
+    checkouts.requeue(id).await?;
+    let drained = worker.drain_now().await?;
+    assert_eq!(drained.done, 1, "{drained:?}");
+    assert_eq!(drain(&store, "effects").await?, ["invoice"]);
+    store.close().await;
+    Ok(())
+}
+
 /// Completes a fan-in that has one done, one dead and one pending member.
 async fn finish_fan_in(store: &BoxedStore) -> Result<()> {
     let sums = store.queue("sums", QueueOpts::default())?;
@@ -438,6 +489,20 @@ async fn sqlite_17_opens_whole_and_its_workflow_finishes() -> Result<()> {
 async fn postgres_21_opens_whole_and_its_workflow_finishes() -> Result<()> {
     let target = || Target::postgres().restore("postgres-ae310f8.sql");
     check_ae310f8([target(), target(), target()], &postgres_workflow_records()).await
+}
+
+#[tokio::test]
+async fn a_stored_workflow_keeps_its_step_keys_and_repeats_no_transaction() -> Result<()> {
+    check_replays(Target::sqlite().restore("sqlite-ae310f8.db"), 14).await?;
+    check_replays(Target::postgres().restore("postgres-ae310f8.sql"), 22_001).await?;
+    for empty in [Target::sqlite, Target::postgres] {
+        check_replays(
+            empty().import("export-ae310f8.jsonl", NOW_AE310F8).await?,
+            14,
+        )
+        .await?;
+    }
+    Ok(())
 }
 
 #[tokio::test]
