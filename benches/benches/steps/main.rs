@@ -1,7 +1,9 @@
 //! Runs against plain jobs, in turns. Arguments select engines (`sqlite`, `postgres`) and sections (`transactions`,
-//! `signals`, `sleepers`). `--quick` does a tenth of the work, once.
+//! `signals`, `sleepers`, `continuations`). `--quick` does a tenth of the work, once.
 //!
 //! SQLite has `synchronous=NORMAL`. On Postgres each commit waits for the disk.
+
+mod continuations;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -33,11 +35,13 @@ async fn main() -> Result<()> {
         let options = ServerOptions::new().durable(true);
         let server = (engine == "postgres").then(|| PostgresServer::start(&options));
         let server = server.as_ref();
-        for section in selected(&["transactions", "signals", "sleepers"]) {
+        for section in selected(&["transactions", "signals", "sleepers", "continuations"]) {
             match (section, server) {
                 ("transactions", _) => transactions(engine, server).await?,
                 ("signals", None) => signals::<Sqlite>(engine, server).await?,
                 ("signals", _) => signals::<Postgres>(engine, server).await?,
+                ("continuations", None) => continuations::compare::<Sqlite>(engine, server).await?,
+                ("continuations", _) => continuations::compare::<Postgres>(engine, server).await?,
                 (_, None) => sleepers::<Sqlite>(engine, server).await?,
                 _ => sleepers::<Postgres>(engine, server).await?,
             }
