@@ -217,8 +217,11 @@ impl Harness for PostgresHarness {
     }
 
     async fn bookkeeping(&self) -> Vec<(String, i64)> {
+        // A kept job needs its row in `requeued_runs`, so that its original id still finds it.
         let counts = "SELECT tablename::text, (xpath('//count/text()', query_to_xml(
-                format('SELECT count(*) FROM alkstore.%I', tablename), false, false, '')))[1]::text::bigint
+                format('SELECT count(*) FROM alkstore.%I %s', tablename, CASE tablename
+                    WHEN 'requeued_runs' THEN 'WHERE job NOT IN (SELECT id FROM alkstore.done_jobs)' END),
+                false, false, '')))[1]::text::bigint
             FROM pg_tables WHERE schemaname = 'alkstore' AND tablename <> ALL ($1::text::name[])";
         let mut connection = PgConnection::connect(&self.url()).await.unwrap();
         let counts = sqlx::query_as(counts).bind(LASTING);
