@@ -286,8 +286,8 @@ impl Postgres {
     }
 }
 
-/// Returns `true` if releases without workflow control would mishandle this record. Storing a
-/// policy makes its own check.
+/// Returns `true` if releases without workflow control would mishandle this record. Policies are
+/// covered by a trigger.
 fn needs_run_control(record: &Record) -> bool {
     match record {
         Record::ExtendedJob(job) => {

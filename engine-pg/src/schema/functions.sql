@@ -1497,10 +1497,12 @@ CREATE OR REPLACE FUNCTION {schema}.forget_run(now bigint, this bigint) RETURNS 
 DECLARE
     joins bigint[];
 BEGIN
-    -- Use one statement, because dying or being requeued moves the job between tables.
+    -- Use one statement, because dying or being requeued moves the job between tables. Ordering a
+    -- range favours the primary key over another index that merely contains `id`.
     IF (
-        SELECT coalesce((SELECT true FROM {schema}.jobs WHERE id = job), (SELECT true FROM {schema}.dead_jobs WHERE id = job),
-            (SELECT true FROM {schema}.done_jobs WHERE id = job))
+        SELECT coalesce((SELECT true FROM {schema}.jobs WHERE id = job),
+            (SELECT true FROM {schema}.dead_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1),
+            (SELECT true FROM {schema}.done_jobs WHERE id BETWEEN job AND job ORDER BY id LIMIT 1))
         FROM coalesce((SELECT job FROM {schema}.requeued_runs WHERE id = this), this) AS job
     ) THEN
         RETURN false;
@@ -1593,6 +1595,7 @@ END
 -- `kept` (done or cancelled), or null if there is no such job.
 --
 -- STABLE gives all lookups one snapshot, so that we can't miss a job that moves between tables.
+-- See `forget_run` for the ranges.
 CREATE OR REPLACE FUNCTION {schema}.find_run(
     now bigint, of_queue text, address bigint, OUT workflow_id bigint, OUT job_id bigint, OUT state text
 ) LANGUAGE plpgsql STABLE {generic_planner} AS {quote}
@@ -1636,7 +1639,10 @@ END
 CREATE OR REPLACE FUNCTION {schema}.link_dead_job(job bigint) RETURNS void LANGUAGE plpgsql AS {quote}
 BEGIN
     UPDATE {schema}.dead_jobs SET run_id = id
-    WHERE id = (SELECT id FROM {schema}.dead_jobs WHERE id = job AND run_id IS NULL FOR NO KEY UPDATE SKIP LOCKED);
+    WHERE ctid = (
+        SELECT ctid FROM {schema}.dead_jobs WHERE id BETWEEN job AND job AND run_id IS NULL ORDER BY id LIMIT 1
+        FOR NO KEY UPDATE SKIP LOCKED
+    );
 END
 {quote};
 
@@ -1744,7 +1750,6 @@ BEGIN
     DELETE FROM {schema}.workflow_policies WHERE queue = of_queue;
     IF priority IS NOT NULL OR frees_group THEN
         INSERT INTO {schema}.workflow_policies VALUES (of_queue, priority, frees_group);
-        PERFORM {schema}.require_run_control();
     END IF;
     RETURN true;
 END

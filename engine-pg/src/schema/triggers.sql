@@ -74,6 +74,9 @@ CREATE OR REPLACE TRIGGER death_notices_added AFTER INSERT ON {schema}.death_not
 CREATE OR REPLACE TRIGGER group_rate_added AFTER INSERT ON {schema}.group_rates
     FOR EACH ROW WHEN ({schema}.fires_triggers())
     EXECUTE FUNCTION {schema}.raise_version(20);
+CREATE OR REPLACE TRIGGER workflow_policy_added AFTER INSERT ON {schema}.workflow_policies
+    FOR EACH ROW WHEN ({schema}.fires_triggers())
+    EXECUTE FUNCTION {schema}.raise_version(25);
 
 -- These raise it in the application's transactions, so they only lock the version row at commit.
 CREATE CONSTRAINT TRIGGER first_group AFTER INSERT ON {schema}.group_checks INITIALLY DEFERRED

@@ -56,6 +56,30 @@ ALTER TABLE {schema}.requeued_runs ADD COLUMN IF NOT EXISTS plain_job bigint;
 CREATE INDEX IF NOT EXISTS dead_jobs_keys ON {schema}.dead_jobs (hashtextextended(unique_key, hashtextextended(queue, 0)), (id + 0))
     WHERE num_nonnulls(unique_key) = 1;
 CREATE INDEX IF NOT EXISTS done_jobs_cancelled ON {schema}.done_jobs (hashtextextended(queue, 0), kept_until, id) WHERE is_cancelled;
+CREATE TABLE IF NOT EXISTS {schema}.workflow_policies (
+    queue text COLLATE "C" NOT NULL,
+    resume_priority bigint,
+    free_group_on_wait boolean NOT NULL,
+    PRIMARY KEY (queue)
+) WITH (vacuum_truncate = false);
+
+-- A role that may use the jobs may use this table too.
+DO {quote}
+DECLARE
+    granted record;
+BEGIN
+    FOR granted IN
+        SELECT DISTINCT privilege_type AS privilege,
+            CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END AS role
+        FROM pg_class CROSS JOIN LATERAL aclexplode(relacl)
+        WHERE relname = 'jobs'
+            AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name})
+    LOOP
+        EXECUTE format('GRANT %1$s ON %2$I.workflow_policies TO %3$s',
+            granted.privilege, {name}, granted.role);
+    END LOOP;
+END
+{quote};
 
 {function mark_groups}
 {function open_groups}

@@ -39,31 +39,6 @@ BEGIN
 END
 {quote};
 
-CREATE TABLE IF NOT EXISTS {schema}.workflow_policies (
-    queue text COLLATE "C" NOT NULL,
-    resume_priority bigint,
-    free_group_on_wait boolean NOT NULL,
-    PRIMARY KEY (queue)
-) WITH (vacuum_truncate = false);
-
--- A role that may use the jobs may use this table too.
-DO {quote}
-DECLARE
-    granted record;
-BEGIN
-    FOR granted IN
-        SELECT DISTINCT privilege_type AS privilege,
-            CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END AS role
-        FROM pg_class CROSS JOIN LATERAL aclexplode(relacl)
-        WHERE relname = 'jobs'
-            AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {name})
-    LOOP
-        EXECUTE format('GRANT %1$s ON %2$I.workflow_policies TO %3$s',
-            granted.privilege, {name}, granted.role);
-    END LOOP;
-END
-{quote};
-
 {function require_run_control}
 {function release_joins}
 {function store_signal}
