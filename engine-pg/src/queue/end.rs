@@ -119,6 +119,17 @@ pub(super) fn end(schema: &str, which: &str, how: End<'_>) -> String {
     text
 }
 
+/// Stores the jobs in the CTE `ended` as cancelled, if their policy keeps done jobs.
+pub(super) fn keep_cancelled(schema: &str, now: &str) -> String {
+    let kept_until = add_duration(now, "keep_done_s");
+    format!(
+        "INSERT INTO {schema}.done_jobs ({KEPT}, last_error, done_at, kept_until, is_cancelled)
+        SELECT {KEPT}, last_error, {now}, {kept_until}, true FROM (
+            SELECT *, (SELECT keep_done_s FROM {schema}.policies WHERE policies.queue = ended.queue) FROM ended OFFSET 0
+        ) AS with_policy WHERE CASE WHEN keep_done_s IS NOT NULL THEN (SELECT {schema}.require_run_control()) END"
+    )
+}
+
 /// Selects and locks up to `limit` expired jobs in queue `$2`, earliest expiry first. `more` is
 /// appended to the `WHERE` clause.
 pub(super) fn expired(schema: &str, columns: &str, more: &str, limit: i64) -> String {

@@ -111,7 +111,7 @@ pub(crate) fn expand_placeholders(sql: &str) -> String {
         ("{first_ready}", scans.first(JobIndex::Ready, "priority, run_at, id", "true", "search_limit")),
         ("{first_opened}", scans.first(JobIndex::Opened, "id, priority, opened_at, turn", "true", "search_limit")),
         ("{cancel_requested_at}", control::cancel_requested_at(schema)),
-        ("{keep_cancelled}", control::keep_cancelled(schema, "now")),
+        ("{keep_cancelled}", end::keep_cancelled(schema, "now")),
         ("{is_ready}", candidates::is_ready()),
     ];
     parts

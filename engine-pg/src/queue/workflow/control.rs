@@ -5,11 +5,11 @@ use alkstore::{CancelOutcome, Result};
 use sqlx::postgres::PgRow;
 
 use crate::Postgres;
-use crate::queue::end::{End, end, waking};
+use crate::queue::end::{End, end, keep_cancelled, waking};
 use crate::queue::lease::SETTLING;
 use crate::queue::policy::QueueKind;
-use crate::queue::row::{KEPT, REPLACEABLE};
-use crate::sql::{NOW, READ_NOW, SAME_NOW, add_duration, count, get};
+use crate::queue::row::REPLACEABLE;
+use crate::sql::{NOW, READ_NOW, SAME_NOW, count, get};
 use crate::statement::{Arguments, Scope, Statement, arguments, reborrow};
 
 const REQUESTING: &str = "requesting a cancellation";
@@ -85,17 +85,6 @@ pub(in crate::queue) fn cancel_requested_at(schema: &str) -> String {
             ) IS NULL THEN sent_at END
             FROM {schema}.signals AS request WHERE request.run_id = steps.run_id AND request.number < 0
             ORDER BY request.number DESC LIMIT 1)"
-    )
-}
-
-/// Stores the jobs in the CTE `ended` as cancelled, if their policy keeps done jobs.
-pub(in crate::queue) fn keep_cancelled(schema: &str, now: &str) -> String {
-    let kept_until = add_duration(now, "keep_done_s");
-    format!(
-        "INSERT INTO {schema}.done_jobs ({KEPT}, last_error, done_at, kept_until, is_cancelled)
-        SELECT {KEPT}, last_error, {now}, {kept_until}, true FROM (
-            SELECT *, (SELECT keep_done_s FROM {schema}.policies WHERE policies.queue = ended.queue) FROM ended OFFSET 0
-        ) AS with_policy WHERE CASE WHEN keep_done_s IS NOT NULL THEN (SELECT {schema}.require_run_control()) END"
     )
 }
 
