@@ -121,10 +121,9 @@ pub(super) async fn a_workflow_outside_its_group_is_never_stranded<H: Harness>(h
         assert_eq!(runs.job(expiring).await.state, JobState::Dead);
         runs.pay(ids[1], 5).await;
         runs.pay(ids[2], 5).await;
-        assert_eq!(
-            runs.store.engine().next_ready("runs").await.unwrap(),
-            Some(NOW)
-        );
+        // An engine may answer with a short polling interval, in case the ready job is locked.
+        let next = runs.store.engine().next_ready("runs").await.unwrap();
+        assert!(next.is_some_and(|next| next <= SECOND / 10), "{next:?}");
         assert_eq!(runs.done(&worker, NOW).await, at_once);
         assert_eq!(runs.done(&worker, 23 * HOUR - SECOND).await, 2 - at_once);
         assert_eq!(runs.done(&worker, SECOND).await, 1);
