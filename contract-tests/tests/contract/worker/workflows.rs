@@ -58,3 +58,28 @@ async fn a_running_worker_reports_unconsumed_signals() {
     assert_eq!(running.await.unwrap().unwrap().unconsumed_signals, 3);
     assert_eq!(warnings.0.load(Ordering::SeqCst), 3);
 }
+
+/// The failure isn't stored, so the job must survive for the next worker to retry or compensate.
+#[tokio::test(start_paused = true)]
+async fn a_try_that_fails_permanently_during_shutdown_is_released() {
+    let store = process(&Database::on_tokio_time()).boxed();
+    let jobs = store
+        .queue("work", QueueOpts::default())
+        .unwrap()
+        .typed::<i64>();
+    let id = jobs.job(&1).send().await.unwrap();
+    let stop = StopToken::new();
+    let worker = store
+        .worker("w", stop.clone())
+        .handle(jobs.slots(1), async |run, _| {
+            let book = async || {
+                run.state.cancel();
+                run.cancel.cancelled().await;
+                Err::<(), _>(Failure::permanent("aborted"))
+            };
+            run.try_step("book", StepRetry::attempts(1), book).await?
+        });
+    let summary = worker.run(stop).await.unwrap();
+    assert_eq!((summary.released, summary.dead), (1, 0));
+    assert_eq!(jobs.workflow(id).steps().await.unwrap(), []);
+}

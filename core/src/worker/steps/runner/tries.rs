@@ -32,9 +32,10 @@ impl<E: Engine> WorkflowRunner<E> {
     ) -> Result<Failure, StepError> {
         let name = step.name;
         // The body may have failed only because we told it to stop, for example during a deploy.
-        // That mustn't make the workflow compensate.
+        // That mustn't make the workflow compensate. Keep only the message, because a permanent
+        // failure would kill the job.
         if self.claimed.token().is_cancelled() {
-            return Err(self.end_with(in_step(name, failure)));
+            return Err(self.end_with(in_step(name, failure.message().into())));
         }
         let failed = FailedTries::new(step.failed_tries.saturating_add(1), &failure);
         let value = encode(name, &failed)?;
