@@ -1532,11 +1532,12 @@ BEGIN
     ELSIF NOT is_told THEN
         UPDATE {schema}.jobs SET run_id = this WHERE id = its_job;
     ELSE
+        -- With `id = its_job`, a plan made for an empty table could scan another index that contains `id`.
         UPDATE {schema}.dead_jobs SET run_id = this
-        WHERE id = (SELECT id FROM {schema}.dead_jobs WHERE id = its_job FOR NO KEY UPDATE SKIP LOCKED);
+        WHERE ctid = (SELECT ctid FROM {schema}.dead_jobs WHERE id BETWEEN its_job AND its_job ORDER BY id LIMIT 1 FOR NO KEY UPDATE SKIP LOCKED);
         IF NOT FOUND THEN
             UPDATE {schema}.done_jobs SET run_id = this
-            WHERE id = (SELECT id FROM {schema}.done_jobs WHERE id = its_job FOR NO KEY UPDATE SKIP LOCKED);
+            WHERE ctid = (SELECT ctid FROM {schema}.done_jobs WHERE id BETWEEN its_job AND its_job ORDER BY id LIMIT 1 FOR NO KEY UPDATE SKIP LOCKED);
         END IF;
         IF NOT FOUND THEN
             RETURN {schema}.forget_run(now, this);

@@ -351,7 +351,11 @@ CREATE TABLE {schema}.group_checks (
     first_place bigint,
     PRIMARY KEY (queue, group_key, due_at, id)
 ) WITH (vacuum_truncate = false);
-CREATE INDEX group_checks_due ON {schema}.group_checks (hashtextextended(queue, 0), due_at, id);
+-- After a vacuum finds the table empty, a full scan of the wrong index looks free to the planner.
+-- The condition keeps lookups by name off this index. Including `queue` allows index-only scans, for
+-- which lookups by hash would otherwise prefer the primary key.
+CREATE INDEX group_checks_due ON {schema}.group_checks (hashtextextended(queue, 0), due_at, id) INCLUDE (queue)
+    WHERE hashtextextended(queue, 0) IS NOT NULL;
 
 -- State that lets claims skip dead tuples while an old snapshot prevents vacuuming. See
 -- `claim_bounded` and `mark_groups`.

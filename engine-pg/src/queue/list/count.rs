@@ -137,7 +137,7 @@ fn count_policy_jobs(schema: &str) -> Statement {
         "done_jobs WHERE queue = name AND kept_until > {NOW} AND is_cancelled IS NOT TRUE"
     ));
     let cancelled = up_to(format!(
-        "done_jobs WHERE {same_hash} AND kept_until > {NOW} AND is_cancelled"
+        "done_jobs WHERE {same_hash} AND kept_until > {NOW} AND is_cancelled ORDER BY kept_until, id"
     ));
     let rejoining = unblocked::workflows(
         schema,

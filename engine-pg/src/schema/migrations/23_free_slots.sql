@@ -49,6 +49,9 @@ CREATE INDEX IF NOT EXISTS jobs_opened ON {schema}.jobs (hashtextextended(coales
 CREATE INDEX IF NOT EXISTS unique_keys_due ON {schema}.unique_keys (hashtextextended(queue, 0), coalesce(free_at, 0))
     WHERE num_nonnulls(free_at) = 1;
 CREATE INDEX IF NOT EXISTS offsets_by_key ON {schema}.offsets (consumer) WHERE by_key;
+DROP INDEX {schema}.group_checks_due;
+CREATE INDEX group_checks_due ON {schema}.group_checks (hashtextextended(queue, 0), due_at, id) INCLUDE (queue)
+    WHERE hashtextextended(queue, 0) IS NOT NULL;
 
 -- Migration 25 needs these. Adding them here means that an upgrade locks the job tables only once.
 ALTER TABLE {schema}.done_jobs ADD COLUMN IF NOT EXISTS is_cancelled boolean;

@@ -65,6 +65,7 @@ GRANT EXECUTE ON FUNCTION {schema}.require_run_control(), {schema}.release_joins
 {function suspend_run}
 {function send_signal}
 {function forget_run}
+{function follow_run}
 {function set_queue_policy}
 
 ALTER TABLE {schema}.schema_version ALTER revision SET DEFAULT 25;

@@ -13,7 +13,7 @@ use alkstore_postgres::PostgresOptions;
 use meter::{Costs, Meter};
 use operations::{Client, Connections, OPERATIONS};
 
-/// Defines the procedures `add_bulk` and `add_ready`.
+/// Defines the procedures `add_bulk`, `add_ready` and `delete_work`.
 const BULK: &str = include_str!("unrelated/bulk.sql");
 
 /// With the application's settings, Postgres considers caching a statement's plan on its sixth
@@ -26,11 +26,20 @@ const TRIES: usize = 8;
 
 /// A name, the SQL that runs before plans are cached and the bulk data arrives, and the number of
 /// warm-up rounds. To save time, only the history most prone to sequential scans gets all rounds.
-const HISTORIES: [(&str, &[&str], usize); 4] = [
+const HISTORIES: [(&str, &[&str], usize); 5] = [
     (
         "analyzed while empty",
         &["VACUUM ANALYZE"],
         ROUNDS_TO_CACHE_PLANS,
+    ),
+    (
+        "analyzed after being emptied",
+        &[
+            "CALL add_bulk(1, 1)",
+            "CALL delete_work()",
+            "VACUUM ANALYZE",
+        ],
+        1,
     ),
     ("no statistics", &[], 1),
     (

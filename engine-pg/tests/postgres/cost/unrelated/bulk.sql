@@ -8,6 +8,26 @@ CREATE PROCEDURE add_ready(jobs int) LANGUAGE sql AS $$
     SELECT 'other', 0, n, n, 3, 300, 5, '0' FROM generate_series(1, jobs) AS n;
 $$;
 
+-- Leaves tables with pages but no rows, which the planner costs differently from new ones.
+CREATE PROCEDURE delete_work() LANGUAGE sql AS $$
+    DELETE FROM alkstore.jobs;
+    DELETE FROM alkstore.dead_jobs;
+    DELETE FROM alkstore.done_jobs;
+    DELETE FROM alkstore.unique_keys;
+    DELETE FROM alkstore.next_runs;
+    DELETE FROM alkstore.rated_groups;
+    DELETE FROM alkstore.fan_ins;
+    DELETE FROM alkstore.ended_members;
+    DELETE FROM alkstore.steps;
+    DELETE FROM alkstore.signals;
+    DELETE FROM alkstore.requeued_runs;
+    DELETE FROM alkstore.events;
+    DELETE FROM alkstore.staged_events;
+    DELETE FROM alkstore.locks;
+    DELETE FROM alkstore.schedules;
+    DELETE FROM alkstore.group_checks;
+$$;
+
 -- Adds one row of every kind for each number in the range. The kinds are interleaved, so that a scan
 -- of any one kind touches many pages.
 CREATE PROCEDURE add_bulk(first int, last int) LANGUAGE plpgsql SET search_path = alkstore, public AS $$
