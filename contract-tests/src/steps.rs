@@ -91,6 +91,7 @@ alkstore_macros::cases! {
     #[needs(RunControl)] a_cancellation_reaches_all_descendants,
     #[needs(RunControl)] a_cancelled_workflow_is_neither_done_nor_dead,
     #[needs(RunControl)] a_failed_clean_up_is_retried,
+    #[needs(RunControl)] renaming_a_cancelled_wait_does_not_undo_the_cancellation,
     #[needs(RunControl)] only_an_unstarted_job_is_cancelled_at_once,
     #[needs(RunControl)] a_continuation_updates_its_job_in_place,
     #[needs(RunControl)] a_continuation_keeps_its_fan_in_and_cancellation,

@@ -107,13 +107,17 @@ pub(crate) fn ended(destination: &str, outcome: &'static str, took: Duration) {
     let _ = outcome;
 }
 
-/// Counts the signals that a finished workflow never received.
-pub(crate) fn unconsumed_signals(queue: &str, signals: u64) {
+/// Logs and counts the signals that a finished workflow never received.
+pub(crate) fn unconsumed_signals(queue: &str, workflow: i64, signals: u64) {
+    tracing::warn!(
+        queue,
+        workflow,
+        signals,
+        "a workflow finished with unconsumed signals"
+    );
     #[cfg(feature = "metrics")]
     metrics::counter!("alkstore_unconsumed_signals_total", "destination" => queue.to_owned())
         .increment(signals);
-    #[cfg(not(feature = "metrics"))]
-    let _ = (queue, signals);
 }
 
 fn record(name: &'static str, destination: &str, time: Duration) {

@@ -14,11 +14,12 @@ use super::run::encode_signal;
 use crate::engine::run::lacks_run_control;
 use crate::engine::{
     CancelOutcome, CancelTarget, Engine, Job, NewSignal, RunAddress, RunIds, Scope, Step, Topic,
+    only,
 };
 use crate::error::Result;
 use crate::faults::Write;
-use crate::name;
 use crate::tx::{HasConnection, Tx};
+use crate::{name, telemetry};
 
 /// A signal's name and the type of its value. Declare it once for both the sender and the workflow.
 ///
@@ -234,15 +235,29 @@ impl<E: Engine> Workflow<E> {
     /// request is passed on to the workflow's children. Steps and backoffs are never interrupted,
     /// so a workflow with no wait left completes normally.
     ///
-    /// Only one wait fails, however often you call this, so a repeated request can't interrupt the
+    /// At most one wait fails per continuation, so a repeated request can't interrupt the
     /// clean-up. An unclaimed job that hasn't started any step or wait is cancelled immediately.
     ///
     /// # Errors
     ///
     /// See [`Workflow`].
     pub async fn request_cancel(&self) -> Result<CancelOutcome> {
-        let call = pin!(self.request_cancel_in(self.queue.engine_if_open()?, Scope::AutoCommit));
-        self.queue.store.with_fault_point(Write::Cancel, call).await
+        let engine = self.queue.engine_if_open()?;
+        let Some(RunIds { run_id, .. }) = self.locate(engine, Scope::AutoCommit).await? else {
+            return Ok(CancelOutcome::NotFound);
+        };
+        // If the job is cancelled at once, no worker will report its signals.
+        let signals = only(engine.count_signals(&[run_id]).await?.into())?;
+        let call = pin!(self.request_cancel_in(engine, Scope::AutoCommit));
+        let outcome = self
+            .queue
+            .store
+            .with_fault_point(Write::Cancel, call)
+            .await?;
+        if outcome == CancelOutcome::Cancelled && signals > 0 {
+            telemetry::unconsumed_signals(self.queue.name(), run_id, signals);
+        }
+        Ok(outcome)
     }
 
     /// Like [`Workflow::request_cancel`], but as part of a transaction.

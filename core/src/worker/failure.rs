@@ -127,7 +127,7 @@ impl Failure {
     /// Returns `true` if a wait failed because of
     /// [`Workflow::request_cancel`](crate::Workflow::request_cancel).
     ///
-    /// After cleaning up, return the error to end the workflow as cancelled.
+    /// After cleaning up, return the error unchanged to end the workflow as cancelled.
     ///
     /// ```
     /// # use alkstore::worker::{Attempt, Failure};

@@ -34,15 +34,7 @@ pub(super) async fn count_unconsumed<E: Engine>(shared: &Shared<E>, jobs: &[Arc<
 pub(super) fn report_unconsumed<E: Engine>(shared: &Shared<E>, claimed: &ClaimedJob) {
     let signals = claimed.unconsumed_signals.load(Ordering::Relaxed);
     if signals > 0 {
-        let queue = &claimed.job.queue;
-        let workflow = claimed.job.run_or_own_id();
-        tracing::warn!(
-            queue,
-            workflow,
-            signals,
-            "a workflow finished with unconsumed signals"
-        );
-        telemetry::unconsumed_signals(queue, signals);
+        telemetry::unconsumed_signals(&claimed.job.queue, claimed.job.run_or_own_id(), signals);
         shared.counters.add_unconsumed_signals(signals);
     }
 }

@@ -50,8 +50,9 @@ struct State {
     halt: Option<Halt>,
     /// Why the first unfinished step last failed.
     blocking_failure: Option<Failure>,
-    /// The error that a cancelled wait has returned to the handler.
-    cancellation: Option<Failure>,
+    /// The name of a wait that is stored as cancelled, until the replay reaches it.
+    cancelled_wait: Option<String>,
+    has_returned_cancellation: bool,
     /// The fan-ins of the joins that may still have live children.
     fan_ins: Vec<i64>,
     /// Dropped when the attempt ends, which wakes any task still waiting in a halted step.
@@ -180,6 +181,9 @@ impl ReplayState {
             let is_joined = step.kind == StepKind::Join
                 && step.ended_at.is_some_and(|at| Some(at) < step.deadline);
             state.fan_ins.extend(step.fan_in.filter(|_| !is_joined));
+            if step.kind == StepKind::Cancelled {
+                state.cancelled_wait = Some(step.name.clone());
+            }
             let name = state.name(&step.name, called_as(&step));
             name.stored.push_back(step);
         }
@@ -244,8 +248,9 @@ fn called_as(step: &Step) -> StepKind {
 
 impl State {
     fn cancel(&mut self, name: &str) -> Failure {
-        let error = failure(name, &"the workflow was cancelled").into_cancelled();
-        self.cancellation.insert(error).clone()
+        self.cancelled_wait = None;
+        self.has_returned_cancellation = true;
+        failure(name, &"the workflow was cancelled").into_cancelled()
     }
 
     fn name(&mut self, name: &str, kind: StepKind) -> &mut NameEntry {
@@ -324,6 +329,17 @@ impl<'s> StepGuard<'s> {
                 return refuse("the values of the run have reached 16 MiB");
             }
             None => {}
+        }
+        // After a deploy has renamed the cancelled wait, the workflow would otherwise carry on as
+        // if it had never been cancelled.
+        if let Some(cancelled) = state
+            .cancelled_wait
+            .as_ref()
+            .filter(|_| self.kind != StepKind::Step)
+        {
+            return refuse(&format!(
+                "the workflow was cancelled at {cancelled:?}, which the handler must reach before any new wait"
+            ));
         }
         Ok(Lookup::Open(self))
     }

@@ -96,19 +96,14 @@ impl ReplayState {
         }
     }
 
-    /// Adding context to a failure turns it into an ordinary one with a longer text. So we compare
-    /// it with what the steps returned, instead of relying on its kind.
     fn verdict_for_failure(&self, failure: Failure) -> Verdict {
         let state = &mut *locked(&self.state);
-        let wraps = |cause: &Failure| failure.message().contains(cause.message());
-        // A failed clean-up step must be retried, even if the error also quotes the cancellation.
-        let is_step_failure = state.blocking_failure.as_ref().is_some_and(wraps);
-        if !failure.is_permanent()
-            && !is_step_failure
-            && state.cancellation.as_ref().is_some_and(wraps)
-        {
+        // An error that merely quotes the cancellation may be about a failed clean-up.
+        if failure.is_cancelled() && state.has_returned_cancellation {
             return Verdict::Cancelled;
         }
+        // Adding context turns a permanent failure into an ordinary one with a longer text.
+        let wraps = |cause: &Failure| failure.message().contains(cause.message());
         Verdict::Returned(Err(
             match state.blocking_failure.take().filter(Failure::is_permanent) {
                 Some(cause) if wraps(&cause) => Failure::permanent(failure),
