@@ -102,6 +102,7 @@ alkstore_macros::cases! {
     #[needs(RunControl)] a_resumed_workflow_can_overtake_the_backlog,
     #[needs(RunControl)] a_wait_can_free_its_place_in_the_group,
     #[needs(RunControl)] a_workflow_outside_its_group_is_never_stranded,
+    #[needs(RunControl)] with_both_options_a_workflow_overtakes_its_groups_backlog,
     #[needs(RunControl)] backoffs_and_keyed_events_keep_their_place,
     #[needs(RunControl)] workflow_control_survives_a_copy,
     a_plain_requeue_stays_plain_in_a_copy,

@@ -163,14 +163,14 @@ impl Work<'_> {
                 state => state == JobState::Processing,
             });
             let room = self.room_by_rate(jobs).min(limit - count(open));
-            turns.extend((0..room).zip(self.line(jobs)));
+            turns.extend((0..room).zip(self.line(jobs, policy)));
         }
         turns.sort_unstable();
         turns.into_iter().map(|(_, (_, id))| id).collect()
     }
 
     /// Returns place and id of the jobs that have joined a group and wait, in their order.
-    fn line(&self, jobs: &[&Job]) -> Vec<(i64, i64)> {
+    fn line(&self, jobs: &[&Job], policy: Policy) -> Vec<(i64, i64)> {
         let rules = self.rules;
         let first_id = |job: &Job| {
             job.place
@@ -193,6 +193,7 @@ impl Work<'_> {
             let joined = match rules.fault {
                 Some(Fault::GroupsOpenByPriority) => !job.priority,
                 _ if is_delayed => job.run_at,
+                _ if policy.free_group_on_wait && policy.resume_priority.is_some() => i64::MAX,
                 _ => latest,
             };
             line.push((joined, (first_id(job).unwrap_or(job.id), job.id)));

@@ -87,6 +87,22 @@ pub(super) async fn a_wait_can_free_its_place_in_the_group<H: Harness>(h: &H) {
     runs.assert_tidy(h).await;
 }
 
+// Guarantees: WC9
+pub(super) async fn with_both_options_a_workflow_overtakes_its_groups_backlog<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    runs.set_policy(freeing_groups().resume_priority(1)).await;
+    let id = runs.send_grouped(1).await;
+    runs.done(&runs.worker(await_payment), NOW).await;
+    runs.send_grouped(2).await;
+    runs.send_grouped(3).await;
+    let blocker = runs.queue.claim_one("w").await.unwrap().unwrap();
+    runs.clock.advance(10 * SECOND);
+    runs.pay(id, 5).await;
+    assert!(runs.queue.claim_one("w").await.unwrap().is_none());
+    assert!(blocker.ack().await.unwrap());
+    assert_eq!(runs.queue.claim_one("w").await.unwrap().unwrap().id, id);
+}
+
 /// A workflow that has freed its place can expire or be deleted. It still resumes on a signal or at
 /// its deadline after the policy has changed, and obeys its group's rate.
 // Guarantees: WC9

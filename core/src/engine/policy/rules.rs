@@ -172,6 +172,9 @@ impl Policy {
     /// the back of the group like a delayed job, and resumes once the group has room. A workflow
     /// still keeps its place during a retry backoff, and in the queue of a by-key consumer.
     ///
+    /// If [`Policy::resume_priority()`] is set too, a group admits resumed workflows, and other
+    /// delayed jobs that are due, before its backlog.
+    ///
     /// ```
     /// let per_tenant = alkstore::Policy::default().group_limit(5).free_group_on_wait();
     /// ```

@@ -180,8 +180,10 @@ async fn next_jobs(
     let mut jobs = conn.rows(UNDELAYED, &first, read).await?;
     if next_delayed_at.is_some() {
         // Make join times monotonic, so that sorting keeps enqueue order even if the clock went
-        // back.
-        let mut latest = IMMEDIATELY;
+        // back. A workflow that has freed its place rejoins as a delayed job, so its priority
+        // requires that delayed jobs go first.
+        let delayed_first = policy.free_group_on_wait && policy.resume_priority.is_some();
+        let mut latest = if delayed_first { i64::MAX } else { IMMEDIATELY };
         for job in &mut jobs {
             latest = latest.max(job.joined_at);
             job.joined_at = latest;
