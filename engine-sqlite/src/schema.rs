@@ -147,7 +147,8 @@ fn is_own_name(name: &str) -> bool {
     name.starts_with("__alkstore_") && words.any(|word| word == name)
 }
 
-/// An addition may use a function or collation that only the application's connections have.
+/// Explains why an application's index or trigger couldn't be recreated. It may use a function or
+/// collation that only the application's connections have.
 fn not_recreated(sql: &str, error: &rusqlite::Error) -> rusqlite::Error {
     let generic = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_ERROR);
     let message = format!(

@@ -132,7 +132,7 @@ pub struct Job {
     /// When a done or cancelled job finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub done_at: Option<i64>,
-    /// When such a job's retention ends. From then on, reads no longer return it.
+    /// When a done or cancelled job's retention ends. Reads no longer return the job after that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_until: Option<i64>,
     /// The [fan-in](crate::FanIn::id) of which a live job is a member.

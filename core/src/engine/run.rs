@@ -32,7 +32,7 @@ pub enum StepKind {
     /// An unfinished [`Attempt::try_step`](crate::worker::Attempt::try_step), whose next try is due
     /// at the deadline. The value is an object with the number of `tries` and the last `error`.
     Retry,
-    /// A `try_step` that has failed for good. The value has the same form as for `Retry`.
+    /// A `try_step` that has no tries left. The value has the same form as for `Retry`.
     Failed,
     /// A wait that was ended by a cancellation request. The value is the wait's original kind.
     Cancelled,
