@@ -7,7 +7,8 @@ use alkstore_contract_tests::postgres_server::{Mode, PostgresServer, Proxy, Serv
 use alkstore_postgres::{Postgres, PostgresOptions};
 
 use crate::support::{
-    assert_faster_than, database, enqueue, eventually, open, open_migrated, open_with, queue, soon,
+    assert_each_faster_than, assert_faster_than, database, enqueue, eventually, open,
+    open_migrated, open_with, queue, soon,
 };
 
 /// Returns options whose re-read interval cannot hide a lost wake.
@@ -120,19 +121,18 @@ async fn the_store_recovers_within_two_seconds_of_a_restart() {
     let Some(server) = PostgresServer::start_or_skip(&ServerOptions::new()) else {
         return;
     };
-    let database = server.create_database();
-    let store = open_with(&database, wakes_only()).await;
-    let mut wakes = store.listen("channel").await.unwrap();
-    let mut events = store
-        .stream("stream")
-        .unwrap()
-        .subscribe("c")
-        .await
-        .unwrap();
-    let mut round = 0;
-    for how in [Stop::Fast, Stop::Immediate, Stop::Kill] {
-        assert_faster_than(Duration::from_secs(2), async || {
-            round += 1;
+    assert_each_faster_than(Duration::from_secs(2), async || {
+        let mut times = Vec::new();
+        let database = server.create_database();
+        let store = open_with(&database, wakes_only()).await;
+        let mut wakes = store.listen("channel").await.unwrap();
+        let mut events = store
+            .stream("stream")
+            .unwrap()
+            .subscribe("c")
+            .await
+            .unwrap();
+        for (round, how) in (1..).zip([Stop::Fast, Stop::Immediate, Stop::Kill]) {
             server.stop(how);
             let error = store
                 .stream("stream")
@@ -164,10 +164,11 @@ async fn the_store_recovers_within_two_seconds_of_a_restart() {
                 .unwrap();
             let transaction_time = started.elapsed();
             assert_eq!(soon(wakes.recv()).await.unwrap().channel(), "channel");
-            reconnect_time.max(transaction_time)
-        })
-        .await;
-    }
+            times.push(reconnect_time.max(transaction_time));
+        }
+        times
+    })
+    .await;
 }
 
 /// Opens a store whose listening session goes through a proxy.
@@ -183,20 +184,19 @@ async fn receivers_recover_from_a_network_failure() {
     let Some(server) = PostgresServer::start_or_skip(&ServerOptions::new()) else {
         return;
     };
-    let database = server.create_database();
-    let proxy = Proxy::to(server.address());
-    let store = open_with_proxy(&proxy, database.name(), &database.url()).await;
-    let mut wakes = store.listen("channel").await.unwrap();
-    let mut events = store
-        .stream("stream")
-        .unwrap()
-        .subscribe("c")
-        .await
-        .unwrap();
-    let mut round = 0;
-    for mode in [Mode::Silent, Mode::Cut, Mode::Silent] {
-        assert_faster_than(Duration::from_secs(2), async || {
-            round += 1;
+    assert_each_faster_than(Duration::from_secs(2), async || {
+        let mut times = Vec::new();
+        let database = server.create_database();
+        let proxy = Proxy::to(server.address());
+        let store = open_with_proxy(&proxy, database.name(), &database.url()).await;
+        let mut wakes = store.listen("channel").await.unwrap();
+        let mut events = store
+            .stream("stream")
+            .unwrap()
+            .subscribe("c")
+            .await
+            .unwrap();
+        for (round, mode) in (1..).zip([Mode::Silent, Mode::Cut, Mode::Silent]) {
             let served = proxy.served();
             proxy.set(mode);
             // Attempts to connect show that the loss was detected.
@@ -215,10 +215,11 @@ async fn receivers_recover_from_a_network_failure() {
             assert_eq!(event.payload_as::<i64>().unwrap(), round);
             store.notify("channel", &1).await.unwrap();
             assert_eq!(soon(wakes.recv()).await.unwrap().channel(), "channel");
-            reconnect_time
-        })
-        .await;
-    }
+            times.push(reconnect_time);
+        }
+        times
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -10,8 +10,8 @@ use sqlx::{Connection as _, Executor as _, PgConnection, PgPool};
 use tokio::time::timeout;
 
 use crate::support::{
-    assert_faster_than, database, enqueue, eventually, in_time, open, open_migrated,
-    open_transactions, poll_sql, queue, soon,
+    assert_each_faster_than, assert_faster_than, database, enqueue, eventually, in_time, open,
+    open_migrated, open_transactions, poll_sql, queue, soon,
 };
 
 /// A transaction of another process that holds locks.
@@ -78,98 +78,108 @@ fn payloads(database: &Database<'_>) -> String {
 
 #[tokio::test]
 async fn an_abandoned_publish_does_not_take_effect_later() {
-    let database = database();
-    open(&database).await;
-    let store = open_migrated(&database, short_timeout(500).pool(2)).await;
-    let stream = store.stream("stream").unwrap();
-    in_time(async || stream.publish(&9).await).await;
-    let holder = Holder::of_streams(&database).await;
-    for n in 0..4 {
-        if n % 2 == 0 {
-            assert_faster_than(Duration::from_millis(1500), async || {
+    assert_each_faster_than(Duration::from_millis(1500), async || {
+        let mut times = Vec::new();
+        let database = database();
+        open(&database).await;
+        let store = open_migrated(&database, short_timeout(500).pool(2)).await;
+        let stream = store.stream("stream").unwrap();
+        in_time(async || stream.publish(&9).await).await;
+        let holder = Holder::of_streams(&database).await;
+        for n in 0..4 {
+            if n % 2 == 0 {
                 let started = Instant::now();
                 let error = soon(stream.publish(&n)).await.unwrap_err();
                 assert!(error.is_transient(), "{error}");
-                started.elapsed()
-            })
-            .await;
-        } else {
-            timeout(Duration::from_millis(20), stream.publish(&n))
-                .await
-                .unwrap_err();
+                times.push(started.elapsed());
+            } else {
+                timeout(Duration::from_millis(20), stream.publish(&n))
+                    .await
+                    .unwrap_err();
+            }
+            assert!(sessions(&database) <= 2);
         }
-        assert!(sessions(&database) <= 2);
-    }
-    eventually(async || database.sql(WAITING) == "0").await;
-    holder.release().await;
-    assert!(in_time(async || stream.publish(&9).await).await >= 2);
-    assert_eq!(payloads(&database), "9");
+        eventually(async || database.sql(WAITING) == "0").await;
+        holder.release().await;
+        assert!(in_time(async || stream.publish(&9).await).await >= 2);
+        assert_eq!(payloads(&database), "9");
+        times
+    })
+    .await;
 }
 
 /// Its connection counts against the pool until then.
 #[tokio::test]
 async fn an_abandoned_statement_is_cancelled() {
-    for pool in [1, 2] {
-        let database = database();
-        open(&database).await;
-        let store = open_migrated(&database, short_timeout(500).pool(pool)).await;
-        hold_enqueues(&database);
-        let held = queue(&store, "held");
-        for n in 0..2 {
-            let opts = EnqueueOpts::default;
-            let error = soon(held.enqueue(&n, opts())).await.unwrap_err();
-            assert!(error.is_transient(), "{error}");
-            timeout(Duration::from_millis(30), held.enqueue(&n, opts()))
-                .await
-                .unwrap_err();
-            // A connection beside the pool cancels the statement.
-            assert!(sessions(&database) <= pool as usize + 1);
+    assert_each_faster_than(Duration::from_secs(4), async || {
+        let mut times = Vec::new();
+        for pool in [1, 2] {
+            let database = database();
+            open(&database).await;
+            let store = open_migrated(&database, short_timeout(500).pool(pool)).await;
+            hold_enqueues(&database);
+            let held = queue(&store, "held");
+            for n in 0..2 {
+                let opts = EnqueueOpts::default;
+                let error = soon(held.enqueue(&n, opts())).await.unwrap_err();
+                assert!(error.is_transient(), "{error}");
+                timeout(Duration::from_millis(30), held.enqueue(&n, opts()))
+                    .await
+                    .unwrap_err();
+                // A connection beside the pool cancels the statement.
+                assert!(sessions(&database) <= pool as usize + 1);
+            }
+            let abandoned = Instant::now();
+            // Without a cancel, the statement sleeps for an hour, even if its connection closes.
+            eventually(async || working(&database) == "0").await;
+            times.push(abandoned.elapsed());
+            assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "0");
+            let free = queue(&store, "free");
+            in_time(async || free.enqueue(&1, EnqueueOpts::default()).await).await;
         }
-        // Without a cancel, the statement would sleep for an hour, even if its connection closed.
-        eventually(async || working(&database) == "0").await;
-        assert_eq!(database.sql("SELECT count(*) FROM alkstore.jobs"), "0");
-        let free = queue(&store, "free");
-        in_time(async || free.enqueue(&1, EnqueueOpts::default()).await).await;
-    }
+        times
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn a_transaction_dropped_during_a_statement_frees_its_locks() {
-    let database = database();
-    let pool = PgPool::connect(&database.url()).await.unwrap();
-    let stores = [
-        open_migrated(&database, PostgresOptions::new().pool(1).listen(false)).await,
-        Store::new(PostgresOptions::new().over_pool(pool).await.unwrap()),
-        open_migrated(
-            &database,
-            PostgresOptions::new().listen(false).statement_cache(false),
-        )
-        .await,
-    ];
-    let other = open(&database).await;
-    let stream = |name| other.stream(name).unwrap();
-    stream("held").publish(&0).await.unwrap();
-    let holder = Holder::of_streams(&database).await;
-    for store in stores {
-        // Without a cancel, the rollback of a dropped transaction is given up after two seconds.
-        assert_faster_than(Duration::from_secs(2), async || {
+    // Without a cancel, the rollback of a dropped transaction is given up after two seconds.
+    assert_each_faster_than(Duration::from_secs(2), async || {
+        let mut times = Vec::new();
+        let database = database();
+        let pool = PgPool::connect(&database.url()).await.unwrap();
+        let stores = [
+            open_migrated(&database, PostgresOptions::new().pool(1).listen(false)).await,
+            Store::new(PostgresOptions::new().over_pool(pool).await.unwrap()),
+            open_migrated(
+                &database,
+                PostgresOptions::new().listen(false).statement_cache(false),
+            )
+            .await,
+        ];
+        let other = open(&database).await;
+        let stream = |name| other.stream(name).unwrap();
+        stream("held").publish(&0).await.unwrap();
+        let holder = Holder::of_streams(&database).await;
+        for store in stores {
             let mut tx = store.begin_tx().await.unwrap();
             tx.publish_tx("own", &1).await.unwrap();
             let publish = tx.publish_tx("held", &1);
             timeout(Duration::from_millis(50), publish)
                 .await
                 .unwrap_err();
-            drop(tx);
             let dropped = Instant::now();
+            drop(tx);
             soon(stream("own").publish(&2)).await.unwrap();
-            let took = dropped.elapsed();
+            times.push(dropped.elapsed());
             eventually(async || open_transactions(&database) == "1").await;
-            took
-        })
-        .await;
-    }
-    holder.release().await;
-    assert_eq!(stream("held").publish(&9).await.unwrap(), 2);
+        }
+        holder.release().await;
+        assert_eq!(stream("held").publish(&9).await.unwrap(), 2);
+        times
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -203,6 +203,24 @@ pub(crate) async fn assert_faster_than(
     panic!("every try took {limit:?} or more: {times:?}");
 }
 
+/// Asserts that each duration that `scenario` returns is less than `limit` in one of five tries.
+///
+/// The scenario must open its own store. Otherwise a retry could pass only because the first try
+/// had opened a connection or finished a cleanup.
+pub(crate) async fn assert_each_faster_than(
+    limit: Duration,
+    mut scenario: impl AsyncFnMut() -> Vec<Duration>,
+) {
+    let mut tries = Vec::new();
+    for _ in 0..5 {
+        tries.push(scenario().await);
+        if (0..tries[0].len()).all(|step| tries.iter().any(|times| times[step] < limit)) {
+            return;
+        }
+    }
+    panic!("a step took {limit:?} or more in every try: {tries:?}");
+}
+
 /// Waits until `done` returns `true`.
 pub(crate) async fn eventually<F: AsyncFnMut() -> bool>(mut done: F) {
     soon(async {

@@ -77,6 +77,25 @@ pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
     output.expect("the future is ready in time")
 }
 
+/// Asserts that all durations that `scenario` returns are less than `limit` in one of five tries.
+///
+/// A busy machine can delay one try, but a wait for the wrong timer delays all. The scenario must
+/// open its own store, so that every try starts from the same state.
+pub(crate) async fn assert_all_faster_than(
+    limit: Duration,
+    scenario: impl AsyncFn() -> Vec<Duration>,
+) {
+    let mut tries = Vec::new();
+    for _ in 0..5 {
+        let times = scenario().await;
+        if times.iter().all(|time| *time < limit) {
+            return;
+        }
+        tries.push(times);
+    }
+    panic!("every try had a step of {limit:?} or more: {tries:?}");
+}
+
 /// Returns the messages of the error and of all its sources.
 pub(crate) fn chain(error: &Error) -> String {
     let mut text = error.to_string();

@@ -10,45 +10,44 @@ use alkstore_sqlite::{Sqlite, SqliteOptions};
 use futures::future::poll_immediate;
 use sqlx::{Connection as _, Executor as _, SqliteConnection};
 
-use crate::support::{Files, PATIENCE, chain, long_timeout, short_timeout, soon};
+use crate::support::{
+    Files, PATIENCE, assert_all_faster_than, chain, long_timeout, short_timeout, soon,
+};
 
 const PLAIN: fn() -> EnqueueOpts = EnqueueOpts::default;
 
 #[tokio::test]
 async fn a_write_beside_a_tx_of_the_same_task_times_out() {
-    let files = Files::new();
-    let store = files.open_with(short_timeout()).await;
-    let queue = store.queue("q", QueueOpts::default()).expect("a queue");
-    let tx = store.begin_tx().await.expect("a transaction");
-    // A busy machine can delay one try, but the default timeout of five seconds would delay all.
-    soon(async {
-        loop {
-            let started = Instant::now();
-            let error = queue
-                .enqueue("x", PLAIN())
-                .await
-                .expect_err("the writer is held");
+    assert_all_faster_than(Duration::from_secs(2), async || {
+        let files = Files::new();
+        let store = files.open_with(short_timeout()).await;
+        let queue = store.queue("q", QueueOpts::default()).expect("a queue");
+        let tx = store.begin_tx().await.expect("a transaction");
+        let started = Instant::now();
+        let error = soon(queue.enqueue("x", PLAIN()))
+            .await
+            .expect_err("the writer is held");
+        assert!(error.is_transient(), "{error:?}");
+        assert!(
+            chain(&error).contains("if this task holds the Tx"),
+            "{}",
+            chain(&error)
+        );
+        let second = soon(store.begin_tx())
+            .await
+            .expect_err("the writer is held");
+        assert!(second.is_transient(), "{second:?}");
+        let timeouts = started.elapsed();
+        drop(tx);
+        // The rollback runs on another thread, and can take longer than the short timeout.
+        let dropped = Instant::now();
+        while let Err(error) = queue.enqueue("x", PLAIN()).await {
             assert!(error.is_transient(), "{error:?}");
-            assert!(
-                chain(&error).contains("if this task holds the Tx"),
-                "{}",
-                chain(&error)
-            );
-            let second = store.begin_tx().await.expect_err("the writer is held");
-            assert!(second.is_transient(), "{second:?}");
-            if started.elapsed() < Duration::from_secs(2) {
-                break;
-            }
+            assert!(dropped.elapsed() < PATIENCE, "{error:?}");
         }
+        vec![timeouts, dropped.elapsed()]
     })
     .await;
-    drop(tx);
-    // The rollback runs on another thread, and can take longer than the short timeout.
-    let dropped = Instant::now();
-    while let Err(error) = queue.enqueue("x", PLAIN()).await {
-        assert!(error.is_transient(), "{error:?}");
-        assert!(dropped.elapsed() < PATIENCE, "{error:?}");
-    }
 }
 
 #[tokio::test]
@@ -302,54 +301,68 @@ async fn concurrent_writers_and_transactions_all_succeed() {
 /// As in a `select!` whose other branch writes.
 #[tokio::test]
 async fn an_end_that_is_not_polled_delays_no_other_writer() {
-    let files = Files::new();
-    let store = files.open_with(long_timeout()).await;
-    let queue = store.queue("q", QueueOpts::default()).expect("a queue");
-    for commit in [true, false] {
-        let mut tx = store.begin_tx().await.expect("a transaction");
-        let id = tx
-            .enqueue_tx("q", EnqueueOpts::default().priority(7), "x")
-            .await;
-        let id = id.expect("enqueued");
-        let mut end: Pin<Box<dyn Future<Output = Result<()>>>> = if commit {
-            Box::pin(tx.commit())
-        } else {
-            Box::pin(tx.rollback())
-        };
-        let ended = poll_immediate(&mut end).await;
-        let enqueued = soon(queue.enqueue("x", PLAIN())).await;
-        enqueued.expect("the writer is free");
-        match ended {
-            Some(ended) => ended.expect("it ended at once"),
-            None => end.await.expect("it ended meanwhile"),
+    assert_all_faster_than(Duration::from_secs(2), async || {
+        let mut times = Vec::new();
+        let files = Files::new();
+        let store = files.open_with(long_timeout()).await;
+        let queue = store.queue("q", QueueOpts::default()).expect("a queue");
+        for commit in [true, false] {
+            let mut tx = store.begin_tx().await.expect("a transaction");
+            let id = tx
+                .enqueue_tx("q", EnqueueOpts::default().priority(7), "x")
+                .await;
+            let id = id.expect("enqueued");
+            let mut end: Pin<Box<dyn Future<Output = Result<()>>>> = if commit {
+                Box::pin(tx.commit())
+            } else {
+                Box::pin(tx.rollback())
+            };
+            let ended = poll_immediate(&mut end).await;
+            let started = Instant::now();
+            let enqueued = soon(queue.enqueue("x", PLAIN())).await;
+            times.push(started.elapsed());
+            enqueued.expect("the writer is free");
+            match ended {
+                Some(ended) => ended.expect("it ended at once"),
+                None => end.await.expect("it ended meanwhile"),
+            }
+            let found = queue.get_job(id).await.expect("read");
+            let of_tx = found.is_some_and(|job| job.priority == 7);
+            assert_eq!(of_tx, commit);
         }
-        let found = queue.get_job(id).await.expect("read");
-        let of_tx = found.is_some_and(|job| job.priority == 7);
-        assert_eq!(of_tx, commit);
-    }
+        times
+    })
+    .await;
 }
 
 /// As in a `select!` whose other branch writes.
 #[tokio::test]
 async fn a_begin_that_is_not_polled_delays_no_other_writer() {
-    let files = Files::new();
-    let store = files.open_with(long_timeout()).await;
-    let queue = store.queue("q", QueueOpts::default()).expect("a queue");
-    // The first transaction opens its connection; the later ones use it.
-    let mut waits = 0;
-    while waits < 3 {
-        let mut begin = Box::pin(store.begin_tx());
-        if poll_immediate(&mut begin).await.is_some() {
-            // The connection's thread was faster than this poll.
-            continue;
+    assert_all_faster_than(Duration::from_secs(1), async || {
+        let mut times = Vec::new();
+        let files = Files::new();
+        let store = files.open_with(long_timeout()).await;
+        let queue = store.queue("q", QueueOpts::default()).expect("a queue");
+        // The first transaction opens its connection; the later ones use it.
+        let mut waits = 0;
+        while waits < 3 {
+            let mut begin = Box::pin(store.begin_tx());
+            if poll_immediate(&mut begin).await.is_some() {
+                // The connection's thread was faster than this poll.
+                continue;
+            }
+            waits += 1;
+            let started = Instant::now();
+            let enqueued = soon(queue.enqueue("x", PLAIN())).await;
+            times.push(started.elapsed());
+            enqueued.expect("the writer is free");
+            let mut tx = begin.await.expect("it begins once it is polled");
+            tx.enqueue_tx("q", PLAIN(), "x").await.expect("enqueued");
+            tx.commit().await.expect("committed");
+            let claimed = queue.claim_batch("w", 9).await.expect("claimed");
+            assert_eq!(claimed.len(), 2);
         }
-        waits += 1;
-        let enqueued = soon(queue.enqueue("x", PLAIN())).await;
-        enqueued.expect("the writer is free");
-        let mut tx = begin.await.expect("it begins once it is polled");
-        tx.enqueue_tx("q", PLAIN(), "x").await.expect("enqueued");
-        tx.commit().await.expect("committed");
-        let claimed = queue.claim_batch("w", 9).await.expect("claimed");
-        assert_eq!(claimed.len(), 2);
-    }
+        times
+    })
+    .await;
 }
