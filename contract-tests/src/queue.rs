@@ -144,6 +144,7 @@ alkstore_macros::cases! {
     the_time_of_the_next_ready_job_is_known,
     #[needs(Liveness)] the_time_of_the_next_expiry_is_known,
     #[needs(Liveness)] an_expired_job_is_not_cleared_while_it_is_leased,
+    #[needs(Liveness)] the_earliest_lease_of_an_expired_job_is_watched,
 
     a_key_has_one_live_job,
     the_end_of_a_job_frees_its_key,

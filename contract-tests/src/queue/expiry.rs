@@ -356,3 +356,24 @@ pub(super) async fn an_expired_job_is_not_cleared_while_it_is_leased<H: Harness>
         assert_eq!([next().await, clear().await], [None, None]);
     }
 }
+
+/// A long lease on one expired job doesn't hide the shorter lease of a job that expired later.
+// Guarantees: K15
+pub(super) async fn the_earliest_lease_of_an_expired_job_is_watched<H: Harness>(h: &H) {
+    use alkstore::HOUR;
+    use alkstore::engine::Queues as _;
+    let store = h.open().await;
+    let queue = with_opts(&store, visible_after(1800));
+    put(&queue, expiring(600)).await;
+    assert!(take(&queue, "slow").await.heartbeat(7200).await.unwrap());
+    put(&queue, expiring(700)).await;
+    let _crashed = take(&queue, "crashed").await;
+    h.advance(1000);
+
+    // First without an unclaimed job, and then with one.
+    for _ in 0..2 {
+        let next = store.engine().clear_expired("work").await.unwrap().unwrap();
+        assert!(Duration::ZERO < next && next < HOUR, "{next:?}");
+        put(&queue, expiring(7200)).await;
+    }
+}

@@ -172,13 +172,17 @@ const NOT_LEASED: &str = formatcp!("({LEASED_UNTIL} >= {NOW}) IS NOT TRUE");
 /// Selects `at`, the next time to clear some of the `expiring` jobs, if any.
 ///
 /// A leased job is left to its worker, whose handler may still succeed. In case that worker has
-/// crashed, we also watch the lease of the first job to expire.
+/// crashed, we also watch the leases of the jobs that expire before the first unleased one.
 pub(in crate::queue) fn next_expiry(expiring: &str) -> String {
     format!(
-        "SELECT min(at) AS at FROM (
-            (SELECT expires_at FROM {expiring} AND {NOT_LEASED} ORDER BY expires_at, id LIMIT 1)
+        "WITH unleased AS MATERIALIZED (
+            SELECT expires_at FROM {expiring} AND {NOT_LEASED} ORDER BY expires_at, id LIMIT 1
+        )
+        SELECT min(at) AS at FROM (
+            TABLE unleased
             UNION ALL
-            (SELECT greatest(expires_at, {LEASED_UNTIL}::numeric + 1) FROM {expiring} ORDER BY expires_at, id LIMIT 1)
+            (SELECT greatest(expires_at, {LEASED_UNTIL}::numeric + 1)
+            FROM {expiring} AND expires_at < coalesce((TABLE unleased), {MAX}) ORDER BY expires_at, id)
         ) AS first (at) HAVING count(*) > 0"
     )
 }

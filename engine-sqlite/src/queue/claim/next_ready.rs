@@ -13,15 +13,21 @@ use crate::queue::row::{
     READY_EXPIRING_JOBS, READY_JOBS,
 };
 
+const FIRST_UNLEASED_EXPIRY: &str = formatcp!(
+    "(SELECT expires_at FROM {EXPIRING_JOBS} AND {NOT_LEASED} ORDER BY expires_at LIMIT 1)"
+);
+
 /// Selects when a worker should next clear expired jobs, or null.
 ///
 /// A leased job is left to its worker, whose handler may still succeed. In case that worker has
-/// crashed, we also watch the lease of the first job to expire. The cast saturates.
+/// crashed, we also watch the leases of the jobs that expire before the first unleased one. The cast
+/// saturates.
 pub(super) const NEXT_EXPIRY: &str = formatcp!(
     "SELECT min(at) FROM (
-         SELECT (SELECT expires_at FROM {EXPIRING_JOBS} AND {NOT_LEASED} ORDER BY expires_at LIMIT 1) AS at
-         UNION ALL SELECT (SELECT CASE WHEN {CLAIMED} THEN max(expires_at, CAST(claim_expires_at + 1 AS INTEGER)) END
-             FROM {EXPIRING_JOBS} ORDER BY expires_at LIMIT 1))"
+         SELECT {FIRST_UNLEASED_EXPIRY} AS at
+         UNION ALL SELECT max(expires_at, CAST(claim_expires_at + 1 AS INTEGER))
+             FROM {EXPIRING_JOBS} AND expires_at < coalesce({FIRST_UNLEASED_EXPIRY}, {}))",
+    i64::MAX
 );
 
 /// Selects, in order:
