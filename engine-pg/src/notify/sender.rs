@@ -297,11 +297,13 @@ impl Inner {
         if let Ok(open) = &open {
             wakes.retain(|(_, transaction)| open.contains(transaction));
         }
-        self.schedule(
-            wakes,
-            self.notifier
-                .next_check((quiet / 10).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)),
-        );
+        let interval = if self.pool.is_closed_by_application() {
+            // Each poll now needs a new connection, so poll only as often as reminders are due.
+            REMINDER_INTERVAL
+        } else {
+            (quiet / 10).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+        };
+        self.schedule(wakes, self.notifier.next_check(interval));
         open.map(drop)
     }
 

@@ -1,10 +1,10 @@
 //! The application closes its pool without closing the store, as `#[sqlx::test]` does.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use alkstore::worker::Outcome;
-use alkstore::{EnqueueOpts, HOUR, QueueOpts, StopToken, Store};
+use alkstore::{EnqueueOpts, HOUR, QueueOpts, StopToken, Store, Tx};
 use alkstore_contract_tests::postgres_server::Database;
 use alkstore_postgres::{Postgres, PostgresOptions};
 use sqlx::PgPool;
@@ -209,17 +209,7 @@ async fn open_transactions_still_wake_other_processes() {
         .handle(source, async |job, n| Ok(job.state.send(n)?));
     let stop = StopToken::new();
     let worker = tokio::spawn(worker.run(stop.clone()));
-    let mut busy = store.begin_tx().await.unwrap();
-    let mut tx = store.begin_tx().await.unwrap();
-    // While one transaction sends many wakes, those of others are deferred until after their commit.
-    for _ in 0..8 {
-        busy.enqueue_tx("other", EnqueueOpts::default(), &0)
-            .await
-            .unwrap();
-    }
-    tx.enqueue_tx("work", EnqueueOpts::default(), &1)
-        .await
-        .unwrap();
+    let [busy, tx] = transactions_with_a_deferred_wake(&store).await;
 
     let closing = pool.close();
     // Let the worker go idle, so that it needs the wake.
@@ -231,7 +221,7 @@ async fn open_transactions_still_wake_other_processes() {
             database.name()
         );
         database.server().sql("postgres", &alter);
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        tokio::time::sleep(Duration::from_millis(1500)).await;
     }
     busy.rollback().await.unwrap();
     tx.commit().await.unwrap();
@@ -241,4 +231,43 @@ async fn open_transactions_still_wake_other_processes() {
     soon(worker).await.unwrap().unwrap();
     other.close().await;
     extra_sessions_end(&database).await;
+}
+
+#[tokio::test]
+async fn waiting_for_an_open_transaction_opens_few_connections() {
+    let database = database();
+    let (pool, store) = open(&database, true).await;
+    let _open = transactions_with_a_deferred_wake(&store).await;
+    let sessions = || {
+        let count = format!(
+            "SELECT sessions FROM pg_stat_database WHERE datname = '{}'",
+            database.name()
+        );
+        let count = database.server().sql("postgres", &count);
+        count.parse::<u64>().unwrap()
+    };
+
+    let before = sessions();
+    let closed_at = Instant::now();
+    let _closing = pool.close();
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let opened = sessions() - before;
+    // The server may not have counted the store's earlier sessions yet.
+    assert!(opened <= 12 + closed_at.elapsed().as_secs(), "{opened}");
+}
+
+/// The second transaction has a job for `work`. Its wake is deferred until after its commit,
+/// because the first transaction is sending many wakes.
+async fn transactions_with_a_deferred_wake(store: &Store<Postgres>) -> [Tx<Postgres>; 2] {
+    let mut busy = store.begin_tx().await.unwrap();
+    let mut tx = store.begin_tx().await.unwrap();
+    for _ in 0..8 {
+        busy.enqueue_tx("other", EnqueueOpts::default(), &0)
+            .await
+            .unwrap();
+    }
+    tx.enqueue_tx("work", EnqueueOpts::default(), &1)
+        .await
+        .unwrap();
+    [busy, tx]
 }
