@@ -190,10 +190,12 @@ impl Work<'_> {
                 let joined = first_id(job).map_or(Some(job.created_at), |_| job.joined_at);
                 latest = latest.max(joined.unwrap_or(i64::MIN));
             }
+            let delayed_first = policy.free_group_on_wait && policy.resume_priority.is_some();
+            let is_requeued = latest == i64::MIN;
             let joined = match rules.fault {
                 Some(Fault::GroupsOpenByPriority) => !job.priority,
                 _ if is_delayed => job.run_at,
-                _ if policy.free_group_on_wait && policy.resume_priority.is_some() => i64::MAX,
+                _ if delayed_first && !is_requeued => i64::MAX,
                 _ => latest,
             };
             line.push((joined, (first_id(job).unwrap_or(job.id), job.id)));

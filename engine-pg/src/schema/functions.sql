@@ -1020,7 +1020,7 @@ BEGIN
         due := ARRAY({due_checks} LIMIT 128);
         EXIT WHEN due = '{}';
         -- A workflow that has freed its place rejoins as a delayed job, so its priority requires that
-        -- delayed jobs go first.
+        -- delayed jobs go before all but requeued ones.
         SELECT EXISTS (SELECT FROM {schema}.group_rates WHERE queue = of_queue),
             EXISTS (SELECT FROM {schema}.workflow_policies WHERE queue = of_queue AND free_group_on_wait AND resume_priority IS NOT NULL)
         INTO is_rated, delayed_first;
@@ -1055,7 +1055,9 @@ BEGIN
             FROM groups
         ), next AS MATERIALIZED (
             SELECT name, first.* FROM rooms CROSS JOIN LATERAL (
-                SELECT id, place, joins_at, row_number() OVER (ORDER BY joins_at > now, delayed_first AND joins_at = {immediately}, joined_at, place) AS nth
+                SELECT id, place, joins_at, row_number() OVER (
+                    ORDER BY joins_at > now, delayed_first AND joins_at = {immediately} AND joined_at > {immediately}, joined_at, place
+                ) AS nth
                 FROM (
                     -- The running maximum keeps undelayed jobs in order even if the clock was set back.
                     -- A requeued job sorts before all delayed ones.

@@ -181,12 +181,17 @@ async fn next_jobs(
     if next_delayed_at.is_some() {
         // Make join times monotonic, so that sorting keeps enqueue order even if the clock went
         // back. A workflow that has freed its place rejoins as a delayed job, so its priority
-        // requires that delayed jobs go first.
+        // requires that delayed jobs go before all but requeued ones.
         let delayed_first = policy.free_group_on_wait && policy.resume_priority.is_some();
-        let mut latest = if delayed_first { i64::MAX } else { IMMEDIATELY };
+        let mut latest = IMMEDIATELY;
         for job in &mut jobs {
             latest = latest.max(job.joined_at);
-            job.joined_at = latest;
+            let is_requeued = latest == IMMEDIATELY;
+            job.joined_at = if delayed_first && !is_requeued {
+                i64::MAX
+            } else {
+                latest
+            };
         }
         for job in conn.rows(DELAYED, &first, read).await? {
             if job.joined_at > now {
