@@ -4,6 +4,7 @@ mod calls;
 mod cancellation;
 mod continuation;
 mod copies;
+mod deploys;
 mod failures;
 mod fairness;
 mod handle;
@@ -34,6 +35,7 @@ use calls::*;
 use cancellation::*;
 use continuation::*;
 use copies::*;
+use deploys::*;
 use failures::*;
 use fairness::*;
 use handle::*;
@@ -77,6 +79,7 @@ alkstore_macros::cases! {
     #[needs(RunControl)] only_errors_and_timeouts_use_tries,
     #[needs(RunControl)] try_step_accepts_a_stored_step,
     #[needs(RunControl)] a_permanent_failure_is_not_retried,
+    #[needs(RunControl)] batches_and_consumers_do_not_retry_a_permanent_failure,
     #[needs(RunControl)] skipping_a_failed_step_reports_its_cause,
     #[needs(RunControl)] the_original_id_survives_requeues,
     #[needs(RunControl)] a_key_finds_the_live_or_latest_dead_workflow,
@@ -91,7 +94,8 @@ alkstore_macros::cases! {
     #[needs(RunControl)] a_cancellation_reaches_all_descendants,
     #[needs(RunControl)] a_cancelled_workflow_is_neither_done_nor_dead,
     #[needs(RunControl)] a_failed_clean_up_is_retried,
-    #[needs(RunControl)] renaming_a_cancelled_wait_does_not_undo_the_cancellation,
+    #[needs(RunControl)] changing_a_cancelled_wait_does_not_undo_the_cancellation,
+    #[needs(RunControl)] an_added_wait_does_not_skip_the_clean_up,
     #[needs(RunControl)] only_an_unstarted_job_is_cancelled_at_once,
     #[needs(RunControl)] a_continuation_updates_its_job_in_place,
     #[needs(RunControl)] a_continuation_keeps_its_fan_in_and_cancellation,
@@ -103,6 +107,7 @@ alkstore_macros::cases! {
     #[needs(RunControl)] a_wait_can_free_its_place_in_the_group,
     #[needs(RunControl)] a_workflow_outside_its_group_is_never_stranded,
     #[needs(RunControl)] with_both_options_a_workflow_overtakes_its_groups_backlog,
+    #[needs(RunControl)] with_both_options_a_requeued_job_keeps_its_place,
     #[needs(RunControl)] backoffs_and_keyed_events_keep_their_place,
     #[needs(RunControl)] workflow_control_survives_a_copy,
     a_plain_requeue_stays_plain_in_a_copy,

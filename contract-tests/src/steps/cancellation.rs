@@ -212,7 +212,7 @@ pub(super) async fn a_cancelled_workflow_is_neither_done_nor_dead<H: Harness>(h:
     runs.assert_tidy(h).await;
 }
 
-/// A failed clean-up is retried, even if its error quotes the cancellation.
+/// A failed clean-up is retried, even if the handler ignores its error or quotes the cancellation.
 // Guarantees: WC6
 pub(super) async fn a_failed_clean_up_is_retried<H: Harness>(h: &H) {
     let runs = open(h).await;
@@ -226,6 +226,13 @@ pub(super) async fn a_failed_clean_up_is_retried<H: Harness>(h: &H) {
         if let Err(error) = &run.step("refund", refund).await {
             return fail(&format!("{error}, after {cancelled}"));
         }
+        let release = async || match log.add("release") {
+            1 => fail("503"),
+            _ => Ok(()),
+        };
+        if run.step("release", release).await.is_err() {
+            return Err(cancelled.clone());
+        }
         match log.add("notify") {
             1 => fail(&format!("no mail was sent, after {cancelled}")),
             _ => Err(cancelled.clone()),
@@ -234,25 +241,8 @@ pub(super) async fn a_failed_clean_up_is_retried<H: Harness>(h: &H) {
     runs.done(&worker, NOW).await;
     runs.cancel(id).await;
     let drained = runs.drain(&worker, MINUTE).await;
-    assert_eq!((drained.retried, drained.cancelled), (2, 1));
-}
-
-// Guarantees: WC5
-pub(super) async fn renaming_a_cancelled_wait_does_not_undo_the_cancellation<H: Harness>(h: &H) {
-    let runs = open(h).await;
-    let id = runs.send(1).await;
-    let before = runs.worker(async |mut run, _, _| {
-        run.sleep("pause", DAY).await.unwrap_err();
-        run.sleep("clean up", MINUTE).await
-    });
-    runs.done(&before, NOW).await;
-    runs.cancel(id).await;
-    runs.done(&before, NOW).await;
-
-    let after = runs.worker(async |mut run, _, _| run.sleep("delay", NOW).await);
-    let drained = runs.drain(&after, HOUR).await;
-    assert_eq!((drained.done, drained.dead), (0, 1));
-    assert!(drained.failures[0].error.contains("cancelled at \"pause\""));
+    assert_eq!((drained.retried, drained.cancelled), (3, 1));
+    assert!(drained.failures[1].error.contains("503"));
 }
 
 /// A job is cancelled at once if it is unclaimed and has begun no workflow, even if it is delayed,

@@ -103,6 +103,26 @@ pub(super) async fn with_both_options_a_workflow_overtakes_its_groups_backlog<H:
     assert_eq!(runs.queue.claim_one("w").await.unwrap().unwrap().id, id);
 }
 
+// Guarantees: WC9, Y9
+pub(super) async fn with_both_options_a_requeued_job_keeps_its_place<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    runs.set_policy(freeing_groups().resume_priority(1).hold_on_dead())
+        .await;
+    let dead = runs.send_grouped(1).await;
+    runs.kill_next().await;
+    runs.send_grouped(2).await;
+    runs.queue
+        .job(&3)
+        .group("a")
+        .delay(SECOND)
+        .send()
+        .await
+        .unwrap();
+    runs.clock.advance(10 * SECOND);
+    let id = runs.queue.requeue(dead).await.unwrap().unwrap();
+    assert_eq!(runs.queue.claim_one("w").await.unwrap().unwrap().id, id);
+}
+
 /// A workflow that has freed its place can expire or be deleted. It still resumes on a signal or at
 /// its deadline after the policy has changed, and obeys its group's rate.
 // Guarantees: WC9

@@ -120,6 +120,32 @@ pub(super) async fn a_permanent_failure_is_not_retried<H: Harness>(h: &H) {
     assert_eq!(runs.log.all(), ["undo"]);
 }
 
+// Guarantees: WC2
+pub(super) async fn batches_and_consumers_do_not_retry_a_permanent_failure<H: Harness>(h: &H) {
+    let runs = open(h).await;
+    runs.queue.each(&[0, 1]).send().await.unwrap();
+    let stream = runs.store.stream("orders").unwrap();
+    stream.publish(&0).await.unwrap();
+    let consumer = stream.typed::<i64>().consumer("billing");
+    let skipped = runs.store.queue("skipped", QueueOpts::default()).unwrap();
+    let charge = |amount| match amount {
+        0 => Err(Failure::permanent("declined")),
+        _ => Ok(()),
+    };
+    let worker = runs
+        .store
+        .worker("w", ())
+        .handle(runs.queue.batches(2), async move |_, amounts| {
+            Ok(Vec::from_iter(amounts.into_iter().map(charge)))
+        })
+        .handle(
+            consumer.skip_after(5, &skipped.typed()),
+            async move |_, amount| charge(amount),
+        );
+    let drained = runs.drain(&worker, NOW).await;
+    assert_eq!((drained.done, drained.dead, drained.retried), (1, 2, 0));
+}
+
 /// The error for skipping a failed plain step has the original cause, and points to `try_step`.
 // Guarantees: WC2
 pub(super) async fn skipping_a_failed_step_reports_its_cause<H: Harness>(h: &H) {

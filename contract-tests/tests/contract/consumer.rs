@@ -1,8 +1,7 @@
 //! Consumers on a paused clock: their logs, their calls of the engine, and failures of the database.
 #![allow(clippy::unwrap_used, reason = "these are tests")]
 
-use std::fmt::Debug;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use alkstore::engine::{Scope, Streams as _};
@@ -11,40 +10,9 @@ use alkstore::{StopToken, Store, Stream, Tx};
 use alkstore_contract_tests::reference::{Connectivity, Database, Reference};
 use futures::FutureExt as _;
 use tokio::time::sleep;
-use tracing::field::Field;
-use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::DefaultGuard;
-use tracing::{Event, Metadata, Subscriber};
 
-/// The log lines of this thread.
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<String>>>);
-
-impl Subscriber for Log {
-    fn enabled(&self, _: &Metadata<'_>) -> bool {
-        true
-    }
-
-    fn new_span(&self, _: &Attributes<'_>) -> Id {
-        Id::from_u64(1)
-    }
-
-    fn record(&self, _: &Id, _: &Record<'_>) {}
-
-    fn record_follows_from(&self, _: &Id, _: &Id) {}
-
-    fn event(&self, event: &Event<'_>) {
-        let mut line = event.metadata().level().to_string();
-        event.record(&mut |field: &Field, value: &dyn Debug| {
-            line += &format!(" {field}={value:?}");
-        });
-        self.0.lock().unwrap().push(line);
-    }
-
-    fn enter(&self, _: &Id) {}
-
-    fn exit(&self, _: &Id) {}
-}
+use crate::log::Log;
 
 /// A stream with the events 1 to `events`, and the log.
 struct Setup {
@@ -83,8 +51,7 @@ impl Setup {
     }
 
     fn lines_with(&self, text: &str) -> usize {
-        let lines = self.log.0.lock().unwrap();
-        lines.iter().filter(|line| line.contains(text)).count()
+        self.log.lines_with(text)
     }
 }
 

@@ -3,11 +3,13 @@
 
 mod consumer;
 mod deprecated;
+mod log;
 mod model;
 mod mutants;
 mod scheduler;
 mod stress;
 mod worker;
+mod workflow_log;
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;

@@ -1,5 +1,6 @@
 //! A workflow's in-memory state during one attempt, and the checks on step names and limits.
 
+mod cancellation;
 mod halt;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -158,7 +159,9 @@ impl ReplayState {
     }
 
     pub(super) fn check_can_continue(&self) -> Result<(), String> {
-        self.check_not_blocked(&locked(&self.state), None)
+        let state = &*locked(&self.state);
+        state.check_cancellation_reached()?;
+        self.check_not_blocked(state, None)
     }
 
     pub(super) fn is_loaded(&self) -> bool {
@@ -219,11 +222,6 @@ impl ReplayState {
         }
     }
 
-    /// Returns the error of a wait that has just been stored as cancelled.
-    pub(super) fn record_cancellation(&self, name: &str) -> Failure {
-        locked(&self.state).cancel(name)
-    }
-
     pub(super) fn add_fan_in(&self, id: i64) {
         locked(&self.state).fan_ins.push(id);
     }
@@ -247,12 +245,6 @@ fn called_as(step: &Step) -> StepKind {
 }
 
 impl State {
-    fn cancel(&mut self, name: &str) -> Failure {
-        self.cancelled_wait = None;
-        self.has_returned_cancellation = true;
-        failure(name, &"the workflow was cancelled").into_cancelled()
-    }
-
     fn name(&mut self, name: &str, kind: StepKind) -> &mut NameEntry {
         self.names.entry(name.to_owned()).or_insert(NameEntry {
             kind,
@@ -330,18 +322,10 @@ impl<'s> StepGuard<'s> {
             }
             None => {}
         }
-        // After a deploy has renamed the cancelled wait, the workflow would otherwise carry on as
-        // if it had never been cancelled.
-        if let Some(cancelled) = state
-            .cancelled_wait
-            .as_ref()
-            .filter(|_| self.kind != StepKind::Step)
-        {
-            return refuse(&format!(
-                "the workflow was cancelled at {cancelled:?}, which the handler must reach before any new wait"
-            ));
+        match state.check_cancellation_reached() {
+            Ok(()) => Ok(Lookup::Open(self)),
+            Err(reason) => refuse(&reason),
         }
-        Ok(Lookup::Open(self))
     }
 
     /// Returns the step's number, assigning one if needed. The step may be saved from this point

@@ -4,6 +4,7 @@
 //! outage for a failed step.
 
 pub(super) mod children;
+mod transaction;
 mod tries;
 
 use std::any::Any;
@@ -15,21 +16,17 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, OptionFuture};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::continuation::Continuation;
 use super::replay::{Halt, Lookup, ReplayState, StepError, StepGuard, failure};
 use super::retry::StepRetry;
 use crate::engine::run::{lacks_run_control, lacks_runs};
-use crate::engine::{Engine, NewStep, RunPage, SavedStep, Scope, StepKind};
+use crate::engine::{Engine, NewStep, SavedStep, Scope, StepKind};
 use crate::error::{Error, Result};
 use crate::faults::Write;
 use crate::lock::dropped::locks_dropped_by;
 use crate::store::Store;
-use crate::tx::{OwnClaim, Tx};
 use crate::worker::jobs::claimed::{CLAIM_LOST, ClaimedJob};
-use crate::worker::jobs::executor::attempt::with_limit_paused;
-use crate::worker::jobs::executor::transaction::commit_one;
 use crate::worker::jobs::tracker::Tracker;
 use crate::worker::{AttemptResult, Failure, Outcome};
 
@@ -216,8 +213,8 @@ impl<E: Engine> Runner for WorkflowRunner<E> {
             self.check_control()?;
             (self.check_payload)(&payload)?;
             let next = Continuation::new(&self.claimed.job, payload)?;
-            self.replay.check_can_continue()?;
             self.load_steps().await?;
+            self.replay.check_can_continue()?;
             if let Some((id, _)) = self.live_fan_ins().await?.first() {
                 return Err(
                     format!("fan-in {id} still has live children; cancel them first").into(),
@@ -380,86 +377,6 @@ impl<E: Engine> WorkflowRunner<E> {
         };
         step.drop_keeping_fault_label();
         self.replay.halt(halt)
-    }
-
-    /// Waits for a transaction permit and begins the step's transaction. As with `handle_tx`, the
-    /// wait doesn't count towards the run limit.
-    pub(crate) async fn begin_step(
-        &self,
-        name: &str,
-    ) -> Result<(Tx<E>, Option<OwnedSemaphorePermit>), StepError> {
-        let store = self.store();
-        let token = self.claimed.token();
-        let begin = with_limit_paused(&self.tracker, &self.claimed, async {
-            let permit = tokio::select! {
-                biased;
-                permit = store.handler_limits().transaction_permit() => permit,
-                () = token.cancelled() => None,
-                () = self.tracker.shared.stop.cancelled() => None,
-            };
-            self.check_can_run(name)?;
-            Ok::<_, StepError>((store.begin_tx().await, permit))
-        });
-        let (begun, permit) = begin.await?;
-        let mut tx = begun.map_err(|error| self.end_with(Failure::interrupted(&error)))?;
-        self.check_can_run(name)?;
-        tx.own.push(OwnClaim::of(&self.claimed.job));
-        Ok((tx, permit))
-    }
-
-    /// Stores a step as the last write of its transaction, and commits.
-    pub(crate) async fn commit_step(
-        &self,
-        tx: Tx<E>,
-        mut step: StepGuard<'_>,
-        value: &[u8],
-    ) -> Result<(), StepError> {
-        let new = self.new_step(&mut step, Some(value), None);
-        let saved = self.save_and_commit(tx, &new).await?;
-        self.apply_saved(step, Some(value), saved).map(drop)
-    }
-
-    async fn save_and_commit(
-        &self,
-        mut tx: Tx<E>,
-        step: &NewStep<'_>,
-    ) -> Result<SavedStep, StepError> {
-        let failed = |error| self.fail(step.name, &error);
-        let requested = self.tracker.shared.now();
-        let saved = tx.save_step(step).await.map_err(failed)?;
-        if !matches!(saved, SavedStep::ClaimLost | SavedStep::CancelRequested) {
-            match tx.commit().await {
-                // The commit succeeded but its reply was lost. End the attempt without counting it.
-                Err(error)
-                    if error.is_transient() && !error.is_locked() && self.is_stored(step).await =>
-                {
-                    return Err(self.end_with(Failure::interrupted(&error)));
-                }
-                committed => committed.map_err(failed)?,
-            }
-        } else if tx.has_own_cancel() {
-            // The step has cancelled its own job.
-            let result = commit_one(&self.tracker, &self.claimed, tx).await;
-            return Err(self.replay.halt(Halt::End(result)));
-        } else {
-            tx.rollback().await.ok();
-        }
-        Ok(self.record_if_completed(saved, requested))
-    }
-
-    /// Checks whether a commit whose reply was lost saved the step. That commit may still be in
-    /// progress, so we first call `begin_run`, whose write waits for it.
-    async fn is_stored(&self, step: &NewStep<'_>) -> bool {
-        let store = self.store();
-        let mut page = RunPage::of(&self.claimed.job);
-        page.after.1 = step.number - 1;
-        page.limit = 1;
-        let read = || async {
-            store.engine_if_open()?.begin_run(&step.claim).await?;
-            store.engine_if_open()?.list_steps(page).await
-        };
-        let stored = self.tracker.retry_while_leased(&self.claimed, read).await;
-        stored.is_ok_and(|steps| !steps.is_empty())
     }
 
     /// Retries an idempotent call while the lease lasts, and halts if it still fails.

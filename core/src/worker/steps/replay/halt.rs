@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::ReplayState;
+use super::{ReplayState, State};
 use crate::engine::locked;
 use crate::worker::jobs::claimed::Verdict;
 use crate::worker::jobs::executor::transaction::NOT_RUN;
@@ -67,11 +67,26 @@ impl ReplayState {
             result = handler => result,
             () = self.halted.notified() => None,
         };
-        match locked(&self.state).halt.clone() {
+        let state = &*locked(&self.state);
+        match state.halt.clone() {
             Some(Halt::Suspend { duration, .. }) => Ok(Outcome::Snooze(duration)),
             Some(Halt::Shutdown | Halt::Continue(_)) => NOT_RUN,
             Some(Halt::End(result)) => result,
-            None => result.unwrap_or_else(|| Err("the attempt was halted".into())),
+            None => {
+                let result = result.ok_or("the attempt was halted")?;
+                self.check_can_finish(state, &result)?;
+                result
+            }
+        }
+    }
+
+    /// Keeps a cancelled workflow from finishing without its clean-up.
+    fn check_can_finish(&self, state: &State, result: &AttemptResult) -> Result<(), String> {
+        match result {
+            Ok(Outcome::Done) => state.check_cancellation_reached(),
+            // The handler may have ignored a failed clean-up step.
+            Err(failure) if failure.is_cancelled() => self.check_not_blocked(state, None),
+            _ => Ok(()),
         }
     }
 
