@@ -43,7 +43,12 @@ const SAVE: &str = formatcp!(
     "INSERT OR IGNORE INTO __alkstore_steps
     VALUES ((SELECT ?5 FROM __alkstore_jobs WHERE {CLAIM_IS_VALID} AND id = ?4), ?6, ?7, ?8, ?9, ?10, ?11, NULL, ?12)
     ON CONFLICT (run_id, number) DO UPDATE SET ended_at = coalesce(ended_at, ?10), suspended_by = NULL,
-        value = CASE WHEN ended_at IS NULL THEN ?12 ELSE value END,
+        value = CASE WHEN ended_at IS NULL THEN ?12 ELSE value END"
+);
+/// Like [`SAVE`], but can turn an unfinished step into another kind. Updating that `NOT NULL`
+/// column makes SQLite keep a statement journal, which ordinary steps shouldn't pay for.
+const SAVE_WITH_KIND: &str = formatcp!(
+    "{SAVE},
         kind = CASE WHEN ended_at IS NULL AND ?12 IS NOT NULL THEN ?8 ELSE kind END,
         deadline = CASE kind WHEN 'retry' THEN ?9 ELSE deadline END"
 );
@@ -122,6 +127,7 @@ pub(super) const ALL: &[&str] = &[
     BEGIN,
     RESET_ATTEMPTS,
     SAVE,
+    SAVE_WITH_KIND,
     WAIT,
     CONSUME_SIGNAL,
     RESOLVE_WAIT,
@@ -144,7 +150,7 @@ pub(super) async fn begin(
 /// Returns whether saving a step needs its own transaction. Inside an existing one it needs no
 /// savepoint, because the store rolls the whole transaction back on error.
 pub(super) fn statements(scope: &Scope<'_>, step: &NewStep<'_>) -> Statements {
-    let is_single_insert = step.value.is_some() && !step.changes_job && !raises_version(step.kind);
+    let is_single_insert = step.value.is_some() && !step.changes_job && !is_failure(step.kind);
     if matches!(scope, Scope::InTx(_)) || is_single_insert {
         Statements::One
     } else {
@@ -152,7 +158,8 @@ pub(super) fn statements(scope: &Scope<'_>, step: &NewStep<'_>) -> Statements {
     }
 }
 
-fn raises_version(kind: StepKind) -> bool {
+/// Whether the step failed or was cancelled. Releases without workflow control lack these kinds.
+fn is_failure(kind: StepKind) -> bool {
     matches!(
         kind,
         StepKind::Retry | StepKind::Failed | StepKind::Cancelled
@@ -181,10 +188,17 @@ pub(crate) async fn save(
         step.fan_in,
         step.value
     ];
-    if !conn.update(SAVE, &row).await? {
+    // `changes_job` is always set when a step succeeds after a failed try.
+    let may_change_kind = step.changes_job || is_failure(step.kind);
+    let statement = if may_change_kind {
+        SAVE_WITH_KIND
+    } else {
+        SAVE
+    };
+    if !conn.update(statement, &row).await? {
         return Ok(SavedStep::ClaimLost);
     }
-    if raises_version(step.kind) {
+    if is_failure(step.kind) {
         conn.execute(RAISE_VERSION, &[]).await?;
     }
     if step.kind == StepKind::Cancelled {
@@ -413,7 +427,7 @@ pub(crate) async fn import_step(conn: &mut Executor<'_>, step: &Step) -> SqlResu
         step.suspended_by,
         step.value.as_deref()
     ];
-    if raises_version(step.kind) {
+    if is_failure(step.kind) {
         conn.execute(RAISE_VERSION, &[]).await?;
     }
     conn.execute(IMPORT_STEP, &row).await.map(drop)

@@ -53,7 +53,8 @@ const CONTINUE: &str = formatcp!(
         last_error = NULL, progress = NULL, run_at = ?5, created_at = min(created_at, ?5), payload = ?6, headers = ?7
     WHERE {CLAIM_IS_VALID} AND id = ?4 RETURNING run_id"
 );
-const CLEAR_STEPS: &str = "INSERT INTO __alkstore_clear_steps VALUES (?1)";
+const RELEASE_FAN_INS: &str = "INSERT INTO __alkstore_release_fan_ins VALUES (?1)";
+const CLEAR_STEPS: &str = "DELETE FROM __alkstore_steps WHERE run_id = ?1";
 
 /// The statements for the query plan test.
 #[cfg(test)]
@@ -153,6 +154,7 @@ pub(in crate::queue) async fn end(
             let Some(run_id) = conn.first::<i64>(CONTINUE, &next).await? else {
                 return Ok(false);
             };
+            conn.execute(RELEASE_FAN_INS, &values![run_id]).await?;
             conn.execute(CLEAR_STEPS, &values![run_id]).await?;
             fan_in::process_checks(conn, time.now, wakes).await?;
             conn.execute(RAISE_VERSION, &[]).await?;

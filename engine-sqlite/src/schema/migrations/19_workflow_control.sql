@@ -64,16 +64,18 @@ CREATE TRIGGER __alkstore_cancelled_run_gone AFTER DELETE ON __alkstore_cancelle
     INSERT INTO __alkstore_leave_run VALUES (old.run_id, old.id);
 END;
 
--- Deletes a workflow's steps and gives up their fan-ins, when the workflow is deleted or continues.
-CREATE VIEW __alkstore_clear_steps (run_id) AS SELECT NULL WHERE false;
+-- Gives up the fan-ins of a workflow's joins, before its steps are deleted. The condition spares
+-- workflows without joins the temporary tables that these statements need.
+CREATE VIEW __alkstore_release_fan_ins (run_id) AS SELECT NULL WHERE false;
 
-CREATE TRIGGER __alkstore_clear_steps_call INSTEAD OF INSERT ON __alkstore_clear_steps BEGIN
+CREATE TRIGGER __alkstore_release_fan_ins_call INSTEAD OF INSERT ON __alkstore_release_fan_ins
+    WHEN EXISTS (SELECT 1 FROM __alkstore_steps WHERE run_id = new.run_id AND fan_in IS NOT NULL)
+BEGIN
     INSERT INTO __alkstore_fan_in_checks SELECT DISTINCT fan_in FROM __alkstore_steps AS step
     WHERE run_id = new.run_id AND fan_in IS NOT NULL
         AND NOT EXISTS (SELECT 1 FROM __alkstore_fan_in_checks WHERE fan_in = step.fan_in);
     UPDATE __alkstore_fan_ins SET run_id = NULL
     WHERE id IN (SELECT fan_in FROM __alkstore_steps WHERE run_id = new.run_id AND fan_in IS NOT NULL);
-    DELETE FROM __alkstore_steps WHERE run_id = new.run_id;
 END;
 
 DROP TRIGGER __alkstore_run_goes;
@@ -82,7 +84,8 @@ CREATE TRIGGER __alkstore_run_goes INSTEAD OF INSERT ON __alkstore_leave_run
         AND NOT EXISTS (SELECT 1 FROM __alkstore_done_jobs WHERE id = new.job)
         AND NOT EXISTS (SELECT 1 FROM __alkstore_cancelled_jobs WHERE id = new.job)
 BEGIN
-    INSERT INTO __alkstore_clear_steps VALUES (new.run_id);
+    INSERT INTO __alkstore_release_fan_ins VALUES (new.run_id);
+    DELETE FROM __alkstore_steps WHERE run_id = new.run_id;
     DELETE FROM __alkstore_signals WHERE run_id = new.run_id;
     DELETE FROM __alkstore_requeued_runs WHERE id = new.run_id;
 END;
