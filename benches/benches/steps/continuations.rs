@@ -51,6 +51,10 @@ pub(super) async fn compare<E: Open>(engine: &str, server: Option<&PostgresServe
         first.sql("VACUUM");
         second.sql("VACUUM");
         print_pair("after `VACUUM`, KiB", [young.kib()?, old.kib()?]);
+        // A plain vacuum keeps the space of old row versions for reuse. This leaves only live data.
+        first.sql("VACUUM FULL");
+        second.sql("VACUUM FULL");
+        print_pair("after `VACUUM FULL`, KiB", [young.kib()?, old.kib()?]);
     }
     young.finish().await?;
     old.finish().await
