@@ -59,8 +59,8 @@ where
     })
 }
 
-/// Repeats a setup step while it fails with a transient error. On a busy host, a short timeout that
-/// is meant for another call also ends one that has to connect or to prepare statements.
+/// Repeats a setup step while it fails with a transient error. On a busy host, connecting or
+/// preparing a statement can exceed the short timeout that the test has configured.
 pub(crate) async fn despite_timeouts<T, R>(h: &impl Harness, step: impl Fn() -> R) -> T
 where
     R: Future<Output = alkstore::Result<T>>,

@@ -74,14 +74,16 @@ pub(super) async fn two_transactions_in_one_task_do_not_deadlock<H: Harness>(h: 
 // Guarantees: X8
 pub(super) async fn a_transaction_inside_another_does_not_deadlock<H: Harness>(h: &H) {
     let store = h.open_with_short_timeout().await;
-    let outer = store.with_tx(async |tx| -> Result<Error> {
-        tx.publish_tx("stream", &1).await?;
-        let inner = store.with_tx(async |tx| tx.publish_tx("stream", &2).await);
-        let error = error_of(inner.await);
-        tx.publish_tx("stream", &3).await?;
-        Ok(error)
-    });
-    let error = within(h, outer).await.unwrap();
+    let error = despite_timeouts(h, || {
+        store.with_tx(async |tx| -> Result<Error> {
+            tx.publish_tx("stream", &1).await?;
+            let inner = store.with_tx(async |tx| tx.publish_tx("stream", &2).await);
+            let error = error_of(within(h, inner).await);
+            tx.publish_tx("stream", &3).await.unwrap();
+            Ok(error)
+        })
+    })
+    .await;
     assert_names_the_transaction(&error);
     let next = store.stream("stream").unwrap().publish(&4).await;
     assert_eq!(next.unwrap(), 3);

@@ -108,7 +108,7 @@ async fn an_abandoned_publish_does_not_take_effect_later() {
     .await;
 }
 
-/// Its connection counts against the pool until then.
+/// The statement's connection counts against the pool until the cancellation takes effect.
 #[tokio::test]
 async fn an_abandoned_statement_is_cancelled() {
     assert_each_faster_than(Duration::from_secs(4), async || {

@@ -47,8 +47,8 @@ pub(crate) async fn open_migrated(
     Store::new(in_time(async || options.clone().open(&database.url()).await).await)
 }
 
-/// Repeats a call while it times out. On a busy machine, a short timeout that is meant for another call
-/// also ends one that has to connect or to compile a function. Such a call may have taken effect.
+/// Repeats a call while it times out. On a busy machine, connecting or compiling a function can
+/// exceed the short timeout that the test has configured. Such a call may have taken effect.
 pub(crate) async fn in_time<T>(mut call: impl AsyncFnMut() -> alkstore::Result<T>) -> T {
     soon(async {
         loop {

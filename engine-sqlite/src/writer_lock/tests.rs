@@ -155,7 +155,7 @@ async fn an_unpolled_commit_delays_others_only_briefly() {
         (lock, ending, was_held)
     })
     .await;
-    assert!(was_held, "it has a moment");
+    assert!(was_held, "the lock was taken before the stall timeout");
     let next = locked(&lock).await;
     assert!(!lock.is_held_by_tx(), "a write holds it");
     drop(ending);
