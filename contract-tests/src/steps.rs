@@ -95,7 +95,7 @@ alkstore_macros::cases! {
     #[needs(RunControl)] a_cancelled_workflow_is_neither_done_nor_dead,
     #[needs(RunControl)] a_failed_clean_up_is_retried,
     #[needs(RunControl)] changing_a_cancelled_wait_does_not_undo_the_cancellation,
-    #[needs(RunControl)] an_added_wait_does_not_skip_the_clean_up,
+    #[needs(RunControl)] removing_steps_and_waits_does_not_block_the_clean_up,
     #[needs(RunControl)] only_an_unstarted_job_is_cancelled_at_once,
     #[needs(RunControl)] a_continuation_updates_its_job_in_place,
     #[needs(RunControl)] a_continuation_keeps_its_fan_in_and_cancellation,

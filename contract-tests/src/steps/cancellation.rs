@@ -212,7 +212,7 @@ pub(super) async fn a_cancelled_workflow_is_neither_done_nor_dead<H: Harness>(h:
     runs.assert_tidy(h).await;
 }
 
-/// A failed clean-up is retried, even if the handler ignores its error or quotes the cancellation.
+/// A failed clean-up is retried, even if its error quotes the cancellation.
 // Guarantees: WC6
 pub(super) async fn a_failed_clean_up_is_retried<H: Harness>(h: &H) {
     let runs = open(h).await;
@@ -226,13 +226,6 @@ pub(super) async fn a_failed_clean_up_is_retried<H: Harness>(h: &H) {
         if let Err(error) = &run.step("refund", refund).await {
             return fail(&format!("{error}, after {cancelled}"));
         }
-        let release = async || match log.add("release") {
-            1 => fail("503"),
-            _ => Ok(()),
-        };
-        if run.step("release", release).await.is_err() {
-            return Err(cancelled.clone());
-        }
         match log.add("notify") {
             1 => fail(&format!("no mail was sent, after {cancelled}")),
             _ => Err(cancelled.clone()),
@@ -241,8 +234,7 @@ pub(super) async fn a_failed_clean_up_is_retried<H: Harness>(h: &H) {
     runs.done(&worker, NOW).await;
     runs.cancel(id).await;
     let drained = runs.drain(&worker, MINUTE).await;
-    assert_eq!((drained.retried, drained.cancelled), (3, 1));
-    assert!(drained.failures[1].error.contains("503"));
+    assert_eq!((drained.retried, drained.cancelled), (2, 1));
 }
 
 /// A job is cancelled at once if it is unclaimed and has begun no workflow, even if it is delayed,

@@ -1020,7 +1020,7 @@ BEGIN
         due := ARRAY({due_checks} LIMIT 128);
         EXIT WHEN due = '{}';
         -- A workflow that has freed its place rejoins as a delayed job, so its priority requires that
-        -- delayed jobs go before all but requeued ones.
+        -- delayed jobs go before the backlog. Requeued jobs stay first.
         SELECT EXISTS (SELECT FROM {schema}.group_rates WHERE queue = of_queue),
             EXISTS (SELECT FROM {schema}.workflow_policies WHERE queue = of_queue AND free_group_on_wait AND resume_priority IS NOT NULL)
         INTO is_rated, delayed_first;

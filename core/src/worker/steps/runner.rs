@@ -253,7 +253,23 @@ impl<E: Engine> WorkflowRunner<E> {
                 self.report_released_lock(&lock);
             }
         }
+        if matches!(result, Ok(Outcome::Done)) || result.as_ref().is_err_and(Failure::is_cancelled)
+        {
+            self.report_skipped_steps();
+        }
         result
+    }
+
+    fn report_skipped_steps(&self) {
+        let steps = self.replay.skipped_after_cancellation();
+        if !steps.is_empty() {
+            tracing::warn!(
+                queue = self.claimed.job.queue,
+                workflow = self.claimed.job.run_or_own_id(),
+                ?steps,
+                "a cancelled workflow skipped steps, so its clean-up may be incomplete"
+            );
+        }
     }
 
     fn report_released_lock(&self, lock: &str) {

@@ -181,7 +181,7 @@ async fn next_jobs(
     if next_delayed_at.is_some() {
         // Make join times monotonic, so that sorting keeps enqueue order even if the clock went
         // back. A workflow that has freed its place rejoins as a delayed job, so its priority
-        // requires that delayed jobs go before all but requeued ones.
+        // requires that delayed jobs go before the backlog. Requeued jobs stay first.
         let delayed_first = policy.free_group_on_wait && policy.resume_priority.is_some();
         let mut latest = IMMEDIATELY;
         for job in &mut jobs {

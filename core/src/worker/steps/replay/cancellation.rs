@@ -1,12 +1,18 @@
 //! Replaying a cancellation, possibly with a newer version of the handler.
 //!
 //! The clean-up is whatever code follows the cancelled wait, so a deploy that changes the waits can
-//! bypass it. We fail the attempt in that case. The workflow keeps its steps and its cancellation,
-//! and can be requeued once the handler is fixed.
+//! bypass it. If the handler no longer reaches a wait that is stored as cancelled, we fail the
+//! attempt, and the workflow can be requeued once the code is fixed.
+//!
+//! If a newly added wait is cancelled before the steps that need undoing, we only log a warning.
+//! That looks exactly like a deploy that removed those steps, where the clean-up must still run.
 
 use super::{ReplayState, State, failure};
-use crate::engine::{Step, StepKind, locked};
+use crate::engine::{StepKind, locked};
 use crate::worker::Failure;
+
+/// Keeps the log line short, even if a loop with thousands of steps was skipped.
+const MAX_LOGGED_STEPS: usize = 10;
 
 impl ReplayState {
     /// Returns the error of a wait that has just been stored as cancelled.
@@ -14,29 +20,23 @@ impl ReplayState {
         locked(&self.state).cancel(name)
     }
 
-    /// Fails if the wait that is about to be cancelled seems to have been added before steps that
-    /// already ran. The code after that wait wouldn't undo them.
-    ///
-    /// Either sign alone is harmless: a renamed wait leaves an unfinished entry unreplayed, and a
-    /// removed step leaves a completed one.
-    pub(crate) fn check_can_cancel(&self) -> Result<(), String> {
+    /// Returns the first steps that a cancelled workflow has skipped: stored ones that the handler
+    /// never reached, and failed ones that it ignored.
+    pub(crate) fn skipped_after_cancellation(&self) -> Vec<String> {
         let state = locked(&self.state);
-        let unreplayed = || state.names.values().flat_map(|entry| &entry.stored);
-        let completed = unreplayed().find(|step| step.ended_at.is_some() && has_effects(step));
-        let unfinished = unreplayed().find(|step| step.ended_at.is_none());
-        match completed.zip(unfinished) {
-            Some((completed, unfinished)) => Err(format!(
-                "cancelling here could skip the clean-up for {:?}, which the handler hasn't reached; \
-                 the workflow was waiting at {:?}, so run it with the code that it started with",
-                completed.name, unfinished.name
-            )),
-            None => Ok(()),
+        if !state.has_returned_cancellation {
+            return Vec::new();
         }
+        let unreached = state
+            .names
+            .iter()
+            .filter(|(_, entry)| entry.kind != StepKind::Sleep && !entry.stored.is_empty());
+        let skipped = state
+            .unfinished
+            .iter()
+            .chain(unreached.map(|(name, _)| name));
+        skipped.take(MAX_LOGGED_STEPS).cloned().collect()
     }
-}
-
-fn has_effects(step: &Step) -> bool {
-    step.kind != StepKind::Sleep
 }
 
 impl State {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::{ReplayState, State};
+use super::ReplayState;
 use crate::engine::locked;
 use crate::worker::jobs::claimed::Verdict;
 use crate::worker::jobs::executor::transaction::NOT_RUN;
@@ -74,19 +74,11 @@ impl ReplayState {
             Some(Halt::End(result)) => result,
             None => {
                 let result = result.ok_or("the attempt was halted")?;
-                self.check_can_finish(state, &result)?;
+                if let Ok(Outcome::Done) = result {
+                    state.check_cancellation_reached()?;
+                }
                 result
             }
-        }
-    }
-
-    /// Keeps a cancelled workflow from finishing without its clean-up.
-    fn check_can_finish(&self, state: &State, result: &AttemptResult) -> Result<(), String> {
-        match result {
-            Ok(Outcome::Done) => state.check_cancellation_reached(),
-            // The handler may have ignored a failed clean-up step.
-            Err(failure) if failure.is_cancelled() => self.check_not_blocked(state, None),
-            _ => Ok(()),
         }
     }
 

@@ -152,9 +152,6 @@ impl<E: Engine> WorkflowRunner<E> {
     /// is made would race with a join.
     pub(super) async fn cancel_wait(&self, mut step: StepGuard<'_>) -> Result<Failure, StepError> {
         let name = step.name;
-        if let Err(reason) = self.replay.check_can_cancel() {
-            return Err(self.end_with(failure(name, &reason)));
-        }
         let fan_ins = self.live_fan_ins().await?;
         let (mut tx, _permit) = self.begin_step(name).await?;
         for (fan_in, queue) in &fan_ins {
