@@ -56,21 +56,20 @@ pub(crate) enum Command {
     /// List the jobs in a queue
     Jobs(Jobs),
     /// Show a job's details, payload, progress, output and workflow steps
-    Job {
-        /// Id of the job
-        id: i64,
-    },
+    Job(JobAddress),
     /// Enqueue one job, or an atomic batch from stdin
     Enqueue(Enqueue),
     /// Publish one event, or an atomic batch from stdin
     Publish(Publish),
     /// Send a signal to an unfinished workflow job
     Signal(NewSignal),
+    /// Ask a workflow to clean up and stop
+    RequestCancel(RequestCancel),
     /// Retry dead jobs by enqueuing them again
     Requeue(Selection),
     /// Delete dead jobs
     Purge(Selection),
-    /// Cancel and delete waiting, pending or running jobs
+    /// Cancel and delete waiting, pending or running jobs, without workflow clean-up
     Cancel {
         /// Name of the queue, or `outbox:NAME`
         queue: String,
@@ -198,12 +197,45 @@ pub(crate) struct NewSignal {
     /// JSON value to send with the signal
     #[arg(value_name = "JSON", default_value = "null")]
     pub(crate) value: String,
+    #[command(flatten)]
+    pub(crate) workflow: WorkflowAddress,
+}
+
+/// Arguments for `request-cancel`.
+#[derive(Debug, Args)]
+pub(crate) struct RequestCancel {
+    /// Name of the queue, or `outbox:NAME`
+    pub(crate) queue: String,
+    #[command(flatten)]
+    pub(crate) workflow: WorkflowAddress,
+    /// Make the request instead of previewing the workflow
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
+/// Selects one of a queue's workflows.
+#[derive(Debug, Args)]
+pub(crate) struct WorkflowAddress {
     /// Job id or workflow id (shown as `run` by `alkstore job`)
     #[arg(long, required_unless_present = "key", conflicts_with = "key")]
     pub(crate) id: Option<i64>,
     /// Unique key of the job
     #[arg(long)]
     pub(crate) key: Option<String>,
+}
+
+/// Arguments for `job`.
+#[derive(Debug, Args)]
+pub(crate) struct JobAddress {
+    /// Id of the job, or the original id of a requeued job
+    #[arg(required_unless_present = "key", conflicts_with_all = ["key", "queue"])]
+    pub(crate) id: Option<i64>,
+    /// Show the live job with this unique key, or else the latest dead one
+    #[arg(long, requires = "queue")]
+    pub(crate) key: Option<String>,
+    /// With --key: name of the queue, or `outbox:NAME`
+    #[arg(long)]
+    pub(crate) queue: Option<String>,
 }
 
 /// Arguments for `import`.
@@ -341,7 +373,7 @@ pub(crate) struct Serve {
     /// Access token for the dashboard; required unless listening on a loopback address
     #[arg(long, env = "ALKSTORE_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<String>,
-    /// Let users requeue, cancel and purge jobs, pause queues, and pause and trigger schedules
+    /// Let users requeue, cancel and purge jobs, signal workflows, and control queues and schedules
     #[arg(long)]
     pub(crate) allow_changes: bool,
     /// Hide job payloads, outputs, progress, errors, keys, groups and headers, and disable search

@@ -1,6 +1,6 @@
 //! The `requeue`, `purge`, `cancel`, `pause` and `resume` commands.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use alkstore::{BoxedEngine, BoxedStore, Job, JobState, Queue};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -14,6 +14,15 @@ use crate::{NOT_FOUND, Result, SUCCESS, jobs, label};
 const MAX_PREVIEW_JOBS: usize = 20;
 
 impl Selection {
+    fn exit_status(&self, changed: u64) -> u8 {
+        let expected = self.limit.min(self.ids.len() as u64);
+        if changed < expected {
+            NOT_FOUND
+        } else {
+            SUCCESS
+        }
+    }
+
     /// Returns a predicate that matches the selected jobs and advances `progress` on each match.
     fn filter(&self, progress: ProgressBar) -> impl Fn(&Job) -> bool + Send + Sync {
         let ids: HashSet<_> = self.ids.iter().copied().collect();
@@ -42,15 +51,31 @@ pub(crate) async fn requeue(
     // Requeue directly by id only if all the ids fit within the limit. Otherwise scan the dead jobs
     // in order, so that we pick the same ones as the preview.
     if (1..=selection.limit).contains(&(selection.ids.len() as u64)) {
-        let mut requeued = Vec::new();
-        for id in &selection.ids {
-            requeued.extend(queue.requeue(*id).await?);
-        }
-        return report("requeued", requeued.len() as u64, selection, output);
+        return requeue_by_id(&queue, selection, output).await;
     }
     let filter = selection.filter(progress("requeued"));
     let requeued = queue.requeue_where(filter, selection.limit).await?;
     report("requeued", requeued, selection, output)
+}
+
+async fn requeue_by_id(
+    queue: &Queue<BoxedEngine>,
+    selection: &Selection,
+    output: &Output,
+) -> Result<u8> {
+    let mut new_ids = BTreeMap::new();
+    for &id in &selection.ids {
+        if let Some(new) = queue.requeue(id).await? {
+            // Not on stdout, where scripts expect only the count.
+            output.note(&format!("job {id} is now job {new}"));
+            new_ids.insert(id, new);
+        }
+    }
+    let count = new_ids.len() as u64;
+    output.print(&json!({ "requeued": count, "new_ids": new_ids }), || {
+        format!("requeued {}", output::jobs(count))
+    })?;
+    Ok(selection.exit_status(count))
 }
 
 pub(crate) async fn purge(
@@ -119,8 +144,7 @@ fn report(verb: &'static str, count: u64, selection: &Selection, output: &Output
     output.print(&json!({ verb: count }), || {
         format!("{verb} {}", output::jobs(count))
     })?;
-    let missing = count < selection.limit.min(selection.ids.len() as u64);
-    Ok(if missing { NOT_FOUND } else { SUCCESS })
+    Ok(selection.exit_status(count))
 }
 
 pub(crate) async fn cancel(

@@ -1,10 +1,11 @@
 //! The `jobs` and `job` commands.
 
-use alkstore::engine::{Operate as _, Transfer as _};
+pub(crate) mod find;
+
 use alkstore::{BoxedEngine, BoxedStore, Job, JobCursor, JobPage, JobState, Queue};
 use serde::Serialize;
 
-use crate::arguments::Jobs;
+use crate::arguments::{JobAddress, Jobs};
 use crate::output::{Output, duration, escape, now, sparse_table, time, truncate};
 use crate::workflows::Workflow;
 use crate::{NOT_FOUND, Result, SUCCESS, fan_ins, label};
@@ -133,9 +134,24 @@ pub(crate) fn show(jobs: &[Job], state: JobState) -> String {
     sparse_table(headings, &[0, 1, 2], &[4, 5], rows.collect(), "no jobs")
 }
 
-pub(crate) async fn job(store: &BoxedStore, id: i64, output: &Output) -> Result<u8> {
-    let Some(job) = find(store, id).await? else {
-        eprintln!("alkstore: there is no job {id}; {NOT_FOUND_HINT}");
+pub(crate) async fn job(store: &BoxedStore, address: &JobAddress, output: &Output) -> Result<u8> {
+    let (found, wanted) = match address {
+        JobAddress {
+            queue: Some(queue),
+            key: Some(key),
+            ..
+        } => (
+            find::by_key(store, queue, key).await?,
+            "live or dead job with this key".to_owned(),
+        ),
+        JobAddress { id: Some(id), .. } => (
+            find::by_id(store, *id).await?,
+            format!("job {id}; {NOT_FOUND_HINT}"),
+        ),
+        _ => return Err("pass a job id, or --queue and --key".into()),
+    };
+    let Some(job) = found else {
+        eprintln!("alkstore: there is no {wanted}");
         return Ok(NOT_FOUND);
     };
     let fan_in = fan_ins::for_job(store, &job).await?;
@@ -162,39 +178,6 @@ pub(crate) async fn job(store: &BoxedStore, id: i64, output: &Output) -> Result<
     };
     output.print(&shown, || details + &workflow.show(&job))?;
     Ok(SUCCESS)
-}
-
-/// Finds a job by id in any queue. The returned job's `queue` is a label, not the stored name.
-pub(crate) async fn find(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
-    for dead in [false, true] {
-        let next = store
-            .engine()
-            .export_jobs(dead, id.saturating_sub(1), 1, 1)
-            .await?;
-        if let Some(mut job) = next.into_iter().find(|job| job.id == id) {
-            job.queue = label::from_stored(&job.queue);
-            return Ok(Some(job));
-        }
-    }
-    find_retained(store, id).await
-}
-
-/// Looks for the job in each queue that has retained done or cancelled jobs.
-async fn find_retained(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
-    let queues = store.engine().list_queues(i64::MAX).await?;
-    let queues: Vec<_> = queues.iter().map(String::as_str).collect();
-    let counts = store.engine().count_policy_jobs(&queues, 1).await?;
-    for (queue, _) in
-        std::iter::zip(queues, counts).filter(|(_, counts)| counts.done + counts.cancelled > 0)
-    {
-        let name = label::from_stored(queue);
-        let queue = label::queue(store, &name)?;
-        if let Some(mut job) = queue.get_job(id).await? {
-            job.queue = name;
-            return Ok(Some(job));
-        }
-    }
-    Ok(None)
 }
 
 /// Returns the progress of a job as text.

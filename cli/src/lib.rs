@@ -15,7 +15,7 @@
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let store = Store::<Sqlite>::open("app.db").await?.boxed();
 //!     let opts = PageOpts::default().token(std::env::var("ALKSTORE_TOKEN")?);
-//!     let app = axum::Router::new().nest("/queues", router(store, opts));
+//!     let app = axum::Router::new().nest_service("/queues", router(store, opts));
 //!     let listener = tokio::net::TcpListener::bind("127.0.0.1:3000").await?;
 //!     axum::serve(listener, app).await?;
 //!     Ok(())
@@ -47,6 +47,7 @@ mod output;
 mod policy;
 mod privacy;
 mod produce;
+mod request_cancel;
 mod schedules;
 pub mod serve;
 mod stats;
@@ -108,7 +109,10 @@ async fn execute(arguments: Arguments) -> Result<u8> {
         Command::Policy(rules) => policy::policy(&store, &rules, &output).await,
         Command::Locks => stats::locks(&store, &output).await,
         Command::Jobs(list) => jobs::jobs(&store, &list, &output).await,
-        Command::Job { id } => jobs::job(&store, id, &output).await,
+        Command::Job(address) => jobs::job(&store, &address, &output).await,
+        Command::RequestCancel(request) => {
+            request_cancel::request_cancel(&store, &request, &output).await
+        }
         Command::Requeue(selection) => change::requeue(&store, &selection, &output).await,
         Command::Purge(selection) => change::purge(&store, &selection, &output).await,
         Command::Cancel { queue, ids, yes } => {

@@ -36,6 +36,14 @@ impl Output {
         print(&text)
     }
 
+    /// Prints a remark on stderr, unless the output is JSON.
+    pub(crate) fn note(self, text: &str) {
+        if !self.json {
+            // A closed stderr is no reason to stop halfway through a change.
+            writeln!(io::stderr(), "{text}").ok();
+        }
+    }
+
     /// Like `print`, but keeps JSON on a single line for streaming output.
     pub(crate) fn print_line(
         self,

@@ -16,6 +16,7 @@ mod queues;
 mod schedules;
 mod search;
 mod streams;
+mod workflow;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -64,8 +65,8 @@ impl std::fmt::Debug for PageOpts {
 }
 
 impl PageOpts {
-    /// Lets users requeue, cancel and purge jobs, pause queues, and pause and trigger schedules.
-    /// The dashboard is read-only by default.
+    /// Lets users requeue, cancel and purge jobs, signal workflows, pause queues, and pause and
+    /// trigger schedules. The dashboard is read-only by default.
     #[must_use]
     pub fn allow_changes(mut self, allow: bool) -> Self {
         self.allow_changes = allow;
@@ -115,12 +116,14 @@ struct Dashboard {
 /// This spawns a task on the current Tokio runtime that samples statistics every few seconds for
 /// the backlog charts. The task stops after the router is dropped.
 ///
+/// Mount it with `nest_service`. With `nest`, axum serves `/queues` but not `/queues/`.
+///
 /// ```
 /// use alkstore::BoxedStore;
 /// use alkstore_cli::serve::{PageOpts, router};
 ///
 /// fn service(store: BoxedStore) -> axum::Router {
-///     axum::Router::new().nest("/queues", router(store, PageOpts::default()))
+///     axum::Router::new().nest_service("/queues", router(store, PageOpts::default()))
 /// }
 /// ```
 #[doc(alias = "dashboard")]
@@ -143,6 +146,8 @@ pub fn router(store: BoxedStore, opts: PageOpts) -> Router {
         .route(metrics::PATH, get(metrics::show))
         .route("/requeue", post(actions::requeue))
         .route("/cancel", post(actions::cancel))
+        .route("/request-cancel", post(workflow::request_cancel))
+        .route("/signal", post(workflow::signal))
         .route("/purge", post(actions::purge))
         .route("/pause", post(actions::pause))
         .route("/resume", post(actions::resume))

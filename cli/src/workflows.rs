@@ -14,6 +14,9 @@ const MAX_CELL_CHARS: usize = 100;
 /// A table shows at most this many of the latest steps, and this many of the oldest signals.
 const MAX_ROWS: usize = 200;
 
+pub(crate) const SIGNAL_NOT_SENT: &str =
+    "no matching unfinished job in this queue; the signal was not sent";
+
 pub(crate) const HEADINGS: [&str; 5] = ["step", "name", "kind", "state", "value"];
 
 /// A job's workflow state. Empty for ordinary jobs.
@@ -46,6 +49,12 @@ impl Workflow {
         job.run_id.is_some_and(|id| id != job.id)
             && self.steps.is_empty()
             && self.signals.is_empty()
+    }
+
+    /// Returns the name of the signal that the job is suspended for, if any.
+    pub(crate) fn awaited_signal(&self, job: &Job) -> Option<&str> {
+        let wait = self.steps.iter().find(|step| step.suspends(job))?;
+        (wait.kind == StepKind::Signal).then_some(&wait.name)
     }
 
     /// Describes what the job is waiting for, if it is suspended.
@@ -142,12 +151,12 @@ fn state(step: &Step) -> String {
 pub(crate) async fn signal(store: &BoxedStore, new: &NewSignal, output: &Output) -> Result<u8> {
     let queue = label::queue(store, &new.queue)?;
     let value = produce::argument(&new.value)?;
-    let is_sent = match (&new.key, new.id) {
+    let is_sent = match (&new.workflow.key, new.workflow.id) {
         (Some(key), _) => queue.signal_unique(key, &new.name, &value).await?,
         (None, id) => queue.signal(id.unwrap_or(0), &new.name, &value).await?,
     };
     if !is_sent {
-        eprintln!("alkstore: no matching unfinished job in this queue; the signal was not sent");
+        eprintln!("alkstore: {SIGNAL_NOT_SENT}");
         return Ok(NOT_FOUND);
     }
     output.print(&json!({ "sent": true }), || "sent the signal".to_owned())?;

@@ -40,26 +40,37 @@ struct Confirmation {
     done: &'static str,
 }
 
+/// What a change did.
+enum Changed {
+    Count(u64),
+    RequeuedAs(i64),
+}
+
 /// Runs `apply`, then redirects to the queue's page.
 async fn change(
     RequestContext { dashboard, base }: RequestContext,
     change: &Change,
     Confirmation { state, done }: Confirmation,
-    apply: impl AsyncFnOnce(Queue<BoxedEngine>) -> Result<u64>,
+    apply: impl AsyncFnOnce(Queue<BoxedEngine>) -> Result<Changed>,
 ) -> Response {
     if dashboard.opts.privacy.hides() && !change.error.is_empty() {
         return search::rejection(base).into_response();
     }
     let changed = async { apply(label::queue(&dashboard.store, &change.queue)?).await };
     match changed.await {
-        Ok(count) => {
+        Ok(changed) => {
+            let (count, new) = match changed {
+                Changed::Count(count) => (count, None),
+                Changed::RequeuedAs(id) => (1, Some(id.to_string())),
+            };
             let count = count.to_string();
-            let query = [
+            let mut query = vec![
                 ("name", &*change.queue),
                 ("state", state),
                 ("done", done),
                 ("count", &count),
             ];
+            query.extend(new.as_deref().map(|id| ("new", id)));
             Redirect::to(&format!("{base}{}", link("queue", &query))).into_response()
         }
         Err(error) => {
@@ -76,12 +87,15 @@ pub(super) async fn requeue(visit: RequestContext, Form(form): Form<Change>) -> 
     };
     change(visit, &form, confirmation, async |queue| {
         Ok(match form.id {
-            Some(id) => u64::from(queue.requeue(id).await?.is_some()),
-            None => {
+            Some(id) => queue
+                .requeue(id)
+                .await?
+                .map_or(Changed::Count(0), Changed::RequeuedAs),
+            None => Changed::Count(
                 queue
                     .requeue_where(|job| form.contains(job), MAX_JOBS)
-                    .await?
-            }
+                    .await?,
+            ),
         })
     })
     .await
@@ -97,7 +111,9 @@ pub(super) async fn purge(visit: RequestContext, Form(form): Form<Change>) -> Re
             Some(id) => job.id == id,
             None => form.contains(job),
         };
-        Ok(queue.purge_dead(is_selected, MAX_JOBS).await?)
+        Ok(Changed::Count(
+            queue.purge_dead(is_selected, MAX_JOBS).await?,
+        ))
     })
     .await
 }
@@ -109,7 +125,7 @@ pub(super) async fn cancel(visit: RequestContext, Form(form): Form<Change>) -> R
     };
     change(visit, &form, confirmation, async |queue| {
         let id = form.id.ok_or("the form is missing a job id")?;
-        Ok(u64::from(queue.cancel_running(id).await?))
+        Ok(Changed::Count(queue.cancel_running(id).await?.into()))
     })
     .await
 }
@@ -120,7 +136,7 @@ pub(super) async fn pause(visit: RequestContext, Form(form): Form<Change>) -> Re
         done: "paused",
     };
     change(visit, &form, confirmation, async |queue| {
-        Ok(u64::from(queue.pause().await?))
+        Ok(Changed::Count(queue.pause().await?.into()))
     })
     .await
 }
@@ -131,7 +147,7 @@ pub(super) async fn resume(visit: RequestContext, Form(form): Form<Change>) -> R
         done: "resumed",
     };
     change(visit, &form, confirmation, async |queue| {
-        Ok(u64::from(queue.resume().await?))
+        Ok(Changed::Count(queue.resume().await?.into()))
     })
     .await
 }

@@ -19,14 +19,22 @@ pub(super) struct JobQuery {
     payload: Option<String>,
     /// If present, the output is shown.
     output: Option<String>,
+    /// The action that was just applied, for the confirmation message.
+    done: Option<String>,
 }
 
 pub(super) async fn show(
     RequestContext { dashboard, base }: RequestContext,
     Query(query): Query<JobQuery>,
 ) -> Page {
-    let found = or_error!(base, jobs::find(&dashboard.store, query.id).await);
+    let found = or_error!(base, jobs::find::by_id(&dashboard.store, query.id).await);
+    let confirmation = super::workflow::message(query.done.as_deref());
     let Some(job) = found.map(|job| dashboard.opts.privacy.job(job)) else {
+        // A signal or cancellation often ends the workflow before the browser gets here.
+        if query.done.is_some() {
+            let content = html! { (confirmation) p { "The workflow has finished." } };
+            return Page::new(format!("Job {}", query.id), base, content);
+        }
         let message = format!("There is no job {}: {}.", query.id, jobs::NOT_FOUND_HINT);
         return Page::error(StatusCode::NOT_FOUND, base, &message);
     };
@@ -77,7 +85,10 @@ pub(super) async fn show(
     ];
     let id = job.id.to_string();
     let content = html! {
-        @if dashboard.opts.allow_changes { (job_actions(&job)) }
+        (confirmation)
+        @if dashboard.opts.allow_changes {
+            div.actions { (action_form(&job.queue, &job)) (super::workflow::forms(&job, &workflow)) }
+        }
         dl.details {
             @for (name, value) in &facts { dt { (name) } dd { (value) } }
             @for (name, value) in &optional_fields { @if let Some(value) = value { dt { (name) } dd { (value) } } }
@@ -88,7 +99,7 @@ pub(super) async fn show(
             div.live {
                 p { progress aria-label="Finished members" max=(fan_in.members.max(1)) value=(fan_in.ended()) {} " " (fan_ins::progress(fan_in)) "." }
                 @if let Some(run_id) = fan_in.run_id {
-                    p { "This job is a member. Workflow " (run_id) " collects the results." }
+                    p { "This job is a member. " a href=(link("job", &[("id", &run_id.to_string())])) { "Workflow " (run_id) } " collects the results." }
                 } @else if fan_in.job != job.id {
                     p { "This job is a member. " a href=(link("job", &[("id", &fan_in.job.to_string())])) { "Job " (fan_in.job) } " follows." }
                 }
@@ -123,24 +134,28 @@ fn on_request(id: &str, part: &str, json: &[u8], is_requested: bool) -> Markup {
     }
 }
 
-fn job_actions(job: &Job) -> Markup {
-    let Some((action, label)) = action(job.state) else {
-        return html! {};
+/// Renders the button that requeues a dead job or deletes a live one.
+pub(super) fn action_form(queue: &str, job: &Job) -> Markup {
+    let (route, label, question) = match job.state {
+        JobState::Done | JobState::Cancelled => return html! {},
+        JobState::Dead => ("requeue", "Run again", None),
+        _ if job.run_id.is_some() => (
+            "cancel",
+            "Delete without clean-up",
+            Some(
+                "Permanently delete this job? No clean-up will run, and any children will keep running.",
+            ),
+        ),
+        _ => (
+            "cancel",
+            "Cancel",
+            Some("Cancel and permanently delete this job?"),
+        ),
     };
-    html! { div.actions {
-        form method="post" action=(action) {
-            input type="hidden" name="queue" value=(job.queue);
-            input type="hidden" name="id" value=(job.id);
-            button type="submit" { (label) }
-        }
+    html! { form method="post" action=(route) {
+        input type="hidden" name="queue" value=(queue);
+        input type="hidden" name="id" value=(job.id);
+        button.danger[question.is_some()] type="submit" data-confirm=[question]
+            aria-label={ (label) " job " (job.id) } { (label) }
     } }
-}
-
-/// Returns the route and button label for the action available in this state, if any.
-pub(super) fn action(state: JobState) -> Option<(&'static str, &'static str)> {
-    match state {
-        JobState::Done | JobState::Cancelled => None,
-        JobState::Dead => Some(("requeue", "Run again")),
-        _ => Some(("cancel", "Cancel")),
-    }
 }

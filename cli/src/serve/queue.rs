@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::job::action;
+use super::job::action_form;
 use super::page::{Page, RequestContext, link, or_error, text};
 use super::{Dashboard, activity, search};
 use crate::output::{self, duration, now, time};
@@ -28,6 +28,8 @@ pub(super) struct QueueQuery {
     /// The action that was just applied to `count` jobs, for the confirmation message.
     done: Option<String>,
     count: Option<u64>,
+    /// The id of the job that a single requeue has just created.
+    new: Option<i64>,
     /// Id or text to search for.
     #[serde(default)]
     search: String,
@@ -146,7 +148,12 @@ fn message(query: &QueueQuery) -> Markup {
         _ => return html! {},
     };
     let jobs = output::jobs(query.count.unwrap_or(0));
-    html! { p.notice role="status" { (done) " " (jobs) "." } }
+    html! { p.notice role="status" {
+        (done) " " (jobs) "."
+        @if let Some(id) = query.new {
+            span { " It is now " a href=(link("job", &[("id", &id.to_string())])) { "job " (id) } "." }
+        }
+    } }
 }
 
 fn queue_actions(name: &str, state: JobState, is_paused: bool, privacy: Privacy) -> Markup {
@@ -192,7 +199,8 @@ fn job_table(
         JobState::Processing => "Worker",
         _ => "Ready",
     };
-    let action = action(state).filter(|_| dashboard.opts.allow_changes);
+    let has_actions =
+        dashboard.opts.allow_changes && !matches!(state, JobState::Done | JobState::Cancelled);
     let has_payloads = !dashboard.opts.privacy.hides();
     let has_groups = jobs.iter().any(|job| job.group.is_some());
     let has_progress = jobs.iter().any(|job| job.progress.is_some());
@@ -206,7 +214,7 @@ fn job_table(
                 @if has_groups { th scope="col" { "Group" } }
                 @if has_progress { th scope="col" { "Progress" } }
                 th scope="col" { "Last error" }
-                @if action.is_some() { th scope="col" { span.hidden { "Change" } } }
+                @if has_actions { th scope="col" { span.hidden { "Change" } } }
             } }
             tbody { @for job in jobs {
                 tr {
@@ -217,15 +225,7 @@ fn job_table(
                     @if has_groups { td { (text(job.group.as_deref().unwrap_or("–"))) } }
                     @if has_progress { td { (text(jobs::progress(job).as_deref().unwrap_or("–"))) } }
                     td { (text(job.last_error.as_deref().unwrap_or("–"))) }
-                    @if let Some((route, label)) = action {
-                        td { form method="post" action=(route) {
-                            input type="hidden" name="queue" value=(name);
-                            input type="hidden" name="id" value=(job.id);
-                            button type="submit" aria-label=(format!("{} job {}", label, job.id)) {
-                                (label)
-                            }
-                        } }
-                    }
+                    @if has_actions { td { (action_form(name, job)) } }
                 }
             } }
         } }

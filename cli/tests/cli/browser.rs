@@ -132,7 +132,7 @@ impl Browser {
 }
 
 #[tokio::test]
-async fn a_dead_job_is_requeued_by_a_click() {
+async fn jobs_are_requeued_signalled_and_cancelled_by_clicks() {
     let mut driver = Command::new("chromedriver");
     let Some((_driver, started)) = start(driver.arg("--port=0"), "started successfully") else {
         // Past the capture of the test harness.
@@ -176,6 +176,10 @@ async fn a_dead_job_is_requeued_by_a_click() {
     browser
         .find("//*[@role='status'][text()='Requeued 1 job.']")
         .await;
+    browser.click("//*[@role='status']//a").await;
+    browser
+        .find("//dt[text()='Original id']/following-sibling::dd[1][text()='6']")
+        .await;
     for page in ["Streams", "Schedules", "Locks", "Queues"] {
         browser.click(&format!("//nav/a[text()='{page}']")).await;
         browser.find(&format!("//h1[text()='{page}']")).await;
@@ -190,6 +194,40 @@ async fn a_dead_job_is_requeued_by_a_click() {
         "Job 7 · alkstore",
         "the payload's script has not run"
     );
+
+    let (store, _) = crate::repairs::start_checkouts(&target)
+        .await
+        .expect("checkouts");
+    let open_checkout = async |key: &str| {
+        browser
+            .open(&format!("{address}/queue?name=checkouts&search={key}"))
+            .await;
+        browser.click("//td/a").await;
+    };
+    open_checkout("ada").await;
+    browser
+        .click("//button[text()='Delete without clean-up']")
+        .await;
+    browser.post("/alert/dismiss", &json!({})).await;
+    let field = browser.find("//input[@name='value']").await;
+    browser
+        .post(&format!("{field}/value"), &json!({ "text": "250" }))
+        .await;
+    browser.click("//button[text()='Send signal']").await;
+    browser
+        .find("//*[@role='status'][text()='Sent the signal.']")
+        .await;
+    open_checkout("bob").await;
+    browser
+        .click("//button[text()='Request cancellation']")
+        .await;
+    browser.post("/alert/accept", &json!({})).await;
+    browser
+        .find("//*[@role='status'][contains(., 'Requested')]")
+        .await;
+    let drained = crate::repairs::drain(&store).await.expect("a drain");
+    assert_eq!((drained.done, drained.cancelled), (1, 1));
+
     browser.open(&address).await;
     drop(site);
     browser.find("//*[@id='stale'][not(@hidden)]").await;

@@ -18,6 +18,7 @@ mod files;
 mod health;
 mod policies;
 mod produce;
+mod repairs;
 mod runs;
 mod search;
 mod site;

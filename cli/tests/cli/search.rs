@@ -120,5 +120,6 @@ async fn hidden_data_cannot_be_searched_or_filtered() {
     }
     assert_eq!(get(&site, "/job?id=6").await.0, 200);
     assert_eq!(post(&site, "/requeue", &[], "queue=mail").await, 303);
-    assert_eq!(get(&site, "/job?id=6").await.0, 404);
+    let (_, requeued) = get(&site, "/job?id=6").await;
+    assert!(requeued.contains("<dd>pending</dd>"), "{requeued}");
 }

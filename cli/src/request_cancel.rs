@@ -1,0 +1,59 @@
+//! The `request-cancel` command.
+
+use alkstore::{BoxedStore, CancelOutcome, JobState};
+use serde_json::json;
+
+use crate::arguments::RequestCancel;
+use crate::output::Output;
+use crate::{NOT_FOUND, Result, SUCCESS, jobs, label};
+
+pub(crate) async fn request_cancel(
+    store: &BoxedStore,
+    request: &RequestCancel,
+    output: &Output,
+) -> Result<u8> {
+    let queue = label::queue(store, &request.queue)?;
+    let workflow = match &request.workflow.key {
+        Some(key) => queue.workflow_by_key(key),
+        None => queue.workflow(request.workflow.id.unwrap_or(0)),
+    };
+    if !request.yes {
+        let job = workflow.get().await?;
+        let Some(job) =
+            job.filter(|job| !matches!(job.state, JobState::Done | JobState::Cancelled))
+        else {
+            return Ok(not_found());
+        };
+        let state = job.state;
+        let selected = [output.listed(job)];
+        output.print(&selected, || {
+            let shown = jobs::show(&selected, state);
+            format!(
+                "{shown}\n\nthis would ask the workflow to clean up and stop: add --yes to do it"
+            )
+        })?;
+        return Ok(SUCCESS);
+    }
+    let (outcome, text) = match workflow.request_cancel().await? {
+        CancelOutcome::NotFound => return Ok(not_found()),
+        CancelOutcome::Cancelled => (
+            "cancelled",
+            "cancelled the job, which had begun no workflow",
+        ),
+        CancelOutcome::Dead => (
+            "dead",
+            "the workflow is dead, and will see the request after a requeue",
+        ),
+        _ => (
+            "requested",
+            "the workflow will see the request at its current or next wait",
+        ),
+    };
+    output.print(&json!({ "outcome": outcome }), || text.to_owned())?;
+    Ok(SUCCESS)
+}
+
+fn not_found() -> u8 {
+    eprintln!("alkstore: no matching live or dead job in this queue");
+    NOT_FOUND
+}

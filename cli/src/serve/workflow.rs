@@ -1,0 +1,134 @@
+//! The workflow actions on a job's page: sending a signal and requesting cancellation.
+
+use alkstore::{CancelOutcome, Error, Job, JobState};
+use axum::Form;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::page::{Page, RequestContext, link};
+use crate::workflows::{self, Workflow};
+use crate::{BoxError, label, produce};
+
+#[derive(Deserialize)]
+pub(super) struct SignalForm {
+    queue: String,
+    id: i64,
+    name: String,
+    value: String,
+}
+
+#[derive(Deserialize)]
+pub(super) struct CancelForm {
+    queue: String,
+    id: i64,
+}
+
+pub(super) fn forms(job: &Job, workflow: &Workflow) -> Markup {
+    // Unlike the job's id, the workflow's id is still valid if someone requeues it meanwhile.
+    let Some(id) = job.run_id.filter(|_| !workflow.is_plain_requeue(job)) else {
+        return html! {};
+    };
+    if matches!(job.state, JobState::Done | JobState::Cancelled) {
+        return html! {};
+    }
+    let address = html! {
+        input type="hidden" name="queue" value=(job.queue);
+        input type="hidden" name="id" value=(id);
+    };
+    html! {
+        form method="post" action="request-cancel" {
+            (address)
+            button type="submit" data-confirm="Ask this workflow to clean up and stop?" { "Request cancellation" }
+        }
+        @if job.state != JobState::Dead {
+            form method="post" action="signal" {
+                (address)
+                label { "Signal " input name="name" value=[workflow.awaited_signal(job)] required; }
+                // There is no default, because a value of the wrong type would fail the workflow.
+                label { "JSON value " input name="value" required; }
+                button type="submit" { "Send signal" }
+            }
+        }
+    }
+}
+
+/// Confirms the action that has redirected to the job's page.
+pub(super) fn message(done: Option<&str>) -> Markup {
+    let text = match done {
+        Some("signalled") => "Sent the signal.",
+        Some("requested") => {
+            "Requested cancellation. It takes effect at the workflow's current or next wait."
+        }
+        Some("deferred") => {
+            "Requested cancellation. It takes effect after you run the workflow again."
+        }
+        _ => return html! {},
+    };
+    html! { p.notice role="status" { (text) } }
+}
+
+pub(super) async fn signal(
+    RequestContext { dashboard, base }: RequestContext,
+    Form(form): Form<SignalForm>,
+) -> Response {
+    let value = match produce::argument(&form.value) {
+        Ok(value) => value,
+        Err(error) => return error_page(StatusCode::BAD_REQUEST, base, &error.to_string()),
+    };
+    let send = async {
+        let queue = label::queue(&dashboard.store, &form.queue)?;
+        Ok(queue.signal(form.id, &form.name, &value).await?)
+    };
+    match send.await {
+        Ok(true) => to_job(&base, form.id, "signalled"),
+        Ok(false) => error_page(StatusCode::NOT_FOUND, base, workflows::SIGNAL_NOT_SENT),
+        Err(error) => failed(base, &error),
+    }
+}
+
+pub(super) async fn request_cancel(
+    RequestContext { dashboard, base }: RequestContext,
+    Form(form): Form<CancelForm>,
+) -> Response {
+    let request = async {
+        let queue = label::queue(&dashboard.store, &form.queue)?;
+        Ok(queue.workflow(form.id).request_cancel().await?)
+    };
+    match request.await {
+        Ok(CancelOutcome::NotFound) => error_page(
+            StatusCode::NOT_FOUND,
+            base,
+            "The workflow has already finished.",
+        ),
+        Ok(CancelOutcome::Cancelled) => {
+            let query = [
+                ("name", &*form.queue),
+                ("done", "cancelled"),
+                ("count", "1"),
+            ];
+            Redirect::to(&(base + &link("queue", &query))).into_response()
+        }
+        Ok(CancelOutcome::Dead) => to_job(&base, form.id, "deferred"),
+        Ok(_) => to_job(&base, form.id, "requested"),
+        Err(error) => failed(base, &error),
+    }
+}
+
+fn to_job(base: &str, id: i64, done: &str) -> Response {
+    let page = link("job", &[("id", &id.to_string()), ("done", done)]);
+    Redirect::to(&format!("{base}{page}")).into_response()
+}
+
+fn failed(base: String, error: &BoxError) -> Response {
+    let status = match error.downcast_ref() {
+        Some(Error::Database(_) | Error::Closed) => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::BAD_REQUEST,
+    };
+    error_page(status, base, &format!("{error:#}"))
+}
+
+fn error_page(status: StatusCode, base: String, message: &str) -> Response {
+    Page::error(status, base, message).into_response()
+}
