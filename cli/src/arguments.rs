@@ -228,12 +228,12 @@ pub(crate) struct WorkflowAddress {
 #[derive(Debug, Args)]
 pub(crate) struct JobAddress {
     /// Id of the job, or the original id of a requeued job
-    #[arg(required_unless_present = "key", conflicts_with_all = ["key", "queue"])]
+    #[arg(required_unless_present = "key", conflicts_with = "key")]
     pub(crate) id: Option<i64>,
     /// Show the live job with this unique key, or else the latest dead one
     #[arg(long, requires = "queue")]
     pub(crate) key: Option<String>,
-    /// With --key: name of the queue, or `outbox:NAME`
+    /// Search only this queue or `outbox:NAME`; required with --key
     #[arg(long)]
     pub(crate) queue: Option<String>,
 }

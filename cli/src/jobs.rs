@@ -18,8 +18,8 @@ const MAX_JOBS: usize = 1000;
 pub(crate) const PAGE_BYTES: usize = 1 << 20;
 
 /// Explanation for a job that is not found.
-pub(crate) const NOT_FOUND_HINT: &str =
-    "completed jobs are deleted unless the queue's policy keeps them";
+pub(crate) const NOT_FOUND_HINT: &str = "completed jobs are deleted unless the queue's policy keeps them, and a requeued job is found \
+     only by its first and latest ids";
 
 /// A page of jobs as JSON.
 #[derive(Serialize)]
@@ -145,7 +145,7 @@ pub(crate) async fn job(store: &BoxedStore, address: &JobAddress, output: &Outpu
             "live or dead job with this key".to_owned(),
         ),
         JobAddress { id: Some(id), .. } => (
-            find::by_id(store, *id).await?,
+            find::by_id(store, address.queue.as_deref(), *id).await?,
             format!("job {id}; {NOT_FOUND_HINT}"),
         ),
         _ => return Err("pass a job id, or --queue and --key".into()),

@@ -29,7 +29,8 @@ pub(crate) async fn request_cancel(
         output.print(&selected, || {
             let shown = jobs::show(&selected, state);
             format!(
-                "{shown}\n\nthis would ask the workflow to clean up and stop: add --yes to do it"
+                "{shown}\n\nthis would ask the workflow to clean up and stop, or cancel the job at once \
+                 if it is unclaimed and has no steps: add --yes to do it"
             )
         })?;
         return Ok(SUCCESS);
@@ -38,15 +39,15 @@ pub(crate) async fn request_cancel(
         CancelOutcome::NotFound => return Ok(not_found()),
         CancelOutcome::Cancelled => (
             "cancelled",
-            "cancelled the job, which had begun no workflow",
+            "cancelled the job immediately, because it hadn't started any steps",
         ),
         CancelOutcome::Dead => (
             "dead",
-            "the workflow is dead, and will see the request after a requeue",
+            "the job is dead; after a requeue it will run until its next wait, if it has one",
         ),
         _ => (
             "requested",
-            "the workflow will see the request at its current or next wait",
+            "the job will see the request at its current or next wait, if it has one",
         ),
     };
     output.print(&json!({ "outcome": outcome }), || text.to_owned())?;

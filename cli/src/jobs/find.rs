@@ -5,8 +5,12 @@ use alkstore::{BoxedStore, Job};
 
 use crate::{Result, label};
 
-/// Finds a job in any queue by its id, or by its original id if it was requeued.
-pub(crate) async fn by_id(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
+/// Finds a job by its id, or by its original id if it was requeued. Searches all queues unless one
+/// is given.
+pub(crate) async fn by_id(store: &BoxedStore, queue: Option<&str>, id: i64) -> Result<Option<Job>> {
+    if let Some(queue) = queue {
+        return in_queue(store, queue, id).await;
+    }
     for dead in [false, true] {
         let next = store
             .engine()
@@ -17,20 +21,34 @@ pub(crate) async fn by_id(store: &BoxedStore, id: i64) -> Result<Option<Job>> {
             return Ok(Some(job));
         }
     }
-    // Retained jobs and original ids can only be looked up within a queue.
-    for stored in store.engine().list_queues(i64::MAX).await? {
-        let name = label::from_stored(&stored);
-        let queue = label::queue(store, &name)?;
-        let found = if store.engine().has_run_control() {
-            queue.workflow(id).get().await?
-        } else {
-            queue.get_job(id).await?
-        };
-        if let Some(job) = found {
-            return Ok(Some(labelled(job, name)));
+    // Retained jobs and original ids can only be looked up within a queue, at the cost of a query
+    // each. Start with the queues that have retained jobs.
+    let queues = store.engine().list_queues(i64::MAX).await?;
+    let queues = Vec::from_iter(queues.iter().map(String::as_str));
+    let counts = store.engine().count_policy_jobs(&queues, 1).await?;
+    let has_retained = |index: usize| {
+        counts
+            .get(index)
+            .is_some_and(|counts| counts.done + counts.cancelled > 0)
+    };
+    let mut queues = Vec::from_iter(queues.iter().enumerate());
+    queues.sort_by_key(|(index, _)| !has_retained(*index));
+    for (_, stored) in queues {
+        if let Some(job) = in_queue(store, &label::from_stored(stored), id).await? {
+            return Ok(Some(job));
         }
     }
     Ok(None)
+}
+
+async fn in_queue(store: &BoxedStore, name: &str, id: i64) -> Result<Option<Job>> {
+    let queue = label::queue(store, name)?;
+    let found = if store.engine().has_run_control() {
+        queue.workflow(id).get().await?
+    } else {
+        queue.get_job(id).await?
+    };
+    Ok(found.map(|job| labelled(job, name.to_owned())))
 }
 
 pub(super) async fn by_key(store: &BoxedStore, queue: &str, key: &str) -> Result<Option<Job>> {

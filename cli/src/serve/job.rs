@@ -15,6 +15,8 @@ use crate::{fan_ins, jobs};
 #[derive(Deserialize)]
 pub(super) struct JobQuery {
     id: i64,
+    /// The job's queue, if known, which saves searching the others.
+    queue: Option<String>,
     /// If present, the payload is shown.
     payload: Option<String>,
     /// If present, the output is shown.
@@ -27,7 +29,10 @@ pub(super) async fn show(
     RequestContext { dashboard, base }: RequestContext,
     Query(query): Query<JobQuery>,
 ) -> Page {
-    let found = or_error!(base, jobs::find::by_id(&dashboard.store, query.id).await);
+    let found = or_error!(
+        base,
+        jobs::find::by_id(&dashboard.store, query.queue.as_deref(), query.id).await
+    );
     let confirmation = super::workflow::message(query.done.as_deref());
     let Some(job) = found.map(|job| dashboard.opts.privacy.job(job)) else {
         // A signal or cancellation often ends the workflow before the browser gets here.
@@ -86,8 +91,9 @@ pub(super) async fn show(
     let id = job.id.to_string();
     let content = html! {
         (confirmation)
+        @if query.done.is_some() { p { "Reload this page to see how the workflow responds." } }
         @if dashboard.opts.allow_changes {
-            div.actions { (action_form(&job.queue, &job)) (super::workflow::forms(&job, &workflow)) }
+            div.actions { (super::workflow::forms(&job, &workflow)) (action_form(&job.queue, &job)) }
         }
         dl.details {
             @for (name, value) in &facts { dt { (name) } dd { (value) } }

@@ -11,6 +11,8 @@ use super::page::{Page, RequestContext, link};
 use crate::workflows::{self, Workflow};
 use crate::{BoxError, label, produce};
 
+const CONFIRM_SIGNAL: &str = "Send this signal? It can't be taken back, and a value of the wrong type will make the workflow fail.";
+
 #[derive(Deserialize)]
 pub(super) struct SignalForm {
     queue: String,
@@ -48,7 +50,7 @@ pub(super) fn forms(job: &Job, workflow: &Workflow) -> Markup {
                 label { "Signal " input name="name" value=[workflow.awaited_signal(job)] required; }
                 // There is no default, because a value of the wrong type would fail the workflow.
                 label { "JSON value " input name="value" required; }
-                button type="submit" { "Send signal" }
+                button type="submit" data-confirm=(CONFIRM_SIGNAL) { "Send signal" }
             }
         }
     }
@@ -62,7 +64,7 @@ pub(super) fn message(done: Option<&str>) -> Markup {
             "Requested cancellation. It takes effect at the workflow's current or next wait."
         }
         Some("deferred") => {
-            "Requested cancellation. It takes effect after you run the workflow again."
+            "Requested cancellation. The workflow will see it if it reaches a wait after a requeue."
         }
         _ => return html! {},
     };
@@ -75,14 +77,20 @@ pub(super) async fn signal(
 ) -> Response {
     let value = match produce::argument(&form.value) {
         Ok(value) => value,
-        Err(error) => return error_page(StatusCode::BAD_REQUEST, base, &error.to_string()),
+        Err(error) => {
+            return error_page(
+                StatusCode::BAD_REQUEST,
+                base,
+                &format!("The signal was not sent: {error}"),
+            );
+        }
     };
     let send = async {
         let queue = label::queue(&dashboard.store, &form.queue)?;
         Ok(queue.signal(form.id, &form.name, &value).await?)
     };
     match send.await {
-        Ok(true) => to_job(&base, form.id, "signalled"),
+        Ok(true) => to_job(&base, &form.queue, form.id, "signalled"),
         Ok(false) => error_page(StatusCode::NOT_FOUND, base, workflows::SIGNAL_NOT_SENT),
         Err(error) => failed(base, &error),
     }
@@ -110,14 +118,17 @@ pub(super) async fn request_cancel(
             ];
             Redirect::to(&(base + &link("queue", &query))).into_response()
         }
-        Ok(CancelOutcome::Dead) => to_job(&base, form.id, "deferred"),
-        Ok(_) => to_job(&base, form.id, "requested"),
+        Ok(CancelOutcome::Dead) => to_job(&base, &form.queue, form.id, "deferred"),
+        Ok(_) => to_job(&base, &form.queue, form.id, "requested"),
         Err(error) => failed(base, &error),
     }
 }
 
-fn to_job(base: &str, id: i64, done: &str) -> Response {
-    let page = link("job", &[("id", &id.to_string()), ("done", done)]);
+fn to_job(base: &str, queue: &str, id: i64, done: &str) -> Response {
+    let page = link(
+        "job",
+        &[("id", &id.to_string()), ("queue", queue), ("done", done)],
+    );
     Redirect::to(&format!("{base}{page}")).into_response()
 }
 

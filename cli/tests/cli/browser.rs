@@ -214,6 +214,7 @@ async fn jobs_are_requeued_signalled_and_cancelled_by_clicks() {
         .post(&format!("{field}/value"), &json!({ "text": "250" }))
         .await;
     browser.click("//button[text()='Send signal']").await;
+    browser.post("/alert/accept", &json!({})).await;
     browser
         .find("//*[@role='status'][text()='Sent the signal.']")
         .await;

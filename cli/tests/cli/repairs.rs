@@ -49,6 +49,8 @@ async fn the_cli_finds_and_cancels_a_workflow_by_key_or_original_id() -> Result<
             ("job --queue checkouts --key bob", 0, &*format!("id {bob} ")),
             ("job --queue checkouts --key cy", 0, "state dead"),
             ("job --queue checkouts --key dee", 4, "no live or dead job"),
+            (&format!("job {bob} --queue checkouts"), 0, "bob"),
+            (&format!("job {bob} --queue other"), 4, "no job"),
             ("job --key bob", 2, "--queue"),
             ("request-cancel checkouts --key ada", 0, "add --yes"),
             ("request-cancel checkouts --id 0", 4, "no matching"),
