@@ -11,9 +11,8 @@
 //!
 //! See `docs/decisions/claims.md`.
 
-use super::expiring::LIFETIME;
 use crate::queue::row::{
-    DELAYED, DELAYED_EXPIRING_BY_TIME, READY, READY_EXPIRING, SAME_QUEUE_HASH,
+    DELAYED, DELAYED_EXPIRING_BY_TIME, READY, READY_EXPIRING_IN_ORDER, SAME_QUEUE_HASH,
 };
 use crate::queue::watermark::{JobIndex, Scans, Start};
 use crate::sql::NOW;
@@ -56,12 +55,10 @@ pub(in crate::queue) fn due(scans: Scans<'_>) -> String {
     format!("{} AND run_at <= {NOW} {from_start}", delayed(scans.schema))
 }
 
-/// Selects the first immediately ready job with an expiry, in index order.
+/// Selects the first immediately ready job with an expiry. Only one index matches the condition.
 pub(super) fn first_ready_expiring(schema: &str, columns: &str) -> String {
-    let jobs = pending(schema, READY_EXPIRING);
-    format!(
-        "SELECT {columns} FROM {jobs} ORDER BY priority DESC, {LIFETIME} DESC, run_at, id LIMIT 1"
-    )
+    let jobs = pending(schema, READY_EXPIRING_IN_ORDER);
+    format!("SELECT {columns} FROM {jobs} ORDER BY priority DESC, run_at, id LIMIT 1")
 }
 
 /// Like [`ready`], for delayed jobs with an expiry that hasn't passed. Their index is by `run_at`.

@@ -27,7 +27,7 @@ const MAX_VISITS: &str = "budget / 16";
 /// The lower bound to which [`LIFETIME`] clamps timestamps.
 const EARLIEST: &str = "(-2305843009213693952)";
 /// Seconds from `run_at` to expiry, clamped to avoid overflow. Must match the index expression.
-pub(super) const LIFETIME: &str = "(least(greatest(expires_at, -2305843009213693952), 2305843009213693952) \
+const LIFETIME: &str = "(least(greatest(expires_at, -2305843009213693952), 2305843009213693952) \
      - least(greatest(run_at, -2305843009213693952), 2305843009213693952))";
 
 const KEY: &str = "priority, run_at, id";

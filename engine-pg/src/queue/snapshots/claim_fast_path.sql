@@ -85,15 +85,9 @@ others AS MATERIALIZED (
                     FROM alkstore.jobs
                     WHERE hashtextextended(queue, 0) = hashtextextended($2::text COLLATE "C", 0)
                         AND claim_expires_at IS NULL
-                        AND expires_at IS NOT NULL
-                        AND run_at <= created_at
-                    ORDER BY priority DESC,
-                        (
-                            least(
-                                greatest(expires_at, -2305843009213693952), 2305843009213693952
-                            ) - least(greatest(run_at, -2305843009213693952), 2305843009213693952)
-                        ) DESC,
-                        run_at, id
+                        AND num_nonnulls(expires_at) = 1
+                        AND (run_at > created_at)::int = 0
+                    ORDER BY priority DESC, run_at, id
                     LIMIT 1
                 ) IS NOT NULL
                     OR EXISTS (
